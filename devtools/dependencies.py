@@ -18,7 +18,7 @@ FOLDER = ROOT / ".deps"
 TESTS = ["-q", "-m", "not slow", *(f"tests/{name}" for name in ("unit", "contract", "wire", "green", "sim", "fault"))]
 
 
-def wanted(extra: str = "") -> list[str]:
+def read_requirements(extra: str = "") -> list[str]:
     """The requirements of the package, or of one of its extras."""
     setup = configparser.ConfigParser()
     setup.read(ROOT / "setup.cfg")
@@ -37,7 +37,9 @@ def environment(name: str, *packages: str) -> Path:
 
 def lowest(arguments: list[str]) -> int:
     """Run the tests with the lowest allowed version of each requirement, and the newest indirect dependencies."""
-    python = environment("lowest", *(line.replace(">=", "==") for line in wanted() + wanted("test")))
+    python = environment(
+        "lowest", *(line.replace(">=", "==") for line in read_requirements() + read_requirements("test"))
+    )
     subprocess.run([python, "-m", "pip", "--disable-pip-version-check", "list"], check=True)
     return subprocess.run([python, "-m", "pytest", *(arguments or TESTS)], cwd=ROOT, check=False).returncode
 
@@ -46,7 +48,7 @@ def audit() -> int:
     """Return 1 if a dependency has a known vulnerability or cannot be audited (--strict)."""
     python = environment("audit", "pip-audit")
     requirements = FOLDER / "requirements.txt"
-    requirements.write_text("\n".join(wanted()) + "\n")
+    requirements.write_text("\n".join(read_requirements()) + "\n")
     return subprocess.run([python, "-m", "pip_audit", "--strict", "-r", requirements], check=False).returncode
 
 

@@ -34,7 +34,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from devtools.harness.cluster import CLI, Cluster, Node
-from devtools.harness.disk_census import SETTLED_NS, Truth, count_root
+from devtools.harness.disk_census import MIN_AGE_NS, DiskCensus, count_root
 from p2pfs import Client, errors
 from p2pfs.core.ipld.cid import CID
 
@@ -51,7 +51,7 @@ class Violation(Exception):
     """A guarantee was violated. The message says which one, with the evidence."""
 
 
-class Kept(NamedTuple):
+class Acked(NamedTuple):
     """An acknowledged store."""
 
     cid: str
@@ -67,10 +67,10 @@ def tree_digest(path: Path) -> str:
     if not path.is_dir():
         with path.open("rb") as file:
             return hashlib.file_digest(file, "sha256").hexdigest()
-    whole = hashlib.sha256()
+    hasher = hashlib.sha256()
     for entry in sorted(path.rglob("*")):
-        whole.update(f"{entry.relative_to(path)}\0{'' if entry.is_dir() else tree_digest(entry)}\n".encode())
-    return whole.hexdigest()
+        hasher.update(f"{entry.relative_to(path)}\0{'' if entry.is_dir() else tree_digest(entry)}\n".encode())
+    return hasher.hexdigest()
 
 
 def make_source(generator: random.Random, path: Path) -> int:
@@ -97,8 +97,8 @@ class Kills:
         self.read_choices = random.Random(seed)
         """A separate generator, because what can be read depends on timing and must not affect other choices."""
         self.cluster = Cluster(folder, 3, cluster__replicas="2", cluster__write_quorum="2", repair__sync_interval="1s")
-        self.kept: list[Kept] = []
-        self.truth = Truth()
+        self.acked: list[Acked] = []
+        self.census = DiskCensus()
         self.start_s = 0.2
         """The measured duration of a trivial command."""
         self.store_s = 0.2
@@ -121,7 +121,7 @@ class Kills:
         cid = self._store(through, source, size, victims, is_client_killed, self.random.random())
         self.figures["rounds"] += 1
         if cid is not None:
-            self.kept.append(Kept(cid, digest, source.is_dir(), number))
+            self.acked.append(Acked(cid, digest, source.is_dir(), number))
             self._check_copies(cid)  # before a restarted node can repair missing replicas
         self._restart(victims)
         self._check_disks()
@@ -135,7 +135,7 @@ class Kills:
         begin = time.monotonic()
         [stored] = self.cluster[number].json("-q", "store", str(source))
         self.store_s = max(0.02, time.monotonic() - begin - self.start_s)
-        self.kept.append(Kept(str(stored["cid"]), tree_digest(source), False, -1))
+        self.acked.append(Acked(str(stored["cid"]), tree_digest(source), False, -1))
         self.figures["acknowledged"] += 1
 
     def _store(
@@ -181,17 +181,17 @@ class Kills:
             raise Violation(f"a node does not start after a kill: {error}") from error
         for node in victims:
             # Files that other nodes have sent since the restart are newer.
-            old = [path for path in self._disk(node).leftovers if age_ns(path) < started_ns - SETTLED_NS]
+            old = [path for path in self._disk(node).leftovers if age_ns(path) < started_ns - MIN_AGE_NS]
             if old:
                 self.figures["leftovers"] += len(old)
                 raise Violation(f"{node.name} started and left {old}")
 
     def _disk(self, node: Node, **how: bool) -> Any:
-        return self.truth.disk(node.data_dir, node.name, **how)
+        return self.census.disk(node.data_dir, node.name, **how)
 
     def _check_copies(self, cid: str) -> None:
         # Freeze the nodes, or a replica that is moving could be missed on both disks.
-        with self.cluster.standing_still():
+        with self.cluster.frozen():
             root = count_root([self._disk(node) for node in self.cluster], CID.parse(cid))
         if root.fewest < 2:
             raise Violation(f"{cid} was acknowledged with 2 copies, and a block of it has {root.fewest}")
@@ -205,47 +205,47 @@ class Kills:
 
     def _check_reads(self, number: int) -> None:
         if (number + 1) % ALL_EVERY == 0:
-            wanted = list(self.kept)
+            to_read = list(self.acked)
         else:
-            wanted = self.kept[-2:] + self.read_choices.sample(self.kept, min(SAMPLE, len(self.kept)))
+            to_read = self.acked[-2:] + self.read_choices.sample(self.acked, min(SAMPLE, len(self.acked)))
         # Read each through one random node, so that all nodes are covered over time.
         through = {node.name: Client(str(node.control), timeout_s=20) for node in self.cluster}
         try:
-            for kept in wanted:
-                self._check_read(kept, through[self.read_choices.choice(self.cluster.nodes).name])
+            for acked in to_read:
+                self._check_read(acked, through[self.read_choices.choice(self.cluster.nodes).name])
         finally:
             for client in through.values():
                 client.close()
 
-    def _check_read(self, kept: Kept, client: Client) -> None:
+    def _check_read(self, acked: Acked, client: Client) -> None:
         end = time.monotonic() + READABLE_S
         self.figures["reads"] += 1
         while True:
             try:
-                found = self._read(kept, client)
+                digest = self._read(acked, client)
                 break
             except errors.P2pfsError as error:
                 if isinstance(error, errors.InternalError) or time.monotonic() > end:
                     self.figures["unreadable"] += 1
-                    raise Violation(f"{kept} cannot be read through {client.address}: {error!r}") from error
+                    raise Violation(f"{acked} cannot be read through {client.address}: {error!r}") from error
                 self.figures["retried_reads"] += 1
                 time.sleep(0.2)
-        if found != kept.digest:
+        if digest != acked.digest:
             self.figures["wrong_bytes"] += 1
-            raise Violation(f"{kept} came back as {found} through {client.address}")
+            raise Violation(f"{acked} came back as {digest} through {client.address}")
 
-    def _read(self, kept: Kept, client: Client) -> str:
-        if not kept.is_directory:
-            whole = hashlib.sha256()
-            for piece in client.read(kept.cid):
-                whole.update(piece)
-            return whole.hexdigest()
+    def _read(self, acked: Acked, client: Client) -> str:
+        if not acked.is_directory:
+            hasher = hashlib.sha256()
+            for piece in client.read(acked.cid):
+                hasher.update(piece)
+            return hasher.hexdigest()
         target = self.folder / "back"
         shutil.rmtree(target, ignore_errors=True)
-        client.get(kept.cid, target)
+        client.get(acked.cid, target)
         return tree_digest(target)
 
-    def run(self, rounds: int, say_every: int) -> None:
+    def run(self, rounds: int, report_every: int) -> None:
         """Run all rounds and a final check of everything. Raises Violation."""
         with self.cluster:
             self.start_s = min(self._command_s() for _ in range(3))
@@ -254,7 +254,7 @@ class Kills:
             begin = time.monotonic()
             for number in range(rounds):
                 self.round(number)
-                if (number + 1) % say_every == 0:
+                if (number + 1) % report_every == 0:
                     rate = 60 * (number + 1) / (time.monotonic() - begin)
                     acknowledged = self.figures["acknowledged"]
                     print(f"  {number + 1} rounds ({rate:.0f} a minute), {acknowledged} acknowledged", flush=True)
@@ -283,30 +283,30 @@ def main() -> int:
     parser.add_argument("--seed", type=int, default=secrets.randbelow(10**6), help="repeats the choices of a run")
     parser.add_argument("--keep", type=Path, metavar="DIR", help="work in this new folder, and leave it there")
     parser.add_argument("--json", type=Path, metavar="FILE", help="write the figures as JSON, too")
-    wanted = parser.parse_args()
+    args = parser.parse_args()
     # Turn SIGTERM into an exception, so that the nodes are stopped too.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(130))
-    if wanted.keep:
-        wanted.keep.mkdir(parents=True)
-    folder = (wanted.keep or Path(tempfile.mkdtemp(prefix="p2pfs-kills-"))).resolve()
-    print(f"kills: {wanted.rounds} rounds, seed {wanted.seed}, in {folder}", flush=True)
-    kills, problem, begin = Kills(folder, wanted.seed), "", time.monotonic()
+    if args.keep:
+        args.keep.mkdir(parents=True)
+    folder = (args.keep or Path(tempfile.mkdtemp(prefix="p2pfs-kills-"))).resolve()
+    print(f"kills: {args.rounds} rounds, seed {args.seed}, in {folder}", flush=True)
+    kills, problem, begin = Kills(folder, args.seed), "", time.monotonic()
     try:
-        kills.run(wanted.rounds, say_every=25)
+        kills.run(args.rounds, report_every=25)
     except Violation as violation:
         problem = str(violation)
     seconds = time.monotonic() - begin
     for what, count in kills.figures.items():
         print(f"  {what:<18} {count:>8}")
     print(f"  {'seconds':<18} {seconds:>8.0f}")
-    if wanted.json:
-        report = {"seed": wanted.seed, "seconds": seconds, "problem": problem, **kills.figures}
-        wanted.json.write_text(json.dumps(report, indent=1))
+    if args.json:
+        report = {"seed": args.seed, "seconds": seconds, "problem": problem, **kills.figures}
+        args.json.write_text(json.dumps(report, indent=1))
     if problem:
         print(f"BROKEN in round {kills.figures['rounds']}: {problem}\n"
-              f"evidence: {folder} (node-*.log, node-*/); again: python -m devtools.kills --seed={wanted.seed}")
+              f"evidence: {folder} (node-*.log, node-*/); again: python -m devtools.kills --seed={args.seed}")
         return 1
-    if not wanted.keep:
+    if not args.keep:
         shutil.rmtree(folder)
     print("all that was acknowledged is there")
     return 0

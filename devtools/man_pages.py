@@ -10,11 +10,11 @@ from pathlib import Path
 
 from p2pfs import daemon
 from p2pfs.cli import examples, grammar, help_pages
-from p2pfs.config import ROWS
+from p2pfs.config import ALL_OPTIONS
 from p2pfs.config.options import SECTIONS
 from p2pfs.version import VERSION
 
-RANKS = (
+PRECEDENCE = (
     "What is on the command line outranks the environment (P2PFS_NODE or P2PFS_CLUSTER, and P2PFS_TLS_DIR), which "
     "outranks this file. A comment stands on a line of its own, after # or ;."
 )
@@ -27,13 +27,13 @@ def cli() -> Iterator[str]:
     yield from verbatim("Synopsis", ["p2pfs-cli [OPTIONS] VERB ...", "p2pfs-cli help VERB"])
     yield ".SH VERBS"
     for verb in grammar.verbs():
-        lines = [line.removeprefix("[options] ").strip() for line in grammar.usages_of(verb)]
+        lines = [line.removeprefix("[options] ").strip() for line in grammar.verb_usages(verb)]
         yield from verbatim(verb, [re.sub(r"\n +", "\n    ", f"p2pfs-cli {line}") for line in lines], ".SS")
-        for name, description in help_pages.does(verb):
+        for name, description in help_pages.descriptions(verb):
             yield from text(description if name == verb else f"{name}: {description}")
         yield from verbatim("", examples.EXAMPLES[verb].splitlines())
-    for whose in ("all", "some"):
-        yield from terms(f"Options of {whose} verbs", grammar.entries(f"Options of {whose} verbs"))
+    for scope in ("all", "some"):
+        yield from terms(f"Options of {scope} verbs", grammar.entries(f"Options of {scope} verbs"))
     yield from verbatim("Names of what is stored", grammar.section("REF, ").splitlines())
     yield from verbatim("Exit status", grammar.section("Exit codes").splitlines())
 
@@ -43,11 +43,11 @@ def node() -> Iterator[str]:
     for block in daemon.USAGE.strip().split("\n\n")[1:]:
         title, _, rest = block.partition(":\n")
         if title in ("Options", "Signals"):
-            yield from terms(title, grammar.joined(rest))
+            yield from terms(title, grammar.split_entries(rest))
         elif rest and not title.startswith(" "):
             yield from verbatim({"Usage": "Synopsis"}.get(title, title), rest.splitlines())
         elif block.startswith("  "):
-            yield from terms("Verbs", grammar.joined(block))
+            yield from terms("Verbs", grammar.split_entries(block))
         else:
             yield f".SH {PARAGRAPHS[block.split()[0]]}"
             yield from text(block)
@@ -63,7 +63,7 @@ def node_ini() -> Iterator[str]:
     for section, cls in SECTIONS.items():
         yield f".SH [{section}]"
         yield from text(cls.__doc__ or "")
-        for row in ROWS.values():
+        for row in ALL_OPTIONS.values():
             if row.section == section:
                 default = row.default if isinstance(row.default, str) else row.default.shown
                 yield from term(row.key, row.help)
@@ -77,7 +77,7 @@ def client_ini() -> Iterator[str]:
     """client.ini(5)."""
     yield from verbatim("Files", ["$XDG_CONFIG_HOME/p2pfs/client.ini", "~/.config/p2pfs/client.ini"])
     yield ".SH DESCRIPTION"
-    yield from text(RANKS)
+    yield from text(PRECEDENCE)
     yield from verbatim("Example", grammar.section("~/.config/p2pfs/client.ini").splitlines())
 
 
@@ -130,8 +130,8 @@ def plain(line: str) -> str:
 
 def body(name: str) -> str:
     """Return a page without its .TH line."""
-    about, parts, further = PAGES[name]
-    lines = [".SH NAME", f"{plain(Path(name).stem)} \\- {plain(about)}", *parts(), ".SH SEE ALSO", plain(further)]
+    about, parts, see_also = PAGES[name]
+    lines = [".SH NAME", f"{plain(Path(name).stem)} \\- {plain(about)}", *parts(), ".SH SEE ALSO", plain(see_also)]
     return re.sub(r"(\.S[HS] .*\n)\.PP\n", r"\1", "\n".join(lines)) + "\n"
 
 

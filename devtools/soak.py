@@ -26,16 +26,16 @@ FILE_BYTES = 64 * MIB
 
 def user(cluster: Cluster, number: int, folder: Path, end: float, failures: list[str]) -> None:
     """Repeatedly store on one node, fetch from the next, and remove."""
-    here, there = cluster[number], cluster[(number + 1) % 3]
+    writer, reader = cluster[number], cluster[(number + 1) % 3]
     path = folder / f"file-{number}"
     while time.monotonic() < end and not failures:
         path.write_bytes(os.urandom(FILE_BYTES))
         try:
-            here.cli("store", str(path))
-            there.cli("get", "--force", path.name, "-o", str(path.with_suffix(".back")))
+            writer.cli("store", str(path))
+            reader.cli("get", "--force", path.name, "-o", str(path.with_suffix(".back")))
             if path.with_suffix(".back").read_bytes() != path.read_bytes():
-                failures.append(f"{there.name} returned wrong bytes for {path.name}")
-            here.cli("rm", path.name)
+                failures.append(f"{reader.name} returned wrong bytes for {path.name}")
+            writer.cli("rm", path.name)
         except (RuntimeError, OSError, subprocess.SubprocessError) as error:
             failures.append(str(error))
 

@@ -15,12 +15,12 @@ A = TypeVar("A")
 
 
 @dataclass(eq=False)
-class _Question(Generic[Q, A]):
+class _Request(Generic[Q, A]):
     """A request that is waiting for its result."""
 
     item: Q
     done: green.Event
-    answer: A | errors.P2pfsError | None = None
+    result: A | errors.P2pfsError | None = None
 
 
 class Batcher(Generic[Q, A]):
@@ -31,62 +31,63 @@ class Batcher(Generic[Q, A]):
     """
 
     def __init__(
-        self, group: green.Group, name: str, answer: Callable[[list[Q]], Sequence[A | errors.P2pfsError]],
-        most: int, at_once: int = 1, weigh: Callable[[Q], int] = lambda item: 1, worth: int = 1,
+        self, group: green.Group, name: str, handler: Callable[[list[Q]], Sequence[A | errors.P2pfsError]],
+        max_weight: int, concurrency: int = 1, weigh: Callable[[Q], int] = lambda item: 1, min_batch: int = 1,
     ) -> None:
         """`answer` takes a batch and returns one result per item, or raises a P2pfsError that fails them all.
 
-        A batch weighs at most `most`; a single heavier request is sent alone. Up to `at_once` batches are in flight,
-        and a concurrent batch starts only when `worth` requests are waiting. If `worth` is over 1, `answer` may run in
-        a caller's greenlet: it then needs its own deadline, and killing that caller fails the batch.
+        A batch weighs at most `max_weight`; a single heavier request is sent alone. Up to `concurrency` batches are in
+        flight, and a concurrent batch starts only when `min_batch` requests are waiting. If `min_batch` is over 1,
+        `answer` may run in a caller's greenlet: it then needs its own deadline, and killing that caller fails the
+        batch.
         """
         self._group = group
         self._name = name
-        self._answer = answer
-        self._most = most
-        self._at_once = at_once
+        self._handler = handler
+        self._max_weight = max_weight
+        self._concurrency = concurrency
         self._weigh = weigh
-        self._worth = worth
-        self._waiting: collections.deque[_Question[Q, A]] = collections.deque()
+        self._min_batch = min_batch
+        self._waiting: collections.deque[_Request[Q, A]] = collections.deque()
         self._running = 0
-        self._answered = 0
+        self._completed = 0
         """Number of completed batches."""
 
-    def ask(self, item: Q, wait_s: float) -> A:
+    def submit(self, item: Q, timeout_s: float) -> A:
         """Submit a request and return its result or raise its error.
 
-        Raises DeadlinePassed if no batch completes for `wait_s`.
+        Raises DeadlinePassed if no batch completes for `timeout_s`.
         """
-        question: _Question[Q, A] = _Question(item, green.Event())
-        self._waiting.append(question)
+        request: _Request[Q, A] = _Request(item, green.Event())
+        self._waiting.append(request)
         try:
-            if self._running < self._at_once and len(self._waiting) >= self._worth > 1:
-                self._carry()
+            if self._running < self._concurrency and len(self._waiting) >= self._min_batch > 1:
+                self._run_inline()
             elif self._is_due(self._running):
-                self._begin()
-            answered = -1
-            while not question.done.is_set() and answered != self._answered:  # keep waiting while batches complete
-                answered = self._answered
-                question.done.wait(wait_s)
+                self._start_worker()
+            completed = -1
+            while not request.done.is_set() and completed != self._completed:  # keep waiting while batches complete
+                completed = self._completed
+                request.done.wait(timeout_s)
         finally:
-            if not question.done.is_set():
+            if not request.done.is_set():
                 with contextlib.suppress(ValueError):  # it may be in flight
-                    self._waiting.remove(question)
-        if not question.done.is_set():
-            raise errors.DeadlinePassed(f"{self._name}: no answer within {wait_s:g} s")
-        if isinstance(question.answer, errors.P2pfsError):
-            raise question.answer
-        return cast(A, question.answer)
+                    self._waiting.remove(request)
+        if not request.done.is_set():
+            raise errors.DeadlinePassed(f"{self._name}: no answer within {timeout_s:g} s")
+        if isinstance(request.result, errors.P2pfsError):
+            raise request.result
+        return cast(A, request.result)
 
-    def _is_due(self, others: int) -> bool:
-        """Return whether a batch should start while `others` batches are in flight."""
-        return others < self._at_once and len(self._waiting) >= (self._worth if others else 1)
+    def _is_due(self, in_flight: int) -> bool:
+        """Return whether a batch should start while `in_flight` batches are in flight."""
+        return in_flight < self._concurrency and len(self._waiting) >= (self._min_batch if in_flight else 1)
 
-    def _begin(self) -> None:
+    def _start_worker(self) -> None:
         self._running += 1
         self._group.spawn(self._name, self._work)
 
-    def _carry(self) -> None:
+    def _run_inline(self) -> None:
         """Send a batch from the greenlet that filled it.
 
         A new greenlet would start only after every runnable caller had queued its request. The callers would stay in
@@ -94,55 +95,55 @@ class Batcher(Generic[Q, A]):
         """
         self._running += 1
         try:
-            self._answer_batch(self._next())
+            self._run_batch(self._next_batch())
         finally:
-            self._end()
+            self._batch_done()
 
-    def _end(self) -> None:
+    def _batch_done(self) -> None:
         self._running -= 1
         if self._is_due(self._running):
-            self._begin()
+            self._start_worker()
 
     def _work(self) -> None:
         try:
             while self._is_due(self._running - 1):
-                self._answer_batch(self._next())
+                self._run_batch(self._next_batch())
         except green.GreenletExit:
             while self._waiting:  # no worker will serve these
-                batch = self._next()
-                self._settle(batch, [self._interrupted()] * len(batch))
+                batch = self._next_batch()
+                self._resolve(batch, [self._interrupted()] * len(batch))
             raise
         finally:
-            self._end()  # an unexpected exception fails only its own batch
+            self._batch_done()  # an unexpected exception fails only its own batch
 
-    def _next(self) -> list[_Question[Q, A]]:
-        batch: list[_Question[Q, A]] = []
+    def _next_batch(self) -> list[_Request[Q, A]]:
+        batch: list[_Request[Q, A]] = []
         weight = 0
         while self._waiting:
             weight += self._weigh(self._waiting[0].item)
-            if batch and weight > self._most:
+            if batch and weight > self._max_weight:
                 break
             batch.append(self._waiting.popleft())
         return batch
 
-    def _answer_batch(self, batch: list[_Question[Q, A]]) -> None:
-        answers: Sequence[A | errors.P2pfsError] = [self._interrupted()] * len(batch)
+    def _run_batch(self, batch: list[_Request[Q, A]]) -> None:
+        results: Sequence[A | errors.P2pfsError] = [self._interrupted()] * len(batch)
         try:
-            answers = self._answer([question.item for question in batch])
+            results = self._handler([request.item for request in batch])
         except errors.P2pfsError as error:
-            answers = [error] * len(batch)
+            results = [error] * len(batch)
         except Exception as error:
-            answers = [errors.InternalError(f"{self._name}: {error!r}")] * len(batch)
+            results = [errors.InternalError(f"{self._name}: {error!r}")] * len(batch)
             raise
         finally:
-            self._answered += 1
-            self._settle(batch, answers)
+            self._completed += 1
+            self._resolve(batch, results)
 
     def _interrupted(self) -> errors.P2pfsError:
         return errors.Interrupted(f"{self._name} was stopped")
 
     @staticmethod
-    def _settle(batch: list[_Question[Q, A]], answers: Sequence[A | errors.P2pfsError]) -> None:
-        for question, answer in zip(batch, answers, strict=True):
-            question.answer = answer
-            question.done.set()
+    def _resolve(batch: list[_Request[Q, A]], results: Sequence[A | errors.P2pfsError]) -> None:
+        for request, result in zip(batch, results, strict=True):
+            request.result = result
+            request.done.set()

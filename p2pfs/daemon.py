@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Any
 import docopt
 
 from p2pfs import errors, green, logs, terminal
-from p2pfs.config import Config, load, new_secret, overruled, reloaded, to_ini
+from p2pfs.config import Config, load, merge_reloadable, new_secret, override_warnings, to_ini
 from p2pfs.core.auth.invitation import MAX_TEXT
 from p2pfs.systemd import Notifier
 from p2pfs.version import VERSION
@@ -34,7 +34,7 @@ log = logging.getLogger(__name__)
 
 GRACE_S = 10.0
 """How long in-flight requests may continue after SIGTERM."""
-STOP_S = 15.0
+STOP_TIMEOUT_S = 15.0
 """How long the rest of the shutdown may take before the process exits anyway."""
 
 USAGE = """\
@@ -101,29 +101,29 @@ use, a node that exists already, an invitation that is no longer valid); message
 
 MIN_SQLITE = (3, 34)
 """The version in RHEL 9."""
-DESCRIPTORS = 65536
-FOR_FILES = 400
+TARGET_OPEN_FILES = 65536
+RESERVED_FDS = 400
 """Descriptors needed besides connections when the limit is low: for blocks in transit and files passed by clients."""
 
 
 def main(argv: list[str] | None = None) -> int:
     """Run the command and return its exit code."""
     os.umask(0o077)
-    _fill_standard()
-    shown = io.StringIO()
+    _open_standard_fds()
+    captured = io.StringIO()
     try:
         try:
-            with contextlib.redirect_stdout(shown):
+            with contextlib.redirect_stdout(captured):
                 arguments = docopt.docopt(USAGE, argv, version=f"p2pfs-node {VERSION}")
         except docopt.DocoptExit as error:
             # Print only the usage: the rest of docopt's message quotes arguments, which may contain a secret.
             raise errors.UsageError(f"invalid arguments\n{error.usage.strip()}\nTry p2pfs-node --help.") from None
         except SystemExit:  # --help or --version
-            _tell(shown.getvalue())
+            _write_stdout(captured.getvalue())
             return 0
         return _command(arguments)
     except errors.P2pfsError as error:
-        print(logs.failure(f"p2pfs-node: error: {terminal.message(str(error))}"), file=sys.stderr)
+        print(logs.mark_as_error(f"p2pfs-node: error: {terminal.message(str(error))}"), file=sys.stderr)
         return error.exit_code
     except KeyboardInterrupt:
         return errors.Interrupted.exit_code
@@ -136,9 +136,9 @@ def _command(arguments: dict[str, Any]) -> int:
     if arguments["s3"]:
         _run_for_s3(arguments["--data"], overrides)
     elif arguments["init"] or arguments["join"]:
-        _tell("\n".join(_make(arguments, path or "node.ini", overrides)) + "\n")
+        _write_stdout("\n".join(_create_node(arguments, path or "node.ini", overrides)) + "\n")
     elif arguments["--new-secret"]:
-        _tell(new_secret() + "\n")
+        _write_stdout(new_secret() + "\n")
         print(
             "Save it where only the node's user can read it, the same on every node:\n"
             "  (umask 077; p2pfs-node --new-secret > secret)    and set cluster.secret_file",
@@ -146,33 +146,33 @@ def _command(arguments: dict[str, Any]) -> int:
         )
     elif arguments["--print-config"]:
         # Without a file or overrides, print the machine-independent defaults. This output is conf/node.ini.
-        is_plain = path is None and not overrides
-        _tell(to_ini(None if is_plain else load(path, overrides)))
+        is_default = path is None and not overrides
+        _write_stdout(to_ini(None if is_default else load(path, overrides)))
     elif arguments["--check-config"]:
         load(path, overrides)
-        for line in overruled(path, overrides):
+        for line in override_warnings(path, overrides):
             print(terminal.message(line), file=sys.stderr)
-        _tell(f"{path}: good\n")
+        _write_stdout(f"{path}: good\n")
     else:
         _run(path, overrides)
     return 0
 
 
-def _fill_standard() -> None:
+def _open_standard_fds() -> None:
     """Open /dev/null on any standard descriptor that is closed (`2>&-`).
 
     Otherwise the next file opened would get that number, and a library's message could be written into the catalog.
     """
-    for number in range(3):
+    for fd in range(3):
         try:
-            os.fstat(number)
+            os.fstat(fd)
         except OSError:
             os.open(os.devnull, os.O_RDWR)  # gets the lowest free number, which is this one
     if sys.stderr is None:
         sys.stderr = open(2, "w", closefd=False)  # noqa: SIM115 - for as long as the process lives
 
 
-def _tell(text: str) -> None:
+def _write_stdout(text: str) -> None:
     """Write to standard output and flush, so that failing to deliver a secret or token is reported."""
     if sys.stdout is None:
         raise errors.UsageError("standard output is closed; give it a file, a pipe or /dev/null")
@@ -188,7 +188,7 @@ def _tell(text: str) -> None:
         raise kind(f"standard output: {(error.strerror or str(error)).lower()}") from None
 
 
-def _make(arguments: dict[str, Any], path: str, options: list[str]) -> list[str]:
+def _create_node(arguments: dict[str, Any], path: str, options: list[str]) -> list[str]:
     if arguments["init"]:
         from p2pfs.setup.init import init
 
@@ -202,36 +202,36 @@ def _make(arguments: dict[str, Any], path: str, options: list[str]) -> list[str]
 def _run_for_s3(folder: str, overrides: list[str]) -> None:
     from p2pfs.setup import s3
 
-    wanted = s3.take_wanted(os.environ)
-    path = s3.settle(folder, overrides)
+    requested = s3.pop_settings(os.environ)
+    path = s3.ensure_node(folder, overrides)
 
-    def greet(node: Node) -> None:
+    def on_ready(node: Node) -> None:
         try:
-            key = s3.open_shop(node.config, wanted)
+            key = s3.provision(node.config, requested)
         except errors.P2pfsError as error:
             log.error("cannot set up the S3 access key and buckets: %s", error)
             return
-        door = node.services.s3_gateway
-        if not door.url:
-            log.error("S3 clients are not served: %s", door.why_closed)
+        gateway = node.services.s3_gateway
+        if not gateway.url:
+            log.error("S3 clients are not served: %s", gateway.closed_reason)
             return
         with contextlib.suppress(errors.P2pfsError):  # standard output may have been closed on purpose
-            _tell(s3.greeting(door.url, key, sys.stdout is not None and sys.stdout.isatty()))
+            _write_stdout(s3.format_credentials(gateway.url, key, sys.stdout is not None and sys.stdout.isatty()))
 
-    _run(path, overrides, greet)
+    _run(path, overrides, on_ready)
 
 
-def _run(path: str, overrides: list[str], greet: Callable[[Node], None] = lambda node: None) -> None:
+def _run(path: str, overrides: list[str], on_ready: Callable[[Node], None] = lambda node: None) -> None:
     config = load(path, overrides)
     logs.set_up(config.log.level, config.log.format)
-    for line in overruled(path, overrides):
+    for line in override_warnings(path, overrides):
         log.warning("%s", line)
     green.check_patched()
     _check_sqlite()
-    _allow_descriptors(config.node.max_connections)
+    _raise_fd_limit(config.node.max_connections)
     from p2pfs.node.node import Node  # imported late: other modes start faster and need no patching
 
-    Daemon(Node(config), config, lambda: load(path, overrides), Notifier(), greet).run()
+    Daemon(Node(config), config, lambda: load(path, overrides), Notifier(), on_ready).run()
 
 
 def _check_sqlite() -> None:
@@ -245,34 +245,34 @@ def _check_sqlite() -> None:
         )
 
 
-def _allow_descriptors(connections: int) -> None:
+def _raise_fd_limit(connections: int) -> None:
     """Raise the open file limit: connections and incoming small blocks need more than the usual 1024."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     with contextlib.suppress(OSError, ValueError):
-        resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, min(hard, DESCRIPTORS)), hard))
-    least, most = connections + FOR_FILES, resource.getrlimit(resource.RLIMIT_NOFILE)[0]
-    if most < least:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, min(hard, TARGET_OPEN_FILES)), hard))
+    needed, limit = connections + RESERVED_FDS, resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+    if limit < needed:
         log.warning("only %d files may be open, and up to %d are needed: raise the limit (LimitNOFILE, ulimit -n), or "
-                    "lower [node] max_connections", most, least)
+                    "lower [node] max_connections", limit, needed)
 
 
 class Daemon:
     """Runs a node in this process: startup, systemd notifications, watchdog, reload and shutdown.
 
-    `read_config` returns the current configuration on SIGHUP. `greet` is called when the node is ready.
+    `read_config` returns the current configuration on SIGHUP. `on_ready` is called when the node is ready.
     """
 
     def __init__(
         self, node: Node, config: Config, read_config: Callable[[], Config], notifier: Notifier,
-        greet: Callable[[Node], None] = lambda node: None,
+        on_ready: Callable[[Node], None] = lambda node: None,
     ) -> None:
         self._node = node
         self._config = config
         self._read_config = read_config
         self._notifier = notifier
-        self._greet = greet
+        self._on_ready = on_ready
         self._group = green.Group("daemon")
-        self._stops_asked = 0
+        self._stop_requests = 0
         self._is_stopping = False
         self._stopped = green.Event()
 
@@ -285,8 +285,8 @@ class Daemon:
         gc.enable()
         self._node.start()
         try:
-            for number in (signal.SIGTERM, signal.SIGINT):
-                green.on_signal(number, self._ask_to_stop)
+            for signum in (signal.SIGTERM, signal.SIGINT):
+                green.on_signal(signum, self._request_stop)
             green.on_signal(signal.SIGHUP, self._reload)
             green.on_signal(signal.SIGUSR1, self._dump)
             self._feed_watchdog()
@@ -294,7 +294,7 @@ class Daemon:
                 "address": self._node.address, "control": self._node.control_path, "id": self._node.identity.id,
             })
             self._notifier.ready(self._status)
-            self._group.spawn("greet", self._greet, self._node)
+            self._group.spawn("greet", self._on_ready, self._node)
             self._node.wait()
         finally:
             self._stop()
@@ -319,13 +319,13 @@ class Daemon:
 
     # --- signal handlers: each runs in its own greenlet ---------------------------------------------------
 
-    def _ask_to_stop(self) -> None:
-        self._stops_asked += 1
-        if self._stops_asked == 1:
+    def _request_stop(self) -> None:
+        self._stop_requests += 1
+        if self._stop_requests == 1:
             log.info("stopping: waiting up to %g s for requests in flight", GRACE_S)
             self._notifier.stopping("finishing the requests in flight")
             self._group.spawn("drain", self._drain)
-        elif self._stops_asked == 2:
+        elif self._stop_requests == 2:
             log.warning("second signal: stopping at once")
             self._stop()
         else:
@@ -341,40 +341,40 @@ class Daemon:
     def _stop(self) -> None:
         """Stop the node; later callers wait for the first. After STOP_S the process exits anyway."""
         if self._is_stopping:
-            self._stopped.wait(STOP_S)
+            self._stopped.wait(STOP_TIMEOUT_S)
             return
         self._is_stopping = True
-        patience = green.Group("patience")
-        patience.spawn("stop", self._give_up)
+        timer = green.Group("patience")
+        timer.spawn("stop", self._exit_after_timeout)
         try:
             self._node.stop()
         finally:
-            patience.close()
+            timer.close()
             self._stopped.set()
 
     @staticmethod
-    def _give_up() -> None:
+    def _exit_after_timeout() -> None:
         """Exit if the shutdown hangs, because an unresponsive disk would block it forever."""
-        green.sleep(STOP_S)
-        log.error("shutdown took over %g s: exiting now; acknowledged writes are on disk", STOP_S)
+        green.sleep(STOP_TIMEOUT_S)
+        log.error("shutdown took over %g s: exiting now; acknowledged writes are on disk", STOP_TIMEOUT_S)
         os._exit(1)
 
     def _reload(self) -> None:
-        if self._stops_asked:
+        if self._stop_requests:
             return
         self._notifier.reloading()
         try:
-            config, applied, waiting = reloaded(self._config, green.run_once("reload", self._read_config))
+            config, applied, need_restart = merge_reloadable(self._config, green.run_once("reload", self._read_config))
             self._node.reload(config)
         except errors.P2pfsError as error:
             log.error("configuration not reloaded, the old one stays: %s", error)
         else:
             self._config = config
             logs.set_up(config.log.level, config.log.format)
-            for row in applied:
-                log.info("%s is now %s", row.name, row.kind.show(config.value(row)))
-            for row in waiting:
-                log.warning("%s changed in the configuration and needs a restart", row.name)
+            for option in applied:
+                log.info("%s is now %s", option.name, option.kind.show(config.value(option)))
+            for option in need_restart:
+                log.warning("%s changed in the configuration and needs a restart", option.name)
             log.info("configuration reloaded")
         finally:
             self._notifier.ready(self._status)

@@ -192,14 +192,14 @@ class Interrupted(P2pfsError):
     is_fatal = True
 
 
-def _all(base: type[P2pfsError]) -> list[type[P2pfsError]]:
-    found = []
+def _subclasses(base: type[P2pfsError]) -> list[type[P2pfsError]]:
+    classes = []
     for child in base.__subclasses__():
-        found += [child, *_all(child)]
-    return found
+        classes += [child, *_subclasses(child)]
+    return classes
 
 
-BY_TOKEN: dict[str, type[P2pfsError]] = {cls.token: cls for cls in _all(P2pfsError)}
+BY_TOKEN: dict[str, type[P2pfsError]] = {cls.token: cls for cls in _subclasses(P2pfsError)}
 """Maps wire tokens to classes, so that a client can re-raise the error that the server sent."""
 
 

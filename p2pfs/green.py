@@ -58,7 +58,7 @@ RECOVERY_S = 10.0
 It must also run twice as long as it did before its last failure. One successful step is not enough, because it may have
 had nothing to do.
 """
-FORGET_S = 300.0
+FAILURE_RESET_S = 300.0
 """After a worker has run for this long, its earlier failures no longer count."""
 
 
@@ -68,24 +68,24 @@ def check_patched() -> None:
         raise errors.InternalError("the standard library is not patched for gevent; start with bin/p2pfs-node")
 
 
-def deadline(seconds: float, what: str) -> contextlib.AbstractContextManager[None]:
+def deadline(seconds: float, operation: str) -> contextlib.AbstractContextManager[None]:
     """Return a context manager that raises DeadlinePassed("what ...") if its block runs longer than `seconds`.
 
     Use it only around waits. A connection that is in use when it fires is out of sync, so the pools
     (`node/members/connection_pool.py`) discard a connection on any exception.
     """
-    return _deadline(seconds, what)
+    return _deadline(seconds, operation)
 
 
 @contextlib.contextmanager
-def _deadline(seconds: float, what: str) -> Iterator[None]:
+def _deadline(seconds: float, operation: str) -> Iterator[None]:
     timeout = gevent.Timeout.start_new(seconds)
     try:
         yield
     except gevent.Timeout as fired:
         if fired is not timeout:
             raise
-        raise errors.DeadlinePassed(f"{what} did not end within {seconds:g} s") from None
+        raise errors.DeadlinePassed(f"{operation} timed out after {seconds:g} s") from None
     finally:
         timeout.close()
 
@@ -117,12 +117,12 @@ class Group:
                 self._on_failure(name, error)
             return None
 
-    def loop(self, name: str, step: Callable[[], float], first_s: float = 0.0) -> Greenlet:
+    def loop(self, name: str, step: Callable[[], float], delay_s: float = 0.0) -> Greenlet:
         """Call `step` forever; it returns the seconds until its next call.
 
         If it raises, the error is logged and counted, and it is retried after a backoff. See `failing_workers`.
         """
-        return self.spawn(name, _Worker(f"{self.name}/{name}").loop, step, first_s)
+        return self.spawn(name, _Worker(f"{self.name}/{name}").loop, step, delay_s)
 
     def supervise(self, name: str, fn: Callable[..., object], *args: Any) -> Greenlet:
         """Run `fn(*args)`, which has its own loop, until it returns. If it raises, restart it as `loop` does."""
@@ -154,7 +154,7 @@ class FailingWorker(NamedTuple):
 
 def failing_workers() -> list[FailingWorker]:
     """Return this process's workers that have failed FAILING_AFTER times and have not recovered."""
-    return sorted(FailingWorker(it.name, it.error) for it in _workers if it.is_failing)
+    return sorted(FailingWorker(worker.name, worker.error) for worker in _workers if worker.is_failing)
 
 
 class _Worker:
@@ -164,37 +164,37 @@ class _Worker:
         self.name = name
         self.error = ""
         self._failures = 0
-        self._works_since = math.inf
-        self._last_worked_s = 0.0
+        self._running_since = math.inf
+        self._last_uptime_s = 0.0
         self._backoff_s = 0.0
 
     @property
     def is_failing(self) -> bool:
         """Whether the worker has failed too often and has not recovered."""
-        recovery_s = min(max(RECOVERY_S, 2 * self._last_worked_s), FORGET_S)
-        return self._failures >= FAILING_AFTER and time.monotonic() - self._works_since < recovery_s
+        recovery_s = min(max(RECOVERY_S, 2 * self._last_uptime_s), FAILURE_RESET_S)
+        return self._failures >= FAILING_AFTER and time.monotonic() - self._running_since < recovery_s
 
-    def loop(self, step: Callable[[], float], first_s: float) -> None:
+    def loop(self, step: Callable[[], float], delay_s: float) -> None:
         """See `Group.loop`."""
         def steps() -> None:
             while True:
                 pause_s = step()
-                self._works()
+                self._mark_running()
                 sleep(pause_s)
 
-        sleep(first_s)
+        sleep(delay_s)
         self._restart(steps)
 
     def supervise(self, fn: Callable[[], object]) -> None:
         """See `Group.supervise`."""
         def run() -> None:
-            self._works()
+            self._mark_running()
             fn()
 
         self._restart(run)
 
-    def _works(self) -> None:
-        self._works_since = min(self._works_since, time.monotonic())
+    def _mark_running(self) -> None:
+        self._running_since = min(self._running_since, time.monotonic())
 
     def _restart(self, run: Callable[[], None]) -> None:
         _workers.add(self)
@@ -205,16 +205,16 @@ class _Worker:
                 except GreenletExit:
                     raise
                 except BaseException as error:  # noqa: BLE001  # a stray gevent.Timeout is no Exception
-                    self._record(error)
+                    self._record_failure(error)
                 sleep(self._backoff_s)
         finally:
             _workers.remove(self)
 
-    def _record(self, error: BaseException) -> None:
-        worked_s = self._last_worked_s = max(0.0, time.monotonic() - self._works_since)
-        self._works_since = math.inf
-        self._failures = 1 if worked_s >= FORGET_S else self._failures + 1
-        self._backoff_s = BACKOFF_S if worked_s >= RECOVERY_S else min(2 * self._backoff_s or BACKOFF_S, MAX_BACKOFF_S)
+    def _record_failure(self, error: BaseException) -> None:
+        uptime_s = self._last_uptime_s = max(0.0, time.monotonic() - self._running_since)
+        self._running_since = math.inf
+        self._failures = 1 if uptime_s >= FAILURE_RESET_S else self._failures + 1
+        self._backoff_s = BACKOFF_S if uptime_s >= RECOVERY_S else min(2 * self._backoff_s or BACKOFF_S, MAX_BACKOFF_S)
         metrics.GREENLET_FAILURES.inc()
         if isinstance(error, errors.P2pfsError):
             self.error = str(error)
@@ -227,7 +227,7 @@ class _Worker:
 _workers: set[_Worker] = set()
 
 
-def end_all(greenlets: Iterable[Greenlet]) -> None:
+def kill_all(greenlets: Iterable[Greenlet]) -> None:
     """Kill the greenlets and wait until they, and their native jobs, have finished."""
     gevent.killall([greenlet for greenlet in greenlets if not greenlet.dead])
 
@@ -242,9 +242,9 @@ class NativePool:
     def __init__(self, name: str, size: int) -> None:
         self.name = name
         self._jobs: _queue.SimpleQueue[_Job | None] = _queue.SimpleQueue()  # at most one entry per caller
-        self._ended: collections.deque[_Job] = collections.deque()  # likewise
-        self._bell = gevent.get_hub().loop.async_()
-        self._bell.start(self._tell)
+        self._finished: collections.deque[_Job] = collections.deque()  # likewise
+        self._wakeup = gevent.get_hub().loop.async_()
+        self._wakeup.start(self._wake_callers)
         self._threads = [
             threading.Thread(target=self._work, name=f"{name}-{number}", daemon=True) for number in range(size)
         ]
@@ -268,14 +268,14 @@ class NativePool:
     def _work(self) -> None:
         while (job := self._jobs.get()) is not None:
             job.run()
-            self._ended.append(job)
-            self._bell.send()
+            self._finished.append(job)
+            self._wakeup.send()
             del job  # an idle thread must not keep the result alive
 
-    def _tell(self) -> None:
+    def _wake_callers(self) -> None:
         """Wake the callers of finished jobs. Runs on the hub."""
-        while self._ended:
-            self._ended.popleft().tell()
+        while self._finished:
+            self._finished.popleft().wake()
 
     def close(self) -> None:
         """Finish the submitted jobs and stop the threads. The pool must not be used afterwards."""
@@ -283,7 +283,7 @@ class NativePool:
             self._jobs.put(None)
         while any(thread.is_alive() for thread in self._threads):
             sleep(0.001)
-        self._bell.close()
+        self._wakeup.close()
 
 
 def run_once(name: str, fn: Callable[[], T]) -> T:
@@ -298,12 +298,12 @@ def run_once(name: str, fn: Callable[[], T]) -> T:
 class _Job:
     """One call in a native thread, and the greenlet that waits for it."""
 
-    __slots__ = ("_call", "_error", "_is_over", "_value", "_waiter")
+    __slots__ = ("_call", "_error", "_is_done", "_value", "_waiter")
 
     def __init__(self, call: Callable[[], Any]) -> None:
         self._call = call
         self._waiter = gevent.hub.Waiter()  # type: ignore[var-annotated]
-        self._is_over = False
+        self._is_done = False
         self._value: Any = None
         self._error: BaseException | None = None
 
@@ -315,9 +315,9 @@ class _Job:
             self._error = error
         del self._call  # releases the caller's buffer
 
-    def tell(self) -> None:
+    def wake(self) -> None:
         """Wake the caller. Runs on the hub after the call."""
-        self._is_over = True
+        self._is_done = True
         self._waiter.switch(None)
 
     def result(self) -> Any:
@@ -325,7 +325,7 @@ class _Job:
         try:
             self._waiter.get()
         except BaseException:
-            while not self._is_over:
+            while not self._is_done:
                 with contextlib.suppress(GreenletExit, gevent.Timeout):
                     self._waiter.get()
             raise
@@ -373,7 +373,7 @@ def race(
                 done, value = results.get(timeout=max(0.0, min(hedge_s() if more else left_s, left_s)))
             except gevent.queue.Empty:
                 if time.monotonic() >= end:
-                    raise errors.DeadlinePassed(f"{name} did not end within {total_s:g} s") from None
+                    raise errors.DeadlinePassed(f"{name} timed out after {total_s:g} s") from None
                 more = start()
                 continue
             if done:
@@ -383,7 +383,7 @@ def race(
             more = start() or more
         raise failed
     finally:
-        end_all(running)
+        kill_all(running)
 
 
 def _attempt(name: str, runner: Callable[[], T], results: gevent.queue.Queue[tuple[bool, Any]]) -> None:
@@ -396,9 +396,9 @@ def _attempt(name: str, runner: Callable[[], T], results: gevent.queue.Queue[tup
         results.put((False, errors.InternalError(f"{name}: {error!r}")))
 
 
-def on_signal(number: int, fn: Callable[[], None]) -> None:
+def on_signal(signum: int, fn: Callable[[], None]) -> None:
     """Call `fn` in a new greenlet when the signal arrives."""
-    gevent.hub.signal(number, fn)
+    gevent.hub.signal(signum, fn)
 
 
 def dump() -> str:

@@ -15,15 +15,15 @@ from typing import NamedTuple, TypeVar
 from p2pfs import errors
 
 T = TypeVar("T")
-Known = Mapping[str, Collection[str]]
+KnownKeys = Mapping[str, Collection[str]]
 """The valid keys of each section. `cluster NAME` matches [cluster work], [cluster home] and so on."""
 
 _SETTING = re.compile(r"([^=:]*)[=:](.*)")
 QUOTES = ('""', "''", "“”", "„“", "\u2018\u2019", "«»")
 _COMMENT = re.compile(r"\s[#;]")
-_ALONE = "a comment needs a line of its own; after a value it is part of the value"
-_SLIPS = (
-    (_COMMENT, _ALONE),
+_INLINE_COMMENT_HINT = "a comment needs a line of its own; after a value it is part of the value"
+_PATH_MISTAKES = (
+    (_COMMENT, _INLINE_COMMENT_HINT),
     # A placeholder that a shell, systemd, configparser, a template or the reader of a manual should have replaced.
     (re.compile(r"(?:^|/)(\$\w{1,24}|\$?\{[^/]{1,24}\}|%\w|%\(\w{1,24}\)s|<[^/]{1,24}>)(?=/|$)"),
      "{} is not expanded here; use ~ for the home directory, or an absolute path"),
@@ -37,12 +37,12 @@ class Setting(NamedTuple):
     """The raw text of a value and its location."""
 
     text: str
-    place: str
+    location: str
 
 
 # --- the file ----------------------------------------------------------------------------------------
 
-def decode(data: bytes, what: str, path: str) -> str:
+def decode(data: bytes, description: str, path: str) -> str:
     """Decode a file as UTF-8, or as UTF-16 with a byte-order mark, and normalize line endings. Raises ConfigError.
 
     Code pages are not guessed, because a wrong guess would corrupt a directory name.
@@ -53,14 +53,14 @@ def decode(data: bytes, what: str, path: str) -> str:
     except UnicodeDecodeError as error:
         line = data.count(b"\n", 0, error.start) + 1
         raise errors.ConfigError(
-            f"the {what} {path} is not UTF-8 text (byte {error.start}, in line {line}); save it as UTF-8"
+            f"the {description} {path} is not UTF-8 text (byte {error.start}, in line {line}); save it as UTF-8"
         ) from None
     if "\0" in text:  # UTF-16 without a byte-order mark, or damage from a power loss
-        raise errors.ConfigError(f"the {what} {path} has zero bytes in it; save it as UTF-8")
+        raise errors.ConfigError(f"the {description} {path} has zero bytes in it; save it as UTF-8")
     return text.replace("\r\n", "\n").replace("\r", "\n")
 
 
-def parse(text: str, path: str, known: Known) -> dict[str, Setting]:
+def parse(text: str, path: str, known: KnownKeys) -> dict[str, Setting]:
     """Return a file's settings by `section.key`. `path` is used in messages. Raises ConfigError.
 
     The syntax is that of `configparser`, which takes quadratic time on some files: `[section]`, `key = value` or `key:
@@ -68,72 +68,72 @@ def parse(text: str, path: str, known: Known) -> dict[str, Setting]:
     across comments and blank lines.
     """
     values: dict[str, list[str]] = {}
-    places: dict[str, str] = {}
+    locations: dict[str, str] = {}
     sections: set[str] = set()
     section = name = ""
     depth = 0
     for number, line in enumerate(text.split("\n"), 1):
-        content, place = line.strip(), f"{path} line {number}"
+        content, location = line.strip(), f"{path} line {number}"
         indent = len(line) - len(line.lstrip())
         if not content or content[0] in "#;":
             continue
         if name and indent > depth:
             values[name].append(content)
         elif match := re.match(r"\[(.+)\]", content):
-            section, name = _section(match[1], sections, place, known), ""
+            section, name = _section(match[1], sections, location, known), ""
         else:
             key, value = match.groups() if (match := _SETTING.match(content)) else ("", "")
-            name, depth = _name(section, key.strip().lower(), values, place, known), indent
-            values[name], places[name] = [value.strip()], place
-    return {name: Setting("\n".join(lines), places[name]) for name, lines in values.items()}
+            name, depth = _name(section, key.strip().lower(), values, location, known), indent
+            values[name], locations[name] = [value.strip()], location
+    return {name: Setting("\n".join(lines), locations[name]) for name, lines in values.items()}
 
 
-def _section(section: str, sections: set[str], place: str, known: Known) -> str:
+def _section(section: str, sections: set[str], location: str, known: KnownKeys) -> str:
     section = " ".join(section.split())
     if section in sections:
-        raise errors.ConfigError(f"{place}: [{section}] appears twice")
+        raise errors.ConfigError(f"{location}: [{section}] appears twice")
     if _kind(section, known) not in known:
-        raise errors.ConfigError(f"{place}: there is no section [{section[:40]}]{nearest(section, known)}")
+        raise errors.ConfigError(f"{location}: there is no section [{section[:40]}]{did_you_mean(section, known)}")
     sections.add(section)
     return section
 
 
-def _kind(section: str, known: Known) -> str:
+def _kind(section: str, known: KnownKeys) -> str:
     """Return the key under which `known` lists a section."""
     word, _, name = section.partition(" ")
     named = f"{word} NAME"
     return named if name and named in known else section
 
 
-def _name(section: str, key: str, given: Collection[str], place: str, known: Known) -> str:
+def _name(section: str, key: str, seen: Collection[str], location: str, known: KnownKeys) -> str:
     if not section:
-        raise errors.ConfigError(f"{place}: this line comes before the first [section]")
+        raise errors.ConfigError(f"{location}: this line comes before the first [section]")
     if not key:
         # Do not quote the line, which may be a secret.
-        raise errors.ConfigError(f"{place}: neither a [section] nor key = value")
-    check_key(section, key, place, known)
+        raise errors.ConfigError(f"{location}: neither a [section] nor key = value")
+    check_key(section, key, location, known)
     name = f"{section}.{key}"
-    if name in given:
-        raise errors.ConfigError(f"{place}: {key} appears twice in [{section}]")
+    if name in seen:
+        raise errors.ConfigError(f"{location}: {key} appears twice in [{section}]")
     return name
 
 
-def check_key(section: str, key: str, place: str, known: Known) -> None:
+def check_key(section: str, key: str, location: str, known: KnownKeys) -> None:
     """Raise ConfigError, with a suggestion, if the section has no such key."""
     keys = known[_kind(section, known)]
     if key not in keys:
-        elsewhere = [f"[{other}] {key}" for other, theirs in known.items() if key in theirs]
-        hint = f"; did you mean {elsewhere[0]}?" if elsewhere else nearest(key, keys)
-        raise errors.ConfigError(f"{place}: [{section}] has no option {key[:40]}{hint}")
+        elsewhere = [f"[{other}] {key}" for other, other_keys in known.items() if key in other_keys]
+        hint = f"; did you mean {elsewhere[0]}?" if elsewhere else did_you_mean(key, keys)
+        raise errors.ConfigError(f"{location}: [{section}] has no option {key[:40]}{hint}")
 
 
-def nearest(wrong: str, known: Iterable[str]) -> str:
+def did_you_mean(name: str, known: Iterable[str]) -> str:
     """Return a message suffix that suggests the closest known name, or lists them all."""
     import difflib  # imported late, since most files are valid
 
     names = list(known)
-    found = difflib.get_close_matches(wrong, names, n=1, cutoff=0.5)
-    return f"; did you mean {found[0]}?" if found else f"; there are {', '.join(names)}"
+    matches = difflib.get_close_matches(name, names, n=1, cutoff=0.5)
+    return f"; did you mean {matches[0]}?" if matches else f"; there are {', '.join(names)}"
 
 
 # --- values ------------------------------------------------------------------------------------------
@@ -147,7 +147,7 @@ def read_value(text: str, parse: Callable[[str], T]) -> T:
         if text[:1] + text[-1:] in QUOTES and len(text) > 1:
             return parse(text[1:-1])
         if _COMMENT.search(text):
-            raise errors.UsageError(_ALONE) from None
+            raise errors.UsageError(_INLINE_COMMENT_HINT) from None
         raise
 
 
@@ -163,10 +163,10 @@ def read_path(text: str) -> str:
         raise errors.UsageError("the leading ~ names no user with a home directory; use an absolute path")
     if text[:1] + text[-1:] in QUOTES and not os.path.lexists(path):
         raise errors.UsageError("write the path without quotes")
-    for slip, right in _SLIPS:
-        found = slip.search(path)
-        if found and not os.path.lexists(path[: (path + "/").index("/", found.end())]):
-            raise errors.UsageError(right.format(found[0].strip("/")))
+    for pattern, advice in _PATH_MISTAKES:
+        match = pattern.search(path)
+        if match and not os.path.lexists(path[: (path + "/").index("/", match.end())]):
+            raise errors.UsageError(advice.format(match[0].strip("/")))
     return absolute(path)
 
 

@@ -15,7 +15,7 @@ import time
 from collections.abc import Mapping
 from typing import IO, Any
 
-_NO_EXTRAS = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime", "taskName"}
+_STANDARD_FIELDS = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime", "taskName"}
 _PRIORITIES = ((logging.CRITICAL, 2), (logging.ERROR, 3), (logging.WARNING, 4), (logging.INFO, 6), (logging.DEBUG, 7))
 
 
@@ -42,7 +42,7 @@ def is_journal(stream: IO[str], environ: Mapping[str, str]) -> bool:
 
 
 def _extras(record: logging.LogRecord) -> dict[str, Any]:
-    return {key: value for key, value in vars(record).items() if key not in _NO_EXTRAS}
+    return {key: value for key, value in vars(record).items() if key not in _STANDARD_FIELDS}
 
 
 def _time(record: logging.LogRecord) -> str:
@@ -106,14 +106,14 @@ class JournalFormatter(logging.Formatter):
 
     def format(self, record: logging.LogRecord) -> str:
         """Return all lines of the record, each with its prefix."""
-        return _marked(self._formatter.format(record), record.levelno)
+        return _with_priority(self._formatter.format(record), record.levelno)
 
 
-def _marked(text: str, level: int) -> str:
-    priority = next((number for least, number in _PRIORITIES if level >= least), 7)
+def _with_priority(text: str, level: int) -> str:
+    priority = next((number for min_level, number in _PRIORITIES if level >= min_level), 7)
     return "\n".join(f"<{priority}>{line}" for line in text.split("\n"))
 
 
-def failure(text: str) -> str:
+def mark_as_error(text: str) -> str:
     """Add the error priority to a command's message if standard error goes to the journal, as under a timer."""
-    return _marked(text, logging.ERROR) if is_journal(sys.stderr, os.environ) else text
+    return _with_priority(text, logging.ERROR) if is_journal(sys.stderr, os.environ) else text

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 if TYPE_CHECKING:
     from prometheus_client.core import Metric as Family
 
-UP_TO_S = (0.001, 0.005, 0.025, 0.1, 0.5, 2.5, 10.0, 60.0)
+LATENCY_BUCKETS_S = (0.001, 0.005, 0.025, 0.1, 0.5, 2.5, 10.0, 60.0)
 """Histogram buckets of `request_seconds`, ranging from a cached block to a file of several gigabytes."""
 
 
@@ -41,31 +41,31 @@ class Number:
         self.value = value
 
 
-class Durations:
+class Histogram:
     """A histogram of durations."""
 
-    __slots__ = ("_up_to_s", "counts", "seconds")
+    __slots__ = ("_bounds_s", "counts", "seconds")
 
-    def __init__(self, up_to_s: Sequence[float] = UP_TO_S) -> None:
-        self._up_to_s = up_to_s
+    def __init__(self, bounds_s: Sequence[float] = LATENCY_BUCKETS_S) -> None:
+        self._bounds_s = bounds_s
         self.seconds = 0.0
-        self.counts = [0] * (len(up_to_s) + 1)
+        self.counts = [0] * (len(bounds_s) + 1)
 
     def observe(self, seconds: float) -> None:
         """Record one duration."""
         self.seconds += seconds
-        self.counts[bisect.bisect_left(self._up_to_s, seconds)] += 1
+        self.counts[bisect.bisect_left(self._bounds_s, seconds)] += 1
 
     def buckets(self) -> list[tuple[str, float]]:
         """Return cumulative bucket counts, as Prometheus expects."""
-        return list(zip([*map(str, self._up_to_s), "+Inf"], itertools.accumulate(self.counts), strict=True))
+        return list(zip([*map(str, self._bounds_s), "+Inf"], itertools.accumulate(self.counts), strict=True))
 
 
 Labels = tuple[str, ...]
-Samples = Iterable[tuple[Labels, float | Durations]]
+Samples = Iterable[tuple[Labels, float | Histogram]]
 
 
-class Row(NamedTuple):
+class MetricInfo(NamedTuple):
     """A metric's name, type, label names and help text."""
 
     name: str
@@ -77,31 +77,31 @@ class Row(NamedTuple):
 class Metric(Number):
     """A counter or gauge: a single value if it has no labels, otherwise one value per label set."""
 
-    def __init__(self, row: Row) -> None:
+    def __init__(self, row: MetricInfo) -> None:
         super().__init__()
         self.row = row
         self._by_labels: dict[Labels, Number] = {} if row.labels else {(): self}
 
     def labels(self, *values: str) -> Number:
         """Return the value for these labels, creating it if necessary."""
-        found = self._by_labels.get(values)
-        if found is None:
-            found = self._by_labels[values] = Number()
-        return found
+        number = self._by_labels.get(values)
+        if number is None:
+            number = self._by_labels[values] = Number()
+        return number
 
     def samples(self) -> Samples:
         """Return each label set with its value."""
         return [(labels, number.value) for labels, number in self._by_labels.items()]
 
 
-class View(NamedTuple):
+class DerivedMetric(NamedTuple):
     """A metric whose samples are computed from values kept elsewhere."""
 
-    row: Row
+    row: MetricInfo
     samples: Callable[[], Samples]
 
 
-class Traffic(Durations):
+class RequestStats(Histogram):
     """Request durations and byte counts since startup, for one kind of caller and one verb."""
 
     __slots__ = ("received_bytes", "sent_bytes")
@@ -112,34 +112,38 @@ class Traffic(Durations):
         self.sent_bytes = 0
 
 
-_traffic: dict[tuple[str, str], Traffic] = {}
+_traffic: dict[tuple[str, str], RequestStats] = {}
 
 
-def traffic(door: str, verb: str) -> Traffic:
-    """Return the statistics for a kind of caller (`door`, see `tls.Party`) and a verb of `core/protocol/wire.py`."""
-    found = _traffic.get((door, verb))
-    if found is None:
-        found = _traffic[door, verb] = Traffic()
-    return found
+def traffic(listener: str, verb: str) -> RequestStats:
+    """Return the statistics for a kind of caller (`listener`, see `tls.PeerIdentity`) and a verb of
+    `core/protocol/wire.py`.
+    """
+    stats = _traffic.get((listener, verb))
+    if stats is None:
+        stats = _traffic[listener, verb] = RequestStats()
+    return stats
 
 
-def all_traffic() -> list[tuple[tuple[str, str], Traffic]]:
+def all_traffic() -> list[tuple[tuple[str, str], RequestStats]]:
     """Return the statistics of all requests, by kind of caller and verb."""
     return list(_traffic.items())
 
 
 def _counter(name: str, help: str, *labels: str) -> Metric:
-    return Metric(Row(f"p2pfs_{name}", "counter", labels, help))
+    return Metric(MetricInfo(f"p2pfs_{name}", "counter", labels, help))
 
 
 def _gauge(name: str, help: str, *labels: str) -> Metric:
-    return Metric(Row(f"p2pfs_{name}", "gauge", labels, help))
+    return Metric(MetricInfo(f"p2pfs_{name}", "gauge", labels, help))
 
 
-def _of_requests(name: str, type: str, help: str, read: Callable[[Traffic], float | Durations]) -> View:
-    return View(
-        Row(f"p2pfs_{name}", type, ("door", "verb"), help),
-        lambda: [(labels, read(found)) for labels, found in sorted(_traffic.items())],
+def _request_metric(
+    name: str, type: str, help: str, read: Callable[[RequestStats], float | Histogram]
+) -> DerivedMetric:
+    return DerivedMetric(
+        MetricInfo(f"p2pfs_{name}", type, ("door", "verb"), help),
+        lambda: [(labels, read(stats)) for labels, stats in sorted(_traffic.items())],
     )
 
 
@@ -149,21 +153,21 @@ CONNECTIONS_REFUSED = _counter(
     "refused_connections", "Connections closed without being served, by reason", "why"
 )
 REQUESTS = _counter("requests", "Requests answered, by verb and by OK or the error's token", "verb", "outcome")
-REQUEST_SECONDS = _of_requests(
-    "request_seconds", "histogram", "Request latency, by listener and verb", lambda found: found
+REQUEST_SECONDS = _request_metric(
+    "request_seconds", "histogram", "Request latency, by listener and verb", lambda stats: stats
 )
-RECEIVED_BYTES = _of_requests(
+RECEIVED_BYTES = _request_metric(
     "received_bytes", "counter", "Bytes received in requests: bodies, and files that the node read itself",
-    lambda found: found.received_bytes,
+    lambda stats: stats.received_bytes,
 )
-SENT_BYTES = _of_requests(
+SENT_BYTES = _request_metric(
     "sent_bytes", "counter", "Bytes sent in responses: bodies, and files that the node wrote itself",
-    lambda found: found.sent_bytes,
+    lambda stats: stats.sent_bytes,
 )
 GREENLET_FAILURES = _counter("greenlet_failures", "Uncaught exceptions in greenlets and worker steps")
-HUB_DELAY = Durations((0.001, 0.005, 0.025, 0.1, 0.25, 0.5, 1.0, 2.5))
-HUB_DELAY_SECONDS = View(
-    Row("p2pfs_hub_delay_seconds", "histogram", (), "Event loop delay, sampled twice a second"),
+HUB_DELAY = Histogram((0.001, 0.005, 0.025, 0.1, 0.25, 0.5, 1.0, 2.5))
+HUB_DELAY_SECONDS = DerivedMetric(
+    MetricInfo("p2pfs_hub_delay_seconds", "histogram", (), "Event loop delay, sampled twice a second"),
     lambda: [((), HUB_DELAY)],
 )
 BLOCKS_WRITTEN = _counter("blocks_written", "Blocks made durable on this node's disk")
@@ -178,16 +182,16 @@ BLOCKS_SCRUBBED = _counter("scrubbed_blocks", "Blocks on this disk that the scru
 BYTES_SCRUBBED = _counter("scrubbed_bytes", "Bytes of blocks that the scrub read and found good")
 BLOCKS_REPAIRED = _counter("blocks_repaired", "Blocks that the audit fetched because this node should hold them")
 BYTES_REPAIRED = _counter("bytes_repaired", "Bytes of blocks that the audit fetched")
-BLOCKS_GIVEN_UP = _counter("blocks_given_up", "Blocks that the audit dropped because all their owners hold them")
+BLOCKS_RELEASED = _counter("blocks_given_up", "Blocks that the audit dropped because all their owners hold them")
 BLOCKS_COLLECTED = _counter("blocks_collected", "Blocks that garbage collection deleted because no pin references them")
 AUDITS = _counter("audits", "Completed audits, which compare the whole catalog with this node's disk")
 AUDIT_END = _gauge("audit_end_seconds", "Unix time at which the last audit finished")
-LEFT_BYTES = _gauge("left_bytes", "Bytes that this node should hold and has yet to fetch")
+REPAIR_BACKLOG_BYTES = _gauge("left_bytes", "Bytes that this node should hold and has yet to fetch")
 AUDIT_INTERVAL = _gauge("audit_interval_seconds", "Configured maximum time between audits")
 LIVE_BLOCKS = _gauge("live_blocks", "Live blocks among those that this node counts")
-BELOW_BLOCKS = _gauge("below_blocks", "Under-replicated blocks among those that this node counts")
-SINGLE_BLOCKS = _gauge("single_blocks", "Under-replicated blocks with one reachable replica")
-SILENT_BLOCKS = _gauge("silent_blocks", "Blocks with no reachable replica while a member is dead or unresponsive")
+UNDER_REPLICATED_BLOCKS = _gauge("below_blocks", "Under-replicated blocks among those that this node counts")
+SINGLE_REPLICA_BLOCKS = _gauge("single_blocks", "Under-replicated blocks with one reachable replica")
+UNREACHABLE_BLOCKS = _gauge("silent_blocks", "Blocks with no reachable replica while a member is dead or unresponsive")
 LOST_BLOCKS = _gauge("lost_blocks", "Blocks that no member has, among those that this node counts")
 REPLICAS_WANTED = _gauge("replicas_wanted", "Configured replication factor")
 REPLICAS_POSSIBLE = _gauge("replicas_possible", "Replication factor achievable with the current nodes")
@@ -200,7 +204,7 @@ STORED_BYTES = _gauge("stored_bytes", "Bytes of blocks on this node's disk")
 FREE_BYTES = _gauge("free_bytes", "Bytes that can still be stored, limited by the disk, max_size and reserve_free")
 FAILED_DISKS = _gauge("failed_disks", "Reachable members whose disk rejects writes")
 RAFT_UNAVAILABLE = _gauge("raft_unavailable", "1 while too few voters respond, so buckets cannot be read or written")
-KEEPERS_LACK = _gauge("keepers_lack", "The former name of p2pfs_raft_unavailable")
+RAFT_UNAVAILABLE_ALIAS = _gauge("keepers_lack", "The former name of p2pfs_raft_unavailable")
 RAFT_IS_LEADER = _gauge("raft_is_leader", "1 while this node is the leader of the ledger")
 RAFT_IS_VOTER = _gauge("raft_is_voter", "1 while this node is a voter with an intact ledger")
 RAFT_VOTERS = _gauge("raft_voters", "Voters that this node knows of, reachable or not; 0: there is no ledger")
@@ -208,14 +212,14 @@ RAFT_TERM = _gauge("raft_term", "The Raft term that this node is in")
 RAFT_APPLIED = _gauge("raft_applied_index", "Index of the last entry in this node's ledger")
 RAFT_LAG = _gauge("raft_lag_entries", "Entries by which this node's ledger is behind the leader's; NaN: unknown")
 PROBLEMS = _gauge("problems", "Faults of this node's ledger, catalog, clock and workers, by their verdict", "verdict")
-DISK_FAILS = _gauge("disk_fails", "1 while this node's disk rejects writes")
+DISK_FAILING = _gauge("disk_fails", "1 while this node's disk rejects writes")
 QUARANTINED = _gauge("quarantined_blocks", "Files in the quarantine directory")
 SCRUB_OLDEST = _gauge(
     "scrub_oldest_seconds", "Upper bound on the time since any local block was verified; +Inf: unknown"
 )
 SCRUB_PERIOD = _gauge("scrub_period_seconds", "Configured period within which every block is verified")
-CLOCK_APART = _gauge("clock_apart_seconds", "Largest clock offset between this node and any member")
-CERTIFICATE_END = _gauge(
+CLOCK_SKEW = _gauge("clock_apart_seconds", "Largest clock offset between this node and any member")
+CERTIFICATE_EXPIRY = _gauge(
     "certificate_end_seconds", "Unix time at which the cluster or HTTPS certificate expires", "of"
 )
 VERSION = _gauge("version_info", "1 for the version that this node runs", "version")
@@ -227,13 +231,13 @@ def requests(verb: str, outcome: str) -> Number:
     return REQUESTS.labels(verb, outcome)
 
 
-def _all() -> Iterator[Metric | View]:
-    return (found for found in globals().values() if isinstance(found, Metric | View))
+def _all_metrics() -> Iterator[Metric | DerivedMetric]:
+    return (value for value in globals().values() if isinstance(value, Metric | DerivedMetric))
 
 
-def table() -> Iterator[Row]:
+def table() -> Iterator[MetricInfo]:
     """Return the descriptions of this module's metrics, in definition order."""
-    return (metric.row for metric in _all())
+    return (metric.row for metric in _all_metrics())
 
 
 class _Collector:
@@ -248,12 +252,12 @@ class _Collector:
             "gauge": core.GaugeMetricFamily,
             "histogram": core.HistogramMetricFamily,
         }
-        for metric in _all():
+        for metric in _all_metrics():
             name, kind, labels, help = metric.row
             family = kinds[kind](name, help, labels=labels)
-            for values, found in metric.samples():
-                what = (found.buckets(), found.seconds) if isinstance(found, Durations) else (found,)
-                family.add_metric(values, *what)
+            for values, value in metric.samples():
+                args = (value.buckets(), value.seconds) if isinstance(value, Histogram) else (value,)
+                family.add_metric(values, *args)
             yield family
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import errno
 import os
 
-_HEAD = 4096
+_PROBE_BYTES = 4096
 
 
 def is_hole(fd: int, offset: int, length: int) -> bool:
@@ -15,23 +15,23 @@ def is_hole(fd: int, offset: int, length: int) -> bool:
 
 def hole_bytes(fd: int, offset: int) -> int:
     """Return the length of the hole at `offset`, or 0 if there is none or the file system cannot report it."""
-    found = os.fstat(fd)
-    if found.st_blocks * 512 >= found.st_size or offset >= found.st_size:
+    info = os.fstat(fd)
+    if info.st_blocks * 512 >= info.st_size or offset >= info.st_size:
         return 0
     try:
         # Reopen the file: seeking would move the file position, which is shared with the descriptor's owner.
-        own = os.open(f"/proc/self/fd/{fd}", os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
+        private_fd = os.open(f"/proc/self/fd/{fd}", os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
     except OSError:
         return 0
     try:
-        return os.lseek(own, offset, os.SEEK_DATA) - offset
+        return os.lseek(private_fd, offset, os.SEEK_DATA) - offset
     except OSError as error:
-        return found.st_size - offset if error.errno == errno.ENXIO else 0  # the hole extends to the end
+        return info.st_size - offset if error.errno == errno.ENXIO else 0  # the hole extends to the end
     finally:
-        os.close(own)
+        os.close(private_fd)
 
 
 def is_zero(data: bytes | memoryview) -> bool:
     """Return whether the data is all zeros. Checking the first bytes rejects most other data quickly."""
-    head = bytes(data[:_HEAD])
+    head = bytes(data[:_PROBE_BYTES])
     return head == bytes(len(head)) and bytes(data) == bytes(len(data))

@@ -14,7 +14,7 @@ from collections.abc import Mapping
 
 log = logging.getLogger(__name__)
 
-SEND_S = 1.0
+SEND_TIMEOUT_S = 1.0
 """Send timeout, so that an unresponsive service manager cannot stall the node."""
 
 
@@ -49,7 +49,7 @@ class Notifier:
         message = "\n".join(line.replace("\n", " ") for line in lines)
         try:
             with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as channel:
-                channel.settimeout(SEND_S)
+                channel.settimeout(SEND_TIMEOUT_S)
                 channel.connect(self._address)
                 channel.send(message.encode())
         except OSError as error:

@@ -15,26 +15,26 @@ from typing import Literal, NamedTuple, NoReturn, TypeVar
 
 from p2pfs import errors, ini
 from p2pfs.core.file_selection import FileSelection
-from p2pfs.core.gitignore import Patterns, Rules
-from p2pfs.core.ipld.directory import check_name, show
+from p2pfs.core.gitignore import IgnoreRules, Patterns
+from p2pfs.core.ipld.directory import check_name, quote_name
 
 T = TypeVar("T")
 
 MAX_TREE_DEPTH = 256
-"""Maximum nesting of directories, read or created. It is far below the limit of `core.ipld.dag`."""
-_READ = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
-FOLDER = os.O_RDONLY | os.O_NOFOLLOW | os.O_DIRECTORY | os.O_CLOEXEC
-IGNORE = b".p2pfsignore"
+"""Maximum nesting of directories, read or created. It is far below the limit of `precedences.ipld.dag`."""
+_READ_FLAGS = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
+DIR_FLAGS = os.O_RDONLY | os.O_NOFOLLOW | os.O_DIRECTORY | os.O_CLOEXEC
+IGNORE_FILE = b".p2pfsignore"
 """A file in any directory that lists exclude patterns in .gitignore syntax."""
 MAX_PATTERNS_BYTES = 1024 * 1024
-STORED = (stat.S_IFREG, stat.S_IFDIR, stat.S_IFLNK)
-SPECIAL = {
+STORABLE_TYPES = (stat.S_IFREG, stat.S_IFDIR, stat.S_IFLNK)
+TYPE_NAMES = {
     stat.S_IFIFO: "a FIFO", stat.S_IFSOCK: "a socket", stat.S_IFBLK: "a block device",
     stat.S_IFCHR: "a character device", stat.S_IFDIR: "a directory", stat.S_IFLNK: "a symbolic link",
 }
 
 
-class Attributes(NamedTuple):
+class FileAttributes(NamedTuple):
     """The mode and modification time of an entry, stored on request along with its content."""
 
     mode: int | None
@@ -43,10 +43,10 @@ class Attributes(NamedTuple):
     nanoseconds: int
 
 
-def attributes_of(found: os.stat_result) -> Attributes:
+def stat_attributes(info: os.stat_result) -> FileAttributes:
     """Extract the attributes from a stat result."""
-    mode = None if stat.S_ISLNK(found.st_mode) else stat.S_IMODE(found.st_mode)
-    return Attributes(mode, *divmod(found.st_mtime_ns, 1_000_000_000))
+    mode = None if stat.S_ISLNK(info.st_mode) else stat.S_IMODE(info.st_mode)
+    return FileAttributes(mode, *divmod(info.st_mtime_ns, 1_000_000_000))
 
 
 class Event(NamedTuple):
@@ -60,40 +60,40 @@ class Event(NamedTuple):
     """File size in bytes at the time of the scan."""
     target: bytes = b""
     """Target of a symbolic link."""
-    found: os.stat_result | None = None
+    info: os.stat_result | None = None
     """The entry's stat result; None for "leave"."""
 
 
-class _Level(NamedTuple):
+class _OpenDir(NamedTuple):
     """A directory that is being scanned."""
 
     names: Iterator[bytes]
     name: bytes
     path: bytes
-    rules: Rules
+    rules: IgnoreRules
 
 
-def scan(path: str | bytes | os.PathLike[str], choice: FileSelection | None = None) -> Iterator[Event]:
+def scan(path: str | bytes | os.PathLike[str], selection: FileSelection | None = None) -> Iterator[Event]:
     """Yield events for a path and everything below it, with names in byte order and one listing in memory per level.
 
     Raises NotFound if the path does not exist, Refused for unreadable or special files, and UsageError for an invalid
-    name. Every error names the path. Errors inside a directory go to `choice`, which raises them by default.
+    name. Every error names the path. Errors inside a directory go to `selection`, which raises them by default.
     """
-    choice = choice or FileSelection()
+    selection = selection or FileSelection()
     given = os.fsencode(path)
     if not given or b"\0" in given:
-        raise errors.UsageError(f"{show(given)} is no path")
-    name = own_name(given)
-    top = os.path.realpath(given)
-    if not os.path.exists(top) and os.path.exists(given):
-        top = given  # /dev/fd/63 from a shell's <(...) has no real path
-    with reading(top):
-        found = os.stat(top)
-    event = _event(name, top, found)
+        raise errors.UsageError(f"{quote_name(given)} is not a valid path")
+    name = base_name(given)
+    root = os.path.realpath(given)
+    if not os.path.exists(root) and os.path.exists(given):
+        root = given  # /dev/fd/63 from a shell's <(...) has no real path
+    with reading(root):
+        info = os.stat(root)
+    event = _event(name, root, info)
     if event.kind == "file":
-        choice.see(found.st_mode)
-    rules = Rules.given_at(top, choice.patterns)
-    stack = [_enter(event, rules, choice, found.st_dev)] if event.kind == "enter" else []
+        selection.record_mode(info.st_mode)
+    rules = IgnoreRules.from_patterns(root, selection.patterns)
+    stack = [_enter(event, rules, selection, info.st_dev)] if event.kind == "enter" else []
     yield event
     while stack:
         folder = stack[-1]
@@ -102,66 +102,66 @@ def scan(path: str | bytes | os.PathLike[str], choice: FileSelection | None = No
             stack.pop()
             yield Event("leave", folder.name, folder.path)
             continue
-        inner = _look(child, folder, choice, found.st_dev)
+        inner = _scan_entry(child, folder, selection, info.st_dev)
         if inner is None:
             continue
         if inner.kind == "enter":
             try:
                 if len(stack) == MAX_TREE_DEPTH:
-                    raise errors.Refused(f"{show(inner.path)}: over {MAX_TREE_DEPTH} nested directories")
-                stack.append(_enter(inner, folder.rules, choice, found.st_dev))
+                    raise errors.Refused(f"{quote_name(inner.path)}: over {MAX_TREE_DEPTH} nested directories")
+                stack.append(_enter(inner, folder.rules, selection, info.st_dev))
             except errors.P2pfsError as error:
-                choice.miss(inner.path, error)
+                selection.skip(inner.path, error)
                 continue
         yield inner
 
 
-def own_name(path: bytes) -> bytes:
+def base_name(path: bytes) -> bytes:
     """Return the last component of the absolute path, so `..` gives the parent's name. Raises NotFound."""
     try:
         return os.path.basename(os.path.abspath(path))
     except FileNotFoundError:
-        raise errors.NotFound(f"{show(path)}: the current folder was removed; change to another one") from None
+        raise errors.NotFound(f"{quote_name(path)}: the current folder was removed; change to another one") from None
 
 
 def open_file(path: bytes) -> int:
     """Open a regular file found by a scan and return its descriptor. Raises NotFound, Refused."""
     try:
-        fd = os.open(path, _READ)
+        fd = os.open(path, _READ_FLAGS)
     except OSError as error:
-        cannot("read", path, error)
+        raise_os_error("read", path, error)
     if stat.S_ISREG(os.fstat(fd).st_mode):
         return fd
     os.close(fd)
-    raise errors.Refused(f"{show(path)} is no longer a regular file")
+    raise errors.Refused(f"{quote_name(path)} is no longer a regular file")
 
 
-class Unread(errors.Refused):
+class ReadFailed(errors.Refused):
     """A file could not be read completely. Unlike other Refused errors, it concerns only that file."""
 
 
-def read_steadily(fd: int, read: Callable[[int], T], again: Callable[[int], T] | None = None) -> tuple[T, bool]:
+def read_stable(fd: int, read: Callable[[int], T], reread: Callable[[int], T] | None = None) -> tuple[T, bool]:
     """Call `read(size)` on a file that may be changing. Return the result and whether it is a consistent snapshot.
 
-    A file that was only appended to is taken at its original length. This is assumed if `again` (by default `read`)
+    A file that was only appended to is taken at its original length. This is assumed if `reread` (by default `read`)
     gives the same result for that length. After any other change, the file is read once more.
     """
     before = os.fstat(fd)
-    found = read(before.st_size)
+    result = read(before.st_size)
     after = os.fstat(fd)
-    if is_same(before, after) or (after.st_size > before.st_size and (again or read)(before.st_size) == found):
-        return found, True
+    if is_unchanged(before, after) or (after.st_size > before.st_size and (reread or read)(before.st_size) == result):
+        return result, True
     before = os.fstat(fd)
-    found = read(before.st_size)
-    return found, is_same(before, os.fstat(fd))
+    result = read(before.st_size)
+    return result, is_unchanged(before, os.fstat(fd))
 
 
-def is_same(before: os.stat_result, after: os.stat_result) -> bool:
+def is_unchanged(before: os.stat_result, after: os.stat_result) -> bool:
     """Return whether the file's size and mtime are unchanged between two stat calls."""
     return (before.st_size, before.st_mtime_ns) == (after.st_size, after.st_mtime_ns)
 
 
-def hides_bytes(fd: int, size: int) -> bool:
+def has_unsized_content(fd: int, size: int) -> bool:
     """Return whether a regular file reports size 0 but has content (/proc, some FUSE file systems).
 
     `size` is the size just reported. A file that was written to since then has a size now, and does not count.
@@ -178,26 +178,26 @@ def reading(path: bytes | str) -> Iterator[None]:
     try:
         yield
     except OSError as error:
-        cannot("read", path, error)
+        raise_os_error("read", path, error)
 
 
-def _look(name: bytes, folder: _Level, choice: FileSelection, device: int) -> Event | None:
+def _scan_entry(name: bytes, folder: _OpenDir, selection: FileSelection, device: int) -> Event | None:
     """Return the event for a directory entry, or None if it is excluded or skipped."""
     path, kind = os.path.join(folder.path, name), "unread"
     try:
-        found = _lstat(path)
-        if folder.rules.leave_out(path, stat.S_ISDIR(found.st_mode)):
+        info = _lstat(path)
+        if folder.rules.excludes(path, stat.S_ISDIR(info.st_mode)):
             return None
-        if choice.one_file_system and found.st_dev != device and not stat.S_ISDIR(found.st_mode):
+        if selection.one_file_system and info.st_dev != device and not stat.S_ISDIR(info.st_mode):
             return None
-        if stat.S_IFMT(found.st_mode) not in STORED:
+        if stat.S_IFMT(info.st_mode) not in STORABLE_TYPES:
             kind = "special"
         _check_name(name, folder.path)
-        if stat.S_ISREG(found.st_mode):
-            choice.see(found.st_mode)
-        return _event(name, path, found)
+        if stat.S_ISREG(info.st_mode):
+            selection.record_mode(info.st_mode)
+        return _event(name, path, info)
     except errors.P2pfsError as error:
-        choice.miss(path, error, kind)
+        selection.skip(path, error, kind)
         return None
 
 
@@ -205,43 +205,45 @@ def _lstat(path: bytes) -> os.stat_result:
     try:
         return os.lstat(path)
     except OSError as error:
-        cannot("read", path, error)
+        raise_os_error("read", path, error)
 
 
 def _check_name(name: bytes, folder: bytes) -> None:
     try:
         check_name(name)
     except errors.UsageError as error:
-        raise errors.UsageError(f"in {show(folder)}: {error}") from None
+        raise errors.UsageError(f"in {quote_name(folder)}: {error}") from None
 
 
-def _event(name: bytes, path: bytes, found: os.stat_result) -> Event:
-    if stat.S_ISLNK(found.st_mode):
+def _event(name: bytes, path: bytes, info: os.stat_result) -> Event:
+    if stat.S_ISLNK(info.st_mode):
         with reading(path):
-            return Event("symlink", name, path, 0, os.readlink(path), found)
-    if stat.S_ISDIR(found.st_mode):
-        return Event("enter", name, path, 0, b"", found)
-    if stat.S_ISREG(found.st_mode):
-        return Event("file", name, path, found.st_size, b"", found)
-    what = SPECIAL.get(stat.S_IFMT(found.st_mode), "a special file")
-    hint = "; `-` stores what comes on standard input" if stat.S_ISFIFO(found.st_mode) else ""
-    raise errors.Refused(f"{show(path)} is {what}; only files, directories and symbolic links can be stored{hint}")
+            return Event("symlink", name, path, 0, os.readlink(path), info)
+    if stat.S_ISDIR(info.st_mode):
+        return Event("enter", name, path, 0, b"", info)
+    if stat.S_ISREG(info.st_mode):
+        return Event("file", name, path, info.st_size, b"", info)
+    type_name = TYPE_NAMES.get(stat.S_IFMT(info.st_mode), "a special file")
+    hint = "; `-` stores what comes on standard input" if stat.S_ISFIFO(info.st_mode) else ""
+    raise errors.Refused(
+        f"{quote_name(path)} is {type_name}; only files, directories and symbolic links can be stored{hint}"
+    )
 
 
-def _enter(event: Event, rules: Rules, choice: FileSelection, device: int) -> _Level:
+def _enter(event: Event, rules: IgnoreRules, selection: FileSelection, device: int) -> _OpenDir:
     """List a directory. If that fails, raise instead of treating it as empty."""
-    if choice.one_file_system and event.found is not None and event.found.st_dev != device:
-        return _Level(iter(()), event.name, event.path, rules)  # keep the mount point as an empty directory
+    if selection.one_file_system and event.info is not None and event.info.st_dev != device:
+        return _OpenDir(iter(()), event.name, event.path, rules)  # keep the mount point as an empty directory
     with reading(event.path):
-        fd = os.open(event.path, FOLDER)
+        fd = os.open(event.path, DIR_FLAGS)
         try:
             names = sorted(os.fsencode(name) for name in os.listdir(fd))
         finally:
             os.close(fd)
-    if IGNORE in names:
-        path = os.path.join(event.path, IGNORE)
-        rules = rules.inside(event.path, Patterns(_pattern_lines(path), show(path)))
-    return _Level(iter(names), event.name, event.path, rules)
+    if IGNORE_FILE in names:
+        path = os.path.join(event.path, IGNORE_FILE)
+        rules = rules.descend(event.path, Patterns(_pattern_lines(path), quote_name(path)))
+    return _OpenDir(iter(names), event.name, event.path, rules)
 
 
 def _pattern_lines(path: bytes) -> list[str]:
@@ -257,12 +259,12 @@ def pattern_lines(data: bytes, path: str) -> list[str]:
     return ini.decode(data, "file", path).split("\n")
 
 
-def cannot(verb: str, path: bytes | str, error: OSError) -> NoReturn:
+def raise_os_error(verb: str, path: bytes | str, error: OSError) -> NoReturn:
     """Raise an OSError as NotFound (a missing file on read), NoSpace or Refused, naming the path."""
-    shown = path if isinstance(path, str) else show(path)
+    shown = path if isinstance(path, str) else quote_name(path)
     if verb == "read" and error.errno in (errno.ENOENT, errno.ENOTDIR):
         raise errors.NotFound(f"{shown}: {error.strerror}") from error
     if error.errno in (errno.ENOSPC, errno.EDQUOT):
         raise errors.NoSpace(f"cannot {verb} {shown}: {error.strerror}") from error
-    refusal = Unread if verb == "read" else errors.Refused
-    raise refusal(f"cannot {verb} {shown}: {error.strerror}") from error
+    error_class = ReadFailed if verb == "read" else errors.Refused
+    raise error_class(f"cannot {verb} {shown}: {error.strerror}") from error

@@ -22,7 +22,7 @@ _SIZES = {"": 1, "b": 1} | {unit.lower(): factor for unit, factor in (_BINARY | 
 # as in dd, df, kubectl
 _SIZES |= {unit[:length].lower(): factor for unit, factor in _BINARY.items() for length in (1, 2)}
 _DURATIONS_MS = {"d": 86_400_000, "h": 3_600_000, "m": 60_000, "s": 1000, "ms": 1}
-_READ_MS = _DURATIONS_MS | {"": 1000, "w": 7 * 86_400_000, "min": 60_000, "sec": 1000}
+_INPUT_UNITS_MS = _DURATIONS_MS | {"": 1000, "w": 7 * 86_400_000, "min": 60_000, "sec": 1000}
 """Units accepted on input. Fewer are printed, because older nodes parse our output and do not know them all."""
 # Match more digits than any valid value has, to distinguish "too large" from "not a number".
 _NUMBER = re.compile(r"([0-9]{1,1000}(?:\.[0-9]{1,9})?) ?([A-Za-z]{0,3})")
@@ -30,13 +30,13 @@ _MAX_SIZE = 1 << 63
 _MAX_DURATION_MS = 100 * 366 * 86_400_000
 
 
-def _amount(text: str, factors: dict[str, int], what: str, allowed: str, most: int) -> Fraction:
+def _amount(text: str, factors: dict[str, int], kind: str, allowed: str, limit: int) -> Fraction:
     match = _NUMBER.fullmatch(text.strip())
     if match is None or match[2] not in factors:
-        raise errors.UsageError(f"{text[:40]!r} is not a {what}; allowed: {allowed}")
+        raise errors.UsageError(f"{text[:40]!r} is not a {kind}; allowed: {allowed}")
     amount = Fraction(match[1]) * factors[match[2]]
-    if amount >= most:
-        raise errors.UsageError(f"{text[:40]!r} is too large for a {what}")
+    if amount >= limit:
+        raise errors.UsageError(f"{text[:40]!r} is too large for a {kind}")
     return amount
 
 
@@ -50,7 +50,7 @@ def parse_size(text: str) -> int:
 
 def parse_duration(text: str) -> float:
     """Parse `500ms`, `10s`, `10m`, `24h`, `30d` or `2.5` into seconds. Raises UsageError."""
-    return float(_amount(text, _READ_MS, "duration", DURATION_ALLOWED, _MAX_DURATION_MS) / 1000)
+    return float(_amount(text, _INPUT_UNITS_MS, "duration", DURATION_ALLOWED, _MAX_DURATION_MS) / 1000)
 
 
 def exact_size(size_bytes: int) -> str:
@@ -63,11 +63,11 @@ def exact_size(size_bytes: int) -> str:
 
 def exact_duration(seconds: float) -> str:
     """Return the shortest text that `parse_duration` reads back to the microsecond: `500ms`, `10m`, `2.5s`."""
-    thousandths = round(seconds * 1_000_000)
+    micros = round(seconds * 1_000_000)
     for unit, factor in _DURATIONS_MS.items():
-        if thousandths and thousandths % (factor * 1000) == 0:
-            return f"{thousandths // (factor * 1000)}{unit}"
-    return f"{thousandths / 1_000_000:.6f}".rstrip("0").rstrip(".") + "s"
+        if micros and micros % (factor * 1000) == 0:
+            return f"{micros // (factor * 1000)}{unit}"
+    return f"{micros / 1_000_000:.6f}".rstrip("0").rstrip(".") + "s"
 
 
 def format_size(size_bytes: float) -> str:

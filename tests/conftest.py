@@ -32,7 +32,7 @@ sys.dont_write_bytecode = False
 # Keep the cache of verified downloads separate from the developer's own.
 os.environ["XDG_CACHE_HOME"] = tempfile.mkdtemp(prefix="p2pfs-tests-cache-")
 
-LONGEST = 50
+MAX_BASETEMP_BYTES = 50
 """The longest base directory, in bytes, that leaves space for `/popen-gw0/NAME-OF-TEST/control.sock` within 107."""
 
 
@@ -42,7 +42,7 @@ def pytest_configure(config: pytest.Config) -> None:
         return  # an xdist worker or a nested run, whose base directory was already checked
     default = f"{tempfile.gettempdir()}/pytest-of-{os.environ.get('USER', 'unknown')}/pytest-99"
     base = os.path.abspath(config.option.basetemp or default)
-    if len(os.fsencode(base)) > LONGEST:
+    if len(os.fsencode(base)) > MAX_BASETEMP_BYTES:
         pytest.exit(f"{base} is too long for sockets in it: set TMPDIR to a shorter path, or give --basetemp", 4)
 
 

@@ -23,13 +23,13 @@ from p2pfs.core.protocol.wire import Line
 from p2pfs.net import certificates, tls
 from p2pfs.net.connection import Connection, connect
 from p2pfs.net.server import Server, Session
-from p2pfs.net.stream import Limits, Stream
+from p2pfs.net.stream import Stream, TimeLimits
 
 IS_GREEN = gevent.monkey.is_module_patched("socket")
 JOIN_S = 60.0
-SHORT = Limits(
+SHORT = TimeLimits(
     handshake_s=0.2, line_s=0.2, progress_s=0.2, body_s=0.2, bytes_per_s=1e9, control_answer_s=0.2, bulk_answer_s=0.2,
-    part_s=0.2, idle_s=0.2, record_s=0.2, linger_s=0.2, taking_s=0.2,
+    part_s=0.2, idle_s=0.2, record_s=0.2, linger_s=0.2, send_stall_s=0.2,
 )
 
 
@@ -85,7 +85,7 @@ class Signal:
         assert self._semaphore.acquire(timeout=JOIN_S), "nothing came"
 
 
-class Material(NamedTuple):
+class TlsFiles(NamedTuple):
     """The CA, certificate and key files of a TLS identity, and its node ID."""
 
     ca: str
@@ -98,10 +98,10 @@ class Material(NamedTuple):
         return self.ca, self.cert, self.key
 
 
-def material(
+def issue_tls_files(
     folder: Path, secret: str = "one", *, role: str = "", age_days: int = 0, days: int = 30,
     accepts: tuple[str, ...] = (), purpose: certificates.Purpose = certificates.CLUSTER,
-) -> Material:
+) -> TlsFiles:
     """Issue a certificate from the secret's CA: a member's, or a client's if `role` is given.
 
     `accepts` lists other secrets whose CAs are also trusted.
@@ -127,17 +127,17 @@ def material(
     for file, data in contents.items():
         (folder / file).write_bytes(data)
         (folder / file).chmod(0o600)
-    return Material(*(str(folder / file) for file in ("ca.pem", "cert.pem", "key.pem")), id)
+    return TlsFiles(*(str(folder / file) for file in ("ca.pem", "cert.pem", "key.pem")), id)
 
 
-class Script:
+class ScriptedSocket:
     """A fake socket that returns its data in chunks, cycling through the given sizes."""
 
     family = socket.AF_UNIX
 
-    def __init__(self, data: bytes, cuts: list[int]) -> None:
+    def __init__(self, data: bytes, sizes: list[int]) -> None:
         self._data = memoryview(data)
-        self._cuts = cuts
+        self._sizes = sizes
         self._next = 0
 
     def fileno(self) -> int:
@@ -147,20 +147,20 @@ class Script:
         assert seconds > 0
 
     def recv_into(self, view: memoryview) -> int:
-        count = min(len(view), self._cuts[self._next % len(self._cuts)], len(self._data))
+        count = min(len(view), self._sizes[self._next % len(self._sizes)], len(self._data))
         self._next += 1
         view[:count], self._data = self._data[:count], self._data[count:]
         return count
 
     def recv(self, size: int) -> bytes:
-        count = min(size, self._cuts[self._next % len(self._cuts)], len(self._data))
+        count = min(size, self._sizes[self._next % len(self._sizes)], len(self._data))
         self._next += 1
         data, self._data = bytes(self._data[:count]), self._data[count:]
         return data
 
 
 @contextlib.contextmanager
-def stream_pair(kind: str, folder: Path, limits: Limits | None = None) -> Iterator[tuple[Stream, Stream]]:
+def stream_pair(kind: str, folder: Path, limits: TimeLimits | None = None) -> Iterator[tuple[Stream, Stream]]:
     """Yield both ends of a `tcp`, `unix` or `tls` connection."""
     if kind == "unix":
         ours, theirs = socket.socketpair()
@@ -169,7 +169,7 @@ def stream_pair(kind: str, folder: Path, limits: Limits | None = None) -> Iterat
             ours = socket.create_connection(listener.getsockname())
             theirs, _ = listener.accept()
     if kind == "tls":
-        files = material(folder).files
+        files = issue_tls_files(folder).files
         theirs = tls.prepare(theirs, tls.server_context(*files))
         accepted = Task(tls.accept, theirs, "peer", 10.0)
         ours = tls.connect(ours, tls.client_context(*files), "peer", 10.0)
@@ -185,39 +185,39 @@ class Tasks:
 
     def __init__(self) -> None:
         self._tasks: list[Task] = []
-        self._guard = threading.Lock()
+        self._lock = threading.Lock()
 
     def spawn(self, name: str, fn: Callable[..., Any], *args: Any) -> Task:
-        with self._guard:  # so that readers of the list see every task that has started
+        with self._lock:  # so that readers of the list see every task that has started
             task = spawn(name, fn, *args)
             if not name.startswith("accept"):
                 self._tasks.append(task)
         return task
 
-    def of_connections(self) -> list[Task]:
-        with self._guard:
+    def connection_tasks(self) -> list[Task]:
+        with self._lock:
             return list(self._tasks)
 
 
-class Running(NamedTuple):
+class RunningServer(NamedTuple):
     """A running test server and its addresses."""
 
     server: Server
     address: str
     control: str
-    node: Material
+    node: TlsFiles
     tasks: Tasks
 
     def join(self) -> None:
         """Wait until all connections so far have been handled."""
-        for task in self.tasks.of_connections():
+        for task in self.tasks.connection_tasks():
             task.result()
 
     def member(self, folder: Path) -> Connection:
         """Connect as another member of the same cluster."""
-        return connect(self.address, tls.client_context(*material(folder).files), 10.0, self.node.id)
+        return connect(self.address, tls.client_context(*issue_tls_files(folder).files), 10.0, self.node.id)
 
-    def local(self, limits: Limits | None = None) -> Connection:
+    def local(self, limits: TimeLimits | None = None) -> Connection:
         """Connect to the control socket."""
         return connect(self.control, None, 10.0, None, limits)
 
@@ -236,12 +236,12 @@ class Running(NamedTuple):
 
 @contextlib.contextmanager
 def running(
-    folder: Path, handlers: dict[str, Callable[[Session, Line], None]], limits: Limits | None = None,
-    max_connections: int = 64, node: Material | None = None, invited: tls.ByInvitation | None = None,
-    refusal: tls.Refusal = lambda party: None,
-) -> Iterator[Running]:
+    folder: Path, handlers: dict[str, Callable[[Session, Line], None]], limits: TimeLimits | None = None,
+    max_connections: int = 64, node: TlsFiles | None = None, invited: tls.GuestLookup | None = None,
+    refusal: tls.PeerFilter = lambda peer: None,
+) -> Iterator[RunningServer]:
     """Run a server with these handlers on a TCP port and a control socket."""
-    node = node or material(folder / "node")
+    node = node or issue_tls_files(folder / "node")
     context = tls.server_context(*node.files, invited)
     tasks = Tasks()
     server = Server(tasks.spawn, semaphore, limits, max_connections, refusal)
@@ -250,7 +250,7 @@ def running(
         control = str(folder / "control.sock")
         server.listen_unix(control, 0o600)
         server.start(handlers)
-        yield Running(server, address, control, node, tasks)
+        yield RunningServer(server, address, control, node, tasks)
     finally:
         server.close()
 

@@ -13,14 +13,14 @@ import pytest
 
 from p2pfs import daemon, errors, metrics
 from p2pfs.cli import usage
-from p2pfs.cli.commands import VERBS
-from p2pfs.cli.store_commands import LEFT_OUT_EXIT
-from p2pfs.config.options import ROWS
+from p2pfs.cli.commands import COMMANDS
+from p2pfs.cli.store_commands import SKIPPED_EXIT
+from p2pfs.config.options import ALL_OPTIONS
 from p2pfs.core.auth.rights import Right
 from p2pfs.core.protocol import wire
 from p2pfs.crypt import index, keys, links, segments
 from p2pfs.gateway.http import metrics as http_metrics
-from p2pfs.net.stream import Limits
+from p2pfs.net.stream import TimeLimits
 from p2pfs.store.meta.catalog import Catalog
 from p2pfs.store.meta.ledger_writer import Ledger
 from p2pfs.version import VERSION
@@ -48,7 +48,7 @@ def line_of(verb: wire.Verb) -> str:
     return " ".join([verb.name, *(name for name, _ in verb.args), *(["length"] if verb.max_body is not None else [])])
 
 
-def test_the_protocol_lists_every_verb_with_its_words() -> None:
+def test_protocol_lists_every_verb() -> None:
     users = [verb for verb in wire.VERBS.values() if Right.MEMBER not in verb.needs and verb.name != "HELLO"]
     members = [verb for verb in wire.VERBS.values() if verb not in users]
     assert first_cells(section("PROTOCOL.md", "4.")) == [line_of(verb) for verb in members]
@@ -91,7 +91,7 @@ def test_the_protocol_lists_every_error() -> None:
     assert rows.splitlines() == expected
 
 
-def test_the_protocol_says_the_limits() -> None:
+def test_protocol_limits() -> None:
     text = section("PROTOCOL.md", "2.")
     mib = 1024 * 1024
     assert f"at most {wire.MAX_LINE} bytes with its CRLF" in text
@@ -100,11 +100,11 @@ def test_the_protocol_says_the_limits() -> None:
     assert f"a `PART` at most {wire.MAX_PART // mib} MiB" in text
 
 
-def test_the_protocol_says_the_deadlines() -> None:
-    limits = Limits()
+def test_protocol_timeouts() -> None:
+    limits = TimeLimits()
     table = section("PROTOCOL.md", "3.")
     seconds = dict(re.findall(r"^\| (.+?) \| (.+?) \|$", table, re.MULTILINE))
-    for what, said in {
+    for label, documented in {
         "TLS handshake": f"{limits.handshake_s:g}",
         "the rest of a line after its first byte": f"{limits.line_s:g}",
         "a body or reply without progress":
@@ -115,7 +115,7 @@ def test_the_protocol_says_the_deadlines() -> None:
         "the first byte of a response to a bulk verb": f"{limits.bulk_answer_s:g}",
         "between requests": f"{limits.idle_s:g}, then the server closes",
     }.items():
-        assert seconds[what] == said
+        assert seconds[label] == documented
     assert seconds["between the records of a streaming request"].startswith(f"{limits.record_s:g};")
     assert seconds["between the parts of a streaming response"].startswith(f"{limits.part_s:g};")
 
@@ -129,28 +129,28 @@ def limit_rows() -> list[list[str]]:
     return cells((DOCS / "LIMITS.md").read_text().partition("\n## Impact of attacks")[0])
 
 
-def limit_in_the_code(place: str) -> object:
+def limit_in_the_code(location: str) -> object:
     """Returns an option's default, or the value of a constant given by module and name."""
-    option = re.fullmatch(r"`\[(\w+)\] (\w+)`", place)
+    option = re.fullmatch(r"`\[(\w+)\] (\w+)`", location)
     if option:
-        row = ROWS[f"{option[1]}.{option[2]}"]
+        row = ALL_OPTIONS[f"{option[1]}.{option[2]}"]
         return row.kind.parse(row.default)
-    module, name, *field = place.strip("`").split(".")
+    module, name, *field = location.strip("`").split(".")
     found = getattr(importlib.import_module("p2pfs." + module.replace("/", ".")), name)
     return found._field_defaults[field[0]] if field else found
 
 
 def test_limits_are_those_of_the_code() -> None:
     compared = 0
-    for what, limit, place, _ in limit_rows():
-        if place.startswith("`"):
+    for label, limit, location, _ in limit_rows():
+        if location.startswith("`"):
             number, _, unit = limit.partition(" ")
-            assert limit_in_the_code(place) == int(number) * UNITS[unit], what
+            assert limit_in_the_code(location) == int(number) * UNITS[unit], label
             compared += 1
     assert compared > 50
 
 
-def test_the_tokens_of_limits_are_tokens() -> None:
+def test_limit_error_tokens_exist() -> None:
     for _, _, _, beyond in limit_rows():
         for token in re.findall(r"`([A-Z_]+)`", beyond):
             assert token in errors.BY_TOKEN
@@ -159,31 +159,33 @@ def test_the_tokens_of_limits_are_tokens() -> None:
 def test_the_limits_name_every_reason_to_close_a_connection() -> None:
     source = "".join((ROOT / "p2pfs" / "net" / name).read_text() for name in ("connection_limits.py", "server.py"))
     reasons = set(re.findall(r'(?:refuse|_Room)\("(\w+)"', source))
-    said = " ".join(row[3] for row in limit_rows())
-    assert reasons == set(re.findall(r"\(`(\w+)`\)", said))
+    documented = " ".join(row[3] for row in limit_rows())
+    assert reasons == set(re.findall(r"\(`(\w+)`\)", documented))
 
 
 # --- docs/ENCRYPTION.md ------------------------------------------------------------------------------
 
-def test_the_page_on_encryption_says_the_format() -> None:
+def test_encryption_format() -> None:
     text = (DOCS / "ENCRYPTION.md").read_text()
     for number in (segments.HEADER_BYTES, segments.capacity(0), segments.capacity(1)):
         assert f"`{number}`" in section("ENCRYPTION.md", "Formats")
-    for label in (index.CONTEXT, keys._OF_KEY_FILE, keys._OF_CONTENT, keys._HEADER_OF_CONTENT):
+    for label in (index.CONTEXT, keys._KEY_FILE_INFO, keys._CONTENT_INFO, keys._CONTENT_HEADER_INFO):
         assert re.search(rf'[`"]{label.decode()}[`"]', text), label
-    least, most = keys.SCRYPT_LOG_N_LEAST, keys.MAX_SCRYPT_LOG_N
-    assert f"r = {keys.SCRYPT_R}, p = 1, 32 bytes); {least} to {most}, {keys.SCRYPT_LOG_N} when stored" in text
+    minimum, maximum = keys.MIN_SCRYPT_LOG_N, keys.MAX_SCRYPT_LOG_N
+    assert f"r = {keys.SCRYPT_R}, p = 1, 32 bytes); {minimum} to {maximum}, {keys.SCRYPT_LOG_N} when stored" in text
     assert f"at most {links.MAX_CHARS} characters" in text
     assert f"at most {index.MAX_LINE_BYTES} bytes:" in text and f"At most {index.MAX_DEPTH} directories deep" in text
-    assert f"files `0/0` to `{index.place(index.GROUP - 1)}`, `{index.place(index.GROUP)}`" in text
-    assert index.head_line().decode() in text
+    assert f"files `0/0` to `{index.stream_path(index.GROUP - 1)}`, `{index.stream_path(index.GROUP)}`" in text
+    assert index.header_line().decode() in text
 
 
-def test_the_example_of_encryption_opens() -> None:
-    sealed = bytes.fromhex(section("ENCRYPTION.md", "Formats").partition("are `p2pfs`:\n```\n")[2].partition("\n")[0])
-    cipher = segments.Cipher(bytes(range(32)), sealed[: segments.HEADER_BYTES])
-    whole = next(segments.segments(segments.plain_size(len(sealed))))
-    assert bytes(cipher.open(whole, memoryview(sealed), memoryview(bytearray(len(sealed))))) == b"p2pfs"
+def test_encryption_example_decrypts() -> None:
+    ciphertext = bytes.fromhex(
+        section("ENCRYPTION.md", "Formats").partition("are `p2pfs`:\n```\n")[2].partition("\n")[0]
+    )
+    cipher = segments.Cipher(bytes(range(32)), ciphertext[: segments.HEADER_BYTES])
+    whole = next(segments.segments(segments.plaintext_size(len(ciphertext))))
+    assert bytes(cipher.decrypt(whole, memoryview(ciphertext), memoryview(bytearray(len(ciphertext))))) == b"p2pfs"
 
 
 def test_the_page_on_encryption_names_the_options_of_store() -> None:
@@ -202,15 +204,15 @@ def cells(table: str) -> list[list[str]]:
     return [row for number, row in enumerate(rows) if number not in heads and number - 1 not in heads]
 
 
-def test_the_operator_finds_every_metric() -> None:
-    def name(metric: metrics.Row) -> str:
+def test_every_metric_is_documented() -> None:
+    def name(metric: metrics.MetricInfo) -> str:
         labels = f"{{{', '.join(metric.labels)}}}" if metric.labels else ""
         return metric.name + ("_total" if metric.type == "counter" else "") + labels
 
-    of_gateway = [metrics.Row(it._name, it._type, it._labelnames, it._documentation) for it in (
+    gateway_metrics = [metrics.MetricInfo(it._name, it._type, it._labelnames, it._documentation) for it in (
         http_metrics.REQUESTS, http_metrics.SECONDS, http_metrics.SENT
     )]
-    known = {name(metric): metric.help for metric in (*metrics.table(), *of_gateway)}
+    known = {name(metric): metric.help for metric in (*metrics.table(), *gateway_metrics)}
     text = section("MONITORING.md", "Metrics")
     explained = {row[0].strip("`"): row[1] for row in cells(text)}
     assert explained == {name: known[name] for name in explained}
@@ -218,14 +220,14 @@ def test_the_operator_finds_every_metric() -> None:
     assert sorted([*explained, *others]) == sorted(known)
 
 
-def test_the_operator_finds_every_exit_code() -> None:
+def test_every_exit_code_is_documented() -> None:
     used = {0, *(cls.exit_code for cls in errors.BY_TOKEN.values())}
     rows = cells(section("USING.md", "In scripts").partition("| exit code |")[2])
-    assert [int(row[0]) for row in rows] == sorted({*used, LEFT_OUT_EXIT})
-    said = usage.USAGE.partition("Exit codes:")[2].partition("\n\n")[0]
-    assert {int(code) for code in re.findall(r"(?:^|  )(\d+)  ", said, re.MULTILINE)} == {*used, LEFT_OUT_EXIT}
-    of_node = {int(code) for code in re.findall(r"(\d+) [a-z]", daemon.USAGE.partition("Exit codes:")[2])}
-    assert {0, errors.ConfigError.exit_code, errors.Refused.exit_code} < of_node < used
+    assert [int(row[0]) for row in rows] == sorted({*used, SKIPPED_EXIT})
+    documented = usage.USAGE.partition("Exit codes:")[2].partition("\n\n")[0]
+    assert {int(code) for code in re.findall(r"(?:^|  )(\d+)  ", documented, re.MULTILINE)} == {*used, SKIPPED_EXIT}
+    node_codes = {int(code) for code in re.findall(r"(\d+) [a-z]", daemon.USAGE.partition("Exit codes:")[2])}
+    assert {0, errors.ConfigError.exit_code, errors.Refused.exit_code} < node_codes < used
 
 
 def test_the_log_lines_are_those_of_the_code() -> None:
@@ -254,7 +256,7 @@ def test_the_columns_are_those_of_the_database(tmp_path: Path, title: str, kind:
 # --- all pages ---------------------------------------------------------------------------------------
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
-def test_links_lead_somewhere(page: Path) -> None:
+def test_links_resolve(page: Path) -> None:
     for target in re.findall(r"\]\(([^)#\s]+)", page.read_text()):
         assert target.startswith("https://") or (page.parent / target).exists(), target
 
@@ -263,12 +265,12 @@ def test_links_lead_somewhere(page: Path) -> None:
 def test_options_and_verbs_that_pages_name_exist(page: Path) -> None:
     text = page.read_text()
     for name_section, key in re.findall(r"`\[(node|cluster|storage|repair|log)\] (\w+)", text):
-        assert f"{name_section}.{key}" in ROWS
+        assert f"{name_section}.{key}" in ALL_OPTIONS
     for key in re.findall(r"-o (\w+\.\w+)=", text):
-        assert key in {*ROWS, "section.key"}
+        assert key in {*ALL_OPTIONS, "section.key"}
     code = [*re.findall(r"`([^`\n]+)`", text), *re.findall(r"^```.*?^```", text, re.MULTILINE | re.DOTALL)]
     for verb in re.findall(r"p2pfs-cli (?:--?\S+ )*([a-z-]+)\b", "\n".join(code)):
-        assert verb in VERBS, verb
+        assert verb in COMMANDS, verb
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
@@ -277,7 +279,7 @@ def test_pages_name_no_path_of_the_machine_they_were_written_on(page: Path) -> N
         assert len(path) < 3 or not re.search(rf"(?<![\w.~/]){re.escape(path)}\b", page.read_text()), path
 
 
-def test_the_trees_that_pages_show_exist() -> None:
+def test_documented_paths_exist() -> None:
     architecture = (DOCS / "ARCHITECTURE.md").read_text()
     for name in re.findall(r"`((?:\w+/)*\w+(?:\.py|/))`", architecture):
         assert any((folder / name).exists() for folder in (ROOT, ROOT / "p2pfs", DOCS)), name
@@ -299,7 +301,7 @@ def test_the_changelog_knows_this_version() -> None:
 def test_every_dependency_has_its_row() -> None:
     setup = configparser.ConfigParser()
     setup.read(ROOT / "setup.cfg")
-    wanted = [line.split()[0] for line in setup["options"]["install_requires"].split("\n") if line]
+    required = [line.split()[0] for line in setup["options"]["install_requires"].split("\n") if line]
     rows = cells(section("../CONTRIBUTING.md", "Dependencies"))
-    assert sorted(row[0].strip("`") for row in rows) == sorted(wanted)
+    assert sorted(row[0].strip("`") for row in rows) == sorted(required)
     assert all(row[2] for row in rows)

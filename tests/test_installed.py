@@ -19,12 +19,12 @@ WAIT_S = 240.0
 pytestmark = pytest.mark.slow
 
 
-def run(*words: str | Path, folder: Path, **environment: str) -> str:
+def run(*args: str | Path, folder: Path, **environment: str) -> str:
     done = subprocess.run(
-        words, cwd=folder, env={"PATH": os.environ["PATH"], "HOME": str(folder), **environment}, capture_output=True,
+        args, cwd=folder, env={"PATH": os.environ["PATH"], "HOME": str(folder), **environment}, capture_output=True,
         text=True, timeout=WAIT_S, check=False,
     )
-    assert done.returncode == 0, f"{words}: {done.stderr}"
+    assert done.returncode == 0, f"{args}: {done.stderr}"
     return done.stdout
 
 
@@ -57,8 +57,8 @@ def source(kind: str, python: Path, folder: Path) -> str:
     pytest.param("git, old pip", marks=pytest.mark.skipif(sys.version_info >= (3, 12), reason="has a newer pip")),
 ])
 def test_a_node_starts_stores_and_gets(kind: str, python: Path, tmp_path: Path) -> None:
-    what = source(kind, python, tmp_path)
-    run(python, "-m", "pip", "install", "-q", "--no-deps", "--force-reinstall", what, folder=tmp_path)
+    requirement = source(kind, python, tmp_path)
+    run(python, "-m", "pip", "install", "-q", "--no-deps", "--force-reinstall", requirement, folder=tmp_path)
     programs = python.parent
     assert (python.parents[1] / "share/man/man1/p2pfs-cli.1").is_file()
     planned = run(programs / "p2pfs-node", "install", "--user", "--dry-run", folder=tmp_path)

@@ -26,8 +26,8 @@ IMPURE = {
 class Layer(NamedTuple):
     """The parts of p2pfs that a layer may import, and the reason for the restriction."""
 
-    may: set[str]
-    why: str
+    allowed: set[str]
+    reason: str
 
 
 LAYERS = {
@@ -83,7 +83,7 @@ class Import(NamedTuple):
     """An imported module, with the location and layer of the import statement."""
 
     module: str
-    place: str
+    location: str
     layer: str
 
 
@@ -119,13 +119,13 @@ def test_every_module_belongs_to_a_layer() -> None:
 
 
 def test_imports_go_downwards() -> None:
-    wrong = []
-    for module, place, layer in all_imports():
+    violations = []
+    for module, location, layer in all_imports():
         if module.startswith("p2pfs."):
             target = module.split(".")[1]
-            if layer in LAYERS and target not in LAYERS[layer].may:
-                wrong.append(f"{place} imports {module}: {LAYERS[layer].why}")
-    assert not wrong, "\n".join(wrong)
+            if layer in LAYERS and target not in LAYERS[layer].allowed:
+                violations.append(f"{location} imports {module}: {LAYERS[layer].reason}")
+    assert not violations, "\n".join(violations)
 
 
 @pytest.mark.parametrize("package", ORDER)
@@ -133,13 +133,13 @@ def test_parts_of_a_package_import_only_parts_below_them(package: str) -> None:
     ranks = {name: rank for rank, names in enumerate(ORDER[package].split("<")) for name in names.split()}
     parts = {path.stem: path.is_dir() for path in (PACKAGE / package).iterdir() if not path.name.startswith("_")}
     assert {name for name, is_directory in parts.items() if is_directory} <= ranks.keys() <= parts.keys()
-    wrong = []
-    for module, place, _ in all_imports():
-        source = place.removeprefix(f"p2pfs/{package}/").partition("/")[0].partition(".")[0]
+    violations = []
+    for module, location, _ in all_imports():
+        source = location.removeprefix(f"p2pfs/{package}/").partition("/")[0].partition(".")[0]
         target = module.removeprefix(f"p2pfs.{package.replace('/', '.')}.").partition(".")[0]
         if source != target and source in ranks and target in ranks and ranks[target] >= ranks[source]:
-            wrong.append(f"{place} imports {module}")
-    assert not wrong, "\n".join(wrong)
+            violations.append(f"{location} imports {module}")
+    assert not violations, "\n".join(violations)
 
 
 def test_no_modules_import_each_other() -> None:
@@ -158,28 +158,28 @@ def test_no_modules_import_each_other() -> None:
 
 
 def test_core_is_pure() -> None:
-    wrong = [
-        f"{place} imports {module}: core takes time, chance and bytes as arguments"
-        for module, place, layer in all_imports() if layer == "core" and module.split(".")[0] in IMPURE
+    violations = [
+        f"{location} imports {module}: core takes time, chance and bytes as arguments"
+        for module, location, layer in all_imports() if layer == "core" and module.split(".")[0] in IMPURE
     ]
     for path, layer in modules():
         if layer == "core":
-            wrong += [
+            violations += [
                 f"{path.relative_to(PACKAGE.parent)}:{node.lineno} calls {node.func.id}(): core touches no file"
                 for node in ast.walk(ast.parse(path.read_text()))
                 if isinstance(node, ast.Call) and isinstance(node.func, ast.Name)
                 and node.func.id in ("open", "print", "input")
             ]
-    assert not wrong, "\n".join(wrong)
+    assert not violations, "\n".join(violations)
 
 
 def test_only_green_names_gevent() -> None:
-    wrong = [
-        f"{place} imports {module}: only p2pfs/green.py names gevent, so that all else can be tested without it"
-        for module, place, layer in all_imports()
+    violations = [
+        f"{location} imports {module}: only p2pfs/green.py names gevent, so that all else can be tested without it"
+        for module, location, layer in all_imports()
         if module.split(".")[0] in ("gevent", "greenlet") and layer not in ("green", "patched")
     ]
-    assert not wrong, "\n".join(wrong)
+    assert not violations, "\n".join(violations)
 
 
 @pytest.mark.parametrize("module", ["p2pfs", "p2pfs.client", "p2pfs.cli"])
@@ -205,7 +205,7 @@ def test_patching_comes_first_in_the_node() -> None:
     )
 
 
-def test_the_reader_of_imports_sees_all_forms() -> None:
+def test_import_parser_handles_all_forms() -> None:
     source = "import a.b\ndef f():\n    from p2pfs import x\n    from ..net import y\nfrom . import z\n"
     found = [module for _, module in imports_of(source, ["p2pfs", "core"])]
     assert sorted(found) == ["a.b", "p2pfs.core.z", "p2pfs.net.y", "p2pfs.x"]

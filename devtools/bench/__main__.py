@@ -63,16 +63,16 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--json", type=Path, help="write the table as JSON, too")
     parser.add_argument("rows", nargs="*", choices=[[], *ROWS, *SLOW], metavar="ROW",
                         help=f"of {', '.join(ROWS)} (the default is all these); {', '.join(SLOW)} (slow)")
-    wanted = parser.parse_args(arguments)
+    args = parser.parse_args(arguments)
     folder = Path(tempfile.mkdtemp(prefix="p2pfs-bench-"))
     try:
-        bench = Bench(folder, wanted.size, wanted.runs)
+        bench = Bench(folder, args.size, args.runs)
         bench.warm()
         print(line(HEAD))
-        for name in wanted.rows or ROWS:
+        for name in args.rows or ROWS:
             {**ROWS, **SLOW}[name](bench)
-        if wanted.json:
-            wanted.json.write_text(json.dumps([row.as_json() for row in bench.rows], indent=1))
+        if args.json:
+            args.json.write_text(json.dumps([row.as_json() for row in bench.rows], indent=1))
     finally:
         shutil.rmtree(folder, ignore_errors=True)
     return 0

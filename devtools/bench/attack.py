@@ -7,7 +7,7 @@ from pathlib import Path
 
 from devtools.bench.bench import Bench, pids
 from devtools.bench.machine import random_file, small_tree
-from devtools.bench.table import Row, Wanted
+from devtools.bench.table import BenchRow, Goal
 from devtools.harness.attacks import ATTACKS, under_attack
 from devtools.harness.cluster import Cluster
 from devtools.harness.processes import MIB, peak_mib, reset_peak
@@ -21,35 +21,44 @@ def attack(bench: Bench) -> None:
     """Add one row per attack on the first of three nodes, whose client keeps working."""
     memory: list[float] = []
     for name in ATTACKS:
-        with bench.place() as place, Cluster(place, 3, cluster__replicas="2") as cluster:
+        with bench.run_dir() as run_dir, Cluster(run_dir, 3, cluster__replicas="2") as cluster:
             victim = cluster[0]
             for pid in pids(cluster):
                 reset_peak(pid)
-            usual, attacked = [], []
-            _work(bench, cluster, place / "warm")
+            baseline, attacked = [], []
+            _workload_s(bench, cluster, run_dir / "warm")
             for run in range(bench.runs):
-                usual.append(_work(bench, cluster, place / f"usual{run}"))
+                baseline.append(_workload_s(bench, cluster, run_dir / f"usual{run}"))
                 with under_attack(name, victim.address, victim.options["cluster.secret"]):
-                    attacked.append(_work(bench, cluster, place / f"attacked{run}"))
+                    attacked.append(_workload_s(bench, cluster, run_dir / f"attacked{run}"))
             memory.append(max(map(peak_mib, pids(cluster))))
-        bench.add(Row(f"store and get under attack: {name}", "s", attacked, Wanted("<=", 2.0, True), "without", usual,
-                      node_mib=memory[-1]))
-    bench.add(Row("node, peak under attack", "MiB", memory, Wanted("<", 250)))
+        bench.add(
+            BenchRow(
+                f"store and get under attack: {name}",
+                "s",
+                attacked,
+                Goal("<=", 2.0, True),
+                "without",
+                baseline,
+                node_mib=memory[-1],
+            )
+        )
+    bench.add(BenchRow("node, peak under attack", "MiB", memory, Goal("<", 250)))
 
 
-def _work(bench: Bench, cluster: Cluster, place: Path) -> float:
+def _workload_s(bench: Bench, cluster: Cluster, run_dir: Path) -> float:
     """Return the seconds to store a file and a tree on node 0, get both from node 1 and get the file from node 0."""
-    place.mkdir()
-    file = random_file(place / "file", bench.scaled(FILE_MIB) * MIB)
-    tree = small_tree(place / "tree", bench.scaled(FILES, 20))
-    with Client(str(cluster[0].control)) as here, Client(str(cluster[1].control)) as there:
+    run_dir.mkdir()
+    file = random_file(run_dir / "file", bench.scaled(FILE_MIB) * MIB)
+    tree = small_tree(run_dir / "tree", bench.scaled(FILES, 20))
+    with Client(str(cluster[0].control)) as first, Client(str(cluster[1].control)) as second:
         begin = time.monotonic()
-        stored, files = here.store(file).cid, here.store(tree).cid
-        there.get(stored, place / "file.there")
-        there.get(files, place / "tree.there")
-        here.get(stored, place / "file.here")
-        here.status()
+        stored, files = first.store(file).cid, first.store(tree).cid
+        second.get(stored, run_dir / "file.there")
+        second.get(files, run_dir / "tree.there")
+        first.get(stored, run_dir / "file.here")
+        first.status()
         seconds = time.monotonic() - begin
-    if (place / "file.there").read_bytes() != file.read_bytes():
+    if (run_dir / "file.there").read_bytes() != file.read_bytes():
         raise RuntimeError("the file that came back is another one")
     return seconds

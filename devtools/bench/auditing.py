@@ -10,11 +10,11 @@ from pathlib import Path
 from typing import NamedTuple
 
 from devtools.bench.bench import Bench
-from devtools.bench.table import Row
+from devtools.bench.table import BenchRow
 from devtools.harness.cluster import Cluster
 from devtools.harness.processes import MIB
 from p2pfs import Client
-from p2pfs.core.ipld.balanced import BalancedLayout, Link
+from p2pfs.core.ipld.balanced import BalancedLayout, DagLink
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.multihash import digest_of, multihash
 from p2pfs.core.ipld.profile import profile
@@ -28,14 +28,14 @@ BLOCKS = 100_000
 def audit(bench: Bench) -> None:
     """Measure an audit pass and the node's responsiveness during it."""
     blocks = bench.scaled(BLOCKS, 100)
-    found = [run(bench.folder / f"audit-{number}", blocks) for number in range(bench.runs)]
-    memory = max(it.rss_after - it.rss_before for it in found) / MIB
-    bench.add(Row(f"one node, {blocks:,} blocks: audit --wait", "s", [it.seconds for it in found],
-                  reference="its CPU", reference_values=[it.cpu_s for it in found], note=f"memory +{memory:.0f} MiB"))
-    bench.add(Row("the slowest status meanwhile", "ms", [1000 * it.slowest_status_s for it in found]))
+    passes = [run(bench.folder / f"audit-{number}", blocks) for number in range(bench.runs)]
+    memory = max(it.rss_after - it.rss_before for it in passes) / MIB
+    bench.add(BenchRow(f"one node, {blocks:,} blocks: audit --wait", "s", [it.seconds for it in passes],
+                  reference="its CPU", reference_values=[it.cpu_s for it in passes], note=f"memory +{memory:.0f} MiB"))
+    bench.add(BenchRow("the slowest status meanwhile", "ms", [1000 * it.slowest_status_s for it in passes]))
 
 
-class Pass(NamedTuple):
+class AuditCost(NamedTuple):
     """The cost of one `audit --wait`."""
 
     seconds: float
@@ -46,7 +46,7 @@ class Pass(NamedTuple):
     """Status is polled 20 times a second, so a blocked event loop shows here."""
 
 
-def run(folder: Path, blocks: int) -> Pass:
+def run(folder: Path, blocks: int) -> AuditCost:
     """Audit a node that holds one file of `blocks` leaves. The folder is removed afterwards."""
     folder.mkdir()
     try:
@@ -58,24 +58,24 @@ def run(folder: Path, blocks: int) -> Pass:
             node.cli("audit", "--wait", timeout=1200)  # wait for the startup audit and other startup work
             before, cpu_s, begin = node.memory(), node.cpu_s(), time.monotonic()
             times: list[float] = []
-            is_over = threading.Event()
+            done = threading.Event()
 
-            def ask() -> None:
+            def poll_status() -> None:
                 with Client(str(node.control)) as client:
-                    while not is_over.wait(0.05):
-                        asked = time.monotonic()
+                    while not done.wait(0.05):
+                        sent = time.monotonic()
                         client.status()
-                        times.append(time.monotonic() - asked)
+                        times.append(time.monotonic() - sent)
 
-            asker = threading.Thread(target=ask)
-            asker.start()
+            poller = threading.Thread(target=poll_status)
+            poller.start()
             with Client(str(node.control)) as client:
                 audited = client.audit(wait=True)
-            is_over.set()
-            asker.join(60)
+            done.set()
+            poller.join(60)
             if audited.blocks < blocks or audited.missing_blocks:
                 raise RuntimeError(f"the audit saw other blocks than there are: {audited}")
-            return Pass(
+            return AuditCost(
                 time.monotonic() - begin, node.cpu_s() - cpu_s, before, node.memory(), max(times)
             )
     finally:
@@ -97,7 +97,7 @@ def _fill(data_dir: Path, blocks: int) -> None:
         data = os.urandom(LEAF_BYTES)
         leaf = CID(RAW, multihash(chosen.hash_code, data))
         write(leaf, data)
-        for branch in layout.add(Link(leaf, len(data), len(data))):
+        for branch in layout.add(DagLink(leaf, len(data), len(data))):
             write(branch.cid, branch.data)
     root, rest = layout.finish()
     for branch in rest:

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import IO
 
 from devtools.bench.machine import empty_big_files, random_file, small_tree, warm_memory
-from devtools.bench.table import Row, Work, bytes_of_work, files_of_work
+from devtools.bench.table import BenchRow, Work, bytes_of_work, files_of_work
 from devtools.harness.cluster import CLI, Cluster, Node
 from devtools.harness.processes import MIB, Cost, measure
 
@@ -28,16 +28,16 @@ class Bench:
         self.folder = folder
         self.size = size_mib * MIB
         self.runs = runs
-        self.rows: list[Row] = []
+        self.rows: list[BenchRow] = []
 
-    def add(self, row: Row) -> None:
+    def add(self, row: BenchRow) -> None:
         """Print a row as soon as it is known."""
         self.rows.append(row)
         print(row, flush=True)
 
-    def scaled(self, amount: int, least: int = 1) -> int:
+    def scaled(self, amount: int, minimum: int = 1) -> int:
         """Scale an amount of the full-size benchmark to this file size."""
-        return max(least, amount * self.size // (FULL_MIB * MIB))
+        return max(minimum, amount * self.size // (FULL_MIB * MIB))
 
     @property
     def file_work(self) -> Work:
@@ -55,35 +55,35 @@ class Bench:
             warm_memory(self.folder)
 
     @contextlib.contextmanager
-    def place(self) -> Iterator[Path]:
+    def run_dir(self) -> Iterator[Path]:
         """Yield a directory for one run. Large files are truncated afterwards; the rest is removed at the very end."""
-        place = Path(tempfile.mkdtemp(dir=self.folder))
+        run_dir = Path(tempfile.mkdtemp(dir=self.folder))
         try:
-            yield place
+            yield run_dir
         finally:
-            empty_big_files(place)
+            empty_big_files(run_dir)
 
-    def file(self, place: Path) -> Path:
+    def file(self, run_dir: Path) -> Path:
         """Warm up memory and create a large file of random bytes."""
         self.warm()
-        return random_file(place / "data.bin", self.size)
+        return random_file(run_dir / "data.bin", self.size)
 
-    def tree(self, place: Path) -> Path:
+    def tree(self, run_dir: Path) -> Path:
         """Create a directory of small files of random bytes."""
-        return small_tree(place / "tree", int(self.tree_work.amount))
+        return small_tree(run_dir / "tree", int(self.tree_work.amount))
 
 
 def far_cluster(folder: Path) -> Cluster:
     """Return three nodes with two replicas. The last has so little capacity that it owns no shard and must fetch.
 
-    It may still receive a leaf when an owner is too slow; see `leaves_there`.
+    It may still receive a leaf when an owner is too slow; see `count_leaves`.
     """
     cluster = Cluster(folder, 3, cluster__replicas="2", node__capacity="10000")
     cluster[2].options["node.capacity"] = "0.01"
     return cluster
 
 
-def leaves_there(node: Node, leaf_bytes: int) -> int:
+def count_leaves(node: Node, leaf_bytes: int) -> int:
     """Count the leaves on a node's disk, recognizing them by their size."""
     return sum(path.stat().st_size == leaf_bytes for path in node.data_dir.glob("blocks/???/*"))
 

@@ -16,7 +16,7 @@ from pathlib import Path
 
 from devtools.bench.bench import Bench, pids
 from devtools.bench.machine import random_file
-from devtools.bench.table import Row, Wanted
+from devtools.bench.table import BenchRow, Goal
 from devtools.harness.cluster import ROOT, Cluster
 from devtools.harness.processes import MIB, peak_mib, reset_peak
 from p2pfs import Client, errors
@@ -25,53 +25,53 @@ CLIENTS = 200
 PROCESSES = 6
 """Two for each node."""
 FILE_MIB = 64
-ALONE = 3
+SOLO_RUNS = 3
 """A single client's get is short, so it is repeated this many times and the median is used."""
 
 
-class Crowd:
+class ClientGroup:
     """Client processes that are ready to download one file."""
 
-    def __init__(self, cluster: Cluster, ref: str, place: Path, clients: int, processes: int) -> None:
+    def __init__(self, cluster: Cluster, ref: str, run_dir: Path, clients: int, processes: int) -> None:
         self._processes = []
         for number in range(processes):
-            folder = place / f"crowd-{number}"
+            folder = run_dir / f"crowd-{number}"
             folder.mkdir()
             count = clients // processes + (number < clients % processes)
             command = [sys.executable, "-m", "devtools.bench.crowd", str(cluster[number % 3].control), ref, str(folder)]
             self._processes.append(subprocess.Popen(
                 [*command, str(count)], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, cwd=ROOT,
             ))
-        for _ in self._answers("ready"):
+        for _ in self._expect("ready"):
             pass
 
     def get_s(self) -> float:
         """Start the downloads and return the seconds until all have finished."""
         begin = time.monotonic()
-        self._tell("get")
-        return max(float(word) for word in self._answers("got")) - begin
+        self._send("get")
+        return max(float(word) for word in self._expect("got")) - begin
 
     def check(self, sha256: str) -> None:
         """Verify and remove the files, and wait for the processes. Raises RuntimeError if a file differs."""
-        self._tell(sha256)
-        for _ in self._answers("right"):
+        self._send(sha256)
+        for _ in self._expect("right"):
             pass
         for process in self._processes:
             if process.wait(60):
                 raise RuntimeError("a process of the crowd failed")
 
-    def _tell(self, word: str) -> None:
+    def _send(self, word: str) -> None:
         for process in self._processes:
             assert process.stdin is not None
             process.stdin.write(word + "\n")
             process.stdin.flush()
 
-    def _answers(self, wanted: str) -> list[str]:
-        """Read a line from each process, check that it starts with `wanted`, and return the last word of each."""
+    def _expect(self, expected: str) -> list[str]:
+        """Read a line from each process, check that it starts with `expected`, and return the last word of each."""
         lines = [process.stdout.readline().split() if process.stdout else [] for process in self._processes]
-        if any(line[:1] != [wanted] for line in lines):
-            said = "; ".join(" ".join(line) for line in lines)
-            raise RuntimeError(f"the crowd should say {wanted}, and says: {said}")
+        if any(line[:1] != [expected] for line in lines):
+            output = "; ".join(" ".join(line) for line in lines)
+            raise RuntimeError(f"the crowd should say {expected}, and says: {output}")
         return [line[-1] for line in lines]
 
 
@@ -80,26 +80,28 @@ def crowd(bench: Bench) -> None:
     size = bench.scaled(FILE_MIB) * MIB
     together, alone, memory = [], [], []
     for _ in range(bench.runs):
-        with bench.place() as place, Cluster(place, 3, cluster__replicas="2") as cluster:
-            file = random_file(place / "data.bin", size)
+        with bench.run_dir() as run_dir, Cluster(run_dir, 3, cluster__replicas="2") as cluster:
+            file = random_file(run_dir / "data.bin", size)
             cluster[0].cli("store", str(file))
             sha256 = hashlib.sha256(file.read_bytes()).hexdigest()
-            single_s = [_get_s(cluster, file.name, place / f"alone-{turn}", 1, 1, sha256) for turn in range(ALONE)]
+            single_s = [
+                _get_s(cluster, file.name, run_dir / f"alone-{turn}", 1, 1, sha256) for turn in range(SOLO_RUNS)
+            ]
             alone.append(size / statistics.median(single_s) / 1e6)
             for pid in pids(cluster):
                 reset_peak(pid)
-            seconds = _get_s(cluster, file.name, place / "all", CLIENTS, PROCESSES, sha256)
+            seconds = _get_s(cluster, file.name, run_dir / "all", CLIENTS, PROCESSES, sha256)
             together.append(CLIENTS * size / seconds / 1e6)
             memory.append(max(map(peak_mib, pids(cluster))))
     what = f"{CLIENTS} clients get {size // MIB} MiB at once, three nodes"
-    bench.add(Row(what, "MB/s", together, Wanted("<=", 1.25, True), "one client", alone,
+    bench.add(BenchRow(what, "MB/s", together, Goal("<=", 1.25, True), "one client", alone,
                   note=f"{PROCESSES} processes with threads; each file synced, and right by SHA-256"))
-    bench.add(Row(f"node, peak with {CLIENTS} clients", "MiB", memory, Wanted("<", 160)))
+    bench.add(BenchRow(f"node, peak with {CLIENTS} clients", "MiB", memory, Goal("<", 160)))
 
 
-def _get_s(cluster: Cluster, ref: str, place: Path, clients: int, processes: int, sha256: str) -> float:
-    place.mkdir()
-    crowd = Crowd(cluster, ref, place, clients, processes)
+def _get_s(cluster: Cluster, ref: str, run_dir: Path, clients: int, processes: int, sha256: str) -> float:
+    run_dir.mkdir()
+    crowd = ClientGroup(cluster, ref, run_dir, clients, processes)
     seconds = crowd.get_s()
     crowd.check(sha256)
     return seconds

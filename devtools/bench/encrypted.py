@@ -6,28 +6,28 @@ import statistics
 from pathlib import Path
 
 from devtools.bench.bench import Bench, cli
-from devtools.bench.table import Series, Wanted
+from devtools.bench.table import Goal, Series
 from devtools.harness.cluster import Cluster
 
-WANTED = Wanted("<=", 1.43, True)
+GOAL = Goal("<=", 1.43, True)
 """70 % of the plain speed."""
 
 
 def encrypted(bench: Bench) -> None:
     """Store and get a random file with and without encryption, alternating the order between runs."""
     plain = [Series("plain store", bench.file_work), Series("plain get", bench.file_work)]
-    sealed = [
-        Series("one node: encrypted durable store", bench.file_work, "plain store", WANTED),
-        Series("one node: encrypted verified get", bench.file_work, "plain get", WANTED),
+    ciphered = [
+        Series("one node: encrypted durable store", bench.file_work, "plain store", GOAL),
+        Series("one node: encrypted verified get", bench.file_work, "plain get", GOAL),
     ]
     for run in range(bench.runs):
-        with bench.place() as place, Cluster(place, 1) as cluster:
-            file = bench.file(place)
-            for series, options in [(plain, ["--plain"]), (sealed, ["--encrypt"])][:: 1 if run % 2 else -1]:
+        with bench.run_dir() as run_dir, Cluster(run_dir, 1) as cluster:
+            file = bench.file(run_dir)
+            for series, options in [(plain, ["--plain"]), (ciphered, ["--encrypt"])][:: 1 if run % 2 else -1]:
                 _store_and_get(bench, cluster, series, file, options)
-    for clear, hidden in zip(plain, sealed, strict=True):
-        hidden.reference_s = [cost.seconds for cost in clear.costs]
-        bench.add(hidden.row(f"{clear.what}: {statistics.median(clear.cpu_s):.3g} CPU s / {clear.work.cpu_per}"))
+    for clear, cipher in zip(plain, ciphered, strict=True):
+        cipher.reference_s = [cost.seconds for cost in clear.costs]
+        bench.add(cipher.row(f"{clear.what}: {statistics.median(clear.cpu_s):.3g} CPU s / {clear.work.cpu_per}"))
 
 
 def _store_and_get(bench: Bench, cluster: Cluster, series: list[Series], file: Path, options: list[str]) -> None:

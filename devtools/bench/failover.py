@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from devtools.bench.bench import Bench
-from devtools.bench.table import Row, Wanted
+from devtools.bench.table import BenchRow, Goal
 from devtools.harness.cluster import Node
 from devtools.harness.raft import await_voters, leader, s3, slow_syncs, with_s3
 from devtools.harness.s3 import make_key
@@ -28,15 +28,15 @@ def failover(bench: Bench) -> None:
         runs = [_run(bench, fault) for _ in range(bench.runs)]
         for method in ("GET", "PUT"):
             longest = [max(took for _, took in run[method]) for run in runs]
-            bench.add(Row(f"leader {fault}: longest {method}", "s", longest, Wanted("<", 5)))
+            bench.add(BenchRow(f"leader {fault}: longest {method}", "s", longest, Goal("<", 5)))
     puts = [_run(bench, "slow")["PUT"] for _ in range(bench.runs)]
     later = [statistics.median(took for at, took in run if at > WATCH_S / 2) for run in puts]
-    bench.add(Row("leader's syncs take 0.5 s: median PUT, 6 s later", "s", later))
+    bench.add(BenchRow("leader's syncs take 0.5 s: median PUT, 6 s later", "s", later))
 
 
 def _run(bench: Bench, fault: str) -> dict[str, Samples]:
-    with bench.place() as place:
-        cluster = with_s3(place, NODES)
+    with bench.run_dir() as run_dir:
+        cluster = with_s3(run_dir, NODES)
         switch = slow_syncs(cluster[0])
         with cluster:
             make_key(cluster[0].control)
@@ -73,8 +73,8 @@ def _watch(node: Node, method: str) -> Samples:
 
 def _request(node: Node, method: str, key: str) -> None:
     for _ in range(100):
-        answer = s3(node)(method, f"/bench/{key}", os.urandom(4096) if method == "PUT" else b"")
-        if answer.status != 503:
+        response = s3(node)(method, f"/bench/{key}", os.urandom(4096) if method == "PUT" else b"")
+        if response.status != 503:
             break
-    if answer.status != 200:
-        raise RuntimeError(f"{method} at {node.name}: {answer.status} {answer.body!r}")
+    if response.status != 200:
+        raise RuntimeError(f"{method} at {node.name}: {response.status} {response.body!r}")

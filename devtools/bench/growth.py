@@ -10,7 +10,7 @@ from pathlib import Path
 
 from devtools.bench.bench import Bench, cli
 from devtools.bench.machine import copy_s, random_file
-from devtools.bench.table import Row, Wanted
+from devtools.bench.table import BenchRow, Goal
 from devtools.harness.cluster import Cluster
 from devtools.harness.processes import MIB, Cost
 
@@ -29,9 +29,9 @@ def doubling(bench: Bench) -> None:
     for verb in ("store", "get"):
         for size, double in pairwise(sizes):
             pairs = [(run[double], run[size]) for run in runs]
-            bench.add(Row(
+            bench.add(BenchRow(
                 f"one node: {verb} of {double // MIB} MiB over {size // MIB} MiB", "x time",
-                [two[verb].seconds / one[verb].seconds for two, one in pairs], Wanted("<", 2.1), "cp+sync, too:",
+                [two[verb].seconds / one[verb].seconds for two, one in pairs], Goal("<", 2.1), "cp+sync, too:",
                 [two["copy"].seconds / one["copy"].seconds for two, one in pairs],
                 [two[verb].cpu_s / one[verb].cpu_s for two, one in pairs], "CPU of n",
             ))
@@ -39,13 +39,13 @@ def doubling(bench: Bench) -> None:
 
 def _costs(bench: Bench, size: int) -> dict[str, Cost]:
     """Return the costs of copying, storing and getting a file of this size."""
-    with bench.place() as place, Cluster(place, 1) as cluster:
+    with bench.run_dir() as run_dir, Cluster(run_dir, 1) as cluster:
         bench.warm()
-        file = random_file(place / "data.bin", size)
+        file = random_file(run_dir / "data.bin", size)
         copied = Cost(copy_s(file, durable=True), 0.0, 0.0, 0.0)
         stored = cli(cluster, 0, "store", str(file))
         file.unlink()
-        return {"copy": copied, "store": stored, "get": cli(cluster, 0, "get", file.name, "-o", str(place / "back"))}
+        return {"copy": copied, "store": stored, "get": cli(cluster, 0, "get", file.name, "-o", str(run_dir / "back"))}
 
 
 def sparse(bench: Bench) -> None:
@@ -53,16 +53,16 @@ def sparse(bench: Bench) -> None:
     small = [_sparse_costs(bench, bench.size) for _ in range(bench.runs)]
     large = [_sparse_costs(bench, SPARSE_TIMES * bench.size) for _ in range(bench.runs)]
     what, reference = f"{SPARSE_TIMES * bench.size / 2**30:g} GiB sparse", f"with {bench.size // MIB} MiB"
-    bench.add(Row(f"node, peak of store and cat of {what}", "MiB", [_node(run) for run in large], Wanted("<", 160),
+    bench.add(BenchRow(f"node, peak of store and cat of {what}", "MiB", [_node(run) for run in large], Goal("<", 160),
                   reference, [_node(run) for run in small],
                   note=f"{statistics.median(run[0].seconds for run in large):.0f} s to store"))
-    bench.add(Row(f"client, peak of store and cat of {what}", "MiB", [_client(run) for run in large],
-                  Wanted("<", 40), reference, [_client(run) for run in small]))
+    bench.add(BenchRow(f"client, peak of store and cat of {what}", "MiB", [_client(run) for run in large],
+                  Goal("<", 40), reference, [_client(run) for run in small]))
 
 
 def _sparse_costs(bench: Bench, size: int) -> list[Cost]:
-    with bench.place() as place, Cluster(place, 1) as cluster:
-        file: Path = place / "sparse.bin"
+    with bench.run_dir() as run_dir, Cluster(run_dir, 1) as cluster:
+        file: Path = run_dir / "sparse.bin"
         subprocess.run(["truncate", f"--size={size}", str(file)], check=True)
         return [cli(cluster, 0, "store", str(file)), cli(cluster, 0, "cat", file.name)]
 
@@ -72,9 +72,9 @@ def holes(bench: Bench) -> None:
     data, size = bench.size // 10, SPARSE_TIMES * bench.size
     rows: dict[str, list[float]] = {"store": [], "get": [], "store alone": [], "get alone": [], "room": []}
     for _ in range(bench.runs):
-        with bench.place() as place, Cluster(place, 1) as cluster:
+        with bench.run_dir() as run_dir, Cluster(run_dir, 1) as cluster:
             for kind, length in ((" alone", data), ("", size)):
-                file, back = random_file(place / f"image{kind}", data), place / f"back{kind}"
+                file, back = random_file(run_dir / f"image{kind}", data), run_dir / f"back{kind}"
                 os.truncate(file, length)
                 rows[f"store{kind}"].append(cli(cluster, 0, "store", "--no-sha256", str(file)).seconds)
                 rows[f"get{kind}"].append(cli(cluster, 0, "get", file.name, str(back)).seconds)
@@ -82,8 +82,8 @@ def holes(bench: Bench) -> None:
     what = f"{size / 2**30:g} GiB with {data // MIB} MiB in it"
     for verb in ("store", "get"):
         alone = rows[f"{verb} alone"]
-        bench.add(Row(f"{verb} of {what}", "s", rows[verb], Wanted("<", 2, True), "the data alone", alone))
-    bench.add(Row("room that it takes then", "MiB", rows["room"], Wanted("<", 1.1 * data / MIB)))
+        bench.add(BenchRow(f"{verb} of {what}", "s", rows[verb], Goal("<", 2, True), "the data alone", alone))
+    bench.add(BenchRow("room that it takes then", "MiB", rows["room"], Goal("<", 1.1 * data / MIB)))
 
 
 def _node(run: list[Cost]) -> float:

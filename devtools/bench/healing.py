@@ -11,9 +11,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from devtools.bench.bench import Bench
-from devtools.bench.table import Row
+from devtools.bench.table import BenchRow
 from devtools.harness.cluster import Cluster, Node, wait_until
-from devtools.harness.disk_census import Truth, count_root
+from devtools.harness.disk_census import DiskCensus, count_root
 from devtools.harness.processes import MIB
 from p2pfs import Client
 from p2pfs.core.ipld.cid import CID
@@ -26,28 +26,28 @@ DETECTION_S = 5.0
 OUT_AFTER_S = 10.0
 RATE = 16 * MIB
 """Per node. All nodes share one machine, so at the default rate the machine would be the bottleneck."""
-PATIENCE_S = 300.0
+TIMEOUT_S = 300.0
 
 
 def heal(bench: Bench) -> None:
     """Kill one of five nodes that hold 2 GiB, while files are being read."""
     runs = []
     for _ in range(bench.runs):
-        with bench.place() as place:
-            runs.append(Heal(place).run())
-    took, formula, before, meanwhile = zip(*runs, strict=True)
-    bench.add(Row("five nodes, 2 GiB: one lost, all is back", "s", took, reference="formula",
+        with bench.run_dir() as run_dir:
+            runs.append(HealRun(run_dir).run())
+    took, formula, before, during = zip(*runs, strict=True)
+    bench.add(BenchRow("five nodes, 2 GiB: one lost, all is back", "s", took, reference="formula",
                   reference_values=formula))
-    bench.add(Row("five nodes, 2 GiB: get during the repair", "MB/s", meanwhile, reference="before",
+    bench.add(BenchRow("five nodes, 2 GiB: get during the repair", "MB/s", during, reference="before",
                   reference_values=before))
 
 
-class Heal:
+class HealRun:
     """One run of the repair benchmark."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
-        self._truth = Truth()
+        self._census = DiskCensus()
         self._roots: list[CID] = []
 
     def run(self) -> tuple[float, float, float, float]:
@@ -56,23 +56,23 @@ class Heal:
                    "repair__rate": f"{RATE // MIB}MiB"}
         with Cluster(self._folder, NODES, **options) as cluster:
             self._fill(cluster[0])
-            living, lost = list(cluster)[:-1], cluster[NODES - 1]
-            wait_until(lambda: all(_is_at_rest(node) for node in cluster), PATIENCE_S, "the audits are at rest")
+            survivors, lost = list(cluster)[:-1], cluster[NODES - 1]
+            wait_until(lambda: all(_is_settled(node) for node in cluster), TIMEOUT_S, "the audits are at rest")
             with self._reading(cluster[1]) as speeds:
                 time.sleep(10)
                 before = _median(speeds)
                 begin = time.monotonic()
                 lost.kill()
                 time.sleep(OUT_AFTER_S)
-                repaired = _repaired(living)
-                wait_until(lambda: _repaired(living) > repaired, PATIENCE_S, "the repair has begun")
+                repaired = _repaired(survivors)
+                wait_until(lambda: _repaired(survivors) > repaired, TIMEOUT_S, "the repair has begun")
                 del speeds[:]
-                wait_until(lambda: all(_is_at_rest(node) for node in living), PATIENCE_S, "all is back")
+                wait_until(lambda: all(_is_settled(node) for node in survivors), TIMEOUT_S, "all is back")
                 took_s = time.monotonic() - begin
-                meanwhile = _median(speeds)
-            most = max(node.metric("p2pfs_bytes_repaired_total") for node in living)
-            self._check(living)
-            return took_s, DETECTION_S + OUT_AFTER_S + most / RATE, before, meanwhile
+                during = _median(speeds)
+            max_repaired = max(node.metric("p2pfs_bytes_repaired_total") for node in survivors)
+            self._check(survivors)
+            return took_s, DETECTION_S + OUT_AFTER_S + max_repaired / RATE, before, during
 
     def _fill(self, node: Node) -> None:
         path = self._folder / "data.bin"
@@ -86,12 +86,12 @@ class Heal:
     def _reading(self, node: Node) -> Iterator[list[float]]:
         """Get files in a loop while the block runs. Yields a growing list of their speeds in MB/s."""
         speeds: list[float] = []
-        is_over = threading.Event()
+        done = threading.Event()
 
         def read() -> None:
             target = self._folder / "back.bin"
             with Client(str(node.control)) as client:
-                while not is_over.is_set():
+                while not done.is_set():
                     begin = time.monotonic()
                     client.get(random.choice(self._roots), target)
                     speeds.append(target.stat().st_size / (time.monotonic() - begin) / 1e6)
@@ -102,12 +102,12 @@ class Heal:
         try:
             yield speeds
         finally:
-            is_over.set()
+            done.set()
             thread.join(60)
 
-    def _check(self, living: list[Node]) -> None:
+    def _check(self, survivors: list[Node]) -> None:
         """Verify the replica counts on disk, regardless of what the nodes report."""
-        disks = [self._truth.disk(node.data_dir) for node in living]
+        disks = [self._census.disk(node.data_dir) for node in survivors]
         for root in self._roots:
             if below := count_root(disks, root).below(2, len(disks)):
                 raise RuntimeError(f"{below} blocks of {root} are not back")
@@ -121,7 +121,7 @@ def _repaired(nodes: list[Node]) -> float:
     return sum(node.metric("p2pfs_bytes_repaired_total") for node in nodes)
 
 
-def _is_at_rest(node: Node) -> bool:
+def _is_settled(node: Node) -> bool:
     """Return whether the node's audit is current and reports no missing replica anywhere."""
     with Client(str(node.control)) as client:
         status = client.status()

@@ -23,8 +23,8 @@ from typing import Any
 
 from devtools.bench.bench import Bench
 from devtools.bench.machine import random_file
-from devtools.bench.table import Row, Series
-from devtools.bench.web import READING, SMALL_BYTES, curl, store, url_of, wrk
+from devtools.bench.table import BenchRow, Series
+from devtools.bench.web import ANONYMOUS_READ, SMALL_BYTES, curl, store, url_of, wrk
 from devtools.harness.cluster import Cluster
 from p2pfs import Client
 
@@ -41,39 +41,39 @@ def inside(bench: Bench) -> None:
     slowest: dict[str, list[float]] = {kind: [] for kind in kinds}
     for _ in range(bench.runs):
         for kind, program in kinds.items():
-            with bench.place() as place:
-                cluster = Cluster(place, 1, **READING)
+            with bench.run_dir() as run_dir:
+                cluster = Cluster(run_dir, 1, **ANONYMOUS_READ)
                 cluster[0].program = program or cluster[0].program
                 with cluster:
-                    file, small = bench.file(place), random_file(place / "small.bin", SMALL_BYTES)
+                    file, small = bench.file(run_dir), random_file(run_dir / "small.bin", SMALL_BYTES)
                     url, path, small_path = url_of(cluster), store(cluster, file), store(cluster, small)
-                    curl(f"{url}{small_path}", place / "first")
+                    curl(f"{url}{small_path}", run_dir / "first")
                     pids = [cluster[0].process.pid] if cluster[0].process else []
-                    big[kind].add(curl(f"{url}{path}", place / "big", pids))
+                    big[kind].add(curl(f"{url}{path}", run_dir / "big", pids))
                     rates[kind].append(wrk(f"{url}{small_path}")[0])
                     slowest[kind].append(probe_ms(cluster, f"{url}{path}"))
     for kind in kinds:
         bench.add(big[kind].row())
-        bench.add(Row(f"64 KiB file, 64 connections, {kind}", "a s", rates[kind]))
-        bench.add(Row(f"answer of the node while {CLIENTS} get, {kind}", "ms", slowest[kind],
+        bench.add(BenchRow(f"64 KiB file, 64 connections, {kind}", "a s", rates[kind]))
+        bench.add(BenchRow(f"answer of the node while {CLIENTS} get, {kind}", "ms", slowest[kind],
                       note=f"the slowest of a hundred questions, of {PROBES}"))
 
 
 def probe_ms(cluster: Cluster, url: str) -> float:
     """Return the node's p99 request latency in milliseconds while many clients download."""
-    words = ["curl", "--no-progress-meter", "--parallel", "--parallel-max", str(CLIENTS), "--parallel-immediate"]
+    command = ["curl", "--no-progress-meter", "--parallel", "--parallel-max", str(CLIENTS), "--parallel-immediate"]
     for _ in range(CLIENTS):
-        words += ["--output", "/dev/null", url]
-    taken = []
-    with subprocess.Popen(words) as clients, Client(str(cluster[0].control)) as client:
+        command += ["--output", "/dev/null", url]
+    latencies = []
+    with subprocess.Popen(command) as clients, Client(str(cluster[0].control)) as client:
         time.sleep(0.5)
         for _ in range(PROBES):
             begin = time.monotonic()
             client.peers()
-            taken.append(1000 * (time.monotonic() - begin))
+            latencies.append(1000 * (time.monotonic() - begin))
             time.sleep(PROBE_PAUSE_S)
         clients.kill()
-    return statistics.quantiles(taken, n=100)[-1]
+    return statistics.quantiles(latencies, n=100)[-1]
 
 
 def main() -> None:
@@ -92,24 +92,24 @@ def main() -> None:
             reader = services[0].reader
             yield from reader.stream(CID.parse(str(ref)), offset, offset + (length or 0))
 
-    class Inside(gateway_process.GatewayProcesses):
+    class Inside(gateway_process.GatewaySupervisor):
         def _serve(self) -> float:
             node = Direct(str(self._config.control_path))
-            site = Router(node)
-            site.admission = Authenticator(node, self._config.gateway.anonymous)
+            router = Router(node)
+            router.admission = Authenticator(node, self._config.gateway.anonymous)
             assert self._listener is not None
-            HttpServer(self._listener, site).start()
+            HttpServer(self._listener, router).start()
             green.sleep(1e6)
             return 0.0
 
     services: list[Any] = []
-    begin = Node._begin
+    begin = Node._start_workers
 
     def begin_with_services(self: Node) -> None:
         services.append(self.services)
         begin(self)
 
-    Node._begin = begin_with_services  # type: ignore[method-assign]
+    Node._start_workers = begin_with_services  # type: ignore[method-assign]
     sys.modules["p2pfs.node.node"].GatewayProcesses = Inside  # type: ignore[attr-defined]
     sys.exit(daemon.main())
 

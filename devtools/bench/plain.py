@@ -27,8 +27,8 @@ def plain_s(receiver: list[str], sender: list[str], host: str, connections: int,
         try:
             assert server.stdout is not None
             server.stdout.readline()
-            ask = [*sender, *command, "ask", host, str(connections), str(blocks), waits]
-            return float(subprocess.run(ask, cwd=ROOT, check=True, capture_output=True, text=True).stdout)
+            send_command = [*sender, *command, "ask", host, str(connections), str(blocks), waits]
+            return float(subprocess.run(send_command, cwd=ROOT, check=True, capture_output=True, text=True).stdout)
         finally:
             server.kill()
 
@@ -39,10 +39,10 @@ def serve() -> None:
         print("ready", flush=True)
         while True:
             connection, _ = listener.accept()
-            threading.Thread(target=_answer, args=(connection,), daemon=True).start()
+            threading.Thread(target=_acknowledge, args=(connection,), daemon=True).start()
 
 
-def _answer(connection: socket.socket) -> None:
+def _acknowledge(connection: socket.socket) -> None:
     block = memoryview(bytearray(MIB))
     done = 0
     while count := connection.recv_into(block[done:]):
@@ -52,11 +52,11 @@ def _answer(connection: socket.socket) -> None:
             done = 0
 
 
-def ask(host: str, connections: int, blocks: int, waits: str) -> float:
+def send_blocks(host: str, connections: int, blocks: int, waits: str) -> float:
     """Return the seconds from when all connections are open until the last acknowledgement."""
-    left = iter(range(blocks))
+    remaining = iter(range(blocks))
     sockets = [socket.create_connection((host, PORT)) for _ in range(connections)]
-    threads = [threading.Thread(target=_send, args=(each, left, waits == "each")) for each in sockets]
+    threads = [threading.Thread(target=_send, args=(each, remaining, waits == "each")) for each in sockets]
     begin = time.monotonic()
     for thread in threads:
         thread.start()
@@ -65,21 +65,21 @@ def ask(host: str, connections: int, blocks: int, waits: str) -> float:
     return time.monotonic() - begin
 
 
-def _send(connection: socket.socket, left: Iterator[int], waits: bool) -> None:
+def _send(connection: socket.socket, remaining: Iterator[int], waits: bool) -> None:
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     block = bytes(MIB)
-    unanswered = 0
-    for _ in left:
+    unacked = 0
+    for _ in remaining:
         connection.sendall(block)
-        unanswered += 1
+        unacked += 1
         if waits:
-            unanswered -= len(connection.recv(1))
-    while unanswered:
-        unanswered -= len(connection.recv(unanswered))
+            unacked -= len(connection.recv(1))
+    while unacked:
+        unacked -= len(connection.recv(unacked))
 
 
 if __name__ == "__main__":
     if sys.argv[1] == "serve":
         serve()
     else:
-        print(ask(sys.argv[2], int(sys.argv[3]), int(sys.argv[4]), sys.argv[5]))
+        print(send_blocks(sys.argv[2], int(sys.argv[3]), int(sys.argv[4]), sys.argv[5]))

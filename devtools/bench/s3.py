@@ -10,19 +10,19 @@ import time
 from pathlib import Path
 
 from devtools.bench.bench import Bench, pids
-from devtools.bench.table import Row, Wanted
+from devtools.bench.table import BenchRow, Goal
 from devtools.bench.web import wrk
-from devtools.competitors.peer import Missing
+from devtools.competitors.peer import NotInstalled
 from devtools.competitors.seaweedfs import SeaweedFS
 from devtools.harness.cluster import Cluster
 from devtools.harness.processes import cpu_s
 from devtools.harness.s3 import S3Client, serving
-from p2pfs.core.meta.ledger import Change, RowKey
+from p2pfs.core.meta.ledger import RowKey, Txn
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.s3.rows import OBJECT, to_object
 
 CLIENTS = 32
-LEAST = {"PUT": 1000, "GET": 2000}
+MIN_RATES = {"PUT": 1000, "GET": 2000}
 """Goals in objects per second."""
 SMALL_BYTES = 4096
 LISTS = 30
@@ -43,43 +43,45 @@ def s3(bench: Bench) -> None:
     """Measure small objects through the first of three nodes with two replicas, and SeaweedFS if it is installed."""
     rates, costs, references = (collections.defaultdict[str, list[float]](list) for _ in range(3))
     for _ in range(bench.runs):
-        with bench.place() as place, serving(place / "nodes") as (cluster, ports):
+        with bench.run_dir() as run_dir, serving(run_dir / "nodes") as (cluster, ports):
             S3Client(ports)("PUT", "/bench")
-            for method in LEAST:
-                rate, cost = small(bench, place, pids(cluster), ports[0], method)
+            for method in MIN_RATES:
+                rate, cost = small(bench, run_dir, pids(cluster), ports[0], method)
                 rates[method].append(rate)
                 costs[method].append(cost)
-        with contextlib.suppress(Missing), bench.place() as place, SeaweedFS(place) as seaweedfs:
+        with contextlib.suppress(NotInstalled), bench.run_dir() as run_dir, SeaweedFS(run_dir) as seaweedfs:
             port = seaweedfs.serve_s3()
-            for method in LEAST:
-                references[method].append(small(bench, place, [], port, method)[0])
-    for method, least in LEAST.items():
-        bench.add(Row(f"S3: {method} of {SMALL_BYTES // 1024} KiB, {CLIENTS} clients", "objects/s", rates[method],
-                      Wanted(">=", least), "SeaweedFS", references[method], costs[method], "1000 objects"))
+            for method in MIN_RATES:
+                references[method].append(small(bench, run_dir, [], port, method)[0])
+    for method, min_rate in MIN_RATES.items():
+        bench.add(BenchRow(f"S3: {method} of {SMALL_BYTES // 1024} KiB, {CLIENTS} clients", "objects/s", rates[method],
+                      Goal(">=", min_rate), "SeaweedFS", references[method], costs[method], "1000 objects"))
 
 
 def lists(bench: Bench) -> None:
     """Measure listing pages of a million newly written keys in a thousand folders."""
-    with bench.place() as place, serving(place / "nodes") as (cluster, ports):
-        door = S3Client(ports[:1])
-        door("PUT", "/bench")
-        door("PUT", "/bench/small/0", bytes(SMALL_BYTES))
-        there = fill(cluster, bench.scaled(1_000_000, 2000))
-        keys = [list_ms(ports[0], there) for _ in range(bench.runs)]
-        folders = [page_ms(door, {"delimiter": "/"}, "}CommonPrefixes", min(there // 1000, 1000)) for _ in keys]
-    bench.add(Row(f"S3: list 1000 keys of {there:,}", "ms", keys, Wanted("<", 20)))
-    bench.add(Row("S3: list their folders, 1000 keys in each", "ms", folders))
+    with bench.run_dir() as run_dir, serving(run_dir / "nodes") as (cluster, ports):
+        client = S3Client(ports[:1])
+        client("PUT", "/bench")
+        client("PUT", "/bench/small/0", bytes(SMALL_BYTES))
+        key_count = fill(cluster, bench.scaled(1_000_000, 2000))
+        keys = [list_ms(ports[0], key_count) for _ in range(bench.runs)]
+        folders = [page_ms(client, {"delimiter": "/"}, "}CommonPrefixes", min(key_count // 1000, 1000)) for _ in keys]
+    bench.add(BenchRow(f"S3: list 1000 keys of {key_count:,}", "ms", keys, Goal("<", 20)))
+    bench.add(BenchRow("S3: list their folders, 1000 keys in each", "ms", folders))
 
 
-def small(bench: Bench, place: Path, daemons: list[int], port: int, method: str) -> tuple[float, float]:
+def small(bench: Bench, run_dir: Path, daemons: list[int], port: int, method: str) -> tuple[float, float]:
     """Return requests per second, and the nodes' CPU seconds per thousand requests.
 
     Each PUT has a new key and new content. The GETs cycle through the objects that the PUTs created.
     """
-    door, seconds = S3Client([port]), bench.scaled(20)
-    keys = [f"small/{number}" for number in range(MAX_PUTS * seconds)] if method == "PUT" else listed(door, "small/")
-    heads, script = place / "heads", place / "small.lua"
-    heads.write_bytes("|".join(head(door, port, method, f"/bench/{key}") for key in keys).encode())
+    client, seconds = S3Client([port]), bench.scaled(20)
+    keys = (
+        [f"small/{number}" for number in range(MAX_PUTS * seconds)] if method == "PUT" else list_keys(client, "small/")
+    )
+    heads, script = run_dir / "heads", run_dir / "small.lua"
+    heads.write_bytes("|".join(head(client, port, method, f"/bench/{key}") for key in keys).encode())
     script.write_text(SCRIPT.format(heads=heads, body=BODY if method == "PUT" else '""'))
     bench.warm()
     before = cpu_s(daemons)
@@ -87,16 +89,16 @@ def small(bench: Bench, place: Path, daemons: list[int], port: int, method: str)
     return rate, 1000 * (cpu_s(daemons) - before) / (rate * seconds)
 
 
-def head(door: S3Client, port: int, method: str, path: str) -> str:
+def head(client: S3Client, port: int, method: str, path: str) -> str:
     """Return the request line and headers of a signed request for a small object."""
-    fields = door.sign(port, method, path) | ({"content-length": str(SMALL_BYTES)} if method == "PUT" else {})
+    fields = client.sign(port, method, path) | ({"content-length": str(SMALL_BYTES)} if method == "PUT" else {})
     return "\r\n".join([f"{method} {path} HTTP/1.1", *(f"{name}: {value}" for name, value in fields.items()), "\r\n"])
 
 
-def listed(door: S3Client, prefix: str) -> list[str]:
+def list_keys(client: S3Client, prefix: str) -> list[str]:
     """Return all keys with this prefix."""
     keys = [prefix]
-    while page := door("GET", "/bench", query={"prefix": prefix, "marker": keys[-1]}).texts("}Key"):
+    while page := client("GET", "/bench", query={"prefix": prefix, "marker": keys[-1]}).texts("}Key"):
         keys += page
     return keys[1:]
 
@@ -107,8 +109,8 @@ def fill(cluster: Cluster, count: int) -> int:
     with NodeClient(str(cluster[0].control)) as node:
         model = to_object(node.rows(after=RowKey(OBJECT, "bench", "small/"), limit=1)["rows"][0])
         while at < count:
-            made = [model.but(key=key_of(number)) for number in range(at, at + 1000)]
-            node.change(Change(tuple((it.place("bench"), it.value()) for it in made)))
+            made = [model.replace(key=key_of(number)) for number in range(at, at + 1000)]
+            node.change(Txn(tuple((it.row_key("bench"), it.value()) for it in made)))
             at += len(made)
     return at
 
@@ -119,13 +121,13 @@ def list_ms(port: int, count: int) -> float:
     return statistics.median(page_ms(S3Client([port]), {"start-after": key_of(at)}, "}Key", 1000) for at in starts)
 
 
-def page_ms(door: S3Client, query: dict[str, str], entry: str, entries: int) -> float:
+def page_ms(client: S3Client, query: dict[str, str], entry: str, entries: int) -> float:
     """Return the milliseconds to list one page. Raises RuntimeError unless it has the expected number of entries."""
     begin = time.monotonic()
-    answer = door("GET", "/bench", query={"list-type": "2", "prefix": "many/", **query})
+    response = client("GET", "/bench", query={"list-type": "2", "prefix": "many/", **query})
     seconds = time.monotonic() - begin
-    if len(answer.texts(entry)) != entries:
-        raise RuntimeError(json.dumps([answer.status, answer.body[:300].decode()]))
+    if len(response.texts(entry)) != entries:
+        raise RuntimeError(json.dumps([response.status, response.body[:300].decode()]))
     return 1000 * seconds
 
 

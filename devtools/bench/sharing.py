@@ -6,7 +6,7 @@ from pathlib import Path
 
 from devtools.bench.bench import Bench, cli
 from devtools.bench.machine import random_file
-from devtools.bench.table import Row, Series, Wanted
+from devtools.bench.table import BenchRow, Goal, Series
 from devtools.harness.cluster import Cluster, wait_until
 from devtools.harness.loop_disk import disk, used
 from devtools.harness.processes import MIB, measure
@@ -14,21 +14,21 @@ from devtools.harness.processes import MIB, measure
 
 def shared(bench: Bench) -> None:
     """Store and get a file on the file system of the node's data directory."""
-    store = Series("XFS: durable store", bench.file_work, "cp+sync+dgst", Wanted("<=", 0.6, True))
-    get = Series("XFS: verified get to a new file", bench.file_work, "cp+sync", Wanted("<=", 0.5, True))
-    room = []
+    store = Series("XFS: durable store", bench.file_work, "cp+sync+dgst", Goal("<=", 0.6, True))
+    get = Series("XFS: verified get to a new file", bench.file_work, "cp+sync", Goal("<=", 0.5, True))
+    used_mib = []
     for _ in range(bench.runs):
-        with bench.place() as place, disk(place, "xfs", 4 * bench.size + 400 * MIB) as mounted:
+        with bench.run_dir() as run_dir, disk(run_dir, "xfs", 4 * bench.size + 400 * MIB) as mounted:
             file = random_file(mounted / "data.bin", bench.size)
             with Cluster(mounted, 1) as cluster:
                 before = used(mounted)
                 reference_s = copy(file) + measure(["openssl", "dgst", "-sha256", str(file)]).seconds
                 store.add(cli(cluster, 0, "store", str(file)), reference_s)
-                room.append((used(mounted) - before) / MIB)
+                used_mib.append((used(mounted) - before) / MIB)
                 reference_s = copy(file)
                 get.add(cli(cluster, 0, "get", file.name, str(mounted / "back")), reference_s)
     bench.add(store.row())
-    bench.add(Row("the room that it takes", "MiB", room, Wanted("<", 10)))
+    bench.add(BenchRow("the room that it takes", "MiB", used_mib, Goal("<", 10)))
     bench.add(get.row())
 
 

@@ -9,10 +9,10 @@ from typing import Any, NamedTuple
 
 from devtools.harness.processes import Cost
 
-WANTED = {"<": float.__lt__, "<=": float.__le__, ">": float.__gt__, ">=": float.__ge__}
+COMPARATORS = {"<": float.__lt__, "<=": float.__le__, ">": float.__gt__, ">=": float.__ge__}
 
 
-class Wanted(NamedTuple):
+class Goal(NamedTuple):
     """The goal for a figure."""
 
     sign: str
@@ -25,13 +25,13 @@ class Wanted(NamedTuple):
 
 
 @dataclass(frozen=True)
-class Row:
+class BenchRow:
     """A row of the table, with a value and optionally a reference value for each run."""
 
     what: str
     unit: str
     values: Sequence[float]
-    wanted: Wanted | None = None
+    wanted: Goal | None = None
     reference: str = ""
     reference_values: Sequence[float] = ()
     cpu_s: Sequence[float] = ()
@@ -62,7 +62,7 @@ class Row:
         if self.wanted is None:
             return None
         figure = self.time_ratio if self.wanted.times_reference else self.median
-        return figure is not None and bool(WANTED[self.wanted.sign](float(figure), float(self.wanted.bound)))
+        return figure is not None and bool(COMPARATORS[self.wanted.sign](float(figure), float(self.wanted.bound)))
 
     def as_json(self) -> dict[str, Any]:
         """Return the row as JSON-compatible data."""
@@ -75,10 +75,10 @@ class Row:
         return [
             self.what, f"{self.median:.4g}", self.unit, f"{min(self.values):.4g}..{max(self.values):.4g}",
             str(self.wanted or ""), {True: "met", False: "MISSED", None: ""}[self.is_met],
-            cpu, _mib(self.node_mib), _mib(self.client_mib), self._beside(), self.note,
+            cpu, _mib(self.node_mib), _mib(self.client_mib), self._reference_cell(), self.note,
         ]
 
-    def _beside(self) -> str:
+    def _reference_cell(self) -> str:
         if self.time_ratio is None:
             return ""
         other = statistics.median(self.reference_values)
@@ -125,11 +125,11 @@ def files_of_work(count: int) -> Work:
 class Series:
     """Collects the runs of one job and turns them into a row."""
 
-    def __init__(self, what: str, work: Work, reference: str = "", wanted: Wanted | None = None) -> None:
+    def __init__(self, what: str, work: Work, reference: str = "", goal: Goal | None = None) -> None:
         self.what = what
         self.work = work
         self.reference = reference
-        self.wanted = wanted
+        self.goal = goal
         self.costs: list[Cost] = []
         self.reference_s: list[float] = []
 
@@ -149,11 +149,11 @@ class Series:
         """The highest peak memory of any node, for each run."""
         return [cost.daemon_mib for cost in self.costs]
 
-    def row(self, note: str = "") -> Row:
+    def row(self, note: str = "") -> BenchRow:
         """Return the table row."""
         amount, unit, _, cpu_per = self.work
-        return Row(
-            self.what, unit, [amount / cost.seconds for cost in self.costs], self.wanted, self.reference,
+        return BenchRow(
+            self.what, unit, [amount / cost.seconds for cost in self.costs], self.goal, self.reference,
             [amount / seconds for seconds in self.reference_s], self.cpu_s, cpu_per,
             max(self.node_mib), max(cost.client_mib for cost in self.costs), note,
         )

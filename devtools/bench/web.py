@@ -15,14 +15,14 @@ from pathlib import Path
 
 from devtools.bench.bench import Bench, cli
 from devtools.bench.machine import random_file
-from devtools.bench.table import Row, Series, Wanted
-from devtools.competitors.peer import Missing, Peer
+from devtools.bench.table import BenchRow, Goal, Series
+from devtools.competitors.peer import Competitor, NotInstalled
 from devtools.competitors.seaweedfs import SeaweedFS
 from devtools.harness.cluster import Cluster, free_port, wait_until
 from devtools.harness.processes import MIB, Cost, measure, peak_mib
 from p2pfs import Client
 
-READING = {"gateway__listen": "127.0.0.1:0", "gateway__anonymous": "read"}
+ANONYMOUS_READ = {"gateway__listen": "127.0.0.1:0", "gateway__anonymous": "read"}
 SMALL_BYTES = 64 * 1024
 WRK = ("wrk", "--threads", "1", "--connections", "64", "--latency", "--duration")
 WRK_S = 5
@@ -52,13 +52,13 @@ def nginx(folder: Path, *files: Path) -> Iterator[str]:
     (folder / "nginx.conf").write_text(NGINX.format(port=port, user=user))
     with subprocess.Popen(["nginx", "-p", str(folder), "-c", "nginx.conf"], stderr=subprocess.DEVNULL) as process:
         try:
-            wait_until(lambda: _answers(port), 10.0, "nginx answers")
+            wait_until(lambda: _is_listening(port), 10.0, "nginx answers")
             yield f"http://127.0.0.1:{port}"
         finally:
             process.terminate()
 
 
-def _answers(port: int) -> bool:
+def _is_listening(port: int) -> bool:
     with socket.socket() as probe:
         return probe.connect_ex(("127.0.0.1", port)) == 0
 
@@ -76,24 +76,24 @@ def store(cluster: Cluster, file: Path) -> str:
 
 def http(bench: Bench) -> None:
     """Measure a large file with curl, a small one over many connections, and idle connections."""
-    big = Series("HTTP: get by curl to a new file, verified", bench.file_work, "nginx", Wanted("<=", 1.67, True))
-    beside_filer = Series("the same beside SeaweedFS's filer", bench.file_work, "SeaweedFS", Wanted("<", 1, True))
+    big = Series("HTTP: get by curl to a new file, verified", bench.file_work, "nginx", Goal("<=", 1.67, True))
+    beside_filer = Series("the same beside SeaweedFS's filer", bench.file_work, "SeaweedFS", Goal("<", 1, True))
     rates, their_rates, slowest, busy, idle = [], [], [], [], []
     has_seaweedfs = is_installed(SeaweedFS)
     for _ in range(bench.runs):
-        with bench.place() as place, Cluster(place, 1, **READING) as cluster:
-            file, small = bench.file(place), random_file(place / "small.bin", SMALL_BYTES)
-            with nginx(place / "nginx", file, small) as theirs:
+        with bench.run_dir() as run_dir, Cluster(run_dir, 1, **ANONYMOUS_READ) as cluster:
+            file, small = bench.file(run_dir), random_file(run_dir / "small.bin", SMALL_BYTES)
+            with nginx(run_dir / "nginx", file, small) as theirs:
                 ours, path, small_path = url_of(cluster), store(cluster, file), store(cluster, small)
-                curl(f"{ours}{small_path}", place / "first")  # starts the gateway process
+                curl(f"{ours}{small_path}", run_dir / "first")  # starts the gateway process
                 pids = [process.pid for process in [cluster[0].process] if process is not None]
-                reference_s = curl(f"{theirs}/{file.name}", place / "theirs").seconds
-                big.add(curl(f"{ours}{path}", place / "ours", pids), reference_s)
+                reference_s = curl(f"{theirs}/{file.name}", run_dir / "theirs").seconds
+                big.add(curl(f"{ours}{path}", run_dir / "ours", pids), reference_s)
                 if has_seaweedfs:
-                    filer_s = by_filer(place, file, bench.warm)
+                    filer_s = filer_get_s(run_dir, file, bench.warm)
                     bench.warm()
                     curl(f"{ours}{path}", Path(os.devnull))  # warm the cache: SeaweedFS's copy is in memory too
-                    beside_filer.add(curl(f"{ours}{path}", place / "again", pids), filer_s)
+                    beside_filer.add(curl(f"{ours}{path}", run_dir / "again", pids), filer_s)
                 their_rates.append(wrk(f"{theirs}/{small.name}")[0])
                 rate, p99_ms = wrk(f"{ours}{small_path}")
                 rates.append(rate)
@@ -103,30 +103,30 @@ def http(bench: Bench) -> None:
     bench.add(big.row())
     if has_seaweedfs:
         bench.add(beside_filer.row())
-    bench.add(Row("HTTP: 64 KiB file, 64 connections", "a s", rates, Wanted(">=", 1500), "nginx", their_rates))
-    bench.add(Row("its slowest of a hundred", "ms", slowest, Wanted("<", 80)))
-    bench.add(Row("the same by 4 connections, while the node stores", "ms", busy, Wanted("<", 250)))
-    bench.add(Row(f"{IDLE} idle connections", "MiB", idle, Wanted("<", 40)))
+    bench.add(BenchRow("HTTP: 64 KiB file, 64 connections", "a s", rates, Goal(">=", 1500), "nginx", their_rates))
+    bench.add(BenchRow("its slowest of a hundred", "ms", slowest, Goal("<", 80)))
+    bench.add(BenchRow("the same by 4 connections, while the node stores", "ms", busy, Goal("<", 250)))
+    bench.add(BenchRow(f"{IDLE} idle connections", "MiB", idle, Goal("<", 40)))
 
 
-def is_installed(peer: type[Peer]) -> bool:
+def is_installed(peer: type[Competitor]) -> bool:
     """Return whether the competitor is installed. If not, print the command that installs it."""
     try:
         peer.version()
-    except Missing as missing:
+    except NotInstalled as missing:
         print(f"{peer.name} is missing: {missing}", file=sys.stderr)
         return False
     return True
 
 
-def by_filer(place: Path, file: Path, warm: Callable[[], None]) -> float:
+def filer_get_s(run_dir: Path, file: Path, warm: Callable[[], None]) -> float:
     """Return the seconds to GET the file from SeaweedFS's filer, with warm memory."""
-    (place / "seaweedfs").mkdir()
-    with SeaweedFS(place / "seaweedfs") as filer:
+    (run_dir / "seaweedfs").mkdir()
+    with SeaweedFS(run_dir / "seaweedfs") as filer:
         filer.store(file)
         os.sync()
         warm()
-        return filer.fetch(file, place / "from-filer").seconds
+        return filer.fetch(file, run_dir / "from-filer").seconds
 
 
 def curl(url: str, target: Path, daemons: list[int] | None = None) -> Cost:
@@ -137,14 +137,14 @@ def curl(url: str, target: Path, daemons: list[int] | None = None) -> Cost:
 
 def wrk(url: str, connections: int = 64, seconds: int = WRK_S, *more: str) -> tuple[float, float]:
     """Return requests per second and the p99 latency in milliseconds. Raises RuntimeError if any request failed."""
-    words = [*WRK, str(seconds), "--connections", str(connections), *more, url]
-    said = subprocess.run(words, capture_output=True, text=True, check=True, timeout=seconds + 60).stdout
-    if "Non-2xx" in said or "Socket errors" in said:
-        raise RuntimeError(said)
-    found = re.search(r"99%\s+([\d.]+)(us|ms|s)", said)
-    rate = re.search(r"Requests/sec:\s+([\d.]+)", said)
-    assert found is not None and rate is not None, said
-    return float(rate[1]), float(found[1]) * {"us": 0.001, "ms": 1.0, "s": 1000.0}[found[2]]
+    command = [*WRK, str(seconds), "--connections", str(connections), *more, url]
+    output = subprocess.run(command, capture_output=True, text=True, check=True, timeout=seconds + 60).stdout
+    if "Non-2xx" in output or "Socket errors" in output:
+        raise RuntimeError(output)
+    p99 = re.search(r"99%\s+([\d.]+)(us|ms|s)", output)
+    rate = re.search(r"Requests/sec:\s+([\d.]+)", output)
+    assert p99 is not None and rate is not None, output
+    return float(rate[1]), float(p99[1]) * {"us": 0.001, "ms": 1.0, "s": 1000.0}[p99[2]]
 
 
 def while_storing(cluster: Cluster, file: Path, url: str) -> float:
@@ -178,11 +178,11 @@ def unused(bench: Bench) -> None:
     """Measure what an unused gateway adds to a node's startup time and memory."""
     start, start_without, memory, memory_without = [], [], [], []
     for _ in range(5 * bench.runs):
-        for options, times, sizes in ((READING, start, memory), ({}, start_without, memory_without)):
-            with bench.place() as place:
-                node = Cluster(place, 1, **options)[0].start()
+        for options, times, sizes in ((ANONYMOUS_READ, start, memory), ({}, start_without, memory_without)):
+            with bench.run_dir() as run_dir:
+                node = Cluster(run_dir, 1, **options)[0].start()
                 times.append(1000 * node.ready_s)
                 sizes.append(node.memory() / MIB)
                 node.stop()
-    bench.add(Row("start to READY with an HTTP door", "ms", start, None, "without", start_without))
-    bench.add(Row("memory with an HTTP door, unused", "MiB", memory, None, "without", memory_without))
+    bench.add(BenchRow("start to READY with an HTTP door", "ms", start, None, "without", start_without))
+    bench.add(BenchRow("memory with an HTTP door, unused", "MiB", memory, None, "without", memory_without))

@@ -23,7 +23,7 @@ from typing import NamedTuple
 
 from devtools.bench.bench import Bench, cli
 from devtools.bench.machine import random_file, small_tree
-from devtools.bench.table import Row, Work
+from devtools.bench.table import BenchRow, Work
 from devtools.harness.cluster import ROOT, Cluster
 from devtools.harness.processes import MIB, cpu_s, peak_mib
 
@@ -46,11 +46,11 @@ def workers(bench: Bench) -> None:
     """Compare writing leaves, storing a file and storing small files."""
     _compare(bench, "leaves of a file: threads", bench.file_work, lambda count: _leaves(bench, count))
 
-    def file(place: Path, count: int) -> Path:
-        return random_file(place / "data.bin", bench.size // count)
+    def file(run_dir: Path, count: int) -> Path:
+        return random_file(run_dir / "data.bin", bench.size // count)
 
-    def tree(place: Path, count: int) -> Path:
-        return small_tree(place / "tree", int(bench.tree_work.amount) // count)
+    def tree(run_dir: Path, count: int) -> Path:
+        return small_tree(run_dir / "tree", int(bench.tree_work.amount) // count)
 
     files = f"{bench.tree_work.amount:,.0f} x 4 KiB"
     _compare(bench, "file stored at nodes", bench.file_work, lambda count: _nodes(bench, file, count))
@@ -67,7 +67,7 @@ def _compare(bench: Bench, what: str, work: Work, run: Callable[[int], Run]) -> 
     cores = len(os.sched_getaffinity(0))
     for count, done in runs.items():
         busy = sorted(each.cpu_s / each.seconds for each in done)[len(done) // 2]
-        bench.add(Row(
+        bench.add(BenchRow(
             f"{what}, {count} process{'es' * (count > 1)}", work.unit, [work.amount / each.seconds for each in done],
             reference="one process" if count > 1 else "", reference_values=one if count > 1 else (),
             cpu_s=[each.cpu_s / work.cpu_amount for each in done], cpu_per=work.cpu_per,
@@ -79,41 +79,41 @@ def _compare(bench: Bench, what: str, work: Work, run: Callable[[int], Run]) -> 
 
 
 def _leaves(bench: Bench, count: int) -> Run:
-    with bench.place() as place:
-        file = bench.file(place)
-        (place / "data").mkdir()
-        processes = [_start(place / "data", file, number, count) for number in range(count)]
+    with bench.run_dir() as run_dir:
+        file = bench.file(run_dir)
+        (run_dir / "data").mkdir()
+        processes = [_start(run_dir / "data", file, number, count) for number in range(count)]
         family = [process.pid for process in processes]
         before, begin = cpu_s(family), time.monotonic()
         for process in processes:
-            _tell(process)
+            _proceed(process)
         for process in processes:
-            _hear(process, "done")
+            _expect(process, "done")
         run = Run(time.monotonic() - begin, cpu_s(family) - before, sum(map(peak_mib, family)))
         for process in processes:
-            _tell(process)
+            _proceed(process)
             process.wait(60)
         return run
 
 
 def _start(data_dir: Path, file: Path, number: int, count: int) -> subprocess.Popen[str]:
-    words = [str(data_dir), str(file), str(number), str(count), str(THREADS // count)]
-    process = subprocess.Popen([sys.executable, "-m", "devtools.bench.workers", *words], cwd=ROOT, text=True,
+    args = [str(data_dir), str(file), str(number), str(count), str(THREADS // count)]
+    process = subprocess.Popen([sys.executable, "-m", "devtools.bench.workers", *args], cwd=ROOT, text=True,
                                stdin=subprocess.PIPE, stdout=subprocess.PIPE)
-    _hear(process, "ready")  # start one at a time, because opening a store clears its temporary files
+    _expect(process, "ready")  # start one at a time, because opening a store clears its temporary files
     return process
 
 
-def _tell(process: subprocess.Popen[str]) -> None:
+def _proceed(process: subprocess.Popen[str]) -> None:
     assert process.stdin is not None
     process.stdin.write("\n")
     process.stdin.flush()
 
 
-def _hear(process: subprocess.Popen[str], wanted: str) -> None:
+def _expect(process: subprocess.Popen[str], expected: str) -> None:
     assert process.stdout is not None
-    if (said := process.stdout.readline().strip()) != wanted:
-        raise RuntimeError(f"a worker should say {wanted}, and says {said!r}")
+    if (line := process.stdout.readline().strip()) != expected:
+        raise RuntimeError(f"a worker should say {expected}, and says {line!r}")
 
 
 def main(data_dir: str, path: str, number: int, count: int, threads: int) -> None:
@@ -121,10 +121,10 @@ def main(data_dir: str, path: str, number: int, count: int, threads: int) -> Non
     from p2pfs import green
     from p2pfs.core.ipld.multihash import SHA2_256
     from p2pfs.store.blocks.disk import DiskStore
-    from p2pfs.store.blocks.jobs import take_leaf_from
+    from p2pfs.store.blocks.jobs import ingest_file_leaf
 
     store = DiskStore(data_dir)
-    store._numbers = itertools.count(number << 40)  # keep temporary file names distinct between processes
+    store._temp_ids = itertools.count(number << 40)  # keep temporary file names distinct between processes
     pool, group = green.NativePool("disk", threads), green.Group("leaves")
     with open(path, "rb") as file:
         leaves = iter(range(number * MIB, os.path.getsize(path), count * MIB))
@@ -132,7 +132,7 @@ def main(data_dir: str, path: str, number: int, count: int, threads: int) -> Non
         def work() -> None:
             with memoryview(bytearray(MIB)) as view:
                 for offset in leaves:
-                    pool.run(take_leaf_from, file.fileno(), offset, store, view, SHA2_256, lambda _: True)
+                    pool.run(ingest_file_leaf, file.fileno(), offset, store, view, SHA2_256, lambda _: True)
 
         print("ready", flush=True)
         sys.stdin.readline()
@@ -149,10 +149,10 @@ def main(data_dir: str, path: str, number: int, count: int, threads: int) -> Non
 def _nodes(bench: Bench, make: Callable[[Path, int], Path], count: int) -> Run:
     """Store one share on each of `count` single-node clusters. `make` creates a share, given the number of shares."""
     with contextlib.ExitStack() as stack:
-        places = [stack.enter_context(bench.place()) for _ in range(count)]
-        clusters = [stack.enter_context(Cluster(place, 1)) for place in places]
+        run_dirs = [stack.enter_context(bench.run_dir()) for _ in range(count)]
+        clusters = [stack.enter_context(Cluster(run_dir, 1)) for run_dir in run_dirs]
         bench.warm()
-        shares = [make(place, count) for place in places]
+        shares = [make(run_dir, count) for run_dir in run_dirs]
         begin = time.monotonic()
         with ThreadPoolExecutor(count) as pool:
             costs = list(pool.map(lambda cluster, share: cli(cluster, 0, "store", str(share)), clusters, shares))

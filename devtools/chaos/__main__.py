@@ -24,18 +24,18 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from devtools.chaos.checks import MAX_GREENLETS_MORE, Judge, Watch, check_logs, greenlets
-from devtools.chaos.faults import ALL, Faults, Step, lanes
-from devtools.chaos.ledger import Clerks
-from devtools.chaos.objects import Objects
+from devtools.chaos.checks import MAX_EXTRA_GREENLETS, ClusterChecker, ResourceMonitor, check_logs, greenlets
+from devtools.chaos.faults import ALL, Faults, FaultStep, tracks
+from devtools.chaos.ledger import LedgerClients
+from devtools.chaos.objects import S3Workload
 from devtools.chaos.workload import Key, Worker
-from devtools.chaos.world import Broken, World
+from devtools.chaos.world import ChaosCluster, InvariantError
 
 WORKERS = 3
 """Number of client threads."""
-NOTICED_S = 8.0
+SPACE_CHECK_S = 8.0
 """Nodes check every 5 s whether they have free space again."""
-FIRST_S = 3.0
+WARM_UP_S = 3.0
 """Time before the first fault, so that there is data to damage."""
 
 
@@ -45,152 +45,154 @@ class Chaos:
     def __init__(self, folder: Path, seed: int, size: int, kinds: list[str], use_netns: bool | None = None) -> None:
         self.folder = folder
         self.seed = seed
-        self.broken: list[tuple[str, str]] = []
+        self.violations: list[tuple[str, str]] = []
         """Pairs of invariant and evidence."""
         self.report: dict[str, Any] = {}
-        self._leave = threading.Event()
-        self._lines = (folder / "chaos.log").open("a", encoding="utf-8")
+        self._stop = threading.Event()
+        self._log_file = (folder / "chaos.log").open("a", encoding="utf-8")
         self._begin = time.monotonic()
         self._size = size
-        self.world = World(folder, size, use_netns=use_netns, shifts_clocks=bool({"clock", "jump"} & set(kinds)))
+        self.world = ChaosCluster(folder, size, use_netns=use_netns, shifts_clocks=bool({"clock", "jump"} & set(kinds)))
         self._workers = [Worker(self.world, seed, number, self.fail) for number in range(WORKERS)]
-        self._leaders = Clerks(self.world, seed, self.fail)
-        self._objects = Objects(self.world, seed, self.fail)
-        self._judge = Judge(self.world, self._keys, self.fail, lambda: bool(self.broken))
-        self._faults = Faults(self.world, self._leave, self._judge.census)
+        self._ledger_clients = LedgerClients(self.world, seed, self.fail)
+        self._objects = S3Workload(self.world, seed, self.fail)
+        self._checker = ClusterChecker(self.world, self._keys, self.fail, lambda: bool(self.violations))
+        self._faults = Faults(self.world, self._stop, self._checker.scan_disk)
         self._kinds = kinds
-        self._played: Counter[str] = Counter()
+        self._injected: Counter[str] = Counter()
 
     def _keys(self) -> list[Key]:
         return [key for worker in self._workers for key in list(worker.keys)]
 
-    def say(self, text: str) -> None:
+    def log(self, text: str) -> None:
         """Append a line with the elapsed time to chaos.log."""
-        self._lines.write(f"{time.monotonic() - self._begin:8.2f} {text}\n")
-        self._lines.flush()
+        self._log_file.write(f"{time.monotonic() - self._begin:8.2f} {text}\n")
+        self._log_file.flush()
 
-    def fail(self, promise: str, evidence: str) -> None:
+    def fail(self, invariant: str, evidence: str) -> None:
         """Record a violated invariant and end the run."""
-        self.say(f"BROKEN {promise}: {evidence}")
-        self.broken.append((promise, evidence))
-        self._leave.set()
+        self.log(f"BROKEN {invariant}: {evidence}")
+        self.violations.append((invariant, evidence))
+        self._stop.set()
 
     # --- the run ---------------------------------------------------------------------------------------
 
     def run(self, seconds: float) -> None:
         """Start the cluster, inject faults for `seconds`, run the final checks and fill in `report`."""
-        with self._lines, self.world:
+        with self._log_file, self.world:
             self._begin = time.monotonic()
-            self._kinds = self._faults.possible(self._kinds)
-            watch = Watch(self.world)
+            self._kinds = self._faults.supported(self._kinds)
+            monitor = ResourceMonitor(self.world)
             try:
                 self._objects.create_buckets()
                 self.report["voters"] = len(self.world.await_voters())
                 idle = {node.name: greenlets(node) for node in self.world.nodes}
-                self._play(seconds, watch)
-                self._end(idle)
+                self._run_faults(seconds, monitor)
+                self._final_checks(idle)
             except Exception as error:  # noqa: BLE001  # the report has to be written, this in it
                 self.fail("the harness works", repr(error))
             self.report |= {
                 "seed": self.seed, "nodes": self._size, "seconds": round(time.monotonic() - self._begin, 1),
-                "faults": dict(self._played), "remarks": self.world.remarks,
+                "faults": dict(self._injected), "remarks": self.world.remarks,
                 "conflicts_restored": self._faults.forks.conflicts,
-                "longest_damage_heal_s": round(self._judge.longest_heal_s, 1),
+                "longest_damage_heal_s": round(self._checker.longest_heal_s, 1),
                 "longest_unreadable_s": round(max(worker.slowest_s for worker in self._workers), 1),
-                "resources": watch.judge(self.fail), "operations": self._operations(),
-                "broken": [{"promise": promise, "evidence": evidence} for promise, evidence in self.broken],
+                "resources": monitor.check(self.fail), "operations": self._operations(),
+                "broken": [{"promise": invariant, "evidence": evidence} for invariant, evidence in self.violations],
             }
-            if self.broken:
+            if self.violations:
                 self.world.save_evidence()
 
-    def _play(self, seconds: float, watch: Watch) -> None:
-        users = threading.Event()
-        threads = [threading.Thread(target=worker.run, args=(users,)) for worker in self._workers]
-        threads += [threading.Thread(target=watch.run, args=(users,)), *self._leaders.threads(users)]
-        threads += self._objects.threads(users)
-        plans = lanes(self.seed, self._kinds, self._size).values()
-        trouble = [threading.Thread(target=self._lane, args=(lane,)) for lane in plans]
-        for thread in threads + trouble:
+    def _run_faults(self, seconds: float, monitor: ResourceMonitor) -> None:
+        stop_clients = threading.Event()
+        threads = [threading.Thread(target=worker.run, args=(stop_clients,)) for worker in self._workers]
+        threads += [
+            threading.Thread(target=monitor.run, args=(stop_clients,)), *self._ledger_clients.threads(stop_clients)
+        ]
+        threads += self._objects.threads(stop_clients)
+        plans = tracks(self.seed, self._kinds, self._size).values()
+        injectors = [threading.Thread(target=self._run_track, args=(track,)) for track in plans]
+        for thread in threads + injectors:
             thread.start()
         try:
-            self._leave.wait(seconds)
+            self._stop.wait(seconds)
         finally:
-            self._leave.set()
+            self._stop.set()
             # Clients keep running until the last fault has ended, so that stopping them cannot cause a failure.
-            for thread in trouble:
+            for thread in injectors:
                 thread.join()
-            users.set()
+            stop_clients.set()
             for thread in threads:
                 thread.join()
 
-    def _lane(self, steps: Iterator[Step]) -> None:
+    def _run_track(self, steps: Iterator[FaultStep]) -> None:
         try:
-            self._leave.wait(FIRST_S)
+            self._stop.wait(WARM_UP_S)
             for step in steps:
-                if self._leave.is_set():
+                if self._stop.is_set():
                     return
                 self._step(step)
-                self._leave.wait(step.gap_s)
-        except Broken as broken:
-            self.fail(*broken.args)
+                self._stop.wait(step.gap_s)
+        except InvariantError as violation:
+            self.fail(*violation.args)
         except Exception as error:  # noqa: BLE001  # a node that does not start, say; the run has to end and tell it
             self.fail("nodes start again and recover after anything", repr(error))
 
-    def _step(self, step: Step) -> None:
-        self.say(f"begin {step}")
-        if not self._faults.play(step):
+    def _step(self, step: FaultStep) -> None:
+        self.log(f"begin {step}")
+        if not self._faults.inject(step):
             return
-        self._played[step.kind] += 1
-        self.say(f"end   {step}")
+        self._injected[step.kind] += 1
+        self.log(f"end   {step}")
         if step.is_damage:
             damaged, self._faults.damaged = self._faults.damaged, []
-            self._judge.wait_healed(self.world.nodes[step.nodes[0]], damaged)
-            self.say(f"healed {len(damaged)} blocks of {step}")
+            self._checker.wait_healed(self.world.nodes[step.nodes[0]], damaged)
+            self.log(f"healed {len(damaged)} blocks of {step}")
 
-    def _end(self, idle: dict[str, int]) -> None:
+    def _final_checks(self, idle: dict[str, int]) -> None:
         """Check the invariants that must hold once all faults have ended."""
-        self._leaders.judge()
-        if self._played["full"]:
+        self._ledger_clients.check()
+        if self._injected["full"]:
             # Blocks that did not fit are on other nodes, so the cluster is healthy. The node fetches them after its
             # next check for free space.
-            time.sleep(NOTICED_S)
-        self.say("the end: waiting until all is healthy")
-        self.report["heal_at_end_s"] = round(self._judge.wait_healthy(), 1)
-        self.report["disks"] = self._judge.check_disks()
+            time.sleep(SPACE_CHECK_S)
+        self.log("the end: waiting until all is healthy")
+        self.report["heal_at_end_s"] = round(self._checker.wait_healthy(), 1)
+        self.report["disks"] = self._checker.check_disks()
         for worker in self._workers:
             for key in [key for key in worker.keys if key.state == "kept"]:
                 worker.check(key)
-        self.say("the end: waiting for garbage collection")
+        self.log("the end: waiting for garbage collection")
         if ahead := ", ".join(sorted(self.world.were_ahead)):
             self.world.remarks.append(f"collection is not waited for at {ahead}: a clock that was ahead delays it")
-        self.report["collect_at_end_s"] = round(self._judge.wait_collected(), 1)
-        self.say("the end: reading all objects at all nodes")
+        self.report["collect_at_end_s"] = round(self._checker.wait_collected(), 1)
+        self.log("the end: reading all objects at all nodes")
         self._objects.kept += self._faults.forks.written
-        self._objects.judge()
+        self._objects.check()
         self.report["voters_at_end"] = len(self.world.await_voters())
         now = {node.name: greenlets(node) for node in self.world.nodes}
         self.report["greenlets"] = {name: f"{count} at first, {now[name]} at the end" for name, count in idle.items()}
-        if any(now[name] > count + MAX_GREENLETS_MORE for name, count in idle.items()):
+        if any(now[name] > count + MAX_EXTRA_GREENLETS for name, count in idle.items()):
             self.fail("no greenlets leak", str(self.report["greenlets"]))
-        self._judge.check_stop()
-        self._judge.check_catalogs()
-        self._judge.check_ledgers()
+        self._checker.check_stop()
+        self._checker.check_catalogs()
+        self._checker.check_ledgers()
         check_logs(self.world, self.fail)
 
     def _operations(self) -> dict[str, dict[str, int]]:
-        found: dict[str, dict[str, int]] = {}
+        totals: dict[str, dict[str, int]] = {}
         for outcomes in (
             *(worker.outcomes for worker in self._workers),
-            self._leaders.outcomes,
+            self._ledger_clients.outcomes,
             self._objects.outcomes,
         ):
-            for (what, outcome), count in outcomes.items():
-                row = found.setdefault(what, {})
+            for (operation, outcome), count in outcomes.items():
+                row = totals.setdefault(operation, {})
                 row[outcome] = row.get(outcome, 0) + count
-        return {what: dict(sorted(row.items())) for what, row in sorted(found.items())}
+        return {operation: dict(sorted(row.items())) for operation, row in sorted(totals.items())}
 
 
-def show(report: dict[str, Any]) -> str:
+def format_report(report: dict[str, Any]) -> str:
     """Format the report as text."""
     lines = [f"  {key:<22} {value}" for key, value in report.items()
              if not isinstance(value, (dict, list))]
@@ -214,41 +216,41 @@ def parse(argv: list[str] | None = None) -> argparse.Namespace:
     parser.add_argument("--loopback", action="store_const", const=False, dest="netns", help="use no namespaces")
     parser.add_argument("--keep", type=Path, metavar="DIR", help="work in this new folder, and leave it there")
     parser.add_argument("--plan", action="store_true", help="only show the first 20 faults of each lane")
-    wanted = parser.parse_args(argv)
-    wanted.faults = [kind for kind in wanted.faults.split(",") if kind]
-    if unknown := set(wanted.faults) - set(ALL):
+    args = parser.parse_args(argv)
+    args.faults = [kind for kind in args.faults.split(",") if kind]
+    if unknown := set(args.faults) - set(ALL):
         parser.error(f"no such fault: {', '.join(sorted(unknown))}")
-    if wanted.nodes < 3:
+    if args.nodes < 3:
         parser.error("with fewer than 3 nodes nothing can be lost that is not needed")
-    return wanted
+    return args
 
 
 def main() -> int:
     """Run the test, print its result and return the exit code."""
-    wanted = parse()
-    if wanted.plan:
-        for name, lane in lanes(wanted.seed, wanted.faults, wanted.nodes).items():
-            for step in itertools.islice(lane, 20):
+    args = parse()
+    if args.plan:
+        for name, track in tracks(args.seed, args.faults, args.nodes).items():
+            for step in itertools.islice(track, 20):
                 print(f"{name}: {step}, then {step.gap_s:.1f} s")
         return 0
     # A terminated run must also remove its namespaces and disks.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(130))
-    if wanted.keep:
-        wanted.keep.mkdir(parents=True)
-    folder = (wanted.keep or Path(tempfile.mkdtemp(prefix="p2pfs-chaos-"))).resolve()
-    again = f"python -m devtools.chaos --nodes={wanted.nodes} --seed={wanted.seed} --faults={','.join(wanted.faults)}"
-    print(f"chaos for {wanted.minutes:g} minutes in {folder}\nagain: {again}", flush=True)
-    chaos = Chaos(folder, wanted.seed, wanted.nodes, wanted.faults, wanted.netns)
-    chaos.run(60 * wanted.minutes)
+    if args.keep:
+        args.keep.mkdir(parents=True)
+    folder = (args.keep or Path(tempfile.mkdtemp(prefix="p2pfs-chaos-"))).resolve()
+    rerun = f"python -m devtools.chaos --nodes={args.nodes} --seed={args.seed} --faults={','.join(args.faults)}"
+    print(f"chaos for {args.minutes:g} minutes in {folder}\nagain: {rerun}", flush=True)
+    chaos = Chaos(folder, args.seed, args.nodes, args.faults, args.netns)
+    chaos.run(60 * args.minutes)
     (folder / "report.json").write_text(json.dumps(chaos.report, indent=1))
-    print(show(chaos.report))
-    if chaos.broken:
-        for promise, evidence in chaos.broken:
-            print(f"BROKEN: {promise}\n  {evidence}")
-        print(f"evidence: {folder} (chaos.log, node-*.log, report.json)\nagain: {again}")
+    print(format_report(chaos.report))
+    if chaos.violations:
+        for invariant, evidence in chaos.violations:
+            print(f"BROKEN: {invariant}\n  {evidence}")
+        print(f"evidence: {folder} (chaos.log, node-*.log, report.json)\nagain: {rerun}")
         return 1
     print("every promise held")
-    if not wanted.keep:
+    if not args.keep:
         shutil.rmtree(folder)
     return 0
 

@@ -19,9 +19,9 @@ from typing import NamedTuple
 
 from devtools.chaos.objects import BUCKETS
 from devtools.chaos.workload import Key
-from devtools.chaos.world import World
+from devtools.chaos.world import ChaosCluster
 from devtools.harness.cluster import Node, wait_until
-from devtools.harness.disk_census import Disk, Truth, catalog, count_root
+from devtools.harness.disk_census import Disk, DiskCensus, catalog, count_root
 from p2pfs import Client, errors
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.multihash import Multihash
@@ -39,9 +39,9 @@ COLLECT_S = 90.0
 """Time limit for collecting all garbage after that: gc_grace plus a few audits."""
 MEMORY_GROWTH = (1.3, 32 * MIB)
 """Allowed memory growth from the first third of the run to the last: a factor, plus a number of bytes."""
-MAX_MORE = 40
+MAX_EXTRA_FDS = 40
 """Allowed growth in file descriptors, since connections to members open and close."""
-MAX_GREENLETS_MORE = 10
+MAX_EXTRA_GREENLETS = 10
 """Allowed growth in greenlets that serve no connection, since workers have a few short-lived ones."""
 MIN_SAMPLES = 60
 PAGE_ROWS = 500
@@ -57,29 +57,29 @@ class Sample(NamedTuple):
     descriptors: int
 
 
-class Watch:
+class ResourceMonitor:
     """Samples the memory and file descriptors of all nodes every second, in its own thread."""
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: ChaosCluster) -> None:
         self._world = world
-        self._born: dict[int, float] = {}
+        self._first_seen: dict[int, float] = {}
         self.samples: list[Sample] = []
 
-    def run(self, leave: threading.Event) -> None:
-        """Take samples until `leave` is set."""
-        while not leave.wait(SAMPLE_S):
+    def run(self, stop: threading.Event) -> None:
+        """Take samples until `stop` is set."""
+        while not stop.wait(SAMPLE_S):
             for node in self._world.nodes:
                 with contextlib.suppress(OSError):  # the node was just killed
-                    self._look(node)
+                    self._sample(node)
 
-    def _look(self, node: Node) -> None:
+    def _sample(self, node: Node) -> None:
         process, now = node.process, time.monotonic()
         if process is None or process.poll() is not None:
             return
-        if now - self._born.setdefault(process.pid, now) > WARM_S:
+        if now - self._first_seen.setdefault(process.pid, now) > WARM_S:
             self.samples.append(Sample(now, node.memory(), descriptors(node)))
 
-    def judge(self, fail: Fail) -> dict[str, float]:
+    def check(self, fail: Fail) -> dict[str, float]:
         """Compare the first third of the samples with the last, and return the figures."""
         third = len(self.samples) // 3
         if len(self.samples) < MIN_SAMPLES:
@@ -87,11 +87,11 @@ class Watch:
         first, last = self.samples[:third], self.samples[-third:]
         memory = [statistics.median(sample.memory for sample in part) for part in (first, last)]
         files = [statistics.median(sample.descriptors for sample in part) for part in (first, last)]
-        factor, more = MEMORY_GROWTH
-        if memory[1] > factor * memory[0] + more:
+        factor, slack = MEMORY_GROWTH
+        if memory[1] > factor * memory[0] + slack:
             fail("memory is bounded",
                  f"median {memory[0] / MIB:.0f} MiB in the first third, {memory[1] / MIB:.0f} in the last")
-        if files[1] > files[0] + MAX_MORE:
+        if files[1] > files[0] + MAX_EXTRA_FDS:
             fail("no descriptors leak", f"median {files[0]} in the first third of the run, {files[1]} in the last")
         return {"samples": len(self.samples), "memory_first_mib": memory[0] / MIB, "memory_last_mib": memory[1] / MIB,
                 "memory_most_mib": max(sample.memory for sample in self.samples) / MIB,
@@ -117,42 +117,42 @@ def greenlets(node: Node) -> int:
     return len(re.findall(r'<(?:gevent\S*\.)?Greenlet (?!"connections/connection"|"lending/lend-)', text()))
 
 
-class Judge:
+class ClusterChecker:
     """Compares the expected state with the contents of the disks."""
 
     def __init__(
-        self, world: World, keys: Callable[[], Iterable[Key]], fail: Fail, is_broken: Callable[[], bool]
+        self, world: ChaosCluster, keys: Callable[[], Iterable[Key]], fail: Fail, is_broken: Callable[[], bool]
     ) -> None:
         self._world = world
         self._is_broken = is_broken
         self._keys = keys
         self._fail = fail
-        self._truth = Truth()
+        self._truth = DiskCensus()
         self._guard = threading.Lock()
         self.longest_heal_s = 0.0
 
-    def census(self, node: Node) -> Disk:
+    def scan_disk(self, node: Node) -> Disk:
         """Return the current contents of a node's disk."""
         with self._guard:
             return self._truth.disk(node.data_dir, node.name)
 
     def disks(self) -> list[Disk]:
         """Return the current contents of all disks."""
-        return [self.census(node) for node in self._world.nodes]
+        return [self.scan_disk(node) for node in self._world.nodes]
 
     def _kept(self) -> list[Key]:
         return [key for key in list(self._keys()) if key.state == "kept"]
 
     def _objects(self, node: Node) -> dict[str, CID]:
         """Return the CIDs of all objects and versions, by a readable name. Raises P2pfsError."""
-        found: dict[str, CID] = {}
+        objects: dict[str, CID] = {}
         with LedgerClient(str(node.control)) as client:
             for kind, bucket in itertools.product(("object", "version"), BUCKETS):
-                place = [kind, bucket, "", -(2**63)]
-                while rows := client.rows(after=place, limit=PAGE_ROWS)["rows"]:
-                    place = rows[-1][:4]
-                    found |= {str(row[:4]): CID.parse(json.loads(row[5])["cid"]) for row in rows}
-        return found
+                row_key = [kind, bucket, "", -(2**63)]
+                while rows := client.rows(after=row_key, limit=PAGE_ROWS)["rows"]:
+                    row_key = rows[-1][:4]
+                    objects |= {str(row[:4]): CID.parse(json.loads(row[5])["cid"]) for row in rows}
+        return objects
 
     def _roots(self, node: Node) -> dict[str, CID]:
         """Return the CIDs of everything that must be retained. Raises P2pfsError."""
@@ -162,19 +162,19 @@ class Judge:
 
     def wait_healed(self, node: Node, damaged: list[Path]) -> None:
         """Wait until the damage to one node's disk is repaired, so that another disk may be damaged."""
-        begin, asked_s, left = time.monotonic(), 0.0, "its catalog"
+        begin, scrubbed_at, left = time.monotonic(), 0.0, "its catalog"
         while time.monotonic() < begin + HEAL_S and not self._is_broken():
-            if time.monotonic() > asked_s + 10:
+            if time.monotonic() > scrubbed_at + 10:
                 # Scrub as an operator would; otherwise detection could take up to scrub_period.
                 node.cli("--timeout=30s", "scrub", "--wait", check=False, timeout=60)
-                asked_s = time.monotonic()
+                scrubbed_at = time.monotonic()
             try:
                 # This reads the node's ledger, which proves that its replica is current again.
-                blocks = self._still_hurt(damaged, self._roots(node).values())
+                blocks = self._unhealed(damaged, self._roots(node).values())
             except errors.P2pfsError as error:
                 left = f"its ledger ({error})"
             else:
-                if not blocks and self._knows_all(node):
+                if not blocks and self._has_all_pins(node):
                     self.longest_heal_s = max(self.longest_heal_s, time.monotonic() - begin)
                     return
                 left = f"{len(blocks)} of {len(damaged)} blocks" if blocks else "its catalog"
@@ -182,18 +182,18 @@ class Judge:
         if not self._is_broken():
             self._fail("damage heals by itself", f"{node.name}: {left} not within {HEAL_S:g} s")
 
-    def _still_hurt(self, damaged: list[Path], roots: Iterable[CID]) -> set[Multihash]:
+    def _unhealed(self, damaged: list[Path], roots: Iterable[CID]) -> set[Multihash]:
         """Return the damaged blocks that are still corrupt on disk, or are live and have fewer than two good replicas.
         """
         disks = self.disks()
         names = {path.name for path in damaged}
         bad = {path.name for disk in disks for path in disk.bad}
         good = {mh for disk in disks for mh in disk.blocks if sum(mh in other.blocks for other in disks) > 1}
-        hurt = set(map(_multihash, names & bad))
-        few = {mh for mh in map(_multihash, names) if mh not in good}
-        return hurt | (few & _blocks_below(disks, roots) if few else few)
+        corrupt = set(map(_multihash, names & bad))
+        under_replicated = {mh for mh in map(_multihash, names) if mh not in good}
+        return corrupt | (under_replicated & _reachable_blocks(disks, roots) if under_replicated else under_replicated)
 
-    def _knows_all(self, node: Node) -> bool:
+    def _has_all_pins(self, node: Node) -> bool:
         kept = self._kept()
         try:
             with Client(str(node.control), timeout_s=20) as client:
@@ -211,8 +211,8 @@ class Judge:
         try:
             wait_until(self._all_healthy, END_S, "every node says healthy")
         except TimeoutError:
-            said = [f"{node.name}: {node.cli('status', check=False).stdout}" for node in self._world.nodes]
-            self._fail("lost replicas come back by themselves", "\n".join([f"not healthy for {END_S:g} s", *said]))
+            statuses = [f"{node.name}: {node.cli('status', check=False).stdout}" for node in self._world.nodes]
+            self._fail("lost replicas come back by themselves", "\n".join([f"not healthy for {END_S:g} s", *statuses]))
         return time.monotonic() - begin
 
     def _all_healthy(self) -> bool:
@@ -225,10 +225,10 @@ class Judge:
         for disk in disks:
             if disk.bad or disk.foreign:
                 self._fail("no partial file under a final name", f"{disk.name}: {disk.bad + disk.foreign}")
-        fewest, wanted = size, set[Multihash]()
+        fewest, live = size, set[Multihash]()
         for name, cid in self._roots(self._world.nodes[0]).items():
             root = count_root(disks, cid)
-            wanted |= {*root.branches, *root.leaves}
+            live |= {*root.branches, *root.leaves}
             fewest = min(fewest, root.fewest)
             if root.lost:
                 self._fail("nothing acknowledged is lost", f"{name} {cid}: {[mh.hex() for mh in root.lost]}")
@@ -236,37 +236,37 @@ class Judge:
                 copies = f"leaves {sorted(root.leaves.values())}, branches {sorted(root.branches.values())}"
                 self._fail("status tells the truth",
                            f"healthy, but {name} {cid} has {below} blocks with too few copies: {copies}")
-        return {"kept_roots": len(self._kept()), "kept_blocks": len(wanted), "fewest_copies": fewest,
+        return {"kept_roots": len(self._kept()), "kept_blocks": len(live), "fewest_copies": fewest,
                 "quarantined": sum(disk.quarantined for disk in disks)}
 
     def wait_collected(self) -> float:
         """Wait until no disk has an unreferenced block, and return the seconds taken."""
         begin = time.monotonic()
         try:
-            wait_until(lambda: not self._unwanted(), COLLECT_S, "all is collected that nothing wants")
+            wait_until(lambda: not self._garbage(), COLLECT_S, "all is collected that nothing wants")
         except TimeoutError:
-            self._fail("what nothing wants is collected", f"not within {COLLECT_S:g} s: {self._unwanted()[:20]}")
+            self._fail("what nothing wants is collected", f"not within {COLLECT_S:g} s: {self._garbage()[:20]}")
         return time.monotonic() - begin
 
-    def _unwanted(self) -> list[str]:
+    def _garbage(self) -> list[str]:
         disks, node = self.disks(), self._world.nodes[0]
         with Client(str(node.control), timeout_s=20) as client:
-            wanted = _blocks_below(disks, [*(pin.cid for pin in client.pins()), *self._objects(node).values()])
+            live = _reachable_blocks(disks, [*(pin.cid for pin in client.pins()), *self._objects(node).values()])
         disks = [disk for disk in disks if disk.name not in self._world.were_ahead]
-        return [f"{disk.name} {path.name}" for disk in disks for mh, path in disk.blocks.items() if mh not in wanted]
+        return [f"{disk.name} {path.name}" for disk in disks for mh, path in disk.blocks.items() if mh not in live]
 
     def check_catalogs(self) -> None:
         """With all nodes stopped, check that their catalogs are equal and have the expected records."""
-        books = {}
+        catalogs = {}
         for node in self._world.nodes:
             try:
-                books[node.name] = catalog(node.data_dir)
+                catalogs[node.name] = catalog(node.data_dir)
             except sqlite3.Error as error:
                 self._fail("the catalog is whole", f"{node.name}: {error!r}")
-        first, *others = books.items()
-        for name, book in others:
-            if book != first[1]:
-                differing = [str(record) for record in set(book.values()) ^ set(first[1].values())]
+        first, *others = catalogs.items()
+        for name, records in others:
+            if records != first[1]:
+                differing = [str(record) for record in set(records.values()) ^ set(first[1].values())]
                 self._fail("all catalogs are equal", f"{first[0]} and {name} differ in {differing[:10]}")
         live = {str(cid) for (cid, _), record in first[1].items() if not record.removed}
         for key in list(self._keys()):
@@ -291,7 +291,7 @@ class Judge:
         """Check that every node stops cleanly and leaves no temporary files."""
         for node in self._world.nodes:
             code = node.stop(30)
-            left = self.census(node).leftovers
+            left = self.scan_disk(node).leftovers
             if code or left:
                 self._fail("a clean stop leaves nothing", f"{node.name} exited {code}, left {left}")
 
@@ -308,7 +308,7 @@ def read_ledger(data_dir: Path) -> tuple[str, set[tuple[object, ...]]]:
             return digest, set(db.execute("SELECT kind, bucket, key, version, seq, size, value FROM rows"))
 
 
-def _blocks_below(disks: list[Disk], roots: Iterable[CID]) -> set[Multihash]:
+def _reachable_blocks(disks: list[Disk], roots: Iterable[CID]) -> set[Multihash]:
     counted = [count_root(disks, cid) for cid in roots]
     return {mh for root in counted for mh in (*root.branches, *root.leaves)}
 
@@ -318,10 +318,10 @@ def _multihash(name: str) -> Multihash:
     return prefix + bytes.fromhex(name.removesuffix(".blake3"))
 
 
-def check_logs(world: World, fail: Fail) -> None:
+def check_logs(world: ChaosCluster, fail: Fail) -> None:
     """Check that no node logged a traceback."""
     for node in world.nodes:
         # Match the preceding line and all indented lines that follow.
-        found = re.search(r".*\n +Traceback \(most recent call last\):.*(?:\n .*)*", node.log())
-        if found:
-            fail("no node trips over its own code", f"{node.name}: {found[0]}")
+        match = re.search(r".*\n +Traceback \(most recent call last\):.*(?:\n .*)*", node.log())
+        if match:
+            fail("no node trips over its own code", f"{node.name}: {match[0]}")

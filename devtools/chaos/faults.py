@@ -21,19 +21,19 @@ from typing import NamedTuple
 
 from devtools.chaos import restores
 from devtools.chaos.fork import Forks
-from devtools.chaos.world import RECOVER_S, World
+from devtools.chaos.world import RECOVER_S, ChaosCluster
 from devtools.harness.clocks import DAY_S
 from devtools.harness.cluster import Node, wait_until
 from devtools.harness.disk_census import Disk
 from p2pfs import Client, errors
-from p2pfs.core.raft.voter_selection import wanted_voters
+from p2pfs.core.raft.voter_selection import target_voter_count
 
-TROUBLE = ("kill", "pause", "split", "oneway", "slow", "full", "clock", "jump", "readonly", "unmount")
+TRANSIENT = ("kill", "pause", "split", "oneway", "slow", "full", "clock", "jump", "readonly", "unmount")
 DAMAGE = ("flip", "truncate", "vanish", "catalog", "wipe", "page", "restore", "rollback", "fork")
-ALL = (*TROUBLE, *DAMAGE)
-OWNING = ("kill", "pause", "full", "clock", "jump", "readonly", "unmount", "catalog", "wipe", "page", "restore")
+ALL = (*TRANSIENT, *DAMAGE)
+NODE_EXCLUSIVE = ("kill", "pause", "full", "clock", "jump", "readonly", "unmount", "catalog", "wipe", "page", "restore")
 """Faults that must not overlap with each other on the same node."""
-NOTICED_S = 60.0
+DETECT_S = 60.0
 """Time limit for members to learn of a failed disk."""
 MAX_DAMAGED = 12
 """Maximum number of blocks that one fault damages."""
@@ -43,7 +43,7 @@ BALLAST_BYTES = 64 << 20
 """A disk is shrunk to this much free space before it is filled, since writing gigabytes would outlast the fault."""
 
 
-class Step(NamedTuple):
+class FaultStep(NamedTuple):
     """One scheduled fault."""
 
     kind: str
@@ -52,7 +52,7 @@ class Step(NamedTuple):
     hold_s: float
     gap_s: float
     """Pause before the next fault of the track."""
-    dice: float
+    roll: float
     """A random number from 0 to 1, for any other choice that the fault needs."""
 
     @property
@@ -69,100 +69,100 @@ class Step(NamedTuple):
         return f"{self.kind} {','.join(chr(ord('a') + number) for number in self.nodes)} for {self.hold_s:.1f} s"
 
 
-def plan(seed: int, lane: Sequence[str], size: int) -> Iterator[Step]:
+def plan(seed: int, track: Sequence[str], size: int) -> Iterator[FaultStep]:
     """Yield the endless schedule of one track for `size` nodes. It depends only on the arguments."""
-    dice = random.Random(f"{seed}/{'/'.join(lane)}/{size}")
-    minority = max(1, (wanted_voters(size) - 1) // 2)
+    rng = random.Random(f"{seed}/{'/'.join(track)}/{size}")
+    minority = max(1, (target_voter_count(size) - 1) // 2)
     max_nodes = {"kill": size, "pause": 2, "split": max(1, size // 2), "slow": size, "restore": minority}
     kinds: list[str] = []
-    while lane:
-        kinds = kinds or dice.sample(lane, len(lane))  # in rounds, so that a short run covers many kinds
+    while track:
+        kinds = kinds or rng.sample(track, len(track))  # in rounds, so that a short run covers many kinds
         kind = kinds.pop()
-        most = max_nodes.get(kind, 1)
+        limit = max_nodes.get(kind, 1)
         # Usually one node, since simultaneous failures are rarer in practice too.
-        count = dice.choice((1, 1, 1, min(2, most), most))
-        nodes = tuple(sorted(dice.sample(range(size), count)))
-        yield Step(kind, nodes, dice.uniform(1, 4) if dice.random() < 0.6 else dice.uniform(4, 12),
-                   dice.uniform(5, 8), dice.random())
+        count = rng.choice((1, 1, 1, min(2, limit), limit))
+        nodes = tuple(sorted(rng.sample(range(size), count)))
+        yield FaultStep(kind, nodes, rng.uniform(1, 4) if rng.random() < 0.6 else rng.uniform(4, 12),
+                   rng.uniform(5, 8), rng.random())
 
 
-def lanes(seed: int, kinds: Sequence[str], size: int) -> dict[str, Iterator[Step]]:
+def tracks(seed: int, kinds: Sequence[str], size: int) -> dict[str, Iterator[FaultStep]]:
     """Return the schedules of both tracks, restricted to the given kinds of faults."""
-    return {"trouble": plan(seed, [kind for kind in TROUBLE if kind in kinds], size),
+    return {"trouble": plan(seed, [kind for kind in TRANSIENT if kind in kinds], size),
             "damage": plan(seed, [kind for kind in DAMAGE if kind in kinds], size)}
 
 
 class Faults:
-    """Injects faults and reverts the transient ones. `leave` is set when the run is over."""
+    """Injects faults and reverts the transient ones. `stop` is set when the run is over."""
 
-    def __init__(self, world: World, leave: threading.Event, census: Callable[[Node], Disk]) -> None:
+    def __init__(self, world: ChaosCluster, stop: threading.Event, scan_disk: Callable[[Node], Disk]) -> None:
         self._world = world
-        self._leave = leave
-        self._census = census
-        self._play: dict[str, Callable[[list[Node], Step], None]] = {
+        self._stop = stop
+        self._scan_disk = scan_disk
+        self._injectors: dict[str, Callable[[list[Node], FaultStep], None]] = {
             "kill": self._kill, "pause": self._pause, "split": self._split, "oneway": self._one_way,
             "slow": self._slow, "full": self._full, "clock": self._clock, "readonly": self._disk, "unmount": self._disk,
             "flip": self._blocks, "truncate": self._blocks, "vanish": self._blocks, "catalog": self._catalog,
             "wipe": self._wipe, "jump": self._jump, "page": self._page, "restore": self._restore,
             "rollback": self._rollback, "fork": self._fork,
         }
-        self._trouble = threading.Lock()
+        self._transient_lock = threading.Lock()
         self.forks = Forks(world)
         self.damaged: list[Path] = []
         """Block files damaged since the caller last cleared this list."""
 
-    def possible(self, kinds: Sequence[str]) -> list[str]:
+    def supported(self, kinds: Sequence[str]) -> list[str]:
         """Return the kinds of faults that this machine supports, and add a remark for each of the others."""
         world = self._world
-        lacking = {}
+        missing = {}
         if not world.has_netns:
-            lacking = dict.fromkeys(("split", "oneway", "slow"), "network namespaces")
-        elif not world.has_detours:
-            lacking = {"slow": "/dev/net/tun and policy routing"}
+            missing = dict.fromkeys(("split", "oneway", "slow"), "network namespaces")
+        elif not world.has_slow_links:
+            missing = {"slow": "/dev/net/tun and policy routing"}
         if not world.has_disks:
-            lacking |= dict.fromkeys(("readonly", "unmount"), "disks of their own")
+            missing |= dict.fromkeys(("readonly", "unmount"), "disks of their own")
         if not world.has_clocks:
-            lacking |= dict.fromkeys(("clock", "jump"), "libfaketime")
+            missing |= dict.fromkeys(("clock", "jump"), "libfaketime")
         for kind in kinds:
-            if kind in lacking:
-                world.remarks.append(f"{kind} is left out: it needs {lacking[kind]}")
-        return [kind for kind in kinds if kind not in lacking]
+            if kind in missing:
+                world.remarks.append(f"{kind} is left out: it needs {missing[kind]}")
+        return [kind for kind in kinds if kind not in missing]
 
-    def play(self, step: Step) -> bool:
+    def inject(self, step: FaultStep) -> bool:
         """Run one fault to its end: a transient fault is reverted, damage remains. Returns False if the run is over."""
         nodes = [self._world.nodes[number] for number in step.nodes]
-        with self._trouble if step.is_exclusive or not step.is_damage else contextlib.nullcontext():
-            if self._leave.is_set():
+        with self._transient_lock if step.is_exclusive or not step.is_damage else contextlib.nullcontext():
+            if self._stop.is_set():
                 return False
             if step.is_exclusive:
                 voters = self._world.await_voters()
                 nodes = [voters[(step.nodes[0] + number) % len(voters)] for number in range(len(nodes))]
-            with self._world.owning(nodes if step.kind in OWNING else []), self._world.hurting(nodes):
-                self._play[step.kind](nodes, step)
+            with self._world.locking(nodes if step.kind in NODE_EXCLUSIVE else []), self._world.faulting(nodes):
+                self._injectors[step.kind](nodes, step)
             if step.is_exclusive:
                 self._world.await_voters()
         return True
 
-    def _hold(self, step: Step) -> None:
-        self._leave.wait(step.hold_s)
+    def _hold(self, step: FaultStep) -> None:
+        self._stop.wait(step.hold_s)
 
     # --- transient faults ----------------------------------------------------------------------------
 
-    def _kill(self, nodes: list[Node], step: Step) -> None:
+    def _kill(self, nodes: list[Node], step: FaultStep) -> None:
         for node in nodes:
             node.kill()
         self._hold(step)
         for node in nodes:
             node.start()
 
-    def _pause(self, nodes: list[Node], step: Step) -> None:
+    def _pause(self, nodes: list[Node], step: FaultStep) -> None:
         for node in nodes:
             node.signal(signal.SIGSTOP)
         self._hold(step)
         for node in nodes:
             node.signal(signal.SIGCONT)
 
-    def _split(self, nodes: list[Node], step: Step) -> None:
+    def _split(self, nodes: list[Node], step: FaultStep) -> None:
         others = [node for node in self._world.nodes if node not in nodes]
         pairs = [(a, b) for a in nodes for b in others]
         with contextlib.ExitStack() as stack:
@@ -170,25 +170,25 @@ class Faults:
                 stack.enter_context(self._world.cut(a, b))
             self._hold(step)
 
-    def _one_way(self, nodes: list[Node], step: Step) -> None:
+    def _one_way(self, nodes: list[Node], step: FaultStep) -> None:
         """Drop what these nodes send, to all other nodes or to one. They still receive."""
         others = [node for node in self._world.nodes if node not in nodes]
         with contextlib.ExitStack() as stack:
             for node in nodes:
-                for other in others if step.dice < 0.5 else others[:1]:
+                for other in others if step.roll < 0.5 else others[:1]:
                     stack.enter_context(self._world.cut(node, other))
             self._hold(step)
 
-    def _slow(self, nodes: list[Node], step: Step) -> None:
+    def _slow(self, nodes: list[Node], step: FaultStep) -> None:
         with contextlib.ExitStack() as stack:
             for node in nodes:
-                stack.enter_context(self._world.slow(node, 0.005 + 0.15 * step.dice, 0.08 * step.dice))
+                stack.enter_context(self._world.slow(node, 0.005 + 0.15 * step.roll, 0.08 * step.roll))
             self._hold(step)
 
-    def _full(self, nodes: list[Node], step: Step) -> None:
+    def _full(self, nodes: list[Node], step: FaultStep) -> None:
         """Fill the disk, or set max_size so that it is exceeded: half of the time, and always without private disks."""
         for node in nodes:
-            if self._world.has_disks and step.dice < 0.5:
+            if self._world.has_disks and step.roll < 0.5:
                 self._world.resize_disk(node, shutil.disk_usage(node.data_dir).used + BALLAST_BYTES)
                 fill(node.data_dir / "ballast")
             else:
@@ -202,18 +202,18 @@ class Faults:
             self._world.set_max_size(node, 0)
             node.signal(signal.SIGHUP)
 
-    def _clock(self, nodes: list[Node], step: Step) -> None:
+    def _clock(self, nodes: list[Node], step: FaultStep) -> None:
         """Shift the clock by up to two hours in either direction."""
-        self._shift(nodes[0], (2 * step.dice - 1) * 7200, step)
+        self._shift(nodes[0], (2 * step.roll - 1) * 7200, step)
 
-    def _jump(self, nodes: list[Node], step: Step) -> None:
+    def _jump(self, nodes: list[Node], step: FaultStep) -> None:
         """Jump past all retention and lifecycle periods, or as far back. A voter first becomes the leader, which
         applies the lifecycle rules.
         """
         nodes[0].cli("--timeout=20s", "ledger", "transfer-leader", nodes[0].name, check=False)
-        self._shift(nodes[0], JUMP_S if step.dice < 0.6 else -JUMP_S, step._replace(hold_s=step.hold_s + 4))
+        self._shift(nodes[0], JUMP_S if step.roll < 0.6 else -JUMP_S, step._replace(hold_s=step.hold_s + 4))
 
-    def _shift(self, node: Node, ahead_s: float, step: Step) -> None:
+    def _shift(self, node: Node, ahead_s: float, step: FaultStep) -> None:
         clock = self._world.clocks[node.name]
         if ahead_s > 0:
             self._world.were_ahead.add(node.name)
@@ -221,81 +221,81 @@ class Faults:
         self._hold(step)
         clock.shift(0)
 
-    def _disk(self, nodes: list[Node], step: Step) -> None:
+    def _disk(self, nodes: list[Node], step: FaultStep) -> None:
         """Make the file system read-only or unmount it under the running node, until another node reports the failure.
         """
         with contextlib.ExitStack() as stack:
             for node in nodes:
                 stack.enter_context(self._world.failing_disk(node, step.kind == "unmount"))
-            witness = next(node for node in self._world.nodes if node not in nodes)
+            observer = next(node for node in self._world.nodes if node not in nodes)
             names = {node.name for node in nodes}
-            wait_until(lambda: names <= diskless(witness), NOTICED_S, f"{witness.name} hears of the disks of {names}")
+            wait_until(lambda: names <= diskless(observer), DETECT_S, f"{observer.name} hears of the disks of {names}")
             self._hold(step)
 
     # --- damage --------------------------------------------------------------------------------------
 
-    def _blocks(self, nodes: list[Node], step: Step) -> None:
-        dice = random.Random(step.dice)
+    def _blocks(self, nodes: list[Node], step: FaultStep) -> None:
+        rng = random.Random(step.roll)
         for node in nodes:
-            paths = sorted(self._census(node).blocks.values())
-            for path in dice.sample(paths, min(len(paths), dice.randint(1, MAX_DAMAGED))):
+            paths = sorted(self._scan_disk(node).blocks.values())
+            for path in rng.sample(paths, min(len(paths), rng.randint(1, MAX_DAMAGED))):
                 with contextlib.suppress(FileNotFoundError):  # garbage-collected in the meantime
-                    damage(path, step.kind, dice)
+                    damage(path, step.kind, rng)
                     self.damaged.append(path)
 
-    def _catalog(self, nodes: list[Node], step: Step) -> None:
+    def _catalog(self, nodes: list[Node], step: FaultStep) -> None:
         for node in nodes:
             node.kill()
             path = node.data_dir / "catalog.sqlite"
-            if step.dice < 0.3:
+            if step.roll < 0.3:
                 path.unlink()
             else:
                 with path.open("r+b") as file:
                     for page in range(0, path.stat().st_size, 4096):
                         file.seek(page)
-                        file.write(random.Random(step.dice).randbytes(200))
+                        file.write(random.Random(step.roll).randbytes(200))
             node.start()
 
-    def _wipe(self, nodes: list[Node], step: Step) -> None:
+    def _wipe(self, nodes: list[Node], step: FaultStep) -> None:
         """Delete the node's blocks and catalog, as if it got a new disk but kept its identity."""
         for node in nodes:
             node.kill()
-            self.damaged += self._census(node).blocks.values()
+            self.damaged += self._scan_disk(node).blocks.values()
             shutil.rmtree(node.data_dir / "blocks")
             for path in (*node.data_dir.glob("catalog*"), *node.data_dir.glob("usage*")):
                 path.unlink()
             node.start()
 
-    def _page(self, nodes: list[Node], step: Step) -> None:
+    def _page(self, nodes: list[Node], step: FaultStep) -> None:
         """Overwrite a page of the ledger with zeros or noise, while the node is running or stopped."""
-        (node,), dice = nodes, random.Random(step.dice)
-        is_down, path = dice.random() < 0.5, node.data_dir / "ledger.sqlite"
+        (node,), rng = nodes, random.Random(step.roll)
+        is_down, path = rng.random() < 0.5, node.data_dir / "ledger.sqlite"
         if is_down:
             node.stop()  # stop cleanly, or the write-ahead log would replace most pages
         with contextlib.suppress(FileNotFoundError), path.open("r+b") as file:  # the file may be being replaced
-            file.seek(PAGE_BYTES * dice.randrange(max(1, path.stat().st_size // PAGE_BYTES)))
-            file.write(dice.choice((bytes(PAGE_BYTES), dice.randbytes(PAGE_BYTES))))
+            file.seek(PAGE_BYTES * rng.randrange(max(1, path.stat().st_size // PAGE_BYTES)))
+            file.write(rng.choice((bytes(PAGE_BYTES), rng.randbytes(PAGE_BYTES))))
         if is_down:
             node.start()
         self._hold(step)
         node.cli("--timeout=60s", "scrub", "--wait", check=False)  # or detection may take a day
 
-    def _restore(self, nodes: list[Node], step: Step) -> None:
+    def _restore(self, nodes: list[Node], step: FaultStep) -> None:
         """Restore data directories from a copy made just before, or during the node's previous fault of this kind."""
         copies = {node: self._world.folder / "copies" / node.name for node in nodes}
         for node, copy in copies.items():
-            if step.dice < 0.5 or not copy.exists():
+            if step.roll < 0.5 or not copy.exists():
                 restores.snapshot(node, copy)
         self._hold(step)
         for node in nodes:
             node.kill()
-        self.damaged += self._census(nodes[0]).blocks.values()
+        self.damaged += self._scan_disk(nodes[0]).blocks.values()
         for node, copy in copies.items():
-            restores.restore(node, copy, but=() if node is nodes[0] else restores.CONTENT)
+            restores.restore(node, copy, exclude=() if node is nodes[0] else restores.CONTENT)
         for node in nodes:
             node.start()
 
-    def _rollback(self, nodes: list[Node], step: Step) -> None:
+    def _rollback(self, nodes: list[Node], step: FaultStep) -> None:
         """Roll back a voter's ledger without its knowledge. The others have a leader, so nothing may be lost."""
         (node,), copy = nodes, self._world.folder / "copies" / "ledger"
         restores.snapshot(node, copy, restores.LEDGER)
@@ -306,21 +306,21 @@ class Faults:
             wait_until(partial(self._world.is_current, other), RECOVER_S, f"{other.name} goes on without {node.name}")
         node.start()
 
-    def _fork(self, nodes: list[Node], step: Step) -> None:
-        with self._world.hurting(self._world.nodes):
-            self.forks.play(nodes[0], self._world.await_voters())
+    def _fork(self, nodes: list[Node], step: FaultStep) -> None:
+        with self._world.faulting(self._world.nodes):
+            self.forks.inject(nodes[0], self._world.await_voters())
 
 
-def diskless(witness: Node) -> set[str]:
-    """Return the names of the members whose disks have failed, according to `witness`."""
+def diskless(observer: Node) -> set[str]:
+    """Return the names of the members whose disks have failed, according to `observer`."""
     try:
-        with Client(str(witness.control)) as client:
+        with Client(str(observer.control)) as client:
             return {peer.name for peer in client.peers() if peer.state == "no-disk"}
     except errors.P2pfsError:  # the damage track may be restarting it
         return set()
 
 
-def damage(path: Path, kind: str, dice: random.Random) -> None:
+def damage(path: Path, kind: str, rng: random.Random) -> None:
     """Corrupt or delete a block file without the node's knowledge. Raises FileNotFoundError."""
     if kind == "vanish":
         path.unlink()
@@ -330,13 +330,13 @@ def damage(path: Path, kind: str, dice: random.Random) -> None:
     path.chmod(0o600)
     with path.open("r+b") as file:
         if kind == "truncate":
-            file.truncate(dice.choice((0, size // 2)))
+            file.truncate(rng.choice((0, size // 2)))
         elif size:
-            at = dice.randrange(size)
+            at = rng.randrange(size)
             file.seek(at)
             byte = file.read(1)[0]
             file.seek(at)
-            file.write(bytes([byte ^ 1 << dice.randrange(8)]))
+            file.write(bytes([byte ^ 1 << rng.randrange(8)]))
     path.chmod(0o400)
 
 

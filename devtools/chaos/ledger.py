@@ -13,10 +13,10 @@ from collections import Counter
 from pathlib import Path
 
 from devtools.chaos.workload import Fail
-from devtools.chaos.world import World
+from devtools.chaos.world import ChaosCluster
 from devtools.harness.linearizability import Operation, is_linear
 from p2pfs import errors
-from p2pfs.core.meta.ledger import ABSENT, Change, RowKey
+from p2pfs.core.meta.ledger import ABSENT, RowKey, Txn
 from p2pfs.gateway.common.node_client import NodeClient as Door
 
 USERS = 3
@@ -25,31 +25,31 @@ KEYS = 40
 PAUSE_S = 0.3
 
 
-class Clerks:
+class LedgerClients:
     """The client threads and their recorded history."""
 
-    def __init__(self, world: World, seed: int, fail: Fail) -> None:
+    def __init__(self, world: ChaosCluster, seed: int, fail: Fail) -> None:
         self._world = world
         self._seed = seed
         self._fail = fail
         self.history: list[Operation] = []
         self.outcomes: Counter[tuple[str, str]] = Counter()
 
-    def threads(self, leave: threading.Event) -> list[threading.Thread]:
-        """Return the unstarted client threads, which end when `leave` is set."""
-        return [threading.Thread(target=self._run, args=(number, leave)) for number in range(USERS)]
+    def threads(self, stop: threading.Event) -> list[threading.Thread]:
+        """Return the unstarted client threads, which end when `stop` is set."""
+        return [threading.Thread(target=self._run, args=(number, stop)) for number in range(USERS)]
 
-    def _run(self, number: int, leave: threading.Event) -> None:
-        dice = random.Random(f"{self._seed}/ledger/{number}")
-        made, busy = 0, self._world.new_ledger_user()
-        while not leave.wait(dice.uniform(0, PAUSE_S)):
-            made += 1
-            door = Door(str(dice.choice(self._world.nodes).control))
-            operation = Operation(dice.choice(("read", "put", "swap")), f"key{dice.randrange(KEYS)}", time.monotonic())
-            operation.value = f"{number}.{made}"
+    def _run(self, number: int, stop: threading.Event) -> None:
+        rng = random.Random(f"{self._seed}/ledger/{number}")
+        count, busy = 0, self._world.new_ledger_user()
+        while not stop.wait(rng.uniform(0, PAUSE_S)):
+            count += 1
+            client = Door(str(rng.choice(self._world.nodes).control))
+            operation = Operation(rng.choice(("read", "put", "swap")), f"key{rng.randrange(KEYS)}", time.monotonic())
+            operation.value = f"{number}.{count}"
             try:
-                with busy, door:
-                    self._do(door, operation)
+                with busy, client:
+                    self._do(client, operation)
                 operation.returned = time.monotonic()
                 self.outcomes[f"ledger {operation.kind}", "OK"] += 1
             except errors.P2pfsError as error:
@@ -60,30 +60,30 @@ class Clerks:
             self.history.append(operation)
 
     @staticmethod
-    def _do(door: Door, operation: Operation) -> None:
-        place = RowKey("chaos", "", operation.key)
-        change = Change(((place, json.dumps({"v": operation.value})),))
+    def _do(client: Door, operation: Operation) -> None:
+        row_key = RowKey("chaos", "", operation.key)
+        change = Txn(((row_key, json.dumps({"v": operation.value})),))
         if operation.kind != "put":
-            row = door.rows(places=[place])["places"][0]
-            found = None if row is None else json.loads(row[5])["v"]
+            row = client.rows(places=[row_key])["places"][0]
+            value = None if row is None else json.loads(row[5])["v"]
             if operation.kind == "read":
-                operation.result = found
+                operation.result = value
                 return
-            operation.expected = found
-            change = change._replace(seen=((place, ABSENT if row is None else row[4]),))
-        operation.result = isinstance(door.change(change), int)
+            operation.expected = value
+            change = change._replace(seen=((row_key, ABSENT if row is None else row[4]),))
+        operation.result = isinstance(client.change(change), int)
 
-    def judge(self) -> None:
+    def check(self) -> None:
         """Check that the history is linearizable."""
         check_linearizable(self.history, "the ledger has one order", self._world.folder / "history.json", self._fail)
 
 
-def check_linearizable(history: list[Operation], promise: str, evidence: Path, fail: Fail) -> None:
+def check_linearizable(history: list[Operation], invariant: str, evidence: Path, fail: Fail) -> None:
     """Check each key's operations, and write those of the non-linearizable keys to `evidence`."""
     keys: dict[str, list[Operation]] = {}
     for operation in history:
         keys.setdefault(operation.key, []).append(operation)
     if wrong := [key for key, operations in keys.items() if not is_linear(operations)]:
-        rows = [{name: str(getattr(one, name)) for name in Operation.__slots__} for key in wrong for one in keys[key]]
+        rows = [{name: str(getattr(op, name)) for name in Operation.__slots__} for key in wrong for op in keys[key]]
         evidence.write_text(json.dumps(rows, indent=1))
-        fail(promise, f"the operations on {', '.join(wrong[:10])} fit no order; see {evidence.name}")
+        fail(invariant, f"the operations on {', '.join(wrong[:10])} fit no order; see {evidence.name}")

@@ -17,11 +17,11 @@ from functools import partial
 from typing import NamedTuple
 
 from devtools.chaos.ledger import check_linearizable
-from devtools.chaos.workload import PATIENCE_S, Fail, piece
-from devtools.chaos.world import World
+from devtools.chaos.workload import READ_TIMEOUT_S, Fail, piece
+from devtools.chaos.world import ChaosCluster
 from devtools.harness.cluster import Node, wait_until
 from devtools.harness.linearizability import Operation
-from devtools.harness.s3 import Answer, make_key
+from devtools.harness.s3 import S3Response, make_key
 
 PLAIN, LOCKED, EXPIRING = BUCKETS = ("plain", "locked", "expiring")
 USERS = 3
@@ -43,19 +43,19 @@ DEFAULT_LOCK = (
 )
 
 
-def body_of(value: str) -> bytes:
+def make_body(value: str) -> bytes:
     """Return a body whose first line is `value`, so that it can be verified. One in eight has several blocks."""
-    dice = random.Random(value)
-    pieces = [piece(dice.randrange(6)) for _ in range(dice.choice((1, 2)) if dice.random() < 1 / 8 else 0)]
-    return b"".join([f"{value}\n".encode(), *pieces, dice.randbytes(dice.randrange(dice.choice((100, 100_000))))])
+    rng = random.Random(value)
+    pieces = [piece(rng.randrange(6)) for _ in range(rng.choice((1, 2)) if rng.random() < 1 / 8 else 0)]
+    return b"".join([f"{value}\n".encode(), *pieces, rng.randbytes(rng.randrange(rng.choice((100, 100_000))))])
 
 
-def value_of(body: bytes) -> str:
-    """The inverse of `body_of`."""
+def parse_body(body: bytes) -> str:
+    """The inverse of `make_body`."""
     return body[:100].partition(b"\n")[0].decode(errors="replace")
 
 
-class Kept(NamedTuple):
+class RetainedObject(NamedTuple):
     """An acknowledged write that must never be removed."""
 
     path: str
@@ -64,10 +64,10 @@ class Kept(NamedTuple):
     """Selects the version."""
 
 
-class Objects:
+class S3Workload:
     """The S3 client threads and their recorded history."""
 
-    def __init__(self, world: World, seed: int, fail: Fail) -> None:
+    def __init__(self, world: ChaosCluster, seed: int, fail: Fail) -> None:
         self._world = world
         self._seed = seed
         self._fail = fail
@@ -75,164 +75,168 @@ class Objects:
         self._guard = threading.Lock()
         self._begin = time.monotonic()
         self.history: list[Operation] = []
-        self.kept: list[Kept] = []
+        self.kept: list[RetainedObject] = []
         self.outcomes: Counter[tuple[str, str]] = Counter()
 
     def create_buckets(self) -> None:
         """Create the buckets before the first fault, and start the gateways, which a node's first request waits for."""
         world, first = self._world, self._world.nodes[0]
         make_key(first.control)
-        answers = [
+        responses = [
             world.s3(first, "PUT", f"/{PLAIN}"),
             world.s3(first, "PUT", f"/{EXPIRING}"),
             world.s3(first, "PUT", f"/{EXPIRING}", LIFECYCLE, {"lifecycle": ""}),
             world.s3(first, "PUT", f"/{LOCKED}", headers={"x-amz-bucket-object-lock-enabled": "true"}),
             world.s3(first, "PUT", f"/{LOCKED}", DEFAULT_LOCK, {"object-lock": ""}),
         ]
-        if any(answer.status != 200 for answer in answers):
-            raise RuntimeError(f"cannot create the buckets: {[answer.outcome for answer in answers]}")
+        if any(response.status != 200 for response in responses):
+            raise RuntimeError(f"cannot create the buckets: {[response.outcome for response in responses]}")
         with ThreadPoolExecutor(len(world.nodes)) as threads:
             list(threads.map(lambda node: world.s3(node, "GET", "/"), world.nodes))
         for path in (f"/{LOCKED}/first", f"/{EXPIRING}/first"):  # in case a clock jumps right away
             self._keep(first, path, self._new_value())
 
-    def threads(self, leave: threading.Event) -> list[threading.Thread]:
-        """Return the unstarted client threads, which end when `leave` is set."""
-        return [threading.Thread(target=self._run, args=(number, leave)) for number in range(USERS)]
+    def threads(self, stop: threading.Event) -> list[threading.Thread]:
+        """Return the unstarted client threads, which end when `stop` is set."""
+        return [threading.Thread(target=self._run, args=(number, stop)) for number in range(USERS)]
 
-    def _run(self, number: int, leave: threading.Event) -> None:
-        dice, busy = random.Random(f"{self._seed}/s3/{number}"), self._world.new_ledger_user()
+    def _run(self, number: int, stop: threading.Event) -> None:
+        rng, busy = random.Random(f"{self._seed}/s3/{number}"), self._world.new_ledger_user()
         weights = {
             self._get: 25, self._put: 18, self._swap: 20, self._delete: 7, self._put_kept: 6, self._get_kept: 12,
             self._delete_locked: 12,
         }
         try:
-            while not leave.wait(dice.uniform(0, PAUSE_S)):
+            while not stop.wait(rng.uniform(0, PAUSE_S)):
                 with busy:
-                    dice.choices(list(weights), list(weights.values()))[0](self._node(dice), dice)
+                    rng.choices(list(weights), list(weights.values()))[0](self._node(rng), rng)
         except Exception as error:  # noqa: BLE001  # the run has to end and tell it, whatever it is
             self._fail("the harness works", f"{error!r} in an S3 client")
 
-    def _node(self, dice: random.Random) -> Node:
+    def _node(self, rng: random.Random) -> Node:
         """Pick a random node, favoring faulty ones, where a wrong response is most likely."""
         healthy = self._world.healthy()
-        hurt = [node for node in self._world.nodes if node not in healthy]
-        return dice.choice(hurt if hurt and dice.random() < 0.15 else self._world.nodes)
+        faulty = [node for node in self._world.nodes if node not in healthy]
+        return rng.choice(faulty if faulty and rng.random() < 0.15 else self._world.nodes)
 
     def _new_value(self) -> str:
         with self._guard:
             return next(self._values)
 
-    def _send(self, what: str, node: Node, method: str, path: str, expected: set[int], body: bytes = b"",
-              query: dict[str, str] | None = None, headers: dict[str, str] | None = None) -> Answer | None:
+    def _send(self, label: str, node: Node, method: str, path: str, expected: set[int], body: bytes = b"",
+              query: dict[str, str] | None = None, headers: dict[str, str] | None = None) -> S3Response | None:
         """Send a request. Returns None if it failed and may have taken effect. A status not in `expected` fails the
         run.
         """
         try:
-            answer = self._world.s3(node, method, path, body, query or {}, headers or {})
+            response = self._world.s3(node, method, path, body, query or {}, headers or {})
         except (OSError, http.client.HTTPException) as error:
-            self.outcomes[f"s3 {what}", type(error).__name__] += 1
+            self.outcomes[f"s3 {label}", type(error).__name__] += 1
             part = error.partial if isinstance(error, http.client.IncompleteRead) and method == "GET" else b""
-            if b"\n" in part and not part.startswith(b"<?xml") and not body_of(value_of(part)).startswith(part):
+            if b"\n" in part and not part.startswith(b"<?xml") and not make_body(parse_body(part)).startswith(part):
                 self._fail("no wrong byte is ever returned", f"{len(part)} bytes of {path} at {node.name}")
             return None
-        status, code = answer.outcome
-        self.outcomes[f"s3 {what}", code or str(status)] += 1
+        status, code = response.outcome
+        self.outcomes[f"s3 {label}", code or str(status)] += 1
         if code in RETRY_CODES:
             return None
         if status not in expected:
-            self._fail("every S3 answer is a possible one", f"{what} {path} at {node.name}: {status} {answer.body!r}")
+            self._fail(
+                "every S3 answer is a possible one", f"{label} {path} at {node.name}: {status} {response.body!r}"
+            )
             return None
-        if method == "GET" and status == 200 and answer.body != body_of(value_of(answer.body)):
-            self._fail("no wrong byte is ever returned", f"{path} at {node.name}, {len(answer.body)} bytes")
-        return answer
+        if method == "GET" and status == 200 and response.body != make_body(parse_body(response.body)):
+            self._fail("no wrong byte is ever returned", f"{path} at {node.name}, {len(response.body)} bytes")
+        return response
 
     # --- keys that change ------------------------------------------------------------------------------
 
-    def _path(self, dice: random.Random) -> str:
-        return f"/{PLAIN}/{int((time.monotonic() - self._begin) / NEW_KEY_S) + dice.randrange(KEYS)}"
+    def _path(self, rng: random.Random) -> str:
+        return f"/{PLAIN}/{int((time.monotonic() - self._begin) / NEW_KEY_S) + rng.randrange(KEYS)}"
 
-    def _get(self, node: Node, dice: random.Random) -> None:
-        self._read(node, self._path(dice))
+    def _get(self, node: Node, rng: random.Random) -> None:
+        self._read(node, self._path(rng))
 
-    def _read(self, node: Node, path: str) -> Answer | None:
+    def _read(self, node: Node, path: str) -> S3Response | None:
         called = time.monotonic()
-        answer = self._send("get", node, "GET", path, {200, 404})
-        if answer is not None:
-            found = value_of(answer.body) if answer.status == 200 else None
-            self.history.append(Operation("read", path, called, returned=time.monotonic(), result=found))
-        return answer
+        response = self._send("get", node, "GET", path, {200, 404})
+        if response is not None:
+            value = parse_body(response.body) if response.status == 200 else None
+            self.history.append(Operation("read", path, called, returned=time.monotonic(), result=value))
+        return response
 
-    def _put(self, node: Node, dice: random.Random) -> None:
-        operation = Operation("put", self._path(dice), time.monotonic(), self._new_value())
-        self._record(operation, self._send("put", node, "PUT", operation.key, {200}, body_of(operation.value)))
+    def _put(self, node: Node, rng: random.Random) -> None:
+        operation = Operation("put", self._path(rng), time.monotonic(), self._new_value())
+        self._record(operation, self._send("put", node, "PUT", operation.key, {200}, make_body(operation.value)))
 
-    def _delete(self, node: Node, dice: random.Random) -> None:
-        operation = Operation("put", self._path(dice), time.monotonic(), None)
+    def _delete(self, node: Node, rng: random.Random) -> None:
+        operation = Operation("put", self._path(rng), time.monotonic(), None)
         self._record(operation, self._send("delete", node, "DELETE", operation.key, {204}))
 
-    def _swap(self, node: Node, dice: random.Random) -> None:
+    def _swap(self, node: Node, rng: random.Random) -> None:
         """Read at one node, then write at another if the key is unchanged or, sometimes, if it does not exist."""
-        path = self._path(dice)
+        path = self._path(rng)
         if (seen := self._read(node, path)) is None:
             return
         operation = Operation("swap", path, time.monotonic(), self._new_value())
         condition = {"if-none-match": "*"}
-        if seen.status == 200 and dice.random() < 0.8:
-            operation.expected, condition = value_of(seen.body), {"if-match": seen.headers["etag"]}
-        answer = self._send(
-            "put if", self._node(dice), "PUT", path, {200, 404, 409, 412}, body_of(operation.value), headers=condition)
-        if answer is None or answer.status != 409:  # 409 has no effect and reveals nothing about the key
-            self._record(operation, answer)
+        if seen.status == 200 and rng.random() < 0.8:
+            operation.expected, condition = parse_body(seen.body), {"if-match": seen.headers["etag"]}
+        response = self._send(
+            "put if", self._node(rng), "PUT", path, {200, 404, 409, 412}, make_body(operation.value), headers=condition)
+        if response is None or response.status != 409:  # 409 has no effect and reveals nothing about the key
+            self._record(operation, response)
 
-    def _record(self, operation: Operation, answer: Answer | None) -> None:
-        if answer is not None:
-            operation.returned, operation.result = time.monotonic(), answer.status < 300
+    def _record(self, operation: Operation, response: S3Response | None) -> None:
+        if response is not None:
+            operation.returned, operation.result = time.monotonic(), response.status < 300
         self.history.append(operation)
 
     # --- retained versions -----------------------------------------------------------------------------
 
-    def _put_kept(self, node: Node, dice: random.Random) -> None:
+    def _put_kept(self, node: Node, rng: random.Random) -> None:
         value = self._new_value()
-        self._keep(node, dice.choice((f"/{LOCKED}/{dice.randrange(LOCKED_KEYS)}", f"/{EXPIRING}/{value}")), value)
+        self._keep(node, rng.choice((f"/{LOCKED}/{rng.randrange(LOCKED_KEYS)}", f"/{EXPIRING}/{value}")), value)
 
     def _keep(self, node: Node, path: str, value: str) -> None:
-        if answer := self._send("put kept", node, "PUT", path, {200}, body_of(value)):
+        if response := self._send("put kept", node, "PUT", path, {200}, make_body(value)):
             is_locked = path.startswith(f"/{LOCKED}/")
-            self.kept.append(Kept(path, value, {"versionId": answer.headers["x-amz-version-id"]} if is_locked else {}))
+            self.kept.append(
+                RetainedObject(path, value, {"versionId": response.headers["x-amz-version-id"]} if is_locked else {})
+            )
 
-    def _get_kept(self, node: Node, dice: random.Random) -> None:
+    def _get_kept(self, node: Node, rng: random.Random) -> None:
         if self.kept:
-            self._read_kept(node, dice.choice(self.kept))
+            self._read_kept(node, rng.choice(self.kept))
 
-    def _read_kept(self, node: Node, kept: Kept) -> Answer | None:
-        answer = self._send("get kept", node, "GET", kept.path, {200, 404}, query=kept.query)
-        if answer is not None and (answer.status != 200 or value_of(answer.body) != kept.value):
+    def _read_kept(self, node: Node, kept: RetainedObject) -> S3Response | None:
+        response = self._send("get kept", node, "GET", kept.path, {200, 404}, query=kept.query)
+        if response is not None and (response.status != 200 or parse_body(response.body) != kept.value):
             self._fail("no acknowledged object is lost, or expires early",
-                       f"{kept} at {node.name}: {answer.status} {answer.body[:300]!r}")
-        return answer
+                       f"{kept} at {node.name}: {response.status} {response.body[:300]!r}")
+        return response
 
-    def _delete_locked(self, node: Node, dice: random.Random) -> None:
+    def _delete_locked(self, node: Node, rng: random.Random) -> None:
         """Try to delete a locked version, preferably at a node whose clock is wrong."""
         node = next((it for it in self._world.nodes if self._world.ahead_s(it)), node)
         if locked := [kept for kept in self.kept if kept.query]:
-            kept = dice.choice(locked)
-            answer = self._send("delete locked", node, "DELETE", kept.path, {204, 403}, query=kept.query)
-            if answer is not None and answer.status != 403:
+            kept = rng.choice(locked)
+            response = self._send("delete locked", node, "DELETE", kept.path, {204, 403}, query=kept.query)
+            if response is not None and response.status != 403:
                 self._fail("a locked version cannot be deleted",
                            f"{kept} at {node.name}, whose clock is {self._world.ahead_s(node)} s ahead")
 
     # --- the end ---------------------------------------------------------------------------------------
 
-    def judge(self) -> None:
+    def check(self) -> None:
         """Read everything at every node. These reads end the history, so a lost write makes it non-linearizable."""
         paths = sorted({operation.key for operation in self.history})
 
         def read_all(node: Node) -> None:
             for path in paths:
-                wait_until(partial(self._read, node, path), PATIENCE_S, f"{path} at {node.name}")
+                wait_until(partial(self._read, node, path), READ_TIMEOUT_S, f"{path} at {node.name}")
             for kept in self.kept:
-                wait_until(partial(self._read_kept, node, kept), PATIENCE_S, f"{kept} at {node.name}")
+                wait_until(partial(self._read_kept, node, kept), READ_TIMEOUT_S, f"{kept} at {node.name}")
 
         try:
             with ThreadPoolExecutor(USERS) as threads:

@@ -19,7 +19,7 @@ CONTENT = ("blocks", "recent", "catalog*", "usage*")
 def _frozen(node: Node) -> Iterator[None]:
     node.signal(signal.SIGSTOP)
     try:
-        wait_until(node.is_still, 30, f"all threads of {node.name} stop")
+        wait_until(node.is_stopped, 30, f"all threads of {node.name} stop")
         yield
     finally:
         node.signal(signal.SIGCONT)
@@ -45,11 +45,11 @@ def snapshot(node: Node, target: Path, patterns: tuple[str, ...] = ("*",)) -> No
             _copy(path, target)
 
 
-def restore(node: Node, source: Path, but: tuple[str, ...] = ()) -> None:
-    """Replace a stopped node's data directory with a snapshot, except for the paths that match `but`."""
-    for path in set(node.data_dir.iterdir()) - _matching(node.data_dir, but):
+def restore(node: Node, source: Path, exclude: tuple[str, ...] = ()) -> None:
+    """Replace a stopped node's data directory with a snapshot, except for the paths that match `exclude`."""
+    for path in set(node.data_dir.iterdir()) - _matching(node.data_dir, exclude):
         shutil.rmtree(path) if path.is_dir() else path.unlink()
-    for path in set(source.iterdir()) - _matching(source, but):
+    for path in set(source.iterdir()) - _matching(source, exclude):
         _copy(path, node.data_dir)
 
 

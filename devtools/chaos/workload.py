@@ -1,8 +1,8 @@
 """The pin workload of a chaos run and its invariants: threads that store, read, remove, restore and collect garbage.
 
 Each thread tracks what it stored. A key is "kept" from the acknowledgment of its store until a `rm` of it begins.
-During that time it must be readable and intact within `PATIENCE_S`. If the outcome is uncertain, because a `rm` lost
-its response or ran during a fault, the key becomes "unknown" and nothing is expected of it.
+During that time it must be readable and intact within `READ_TIMEOUT_S`. If the outcome is uncertain, because a `rm`
+lost its response or ran during a fault, the key becomes "unknown" and nothing is expected of it.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import NamedTuple
 
-from devtools.chaos.world import World
+from devtools.chaos.world import ChaosCluster
 from devtools.harness.cluster import Node
 from devtools.kills import tree_digest
 from p2pfs import Client, errors
@@ -28,13 +28,13 @@ from p2pfs.cli.usage import USAGE
 MIB = 1024 * 1024
 COMMAND_S = 30.0
 """Deadline of each command."""
-LATE_S = 15.0
+DEADLINE_SLACK_S = 15.0
 """How far a command may overrun its deadline on a busy machine."""
-PATIENCE_S = 90.0
+READ_TIMEOUT_S = 90.0
 """Time limit for reading a kept key, whatever faults are active."""
 MAX_KEPT = 60
 """Maximum number of kept keys per thread."""
-CODES = {0, 1, 3, 4, 5, 6, 7, 8, 9}
+EXIT_CODES = {0, 1, 3, 4, 5, 6, 7, 8, 9}
 """The allowed exit codes: all documented ones except 2 and 130, which this workload cannot cause."""
 
 Fail = Callable[[str, str], None]
@@ -88,15 +88,15 @@ class Key:
 class Worker:
     """One client thread."""
 
-    def __init__(self, world: World, seed: int, number: int, fail: Fail) -> None:
+    def __init__(self, world: ChaosCluster, seed: int, number: int, fail: Fail) -> None:
         self._world = world
         self._seed = seed
         self._number = number
         self._fail = fail
-        self._dice = random.Random(f"{seed}/worker/{number}")
+        self._rng = random.Random(f"{seed}/worker/{number}")
         self._folder = world.folder / f"worker-{number}"
         self._folder.mkdir()
-        self._made = 0
+        self._count = 0
         self.keys: list[Key] = []
         self.outcomes: Counter[tuple[str, str]] = Counter()
         self.slowest_s = 0.0
@@ -105,14 +105,14 @@ class Worker:
         self._operations = {name: weight for name, weight in operations.items()
                             if name not in ("restore", "gc") or f"[options] {name} " in USAGE}
 
-    def run(self, leave: threading.Event) -> None:
-        """Work until `leave` is set."""
+    def run(self, stop: threading.Event) -> None:
+        """Work until `stop` is set."""
         names, weights = list(self._operations), list(self._operations.values())
         try:
-            while not leave.is_set():
-                name = self._dice.choices(names, weights)[0]
+            while not stop.is_set():
+                name = self._rng.choices(names, weights)[0]
                 getattr(self, f"_{name}")()
-                leave.wait(self._dice.uniform(0, 0.4))
+                stop.wait(self._rng.uniform(0, 0.4))
         except Exception as error:  # noqa: BLE001  # the run has to end and tell it, whatever it is
             self._fail("the harness works", f"{error!r} in worker {self._number}")
 
@@ -121,9 +121,9 @@ class Worker:
     def _node(self) -> Node:
         """Pick a node: usually a healthy one, sometimes any."""
         healthy = self._world.healthy()
-        return self._dice.choice(healthy if healthy and self._dice.random() < 0.9 else self._world.nodes)
+        return self._rng.choice(healthy if healthy and self._rng.random() < 0.9 else self._world.nodes)
 
-    def _do(self, what: str, node: Node, command: Callable[[Client], object]) -> errors.P2pfsError | None:
+    def _do(self, label: str, node: Node, command: Callable[[Client], object]) -> errors.P2pfsError | None:
         """Run a command with a deadline and return its error, if any. A late or impossible outcome fails the run."""
         begin = time.monotonic()
         error: errors.P2pfsError | None = None
@@ -132,48 +132,50 @@ class Worker:
                 command(client)
         except errors.P2pfsError as caught:
             error = caught
-        self._judge(what, node, time.monotonic() - begin, error.token if error else "OK",
+        self._check_outcome(label, node, time.monotonic() - begin, error.token if error else "OK",
                     0 if error is None else error.exit_code, repr(error))
         return error
 
-    def _judge(self, what: str, node: Node, seconds: float, outcome: str, code: int, evidence: str) -> None:
-        self.outcomes[what, outcome] += 1
-        if seconds > COMMAND_S + LATE_S:
-            self._fail("every command ends by its deadline", f"{what} at {node.name} took {seconds:.1f} s: {evidence}")
-        if outcome == "INTERNAL" or code not in CODES:
-            self._fail("every command says why it failed", f"{what} at {node.name} ended with {code}: {evidence}")
+    def _check_outcome(self, label: str, node: Node, seconds: float, outcome: str, code: int, evidence: str) -> None:
+        self.outcomes[label, outcome] += 1
+        if seconds > COMMAND_S + DEADLINE_SLACK_S:
+            self._fail("every command ends by its deadline", f"{label} at {node.name} took {seconds:.1f} s: {evidence}")
+        if outcome == "INTERNAL" or code not in EXIT_CODES:
+            self._fail("every command says why it failed", f"{label} at {node.name} ended with {code}: {evidence}")
 
-    def _cli(self, what: str, node: Node, *args: str) -> int:
+    def _cli(self, label: str, node: Node, *args: str) -> int:
         """Like `_do`, through the command line. Returns the exit code."""
         begin = time.monotonic()
         try:
-            done = node.cli(f"--timeout={COMMAND_S:g}s", *args, check=False, timeout=COMMAND_S + 2 * LATE_S)
+            done = node.cli(f"--timeout={COMMAND_S:g}s", *args, check=False, timeout=COMMAND_S + 2 * DEADLINE_SLACK_S)
         except subprocess.TimeoutExpired:
             self._fail("every command ends by its deadline", f"p2pfs-cli {args} at {node.name}")
             return 4
         code = 99 if "Traceback" in done.stderr else done.returncode
-        self._judge(what, node, time.monotonic() - begin, f"exit {code}", code, f"{args} {done.stderr[-2000:]}")
+        self._check_outcome(
+            label, node, time.monotonic() - begin, f"exit {code}", code, f"{args} {done.stderr[-2000:]}"
+        )
         return code
 
     # --- operations ----------------------------------------------------------------------------------
 
     def _pick(self, *states: str) -> Key | None:
-        found = [key for key in self.keys if key.state in states]
-        return self._dice.choice(found) if found else None
+        candidates = [key for key in self.keys if key.state in states]
+        return self._rng.choice(candidates) if candidates else None
 
     def _content(self) -> Content:
-        dice, self._made = self._dice, self._made + 1
-        seed = f"{self._seed}/{self._number}/{self._made}"
-        if dice.random() < 0.08:
-            return Content(seed, (dice.randrange(6),), dice.randint(1, 60_000), dice.randint(2, 10))
-        pieces = tuple(dice.randrange(6) for _ in range(dice.choice((0, 0, 0, 0, 1, 2, 4))))
-        return Content(seed, pieces, dice.randint(8, dice.choice((1000, 100_000, 2 * MIB))))
+        rng, self._count = self._rng, self._count + 1
+        seed = f"{self._seed}/{self._number}/{self._count}"
+        if rng.random() < 0.08:
+            return Content(seed, (rng.randrange(6),), rng.randint(1, 60_000), rng.randint(2, 10))
+        pieces = tuple(rng.randrange(6) for _ in range(rng.choice((0, 0, 0, 0, 1, 2, 4))))
+        return Content(seed, pieces, rng.randint(8, rng.choice((1000, 100_000, 2 * MIB))))
 
     def _store(self) -> None:
         if len([key for key in self.keys if key.state == "kept"]) >= MAX_KEPT:
             self._rm()
             return
-        key = Key(f"w{self._number}-{self._made}", self._content())
+        key = Key(f"w{self._number}-{self._count}", self._content())
         self._store_key(key, "store")
         if key.state == "kept":
             self.keys.append(key)
@@ -184,7 +186,7 @@ class Worker:
         if key:
             self._store_key(key, "again")
 
-    def _store_key(self, key: Key, what: str) -> None:
+    def _store_key(self, key: Key, label: str) -> None:
         path = self._folder / key.name
         key.content.write(path)
         digest, node = tree_digest(path), self._node()
@@ -192,7 +194,7 @@ class Worker:
         def store(client: Client) -> None:
             key.cid = str(client.store(path, name=key.name).cid)
 
-        if self._do(what, node, store) is None:
+        if self._do(label, node, store) is None:
             key.state, key.digest = "kept", digest
         elif key.state == "removed":
             key.state = "unknown"
@@ -200,7 +202,7 @@ class Worker:
 
     def _get(self) -> None:
         key = self._pick("kept")
-        if key and self._dice.random() < 0.12:
+        if key and self._rng.random() < 0.12:
             self._get_by_cli(key)
         elif key:
             self.check(key)
@@ -214,7 +216,7 @@ class Worker:
         shutil.rmtree(target) if target.is_dir() else target.unlink()
 
     def check(self, key: Key) -> None:
-        """Check that a kept key can be read intact through some node within `PATIENCE_S`."""
+        """Check that a kept key can be read intact through some node within `READ_TIMEOUT_S`."""
         begin = time.monotonic()
         while True:
             node = self._node()
@@ -223,7 +225,7 @@ class Worker:
             if error is None:
                 self.slowest_s = max(self.slowest_s, waited_s)
                 return
-            if waited_s > PATIENCE_S:
+            if waited_s > READ_TIMEOUT_S:
                 self._fail("what was acknowledged can be read",
                            f"{key.name} {key.cid} not for {waited_s:.0f} s; the last one asked, {node.name}: {error!r}")
                 return
@@ -258,13 +260,15 @@ class Worker:
         if key is None or key.content.files:
             return
         size = len(key.content.pieces) * MIB + key.content.tail
-        offset = self._dice.randrange(size)
-        length = self._dice.randint(0, size - offset)
+        offset = self._rng.randrange(size)
+        length = self._rng.randint(0, size - offset)
 
         def cat(client: Client) -> None:
-            came = self._match(key, offset, client.read(key.cid, offset, length), client)
-            if came != length:
-                self._fail("no wrong byte is ever returned", f"{key.cid}: {came} of {length} bytes from {offset} on")
+            received = self._match(key, offset, client.read(key.cid, offset, length), client)
+            if received != length:
+                self._fail(
+                    "no wrong byte is ever returned", f"{key.cid}: {received} of {length} bytes from {offset} on"
+                )
 
         self._do("cat", self._node(), cat)
 
@@ -287,7 +291,7 @@ class Worker:
         key.state = state if self._world.quiet_since() < begin else "unknown"
 
     def _look(self) -> None:
-        verb = self._dice.choice(("status", "peers", "ls", "explain", "stat"))
+        verb = self._rng.choice(("status", "peers", "ls", "explain", "stat"))
         key = self._pick("kept") if verb in ("explain", "stat") else None
         if key or verb not in ("explain", "stat"):
             self._cli(verb, self._node(), verb, *([key.cid] if key else []))

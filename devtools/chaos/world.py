@@ -22,10 +22,10 @@ from devtools.harness.cluster import Cluster, Node, free_port, wait_until
 from devtools.harness.lifecycle import Started
 from devtools.harness.network import Network
 from devtools.harness.processes import run
-from devtools.harness.s3 import Answer, S3Client
+from devtools.harness.s3 import S3Client, S3Response
 from p2pfs import errors
 from p2pfs.core.meta.ledger import RowKey
-from p2pfs.core.raft.voter_selection import wanted_voters
+from p2pfs.core.raft.voter_selection import target_voter_count
 from p2pfs.gateway.common.node_client import NodeClient as LedgerClient
 from p2pfs.gateway.s3.signing import UNSIGNED_PAYLOAD
 
@@ -39,7 +39,7 @@ RECOVER_S = 120.0
 CLONE_NEWNET = 0x40000000
 
 
-class Broken(Exception):
+class InvariantError(Exception):
     """An invariant was violated. The arguments are the invariant and the evidence."""
 
 
@@ -57,7 +57,7 @@ def _enter_namespace(descriptor: int) -> None:
         raise RuntimeError(f"setns: {os.strerror(ctypes.get_errno())}")
 
 
-class World(Started):
+class ChaosCluster(Started):
     """Nodes with short timers. As a context manager, it starts them and cleans up afterward."""
 
     def __init__(self, folder: Path, size: int, *, use_netns: bool | None = None, shifts_clocks: bool = False) -> None:
@@ -75,12 +75,12 @@ class World(Started):
         self.nodes = self.cluster.nodes
         self._locks = {node.name: threading.Lock() for node in self.nodes}
         self._guard = threading.Lock()
-        self._hurt = dict.fromkeys((node.name for node in self.nodes), 0)
-        self._last_hurt = -SETTLED_S
+        self._active_faults = dict.fromkeys((node.name for node in self.nodes), 0)
+        self._last_fault_at = -SETTLED_S
         self._network = Network(size)
-        self.has_netns = use_netns is not False and self._may_netns(use_netns is True)
+        self.has_netns = use_netns is not False and self._probe_netns(use_netns is True)
         self.has_disks = self.has_netns
-        self.has_detours = self.has_netns and self._may_detour()
+        self.has_slow_links = self.has_netns and self._probe_slow_links()
         self.has_clocks = shifts_clocks and clocks.LIBRARY is not None
         self.clocks = {node.name: clocks.ShiftedClock(node) for node in self.nodes if self.has_clocks}
         self.were_ahead: set[str] = set()
@@ -90,20 +90,20 @@ class World(Started):
         for node in self.nodes:
             self._prepare(node)
 
-    def _may_netns(self, insists: bool) -> bool:
+    def _probe_netns(self, is_required: bool) -> bool:
         try:
             if os.getuid():
                 raise RuntimeError("not root")
             with Network(1):
                 pass
         except (OSError, RuntimeError) as error:
-            if insists:
+            if is_required:
                 raise RuntimeError(f"no network namespaces: {error}") from error
             self.remarks.append(f"no network namespaces ({error}): all on loopback, without disks of their own")
             return False
         return True
 
-    def _may_detour(self) -> bool:
+    def _probe_slow_links(self) -> bool:
         try:
             with Network(1) as network, network.slow(0, 0.0):
                 return True
@@ -140,7 +140,7 @@ class World(Started):
     # --- buckets -------------------------------------------------------------------------------------
 
     def s3(self, node: Node, method: str, path: str, body: bytes = b"", query: Mapping[str, str] = {},
-           headers: Mapping[str, str] = {}) -> Answer:
+           headers: Mapping[str, str] = {}) -> S3Response:
         """Send a signed S3 request to the node. Raises OSError, HTTPException."""
         now = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime(time.time() + self.ahead_s(node)))
         with self._in_namespace(node):
@@ -153,8 +153,8 @@ class World(Started):
             yield
             return
         name = self._network.names[self.number(node)]
-        with open("/proc/thread-self/ns/net", "rb") as home, open(f"/run/netns/{name}", "rb") as there:
-            _enter_namespace(there.fileno())
+        with open("/proc/thread-self/ns/net", "rb") as home, open(f"/run/netns/{name}", "rb") as target:
+            _enter_namespace(target.fileno())
             try:
                 yield
             finally:
@@ -168,17 +168,17 @@ class World(Started):
 
     def await_voters(self) -> list[Node]:
         """Wait until all nodes have caught up and the right number vote, and return the voters. Raises TimeoutError."""
-        count = wanted_voters(len(self.nodes))
+        count = target_voter_count(len(self.nodes))
 
         def voters() -> list[Node] | None:
             with contextlib.suppress(errors.P2pfsError):
                 if all(self.is_current(node) and node.metric("p2pfs_raft_voters") == count for node in self.nodes):
-                    found = [node for node in self.nodes if node.metric("p2pfs_raft_is_voter")]
-                    return found if len(found) == count else None
+                    nodes = [node for node in self.nodes if node.metric("p2pfs_raft_is_voter")]
+                    return nodes if len(nodes) == count else None
             return None
 
-        found: list[Node] = wait_until(voters, RECOVER_S, f"all nodes have caught up, and {count} of them vote")
-        return found
+        nodes: list[Node] = wait_until(voters, RECOVER_S, f"all nodes have caught up, and {count} of them vote")
+        return nodes
 
     def new_ledger_user(self) -> threading.Lock:
         """Return a lock that a ledger client must hold during each operation."""
@@ -197,21 +197,21 @@ class World(Started):
     # --- active faults -------------------------------------------------------------------------------
 
     @contextlib.contextmanager
-    def hurting(self, nodes: list[Node]) -> Iterator[None]:
+    def faulting(self, nodes: list[Node]) -> Iterator[None]:
         """Mark these nodes as faulty for the duration."""
         with self._guard:
             for node in nodes:
-                self._hurt[node.name] += 1
+                self._active_faults[node.name] += 1
         try:
             yield
         finally:
             with self._guard:
-                self._last_hurt = time.monotonic()
+                self._last_fault_at = time.monotonic()
                 for node in nodes:
-                    self._hurt[node.name] -= 1
+                    self._active_faults[node.name] -= 1
 
     @contextlib.contextmanager
-    def owning(self, nodes: list[Node]) -> Iterator[None]:
+    def locking(self, nodes: list[Node]) -> Iterator[None]:
         """Lock these nodes, so that no other fault starts or stops them."""
         with contextlib.ExitStack() as stack:
             for node in sorted(nodes, key=lambda node: node.name):
@@ -221,12 +221,12 @@ class World(Started):
     def healthy(self) -> list[Node]:
         """Return the nodes with no active fault."""
         with self._guard:
-            return [node for node in self.nodes if not self._hurt[node.name]]
+            return [node for node in self.nodes if not self._active_faults[node.name]]
 
     def quiet_since(self) -> float:
         """Return the monotonic time at which the last fault had settled, or infinity while one is active."""
         with self._guard:
-            return float("inf") if any(self._hurt.values()) else self._last_hurt + SETTLED_S
+            return float("inf") if any(self._active_faults.values()) else self._last_fault_at + SETTLED_S
 
     # --- start and stop ------------------------------------------------------------------------------
 

@@ -28,7 +28,7 @@ from devtools.competitors.install import install
 from devtools.competitors.libtorrent import Libtorrent
 from devtools.competitors.nginx import Nginx
 from devtools.competitors.own import P2pfs
-from devtools.competitors.peer import Missing, Peer
+from devtools.competitors.peer import Competitor, NotInstalled
 from devtools.competitors.rsync import Rsync
 from devtools.competitors.seaweedfs import SeaweedFS
 from devtools.competitors.syncthing import Syncthing
@@ -37,17 +37,17 @@ from devtools.competitors.tahoe import Tahoe
 from devtools.harness.processes import MIB
 from devtools.scale.measure import seconds_of
 
-PEERS: dict[str, type[Peer]] = {
+PEERS: dict[str, type[Competitor]] = {
     "p2pfs": P2pfs, "seaweedfs": SeaweedFS, "glusterfs": GlusterFS, "syncthing": Syncthing, "libtorrent": Libtorrent,
     "tahoe": Tahoe, "rsync": Rsync, "nginx": Nginx,
 }
 
 
-def one_run(peer: Peer, result: Result, place: Path) -> None:
+def one_run(peer: Competitor, result: Result, run_dir: Path) -> None:
     """Run each job once. Downloads are compared with the source, so that wrong data yields no figure."""
-    file = random_file(place / "data.bin", result.size)
-    tree = small_tree(place / "tree", result.files)
-    back, back_tree = place / "back" / "data.bin", place / "back" / "the-tree"
+    file = random_file(run_dir / "data.bin", result.size)
+    tree = small_tree(run_dir / "tree", result.files)
+    back, back_tree = run_dir / "back" / "data.bin", run_dir / "back" / "the-tree"
     back.parent.mkdir()
     stored = peer.store(file)
     rest_s = seconds_of(os.sync)  # flush dirty pages, so that they do not slow the next job
@@ -57,7 +57,7 @@ def one_run(peer: Peer, result: Result, place: Path) -> None:
     if not filecmp.cmp(file, back, shallow=False):
         raise RuntimeError(f"{peer.name} returned another file")
     os.sync()
-    result.add("put", peer.put(tree))
+    result.add("put", peer.download(tree))
     os.sync()
     result.add("get", peer.get(tree, back_tree))
     names = sorted(os.listdir(tree))
@@ -65,15 +65,15 @@ def one_run(peer: Peer, result: Result, place: Path) -> None:
         raise RuntimeError(f"{peer.name} returned another directory")
 
 
-def compare(kind: type[Peer], result: Result, folder: Path) -> None:
+def compare(kind: type[Competitor], result: Result, folder: Path) -> None:
     """Do one run in a new directory, and truncate its large files afterwards."""
-    place = Path(tempfile.mkdtemp(dir=folder))
+    run_dir = Path(tempfile.mkdtemp(dir=folder))
     try:
-        (place / "daemons").mkdir()
-        with kind(place / "daemons") as peer:
-            one_run(peer, result, place)
+        (run_dir / "daemons").mkdir()
+        with kind(run_dir / "daemons") as peer:
+            one_run(peer, result, run_dir)
     finally:
-        empty_big_files(place)
+        empty_big_files(run_dir)
 
 
 def main(arguments: list[str] | None = None) -> int:
@@ -85,25 +85,25 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--files", type=int, default=10_000, help="number of small files (10000)")
     parser.add_argument("--json", type=Path, help="write the table as JSON, too")
     parser.add_argument("names", nargs="*", choices=[[], *PEERS], metavar="NAME", help=f"of {', '.join(PEERS)}")
-    wanted = parser.parse_args(arguments)
-    kinds = [PEERS[name] for name in wanted.names or PEERS]
-    if wanted.install:
+    args = parser.parse_args(arguments)
+    kinds = [PEERS[name] for name in args.names or PEERS]
+    if args.install:
         install(kinds)
     results = []
     for kind in kinds:
         try:
-            results.append(Result(kind, kind.version(), wanted.size * MIB, int(wanted.files * kind.tree_share) or 1))
-        except Missing as missing:
+            results.append(Result(kind, kind.version(), args.size * MIB, int(args.files * kind.tree_share) or 1))
+        except NotInstalled as missing:
             print(f"{kind.name} is missing: {missing}", file=sys.stderr)
     # However the run ends, stop the daemons and print the results so far.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
     folder = Path(tempfile.mkdtemp(prefix="p2pfs-peers-"))
     try:
         # Interleave the systems, so that a noisy minute does not affect only one.
-        for _ in range(wanted.runs):
+        for _ in range(args.runs):
             for result in results:
                 try:
-                    if wanted.size >= WARM_FROM_MIB:
+                    if args.size >= WARM_FROM_MIB:
                         warm_memory(folder)
                     begin = time.monotonic()
                     compare(result.peer, result, folder)
@@ -113,8 +113,8 @@ def main(arguments: list[str] | None = None) -> int:
     finally:
         shutil.rmtree(folder, ignore_errors=True)
         print(markdown(results), flush=True)
-        if wanted.json:
-            wanted.json.write_text(json.dumps([result.as_json() for result in results], indent=1))
+        if args.json:
+            args.json.write_text(json.dumps([result.as_json() for result in results], indent=1))
     return 0
 
 

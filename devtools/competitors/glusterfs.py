@@ -8,7 +8,7 @@ import subprocess
 from collections.abc import Callable
 from pathlib import Path
 
-from devtools.competitors.peer import Does, Missing, Peer, first_line, installed, until
+from devtools.competitors.peer import Competitor, Features, NotInstalled, first_line, installed, until
 from devtools.harness.processes import Cost
 
 HOST = "127.0.0.2"
@@ -28,11 +28,11 @@ end-volume
 """
 
 
-class GlusterFS(Peer):
+class GlusterFS(Competitor):
     """Replica 2 with default settings, on loopback."""
 
     name = "GlusterFS"
-    does = Does("2", "no", "no", "no", "no")
+    does = Features("2", "no", "no", "no", "no")
     note = "cp to one mount, cp from another"
     debian = "glusterfs-server"
 
@@ -41,7 +41,7 @@ class GlusterFS(Peer):
         """Return the daemon's version."""
         found = first_line([installed("glusterd", cls.debian), "--version"]).split()[1]
         if os.geteuid() or not os.access("/dev/fuse", os.R_OK | os.W_OK):
-            raise Missing("(installed; it mounts by /dev/fuse as root) sudo make bench-peers")
+            raise NotInstalled("(installed; it mounts by /dev/fuse as root) sudo make bench-peers")
         return found
 
     def start(self) -> None:
@@ -54,8 +54,8 @@ class GlusterFS(Peer):
                     f"--log-file={self.folder}/glusterd.log", f"--pid-file={self.folder}/glusterd.pid")
         until(lambda: self._gluster("pool", "list").returncode == 0, "glusterd answers")
         bricks = [f"{HOST}:{self.folder}/brick-{name}" for name in "ab"]
-        self._must("volume", "create", "bench", "replica", "2", *bricks, "force")
-        self._must("volume", "start", "bench", "force")
+        self._gluster_checked("volume", "create", "bench", "replica", "2", *bricks, "force")
+        self._gluster_checked("volume", "start", "bench", "force")
         self._mounts = [self.folder / f"mount-{name}" for name in "ab"]
         for mount in self._mounts:
             self.daemon("glusterfs", "--no-daemon", f"--volfile-server={HOST}", "--volfile-id=bench",
@@ -63,16 +63,16 @@ class GlusterFS(Peer):
         for mount in self._mounts:
             until(lambda mount=mount: _is_up(mount), "the volume is mounted")
         # Writes fail until both bricks are connected.
-        until(lambda: _is_done(lambda: (self._mounts[0] / "probe").write_bytes(b"probe")), "the volume takes files")
+        until(lambda: _succeeds(lambda: (self._mounts[0] / "probe").write_bytes(b"probe")), "the volume takes files")
 
-    def _gluster(self, *words: str) -> subprocess.CompletedProcess[str]:
-        return subprocess.run(["gluster", "--mode=script", f"--glusterd-sock={self._socket}", *words],
+    def _gluster(self, *args: str) -> subprocess.CompletedProcess[str]:
+        return subprocess.run(["gluster", "--mode=script", f"--glusterd-sock={self._socket}", *args],
                               check=False, capture_output=True, text=True, timeout=120)
 
-    def _must(self, *words: str) -> None:
-        done = self._gluster(*words)
+    def _gluster_checked(self, *args: str) -> None:
+        done = self._gluster(*args)
         if done.returncode:
-            raise RuntimeError(f"gluster {' '.join(words)}: {done.stdout}{done.stderr}")
+            raise RuntimeError(f"gluster {' '.join(args)}: {done.stdout}{done.stderr}")
 
     def pids(self) -> list[int]:
         """Include the bricks, which are not children of the daemon, from their PID files."""
@@ -96,16 +96,16 @@ class GlusterFS(Peer):
         """Copy from the second mount."""
         return self.run("cp", "-r", str(self._mounts[1] / source.name), str(target))
 
-    put = store
+    download = store
     get = fetch
 
 
 def _is_up(mount: Path) -> bool:
     """Return whether the mount works. Every access fails until the bricks are connected."""
-    return _is_done(lambda: os.listdir(mount)) and mount.is_mount()
+    return _succeeds(lambda: os.listdir(mount)) and mount.is_mount()
 
 
-def _is_done(work: Callable[[], object]) -> bool:
+def _succeeds(work: Callable[[], object]) -> bool:
     with contextlib.suppress(OSError):
         work()
         return True

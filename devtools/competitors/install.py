@@ -10,12 +10,12 @@ import sys
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
-from devtools.competitors.peer import ENVIRONMENTS, Peer, conda_command
+from devtools.competitors.peer import ENVIRONMENTS, Competitor, conda_command
 
 POLICY = Path("/usr/sbin/policy-rc.d")
 
 
-def install(peers: Iterable[type[Peer]]) -> None:
+def install(peers: Iterable[type[Competitor]]) -> None:
     """Install the packages that the competitors need. Those already installed are left alone."""
     peers = list(peers)
     for package in [peer.pypi for peer in peers if peer.pypi]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from devtools.competitors.peer import Does, Peer, environment, first_line, until
+from devtools.competitors.peer import Competitor, Features, environment, first_line, until
 from devtools.harness.cluster import ROOT, free_port
 from devtools.harness.processes import Cost
 
@@ -12,11 +12,11 @@ PACKAGE = "libtorrent"
 PROGRAM = str(ROOT / "devtools" / "competitors" / "torrent.py")
 
 
-class Libtorrent(Peer):
+class Libtorrent(Competitor):
     """A store creates the torrent, which reads and hashes the file. A fetch uses one leecher and one seeder."""
 
     name = "libtorrent"
-    does = Does("1", "no", "SHA-256 / SHA-1", "no", "no")
+    does = Features("1", "no", "SHA-256 / SHA-1", "no", "no")
     note = "store is only hashing: no copy is made; TCP only"
     pypi = PACKAGE
 
@@ -46,10 +46,10 @@ class Libtorrent(Peer):
     def fetch(self, source: Path, target: Path) -> Cost:
         """Download with a leecher whose only peer is the seeder."""
         target.parent.mkdir(exist_ok=True)
-        place = self.folder / f"{target.name}.leech"
-        cost = self.run(*self._python(), PROGRAM, "get", str(self._torrent(source)), str(place), str(self._port))
-        (place / source.name).rename(target)
+        leech_dir = self.folder / f"{target.name}.leech"
+        cost = self.run(*self._python(), PROGRAM, "get", str(self._torrent(source)), str(leech_dir), str(self._port))
+        (leech_dir / source.name).rename(target)
         return cost
 
-    put = store
+    download = store
     get = fetch

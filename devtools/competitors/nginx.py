@@ -7,7 +7,7 @@ import subprocess
 from pathlib import Path
 
 from devtools.competitors import curl
-from devtools.competitors.peer import Does, Peer, first_line, installed, until
+from devtools.competitors.peer import Competitor, Features, first_line, installed, until
 from devtools.harness.cluster import free_port
 from devtools.harness.processes import Cost
 
@@ -25,11 +25,11 @@ http {{
 """
 
 
-class Nginx(Peer):
+class Nginx(Competitor):
     """Uploads use the DAV module, and downloads are static files."""
 
     name = "nginx + curl"
-    does = Does("1", "TLS 1.3", "no", "no", "no")
+    does = Features("1", "TLS 1.3", "no", "no", "no")
     note = "one server, one copy"
     debian = "nginx-light curl"
 
@@ -67,7 +67,7 @@ class Nginx(Peer):
         """One GET."""
         return self.run(*self._curl, "--fail", "--output", str(target), f"{self._url}/{source.name}")
 
-    def put(self, source: Path) -> Cost:
+    def download(self, source: Path) -> Cost:
         """One PUT per file."""
         words = curl.uploads(self.folder / "put", sorted(source.iterdir()), f"{self._url}/tree")
         return self.run(*self._curl, *words)

@@ -6,17 +6,17 @@ import sys
 from pathlib import Path
 
 from devtools.bench.bench import far_cluster, pids
-from devtools.competitors.peer import Does, Peer
+from devtools.competitors.peer import Competitor, Features
 from devtools.harness.cluster import CLI
 from devtools.harness.processes import Cost
 from p2pfs.version import VERSION
 
 
-class P2pfs(Peer):
+class P2pfs(Competitor):
     """Three nodes. The node that serves downloads holds no leaves, and fetches all of them."""
 
     name = "p2pfs"
-    does = Does("2", "TLS 1.3", "SHA-256", "yes", "yes")
+    does = Features("2", "TLS 1.3", "SHA-256", "yes", "yes")
     note = "fetched at a third node, which holds no leaf"
 
     @classmethod
@@ -48,5 +48,5 @@ class P2pfs(Peer):
         """Run `get` on the last node."""
         return self._cli(2, "get", source.name, "-o", str(target))
 
-    put = store
+    download = store
     get = fetch

@@ -17,11 +17,11 @@ ENVIRONMENTS = ROOT / ".peers"
 START_S = 60.0
 
 
-class Missing(Exception):
+class NotInstalled(Exception):
     """A program is not installed; the message is the command that installs it."""
 
 
-class Does(NamedTuple):
+class Features(NamedTuple):
     """The guarantees that a system's figures include, each in a word or two."""
 
     copies: str
@@ -31,7 +31,7 @@ class Does(NamedTuple):
     deduplicates: str
 
 
-class Peer(Started):
+class Competitor(Started):
     """One system, with its daemons on loopback and its data in one directory.
 
     Settings are the defaults, except for addresses and replicas. Unsupported jobs are not overridden and return None.
@@ -39,7 +39,7 @@ class Peer(Started):
     """
 
     name: ClassVar[str]
-    does: ClassVar[Does]
+    does: ClassVar[Features]
     note: ClassVar[str] = ""
     pypi: ClassVar[str] = ""
     """The PyPI package that provides it."""
@@ -57,7 +57,7 @@ class Peer(Started):
 
     @classmethod
     def version(cls) -> str:
-        """Return the installed version. Raises `Missing`."""
+        """Return the installed version. Raises `NotInstalled`."""
         raise NotImplementedError
 
     def start(self) -> None:
@@ -72,7 +72,7 @@ class Peer(Started):
     def fetch(self, source: Path, target: Path) -> Cost | None:
         """Download the stored file to a new path, from a different node than it was stored on."""
 
-    def put(self, source: Path) -> Cost | None:
+    def download(self, source: Path) -> Cost | None:
         """Store a directory of small files."""
 
     def get(self, source: Path, target: Path) -> Cost | None:
@@ -118,12 +118,13 @@ class Peer(Started):
 
 
 def environment(package: str, program: str) -> str:
-    """Return the path of a program from a PyPI package. Raises `Missing`."""
-    found = ENVIRONMENTS / package / "bin" / program
-    if not found.exists():
-        raise Missing(f"python3 -m venv {ENVIRONMENTS.name}/{package} && {ENVIRONMENTS.name}/{package}/bin/pip install "
-                      f"{package}")
-    return str(found)
+    """Return the path of a program from a PyPI package. Raises `NotInstalled`."""
+    path = ENVIRONMENTS / package / "bin" / program
+    if not path.exists():
+        raise NotInstalled(
+            f"python3 -m venv {ENVIRONMENTS.name}/{package} && {ENVIRONMENTS.name}/{package}/bin/pip install {package}"
+        )
+    return str(path)
 
 
 def conda_command(package: str) -> list[str]:
@@ -132,19 +133,19 @@ def conda_command(package: str) -> list[str]:
 
 
 def from_conda(package: str, program: str) -> str:
-    """Return the path of a program from a conda-forge package. Raises `Missing`."""
-    found = ENVIRONMENTS / package / "bin" / program
-    if not found.exists():
-        raise Missing(" ".join(conda_command(package)))
-    return str(found)
+    """Return the path of a program from a conda-forge package. Raises `NotInstalled`."""
+    path = ENVIRONMENTS / package / "bin" / program
+    if not path.exists():
+        raise NotInstalled(" ".join(conda_command(package)))
+    return str(path)
 
 
 def installed(program: str, package: str) -> str:
-    """Return the path of a program from a Debian package. Raises `Missing`."""
-    found = shutil.which(program) or shutil.which(program, path="/usr/sbin:/sbin")
-    if found is None:
-        raise Missing(f"apt-get install --no-install-recommends {package}")
-    return found
+    """Return the path of a program from a Debian package. Raises `NotInstalled`."""
+    path = shutil.which(program) or shutil.which(program, path="/usr/sbin:/sbin")
+    if path is None:
+        raise NotInstalled(f"apt-get install --no-install-recommends {package}")
+    return path
 
 
 def first_line(command: Iterable[str]) -> str:

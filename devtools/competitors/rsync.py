@@ -6,7 +6,7 @@ import shlex
 import subprocess
 from pathlib import Path
 
-from devtools.competitors.peer import Does, Peer, first_line, installed, until
+from devtools.competitors.peer import Competitor, Features, first_line, installed, until
 from devtools.harness.cluster import free_port
 from devtools.harness.processes import Cost
 
@@ -24,11 +24,11 @@ read only = no
 """
 
 
-class Rsync(Peer):
+class Rsync(Competitor):
     """Both copies are sent concurrently, and downloads come from the second daemon."""
 
     name = "rsync"
-    does = Does("2", "no", "its checksum in transit", "no", "no")
+    does = Features("2", "no", "its checksum in transit", "no", "no")
     note = "two daemons, sent to both at once"
     debian = "rsync"
 
@@ -63,7 +63,7 @@ class Rsync(Peer):
         """Download from the second daemon."""
         return self.run("rsync", "-a", f"{self._urls[1]}/{source.name}", str(target))
 
-    put = store
+    download = store
 
     def get(self, source: Path, target: Path) -> Cost:
         """Download from the second daemon. The trailing slash copies the directory's contents into the target."""

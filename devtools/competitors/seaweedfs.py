@@ -8,7 +8,7 @@ import subprocess
 from pathlib import Path
 
 from devtools.competitors import curl
-from devtools.competitors.peer import Does, Peer, first_line, from_conda, installed, until
+from devtools.competitors.peer import Competitor, Features, first_line, from_conda, installed, until
 from devtools.harness.cluster import free_port
 from devtools.harness.processes import Cost
 from devtools.harness.s3 import ACCESS, SECRET, S3Client
@@ -17,11 +17,11 @@ PACKAGE = "seaweedfs"
 VOLUME_SERVERS = 3
 
 
-class SeaweedFS(Peer):
+class SeaweedFS(Competitor):
     """Replication 001: a second copy on another server in the same rack."""
 
     name = "SeaweedFS"
-    does = Does("2", "no", "CRC-32C", "no", "no")
+    does = Features("2", "no", "CRC-32C", "no", "no")
     note = "by its one filer, over HTTP with curl"
     conda = PACKAGE
 
@@ -81,7 +81,7 @@ class SeaweedFS(Peer):
         """One GET."""
         return self.run("curl", "--silent", "--fail", "--output", str(target), f"{self._url}/{source.name}")
 
-    def put(self, source: Path) -> Cost:
+    def download(self, source: Path) -> Cost:
         """One PUT per file."""
         return self.run("curl", *curl.uploads(self.folder / "put", sorted(source.iterdir()), f"{self._url}/tree"))
 

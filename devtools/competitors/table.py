@@ -7,19 +7,19 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from devtools.competitors.peer import Peer
+from devtools.competitors.peer import Competitor
 from devtools.harness.processes import Cost
 
 HEAD = ["", "version", "copies", "store MB/s", "with `sync`", "fetch MB/s", "CPU s/GiB store · fetch",
         "4 KiB files/s put · get", "encrypted", "verified", "synced", "deduplicated", ""]
-OF_BYTES = ("store", "synced_store", "fetch")
+BYTE_JOBS = ("store", "synced_store", "fetch")
 
 
 @dataclass
 class Result:
     """The costs of one system, per job and run. Unsupported jobs have none."""
 
-    peer: type[Peer]
+    peer: type[Competitor]
     version: str
     size: int
     files: int
@@ -31,12 +31,12 @@ class Result:
             self.costs.setdefault(job, []).append(cost)
 
     def _rates(self, job: str) -> list[float]:
-        amount = self.size / 1e6 if job in OF_BYTES else self.files
+        amount = self.size / 1e6 if job in BYTE_JOBS else self.files
         return [amount / cost.seconds for cost in self.costs.get(job, [])]
 
     def _cpu_s(self, job: str) -> list[float]:
         """Return CPU seconds per GiB or per 1000 files."""
-        amount = self.size / 2**30 if job in OF_BYTES else self.files / 1000
+        amount = self.size / 2**30 if job in BYTE_JOBS else self.files / 1000
         return [cost.cpu_s / amount for cost in self.costs.get(job, [])]
 
     def as_json(self) -> dict[str, Any]:
@@ -53,23 +53,23 @@ class Result:
 
         return [
             self.peer.name, self.version, self.peer.does.copies,
-            *(_spread(self._rates(job)) for job in OF_BYTES),
-            both(_middle(self._cpu_s("store")), _middle(self._cpu_s("fetch"))),
-            both(_middle(self._rates("put")), _middle(self._rates("get"))),
+            *(_spread(self._rates(job)) for job in BYTE_JOBS),
+            both(_median_text(self._cpu_s("store")), _median_text(self._cpu_s("fetch"))),
+            both(_median_text(self._rates("put")), _median_text(self._rates("get"))),
             *self.peer.does[1:], self.peer.note,
         ]
 
 
-def _middle(values: Sequence[float]) -> str:
+def _median_text(values: Sequence[float]) -> str:
     if not values:
         return ""
-    middle = statistics.median(values)
-    return f"{middle:,.0f}" if middle >= 20 else f"{middle:.1f}"
+    median = statistics.median(values)
+    return f"{median:,.0f}" if median >= 20 else f"{median:.1f}"
 
 
 def _spread(values: Sequence[float]) -> str:
     spread = f" ({min(values):.0f}..{max(values):.0f})" if len(values) > 1 else ""
-    return _middle(values) + spread
+    return _median_text(values) + spread
 
 
 def markdown(results: Sequence[Result]) -> str:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import subprocess
 from pathlib import Path
 
-from devtools.competitors.peer import Does, Peer, environment, first_line, until
+from devtools.competitors.peer import Competitor, Features, environment, first_line, until
 from devtools.harness.cluster import free_port
 from devtools.harness.processes import Cost
 
@@ -13,11 +13,11 @@ PACKAGE = "tahoe-lafs"
 NODES = 3
 
 
-class Tahoe(Peer):
+class Tahoe(Competitor):
     """1-of-2 encoding gives the same redundancy as the other systems. The default, 3-of-10, needs ten nodes."""
 
     name = "Tahoe-LAFS"
-    does = Does("2 (1 of 2)", "TLS, and AES the nodes cannot read", "Merkle tree of SHA-256", "no", "per user")
+    does = Features("2 (1 of 2)", "TLS, and AES the nodes cannot read", "Merkle tree of SHA-256", "no", "per user")
     note = "fetched at a third node"
     pypi = PACKAGE
     tree_share = 0.01
@@ -49,27 +49,27 @@ class Tahoe(Peer):
                         *options, str(folder)], check=True, capture_output=True)
         self.daemon(self._tahoe, "run", "--allow-stdin-close", str(folder))
 
-    def _words(self, number: int, *words: str) -> list[str]:
-        return [self._tahoe, "-d", str(self._nodes[number]), *words]
+    def _command(self, number: int, *args: str) -> list[str]:
+        return [self._tahoe, "-d", str(self._nodes[number]), *args]
 
-    def _do(self, number: int, *words: str) -> subprocess.CompletedProcess[bytes]:
-        return subprocess.run(self._words(number, *words), check=False, capture_output=True)
+    def _do(self, number: int, *args: str) -> subprocess.CompletedProcess[bytes]:
+        return subprocess.run(self._command(number, *args), check=False, capture_output=True)
 
     def store(self, source: Path) -> Cost:
         """Store the file in a directory, so that it has a name."""
-        return self.run(*self._words(0, "put", str(source), f"bench:{source.name}"))
+        return self.run(*self._command(0, "put", str(source), f"bench:{source.name}"))
 
     def fetch(self, source: Path, target: Path) -> Cost:
         """Download from the last node."""
-        return self.run(*self._words(NODES - 1, "get", f"bench:{source.name}", str(target)))
+        return self.run(*self._command(NODES - 1, "get", f"bench:{source.name}", str(target)))
 
-    def put(self, source: Path) -> Cost:
+    def download(self, source: Path) -> Cost:
         """Upload with `cp -r`."""
-        return self.run(*self._words(0, "cp", "-r", str(source), "bench:"))
+        return self.run(*self._command(0, "cp", "-r", str(source), "bench:"))
 
     def get(self, source: Path, target: Path) -> Cost:
         """Download with `cp -r` from the last node, which creates a directory of the same name."""
-        cost = self.run(*self._words(NODES - 1, "cp", "-r", f"bench:{source.name}", str(target.parent)))
+        cost = self.run(*self._command(NODES - 1, "cp", "-r", f"bench:{source.name}", str(target.parent)))
         if not target.exists():
             (target.parent / source.name).rename(target)
         return cost

@@ -38,8 +38,8 @@ def session(port: str) -> Any:
 
 def seed(torrent: str, folder: str, port: str, ready: str) -> None:
     """Seed until terminated."""
-    here = session(port)
-    handle = here.add_torrent({"ti": lt.torrent_info(torrent), "save_path": folder})
+    ses = session(port)
+    handle = ses.add_torrent({"ti": lt.torrent_info(torrent), "save_path": folder})
     while not handle.status().is_seeding:
         time.sleep(0.05)
     Path(ready).touch()
@@ -48,8 +48,8 @@ def seed(torrent: str, folder: str, port: str, ready: str) -> None:
 
 def get(torrent: str, folder: str, port: str) -> None:
     """Download and verify all pieces."""
-    here = session("0")
-    handle = here.add_torrent({"ti": lt.torrent_info(torrent), "save_path": folder})
+    ses = session("0")
+    handle = ses.add_torrent({"ti": lt.torrent_info(torrent), "save_path": folder})
     while handle.status().state != lt.torrent_status.downloading:
         time.sleep(0.01)  # a peer added while it checks files would have to be added again
     handle.connect_peer(("127.0.0.1", int(port)))
@@ -60,7 +60,7 @@ def get(torrent: str, folder: str, port: str) -> None:
         time.sleep(0.01)
     # Flush buffered pieces to the files.
     handle.pause()
-    del here
+    del ses
 
 
 if __name__ == "__main__":

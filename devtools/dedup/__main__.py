@@ -19,15 +19,15 @@ import tempfile
 from pathlib import Path
 from typing import NamedTuple
 
-from devtools.dedup.series import ALL, Series, Unavailable
-from devtools.dedup.tools import Cost, Holdings, Tool, holdings_of, tools
+from devtools.dedup.series import ALL, Dataset, Unavailable
+from devtools.dedup.tools import DiskUsage, RunCost, Tool, disk_usage_of, tools
 from p2pfs.core.ipld.profile import CHUNKERS
 
 MIB = 1024 * 1024
 NAMES = [*CHUNKERS, "restic", "borg"]
 
 
-class Row(NamedTuple):
+class DedupRow(NamedTuple):
     """The result of one tool on one series."""
 
     series: str
@@ -50,21 +50,21 @@ HEAD = (f"{'series':<11} {'tool':<14} {'n':>2} {'MiB':>7} {'stored':>7} {'ratio'
         f"{'CPU s':>6} {'a GiB':>6}")
 
 
-def measure(series: Series, names: list[str], folder: Path, releases: Path, seed: int) -> list[Row]:
+def measure(series: Dataset, names: list[str], folder: Path, releases: Path, seed: int) -> list[DedupRow]:
     """Run all tools on one series in an existing directory. Raises Unavailable if the series cannot be obtained."""
     versions = folder / "versions"
     versions.mkdir()
     count, logical = 0, 0
     with contextlib.ExitStack() as stack:
         ready = _enter(tools(names, folder), stack)
-        empty = {name: tool.holdings() for name, tool in ready.items()}
-        costs: dict[str, list[Cost]] = {name: [] for name in ready}
+        empty = {name: tool.disk_usage() for name, tool in ready.items()}
+        costs: dict[str, list[RunCost]] = {name: [] for name in ready}
         for path in series.make(releases if series.is_download else versions, random.Random(seed)):
             count, logical = count + 1, logical + size_of(path)
             for name, tool in ready.items():
-                costs[name].append(tool.keep(path))
+                costs[name].append(tool.backup(path))
         return [
-            Row(series.name, name, count, logical, *_grown(empty[name], tool.holdings()),
+            DedupRow(series.name, name, count, logical, *_growth(empty[name], tool.disk_usage()),
                 sum(cost.seconds for cost in costs[name]), sum(cost.cpu_s for cost in costs[name]))
             for name, tool in ready.items()
         ]
@@ -72,17 +72,17 @@ def measure(series: Series, names: list[str], folder: Path, releases: Path, seed
 
 def size_of(path: Path) -> int:
     """Bytes of a file, or of all files below a directory."""
-    return holdings_of(path).bytes if path.is_dir() else path.stat().st_size
+    return disk_usage_of(path).bytes if path.is_dir() else path.stat().st_size
 
 
-def _grown(before: Holdings, after: Holdings) -> tuple[int, int]:
+def _growth(before: DiskUsage, after: DiskUsage) -> tuple[int, int]:
     return after.bytes - before.bytes, after.files - before.files
 
 
-def _enter(wanted: dict[str, Tool], stack: contextlib.ExitStack) -> dict[str, Tool]:
+def _enter(requested: dict[str, Tool], stack: contextlib.ExitStack) -> dict[str, Tool]:
     """Set up the tools that are installed, and report the others."""
     ready = {}
-    for name, tool in wanted.items():
+    for name, tool in requested.items():
         try:
             ready[name] = stack.enter_context(tool)
         except Unavailable as error:
@@ -98,27 +98,27 @@ def main() -> int:
     parser.add_argument("--tools", default=",".join(NAMES), help=f"of {', '.join(NAMES)}; default all")
     parser.add_argument("--json", type=Path, help="write the table as JSON, too")
     parser.add_argument("series", nargs="*", choices=[[], *ALL], help=f"of {', '.join(ALL)}; default all")
-    wanted = parser.parse_args()
-    names = wanted.tools.split(",")
+    args = parser.parse_args()
+    names = args.tools.split(",")
     if unknown := set(names) - set(NAMES):
         parser.error(f"no such tool: {', '.join(sorted(unknown))}")
-    rows: list[Row] = []
+    rows: list[DedupRow] = []
     print(HEAD, flush=True)
     with tempfile.TemporaryDirectory(prefix="p2pfs-dedup-", ignore_cleanup_errors=True) as base:
-        releases = wanted.releases or Path(base, "releases")
+        releases = args.releases or Path(base, "releases")
         releases.mkdir(exist_ok=True)
-        for name in wanted.series or ALL:
+        for name in args.series or ALL:
             folder = Path(base, name)
             folder.mkdir()
             try:
-                for row in measure(ALL[name], names, folder, releases, wanted.seed):
+                for row in measure(ALL[name], names, folder, releases, args.seed):
                     print(row, flush=True)
                     rows.append(row)
             except Unavailable as error:
                 print(f"left out: {name}: {error}", file=sys.stderr)
             shutil.rmtree(folder)
-    if wanted.json:
-        wanted.json.write_text(json.dumps([row._asdict() for row in rows], indent=1))
+    if args.json:
+        args.json.write_text(json.dumps([row._asdict() for row in rows], indent=1))
     return 0
 
 

@@ -31,7 +31,7 @@ class Unavailable(Exception):
     """A series or tool is not available on this machine. The message says how to fix that."""
 
 
-class Series(NamedTuple):
+class Dataset(NamedTuple):
     """A recipe for a series of versions."""
 
     name: str
@@ -52,10 +52,10 @@ def django(folder: Path, _: random.Random) -> Iterator[Path]:
         yield _tar(folder, "django", release, pip)
 
 
-def sources(folder: Path, chance: random.Random) -> Iterator[Path]:
+def sources(folder: Path, rng: random.Random) -> Iterator[Path]:
     """Yield the same releases as unpacked directories."""
     target = folder / "sources"
-    for path in django(folder, chance):
+    for path in django(folder, rng):
         with tarfile.open(path) as tar:
             tar.extractall(target, filter="data")
         yield target / path.stem
@@ -89,79 +89,79 @@ def _tar(folder: Path, name: str, release: str, download: tuple[str, ...]) -> Pa
 
 # --- a machine's disk --------------------------------------------------------------------------------
 
-def machine(folder: Path, chance: random.Random, size: int = 1024 * MIB) -> Iterator[Path]:
+def machine(folder: Path, rng: random.Random, size: int = 1024 * MIB) -> Iterator[Path]:
     """Yield a disk image whose pages are overwritten as by a file system: a few at random, most in runs."""
     path = folder / "machine-0.img"
     with path.open("wb") as file:
         for _ in range(size // MIB):
-            file.write(_disk_piece(chance))
+            file.write(_disk_piece(rng))
     yield path
     for number in range(1, VERSIONS):
         path = path.rename(folder / f"machine-{number}.img")
         with path.open("r+b") as file:
             for _ in range(32):
-                _write_pages(file.fileno(), chance.randrange(size // PAGE), 1, chance)
+                _write_pages(file.fileno(), rng.randrange(size // PAGE), 1, rng)
             for _ in range(12):
-                begin = chance.randrange(size // PAGE - 1024)
+                begin = rng.randrange(size // PAGE - 1024)
                 for _ in range(64):
-                    _write_pages(file.fileno(), begin + chance.randrange(1016), chance.randint(1, 8), chance)
+                    _write_pages(file.fileno(), begin + rng.randrange(1016), rng.randint(1, 8), rng)
         yield path
 
 
-def _disk_piece(chance: random.Random) -> bytes:
+def _disk_piece(rng: random.Random) -> bytes:
     """Return one MiB of typical disk content: incompressible data, text or zeros."""
-    kind = chance.random()
+    kind = rng.random()
     if kind < 0.15:
         return bytes(MIB)
     if kind < 0.6:
-        return chance.randbytes(MIB)
-    return b"".join(_row(number, chance) for number in range(MIB // 100))[:MIB].ljust(MIB, b"\0")
+        return rng.randbytes(MIB)
+    return b"".join(_row(number, rng) for number in range(MIB // 100))[:MIB].ljust(MIB, b"\0")
 
 
-def _write_pages(fd: int, page: int, count: int, chance: random.Random) -> None:
-    os.pwrite(fd, chance.randbytes(count * PAGE), page * PAGE)
+def _write_pages(fd: int, page: int, count: int, rng: random.Random) -> None:
+    os.pwrite(fd, rng.randbytes(count * PAGE), page * PAGE)
 
 
 # --- a database dump ---------------------------------------------------------------------------------
 
-def dump(folder: Path, chance: random.Random, rows: int = 1_500_000) -> Iterator[Path]:
+def dump(folder: Path, rng: random.Random, rows: int = 1_500_000) -> Iterator[Path]:
     """Yield SQL dumps of a table. Each version inserts, updates and appends some rows."""
     path = folder / "dump-0.sql"
     with path.open("wb") as file:
         file.write(b"CREATE TABLE orders (id INTEGER PRIMARY KEY, customer TEXT, state TEXT, note TEXT);\n")
         for number in range(rows):
-            file.write(_row(number, chance))
+            file.write(_row(number, rng))
     yield path
     for number in range(1, VERSIONS):
         before, path = path, folder / f"dump-{number}.sql"
-        _edit_rows(before, path, number, chance)
+        _edit_rows(before, path, number, rng)
         before.unlink()
         yield path
 
 
-def _row(number: int, chance: random.Random) -> bytes:
-    words = " ".join(chance.choices(WORDS, k=8))
+def _row(number: int, rng: random.Random) -> bytes:
+    words = " ".join(rng.choices(WORDS, k=8))
     return b"INSERT INTO orders VALUES (%d,'%08x','%s','%s');\n" % (
-        number, chance.getrandbits(32), chance.choice(STATES).encode(), words.encode())
+        number, rng.getrandbits(32), rng.choice(STATES).encode(), words.encode())
 
 
-def _edit_rows(before: Path, after: Path, version: int, chance: random.Random) -> None:
+def _edit_rows(before: Path, after: Path, version: int, rng: random.Random) -> None:
     """Replace or insert rows at 60 positions, and append 5000."""
     with before.open("rb") as source, mmap.mmap(source.fileno(), 0, access=mmap.ACCESS_READ) as old, \
             after.open("wb") as file:
         done = 0
-        for place in sorted(chance.randrange(len(old)) for _ in range(60)):
-            begin = old.find(b"\n", place) + 1
+        for offset in sorted(rng.randrange(len(old)) for _ in range(60)):
+            begin = old.find(b"\n", offset) + 1
             if begin < done or begin == 0:
                 continue
             file.write(old[done:begin])
-            is_update = chance.random() < 0.5
+            is_update = rng.random() < 0.5
             done = max(begin, old.find(b"\n", begin) + 1) if is_update else begin
-            for number in range(1 if is_update else chance.randint(1, 100)):
-                file.write(_row(version * 10**7 + number, chance))
+            for number in range(1 if is_update else rng.randint(1, 100)):
+                file.write(_row(version * 10**7 + number, rng))
         file.write(old[done:])
         for number in range(5000):
-            file.write(_row(version * 10**8 + number, chance))
+            file.write(_row(version * 10**8 + number, rng))
 
 
 WORDS = [f"{first}{second}" for first in ("pa", "to", "mi", "re", "su", "ka", "lo", "ven") for second in
@@ -171,10 +171,10 @@ STATES = ("new", "paid", "packed", "sent", "returned")
 
 ALL = {
     made.name: made for made in (
-        Series("django", "source releases from PyPI, as tars", django, True),
-        Series("sources", "the same, unpacked", sources, True),
-        Series("typescript", "releases from npm, as tars", typescript, True),
-        Series("machine", "an image of a machine's disk, 4 KiB pages written", machine),
-        Series("dump", "a database dump, rows inserted and updated", dump),
+        Dataset("django", "source releases from PyPI, as tars", django, True),
+        Dataset("sources", "the same, unpacked", sources, True),
+        Dataset("typescript", "releases from npm, as tars", typescript, True),
+        Dataset("machine", "an image of a machine's disk, 4 KiB pages written", machine),
+        Dataset("dump", "a database dump, rows inserted and updated", dump),
     )
 }

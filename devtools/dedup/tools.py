@@ -15,7 +15,7 @@ from devtools.dedup.series import Unavailable
 from devtools.harness.cluster import CLI, Cluster
 
 
-class Cost(NamedTuple):
+class RunCost(NamedTuple):
     """The cost of one command."""
 
     seconds: float
@@ -23,7 +23,7 @@ class Cost(NamedTuple):
     """User and system time of all processes involved."""
 
 
-class Holdings(NamedTuple):
+class DiskUsage(NamedTuple):
     """The total size and number of the files in a directory."""
 
     bytes: int
@@ -41,32 +41,32 @@ class Tool(Protocol):
     ) -> None:
         """Stop any running processes."""
 
-    def keep(self, path: Path) -> Cost:
+    def backup(self, path: Path) -> RunCost:
         """Store a file or directory, without compression."""
 
-    def holdings(self) -> Holdings:
+    def disk_usage(self) -> DiskUsage:
         """Return the tool's disk usage, including its metadata."""
 
 
-def run(command: list[str], environment: dict[str, str] | None = None) -> Cost:
+def run(command: list[str], environment: dict[str, str] | None = None) -> RunCost:
     """Run a command and return its cost. Raises RuntimeError with its stderr if it fails."""
     begin = time.monotonic()
     with subprocess.Popen(
         command, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, env={**os.environ, **(environment or {})}
     ) as process:
         assert process.stderr is not None
-        said = process.stderr.read()
+        stderr = process.stderr.read()
         _, status, usage = os.wait4(process.pid, 0)
         process.returncode = os.waitstatus_to_exitcode(status)
     if process.returncode:
-        raise RuntimeError(f"{' '.join(command)} exited {process.returncode}: {said.decode(errors='replace')[-500:]}")
-    return Cost(time.monotonic() - begin, usage.ru_utime + usage.ru_stime)
+        raise RuntimeError(f"{' '.join(command)} exited {process.returncode}: {stderr.decode(errors='replace')[-500:]}")
+    return RunCost(time.monotonic() - begin, usage.ru_utime + usage.ru_stime)
 
 
-def holdings_of(folder: Path) -> Holdings:
+def disk_usage_of(folder: Path) -> DiskUsage:
     """Return the apparent size and number of the files below a directory."""
     sizes = [path.stat().st_size for path in folder.rglob("*") if path.is_file() and not path.is_symlink()]
-    return Holdings(sum(sizes), len(sizes))
+    return DiskUsage(sum(sizes), len(sizes))
 
 
 class P2pfs:
@@ -85,17 +85,17 @@ class P2pfs:
     ) -> None:
         self._cluster.close()
 
-    def keep(self, path: Path) -> Cost:
+    def backup(self, path: Path) -> RunCost:
         """Run an ordinary store, which hashes, syncs and pins."""
         node = self._cluster[0]
         before = node.cpu_s()
         cost = run([sys.executable, str(CLI), f"--node={node.control}", "-q", "store",
                     f"--chunker={self._chunker}", str(path)])
-        return Cost(cost.seconds, cost.cpu_s + node.cpu_s() - before)
+        return RunCost(cost.seconds, cost.cpu_s + node.cpu_s() - before)
 
-    def holdings(self) -> Holdings:
+    def disk_usage(self) -> DiskUsage:
         """Return the usage of the data directory, with blocks and catalog."""
-        return holdings_of(self._cluster[0].data_dir)
+        return disk_usage_of(self._cluster[0].data_dir)
 
 
 class _Repository:
@@ -123,9 +123,9 @@ class _Repository:
     def _initialise(self) -> None:
         raise NotImplementedError
 
-    def holdings(self) -> Holdings:
+    def disk_usage(self) -> DiskUsage:
         """Return the usage of the whole repository."""
-        return holdings_of(self._repository)
+        return disk_usage_of(self._repository)
 
 
 class Restic(_Repository):
@@ -136,11 +136,11 @@ class Restic(_Repository):
     def _initialise(self) -> None:
         self._run("init")
 
-    def keep(self, path: Path) -> Cost:
+    def backup(self, path: Path) -> RunCost:
         """Create a snapshot."""
         return self._run("backup", "--compression=off", str(path))
 
-    def _run(self, *args: str) -> Cost:
+    def _run(self, *args: str) -> RunCost:
         environment = {"RESTIC_PASSWORD": "bench", "RESTIC_CACHE_DIR": str(self._folder / "cache")}
         return run(["restic", "--quiet", f"--repo={self._repository}", *args], environment)
 
@@ -154,11 +154,11 @@ class Borg(_Repository):
     def _initialise(self) -> None:
         self._run("init", "--encryption=none", str(self._repository))
 
-    def keep(self, path: Path) -> Cost:
+    def backup(self, path: Path) -> RunCost:
         """Create an archive."""
         return self._run("create", "--compression=none", f"{self._repository}::{path.name}", str(path))
 
-    def _run(self, *args: str) -> Cost:
+    def _run(self, *args: str) -> RunCost:
         environment = {"BORG_BASE_DIR": str(self._folder / "base"), "BORG_UNKNOWN_UNENCRYPTED_REPO_ACCESS_IS_OK": "yes"}
         return run(["borg", *args], environment)
 

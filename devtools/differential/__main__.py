@@ -22,7 +22,7 @@ from docopt import docopt
 
 from devtools.differential.comparison import Comparison, compare, record
 from devtools.differential.sequences import sequence
-from devtools.differential.transcripts import Step, transcript
+from devtools.differential.transcripts import Exchange, transcript
 from devtools.harness import minio
 from devtools.harness.cluster import Cluster, free_port
 from devtools.harness.s3 import make_key
@@ -34,7 +34,7 @@ def main() -> None:
     if not shutil.which("minio"):
         sys.exit(minio.MISSING)
     first, seeds, steps = (int(options[name]) for name in ("--first", "--seeds", "--steps"))
-    transcripts: dict[int, list[Step]] = {}
+    transcripts: dict[int, list[Exchange]] = {}
     results: list[Comparison] = []
     with tempfile.TemporaryDirectory() as folder, minio.running(Path(folder) / "minio") as minio_port:
         cluster, port = Cluster(Path(folder), 1), free_port()

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from devtools.differential.known import KNOWN, Known
 from devtools.differential.sequences import Request
-from devtools.differential.transcripts import Step, transcript
+from devtools.differential.transcripts import Exchange, transcript
 from devtools.harness.cluster import ROOT
 
 RECORDING = ROOT / "tests" / "vectors" / "s3" / "minio.json.xz"
@@ -52,7 +52,7 @@ class Comparison(NamedTuple):
         return [difference for difference in self.differences if not difference.known]
 
 
-def compare(port: int, bucket: str, minio: list[Step]) -> Comparison:
+def compare(port: int, bucket: str, minio: list[Exchange]) -> Comparison:
     """Send p2pfs the requests of MinIO's transcript and compare the responses.
 
     The comparison stops once a write has left the buckets different, since later responses would only repeat that.
@@ -70,14 +70,14 @@ def compare(port: int, bucket: str, minio: list[Step]) -> Comparison:
     return Comparison(len(minio), True, differences)
 
 
-def record(transcripts: dict[int, list[Step]]) -> None:
+def record(transcripts: dict[int, list[Exchange]]) -> None:
     """Save MinIO's transcripts by seed. They include their requests, so they stay valid if the generator changes."""
     RECORDING.write_bytes(lzma.compress(json.dumps(transcripts).encode()))
 
 
-def recorded() -> dict[int, list[Step]]:
+def recorded() -> dict[int, list[Exchange]]:
     """Load the transcripts that `record` saved."""
     return {
-        int(seed): [Step(Request(*request), fields) for request, fields in steps]
+        int(seed): [Exchange(Request(*request), fields) for request, fields in steps]
         for seed, steps in json.loads(lzma.decompress(RECORDING.read_bytes())).items()
     }

@@ -16,7 +16,7 @@ from urllib.parse import unquote_plus
 from xml.etree import ElementTree
 
 from devtools.differential.sequences import BUCKET, DIGESTS, Request, content, encoded
-from devtools.harness.s3 import Answer, S3Client
+from devtools.harness.s3 import S3Client, S3Response
 
 Fields = dict[str, str]
 MAX_PAGES = 60
@@ -36,14 +36,14 @@ UNKNOWN = {"version": "null", "etag": f'"{"1" * 32}"', "upload": "none"}
 """Substitutes for references to a step that failed."""
 
 
-class Step(NamedTuple):
+class Exchange(NamedTuple):
     """A request and the fields of its response."""
 
     request: Request
     fields: Fields
 
 
-def transcript(port: int, bucket: str, requests: Iterable[Request], *, read_state: bool = False) -> Iterator[Step]:
+def transcript(port: int, bucket: str, requests: Iterable[Request], *, read_state: bool = False) -> Iterator[Exchange]:
     """Yield each request with its response. With `read_state`, also read the bucket's final contents."""
     session = _Session(port, bucket)
     followed = itertools.chain(requests, session.state() if read_state else ())
@@ -59,30 +59,30 @@ class _Session:
         self._references = {bucket: BUCKET}
         """The reverse mapping, for IDs."""
 
-    def run(self, number: int, request: Request) -> Step:
-        answer = self._ask(request)
-        self._learn(number, request, answer)
-        fields = self._fields(request, answer)
+    def run(self, number: int, request: Request) -> Exchange:
+        response = self._request(request)
+        self._record_ids(number, request, response)
+        fields = self._fields(request, response)
         for _ in range(MAX_PAGES):
-            if not (request.operation.startswith("List") and (markers := _next_page(request, answer))):
+            if not (request.operation.startswith("List") and (markers := _next_page(request, response))):
                 break
-            answer = self._ask(request._replace(query=request.query | markers))
-            for name, value in self._fields(request, answer).items():
-                if "." in name or name in ("IsTruncated", "KeyCount") or answer.status != 200:
+            response = self._request(request._replace(query=request.query | markers))
+            for name, value in self._fields(request, response).items():
+                if "." in name or name in ("IsTruncated", "KeyCount") or response.status != 200:
                     fields[name] = f"{fields[name]} | {value}" if name in fields else value
-        return Step(request, fields)
+        return Exchange(request, fields)
 
     def state(self) -> Iterator[Request]:
         """Yield requests for the list of versions, and for the content, headers and tags of each."""
         listing = Request("ListObjectVersions", "GET", "", {"versions": ""}, {}, "")
         yield listing
-        for version in ElementTree.fromstring(self._ask(listing).body).iterfind("{*}Version"):
+        for version in ElementTree.fromstring(self._request(listing).body).iterfind("{*}Version"):
             key, name = version.findtext("{*}Key", ""), version.findtext("{*}VersionId", "")
             query = {"versionId": self._references.get(name, name)}
             yield Request("GetObject", "GET", key, query, {"x-amz-checksum-mode": "ENABLED"}, "")
             yield Request("GetObjectTagging", "GET", key, query | {"tagging": ""}, {}, "")
 
-    def _ask(self, request: Request) -> Answer:
+    def _request(self, request: Request) -> S3Response:
         query, headers = ({name: self._resolve(value) for name, value in it.items()}
                           for it in (request.query, request.headers))
         body = content(request.body) if isinstance(request.body, int) else self._resolve(request.body).encode()
@@ -93,30 +93,30 @@ class _Session:
     def _resolve(self, text: str) -> str:
         return re.sub(rf"{BUCKET}|<(\w+) \d+>", lambda it: self._values.get(it[0]) or UNKNOWN[it[1]], text)
 
-    def _learn(self, number: int, request: Request, answer: Answer) -> None:
-        if request.method in ("GET", "HEAD") or answer.status >= 300:
+    def _record_ids(self, number: int, request: Request, response: S3Response) -> None:
+        if request.method in ("GET", "HEAD") or response.status >= 300:
             return
-        found = dict(_leaves(answer.body))
-        self._values[f"<etag {number}>"] = answer.headers.get("etag") or found.get("ETag", "")
-        for kind, value in ("version", answer.headers.get("x-amz-version-id")), ("upload", found.get("UploadId")):
+        elements = dict(_leaves(response.body))
+        self._values[f"<etag {number}>"] = response.headers.get("etag") or elements.get("ETag", "")
+        for kind, value in ("version", response.headers.get("x-amz-version-id")), ("upload", elements.get("UploadId")):
             if value and value != "null":
                 self._values[f"<{kind} {number}>"] = value
                 self._references.setdefault(value, f"<{kind} {number}>")
 
-    def _fields(self, request: Request, answer: Answer) -> Fields:
-        headers = {name.lower(): value for name, value in answer.headers.items()}
-        pairs = [("status", _status(answer))]
-        if answer.status >= 400:
+    def _fields(self, request: Request, response: S3Response) -> Fields:
+        headers = {name.lower(): value for name, value in response.headers.items()}
+        pairs = [("status", _status(response))]
+        if response.status >= 400:
             pairs += [(name, headers.get(name, "")) for name in ERROR_HEADERS]
         else:
             if request.operation in ("CopyObject", "UploadPartCopy", "CompleteMultipartUpload"):
                 # MinIO repeats in headers what the reference puts into the document.
                 headers = {name: value for name, value in headers.items() if not re.match("etag|x-amz-checksum", name)}
             if request.operation in ("GetObject", "HeadObject"):
-                pairs.append(("body", hashlib.sha256(answer.body).hexdigest()[:16] if answer.body else ""))
+                pairs.append(("body", hashlib.sha256(response.body).hexdigest()[:16] if response.body else ""))
             else:
                 headers |= {"content-length": "", "content-type": ""}
-                pairs += [(path, text) for path, text in _leaves(answer.body) if not PAGING.fullmatch(path)]
+                pairs += [(path, text) for path, text in _leaves(response.body) if not PAGING.fullmatch(path)]
             pairs += [(name, value) for name, value in headers.items() if not SERVER_HEADERS.fullmatch(name)]
         fields: Fields = {}
         for name, value in pairs:
@@ -137,10 +137,10 @@ class _Session:
         return self._references.get(value, value)
 
 
-def _status(answer: Answer) -> str:
-    if answer.status == 206 and answer.headers["content-length"] == "0":
+def _status(response: S3Response) -> str:
+    if response.status == 206 and response.headers["content-length"] == "0":
         return "206 of nothing"
-    return "{} {}".format(*answer.outcome).strip() if answer.status >= 400 else str(answer.status)
+    return "{} {}".format(*response.outcome).strip() if response.status >= 400 else str(response.status)
 
 
 def _leaves(document: bytes) -> Iterator[tuple[str, str]]:
@@ -157,13 +157,13 @@ def _leaves(document: bytes) -> Iterator[tuple[str, str]]:
     return walk(ElementTree.fromstring(document.strip()), "") if document.strip() else iter(())
 
 
-def _next_page(request: Request, answer: Answer) -> dict[str, str]:
+def _next_page(request: Request, response: S3Response) -> dict[str, str]:
     """Return the query parameters for the next page, as SDK paginators do. Empty after the last page."""
-    found = dict(_leaves(answer.body))
-    if found.get("IsTruncated") != "true":
+    elements = dict(_leaves(response.body))
+    if elements.get("IsTruncated") != "true":
         return {}
-    if request.operation == "ListObjects" and not found.get("NextMarker"):
-        found["NextMarker"] = found.get("Contents.Key", "")
-    decode = unquote_plus if found.get("EncodingType") == "url" else str
-    return {parameter: found[name] if "Token" in name else decode(found[name])
-            for name, parameter in NEXT_PAGE.items() if found.get(name)}
+    if request.operation == "ListObjects" and not elements.get("NextMarker"):
+        elements["NextMarker"] = elements.get("Contents.Key", "")
+    decode = unquote_plus if elements.get("EncodingType") == "url" else str
+    return {parameter: elements[name] if "Token" in name else decode(elements[name])
+            for name, parameter in NEXT_PAGE.items() if elements.get(name)}

@@ -32,11 +32,11 @@ SLICE_S = (8, 60)
 """The minimum and maximum time for which one target is fuzzed before the next one."""
 INTERRUPTED = (72, 130)
 """The exit codes of libFuzzer and atheris after SIGINT."""
-START_S = 120
+STARTUP_GRACE_S = 120
 """How long a process may overrun its time slice."""
 
 
-class Slice(NamedTuple):
+class SliceResult(NamedTuple):
     """The result of fuzzing one target for one time slice."""
 
     target: str
@@ -44,25 +44,28 @@ class Slice(NamedTuple):
     seconds: float
     coverage: str
     corpus: str
-    broke: list[Path]
+    crashes: list[Path]
     """The inputs that violate an invariant."""
     output: str
 
 
-def run_slice(target: str, seconds: int, folder: Path) -> Slice:
+def run_slice(target: str, seconds: int, folder: Path) -> SliceResult:
     """Fuzz one target in a subprocess."""
     begin = time.monotonic()
     command = [sys.executable, "-m", "devtools.fuzz.guided", target, str(seconds), str(folder)]
-    done = subprocess.run(
-        command, cwd=ROOT, capture_output=True, text=True, errors="replace", timeout=seconds + START_S, check=False,
+    process = subprocess.run(
+        command, cwd=ROOT, capture_output=True, text=True, errors="replace", timeout=seconds + STARTUP_GRACE_S,
+        check=False,
     )
-    text = done.stdout + done.stderr
+    text = process.stdout + process.stderr
     coverage, corpus = (re.findall(r"cov: (\d+) ft: \d+ corp: (\d+)/", text) or [("?", "?")])[-1]
     inputs = re.findall(r"stat::number_of_executed_units: +(\d+)", text) or re.findall(r"^#(\d+)\t", text, re.MULTILINE)
-    broke = [Path(path) for path in re.findall(r"Test unit written to (.*/(?:crash|timeout|oom)-.+)", text)]
-    if done.returncode not in (0, *INTERRUPTED) and not broke:
-        raise RuntimeError(f"{' '.join(command)} exited {done.returncode}:\n{text[-3000:]}")
-    return Slice(target, int(inputs[-1]) if inputs else 0, time.monotonic() - begin, coverage, corpus, broke, text)
+    crashes = [Path(path) for path in re.findall(r"Test unit written to (.*/(?:crash|timeout|oom)-.+)", text)]
+    if process.returncode not in (0, *INTERRUPTED) and not crashes:
+        raise RuntimeError(f"{' '.join(command)} exited {process.returncode}:\n{text[-3000:]}")
+    return SliceResult(
+        target, int(inputs[-1]) if inputs else 0, time.monotonic() - begin, coverage, corpus, crashes, text
+    )
 
 
 class Campaign:
@@ -71,13 +74,13 @@ class Campaign:
     def __init__(self, names: list[str], seconds: float, jobs: int, folder: Path) -> None:
         self.end = time.monotonic() + seconds
         self.slice_s = int(min(SLICE_S[1], max(SLICE_S[0], seconds * jobs / len(names))))
-        self.broken: list[Slice] = []
+        self.broken: list[SliceResult] = []
         self._jobs, self._folder = jobs, folder
-        self._guard = threading.Lock()
-        self.counts = self._read()
-        self._waiting = sorted(names, key=lambda name: self.counts.get(name, 0))
+        self._lock = threading.Lock()
+        self.counts = self._load_counts()
+        self._queue = sorted(names, key=lambda name: self.counts.get(name, 0))
 
-    def _read(self) -> dict[str, int]:
+    def _load_counts(self) -> dict[str, int]:
         """Load the number of inputs that earlier runs tried for each target."""
         path = self._folder / "counts.json"
         return {name: int(count) for name, count in json.loads(path.read_text()).items()} if path.exists() else {}
@@ -96,36 +99,42 @@ class Campaign:
     def _work(self) -> None:
         while True:
             left_s = self.end - time.monotonic()
-            with self._guard:
-                if left_s < 1 or not self._waiting:
+            with self._lock:
+                if left_s < 1 or not self._queue:
                     return
-                name = self._waiting.pop(0)
-            one = run_slice(name, max(1, int(min(self.slice_s, left_s))), self._folder / name)
-            with self._guard:
-                self._note(one)
+                name = self._queue.pop(0)
+            result = run_slice(name, max(1, int(min(self.slice_s, left_s))), self._folder / name)
+            with self._lock:
+                self._record(result)
 
-    def _note(self, one: Slice) -> None:
-        self.counts[one.target] = self.counts.get(one.target, 0) + one.inputs
+    def _record(self, result: SliceResult) -> None:
+        self.counts[result.target] = self.counts.get(result.target, 0) + result.inputs
         (self._folder / "counts.json").write_text(json.dumps(self.counts, indent=1, sort_keys=True) + "\n")
-        if one.broke:
-            self.broken.append(one)
+        if result.crashes:
+            self.broken.append(result)
         else:
-            self._waiting.append(one.target)
+            self._queue.append(result.target)
         print(
-            f"{one.target:12} {one.inputs:>10,} inputs {one.inputs / one.seconds:>8,.0f}/s   coverage {one.coverage:>5}"
-            f"   corpus {one.corpus:>5}   {max(0.0, self.end - time.monotonic()) / 60:.1f} min left", flush=True,
+            f"{result.target:12} {result.inputs:>10,} inputs {result.inputs / result.seconds:>8,.0f}/s   coverage "
+            f"{result.coverage:>5}"
+            f"   corpus {result.corpus:>5}   {max(0.0, self.end - time.monotonic()) / 60:.1f} min left",
+            flush=True,
         )
-        for path in one.broke:
-            print(f"BROKEN: {path}\n{tail(one.output)}\nto see it again: {again(one.target, path)}", flush=True)
+        for path in result.crashes:
+            print(
+                f"BROKEN: {path}\n{extract_traceback(result.output)}\nto see it again: "
+                f"{repro_command(result.target, path)}",
+                flush=True,
+            )
 
 
-def tail(output: str) -> str:
+def extract_traceback(output: str) -> str:
     """Return the traceback in a process's output."""
     found = re.search(r"(?s)Traceback .*?(?=\n\n|\n==|\Z)|==\d+== ?ERROR.*?(?=\n\n)", output)
     return found[0].strip() if found else output[-1500:]
 
 
-def again(target: str, path: Path) -> str:
+def repro_command(target: str, path: Path) -> str:
     """Return the command that reproduces an input."""
     return f"{sys.executable} -m devtools.fuzz --try={path} {target}"
 
@@ -137,7 +146,7 @@ def try_file(target: str, path: Path) -> None:
     print(f"{target}: {path} is parsed or refused as it should be; {peak:,} bytes of memory at most")
 
 
-def keep(names: list[str], folder: Path) -> None:
+def merge_corpus(names: list[str], folder: Path) -> None:
     """Add the inputs that increase coverage to the corpus in tests/."""
     for name in names:
         before = len(list(TARGETS[name].corpus.iterdir()))
@@ -167,7 +176,7 @@ def main() -> int:
     elif args.file:
         try_file(names[0], args.file)
     elif args.keep:
-        keep(names, args.folder.resolve())
+        merge_corpus(names, args.folder.resolve())
     else:
         if not HAS_ATHERIS:
             print("atheris is not installed: blind mutations of the corpus instead, without coverage", flush=True)

@@ -9,7 +9,7 @@ from p2pfs import errors
 from p2pfs.client.backup.dump_reader import Dump, temporary_database
 from p2pfs.core import restore
 from p2pfs.core.meta import ledger_dump
-from p2pfs.core.meta.ledger import Change, Row, RowKey
+from p2pfs.core.meta.ledger import Row, RowKey, Txn
 from p2pfs.core.meta.ledger_dump import DumpCheckpoint
 from p2pfs.node.handlers import backup
 
@@ -21,24 +21,24 @@ class MemoryTable:
         self.rows: dict[RowKey, Row] = {}
         self._seq = 0
 
-    def row(self, place: RowKey) -> Row | None:
-        """See `restore.Table`."""
-        return self.rows.get(place)
+    def row(self, row_key: RowKey) -> Row | None:
+        """See `restore.FakeLedger`."""
+        return self.rows.get(row_key)
 
-    def after(self, place: RowKey, limit: int, until: str | None = None) -> list[Row]:
-        """See `restore.Table`."""
-        found = (it for it in self.rows if it[:2] == place[:2] and it > place and (until is None or it.key < until))
-        return [self.rows[it] for it in sorted(found)[:limit]]
+    def after(self, row_key: RowKey, limit: int, until: str | None = None) -> list[Row]:
+        """See `restore.FakeLedger`."""
+        keys = (it for it in self.rows if it[:2] == row_key[:2] and it > row_key and (until is None or it.key < until))
+        return [self.rows[it] for it in sorted(keys)[:limit]]
 
-    def apply(self, change: Change) -> None:
+    def apply(self, change: Txn) -> None:
         """Apply a transaction that was planned against the current rows."""
-        assert all(seq == (self.rows[place].seq if place in self.rows else 0) for place, seq in change.seen)
+        assert all(seq == (self.rows[row_key].seq if row_key in self.rows else 0) for row_key, seq in change.seen)
         self._seq += 1
-        for place, value in change.rows:
+        for row_key, value in change.rows:
             if value is None:
-                del self.rows[place]
+                del self.rows[row_key]
             else:
-                self.rows[place] = Row(place, self._seq, value)
+                self.rows[row_key] = Row(row_key, self._seq, value)
 
 
 def parse_line(data: bytes) -> Row | DumpCheckpoint:
@@ -53,10 +53,10 @@ def parse_line(data: bytes) -> Row | DumpCheckpoint:
         return ledger_dump.parse_line(json.dumps([*fields, ledger_dump.checksum(*fields)]).encode())
 
 
-def check_line(found: Row | DumpCheckpoint) -> None:
+def check_line(line_item: Row | DumpCheckpoint) -> None:
     """Check that the line round-trips."""
-    write = ledger_dump.checkpoint_line if isinstance(found, DumpCheckpoint) else ledger_dump.row_line
-    line = write(found)  # type: ignore[arg-type]
+    write = ledger_dump.checkpoint_line if isinstance(line_item, DumpCheckpoint) else ledger_dump.row_line
+    line = write(line_item)  # type: ignore[arg-type]
     assert write(ledger_dump.parse_line(line)) == line  # type: ignore[arg-type]
 
 
@@ -79,6 +79,6 @@ def check_load(rows: list[Row]) -> None:
     """Check that valid rows can be merged in any order and leave valid rows."""
     table = MemoryTable()
     for row in rows:
-        table.apply(Change.from_wire(restore.plan_write(table, row, restore.MergePolicy(True, True)).change.to_wire()))
+        table.apply(Txn.from_wire(restore.plan_write(table, row, restore.MergePolicy(True, True)).change.to_wire()))
     for row in table.rows.values():
         restore.check(row)

@@ -10,14 +10,14 @@ from typing import NamedTuple
 from p2pfs import errors
 from p2pfs.core.ipld import branch, dag, dag_codecs, dagpb, hamt, unixfs, varint
 from p2pfs.core.ipld.car import CarReader, frame, header
-from p2pfs.core.ipld.chunker import Cutter
+from p2pfs.core.ipld.chunker import Chunker
 from p2pfs.core.ipld.cid import CID, DAG_CBOR, DAG_JSON, DAG_PB, RAW
 from p2pfs.core.ipld.dagpb import PBLink
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
 from p2pfs.core.ipld.profile import CHUNKERS, Profile, profile
 from p2pfs.core.ipld.unixfs import UnixFs
 
-_MOST = 1000
+_MAX_STEPS = 1000
 """The number of steps of a walk that are checked. A malicious DAG can have any number."""
 _DIGITS = {
     "z": "123456789ABCDEFGHJKLMNPQRSTUVWXYZabcdefghijkmnopqrstuvwxyz", "k": "0123456789abcdefghijklmnopqrstuvwxyz",
@@ -35,9 +35,9 @@ def parse_varints(data: bytes) -> tuple[bytes, tuple[int, int], tuple[int, int]]
         return data, (-1, 0), protobuf
 
 
-def check_varints(found: tuple[bytes, tuple[int, int], tuple[int, int]]) -> None:
+def check_varints(parsed: tuple[bytes, tuple[int, int], tuple[int, int]]) -> None:
     """Check that both dialects agree, and that the stricter one accepts only the shortest form."""
-    data, (value, end), (wide, wide_end) = found
+    data, (value, end), (wide, wide_end) = parsed
     assert varint.decode_protobuf(varint.encode(wide), 0)[0] == wide < 1 << 64
     assert wide_end <= varint.MAX_PROTOBUF_BYTES
     if end:
@@ -45,37 +45,37 @@ def check_varints(found: tuple[bytes, tuple[int, int], tuple[int, int]]) -> None
         assert varint.encode(value) == data[:end] and varint.length(value) == end
 
 
-class Spelled(NamedTuple):
+class ParsedCid(NamedTuple):
     """A CID, and the text that it was read from."""
 
     cid: CID
     text: str
 
 
-def parse_cid_text(data: bytes) -> Spelled:
+def parse_cid_text(data: bytes) -> ParsedCid:
     """Parse a CID in text form."""
     text = data.decode("utf-8", "surrogateescape")
-    return Spelled(CID.parse(text), text)
+    return ParsedCid(CID.parse(text), text)
 
 
-def check_cid_text(found: Spelled) -> None:
+def check_cid_text(parsed: ParsedCid) -> None:
     """Check that a CID has only one spelling per base, and that all bases decode to the same CID."""
-    cid, text = found
+    cid, text = parsed
     data = cid.encode()
     if cid.version == 0:
-        right = _spell(data, _DIGITS["z"])
+        expected = _encode_base(data, _DIGITS["z"])
     elif text[0] in "bB":
-        right = str(cid)
+        expected = str(cid)
     elif text[0] in "fF":
-        right = "f" + data.hex()
+        expected = "f" + data.hex()
     else:
         base = text[0].lower()
-        right = base + _spell(data, _DIGITS[base])
-    assert text == (right.upper() if text[0] in "BFK" else right)
+        expected = base + _encode_base(data, _DIGITS[base])
+    assert text == (expected.upper() if text[0] in "BFK" else expected)
     assert CID.parse(str(cid)) == cid
 
 
-def _spell(data: bytes, digits: str) -> str:
+def _encode_base(data: bytes, digits: str) -> str:
     number, text = int.from_bytes(data, "big"), ""
     while number:
         number, digit = divmod(number, len(digits))
@@ -102,22 +102,22 @@ def check_unixfs(node: UnixFs) -> None:
     if node.type == unixfs.TYPE_SYMLINK:
         assert unixfs.decode(unixfs.encode_symlink(node.data)).data == node.data
     if node.type == unixfs.TYPE_FILE and sum(node.blocksizes) < 1 << 64:
-        again = unixfs.decode(unixfs.encode_file(node.blocksizes))
-        assert again.blocksizes == node.blocksizes and again.filesize == sum(node.blocksizes)
-    assert len(node.blocksizes) <= unixfs.MAX_SIZES
+        decoded = unixfs.decode(unixfs.encode_file(node.blocksizes))
+        assert decoded.blocksizes == node.blocksizes and decoded.filesize == sum(node.blocksizes)
+    assert len(node.blocksizes) <= unixfs.MAX_BLOCKSIZES
 
 
 class Shard(NamedTuple):
     """One block of a sharded directory."""
 
-    shape: hamt.Shape
+    shape: hamt.HamtParams
     entries: list[tuple[bytes | None, PBLink]]
 
 
 def parse_shard(block: bytes) -> Shard:
     """Parse a block as one shard of a directory."""
     links, data = dagpb.decode(block)
-    shape = hamt.shape_of(unixfs.decode(data or b""))
+    shape = hamt.parse_params(unixfs.decode(data or b""))
     return Shard(shape, list(hamt.split_links(links, shape)))
 
 
@@ -133,7 +133,7 @@ def check_shard(shard: Shard) -> None:
 
 # --- DAGs ----------------------------------------------------------------------------------------------
 
-class Forest:
+class FakeDag:
     """Untrusted blocks, looked up by the last byte of a CID's digest, which makes cycles possible.
 
     An input is one byte that selects the path, followed by each block with a two-byte length prefix.
@@ -141,11 +141,11 @@ class Forest:
 
     def __init__(self, data: bytes) -> None:
         self.blocks: list[bytes] = []
-        at = 1
-        while at < len(data):
-            size = int.from_bytes(data[at : at + 2], "big")
-            self.blocks.append(data[at + 2 : at + 2 + size])
-            at += 2 + size
+        offset = 1
+        while offset < len(data):
+            size = int.from_bytes(data[offset : offset + 2], "big")
+            self.blocks.append(data[offset + 2 : offset + 2 + size])
+            offset += 2 + size
         self.path = [[], [b"a"], [b"a", b"b"], [b""]][data[0] % 4] if data else []
 
     def load(self, cid: CID) -> bytes:
@@ -155,22 +155,22 @@ class Forest:
         return self.blocks[cid.multihash[-1] % len(self.blocks)]
 
 
-def parse_forest(data: bytes) -> Forest:
+def parse_dag(data: bytes) -> FakeDag:
     """Run every read operation on a root: kind, size, symlink target, bytes, entries, paths and blocks.
 
     All are tried, because one may accept what another rejects.
     """
-    forest = Forest(data)
+    fake_dag = FakeDag(data)
     root = CID(DAG_PB, multihash(SHA2_256, data[:1]))
-    load = forest.load
-    block = forest.blocks[0] if forest.blocks else b""
+    load = fake_dag.load
+    block = fake_dag.blocks[0] if fake_dag.blocks else b""
     refused = 0
     for read in (
         lambda: dag.kind(root, block), lambda: dag.file_size(root, block), lambda: dag.symlink_target(root, block),
         lambda: branch.payload(root, block), lambda: dag.children(root, block),
-        lambda: _check_spans(forest, root), lambda: _check_walk(dag.walk(load, root)),
-        lambda: [entry.name for entry in islice(dag.entries(load, root), _MOST)],
-        lambda: dag.resolve(load, root, forest.path),
+        lambda: _check_spans(fake_dag, root), lambda: _check_walk(dag.walk(load, root)),
+        lambda: [entry.name for entry in islice(dag.entries(load, root), _MAX_STEPS)],
+        lambda: dag.resolve(load, root, fake_dag.path),
     ):
         try:
             read()
@@ -178,25 +178,25 @@ def parse_forest(data: bytes) -> Forest:
             refused += 1
     if refused == 9:
         raise errors.Malformed("nothing in it can be read")
-    return forest
+    return fake_dag
 
 
-def _check_spans(forest: Forest, root: CID) -> None:
+def _check_spans(fake_dag: FakeDag, root: CID) -> None:
     """Check that the spans of a range are contiguous and have their declared lengths."""
-    start, stop = len(forest.blocks), len(forest.blocks) + 100_000
-    at = start
-    for span in islice(dag.spans(forest.load, root, start, stop), _MOST):
-        assert span.offset == at and span.length > 0 and span.skip >= 0
-        at += span.length
-        assert at <= stop
+    start, stop = len(fake_dag.blocks), len(fake_dag.blocks) + 100_000
+    offset = start
+    for span in islice(dag.spans(fake_dag.load, root, start, stop), _MAX_STEPS):
+        assert span.offset == offset and span.length > 0 and span.skip >= 0
+        offset += span.length
+        assert offset <= stop
         if span.cid.codec != RAW:
-            assert len(dag.span_payload(span, forest.load(span.cid))) == span.length
+            assert len(dag.span_payload(span, fake_dag.load(span.cid))) == span.length
 
 
-def _check_walk(visits: Iterable[dag.Visit]) -> None:
+def _check_walk(visits: Iterable[dag.WalkedBlock]) -> None:
     """Check that no block is visited twice in the same role."""
     seen = set()
-    for visit in islice(visits, _MOST):
+    for visit in islice(visits, _MAX_STEPS):
         key = (visit.cid.multihash, visit.is_branch)
         assert key not in seen
         seen.add(key)
@@ -219,24 +219,24 @@ def check_car(car: Car) -> None:
     assert parse_car(header(roots) + b"".join(frame(cid, data) + data for cid, data in blocks)) == car
 
 
-Cut = tuple[Profile, bytes, list[int]]
+Chunking = tuple[Profile, bytes, list[int]]
 
 
-def cut(data: bytes) -> Cut:
+def chunk(data: bytes) -> Chunking:
     """Split a file into leaves. The first byte selects the chunker, and the rest is repeated as the content."""
     chosen = profile(list(CHUNKERS)[(data[0] if data else 0) % len(CHUNKERS)], "sha2-256")
     content = data[1:] * (1024 * 1024 // max(1, len(data) - 1))
-    return chosen, content, Cutter(chosen).cuts(content, is_end=True)
+    return chosen, content, Chunker(chosen).split(content, is_end=True)
 
 
-def check_cut(found: Cut) -> None:
+def check_chunking(parsed: Chunking) -> None:
     """Check that the leaves cover the content, respect the profile's sizes, and are the same when cut before EOF."""
-    chosen, content, lengths = found
+    chosen, content, lengths = parsed
     assert sum(lengths) == len(content)
     assert all(chosen.min_leaf_bytes <= length <= chosen.max_leaf_bytes for length in lengths[:-1])
-    cutter = Cutter(chosen)
+    cutter = Chunker(chosen)
     if len(content) >= cutter.window_bytes:
-        early = cutter.cuts(content, is_end=False)
+        early = cutter.split(content, is_end=False)
         assert early == lengths[: len(early)]
 
 

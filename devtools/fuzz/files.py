@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 from devtools.fuzz.messages import check_pins
 from p2pfs import errors, ini
 from p2pfs.config import loading
-from p2pfs.config.options import ROWS, Config
+from p2pfs.config.options import ALL_OPTIONS, Config
 from p2pfs.core.auth import invitation, tokens
 from p2pfs.core.auth.invitation import InvitationToken
 from p2pfs.core.meta.pins import Pin
@@ -44,9 +44,9 @@ class Journal(NamedTuple):
 
 def parse_journal(data: bytes) -> Journal:
     """`catalog.jsonl`: a snapshot and its journal."""
-    found = Journal([], {}, [])
-    found.pins.extend(read_snapshot(_file("catalog.jsonl", data), found.bad.append, found.meta.update))
-    return found
+    journal = Journal([], {}, [])
+    journal.pins.extend(read_snapshot(_file("catalog.jsonl", data), journal.bad.append, journal.meta.update))
+    return journal
 
 
 def check_journal(journal: Journal) -> None:
@@ -56,25 +56,25 @@ def check_journal(journal: Journal) -> None:
         assert isinstance(text, str) and text.encode("utf-8") is not None
 
 
-def parse_roster(data: bytes) -> list[Member]:
+def parse_members(data: bytes) -> list[Member]:
     """Parse `members.jsonl`. Unreadable lines are skipped."""
     logging.getLogger(members_file.__name__).setLevel(logging.ERROR)
     return members_file.load_members(_file(members_file.FILE, data).parent)
 
 
-def check_roster(rows: list[Member]) -> None:
+def check_members(rows: list[Member]) -> None:
     """Check that the rows round-trip."""
     assert [Member.from_wire(row.to_wire()) for row in rows] == rows
 
 
 def parse_config(data: bytes) -> Config:
     """Parse a configuration file, without reading the files that it names."""
-    return loading.checked(loading.parse_text(ini.decode(data, "file", "a"), "a"), {})
+    return loading.build_config(loading.parse_text(ini.decode(data, "file", "a"), "a"), {})
 
 
 def check_config(config: Config) -> None:
     """Check that every value round-trips through its display form, and that the secret is never shown."""
-    for row in ROWS.values():
+    for row in ALL_OPTIONS.values():
         shown = row.kind.show(config.value(row))
         if row.name != "cluster.secret":
             assert row.kind.parse(shown) == config.value(row), row.name
@@ -98,8 +98,8 @@ def parse_revoked(data: bytes) -> list[str]:
 
 def check_revoked(ids: list[str]) -> None:
     """Check that ids loaded from disk can be sent to peers."""
-    told = ids[: revocation.MAX_IDS]
-    assert revocation.from_wire(revocation.to_wire(told)) == told
+    sent = ids[: revocation.MAX_IDS]
+    assert revocation.from_wire(revocation.to_wire(sent)) == sent
 
 
 def parse_invitation(text: bytes) -> InvitationToken:
@@ -115,23 +115,23 @@ def check_invitation(token: InvitationToken) -> None:
 
 def parse_access_token(text: bytes) -> tokens.Token:
     """Verify an HTTP access token against an all-zero key."""
-    return tokens.check([bytes(32)], text.decode("latin-1"), now=0.0)
+    return tokens.verify([bytes(32)], text.decode("latin-1"), now=0.0)
 
 
 def check_access_token(token: tokens.Token) -> None:
     """Check that only a genuine token is accepted."""
-    assert tokens.make(bytes(32), token.role, token.expires, tokens.id_bytes(token.id))[1] == token
+    assert tokens.issue(bytes(32), token.role, token.expires, tokens.id_bytes(token.id))[1] == token
 
 
 def parse_csr(pem: bytes) -> certificates.PublicKey:
     """Parse a client's certificate signing request."""
     try:
-        return certificates.requested_key(pem)
+        return certificates.verify_csr(pem)
     except ValueError as error:
         raise errors.Refused(str(error)) from None
 
 
-def parse_certificate(der: bytes) -> certificates.Bearer:
+def parse_certificate(der: bytes) -> certificates.CertInfo:
     """A peer's certificate."""
     try:
         return certificates.read(der)

@@ -10,7 +10,7 @@ from p2pfs.gateway.http import conditional, proxies
 from p2pfs.gateway.http.parser import Body, Head, RequestReader
 from p2pfs.gateway.ipfs import content_path, file_names, formats, ranges
 from p2pfs.gateway.ipfs.content_path import ContentPath
-from p2pfs.gateway.ipfs.ranges import EntityBytes, Stretch
+from p2pfs.gateway.ipfs.ranges import ByteRange, EntityBytes
 
 SIZE = 1000
 """The size of the file that ranges refer to."""
@@ -24,9 +24,9 @@ class Requests(NamedTuple):
 
 
 class _Socket:
-    def __init__(self, data: bytes, most: int) -> None:
+    def __init__(self, data: bytes, max_recv: int) -> None:
         self._data = data
-        self._at, self._most = 0, most
+        self._offset, self._max_recv = 0, max_recv
 
     def settimeout(self, seconds: float) -> None:
         pass
@@ -35,9 +35,9 @@ class _Socket:
         pass
 
     def recv(self, size: int) -> bytes:
-        begin = self._at
-        self._at += min(size, self._most)
-        return self._data[begin : self._at]
+        begin = self._offset
+        self._offset += min(size, self._max_recv)
+        return self._data[begin : self._offset]
 
 
 def parse_requests(data: bytes) -> Requests:
@@ -46,22 +46,22 @@ def parse_requests(data: bytes) -> Requests:
 
 
 def _requests(data: bytes, piece_bytes: int) -> list[tuple[Head, bytes]]:
-    incoming = RequestReader(_Socket(data, piece_bytes))  # type: ignore[arg-type]
+    reader = RequestReader(_Socket(data, piece_bytes))  # type: ignore[arg-type]
     read: list[tuple[Head, bytes]] = []
     try:
-        while incoming.wait(1.0):
-            head = incoming.head()
-            read.append((head, Body(incoming, head).read()))
+        while reader.wait(1.0):
+            head = reader.read_head()
+            read.append((head, Body(reader, head).read()))
     except (ValueError, ConnectionError) as error:
         if not read:
             raise errors.ProtocolError(str(error)) from None
     return read
 
 
-def check_requests(found: Requests) -> None:
+def check_requests(parsed: Requests) -> None:
     """Check that the result does not depend on how the bytes are split into reads."""
-    if len(found.data) <= 4096:
-        assert _requests(found.data, 7) == found.read
+    if len(parsed.data) <= 4096:
+        assert _requests(parsed.data, 7) == parsed.read
 
 
 def parse_path(data: bytes) -> ContentPath:
@@ -69,21 +69,21 @@ def parse_path(data: bytes) -> ContentPath:
     return content_path.parse(data.decode("utf-8", "surrogateescape").split("/"))
 
 
-def check_path(found: ContentPath) -> None:
+def check_path(parsed: ContentPath) -> None:
     """Check that no segment escapes its directory, and that the path and URI are escaped to ASCII."""
-    assert not {"", ".", ".."}.intersection(found.names)
-    assert not any("/" in name for name in found.names)
-    assert found.uri.isascii() and found.path.isascii() and " " not in found.uri
+    assert not {"", ".", ".."}.intersection(parsed.names)
+    assert not any("/" in name for name in parsed.names)
+    assert parsed.uri.isascii() and parsed.path.isascii() and " " not in parsed.uri
 
 
-def parse_range(data: bytes) -> list[Stretch] | None:
+def parse_range(data: bytes) -> list[ByteRange] | None:
     """The header `Range`."""
     return ranges.parse(data.decode("latin-1"), SIZE)
 
 
-def check_range(found: list[Stretch] | None) -> None:
+def check_range(parsed: list[ByteRange] | None) -> None:
     """Check that every range lies within the file."""
-    assert found is None or (found and all(0 <= start < stop <= SIZE for start, stop in found))
+    assert parsed is None or (parsed and all(0 <= start < stop <= SIZE for start, stop in parsed))
 
 
 def parse_entity_bytes(data: bytes) -> EntityBytes:
@@ -91,26 +91,26 @@ def parse_entity_bytes(data: bytes) -> EntityBytes:
     return EntityBytes.parse(data.decode("latin-1"))
 
 
-def check_entity_bytes(found: EntityBytes) -> None:
+def check_entity_bytes(parsed: EntityBytes) -> None:
     """Check that the range is empty or lies within the file."""
-    start, stop = found.of(SIZE)
+    start, stop = parsed.resolve(SIZE)
     assert start == stop or 0 <= start < stop <= SIZE
 
 
 def parse_accept(data: bytes) -> formats.RequestedFormat:
     """Parse an `Accept` header."""
-    return formats.choose({}, data.decode("latin-1"))
+    return formats.negotiate({}, data.decode("latin-1"))
 
 
 def check_name(data: bytes) -> None:
     """Check that any name can be put in a header and on a page, on one line."""
     name = data.decode("utf-8", "surrogateescape")
-    header = file_names.disposition("inline", file_names.wished(name))
+    header = file_names.disposition("inline", file_names.decode_filename(name))
     assert header.isascii() and header.isprintable() and header.count('"') == 2
-    shown = file_names.shown(name).replace("\u200d", "")
+    shown = file_names.display_name(name).replace("\u200d", "")
     assert shown.isprintable()
     file_names.type_by_name(name)
-    file_names.type_by_content(data, is_all=True)
+    file_names.type_by_content(data, is_complete=True)
 
 
 def check_conditions(data: bytes) -> None:
@@ -125,6 +125,6 @@ def check_forwarded(data: bytes) -> None:
     """A peer that is not trusted keeps its address, and the number of sources is bounded."""
     fields = dict.fromkeys(("x-forwarded-for", "x-forwarded-proto", "forwarded"), data.decode("latin-1"))
     trusted = proxies.Proxies(["10.0.0.0/8"])
-    assert len(proxies.sources(trusted.origin("10.0.0.1", fields))) == 1
-    found = proxies.sources(trusted.origin("192.0.2.1", fields))
-    assert found[0] == "192.0.2.1" and len(found) <= 1 + 2 * proxies.MAX_HOPS
+    assert len(proxies.source_addresses(trusted.origin("10.0.0.1", fields))) == 1
+    parsed = proxies.source_addresses(trusted.origin("192.0.2.1", fields))
+    assert parsed[0] == "192.0.2.1" and len(parsed) <= 1 + 2 * proxies.MAX_HOPS

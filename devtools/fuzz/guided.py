@@ -28,9 +28,9 @@ from devtools.fuzz.mutate import mutations
 
 HAS_ATHERIS = importlib.util.find_spec("atheris") is not None
 """There is no atheris wheel for some Python versions and platforms."""
-STANDARD = ["urllib.parse"]
+STDLIB_MODULES = ["urllib.parse"]
 """Pure-Python parsers of the standard library, which are instrumented like our own."""
-MEASURED_EACH = 1000
+MEASURE_EVERY = 1000
 """Memory is measured for only one input in this many, because measuring is slow."""
 HANG_S = 60
 """After this long libFuzzer kills the process. It catches C code that spins without checking for signals."""
@@ -40,50 +40,50 @@ def search(target: Target, seconds: int, folder: Path, flags: list[str]) -> None
     """Run libFuzzer's loop, which never returns. `flags` are what libFuzzer passes to its subprocess in a merge."""
     import atheris
 
-    atheris.Setup(["fuzz", *flags] if flags else _command(target, seconds, folder), _one(target))
+    atheris.Setup(["fuzz", *flags] if flags else _command(target, seconds, folder), _make_runner(target))
     with limits():
         atheris.Fuzz()
 
 
 def _command(target: Target, seconds: int, folder: Path) -> list[str]:
-    found = folder / "found"
-    found.mkdir(parents=True, exist_ok=True)
-    words = folder / "words.dict"
-    words.write_text("".join(f'"{_quoted(word)}"\n' for word in target.words))
+    found_dir = folder / "found"
+    found_dir.mkdir(parents=True, exist_ok=True)
+    dictionary = folder / "words.dict"
+    dictionary.write_text("".join(f'"{_quoted(word)}"\n' for word in target.words))
     options = [f"-max_len={target.max_bytes}", f"-artifact_prefix={folder}/", f"-timeout={HANG_S}", "-rss_limit_mb=0"]
-    options += [f"-dict={words}"] if target.words else []
+    options += [f"-dict={dictionary}"] if target.words else []
     # New inputs go to the first directory. A merge picks few files that together cover every line and branch.
     if seconds:
-        options += [f"-max_total_time={seconds}", "-print_final_stats=1", str(found), str(target.corpus)]
+        options += [f"-max_total_time={seconds}", "-print_final_stats=1", str(found_dir), str(target.corpus)]
     else:
-        options += ["-set_cover_merge=1", "-use_counters=0", str(target.corpus), str(found)]
-    again = shlex.join([sys.executable, "-m", "devtools.fuzz.guided", target.name, "merge", str(folder)])
-    return [again, *options]
+        options += ["-set_cover_merge=1", "-use_counters=0", str(target.corpus), str(found_dir)]
+    merge_command = shlex.join([sys.executable, "-m", "devtools.fuzz.guided", target.name, "merge", str(folder)])
+    return [merge_command, *options]
 
 
 def _quoted(word: str) -> str:
     return "".join(f"\\x{byte:02x}" for byte in word.encode("latin-1"))
 
 
-def _one(target: Target) -> Any:
+def _make_runner(target: Target) -> Any:
     count = itertools.count(1)
 
-    def one(data: bytes) -> None:
-        if next(count) % MEASURED_EACH:
+    def run_one(data: bytes) -> None:
+        if next(count) % MEASURE_EVERY:
             try_input(target, data)
         else:
             try_measured(target, data)
 
-    return one
+    return run_one
 
 
 def mutate(target: Target, seconds: int, folder: Path) -> None:
     """Fuzz without coverage guidance. Exits with 1 at the first input that violates an invariant."""
-    end, count, one = time.monotonic() + seconds, 0, _one(target)
+    end, count, run_one = time.monotonic() + seconds, 0, _make_runner(target)
     with limits():
         for data in mutations(target, target.seeds(), random.Random()):
             try:
-                one(data)
+                run_one(data)
             except BaseException:  # noqa: BLE001  # whatever it is, it is what is looked for
                 folder.mkdir(parents=True, exist_ok=True)
                 path = folder / f"crash-{hashlib.sha1(data).hexdigest()}"
@@ -117,7 +117,7 @@ def instrumented() -> AbstractContextManager[object]:
         return contextlib.nullcontext()
     import atheris
 
-    return atheris.instrument_imports(include=["p2pfs", *STANDARD])  # type: ignore[no-any-return]
+    return atheris.instrument_imports(include=["p2pfs", *STDLIB_MODULES])  # type: ignore[no-any-return]
 
 
 if __name__ == "__main__":

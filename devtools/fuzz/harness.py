@@ -53,10 +53,10 @@ class Target(NamedTuple):
         return [path.read_bytes() for path in sorted(self.corpus.iterdir())]
 
 
-class _Try:
+class _CurrentRun:
     """The state of the input that is running."""
 
-    until = float("inf")
+    deadline = float("inf")
     """The deadline, in CPU time of the process."""
 
 
@@ -64,13 +64,13 @@ class TooSlow(BaseException):
     """An input took more CPU time than its length allows."""
 
 
-class TooMuch(BaseException):
+class TooMuchMemory(BaseException):
     """An input took more memory than its length allows."""
 
 
 def try_input(target: Target, data: bytes) -> bool:
     """Return True if parsed, False after an allowed error. Other errors propagate, and TooSlow within `limits`."""
-    _Try.until = time.process_time() + TIME_S + len(data) * TIME_S_PER_BYTE
+    _CurrentRun.deadline = time.process_time() + TIME_S + len(data) * TIME_S_PER_BYTE
     try:
         value = target.parse(data)
     except target.allowed:
@@ -89,26 +89,26 @@ def try_measured(target: Target, data: bytes) -> int:
     finally:
         tracemalloc.stop()
     if peak > MEMORY_BYTES + MEMORY_PER_BYTE * len(data):
-        raise TooMuch(f"{target.name}: {peak} bytes of memory for an input of {len(data)} bytes")
+        raise TooMuchMemory(f"{target.name}: {peak} bytes of memory for an input of {len(data)} bytes")
     return peak
 
 
 @contextmanager
 def limits(seconds: float = 0.25) -> Iterator[None]:
     """Interrupt inputs that run too long, checking every `seconds` of CPU time. Main thread only."""
-    def look(number: int, frame: FrameType | None) -> None:
-        if time.process_time() > _Try.until:
-            _Try.until = float("inf")
+    def check_deadline(number: int, frame: FrameType | None) -> None:
+        if time.process_time() > _CurrentRun.deadline:
+            _CurrentRun.deadline = float("inf")
             raise TooSlow("too much CPU time for an input of this length")
 
-    before = signal.signal(signal.SIGVTALRM, look)
+    before = signal.signal(signal.SIGVTALRM, check_deadline)
     signal.setitimer(signal.ITIMER_VIRTUAL, seconds, seconds)
     try:
         yield
     finally:
         signal.setitimer(signal.ITIMER_VIRTUAL, 0)
         signal.signal(signal.SIGVTALRM, before)
-        _Try.until = float("inf")
+        _CurrentRun.deadline = float("inf")
 
 
 def limit_memory() -> None:

@@ -15,22 +15,22 @@ from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net.connection import Connection
 from p2pfs.net.server import Server, Session
-from p2pfs.net.stream import Limits, Stream
-from p2pfs.net.tls import Party
+from p2pfs.net.stream import Stream, TimeLimits
+from p2pfs.net.tls import PeerIdentity
 
-PARTIES = (
-    Party("a" * 32, "member", "fuzz", rights.OF_MEMBER),
-    Party("b" * 32, "client", "fuzz", rights.ROLES["admin"]),
-    Party(None, "local", "fuzz", rights.ROLES["admin"] | Right.LOCAL),
-    Party("c" * 32, "guest", "fuzz", rights.OF_GUEST),
-    Party("d" * 32, "client", "fuzz", rights.ROLES["read"]),
+PEERS = (
+    PeerIdentity("a" * 32, "member", "fuzz", rights.MEMBER_RIGHTS),
+    PeerIdentity("b" * 32, "client", "fuzz", rights.ROLES["admin"]),
+    PeerIdentity(None, "local", "fuzz", rights.ROLES["admin"] | Right.LOCAL),
+    PeerIdentity("c" * 32, "guest", "fuzz", rights.GUEST_RIGHTS),
+    PeerIdentity("d" * 32, "client", "fuzz", rights.ROLES["read"]),
 )
 _MAX_SENT, _MAX_LINES = 32 * 1024, 100
 """The input and its responses fit in the socket buffers, so no concurrent reader is needed."""
 _BUFFER_BYTES = 1 << 20
 """A socket blocks when a quarter of its buffer is used, and the shortest response takes up 768 bytes."""
 _BLOCK = CID(RAW, multihash(SHA2_256, b""))
-_LIMITS = Limits()._replace(linger_s=0.0)
+_LIMITS = TimeLimits()._replace(linger_s=0.0)
 
 
 def check_line(line: Line) -> None:
@@ -58,21 +58,21 @@ def parse_reply(line: bytes) -> wire.Reply | errors.P2pfsError:
 def check_reply(reply: wire.Reply | errors.P2pfsError) -> None:
     """Check that the reply round-trips. An error's text is truncated to the maximum line length."""
     if isinstance(reply, wire.Reply):
-        again = wire.format_ok(reply.length) if reply.is_last else wire.format_part(reply.length)
-        assert wire.parse_reply(again) == reply
+        formatted = wire.format_ok(reply.length) if reply.is_last else wire.format_part(reply.length)
+        assert wire.parse_reply(formatted) == reply
         return
     line = wire.format_error(reply)
     assert len(line) <= wire.MAX_LINE and line.count(b"\n") == 1
-    found = parse_reply(line)
-    assert isinstance(found, errors.P2pfsError) and found.token == reply.token
-    assert len(line) > wire.MAX_LINE - 8 or str(found) == str(reply)
+    parsed = parse_reply(line)
+    assert isinstance(parsed, errors.P2pfsError) and parsed.token == reply.token
+    assert len(line) > wire.MAX_LINE - 8 or str(parsed) == str(reply)
 
 
-class Talk(NamedTuple):
+class Exchange(NamedTuple):
     """The bytes sent and received on one connection."""
 
     sent: bytes
-    heard: bytes
+    received: bytes
 
 
 class _NoWait:
@@ -85,7 +85,7 @@ class _NoWait:
         return None
 
 
-def _answer(session: Session, line: Line) -> None:
+def _handle(session: Session, line: Line) -> None:
     """Handle any verb: read the request up to its outermost END, and reply with its size."""
     size = len(session.body())
     depth = 1 if line.verb.streams_in else 0
@@ -102,58 +102,58 @@ def _spawn(name: str, fn: object, *args: object) -> object:
     raise AssertionError("nothing is started to serve one connection")
 
 
-def serve(data: bytes) -> Talk:
+def serve(data: bytes) -> Exchange:
     """Serve one connection. The first byte selects the peer, which sends the remaining bytes."""
-    party = PARTIES[data[0] % len(PARTIES)] if data else PARTIES[0]
+    peer = PEERS[data[0] % len(PEERS)] if data else PEERS[0]
     sent = b"".join(data[1:_MAX_SENT].splitlines(keepends=True)[:_MAX_LINES])
     server = Server(_spawn, lambda count: _NoWait(), _LIMITS)
-    server.handlers.update(dict.fromkeys(wire.VERBS, _answer))
+    server.handlers.update(dict.fromkeys(wire.VERBS, _handle))
     ours, theirs = socket.socketpair()
     theirs.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _BUFFER_BYTES)
     with ours:
         ours.sendall(sent)
         ours.shutdown(socket.SHUT_WR)
-        server._serve(Stream(theirs, "fuzz", _LIMITS, takes_descriptors=party.kind == "local"), party)
+        server._serve(Stream(theirs, "fuzz", _LIMITS, takes_descriptors=peer.kind == "local"), peer)
         ours.settimeout(10.0)
-        heard = b""
+        received = b""
         while piece := ours.recv(65536):
-            heard += piece
-    return Talk(sent, heard)
+            received += piece
+    return Exchange(sent, received)
 
 
-def check_talk(talk: Talk) -> None:
+def check_exchange(exchange: Exchange) -> None:
     """Check that every response is well-formed, none is INTERNAL, and nothing follows a fatal error."""
-    heard, is_over = talk.heard, False
-    while heard:
-        assert not is_over
-        line, end, heard = heard.partition(b"\n")
+    received, is_closed = exchange.received, False
+    while received:
+        assert not is_closed
+        line, end, received = received.partition(b"\n")
         reply = parse_reply(line + end)
         if isinstance(reply, errors.P2pfsError):
             assert reply.token != errors.InternalError.token, reply
-            is_over = reply.is_fatal
+            is_closed = reply.is_fatal
         else:
-            assert len(heard) >= reply.length
-            heard = heard[reply.length :]
+            assert len(received) >= reply.length
+            received = received[reply.length :]
 
 
-def ask(data: bytes) -> bytes:
+def call(data: bytes) -> bytes:
     """Read a response as a client. The first byte selects how: whole, into a buffer, streamed, or as a final error."""
-    kind, answer = data[0] % 4 if data else 0, data[1:_MAX_SENT]
+    kind, response = data[0] % 4 if data else 0, data[1:_MAX_SENT]
     ours, theirs = socket.socketpair()
     with theirs:
-        theirs.sendall(answer)
+        theirs.sendall(response)
         theirs.shutdown(socket.SHUT_WR)
         connection = Connection(Stream(ours, "fuzz", _LIMITS))
         with contextlib.closing(connection):
             try:
-                return _ask(connection, kind)
+                return _call(connection, kind)
             except errors.P2pfsError as error:
                 if error.is_fatal and not connection.is_broken:
                     raise AssertionError("it is out of step, and does not know it") from error
                 raise
 
 
-def _ask(connection: Connection, kind: int) -> bytes:
+def _call(connection: Connection, kind: int) -> bytes:
     if kind == 0:
         return connection.request("STATUS")
     if kind == 1:
@@ -161,4 +161,4 @@ def _ask(connection: Connection, kind: int) -> bytes:
         return bytes(view[: connection.request_into(view, "GET", _BLOCK)])
     if kind == 2:
         return b"".join(connection.stream("PINS"))
-    return repr(connection.stream("STORE", body=b"{}").last_words()).encode()
+    return repr(connection.stream("STORE", body=b"{}").read_final_error()).encode()

@@ -19,16 +19,16 @@ from p2pfs.core.meta import pins
 from p2pfs.core.meta.hlc import MAX_STAMP
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.protocol import arguments, block_batch, wire
-from p2pfs.core.swim.member import Member, news_from_wire, news_to_wire
+from p2pfs.core.swim.member import Member, gossip_from_wire, gossip_to_wire
 from p2pfs.core.swim.membership import Membership, SwimTiming
 from p2pfs.node.handlers import admin, capacity, list_pins, remove, store
-from p2pfs.node.handlers.health import Checkup
+from p2pfs.node.handlers.health import NodeHealth
 from p2pfs.node.meta import resolve
 from p2pfs.node.meta.anti_entropy import format_digests, parse_digests
-from p2pfs.node.meta.watermarks import parse_seen
+from p2pfs.node.meta.watermarks import parse_watermarks
 from p2pfs.store.meta.catalog import Digests
 
-News = tuple[Member, list[Member]]
+Gossip = tuple[Member, list[Member]]
 SHAPES: list[Any] = [
     shape for module in (answers, reports) for name, shape in sorted(vars(module).items())
     if isinstance(shape, type) and hasattr(shape, "_fields") and shape is not CID
@@ -94,21 +94,21 @@ def check_outcomes(outcomes: Outcomes) -> None:
 
 # --- the catalog ---------------------------------------------------------------------------------------
 
-def parse_levels(body: bytes) -> tuple[bytes, Digests]:
+def parse_digests_body(body: bytes) -> tuple[bytes, Digests]:
     """Return the body of a DIGESTS response and its parsed form."""
     return body, parse_digests(body)
 
 
-def check_levels(found: tuple[bytes, Digests]) -> None:
+def check_digests(parsed: tuple[bytes, Digests]) -> None:
     """Check that digests have one encoding. Only the trailing time may have leading zeros."""
-    body, digests = found
+    body, digests = parsed
     again = format_digests(digests)
     assert again.rpartition(b"\n")[0] == body.rpartition(b"\n")[0] and parse_digests(again) == digests
 
 
 def check_seen(seen: dict[str, int] | None) -> None:
     """Check that the value round-trips."""
-    assert seen is None or parse_seen(json.dumps({"seen": seen}).encode("ascii")) == seen
+    assert seen is None or parse_watermarks(json.dumps({"seen": seen}).encode("ascii")) == seen
 
 
 def check_stamp(stamp: int) -> None:
@@ -126,28 +126,28 @@ def check_pins(records: Iterable[Pin]) -> None:
     last = None
     for pin in records:
         assert Pin.from_wire(json.loads(pin.to_bytes())) == pin
-        assert 0 <= pins.bucket_of(pin.key) < pins.BUCKETS
+        assert 0 <= pins.partition_of(pin.key) < pins.PARTITIONS
         pins.record_digest(pin)
         if last is not None:
-            assert pins.newer(pin, last) + pins.newer(last, pin) == (pin != last)
+            assert pins.supersedes(pin, last) + pins.supersedes(last, pin) == (pin != last)
         last = pin
 
 
 # --- members -------------------------------------------------------------------------------------------
 
-def parse_news(body: bytes) -> News:
+def parse_gossip(body: bytes) -> Gossip:
     """The body of PING and MEMBERS."""
-    return news_from_wire(wire.parse_json(body, dict))
+    return gossip_from_wire(wire.parse_json(body, dict))
 
 
-def check_news(news: News) -> None:
+def check_gossip(gossip: Gossip) -> None:
     """Check the round trip, and that a membership table merges the rows in any order and stays within its bounds."""
-    sender, rows = news
-    assert parse_news(wire.dump_json(news_to_wire(sender, rows))) == news
+    sender, rows = gossip
+    assert parse_gossip(wire.dump_json(gossip_to_wire(sender, rows))) == gossip
     tables = [_merged([sender, *rows], sender.id), _merged([*reversed(rows), sender], sender.id)]
-    told = [sorted((row.id, row.precedence[:2]) for row in table.snapshot()[1:]) for table in tables]
-    is_full = any(table.left_out for table in tables)
-    assert is_full or told[0] == told[1]
+    views = [sorted((row.id, row.precedence[:2]) for row in table.snapshot()[1:]) for table in tables]
+    is_full = any(table.rejected_rows for table in tables)
+    assert is_full or views[0] == views[1]
 
 
 def _merged(rows: list[Member], source_id: str) -> Membership:
@@ -164,20 +164,20 @@ def _merged(rows: list[Member], source_id: str) -> Membership:
     return table
 
 
-def check_checkup(checkup: Checkup) -> None:
+def check_checkup(checkup: NodeHealth) -> None:
     """Check that the value round-trips."""
-    assert Checkup.from_wire(wire.dump_json(checkup.to_wire())) == checkup
+    assert NodeHealth.from_wire(wire.dump_json(checkup.to_wire())) == checkup
 
 
 def check_shards(shards: str) -> None:
     """Check that merging the states with themselves changes nothing."""
-    assert stats.worst([shards, shards]) == shards
+    assert stats.merge_shard_maps([shards, shards]) == shards
 
 
-def check_traffic(hour: list[stats.Traffic]) -> None:
+def check_traffic(hour: list[stats.TrafficSample]) -> None:
     """Check that the traffic round-trips, and that sums of it can be sent too."""
     assert stats.parse_traffic(stats.traffic_to_wire(hour)) == hour
-    stats.parse_traffic(stats.traffic_to_wire(stats.add_up([hour, hour])))
+    stats.parse_traffic(stats.traffic_to_wire(stats.sum_traffic([hour, hour])))
 
 
 # --- clients -------------------------------------------------------------------------------------------
@@ -195,7 +195,7 @@ def parse_options(body: bytes) -> None:
     admin.read_flags(body, "wait", "dry_run", "undo")
 
 
-def parse_answer(data: bytes) -> Any:
+def parse_response(data: bytes) -> Any:
     """Parse a line of a node's response. The first byte selects the type."""
     return parsing.parse_line(shape_of(data[:1]), data[1:])
 
@@ -206,10 +206,10 @@ def shape_of(byte: bytes) -> Any:
     return max(SHAPES, key=lambda shape: zlib.crc32(byte + shape.__name__.encode()))
 
 
-def check_answer(answer: Any) -> None:
+def check_response(response: Any) -> None:
     """Check that the response round-trips through JSON and can be printed."""
-    row = parsing.plain(answer)
-    assert parsing.parse_line(type(answer), wire.dump_json(row)) == answer
+    row = parsing.to_plain(response)
+    assert parsing.parse_line(type(response), wire.dump_json(row)) == response
     assert json.dumps(row, ensure_ascii=False).encode("utf-8", "surrogateescape")
 
 
@@ -221,8 +221,8 @@ class _NoPins:
     def __init__(self) -> None:
         self.catalog = self
 
-    def run(self, look: Any, *what: Any) -> Any:
-        return look(*what)
+    def run(self, fn: Any, *args: Any) -> Any:
+        return fn(*args)
 
     def now_ms(self) -> int:
         return 10**12
@@ -241,13 +241,13 @@ class _NoPins:
         raise errors.NotFound(f"no {cid}")
 
 
-def parse_ref(data: bytes) -> resolve.Found:
+def parse_ref(data: bytes) -> resolve.ResolvedRef:
     """Resolve a REF as it arrives in a request argument."""
     nothing: Any = _NoPins()
     return resolve.resolve(arguments.decode_text(data.decode("latin-1")), nothing, nothing, grace_s=60.0)
 
 
-def check_ref(found: resolve.Found) -> None:
+def check_ref(parsed: resolve.ResolvedRef) -> None:
     """Without pins, only a bare CID is found."""
-    assert found.pin is None and not found.path
-    assert dag.resolve(_NoPins().branch, found.cid, ()) == found.cid
+    assert parsed.pin is None and not parsed.path
+    assert dag.resolve(_NoPins().branch, parsed.cid, ()) == parsed.cid

@@ -29,26 +29,26 @@ READERS: dict[bytes, Callable[[bytes], object]] = {
 }
 
 
-def parse_request(data: bytes) -> signing.Claim | None:
+def parse_request(data: bytes) -> signing.SignatureClaim | None:
     """Parse a request's target and parameters, and return its signature claim."""
     first, *rest = data.decode("latin-1").split("\n")
     method, _, target = first.partition(" ")
     path, _, query = target.partition("?")
     headers = _headers(rest)
-    addressing.locate(path, headers.get("host", ""), ["s3.example"])
+    addressing.parse_address(path, headers.get("host", ""), ["s3.example"])
     if copy_object.SOURCE in headers:
         copy_object.parse_source(headers[copy_object.SOURCE])
     inputs.from_query(method, query, headers)
-    return signing.read_claim(method, path, query, headers, NOW)
+    return signing.parse_signature(method, path, query, headers, NOW)
 
 
-def check_claim(claim: signing.Claim | None) -> None:
+def check_claim(claim: signing.SignatureClaim | None) -> None:
     """Check that the signature is either accepted or rejected with an error that can be serialized."""
     try:
         if claim is not None:
             claim.check("secret")
     except S3Error as error:
-        xml_documents.refusal(error, "/", "1")
+        xml_documents.error_document(error, "/", "1")
 
 
 def parse_body(data: bytes) -> tuple[Payload, int]:
@@ -58,9 +58,9 @@ def parse_body(data: bytes) -> tuple[Payload, int]:
     return payload, sum(len(piece) for piece in iter(lambda: payload.read(1000), b""))
 
 
-def check_body(found: tuple[Payload, int]) -> None:
+def check_body(parsed: tuple[Payload, int]) -> None:
     """Check that the body has its declared length."""
-    payload, size = found
+    payload, size = parsed
     assert payload.size in (None, size)
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from devtools.fuzz import backup, content, files, gateway, lines, messages, s3, sealed
 from devtools.fuzz.harness import Target
 from p2pfs import errors
-from p2pfs.config.options import ROWS, SECTIONS
+from p2pfs.config.options import ALL_OPTIONS, SECTIONS
 from p2pfs.core import stats
 from p2pfs.core.auth import invitation, tokens
 from p2pfs.core.ipld import dagpb, unixfs
@@ -22,13 +22,13 @@ from p2pfs.crypt.links import MAX_CHARS
 from p2pfs.errors import Malformed, ProtocolError, UsageError
 from p2pfs.gateway.s3.error_codes import S3Error
 from p2pfs.net import certificates
-from p2pfs.node.handlers.health import Checkup
-from p2pfs.node.handlers.ledger_admin import Request
+from p2pfs.node.handlers.health import NodeHealth
+from p2pfs.node.handlers.ledger_admin import ConflictsRequest
 from p2pfs.node.handlers.store import OPTIONS
 from p2pfs.node.members.handshake import parse_hello
-from p2pfs.node.meta.catalog import outranked_by
-from p2pfs.node.meta.watermarks import parse_seen
-from p2pfs.setup.join_request import parse_welcome
+from p2pfs.node.meta.catalog import parse_outranked_by
+from p2pfs.node.meta.watermarks import parse_watermarks
+from p2pfs.setup.join_request import parse_join_response
 from p2pfs.store.meta.clock_file import parse_checkpoint
 
 _VERBS = tuple(wire.VERBS) + tuple(wire.RECORDS) + (" ", "\r\n", "%", "%0a", "-", "check", "renew")
@@ -39,110 +39,344 @@ _BINARY = ("\x01\x55\x12\x20", "\x01\x70\x12\x20", "\x12\x20", "\x01\x55\x00", "
            "\x28\x22", "\x08\x01", "\x08\x02", "\x08\x04", "\x08\x05", "\x30\x80\x02", "\xff" * 9 + "\x01")
 _CAR = ("\xa2eroots", "gversion\x01", "\x81\xd8\x2a\x58\x25\x00", "\x9b", *_BINARY)
 
-TARGETS: dict[str, Target] = {target.name: target for target in (
-    # lines, and a connection as a whole
-    Target("request", wire.parse_request, (ProtocolError,), lines.check_line, _VERBS + _CIDS,
-           limit_bytes=wire.MAX_LINE),
-    Target("record", wire.parse_record, (ProtocolError,), lines.check_line, _VERBS, limit_bytes=wire.MAX_LINE),
-    Target("reply", lines.parse_reply, (ProtocolError,), lines.check_reply, _REPLIES, limit_bytes=wire.MAX_LINE),
-    Target("server", lines.serve, (), lines.check_talk, _VERBS + _CIDS),
-    Target("caller", lines.ask, (errors.P2pfsError,), words=_REPLIES),
-    # bodies
-    Target("json", lambda body: wire.parse_json(body, dict), (ProtocolError,), messages.check_json, _JSON),
-    Target("blocks", messages.parse_blocks, (ProtocolError,), messages.check_blocks, _CIDS),
-    Target("cids", messages.parse_cids, (ProtocolError,), messages.check_cids, _CIDS),
-    Target("tokens", block_batch.unpack_tokens, (ProtocolError,), messages.check_tokens, _CIDS),
-    Target("outcomes", messages.parse_outcomes, (ProtocolError,), messages.check_outcomes, (*_REPLIES, "old", "new ")),
-    Target("digests", messages.parse_levels, (ProtocolError,), messages.check_levels, max_bytes=16384),
-    Target("seen", parse_seen, (ProtocolError,), messages.check_seen, ("seen", *_JSON)),
-    Target("outranked", outranked_by, (ProtocolError,), messages.check_stamp, ("outranked_by", *_JSON)),
-    Target("bucket", pins.split_digests, (ProtocolError,)),
-    Target("pins", messages.parse_pins, (ProtocolError,), messages.check_pins, Pin._fields + _JSON + _CIDS),
-    Target("news", messages.parse_news, (ProtocolError,), messages.check_news,
-           ("from", "rows", *Member._fields, *_JSON)),
-    Target("options", messages.parse_options, (UsageError, ProtocolError), words=(*OPTIONS, "wait", "undo", *_JSON)),
-    Target("hello", parse_hello, (ProtocolError,), words=_JSON),
-    Target("health", Checkup.from_wire, (ProtocolError,), messages.check_checkup, _JSON),
-    Target("shards", stats.parse_shards, (ProtocolError,), messages.check_shards, ("0" * 4096, "1" * 64)),
-    Target("traffic", stats.parse_traffic, (ProtocolError,), messages.check_traffic, ("steps", *_JSON)),
-    Target("answer", messages.parse_answer, (ProtocolError,), messages.check_answer, _JSON),
-    Target("ref", messages.parse_ref, (errors.NotFound, UsageError, Malformed, ProtocolError), messages.check_ref,
-           ("sha256:", "ipfs://", "/ipfs/", "/", "%2F", *_CIDS), limit_bytes=wire.MAX_LINE),
-    # content
-    Target("varint", content.parse_varints, (Malformed,), content.check_varints, max_bytes=16),
-    Target("cid", CID.decode, (errors.BadCid,), content.check_cid, _BINARY, max_bytes=256),
-    Target("cid-text", content.parse_cid_text, (errors.BadCid,), content.check_cid_text, _CIDS, max_bytes=512),
-    Target("dag-pb", dagpb.decode, (Malformed,), content.check_node, _BINARY),
-    Target("unixfs", unixfs.decode, (Malformed,), content.check_unixfs, _BINARY),
-    Target("hamt", content.parse_shard, (Malformed,), content.check_shard, _BINARY),
-    Target("dag", content.parse_forest, (Malformed,), words=_BINARY),
-    Target("car", content.parse_car, (Malformed,), content.check_car, _CAR),
-    Target("dag-cbor", content.parse_cbor, (Malformed,), words=("\xd8\x2a\x58\x25\x00", "\xa1\x61a", *_BINARY)),
-    Target("dag-json", content.parse_json, (Malformed,), words=('{"/":"', '{"/":{"bytes":"', *_CIDS, *_JSON)),
-    Target("chunks", content.cut, (), content.check_cut, max_bytes=1024),
-    # encrypted content: links from users, ciphertext from nodes, and indexes from anyone who has the key
-    Target("link", sealed.parse_link, (UsageError,), sealed.check_link,
-           ("p2pfs:", "#k=", "#f=", "#p=17.", "/", "A" * 43, *_CIDS), limit_bytes=MAX_CHARS),
-    Target("sealed", sealed.parse_sealed, (errors.Corrupt,), sealed.check_sealed, ("\x28",), max_bytes=8192),
-    Target("sealed-index", sealed.parse_index, (Malformed,), sealed.check_index,
-           ('{"p2pfs":"index","version":1}\n', '{"dir":"', '{"end":true}\n', '{"file":"', '{"link":"', '"target":"',
-            '"size":', '"key":"', '"}\n', "..", "/", *_JSON)),
-    # HTTP requests
-    Target("http", gateway.parse_requests, (ProtocolError,), gateway.check_requests,
-           ("GET / HTTP/1.1\r\n", "Host: x\r\n", "Content-Length: 3\r\n", "Transfer-Encoding: chunked\r\n", "\r\n\r\n",
-            "3\r\nabc\r\n", "0\r\n\r\n", "Expect: 100-continue\r\n"), limit_bytes=256 * 1024),
-    Target("conditions", bytes, (), gateway.check_conditions, ("W/", '"', ",", "*", "Fri, 01 Jan 2027 00:00:00 GMT"),
-           limit_bytes=8192),
-    Target("forwarded", bytes, (), gateway.check_forwarded, (",", "10.0.0.1", "[::1]", ":80", "for=", "%"),
-           limit_bytes=8192),
-    Target("path", gateway.parse_path, (UsageError,), gateway.check_path, ("/", "..", ".", *_CIDS), limit_bytes=8192),
-    Target("range", gateway.parse_range, (UsageError,), gateway.check_range, ("bytes=", "-", ",", "0", "999"),
-           limit_bytes=8192),
-    Target("entity-bytes", gateway.parse_entity_bytes, (UsageError,), gateway.check_entity_bytes, ("-", ":", "*", "0"),
-           limit_bytes=8192),
-    Target("accept", gateway.parse_accept, (), words=("application/", "vnd.ipld.car", ";", "dups=y", "q=0.", ",", '"'),
-           limit_bytes=8192),
-    Target("filename", bytes, (), gateway.check_name, ("%C5", ".tar.gz", "\xe2\x80\xae", '"', "\\", "\r\n"),
-           limit_bytes=8192),
-    Target("s3-request", s3.parse_request, (S3Error,), s3.check_claim,
-           ("X-Amz-Algorithm=AWS4-HMAC-SHA256", "X-Amz-Expires=", "X-Amz-Date=", "AWSAccessKeyId=", "Expires=", "%2F",
-            "authorization: AWS4-HMAC-SHA256 ", "authorization: AWS ", "x-amz-date: ", "Credential=", ";", ",", "+"),
-           limit_bytes=65536),
-    Target("s3-body", s3.parse_body, (S3Error,), s3.check_body,
-           ("\r\n", "0\r\n", ";chunk-signature=", "x-amz-trailer-signature:", "x-amz-checksum-crc32:", "aws-chunked",
-            "STREAMING-UNSIGNED-PAYLOAD-TRAILER", "STREAMING-AWS4-HMAC-SHA256-PAYLOAD", "\n\n")),
-    Target("s3-document", s3.parse_document, (S3Error,), words=(
-        *(name.decode() for name in s3.READERS), "<!DOCTYPE a [", '<!ENTITY a "b">', "&#0;", "&#34;", "&a;", "]]>",
-        "<![CDATA[", "<Object>", "<Key>", "</Key>", "<Part>", "<ETag>", "<Tag>", "<Rule>", " xmlns='", "<?xml ")),
-    Target("s3-form", s3.parse_form, (S3Error,), words=(
-        "--x\r\n", "\r\n--x--\r\n", "\r\n\r\n", "Content-Disposition: form-data; ", 'name="', 'filename="', "policy")),
-    Target("s3-policy", s3.parse_policy, (S3Error,), words=(
-        '"expiration"', '"conditions"', "2030-01-01T00:00:00Z", "eq", "starts-with", "content-length-range", "$key",
-        *_JSON)),
-    Target("s3-bucket-policy", s3.parse_bucket_policy, (S3Error,), words=(
-        '"Statement"', '"Effect"', '"Allow"', '"Principal"', '"Action"', '"Resource"', '"Condition"', "arn:aws:s3:::",
-        "s3:Get*", '"StringLikeIfExists"', '"IpAddress"', '"aws:SourceIp"', "s3:prefix", *_JSON)),
-    # backups of buckets
-    Target("ledger-line", backup.parse_line, (errors.Corrupt,), backup.check_line, ("seq", "digest", "raft", *_JSON)),
-    Target("ledger-dump", backup.parse_dump, (errors.Corrupt, errors.Refused),
-           words=('"source":"export"', "\n", *_JSON)),
-    Target("load", backup.parse_load, (ProtocolError, Malformed), backup.check_load,
-           ("object", "version", "bucket", "key", '\\"is_null\\":true,', '\\"lock\\":{', '\\"until\\":', *_JSON)),
-    Target("conflicts", Request.parse, (ProtocolError, UsageError), words=(*Request._fields, "s3://", *_JSON)),
-    # files, and who shows a certificate
-    Target("key", files.parse_key, (errors.Refused,), certificates.public_bytes, ("-----BEGIN ", "-----END "), 1024),
-    Target("journal", files.parse_journal, (Malformed,), files.check_journal, (*Pin._fields, "meta", *_JSON)),
-    Target("members", files.parse_roster, (), files.check_roster, (*Member._fields, *_JSON)),
-    Target("config", files.parse_config, (errors.ConfigError,), files.check_config,
-           (*(f"[{section}]" for section in SECTIONS), *(f"{row.key} = " for row in ROWS.values()), "%(", "${", "MiB")),
-    Target("clock", parse_checkpoint, (), max_bytes=64),
-    Target("revoked", files.parse_revoked, (), files.check_revoked),
-    Target("invitation", files.parse_invitation, (errors.Refused,), files.check_invitation,
-           (invitation.PREFIX, "=", "\n", " "), max_bytes=1024),
-    Target("access-token", files.parse_access_token, (errors.IdentityRefused,), files.check_access_token,
-           (tokens.PREFIX, "a" * 69, "=", "\n"), max_bytes=256),
-    Target("welcome", parse_welcome, (ProtocolError,), words=("secrets", "seeds", "options", *_JSON)),
-    Target("csr", files.parse_csr, (errors.Refused,), words=("-----BEGIN ", "-----END ", "CERTIFICATE REQUEST-----"),
-           max_bytes=certificates.MAX_REQUEST + 100),
-    Target("certificate", files.parse_certificate, (errors.IdentityRefused,), max_bytes=2048),
-)}
+TARGETS: dict[str, Target] = {
+    target.name: target
+    for target in (
+        # lines, and a connection as a whole
+        Target(
+            "request", wire.parse_request, (ProtocolError,), lines.check_line, _VERBS + _CIDS, limit_bytes=wire.MAX_LINE
+        ),
+        Target("record", wire.parse_record, (ProtocolError,), lines.check_line, _VERBS, limit_bytes=wire.MAX_LINE),
+        Target("reply", lines.parse_reply, (ProtocolError,), lines.check_reply, _REPLIES, limit_bytes=wire.MAX_LINE),
+        Target("server", lines.serve, (), lines.check_exchange, _VERBS + _CIDS),
+        Target("caller", lines.call, (errors.P2pfsError,), words=_REPLIES),
+        # bodies
+        Target("json", lambda body: wire.parse_json(body, dict), (ProtocolError,), messages.check_json, _JSON),
+        Target("blocks", messages.parse_blocks, (ProtocolError,), messages.check_blocks, _CIDS),
+        Target("cids", messages.parse_cids, (ProtocolError,), messages.check_cids, _CIDS),
+        Target("tokens", block_batch.unpack_tokens, (ProtocolError,), messages.check_tokens, _CIDS),
+        Target(
+            "outcomes", messages.parse_outcomes, (ProtocolError,), messages.check_outcomes, (*_REPLIES, "old", "new ")
+        ),
+        Target("digests", messages.parse_digests_body, (ProtocolError,), messages.check_digests, max_bytes=16384),
+        Target("seen", parse_watermarks, (ProtocolError,), messages.check_seen, ("seen", *_JSON)),
+        Target("outranked", parse_outranked_by, (ProtocolError,), messages.check_stamp, ("outranked_by", *_JSON)),
+        Target("bucket", pins.split_digests, (ProtocolError,)),
+        Target("pins", messages.parse_pins, (ProtocolError,), messages.check_pins, Pin._fields + _JSON + _CIDS),
+        Target(
+            "news",
+            messages.parse_gossip,
+            (ProtocolError,),
+            messages.check_gossip,
+            ("from", "rows", *Member._fields, *_JSON),
+        ),
+        Target(
+            "options", messages.parse_options, (UsageError, ProtocolError), words=(*OPTIONS, "wait", "undo", *_JSON)
+        ),
+        Target("hello", parse_hello, (ProtocolError,), words=_JSON),
+        Target("health", NodeHealth.from_wire, (ProtocolError,), messages.check_checkup, _JSON),
+        Target("shards", stats.parse_shards, (ProtocolError,), messages.check_shards, ("0" * 4096, "1" * 64)),
+        Target("traffic", stats.parse_traffic, (ProtocolError,), messages.check_traffic, ("steps", *_JSON)),
+        Target("answer", messages.parse_response, (ProtocolError,), messages.check_response, _JSON),
+        Target(
+            "ref",
+            messages.parse_ref,
+            (errors.NotFound, UsageError, Malformed, ProtocolError),
+            messages.check_ref,
+            ("sha256:", "ipfs://", "/ipfs/", "/", "%2F", *_CIDS),
+            limit_bytes=wire.MAX_LINE,
+        ),
+        # content
+        Target("varint", content.parse_varints, (Malformed,), content.check_varints, max_bytes=16),
+        Target("cid", CID.decode, (errors.BadCid,), content.check_cid, _BINARY, max_bytes=256),
+        Target("cid-text", content.parse_cid_text, (errors.BadCid,), content.check_cid_text, _CIDS, max_bytes=512),
+        Target("dag-pb", dagpb.decode, (Malformed,), content.check_node, _BINARY),
+        Target("unixfs", unixfs.decode, (Malformed,), content.check_unixfs, _BINARY),
+        Target("hamt", content.parse_shard, (Malformed,), content.check_shard, _BINARY),
+        Target("dag", content.parse_dag, (Malformed,), words=_BINARY),
+        Target("car", content.parse_car, (Malformed,), content.check_car, _CAR),
+        Target("dag-cbor", content.parse_cbor, (Malformed,), words=("\xd8\x2a\x58\x25\x00", "\xa1\x61a", *_BINARY)),
+        Target("dag-json", content.parse_json, (Malformed,), words=('{"/":"', '{"/":{"bytes":"', *_CIDS, *_JSON)),
+        Target("chunks", content.chunk, (), content.check_chunking, max_bytes=1024),
+        # encrypted content: links from users, ciphertext from nodes, and indexes from anyone who has the key
+        Target(
+            "link",
+            sealed.parse_link,
+            (UsageError,),
+            sealed.check_link,
+            ("p2pfs:", "#k=", "#f=", "#p=17.", "/", "A" * 43, *_CIDS),
+            limit_bytes=MAX_CHARS,
+        ),
+        Target("sealed", sealed.parse_encrypted, (errors.Corrupt,), sealed.check_decrypted, ("\x28",), max_bytes=8192),
+        Target(
+            "sealed-index",
+            sealed.parse_index,
+            (Malformed,),
+            sealed.check_index,
+            (
+                '{"p2pfs":"index","version":1}\n',
+                '{"dir":"',
+                '{"end":true}\n',
+                '{"file":"',
+                '{"link":"',
+                '"target":"',
+                '"size":',
+                '"key":"',
+                '"}\n',
+                "..",
+                "/",
+                *_JSON,
+            ),
+        ),
+        # HTTP requests
+        Target(
+            "http",
+            gateway.parse_requests,
+            (ProtocolError,),
+            gateway.check_requests,
+            (
+                "GET / HTTP/1.1\r\n",
+                "Host: x\r\n",
+                "Content-Length: 3\r\n",
+                "Transfer-Encoding: chunked\r\n",
+                "\r\n\r\n",
+                "3\r\nabc\r\n",
+                "0\r\n\r\n",
+                "Expect: 100-continue\r\n",
+            ),
+            limit_bytes=256 * 1024,
+        ),
+        Target(
+            "conditions",
+            bytes,
+            (),
+            gateway.check_conditions,
+            ("W/", '"', ",", "*", "Fri, 01 Jan 2027 00:00:00 GMT"),
+            limit_bytes=8192,
+        ),
+        Target(
+            "forwarded",
+            bytes,
+            (),
+            gateway.check_forwarded,
+            (",", "10.0.0.1", "[::1]", ":80", "for=", "%"),
+            limit_bytes=8192,
+        ),
+        Target(
+            "path", gateway.parse_path, (UsageError,), gateway.check_path, ("/", "..", ".", *_CIDS), limit_bytes=8192
+        ),
+        Target(
+            "range",
+            gateway.parse_range,
+            (UsageError,),
+            gateway.check_range,
+            ("bytes=", "-", ",", "0", "999"),
+            limit_bytes=8192,
+        ),
+        Target(
+            "entity-bytes",
+            gateway.parse_entity_bytes,
+            (UsageError,),
+            gateway.check_entity_bytes,
+            ("-", ":", "*", "0"),
+            limit_bytes=8192,
+        ),
+        Target(
+            "accept",
+            gateway.parse_accept,
+            (),
+            words=("application/", "vnd.ipld.car", ";", "dups=y", "q=0.", ",", '"'),
+            limit_bytes=8192,
+        ),
+        Target(
+            "filename",
+            bytes,
+            (),
+            gateway.check_name,
+            ("%C5", ".tar.gz", "\xe2\x80\xae", '"', "\\", "\r\n"),
+            limit_bytes=8192,
+        ),
+        Target(
+            "s3-request",
+            s3.parse_request,
+            (S3Error,),
+            s3.check_claim,
+            (
+                "X-Amz-Algorithm=AWS4-HMAC-SHA256",
+                "X-Amz-Expires=",
+                "X-Amz-Date=",
+                "AWSAccessKeyId=",
+                "Expires=",
+                "%2F",
+                "authorization: AWS4-HMAC-SHA256 ",
+                "authorization: AWS ",
+                "x-amz-date: ",
+                "Credential=",
+                ";",
+                ",",
+                "+",
+            ),
+            limit_bytes=65536,
+        ),
+        Target(
+            "s3-body",
+            s3.parse_body,
+            (S3Error,),
+            s3.check_body,
+            (
+                "\r\n",
+                "0\r\n",
+                ";chunk-signature=",
+                "x-amz-trailer-signature:",
+                "x-amz-checksum-crc32:",
+                "aws-chunked",
+                "STREAMING-UNSIGNED-PAYLOAD-TRAILER",
+                "STREAMING-AWS4-HMAC-SHA256-PAYLOAD",
+                "\n\n",
+            ),
+        ),
+        Target(
+            "s3-document",
+            s3.parse_document,
+            (S3Error,),
+            words=(
+                *(name.decode() for name in s3.READERS),
+                "<!DOCTYPE a [",
+                '<!ENTITY a "b">',
+                "&#0;",
+                "&#34;",
+                "&a;",
+                "]]>",
+                "<![CDATA[",
+                "<Object>",
+                "<Key>",
+                "</Key>",
+                "<Part>",
+                "<ETag>",
+                "<Tag>",
+                "<Rule>",
+                " xmlns='",
+                "<?xml ",
+            ),
+        ),
+        Target(
+            "s3-form",
+            s3.parse_form,
+            (S3Error,),
+            words=(
+                "--x\r\n",
+                "\r\n--x--\r\n",
+                "\r\n\r\n",
+                "Content-Disposition: form-data; ",
+                'name="',
+                'filename="',
+                "policy",
+            ),
+        ),
+        Target(
+            "s3-policy",
+            s3.parse_policy,
+            (S3Error,),
+            words=(
+                '"expiration"',
+                '"conditions"',
+                "2030-01-01T00:00:00Z",
+                "eq",
+                "starts-with",
+                "content-length-range",
+                "$key",
+                *_JSON,
+            ),
+        ),
+        Target(
+            "s3-bucket-policy",
+            s3.parse_bucket_policy,
+            (S3Error,),
+            words=(
+                '"Statement"',
+                '"Effect"',
+                '"Allow"',
+                '"Principal"',
+                '"Action"',
+                '"Resource"',
+                '"Condition"',
+                "arn:aws:s3:::",
+                "s3:Get*",
+                '"StringLikeIfExists"',
+                '"IpAddress"',
+                '"aws:SourceIp"',
+                "s3:prefix",
+                *_JSON,
+            ),
+        ),
+        # backups of buckets
+        Target(
+            "ledger-line", backup.parse_line, (errors.Corrupt,), backup.check_line, ("seq", "digest", "raft", *_JSON)
+        ),
+        Target(
+            "ledger-dump",
+            backup.parse_dump,
+            (errors.Corrupt, errors.Refused),
+            words=('"source":"export"', "\n", *_JSON),
+        ),
+        Target(
+            "load",
+            backup.parse_load,
+            (ProtocolError, Malformed),
+            backup.check_load,
+            ("object", "version", "bucket", "key", '\\"is_null\\":true,', '\\"lock\\":{', '\\"until\\":', *_JSON),
+        ),
+        Target(
+            "conflicts",
+            ConflictsRequest.parse,
+            (ProtocolError, UsageError),
+            words=(*ConflictsRequest._fields, "s3://", *_JSON),
+        ),
+        # files, and who shows a certificate
+        Target(
+            "key", files.parse_key, (errors.Refused,), certificates.public_bytes, ("-----BEGIN ", "-----END "), 1024
+        ),
+        Target("journal", files.parse_journal, (Malformed,), files.check_journal, (*Pin._fields, "meta", *_JSON)),
+        Target("members", files.parse_members, (), files.check_members, (*Member._fields, *_JSON)),
+        Target(
+            "config",
+            files.parse_config,
+            (errors.ConfigError,),
+            files.check_config,
+            (
+                *(f"[{section}]" for section in SECTIONS),
+                *(f"{row.key} = " for row in ALL_OPTIONS.values()),
+                "%(",
+                "${",
+                "MiB",
+            ),
+        ),
+        Target("clock", parse_checkpoint, (), max_bytes=64),
+        Target("revoked", files.parse_revoked, (), files.check_revoked),
+        Target(
+            "invitation",
+            files.parse_invitation,
+            (errors.Refused,),
+            files.check_invitation,
+            (invitation.PREFIX, "=", "\n", " "),
+            max_bytes=1024,
+        ),
+        Target(
+            "access-token",
+            files.parse_access_token,
+            (errors.IdentityRefused,),
+            files.check_access_token,
+            (tokens.PREFIX, "a" * 69, "=", "\n"),
+            max_bytes=256,
+        ),
+        Target("welcome", parse_join_response, (ProtocolError,), words=("secrets", "seeds", "options", *_JSON)),
+        Target(
+            "csr",
+            files.parse_csr,
+            (errors.Refused,),
+            words=("-----BEGIN ", "-----END ", "CERTIFICATE REQUEST-----"),
+            max_bytes=certificates.MAX_CSR_BYTES + 100,
+        ),
+        Target("certificate", files.parse_certificate, (errors.IdentityRefused,), max_bytes=2048),
+    )
+}

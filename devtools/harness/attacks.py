@@ -29,14 +29,14 @@ from p2pfs.core.ipld.multihash import SHA2_256, multihash
 from p2pfs.core.meta.hlc import MAX_AHEAD_MS, stamp_of
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.protocol import wire
-from p2pfs.core.swim.member import MAX_INCARNATION, Member, news_to_wire
+from p2pfs.core.swim.member import MAX_INCARNATION, Member, gossip_to_wire
 from p2pfs.net import certificates, tls
 from p2pfs.net.connection import Connection, connect, split_address
 
 GHOSTS = 10_000
 ROWS = 1000
-PINS_AT_ONCE = 250
-SILENT = 300
+PIN_BATCH_SIZE = 250
+SLOW_CONNECTIONS = 300
 """The number of connections that a slow attacker tries to hold."""
 THREADS = 4
 PAUSE_S = 0.2
@@ -76,9 +76,9 @@ class Target:
             raise
         return connection
 
-    def news(self, rows: list[Member]) -> bytes:
+    def broadcasts(self, rows: list[Member]) -> bytes:
         """Encode a membership broadcast from this member."""
-        return wire.dump_json(news_to_wire(self.member, rows))
+        return wire.dump_json(gossip_to_wire(self.member, rows))
 
 
 # --- unauthenticated clients -------------------------------------------------------------------------
@@ -92,7 +92,7 @@ def _slowly(open_one: Callable[[], socket.socket], text: bytes) -> Iterator[None
     socks: dict[socket.socket, int] = {}
     while True:
         with contextlib.suppress(OSError, errors.P2pfsError):
-            while len(socks) < SILENT:
+            while len(socks) < SLOW_CONNECTIONS:
                 socks[open_one()] = 0
         for sock, sent in list(socks.items()):
             try:
@@ -146,13 +146,13 @@ def crawl(target: Target) -> Iterator[None]:
     return _slowly(open_one, b"STATUS")
 
 
-def _speak(target: Target, say: Callable[[Connection], object]) -> Iterator[None]:
+def _repeat(target: Target, send: Callable[[Connection], object]) -> Iterator[None]:
     """Repeat a request forever, reconnecting when the connection is lost."""
     while True:
         with contextlib.suppress(errors.P2pfsError), contextlib.closing(target.connect()) as connection:
             while True:
                 with contextlib.suppress(errors.NotFound, errors.Refused):
-                    say(connection)
+                    send(connection)
                 yield
         yield
 
@@ -161,26 +161,26 @@ def ghosts(target: Target) -> Iterator[None]:
     """Repeatedly announce ten thousand nonexistent members, each with the maximum capacity."""
     numbers = itertools.count()
 
-    def say(connection: Connection) -> None:
+    def send(connection: Connection) -> None:
         start = next(numbers) * ROWS % GHOSTS
         rows = [
             Member(f"ghost-{number:040}", f"ghost-{number}", (f"127.0.0.1:{2 + number % 1000}",), capacity=10_000.0,
                    incarnation=target.member.incarnation)
             for number in range(start, start + ROWS)
         ]
-        connection.request("MEMBERS", body=target.news(rows))
+        connection.request("MEMBERS", body=target.broadcasts(rows))
 
-    return _speak(target, say)
+    return _repeat(target, send)
 
 
 def clocks(target: Target) -> Iterator[None]:
     """Send extreme incarnations and timestamps: zero, near the limit of what is accepted, and the largest possible."""
     numbers = itertools.count()
 
-    def say(connection: Connection) -> None:
+    def send(connection: Connection) -> None:
         now_ms = int(time.time() * 1000)
         for incarnation in (MAX_INCARNATION, 0, now_ms + MAX_AHEAD_MS + 60_000):
-            connection.request("PING", body=target.news([target.member._replace(
+            connection.request("PING", body=target.broadcasts([target.member._replace(
                 id=f"late-{next(numbers)}", incarnation=incarnation, state="dead", dead_s=MAX_INCARNATION
             )]))
         stamps = [0, stamp_of(now_ms + MAX_AHEAD_MS - 100), 2**63 - 1]
@@ -188,20 +188,20 @@ def clocks(target: Target) -> Iterator[None]:
             _pin(next(numbers), stamp, target.id).to_wire() for stamp in stamps
         ]))
 
-    return _speak(target, say)
+    return _repeat(target, send)
 
 
 def pins(target: Target) -> Iterator[None]:
     """Send an endless stream of pins whose roots do not exist."""
     numbers = itertools.count()
 
-    def say(connection: Connection) -> None:
+    def send(connection: Connection) -> None:
         stamp = stamp_of(int(time.time() * 1000))
         connection.request("PIN", body=wire.dump_json([
-            _pin(next(numbers), stamp, target.id).to_wire() for _ in range(PINS_AT_ONCE)
+            _pin(next(numbers), stamp, target.id).to_wire() for _ in range(PIN_BATCH_SIZE)
         ]))
 
-    return _speak(target, say)
+    return _repeat(target, send)
 
 
 def _pin(number: int, stamp: int, origin: str) -> Pin:
@@ -213,11 +213,11 @@ def questions(target: Target) -> Iterator[None]:
     """Repeatedly send HAVE for thousands of blocks, and request a whole catalog partition."""
     body = b"\n".join(str(CID(RAW, multihash(SHA2_256, b"%d" % number))).encode() for number in range(4096))
 
-    def say(connection: Connection) -> None:
+    def send(connection: Connection) -> None:
         connection.request("HAVE", "check", body=body)
         list(connection.stream("BUCKET", os.getpid() % 256, body=b""))
 
-    return _speak(target, say)
+    return _repeat(target, send)
 
 
 def readers(target: Target) -> Iterator[None]:
@@ -238,7 +238,7 @@ ATTACKS: dict[str, Callable[[Target], Iterator[None]]] = {
         trickle, handshakes, knocks, connections, crawl, ghosts, clocks, pins, questions, readers,
     )
 }
-ALONE = {"trickle", "crawl"}
+SINGLE_THREADED = {"trickle", "crawl"}
 """Attacks that run in a single thread."""
 
 
@@ -279,7 +279,7 @@ def main(name: str, address: str) -> None:
             begun.set()
         os._exit(1)
 
-    for _ in range(1 if name in ALONE else THREADS):
+    for _ in range(1 if name in SINGLE_THREADED else THREADS):
         threading.Thread(target=work, daemon=True).start()
     begun.wait()
     print("begun", flush=True)

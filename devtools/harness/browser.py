@@ -11,7 +11,7 @@ from selenium import webdriver
 from selenium.webdriver.chrome.service import Service
 
 CHROMIUM, DRIVER = shutil.which("chromium"), shutil.which("chromedriver")
-CLOSED = (
+OFFLINE_FLAGS = (
     "--headless=new", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking",
     "--disable-component-update", "--disable-sync", "--disable-dev-shm-usage", "--hide-scrollbars",
 )
@@ -26,14 +26,14 @@ class Browser(webdriver.Chrome):
         self._folder = tempfile.mkdtemp(prefix="p2pfs-browser-")
         options = webdriver.ChromeOptions()
         options.binary_location = CHROMIUM
-        for flag in (*CLOSED, f"--user-data-dir={self._folder}", f"--window-size={width},{height}"):
+        for flag in (*OFFLINE_FLAGS, f"--user-data-dir={self._folder}", f"--window-size={width},{height}"):
             options.add_argument(flag)
         if os.geteuid() == 0:
             options.add_argument("--no-sandbox")  # required when running as root
         options.set_capability("goog:loggingPrefs", {"browser": "ALL"})
         super().__init__(options, Service(DRIVER))
         self.resize(width, height)
-        self.dim(is_dark)
+        self.set_dark_mode(is_dark)
 
     def resize(self, width: int, height: int = 1000) -> None:
         """Set the viewport size directly, because a window cannot be narrower than about 500 pixels."""
@@ -41,13 +41,13 @@ class Browser(webdriver.Chrome):
             "width": width, "height": height, "deviceScaleFactor": 1, "mobile": False,
         })
 
-    def dim(self, is_dark: bool) -> None:
+    def set_dark_mode(self, is_dark: bool) -> None:
         """Emulate the user's preference for a dark or light colour scheme."""
         self.execute_cdp_cmd("Emulation.setEmulatedMedia", {
             "features": [{"name": "prefers-color-scheme", "value": "dark" if is_dark else "light"}],
         })
 
-    def picture(self, path: Path) -> None:
+    def save_page_png(self, path: Path) -> None:
         """Save the whole page, up to a height of 1600 pixels, as a PNG."""
         height = self.execute_script("return document.documentElement.scrollHeight")
         width = self.execute_script("return innerWidth")

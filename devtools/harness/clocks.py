@@ -14,8 +14,8 @@ from pathlib import Path
 from devtools.harness.cluster import Node
 
 DAY_S = 24 * 3600
-_PLACES = ("lib/*/faketime", "lib*/faketime", "local/lib/faketime")
-LIBRARY = next((it for place in _PLACES for it in Path("/usr").glob(f"{place}/libfaketimeMT.so.1")), None)
+_LIB_DIRS = ("lib/*/faketime", "lib*/faketime", "local/lib/faketime")
+LIBRARY = next((it for lib_dir in _LIB_DIRS for it in Path("/usr").glob(f"{lib_dir}/libfaketimeMT.so.1")), None)
 """None where it is not installed."""
 
 

@@ -29,16 +29,16 @@ from typing import Any
 from devtools.harness import forkserver
 from devtools.harness.lifecycle import Started
 from p2pfs import Client, errors
-from p2pfs.client.parsing import plain
+from p2pfs.client.parsing import to_plain
 
 ROOT = Path(__file__).resolve().parents[2]
 NODE = ROOT / "bin" / "p2pfs-node"
 CLI = ROOT / "bin" / "p2pfs-cli"
 CONFIG = ROOT / "conf" / "node.ini"
 READY_S = 60.0
-LONGEST_PAUSE_S = 0.2
+MAX_POLL_S = 0.2
 """The maximum interval between polls in `wait_until`."""
-LONGEST = 80
+MAX_FOLDER_BYTES = 80
 """The longest directory path that leaves space for `/NAME/control.sock` in a socket address."""
 FIRST_PORT, RESERVED = 10_000, 200
 """The lowest port for nodes, and how many recently allocated ports a process keeps reserved."""
@@ -62,7 +62,7 @@ def wait_until(condition: Callable[[], Any], seconds: float, what: str) -> Any:
             return value
         if time.monotonic() > end:
             raise TimeoutError(f"not within {seconds:g} s: {what}")
-        time.sleep(max(pause_s, min(LONGEST_PAUSE_S, 3 * (_used_s() - before_s))))
+        time.sleep(max(pause_s, min(MAX_POLL_S, 3 * (_used_s() - before_s))))
         pause_s = min(0.05, 1.05 * pause_s)
 
 
@@ -76,7 +76,7 @@ def free_port() -> int:
 
     It is below the ephemeral range, so it is still free when a node restarts.
     """
-    for port in random.choices(range(FIRST_PORT, _first_of_the_system()), k=1000):
+    for port in random.choices(range(FIRST_PORT, _first_ephemeral_port()), k=1000):
         name, probe = socket.socket(socket.AF_UNIX), socket.socket()
         with probe, contextlib.suppress(OSError):
             # An abstract socket name is a machine-wide lock that is released when its holder exits.
@@ -90,16 +90,16 @@ def free_port() -> int:
     raise RuntimeError("no port is free")
 
 
-def _first_of_the_system() -> int:
+def _first_ephemeral_port() -> int:
     """Return the start of the ephemeral port range, or 65536 if too few ports lie below it."""
     first = int(Path("/proc/sys/net/ipv4/ip_local_port_range").read_text().split()[0])
     return first if first > 2 * FIRST_PORT else 65536
 
 
 @functools.cache
-def reachable(folder: Path) -> Path:
+def short_path(folder: Path) -> Path:
     """Return the folder, or a temporary symlink to it if its path is too long for sockets (107 bytes, unix(7))."""
-    if len(os.fsencode(folder)) <= LONGEST:
+    if len(os.fsencode(folder)) <= MAX_FOLDER_BYTES:
         return folder
     link = Path(tempfile.mkdtemp(prefix="p2pfs-", dir="/tmp")) / "to"
     atexit.register(shutil.rmtree, link.parent, ignore_errors=True)
@@ -114,17 +114,17 @@ def clean_environment() -> dict[str, str]:
 
 
 def run(
-    program: Path, *words: str, prefix: Sequence[str] = (), env: dict[str, str] | None = None, input: str = "",
+    program: Path, *argv: str, prefix: Sequence[str] = (), env: dict[str, str] | None = None, input: str = "",
     **options: Any,
 ) -> subprocess.CompletedProcess[str]:
     """Run a p2pfs command and capture its output as text. `options` are passed to subprocess."""
     env = env or dict(os.environ)
     if "stdin" not in options:
         options["input"] = input.encode()
-    if is_warm and not prefix and forkserver.is_enough(env):
-        done = forkserver.run(program.name, *words, env=env, **options)
+    if is_warm and not prefix and forkserver.can_fork(env):
+        done = forkserver.run(program.name, *argv, env=env, **options)
     else:
-        command = [*prefix, sys.executable, str(program), *words]
+        command = [*prefix, sys.executable, str(program), *argv]
         done = subprocess.run(command, env=env, capture_output=True, check=False, **options)
     texts = (output.decode(errors="replace") for output in (done.stdout, done.stderr))
     return subprocess.CompletedProcess(done.args, done.returncode, *texts)
@@ -135,7 +135,7 @@ class Node:
 
     def __init__(self, folder: Path, name: str, options: dict[str, str]) -> None:
         self.name = name
-        self.folder = folder = reachable(folder)
+        self.folder = folder = short_path(folder)
         self.data_dir = folder / name
         self.port = free_port()
         self.address = f"127.0.0.1:{self.port}"
@@ -156,12 +156,12 @@ class Node:
         self.ready_s = 0.0
         """Seconds from the start of the process to its READY."""
 
-    def make(self, *words: str, **kwargs: Any) -> subprocess.CompletedProcess[str]:
+    def make(self, *argv: str, **kwargs: Any) -> subprocess.CompletedProcess[str]:
         """Run `p2pfs-node init` or `join`. On success, the node will start from the configuration file it wrote."""
         file = self.folder / f"{self.name}.conf" / "node.ini"
         overrides = [word for key, value in self.options.items() for word in ("-o", f"{key}={value}")]
-        words = (words[0], "-c", str(file), *overrides, *words[1:])
-        done = run(NODE, *words, prefix=self.prefix, **{"timeout": READY_S, "env": clean_environment(), **kwargs})
+        argv = (argv[0], "-c", str(file), *overrides, *argv[1:])
+        done = run(NODE, *argv, prefix=self.prefix, **{"timeout": READY_S, "env": clean_environment(), **kwargs})
         if done.returncode == 0:
             self.config, self.options = file, {}
         return done
@@ -175,16 +175,16 @@ class Node:
             ready.bind(str(notify))
             begin = time.monotonic()
             overrides = [word for key, value in self.options.items() for word in ("-o", f"{key}={value}")]
-            words = ["-c", str(self.config), *overrides]
+            argv = ["-c", str(self.config), *overrides]
             environment = {**clean_environment(), **self.environment}
             if wait:
                 environment["NOTIFY_SOCKET"] = str(notify)
-            with open(os.devnull) as nothing:
-                files: dict[str, Any] = {"stdin": nothing, "stdout": log, "stderr": log}
-                if is_warm and not self.prefix and self.program == NODE and forkserver.is_enough(environment):
-                    self.process = forkserver.popen(NODE.name, *words, env=environment, **files)
+            with open(os.devnull) as devnull:
+                files: dict[str, Any] = {"stdin": devnull, "stdout": log, "stderr": log}
+                if is_warm and not self.prefix and self.program == NODE and forkserver.can_fork(environment):
+                    self.process = forkserver.popen(NODE.name, *argv, env=environment, **files)
                 else:
-                    command = [*self.prefix, sys.executable, str(self.program), *words]
+                    command = [*self.prefix, sys.executable, str(self.program), *argv]
                     self.process = subprocess.Popen(command, env=environment, **files)
             if wait:
                 self._wait_ready(ready, begin)
@@ -232,7 +232,7 @@ class Node:
     def status(self) -> dict[str, Any]:
         """What `p2pfs-cli --json status` prints. Raises P2pfsError."""
         with Client(str(self.control)) as client:
-            return dict(plain(client.status()))
+            return dict(to_plain(client.status()))
 
     def metric(self, name: str) -> float:
         """The sum of a metric over its labels."""
@@ -259,7 +259,7 @@ class Node:
             self.signal(signal.SIGTERM)
         return self.process.wait(seconds)
 
-    def is_still(self) -> bool:
+    def is_stopped(self) -> bool:
         """Return whether every thread has been stopped by SIGSTOP or is waiting for the disk (state D)."""
         assert self.process is not None
         states = []
@@ -312,13 +312,13 @@ class Cluster(Started):
             wait_until(sees_all, seconds, f"{node.name} sees {running} alive")
 
     @contextlib.contextmanager
-    def standing_still(self) -> Iterator[None]:
+    def frozen(self) -> Iterator[None]:
         """Freeze all running nodes with SIGSTOP, so that their disks can be inspected at a single point in time."""
         nodes = self.running()
         try:
             for node in nodes:
                 node.signal(signal.SIGSTOP)
-            wait_until(lambda: all(node.is_still() for node in nodes), 30.0, "all threads stop")
+            wait_until(lambda: all(node.is_stopped() for node in nodes), 30.0, "all threads stop")
             yield
         finally:
             for node in nodes:

@@ -28,7 +28,7 @@ from p2pfs.core.ipld.multihash import Multihash
 _NAME = re.compile(r"([0-9a-f]{3})/(\1[0-9a-f]{61})(\.blake3)?", re.ASCII)
 _PREFIXES = {None: b"\x12\x20", ".blake3": b"\x1e\x20"}
 
-SETTLED_NS = 1_000_000_000
+MIN_AGE_NS = 1_000_000_000
 
 _Mark = tuple[int, int, int]
 """Inode, size and ctime in nanoseconds. A file for which all three are unchanged was not written to."""
@@ -49,7 +49,7 @@ class Disk(NamedTuple):
     quarantined: int
 
 
-class Root(NamedTuple):
+class RootReplicas(NamedTuple):
     """The replica counts of all blocks below one root."""
 
     cid: CID
@@ -72,7 +72,7 @@ class Root(NamedTuple):
         return len(few) + len([count for count in self.branches.values() if count < branch_copies])
 
 
-class Record(NamedTuple):
+class CatalogRecord(NamedTuple):
     """The fields of a catalog row that the census needs."""
 
     cid: CID
@@ -83,7 +83,7 @@ class Record(NamedTuple):
     removed: bool
 
 
-class Truth:
+class DiskCensus:
     """Scans data directories. It remembers the files it has verified, and rehashes only those that changed."""
 
     def __init__(self) -> None:
@@ -91,22 +91,22 @@ class Truth:
 
     def disk(self, data_dir: Path, name: str = "", *, rehash: bool = False) -> Disk:
         """Return the census of one data directory. With `rehash`, every file is read again."""
-        found = Disk(name or data_dir.name, {}, [], [], list(leftovers(data_dir)), _count(data_dir / "quarantine"))
+        result = Disk(name or data_dir.name, {}, [], [], list(leftovers(data_dir)), _count(data_dir / "quarantine"))
         root = data_dir / "blocks"
         for path in _files(root):
-            named = _NAME.fullmatch(str(path.relative_to(root)))
-            if not named:
-                found.foreign.append(path)
+            match = _NAME.fullmatch(str(path.relative_to(root)))
+            if not match:
+                result.foreign.append(path)
                 continue
             try:
-                is_good = self._is_good(path, named[2], named[3], rehash)
+                is_good = self._is_good(path, match[2], match[3], rehash)
             except FileNotFoundError:
                 continue  # garbage-collected or quarantined since it was listed
             if is_good:
-                found.blocks[_PREFIXES[named[3]] + bytes.fromhex(named[2])] = path
+                result.blocks[_PREFIXES[match[3]] + bytes.fromhex(match[2])] = path
             else:
-                found.bad.append(path)
-        return found
+                result.bad.append(path)
+        return result
 
     def _is_good(self, path: Path, digest: str, suffix: str | None, rehash: bool) -> bool:
         before = path.lstat()
@@ -119,12 +119,12 @@ class Truth:
         real = blake3.blake3(data).hexdigest() if suffix else hashlib.sha256(data).hexdigest()
         self._good.pop(path, None)
         # A more recently changed file could change again without getting a new ctime.
-        if real == digest and time.time_ns() - before.st_ctime_ns > SETTLED_NS:
+        if real == digest and time.time_ns() - before.st_ctime_ns > MIN_AGE_NS:
             self._good[path] = mark
         return real == digest
 
 
-def count_root(disks: Sequence[Disk], root: CID) -> Root:
+def count_root(disks: Sequence[Disk], root: CID) -> RootReplicas:
     """Count the replicas of every block of a DAG. Raises Malformed if it cannot be walked."""
     root_bytes = _load(disks, root) if not root.is_identity else b""
     branches: dict[Multihash, int] = {}
@@ -139,16 +139,16 @@ def count_root(disks: Sequence[Disk], root: CID) -> Root:
             lost.append(cid.multihash)
         return data or b""  # an empty dag-pb block: no links
 
-    for visit in dag.walk(load, root, len(root_bytes or b"")):
-        mh = visit.cid.multihash
+    for block in dag.walk(load, root, len(root_bytes or b"")):
+        mh = block.cid.multihash
         if mh in branches:
             continue
-        copies = sum(mh in disk.blocks for disk in disks)
-        (branches if visit.is_branch else leaves)[mh] = copies
-        size += visit.size
-        if not copies:
+        replicas = sum(mh in disk.blocks for disk in disks)
+        (branches if block.is_branch else leaves)[mh] = replicas
+        size += block.size
+        if not replicas:
             lost.append(mh)
-    return Root(root, len(branches) + len(leaves), size, branches, leaves, lost)
+    return RootReplicas(root, len(branches) + len(leaves), size, branches, leaves, lost)
 
 
 def _load(disks: Sequence[Disk], cid: CID) -> bytes | None:
@@ -159,7 +159,7 @@ def _load(disks: Sequence[Disk], cid: CID) -> bytes | None:
         return None
 
 
-def catalog(data_dir: Path) -> dict[tuple[CID, str], Record]:
+def catalog(data_dir: Path) -> dict[tuple[CID, str], CatalogRecord]:
     """Return a stopped node's catalog records by CID and name, including tombstones. Raises sqlite3.Error."""
     with tempfile.TemporaryDirectory(prefix="p2pfs-truth-") as folder:
         # Use a copy, because opening the original would checkpoint its WAL and lock it.
@@ -170,7 +170,7 @@ def catalog(data_dir: Path) -> dict[tuple[CID, str], Record]:
             rows = db.execute("SELECT cid, name, replicas, stamp, origin, removed FROM pins").fetchall()
         finally:
             db.close()
-    records = [Record(CID.decode(cid), name, replicas, stamp, origin, bool(removed))
+    records = [CatalogRecord(CID.decode(cid), name, replicas, stamp, origin, bool(removed))
                for cid, name, replicas, stamp, origin, removed in rows]
     return {(record.cid, record.name): record for record in records}
 
@@ -201,16 +201,16 @@ def main() -> int:
     )
     parser.add_argument("data_dirs", type=Path, nargs="+", metavar="DATA_DIR")
     parser.add_argument("--root", action="append", default=[], metavar="CID", help="count the copies of its blocks")
-    wanted = parser.parse_args()
-    truth = Truth()
-    disks = [truth.disk(path, str(path)) for path in wanted.data_dirs]
+    args = parser.parse_args()
+    census = DiskCensus()
+    disks = [census.disk(path, str(path)) for path in args.data_dirs]
     for disk in disks:
         print(f"{disk.name}: {len(disk.blocks)} blocks, {len(disk.bad)} bad, {len(disk.foreign)} foreign, "
               f"{len(disk.leftovers)} left over, {disk.quarantined} in quarantine")
         for path in disk.bad + disk.foreign:
             print(f"  {path}")
     is_lost = False
-    for text in wanted.root:
+    for text in args.root:
         root = count_root(disks, CID.parse(text))
         is_lost |= bool(root.lost)
         print(f"{root.cid}: {root.blocks} blocks, {root.bytes} bytes, fewest copies {root.fewest}, "

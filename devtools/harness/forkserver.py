@@ -32,20 +32,20 @@ PACKAGES = {
 """For each command, the module with its `main`, followed by the packages that it eventually imports."""
 MAX_BYTES = 128 * 1024
 PR_SET_CHILD_SUBREAPER = 36
-EARLY = ("PYTHON", "GEVENT", "LC_", "LANG", "LD_")
+LOAD_TIME_VARS = ("PYTHON", "GEVENT", "LC_", "LANG", "LD_")
 """Prefixes of the environment variables that the interpreter or a library reads at load time."""
 
 
-def is_enough(environment: Mapping[str, str]) -> bool:
+def can_fork(environment: Mapping[str, str]) -> bool:
     """Return whether this environment has the same load-time variables as the fork server."""
-    return _early(environment) == _AT_START
+    return _load_time_vars(environment) == _AT_START
 
 
-def _early(environment: Mapping[str, str]) -> dict[str, str]:
-    return {name: value for name, value in environment.items() if name.startswith(EARLY)}
+def _load_time_vars(environment: Mapping[str, str]) -> dict[str, str]:
+    return {name: value for name, value in environment.items() if name.startswith(LOAD_TIME_VARS)}
 
 
-_AT_START = _early(os.environ)
+_AT_START = _load_time_vars(os.environ)
 
 
 class Process:
@@ -54,11 +54,11 @@ class Process:
     def __init__(self, pid: int) -> None:
         self.pid = pid
         self.returncode: int | None = None
-        self._guard = threading.Lock()
+        self._lock = threading.Lock()
 
     def poll(self) -> int | None:
         """The exit code, or None while it runs."""
-        with self._guard:
+        with self._lock:
             if self.returncode is None:
                 pid, status = waitpid(self.pid, os.WNOHANG)
                 self.returncode = os.waitstatus_to_exitcode(status) if pid else None
@@ -68,11 +68,11 @@ class Process:
         """Wait for the process and return its exit code. Raises subprocess.TimeoutExpired."""
         if (code := self.poll()) is not None:
             return code
-        over = os.pidfd_open(self.pid)
+        pidfd = os.pidfd_open(self.pid)
         try:
-            select.select([over], [], [], timeout)
+            select.select([pidfd], [], [], timeout)
         finally:
-            os.close(over)
+            os.close(pidfd)
         if (code := self.poll()) is None:
             raise subprocess.TimeoutExpired(str(self.pid), timeout or 0)
         return code
@@ -84,36 +84,36 @@ class Process:
 
 
 def popen(
-    command: str, *words: str, env: Mapping[str, str], cwd: str | Path = ".",
+    command: str, *argv: str, env: Mapping[str, str], cwd: str | Path = ".",
     stdin: IO[Any], stdout: IO[Any], stderr: IO[Any],
 ) -> Process:
     """Start a command."""
-    server, guard = _server(command)
-    request = {"words": words, "env": dict(env), "cwd": os.path.abspath(cwd)}
-    with guard:
+    server, lock = _server(command)
+    request = {"words": argv, "env": dict(env), "cwd": os.path.abspath(cwd)}
+    with lock:
         files = [stdin.fileno(), stdout.fileno(), stderr.fileno()]
         socket.send_fds(server, [json.dumps(request).encode("ascii")], files)
         return Process(int(server.recv(MAX_BYTES)))
 
 
 def run(
-    command: str, *words: str, env: Mapping[str, str], cwd: str | Path = ".",
+    command: str, *argv: str, env: Mapping[str, str], cwd: str | Path = ".",
     input: bytes = b"", stdin: IO[Any] | None = None, timeout: float | None = None,
 ) -> subprocess.CompletedProcess[bytes]:
     """Run a command to completion. On a timeout, kill it and raise subprocess.TimeoutExpired."""
-    with _nameless(input) as given, _nameless() as out, _nameless() as err:
-        process = popen(command, *words, env=env, cwd=cwd, stdin=stdin or given, stdout=out, stderr=err)
+    with _memfd(input) as given, _memfd() as out, _memfd() as err:
+        process = popen(command, *argv, env=env, cwd=cwd, stdin=stdin or given, stdout=out, stderr=err)
         try:
             process.wait(timeout)
         except BaseException:
             process.send_signal(9)
             process.wait()
             raise
-        return subprocess.CompletedProcess([command, *words], process.wait(), _content(out), _content(err))
+        return subprocess.CompletedProcess([command, *argv], process.wait(), _content(out), _content(err))
 
 
 @contextlib.contextmanager
-def _nameless(content: bytes = b"") -> Iterator[IO[bytes]]:
+def _memfd(content: bytes = b"") -> Iterator[IO[bytes]]:
     with open(os.memfd_create("standard"), "w+b", buffering=0) as file:
         file.write(content)
         file.seek(0)

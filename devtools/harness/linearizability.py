@@ -44,12 +44,12 @@ def is_linear(history: Iterable[Operation]) -> bool:
         if operation.kind != "read" or operation.returned < math.inf:
             keys[operation.key].append(operation)
     return all(
-        _has_order([one for one in operations if _is_seen(one, operations)]) or _has_order(operations)
+        _has_order([one for one in operations if _is_observed(one, operations)]) or _has_order(operations)
         for operations in (sorted(operations, key=lambda one: one.called) for operations in keys.values())
     )
 
 
-def _is_seen(one: Operation, operations: list[Operation]) -> bool:
+def _is_observed(one: Operation, operations: list[Operation]) -> bool:
     """Return whether it completed or its value was observed. Other operations are rarely needed and slow the search."""
     return one.returned < math.inf or any(
         one.value == (other.result if other.kind == "read" else other.expected)
@@ -59,12 +59,12 @@ def _is_seen(one: Operation, operations: list[Operation]) -> bool:
 
 def _has_order(operations: list[Operation]) -> bool:
     """Search depth-first. A state is the bitset of applied operations and the value, and is visited only once."""
-    must = sum(1 << index for index, one in enumerate(operations) if one.returned < math.inf)
+    required = sum(1 << index for index, one in enumerate(operations) if one.returned < math.inf)
     tried: set[tuple[int, Value]] = set()
     stack: list[tuple[int, Value, int]] = [(0, None, 0)]
     while stack:
         done, state, first = stack.pop()
-        if done & must == must:
+        if done & required == required:
             return True
         while done >> first & 1:
             first += 1

@@ -9,10 +9,10 @@ from collections.abc import Iterator
 
 from devtools.harness.lifecycle import Started
 from devtools.harness.processes import run
-from devtools.harness.slow_link import detour
+from devtools.harness.slow_link import slow_link
 
 SUBNET = "10.77.0.0/24"
-NOWHERE = "02:00:00:00:00:01"
+BLACKHOLE_MAC = "02:00:00:00:00:01"
 """An unused MAC address. Packets sent to it are dropped silently, as by a firewall."""
 
 
@@ -60,7 +60,7 @@ class Network(Started):
     def cut(self, sender: int, receiver: int) -> Iterator[None]:
         """Drop packets from `sender` to `receiver` during the block. The other direction keeps working."""
         neighbour = (self.ip(receiver), "dev", "eth0")
-        run("ip", "-n", self.names[sender], "neigh", "replace", *neighbour, "lladdr", NOWHERE, "nud", "permanent")
+        run("ip", "-n", self.names[sender], "neigh", "replace", *neighbour, "lladdr", BLACKHOLE_MAC, "nud", "permanent")
         try:
             yield
         finally:
@@ -68,7 +68,7 @@ class Network(Started):
 
     def slow(self, sender: int, delay_s: float, loss: float = 0.0) -> contextlib.AbstractContextManager[None]:
         """Delay the packets that `sender` sends during the block, and drop the fraction `loss` of them."""
-        return detour(self.names[sender], SUBNET, delay_s, loss)
+        return slow_link(self.names[sender], SUBNET, delay_s, loss)
 
 
 def _try(*command: str) -> None:

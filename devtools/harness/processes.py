@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import IO, NamedTuple
 
 MIB = 1024 * 1024
-LOOK_MS = 10
+POLL_MS = 10
 """The interval for sampling a command's memory. The peak misses only growth after the last sample."""
 
 
@@ -35,20 +35,20 @@ def run(*command: str) -> None:
         raise RuntimeError(f"{' '.join(command)}: {done.stderr.strip()}")
 
 
-def family(pid: int) -> list[int]:
+def process_tree(pid: int) -> list[int]:
     """Return the PIDs of a process and its running descendants."""
-    found = [pid]
-    for each in found:
+    pids = [pid]
+    for each in pids:
         with contextlib.suppress(FileNotFoundError, ProcessLookupError):
             for task in Path(f"/proc/{each}/task").iterdir():
-                found.extend(int(child) for child in (task / "children").read_text().split())
-    return found
+                pids.extend(int(child) for child in (task / "children").read_text().split())
+    return pids
 
 
 def cpu_s(pids: Iterable[int]) -> float:
     """Return the CPU seconds used so far by these processes and their descendants, including reaped ones."""
     ticks = 0
-    for pid in [member for head in pids for member in family(head)]:
+    for pid in [member for head in pids for member in process_tree(head)]:
         with contextlib.suppress(FileNotFoundError, ProcessLookupError):
             fields = Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split()
             ticks += sum(int(field) for field in fields[11:15])
@@ -57,12 +57,12 @@ def cpu_s(pids: Iterable[int]) -> float:
 
 def peak_mib(pid: int) -> float:
     """Return the sum of the peak resident memory of a process and its descendants since `reset_peak`."""
-    return sum(_high_water(each) for each in family(pid)) / 1024
+    return sum(_high_water(each) for each in process_tree(pid)) / 1024
 
 
 def reset_peak(pid: int) -> None:
     """Reset the peaks that `peak_mib` reports, through clear_refs (see proc(5))."""
-    for each in family(pid):
+    for each in process_tree(pid):
         with contextlib.suppress(FileNotFoundError, ProcessLookupError):
             Path(f"/proc/{each}/clear_refs").write_text("5")
 
@@ -70,8 +70,8 @@ def reset_peak(pid: int) -> None:
 def _high_water(pid: int) -> int:
     """Return VmHWM in KiB, or 0 if the process has exited."""
     with contextlib.suppress(FileNotFoundError, ProcessLookupError):
-        found = re.search(r"VmHWM:\s*(\d+)", Path(f"/proc/{pid}/status").read_text())
-        return int(found[1]) if found else 0
+        match = re.search(r"VmHWM:\s*(\d+)", Path(f"/proc/{pid}/status").read_text())
+        return int(match[1]) if match else 0
     return 0
 
 
@@ -111,12 +111,12 @@ def measure_call(work: Callable[[], object], daemons: Iterable[int]) -> Cost:
 def _watch(pid: int) -> int:
     """Wait for a child to exit, without reaping it, and return its peak memory in KiB."""
     peak = 0
-    over = os.pidfd_open(pid)
+    pidfd = os.pidfd_open(pid)
     try:
         poll = select.poll()
-        poll.register(over, select.POLLIN)
-        while not poll.poll(LOOK_MS):
+        poll.register(pidfd, select.POLLIN)
+        while not poll.poll(POLL_MS):
             peak = max(peak, _high_water(pid))
     finally:
-        os.close(over)
+        os.close(pidfd)
     return peak

@@ -42,10 +42,12 @@ def serving(folder: Path) -> Iterator[tuple[Cluster, list[int]]]:
 def make_key(control: Path, access: str = ACCESS, role: str = "admin", bucket: str = "") -> None:
     """Create an access key, by default the one that `S3Client` signs with."""
     with NodeClient(str(control)) as client:
-        client._tell("KEYS", {"do": "new", "role": role, "access_key": access, "secret_key": SECRET, "bucket": bucket})
+        client._call_json(
+            "KEYS", {"do": "new", "role": role, "access_key": access, "secret_key": SECRET, "bucket": bucket}
+        )
 
 
-class Answer(NamedTuple):
+class S3Response(NamedTuple):
     """An HTTP response."""
 
     status: int
@@ -71,7 +73,7 @@ class S3Client:
         self._access = access
 
     def __call__(self, method: str, path: str, body: bytes = b"", query: Mapping[str, str] = {},
-                 headers: Mapping[str, str] = {}) -> Answer:
+                 headers: Mapping[str, str] = {}) -> S3Response:
         """Send a signed request. `path` is not yet percent-encoded."""
         port = next(self._ports)
         fields = self.sign(port, method, path, hashlib.sha256(body).hexdigest(), query, headers)
@@ -109,16 +111,16 @@ class S3Client:
         return key.hex()
 
 
-def send(port: int, method: str, target: str, body: bytes = b"", headers: Mapping[str, str] = {}) -> Answer:
+def send(port: int, method: str, target: str, body: bytes = b"", headers: Mapping[str, str] = {}) -> S3Response:
     """Send one request to a node, without signing or encoding it."""
     with contextlib.closing(http.client.HTTPConnection("127.0.0.1", port, timeout=30)) as connection:
         connection.request(method, target, body, dict(headers))
-        answer = connection.getresponse()
-        return Answer(answer.status, answer.headers, answer.read())
+        response = connection.getresponse()
+        return S3Response(response.status, response.headers, response.read())
 
 
 def post_form(port: int, target: str, fields: Mapping[str, str], content: bytes = b"content",
-              headers: Mapping[str, str] = {}) -> Answer:
+              headers: Mapping[str, str] = {}) -> S3Response:
     """Upload with a multipart form POST, as a browser does."""
     parts = [(name, value.encode(errors="surrogateescape")) for name, value in fields.items()] + [("file", content)]
     body = b"".join(

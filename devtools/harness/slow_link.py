@@ -29,11 +29,11 @@ IFF_TUN, IFF_NO_PI, IFF_VNET_HDR = 0x0001, 0x1000, 0x4000
 CSUM_AND_TSO = 0x01 | 0x02 | 0x04
 PACKET_BYTES = 10 + 65536
 """Includes the `virtio_net_hdr`, which is passed through unchanged."""
-TURN = 64
+READ_BATCH = 64
 """The maximum number of packets to read before forwarding those that are due."""
 DEVICE = "detour"
 TABLE = "100"
-SENT_HERE = ("iif", "lo", "lookup", TABLE)
+LOCAL_RULE = ("iif", "lo", "lookup", TABLE)
 """The routing rule. It does not match packets that the thread writes back, which arrive from `DEVICE`."""
 SETTINGS = {
     # Accept and forward packets whose source address is local.
@@ -42,7 +42,7 @@ SETTINGS = {
 
 
 @contextlib.contextmanager
-def detour(netns: str, subnet: str, delay_s: float, loss: float) -> Iterator[None]:
+def slow_link(netns: str, subnet: str, delay_s: float, loss: float) -> Iterator[None]:
     """Delay packets from the namespace to the subnet, and drop the fraction `loss` of them.
 
     On exit, packets in flight are delivered immediately. A namespace supports only one such delay at a time.
@@ -56,12 +56,12 @@ def detour(netns: str, subnet: str, delay_s: float, loss: float) -> Iterator[Non
             run("ip", "netns", "exec", netns, "sh", "-c", f"echo {value} >/proc/sys/net/ipv4/{name}")
         run("ip", "-n", netns, "link", "set", DEVICE, "up")
         run("ip", "-n", netns, "route", "add", subnet, "dev", DEVICE, "table", TABLE)
-        thread = threading.Thread(target=_carry, args=(device, stop, delay_s, loss), daemon=True)
+        thread = threading.Thread(target=_forward, args=(device, stop, delay_s, loss), daemon=True)
         thread.start()
         stack.callback(thread.join)
         stack.callback(os.close, stopped)
-        run("ip", "-n", netns, "rule", "add", *SENT_HERE)
-        stack.callback(run, "ip", "-n", netns, "rule", "del", *SENT_HERE)
+        run("ip", "-n", netns, "rule", "add", *LOCAL_RULE)
+        stack.callback(run, "ip", "-n", netns, "rule", "del", *LOCAL_RULE)
         yield
 
 
@@ -79,7 +79,7 @@ def _open_tun(netns: str) -> int:
     return device
 
 
-def _carry(device: int, stop: int, delay_s: float, loss: float) -> None:
+def _forward(device: int, stop: int, delay_s: float, loss: float) -> None:
     """Forward packets after the delay, until `stop` becomes readable."""
     waiting: collections.deque[tuple[float, bytes]] = collections.deque()
     ready: list[int] = []
@@ -98,5 +98,5 @@ def _carry(device: int, stop: int, delay_s: float, loss: float) -> None:
 def _packets(device: int) -> Iterator[bytes]:
     """Yield a batch of the packets queued in the device."""
     with contextlib.suppress(BlockingIOError):
-        for _ in range(TURN):
+        for _ in range(READ_BATCH):
             yield os.read(device, PACKET_BYTES)

@@ -16,12 +16,12 @@ from pathlib import Path
 from docopt import docopt
 
 from devtools.manual_test import operating, using
-from devtools.manual_test.machines import Machine, Street, make_image
+from devtools.manual_test.machines import Machine, ManualNetwork, make_image
 from devtools.manual_test.pages import Pages
 
 MACHINES = 4
 STEPS: tuple[Callable[..., None], ...] = (
-    operating.install, using.content, using.encryption, using.http, using.clients, using.buckets, operating.look,
+    operating.install, using.content, using.encryption, using.http, using.clients, using.buckets, operating.inspect,
     operating.read_a_disk, operating.change, operating.alert, operating.replace, operating.restore,
 )
 
@@ -30,13 +30,13 @@ def main() -> None:
     """Run all steps in order."""
     package, pages = Path(docopt(__doc__)["PACKAGE"]).resolve(), Pages()
     make_image()
-    with tempfile.TemporaryDirectory() as folder, Street(MACHINES) as street, contextlib.ExitStack() as stack:
+    with tempfile.TemporaryDirectory() as folder, ManualNetwork(MACHINES) as street, contextlib.ExitStack() as stack:
         machines = [stack.enter_context(Machine(Path(folder), street, number, package)) for number in range(MACHINES)]
         for step in STEPS:
             print(f"\n# {step.__doc__}")
             step(pages, *machines)
-    if pages.left():
-        sys.exit("\n".join(["no step types these:", *pages.left()]))
+    if pages.unused():
+        sys.exit("\n".join(["no step types these:", *pages.unused()]))
     print("\nEvery command worked.")
 
 

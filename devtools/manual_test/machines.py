@@ -12,7 +12,7 @@ from pathlib import Path
 from devtools.harness.cluster import ROOT, wait_until
 from devtools.harness.lifecycle import Started
 from devtools.harness.network import Network
-from devtools.harness.processes import family
+from devtools.harness.processes import process_tree
 
 IMAGE = ROOT / ".debian-manual"
 DEBIAN = ("systemd-sysv,dbus,libpam-systemd,dbus-user-session,iproute2,python3-venv,python3-dev,gcc,curl,jq,sqlite3,"
@@ -30,7 +30,7 @@ set -e -o pipefail
 COMMAND_S = 300
 
 
-class Street(Network):
+class ManualNetwork(Network):
     """A network with the addresses used in the manual."""
 
     @staticmethod
@@ -61,10 +61,10 @@ def make_image() -> None:
 class Machine(Started):
     """One container. Root's home directory holds a checkout and the Debian package."""
 
-    def __init__(self, folder: Path, street: Street, number: int, package: Path) -> None:
-        self.name, self.ip = f"node-{chr(ord('a') + number)}", street.ip(number)
+    def __init__(self, folder: Path, network: ManualNetwork, number: int, package: Path) -> None:
+        self.name, self.ip = f"node-{chr(ord('a') + number)}", network.ip(number)
         self.disk = folder / self.name
-        self._network, self._package = street.names[number], package
+        self._network, self._package = network.names[number], package
         self._booted: subprocess.Popen[bytes] | None = None
 
     def start(self) -> None:
@@ -106,15 +106,15 @@ class Machine(Started):
 
     def root(self, script: str) -> str:
         """Run a script as root and return its output. Raises RuntimeError if any command fails."""
-        return self._must("root", script)
+        return self._run_checked("root", script)
 
     def alice(self, script: str) -> str:
         """Like `root`, but as an ordinary user."""
-        return self._must("alice", script)
+        return self._run_checked("alice", script)
 
     def until(self, script: str, seconds: float = 90) -> None:
         """Run a script as root repeatedly until it succeeds."""
-        wait_until(lambda: self._type("root", f"({script}) || {{ sleep 1; false; }}").returncode == 0, seconds, script)
+        wait_until(lambda: self._run("root", f"({script}) || {{ sleep 1; false; }}").returncode == 0, seconds, script)
 
     def export(self, **variables: str) -> None:
         """Set environment variables for all later commands of alice."""
@@ -125,14 +125,14 @@ class Machine(Started):
         """Edit a line of the node's configuration."""
         self.root(rf"sed -i -E '/^\[{section}\]/,/^\[/ s|^(# ?)?{key} =.*|{key} = {value}|' /etc/p2pfs/node.ini")
 
-    def _must(self, user: str, script: str) -> str:
+    def _run_checked(self, user: str, script: str) -> str:
         print(f"{user}@{self.name}$ {script.splitlines()[0][:100]}", flush=True)
-        done = self._type(user, script)
+        done = self._run(user, script)
         if done.returncode:
             raise RuntimeError(f"{script}\n{done.stdout[-2000:]}{done.stderr[-2000:]}exit code {done.returncode}")
         return done.stdout.strip()
 
-    def _type(self, user: str, script: str) -> subprocess.CompletedProcess[str]:
+    def _run(self, user: str, script: str) -> subprocess.CompletedProcess[str]:
         return subprocess.run(
             ["nsenter", "--all", f"--target={self._init()}", "setpriv", f"--reuid={user}", f"--regid={user}",
              "--init-groups", "--reset-env", "bash", "-c", PROFILE + script],
@@ -140,6 +140,6 @@ class Machine(Started):
 
     def _init(self) -> int | None:
         """Return the PID of the container's init once it has children. Commands must never enter a host process."""
-        children = family(self._booted.pid)[1:] if self._booted else []
-        is_there = len(children) > 2 and Path(f"/proc/{children[0]}/root").samefile(self.disk)
-        return children[0] if is_there else None
+        children = process_tree(self._booted.pid)[1:] if self._booted else []
+        is_booted = len(children) > 2 and Path(f"/proc/{children[0]}/root").samefile(self.disk)
+        return children[0] if is_booted else None

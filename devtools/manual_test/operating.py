@@ -6,10 +6,10 @@ import re
 
 from devtools.manual_test.machines import Machine
 from devtools.manual_test.pages import Pages
-from devtools.manual_test.using import written
+from devtools.manual_test.using import write_command
 
 DATA_DIR = "/var/lib/p2pfs"
-IS_THERE = "p2pfs-cli cat movie.mkv | cmp - ~alice/movie.mkv"
+CHECK_MOVIE = "p2pfs-cli cat movie.mkv | cmp - ~alice/movie.mkv"
 
 
 def settle(*machines: Machine) -> None:
@@ -33,18 +33,18 @@ def install(page: Pages, a: Machine, b: Machine, c: Machine, d: Machine) -> None
     settle(a, b, c)
 
 
-def look(page: Pages, a: Machine, b: Machine, c: Machine, _: Machine) -> None:
+def inspect(page: Pages, a: Machine, b: Machine, c: Machine, _: Machine) -> None:
     """Raise the replica count, and run the commands that inspect and check a cluster."""
     for machine in (a, b, c):
         machine.configure("cluster", "replicas", "3")
         machine.root(page("systemctl reload p2pfs-node"))
-    for begin in ("raise NAME", "raise", "audit --wait", "scrub --wait", "gc --dry-run", "gc", "rm NAME",
+    for prefix in ("raise NAME", "raise", "audit --wait", "scrub --wait", "gc --dry-run", "gc", "rm NAME",
                   "restore NAME"):
-        a.root(page(f"p2pfs-cli {begin}", NAME="movie.mkv"))
+        a.root(page(f"p2pfs-cli {prefix}", NAME="movie.mkv"))
     settle(a, b, c)
-    for begin in ("p2pfs-cli status", "p2pfs-cli peers", "p2pfs-cli doctor", "p2pfs-node --help", "df -i",
+    for prefix in ("p2pfs-cli status", "p2pfs-cli peers", "p2pfs-cli doctor", "p2pfs-node --help", "df -i",
                   "journalctl -u", "p2pfs-node -c FILE --print"):
-        a.root(page(begin, FILE="/etc/p2pfs/node.ini"))
+        a.root(page(prefix, FILE="/etc/p2pfs/node.ini"))
     a.root(f"(sleep 3; echo q) | TERM=xterm script -qec '{page('p2pfs-cli top')}' /dev/null | grep node-b")
     a.root("PATH=/opt/p2pfs/bin:$PATH; cd /tmp\n" + page("python3 -c 'from p2pfs"))
 
@@ -60,8 +60,8 @@ def read_a_disk(page: Pages, a: Machine, *_: Machine) -> None:
     a.root(f"DIGEST={digest}; " + page("python3 -c 'import base64, sys\nprint").strip() + f" | grep {cid}")
     a.root(known + "set +e; said=$({ " + page('cd "$DATA_DIR') + "} 2>&1 | grep -v ': OK$'); echo $said; "
            "[[ $said = 'sha512sum: '*'lines found' ]]")  # only the warning that the page mentions
-    for begin in ('python3 - "$DATA', "sqlite3 ", "grep '\"name", "grep -rl"):
-        a.root(known + page(begin, NAME="main.c"))
+    for prefix in ('python3 - "$DATA', "sqlite3 ", "grep '\"name", "grep -rl"):
+        a.root(known + page(prefix, NAME="main.c"))
     a.root("cmp file ~alice/movie.mkv; systemctl start p2pfs-node")
 
 
@@ -70,7 +70,9 @@ def change(page: Pages, a: Machine, b: Machine, c: Machine, _: Machine) -> None:
     old, new = a.root("cat /etc/p2pfs/secret"), a.root(page("p2pfs-node --new-secret"))
     for lines in ([old, new], [new, old], [new]):
         for machine in (a, b, c):
-            machine.root(written("/etc/p2pfs/secret", "\n".join(lines)) + "; " + page("systemctl reload p2pfs-node"))
+            machine.root(
+                write_command("/etc/p2pfs/secret", "\n".join(lines)) + "; " + page("systemctl reload p2pfs-node")
+            )
             machine.until(f"test $({page('grep -c BEGIN', DATA_DIR=DATA_DIR)}) = {len(lines)}")
     settle(a, b, c)
     c.root(page("install -d") + "! systemctl is-active p2pfs-node")
@@ -83,7 +85,7 @@ def change(page: Pages, a: Machine, b: Machine, c: Machine, _: Machine) -> None:
     for machine in (c, b, a):
         machine.boot()
     settle(a, b, c)
-    a.root(IS_THERE)
+    a.root(CHECK_MOVIE)
 
 
 def alert(page: Pages, a: Machine, b: Machine, c: Machine, d: Machine) -> None:
@@ -92,19 +94,19 @@ def alert(page: Pages, a: Machine, b: Machine, c: Machine, d: Machine) -> None:
         machine.configure("gateway", "listen", f"{machine.ip}:4880")
         machine.root(page("systemctl reload p2pfs-node"))
     d.root(page("cp conf/prom"))
-    d.root(written("/etc/prometheus/prometheus.yml", page("rule_files")))
+    d.root(write_command("/etc/prometheus/prometheus.yml", page("rule_files")))
     d.root(page("promtool check config") + "; systemctl start prometheus")
-    ask = "curl 127.0.0.1:9090/api/v1/query --data-urlencode 'query={}' | jq -e '.data.result | length == {}'"
-    d.until(ask.format("up == 1", 3))
+    query = "curl 127.0.0.1:9090/api/v1/query --data-urlencode 'query={}' | jq -e '.data.result | length == {}'"
+    d.until(query.format("up == 1", 3))
     c.root("systemctl stop p2pfs-node")
-    d.until(ask.format('ALERTS{alertname="P2pfsNodeDown", alertstate="firing"}', 1), 600)
+    d.until(query.format('ALERTS{alertname="P2pfsNodeDown", alertstate="firing"}', 1), 600)
     c.root("systemctl start p2pfs-node")
     settle(a, b, c)
 
 
 def replace(page: Pages, a: Machine, b: Machine, c: Machine, d: Machine) -> None:
     """Join the fourth machine over ssh. Then drain one node, forget a dead one and revoke a stolen one."""
-    d.root(written(".ssh/authorized_keys", a.root("ssh-keygen -q -N '' -f ~/.ssh/id_rsa; cat .ssh/id_rsa.pub")))
+    d.root(write_command(".ssh/authorized_keys", a.root("ssh-keygen -q -N '' -f ~/.ssh/id_rsa; cat .ssh/id_rsa.pub")))
     a.root(f"ssh-keyscan {d.ip} > .ssh/known_hosts; " + page("p2pfs-cli invite --once |", HOST=d.ip))
     d.root("systemctl enable --now p2pfs-node")
     settle(a, b, c, d)
@@ -117,7 +119,7 @@ def replace(page: Pages, a: Machine, b: Machine, c: Machine, d: Machine) -> None
     a.until("p2pfs-cli peers | grep dead")
     a.root(page("p2pfs-cli forget NAME", NAME=c.name))
     a.root(page("p2pfs-cli forget --revoke NAME", NAME=d.name))
-    a.root(IS_THERE)
+    a.root(CHECK_MOVIE)
 
 
 def restore(page: Pages, a: Machine, *_: Machine) -> None:
@@ -127,5 +129,5 @@ def restore(page: Pages, a: Machine, *_: Machine) -> None:
     a.root(f"systemctl stop p2pfs-node; find {DATA_DIR} /etc/p2pfs -mindepth 1 -delete")
     a.root(page("p2pfs-node init -c"))
     cid = a.root("p2pfs-cli id ~alice/movie.mkv").split()[0]
-    a.root(f"cd backup; {page('p2pfs-cli import --name', NAME='movie.mkv', CID=cid)}; {IS_THERE}")
+    a.root(f"cd backup; {page('p2pfs-cli import --name', NAME='movie.mkv', CID=cid)}; {CHECK_MOVIE}")
     a.root("cd backup\n" + page("set -e\ntac") + f"{names} | diff - names")

@@ -20,7 +20,7 @@ class Pages:
     def __init__(self) -> None:
         self._code: set[str] = set()
         self._commands: set[str] = set()
-        self._taken: list[str] = []
+        self._used: list[str] = []
         for name in PAGES:
             text = (ROOT / "docs" / f"{name}.md").read_text()
             spans = {span.replace("\n", " ").replace("\\|", "|") for span in FENCE.sub("", text).split("`")[1::2]}
@@ -28,16 +28,16 @@ class Pages:
             self._commands |= {code for language, code in FENCE.findall(text) if language == "sh"}
             self._commands |= set(filter(COMMAND.match, spans))
 
-    def __call__(self, begin: str, /, **blanks: str) -> str:
-        """Return the snippet that equals or starts with `begin`, with placeholders filled in. Raises LookupError."""
-        found = [begin] if begin in self._code else [code for code in self._code if code.startswith(begin)]
-        if len(found) != 1:
-            raise LookupError(f"{len(found)} pieces of code begin with {begin!r}: {found}")
-        self._taken.append(code := found[0])
-        for word, value in blanks.items():
+    def __call__(self, prefix: str, /, **placeholders: str) -> str:
+        """Return the snippet that equals or starts with `prefix`, with placeholders filled in. Raises LookupError."""
+        matches = [prefix] if prefix in self._code else [code for code in self._code if code.startswith(prefix)]
+        if len(matches) != 1:
+            raise LookupError(f"{len(matches)} pieces of code begin with {prefix!r}: {matches}")
+        self._used.append(code := matches[0])
+        for word, value in placeholders.items():
             code = value.join(re.split(rf"(?<!\w){re.escape(word)}(?!\w)", code))
         return code
 
-    def left(self) -> list[str]:
+    def unused(self) -> list[str]:
         """Return the commands that were never looked up, on their own or as part of a snippet."""
-        return sorted(command for command in self._commands if not any(command in code for code in self._taken))
+        return sorted(command for command in self._commands if not any(command in code for code in self._used))

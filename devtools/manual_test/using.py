@@ -15,7 +15,7 @@ done
 echo hello > photos/a.txt"""
 
 
-def written(path: str, text: str) -> str:
+def write_command(path: str, text: str) -> str:
     """Return a shell command that writes `text` to `path`."""
     return f"mkdir -p $(dirname {path}); printf %s {shlex.quote(text)} > {path}"
 
@@ -25,13 +25,13 @@ def content(page: Pages, a: Machine, *_: Machine) -> None:
     a.alice(FILES)
     a.alice(f"truncate -s 64G backup.img; {page('p2pfs-cli store --no-sha256')}; rm backup.img")
     a.alice("p2pfs-cli store --name=logs/a build.log")
-    for begin in ("store --name=photos", "store --keep", "store --expires", "store --encrypt ~", "get photos /tmp/",
+    for prefix in ("store --name=photos", "store --keep", "store --expires", "store --encrypt ~", "get photos /tmp/",
                   "get --update", "get photos ~", "cat backup", "ls", "ls --versions", "stat photos", "explain photos",
                   "rm photos", "ls --removed", "restore photos", "rm 'logs", "ls --removed '", "restore 'logs",
                   "rm --keep-last", "rm --older-than", "df", "id movie", "export photos", "import photos", "help VERB"):
-        a.alice(page(f"p2pfs-cli {begin}", VERB="store"))
-    for begin in ("ls 'photo", "ls photos/"):
-        a.alice(f"p2pfs-cli {page(begin)} | grep .")
+        a.alice(page(f"p2pfs-cli {prefix}", VERB="store"))
+    for prefix in ("ls 'photo", "ls photos/"):
+        a.alice(f"p2pfs-cli {page(prefix)} | grep .")
     a.alice("diff -r photos /tmp/photos")
     a.alice(page("tar c src"))
     a.alice(page("printf '%s\\n' '.cache"))
@@ -68,46 +68,48 @@ def http(page: Pages, a: Machine, *_: Machine) -> None:
 
 def clients(page: Pages, a: Machine, b: Machine, *_: Machine) -> None:
     """SECURITY: grant a client access, use it and revoke it."""
-    grant, there = page("p2pfs-cli grant").splitlines()
+    grant, remote_command = page("p2pfs-cli grant").splitlines()
     granted = b.alice(grant).split()[-1]
-    b.alice(there)
-    b.alice(written(".config/p2pfs/client.ini", page("[client]\n")) + "; cp -a alice .config/p2pfs/work")
+    b.alice(remote_command)
+    b.alice(write_command(".config/p2pfs/client.ini", page("[client]\n")) + "; cp -a alice .config/p2pfs/work")
     b.alice(page("p2pfs-cli --cluster=work ls"))
     a.root(page("p2pfs-cli forget --revoke ID", ID=granted))
-    b.alice(f"! {there}")
+    b.alice(f"! {remote_command}")
     b.alice("rm -r .config; mkdir authority; cd authority\n" + page("umask 077"))
 
 
 def buckets(page: Pages, a: Machine, _b: Machine, _c: Machine, d: Machine) -> None:
     """S3: run a standalone server, migrate from it to the cluster, and use the cluster's buckets."""
     d.alice(FILES)
-    alone = d.alice(f"(export P2PFS_S3_LISTEN=0.0.0.0:4881; exec {page('p2pfs-node s3 --data')}) &> said & echo $!")
+    server_pid = d.alice(
+        f"(export P2PFS_S3_LISTEN=0.0.0.0:4881; exec {page('p2pfs-node s3 --data')}) &> said & echo $!"
+    )
     d.until("grep AWS_SECRET ~alice/said")
     key, secret = (d.alice(f"grep -oP '{name}=\\K\\S+' said") for name in ("KEY_ID", "SECRET_ACCESS_KEY"))
     d.alice(page("export AWS_").replace("…", key, 1).replace("…", secret) + "cmp a.jpg b.jpg")
 
-    said = a.alice(page("p2pfs-cli s3 key new  ") + "export -p | grep AWS_ >> .variables")
-    spare = said.partition("KEY_ID=")[2].split()[0]
+    output = a.alice(page("p2pfs-cli s3 key new  ") + "export -p | grep AWS_ >> .variables")
+    spare = output.partition("KEY_ID=")[2].split()[0]
     a.root(f"echo {d.ip} old >> /etc/hosts")
-    script = written("docs/migrate.py", (ROOT / "docs" / "migrate.py").read_text())
+    script = write_command("docs/migrate.py", (ROOT / "docs" / "migrate.py").read_text())
     migration = page("export SOURCE_", KEY=key, SECRET=secret) + page("python3 docs/migrate.py copy --delete")
     a.alice(f"{script}\n{migration.replace('old:9000', 'old:4881')}")
-    d.alice(f"kill {alone}")
+    d.alice(f"kill {server_pid}")
     a.alice("aws s3 cp a.jpg s3://photos/public/")
-    for begin in ("put-bucket-versioning", "put-bucket-policy", "create-bucket", "put-bucket-cors"):
-        a.alice(page(f"aws s3api {begin}"))
+    for prefix in ("put-bucket-versioning", "put-bucket-policy", "create-bucket", "put-bucket-cors"):
+        a.alice(page(f"aws s3api {prefix}"))
     a.alice(page("aws s3 cp --acl") + " a.jpg s3://photos/open.jpg; curl http://127.0.0.1:4881/photos/open.jpg")
     a.alice(page("openssl rand"))
-    for begin in ("s3 key rm", "s3 quota", "ls s3://", "ls s3://photos", "rm s3://", "store a.jpg", "snapshot backups",
+    for prefix in ("s3 key rm", "s3 quota", "ls s3://", "ls s3://photos", "rm s3://", "store a.jpg", "snapshot backups",
                   "snapshot photos"):
-        a.alice(page(f"p2pfs-cli {begin}", ACCESS_KEY=spare))
+        a.alice(page(f"p2pfs-cli {prefix}", ACCESS_KEY=spare))
     a.alice(f"mkdir got; cd got; {page('p2pfs-cli get photos/2024')}")
 
     a.alice(f"mv photos photos.old; ({page('mkdir -p ~/photos')}) &> mount.log &")
     a.until("su alice -c 'cmp ~/a.jpg ~/photos/public/a.jpg'")
     a.alice("fusermount3 -u photos")
-    a.alice(written(".config/p2pfs/s3.env", a.alice(page("p2pfs-cli s3 key new"))))
-    a.alice(written(".config/systemd/user/photos.service", page("[Unit]")))
+    a.alice(write_command(".config/p2pfs/s3.env", a.alice(page("p2pfs-cli s3 key new"))))
+    a.alice(write_command(".config/systemd/user/photos.service", page("[Unit]")))
     a.root("systemctl start user@$(id -u alice)")
     a.alice(page("systemctl --user") + "; cp db.dump photos/")
     a.until("p2pfs-cli cat s3://photos/db.dump | cmp - ~alice/db.dump")

@@ -15,11 +15,11 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 from devtools.scale import blocks, members, messages, objects, pins, real
-from devtools.scale.measure import Row
+from devtools.scale.measure import ScaleRow
 
 SIZES = (10, 1000, 10_000, 100_000, 1_000_000)
 MEMBERS = (3, 10, 30, 100, 300, 1000)
-ROWS: dict[str, tuple[tuple[int, ...], Callable[[Path, int], Iterator[Row]]]] = {
+ROWS: dict[str, tuple[tuple[int, ...], Callable[[Path, int], Iterator[ScaleRow]]]] = {
     "audit": (SIZES[2:], lambda folder, size: blocks.audit(folder, size, 1)),
     "audit3": (SIZES[2:4], lambda folder, size: blocks.audit(folder, size, 3)),
     "catalog": (SIZES, pins.catalog),
@@ -38,13 +38,13 @@ def main() -> int:
     parser.add_argument("--most", type=int, default=1_000_000, help="no larger sizes than this (1000000)")
     parser.add_argument("--least", type=int, default=1, help="no smaller ones (1)")
     parser.add_argument("rows", nargs="*", choices=[[], *ROWS], help=f"of {', '.join(ROWS)}; default all")
-    wanted = parser.parse_args()
+    args = parser.parse_args()
     folder = Path(tempfile.mkdtemp(prefix="p2pfs-scale-"))
     try:
         print(f"{'what':<52} {'size':>10} {'value':>12} unit")
-        for name in wanted.rows or ROWS:
+        for name in args.rows or ROWS:
             sizes, measure = ROWS[name]
-            for size in (size for size in sizes if wanted.least <= size <= wanted.most):
+            for size in (size for size in sizes if args.least <= size <= args.most):
                 for row in measure(folder / f"{name}-{size}", size):
                     print(row, flush=True)
     finally:

@@ -10,14 +10,14 @@ from pathlib import Path
 
 from devtools.harness.cluster import Cluster, Node
 from devtools.scale.layout import fill_blocks
-from devtools.scale.measure import MIB, Row, requests, seconds_of
+from devtools.scale.measure import MIB, ScaleRow, requests, seconds_of
 from p2pfs import Client
 
 SLOW_S = 3600
 STATUS_EACH_S = 0.05
 
 
-def audit(folder: Path, blocks: int, nodes: int) -> Iterator[Row]:
+def audit(folder: Path, blocks: int, nodes: int) -> Iterator[ScaleRow]:
     """Measure one node's audit pass. Every node holds all blocks and is responsible for its share."""
     folder.mkdir()
     try:
@@ -36,35 +36,37 @@ def audit(folder: Path, blocks: int, nodes: int) -> Iterator[Row]:
         shutil.rmtree(folder)
 
 
-def _one_pass(node: Node, blocks: int, nodes: int, laid_out_s: float, all_nodes: list[Node]) -> Iterator[Row]:
+def _one_pass(node: Node, blocks: int, nodes: int, laid_out_s: float, all_nodes: list[Node]) -> Iterator[ScaleRow]:
     others = [other for other in all_nodes if other is not node]
     memory, peak, cpu_s = node.memory(), node.memory("VmHWM"), node.cpu_s()
-    others_cpu_s, asked = sum(other.cpu_s() for other in others), requests(others)["HAVE"]
-    begin, times, is_over = time.monotonic(), [0.0], threading.Event()
+    others_cpu_s, haves_before = sum(other.cpu_s() for other in others), requests(others)["HAVE"]
+    begin, times, done = time.monotonic(), [0.0], threading.Event()
 
-    def ask() -> None:
+    def poll_status() -> None:
         with Client(str(node.control)) as client:
-            while not is_over.wait(STATUS_EACH_S):
+            while not done.wait(STATUS_EACH_S):
                 times.append(seconds_of(client.status))
 
-    asker = threading.Thread(target=ask)
-    asker.start()
+    poller = threading.Thread(target=poll_status)
+    poller.start()
     try:
         with Client(str(node.control)) as client:
-            found = client.audit(wait=True)
+            audited = client.audit(wait=True)
     finally:
-        is_over.set()
-        asker.join()
+        done.set()
+        poller.join()
     seconds = time.monotonic() - begin
-    if found.blocks < blocks or found.missing_blocks:
-        raise RuntimeError(f"the audit saw other blocks than there are: {found}")
+    if audited.blocks < blocks or audited.missing_blocks:
+        raise RuntimeError(f"the audit saw other blocks than there are: {audited}")
     where = f"{nodes} node{'s' * (nodes > 1)}"
-    yield Row(f"audit, {where}: CPU of its node", blocks, node.cpu_s() - cpu_s, "s", f"laid out in {laid_out_s:.0f} s")
-    yield Row(f"audit, {where}: wall", blocks, seconds, "s", "with its rests")
-    yield Row(f"audit, {where}: memory more, after", blocks, (node.memory() - memory) / MIB, "MiB",
+    yield ScaleRow(
+        f"audit, {where}: CPU of its node", blocks, node.cpu_s() - cpu_s, "s", f"laid out in {laid_out_s:.0f} s"
+    )
+    yield ScaleRow(f"audit, {where}: wall", blocks, seconds, "s", "with its rests")
+    yield ScaleRow(f"audit, {where}: memory more, after", blocks, (node.memory() - memory) / MIB, "MiB",
               f"peak {node.memory('VmHWM') / MIB:.0f}, at the start {peak / MIB:.0f}")
-    yield Row(f"audit, {where}: slowest status meanwhile", blocks, 1000 * max(times), "ms", f"of {len(times)}")
+    yield ScaleRow(f"audit, {where}: slowest status meanwhile", blocks, 1000 * max(times), "ms", f"of {len(times)}")
     if others:
         more = sum(other.cpu_s() for other in others) - others_cpu_s
-        yield Row(f"audit, {where}: CPU of the others", blocks, more, "s", "they answer HAVE")
-        yield Row(f"audit, {where}: HAVE", blocks, requests(others)["HAVE"] - asked, "requests")
+        yield ScaleRow(f"audit, {where}: CPU of the others", blocks, more, "s", "they answer HAVE")
+        yield ScaleRow(f"audit, {where}: HAVE", blocks, requests(others)["HAVE"] - haves_before, "requests")

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from devtools.bench.s3 import key_of
-from p2pfs.core.ipld.balanced import BalancedLayout, Link
+from p2pfs.core.ipld.balanced import BalancedLayout, DagLink
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.multihash import SHA2_256, digest_of, multihash
 from p2pfs.core.ipld.profile import profile
@@ -18,7 +18,7 @@ from p2pfs.core.raft.log import LogEntry
 from p2pfs.gateway.s3.rows import OBJECT, Object
 from p2pfs.store.layout import SHARD_FOLDERS
 from p2pfs.store.meta.catalog import Catalog
-from p2pfs.store.meta.raft_log import RaftStorage, command
+from p2pfs.store.meta.raft_log import RaftStorage, encode_command
 
 LEAF_BYTES = 32
 CACHE_KIB = 1024 * 1024
@@ -46,7 +46,7 @@ def file_of(blocks: int) -> tuple[CID, Iterator[tuple[CID, bytes]]]:
     leaves = [os.urandom(LEAF_BYTES) for _ in range(blocks)]
     names = [CID(RAW, multihash(chosen.hash_code, data)) for data in leaves]
     branches = [branch for name, data in zip(names, leaves, strict=True)
-                for branch in layout.add(Link(name, len(data), len(data)))]
+                for branch in layout.add(DagLink(name, len(data), len(data)))]
     root, rest = layout.finish()
     written = [(branch.cid, branch.data) for branch in [*branches, *rest]]
     return root.cid, iter([*zip(names, leaves, strict=True), *written])
@@ -61,12 +61,12 @@ def fill_blocks(data_dirs: list[Path], blocks: int, replicas: int) -> None:
         for data_dir in data_dirs:
             write_block(data_dir, cid, data)
     for data_dir in data_dirs:
-        with_pins(data_dir, [Pin(root, "many", blocks * LEAF_BYTES, None, replicas, blocks, *_times(0), "bench")])
+        add_pins(data_dir, [Pin(root, "many", blocks * LEAF_BYTES, None, replicas, blocks, *_times(0), "bench")])
 
 
 def fill_pins(data_dir: Path, pins: int) -> None:
     """Add `pins` pins of small files."""
-    with_pins(data_dir, some_pins(pins, small_files(data_dir, min(ROOTS, pins))))
+    add_pins(data_dir, make_pins(pins, small_files(data_dir, min(ROOTS, pins))))
 
 
 def small_files(data_dir: Path, count: int) -> list[CID]:
@@ -85,15 +85,15 @@ def fill_objects(data_dir: Path, bucket: str, objects: int) -> None:
     roots = small_files(data_dir, min(ROOTS, objects))
     values = [Object("", 0, 1, 1, str(root), LEAF_BYTES, 1, etag="0" * 32).value() for root in roots]
     ledger = RaftStorage(data_dir / "ledger.sqlite")
-    level = ledger.level
+    applied = ledger.applied
     for first in range(0, objects, 1000):
-        level = level._replace(seq=level.seq + 1)
+        applied = applied._replace(seq=applied.seq + 1)
         rows = (Row(RowKey(OBJECT, bucket, key_of(it)), 0, values[it % ROOTS]) for it in range(first, first + 1000))
-        ledger.apply([LogEntry(level.seq, level.term, command(rows))], level)
+        ledger.apply([LogEntry(applied.seq, applied.term, encode_command(rows))], applied)
     ledger.close()
 
 
-def some_pins(count: int, roots: list[CID], first: int = 0) -> Iterator[Pin]:
+def make_pins(count: int, roots: list[CID], first: int = 0) -> Iterator[Pin]:
     """Yield pins of these roots, named like the files of a directory tree."""
     for number in range(first, first + count):
         root = roots[number % len(roots)]
@@ -101,7 +101,7 @@ def some_pins(count: int, roots: list[CID], first: int = 0) -> Iterator[Pin]:
         yield Pin(root, name, LEAF_BYTES, digest_of(root.multihash).hex(), 1, 1, *_times(number), "o" * 52)
 
 
-def with_pins(data_dir: Path, pins: Iterator[Pin] | list[Pin]) -> None:
+def add_pins(data_dir: Path, pins: Iterator[Pin] | list[Pin]) -> None:
     """Add pins to the catalog of a stopped node."""
     catalog = Catalog(data_dir / "catalog.sqlite")
     catalog._db.execute("PRAGMA synchronous = OFF")

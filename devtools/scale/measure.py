@@ -18,7 +18,7 @@ MIB = 1024 * 1024
 _REQUESTS = re.compile(r'^p2pfs_requests_total\{.*verb="(\w+)".*\} (\S+)$', re.MULTILINE)
 
 
-class Row(NamedTuple):
+class ScaleRow(NamedTuple):
     """One measurement at one size."""
 
     what: str
@@ -61,9 +61,9 @@ def seconds_of(call: Callable[[], object]) -> float:
 
 def requests(nodes: Iterable[Node]) -> Counter[str]:
     """Return the number of requests that these nodes have served, by verb."""
-    found: Counter[str] = Counter()
+    counts: Counter[str] = Counter()
     for node in nodes:
         with Client(str(node.control)) as client:
             for verb, count in _REQUESTS.findall(client.metrics()):
-                found[verb] += int(float(count))
-    return found
+                counts[verb] += int(float(count))
+    return counts

@@ -9,14 +9,14 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from devtools.harness.cluster import Cluster
-from devtools.scale.measure import MIB, Row, requests
+from devtools.scale.measure import MIB, ScaleRow, requests
 from p2pfs import Client
 
 FILE_BYTES = 128 * MIB
 VERBS = ("HAVE", "PUT", "GET", "PIN")
 
 
-def per_block(folder: Path, nodes: int) -> Iterator[Row]:
+def per_block(folder: Path, nodes: int) -> Iterator[ScaleRow]:
     """Store a file of 128 leaves with 2 replicas, get it from the last node, and audit all nodes."""
     folder.mkdir()
     try:
@@ -40,7 +40,7 @@ def per_block(folder: Path, nodes: int) -> Iterator[Row]:
         shutil.rmtree(folder)
 
 
-def _row(what: str, nodes: int, blocks: int, verbs: Counter[str]) -> Row:
+def _row(what: str, nodes: int, blocks: int, verbs: Counter[str]) -> ScaleRow:
     found = ", ".join(f"{verb} {verbs[verb]}" for verb in VERBS if verbs[verb])
-    return Row(f"requests: {what}", nodes, sum(verbs[verb] for verb in VERBS) / blocks, "a block",
+    return ScaleRow(f"requests: {what}", nodes, sum(verbs[verb] for verb in VERBS) / blocks, "a block",
                f"{blocks} blocks, 2 copies: {found or 'none'}")

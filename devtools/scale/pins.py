@@ -10,12 +10,12 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from devtools.harness.cluster import Cluster, Node
-from devtools.scale.layout import ROOTS, fill_pins, some_pins
-from devtools.scale.measure import MIB, Row, Span, seconds_of
+from devtools.scale.layout import ROOTS, fill_pins, make_pins
+from devtools.scale.measure import MIB, ScaleRow, Span, seconds_of
 from p2pfs import Client
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
-from p2pfs.core.meta.pins import BUCKETS, Pin, split_digests
+from p2pfs.core.meta.pins import PARTITIONS, Pin, split_digests
 from p2pfs.core.protocol import wire
 from p2pfs.store.meta.catalog import Catalog
 
@@ -23,72 +23,73 @@ STORES = 100
 DIFFERENCES = (1, 100, 1000)
 
 
-def catalog(folder: Path, pins: int) -> Iterator[Row]:
+def catalog(folder: Path, pins: int) -> Iterator[ScaleRow]:
     """Measure direct calls to the catalog, as its thread makes them."""
     folder.mkdir()
     try:
-        kept = Catalog(folder / "catalog.sqlite")
-        kept.keep_journal(folder / "catalog.jsonl")
+        db = Catalog(folder / "catalog.sqlite")
+        db.attach_journal(folder / "catalog.jsonl")
         roots = [CID(RAW, multihash(SHA2_256, b"%d" % number)) for number in range(min(ROOTS, pins))]
-        batch = max(250, pins // BUCKETS)  # as when a new node syncs from a peer
+        batch = max(250, pins // PARTITIONS)  # as when a new node syncs from a peer
         with Span() as span:
             for start in range(0, pins, batch):
-                kept.merge(some_pins(min(batch, pins - start), roots, start))
-        yield Row("catalog: a pin of many that come from a peer", pins, 1e6 * span.cpu_s / pins, "us CPU",
+                db.merge(make_pins(min(batch, pins - start), roots, start))
+        yield ScaleRow("catalog: a pin of many that come from a peer", pins, 1e6 * span.cpu_s / pins, "us CPU",
                   f"{batch:,} at a time")
         with Span() as span:
-            for pin in some_pins(100, roots, pins):
-                kept.merge([pin])
-        yield Row("catalog: a pin that comes alone", pins, 1e4 * span.cpu_s, "us CPU")
+            for pin in make_pins(100, roots, pins):
+                db.merge([pin])
+        yield ScaleRow("catalog: a pin that comes alone", pins, 1e4 * span.cpu_s, "us CPU")
         pages = 0
         with Span() as span:
             after: Pin | None = None
-            while page := kept.pins(after):
+            while page := db.pins(after):
                 after, pages = page[-1], pages + 1
-        yield Row("catalog: all pins, newest first", pins, span.cpu_s, "s CPU",
+        yield ScaleRow("catalog: all pins, newest first", pins, span.cpu_s, "s CPU",
                   f"{pages} pages, memory +{span.memory_bytes / MIB:.1f} MiB")
         with Span() as span:
             for _ in range(1000):
-                kept.digests()
-        yield Row("catalog: DIGESTS", pins, 1000 * span.cpu_s, "us CPU")
+                db.digests()
+        yield ScaleRow("catalog: DIGESTS", pins, 1000 * span.cpu_s, "us CPU")
         with Span() as span:
             for number in range(100):
-                kept.find_name(f"some/folder/of-files/file-{number:07}.bin")
-        yield Row("catalog: a pin by name", pins, 1e4 * span.cpu_s, "us CPU")
-        kept.tend_journal()
+                db.find_name(f"some/folder/of-files/file-{number:07}.bin")
+        yield ScaleRow("catalog: a pin by name", pins, 1e4 * span.cpu_s, "us CPU")
+        db.compact_journal()
         for differences in DIFFERENCES:
             if differences <= pins:
-                yield _comparison(kept, pins, differences)
+                yield _comparison(db, pins, differences)
         with Span() as span:
-            kept.close()
-            kept = Catalog(folder / "catalog.sqlite")
-            kept.keep_journal(folder / "catalog.jsonl")
-            kept.newest_stamp()
+            db.close()
+            db = Catalog(folder / "catalog.sqlite")
+            db.attach_journal(folder / "catalog.jsonl")
+            db.newest_stamp()
         size = (folder / "catalog.sqlite").stat().st_size
-        yield Row("catalog: closed and opened", pins, span.cpu_s, "s CPU", f"{size / MIB:.0f} MiB on disk")
-        kept.close()
+        yield ScaleRow("catalog: closed and opened", pins, span.cpu_s, "s CPU", f"{size / MIB:.0f} MiB on disk")
+        db.close()
     finally:
         shutil.rmtree(folder)
 
 
-def _comparison(kept: Catalog, pins: int, differences: int) -> Row:
+def _comparison(db: Catalog, pins: int, differences: int) -> ScaleRow:
     """Measure anti-entropy traffic and CPU at both ends when a peer lacks records spread over all partitions."""
     size = 0
     with Span() as span:
-        for number in range(min(differences, BUCKETS)):
-            ours = kept.bucket_digests(number)
-            theirs = set(list(ours)[max(1, differences // BUCKETS):])  # what the peer would read from its own catalog
+        for number in range(min(differences, PARTITIONS)):
+            ours = db.bucket_digests(number)
+            # what the peer would read from its own catalog
+            theirs = set(list(ours)[max(1, differences // PARTITIONS):])
             body = b"".join(theirs)
-            records, _ = kept.differences(number, split_digests(body))
-            answer = wire.dump_json([record.to_wire() for record in records])
-            size += len(body) + len(answer)
-            for row in wire.parse_json(answer, list):
+            records, _ = db.differences(number, split_digests(body))
+            response = wire.dump_json([record.to_wire() for record in records])
+            size += len(body) + len(response)
+            for row in wire.parse_json(response, list):
                 Pin.from_wire(row)
-    return Row(f"catalog: comparison, {differences:,} records lacking", pins, span.cpu_s, "s CPU",
+    return ScaleRow(f"catalog: comparison, {differences:,} records lacking", pins, span.cpu_s, "s CPU",
                f"both ends, without merging; {size / MIB:.2f} MiB")
 
 
-def node(folder: Path, pins: int) -> Iterator[Row]:
+def node(folder: Path, pins: int) -> Iterator[ScaleRow]:
     """Measure a node with many pins: startup, small stores, `ls`, and stores while the journal is being rewritten."""
     folder.mkdir()
     try:
@@ -99,27 +100,27 @@ def node(folder: Path, pins: int) -> Iterator[Row]:
                 fill_pins(one.data_dir, pins)
             one.start()
             while_rewritten = _stores(one, folder, STORES)  # the journal lacks the pins added directly
-            yield Row("node: start to READY", pins, one.ready_s, "s", f"laid out in {span.seconds:.0f} s")
+            yield ScaleRow("node: start to READY", pins, one.ready_s, "s", f"laid out in {span.seconds:.0f} s")
             one.cli("audit", "--wait", timeout=3600)
             _wait_journal(one, pins)
             idle = one.memory() / MIB
             cpu_s = one.cpu_s()
             times = _stores(one, folder, STORES)
-            yield Row("node: store of a 1 KiB file", pins, 1000 * (one.cpu_s() - cpu_s) / STORES, "ms CPU",
+            yield ScaleRow("node: store of a 1 KiB file", pins, 1000 * (one.cpu_s() - cpu_s) / STORES, "ms CPU",
                       f"wall, median of {STORES}: {1000 * statistics.median(times):.1f} ms, slowest "
                       f"{1000 * max(times):.0f}")
-            yield Row("node: the same at the start, slowest", pins, 1000 * max(while_rewritten), "ms",
+            yield ScaleRow("node: the same at the start, slowest", pins, 1000 * max(while_rewritten), "ms",
                       "the journal is written anew, all pins are walked")
             with Client(str(one.control)) as client:
-                yield Row("node: status", pins, 1000 * statistics.median(
+                yield ScaleRow("node: status", pins, 1000 * statistics.median(
                     seconds_of(client.status) for _ in range(STORES)), "ms")
                 cpu_s, begin = one.cpu_s(), time.monotonic()
                 rows = sum(1 for _ in client.pins())
-                yield Row("node: ls", rows, time.monotonic() - begin, "s",
+                yield ScaleRow("node: ls", rows, time.monotonic() - begin, "s",
                           f"node's CPU {one.cpu_s() - cpu_s:.1f} s, its memory {one.memory() / MIB - idle:+.1f} MiB")
                 cpu_s = one.cpu_s()
                 client.audit(wait=True)
-                yield Row("node: audit", pins, one.cpu_s() - cpu_s, "s CPU",
+                yield ScaleRow("node: audit", pins, one.cpu_s() - cpu_s, "s CPU",
                           f"memory {one.memory() / MIB:.0f} MiB, peak {one.memory('VmHWM') / MIB:.0f}")
     finally:
         shutil.rmtree(folder)

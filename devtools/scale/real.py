@@ -9,16 +9,16 @@ from pathlib import Path
 
 from devtools.harness.cluster import Cluster, Node
 from devtools.scale.layout import make_folders
-from devtools.scale.measure import MIB, Row, seconds_of
+from devtools.scale.measure import MIB, ScaleRow, seconds_of
 from p2pfs import errors
 from p2pfs.store.datadir import FORMAT, FORMAT_FILE
 
-LATEST_S = 300.0
+TIMEOUT_S = 300.0
 QUIET_S = 10.0
 FILE_BYTES = 16 * MIB
 
 
-def nodes(folder: Path, size: int) -> Iterator[Row]:
+def nodes(folder: Path, size: int) -> Iterator[ScaleRow]:
     """Start `size` nodes with the first as their seed."""
     folder.mkdir(parents=True)
     cluster = Cluster(folder, 1, cluster__replicas="2", cluster__write_quorum="2")
@@ -34,17 +34,17 @@ def nodes(folder: Path, size: int) -> Iterator[Row]:
             node.start(wait=False)
         names = {node.name for node in cluster}
         took_s = _until(cluster, lambda node: _alive(node) >= names)
-        yield Row("real nodes: all know all, started together", size, took_s, "s",
+        yield ScaleRow("real nodes: all know all, started together", size, took_s, "s",
                   f"{_deaths(cluster)} times one was called dead")
-        yield Row("real nodes: resident, each", size, sum(node.memory() for node in cluster) / size / MIB, "MiB")
-        yield Row("real nodes: cores in use when idle, all together", size, _idle_cores(cluster), "cores")
+        yield ScaleRow("real nodes: resident, each", size, sum(node.memory() for node in cluster) / size / MIB, "MiB")
+        yield ScaleRow("real nodes: cores in use when idle, all together", size, _idle_cores(cluster), "cores")
         path = folder / "file"
         path.write_bytes(os.urandom(FILE_BYTES))
         took_s = seconds_of(lambda: cluster[size // 2].cli("store", str(path)))
-        yield Row("real nodes: store of 16 MiB", size, took_s, "s")
+        yield ScaleRow("real nodes: store of 16 MiB", size, took_s, "s")
         victim = cluster[size - 1]
         victim.kill()
-        yield Row("real nodes: a killed one is dead for all", size,
+        yield ScaleRow("real nodes: a killed one is dead for all", size,
                   _until(cluster, lambda node: victim.name not in _alive(node)), "s")
     finally:
         cluster.close()
@@ -72,8 +72,8 @@ def _until(cluster: Cluster, condition: Callable[[Node], bool]) -> float:
     begin = time.monotonic()
     for node in cluster.running():
         while not condition(node):
-            if time.monotonic() - begin > LATEST_S:
-                raise TimeoutError(f"{node.name} is not so far after {LATEST_S:g} s")
+            if time.monotonic() - begin > TIMEOUT_S:
+                raise TimeoutError(f"{node.name} is not so far after {TIMEOUT_S:g} s")
             time.sleep(0.2)
     return time.monotonic() - begin
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from p2pfs.cli.access import forget, grant, invite, token, web
-from p2pfs.cli.context import Call
+from p2pfs.cli.context import Invocation
 from p2pfs.cli.doctor import doctor
 from p2pfs.cli.get_commands import cat, export_car, get
 from p2pfs.cli.health import peers, status
@@ -16,28 +16,28 @@ from p2pfs.cli.s3 import s3, snapshot
 from p2pfs.cli.store_commands import id_, import_car, store
 
 
-def top(call: Call) -> int:
+def top(call: Invocation) -> int:
     """Run `top`, imported lazily so that other commands start without its thread and terminal code."""
     from p2pfs.cli.top import top
 
     return top(call)
 
 
-def completion(call: Call) -> int:
+def completion(call: Invocation) -> int:
     """Run `completion`, imported lazily because its scripts are long."""
     from p2pfs.cli.completion.scripts import completion
 
     return completion(call)
 
 
-def help_(call: Call) -> int:
+def help_(call: Invocation) -> int:
     """Run `help`, imported lazily because only it needs the help texts."""
     from p2pfs.cli.help_pages import help_
 
     return help_(call)
 
 
-VERBS: dict[str, Callable[[Call], int]] = {
+COMMANDS: dict[str, Callable[[Invocation], int]] = {
     "s3": s3, "ledger": ledger,
     "store": store, "get": get, "cat": cat, "ls": ls, "stat": stat, "df": df, "explain": explain,
     "rm": remove, "restore": restore, "id": id_, "import": import_car, "export": export_car, "snapshot": snapshot,

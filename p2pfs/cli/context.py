@@ -19,13 +19,13 @@ if TYPE_CHECKING:
     from p2pfs.client import Client
 
 MAX_REF_CHARS = 256 * 1024
-ALARM_AFTER_S = 0.2
+ALARM_DELAY_S = 0.2
 """The alarm fires this long after the deadline, so that operations with their own timeout end cleanly first."""
-ALARM_AGAIN_S = 2.0
+ALARM_REPEAT_S = 2.0
 """The alarm repeats at this interval, in case the cleanup after the first one blocks too."""
 
 
-class Call:
+class Invocation:
     """One CLI invocation: its options, its output, and a client bound to its deadline."""
 
     def __init__(self, options: dict[str, Any], output: Output) -> None:
@@ -33,11 +33,11 @@ class Call:
 
         self.options = options
         self.output = output
-        self.timeout_s: float | None = self._value("--timeout", units.parse_duration)
-        self._begin_s = time.monotonic()
+        self.timeout_s: float | None = self._parse_option("--timeout", units.parse_duration)
+        self._start_s = time.monotonic()
         self._client: Client | None = None
 
-    def _value(self, option: str, parse: Callable[[str], Any]) -> Any:
+    def _parse_option(self, option: str, parse: Callable[[str], Any]) -> Any:
         text = self.options[option]
         try:
             return None if text is None else parse(text)
@@ -55,23 +55,23 @@ class Call:
                 passphrase=self._passphrase, cluster=self.options["--cluster"],
             )
         if self.timeout_s is not None:
-            self._client.timeout_s = max(0.001, self._begin_s + self.timeout_s - time.monotonic())
+            self._client.timeout_s = max(0.001, self._start_s + self.timeout_s - time.monotonic())
         return self._client
 
     @contextlib.contextmanager
-    def in_time(self) -> Iterator[None]:
+    def deadline(self) -> Iterator[None]:
         """Report an expired deadline with the `--timeout` value, since operations know only the time remaining."""
         try:
-            if self._is_late():
+            if self._is_expired():
                 raise errors.DeadlinePassed("the deadline has passed")
             yield
         except errors.DeadlinePassed:
-            if not self._is_late():
+            if not self._is_expired():
                 raise
             raise errors.DeadlinePassed(f"not done within {self.timeout_s:g} s; increase --timeout") from None
 
-    def _is_late(self) -> bool:
-        return self.timeout_s is not None and time.monotonic() >= self._begin_s + self.timeout_s
+    def _is_expired(self) -> bool:
+        return self.timeout_s is not None and time.monotonic() >= self._start_s + self.timeout_s
 
     @contextlib.contextmanager
     def alarm(self) -> Iterator[None]:
@@ -79,8 +79,8 @@ class Call:
         if self.timeout_s is None:
             yield
             return
-        signal.signal(signal.SIGALRM, _too_late)
-        signal.setitimer(signal.ITIMER_REAL, self.timeout_s + ALARM_AFTER_S, ALARM_AGAIN_S)
+        signal.signal(signal.SIGALRM, _on_alarm)
+        signal.setitimer(signal.ITIMER_REAL, self.timeout_s + ALARM_DELAY_S, ALARM_REPEAT_S)
         try:
             yield
         finally:
@@ -95,10 +95,10 @@ class Call:
     def refs(self) -> list[str]:
         """Like `ref`, for commands that take several."""
         given = self.options["REF"]
-        return [_given_ref(ref) for ref in (given if isinstance(given, list) else [given])]
+        return [_read_ref(ref) for ref in (given if isinstance(given, list) else [given])]
 
     @property
-    def shown_ref(self) -> str:
+    def redacted_ref(self) -> str:
         """The REF without its encryption key, safe to show in messages."""
         return without_key(self.ref)
 
@@ -145,22 +145,22 @@ class Call:
                 raise errors.UsageError(f"{text[:40]!r} is not a positive integer")
             return int(text)
 
-        found: int | None = self._value(option, parse)
-        return found
+        parsed: int | None = self._parse_option(option, parse)
+        return parsed
 
     def size(self, option: str) -> int | None:
         """Parse an option as a number of bytes, with or without a unit."""
         from p2pfs import units
 
-        found: int | None = self._value(option, units.parse_size)
-        return found
+        parsed: int | None = self._parse_option(option, units.parse_size)
+        return parsed
 
     def duration(self, option: str) -> float | None:
         """Parse an option as a duration, and return it in seconds."""
         from p2pfs import units
 
-        found: float | None = self._value(option, units.parse_duration)
-        return found
+        parsed: float | None = self._parse_option(option, units.parse_duration)
+        return parsed
 
     def close(self) -> None:
         """Close the client, if one was created."""
@@ -168,21 +168,21 @@ class Call:
             self._client.close()
 
 
-def _given_ref(ref: str) -> str:
+def _read_ref(ref: str) -> str:
     return sys.stdin.readline(MAX_REF_CHARS).strip() if ref == "-" and sys.stdin is not None else ref
 
 
-def _too_late(number: int, frame: object) -> None:
+def _on_alarm(signum: int, frame: object) -> None:
     # Standard output may be what is blocked, so do not wait for it again at exit.
     silence_stdout()
     raise errors.DeadlinePassed("the command's deadline has passed")
 
 
-def plain(value: Any) -> Any:
+def jsonable(value: Any) -> Any:
     """Convert a typed response to JSON-compatible values."""
     from p2pfs.client import parsing
 
-    return parsing.plain(value)
+    return parsing.to_plain(value)
 
 
 def number(count: int | None) -> str:
@@ -197,24 +197,24 @@ def size(count: int | None) -> str:
     return "-" if count is None else units.format_size(count)
 
 
-def sized(count: int | None) -> str:
+def exact_bytes(count: int | None) -> str:
     """Format an exact byte count, followed from 1 KiB on by its human-readable form."""
     if count is None:
         return "-"
     return str(count) if count < 1024 else f"{count} ({size(count)})"
 
 
-def amount(blocks: int, size_bytes: int) -> str:
+def format_blocks(blocks: int, size_bytes: int) -> str:
     """Format a number of blocks and their size: `12 blocks (12.0 MiB)`."""
-    return counted(blocks, "block") + (f" ({size(size_bytes)})" if blocks else "")
+    return plural(blocks, "block") + (f" ({size(size_bytes)})" if blocks else "")
 
 
-def counted(count: int, noun: str) -> str:
+def plural(count: int, noun: str) -> str:
     """Format a count with its noun: `1 pin`, `2 pins`."""
     return f"{count} {noun}{'' if count == 1 else 's'}"
 
 
-def lasted(seconds: float) -> str:
+def format_seconds(seconds: float) -> str:
     """Format a duration in human-readable units."""
     from p2pfs import units
 

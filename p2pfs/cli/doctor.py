@@ -5,53 +5,55 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from p2pfs import errors
-from p2pfs.cli.context import Call, counted, plain
+from p2pfs.cli.context import Invocation, jsonable, plural
 from p2pfs.cli.output import one_line
 
 if TYPE_CHECKING:
     from p2pfs.client.diagnosis import Finding
     from p2pfs.client.reports import Facts
 
-LOOKED_AT = "clocks, disks, limits, connectivity, versions, settings"
+CHECKS = "clocks, disks, limits, connectivity, versions, settings"
 
 
-def doctor(call: Call) -> int:
+def doctor(call: Invocation) -> int:
     """Check all members through one node. Exits with 0 only if nothing is wrong."""
     from p2pfs.client.diagnosis import Finding, findings
 
     call.output.remark("checking all members")
     try:
         nodes = _facts(call)
-        found = [*findings(nodes), *_verdict(call)]
+        results = [*findings(nodes), *_health_findings(call)]
         if nodes[0].is_older:
-            found.append(Finding(nodes[0].name, "it cannot check the other nodes", "use a newer node", False))
+            results.append(Finding(nodes[0].name, "it cannot check the other nodes", "use a newer node", False))
     except (errors.Unreachable, errors.DeadlinePassed, errors.IdentityRefused) as error:
-        from p2pfs.cli.no_node import why_no_node
+        from p2pfs.cli.no_node import diagnose_no_node
 
-        nodes, found = [], why_no_node(call.client.address, error)
-    wrong = [one for one in found if one.is_wrong]
+        nodes, results = [], diagnose_no_node(call.client.address, error)
+    problems = [finding for finding in results if finding.is_wrong]
     if call.output.is_json:
         call.output.result({
-            "is_well": not wrong, "findings": [plain(one) for one in found], "nodes": [plain(node) for node in nodes],
+            "is_well": not problems, "findings": [jsonable(finding) for finding in results], "nodes": [
+                jsonable(node) for node in nodes
+            ],
         }, "")
-        return 1 if wrong else 0
+        return 1 if problems else 0
     if nodes:
-        told = f"{counted(len(wrong), 'thing')} wrong" if wrong else "nothing is wrong"
-        print(f"{told}: {nodes[0].name} asked {counted(len(nodes), 'node')} about {LOOKED_AT}")
-    for one in sorted(found, key=lambda one: not one.is_wrong):
-        _show(call, one)
-    return 1 if wrong else 0
+        summary = f"{plural(len(problems), 'thing')} wrong" if problems else "nothing is wrong"
+        print(f"{summary}: {nodes[0].name} asked {plural(len(nodes), 'node')} about {CHECKS}")
+    for finding in sorted(results, key=lambda finding: not finding.is_wrong):
+        _show(call, finding)
+    return 1 if problems else 0
 
 
-def _show(call: Call, one: Finding) -> None:
-    who = f"{one.node}: " if one.node else ""
+def _show(call: Invocation, finding: Finding) -> None:
+    prefix = f"{finding.node}: " if finding.node else ""
     # Part of the text comes from a member, which must not be able to forge another finding.
-    print(one_line(call.output.clean(f"{'!' if one.is_wrong else '-'} {who}{one.what}")))
-    for line in one.do.splitlines():
-        print(call.output.clean(f"    {line}"))
+    print(one_line(call.output.sanitize(f"{'!' if finding.is_wrong else '-'} {prefix}{finding.what}")))
+    for line in finding.do.splitlines():
+        print(call.output.sanitize(f"    {line}"))
 
 
-def _facts(call: Call) -> list[Facts]:
+def _facts(call: Invocation) -> list[Facts]:
     from p2pfs.client.reports import Facts
 
     try:
@@ -64,16 +66,16 @@ def _facts(call: Call) -> list[Facts]:
         ]
 
 
-def _verdict(call: Call) -> list[Finding]:
+def _health_findings(call: Invocation) -> list[Finding]:
     from p2pfs.client.diagnosis import Finding
 
     status = call.client.status()
     if status.verdict == "healthy":
         return []
     texts = [problem.text for problem in status.problems or []]
-    found = [Finding("", text, "") for text in texts]
+    results = [Finding("", text, "") for text in texts]
     if not status.reasons or status.reasons[0] not in texts:
         reason = f": {status.reasons[0]}" if status.reasons else ""
-        do = "`p2pfs-cli status` shows the details"
-        found.insert(0, Finding("", f"stored data is {status.verdict}{reason}", do))
-    return found
+        advice = "`p2pfs-cli status` shows the details"
+        results.insert(0, Finding("", f"stored data is {status.verdict}{reason}", advice))
+    return results

@@ -130,7 +130,7 @@ EXAMPLES = {
 }
 """The examples on each command's help page."""
 
-CODES = {
+EXIT_CODES = {
     "store": (10, "stored, but something was left out; standard error lists it"),
     "explain": (1, "a block has too few replicas"),
     "status": (1, "the cluster is not healthy"),

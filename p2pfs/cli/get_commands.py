@@ -7,44 +7,46 @@ import sys
 from collections.abc import Iterable
 
 from p2pfs import errors
-from p2pfs.cli.context import Call, plain
+from p2pfs.cli.context import Invocation, jsonable
 
 STDOUT = "-"
 
 
-def get(call: Call) -> int:
+def get(call: Invocation) -> int:
     """Download a file or directory, or write a file to standard output."""
     target = chosen_target(call)
     if call.options["--update"]:
         return update(call, target)
-    if wrong := next((option for option in ("--delete", "--dry-run") if call.options[option]), None):
-        raise errors.UsageError(f"{wrong} requires --update")
+    if bad_option := next((option for option in ("--delete", "--dry-run") if call.options[option]), None):
+        raise errors.UsageError(f"{bad_option} requires --update")
     if is_stdout(target):
         write_file(call)
         return 0
-    with call.output.progress(call.shown_ref) as progress:
+    with call.output.progress(call.redacted_ref) as progress:
         path = call.client.get(call.ref, target, force=call.options["--force"], progress=progress)
     call.output.result({"ref": call.ref, "path": str(path)}, str(path))
     return 0
 
 
-def update(call: Call, target: str | None) -> int:
+def update(call: Invocation, target: str | None) -> int:
     """Update an existing directory, and count the new, changed, unchanged, deleted and kept files and links."""
     dry_run = call.options["--dry-run"]
     if call.options["--force"] or is_stdout(target):
         raise errors.UsageError("--update synchronizes a directory; it cannot be used with --force or standard output")
-    with call.output.progress(call.shown_ref) as progress:
-        done = call.client.get(
+    with call.output.progress(call.redacted_ref) as progress:
+        result = call.client.get(
             call.ref, target, update=True, delete=call.options["--delete"], dry_run=dry_run, progress=progress
         )
-    text = f"{done.new} new, {done.changed} changed, {done.same} the same, {done.deleted} deleted, {done.kept} kept"
+    text = f"{result.new} new, {result.changed} changed, {result.same} the same, "
+    text += f"{result.deleted} deleted, {result.kept} kept"
     call.output.result(
-        {"ref": call.ref, **plain(done), "dry_run": dry_run}, f"{done.path}: {text}{' (dry run)' if dry_run else ''}"
+        {"ref": call.ref, **jsonable(result), "dry_run": dry_run},
+        f"{result.path}: {text}{' (dry run)' if dry_run else ''}"
     )
     return 0
 
 
-def chosen_target(call: Call) -> str | None:
+def chosen_target(call: Invocation) -> str | None:
     """Return the destination, given by -o or as the last argument.
 
     `HEX64 NAME` is treated as output of sha256sum, unless HEX64 is the name of a pin.
@@ -63,33 +65,33 @@ def chosen_target(call: Call) -> str | None:
     return target
 
 
-def cat(call: Call) -> int:
+def cat(call: Invocation) -> int:
     """Write a file, or a range of it, to standard output."""
     offset, length = call.size("--offset"), call.size("--length")
     write_file(call, offset or 0, length)
     return 0
 
 
-def write_file(call: Call, offset: int = 0, length: int | None = None) -> None:
+def write_file(call: Invocation, offset: int = 0, length: int | None = None) -> None:
     """Write a file to standard output. For other types, raises UsageError with the command to use instead."""
     try:
-        write_pieces(call.client.read(call.ref, offset, length))
+        write_chunks(call.client.read(call.ref, offset, length))
     except errors.UsageError:
         kind = call.client.stat(call.ref).type
         if kind == "file":
             raise
-        inside = f", or name a file inside it: {call.shown_ref.rstrip('/')}/NAME" if kind == "directory" else ""
+        hint = f", or name a file inside it: {call.redacted_ref.rstrip('/')}/NAME" if kind == "directory" else ""
         raise errors.UsageError(
-            f"{call.shown_ref} is a {kind}; cat and -o - take files only; get it with -o PATH{inside}"
+            f"{call.redacted_ref} is a {kind}; cat and -o - take files only; get it with -o PATH{hint}"
         ) from None
 
 
-def write_pieces(pieces: Iterable[bytes]) -> None:
+def write_chunks(chunks: Iterable[bytes]) -> None:
     """Write to standard output without buffering, because the pieces are already large."""
     from p2pfs.client.download.special_files import write_all
 
     with open(sys.stdout.fileno(), "wb", buffering=0, closefd=False) as stdout:
-        write_all(stdout, pieces)
+        write_all(stdout, chunks)
 
 
 def is_stdout(target: str | None) -> bool:
@@ -99,10 +101,10 @@ def is_stdout(target: str | None) -> bool:
     return target == STDOUT or (target is not None and own_descriptor(target) == sys.stdout.fileno())
 
 
-def export_car(call: Call) -> int:
+def export_car(call: Invocation) -> int:
     """Export a CAR file, which appears complete or not at all. With `-`, stream it to standard output."""
     target = call.options["--output"]
-    with call.output.progress(call.shown_ref) as progress:
+    with call.output.progress(call.redacted_ref) as progress:
         if is_stdout(target):
             with open(sys.stdout.fileno(), "wb", closefd=False) as stdout:
                 call.client.export_car(call.ref, stdout, progress=progress)

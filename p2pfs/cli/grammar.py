@@ -5,7 +5,7 @@ from __future__ import annotations
 from p2pfs.cli.usage import USAGE
 
 PROGRAM = "p2pfs-cli"
-ENDS = ("(-h | --help)", "--version")
+BARE_USAGES = ("(-h | --help)", "--version")
 """The usage lines without a command."""
 
 
@@ -15,9 +15,9 @@ def grammar(words: list[str]) -> str:
     Parsing the full text takes 25 ms, and one command's subset 1 to 5 ms. The full text is returned if an option is
     abbreviated or does not belong to the command.
     """
-    lines = [line for line in usages() if verb_of(line) in words] or list(ENDS)
-    options = [*options_of_all(), *options_of(lines)]
-    known = {"-", "--", *(name for text in options for name in names(text))}
+    lines = [line for line in usages() if usage_verb(line) in words] or list(BARE_USAGES)
+    options = [*global_options(), *usage_options(lines)]
+    known = {"-", "--", *(name for text in options for name in option_names(text))}
     if any(word.startswith("-") and word.partition("=")[0] not in known for word in words):
         return USAGE
     return "\n".join(["Usage:", *(f"  {PROGRAM} {line}" for line in lines), "", "Options:", *options])
@@ -29,38 +29,38 @@ def usages() -> list[str]:
     return [line.rstrip("\n") for line in section("Usage").split(f"  {PROGRAM} ")[1:]]
 
 
-def usages_of(verb: str) -> list[str]:
+def verb_usages(verb: str) -> list[str]:
     """Return the usage lines of one command."""
-    return [line for line in usages() if verb_of(line) == verb]
+    return [line for line in usages() if usage_verb(line) == verb]
 
 
-def verb_of(line: str) -> str:
+def usage_verb(line: str) -> str:
     """Return the command of a usage line. For a line without one, the result is not a command name."""
     return line.removeprefix("[options] ").split()[0]
 
 
 def verbs() -> list[str]:
     """Return all commands in the order of the usage text."""
-    return list(dict.fromkeys(verb_of(line) for line in usages() if line.strip() not in ENDS))
+    return list(dict.fromkeys(usage_verb(line) for line in usages() if line.strip() not in BARE_USAGES))
 
 
 def all_options() -> list[str]:
     """Return the descriptions of all options."""
-    return [*options_of_all(), *entries("Options of some verbs")]
+    return [*global_options(), *entries("Options of some verbs")]
 
 
-def options_of_all() -> list[str]:
+def global_options() -> list[str]:
     """Return the descriptions of the global options."""
     return entries("Options of all verbs")
 
 
-def options_of(lines: list[str]) -> list[str]:
+def usage_options(lines: list[str]) -> list[str]:
     """Return the descriptions of the options that these usage lines mention."""
     named = {word.strip("[]().").partition("=")[0] for line in lines for word in line.split()}
-    return [text for text in entries("Options of some verbs") if names(text)[-1] in named]
+    return [text for text in entries("Options of some verbs") if option_names(text)[-1] in named]
 
 
-def names(option: str) -> list[str]:
+def option_names(option: str) -> list[str]:
     """Return the names in an option's description, with the long name last."""
     words = option.strip().partition("  ")[0].split()
     return [word.partition("=")[0] for word in words if word.startswith("-")]
@@ -73,9 +73,9 @@ def section(title: str) -> str:
 
 def entries(title: str) -> list[str]:
     """Return the descriptions under a heading."""
-    return joined(section(title))
+    return split_entries(section(title))
 
 
-def joined(text: str) -> list[str]:
+def split_entries(text: str) -> list[str]:
     """Split text into descriptions, each with its further indented continuation lines."""
-    return [one.replace("\0", "\n   ") for one in text.replace("\n   ", "\0").split("\n")]
+    return [entry.replace("\0", "\n   ") for entry in text.replace("\n   ", "\0").split("\n")]

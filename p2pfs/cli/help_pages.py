@@ -7,20 +7,20 @@ import textwrap
 
 from p2pfs import errors
 from p2pfs.cli import grammar
-from p2pfs.cli.context import Call
-from p2pfs.cli.examples import CODES, EXAMPLES
+from p2pfs.cli.context import Invocation
+from p2pfs.cli.examples import EXAMPLES, EXIT_CODES
 from p2pfs.cli.grammar import PROGRAM
 from p2pfs.cli.usage import USAGE
 
 
-def help_(call: Call) -> int:
+def help_(call: Invocation) -> int:
     """Print a command's help page, or the full usage text."""
     verb = call.options["VERB"]
     print(page(verb) if verb else USAGE, end="")
     return 0
 
 
-def asked_with(words: list[str]) -> str:
+def help_for(words: list[str]) -> str:
     """Return the help text for a command line with `--help`. Raises UsageError for an unknown command."""
     verb = next((word for word in words if word in EXAMPLES), None)
     if verb is None and not words[0].startswith("-"):
@@ -33,24 +33,24 @@ def page(verb: str) -> str:
     if verb not in EXAMPLES:
         from p2pfs.cli import usage_errors
 
-        raise errors.UsageError(usage_errors.no_verb(verb, list(EXAMPLES)))
-    lines = grammar.usages_of(verb)
-    parts = [f"{PROGRAM} {name}: {text}" for name, text in does(verb)]
+        raise errors.UsageError(usage_errors.unknown_verb(verb, list(EXAMPLES)))
+    lines = grammar.verb_usages(verb)
+    parts = [f"{PROGRAM} {name}: {text}" for name, text in descriptions(verb)]
     parts.append("Usage:\n" + "\n".join(f"  {PROGRAM} {line.rstrip()}" for line in lines))
-    if options := grammar.options_of(lines):
+    if options := grammar.usage_options(lines):
         parts.append("Options:\n" + "\n".join(options))
     if any("REF" in line for line in lines):
         parts.append("REF, the name of something stored:\n" + grammar.section("REF, "))
-    if verb in CODES:
-        code, meaning = CODES[verb]
+    if verb in EXIT_CODES:
+        code, meaning = EXIT_CODES[verb]
         parts.append(f"Exit code {code}: {meaning}. For the others, see {PROGRAM} --help")
     parts.append("Examples:\n" + EXAMPLES[verb])
-    everywhere = " ".join(grammar.names(text)[-1] for text in grammar.options_of_all())
-    parts.append(f"Options of all verbs (see {PROGRAM} --help):\n  {everywhere}")
+    global_names = " ".join(grammar.option_names(text)[-1] for text in grammar.global_options())
+    parts.append(f"Options of all verbs (see {PROGRAM} --help):\n  {global_names}")
     return "\n\n".join(part.strip("\n") for part in parts) + "\n"
 
 
-def does(verb: str) -> list[tuple[str, str]]:
+def descriptions(verb: str) -> list[tuple[str, str]]:
     """Return the name and description of a command, or of each of its subcommands, from the usage text."""
     titles = ("content", "the cluster", "your shell")
     entries = (text.strip().partition("  ") for title in titles for text in grammar.entries(f"Verbs for {title}"))

@@ -9,29 +9,29 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from p2pfs import errors
-from p2pfs.cli.context import Call, number, plain, size
+from p2pfs.cli.context import Invocation, jsonable, number, size
 from p2pfs.cli.s3 import list_buckets
 from p2pfs.terminal import printable
 
 if TYPE_CHECKING:
     from p2pfs.client.answers import Entry, Listed, PinRow
 
-    Shown = PinRow | Entry | Listed
+    Listable = PinRow | Entry | Listed
 
-Row = TypeVar("Row")
+RowT = TypeVar("RowT")
 
-FIRST = 100
+SAMPLE_ROWS = 100
 """Number of rows used to size the name column. With more rows, the column takes all available width."""
 KINDS = {"file": "file", "directory": "dir", "symlink": "link", None: "-"}
 ELLIPSIS = "\u2026"
-ORDERS: dict[str, Callable[[Any], Any]] = {
+SORT_KEYS: dict[str, Callable[[Any], Any]] = {
     "name": lambda row: (row.name.casefold(), row.name),
     "size": lambda row: -(row.size or 0),
-    "date": lambda row: -(_date_of(row) or 0),
+    "date": lambda row: -(_row_date(row) or 0),
 }
 
 
-def ls(call: Call) -> int:
+def ls(call: Invocation) -> int:
     """List names, a name's versions, a directory's entries, a bucket's objects, all buckets, or removed names."""
     options = call.options
     if options["--removed"]:
@@ -43,18 +43,18 @@ def ls(call: Call) -> int:
         if ref is None:
             raise errors.UsageError("--versions requires a name: p2pfs-cli ls --versions NAME")
         return _versions(call, ref)
-    is_for_people = sys.stdout.isatty() and not call.output.is_json
-    rows = _ordered(call, _rows(call, ref, is_for_people))
+    is_interactive = sys.stdout.isatty() and not call.output.is_json
+    rows = _ordered(call, _rows(call, ref, is_interactive))
     first = next(rows, None)
     rows = itertools.chain([] if first is None else [first], rows)
-    if is_for_people and getattr(first, "link", None) is None:
+    if is_interactive and getattr(first, "link", None) is None:
         call.output.rows(({}, text) for text in table(rows, _columns()))
     else:
-        call.output.rows((plain(row), f"{name_of(row):<59}  {number(row.size):>14}  {row.name}") for row in rows)
+        call.output.rows((jsonable(row), f"{row_ref(row):<59}  {number(row.size):>14}  {row.name}") for row in rows)
     return 0
 
 
-def _rows(call: Call, ref: str | None, is_for_people: bool) -> Iterator[Shown]:
+def _rows(call: Invocation, ref: str | None, is_interactive: bool) -> Iterator[Listable]:
     """Yield the rows for a REF. A REF that is not found may be a glob pattern."""
     if ref is not None:
         try:
@@ -63,53 +63,57 @@ def _rows(call: Call, ref: str | None, is_for_people: bool) -> Iterator[Shown]:
         except errors.NotFound:
             if {*"*?["}.isdisjoint(ref):
                 raise
-    found: Iterable[Shown] = call.client.names(pattern=ref) if is_for_people else call.client.pins(pattern=ref)
-    is_any = False
-    for row in found:
-        is_any = True
+    listing: Iterable[Listable] = call.client.names(pattern=ref) if is_interactive else call.client.pins(pattern=ref)
+    has_match = False
+    for row in listing:
+        has_match = True
         yield row
-    if ref is not None and not is_any:
+    if ref is not None and not has_match:
         raise errors.NotFound(f"no name matches {ref!r}")
 
 
-def _ordered(call: Call, rows: Iterator[Row]) -> Iterator[Row]:
+def _ordered(call: Invocation, rows: Iterator[RowT]) -> Iterator[RowT]:
     column, is_reversed = call.options["--sort"], call.options["--reverse"]
-    if column is not None and column not in ORDERS:
-        raise errors.UsageError(f"--sort: {column[:40]!r} is not a column; choose from {', '.join(ORDERS)}")
-    found = rows if column is None else iter(sorted(rows, key=ORDERS[column]))
-    return reversed(list(found)) if is_reversed else found
+    if column is not None and column not in SORT_KEYS:
+        raise errors.UsageError(f"--sort: {column[:40]!r} is not a column; choose from {', '.join(SORT_KEYS)}")
+    ordered = rows if column is None else iter(sorted(rows, key=SORT_KEYS[column]))
+    return reversed(list(ordered)) if is_reversed else ordered
 
 
-def name_of(row: Shown) -> str:
+def row_ref(row: Listable) -> str:
     """Return the REF of a row: its link if it has one, otherwise its CID."""
     return str(getattr(row, "link", None) or row.cid)
 
 
 # --- terminal output ---------------------------------------------------------------------------------
 
-def table(rows: Iterator[Shown], columns: int) -> Iterator[str]:
+def table(rows: Iterator[Listable], columns: int) -> Iterator[str]:
     """Yield lines of name, size, date, type and shortened CID that fit `columns`, without waiting for all rows."""
-    first = list(itertools.islice(rows, FIRST))
-    has_dates = any(_date_of(row) is not None for row in first)
-    room = max(10, columns - (47 if has_dates else 29))
-    width = min(room, max((cells(_title(row)) for row in first), default=0)) if len(first) < FIRST else room
+    first = list(itertools.islice(rows, SAMPLE_ROWS))
+    has_dates = any(_row_date(row) is not None for row in first)
+    max_width = max(10, columns - (47 if has_dates else 29))
+    width = (
+        min(max_width, max((cell_width(_title(row)) for row in first), default=0))
+        if len(first) < SAMPLE_ROWS
+        else max_width
+    )
     for row in itertools.chain(first, rows):
-        when = f"{date(_date_of(row)):<16}  " if has_dates else ""
+        when = f"{date(_row_date(row)):<16}  " if has_dates else ""
         kind, cid = KINDS.get(getattr(row, "type", None), "-"), str(row.cid)
-        yield f"{fitted(_title(row), width)}  {size(row.size):>8}  {when}{kind:<4}  {cid[:4]}{ELLIPSIS}{cid[-6:]}"
+        yield f"{fit_width(_title(row), width)}  {size(row.size):>8}  {when}{kind:<4}  {cid[:4]}{ELLIPSIS}{cid[-6:]}"
 
 
-def _title(row: Shown) -> str:
+def _title(row: Listable) -> str:
     older = (getattr(row, "versions", None) or 1) - 1
     return (printable(row.name).replace("\n", "?") or "(no name)") + (f" (+{older} older)" if older > 0 else "")
 
 
-def _date_of(row: Shown) -> float | None:
+def _row_date(row: Listable) -> float | None:
     """Return when a row was stored or modified, or for a removed name, until when it can be restored."""
     if getattr(row, "versions", None) and (until := getattr(row, "until", None)):
         return float(until)
-    found: float | None = getattr(row, "created", None) or (getattr(row, "mtime", None) or [None])[0]
-    return found
+    seconds: float | None = getattr(row, "created", None) or (getattr(row, "mtime", None) or [None])[0]
+    return seconds
 
 
 def date(seconds: float | None) -> str:
@@ -117,7 +121,7 @@ def date(seconds: float | None) -> str:
     return "-" if seconds is None else time.strftime("%Y-%m-%d %H:%M", time.localtime(seconds))
 
 
-def cells(text: str) -> int:
+def cell_width(text: str) -> int:
     """Return the text's width in terminal columns. Most CJK characters and emoji take two."""
     if text.isascii():
         return len(text)
@@ -126,55 +130,55 @@ def cells(text: str) -> int:
     return cell_len(text)
 
 
-def fitted(text: str, width: int) -> str:
+def fit_width(text: str, width: int) -> str:
     """Pad or shorten text to exactly `width`. The middle is cut, because the ends of a path say the most."""
-    if cells(text) > width:
+    if cell_width(text) > width:
         head, tail = text[: width // 2], text[-(width // 2):]
-        while cells(head) + cells(tail) >= width:
-            head, tail = (head[:-1], tail) if cells(head) > cells(tail) else (head, tail[1:])
+        while cell_width(head) + cell_width(tail) >= width:
+            head, tail = (head[:-1], tail) if cell_width(head) > cell_width(tail) else (head, tail[1:])
         text = f"{head}{ELLIPSIS}{tail}"
-    return text + " " * (width - cells(text))
+    return text + " " * (width - cell_width(text))
 
 
-def _versions(call: Call, name: str) -> int:
+def _versions(call: Invocation, name: str) -> int:
     """List a name's versions with their full CIDs, which is how versions are referred to."""
     rows = _ordered(call, call.client.history(name))
     if call.output.is_json or not sys.stdout.isatty():
-        call.output.rows((plain(row), _version_line(row)) for row in rows)
+        call.output.rows((jsonable(row), _version_line(row)) for row in rows)
         return 0
-    has_room, known = _columns() >= 87, None
+    is_wide, last_until = _columns() >= 87, None
     for row in rows:
         until = None if row.until is None else date(row.until)
-        if until != known:
+        if until != last_until:
             call.output.result({}, f"removed; restore brings them back, the newest first, until {until}:")
-            known = until
-        call.output.result({}, f"{row.cid!s:<59}  {date(row.created)}" + (f"  {size(row.size):>8}" if has_room else ""))
+            last_until = until
+        call.output.result({}, f"{row.cid!s:<59}  {date(row.created)}" + (f"  {size(row.size):>8}" if is_wide else ""))
     return 0
 
 
-def _removed(call: Call) -> int:
+def _removed(call: Invocation) -> int:
     """List the removed names that match each pattern in turn."""
-    unknown: list[str] = []
+    unmatched: list[str] = []
 
-    def found() -> Iterator[Listed]:
+    def matching_rows() -> Iterator[Listed]:
         for pattern in call.options["PATTERN"] or [None]:
             rows = call.client.removed(pattern=pattern)
             first = next(rows, None)
             if first is not None:
                 yield from itertools.chain([first], rows)
             elif pattern is not None:
-                unknown.append(pattern)
+                unmatched.append(pattern)
 
-    rows = _ordered(call, found())
+    rows = _ordered(call, matching_rows())
     if call.output.is_json or not sys.stdout.isatty():
         call.output.rows(
-            (plain(row), f"{row.cid!s:<59}  {row.size:>14}  {_utc(row.until)}  {row.name}") for row in rows
+            (jsonable(row), f"{row.cid!s:<59}  {row.size:>14}  {_utc(row.until)}  {row.name}") for row in rows
         )
     elif (first := next(rows, None)) is not None:
         call.output.result({}, "removed; p2pfs-cli restore NAME brings each back until the time shown:")
         call.output.rows(({}, text) for text in table(itertools.chain([first], rows), _columns()))
-    if unknown:
-        raise errors.NotFound(f"no removed name matches {', '.join(map(repr, unknown))}")
+    if unmatched:
+        raise errors.NotFound(f"no removed name matches {', '.join(map(repr, unmatched))}")
     return 0
 
 

@@ -18,10 +18,10 @@ from p2pfs.terminal import message, printable
 if TYPE_CHECKING:
     from p2pfs.client.answers import Progress
 
-Told = TypeVar("Told")
+Report = TypeVar("Report")
 
 
-class Step(NamedTuple):
+class ProgressStep(NamedTuple):
     """The progress of a node's work, as shown by a progress bar."""
 
     label: str
@@ -37,7 +37,7 @@ class Output:
     def __init__(self, is_json: bool, is_quiet: bool) -> None:
         self.is_json = is_json
         self._is_terminal = sys.stdout is not None and sys.stdout.isatty()
-        self._is_watched = sys.stderr.isatty() and not is_quiet
+        self._is_interactive = sys.stderr.isatty() and not is_quiet
         for stream in (sys.stdout, sys.stderr):
             # File names are always written as UTF-8, and undecodable bytes pass through unchanged.
             if isinstance(stream, io.TextIOWrapper):
@@ -45,13 +45,13 @@ class Output:
 
     def result(self, row: dict[str, Any], text: str) -> None:
         """Print one result as JSON or text, and flush it."""
-        line = json.dumps(row) if self.is_json else self.clean(text)
+        line = json.dumps(row) if self.is_json else self.sanitize(text)
         print(line, flush=True)
 
     def rows(self, rows: Iterable[tuple[dict[str, Any], str]]) -> None:
         """Print results, buffered and one per line even if a name has newlines. --json gives the exact name."""
         for row, text in rows:
-            print(json.dumps(row) if self.is_json else one_line(self.clean(text)))
+            print(json.dumps(row) if self.is_json else one_line(self.sanitize(text)))
 
     def table(self, titles: Sequence[str], rows: Iterable[tuple[dict[str, Any], Sequence[str]]]) -> None:
         """Print results in aligned columns, or as JSON lines with --json."""
@@ -62,34 +62,34 @@ class Output:
         widths = [max(len(line[column]) for line in cells) for column in range(len(titles))]
         for line in cells:
             texts = (cell.ljust(width) for cell, width in zip(line, widths, strict=True))
-            print(one_line(self.clean("  ".join(texts).rstrip())))
+            print(one_line(self.sanitize("  ".join(texts).rstrip())))
         return None
 
-    def clean(self, text: str) -> str:
+    def sanitize(self, text: str) -> str:
         """Neutralize control characters if standard output is a terminal. A pipe gets the text unchanged."""
         return printable(text) if self._is_terminal else text
 
     def remark(self, text: str) -> None:
         """Print a hint if standard error is a terminal and --quiet is not set."""
-        if self._is_watched:
-            say(printable(text))
+        if self._is_interactive:
+            print_stderr(printable(text))
 
     def finding(self, text: str) -> None:
         """Print a problem found by a check. It is never suppressed, because it explains the exit code."""
-        say(f"p2pfs-cli: {printable(text)}")
+        print_stderr(f"p2pfs-cli: {printable(text)}")
 
     def error(self, error: errors.P2pfsError, cause: BaseException | None = None) -> None:
         """Print an error as text, and with --json also as JSON. `cause` is the original exception if not ours."""
-        say(f"p2pfs-cli: error: {message(str(error))}")
+        print_stderr(f"p2pfs-cli: error: {message(str(error))}")
         for note in notes(cause or error):
-            say(f"p2pfs-cli: {printable(note)}")
+            print_stderr(f"p2pfs-cli: {printable(note)}")
         if self.is_json:
-            say(json.dumps({"error": error.token, "message": str(error)}))
+            print_stderr(json.dumps({"error": error.token, "message": str(error)}))
 
     @contextlib.contextmanager
     def progress(self, label: str) -> Iterator[Callable[[Progress], None] | None]:
         """Yield a callback that draws a bar with rate and time left, or None if progress is not shown."""
-        bar = Bar(label) if self._is_watched else None
+        bar = Bar(label) if self._is_interactive else None
         try:
             yield None if bar is None else bar.show
         finally:
@@ -97,16 +97,16 @@ class Output:
                 bar.close()
 
     @contextlib.contextmanager
-    def steps(self, step_of: Callable[[Told], Step]) -> Iterator[Callable[[Told], None] | None]:
+    def steps(self, to_step: Callable[[Report], ProgressStep]) -> Iterator[Callable[[Report], None] | None]:
         """Yield a callback that draws one bar for each label in turn, or None if progress is not shown."""
-        if not self._is_watched:
+        if not self._is_interactive:
             yield None
             return
         bar: Bar | None = None
 
-        def show(told: Told) -> None:
+        def show(report: Report) -> None:
             nonlocal bar
-            step = step_of(told)
+            step = to_step(report)
             if bar is None or bar.label != step.label:
                 if bar is not None:
                     bar.close()
@@ -127,12 +127,12 @@ def notes(error: BaseException | None) -> Iterator[str]:
         error = error.__cause__ or error.__context__
 
 
-def say(text: str) -> None:
+def print_stderr(text: str) -> None:
     """Print a line on standard error. A write error is ignored, so it cannot affect the results or exit code."""
     if "JOURNAL_STREAM" in os.environ:
-        from p2pfs.logs import failure
+        from p2pfs.logs import mark_as_error
 
-        text = failure(text)  # remarks are not printed to the journal, so this is a failure
+        text = mark_as_error(text)  # remarks are not printed to the journal, so this is a failure
     try:
         print(text, file=sys.stderr, flush=True)
     except OSError:

@@ -16,18 +16,18 @@ if TYPE_CHECKING:
 
 PROGRESS_AFTER_S = 0.5
 """Operations that finish sooner show no progress bar."""
-EACH_S = 0.1
-COLUMNS = 80
+REDRAW_INTERVAL_S = 0.1
+DEFAULT_COLUMNS = 80
 """Width assumed when the terminal reports none, as a serial console does."""
 MIN_BAR = 10
 MIN_NAME = 16
 """Minimum width for a long name. If it does not fit, a shorter format is used."""
-FORMS = (
+FORMATS = (
     "{percentage:3.0f}%|{bar}| {n_fmt}/{total_fmt} [{elapsed}<{remaining}, {rate_fmt}]",
     "{percentage:3.0f}% {n_fmt}/{total_fmt} [{remaining}, {rate_fmt}]",
     "{percentage:3.0f}% {remaining} {rate_fmt}",
 )
-ENDLESS = ("{n_fmt} [{elapsed}, {rate_fmt}]", "{n_fmt} {rate_fmt}")
+NO_TOTAL_FORMATS = ("{n_fmt} [{elapsed}, {rate_fmt}]", "{n_fmt} {rate_fmt}")
 """Formats for an unknown total."""
 
 
@@ -37,7 +37,7 @@ class Bar:
     def __init__(self, label: str, unit: str = "B") -> None:
         self.label = label
         self._unit = unit
-        self._begin_s = self._drawn_s = time.monotonic()
+        self._start_s = self._drawn_s = time.monotonic()
         self._bar: Any = None
 
     def show(self, progress: Progress) -> None:
@@ -51,7 +51,9 @@ class Bar:
 
     def _draw(self, done: int, total: int | None) -> None:
         now_s = time.monotonic()
-        if now_s - self._begin_s < PROGRESS_AFTER_S or (self._bar is not None and now_s - self._drawn_s < EACH_S):
+        if now_s - self._start_s < PROGRESS_AFTER_S or (
+            self._bar is not None and now_s - self._drawn_s < REDRAW_INTERVAL_S
+        ):
             return
         self._drawn_s = now_s
         if self._bar is None:
@@ -63,7 +65,7 @@ class Bar:
                 ncols=columns() - 1, nrows=20, mininterval=0, miniters=0, delay=1e-9, file=sys.stderr,
             )
             # The work started before the bar appeared, so compute the first rate from the real start.
-            self._bar.start_t = self._bar.last_print_t = time.time() - (now_s - self._begin_s)
+            self._bar.start_t = self._bar.last_print_t = time.time() - (now_s - self._start_s)
         self._bar.total = total
         self._fit(columns())
         self._bar.update(done - self._bar.n)
@@ -75,17 +77,17 @@ class Bar:
             self._bar.fp.write("\r\033[K")
             self._bar.sp = self._bar.status_printer(self._bar.fp)
         self._bar.ncols = width - 1  # some terminals wrap after a full line
-        facts = {**self._bar.format_dict, "ncols": None, "prefix": ""}
+        fields = {**self._bar.format_dict, "ncols": None, "prefix": ""}
         label = printable(self.label)
-        for form in FORMS if self._bar.total else ENDLESS:
+        for template in FORMATS if self._bar.total else NO_TOTAL_FORMATS:
             # Leave slack, because the other fields may grow by a digit or an hour before the next redraw.
-            facts["bar_format"] = form.replace("{bar}", " " * MIN_BAR)
-            room = width - len(self._bar.format_meter(**facts)) - 5
-            if room >= min(len(label), MIN_NAME):
+            fields["bar_format"] = template.replace("{bar}", " " * MIN_BAR)
+            name_width = width - len(self._bar.format_meter(**fields)) - 5
+            if name_width >= min(len(label), MIN_NAME):
                 break
-        name = shortened(label, room)
+        name = shortened(label, name_width)
         self._bar.desc = f"{name}: " if name else ""
-        self._bar.bar_format = "{desc}" + form
+        self._bar.bar_format = "{desc}" + template
 
     def close(self) -> None:
         """Remove the bar from the terminal."""
@@ -96,7 +98,7 @@ class Bar:
 
 def columns() -> int:
     """Return the current width of the terminal."""
-    return os.get_terminal_size(sys.stderr.fileno())[0] or COLUMNS
+    return os.get_terminal_size(sys.stderr.fileno())[0] or DEFAULT_COLUMNS
 
 
 def shortened(text: str, width: int) -> str:

@@ -14,12 +14,12 @@ from typing import Any
 from docopt import DocoptExit, docopt
 
 from p2pfs import errors, version
-from p2pfs.cli.commands import VERBS
-from p2pfs.cli.context import Call
+from p2pfs.cli.commands import COMMANDS
+from p2pfs.cli.context import Invocation
 from p2pfs.cli.grammar import grammar
 from p2pfs.cli.output import Output, open_stderr, require_stdout, silence_stdout
 
-PATHS = (
+PATH_OPTIONS = (
     "PATH", "FILE", "BACKUP", "--exclude-from", "--output", "--key-file", "--passphrase-file", "--tls-dir", "--node",
 )
 SIGPIPE_EXIT = 128 + signal.SIGPIPE
@@ -62,47 +62,47 @@ def parse(words: list[str]) -> dict[str, Any]:
 
     Raises UsageError, and exits for --help and --version.
     """
-    shown, our_version = io.StringIO(), f"p2pfs-cli {version.VERSION}"
+    captured, our_version = io.StringIO(), f"p2pfs-cli {version.VERSION}"
     try:
-        with contextlib.redirect_stdout(shown):
+        with contextlib.redirect_stdout(captured):
             parsed = docopt(grammar(words), words, version=our_version)
         options = defaultdict(lambda: None, parsed)
-        return options | {name: _from_home(options[name]) for name in PATHS}
+        return options | {name: _expand_home(options[name]) for name in PATH_OPTIONS}
     except DocoptExit:
         from p2pfs.cli import usage_errors
 
-        raise errors.UsageError(usage_errors.explain(words, list(VERBS))) from None
+        raise errors.UsageError(usage_errors.explain(words, list(COMMANDS))) from None
     except SystemExit:
         from p2pfs.cli import help_pages, usage_errors
 
-        if unknown := usage_errors.unknown_letter(words):
+        if unknown := usage_errors.unknown_short_option(words):
             raise errors.UsageError(unknown) from None
-        text = shown.getvalue()
+        text = captured.getvalue()
         if text.strip() != our_version:
-            text = help_pages.asked_with(words)
+            text = help_pages.help_for(words)
         print(text, end="", flush=True)  # flush now, so that a write error is reported
         raise
 
 
-def _from_home(path: Any) -> Any:
+def _expand_home(path: Any) -> Any:
     """Expand a ~ that the shell left alone, as in `--output=~/x` or in quotes, unless a directory `~` exists."""
     if isinstance(path, list):
-        return [_from_home(one) for one in path]
+        return [_expand_home(item) for item in path]
     return os.path.expanduser(path) if path and path.startswith("~/") and not os.path.lexists("~") else path
 
 
 def run(options: dict[str, Any], output: Output) -> int:
     """Run the selected command within its deadline, and return its exit code."""
-    verb = next(name for name in VERBS if options[name])
-    call = Call(options, output)
+    verb = next(name for name in COMMANDS if options[name])
+    call = Invocation(options, output)
     try:
-        with call.in_time(), call.alarm():
-            code = VERBS[verb](call)
+        with call.deadline(), call.alarm():
+            code = COMMANDS[verb](call)
             sys.stdout.flush()
             return code
     finally:
         call.close()
 
 
-def _interrupt(number: int, frame: object) -> None:
+def _interrupt(signum: int, frame: object) -> None:
     raise KeyboardInterrupt

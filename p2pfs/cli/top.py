@@ -12,95 +12,95 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from p2pfs import errors
-from p2pfs.cli.context import Call, plain
-from p2pfs.cli.top_state import Look, NodeHistory, counts_of
+from p2pfs.cli.context import Invocation, jsonable
+from p2pfs.cli.top_state import NodeHistory, Sample, parse_counters
 
 if TYPE_CHECKING:
-    from p2pfs.cli.top_view import View
+    from p2pfs.cli.top_view import TopView
     from p2pfs.client import Client
 
-EVERY_S = 2.0
-ANSWER_S = 10.0
+POLL_INTERVAL_S = 2.0
+REQUEST_TIMEOUT_S = 10.0
 """Timeout of each request. A node that takes longer is shown as not responding."""
-KEY_S = 0.25
+KEY_POLL_S = 0.25
 
 
-def look(client: Client) -> Look:
+def poll(client: Client) -> Sample:
     """Poll the node once for its status, peers and metrics."""
-    status, peers, counts = client.status(), client.peers(), counts_of(client.metrics())
-    return Look(time.monotonic(), status, peers, counts)
+    status, peers, counts = client.status(), client.peers(), parse_counters(client.metrics())
+    return Sample(time.monotonic(), status, peers, counts)
 
 
-def top(call: Call) -> int:
+def top(call: Invocation) -> int:
     """Refresh the display until q or Ctrl-C. Without a terminal, or with --json, print a single snapshot."""
-    client, watched = call.client, NodeHistory()
+    client, history = call.client, NodeHistory()
     is_live = not call.output.is_json and sys.stdout.isatty() and os.environ.get("TERM", "dumb") != "dumb"
     if call.timeout_s is None:
-        client.timeout_s = ANSWER_S
+        client.timeout_s = REQUEST_TIMEOUT_S
     if not is_live:
-        watched.take(look(client))
+        history.record(poll(client))
         time.sleep(1.0)  # rates need two samples
-        watched.take(look(client))
-        return _show_once(call, watched)
-    draw = _view()
-    with contextlib.suppress(KeyboardInterrupt), _keys() as keys:
-        threading.Thread(target=_watch, args=(client, watched), daemon=True).start()
-        with draw.screen() as screen:
+        history.record(poll(client))
+        return _show_once(call, history)
+    view = _load_view()
+    with contextlib.suppress(KeyboardInterrupt), _cbreak_stdin() as stdin_fd:
+        threading.Thread(target=_poll_forever, args=(client, history), daemon=True).start()
+        with view.screen() as screen:
             while True:
-                screen.update(draw.picture(watched, client.address), refresh=True)
-                watched.is_new.clear()
-                if _is_over(keys, watched):
+                screen.update(view.render(history, client.address), refresh=True)
+                history.updated.clear()
+                if _wait_for_quit(stdin_fd, history):
                     break
     return 0
 
 
-def _view() -> type[View]:
+def _load_view() -> type[TopView]:
     try:
-        from p2pfs.cli.top_view import View
+        from p2pfs.cli.top_view import TopView
     except ImportError as error:
         raise errors.UsageError(
             f"top needs the package rich, which is not installed ({error}): `pip install rich`; "
             "p2pfs-cli status shows the same information once"
         ) from None
-    return View
+    return TopView
 
 
-def _show_once(call: Call, watched: NodeHistory) -> int:
-    assert watched.last is not None
+def _show_once(call: Invocation, history: NodeHistory) -> int:
+    assert history.last is not None
     if call.output.is_json:
-        status, peers, rates = watched.last.status, watched.last.peers, watched.rates[-1]
+        status, peers, rates = history.last.status, history.last.peers, history.rates[-1]
         call.output.result(
-            {"status": plain(status), "peers": [plain(peer) for peer in peers], "rates": plain(rates)}, ""
+            {"status": jsonable(status), "peers": [jsonable(peer) for peer in peers], "rates": jsonable(rates)}, ""
         )
     else:
-        _view().print(watched, call.client.address)
+        _load_view().print(history, call.client.address)
     return 0
 
 
-def _watch(client: Client, watched: NodeHistory) -> None:
+def _poll_forever(client: Client, history: NodeHistory) -> None:
     while True:
         try:
-            watched.take(look(client))
+            history.record(poll(client))
         except errors.P2pfsError as error:
-            watched.fail(error)
-        time.sleep(EVERY_S)
+            history.record_error(error)
+        time.sleep(POLL_INTERVAL_S)
 
 
-def _is_over(keys: int | None, watched: NodeHistory) -> bool:
+def _wait_for_quit(stdin_fd: int | None, history: NodeHistory) -> bool:
     """Wait for a key press or new data, and return True if the user quit."""
-    end = time.monotonic() + EVERY_S
-    while time.monotonic() < end and not watched.is_new.is_set():
-        if keys is None:
-            watched.is_new.wait(KEY_S)
-        elif select.select([keys], [], [], KEY_S)[0]:
-            pressed = os.read(keys, 64)
+    end = time.monotonic() + POLL_INTERVAL_S
+    while time.monotonic() < end and not history.updated.is_set():
+        if stdin_fd is None:
+            history.updated.wait(KEY_POLL_S)
+        elif select.select([stdin_fd], [], [], KEY_POLL_S)[0]:
+            pressed = os.read(stdin_fd, 64)
             if not pressed or b"q" in pressed.lower():
                 return True
     return False
 
 
 @contextlib.contextmanager
-def _keys() -> Iterator[int | None]:
+def _cbreak_stdin() -> Iterator[int | None]:
     """Yield the descriptor of standard input in cbreak mode, or None if it is not a terminal."""
     if sys.stdin is None or not sys.stdin.isatty():
         yield None
@@ -108,10 +108,10 @@ def _keys() -> Iterator[int | None]:
     import termios
     import tty
 
-    keys = sys.stdin.fileno()
-    before = termios.tcgetattr(keys)
+    stdin_fd = sys.stdin.fileno()
+    saved = termios.tcgetattr(stdin_fd)
     try:
-        tty.setcbreak(keys)
-        yield keys
+        tty.setcbreak(stdin_fd)
+        yield stdin_fd
     finally:
-        termios.tcsetattr(keys, termios.TCSADRAIN, before)
+        termios.tcsetattr(stdin_fd, termios.TCSADRAIN, saved)

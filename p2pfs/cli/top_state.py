@@ -13,16 +13,16 @@ if TYPE_CHECKING:
     from p2pfs.client.answers import Peer
     from p2pfs.client.reports import Status
 
-KEPT = 150
+MAX_SAMPLES = 150
 """Number of samples kept: five minutes."""
-USERS = ("local", "client")
+USER_LISTENERS = ("local", "client")
 """Values of the `door` metric label for callers that are not members."""
-WATCHING = {"HELLO", "STATUS", "PEERS", "METRICS", "FACTS"}
+MONITORING_VERBS = {"HELLO", "STATUS", "PEERS", "METRICS", "FACTS"}
 """Requests made by `top` and other monitoring, which are not counted as traffic."""
 _SAMPLE = re.compile(r'^(p2pfs_\w+?)(?:\{(.*)\})? (\S+)$', re.MULTILINE)
 
 
-class Counts(NamedTuple):
+class NodeCounters(NamedTuple):
     """A node's cumulative counters since it started."""
 
     received_bytes: float = 0.0
@@ -47,66 +47,68 @@ class Rates(NamedTuple):
     scrubbed: float
 
 
-class Look(NamedTuple):
+class Sample(NamedTuple):
     """One sample of a node's state."""
 
     at: float
     status: Status
     peers: list[Peer]
-    counts: Counts
+    counts: NodeCounters
 
 
 class NodeHistory:
     """The latest sample and the recent rates. One thread updates it while another draws."""
 
     def __init__(self) -> None:
-        self.last: Look | None = None
-        self.rates: collections.deque[Rates] = collections.deque(maxlen=KEPT)
+        self.last: Sample | None = None
+        self.rates: collections.deque[Rates] = collections.deque(maxlen=MAX_SAMPLES)
         self.scrubbed_shards_s: float | None = None
         """Shards scrubbed per second, while a manually started scrub is running."""
         self.error = ""
         """The error of the last poll, or empty if it succeeded."""
-        self.is_new = threading.Event()
+        self.updated = threading.Event()
 
-    def take(self, look: Look) -> None:
+    def record(self, sample: Sample) -> None:
         """Record a sample and compute the rates since the previous one."""
-        before, self.last, self.error = self.last, look, ""
-        if before is not None and before.status.id == look.status.id:
-            seconds = max(0.001, look.at - before.at)
+        before, self.last, self.error = self.last, sample, ""
+        if before is not None and before.status.id == sample.status.id:
+            seconds = max(0.001, sample.at - before.at)
             # A restarted node counts from 0 again.
-            grown = Counts(*(max(0.0, now - then) for now, then in zip(look.counts, before.counts, strict=True)))
+            delta = NodeCounters(
+                *(max(0.0, now - then) for now, then in zip(sample.counts, before.counts, strict=True))
+            )
             self.rates.append(Rates(
-                grown.received_bytes / seconds, grown.sent_bytes / seconds, grown.requests / seconds,
-                grown.seconds / grown.requests if grown.requests else 0.0, grown.repaired_bytes / seconds,
-                grown.scrubbed_bytes / seconds,
+                delta.received_bytes / seconds, delta.sent_bytes / seconds, delta.requests / seconds,
+                delta.seconds / delta.requests if delta.requests else 0.0, delta.repaired_bytes / seconds,
+                delta.scrubbed_bytes / seconds,
             ))
-            self.scrubbed_shards_s = _pace(before, look, seconds, self.scrubbed_shards_s)
-        self.is_new.set()
+            self.scrubbed_shards_s = _scrub_rate(before, sample, seconds, self.scrubbed_shards_s)
+        self.updated.set()
 
-    def fail(self, error: errors.P2pfsError) -> None:
+    def record_error(self, error: errors.P2pfsError) -> None:
         """Record a failed poll."""
         self.error = str(error)
-        self.is_new.set()
+        self.updated.set()
 
 
-def _pace(before: Look, now: Look, seconds: float, usual: float | None) -> float | None:
+def _scrub_rate(before: Sample, now: Sample, seconds: float, average: float | None) -> float | None:
     then, scrub = before.status.scrub, now.status.scrub
     if scrub is None or then is None or scrub.done is None or then.done is None or scrub.done < then.done:
         return None
-    pace = (scrub.done - then.done) / seconds
-    return pace if usual is None else 0.8 * usual + 0.2 * pace
+    rate = (scrub.done - then.done) / seconds
+    return rate if average is None else 0.8 * average + 0.2 * rate
 
 
-def counts_of(text: str) -> Counts:
+def parse_counters(text: str) -> NodeCounters:
     """Extract the counters from a METRICS response. An older node has only some of them."""
-    found: dict[str, float] = collections.defaultdict(float)
+    totals: dict[str, float] = collections.defaultdict(float)
     for name, labels, value in _SAMPLE.findall(text):
         if labels:
             pairs = dict(re.findall(r'(\w+)="([^"]*)"', labels))
-            if pairs.get("door") not in USERS or pairs.get("verb") in WATCHING:
+            if pairs.get("door") not in USER_LISTENERS or pairs.get("verb") in MONITORING_VERBS:
                 continue
-        found[name] += float(value) if value != "+Inf" else 0.0
-    return Counts(
-        found["p2pfs_received_bytes_total"], found["p2pfs_sent_bytes_total"], found["p2pfs_request_seconds_count"],
-        found["p2pfs_request_seconds_sum"], found["p2pfs_bytes_repaired_total"], found["p2pfs_scrubbed_bytes_total"],
+        totals[name] += float(value) if value != "+Inf" else 0.0
+    return NodeCounters(
+        totals["p2pfs_received_bytes_total"], totals["p2pfs_sent_bytes_total"], totals["p2pfs_request_seconds_count"],
+        totals["p2pfs_request_seconds_sum"], totals["p2pfs_bytes_repaired_total"], totals["p2pfs_scrubbed_bytes_total"],
     )

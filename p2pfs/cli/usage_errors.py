@@ -5,10 +5,10 @@ from __future__ import annotations
 import difflib
 import re
 
-from p2pfs.cli.grammar import PROGRAM, usages_of
+from p2pfs.cli.grammar import PROGRAM, verb_usages
 from p2pfs.cli.usage import USAGE
 
-OTHER_WORDS = {
+SYNONYMS = {
     "add": "store", "put": "store", "upload": "store", "push": "store", "backup": "store", "pin": "store",
     "save": "store", "write": "store", "cp": "store or get", "copy": "store or get", "sync": "store or get --update",
     "rsync": "store or get --update", "mirror": "store or get --update", "mv": "store --name=NEW, then rm OLD",
@@ -33,40 +33,42 @@ def explain(argv: list[str], verbs: list[str]) -> str:
     for word in argv:
         name = word.partition("=")[0]
         if name.startswith("--") and len(name) > 2 and not any(option.startswith(name) for option in known):
-            return f"unknown option {name}{_nearest(difflib.get_close_matches(name, known, 1))}; see {PROGRAM} --help"
+            return (
+                f"unknown option {name}{_did_you_mean(difflib.get_close_matches(name, known, 1))}; see {PROGRAM} --help"
+            )
     words = [word for word in argv if not word.startswith("-")]
-    verb = next((word for word in words if word in verbs or word in OTHER_WORDS), None)
+    verb = next((word for word in words if word in verbs or word in SYNONYMS), None)
     if verb in verbs:
         if digest := next((word for word in words if re.fullmatch("[0-9a-fA-F]{64}", word)), None):
             return f"to name a file by its SHA-256, use one argument: {PROGRAM} {verb} sha256:{digest}"
         return f"usage: {synopsis(verb)}\n       see {PROGRAM} {verb} --help"
     if not words:
         return f"a verb is missing: {', '.join(verbs)}; see {PROGRAM} --help"
-    return no_verb(verb or words[0], verbs)
+    return unknown_verb(verb or words[0], verbs)
 
 
-def no_verb(word: str, verbs: list[str]) -> str:
+def unknown_verb(word: str, verbs: list[str]) -> str:
     """Return the error message for an unknown command, with a suggestion if there is one."""
-    if meant := OTHER_WORDS.get(word):
-        return f"{word!r} is not a verb, did you mean {meant}? See {PROGRAM} --help"
+    if suggestion := SYNONYMS.get(word):
+        return f"{word!r} is not a verb, did you mean {suggestion}? See {PROGRAM} --help"
     from p2pfs.crypt import without_key
 
-    meant = _nearest(difflib.get_close_matches(word, verbs, 1))
-    return f"{without_key(word)!r} is not a verb{meant}; see {PROGRAM} --help"
+    suggestion = _did_you_mean(difflib.get_close_matches(word, verbs, 1))
+    return f"{without_key(word)!r} is not a verb{suggestion}; see {PROGRAM} --help"
 
 
 def synopsis(verb: str) -> str:
     """Return a command's first usage pattern on one line."""
-    return " ".join([PROGRAM, *usages_of(verb)[0].split()])
+    return " ".join([PROGRAM, *verb_usages(verb)[0].split()])
 
 
-def unknown_letter(argv: list[str]) -> str:
+def unknown_short_option(argv: list[str]) -> str:
     """Return an error message for a word like -photos, which docopt reads as options including -h; otherwise ""."""
     for word in argv[:argv.index("--")] if "--" in argv else argv:
-        if found := re.match(r"-[hq]*([^-hqo])", word):
-            return f"unknown option -{found[1]}; a name that begins with - goes after --; see {PROGRAM} --help"
+        if match := re.match(r"-[hq]*([^-hqo])", word):
+            return f"unknown option -{match[1]}; a name that begins with - goes after --; see {PROGRAM} --help"
     return ""
 
 
-def _nearest(matches: list[str]) -> str:
+def _did_you_mean(matches: list[str]) -> str:
     return f", did you mean {matches[0]}?" if matches else ""

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
-from p2pfs.client.extra_fields import Grown
-from p2pfs.client.notebook import readable
+from p2pfs.client.extra_fields import ExtraFields
+from p2pfs.client.notebook import add_notebook_repr
 from p2pfs.core.ipld.cid import CID
 
 
@@ -61,7 +61,7 @@ class _Entry(NamedTuple):
     """The link of an entry in an encrypted directory. `cid` is then the directory's CID."""
 
 
-class Entry(Grown, _Entry):
+class Entry(ExtraFields, _Entry):
     """An entry of a directory."""
 
     mode: int | None = None
@@ -170,7 +170,7 @@ class _Stat(NamedTuple):
     """Names under which exactly this root is pinned, newest first."""
 
 
-class Stat(Grown, _Stat):
+class Stat(ExtraFields, _Stat):
     """Information about a root or a path inside it."""
 
     total_size: int | None = None
@@ -208,7 +208,7 @@ class _Room(NamedTuple):
     members: list[MemberRoom]
 
 
-class Room(Grown, _Room):
+class Room(ExtraFields, _Room):
     """The storage capacity of the cluster in bytes."""
 
     shortage: str = ""
@@ -287,7 +287,7 @@ class _Peer(NamedTuple):
     """The last error from this member, for as long as it makes the member less trusted."""
 
 
-class Peer(Grown, _Peer):
+class Peer(ExtraFields, _Peer):
     """A member of the cluster."""
 
     free: int | None = None
@@ -299,7 +299,7 @@ class _Removed(NamedTuple):
     name: str
 
 
-class Removed(Grown, _Removed):
+class Removed(ExtraFields, _Removed):
     """A removed pin. For an object, and from an older node, only `cid` and `name` are set."""
 
     size: int | None = None
@@ -349,4 +349,4 @@ class Imported(NamedTuple):
     """The lowest number of durable replicas of any block below the roots."""
 
 
-readable(globals())
+add_notebook_repr(globals())

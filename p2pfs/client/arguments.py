@@ -21,7 +21,7 @@ from p2pfs.core.ipld.cid import CID
 C = TypeVar("C", bound=type[Any])
 Ref = str | CID | os.PathLike[str]
 
-_CALLED = {
+_TYPE_NAMES = {
     str: "text", bytes: "bytes", int: "a whole number", float: "a number", CID: "a CID",
     os.PathLike: "a path", typing.IO: "an open binary file", collections.abc.Callable: "a function",
     collections.abc.Sequence: "a list",
@@ -40,46 +40,46 @@ def _checked(method: types.FunctionType) -> Callable[..., Any]:
     names = method.__code__.co_varnames
 
     @functools.wraps(method)
-    def call(*args: Any, **named: Any) -> Any:
-        allowed = _allowed(method)
-        for name, value in (*zip(names, args, strict=False), *named.items()):
+    def call(*args: Any, **kwargs: Any) -> Any:
+        allowed = _allowed_types(method)
+        for name, value in (*zip(names, args, strict=False), *kwargs.items()):
             if name in allowed:
                 _check(method, name, value, allowed[name])
-        return method(*args, **named)
+        return method(*args, **kwargs)
 
     return call
 
 
 @functools.cache
-def _allowed(method: types.FunctionType) -> dict[str, list[Any]]:
+def _allowed_types(method: types.FunctionType) -> dict[str, list[Any]]:
     """Return the allowed types of each parameter."""
     hints = {name: hint for name, hint in method.__annotations__.items() if name != "return"}
-    found = typing.get_type_hints(types.SimpleNamespace(__annotations__=hints), method.__globals__)
-    return {name: [typing.get_origin(one) or one for one in _members(hint)] for name, hint in found.items()}
+    resolved = typing.get_type_hints(types.SimpleNamespace(__annotations__=hints), method.__globals__)
+    return {name: [typing.get_origin(one) or one for one in _union_members(hint)] for name, hint in resolved.items()}
 
 
-def _members(hint: Any) -> tuple[Any, ...]:
+def _union_members(hint: Any) -> tuple[Any, ...]:
     is_union = isinstance(hint, types.UnionType) or typing.get_origin(hint) is typing.Union
     return typing.get_args(hint) if is_union else (hint,)
 
 
 def _check(method: types.FunctionType, name: str, value: Any, allowed: list[Any]) -> None:
-    if any(_is_one(value, one) for one in allowed):
+    if any(_is_instance(value, one) for one in allowed):
         return
-    *others, last = [_CALLED[one] for one in allowed if one in _CALLED]
-    wanted = f"{', '.join(others)} or {last}" if others else last
+    *others, last = [_TYPE_NAMES[one] for one in allowed if one in _TYPE_NAMES]
+    expected = f"{', '.join(others)} or {last}" if others else last
     hint = "; wrap the bytes in io.BytesIO" if typing.IO in allowed and isinstance(value, bytes) else ""
-    raise errors.UsageError(f"{method.__name__}: {name}: expected {wanted}, not {type(value).__name__}{hint}")
+    raise errors.UsageError(f"{method.__name__}: {name}: expected {expected}, not {type(value).__name__}{hint}")
 
 
-def _is_one(value: Any, wanted: Any) -> bool:
-    if wanted is bool:
+def _is_instance(value: Any, expected: Any) -> bool:
+    if expected is bool:
         return True
-    if wanted is typing.IO:  # accept any file-like object
+    if expected is typing.IO:  # accept any file-like object
         return hasattr(value, "read") or hasattr(value, "write")
-    if wanted is int:
+    if expected is int:
         return isinstance(value, numbers.Integral) and not isinstance(value, bool)
-    return isinstance(value, numbers.Real if wanted is float else wanted)
+    return isinstance(value, numbers.Real if expected is float else expected)
 
 
 def ref_text(ref: Ref) -> str:
@@ -90,7 +90,7 @@ def ref_text(ref: Ref) -> str:
     text = str(ref).lstrip("\ufeff")
     if len(text) > 64:
         digits = "([0-9a-f]{64})"
-        found = re.fullmatch(rf"\\?{digits} [ *].+|SHA(?:2-)?256 ?\(.+\) ?= ?{digits}", text, re.IGNORECASE)
-        if found:
-            return f"sha256:{(found[1] or found[2]).lower()}"
+        match = re.fullmatch(rf"\\?{digits} [ *].+|SHA(?:2-)?256 ?\(.+\) ?= ?{digits}", text, re.IGNORECASE)
+        if match:
+            return f"sha256:{(match[1] or match[2]).lower()}"
     return text

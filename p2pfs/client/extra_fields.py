@@ -17,19 +17,19 @@ import typing
 from typing import Any, Self
 
 
-class Grown(tuple[Any, ...]):
+class ExtraFields(tuple[Any, ...]):
     """A mixin for extra fields; list it before the NamedTuple base. Equality ignores the extra fields."""
 
-    def __new__(cls, /, *values: Any, **named: Any) -> Self:
+    def __new__(cls, /, *values: Any, **kwargs: Any) -> Self:
         """Take the NamedTuple's arguments, and the extra fields as keywords."""
         fields = cls._fields  # type: ignore[attr-defined]  # the NamedTuple's
-        later = {name: named.pop(name) for name in _names(cls) if name in named and name not in fields}
-        made = super().__new__(cls, *values, **named)
-        vars(made).update(later)
-        return made
+        extra = {name: kwargs.pop(name) for name in _field_names(cls) if name in kwargs and name not in fields}
+        instance = super().__new__(cls, *values, **kwargs)
+        vars(instance).update(extra)
+        return instance
 
     def _asdict(self) -> dict[str, Any]:
-        return {name: getattr(self, name) for name in _names(type(self))}
+        return {name: getattr(self, name) for name in _field_names(type(self))}
 
     def _replace(self, /, **changes: Any) -> Self:
         return type(self)(**{**self._asdict(), **changes})
@@ -41,6 +41,6 @@ class Grown(tuple[Any, ...]):
 
 
 @functools.cache
-def _names(shape: type[Grown]) -> list[str]:
+def _field_names(cls: type[ExtraFields]) -> list[str]:
     """Return the names of all fields, those of the tuple first."""
-    return list(typing.get_type_hints(shape))
+    return list(typing.get_type_hints(cls))

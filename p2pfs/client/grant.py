@@ -27,10 +27,10 @@ def grant(calls: Calls, deadline: Deadline, name: str, role: str, seconds: int, 
         os.mkdir(folder, 0o700)
     try:
         key = certificates.new_key()
-        request = certificates.request(certificates.load_key(key)).decode("ascii")
-        wishes = {"name": name, "role": role, "seconds": seconds, "request": request}
-        answer = calls.body(deadline, "GRANT", wire.dump_json(wishes))
-        signed = parse(Signed, wire.parse_json(answer, dict))
+        request = certificates.make_csr(certificates.load_key(key)).decode("ascii")
+        options = {"name": name, "role": role, "seconds": seconds, "request": request}
+        response = calls.body(deadline, "GRANT", wire.dump_json(options))
+        signed = parse(Signed, wire.parse_json(response, dict))
         with local_errors(folder):
             _write(os.path.join(folder, "key.pem"), key)
             _write(os.path.join(folder, "cert.pem"), signed.certificate.encode("ascii", "replace"))

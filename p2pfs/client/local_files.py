@@ -18,13 +18,13 @@ from collections.abc import Iterator
 from p2pfs import errors
 from p2pfs.core.ipld.cid import CID
 
-SUFFIX = ".p2pfs-part"
+PART_SUFFIX = ".p2pfs-part"
 LOCK_WAIT_S = 3.0
 CID_CHARS = 16
 """Number of trailing CID characters that distinguish the parts of different roots."""
 MAX_NAME_BYTES = 255
-PRIVATE = 0o700
-_PART = os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC | os.O_NONBLOCK
+PRIVATE_MODE = 0o700
+_PART_FLAGS = os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC | os.O_NONBLOCK
 NO_HARD_LINKS = (errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS, errno.EMLINK, errno.EXDEV)
 
 
@@ -47,7 +47,7 @@ def local_path(path: str | os.PathLike[str]) -> str:
     with contextlib.suppress(UnicodeEncodeError):
         if b"\0" not in os.fsencode(text):
             return text
-    raise errors.UsageError(f"{text!a} is no path")
+    raise errors.UsageError(f"{text!a} is not a valid path")
 
 
 @contextlib.contextmanager
@@ -73,9 +73,9 @@ def name_for(ref: str, cid: CID, pins: list[str]) -> str:
     A pin name that the user did not type is untrusted, so it is skipped if it is hidden (`.profile`) or looks like an
     option.
     """
-    named = ref.removeprefix("ipfs://").removeprefix("/ipfs/").rstrip("/")
-    is_path_or_pin = "/" in named or named in pins
-    candidates = [named] if is_path_or_pin else pins
+    stripped = ref.removeprefix("ipfs://").removeprefix("/ipfs/").rstrip("/")
+    is_path_or_pin = "/" in stripped or stripped in pins
+    candidates = [stripped] if is_path_or_pin else pins
     for candidate in candidates:
         name = candidate.rsplit("/", 1)[-1]
         if not is_path_or_pin and name.startswith((".", "-")):
@@ -94,16 +94,16 @@ class Sha256:
         self.update = self._hash.update
 
     @classmethod
-    def named_by(cls, ref: str) -> Sha256 | None:
+    def from_ref(cls, ref: str) -> Sha256 | None:
         """Return a verifier, or None if the REF is not a SHA-256."""
         return cls(ref) if ref.startswith("sha256:") else None
 
     def check(self) -> None:
         """Raise Corrupt if the data has a different hash."""
-        found = self._hash.hexdigest()
-        if self._ref.removeprefix("sha256:").lower() != found:
+        actual = self._hash.hexdigest()
+        if self._ref.removeprefix("sha256:").lower() != actual:
             raise errors.Corrupt(
-                f"{self._ref}: the catalog gives this SHA-256 to a file that has another one, {found}; "
+                f"{self._ref}: the catalog gives this SHA-256 to a file that has another one, {actual}; "
                 "the member that reported it is faulty or malicious"
             )
 
@@ -111,9 +111,9 @@ class Sha256:
 def part_path(target: str, key: str) -> str:
     """Return the path of the part next to a target. It depends only on the target and `key`, a CID as text."""
     folder, name = os.path.split(target)
-    tail = f".{key[-CID_CHARS:]}{SUFFIX}"
-    room = MAX_NAME_BYTES - 1 - len(tail)
-    return os.path.join(folder, "." + os.fsdecode(os.fsencode(name)[:room]) + tail)
+    tail = f".{key[-CID_CHARS:]}{PART_SUFFIX}"
+    max_bytes = MAX_NAME_BYTES - 1 - len(tail)
+    return os.path.join(folder, "." + os.fsdecode(os.fsencode(name)[:max_bytes]) + tail)
 
 
 def check_target(target: str, kind: str, force: bool) -> None:
@@ -126,7 +126,7 @@ def check_target(target: str, kind: str, force: bool) -> None:
     if not os.path.isdir(folder):
         raise errors.NotFound(f"{folder}: no such folder; make it first")
     if not os.stat(folder).st_nlink:
-        raise errors.NotFound(f"{target}: the folder for it was removed; change to another one")
+        raise errors.NotFound(f"{target}: its parent folder was removed; change to another one")
     if not os.access(folder, os.R_OK):
         raise errors.Refused(f"{folder}: this user may not read it, so no name in it can be made durable")
     try:
@@ -137,8 +137,8 @@ def check_target(target: str, kind: str, force: bool) -> None:
         if not force:
             raise errors.Refused(f"{target} exists; --force overwrites it")
     else:
-        is_pair = kind == "directory" and stat.S_ISDIR(mode)
-        hint = "--update synchronizes it" if is_pair else "--force only replaces a file with a file"
+        both_dirs = kind == "directory" and stat.S_ISDIR(mode)
+        hint = "--update synchronizes it" if both_dirs else "--force only replaces a file with a file"
         raise errors.Refused(f"{target} exists; {hint}, or give another name")
 
 
@@ -146,7 +146,7 @@ def check_space(part: str, target: str, size_bytes: int) -> None:
     """Raise NoSpace if the download does not fit, allowing for what its part already holds."""
     disk = os.statvfs(os.path.dirname(part) or ".")
     free = (disk.f_bavail if os.geteuid() else disk.f_bfree) * disk.f_frsize
-    if disk.f_blocks and size_bytes > free and size_bytes > free + _held_below(part):
+    if disk.f_blocks and size_bytes > free and size_bytes > free + _disk_usage(part):
         from p2pfs import units
 
         raise errors.NoSpace(
@@ -154,13 +154,13 @@ def check_space(part: str, target: str, size_bytes: int) -> None:
         )
 
 
-def _held_below(part: str) -> int:
+def _disk_usage(part: str) -> int:
     paths = [part, *(os.path.join(folder, name) for folder, _, names in os.walk(part) for name in names)]
     return sum(512 * os.lstat(path).st_blocks for path in paths if os.path.lexists(path))
 
 
 @contextlib.contextmanager
-def named_if_left(part: str) -> Iterator[None]:
+def note_leftover(part: str) -> Iterator[None]:
     """If the block fails or is interrupted, add a note (PEP 678) that names the remaining part."""
     try:
         yield
@@ -177,12 +177,12 @@ def part_file(path: str, is_private: bool = False) -> Iterator[int]:
     Raises Refused if another process has locked it, or something else has its name.
     """
     fd = _open_part(path, 0o600 if is_private else 0o666)
-    with named_if_left(path):
+    with note_leftover(path):
         try:
             yield fd
         finally:
             with contextlib.suppress(FileNotFoundError):
-                if is_at(fd, path) and not os.fstat(fd).st_size:
+                if is_same_file(fd, path) and not os.fstat(fd).st_size:
                     os.unlink(path)
             os.close(fd)
 
@@ -191,22 +191,22 @@ def _open_part(path: str, mode: int) -> int:
     while True:
         try:
             try:
-                fd = os.open(path, _PART, mode)
+                fd = os.open(path, _PART_FLAGS, mode)
             except PermissionError:
-                let_in(path)
-                fd = os.open(path, _PART, mode)
+                grant_owner_access(path)
+                fd = os.open(path, _PART_FLAGS, mode)
         except OSError as error:
             if error.errno in (errno.ELOOP, errno.EISDIR, errno.ENXIO):
                 raise errors.Refused(f"{path} is in the way and is not a part file; remove it") from None
             raise
         try:
             lock(fd, path)
-            what = os.fstat(fd)
-            if not stat.S_ISREG(what.st_mode) or what.st_uid != os.geteuid():
+            st = os.fstat(fd)
+            if not stat.S_ISREG(st.st_mode) or st.st_uid != os.geteuid():
                 raise errors.Refused(f"{path} is in the way: not a regular file of yours; remove it")
-            if what.st_nlink == 1 and is_at(fd, path):
+            if st.st_nlink == 1 and is_same_file(fd, path):
                 return fd
-            if is_at(fd, path):
+            if is_same_file(fd, path):
                 # A get was killed between link() and unlink(), so this inode is also the finished file.
                 os.unlink(path)
         except BaseException:
@@ -216,7 +216,7 @@ def _open_part(path: str, mode: int) -> int:
         os.close(fd)
 
 
-def let_in(name: str | bytes, folder: int | None = None) -> None:
+def grant_owner_access(name: str | bytes, folder: int | None = None) -> None:
     """Give the owner access to an entry that an earlier run gave a restrictive mode. The mode is set again later."""
     try:
         fd = os.open(name, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=folder)
@@ -224,12 +224,12 @@ def let_in(name: str | bytes, folder: int | None = None) -> None:
         return  # the parent directory denies access
     try:
         if not stat.S_ISLNK(os.fstat(fd).st_mode):
-            os.chmod(f"/proc/self/fd/{fd}", PRIVATE)
+            os.chmod(f"/proc/self/fd/{fd}", PRIVATE_MODE)
     finally:
         os.close(fd)
 
 
-def is_at(fd: int, path: str) -> bool:
+def is_same_file(fd: int, path: str) -> bool:
     """Return whether the path and the descriptor refer to the same file."""
     try:
         return os.path.samestat(os.fstat(fd), os.lstat(path))
@@ -242,13 +242,13 @@ def lock(fd: int, path: str) -> None:
 
     The node shares the descriptor, and so keeps the lock until it notices that an interrupted get has exited.
     """
-    end = time.monotonic() + LOCK_WAIT_S
+    deadline = time.monotonic() + LOCK_WAIT_S
     while True:
         try:
             fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
             return
         except BlockingIOError:
-            if time.monotonic() > end:
+            if time.monotonic() > deadline:
                 raise errors.Refused(
                     f"{path} is being written by another get; wait for it, or give another name"
                 ) from None
@@ -261,7 +261,7 @@ def publish(part: str, target: str, force: bool) -> None:
         if force:
             os.replace(part, target)
         else:
-            _rename_to_new(part, target)
+            _rename_no_replace(part, target)
     except OSError as error:
         if error.errno in (errno.EEXIST, errno.ENOTEMPTY, errno.ENOTDIR, errno.EISDIR):
             raise errors.Refused(f"{target} was created meanwhile; the download is kept in {part}") from None
@@ -269,7 +269,7 @@ def publish(part: str, target: str, force: bool) -> None:
     sync_folder(os.path.dirname(target) or ".")
 
 
-def _rename_to_new(part: str, target: str) -> None:
+def _rename_no_replace(part: str, target: str) -> None:
     """Rename without overwriting: link() fails on an existing name, whereas rename() would replace it."""
     if not os.path.isdir(part) or os.path.islink(part):
         try:

@@ -16,24 +16,26 @@ def find(given: NodeLocation, cluster: str | None, read: Callable[[], Settings])
     Raises UsageError if the cluster is not in client.ini, or one source sets both a node and a cluster. Also raises
     ConfigError.
     """
-    def of_environment() -> NodeLocation:
+    def from_environment() -> NodeLocation:
         node, tls_dir, cluster = (os.environ.get(f"P2PFS_{name}") for name in ("NODE", "TLS_DIR", "CLUSTER"))
-        return _either(NodeLocation(node or "", tls_dir or None), cluster, ("$P2PFS_NODE", "$P2PFS_CLUSTER"), read)
+        return _resolve_source(
+            NodeLocation(node or "", tls_dir or None), cluster, ("$P2PFS_NODE", "$P2PFS_CLUSTER"), read
+        )
 
-    def of_settings() -> NodeLocation:
+    def from_settings() -> NodeLocation:
         # An unreadable file belongs to another user (sudo keeps HOME), so ignore it.
         return read().client if os.access(settings_path(), os.R_OK) else NodeLocation()
 
-    found = _either(given, cluster, ("--node", "--cluster"), read)
-    for ask in (of_environment, of_settings, lambda: NodeLocation(default_address())):
-        if found.node and (found.tls_dir or is_socket_path(found.node)):
+    location = _resolve_source(given, cluster, ("--node", "--cluster"), read)
+    for source in (from_environment, from_settings, lambda: NodeLocation(default_address())):
+        if location.node and (location.tls_dir or is_socket_path(location.node)):
             break
-        lower = ask()
-        found = NodeLocation(found.node or lower.node, found.tls_dir or lower.tls_dir)
-    return found
+        fallback = source()
+        location = NodeLocation(location.node or fallback.node, location.tls_dir or fallback.tls_dir)
+    return location
 
 
-def _either(
+def _resolve_source(
     given: NodeLocation, cluster: str | None, names: tuple[str, str], read: Callable[[], Settings]
 ) -> NodeLocation:
     """Resolve one source, which gives either a node or a cluster name."""
@@ -45,9 +47,9 @@ def _either(
     if cluster not in clusters:
         from p2pfs import ini
 
-        hint = ini.nearest(cluster, clusters) if clusters else ", nor any other"
+        hint = ini.did_you_mean(cluster, clusters) if clusters else ", nor any other"
         raise errors.UsageError(f"{names[1]}: {settings_path()} has no [cluster {cluster}]{hint}")
-    place = clusters[cluster]
-    if not place.node:  # falling back to the next source would select another cluster
+    location = clusters[cluster]
+    if not location.node:  # falling back to the next source would select another cluster
         raise errors.ConfigError(f"{settings_path()}: [cluster {cluster}] does not set node")
-    return NodeLocation(place.node, given.tls_dir or place.tls_dir)
+    return NodeLocation(location.node, given.tls_dir or location.tls_dir)

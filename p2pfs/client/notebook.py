@@ -5,25 +5,25 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from p2pfs.client.parsing import plain
+from p2pfs.client.parsing import to_plain
 
 
 def as_json(answer: Any) -> Any:
     """Convert a response, or a stream such as `client.pins()`, to data for `json.dumps` or `pandas.DataFrame`."""
-    return plain(list(answer) if isinstance(answer, Iterator) else answer)
+    return to_plain(list(answer) if isinstance(answer, Iterator) else answer)
 
 
-def readable(module: dict[str, Any]) -> None:
+def add_notebook_repr(module: dict[str, Any]) -> None:
     """Add notebook rendering to a module's named tuples: a table for a single one, text inside lists."""
-    for shape in module.values():
-        if isinstance(shape, type) and issubclass(shape, tuple) and shape.__module__ == module["__name__"]:
-            shape._repr_html_ = as_table  # type: ignore[attr-defined]
-            shape._repr_pretty_ = _write  # type: ignore[attr-defined]
+    for cls in module.values():
+        if isinstance(cls, type) and issubclass(cls, tuple) and cls.__module__ == module["__name__"]:
+            cls._repr_html_ = as_table  # type: ignore[attr-defined]
+            cls._repr_pretty_ = _pretty_print  # type: ignore[attr-defined]
 
 
-def as_table(answer: Any) -> str:
+def as_table(response: Any) -> str:
     """Render an HTML table with one row per field. A list of responses becomes a nested table."""
-    return _table([f"<th>{_escape(name)}</th><td>{_cell(value)}</td>" for name, value in plain(answer).items()])
+    return _table([f"<th>{_escape(name)}</th><td>{_cell(value)}</td>" for name, value in to_plain(response).items()])
 
 
 def _cell(value: Any) -> str:
@@ -47,12 +47,12 @@ def _table(rows: list[str]) -> str:
     return f"<table>{''.join(f'<tr>{row}</tr>' for row in rows)}</table>"
 
 
-def _write(answer: Any, printer: Any, cycle: bool) -> None:
+def _pretty_print(response: Any, printer: Any, cycle: bool) -> None:
     """Pretty-print for IPython: like `repr`, but with line breaks and CIDs as text."""
-    with printer.group(4, f"{type(answer).__name__}(", ")"):
-        for number, (name, value) in enumerate(answer._asdict().items()):
+    with printer.group(4, f"{type(response).__name__}(", ")"):
+        for number, (name, value) in enumerate(response._asdict().items()):
             if number:
                 printer.text(",")
                 printer.breakable()
             printer.text(f"{name}=")
-            printer.pretty(plain(value) if type(plain(value)) is str else value)
+            printer.pretty(to_plain(value) if type(to_plain(value)) is str else value)

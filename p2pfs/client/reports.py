@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from p2pfs.client.extra_fields import Grown
-from p2pfs.client.notebook import readable
-from p2pfs.core.health import Figures, Problem
+from p2pfs.client.extra_fields import ExtraFields
+from p2pfs.client.notebook import add_notebook_repr
+from p2pfs.core.health import AuditCounts, Problem
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.raft.group_view import LedgerView
 
@@ -95,7 +95,7 @@ class _DrainStep(NamedTuple):
     left_bytes: int
 
 
-class DrainStep(Grown, _DrainStep):
+class DrainStep(ExtraFields, _DrainStep):
     """The data that other nodes still have to take over in a drain."""
 
     waits_for: str = ""
@@ -110,7 +110,7 @@ class _Drained(NamedTuple):
     left_bytes: int
 
 
-class Drained(Grown, _Drained):
+class Drained(ExtraFields, _Drained):
     """The state of a drain."""
 
     waits_for: str = ""
@@ -218,7 +218,7 @@ class _AccessToken(NamedTuple):
     """URL of this node's HTTP gateway, or empty if it is not running. Other nodes also accept the token."""
 
 
-class AccessToken(Grown, _AccessToken):
+class AccessToken(ExtraFields, _AccessToken):
     """A bearer token for the HTTP gateway."""
 
     why_closed: str = ""
@@ -296,7 +296,7 @@ class _ScrubState(NamedTuple):
     is_running: bool
 
 
-class ScrubState(Grown, _ScrubState):
+class ScrubState(ExtraFields, _ScrubState):
     """The state of the scrub, as shown by `status`."""
 
     done: int | None = None
@@ -330,7 +330,7 @@ class _Status(NamedTuple):
     """Bytes still to be replicated or moved in the whole cluster."""
     time_to_go_s: float | None = None
     """Estimated time until that is done, or None if unknown."""
-    health: Figures | None = None
+    health: AuditCounts | None = None
     """The combined results of all nodes' audits."""
     lost_pins: list[LostPin] | None = None
     audit: AuditState | None = None
@@ -338,7 +338,7 @@ class _Status(NamedTuple):
     is_draining: bool | None = None
 
 
-class Status(Grown, _Status):
+class Status(ExtraFields, _Status):
     """The health of the node and the cluster (see docs/MONITORING.md). Older nodes omit fields that have a default."""
 
     scarce_pins: int | None = None
@@ -366,7 +366,7 @@ class _Facts(NamedTuple):
     version: str
 
 
-class Facts(Grown, _Facts):
+class Facts(ExtraFields, _Facts):
     """Diagnostics of one node. A field is None if the node is too old to report it, or did not respond."""
 
     state: str | None = None
@@ -403,4 +403,4 @@ class Facts(Grown, _Facts):
     reach: list[Reach] | None = None
 
 
-readable(globals())
+add_notebook_repr(globals())

@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING
 
 from p2pfs import errors
 from p2pfs.client.local_files import local_errors, local_path
-from p2pfs.client.settings import KINDS, MAX_BYTES, Settings, read_settings
+from p2pfs.client.settings import KEY_SOURCES, MAX_BYTES, Settings, read_settings
 
 if TYPE_CHECKING:
-    from p2pfs.crypt.links import Link
+    from p2pfs.crypt.links import EncryptedLink
 
 Passphrase = str | bytes | Callable[[], str | bytes]
 
@@ -25,7 +25,7 @@ class Secrets:
         self._passphrase = passphrase
         self._settings: Settings | None = None
         self._secret: bytes | None = None
-        self._last: tuple[bytes, int, bytes] | None = None
+        self._last_key: tuple[bytes, int, bytes] | None = None
 
     @property
     def settings(self) -> Settings:
@@ -34,29 +34,29 @@ class Secrets:
             self._settings = read_settings()
         return self._settings
 
-    def kind(self, encrypt: bool | str | None) -> str | None:
+    def key_source(self, encrypt: bool | str | None) -> str | None:
         """Return a store's key source (one of KINDS), or None for no encryption. Raises UsageError, ConfigError."""
         if encrypt is None:
             encrypt = self.settings.encrypt == "always"
         if encrypt is True:
             return self.settings.key
-        if encrypt is not False and encrypt not in KINDS:
-            raise errors.UsageError(f"encrypt = {encrypt!r}: give True, False or one of {', '.join(KINDS)}")
+        if encrypt is not False and encrypt not in KEY_SOURCES:
+            raise errors.UsageError(f"encrypt = {encrypt!r}: give True, False or one of {', '.join(KEY_SOURCES)}")
         return encrypt or None
 
-    def root_key(self, link: Link) -> bytes:
+    def root_key(self, link: EncryptedLink) -> bytes:
         """Return the root key of a link. Raises what `key_file` and `passphrase` raise."""
         if link.kind == "link":
             return link.value
         from p2pfs.crypt import keys
 
         if link.kind == "key-file":
-            return keys.key_of_file(self.key_file(), link.value)
+            return keys.key_from_file(self.key_file(), link.value)
         # Cache the last key: derivation deliberately takes half a second and 128 MiB, and links are often reused.
-        if self._last is None or self._last[:2] != (link.value, link.log_n):
-            key = keys.key_of_passphrase(self.passphrase(), link.value, link.log_n)
-            self._last = link.value, link.log_n, key
-        return self._last[2]
+        if self._last_key is None or self._last_key[:2] != (link.value, link.log_n):
+            key = keys.key_from_passphrase(self.passphrase(), link.value, link.log_n)
+            self._last_key = link.value, link.log_n, key
+        return self._last_key[2]
 
     def key_file(self) -> bytes:
         """Return the key file's secret. Raises UsageError if unset, NotFound, or Refused for loose permissions."""
@@ -85,8 +85,8 @@ class Secrets:
 def read_secret_file(path: str) -> bytes:
     """Read a secret file. Raises NotFound, or Refused (with the fix) if it is not private to its owner."""
     with local_errors(path), open(path, "rb", buffering=0) as file:
-        found = os.fstat(file.fileno())
-        if stat.S_ISDIR(found.st_mode) or found.st_mode & 0o077 or found.st_uid not in (os.geteuid(), 0):
+        st = os.fstat(file.fileno())
+        if stat.S_ISDIR(st.st_mode) or st.st_mode & 0o077 or st.st_uid not in (os.geteuid(), 0):
             raise errors.Refused(f"{path}: it must be private to you; run chmod 600 {path}")
         data = b""
         while len(data) <= MAX_BYTES and (piece := file.read(MAX_BYTES + 1)):

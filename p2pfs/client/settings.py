@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 from p2pfs import errors
 
-KINDS = ("link", "key-file", "passphrase", "convergent")
+KEY_SOURCES = ("link", "key-file", "passphrase", "convergent")
 """The possible sources of an encryption key."""
 MAX_BYTES = 4096
 """Size limit for client.ini and for secret files."""
@@ -56,9 +56,9 @@ def read_settings(path: str | None = None) -> Settings:
             data = file.read(MAX_BYTES + 1)
     except (FileNotFoundError, NotADirectoryError):  # some services set HOME=/dev/null
         # A dangling symlink (to an unmounted volume, say) is an error: the missing file may require encryption.
-        for way in (path, os.path.dirname(path), os.path.dirname(os.path.dirname(path))):
-            if os.path.islink(way) and not os.path.exists(way):
-                raise errors.ConfigError(f"{path}: {way} is a dangling symbolic link") from None
+        for candidate in (path, os.path.dirname(path), os.path.dirname(os.path.dirname(path))):
+            if os.path.islink(candidate) and not os.path.exists(candidate):
+                raise errors.ConfigError(f"{path}: {candidate} is a dangling symbolic link") from None
         return Settings()
     except OSError as error:
         raise errors.ConfigError(f"{path}: {error.strerror}") from None
@@ -70,24 +70,29 @@ def read_settings(path: str | None = None) -> Settings:
 def _parse(data: bytes, path: str) -> Settings:
     from p2pfs import ini  # imported late, since few users have the file
 
-    def local(text: str) -> str | None:
+    def read_local_path(text: str) -> str | None:
         return ini.read_path(text) if text else None
 
-    place: dict[str, Callable[[str], Any]] = {"node": _read_node, "tls_dir": local}
-    store = {"encrypt": _one_of("never", "always"), "key": _one_of(*KINDS), "key_file": local, "preserve": _read_bool}
-    known = {"client": place, "cluster NAME": place, "store": store}
-    found: dict[str, dict[str, Any]] = {}
-    for name, setting in ini.parse(ini.decode(data, "configuration file", path), path, known).items():
+    location_keys: dict[str, Callable[[str], Any]] = {"node": _read_node, "tls_dir": read_local_path}
+    store_keys = {
+        "encrypt": _one_of("never", "always"),
+        "key": _one_of(*KEY_SOURCES),
+        "key_file": read_local_path,
+        "preserve": _read_bool,
+    }
+    schema = {"client": location_keys, "cluster NAME": location_keys, "store": store_keys}
+    sections: dict[str, dict[str, Any]] = {}
+    for name, setting in ini.parse(ini.decode(data, "configuration file", path), path, schema).items():
         section, _, key = name.rpartition(".")
         try:
-            found.setdefault(section, {})[key] = ini.read_value(setting.text, (place | store)[key])
+            sections.setdefault(section, {})[key] = ini.read_value(setting.text, (location_keys | store_keys)[key])
         except errors.UsageError as error:
-            raise errors.ConfigError(f"{setting.place}: {key}: {error}") from None
+            raise errors.ConfigError(f"{setting.location}: {key}: {error}") from None
     clusters = {
         section.removeprefix("cluster ").strip('"'): NodeLocation(**values)  # also accept git's [cluster "work"]
-        for section, values in found.items() if section.startswith("cluster ")
+        for section, values in sections.items() if section.startswith("cluster ")
     }
-    return Settings(**found.get("store", {}), client=NodeLocation(**found.get("client", {})), clusters=clusters)
+    return Settings(**sections.get("store", {}), client=NodeLocation(**sections.get("client", {})), clusters=clusters)
 
 
 def _read_node(text: str) -> str:

@@ -11,14 +11,14 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from p2pfs.crypt.segments import SEGMENT_BYTES
 
 THREADS = min(4, os.cpu_count() or 1)
-AHEAD = 2
+MAX_BUFFERED = 2
 """Finished results that may be buffered, in addition to the running jobs."""
 
-Job = Callable[[memoryview], memoryview]
+SegmentJob = Callable[[memoryview], memoryview]
 """Takes a buffer of SEGMENT_BYTES and returns the slice that holds its result."""
 
 
-def in_order(jobs: Iterable[Job], threads: int = THREADS) -> Iterator[memoryview]:
+def map_ordered(jobs: Iterable[SegmentJob], threads: int = THREADS) -> Iterator[memoryview]:
     """Yield the jobs' results in order. Each result is valid until the next iteration.
 
     Uses threads + AHEAD buffers. Closing the iterator early waits only for the running jobs.
@@ -34,18 +34,18 @@ def in_order(jobs: Iterable[Job], threads: int = THREADS) -> Iterator[memoryview
     yield from _threaded(itertools.chain(first, source), threads)
 
 
-def _threaded(source: Iterator[Job], threads: int) -> Iterator[memoryview]:
-    free = [memoryview(bytearray(SEGMENT_BYTES)) for _ in range(threads + AHEAD)]
-    waiting: collections.deque[tuple[memoryview, Future[memoryview]]] = collections.deque()
+def _threaded(source: Iterator[SegmentJob], threads: int) -> Iterator[memoryview]:
+    free = [memoryview(bytearray(SEGMENT_BYTES)) for _ in range(threads + MAX_BUFFERED)]
+    pending: collections.deque[tuple[memoryview, Future[memoryview]]] = collections.deque()
     pool = ThreadPoolExecutor(threads, "segment")
     try:
         while True:
             while free and (job := next(source, None)) is not None:
                 out = free.pop()
-                waiting.append((out, pool.submit(job, out)))
-            if not waiting:
+                pending.append((out, pool.submit(job, out)))
+            if not pending:
                 return
-            out, future = waiting.popleft()
+            out, future = pending.popleft()
             yield future.result()
             free.append(out)
     finally:

@@ -14,7 +14,7 @@ from p2pfs import errors, ini, units
 
 T = TypeVar("T")
 
-SECRET_LEAST = 32
+MIN_SECRET_CHARS = 32
 """Minimum length in characters. The secret alone protects the data from the network, and can be guessed offline."""
 
 
@@ -52,8 +52,8 @@ def spellings(secret: Secret) -> tuple[Secret, ...]:
     They differ if a secret from `new_secret` was pasted with quotes, in uppercase or with a trailing period. The
     literal form stays valid because all nodes of a cluster may be using it.
     """
-    found = re.fullmatch(r"\W*([0-9a-f]{64})\W*", secret.reveal(), re.ASCII | re.IGNORECASE)
-    return tuple(dict.fromkeys((Secret(found[1].lower()), secret))) if found else (secret,)
+    match = re.fullmatch(r"\W*([0-9a-f]{64})\W*", secret.reveal(), re.ASCII | re.IGNORECASE)
+    return tuple(dict.fromkeys((Secret(match[1].lower()), secret))) if match else (secret,)
 
 
 @dataclass(frozen=True)
@@ -77,71 +77,71 @@ def word(allowed: str, pattern: str) -> Kind[str]:
     return Kind("text", allowed, lambda text: _checked(text, pattern, allowed))
 
 
-def choice(*values: str, **others: str) -> Kind[str]:
-    """Return a type for one of `values`, ignoring case. `others` maps aliases to values."""
+def choice(*values: str, **aliases: str) -> Kind[str]:
+    """Return a type for one of `values`, ignoring case. `aliases` maps aliases to values."""
     allowed = ", ".join(values)
-    meant = {value.lower(): value for value in values} | others
+    canonical = {value.lower(): value for value in values} | aliases
 
     def parse(text: str) -> str:
-        if text.lower() not in meant:
+        if text.lower() not in canonical:
             raise errors.UsageError(f"{text[:80]!r} is not allowed; allowed: {allowed}")
-        return meant[text.lower()]
+        return canonical[text.lower()]
 
     return Kind("choice", allowed, parse)
 
 
-def _ranged(least: float, most: float, show: Callable[[float], str], value: float) -> None:
-    if not least <= value <= most:
-        raise errors.UsageError(f"{show(value)} is out of range; allowed: {show(least)} to {show(most)}")
+def _check_range(minimum: float, maximum: float, show: Callable[[float], str], value: float) -> None:
+    if not minimum <= value <= maximum:
+        raise errors.UsageError(f"{show(value)} is out of range; allowed: {show(minimum)} to {show(maximum)}")
 
 
-def integer(least: int, most: int) -> Kind[int]:
+def integer(minimum: int, maximum: int) -> Kind[int]:
     """Return a type for integers in an inclusive range."""
-    allowed = f"a whole number from {least} to {most}"
+    allowed = f"a whole number from {minimum} to {maximum}"
 
     def parse(text: str) -> int:
         value = int(_checked(text, r"-?[0-9]{1,12}", allowed))
-        _ranged(least, most, str, value)
+        _check_range(minimum, maximum, str, value)
         return value
 
     return Kind("whole number", allowed, parse)
 
 
-def number(least: float, most: float) -> Kind[float]:
+def number(minimum: float, maximum: float) -> Kind[float]:
     """Return a type for decimal numbers in an inclusive range."""
-    allowed = f"a number from {least:g} to {most:g}"
+    allowed = f"a number from {minimum:g} to {maximum:g}"
 
     def parse(text: str) -> float:
         value = float(_checked(text, r"-?[0-9]{1,12}(\.[0-9]{1,9})?", allowed))
-        _ranged(least, most, "{:g}".format, value)
+        _check_range(minimum, maximum, "{:g}".format, value)
         return value
 
     return Kind("number", allowed, parse, repr)
 
 
-def duration(least: str, most: str) -> Kind[float]:
+def duration(minimum: str, maximum: str) -> Kind[float]:
     """Return a type for durations in an inclusive range, parsed to seconds."""
-    least_s, most_s = units.parse_duration(least), units.parse_duration(most)
+    min_s, max_s = units.parse_duration(minimum), units.parse_duration(maximum)
 
     def parse(text: str) -> float:
         value = units.parse_duration(text)
-        _ranged(least_s, most_s, units.exact_duration, value)
+        _check_range(min_s, max_s, units.exact_duration, value)
         return value
 
-    return Kind("duration", f"{least} to {most}; {units.DURATION_ALLOWED}", parse, units.exact_duration)
+    return Kind("duration", f"{minimum} to {maximum}; {units.DURATION_ALLOWED}", parse, units.exact_duration)
 
 
-def size(least: str) -> Kind[int]:
-    """Return a type for sizes of at least `least`, parsed to bytes."""
-    least_bytes = units.parse_size(least)
+def size(minimum: str) -> Kind[int]:
+    """Return a type for sizes of at least `minimum`, parsed to bytes."""
+    min_bytes = units.parse_size(minimum)
 
     def parse(text: str) -> int:
         value = units.parse_size(text)
-        if value < least_bytes:
-            raise errors.UsageError(f"{text} is too small; allowed: {least} and more")
+        if value < min_bytes:
+            raise errors.UsageError(f"{text} is too small; allowed: {minimum} and more")
         return value
 
-    return Kind("size", f"{least} and more; {units.SIZE_ALLOWED}", parse, units.exact_size)
+    return Kind("size", f"{minimum} and more; {units.SIZE_ALLOWED}", parse, units.exact_size)
 
 
 def split_address(address: str) -> tuple[str, int]:
@@ -170,13 +170,13 @@ def _is_ip(host: str) -> bool:
     return True
 
 
-def _address(least_port: int) -> Callable[[str], str]:
-    allowed = f"HOST:PORT or [IPv6]:PORT, with a port from {least_port} to 65535"
+def _address(min_port: int) -> Callable[[str], str]:
+    allowed = f"HOST:PORT or [IPv6]:PORT, with a port from {min_port} to 65535"
 
     def parse(text: str) -> str:
         match = re.fullmatch(r"(\[[0-9A-Fa-f:.]{2,45}\]|[A-Za-z0-9_.-]{1,253}):([0-9]{1,5})", text)
-        is_good = match is not None and least_port <= int(match[2]) <= 65535
-        if match is None or not is_good or (match[1][0] == "[" and not _is_ip(match[1].strip("[]"))):
+        is_valid = match is not None and min_port <= int(match[2]) <= 65535
+        if match is None or not is_valid or (match[1][0] == "[" and not _is_ip(match[1].strip("[]"))):
             raise errors.UsageError(f"{text[:80]!r} is not an address; allowed: {allowed}")
         return f"{match[1]}:{int(match[2])}"
 
@@ -225,7 +225,7 @@ def _parse_mode(text: str) -> int:
 
 def _parse_secret(text: str) -> Secret:
     # The message must not quote the text: even an invalid secret is secret.
-    if 0 < len(text) < SECRET_LEAST or not text.isprintable() or " " in text:
+    if 0 < len(text) < MIN_SECRET_CHARS or not text.isprintable() or " " in text:
         raise errors.UsageError(f"invalid secret; allowed: {SECRET_ALLOWED}")
     return Secret(text)
 
@@ -233,7 +233,7 @@ def _parse_secret(text: str) -> Secret:
 PATH_ALLOWED = "a path; ~ is the home directory, and relative paths start at the node's working directory"
 NETWORKS_ALLOWED = "IP addresses or networks such as 10.0.0.0/24, separated by commas or spaces; or empty"
 MODE_ALLOWED = "an octal file mode that lets the owner read and write, such as 0600 or 0660"
-SECRET_ALLOWED = f"{SECRET_LEAST} or more characters without spaces; p2pfs-node --new-secret makes one"
+SECRET_ALLOWED = f"{MIN_SECRET_CHARS} or more characters without spaces; p2pfs-node --new-secret makes one"
 
 ADDRESS = Kind("address", "HOST:PORT or [IPv6]:PORT", _address(1))
 OPTIONAL_ADDRESS = Kind("address", "HOST:PORT or [IPv6]:PORT, or empty", _optional(_address(1)))

@@ -15,16 +15,18 @@ from typing import Any
 from p2pfs import errors, ini
 from p2pfs.config import kinds
 from p2pfs.config.kinds import Secret
-from p2pfs.config.options import ROWS, SECTIONS, Config, Row
+from p2pfs.config.options import ALL_OPTIONS, SECTIONS, Config, Option
 from p2pfs.ini import Setting
 from p2pfs.secret_files import require_private
 
-MAX_FILE = 1 << 20
+MAX_FILE_BYTES = 1 << 20
 MAX_SOCKET_PATH = 107
 """The longest path that fits in Linux's sockaddr_un.sun_path before the terminating zero (unix(7))."""
 
 
-KNOWN = {section: [row.key for row in ROWS.values() if row.section == section] for section in SECTIONS}
+KNOWN_KEYS = {
+    section: [option.key for option in ALL_OPTIONS.values() if option.section == section] for section in SECTIONS
+}
 
 
 def load(
@@ -42,33 +44,35 @@ def load(
         settings |= _from_file(os.path.expanduser(os.fspath(path)), environ)
     settings |= _from_environment(environ)
     settings |= _from_overrides(overrides)
-    config = checked(settings, environ)
-    return dataclasses.replace(config, secrets=_secrets(config, settings, environ))
+    config = build_config(settings, environ)
+    return dataclasses.replace(config, secrets=_load_secrets(config, settings, environ))
 
 
-def reloaded(old: Config, new: Config) -> tuple[Config, list[Row], list[Row]]:
+def merge_reloadable(old: Config, new: Config) -> tuple[Config, list[Option], list[Option]]:
     """Apply the reloadable options of `new` to `old`, as on SIGHUP.
 
     Return the result, the options that changed, and those that need a restart. Raises ConfigError if the result is
     inconsistent.
     """
-    differing = [row for row in ROWS.values() if old.value(row) != new.value(row)]
+    differing = [option for option in ALL_OPTIONS.values() if old.value(option) != new.value(option)]
     sections = {
         section: dataclasses.replace(
             getattr(old, section),
-            **{row.key: new.value(row) for row in differing if row.section == section and row.reloadable},
+            **{
+                option.key: new.value(option) for option in differing if option.section == section and option.reloadable
+            },
         )
         for section in SECTIONS
     }
     merged = dataclasses.replace(old, secrets=new.secrets, **sections)
-    _check_together(merged, {})
-    applied = [row for row in differing if row.reloadable]
-    if old.secrets != new.secrets and not any(row.name.startswith("cluster.secret") for row in applied):
-        applied.append(ROWS["cluster.secret_file"])  # The same file has new content.
-    return merged, applied, [row for row in differing if not row.reloadable]
+    _check_consistency(merged, {})
+    applied = [option for option in differing if option.reloadable]
+    if old.secrets != new.secrets and not any(option.name.startswith("cluster.secret") for option in applied):
+        applied.append(ALL_OPTIONS["cluster.secret_file"])  # The same file has new content.
+    return merged, applied, [option for option in differing if not option.reloadable]
 
 
-def overruled(path: str, overrides: Iterable[str] = (), environ: Mapping[str, str] | None = None) -> list[str]:
+def override_warnings(path: str, overrides: Iterable[str] = (), environ: Mapping[str, str] | None = None) -> list[str]:
     """Return a warning for each non-default setting in the file that the environment overrides. Raises ConfigError.
 
     Options in `overrides` are not reported, since the user set them deliberately.
@@ -77,13 +81,14 @@ def overruled(path: str, overrides: Iterable[str] = (), environ: Mapping[str, st
     in_file, in_environment = _from_file(os.path.expanduser(path), environ), _from_environment(environ)
     lines = []
     for name in (in_file.keys() & in_environment) - _from_overrides(overrides).keys():
-        row, written, holds = ROWS[name], in_file[name], in_environment[name]
+        option, written, effective = ALL_OPTIONS[name], in_file[name], in_environment[name]
         default, *values = (
-            ini.read_value(text, row.kind.parse) for text in (row.default_text(environ), written.text, holds.text)
+            ini.read_value(text, option.kind.parse)
+            for text in (option.default_text(environ), written.text, effective.text)
         )
         if values[0] not in (default, values[1]):
-            shown = [row.kind.show(value) for value in values]
-            lines.append(f"{written.place}: {name} = {shown[0]} is overridden: {holds.place} sets {shown[1]}")
+            shown = [option.kind.show(value) for value in values]
+            lines.append(f"{written.location}: {name} = {shown[0]} is overridden: {effective.location} sets {shown[1]}")
     return sorted(lines)
 
 
@@ -92,24 +97,24 @@ def overruled(path: str, overrides: Iterable[str] = (), environ: Mapping[str, st
 def _from_file(path: str, environ: Mapping[str, str]) -> dict[str, Setting]:
     settings = parse_text(_read(path, "configuration file"), path)
     if settings.get("cluster.secret", Setting("", "")).text:
-        _refuse_readable(path, environ)
+        _require_private(path, environ)
     return settings
 
 
 def parse_text(text: str, path: str) -> dict[str, Setting]:
     """Parse a configuration file into settings by `section.key`. `path` is for messages. Raises ConfigError."""
-    return ini.parse(text, path, KNOWN)
+    return ini.parse(text, path, KNOWN_KEYS)
 
 
 def _from_environment(environ: Mapping[str, str]) -> dict[str, Setting]:
-    by_variable = {row.variable: row for row in ROWS.values()}
+    by_variable = {option.variable: option for option in ALL_OPTIONS.values()}
     settings = {}
     for variable, value in environ.items():
         if not variable.startswith(tuple(f"P2PFS_{section.upper()}_" for section in SECTIONS)):
             continue
         if variable not in by_variable:
             raise errors.ConfigError(
-                f"environment variable {variable[:80]} sets no option{ini.nearest(variable, by_variable)}"
+                f"environment variable {variable[:80]} sets no option{ini.did_you_mean(variable, by_variable)}"
             )
         settings[by_variable[variable].name] = Setting(value, f"environment variable {variable}")
     return settings
@@ -122,108 +127,108 @@ def _from_overrides(overrides: Iterable[str]) -> dict[str, Setting]:
         section, dot, key = name.strip().partition(".")
         if not equals or not dot:
             # Do not quote the rest: without an = it may be a secret.
-            begin = re.match(rf"(?:{'|'.join(SECTIONS)})\.[a-z_]{{1,30}}|", name.strip())
-            raise errors.ConfigError(f"-o {begin[0] if begin else ''}…: write it as -o section.key=value")
+            prefix = re.match(rf"(?:{'|'.join(SECTIONS)})\.[a-z_]{{1,30}}|", name.strip())
+            raise errors.ConfigError(f"-o {prefix[0] if prefix else ''}…: write it as -o section.key=value")
         if section not in SECTIONS:
-            hint = ini.nearest(section, SECTIONS)
+            hint = ini.did_you_mean(section, SECTIONS)
             raise errors.ConfigError(f"-o {name[:80]}: there is no section {section[:40]}{hint}")
-        ini.check_key(section, key, "-o", KNOWN)
+        ini.check_key(section, key, "-o", KNOWN_KEYS)
         settings[f"{section}.{key}"] = Setting(value, "-o")
     return settings
 
 
 # --- validation ----------------------------------------------------------------------------------------
 
-def checked(settings: Mapping[str, Setting], environ: Mapping[str, str]) -> Config:
+def build_config(settings: Mapping[str, Setting], environ: Mapping[str, str]) -> Config:
     """Build a validated `Config` from the settings and defaults, without reading secret files. Raises ConfigError."""
     values: dict[str, dict[str, Any]] = {section: {} for section in SECTIONS}
-    for row in ROWS.values():
-        setting = settings.get(row.name) or Setting(row.default_text(environ), "default")
+    for option in ALL_OPTIONS.values():
+        setting = settings.get(option.name) or Setting(option.default_text(environ), "default")
         try:
-            values[row.section][row.key] = ini.read_value(setting.text, row.kind.parse)
+            values[option.section][option.key] = ini.read_value(setting.text, option.kind.parse)
         except errors.UsageError as error:
-            raise errors.ConfigError(f"{setting.place}: {row.name}: {error}") from None
+            raise errors.ConfigError(f"{setting.location}: {option.name}: {error}") from None
     if "cluster.write_quorum" not in settings:
         values["cluster"]["write_quorum"] = min(values["cluster"]["write_quorum"], values["cluster"]["replicas"])
     config = Config(**{section: cls(**values[section]) for section, cls in SECTIONS.items()})
-    _check_together(config, settings)
+    _check_consistency(config, settings)
     return config
 
 
-def _check_together(config: Config, settings: Mapping[str, Setting]) -> None:
+def _check_consistency(config: Config, settings: Mapping[str, Setting]) -> None:
     """Raise ConfigError for values that contradict each other."""
     node, cluster, repair = config.node, config.cluster, config.repair
 
-    def refuse(name: str, message: str) -> None:
-        place = f"{settings[name].place}: " if name in settings else ""
-        raise errors.ConfigError(place + message)
+    def reject(name: str, message: str) -> None:
+        location = f"{settings[name].location}: " if name in settings else ""
+        raise errors.ConfigError(location + message)
 
     if cluster.write_quorum > cluster.replicas:
-        refuse("cluster.write_quorum", (
+        reject("cluster.write_quorum", (
             f"cluster.write_quorum = {cluster.write_quorum} is greater than "
             f"cluster.replicas = {cluster.replicas}; set write_quorum = {cluster.replicas}, or more replicas"
         ))
     if repair.probe_timeout > repair.probe_interval:
-        refuse("repair.probe_timeout", "repair.probe_timeout must not be longer than repair.probe_interval")
+        reject("repair.probe_timeout", "repair.probe_timeout must not be longer than repair.probe_interval")
     if cluster.secret and cluster.secret_file:
-        refuse("cluster.secret_file", "set cluster.secret or cluster.secret_file, not both")
+        reject("cluster.secret_file", "set cluster.secret or cluster.secret_file, not both")
     tls = {"tls_cert": cluster.tls_cert, "tls_key": cluster.tls_key, "tls_ca": cluster.tls_ca}
     missing = [f"cluster.{key}" for key, path in tls.items() if path is None]
     has_secret = bool(cluster.secret or cluster.secret_file)
     if 0 < len(missing) < len(tls):
-        refuse(missing[0], f"tls_cert, tls_key and tls_ca go together; missing: {', '.join(missing)}")
+        reject(missing[0], f"tls_cert, tls_key and tls_ca go together; missing: {', '.join(missing)}")
     if has_secret and not missing:
-        refuse("cluster.tls_ca", "set a cluster secret or tls_cert, tls_key and tls_ca, not both")
+        reject("cluster.tls_ca", "set a cluster secret or tls_cert, tls_key and tls_ca, not both")
     if not has_secret and missing:
-        how = "set cluster.secret_file (p2pfs-node --new-secret makes a secret), or tls_cert, tls_key and tls_ca"
+        hint = "set cluster.secret_file (p2pfs-node --new-secret makes a secret), or tls_cert, tls_key and tls_ca"
         if not kinds.is_loopback(node.listen):
-            refuse("node.listen", f"node.listen = {node.listen} admits other machines without authentication: {how}")
+            reject("node.listen", f"node.listen = {node.listen} admits other machines without authentication: {hint}")
         if cluster.seeds:
-            refuse("cluster.seeds", f"cluster.seeds requires authentication: {how}")
+            reject("cluster.seeds", f"cluster.seeds requires authentication: {hint}")
     if kinds.is_wildcard(node.listen) and not node.advertise:
-        refuse("node.listen", (
+        reject("node.listen", (
             f"node.listen = {node.listen} is every interface: set node.advertise to the address that the other "
             "nodes can reach"
         ))
     if node.advertise and kinds.is_wildcard(node.advertise):
-        refuse("node.advertise", f"node.advertise = {node.advertise} is not an address that peers can connect to")
+        reject("node.advertise", f"node.advertise = {node.advertise} is not an address that peers can connect to")
     gateway = config.gateway
     if (gateway.tls_cert is None) != (gateway.tls_key is None):
-        given, lacks = ("tls_key", "tls_cert") if gateway.tls_cert is None else ("tls_cert", "tls_key")
-        refuse(f"gateway.{given}", f"gateway.tls_cert and gateway.tls_key go together; gateway.{lacks} is missing")
+        given, absent = ("tls_key", "tls_cert") if gateway.tls_cert is None else ("tls_cert", "tls_key")
+        reject(f"gateway.{given}", f"gateway.tls_cert and gateway.tls_key go together; gateway.{absent} is missing")
     if len(os.fsencode(config.control_path)) > MAX_SOCKET_PATH:
-        refuse("node.control", (
+        reject("node.control", (
             f"the control socket's path is longer than {MAX_SOCKET_PATH} bytes: {config.control_path}; "
             "set node.control to a shorter one"
         ))
 
 
-def _secrets(config: Config, settings: Mapping[str, Setting], environ: Mapping[str, str]) -> tuple[Secret, ...]:
+def _load_secrets(config: Config, settings: Mapping[str, Setting], environ: Mapping[str, str]) -> tuple[Secret, ...]:
     cluster = config.cluster
     for name, file in (("cluster.secret_file", cluster.secret_file), ("cluster.tls_key", cluster.tls_key)):
         if file is not None:
-            _find(file, name, settings[name].place)
+            _require_file(file, name, settings[name].location)
     for path in (cluster.tls_cert, cluster.tls_ca, config.gateway.tls_cert):
         if path is not None:
             _read(str(path), "certificate file")
     for key_file in (cluster.tls_key, config.gateway.tls_key):
         if key_file is not None:
-            _refuse_readable(str(key_file), environ)
+            _require_private(str(key_file), environ)
     if cluster.secret_file is None:
         return kinds.spellings(cluster.secret) if cluster.secret else ()
-    return _secrets_of(cluster.secret_file, environ)
+    return _read_secrets(cluster.secret_file, environ)
 
 
-def _find(path: Path, name: str, place: str) -> None:
+def _require_file(path: Path, name: str, location: str) -> None:
     """Raise ConfigError if the file does not exist. The path is not quoted because it may be the secret itself."""
     try:
         path.stat()
     except OSError as error:
-        raise errors.ConfigError(f"{place}: {name} is not the path of a file: {error.strerror}") from None
+        raise errors.ConfigError(f"{location}: {name} is not the path of a file: {error.strerror}") from None
 
 
-def _secrets_of(path: Path, environ: Mapping[str, str]) -> tuple[Secret, ...]:
-    _refuse_readable(str(path), environ)
+def _read_secrets(path: Path, environ: Mapping[str, str]) -> tuple[Secret, ...]:
+    _require_private(str(path), environ)
     secrets: list[Secret] = []
     for number, line in enumerate(_read(str(path), "secret file").split("\n"), 1):
         text = line.strip()
@@ -237,20 +242,20 @@ def _secrets_of(path: Path, environ: Mapping[str, str]) -> tuple[Secret, ...]:
     return tuple(dict.fromkeys(secrets))
 
 
-def _read(path: str, what: str) -> str:
+def _read(path: str, description: str) -> str:
     try:
         with open(path, "rb") as file:
-            data = file.read(MAX_FILE + 1)
+            data = file.read(MAX_FILE_BYTES + 1)
     except OSError as error:
-        is_missing = isinstance(error, FileNotFoundError) and what == "configuration file"
+        is_missing = isinstance(error, FileNotFoundError) and description == "configuration file"
         hint = "; p2pfs-node --print-config prints one, init and join write one" if is_missing else ""
-        raise errors.ConfigError(f"cannot read the {what} {path}: {error.strerror}{hint}") from None
-    if len(data) > MAX_FILE:
-        raise errors.ConfigError(f"the {what} {path} is longer than {MAX_FILE} bytes")
-    return ini.decode(data, what, path)
+        raise errors.ConfigError(f"cannot read the {description} {path}: {error.strerror}{hint}") from None
+    if len(data) > MAX_FILE_BYTES:
+        raise errors.ConfigError(f"the {description} {path} is longer than {MAX_FILE_BYTES} bytes")
+    return ini.decode(data, description, path)
 
 
-def _refuse_readable(path: str, environ: Mapping[str, str]) -> None:
+def _require_private(path: str, environ: Mapping[str, str]) -> None:
     """Raise ConfigError when group or others may read a file that holds a secret."""
     credentials = environ.get("CREDENTIALS_DIRECTORY")
     if credentials and os.path.dirname(os.path.abspath(path)) == os.path.abspath(credentials):

@@ -21,7 +21,7 @@ from p2pfs.config import kinds
 from p2pfs.config.kinds import Kind, Secret
 
 T = TypeVar("T")
-NAME = r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}"
+NAME_PATTERN = r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}"
 NAME_ALLOWED = "up to 63 letters, digits, dots, underscores and dashes"
 
 
@@ -41,7 +41,7 @@ def default_data_dir(environ: Mapping[str, str]) -> str:
 
 def _host_name(environ: Mapping[str, str]) -> str:
     name = re.sub(r"[^A-Za-z0-9._-]", "-", socket.gethostname())[:63]
-    return name if re.fullmatch(NAME, name) else "node"
+    return name if re.fullmatch(NAME_PATTERN, name) else "node"
 
 
 def _option(kind: Kind[T], default: str | HostDefault, help: str, reloadable: bool = False) -> T:
@@ -53,11 +53,11 @@ def _option(kind: Kind[T], default: str | HostDefault, help: str, reloadable: bo
 
 
 @dataclass(frozen=True)
-class Node:
+class NodeSection:
     """This node's identity, addresses, data directory and resource limits."""
 
     name: str = _option(
-        kinds.word(NAME_ALLOWED, NAME), HostDefault("(the host's name)", _host_name),
+        kinds.word(NAME_ALLOWED, NAME_PATTERN), HostDefault("(the host's name)", _host_name),
         "The name shown in `peers` and in logs. It should be unique in the cluster.",
     )
     data_dir: Path = _option(
@@ -95,7 +95,7 @@ class Node:
         reloadable=True,
     )
     zone: str = _option(
-        kinds.word(NAME_ALLOWED + ", or empty", f"({NAME})?"), "",
+        kinds.word(NAME_ALLOWED + ", or empty", f"({NAME_PATTERN})?"), "",
         """This node's failure domain, such as a rack or a site. Replicas are spread over as many zones as possible.
         Empty: nodes at the same address form a zone. Set it on all nodes or on none.""",
     )
@@ -123,7 +123,7 @@ class Node:
 
 
 @dataclass(frozen=True)
-class Cluster:
+class ClusterSection:
     """Settings shared by all nodes, and peer discovery."""
 
     secret: Secret = _option(
@@ -182,7 +182,7 @@ class Cluster:
 
 
 @dataclass(frozen=True)
-class Storage:
+class StorageSection:
     """Chunking, hashing and disk usage."""
 
     hash: str = _option(
@@ -234,7 +234,7 @@ class Storage:
 
 
 @dataclass(frozen=True)
-class Repair:
+class RepairSection:
     """Failure detection, repair and anti-entropy."""
 
     probe_interval: float = _option(
@@ -280,7 +280,7 @@ class Repair:
 
 
 @dataclass(frozen=True)
-class Gateway:
+class GatewaySection:
     """The HTTP gateway: dashboard, IPFS gateway, API and metrics."""
 
     listen: str = _option(
@@ -319,7 +319,7 @@ class Gateway:
 
 
 @dataclass(frozen=True)
-class S3:
+class S3Section:
     """The S3 gateway. See docs/S3.md."""
 
     listen: str = _option(
@@ -336,7 +336,7 @@ class S3:
 
 
 @dataclass(frozen=True)
-class Log:
+class LogSection:
     """Logging to standard error."""
 
     level: str = _option(
@@ -355,13 +355,13 @@ class Log:
 class Config:
     """All options of a node, typed and immutable: `config.node.listen`. Created by `p2pfs.config.load`."""
 
-    node: Node = dataclasses.field(default_factory=Node)
-    cluster: Cluster = dataclasses.field(default_factory=Cluster)
-    storage: Storage = dataclasses.field(default_factory=Storage)
-    repair: Repair = dataclasses.field(default_factory=Repair)
-    gateway: Gateway = dataclasses.field(default_factory=Gateway)
-    s3: S3 = dataclasses.field(default_factory=S3)
-    log: Log = dataclasses.field(default_factory=Log)
+    node: NodeSection = dataclasses.field(default_factory=NodeSection)
+    cluster: ClusterSection = dataclasses.field(default_factory=ClusterSection)
+    storage: StorageSection = dataclasses.field(default_factory=StorageSection)
+    repair: RepairSection = dataclasses.field(default_factory=RepairSection)
+    gateway: GatewaySection = dataclasses.field(default_factory=GatewaySection)
+    s3: S3Section = dataclasses.field(default_factory=S3Section)
+    log: LogSection = dataclasses.field(default_factory=LogSection)
     secrets: tuple[Secret, ...] = ()
     """The accepted cluster secrets from `secret` or `secret_file`, if any. This node uses the first."""
 
@@ -370,13 +370,13 @@ class Config:
         """The control socket's path: `node.control`, or control.sock in the data directory."""
         return self.node.control or self.node.data_dir / "control.sock"
 
-    def value(self, row: Row) -> Any:
+    def value(self, option: Option) -> Any:
         """Return the value of an option in `ROWS`."""
-        return getattr(getattr(self, row.section), row.key)
+        return getattr(getattr(self, option.section), option.key)
 
 
 @dataclass(frozen=True)
-class Row:
+class Option:
     """One option, as the parser and the printers see it."""
 
     section: str
@@ -407,18 +407,18 @@ class Row:
 
 
 SECTIONS: dict[str, type[Any]] = {
-    "node": Node, "cluster": Cluster, "storage": Storage, "repair": Repair, "gateway": Gateway,
-    "s3": S3, "log": Log,
+    "node": NodeSection, "cluster": ClusterSection, "storage": StorageSection, "repair": RepairSection,
+    "gateway": GatewaySection, "s3": S3Section, "log": LogSection,
 }
 
-ROWS: dict[str, Row] = {
-    row.name: row
+ALL_OPTIONS: dict[str, Option] = {
+    option.name: option
     for section, cls in SECTIONS.items()
-    for row in (Row(section, field.name, **field.metadata) for field in dataclasses.fields(cls))
+    for option in (Option(section, field.name, **field.metadata) for field in dataclasses.fields(cls))
 }
 """Every option by `section.key`, in the order in which they are printed."""
 
-SHARED = (
+CLUSTER_WIDE = (
     "cluster.replicas", "cluster.write_quorum", "cluster.tombstone_life", "storage.hash", "storage.chunker",
     "storage.gc_grace", "repair.probe_interval", "repair.probe_timeout", "repair.suspicion_min",
 )

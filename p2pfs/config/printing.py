@@ -8,16 +8,16 @@ from collections.abc import Iterator
 
 from p2pfs import units
 from p2pfs.config import kinds
-from p2pfs.config.options import ROWS, SECTIONS, Config, HostDefault, Row
+from p2pfs.config.options import ALL_OPTIONS, SECTIONS, Config, HostDefault, Option
 
 WIDTH = 110
 PAGE_WIDTH = 120
-SAID_ONCE = (
+COMMON_PHRASES = (
     kinds.PATH_ALLOWED, f"; {units.SIZE_ALLOWED}", f"; {units.DURATION_ALLOWED}", "a whole number from ",
     "a number from ", " or [IPv6]:PORT", "; port 0 lets the system choose", "0 and more",
 )
 """Text that the page states once at the top instead of for each option."""
-HEAD = """\
+HEADER = """\
 # p2pfs node configuration: every option with its meaning and its value.
 #
 #   p2pfs-node -c FILE                      start a node with it
@@ -36,48 +36,48 @@ def to_ini(config: Config | None = None) -> str:
     Machine-dependent defaults and secrets are commented out. Loading the output gives the same configuration, apart
     from secrets.
     """
-    parts = [HEAD]
+    parts = [HEADER]
     for section, cls in SECTIONS.items():
         parts.append(f"\n[{section}]\n# {cls.__doc__}\n")
-        parts += [_option(row, config) for row in ROWS.values() if row.section == section]
+        parts += [_option(option, config) for option in ALL_OPTIONS.values() if option.section == section]
     return "".join(parts)
 
 
-def _option(row: Row, config: Config | None) -> str:
-    comment = textwrap.wrap(row.help, WIDTH, initial_indent="# ", subsequent_indent="# ")
-    default = f"# Default: {_default(row)}{'; changes on SIGHUP' if row.reloadable else ''}"
-    return "\n" + "\n".join([*comment, default, _line(row, config)]) + "\n"
+def _option(option: Option, config: Config | None) -> str:
+    comment = textwrap.wrap(option.help, WIDTH, initial_indent="# ", subsequent_indent="# ")
+    default = f"# Default: {_default(option)}{'; changes on SIGHUP' if option.reloadable else ''}"
+    return "\n" + "\n".join([*comment, default, _line(option, config)]) + "\n"
 
 
-def _line(row: Row, config: Config | None) -> str:
-    if config is None and isinstance(row.default, HostDefault):
-        return f"# {row.key} ="
-    text = _default_text(row) if config is None else row.kind.show(config.value(row))
-    is_shown = not (row.is_secret and text)
-    return f"{row.key} = {text}".rstrip() if is_shown else f"# {row.key} = {text}"
+def _line(option: Option, config: Config | None) -> str:
+    if config is None and isinstance(option.default, HostDefault):
+        return f"# {option.key} ="
+    text = _default_text(option) if config is None else option.kind.show(config.value(option))
+    is_shown = not (option.is_secret and text)
+    return f"{option.key} = {text}".rstrip() if is_shown else f"# {option.key} = {text}"
 
 
-def _default_text(row: Row) -> str:
-    return row.default if isinstance(row.default, str) else ""
+def _default_text(option: Option) -> str:
+    return option.default if isinstance(option.default, str) else ""
 
 
-def _default(row: Row) -> str:
-    return row.default.shown if isinstance(row.default, HostDefault) else row.default or "empty"
+def _default(option: Option) -> str:
+    return option.default.shown if isinstance(option.default, HostDefault) else option.default or "empty"
 
 
-def _allowed(row: Row) -> str:
+def _allowed(option: Option) -> str:
     """Return an option's allowed values without the text in SAID_ONCE."""
-    allowed = row.kind.allowed
-    for text in SAID_ONCE:
+    allowed = option.kind.allowed
+    for text in COMMON_PHRASES:
         allowed = allowed.replace(text, "")
-    return allowed if row.default else re.sub("[;,]? ?or empty$", "", allowed)
+    return allowed if option.default else re.sub("[;,]? ?or empty$", "", allowed)
 
 
-def _values(row: Row) -> Iterator[str]:
-    if isinstance(row.default, HostDefault):
-        shown = row.default.shown
+def _values(option: Option) -> Iterator[str]:
+    if isinstance(option.default, HostDefault):
+        shown = option.default.shown
         yield f"Default: {shown[1:-1] if shown[0] == '(' else f'`{shown}`'}."
-    if allowed := _allowed(row):
+    if allowed := _allowed(option):
         yield f"Allowed: {allowed}."
 
 
@@ -104,8 +104,8 @@ def _markdown() -> Iterator[str]:
     for section, cls in SECTIONS.items():
         yield f"## [{section}]"
         yield cls.__doc__ or ""
-        for row in ROWS.values():
-            if row.section == section:
-                default = "" if isinstance(row.default, HostDefault) else f"={row.default}"
-                yield f"### `{row.name}{default}`{' ↻' if row.reloadable else ''}"
-                yield " ".join([row.help, *_values(row)])
+        for option in ALL_OPTIONS.values():
+            if option.section == section:
+                default = "" if isinstance(option.default, HostDefault) else f"={option.default}"
+                yield f"### `{option.name}{default}`{' ↻' if option.reloadable else ''}"
+                yield " ".join([option.help, *_values(option)])

@@ -7,18 +7,18 @@ from collections.abc import Iterable
 from p2pfs.core.protocol.wire import MAX_BLOCK
 
 
-def fits(free_bytes: Iterable[int], copies: int) -> int:
+def usable_bytes(free_bytes: Iterable[int], replicas: int) -> int:
     """Return the bytes of content that fit in this free space with `copies` replicas on distinct members.
 
     The largest members may have space that cannot be used: whatever n of them hold, the others must hold the remaining
     copies - n replicas.
     """
-    free = sorted((max(0, room) for room in free_bytes), reverse=True)
-    if len(free) < copies:
+    free = sorted((max(0, size) for size in free_bytes), reverse=True)
+    if len(free) < replicas:
         return 0
-    return min(sum(free[matched:]) // (copies - matched) for matched in range(copies))
+    return min(sum(free[largest:]) // (replicas - largest) for largest in range(replicas))
 
 
-def copies_of_stores(free_bytes: Iterable[int], wanted: int, quorum: int) -> int:
+def write_replicas(free_bytes: Iterable[int], target: int, quorum: int) -> int:
     """Return the replicas that a write gets now. It accepts fewer than `wanted`, but fails with fewer than `quorum`."""
-    return max(quorum, min(wanted, sum(room >= MAX_BLOCK for room in free_bytes)))
+    return max(quorum, min(target, sum(size >= MAX_BLOCK for size in free_bytes)))

@@ -9,7 +9,7 @@ from p2pfs import errors
 from p2pfs.core.gitignore import Patterns
 
 
-class LeftOut(NamedTuple):
+class SkippedEntry(NamedTuple):
     """A directory entry that was skipped, or whose stored content may be inconsistent."""
 
     path: str
@@ -34,27 +34,27 @@ class FileSelection:
         self.patterns = patterns
         self.one_file_system = one_file_system
         self.is_strict = is_strict
-        self.left_out: list[LeftOut] = []
-        self._lost = {"executable": False, "private": False}
+        self.skipped: list[SkippedEntry] = []
+        self._seen_modes = {"executable": False, "private": False}
 
     @property
-    def lost(self) -> list[str]:
+    def lost_modes(self) -> list[str]:
         """The properties seen in files (`executable`, `private`) that a download will not restore."""
-        return [] if self.keeps_attributes else [what for what, is_seen in self._lost.items() if is_seen]
+        return [] if self.keeps_attributes else [name for name, is_seen in self._seen_modes.items() if is_seen]
 
-    def see(self, mode: int) -> None:
+    def record_mode(self, mode: int) -> None:
         """Record the mode of a regular file that is being stored."""
         if mode & 0o111:
-            self._lost["executable"] = True
+            self._seen_modes["executable"] = True
         if not mode & 0o077:
-            self._lost["private"] = True
+            self._seen_modes["private"] = True
 
-    def miss(self, path: bytes, error: errors.P2pfsError, kind: str = "unread") -> None:
+    def skip(self, path: bytes, error: errors.P2pfsError, kind: str = "unread") -> None:
         """Record an entry that cannot be stored, or raise `error` in strict mode."""
         if self.is_strict:
             raise error
-        self.left_out.append(LeftOut(path.decode("utf-8", "surrogateescape"), str(error), kind))
+        self.skipped.append(SkippedEntry(path.decode("utf-8", "surrogateescape"), str(error), kind))
 
-    def again(self) -> FileSelection:
+    def fresh_copy(self) -> FileSelection:
         """Return a fresh selection with the same options, for another scan."""
         return FileSelection(self.patterns, self.one_file_system, self.is_strict, self.keeps_attributes)

@@ -13,78 +13,78 @@ from typing import NamedTuple
 
 from p2pfs import errors
 
-INSIDE = "ps_d"
+PARENT_GROUP = "ps_d"
 """The group in pathspec's regular expressions that is set when a parent directory matched."""
 
 
-class _Line(NamedTuple):
-    expression: re.Pattern[str]
-    leaves_out: bool
-    is_for_folders: bool
+class _Pattern(NamedTuple):
+    regex: re.Pattern[str]
+    excludes: bool
+    is_dir_only: bool
 
 
 class Patterns:
     """The patterns of one file or command line. The last match wins."""
 
-    def __init__(self, lines: Iterable[str], where: str) -> None:
-        """`where` names the source in error messages. Raises UsageError for an invalid pattern."""
+    def __init__(self, lines: Iterable[str], source: str) -> None:
+        """`source` names the source in error messages. Raises UsageError for an invalid pattern."""
         from pathspec.patterns.gitignore.spec import GitIgnoreSpecPattern  # imported lazily: few uploads need it
 
-        self._lines: list[_Line] = []
+        self._patterns: list[_Pattern] = []
         for number, line in enumerate(lines, 1):
             text = line if line.endswith("\\ ") else line.rstrip()
             try:
                 pattern = GitIgnoreSpecPattern(text.removesuffix("/"))
             except ValueError:
-                raise errors.UsageError(f"{where}, line {number}: {line[:80]!r} is not a valid pattern") from None
+                raise errors.UsageError(f"{source}, line {number}: {line[:80]!r} is not a valid pattern") from None
             if pattern.regex is not None and pattern.include is not None:
-                self._lines.append(_Line(pattern.regex, pattern.include, text.endswith("/")))
-        self._lines.reverse()
+                self._patterns.append(_Pattern(pattern.regex, pattern.include, text.endswith("/")))
+        self._patterns.reverse()
 
-    def leaves_out(self, path: str, is_folder: bool) -> bool | None:
+    def excludes(self, path: str, is_folder: bool) -> bool | None:
         """Return whether an entry is excluded, or None if no pattern matches. `path` is relative to the patterns'
         directory.
         """
-        for line in self._lines:
-            if is_folder or not line.is_for_folders:
-                found = line.expression.search(path)
-                if found and not found.groupdict().get(INSIDE):
-                    return line.leaves_out
+        for line in self._patterns:
+            if is_folder or not line.is_dir_only:
+                match = line.regex.search(path)
+                if match and not match.groupdict().get(PARENT_GROUP):
+                    return line.excludes
         return None
 
 
-class Rules(NamedTuple):
+class IgnoreRules(NamedTuple):
     """All patterns that apply in a directory, each with the length of the path prefix to strip before matching."""
 
-    given: tuple[tuple[Patterns, int], ...] = ()
+    explicit: tuple[tuple[Patterns, int], ...] = ()
     """Patterns from the caller, which override those in the tree."""
-    found: tuple[tuple[Patterns, int], ...] = ()
+    from_tree: tuple[tuple[Patterns, int], ...] = ()
     """Patterns from the tree, innermost first. The innermost match wins."""
 
     @classmethod
-    def given_at(cls, folder: bytes, patterns: Iterable[Patterns]) -> Rules:
+    def from_patterns(cls, folder: bytes, patterns: Iterable[Patterns]) -> IgnoreRules:
         """Create rules from the caller's patterns, relative to `folder`. Earlier ones win."""
-        return cls(tuple((one, _start(folder)) for one in patterns))
+        return cls(tuple((one, _prefix_length(folder)) for one in patterns))
 
-    def inside(self, folder: bytes, patterns: Patterns) -> Rules:
+    def descend(self, folder: bytes, patterns: Patterns) -> IgnoreRules:
         """Return the rules for a subdirectory that has its own patterns."""
-        return self._replace(found=((patterns, _start(folder)), *self.found))
+        return self._replace(from_tree=((patterns, _prefix_length(folder)), *self.from_tree))
 
-    def leave_out(self, path: bytes, is_folder: bool) -> bool:
+    def excludes(self, path: bytes, is_folder: bool) -> bool:
         """Return whether an entry is excluded."""
-        if not self.given and not self.found:
+        if not self.explicit and not self.from_tree:
             return False
-        text = _text(path)
-        for patterns, start in (*self.given, *self.found):
-            verdict = patterns.leaves_out(text[start:], is_folder)
+        text = _decode_path(path)
+        for patterns, start in (*self.explicit, *self.from_tree):
+            verdict = patterns.excludes(text[start:], is_folder)
             if verdict is not None:
                 return verdict
         return False
 
 
-def _start(folder: bytes) -> int:
-    return len(_text(folder).rstrip("/")) + 1
+def _prefix_length(folder: bytes) -> int:
+    return len(_decode_path(folder).rstrip("/")) + 1
 
 
-def _text(path: bytes) -> str:
+def _decode_path(path: bytes) -> str:
     return path.decode("utf-8", "surrogateescape")

@@ -17,7 +17,7 @@ MAX_PROBLEMS = 32
 MAX_PROBLEM_CHARS = 1000
 
 
-class Figures(NamedTuple):
+class AuditCounts(NamedTuple):
     """One node's audit result: the blocks that it is responsible for counting, by their reachable replicas."""
 
     live_blocks: int = 0
@@ -48,7 +48,7 @@ class Figures(NamedTuple):
         return self._asdict()
 
     @classmethod
-    def from_wire(cls, value: object) -> Figures:
+    def from_wire(cls, value: object) -> AuditCounts:
         """Validate and decode a parsed JSON value, ignoring unknown fields. Raises ProtocolError."""
         if not isinstance(value, dict):
             raise errors.ProtocolError("the audit figures are not a JSON object")
@@ -62,12 +62,12 @@ def _count(field: str, value: dict[str, Any]) -> int:
     return count
 
 
-def total(figures: Iterable[Figures]) -> Figures:
+def total(counts: Iterable[AuditCounts]) -> AuditCounts:
     """Sum the figures field by field."""
-    return Figures(*map(sum, zip(Figures(), *figures, strict=True)))
+    return AuditCounts(*map(sum, zip(AuditCounts(), *counts, strict=True)))
 
 
-class Away(NamedTuple):
+class DownMember(NamedTuple):
     """A member that is dead and not forgotten, or whose disk has failed."""
 
     name: str
@@ -77,7 +77,7 @@ class Away(NamedTuple):
     """Why its disk rejects writes, if the member itself still responds."""
 
 
-class Closed(NamedTuple):
+class OneWayLink(NamedTuple):
     """A member that can connect to others but accepts no connections from them, as behind a firewall or NAT."""
 
     inside: str
@@ -111,7 +111,7 @@ def worst_first(problems: Iterable[Problem]) -> list[Problem]:
     return list(unique.values())
 
 
-def bounded(problems: Iterable[Problem]) -> list[Problem]:
+def limit_problems(problems: Iterable[Problem]) -> list[Problem]:
     """Return the worst problems that fit in a HEALTH response, each as one line of printable text."""
     return worst_first(
         Problem(it.verdict, "".join(c if c.isprintable() else " " for c in it.text[:MAX_PROBLEM_CHARS]))
@@ -126,7 +126,7 @@ def problems_from_wire(value: object) -> list[Problem]:
         raise errors.ProtocolError(f"an answer to HEALTH lists at most {MAX_PROBLEMS} problems")
     if not all(isinstance(row, dict) and all(type(row.get(key)) is str for key in Problem._fields) for row in value):
         raise errors.ProtocolError("a problem in an answer to HEALTH has a verdict and a text")
-    return bounded(
+    return limit_problems(
         Problem(row["verdict"] if row["verdict"] in VERDICTS[1:] else "degraded", row["text"]) for row in value
     )
 
@@ -146,134 +146,135 @@ class Health(NamedTuple):
     """Estimated time until that is done if nothing else changes; None if unknown."""
 
 
-def judge(
-    figures: Mapping[str, Figures], away: Sequence[Away], silent: Sequence[str], wanted: int, replicas: int, rate: int,
-    is_current: bool, unaudited: Sequence[str] = (), closed: Sequence[Closed] = (), problems: Sequence[Problem] = (),
-    shortage: Shortage | None = None, full: Sequence[str] = (),
+def evaluate(
+    counts: Mapping[str, AuditCounts], down: Sequence[DownMember], unresponsive: Sequence[str], achievable: int,
+    replicas: int, rate: int, is_current: bool, unaudited: Sequence[str] = (), one_way: Sequence[OneWayLink] = (),
+    problems: Sequence[Problem] = (), shortage: Shortage | None = None, full: Sequence[str] = (),
 ) -> Health:
     """Derive the cluster's health from the nodes' reports.
 
-    - `figures` and `problems` come from the nodes that responded; `figures` is keyed by name.
+    - `counts` and `problems` come from the nodes that responded; `counts` is keyed by name.
     - `silent` names live nodes that did not respond, `unaudited` those that have not finished an audit since they
       started, and `full` those without space for a block.
     - `replicas` is the configured replication factor, and `wanted` the achievable one.
     - `rate` is each node's repair limit in bytes per second.
     - `is_current` says that the audits reflect the latest change of members and pins.
-    - `closed` lists one-way connectivity failures.
+    - `one_way` lists one-way connectivity failures.
     - With a `shortage`, missing replicas do not count as pending work.
     """
-    sums = total(figures.values())
-    left_bytes = max(sums.below_bytes, sums.missing_bytes)
-    time_to_go_s = _time_to_go_s(figures, sums, away, silent, rate)
+    totals = total(counts.values())
+    left_bytes = max(totals.below_bytes, totals.missing_bytes)
+    eta_s = _eta_s(counts, totals, down, unresponsive, rate)
     if shortage is not None:
-        left_bytes = sums.missing_bytes
-        time_to_go_s = time_to_go_s if sums.missing_blocks else None
-    if stalled := [name for name in full if name in figures and figures[name].missing_blocks]:
-        time_to_go_s = None
-    absent = sorted([*(one.name for one in away), *silent])
-    short = [] if shortage is None else [Problem("degraded", shortage.text)]
-    reasons = [it.text for it in worst_first([*short, *of_blocks(sums, absent), *problems])]
-    reasons += _of_members(away, silent, unaudited, has_takeover=shortage is None or shortage.has_takeover)
-    reasons += _of_work(figures, sums, time_to_go_s)
+        left_bytes = totals.missing_bytes
+        eta_s = eta_s if totals.missing_blocks else None
+    if stalled := [name for name in full if name in counts and counts[name].missing_blocks]:
+        eta_s = None
+    absent = sorted([*(one.name for one in down), *unresponsive])
+    shortages = [] if shortage is None else [Problem("degraded", shortage.text)]
+    reasons = [it.text for it in worst_first([*shortages, *block_problems(totals, absent), *problems])]
+    reasons += _member_reasons(down, unresponsive, unaudited, has_takeover=shortage is None or shortage.has_takeover)
+    reasons += _repair_reasons(counts, totals, eta_s)
     reasons += [f"{name} has no free space for its missing blocks; free up space, or add a node" for name in stalled]
-    reasons += [one.text for one in closed]
-    if wanted < replicas and shortage is None:
-        reasons.append(f"{replicas} replicas are configured, but the current members can hold only {wanted}")
+    reasons += [one.text for one in one_way]
+    if achievable < replicas and shortage is None:
+        reasons.append(f"{replicas} replicas are configured, but the current members can hold only {achievable}")
     if not is_current:
         reasons.append("the audit has not caught up with the latest change yet")
-    verdicts = [_verdict(sums, [*away, *silent, *unaudited, *closed]), *(it.verdict for it in problems)]
-    return Health(max(verdicts, key=VERDICTS.index), tuple(reasons), left_bytes, time_to_go_s)
+    verdicts = [_verdict(totals, [*down, *unresponsive, *unaudited, *one_way]), *(it.verdict for it in problems)]
+    return Health(max(verdicts, key=VERDICTS.index), tuple(reasons), left_bytes, eta_s)
 
 
-def _verdict(sums: Figures, unknown: Sequence[object]) -> str:
-    if sums.lost_blocks:
+def _verdict(totals: AuditCounts, unknown: Sequence[object]) -> str:
+    if totals.lost_blocks:
         return "lost"
-    if sums.silent_blocks or sums.single_blocks:
+    if totals.silent_blocks or totals.single_blocks:
         return "at-risk"
     # Missing blocks alone are only rebalancing: enough replicas exist elsewhere until they arrive.
-    return "degraded" if sums.below_blocks or unknown else "healthy"
+    return "degraded" if totals.below_blocks or unknown else "healthy"
 
 
-def against_stopping(
+def check_stop(
     only_here_blocks: int, only_here_bytes: int, unreadable: int, has_pins_elsewhere: bool, others: int, quorum: int,
-    away: Sequence[str],
+    down: Sequence[str],
 ) -> tuple[list[str], list[str]]:
     """Return the reasons not to stop a node now, and remarks on the effects of stopping it.
 
     `only_here_*` count the blocks that no other member has, and `unreadable` the roots whose blocks cannot be
-    enumerated. `others` is the number of other members that can accept blocks, `quorum` the write quorum, and `away`
+    enumerated. `others` is the number of other members that can accept blocks, `quorum` the write quorum, and `down`
     the names of dead members.
     """
     reasons, remarks = [], []
     if only_here_blocks:
-        reasons.append(f"{_are(only_here_blocks, only_here_bytes)} on no other member that answers")
+        reasons.append(f"{_blocks_are(only_here_blocks, only_here_bytes)} on no other member that answers")
     if unreadable:
         reasons.append(f"the blocks of {unreadable} roots cannot be listed: some branches cannot be read")
     if not has_pins_elsewhere:
         reasons.append("no other member has all pins that are known here")
     if others < quorum:
         text = f"stores would fail: they need {quorum} nodes, and {others} would be left"
-        if away:
-            reasons.append(f"{text}; bring back {', '.join(sorted(away))} first")
+        if down:
+            reasons.append(f"{text}; bring back {', '.join(sorted(down))} first")
         else:
             remarks.append(f"{text} until this one is back")
     return reasons, remarks
 
 
-def _time_to_go_s(
-    figures: Mapping[str, Figures], sums: Figures, away: Sequence[Away], silent: Sequence[str], rate: int
+def _eta_s(
+    counts: Mapping[str, AuditCounts], totals: AuditCounts, down: Sequence[DownMember], unresponsive: Sequence[str],
+    rate: int
 ) -> float | None:
-    if sums.lost_blocks or sums.silent_blocks or silent:
+    if totals.lost_blocks or totals.silent_blocks or unresponsive:
         return None
-    if sums.missing_blocks:
-        return max(one.missing_bytes for one in figures.values()) / rate
-    if not sums.below_blocks:
+    if totals.missing_blocks:
+        return max(one.missing_bytes for one in counts.values()) / rate
+    if not totals.below_blocks:
         return 0.0
     # Repair has not started: it waits for the takeover of a dead member's shards, assumed to be spread evenly.
-    waits = [one.left_s for one in away if one.left_s > 0]
-    return min(waits, default=0.0) + sums.below_bytes / max(1, len(figures)) / rate
+    waits = [one.left_s for one in down if one.left_s > 0]
+    return min(waits, default=0.0) + totals.below_bytes / max(1, len(counts)) / rate
 
 
-def of_blocks(sums: Figures, absent: Sequence[str]) -> Iterable[Problem]:
+def block_problems(totals: AuditCounts, absent: Sequence[str]) -> Iterable[Problem]:
     """Yield the block problems in the figures. `absent` names the members that are down or did not respond."""
-    if sums.lost_blocks:
-        lost = _are(sums.lost_blocks, sums.lost_bytes)
+    if totals.lost_blocks:
+        lost = _blocks_are(totals.lost_blocks, totals.lost_bytes)
         yield Problem("lost", f"{lost} on no member; store the affected files again")
-    if sums.silent_blocks:
-        silent = _are(sums.silent_blocks, sums.silent_bytes)
-        what_to_do = f"; bring back {', '.join(absent)}" if absent else ""
-        yield Problem("at-risk", f"{silent} on no member that answered{what_to_do}")
-    if sums.single_blocks:
-        yield Problem("at-risk", f"{_have(sums.single_blocks, sums.single_bytes)} only one replica left")
-    if sums.below_blocks:
-        yield Problem("degraded", f"{_are(sums.below_blocks, sums.below_bytes)} under-replicated")
+    if totals.silent_blocks:
+        unavailable = _blocks_are(totals.silent_blocks, totals.silent_bytes)
+        remedy = f"; bring back {', '.join(absent)}" if absent else ""
+        yield Problem("at-risk", f"{unavailable} on no member that answered{remedy}")
+    if totals.single_blocks:
+        yield Problem("at-risk", f"{_blocks_have(totals.single_blocks, totals.single_bytes)} only one replica left")
+    if totals.below_blocks:
+        yield Problem("degraded", f"{_blocks_are(totals.below_blocks, totals.below_bytes)} under-replicated")
 
 
-def _of_members(
-    away: Sequence[Away], silent: Sequence[str], unaudited: Sequence[str], has_takeover: bool
+def _member_reasons(
+    down: Sequence[DownMember], unresponsive: Sequence[str], unaudited: Sequence[str], has_takeover: bool
 ) -> Iterable[str]:
-    for one in sorted(away, key=lambda one: one.left_s):
+    for one in sorted(down, key=lambda one: one.left_s):
         if one.left_s > 0:
-            until = f"are taken over in {format_duration(one.left_s)} unless it comes back"
+            takeover = f"are taken over in {format_duration(one.left_s)} unless it comes back"
         else:
-            until = f"have been reassigned; {'repair it' if one.fault else 'bring it back, or `forget` it'}"
-        what = f"the disk of {one.name} rejects writes, {one.fault}" if one.fault else f"dead: {one.name}"
-        yield f"{what}; its shards {until}" if has_takeover else what
+            takeover = f"have been reassigned; {'repair it' if one.fault else 'bring it back, or `forget` it'}"
+        problem = f"the disk of {one.name} rejects writes, {one.fault}" if one.fault else f"dead: {one.name}"
+        yield f"{problem}; its shards {takeover}" if has_takeover else problem
     if unaudited:
         yield f"{', '.join(unaudited)} started recently, and the first audit is still running"
-    if silent:
-        yield f"no answer from {', '.join(sorted(silent))}: these figures omit their missing blocks"
+    if unresponsive:
+        yield f"no answer from {', '.join(sorted(unresponsive))}: these figures omit their missing blocks"
 
 
-def _of_work(figures: Mapping[str, Figures], sums: Figures, time_to_go_s: float | None) -> Iterable[str]:
-    if sums.missing_blocks:
-        names = ", ".join(sorted(name for name, one in figures.items() if one.missing_blocks))
-        what = "being restored" if sums.below_blocks else "rebalancing"
-        until = "" if time_to_go_s is None else f", {format_duration(time_to_go_s)} to go"
-        yield f"{what}: {_quantity(sums.missing_blocks, sums.missing_bytes)} to {names}{until}"
-    if sums.displaced_blocks:
-        names = ", ".join(sorted(name for name, one in figures.items() if one.displaced_blocks))
-        amount = _quantity(sums.displaced_blocks, sums.displaced_bytes)
+def _repair_reasons(counts: Mapping[str, AuditCounts], totals: AuditCounts, eta_s: float | None) -> Iterable[str]:
+    if totals.missing_blocks:
+        names = ", ".join(sorted(name for name, one in counts.items() if one.missing_blocks))
+        activity = "being restored" if totals.below_blocks else "rebalancing"
+        eta = "" if eta_s is None else f", {format_duration(eta_s)} to go"
+        yield f"{activity}: {_quantity(totals.missing_blocks, totals.missing_bytes)} to {names}{eta}"
+    if totals.displaced_blocks:
+        names = ", ".join(sorted(name for name, one in counts.items() if one.displaced_blocks))
+        amount = _quantity(totals.displaced_blocks, totals.displaced_bytes)
         yield f"no free space for {amount} on {names}, so other nodes hold them; add space, or add a node"
 
 
@@ -281,9 +282,9 @@ def _quantity(blocks: int, size: int) -> str:
     return f"{blocks:,} block{'' if blocks == 1 else 's'} ({format_size(size)})"
 
 
-def _are(blocks: int, size: int) -> str:
+def _blocks_are(blocks: int, size: int) -> str:
     return f"{_quantity(blocks, size)} {'is' if blocks == 1 else 'are'}"
 
 
-def _have(blocks: int, size: int) -> str:
+def _blocks_have(blocks: int, size: int) -> str:
     return f"{_quantity(blocks, size)} {'has' if blocks == 1 else 'have'}"

@@ -18,41 +18,41 @@ from __future__ import annotations
 import collections
 import math
 
-LEAST = 4
+MIN_WINDOW = 4
 MAX_WINDOW = 12
 """With the other connection pools, this is half of a member's limit (`net/connection_limits.CONNECTIONS_PER_MEMBER`).
 """
-LINE_BYTES_S = 125e6
+LINE_RATE = 125e6
 BLOCK_BYTES = 1024 * 1024
 ROUND_TRIPS = 2
 """Round trips per block."""
-QUICK_S = 1.0
+FAST_BLOCK_S = 1.0
 """A block that takes less than this, excluding round trips, was not queued. This is far below the request timeouts."""
-REMEMBERED = 8
+RTT_SAMPLES = 8
 """Number of round-trip samples. The minimum is used, since longer ones reflect load rather than distance."""
 
 
-class Window:
+class PeerWindow:
     """The transfer window for one peer, based on recent latency."""
 
     def __init__(self) -> None:
-        self._round_trips_s: collections.deque[float] = collections.deque(maxlen=REMEMBERED)
-        self._open = LEAST
+        self._round_trips_s: collections.deque[float] = collections.deque(maxlen=RTT_SAMPLES)
+        self._limit = MIN_WINDOW
 
-    def note(self, round_trip_s: float) -> None:
+    def record_rtt(self, round_trip_s: float) -> None:
         """Record the round-trip time of a small request."""
         self._round_trips_s.append(round_trip_s)
 
-    def note_block(self, seconds: float) -> None:
+    def record_block(self, seconds: float) -> None:
         """Record the time from sending a block to its response, excluding the wait for a connection."""
-        is_quick = seconds < QUICK_S + self._travel_s
-        self._open = min(MAX_WINDOW, self._open + 1) if is_quick else LEAST
+        is_fast = seconds < FAST_BLOCK_S + self._latency_s
+        self._limit = min(MAX_WINDOW, self._limit + 1) if is_fast else MIN_WINDOW
 
     @property
-    def _travel_s(self) -> float:
+    def _latency_s(self) -> float:
         return ROUND_TRIPS * min(self._round_trips_s, default=0.0)
 
     @property
     def size(self) -> int:
         """The number of concurrent blocks, from LEAST to MAX_WINDOW; LEAST until there are measurements."""
-        return max(LEAST, min(self._open, math.ceil(self._travel_s * LINE_BYTES_S / BLOCK_BYTES)))
+        return max(MIN_WINDOW, min(self._limit, math.ceil(self._latency_s * LINE_RATE / BLOCK_BYTES)))

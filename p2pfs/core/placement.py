@@ -50,14 +50,14 @@ def _draws(id: str) -> array[float]:
     name = id.encode("utf-8", "surrogatepass")
     hashes = [xxhash.xxh3_64_intdigest(prefix + name) for prefix in _PREFIXES]
     draws = array("d", bytes(8 * SHARDS))
-    for place, shard in enumerate(sorted(range(SHARDS), key=hashes.__getitem__)):
+    for band, shard in enumerate(sorted(range(SHARDS), key=hashes.__getitem__)):
         # The hash also gives the offset within the band, so two members never draw the same number.
-        u = (place + (hashes[shard] + 0.5) / 2**64) / SHARDS
+        u = (band + (hashes[shard] + 0.5) / 2**64) / SHARDS
         draws[shard] = -math.log(u)
     return draws
 
 
-def prepare(id: str) -> None:
+def precompute(id: str) -> None:
     """Precompute a member's draws, which takes 2 ms, so that the first lookup does not have to."""
     _draws(id)
 
@@ -78,36 +78,36 @@ class Placement:
                 raise ValueError(f"{candidate.id} has weight {candidate.weight}")
         members = sorted(self.candidates, key=lambda candidate: candidate.weight == 0)
         self._ids = [member.id for member in members]
-        self._owning = sum(member.weight > 0 for member in members)
+        self._owner_count = sum(member.weight > 0 for member in members)
         """The number of members with a positive weight, which come first in `_ids`."""
         # A member without a zone uses its index, which cannot equal any zone name.
-        self._zones = [member.zone or index for index, member in enumerate(members[: self._owning])]
+        self._zones = [member.zone or index for index, member in enumerate(members[: self._owner_count])]
         # If all share one zone, or each has its own, the order by score already respects zones.
-        self._has_zones = 1 < len(set(self._zones)) < self._owning
-        self._weights = [member.weight for member in members[: self._owning]]
+        self._has_zones = 1 < len(set(self._zones)) < self._owner_count
+        self._weights = [member.weight for member in members[: self._owner_count]]
         self._orders: list[array[int] | None] = [None] * SHARDS
 
     @functools.cached_property
-    def _drawn(self) -> list[array[float]]:
+    def _member_draws(self) -> list[array[float]]:
         """Each member's draws, by shard."""
         return list(map(_draws, self._ids))
 
     def _order(self, shard: int) -> array[int]:
-        found = self._orders[shard]
-        if found is None:
-            found = self._orders[shard] = array("H", self._sort(shard))
-        return found
+        order = self._orders[shard]
+        if order is None:
+            order = self._orders[shard] = array("H", self._sort(shard))
+        return order
 
     def _sort(self, shard: int) -> list[int]:
         # The lowest -ln(u) / weight is the highest -weight / ln(u). Ties are broken by index, that is, by id.
-        scores = [draws[shard] / weight for draws, weight in zip(self._drawn, self._weights, strict=False)]
-        ranked = sorted(range(self._owning), key=scores.__getitem__)
+        scores = [draws[shard] / weight for draws, weight in zip(self._member_draws, self._weights, strict=False)]
+        ranked = sorted(range(self._owner_count), key=scores.__getitem__)
         if self._has_zones:
-            ranked = self._spread(ranked)
-        idle = range(self._owning, len(self._ids))
-        return ranked + sorted(idle, key=lambda index: self._drawn[index][shard]) if idle else ranked
+            ranked = self._interleave_zones(ranked)
+        weightless = range(self._owner_count, len(self._ids))
+        return ranked + sorted(weightless, key=lambda index: self._member_draws[index][shard]) if weightless else ranked
 
-    def _spread(self, ranked: Sequence[int]) -> list[int]:
+    def _interleave_zones(self, ranked: Sequence[int]) -> list[int]:
         """Interleave the zones: pass 0 has each zone's best member, pass 1 its second best, and so on."""
         seen: dict[str | int, int] = {}
         passes: list[list[int]] = []
@@ -126,4 +126,4 @@ class Placement:
 
     def owners(self, shard: int, n: int) -> tuple[str, ...]:
         """Return up to `n` of the highest-ranked members that have a positive weight."""
-        return tuple(map(self._ids.__getitem__, self._order(shard)[: min(n, self._owning)]))
+        return tuple(map(self._ids.__getitem__, self._order(shard)[: min(n, self._owner_count)]))

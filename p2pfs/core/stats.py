@@ -11,11 +11,11 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from p2pfs import errors
-from p2pfs.core.health import Figures
+from p2pfs.core.health import AuditCounts
 from p2pfs.core.placement import SHARDS
 from p2pfs.core.protocol import wire
 
-UNKNOWN, EMPTY, WHOLE, BELOW, SINGLE, SILENT, LOST = "0123456"
+UNKNOWN, EMPTY, HEALTHY, DEGRADED, SINGLE, UNAVAILABLE, LOST = "0123456"
 """Shard states, from best to worst. A shard has the state of its worst block, or UNKNOWN if no responding node counts
 it.
 """
@@ -27,17 +27,17 @@ MAX_EXACT_INTEGER = 1 << 53
 """The limit of exact integers in JavaScript."""
 
 
-def state_of(figures: Figures) -> str:
+def shard_state(counts: AuditCounts) -> str:
     """Return a shard's state from the audit counts of its blocks."""
-    if figures.lost_blocks:
+    if counts.lost_blocks:
         return LOST
-    if figures.silent_blocks:
-        return SILENT
-    if figures.single_blocks:
+    if counts.silent_blocks:
+        return UNAVAILABLE
+    if counts.single_blocks:
         return SINGLE
-    if figures.below_blocks:
-        return BELOW
-    return WHOLE if figures.live_blocks else EMPTY
+    if counts.below_blocks:
+        return DEGRADED
+    return HEALTHY if counts.live_blocks else EMPTY
 
 
 def parse_shards(body: bytes) -> str:
@@ -47,12 +47,12 @@ def parse_shards(body: bytes) -> str:
     return body.decode("ascii")
 
 
-def worst(maps: Iterable[str]) -> str:
+def merge_shard_maps(maps: Iterable[str]) -> str:
     """Merge shard maps by worst state. Two members may count the same shard while their membership views differ."""
     return "".join(map(max, zip(UNKNOWN * SHARDS, *maps, strict=True)))
 
 
-class Traffic(NamedTuple):
+class TrafficSample(NamedTuple):
     """Client traffic during one time step."""
 
     stored_bytes: int = 0
@@ -65,30 +65,30 @@ class Traffic(NamedTuple):
     """Total time spent waiting for those blocks."""
 
 
-def parse_traffic(body: bytes) -> list[Traffic]:
+def parse_traffic(body: bytes) -> list[TrafficSample]:
     """Validate and decode a TRAFFIC response. Raises ProtocolError."""
     rows = wire.parse_json(body, dict).get("steps")
     if not isinstance(rows, list) or len(rows) > STEPS:
         raise errors.ProtocolError(f"an answer to TRAFFIC has at most {STEPS} steps")
-    return [_step(row) for row in rows]
+    return [_parse_sample(row) for row in rows]
 
 
-def _step(row: object) -> Traffic:
-    if not isinstance(row, list) or len(row) != len(Traffic._fields) \
+def _parse_sample(row: object) -> TrafficSample:
+    if not isinstance(row, list) or len(row) != len(TrafficSample._fields) \
             or not all(type(value) is int and 0 <= value < MAX_EXACT_INTEGER for value in row):
-        raise errors.ProtocolError(f"a step in an answer to TRAFFIC has the counts {', '.join(Traffic._fields)}")
-    return Traffic(*row)
+        raise errors.ProtocolError(f"a step in an answer to TRAFFIC has the counts {', '.join(TrafficSample._fields)}")
+    return TrafficSample(*row)
 
 
-def traffic_to_wire(steps: Iterable[Traffic]) -> bytes:
+def traffic_to_wire(steps: Iterable[TrafficSample]) -> bytes:
     """Encode a TRAFFIC response."""
     return wire.dump_json({"step_s": STEP_S, "steps": [list(step) for step in steps]})
 
 
-def add_up(hours: Iterable[list[Traffic]]) -> list[Traffic]:
+def sum_traffic(all_series: Iterable[list[TrafficSample]]) -> list[TrafficSample]:
     """Sum the traffic series of several nodes, aligned at their last step."""
     sums = [
-        Traffic(*(min(MAX_EXACT_INTEGER - 1, sum(values)) for values in zip(*steps, strict=True)))
-        for steps in itertools.zip_longest(*(reversed(hour) for hour in hours), fillvalue=Traffic())
+        TrafficSample(*(min(MAX_EXACT_INTEGER - 1, sum(values)) for values in zip(*steps, strict=True)))
+        for steps in itertools.zip_longest(*(reversed(series) for series in all_series), fillvalue=TrafficSample())
     ]
     return sums[::-1]

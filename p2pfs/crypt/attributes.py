@@ -15,70 +15,70 @@ from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from p2pfs import errors
-from p2pfs.crypt.index import Row
+from p2pfs.crypt.index import IndexRow
 from p2pfs.crypt.segments import KEY_BYTES, hkdf
 
 NAME = "attributes"
 """The stream's name in the root directory."""
 MAX_LINE_BYTES = 100
-_HEAD = b'{"p2pfs":"attributes","version":1}\n'
+_HEADER = b'{"p2pfs":"attributes","version":1}\n'
 _NO_MODE = -1
 
 
-class Attributes(NamedTuple):
+class EntryAttributes(NamedTuple):
     """One entry's `mode` and `mtime`, as for an unencrypted entry."""
 
     mode: int | None
     mtime: tuple[int, int]
 
 
-def key_of(root_key: bytes) -> bytes:
+def derive_key(root_key: bytes) -> bytes:
     """Derive the key that is used only for the attributes stream."""
     return hkdf(root_key, KEY_BYTES, b"", b"p2pfs 1 attributes")
 
 
-def head_line() -> bytes:
+def header_line() -> bytes:
     """Return the header line."""
-    return _HEAD
+    return _HEADER
 
 
-def line(mode: int | None, seconds: int, nanoseconds: int) -> bytes:
+def encode_line(mode: int | None, seconds: int, nanoseconds: int) -> bytes:
     """Encode one entry's attributes."""
     return json.dumps([mode, seconds, nanoseconds], separators=(",", ":")).encode("ascii") + b"\n"
 
 
-class Kept:
+class AttributeTable:
     """A parsed attributes stream, held in 24 bytes per entry."""
 
-    def __init__(self, pieces: Iterable[bytes | memoryview]) -> None:
+    def __init__(self, chunks: Iterable[bytes | memoryview]) -> None:
         """Parse the decrypted stream. Raises Malformed if it is invalid."""
         self._numbers = array("q")
         rest, is_first = b"", True
-        for piece in pieces:
-            *lines, rest = (rest + bytes(piece)).split(b"\n")
-            for one in lines:
+        for chunk in chunks:
+            *lines, rest = (rest + bytes(chunk)).split(b"\n")
+            for raw in lines:
                 if is_first:
                     is_first = False
-                    if one + b"\n" != _HEAD:
+                    if raw + b"\n" != _HEADER:
                         raise errors.Malformed("the attributes of an encrypted directory have an unsupported version")
                 else:
-                    self._numbers.extend(_numbers(one))
+                    self._numbers.extend(_numbers(raw))
             if len(rest) > MAX_LINE_BYTES:
                 break
         if rest or is_first:
-            raise errors.Malformed("the attributes of an encrypted directory end in the middle")
+            raise errors.Malformed("the attributes of an encrypted directory are truncated")
 
     def __len__(self) -> int:
         return len(self._numbers) // 3
 
-    def __getitem__(self, number: int) -> Attributes:
+    def __getitem__(self, number: int) -> EntryAttributes:
         """Return an entry's attributes; entry 0 is the root. Raises Malformed if there is no such entry."""
         if not 0 <= number < len(self):
             raise errors.Malformed("an encrypted directory has more entries than attributes")
         mode, seconds, nanoseconds = self._numbers[3 * number : 3 * number + 3]
-        return Attributes(None if mode == _NO_MODE else mode, (seconds, nanoseconds))
+        return EntryAttributes(None if mode == _NO_MODE else mode, (seconds, nanoseconds))
 
-    def beside(self, rows: Iterable[Row]) -> Iterator[tuple[Row, Attributes | None]]:
+    def zip_rows(self, rows: Iterable[IndexRow]) -> Iterator[tuple[IndexRow, EntryAttributes | None]]:
         """Pair all index rows, starting with the first, with their attributes. A "leave" row has None."""
         number = 0
         for row in rows:
@@ -86,11 +86,11 @@ class Kept:
             yield row, None if row.kind == "leave" else self[number]
 
 
-def _numbers(one: bytes) -> tuple[int, int, int]:
+def _numbers(raw: bytes) -> tuple[int, int, int]:
     try:
-        if len(one) > MAX_LINE_BYTES:
+        if len(raw) > MAX_LINE_BYTES:
             raise ValueError
-        mode, seconds, nanoseconds = json.loads(one)
+        mode, seconds, nanoseconds = json.loads(raw)
         if not all(type(number) is int for number in (seconds, nanoseconds)) or type(mode) not in (int, type(None)):
             raise ValueError
         mode = _NO_MODE if mode is None else mode

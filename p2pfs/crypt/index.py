@@ -32,8 +32,8 @@ MAX_DEPTH = 256
 MAX_LINE_BYTES = 64 * 1024
 """Enough for an escaped link target of 4096 bytes."""
 MAX_SIZE = 2**53
-_HEAD: dict[str, Any] = {"p2pfs": "index", "version": 1}
-_SHAPES = {
+_HEADER: dict[str, Any] = {"p2pfs": "index", "version": 1}
+_KINDS_BY_KEYS = {
     ("dir",): "enter", ("end",): "leave", ("file", "key", "size"): "file", ("link", "target"): "symlink",
 }
 
@@ -45,25 +45,25 @@ class IndexCipher(Cipher):
         """Raises Corrupt for an invalid header."""
         super().__init__(key, header, CONTEXT)
 
-    def _encrypt(self, nonce: bytes, plain: bytes | memoryview, out: memoryview) -> bytes:
+    def _encrypt(self, nonce: bytes, plaintext: bytes | memoryview, out: memoryview) -> bytes:
         from Crypto.Cipher import AES  # imported lazily: only directories need it
 
         cipher = AES.new(self._key, AES.MODE_GCM, nonce=nonce)
-        cipher.encrypt(plain, output=out[: len(plain)])
+        cipher.encrypt(plaintext, output=out[: len(plaintext)])
         return cipher.digest()
 
-    def _decrypt(self, nonce: bytes, sealed: memoryview, tag: bytes, out: memoryview) -> bool:
+    def _decrypt(self, nonce: bytes, ciphertext: memoryview, tag: bytes, out: memoryview) -> bool:
         from Crypto.Cipher import AES
 
         cipher = AES.new(self._key, AES.MODE_GCM, nonce=nonce)
-        cipher.decrypt(sealed, output=out[: len(sealed)])
+        cipher.decrypt(ciphertext, output=out[: len(ciphertext)])
         with contextlib.suppress(ValueError):
             cipher.verify(tag)
             return True
         return False
 
 
-class Row(NamedTuple):
+class IndexRow(NamedTuple):
     """A line of the index. "enter" and "leave" rows enclose a directory's entries."""
 
     kind: Literal["enter", "file", "symlink", "leave"]
@@ -72,7 +72,7 @@ class Row(NamedTuple):
     key: bytes = b""
     target: str = ""
     number: int = -1
-    """A file's number. Its encrypted stream is at `place(number)` below the root."""
+    """A file's number. Its encrypted stream is at `stream_path(number)` below the root."""
     mode: int | None = None
     """This and `mtime` come from the `attributes` stream, not from the index."""
     mtime: tuple[int, int] | None = None
@@ -83,17 +83,17 @@ class Row(NamedTuple):
         return "directory" if self.kind == "enter" else self.kind
 
 
-def place(number: int) -> str:
+def stream_path(number: int) -> str:
     """Return the path of a file's encrypted stream below the root."""
     return f"{number // GROUP}/{number % GROUP}"
 
 
-def head_line() -> bytes:
+def header_line() -> bytes:
     """Return the header line."""
-    return _line(_HEAD)
+    return _line(_HEADER)
 
 
-def row_line(row: Row) -> bytes:
+def row_line(row: IndexRow) -> bytes:
     """Encode a row as one line."""
     if row.kind == "enter":
         return _line({"dir": row.name})
@@ -108,14 +108,14 @@ def _line(row: dict[str, Any]) -> bytes:
     return json.dumps(row, separators=(",", ":")).encode("ascii") + b"\n"
 
 
-def read_rows(pieces: Iterable[bytes]) -> Iterator[Row]:
+def read_rows(chunks: Iterable[bytes]) -> Iterator[IndexRow]:
     """Parse an index from chunks of bytes, and yield its rows with the files numbered. Raises Malformed.
 
     Anyone with the key could have written it, so names are validated as in any untrusted directory.
     """
     depth = number = 0
-    lines = _lines(pieces)
-    if _parse(next(lines, b"")) != _HEAD:
+    lines = _lines(chunks)
+    if _parse(next(lines, b"")) != _HEADER:
         raise errors.Malformed("the index of an encrypted directory has a header that this version does not know")
     for line in lines:
         row = _row(_parse(line))
@@ -130,15 +130,15 @@ def read_rows(pieces: Iterable[bytes]) -> Iterator[Row]:
         raise errors.Malformed("the index of an encrypted directory ends in the middle of a directory")
 
 
-def _lines(pieces: Iterable[bytes]) -> Iterator[bytes]:
+def _lines(chunks: Iterable[bytes]) -> Iterator[bytes]:
     rest = b""
-    for piece in pieces:
-        *whole, rest = (rest + piece).split(b"\n")
-        yield from whole
+    for chunk in chunks:
+        *complete, rest = (rest + chunk).split(b"\n")
+        yield from complete
         if len(rest) > MAX_LINE_BYTES:
             break
     if rest:
-        raise errors.Malformed("a line of an encrypted directory's index does not end")
+        raise errors.Malformed("a line of an encrypted directory's index is truncated or too long")
 
 
 def _parse(line: bytes) -> dict[str, Any]:
@@ -153,25 +153,25 @@ def _parse(line: bytes) -> dict[str, Any]:
     return row
 
 
-def _row(row: dict[str, Any]) -> Row:
+def _row(row: dict[str, Any]) -> IndexRow:
     try:
-        kind = _SHAPES[tuple(sorted(row))]
+        kind = _KINDS_BY_KEYS[tuple(sorted(row))]
         if kind == "leave":
             if row["end"] is not True:
                 raise ValueError("an end")
-            return Row("leave")
+            return IndexRow("leave")
         name = _text(row[{"enter": "dir", "file": "file", "symlink": "link"}[kind]])
         check_name(name.encode("utf-8"))
         if kind == "enter":
-            return Row("enter", name)
+            return IndexRow("enter", name)
         if kind == "symlink":
-            return Row("symlink", name, target=_target(row["target"]))
+            return IndexRow("symlink", name, target=_target(row["target"]))
         if type(row["size"]) is not int or not 0 <= row["size"] <= MAX_SIZE:
             raise ValueError("a size")
         key = base64.b64decode(_text(row["key"]), validate=True)
         if len(key) != KEY_BYTES:
             raise ValueError("a key")
-        return Row("file", name, row["size"], key)
+        return IndexRow("file", name, row["size"], key)
     except (KeyError, ValueError, binascii.Error, errors.UsageError) as error:
         # Do not quote the line: it may contain a key.
         reason = str(error) if isinstance(error, errors.UsageError) else "this version does not know its format"
@@ -192,26 +192,26 @@ def _target(value: object) -> str:
     return target
 
 
-def find(rows: Iterable[Row], path: tuple[str, ...]) -> Row | None:
+def find(rows: Iterable[IndexRow], path: tuple[str, ...]) -> IndexRow | None:
     """Return the row at `path`, or None. For a directory, the following rows are its contents."""
-    followed = beside = 0
+    matched = skip_depth = 0
     for row in rows:
         if row.kind == "leave":
-            if not beside:
+            if not skip_depth:
                 return None
-            beside -= 1
-        elif not beside and row.name == path[followed]:
-            if followed == len(path) - 1:
+            skip_depth -= 1
+        elif not skip_depth and row.name == path[matched]:
+            if matched == len(path) - 1:
                 return row
             if row.kind != "enter":
                 return None
-            followed += 1
+            matched += 1
         elif row.kind == "enter":
-            beside += 1
+            skip_depth += 1
     return None
 
 
-def inside(rows: Iterable[Row]) -> Iterator[tuple[int, Row]]:
+def descendants(rows: Iterable[IndexRow]) -> Iterator[tuple[int, IndexRow]]:
     """Yield (depth, row) for the rest of the current directory. Its direct children have depth 0."""
     depth = 0
     for row in rows:

@@ -25,7 +25,7 @@ MAX_CHARS = 128 * 1024
 _FRAGMENT = re.compile(r"k=([\w-]+)|f=([\w-]+)|p=([1-9][0-9]?)\.([\w-]+)", re.ASCII)
 
 
-class Link(NamedTuple):
+class EncryptedLink(NamedTuple):
     """A parsed link. If `kind` is "link", its string form contains the key, so display `public` instead."""
 
     cid: CID
@@ -39,27 +39,27 @@ class Link(NamedTuple):
     """The scrypt cost for a passphrase."""
 
     @classmethod
-    def parse(cls, text: str) -> Link:
+    def parse(cls, text: str) -> EncryptedLink:
         """Parse a link. Raises UsageError, without quoting anything that may be a key."""
         if len(text) > MAX_CHARS:
             raise errors.UsageError(f"{len(text)} characters are too many for a link")
         text = text.strip(AROUND)
-        named, mark, fragment = text.removeprefix(SCHEME).rpartition("#")
+        target, separator, fragment = text.removeprefix(SCHEME).rpartition("#")
         if not text.startswith(SCHEME):
             raise errors.UsageError("a link looks like p2pfs:CID#k=KEY; p2pfs: at its beginning is missing here")
-        if not mark:
+        if not separator:
             raise errors.UsageError("a link looks like p2pfs:CID#k=KEY; the part from # on is missing here")
-        head, *rest = named.split("/")
+        head, *rest = target.split("/")
         try:
             cid = CID.parse(head)
         except errors.BadCid:
             raise errors.UsageError("a link looks like p2pfs:CID#k=KEY; what follows p2pfs: is not a CID") from None
-        found = _FRAGMENT.fullmatch(fragment)
-        if not found:
-            raise errors.UsageError(f"{SCHEME}{named}#...: the # must be followed by k=, f= or p= and a value")
-        key, of_file, log_n, of_passphrase = found.groups()
-        kind = "link" if key else "key-file" if of_file else "passphrase"
-        value = _decode(key or of_file or of_passphrase, KEY_BYTES if key else ROOT_SALT_BYTES)
+        match = _FRAGMENT.fullmatch(fragment)
+        if not match:
+            raise errors.UsageError(f"{SCHEME}{target}#...: the # must be followed by k=, f= or p= and a value")
+        key, file_salt, log_n, passphrase_salt = match.groups()
+        kind = "link" if key else "key-file" if file_salt else "passphrase"
+        value = _decode(key or file_salt or passphrase_salt, KEY_BYTES if key else ROOT_SALT_BYTES)
         return cls(cid, tuple(part for part in rest if part), kind, value, int(log_n or 0))
 
     @property

@@ -31,7 +31,7 @@ PREFIX_BYTES = 7
 HEADER_BYTES = 1 + SALT_BYTES + PREFIX_BYTES
 TAG_BYTES = 16
 MAX_SEGMENTS = 2**32
-_STEP = SEGMENT_BYTES - TAG_BYTES
+_PAYLOAD_BYTES = SEGMENT_BYTES - TAG_BYTES
 """Plaintext bytes in a segment that is neither the first nor the last."""
 
 
@@ -44,35 +44,35 @@ class Segment(NamedTuple):
     is_last: bool
 
     @property
-    def sealed_start(self) -> int:
+    def cipher_start(self) -> int:
         """Its offset in the ciphertext."""
         return self.number * SEGMENT_BYTES
 
     @property
-    def sealed_length(self) -> int:
+    def cipher_length(self) -> int:
         """Its length in the ciphertext, which for the first segment includes the header."""
         return self.length + TAG_BYTES + (0 if self.number else HEADER_BYTES)
 
 
 def capacity(number: int) -> int:
     """Return the maximum plaintext size of segment `number`."""
-    return _STEP - (0 if number else HEADER_BYTES)
+    return _PAYLOAD_BYTES - (0 if number else HEADER_BYTES)
 
 
-def sealed_size(plain_bytes: int) -> int:
+def ciphertext_size(plain_bytes: int) -> int:
     """Return the ciphertext size for a plaintext size. Raises Refused if it is too large for one stream."""
-    count = -(-(plain_bytes + HEADER_BYTES) // _STEP)
+    count = -(-(plain_bytes + HEADER_BYTES) // _PAYLOAD_BYTES)
     if count > MAX_SEGMENTS:
         raise errors.Refused(f"{plain_bytes} bytes are more than one encrypted file can hold (4 PiB)")
     return plain_bytes + HEADER_BYTES + max(1, count) * TAG_BYTES
 
 
-def plain_size(sealed_bytes: int) -> int:
+def plaintext_size(cipher_bytes: int) -> int:
     """Return the plaintext size for a ciphertext size. Raises Corrupt if no stream has that size."""
-    count = -(-sealed_bytes // SEGMENT_BYTES)
-    plain_bytes = sealed_bytes - HEADER_BYTES - count * TAG_BYTES
-    if plain_bytes < 0 or count > MAX_SEGMENTS or sealed_size(plain_bytes) != sealed_bytes:
-        raise errors.Corrupt(f"{sealed_bytes} bytes cannot be an encrypted file: it is truncated or not encrypted")
+    count = -(-cipher_bytes // SEGMENT_BYTES)
+    plain_bytes = cipher_bytes - HEADER_BYTES - count * TAG_BYTES
+    if plain_bytes < 0 or count > MAX_SEGMENTS or ciphertext_size(plain_bytes) != cipher_bytes:
+        raise errors.Corrupt(f"{cipher_bytes} bytes cannot be an encrypted file: it is truncated or not encrypted")
     return plain_bytes
 
 
@@ -82,9 +82,9 @@ def segments(plain_bytes: int, start: int = 0, stop: int | None = None) -> Itera
     There is always at least one: an empty range yields the segment at its start, and one past the end yields the last.
     """
     stop = plain_bytes if stop is None else min(stop, plain_bytes)
-    number = (min(start, max(0, plain_bytes - 1)) + HEADER_BYTES) // _STEP
+    number = (min(start, max(0, plain_bytes - 1)) + HEADER_BYTES) // _PAYLOAD_BYTES
     while True:
-        begin = number * _STEP - HEADER_BYTES if number else 0
+        begin = number * _PAYLOAD_BYTES - HEADER_BYTES if number else 0
         length = min(capacity(number), plain_bytes - begin)
         yield Segment(number, begin, length, begin + length == plain_bytes)
         number += 1
@@ -104,45 +104,45 @@ class Cipher:
         salt = header[1 : 1 + SALT_BYTES]
         self._key = hkdf(key, KEY_BYTES, salt, context)
 
-    def seal(self, segment: Segment, plain: bytes | memoryview, out: memoryview) -> memoryview:
+    def encrypt(self, segment: Segment, plaintext: bytes | memoryview, out: memoryview) -> memoryview:
         """Encrypt a segment into the start of `out`, which has SEGMENT_BYTES, and return that part.
 
         Each segment number may be encrypted only once per stream, or its nonce would be reused.
         """
         begin = 0 if segment.number else HEADER_BYTES
-        end = begin + len(plain)
+        end = begin + len(plaintext)
         if begin:
             out[:begin] = self.header
-        out[end : end + TAG_BYTES] = self._encrypt(self._nonce(segment), plain, out[begin:])
+        out[end : end + TAG_BYTES] = self._encrypt(self._nonce(segment), plaintext, out[begin:])
         return out[: end + TAG_BYTES]
 
-    def open(self, segment: Segment, sealed: memoryview, out: memoryview) -> memoryview:
+    def decrypt(self, segment: Segment, ciphertext: memoryview, out: memoryview) -> memoryview:
         """Decrypt and authenticate a segment into the start of `out`, and return that part.
 
-        `out` must be at least as long as `sealed`. Raises Corrupt on failure, leaving no plaintext in `out`.
+        `out` must be at least as long as `ciphertext`. Raises Corrupt on failure, leaving no plaintext in `out`.
         """
         begin = 0 if segment.number else HEADER_BYTES
-        end = len(sealed) - TAG_BYTES
+        end = len(ciphertext) - TAG_BYTES
         if end >= begin:
-            if self._decrypt(self._nonce(segment), sealed[begin:end], bytes(sealed[end:]), out):
+            if self._decrypt(self._nonce(segment), ciphertext[begin:end], bytes(ciphertext[end:]), out):
                 return out[: end - begin]
             out[: end - begin] = bytes(end - begin)
         raise errors.Corrupt(
-            f"encrypted bytes {segment.sealed_start} to {segment.sealed_start + len(sealed)} cannot be decrypted: "
+            f"encrypted bytes {segment.cipher_start} to {segment.cipher_start + len(ciphertext)} cannot be decrypted: "
             "the key is wrong, or they were changed, moved or truncated"
         )
 
-    def _encrypt(self, nonce: bytes, plain: bytes | memoryview, out: memoryview) -> bytes:
+    def _encrypt(self, nonce: bytes, plaintext: bytes | memoryview, out: memoryview) -> bytes:
         """Encrypt with AES-256-GCM into the start of `out`, which may be longer than needed, and return the tag."""
         cipher = ciphers.Cipher(algorithms.AES(self._key), modes.GCM(nonce)).encryptor()
-        cipher.update_into(plain, out)
+        cipher.update_into(plaintext, out)
         cipher.finalize()
         return cipher.tag
 
-    def _decrypt(self, nonce: bytes, sealed: memoryview, tag: bytes, out: memoryview) -> bool:
+    def _decrypt(self, nonce: bytes, ciphertext: memoryview, tag: bytes, out: memoryview) -> bool:
         """Decrypt into `out` and return whether the tag is valid. If it is not, `out` must not be used."""
         cipher = ciphers.Cipher(algorithms.AES(self._key), modes.GCM(nonce, tag)).decryptor()
-        cipher.update_into(sealed, out)
+        cipher.update_into(ciphertext, out)
         with contextlib.suppress(InvalidTag):
             cipher.finalize()
             return True

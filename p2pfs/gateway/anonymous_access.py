@@ -17,14 +17,14 @@ from p2pfs.client.arguments import Ref, ref_text
 from p2pfs.client.reports import Status
 from p2pfs.client.rpc.calls import Answers
 from p2pfs.core.ipld.cid import begins_with_cid
-from p2pfs.core.meta.buckets import BUCKET, OBJECT, SCHEME, may_be_bucket, split_name
+from p2pfs.core.meta.buckets import BUCKET, OBJECT, SCHEME, is_bucket_name, split_name
 from p2pfs.core.meta.ledger import RowKey
 from p2pfs.gateway.common.node_client import NodeClient, Resolved
 from p2pfs.gateway.s3 import policies
 from p2pfs.gateway.s3.policy_context import HEADER_KEYS, decide_for, global_value
-from p2pfs.gateway.s3.rows import Bucket, to_bucket, to_object
+from p2pfs.gateway.s3.rows import BucketInfo, to_bucket, to_object
 
-PAGE = 200
+BUCKETS_PER_PAGE = 200
 
 
 class GuardedNode(NodeClient):
@@ -34,31 +34,31 @@ class GuardedNode(NodeClient):
         vars(self).update(vars(node))  # shares its connections and caches
         self._request = request
         self._is_anonymous = functools.cache(is_anonymous)
-        self._buckets: dict[str, Bucket | None] = {}
+        self._buckets: dict[str, BucketInfo | None] = {}
 
     def resolve(self, ref: str) -> Resolved:
         """Resolve a REF. Raises Forbidden even for a missing object, so that keys cannot be probed."""
         if not self._is_guarded(ref):
             return super().resolve(ref)
         try:
-            found = super().resolve(ref)
+            resolved = super().resolve(ref)
         except errors.P2pfsError:
-            self._need("GetObject", ref)
+            self._require("GetObject", ref)
             raise
-        if found.is_object:
-            self._need("GetObject", ref)
-        return found
+        if resolved.is_object:
+            self._require("GetObject", ref)
+        return resolved
 
     def stat(self, ref: Ref) -> Stat:
         """Like `NodeClient.stat`, but raises Forbidden if the caller may not read the object."""
         if self._may_be_object(ref_text(ref)):
-            self._need("GetObject", ref_text(ref))
+            self._require("GetObject", ref_text(ref))
         return super().stat(ref)
 
     def explain(self, ref: Ref) -> Answers[Placement, Explanation]:
         """Like `NodeClient.explain`, but raises Forbidden if the caller may not read the object."""
         if self._may_be_object(ref_text(ref)):
-            self._need("GetObject", ref_text(ref))
+            self._require("GetObject", ref_text(ref))
         return super().explain(ref)
 
     def ls(self, ref: Ref) -> Answers[Entry, bytes]:
@@ -66,7 +66,7 @@ class GuardedNode(NodeClient):
         entries = super().ls(ref)
         if not self._may_be_object(ref_text(ref)):
             return entries
-        self._need("ListBucket", ref_text(ref))
+        self._require("ListBucket", ref_text(ref))
         bucket = split_name(ref_text(ref))[0]
 
         def readable() -> Generator[Entry, None, bytes]:
@@ -77,18 +77,18 @@ class GuardedNode(NodeClient):
 
     def transfers(self) -> list[Transfer]:
         """List transfers. Names are blanked if any bucket is restricted, because an S3 download is named by its CID."""
-        found = super().transfers()
-        if found and self._is_anonymous() and self._has_restricted_bucket():
-            return [it._replace(name="") for it in found]
-        return found
+        transfers = super().transfers()
+        if transfers and self._is_anonymous() and self._has_restricted_bucket():
+            return [it._replace(name="") for it in transfers]
+        return transfers
 
     def status(self) -> Status:
         """Return the status without the names and CIDs of damaged objects in restricted buckets."""
-        found = super().status()
-        if not found.lost_pins or not self._is_anonymous():
-            return found
-        return found._replace(lost_pins=[
-            it for it in found.lost_pins if not _is_restricted(self._bucket(it.name.partition("/")[0]))
+        status = super().status()
+        if not status.lost_pins or not self._is_anonymous():
+            return status
+        return status._replace(lost_pins=[
+            it for it in status.lost_pins if not _is_restricted(self._bucket(it.name.partition("/")[0]))
         ])
 
     def may_show(self, name: str) -> bool:
@@ -109,7 +109,7 @@ class GuardedNode(NodeClient):
         except errors.P2pfsError:
             return True
 
-    def _need(self, action: str, ref: str) -> None:
+    def _require(self, action: str, ref: str) -> None:
         bucket, _, key = ref.removeprefix(SCHEME).partition("/")
         if not self._allows(action, bucket, key):
             raise errors.Forbidden(f"the public access block or the policy of the bucket {bucket} denies anonymous "
@@ -132,29 +132,29 @@ class GuardedNode(NodeClient):
             return global_value(condition_key, self._request, "", self)
 
         resource = name if action == "ListBucket" else f"{name}/{key}"
-        said = decide_for(self._request, bucket.policy, "", action, resource, context)
+        decision = decide_for(self._request, bucket.policy, "", action, resource, context)
         if not any(bucket.block.values()):
-            return said is not False
-        return bool(said) and not (bucket.block.get("RestrictPublicBuckets") and policies.is_public(bucket.policy))
+            return decision is not False
+        return bool(decision) and not (bucket.block.get("RestrictPublicBuckets") and policies.is_public(bucket.policy))
 
-    def _bucket(self, name: str) -> Bucket | None:
+    def _bucket(self, name: str) -> BucketInfo | None:
         if name not in self._buckets:
-            row = self._row(RowKey(BUCKET, "", name)) if may_be_bucket(name) else None
+            row = self._row(RowKey(BUCKET, "", name)) if is_bucket_name(name) else None
             self._buckets[name] = None if row is None else to_bucket(row)
         return self._buckets[name]
 
-    def _row(self, place: RowKey) -> Any:
+    def _row(self, row_key: RowKey) -> Any:
         # A local read is enough: the name lookup has just updated this replica, and pins must not need a quorum.
-        return self.rows(places=[place], is_old_enough=True)["places"][0]
+        return self.rows(places=[row_key], is_old_enough=True)["places"][0]
 
     def _has_restricted_bucket(self) -> bool:
         after = ""
-        while page := self.rows(after=RowKey(BUCKET, "", after), limit=PAGE, is_old_enough=True)["rows"]:
+        while page := self.rows(after=RowKey(BUCKET, "", after), limit=BUCKETS_PER_PAGE, is_old_enough=True)["rows"]:
             if any(map(_is_restricted, map(to_bucket, page))):
                 return True
             after = to_bucket(page[-1]).name
         return False
 
 
-def _is_restricted(bucket: Bucket | None) -> bool:
+def _is_restricted(bucket: BucketInfo | None) -> bool:
     return bucket is not None and bool(bucket.policy or any(bucket.block.values()))

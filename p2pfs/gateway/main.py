@@ -29,51 +29,51 @@ LISTENER_FD = 3
 def main() -> None:
     """Serve until the node closes our standard input, then finish the in-flight requests."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # the node handles Ctrl-C and then stops this process
-    leash = os.fdopen(0, "rb")
-    orders = _orders(leash.readline())
-    if orders is None:
+    parent_pipe = os.fdopen(0, "rb")
+    config = _parse_config(parent_pipe.readline())
+    if config is None:
         sys.exit(0)  # the node exited before sending the configuration
-    tls = tls_context() if orders["tls_cert"] else None
-    node = NodeClient(orders["control"])
-    site = _site(orders["section"], node)
-    server = HttpServer(socket.socket(fileno=LISTENER_FD), site, tls)
+    tls = tls_context() if config["tls_cert"] else None
+    node = NodeClient(config["control"])
+    app = _create_app(config["section"], node)
+    server = HttpServer(socket.socket(fileno=LISTENER_FD), app, tls)
 
-    def obey(orders: dict[str, Any]) -> None:
-        logs.set_up(orders["log_level"], orders["log_format"])
-        site.obey(orders)
-        server.proxies = Proxies(orders.get("trusted_proxies", ()))  # an older node may start a newer process
+    def configure(config: dict[str, Any]) -> None:
+        logs.set_up(config["log_level"], config["log_format"])
+        app.configure(config)
+        server.proxies = Proxies(config.get("trusted_proxies", ()))  # an older node may start a newer process
         if tls is not None:
             try:
-                tls.load_cert_chain(orders["tls_cert"], orders["tls_key"])  # applies to new handshakes
+                tls.load_cert_chain(config["tls_cert"], config["tls_key"])  # applies to new handshakes
             except OSError as error:
                 log.error("[gateway] tls_cert and tls_key cannot be used: %s", error)
 
-    def finish() -> None:
+    def drain() -> None:
         FEED.close()  # open dashboard streams would use up the whole grace period
-        server.finish()
+        server.drain()
 
-    def end() -> None:
-        finish()
+    def terminate() -> None:
+        drain()
         os._exit(0)  # stdin is still open, so the process would otherwise stay alive without accepting connections
 
     def check_accepting() -> float:
         # The node only checks that this process is alive, so exit if the accept loop is failing.
         if any(worker.name == "http/accept" for worker in green.failing_workers()):
-            end()
+            terminate()
         return 1.0
 
-    obey(orders)
+    configure(config)
     gc.freeze()  # these objects live forever, and scanning them would block all requests for 20 ms
     server.start()
     green.Group("process").loop("check", check_accepting)
-    green.on_signal(signal.SIGTERM, end)
-    while (changed := _orders(green.run_once("leash", leash.readline))) is not None:
-        obey(changed)
-    finish()
+    green.on_signal(signal.SIGTERM, terminate)
+    while (changed := _parse_config(green.run_once("leash", parent_pipe.readline))) is not None:
+        configure(changed)
+    drain()
     sys.exit(0)
 
 
-def _site(section: str, node: NodeClient) -> Router | S3Application:
+def _create_app(section: str, node: NodeClient) -> Router | S3Application:
     """Create the WSGI application for a configuration section, importing only that application."""
     if section == "s3":
         from p2pfs.gateway.s3.application import S3Application
@@ -84,10 +84,10 @@ def _site(section: str, node: NodeClient) -> Router | S3Application:
     return Router(node)
 
 
-def _orders(line: bytes) -> dict[str, Any] | None:
+def _parse_config(line: bytes) -> dict[str, Any] | None:
     """Parse a line of configuration from the node. Return None if the node closed the pipe."""
     if not line.endswith(b"\n"):
         return None
-    orders = json.loads(line)
-    assert isinstance(orders, dict)
-    return orders
+    config = json.loads(line)
+    assert isinstance(config, dict)
+    return config

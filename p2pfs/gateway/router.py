@@ -15,7 +15,7 @@ from p2pfs.core.auth.rights import Right
 from p2pfs.gateway import api
 from p2pfs.gateway.anonymous_access import GuardedNode
 from p2pfs.gateway.common.authentication import Authenticator
-from p2pfs.gateway.common.error_status import refusal
+from p2pfs.gateway.common.error_status import error_response
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.request_context import RequestContext
 from p2pfs.gateway.common.response_cache import ResponseCache
@@ -32,25 +32,25 @@ class Mount(NamedTuple):
     path: str
     name: str
     """The route's label in metrics."""
-    needs: Right
+    required: Right
     """The right that every request needs. The handler may require more."""
-    answer: Callable[[RequestContext], Response]
+    handler: Callable[[RequestContext], Response]
 
 
-NOTHING = Right(0)
-ROOMS = (
-    Mount("/ipfs/", "ipfs", NOTHING, ipfs.answer),
-    Mount("/pins/", "pins", NOTHING, ipfs.answer_pin),
-    Mount("/api/", "api", NOTHING, api.answer),
-    Mount("/login", "login", NOTHING, login.login),
-    Mount("/logout", "login", NOTHING, login.logout),
-    Mount("/metrics", "metrics", NOTHING, probes.metrics),
-    Mount("/healthz", "health", NOTHING, probes.healthz),
-    Mount("/readyz", "health", NOTHING, probes.readyz),
-    Mount("/events", "events", Right.READ, events.answer),
-    Mount("/dashboard/", "dashboard", Right.READ, dashboard.answer),
-    Mount("/pages/", "pages", NOTHING, assets.answer),
-    Mount("/", "pages", NOTHING, assets.home),
+NO_RIGHTS = Right(0)
+MOUNTS = (
+    Mount("/ipfs/", "ipfs", NO_RIGHTS, ipfs.handle),
+    Mount("/pins/", "pins", NO_RIGHTS, ipfs.handle_pin),
+    Mount("/api/", "api", NO_RIGHTS, api.handle),
+    Mount("/login", "login", NO_RIGHTS, login.login),
+    Mount("/logout", "login", NO_RIGHTS, login.logout),
+    Mount("/metrics", "metrics", NO_RIGHTS, probes.metrics),
+    Mount("/healthz", "health", NO_RIGHTS, probes.healthz),
+    Mount("/readyz", "health", NO_RIGHTS, probes.readyz),
+    Mount("/events", "events", Right.READ, events.handle),
+    Mount("/dashboard/", "dashboard", Right.READ, dashboard.handle),
+    Mount("/pages/", "pages", NO_RIGHTS, assets.handle),
+    Mount("/", "pages", NO_RIGHTS, assets.home),
 )
 HEADERS = {"X-Content-Type-Options": "nosniff", "Referrer-Policy": "no-referrer", "Server": "p2pfs"}
 """These headers are added to every response."""
@@ -60,46 +60,46 @@ class Router:
     """The WSGI application of the HTTP gateway."""
 
     authenticator: Authenticator
-    """Set by `obey` before the first request, and replaced when the configuration changes."""
+    """Set by `configure` before the first request, and replaced when the configuration changes."""
 
     def __init__(self, node: NodeClient) -> None:
         self._node = node
-        self._repeats = ResponseCache()
+        self._cache = ResponseCache()
 
-    def obey(self, orders: dict[str, Any]) -> None:
+    def configure(self, config: dict[str, Any]) -> None:
         """Apply the configuration sent by the node."""
-        self.authenticator = Authenticator(self._node, orders["anonymous"], orders["names"])
+        self.authenticator = Authenticator(self._node, config["anonymous"], config["names"])
 
     def __call__(self, environ: dict[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:
         """Handle one request, from the response cache if possible."""
         request = Request(environ)
-        began = time.monotonic()
-        visit = RequestContext(request, self._node, self.authenticator, GuardedNode)
-        if (known := self._repeats.find(visit)) is not None:
-            environ[metrics.ROOM] = known.room
-            start_response(known.status, known.headers)
-            metrics.count(known.room, "GET", 200, time.monotonic() - began)
-            return known.content.again()
-        room = next((room for room in ROOMS if request.path.startswith(room.path)), None)
-        response = self._answer(room, visit)
+        started = time.monotonic()
+        ctx = RequestContext(request, self._node, self.authenticator, GuardedNode)
+        if (cached := self._cache.get(ctx)) is not None:
+            environ[metrics.ROUTE_KEY] = cached.route
+            start_response(cached.status, cached.headers)
+            metrics.record_request(cached.route, "GET", 200, time.monotonic() - started)
+            return cached.content.clone()
+        mount = next((mount for mount in MOUNTS if request.path.startswith(mount.path)), None)
+        response = self._dispatch(mount, ctx)
         for name, value in HEADERS.items():
             response.headers.setdefault(name, value)
-        environ[metrics.ROOM] = name = room.name if room else "none"
-        self._repeats.keep(visit, name, response)
-        metrics.count(name, request.method, response.status_code, time.monotonic() - began)
+        environ[metrics.ROUTE_KEY] = name = mount.name if mount else "none"
+        self._cache.put(ctx, name, response)
+        metrics.record_request(name, request.method, response.status_code, time.monotonic() - started)
         return response(environ, start_response)
 
     @staticmethod
-    def _answer(room: Mount | None, visit: RequestContext) -> Response:
+    def _dispatch(mount: Mount | None, ctx: RequestContext) -> Response:
         try:
-            if room is None:
-                raise errors.NotFound(f"there is nothing at {visit.request.path}")
-            visit.need(room.needs)
-            return room.answer(visit)
+            if mount is None:
+                raise errors.NotFound(f"there is nothing at {ctx.request.path}")
+            ctx.require(mount.required)
+            return mount.handler(ctx)
         except errors.P2pfsError as error:
-            return refusal(error, visit.request)
+            return error_response(error, ctx.request)
         except HTTPException as error:  # werkzeug could not parse the body or a header
-            return refusal(errors.UsageError(error.description or error.name), visit.request, error.code)
+            return error_response(errors.UsageError(error.description or error.name), ctx.request, error.code)
         except Exception:
-            log.exception("%s %s failed", visit.request.method, visit.request.path)
-            return refusal(errors.InternalError("internal error; see the node's log"), visit.request)
+            log.exception("%s %s failed", ctx.request.method, ctx.request.path)
+            return error_response(errors.InternalError("internal error; see the node's log"), ctx.request)

@@ -29,17 +29,17 @@ from p2pfs.core.auth.rights import Right
 
 Key = Ed25519PrivateKey
 PublicKey = Ed25519PublicKey
-MAX_REQUEST = 4096
+MAX_CSR_BYTES = 4096
 """The largest certificate signing request, in bytes."""
-DAYS = 3650
+LIFETIME_DAYS = 3650
 """A certificate's lifetime. It is reissued at each start, and a new secret is what ends a membership."""
-_EPOCH = datetime.datetime(2025, 1, 1, tzinfo=datetime.UTC)
-_STRANGE = (
+_CA_NOT_BEFORE = datetime.datetime(2025, 1, 1, tzinfo=datetime.UTC)
+_PARSE_ERRORS = (
     InternalError, TypeError, UnsupportedAlgorithm, x509.DuplicateExtension, x509.InvalidVersion,
     x509.UnsupportedGeneralNameType,
 )
 """What `cryptography` raises for unusable input, besides ValueError. TypeError also means a missing password."""
-_END = datetime.datetime(2125, 1, 1, tzinfo=datetime.UTC)
+_CA_NOT_AFTER = datetime.datetime(2125, 1, 1, tzinfo=datetime.UTC)
 
 
 class Purpose(NamedTuple):
@@ -82,9 +82,9 @@ class Authority(NamedTuple):
         return node_id_of(public_bytes(self.key))
 
 
-def _name(common: str, *more: x509.NameAttribute[str]) -> x509.Name:
+def _name(common: str, *extra: x509.NameAttribute[str]) -> x509.Name:
     return x509.Name([
-        x509.NameAttribute(NameOID.ORGANIZATION_NAME, "p2pfs"), *more, x509.NameAttribute(NameOID.COMMON_NAME, common),
+        x509.NameAttribute(NameOID.ORGANIZATION_NAME, "p2pfs"), *extra, x509.NameAttribute(NameOID.COMMON_NAME, common),
     ])
 
 
@@ -97,7 +97,7 @@ def derive_authority(secret: str, purpose: Purpose = CLUSTER) -> Authority:
     certificate = (
         x509.CertificateBuilder()
         .subject_name(name).issuer_name(name).public_key(key.public_key()).serial_number(1)
-        .not_valid_before(_EPOCH).not_valid_after(_END)
+        .not_valid_before(_CA_NOT_BEFORE).not_valid_after(_CA_NOT_AFTER)
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
         .add_extension(_usage(signs_certificates=True), critical=True)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
@@ -132,7 +132,7 @@ def load_key(pem: bytes) -> Key:
     """Parse a key from `new_key`. Raises ValueError."""
     try:
         key = serialization.load_pem_private_key(pem, None)
-    except _STRANGE as error:
+    except _PARSE_ERRORS as error:
         raise ValueError(f"it cannot be read: {str(error)[:80]}") from None
     if not isinstance(key, Ed25519PrivateKey):
         raise ValueError("not an Ed25519 key")
@@ -151,24 +151,24 @@ def node_id_of(public_key: bytes) -> str:
     return base64.b32encode(hashlib.sha256(public_key).digest()[:20]).decode("ascii").lower()
 
 
-def issue(authority: Authority, key: Key, common_name: str, now: datetime.datetime, days: int = DAYS) -> bytes:
+def issue(authority: Authority, key: Key, common_name: str, now: datetime.datetime, days: int = LIFETIME_DAYS) -> bytes:
     """Issue a member certificate (PEM), valid from a day before `now` to allow for clock skew."""
-    both_ways = [ExtendedKeyUsageOID.CLIENT_AUTH, ExtendedKeyUsageOID.SERVER_AUTH]
+    usages = [ExtendedKeyUsageOID.CLIENT_AUTH, ExtendedKeyUsageOID.SERVER_AUTH]
     end = now + datetime.timedelta(days=days)
-    return _issue(authority, key.public_key(), _name(common_name), both_ways, now, end)
+    return _issue(authority, key.public_key(), _name(common_name), usages, now, end)
 
 
 def issue_client(
     authority: Authority, key: PublicKey, name: str, role: str, now: datetime.datetime, end: datetime.datetime
 ) -> bytes:
     """Issue a client certificate (PEM), valid from a day before `now`. TLS rejects it as a server certificate."""
-    unit = x509.NameAttribute(NameOID.ORGANIZATIONAL_UNIT_NAME, rights.ROLE + role)
+    unit = x509.NameAttribute(NameOID.ORGANIZATIONAL_UNIT_NAME, rights.ROLE_PREFIX + role)
     subject = _name(rights.CLIENT, unit, x509.NameAttribute(NameOID.USER_ID, name))
     return _issue(authority, key, subject, [ExtendedKeyUsageOID.CLIENT_AUTH], now, end)
 
 
 def _issue(
-    authority: Authority, key: PublicKey, subject: x509.Name, uses: list[x509.ObjectIdentifier],
+    authority: Authority, key: PublicKey, subject: x509.Name, usages: list[x509.ObjectIdentifier],
     now: datetime.datetime, end: datetime.datetime,
 ) -> bytes:
     certificate = (
@@ -178,7 +178,7 @@ def _issue(
         .not_valid_before(now - datetime.timedelta(days=1)).not_valid_after(end)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(_usage(signs_certificates=False), critical=True)
-        .add_extension(x509.ExtendedKeyUsage(uses), critical=False)
+        .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
         .add_extension(
             x509.AuthorityKeyIdentifier.from_issuer_public_key(authority.key.public_key()), critical=False
         )
@@ -187,30 +187,30 @@ def _issue(
     return certificate.public_bytes(serialization.Encoding.PEM)
 
 
-def request(key: Key) -> bytes:
+def make_csr(key: Key) -> bytes:
     """Create a signing request (PKCS #10, PEM) that proves possession of the key. The issuer sets the subject."""
-    made = x509.CertificateSigningRequestBuilder().subject_name(x509.Name([])).sign(key, None)
-    return made.public_bytes(serialization.Encoding.PEM)
+    csr = x509.CertificateSigningRequestBuilder().subject_name(x509.Name([])).sign(key, None)
+    return csr.public_bytes(serialization.Encoding.PEM)
 
 
-def requested_key(pem: bytes) -> PublicKey:
+def verify_csr(pem: bytes) -> PublicKey:
     """Verify a signing request and return its public key. Raises ValueError for any invalid input."""
-    if len(pem) > MAX_REQUEST:
-        raise ValueError(f"it has {len(pem)} bytes, at most {MAX_REQUEST}")
+    if len(pem) > MAX_CSR_BYTES:
+        raise ValueError(f"it has {len(pem)} bytes, at most {MAX_CSR_BYTES}")
     try:
-        made = x509.load_pem_x509_csr(pem)
-        key = made.public_key()
-        is_proven = made.is_signature_valid
-    except _STRANGE as error:
+        csr = x509.load_pem_x509_csr(pem)
+        key = csr.public_key()
+        is_signed = csr.is_signature_valid
+    except _PARSE_ERRORS as error:
         raise ValueError(f"its type is unknown: {str(error)[:80]}") from None
     if not isinstance(key, PublicKey):
         raise ValueError("its key is not an Ed25519 key")
-    if not is_proven:
+    if not is_signed:
         raise ValueError("it is not signed with the key that it names")
     return key
 
 
-class Bearer(NamedTuple):
+class CertInfo(NamedTuple):
     """The identity and rights of a certificate's holder."""
 
     id: str
@@ -220,11 +220,11 @@ class Bearer(NamedTuple):
     """A client's rights, or None for a member."""
     issuer: str
     """The name of the issuing CA (RFC 4514)."""
-    ends: float
+    expires: float
     """The certificate's expiry as Unix time."""
 
 
-def read(der: bytes) -> Bearer:
+def read(der: bytes) -> CertInfo:
     """Parse a certificate that TLS has verified. Raises ValueError.
 
     Members act as servers, so a certificate that is not valid for servers belongs to a client, whatever its name.
@@ -235,30 +235,30 @@ def read(der: bytes) -> Bearer:
             serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo
         )
         subject, issuer = certificate.subject, certificate.issuer.rfc4514_string()
-        ends = certificate.not_valid_after_utc.timestamp()
-        may_listen = _may_listen(certificate)
-    except _STRANGE as error:
+        expires = certificate.not_valid_after_utc.timestamp()
+        allows_server_auth = _allows_server_auth(certificate)
+    except _PARSE_ERRORS as error:
         raise ValueError(f"unknown version, key type or name type: {str(error)[:80]}") from None
     names = _values(subject, NameOID.COMMON_NAME)
-    allowed = rights.of_subject(names, _values(subject, NameOID.ORGANIZATIONAL_UNIT_NAME))
-    if allowed is None and not may_listen:
+    allowed = rights.for_subject(names, _values(subject, NameOID.ORGANIZATIONAL_UNIT_NAME))
+    if allowed is None and not allows_server_auth:
         allowed = rights.ROLES["read"]
-    called = names if allowed is None else _values(subject, NameOID.USER_ID)
-    return Bearer(node_id_of(public), "".join(called[:1]), allowed, issuer, ends)
+    own_names = names if allowed is None else _values(subject, NameOID.USER_ID)
+    return CertInfo(node_id_of(public), "".join(own_names[:1]), allowed, issuer, expires)
 
 
-def _may_listen(certificate: x509.Certificate) -> bool:
+def _allows_server_auth(certificate: x509.Certificate) -> bool:
     try:
-        uses = certificate.extensions.get_extension_for_class(x509.ExtendedKeyUsage).value
-    except (ValueError, x509.ExtensionNotFound, *_STRANGE):
+        usages = certificate.extensions.get_extension_for_class(x509.ExtendedKeyUsage).value
+    except (ValueError, x509.ExtensionNotFound, *_PARSE_ERRORS):
         return True  # the usage is absent or unreadable, so the names decide
-    return ExtendedKeyUsageOID.SERVER_AUTH in uses or ExtendedKeyUsageOID.ANY_EXTENDED_KEY_USAGE in uses
+    return ExtendedKeyUsageOID.SERVER_AUTH in usages or ExtendedKeyUsageOID.ANY_EXTENDED_KEY_USAGE in usages
 
 
 def _values(subject: x509.Name, oid: x509.ObjectIdentifier) -> list[str]:
     return [str(name.value) for name in subject.get_attributes_for_oid(oid)]
 
 
-def read_pem(pem: bytes) -> Bearer:
+def read_pem(pem: bytes) -> CertInfo:
     """Like `read`, for the first certificate in a PEM file. Raises ValueError."""
     return read(x509.load_pem_x509_certificate(pem).public_bytes(serialization.Encoding.DER))

@@ -10,13 +10,13 @@ from typing import TYPE_CHECKING, Any
 from p2pfs import errors
 from p2pfs.core.protocol import wire
 from p2pfs.net import dns
-from p2pfs.net.stream import Limits, Stream
-from p2pfs.net.timeouts import Hear, hear_nothing
+from p2pfs.net.stream import Stream, TimeLimits
+from p2pfs.net.timeouts import PollPeer, no_poll
 
 if TYPE_CHECKING:
     import ssl
 
-    from p2pfs.net.tls import Refusal
+    from p2pfs.net.tls import PeerFilter
 
 Buffer = bytes | memoryview
 
@@ -24,17 +24,17 @@ Buffer = bytes | memoryview
 class Connection:
     """Carries one request at a time. After a fatal error it `is_broken`: it is out of sync and can only be closed."""
 
-    def __init__(self, stream: Stream, secure: ssl.SSLSocket | None = None) -> None:
+    def __init__(self, stream: Stream, tls_sock: ssl.SSLSocket | None = None) -> None:
         self._stream = stream
-        self._secure = secure
+        self._tls_sock = tls_sock
         self.is_broken = False
-        self.is_answering = False
+        self.is_streaming = False
         """A streaming response has not been read to its end, so the next read would return the rest of it."""
 
     @property
     def parts(self) -> tuple[Stream, ssl.SSLSocket | None]:
         """The underlying stream and TLS socket, for a caller that takes over the connection in either role."""
-        return self._stream, self._secure
+        return self._stream, self._tls_sock
 
     def fileno(self) -> int:
         """Return the socket's descriptor, for `poll`."""
@@ -48,66 +48,67 @@ class Connection:
         """Return the node id from the peer's certificate, or None without TLS. Raises IdentityRefused."""
         from p2pfs.net import tls  # imported late, so that control socket clients do not load ssl
 
-        return tls.party_of(self._secure).id if self._secure is not None else None
+        return tls.identify_peer(self._tls_sock).id if self._tls_sock is not None else None
 
     def request(
         self, name: str, *args: Any, body: Buffer | None = None, first_byte_s: float | None = None,
-        taken_s: float | None = None,
+        ack_s: float | None = None,
     ) -> bytes:
         """Send a request and return its non-streaming response. An error response is raised.
 
         `first_byte_s` is the timeout for the start of the response. None uses the verb's default from docs/PROTOCOL.md.
-        After `taken_s`, the wait continues only if the peer's TCP stack has acknowledged the request.
+        After `ack_s`, the wait continues only if the peer's TCP stack has acknowledged the request.
         """
-        with _Watch(self):
+        with _BreakOnError(self):
             self._send(wire.VERBS[name], args, body, ())
-            if taken_s is not None:
-                self._stream.await_taken(taken_s)
-            return self._stream.read_body(self._last(name, first_byte_s).length)
+            if ack_s is not None:
+                self._stream.await_ack(ack_s)
+            return self._stream.read_body(self._final_reply(name, first_byte_s).length)
 
     def request_into(self, view: memoryview, name: str, *args: Any, first_byte_s: float | None = None) -> int:
         """Send a request, read the response into `view` and return its length. Raises ProtocolError if too long."""
-        with _Watch(self):
+        with _BreakOnError(self):
             self._send(wire.VERBS[name], args, None, ())
-            length = self._last(name, first_byte_s, max_body=len(view)).length
+            length = self._final_reply(name, first_byte_s, max_body=len(view)).length
             self._stream.read_into(view[:length])
             return length
 
-    def stream(self, name: str, *args: Any, body: Buffer | None = None, fds: tuple[int, ...] = ()) -> Answer:
+    def stream(self, name: str, *args: Any, body: Buffer | None = None, fds: tuple[int, ...] = ()) -> ResponseStream:
         """Send a request immediately, and return an iterator over its streaming response."""
-        with _Watch(self):
+        with _BreakOnError(self):
             self._send(wire.VERBS[name], args, body, fds)
-        self.is_answering = True
-        return Answer(self, self._stream, wire.VERBS[name])
+        self.is_streaming = True
+        return ResponseStream(self, self._stream, wire.VERBS[name])
 
     def send_record(
-        self, name: str, *args: Any, body: Buffer | None = None, fds: tuple[int, ...] = (), hear: Hear = hear_nothing
+        self, name: str, *args: Any, body: Buffer | None = None, fds: tuple[int, ...] = (),
+        poll_peer: PollPeer = no_poll
     ) -> None:
-        """Send one record of a streaming request. `hear` is passed to `Stream.send`.
+        """Send one record of a streaming request. `poll_peer` is passed to `Stream.send`.
 
-        If this fails, the peer may have sent an error before closing: see `Answer.last_words`.
+        If this fails, the peer may have sent an error before closing: see `ResponseStream.read_final_error`.
         """
-        with _Watch(self):
-            self._send(wire.RECORDS[name], args, body, fds, hear)
+        with _BreakOnError(self):
+            self._send(wire.RECORDS[name], args, body, fds, poll_peer)
 
-    def send_records(self, lines: bytes, hear: Hear = hear_nothing) -> None:
+    def send_records(self, lines: bytes, poll_peer: PollPeer = no_poll) -> None:
         """Send complete records from `wire.format_record`. See `send_record`."""
-        with _Watch(self):
-            self._stream.send(lines, hear=hear)
+        with _BreakOnError(self):
+            self._stream.send(lines, poll_peer=poll_peer)
 
     def _send(
         self, verb: wire.Verb, args: tuple[Any, ...], body: Buffer | None, fds: tuple[int, ...],
-        hear: Hear = hear_nothing,
+        poll_peer: PollPeer = no_poll,
     ) -> None:
         line = wire.format_line(verb, *args, length=None if body is None else len(body))
         if fds:
-            self._stream.send_with_descriptors(line, fds, hear)
+            self._stream.send_with_descriptors(line, fds, poll_peer)
             line = b""
         if line or body:
-            self._stream.send(line, *(() if body is None else (body,)), hear=hear)
+            self._stream.send(line, *(() if body is None else (body,)), poll_peer=poll_peer)
 
-    def _last(self, name: str, first_byte_s: float | None, max_body: int = wire.MAX_BLOCK) -> wire.Reply:
-        wait_s = _answer_s(name, self._stream.limits) if first_byte_s is None else first_byte_s
+    def _final_reply(self, name: str, first_byte_s: float | None, max_body: int = wire.MAX_BLOCK) -> wire.Reply:
+        wait_s = _response_timeout_s(name, self._stream.limits) if first_byte_s is None else first_byte_s
         reply = _read_reply(self._stream, wait_s, max_body)
         if not reply.is_last:
             raise errors.ProtocolError(f"{self._stream.peer_name} unexpectedly answered {name} in parts")
@@ -118,9 +119,9 @@ class Connection:
         self.is_broken = True
         self._stream.close()
 
-    def cut(self) -> None:
+    def shutdown(self) -> None:
         """Shut the connection down, waking any other thread that is blocked on it."""
-        self._stream.cut()
+        self._stream.shutdown()
 
     def drop(self) -> None:
         """Close only this process's descriptor, leaving the connection open for another process that shares it."""
@@ -128,43 +129,45 @@ class Connection:
         self._stream.drop()
 
 
-class Answer(Iterator[bytes]):
+class ResponseStream(Iterator[bytes]):
     """Iterates over the parts of a streaming response. Afterwards `result` holds the body of the final line."""
 
     def __init__(self, connection: Connection, stream: Stream, verb: wire.Verb) -> None:
         self._connection = connection
         self._stream = stream
         self._verb = verb
-        self._has_begun = False
+        self._has_started = False
         self._error: BaseException | None = None
-        self._is_over = False
+        self._is_done = False
         self.result = b""
 
     def __next__(self) -> bytes:
         if self._error is not None:
             raise self._error
-        if self._is_over:
+        if self._is_done:
             raise StopIteration
         try:
             limits = self._stream.limits
-            reply = _read_reply(self._stream, limits.part_s if self._has_begun else _answer_s(self._verb.name, limits))
+            reply = _read_reply(
+                self._stream, limits.part_s if self._has_started else _response_timeout_s(self._verb.name, limits)
+            )
             body = self._stream.read_body(reply.length)
         except BaseException as error:
             self._error = error
-            self._connection.is_answering = False
-            _mark(self._connection, error)
+            self._connection.is_streaming = False
+            _mark_if_fatal(self._connection, error)
             # Any error during a streaming request leaves the connection out of sync.
             self._connection.is_broken |= self._verb.streams_in
             raise
-        self._has_begun = True
+        self._has_started = True
         if reply.is_last:
-            self._is_over = True
-            self._connection.is_answering = False
+            self._is_done = True
+            self._connection.is_streaming = False
             self.result = body
             raise StopIteration
         return body
 
-    def last_words(self) -> errors.P2pfsError | None:
+    def read_final_error(self) -> errors.P2pfsError | None:
         """After a failed `send_record`, return the error that the peer sent before closing, if any.
 
         The connection stays broken. Parts that precede the error are discarded.
@@ -173,13 +176,13 @@ class Answer(Iterator[bytes]):
             while line := self._stream.read_line(self._stream.limits.linger_s):
                 try:
                     reply = wire.parse_reply(line)
-                except errors.P2pfsError as refusal:
-                    return refusal
+                except errors.P2pfsError as error:
+                    return error
                 self._stream.skip(reply.length)
         return None
 
 
-class _Watch:
+class _BreakOnError:
     """Marks the connection as broken on any exception other than a non-fatal error response."""
 
     def __init__(self, connection: Connection) -> None:
@@ -191,21 +194,21 @@ class _Watch:
 
     def __exit__(self, kind: Any, error: BaseException | None, trace: Any) -> None:
         if error is not None:
-            _mark(self._connection, error)
+            _mark_if_fatal(self._connection, error)
 
 
-def _mark(connection: Connection, error: BaseException) -> None:
+def _mark_if_fatal(connection: Connection, error: BaseException) -> None:
     # A non-fatal error leaves the connection in sync.
     if not isinstance(error, errors.P2pfsError) or error.is_fatal:
         connection.is_broken = True
 
 
-def _answer_s(name: str, limits: Limits) -> float:
+def _response_timeout_s(name: str, limits: TimeLimits) -> float:
     return limits.control_answer_s if wire.VERBS[name].is_control else limits.bulk_answer_s
 
 
 def _read_reply(stream: Stream, first_byte_s: float, max_body: int = wire.MAX_BLOCK) -> wire.Reply:
-    line = stream.read_line(first_byte_s, is_answer=True)
+    line = stream.read_line(first_byte_s, is_response=True)
     if not line:
         raise errors.Unreachable(f"{stream.peer_name} closed the connection instead of answering")
     return wire.parse_reply(line, max_body)
@@ -225,7 +228,7 @@ def split_address(address: str) -> tuple[str, int]:
 
 def connect(
     address: str, context: ssl.SSLContext | None, deadline_s: float, expect_id: str | None,
-    limits: Limits | None = None, name: str | None = None, refusal: Refusal | None = None,
+    limits: TimeLimits | None = None, name: str | None = None, peer_filter: PeerFilter | None = None,
     handshake_s: float | None = None,
 ) -> Connection:
     """Connect to HOST:PORT over TLS or, without a `context`, to the Unix socket at that path.
@@ -241,26 +244,26 @@ def connect(
         return Connection(Stream(_connect_unix(address, deadline_s), address, limits))
     from p2pfs.net import tls  # imported late, so that control socket clients do not load ssl
 
-    secure = tls.connect(_connect_tcp(address, deadline_s), context, address, handshake_s or deadline_s, name)
+    tls_sock = tls.connect(_connect_tcp(address, deadline_s), context, address, handshake_s or deadline_s, name)
     try:
-        _check(secure, address, expect_id, refusal)
+        _verify_peer(tls_sock, address, expect_id, peer_filter)
     except errors.IdentityRefused:
-        secure.close()
+        tls_sock.close()
         raise
-    return Connection(Stream(secure, address, limits), secure)
+    return Connection(Stream(tls_sock, address, limits), tls_sock)
 
 
-def _check(secure: ssl.SSLSocket, address: str, expect_id: str | None, refusal: Refusal | None) -> None:
+def _verify_peer(tls_sock: ssl.SSLSocket, address: str, expect_id: str | None, peer_filter: PeerFilter | None) -> None:
     """Raise IdentityRefused if the peer is not the expected node or `refusal` rejects it."""
-    if expect_id is None and refusal is None:
+    if expect_id is None and peer_filter is None:
         return
     from p2pfs.net import tls
 
-    party = tls.party_of(secure)
-    if expect_id is not None and party.id != expect_id:
-        raise errors.IdentityRefused(f"{address} is not the node {expect_id} but {party.id}")
-    if refusal is not None and (why := refusal(party)) is not None:
-        raise errors.IdentityRefused(f"{address}: {why}")
+    peer = tls.identify_peer(tls_sock)
+    if expect_id is not None and peer.id != expect_id:
+        raise errors.IdentityRefused(f"{address} is not the node {expect_id} but {peer.id}")
+    if peer_filter is not None and (reason := peer_filter(peer)) is not None:
+        raise errors.IdentityRefused(f"{address}: {reason}")
 
 
 def _connect_tcp(address: str, deadline_s: float) -> socket.socket:

@@ -13,15 +13,15 @@ from p2pfs.core.protocol.wire import Line
 from p2pfs.net import connection_limits
 from p2pfs.net.connection_limits import ConnectionLimiter
 from p2pfs.net.session import Session
-from p2pfs.net.stream import Limits, Stream
+from p2pfs.net.stream import Stream, TimeLimits
 
 log = logging.getLogger(__name__)
 
 MESSAGE_WEIGHTS = {"HAVE": 1 / 3, "DISCARD": 1.0, "PIN": 2.0}
-"""The relative cost of a message byte, charged against `connection_limits.MESSAGES_PER_S`. Other control verbs have
-weight 1, and all remaining verbs 0.
+"""The relative cost of a message byte, charged against `connection_limits.MESSAGE_BYTES_PER_S`. Other control verbs
+have weight 1, and all remaining verbs 0.
 """
-ANSWER_WEIGHT = 1 / 4
+RESPONSE_WEIGHT = 1 / 4
 """The weight of a response byte."""
 PROBES = ("HELLO", "PING", "PINGREQ", "MEMBERS")
 """These messages have their own rate limit, because a member that answers a probe late is declared dead."""
@@ -32,7 +32,7 @@ Handler = Callable[[Session, Line], None]
 class Dispatcher:
     """Dispatches the requests of all connections."""
 
-    def __init__(self, handlers: Mapping[str, Handler], limiter: ConnectionLimiter, limits: Limits) -> None:
+    def __init__(self, handlers: Mapping[str, Handler], limiter: ConnectionLimiter, limits: TimeLimits) -> None:
         """`handlers` maps verb names to handlers."""
         self._handlers = handlers
         self._limiter = limiter
@@ -42,15 +42,15 @@ class Dispatcher:
         """Serve one request. Return False if the client closed the connection or it is out of sync."""
         verb, outcome = "?", "OK"
         session.begin()
-        began = 0.0
+        started = 0.0
         try:
             text = stream.read_line(self._limits.idle_s)
             if not text:
                 return False
-            session.is_busy, began = True, time.monotonic()
+            session.is_busy, started = True, time.monotonic()
             line = wire.parse_request(text)
             verb = line.verb.name
-            session.traffic = metrics.traffic(session.party.kind, verb)
+            session.traffic = metrics.traffic(session.peer.kind, verb)
             session.unread_bytes = line.length
             _check_caller(session, line)
             self._handle(session, line)
@@ -59,19 +59,19 @@ class Dispatcher:
             return not session.unread_bytes
         except errors.P2pfsError as error:
             outcome = error.token
-            return self._refuse(session, stream, error, verb)
+            return self._send_error(session, stream, error, verb)
         except Exception as error:
             outcome = errors.InternalError.token
             log.exception("%s from %s failed", verb, stream.peer_name)
             failure = errors.InternalError(f"{verb} failed: {error!r}; see the node's log")
-            return self._refuse(session, stream, failure, verb)
+            return self._send_error(session, stream, failure, verb)
         finally:
             if session.is_busy:
                 session.is_busy = False
                 metrics.requests(verb, outcome).inc()
-                session.traffic.observe(time.monotonic() - began)
+                session.traffic.observe(time.monotonic() - started)
 
-    def _refuse(self, session: Session, stream: Stream, error: errors.P2pfsError, verb: str) -> bool:
+    def _send_error(self, session: Session, stream: Stream, error: errors.P2pfsError, verb: str) -> bool:
         """Send an ERR line. Return False if the connection cannot continue afterwards."""
         log.debug("%s from %s: %s: %s", verb, stream.peer_name, error.token, error)
         if session.has_replied or stream.is_gone:
@@ -87,20 +87,23 @@ class Dispatcher:
 
     def _handle(self, session: Session, line: Line) -> None:
         """Call the request's handler, after a delay if the member has exceeded its message rate."""
-        party, name = session.party, line.verb.name
-        weight = MESSAGE_WEIGHTS.get(name, float(line.verb.is_control)) if party.kind == "member" else 0.0
-        kind, size = "probes" if name in PROBES else "messages", connection_limits.REQUEST_BYTES + weight * line.length
-        if weight and (wait_s := self._limiter.charge(party, kind, size)) > 0:
+        peer, name = session.peer, line.verb.name
+        weight = MESSAGE_WEIGHTS.get(name, float(line.verb.is_control)) if peer.kind == "member" else 0.0
+        kind, size = (
+            "probes" if name in PROBES else "messages",
+            connection_limits.REQUEST_COST_BYTES + weight * line.length,
+        )
+        if weight and (wait_s := self._limiter.charge(peer, kind, size)) > 0:
             time.sleep(wait_s)
         self._handlers[name](session, line)
         if weight:
-            self._limiter.charge(party, kind, ANSWER_WEIGHT * session.sent_bytes)
+            self._limiter.charge(peer, kind, RESPONSE_WEIGHT * session.sent_bytes)
 
 
 def _check_caller(session: Session, line: Line) -> None:
     # TLS checked the expiry only during the handshake, and a busy connection can stay open indefinitely.
-    if time.time() > session.party.ends:
+    if time.time() > session.peer.expires:
         raise errors.IdentityRefused("the certificate has expired since the connection began")
-    refusal = rights.refusal(line.verb.needs, session.party.rights)
-    if refusal is not None:
-        raise errors.Forbidden(f"{line.verb.name} {refusal}")
+    reason = rights.denial_reason(line.verb.needs, session.peer.rights)
+    if reason is not None:
+        raise errors.Forbidden(f"{line.verb.name} {reason}")

@@ -28,9 +28,9 @@ def listen_tcp(address: str, option: str = "[node] listen") -> tuple[socket.sock
     """
     host, port = split_address(address)
     try:
-        family, _, _, _, place = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)[0]
-        is_every = host == "::" and socket.has_dualstack_ipv6()
-        listener = socket.create_server(place, family=family, backlog=BACKLOG, dualstack_ipv6=is_every)
+        family, _, _, _, sockaddr = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)[0]
+        is_dualstack = host == "::" and socket.has_dualstack_ipv6()
+        listener = socket.create_server(sockaddr, family=family, backlog=BACKLOG, dualstack_ipv6=is_dualstack)
     except (OSError, UnicodeError) as error:
         raise _cannot_listen(address, option, error) from None
     ip, bound = listener.getsockname()[:2]
@@ -43,20 +43,20 @@ def listen_tcp(address: str, option: str = "[node] listen") -> tuple[socket.sock
 
 
 def _cannot_listen(address: str, option: str, error: OSError | UnicodeError) -> errors.P2pfsError:
-    what, number = f"cannot listen on {address}", getattr(error, "errno", None)
-    if isinstance(error, socket.gaierror) or number == errno.EADDRNOTAVAIL:
-        why = error.strerror if isinstance(error, socket.gaierror) else "this machine does not have that address"
+    prefix, code = f"cannot listen on {address}", getattr(error, "errno", None)
+    if isinstance(error, socket.gaierror) or code == errno.EADDRNOTAVAIL:
+        reason = error.strerror if isinstance(error, socket.gaierror) else "this machine does not have that address"
         return errors.Unready(
-            f"{what}: {why}; if DHCP or DNS is not ready yet, start again in a moment, else set {option} to an "
+            f"{prefix}: {reason}; if DHCP or DNS is not ready yet, start again in a moment, else set {option} to an "
             "address of this machine"
         )
-    if number == errno.EADDRINUSE:
+    if code == errno.EADDRINUSE:
         return errors.Refused(
-            f"{what}: the port is in use; is a node running there already? Stop it, or set {option} to another "
+            f"{prefix}: the port is in use; is a node running there already? Stop it, or set {option} to another "
             "address"
         )
-    why = os.strerror(number) if number else str(error)
-    return errors.Refused(f"{what}: {why}; set {option} to another address")
+    reason = os.strerror(code) if code else str(error)
+    return errors.Refused(f"{prefix}: {reason}; set {option} to another address")
 
 
 def listen_unix(path: str, mode: int) -> socket.socket:

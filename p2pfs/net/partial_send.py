@@ -5,20 +5,20 @@ from __future__ import annotations
 import socket
 import time
 
-SLOW_S = 0.25
+MAX_STALL_S = 0.25
 """A peer that accepts nothing for this long is slow."""
-PIECE_S = 1.0
+MAX_SEND_S = 1.0
 """A peer is also slow if it takes longer than this for one piece, which is at most 1 MiB."""
 
 
-def offer(
-    sock: socket.socket, data: bytes | bytearray | memoryview, pause_s: float = SLOW_S, total_s: float = PIECE_S,
-    flags: int = 0,
+def send_partial(
+    sock: socket.socket, data: bytes | bytearray | memoryview, pause_s: float = MAX_STALL_S,
+    total_s: float = MAX_SEND_S, flags: int = 0,
 ) -> int:
     """Send until the peer stalls for `pause_s` or `total_s` has passed. Return the bytes sent. Raises OSError."""
-    view, sent, end = memoryview(data), 0, time.monotonic() + total_s
+    view, sent, deadline = memoryview(data), 0, time.monotonic() + total_s
     sock.settimeout(pause_s)
-    while sent < len(view) and time.monotonic() < end:
+    while sent < len(view) and time.monotonic() < deadline:
         try:
             sent += sock.send(view[sent:], flags)
         except TimeoutError:

@@ -25,8 +25,8 @@ from p2pfs.net.connection import Connection
 from p2pfs.net.connection_limits import ConnectionLimiter, UnauthenticatedClient
 from p2pfs.net.dispatch import Dispatcher, Handler
 from p2pfs.net.session import Session
-from p2pfs.net.stream import Limits, Stream
-from p2pfs.net.tls import Party, Refusal
+from p2pfs.net.stream import Stream, TimeLimits
+from p2pfs.net.tls import PeerFilter, PeerIdentity
 
 __all__ = ["Server", "Session"]
 
@@ -36,7 +36,7 @@ CONTROL_SLOTS = 128
 """The limit on control socket connections. It is separate, so that an operator can connect when peers fill the node."""
 ACCEPT_PAUSE_S = 0.1
 MAX_ACCEPT_PAUSE_S = 5.0
-REFUSING_S = 0.002
+REJECT_BUDGET_S = 0.002
 """After spending this long on rejecting connections, the accept loop sleeps for twice as long. A flood thus costs at
 most a third of a core. Rejecting more slowly would fill the accept queue, where legitimate peers wait too.
 """
@@ -57,7 +57,7 @@ Spawn = Callable[..., Any]
 Context = Callable[[], ssl.SSLContext]
 
 
-class _Door(NamedTuple):
+class _Endpoint(NamedTuple):
     """A listening socket and its configuration."""
 
     listener: socket.socket
@@ -70,22 +70,22 @@ class Server:
     """Owns the listeners and the connections accepted from them."""
 
     def __init__(
-        self, spawn: Spawn, semaphore: Callable[[int], Slots], limits: Limits | None = None, max_connections: int = 512,
-        refusal: Refusal = lambda party: None, supervise: Spawn | None = None,
+        self, spawn: Spawn, semaphore: Callable[[int], Slots], limits: TimeLimits | None = None,
+        max_connections: int = 512, peer_filter: PeerFilter = lambda peer: None, supervise: Spawn | None = None,
     ) -> None:
         """`spawn(name, fn, *args)` starts a task, and `semaphore(count)` creates a semaphore for such tasks.
 
-        `supervise` is like `spawn` but restarts a task that fails. It runs the accept loops. `refusal` is called before
-        each request, because access can be withdrawn from an open connection. See `retire`.
+        `supervise` is like `spawn` but restarts a task that fails. It runs the accept loops. `peer_filter` is called
+        before each request, because access can be withdrawn from an open connection. See `close_disallowed`.
         """
         self._spawn = spawn
         self._supervise = supervise or spawn
-        self._limits = limits or Limits()
-        self._refusal = refusal
+        self._limits = limits or TimeLimits()
+        self._peer_filter = peer_filter
         self._control_slots = semaphore(CONTROL_SLOTS)
         self._limiter = ConnectionLimiter(max_connections)
-        self.know_members = self._limiter.know
-        self._doors: list[_Door] = []
+        self.set_members = self._limiter.set_members
+        self._endpoints: list[_Endpoint] = []
         self._sessions: dict[Session, Stream] = {}
         self.handlers: dict[str, Handler] = {}
         """The handlers, by verb."""
@@ -101,7 +101,7 @@ class Server:
         `context` is called for each connection, so that a renewed certificate takes effect immediately.
         """
         listener, bound = listen.listen_tcp(address)
-        self._doors.append(_Door(listener, context))
+        self._endpoints.append(_Endpoint(listener, context))
         return bound
 
     def listen_unix(self, path: str, mode: int, role: Callable[[], str] = lambda: "admin") -> None:
@@ -111,57 +111,57 @@ class Server:
         """
         self._control_role = role
         listener = listen.listen_unix(path, mode)
-        self._doors.append(_Door(listener, None, path))
+        self._endpoints.append(_Endpoint(listener, None, path))
 
     def start(self, handlers: dict[str, Handler]) -> None:
         """Register the handlers and start accepting connections."""
         self.handlers.update(handlers)
-        for door in self._doors:
-            if door.context is None:
-                self._supervise("accept-control", self._accept_control, door)
+        for endpoint in self._endpoints:
+            if endpoint.context is None:
+                self._supervise("accept-control", self._accept_control, endpoint)
             else:
-                self._supervise("accept-tcp", self._accept_tcp, door, door.context)
+                self._supervise("accept-tcp", self._accept_tcp, endpoint, endpoint.context)
 
-    def _accept_control(self, door: _Door) -> None:
+    def _accept_control(self, endpoint: _Endpoint) -> None:
         while not self._is_draining:
             self._control_slots.acquire()
-            accepted = self._accept(door)
+            accepted = self._accept(endpoint)
             if accepted is None:
                 self._control_slots.release()
                 return
-            self._spawn("control", self._control, accepted[0])
+            self._spawn("control", self._serve_control, accepted[0])
 
-    def _accept_tcp(self, door: _Door, context: Context) -> None:
-        refused_s = 0.0
-        while not self._is_draining and (accepted := self._accept(door)) is not None:
-            begin = time.monotonic()
-            if self._let_in(context, *accepted):
+    def _accept_tcp(self, endpoint: _Endpoint, context: Context) -> None:
+        rejecting_s = 0.0
+        while not self._is_draining and (accepted := self._accept(endpoint)) is not None:
+            started = time.monotonic()
+            if self._admit(context, *accepted):
                 continue
-            refused_s += time.monotonic() - begin
-            if refused_s > REFUSING_S:
-                time.sleep(2 * refused_s)
-                refused_s = 0.0
+            rejecting_s += time.monotonic() - started
+            if rejecting_s > REJECT_BUDGET_S:
+                time.sleep(2 * rejecting_s)
+                rejecting_s = 0.0
 
-    def _let_in(self, context: Context, sock: socket.socket, address: Any) -> bool:
+    def _admit(self, context: Context, sock: socket.socket, address: Any) -> bool:
         """Admit a connection, or close it and return False. Never raises: a node that stops accepting looks alive."""
         try:
-            stranger = self._limiter.admit(sock, address[0])
+            client = self._limiter.admit(sock, address[0])
         except Exception:
             metrics.GREENLET_FAILURES.inc()
             log.exception("a connection from %s could not be accepted", address[0])
-            stranger = None
-        if stranger is None:
+            client = None
+        if client is None:
             sock.close()
             return False
-        self._spawn("connection", self._connection, context, stranger, address)
+        self._spawn("connection", self._serve_tcp, context, client, address)
         return True
 
-    def _accept(self, door: _Door) -> tuple[socket.socket, Any] | None:
+    def _accept(self, endpoint: _Endpoint) -> tuple[socket.socket, Any] | None:
         """Accept the next connection, or return None when draining."""
         pause_s = ACCEPT_PAUSE_S
         while True:
             try:
-                return door.listener.accept()
+                return endpoint.listener.accept()
             except OSError as error:
                 if self._is_draining:
                     return None
@@ -172,76 +172,76 @@ class Server:
 
     # --- one connection ------------------------------------------------------------------------------
 
-    def _control(self, sock: socket.socket) -> None:
+    def _serve_control(self, sock: socket.socket) -> None:
         try:
             uid = listen.peer_uid(sock)
             is_own = uid in (0, os.geteuid())
             role = "admin" if is_own else self._control_role()
-            party = Party(
+            peer = PeerIdentity(
                 None, "local", f"the control socket, user {uid}", rights.ROLES[role] | Right.LOCAL,
                 "" if is_own else role,
             )
-            stream = Stream(sock, "a client at the control socket", self._timeouts(party), takes_descriptors=True)
-            self._serve(stream, party)
+            stream = Stream(sock, "a client at the control socket", self._timeouts(peer), takes_descriptors=True)
+            self._serve(stream, peer)
         finally:
             self._control_slots.release()
 
-    def _timeouts(self, party: Party) -> Limits:
+    def _timeouts(self, peer: PeerIdentity) -> TimeLimits:
         """Return the peer's timeouts. A user's reader may pause (`cat | less`); a member that does is unhealthy."""
-        return self._limits if party.kind == "member" else self._limits._replace(taking_s=self._limits.idle_s)
+        return self._limits if peer.kind == "member" else self._limits._replace(send_stall_s=self._limits.idle_s)
 
-    def _connection(self, context: Context, stranger: UnauthenticatedClient, address: Any) -> None:
+    def _serve_tcp(self, context: Context, client: UnauthenticatedClient, address: Any) -> None:
         try:
             try:
-                secure, party = self._authenticate(context, stranger, address)
+                tls_sock, peer = self._authenticate(context, client, address)
             finally:
-                self._limiter.forget(stranger)
-            stream = Stream(secure, f"{party.kind} {party.id} at {party.address}", self._timeouts(party))
+                self._limiter.forget(client)
+            stream = Stream(tls_sock, f"{peer.kind} {peer.id} at {peer.address}", self._timeouts(peer))
             try:
-                self._check_welcome(party, address[0])
-                with self._limiter.seat(party):
-                    self._serve(stream, party)
+                self._check_allowed(peer, address[0])
+                with self._limiter.slot(peer):
+                    self._serve(stream, peer)
             except (errors.Busy, errors.IdentityRefused) as error:
-                self._turn_away(stream, error)
+                self._reject(stream, error)
         except errors.IdentityRefused as error:
-            self._limiter.refuse("handshake", address[0], str(error))
+            self._limiter.record_rejection("handshake", address[0], str(error))
         except OSError as error:
             log.debug("%s disconnected before it was served: %s", address, error)
         finally:
-            stranger.sock.close()
+            client.sock.close()
 
     def _authenticate(
-        self, context: Context, stranger: UnauthenticatedClient, address: Any
-    ) -> tuple[ssl.SSLSocket, Party]:
-        secure = stranger.put_in(lambda plain: tls.prepare(plain, context()))
-        tls.accept(secure, f"{address[0]}:{address[1]}", self._limits.handshake_s)
-        return secure, tls.party_of(secure)
+        self, context: Context, client: UnauthenticatedClient, address: Any
+    ) -> tuple[ssl.SSLSocket, PeerIdentity]:
+        tls_sock = client.wrap_socket(lambda plain: tls.prepare(plain, context()))
+        tls.accept(tls_sock, f"{address[0]}:{address[1]}", self._limits.handshake_s)
+        return tls_sock, tls.identify_peer(tls_sock)
 
-    def _check_welcome(self, party: Party, host: str) -> None:
-        if (why := self._refusal(party)) is not None:
-            self._limiter.refuse("unwelcome", host, why)
-            raise errors.IdentityRefused(why)
+    def _check_allowed(self, peer: PeerIdentity, host: str) -> None:
+        if (reason := self._peer_filter(peer)) is not None:
+            self._limiter.record_rejection("unwelcome", host, reason)
+            raise errors.IdentityRefused(reason)
 
-    def _why_not(self, party: Party) -> str | None:
+    def _denial_reason(self, peer: PeerIdentity) -> str | None:
         """Return why a connected peer may make no more requests, or None if it may."""
-        if party.kind == "local" and party.issuer not in ("", self._control_role()):
+        if peer.kind == "local" and peer.issuer not in ("", self._control_role()):
             return "users of the control socket now have a different role"
-        return self._refusal(party)
+        return self._peer_filter(peer)
 
     @staticmethod
-    def _turn_away(stream: Stream, error: errors.P2pfsError) -> None:
+    def _reject(stream: Stream, error: errors.P2pfsError) -> None:
         """Send the error and close the connection."""
         with contextlib.suppress(errors.P2pfsError):
             stream.send(wire.format_error(error))
         stream.linger()
         stream.close()
 
-    def _serve(self, stream: Stream, party: Party) -> None:
-        session = Session(stream, party)
+    def _serve(self, stream: Stream, peer: PeerIdentity) -> None:
+        session = Session(stream, peer)
         self._sessions[session] = stream
         metrics.CONNECTIONS.inc()
         try:
-            while not self._is_draining and self._why_not(party) is None:
+            while not self._is_draining and self._denial_reason(peer) is None:
                 if not self._dispatcher.serve_one(session, stream):
                     break
         except errors.P2pfsError as error:
@@ -253,25 +253,26 @@ class Server:
 
     def serve_dialled(self, connection: Connection) -> None:
         """Serve requests on a connection that this node dialled (reverse dial). Raises IdentityRefused."""
-        stream, secure = connection.parts
-        assert secure is not None, "members must use TLS"
-        party = tls.party_of(secure)
-        stream.limits = self._timeouts(party)
-        self._serve(stream, party)
+        stream, tls_sock = connection.parts
+        assert tls_sock is not None, "members must use TLS"
+        peer = tls.identify_peer(tls_sock)
+        stream.limits = self._timeouts(peer)
+        self._serve(stream, peer)
 
     # --- shutdown ------------------------------------------------------------------------------------
 
-    def retire(self, at_once: bool = False) -> int:
-        """End the connections that a change to `refusal` or the local role no longer allows, and return their count.
+    def close_disallowed(self, force: bool = False) -> int:
+        """End the connections that a change to `peer_filter` or the local role no longer allows, and return their
+        count.
 
-        Idle connections are closed now. Busy ones finish their current request first, unless `at_once` is set.
+        Idle connections are closed now. Busy ones finish their current request first, unless `force` is set.
         """
         count = 0
         for session, stream in list(self._sessions.items()):
-            if (why := self._why_not(session.party)) is not None:
-                log.info("%s is no longer served: %s", stream.peer_name, why)
+            if (reason := self._denial_reason(session.peer)) is not None:
+                log.info("%s is no longer served: %s", stream.peer_name, reason)
                 count += 1
-                if at_once or not session.is_busy:
+                if force or not session.is_busy:
                     stream.close()
         return count
 
@@ -281,12 +282,12 @@ class Server:
         Reverse-dialled connections stay open until the end, because running requests may need them.
         """
         self._stop_accepting()
-        end = time.monotonic() + grace_s
-        while time.monotonic() < end:
-            waited_for = [(session, stream) for session, stream in list(self._sessions.items()) if not session.is_lent]
-            if not waited_for:
+        deadline = time.monotonic() + grace_s
+        while time.monotonic() < deadline:
+            pending = [(session, stream) for session, stream in list(self._sessions.items()) if not session.is_reversed]
+            if not pending:
                 break
-            for session, stream in waited_for:
+            for session, stream in pending:
                 if not session.is_busy:
                     stream.close()
             time.sleep(DRAIN_STEP_S)
@@ -294,15 +295,15 @@ class Server:
 
     def _stop_accepting(self) -> None:
         self._is_draining = True
-        doors, self._doors = self._doors, []
-        for door in doors:
+        endpoints, self._endpoints = self._endpoints, []
+        for endpoint in endpoints:
             # Only shutdown wakes a thread that is blocked in accept.
             with contextlib.suppress(OSError):
-                door.listener.shutdown(socket.SHUT_RDWR)
-            door.listener.close()
-            if door.path:
+                endpoint.listener.shutdown(socket.SHUT_RDWR)
+            endpoint.listener.close()
+            if endpoint.path:
                 with contextlib.suppress(FileNotFoundError):
-                    os.unlink(door.path)
+                    os.unlink(endpoint.path)
 
     def close(self) -> None:
         """Close all listeners and connections immediately."""

@@ -13,21 +13,21 @@ from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net import connection_limits
 from p2pfs.net.stream import Stream
-from p2pfs.net.tls import Party
+from p2pfs.net.tls import PeerIdentity
 
 
 class Session:
     """The server-side state of one connection and its current request."""
 
-    def __init__(self, stream: Stream, party: Party) -> None:
+    def __init__(self, stream: Stream, peer: PeerIdentity) -> None:
         self._stream = stream
-        self.party = party
+        self.peer = peer
         self.unread_bytes = 0
         """The unread length of the request body."""
         self.has_replied = False
         self.is_busy = False
         """Whether a request is being handled."""
-        self.is_lent = False
+        self.is_reversed = False
         """The peer reverse-dialled this connection for our use (see LEND), so shutdown need not wait for it."""
         self.sent_bytes = 0
         """The response bytes sent so far."""
@@ -35,21 +35,21 @@ class Session:
         """A description of the request, if its request line does not give one."""
         self.progress: Callable[[], dict[str, Any]] | None = None
         """Returns the request's progress: `bytes`, and `size` if known. If None, `sent_bytes` is used."""
-        self.traffic = metrics.Traffic()
+        self.traffic = metrics.RequestStats()
         """The traffic counters for this request."""
 
     @property
-    def whose(self) -> str | None:
+    def quota_key(self) -> str | None:
         """The key for the caller's share of the node's buffers. None for the control socket, which is unlimited."""
-        return None if self.party.kind == "local" else connection_limits.who(self.party)
+        return None if self.peer.kind == "local" else connection_limits.quota_key(self.peer)
 
     def begin(self) -> None:
         """Reset the per-request state. The server calls this before each request."""
         self.unread_bytes = 0
-        self.has_replied = self.is_lent = False
+        self.has_replied = self.is_reversed = False
         self.sent_bytes = 0
         self.title, self.progress = "", None
-        self.traffic = metrics.Traffic()  # discards the counts until a request is parsed
+        self.traffic = metrics.RequestStats()  # discards the counts until a request is parsed
 
     def body(self) -> bytes:
         """Read the request body."""
@@ -80,17 +80,19 @@ class Session:
         self.traffic.received_bytes += record.length
         return self._stream.read_body(record.length)
 
-    def take_descriptor(self, is_wanted: Callable[[int], bool] = stat.S_ISREG, what: str = "a regular file") -> int:
+    def take_descriptor(
+        self, accepts_mode: Callable[[int], bool] = stat.S_ISREG, expected: str = "a regular file"
+    ) -> int:
         """Return the descriptor that was passed with the line. The caller closes it. Raises Refused, ProtocolError.
 
-        `is_wanted` checks the file's mode.
+        `accepts_mode` checks the file's mode.
         """
-        if Right.LOCAL not in self.party.rights:
+        if Right.LOCAL not in self.peer.rights:
             raise errors.ProtocolError("descriptors can only be passed over the control socket")
         fd = self._stream.take_descriptor()
-        if not is_wanted(os.fstat(fd).st_mode):
+        if not accepts_mode(os.fstat(fd).st_mode):
             os.close(fd)
-            raise errors.Refused(f"the passed descriptor is not {what}; send its bytes instead")
+            raise errors.Refused(f"the passed descriptor is not {expected}; send its bytes instead")
         return fd
 
     def part(self, *pieces: bytes | memoryview) -> None:
@@ -100,7 +102,7 @@ class Session:
         self.traffic.sent_bytes += size
         self._stream.send(wire.format_part(size), *pieces)
 
-    def turn(self) -> Stream:
+    def reverse(self) -> Stream:
         """Reverse the roles: return the stream, on which we now send requests and the peer responds."""
         self.is_busy = False
         return self._stream

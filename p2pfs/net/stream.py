@@ -19,9 +19,9 @@ from collections.abc import Callable, Sequence
 
 from p2pfs import errors
 from p2pfs.core.protocol import wire
-from p2pfs.net.timeouts import Hear, Limits, Taken, Timeouts, hear_nothing, is_on_its_way
+from p2pfs.net.timeouts import AckTracker, PollPeer, SendTimer, TimeLimits, has_unacked_data, no_poll
 
-__all__ = ["Limits", "Stream"]
+__all__ = ["Stream", "TimeLimits"]
 
 READ_BYTES = 64 * 1024
 """The size of a socket read when looking for a line."""
@@ -29,7 +29,7 @@ COALESCE_BYTES = 64 * 1024
 """A line and its body are sent in one call if they total at most this many bytes."""
 RECORD_BYTES = 16 * 1024
 """The largest payload of a TLS record."""
-LOOK_S = 1.0
+PROGRESS_CHECK_S = 1.0
 """How often a blocked sender checks whether the peer is making progress."""
 MAX_DESCRIPTORS = 200
 """The limit on received descriptors that are waiting for their lines. Exceeding it ends the connection."""
@@ -42,15 +42,15 @@ class Stream:
     """A connected socket, plain or TLS."""
 
     def __init__(
-        self, sock: socket.socket, peer_name: str, limits: Limits | None = None, takes_descriptors: bool = False
+        self, sock: socket.socket, peer_name: str, limits: TimeLimits | None = None, takes_descriptors: bool = False
     ) -> None:
         self._sock = sock
         self._buffer = bytearray()
         self._descriptors: collections.deque[int] = collections.deque()
         self._takes_descriptors = takes_descriptors
-        self._is_ready_tls = hasattr(sock, "_sslobj") and not isinstance(sock, _socket.socket)
+        self._is_nonblocking_tls = hasattr(sock, "_sslobj") and not isinstance(sock, _socket.socket)
         """True for gevent's TLS socket, whose underlying object never blocks. The standard library's does."""
-        self.limits = limits or Limits()
+        self.limits = limits or TimeLimits()
         self.peer_name = peer_name
         """A description of the peer, for error messages."""
         self.is_gone = False
@@ -78,36 +78,36 @@ class Stream:
                 self._sock.settimeout(seconds)
         return True
 
-    def await_taken(self, seconds: float) -> None:
+    def await_ack(self, seconds: float) -> None:
         """Wait up to `seconds` for the first byte of a response.
 
         Raises DeadlinePassed if none arrives and the peer's TCP stack has not acknowledged everything that we sent.
         """
         poll = select.poll()
         poll.register(self.fileno(), select.POLLIN)
-        if not poll.poll(1000 * seconds) and is_on_its_way(self._sock):
+        if not poll.poll(1000 * seconds) and has_unacked_data(self._sock):
             raise errors.DeadlinePassed(f"{self.peer_name} did not read what was sent to it within {seconds:g} s")
 
     # --- reading -------------------------------------------------------------------------------------
 
-    def read_line(self, first_byte_s: float, is_answer: bool = False) -> bytes:
+    def read_line(self, first_byte_s: float, is_response: bool = False) -> bytes:
         """Return the next line with its terminator, or b"" if the peer closed the connection between lines.
 
-        With `is_answer`, the timeout starts once the peer has received what we sent, since it cannot respond earlier.
+        With `is_response`, the timeout starts once the peer has received what we sent, since it cannot respond earlier.
         Raises TooLong, DeadlinePassed, and Unreachable if the connection closes within a line.
         """
         buffer = self._buffer
         seconds = self.limits.line_s if buffer else first_byte_s
-        end = time.monotonic() + seconds
+        deadline = time.monotonic() + seconds
         searched = 0
-        while (found := buffer.find(b"\n", searched, wire.MAX_LINE)) < 0:
+        while (newline := buffer.find(b"\n", searched, wire.MAX_LINE)) < 0:
             searched = len(buffer)
             if searched >= wire.MAX_LINE:
                 raise errors.TooLong(f"{self.peer_name} sent a line over {wire.MAX_LINE} bytes")
             try:
-                data = self._receive_answer(seconds) if is_answer and not searched else self._receive_by(end)
+                data = self._receive_response(seconds) if is_response and not searched else self._receive_by(deadline)
             except (OSError, ValueError) as error:
-                raise self._broken(error, f"did not send a line within {seconds:g} s") from None
+                raise self._translate_error(error, f"did not send a line within {seconds:g} s") from None
             if not data:
                 if not searched:
                     return b""
@@ -115,36 +115,36 @@ class Stream:
                 raise errors.Unreachable(f"{self.peer_name} closed the connection in the middle of a line")
             if not searched:
                 seconds = self.limits.line_s
-                end = time.monotonic() + seconds
+                deadline = time.monotonic() + seconds
             buffer += data
-        line = bytes(buffer[: found + 1])
-        del buffer[: found + 1]
+        line = bytes(buffer[: newline + 1])
+        del buffer[: newline + 1]
         return line
 
-    def _receive_answer(self, seconds: float) -> bytes:
-        taken = Taken(self._sock)
-        end = time.monotonic() + seconds
-        look_at = end - seconds + LOOK_S
+    def _receive_response(self, seconds: float) -> bytes:
+        acks = AckTracker(self._sock)
+        deadline = time.monotonic() + seconds
+        check_at = deadline - seconds + PROGRESS_CHECK_S
         while True:
             with contextlib.suppress(TimeoutError):
-                return self._receive_by(min(look_at, end))
+                return self._receive_by(min(check_at, deadline))
             now = time.monotonic()
-            if taken.has_grown():
-                end, look_at = now + seconds, now + LOOK_S
-            elif now >= end:
+            if acks.has_advanced():
+                deadline, check_at = now + seconds, now + PROGRESS_CHECK_S
+            elif now >= deadline:
                 raise TimeoutError
             else:
-                look_at = end
+                check_at = deadline
 
-    def _receive_by(self, end: float) -> bytes:
-        self._sock.settimeout(_time_left_s(end))
+    def _receive_by(self, deadline: float) -> bytes:
+        self._sock.settimeout(_time_left_s(deadline))
         return self._receive()
 
     def _receive(self) -> bytes:
         if not self._takes_descriptors:
             return self._sock.recv(READ_BYTES)
         data, ancillary, flags, _ = self._sock.recvmsg(READ_BYTES, _ANCILLARY_BYTES, socket.MSG_CMSG_CLOEXEC)
-        self._keep_descriptors(ancillary, flags)
+        self._queue_descriptors(ancillary, flags)
         return data
 
     def read_into(self, view: memoryview) -> None:
@@ -157,7 +157,7 @@ class Stream:
         if done == size:
             return
         limits = self.limits
-        end = time.monotonic() + limits.whole_body_s(size)
+        deadline = time.monotonic() + limits.whole_body_s(size)
         try:
             progress_s = limits.progress_s
             self._sock.settimeout(progress_s)
@@ -167,13 +167,13 @@ class Stream:
                     self.is_gone = True
                     raise errors.Unreachable(f"{self.peer_name} closed the connection {size - done} bytes early")
                 done += count
-                left_s = end - time.monotonic()
+                left_s = deadline - time.monotonic()
                 if left_s < progress_s:
                     if left_s <= 0:
                         raise TimeoutError
                     self._sock.settimeout(left_s)
         except (OSError, ValueError) as error:
-            raise self._broken(error, f"did not send a body of {size} bytes in time") from None
+            raise self._translate_error(error, f"did not send a body of {size} bytes in time") from None
 
     def _read_ready(self, view: memoryview) -> int:
         """Read the TLS data that has already arrived, without blocking, and return its length.
@@ -182,7 +182,7 @@ class Stream:
         directly to OpenSSL. Anything other than data (would block, end of file, an error) is left to the ordinary read
         that follows.
         """
-        tls = self._sock._sslobj if self._is_ready_tls else None  # type: ignore[attr-defined]
+        tls = self._sock._sslobj if self._is_nonblocking_tls else None  # type: ignore[attr-defined]
         done, size = 0, len(view)
         if tls is not None:
             with contextlib.suppress(OSError):
@@ -194,7 +194,7 @@ class Stream:
         if not self._takes_descriptors:
             return self._sock.recv_into(view)
         count, ancillary, flags, _ = self._sock.recvmsg_into([view], _ANCILLARY_BYTES, socket.MSG_CMSG_CLOEXEC)
-        self._keep_descriptors(ancillary, flags)
+        self._queue_descriptors(ancillary, flags)
         return count
 
     def read_body(self, length: int) -> bytes:
@@ -213,7 +213,7 @@ class Stream:
 
     # --- descriptors ---------------------------------------------------------------------------------
 
-    def _keep_descriptors(self, ancillary: Sequence[tuple[int, int, bytes]], flags: int) -> None:
+    def _queue_descriptors(self, ancillary: Sequence[tuple[int, int, bytes]], flags: int) -> None:
         for level, kind, data in ancillary:
             if level == socket.SOL_SOCKET and kind == socket.SCM_RIGHTS:
                 fds = array.array("i")
@@ -233,54 +233,54 @@ class Stream:
 
     # --- writing -------------------------------------------------------------------------------------
 
-    def send(self, line: bytes, *bodies: bytes | memoryview, hear: Hear = hear_nothing) -> None:
+    def send(self, line: bytes, *bodies: bytes | memoryview, poll_peer: PollPeer = no_poll) -> None:
         """Send a line and its body, copying little of a large body. Raises DeadlinePassed, Unreachable.
 
-        `hear` is called periodically while the send is blocked. A peer that sends us something counts as alive.
+        `poll_peer` is called periodically while the send is blocked. A peer that sends us something counts as alive.
         """
         # TCP_CORK with SO_RCVLOWAT at the reader saves a quarter for TLS in isolation, but nothing between busy nodes.
         size = len(line) + sum(map(len, bodies))
         pieces = _pieces(line, bodies) if size > COALESCE_BYTES else [b"".join((line, *bodies))]
-        patience = Timeouts(self._sock, self.limits, size, hear)
+        timer = SendTimer(self._sock, self.limits, size, poll_peer)
         for piece in pieces:
             with memoryview(piece) as view:
                 done = 0
                 while done < len(view):
-                    done += self._send_some(functools.partial(self._sock.send, view[done:] if done else view), patience)
+                    done += self._send_some(functools.partial(self._sock.send, view[done:] if done else view), timer)
 
-    def send_with_descriptors(self, line: bytes, fds: Sequence[int], hear: Hear = hear_nothing) -> None:
+    def send_with_descriptors(self, line: bytes, fds: Sequence[int], poll_peer: PollPeer = no_poll) -> None:
         """Like `send`, but pass open files along with the line over a Unix socket."""
-        patience = Timeouts(self._sock, self.limits, len(line), hear)
-        sent = self._send_some(lambda: socket.send_fds(self._sock, [line], list(fds)), patience)
+        timer = SendTimer(self._sock, self.limits, len(line), poll_peer)
+        sent = self._send_some(lambda: socket.send_fds(self._sock, [line], list(fds)), timer)
         if sent < len(line):
-            self.send(line[sent:], hear=hear)
+            self.send(line[sent:], poll_peer=poll_peer)
 
-    def _send_some(self, send: Callable[[], int], patience: Timeouts) -> int:
+    def _send_some(self, send: Callable[[], int], timer: SendTimer) -> int:
         """Retry `send` until it sends something, and return its result."""
-        patience.renew()
+        timer.renew()
         try:
             while True:
-                self._sock.settimeout(min(LOOK_S, self.limits.taking_s))
+                self._sock.settimeout(min(PROGRESS_CHECK_S, self.limits.send_stall_s))
                 with contextlib.suppress(TimeoutError):
                     return send()  # TLS needs the same bytes on a retry, and resumes where it stopped
-                patience.check()
+                timer.check()
         except (OSError, ValueError) as error:
-            raise self._not_taken(error) from None
+            raise self._send_error(error) from None
         except AttributeError:
             # After a wait, gevent's TLS socket resumes writing without checking whether another greenlet closed it.
             if self.fileno() >= 0:
                 raise
-            raise self._not_taken(ValueError("it was closed")) from None
+            raise self._send_error(ValueError("it was closed")) from None
 
-    def _not_taken(self, error: OSError | ValueError) -> errors.P2pfsError:
+    def _send_error(self, error: OSError | ValueError) -> errors.P2pfsError:
         self.is_gone = True
-        return self._broken(error, "did not read what was sent to it in time")
+        return self._translate_error(error, "did not read what was sent to it in time")
 
     # --- errors and closing --------------------------------------------------------------------------
 
-    def _broken(self, error: OSError | ValueError, too_late: str) -> errors.P2pfsError:
+    def _translate_error(self, error: OSError | ValueError, timeout_text: str) -> errors.P2pfsError:
         if isinstance(error, TimeoutError):
-            return errors.DeadlinePassed(f"{self.peer_name} {too_late}")
+            return errors.DeadlinePassed(f"{self.peer_name} {timeout_text}")
         self.is_gone = True
         reason = getattr(error, "reason", None)
         if isinstance(reason, str) and "ALERT" in reason:
@@ -298,12 +298,12 @@ class Stream:
 
         Closing a socket with unread data makes the kernel send a reset, which can overtake that message.
         """
-        end = time.monotonic() + self.limits.linger_s
+        deadline = time.monotonic() + self.limits.linger_s
         with contextlib.suppress(OSError, ValueError, errors.ProtocolError):
             self._shut(socket.SHUT_WR)
-            self._sock.settimeout(_time_left_s(end))
-            while time.monotonic() < end and self._receive():
-                self._sock.settimeout(_time_left_s(end))
+            self._sock.settimeout(_time_left_s(deadline))
+            while time.monotonic() < deadline and self._receive():
+                self._sock.settimeout(_time_left_s(deadline))
 
     def close(self) -> None:
         """Close the socket and all unclaimed descriptors, waking any task that is blocked in a read or send."""
@@ -314,7 +314,7 @@ class Stream:
             self._shut(socket.SHUT_RDWR)
         self._sock.close()
 
-    def cut(self) -> None:
+    def shutdown(self) -> None:
         """Shut the connection down, waking any thread that is reading or sending. That thread closes it."""
         self.is_gone = True
         with contextlib.suppress(OSError):
@@ -334,10 +334,10 @@ def _pieces(line: bytes, bodies: Sequence[bytes | memoryview]) -> list[bytes | m
     if not bodies:
         return [line]
     first, *others = [memoryview(body) for body in bodies]
-    beside = max(0, RECORD_BYTES - len(line))
-    return [b"".join((line, first[:beside])), first[beside:], *others]
+    fill = max(0, RECORD_BYTES - len(line))
+    return [b"".join((line, first[:fill])), first[fill:], *others]
 
 
-def _time_left_s(end: float) -> float:
+def _time_left_s(deadline: float) -> float:
     # A timeout of zero would make the socket non-blocking.
-    return max(0.001, end - time.monotonic())
+    return max(0.001, deadline - time.monotonic())

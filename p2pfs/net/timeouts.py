@@ -15,16 +15,16 @@ _BYTES_ACKED = struct.Struct("=120xQ")
 
 _INT = struct.Struct("=i")
 
-Hear = Callable[[], bool]
+PollPeer = Callable[[], bool]
 """Reads any pending message from the peer, and returns whether there was one."""
 
 
-def hear_nothing() -> bool:
-    """The default `Hear`, for callers that expect no message until everything is sent."""
+def no_poll() -> bool:
+    """The default `PollPeer`, for callers that expect no message until everything is sent."""
     return False
 
 
-class Limits(NamedTuple):
+class TimeLimits(NamedTuple):
     """Deadlines in seconds (docs/PROTOCOL.md section 3)."""
 
     handshake_s: float = 10.0
@@ -32,7 +32,7 @@ class Limits(NamedTuple):
     """For the rest of a line, once it has started."""
     progress_s: float = 10.0
     """For any progress on an incoming body."""
-    taking_s: float = 10.0
+    send_stall_s: float = 10.0
     """For any progress on a send. Clients get longer, because a person may be reading the output."""
     body_s: float = 10.0
     """For a whole body, plus one second for each `bytes_per_s` bytes."""
@@ -55,7 +55,7 @@ class Limits(NamedTuple):
         return self.body_s + length / self.bytes_per_s
 
 
-class Taken:
+class AckTracker:
     """Tracks how many sent bytes TCP has acknowledged. Always 0 on a Unix socket.
 
     This shows progress earlier than `send` does: a slow link takes long to free buffer space, and TLS returns only
@@ -75,41 +75,41 @@ class Taken:
         except OSError:  # closed concurrently
             return 0
 
-    def has_grown(self) -> bool:
+    def has_advanced(self) -> bool:
         """Return whether more bytes were acknowledged since the last check."""
         before, self._bytes = self._bytes, self._count()
         return self._bytes > before
 
 
-def is_on_its_way(sock: socket.socket) -> bool:
+def has_unacked_data(sock: socket.socket) -> bool:
     """Return whether any sent data is unacknowledged by TCP. Acknowledged data may still be unread by the peer."""
     count = fcntl.ioctl(sock.fileno(), termios.TIOCOUTQ, bytes(_INT.size))
     return bool(_INT.unpack(count)[0])
 
 
-class Timeouts:
+class SendTimer:
     """The timeout of one send, which is extended while the peer receives more than a trickle or sends a message."""
 
-    def __init__(self, sock: socket.socket, limits: Limits, size: int, hear: Hear) -> None:
+    def __init__(self, sock: socket.socket, limits: TimeLimits, size: int, poll_peer: PollPeer) -> None:
         self._sock = sock
-        self._taken: Taken | None = None
+        self._acks: AckTracker | None = None
         self._limits = limits
         self._size = size
-        self._hear = hear
-        self._begun = self._moved = time.monotonic()
+        self._poll_peer = poll_peer
+        self._started = self._last_progress = time.monotonic()
 
     def renew(self) -> None:
         """Record that the send made progress."""
-        self._moved = time.monotonic()
+        self._last_progress = time.monotonic()
 
     def check(self) -> None:
         """Raise TimeoutError if the send has stalled or is too slow overall. Call this periodically."""
         now, limits = time.monotonic(), self._limits
-        if self._hear():
-            self._begun = self._moved = now
-        elif self._taken is None or self._taken.has_grown():
-            self._taken = self._taken or Taken(self._sock)
-            self._moved = now
-        most_s = limits.taking_s + limits.whole_body_s(self._size)
-        if now > min(self._moved + limits.taking_s, self._begun + most_s):
+        if self._poll_peer():
+            self._started = self._last_progress = now
+        elif self._acks is None or self._acks.has_advanced():
+            self._acks = self._acks or AckTracker(self._sock)
+            self._last_progress = now
+        max_s = limits.send_stall_s + limits.whole_body_s(self._size)
+        if now > min(self._last_progress + limits.send_stall_s, self._started + max_s):
             raise TimeoutError

@@ -30,8 +30,9 @@ from p2pfs.secret_files import require_private
 PEM = "-----BEGIN "
 """The prefix that distinguishes PEM text from a path."""
 
-A_NODES = (
-    f"a node needs one without the common name {rights.CLIENT}, without a unit {rights.ROLE}..., and if it names its "
+NODE_CERT_HINT = (
+    f"a node needs one without the common name {rights.CLIENT}, without a unit {rights.ROLE_PREFIX}..., and if it "
+    "names its "
     "use, for serverAuth and clientAuth"
 )
 """Advice for operators who use their own CA and gave a node the wrong kind of certificate."""
@@ -39,7 +40,7 @@ ALERT_S = 1.0
 """How long a connection stays open after a failed handshake, so that the peer can read the alert."""
 
 
-class Party(NamedTuple):
+class PeerIdentity(NamedTuple):
     """The authenticated peer of a connection."""
 
     id: str | None
@@ -51,13 +52,13 @@ class Party(NamedTuple):
     """The operations that it may request."""
     issuer: str = ""
     """The name of its issuing CA, or for a local user the role that was assigned."""
-    ends: float = math.inf
+    expires: float = math.inf
     """The expiry of its certificate, as Unix time."""
 
 
-Refusal = Callable[[Party], "str | None"]
+PeerFilter = Callable[[PeerIdentity], "str | None"]
 """Returns the reason to reject a peer despite its valid certificate, or None to accept it."""
-ByInvitation = Callable[[str], "GuestContext | None"]
+GuestLookup = Callable[[str], "GuestContext | None"]
 """Returns the context of the open invitation with a given id, if there is one."""
 
 
@@ -88,14 +89,14 @@ def _context(kind: type[C], protocol: int, ca: str, cert: str, key: str) -> C:
     return context
 
 
-def server_context(ca: str, cert: str, key: str, invited: ByInvitation | None = None) -> ssl.SSLContext:
+def server_context(ca: str, cert: str, key: str, guest_lookup: GuestLookup | None = None) -> ssl.SSLContext:
     """Create a server context that requires a certificate from `ca` (a path or PEM text). Raises ConfigError.
 
     A client that names an invitation by SNI gets that invitation's context instead, which trusts only its guests.
     """
     context = _server_context(ssl.SSLContext, ca, cert, key)
-    if invited is not None:
-        context.sni_callback = functools.partial(_choose, invited)
+    if guest_lookup is not None:
+        context.sni_callback = functools.partial(_select_by_sni, guest_lookup)
     return context
 
 
@@ -113,11 +114,13 @@ def _server_context(kind: type[C], ca: str, cert: str, key: str) -> C:
     return context
 
 
-def _choose(invited: ByInvitation, sock: ssl.SSLObject, name: str | None, context: ssl.SSLContext) -> int | None:
+def _select_by_sni(
+    guest_lookup: GuestLookup, sock: ssl.SSLObject, name: str | None, context: ssl.SSLContext
+) -> int | None:
     id = invitation.id_of_server_name(name or "")
     if id is None:
         return None  # members and clients do not name an invitation
-    chosen = invited(id)
+    chosen = guest_lookup(id)
     if chosen is None:
         return ssl.ALERT_DESCRIPTION_UNRECOGNIZED_NAME
     sock.context = chosen
@@ -146,8 +149,8 @@ def connect(
     TLS 1.3 does not acknowledge the last handshake message.
     """
     try:
-        secure = _wrap(plain, context, server_side=False, name=name)
-        _handshake(secure, deadline_s)
+        tls_sock = _wrap(plain, context, server_side=False, name=name)
+        _handshake(tls_sock, deadline_s)
     except TimeoutError:
         raise errors.DeadlinePassed(
             f"{address} accepts connections but did not finish a TLS handshake: overloaded, stopped, or not p2pfs"
@@ -161,34 +164,34 @@ def connect(
         if getattr(error, "reason", None) == "TLSV1_UNRECOGNIZED_NAME":
             raise errors.NotFound(f"{address} is not known as {name}") from None
         # The exception for a close without an alert depends on the Python version.
-        is_end = isinstance(error, ssl.SSLEOFError | ssl.SSLZeroReturnError | ConnectionError)
-        kind = errors.TurnedAway if is_end else errors.Unreachable
+        is_eof = isinstance(error, ssl.SSLEOFError | ssl.SSLZeroReturnError | ConnectionError)
+        kind = errors.TurnedAway if is_eof else errors.Unreachable
         raise kind(
             f"no TLS 1.3 with {address}: {_reason(error)}; is it p2pfs, with the same cluster secret?"
         ) from None
     try:
-        _require_node(secure, address)
+        _require_node(tls_sock, address)
     except errors.IdentityRefused:
-        secure.close()
+        tls_sock.close()
         raise
-    return secure
+    return tls_sock
 
 
-def _require_node(secure: ssl.SSLSocket, address: str) -> None:
+def _require_node(tls_sock: ssl.SSLSocket, address: str) -> None:
     """Raise IdentityRefused if the server has a client certificate, since it could read our data and forge responses.
 
     TLS catches this only if the certificate states its key usage, which not every CA does. This uses only `ssl`,
     because importing `cryptography` takes longer than running a remote client's command.
     """
     try:
-        subject: Any = (secure.getpeercert() or {})["subject"]
+        subject: Any = (tls_sock.getpeercert() or {})["subject"]
     except (OSError, ValueError, KeyError) as error:
         raise errors.IdentityRefused(f"{address} has a certificate that cannot be read: {error}") from None
-    pairs = [pair for several in subject for pair in several]
+    pairs = [pair for rdn in subject for pair in rdn]
     names = [value for kind, value in pairs if kind == "commonName"]
     units = [value for kind, value in pairs if kind == "organizationalUnitName"]
-    if rights.of_subject(names, units) is not None:
-        raise errors.IdentityRefused(f"{address} is not a node: it has a client's certificate; {A_NODES}")
+    if rights.for_subject(names, units) is not None:
+        raise errors.IdentityRefused(f"{address} is not a node: it has a client's certificate; {NODE_CERT_HINT}")
 
 
 def prepare(plain: socket.socket, context: ssl.SSLContext) -> ssl.SSLSocket:
@@ -199,10 +202,10 @@ def prepare(plain: socket.socket, context: ssl.SSLContext) -> ssl.SSLSocket:
     return _wrap(plain, context, server_side=True)
 
 
-def accept(secure: ssl.SSLSocket, address: str, deadline_s: float) -> None:
+def accept(tls_sock: ssl.SSLSocket, address: str, deadline_s: float) -> None:
     """Run the server handshake on a socket from `prepare`, which is closed on failure. Raises IdentityRefused."""
     try:
-        _handshake(secure, deadline_s)
+        _handshake(tls_sock, deadline_s)
     except TimeoutError:
         raise errors.IdentityRefused(f"{address} did not finish its TLS handshake in {deadline_s:g} s") from None
     except OSError as error:
@@ -224,50 +227,50 @@ def _wrap(plain: socket.socket, context: ssl.SSLContext, server_side: bool, name
         raise
 
 
-def _handshake(secure: ssl.SSLSocket, deadline_s: float) -> None:
+def _handshake(tls_sock: ssl.SSLSocket, deadline_s: float) -> None:
     # Poll explicitly, because a socket timeout applies to each wait separately. A client that trickles bytes could
     # otherwise keep the handshake open indefinitely.
-    end = time.monotonic() + deadline_s
+    deadline = time.monotonic() + deadline_s
     try:
         while True:
             try:
-                return secure.do_handshake()
+                return tls_sock.do_handshake()
             except ssl.SSLWantReadError:
-                _wait(secure, select.POLLIN, end)
+                _wait(tls_sock, select.POLLIN, deadline)
             except ssl.SSLWantWriteError:
-                _wait(secure, select.POLLOUT, end)
+                _wait(tls_sock, select.POLLOUT, deadline)
     except BaseException as error:
         if isinstance(error, ssl.SSLError):
-            _let_read(secure)
-        secure.close()
+            _linger(tls_sock)
+        tls_sock.close()
         raise
 
 
-def _let_read(secure: ssl.SSLSocket) -> None:
+def _linger(tls_sock: ssl.SSLSocket) -> None:
     """Let the peer read our TLS alert. Closing with unread data would make the kernel reset the connection at once."""
-    end = time.monotonic() + ALERT_S
+    deadline = time.monotonic() + ALERT_S
     with contextlib.suppress(OSError):
-        socket.socket.shutdown(secure, socket.SHUT_WR)
+        socket.socket.shutdown(tls_sock, socket.SHUT_WR)
         while True:
-            _wait(secure, select.POLLIN, end)
-            if not socket.socket.recv(secure, 4096):
+            _wait(tls_sock, select.POLLIN, deadline)
+            if not socket.socket.recv(tls_sock, 4096):
                 return
 
 
-def _wait(sock: socket.socket, events: int, end: float) -> None:
+def _wait(sock: socket.socket, events: int, deadline: float) -> None:
     poll = select.poll()
     poll.register(sock.fileno(), events)
-    left_s = end - time.monotonic()
+    left_s = deadline - time.monotonic()
     if left_s <= 0 or not poll.poll(1000 * left_s):
         raise TimeoutError
 
 
 def _reason(error: OSError) -> str:
-    found = (getattr(error, name, None) for name in ("verify_message", "reason", "strerror"))
-    return str(next(filter(None, found), error)).replace("_", " ").lower()
+    candidates = (getattr(error, name, None) for name in ("verify_message", "reason", "strerror"))
+    return str(next(filter(None, candidates), error)).replace("_", " ").lower()
 
 
-def party_of(secure: ssl.SSLSocket) -> Party:
+def identify_peer(tls_sock: ssl.SSLSocket) -> PeerIdentity:
     """Identify the peer from its verified certificate. Raises IdentityRefused.
 
     The id comes from the key that TLS verified, never from a name. Names can only reduce rights.
@@ -275,16 +278,18 @@ def party_of(secure: ssl.SSLSocket) -> Party:
     from p2pfs.net import certificates  # imported late: a client with a certificate does not need `cryptography`
 
     try:
-        der = secure.getpeercert(binary_form=True)
-        host, port = secure.getpeername()[:2]
+        der = tls_sock.getpeercert(binary_form=True)
+        host, port = tls_sock.getpeername()[:2]
         if der is None:
             raise ValueError("none")
-        bearer = certificates.read(der)
+        cert = certificates.read(der)
     except (OSError, ValueError) as error:
-        raise errors.IdentityRefused(f"no certificate at the other end that can be read: {error}") from None
+        raise errors.IdentityRefused(f"the peer sent no certificate that can be read: {error}") from None
     address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-    if isinstance(secure.context, GuestContext):
-        return Party(secure.context.invitation, "guest", address, rights.OF_GUEST, bearer.issuer, bearer.ends)
-    if bearer.rights is None:
-        return Party(bearer.id, "member", address, rights.OF_MEMBER, bearer.issuer, bearer.ends)
-    return Party(bearer.id, "client", address, bearer.rights, bearer.issuer, bearer.ends)
+    if isinstance(tls_sock.context, GuestContext):
+        return PeerIdentity(
+            tls_sock.context.invitation, "guest", address, rights.GUEST_RIGHTS, cert.issuer, cert.expires
+        )
+    if cert.rights is None:
+        return PeerIdentity(cert.id, "member", address, rights.MEMBER_RIGHTS, cert.issuer, cert.expires)
+    return PeerIdentity(cert.id, "client", address, cert.rights, cert.issuer, cert.expires)

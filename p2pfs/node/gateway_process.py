@@ -24,11 +24,11 @@ from p2pfs.net.listen import listen_tcp
 
 log = logging.getLogger(__name__)
 
-AGAIN_S = 10.0
+BIND_RETRY_S = 10.0
 """Interval between attempts to bind an address that is in use."""
-LOOK_S = 0.25
+POLL_INTERVAL_S = 0.25
 """How often to check that the process is still running."""
-STOP_S = 5.0
+STOP_TIMEOUT_S = 5.0
 """How long in-flight requests may continue once the process has to exit."""
 LISTENER_FD = 3
 """The descriptor on which the process inherits the listening socket, as with systemd (sd_listen_fds(3))."""
@@ -38,7 +38,7 @@ PROGRAM = (
 )
 
 
-class GatewayProcesses:
+class GatewaySupervisor:
     """One gateway: owns its listening socket, and starts and stops the process that serves it."""
 
     def __init__(self, config: Config, section: Literal["gateway", "s3"] = "gateway") -> None:
@@ -46,13 +46,13 @@ class GatewayProcesses:
         self._section = section
         self.url = ""
         """The gateway's URL, or empty while it is not listening."""
-        self.why_closed = ""
+        self.closed_reason = ""
         """Why it is not listening."""
         self._config = config
         self._listener: socket.socket | None = None
         self._child: _Child | None = None
         self._group = green.Group("http")
-        self._is_told = False
+        self._has_warned = False
 
     def _address(self, config: Config) -> str:
         return config.s3.listen if self._section == "s3" else config.gateway.listen
@@ -60,7 +60,7 @@ class GatewayProcesses:
     def start(self) -> None:
         """Start listening. A port that is in use is not an error: the bind is retried."""
         address = self._address(self._config)
-        self.why_closed = "" if address else f"[{self._section}] listen is empty"
+        self.closed_reason = "" if address else f"[{self._section}] listen is empty"
         if address:
             if self._listener is None:
                 self._listen()
@@ -69,14 +69,14 @@ class GatewayProcesses:
     def _serve(self) -> None:
         """Run the process. Raises when it exits, so that a crash loop shows up as a repeatedly failing worker."""
         while self._listener is None:
-            green.sleep(AGAIN_S)
+            green.sleep(BIND_RETRY_S)
             self._listen()
         poll = select.poll()
         poll.register(self._listener, select.POLLIN)
         poll.poll()
-        self._child = _Child(self._listener, self._orders())
+        self._child = _Child(self._listener, self._settings())
         while self._child.is_running():
-            green.sleep(LOOK_S)
+            green.sleep(POLL_INTERVAL_S)
         raise errors.Unready(f"the process that serves [{self._section}] has ended; the next request starts another")
 
     def _listen(self) -> bool:
@@ -84,18 +84,18 @@ class GatewayProcesses:
         try:
             self._listener, address = listen_tcp(self._address(self._config), option)
         except errors.P2pfsError as error:
-            if not self._is_told:
+            if not self._has_warned:
                 log.warning("%s: not serving: %s", option, error)
-            self._is_told = True
-            self.why_closed = str(error)
+            self._has_warned = True
+            self.closed_reason = str(error)
             return False
-        self._is_told, self.why_closed = False, ""
+        self._has_warned, self.closed_reason = False, ""
         self.url = f"{'https' if self._config.gateway.tls_cert else 'http'}://{address}/"
-        who = "S3 clients" if self._section == "s3" else "browsers and programs"
-        log.info("%s are served", who, extra={"url": self.url})
+        audience = "S3 clients" if self._section == "s3" else "browsers and programs"
+        log.info("%s are served", audience, extra={"url": self.url})
         return True
 
-    def _orders(self) -> bytes:
+    def _settings(self) -> bytes:
         config = self._config
         return json.dumps({
             "section": self._section, "control": str(config.control_path), "anonymous": config.gateway.anonymous,
@@ -105,7 +105,7 @@ class GatewayProcesses:
             "log_level": config.log.level, "log_format": config.log.format,
         }).encode()
 
-    def renew(self, config: Config) -> None:
+    def reload(self, config: Config) -> None:
         """Apply a new configuration. In-flight requests continue, unless the address changes or TLS is toggled."""
         old, self._config = self._config, config
         is_moved = self._address(old) != self._address(config)
@@ -113,15 +113,15 @@ class GatewayProcesses:
             self.stop()
             self.start()
         elif self._child is not None:
-            self._child.tell(self._orders())
+            self._child.send_settings(self._settings())
 
     def drain(self) -> None:
         """Stop accepting requests. In-flight requests continue until `stop`."""
         self._group.close()
         if self._child is not None:
-            self._child.let_go()
+            self._child.close_pipe()
 
-    def is_at_work(self) -> bool:
+    def is_busy(self) -> bool:
         """After `drain`, return whether the process is still finishing requests."""
         return self._child is not None and self._child.is_running()
 
@@ -129,7 +129,7 @@ class GatewayProcesses:
         """Stop the process and close the listening socket."""
         self._group.close()
         if self._child is not None:
-            self._child.end()
+            self._child.terminate()
             self._child = None
         if self._listener is not None:
             self._listener.close()
@@ -139,47 +139,47 @@ class GatewayProcesses:
 class _Child:
     """A running gateway process."""
 
-    def __init__(self, listener: socket.socket, orders: bytes) -> None:
-        theirs, leash = os.pipe()
+    def __init__(self, listener: socket.socket, settings: bytes) -> None:
+        read_fd, write_fd = os.pipe()
         package = str(Path(__file__).resolve().parents[2])
-        words = [sys.executable, "-P", "-X", "utf8", "-c", PROGRAM, package]
+        argv = [sys.executable, "-P", "-X", "utf8", "-c", PROGRAM, package]
         try:
             # Avoid fork: the child would inherit locks held by other threads, and run Python before exec.
-            self._pid: int | None = os.posix_spawn(sys.executable, words, os.environ, file_actions=[
-                (os.POSIX_SPAWN_DUP2, theirs, 0), (os.POSIX_SPAWN_DUP2, listener.fileno(), LISTENER_FD),
+            self._pid: int | None = os.posix_spawn(sys.executable, argv, os.environ, file_actions=[
+                (os.POSIX_SPAWN_DUP2, read_fd, 0), (os.POSIX_SPAWN_DUP2, listener.fileno(), LISTENER_FD),
             ])
         except OSError as error:
-            os.close(leash)
+            os.close(write_fd)
             raise errors.Unready(f"the HTTP gateway process cannot start: {error.strerror}") from None
         finally:
-            os.close(theirs)
-        self._leash: int | None = leash
-        self.tell(orders)
+            os.close(read_fd)
+        self._pipe_fd: int | None = write_fd
+        self.send_settings(settings)
 
-    def tell(self, orders: bytes) -> None:
+    def send_settings(self, settings: bytes) -> None:
         """Send a new configuration to the process."""
-        if self._leash is not None:
+        if self._pipe_fd is not None:
             with contextlib.suppress(BrokenPipeError):  # it has just exited; its successor gets the configuration
-                os.write(self._leash, orders + b"\n")
+                os.write(self._pipe_fd, settings + b"\n")
 
     def is_running(self) -> bool:
         """Return whether the process is running. If it has exited, reap it and close its pipe."""
         if self._pid is not None and os.waitpid(self._pid, os.WNOHANG) != (0, 0):
             self._pid = None
-            self.let_go()
+            self.close_pipe()
         return self._pid is not None
 
-    def let_go(self) -> None:
+    def close_pipe(self) -> None:
         """Close the pipe, so that the process accepts no new requests and exits after the in-flight ones."""
-        if self._leash is not None:
-            os.close(self._leash)
-            self._leash = None
+        if self._pipe_fd is not None:
+            os.close(self._pipe_fd)
+            self._pipe_fd = None
 
-    def end(self) -> None:
+    def terminate(self) -> None:
         """Ask the process to exit and wait for it, killing it after STOP_S."""
-        self.let_go()
-        end = time.monotonic() + STOP_S
+        self.close_pipe()
+        deadline = time.monotonic() + STOP_TIMEOUT_S
         while self.is_running():
-            if time.monotonic() > end and self._pid is not None:
+            if time.monotonic() > deadline and self._pid is not None:
                 os.kill(self._pid, signal.SIGKILL)  # the child is not reaped yet, so its PID cannot have been reused
             green.sleep(0.02)

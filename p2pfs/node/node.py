@@ -9,12 +9,12 @@ from collections.abc import Callable
 
 from p2pfs import errors, green, metrics
 from p2pfs.config import Config
-from p2pfs.core.swim.member import Member, machine_of
+from p2pfs.core.swim.member import Member, default_zone
 from p2pfs.core.swim.membership import MemberChange, Membership, SwimTiming
 from p2pfs.core.swim.revocation import Revocations
 from p2pfs.net.server import Server
-from p2pfs.net.tls import Party
-from p2pfs.node.gateway_process import GatewayProcesses
+from p2pfs.net.tls import PeerIdentity
+from p2pfs.node.gateway_process import GatewaySupervisor
 from p2pfs.node.handlers import table
 from p2pfs.node.handlers.admin import DRAINING, await_drained
 from p2pfs.node.handlers.health_monitor import HealthMonitor
@@ -22,7 +22,7 @@ from p2pfs.node.handlers.services import Services
 from p2pfs.node.members.cluster import Cluster
 from p2pfs.node.members.gossip import Gossip
 from p2pfs.node.members.handshake import Caller, new_instance
-from p2pfs.node.members.identity import Identity, look_for_data, remind_of_id
+from p2pfs.node.members.identity import Identity, check_data_dir, warn_if_id_unset
 from p2pfs.node.members.invitations import Invitations
 from p2pfs.node.members.peers import Peers
 from p2pfs.node.members.reverse_dial import ReverseDialer
@@ -45,7 +45,7 @@ from p2pfs.node.transfer.small_reads import SmallReader
 from p2pfs.store.blocks.disk import DiskStore
 from p2pfs.store.datadir import lock_data_dir, prepare_data_dir
 from p2pfs.store.layout import TEMP
-from p2pfs.store.meta.catalog import ANEW, COMPARED, Catalog
+from p2pfs.store.meta.catalog import INCOMPLETE_KEY, SYNCED_PREFIX, Catalog
 from p2pfs.store.meta.clock_file import load_checkpoint, save_checkpoint
 from p2pfs.store.meta.members_file import COPIES, is_list_lost, load_members, save_members
 from p2pfs.store.meta.revoked_file import load_revoked, repair_revoked, save_revoked
@@ -53,15 +53,15 @@ from p2pfs.version import VERSION
 
 log = logging.getLogger(__name__)
 
-SAVE_S = 5.0
-SAVE_DEAD_S = 30.0
-RECOUNT_S = 600.0
+SAVE_INTERVAL_S = 5.0
+SAVE_DEAD_INTERVAL_S = 30.0
+RECOUNT_RETRY_S = 600.0
 """Delay after a failed recount, since each attempt scans every file up to the unreadable one."""
-PLACEMENT_S = 1.0
-DELAY_S = 0.5
+PLACEMENT_INTERVAL_S = 1.0
+HUB_SAMPLE_S = 0.5
 """How often the latency of the gevent hub is sampled."""
 DRAIN_STEP_S = 0.02
-LEAVE_S = 4.0
+LEAVE_TIMEOUT_S = 4.0
 """How long a drained node waits at shutdown, in case it has just learned of blocks that others do not have yet."""
 
 
@@ -74,10 +74,10 @@ class Node:
         self._data_dir = config.node.data_dir
         self._group = green.Group("node", self._fail)
         self._connections = green.Group("connections")
-        self._over = green.Event()
+        self._stopped = green.Event()
         self._failure: BaseException | None = None
         self._members_changed = True
-        self._saving = green.Semaphore(1)
+        self._save_lock = green.Semaphore(1)
         self._saved_at = 0.0
 
     # --- start ---------------------------------------------------------------------------------------
@@ -85,31 +85,31 @@ class Node:
     def start(self) -> None:
         """Open the store, bind the sockets and start all workers. Raises P2pfsError with advice for the operator."""
         started = time.time()
-        look_for_data(self.config)
+        check_data_dir(self.config)
         prepare_data_dir(self._data_dir)
         self._lock = lock_data_dir(self._data_dir)
         self._invitations = Invitations(self._data_dir)
         self.identity = Identity(self._data_dir, self.config, self._invitations.context)
         self._invitations.load(self.identity.clusters)
-        remind_of_id(self.config, self.identity.id)
+        warn_if_id_unset(self.config, self.identity.id)
         local = LocalStore(self._open_store(), self.config.node.disk_threads)
         usage = local.usage()
         checkpoint = load_checkpoint(self._data_dir)  # before the catalog is written
         catalog = self._open_catalog(may_have_blocks=bool(usage.blocks) or not usage.is_exact)
         caller = Caller(self.identity.id, self.config.node.name, new_instance(started))
         self._revoked = self._load_revoked()
-        peers = Peers(caller, self.identity.client_context, self._refusal)
+        peers = Peers(caller, self.identity.client_context, self._rejection_reason)
         self._server = self._bind()
         me = Member(
             id=self.identity.id, name=self.config.node.name, addresses=(self.address,),
-            incarnation=int(started * 1000), zone=self.config.node.zone or machine_of(self.address),
+            incarnation=int(started * 1000), zone=self.config.node.zone or default_zone(self.address),
             capacity=self.config.node.capacity, version=VERSION,
         )
         membership = Membership(me, self._timing(), random.Random(), self._revoked)
-        if catalog.recall(DRAINING) == "yes":
+        if catalog.get_meta(DRAINING) == "yes":
             membership.drain()
         cluster = Cluster(membership, peers, self.config.repair.out_after, bool(self.config.cluster.seeds))
-        if is_list_lost(self._data_dir) and catalog.recall_all(COMPARED):
+        if is_list_lost(self._data_dir) and catalog.get_meta_prefix(SYNCED_PREFIX):
             cluster.has_lost_members = True
             log.error(
                 "the list of members is lost: this node collects no garbage until another "
@@ -120,16 +120,16 @@ class Node:
         self.services = self._assemble(started, caller, local, catalog, cluster, clock)
         membership.merge(time.monotonic(), [row for row in load_members(self._data_dir) if row.id != me.id], "")
         cluster.changed()
-        self._tell_server()
+        self._update_server_members()
         metrics.PINS.set(catalog.counts().live)
         metrics.TOMBSTONES.set(catalog.counts().removed)
         metrics.VERSION.labels(VERSION).set(1)
-        self._begin()
+        self._start_workers()
 
-    def _refusal(self, party: Party) -> str | None:
-        if party.id in self._revoked:
-            return f"{party.id} was revoked in this cluster"
-        return self.identity.refusal(party)
+    def _rejection_reason(self, principal: PeerIdentity) -> str | None:
+        if principal.id in self._revoked:
+            return f"{principal.id} was revoked in this cluster"
+        return self.identity.rejection_reason(principal)
 
     def _load_revoked(self) -> Revocations:
         revoked = Revocations(load_revoked(self._data_dir))
@@ -139,7 +139,7 @@ class Node:
                 f"{self._data_dir / 'identity.pem'}, and [node] id from the configuration"
             )
         repair_revoked(self._data_dir, revoked.all())
-        self._revoked_kept = len(revoked)
+        self._revoked_saved = len(revoked)
         return revoked
 
     def _open_store(self) -> DiskStore:
@@ -158,14 +158,14 @@ class Node:
         if restored is not None:
             log.warning("the catalog was rebuilt from %s: %d records", snapshot, restored)
         elif catalog.is_new and may_have_blocks:
-            catalog.remember(ANEW, "yes")
+            catalog.set_meta(INCOMPLETE_KEY, "yes")
         return catalog
 
     def _bind(self) -> Server:
         node = self.config.node
         server = Server(
-            self._connections.spawn, green.Semaphore, max_connections=node.max_connections, refusal=self._refusal,
-            supervise=self._connections.supervise,
+            self._connections.spawn, green.Semaphore, max_connections=node.max_connections,
+            peer_filter=self._rejection_reason, supervise=self._connections.supervise,
         )
         self.address = server.listen_tcp(node.listen, self.identity.server_context)
         if node.advertise:
@@ -190,10 +190,10 @@ class Node:
         replicated_catalog = ReplicatedCatalog(catalog, cluster, self._data_dir / "catalog.jsonl", clock)
         anti_entropy = AntiEntropy(replicated_catalog, cluster, self._data_dir, config.repair.sync_interval)
         ledger = ReplicatedLedger(self._data_dir, cluster, config.repair.out_after)
-        contents = GcRoots(
-            replicated_catalog, ledger.raft_node, ledger.check_collectable, self._copies, ledger.checks.check_complete
+        gc_roots = GcRoots(
+            replicated_catalog, ledger.raft_node, ledger.check_collectable, self._replicas, ledger.checks.check_complete
         )
-        fetcher = Fetcher(local, cluster, own, self._copies)
+        fetcher = Fetcher(local, cluster, own, self._replicas)
         replicator = Replicator(local, cluster, self._data_dir / TEMP)
         return Services(
             config=config,
@@ -205,7 +205,9 @@ class Node:
             serve_buffers=BufferPool("serve", config.node.buffers // 4),
             paced_buffers=paced,
             cluster=cluster,
-            gossip=Gossip(cluster, config.cluster.seeds, self._changed, self._clash, self._on_revoke),
+            gossip=Gossip(
+                cluster, config.cluster.seeds, self._on_members_changed, self._on_identity_clash, self._on_revoke
+            ),
             clock=clock,
             replicated_catalog=replicated_catalog,
             anti_entropy=anti_entropy,
@@ -216,25 +218,25 @@ class Node:
             fetcher=fetcher,
             replicator=replicator,
             reader=Reader(local, fetcher, own, paced),
-            small=SmallReader(local, cluster, fetcher, own, self._copies),
-            audit=Audit(local, cluster, fetcher, replicator, anti_entropy, contents, lambda: self.config),
+            small_reader=SmallReader(local, cluster, fetcher, own, self._replicas),
+            audit=Audit(local, cluster, fetcher, replicator, anti_entropy, gc_roots, lambda: self.config),
             scrub=Scrub(local, self._data_dir, lambda: self.config, (replicated_catalog.check, ledger.scrub)),
             traffic=TrafficLog(),
             invitations=self._invitations,
-            doors=GatewayProcesses(config),
-            s3_gateway=GatewayProcesses(config, "s3"),
+            http_gateway=GatewaySupervisor(config),
+            s3_gateway=GatewaySupervisor(config, "s3"),
         )
 
-    def _copies(self) -> int:
+    def _replicas(self) -> int:
         return self.config.cluster.replicas
 
-    def _begin(self) -> None:
+    def _start_workers(self) -> None:
         services = self.services
         self._server.start(table.bind(services))
         services.gossip.start()
         cluster = services.cluster
         self._reverse_dialer = ReverseDialer(
-            lambda: cluster.borrowers, lambda member: cluster.peers.get(member).dial(), self._server.serve_dialled
+            lambda: cluster.reverse_clients, lambda member: cluster.peers.get(member).dial(), self._server.serve_dialled
         )
         self._reverse_dialer.start()
         services.clock.start()
@@ -247,25 +249,25 @@ class Node:
         services.audit.start()
         services.scrub.start()
         services.traffic.start()
-        services.doors.start()
+        services.http_gateway.start()
         services.s3_gateway.start()
-        self._watch = DiskMonitor(
+        self._disk_monitor = DiskMonitor(
             services.local, services.cluster.membership, lambda: self.config, lambda error: self._fail("disk", error)
         )
-        self._watch.start()
+        self._disk_monitor.start()
         self._group.loop("recount", self._recount)
-        self._group.loop("save-members", self._save_members, first_s=SAVE_S)
-        self._group.loop("keep-revoked", self._keep_revoked, first_s=SAVE_S)
-        self._group.loop("out-after", self._refresh_placement, first_s=PLACEMENT_S)
-        self._group.supervise("hub-delay", _measure_delay)
-        self._monitor = HealthMonitor(services)
-        self._monitor.start()
+        self._group.loop("save-members", self._save_members, delay_s=SAVE_INTERVAL_S)
+        self._group.loop("keep-revoked", self._save_revoked, delay_s=SAVE_INTERVAL_S)
+        self._group.loop("out-after", self._refresh_placement, delay_s=PLACEMENT_INTERVAL_S)
+        self._group.supervise("hub-delay", _measure_hub_delay)
+        self._health_monitor = HealthMonitor(services)
+        self._health_monitor.start()
 
     # --- while it runs -------------------------------------------------------------------------------
 
-    def _changed(self, changes: list[MemberChange]) -> None:
+    def _on_members_changed(self, changes: list[MemberChange]) -> None:
         self._members_changed = True
-        self._tell_server()
+        self._update_server_members()
         if not all(change.old for change in changes):
             # Save a new member immediately: a node that forgot the others would act as a cluster of one.
             self._save_members()
@@ -273,55 +275,55 @@ class Node:
             if change.new == "alive" and change.old != "alive":
                 self.services.anti_entropy.sync_soon(change.member.id)
 
-    def _tell_server(self) -> None:
+    def _update_server_members(self) -> None:
         members = self.services.cluster.members()
-        self._server.know_members({it.id: it.addresses for it in members if it.id != self.identity.id})
+        self._server.set_members({it.id: it.addresses for it in members if it.id != self.identity.id})
 
     def _on_revoke(self) -> None:
-        self._server.retire(at_once=True)
-        self._keep_revoked()
+        self._server.close_disallowed(force=True)
+        self._save_revoked()
 
-    def _keep_revoked(self) -> float:
-        with self._saving:
+    def _save_revoked(self) -> float:
+        with self._save_lock:
             count = len(self._revoked)
-            if count != self._revoked_kept:
+            if count != self._revoked_saved:
                 self.services.local.run(save_revoked, self._data_dir, self._revoked.all())
-                self._revoked_kept = count
-        return SAVE_S
+                self._revoked_saved = count
+        return SAVE_INTERVAL_S
 
-    def _clash(self, error: errors.IdentityRefused) -> None:
+    def _on_identity_clash(self, error: errors.IdentityRefused) -> None:
         self._fail("identity", error)
 
     def _fail(self, name: str, error: BaseException) -> None:
         """Stop the node with the error of an essential greenlet."""
         if self._failure is None:
             self._failure = error
-        self._over.set()
+        self._stopped.set()
 
     def _recount(self) -> float:
-        if self.services.cluster.takes_nothing:  # the mount point may be empty; count later
-            return RECOUNT_S
+        if self.services.cluster.has_disk_fault:  # the mount point may be empty; count later
+            return RECOUNT_RETRY_S
         try:
-            self.services.local.count()
+            self.services.local.recount()
         except errors.Interrupted:  # the node is stopping
-            return RECOUNT_S
+            return RECOUNT_RETRY_S
         except errors.P2pfsError as error:
-            log.warning("cannot count the stored blocks: %s; retrying in %g s", error, RECOUNT_S)
-            return RECOUNT_S
+            log.warning("cannot count the stored blocks: %s; retrying in %g s", error, RECOUNT_RETRY_S)
+            return RECOUNT_RETRY_S
         return 24 * 3600.0
 
     def _save_members(self) -> float:
         # Serialize saves: a second writer could corrupt the file, or overwrite newer rows with older ones.
-        with self._saving:
+        with self._save_lock:
             self._save_members_now()
-        return SAVE_S
+        return SAVE_INTERVAL_S
 
     def _save_members_now(self) -> None:
-        if self.services.cluster.has_lost_members and self.services.cluster.knows_nobody:
+        if self.services.cluster.has_lost_members and self.services.cluster.is_undiscovered:
             return  # an empty list would claim that this node is alone
         # The file records how long each dead member has been down, so that a restart does not reset `out_after`.
-        is_old = time.monotonic() - self._saved_at > SAVE_DEAD_S
-        is_due = self._members_changed or (is_old and self.services.cluster.absent())
+        is_old = time.monotonic() - self._saved_at > SAVE_DEAD_INTERVAL_S
+        is_due = self._members_changed or (is_old and self.services.cluster.dead_members())
         if is_due and not self.services.cluster.membership.me.fault:  # never write into an empty mount point
             self._members_changed = False
             self._saved_at = time.monotonic()
@@ -335,7 +337,7 @@ class Node:
     def _refresh_placement(self) -> float:
         # A dead member loses its shards after `out_after`, without any change to its record.
         self.services.cluster.changed()
-        return PLACEMENT_S
+        return PLACEMENT_INTERVAL_S
 
     def reload(self, config: Config) -> None:
         """Apply the settings that can change at runtime. Raises P2pfsError, in which case nothing has changed."""
@@ -345,28 +347,30 @@ class Node:
         if set(clusters) - set(self.identity.clusters):
             # Connections that were authenticated with a removed secret must reconnect, in both directions.
             self.services.cluster.peers.retire()
-            log.info("a secret is not accepted any more: closing %d connections that use it", self._server.retire())
+            log.info(
+                "a secret is not accepted any more: closing %d connections that use it", self._server.close_disallowed()
+            )
         self.services.local.run(self._invitations.load, self.identity.clusters)
         self.config = self.services.config = config
         if config.node.control_rights != role:
             log.info(
                 "the role of other users of the control socket changed: closing %d connections",
-                self._server.retire(),
+                self._server.close_disallowed(),
             )
         self.services.cluster.out_after_s = config.repair.out_after
-        self.services.gossip.renew_seeds(config.cluster.seeds)
+        self.services.gossip.set_seeds(config.cluster.seeds)
         self.services.cluster.changed()
         self.services.replicated_catalog.catalog.max_records = config.storage.max_pins
         self.services.local.store.set_limits(config.storage.max_size or None, config.storage.reserve_free)
-        self.services.audit.room_made()
+        self.services.audit.space_freed()
         if config.cluster.replicas != replicas:
             self.services.audit.replicas_changed()
-        self.services.doors.renew(config)
-        self.services.s3_gateway.renew(config)
+        self.services.http_gateway.reload(config)
+        self.services.s3_gateway.reload(config)
 
     def wait(self) -> None:
         """Block until the node has stopped. Raises the error of an essential component that failed."""
-        self._over.wait()
+        self._stopped.wait()
         if self._failure is not None:
             raise self._failure
 
@@ -377,17 +381,17 @@ class Node:
 
         The gateways drain first, because one HTTP download makes many requests to this node.
         """
-        end = time.monotonic() + grace_s
-        doors = (self.services.doors, self.services.s3_gateway)
-        for door in doors:
-            door.drain()
-        while any(door.is_at_work() for door in doors) and time.monotonic() < end:
+        deadline = time.monotonic() + grace_s
+        gateways = (self.services.http_gateway, self.services.s3_gateway)
+        for gateway in gateways:
+            gateway.drain()
+        while any(gateway.is_busy() for gateway in gateways) and time.monotonic() < deadline:
             green.sleep(DRAIN_STEP_S)
-        self._server.drain(max(0.0, end - time.monotonic()))
+        self._server.drain(max(0.0, deadline - time.monotonic()))
 
     def _leave(self) -> None:
         """Leave the cluster permanently if this node is drained, so that the operator need not `forget` it."""
-        if await_drained(self.services, LEAVE_S):
+        if await_drained(self.services, LEAVE_TIMEOUT_S):
             self.services.gossip.leave()
 
     def stop(self) -> None:
@@ -397,12 +401,12 @@ class Node:
         """
         services = self.services
         steps: list[Callable[[], object]] = [
-            self._monitor.stop, services.doors.stop, services.s3_gateway.stop, self._server.close,
-            services.local.store.stop_counting, self._connections.close, self._leave,
-            services.audit.stop, services.scrub.stop, services.traffic.stop, self._watch.stop,
+            self._health_monitor.stop, services.http_gateway.stop, services.s3_gateway.stop, self._server.close,
+            services.local.store.stop_recount, self._connections.close, self._leave,
+            services.audit.stop, services.scrub.stop, services.traffic.stop, self._disk_monitor.stop,
             self._reverse_dialer.stop, services.gossip.stop, self._save_members,
             services.anti_entropy.stop, services.ledger.stop, services.replicated_catalog.stop, services.clock.stop,
-            services.reader.close, services.small.close, services.fetcher.close, services.cluster.peers.close,
+            services.reader.close, services.small_reader.close, services.fetcher.close, services.cluster.peers.close,
             self._group.close,
             lambda: services.local.run(services.local.store.close), services.local.close, self._lock.close,
         ]
@@ -411,11 +415,11 @@ class Node:
                 step()
             except (errors.P2pfsError, OSError) as error:
                 log.error("while stopping: %s", error)
-        self._over.set()
+        self._stopped.set()
 
 
-def _measure_delay() -> None:
+def _measure_hub_delay() -> None:
     while True:
-        due = time.monotonic() + DELAY_S
-        green.sleep(DELAY_S)
+        due = time.monotonic() + HUB_SAMPLE_S
+        green.sleep(HUB_SAMPLE_S)
         metrics.HUB_DELAY.observe(max(0.0, time.monotonic() - due))

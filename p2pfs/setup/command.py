@@ -16,22 +16,22 @@ def main(argv: list[str], usage: str, run: Callable[[list[str]], int]) -> int:
     """Run the command and return its exit code. `usage` is the full help text, and `run` handles everything else."""
     verb = next(iter(argv), "")
     if verb in VERBS and {"-h", "--help"} & set(argv[1:argv.index("--") if "--" in argv else None]):
-        return _tell(page(usage, verb))
+        return _write_stdout(page(usage, verb))
     if verb != "install":
         return run(argv)
     from p2pfs.setup.install import install
 
-    done: list[str] = []
+    output: list[str] = []
     try:
-        done.extend(install(argv[1:]))
+        output.extend(install(argv[1:]))
     except errors.P2pfsError as error:
-        _tell("".join(f"{line}\n" for line in done))
+        _write_stdout("".join(f"{line}\n" for line in output))
         sys.stderr.write(f"p2pfs-node: error: {terminal.message(str(error))}\n")
         return error.exit_code
-    return _tell("".join(f"{line}\n" for line in done))
+    return _write_stdout("".join(f"{line}\n" for line in output))
 
 
-def _tell(text: str) -> int:
+def _write_stdout(text: str) -> int:
     """Print the text and return 0, ignoring a closed pipe (`| head`)."""
     try:
         sys.stdout.write(text)
@@ -44,8 +44,14 @@ def _tell(text: str) -> int:
 def page(usage: str, verb: str) -> str:
     """Extract one subcommand's help from the usage text: its synopsis, description, options and examples."""
     lines = [line for line in usage.splitlines() if line.startswith(f"  p2pfs-node {verb} ")]
-    does = re.search(rf"^  {verb} .*\n(?:    .*\n)*", usage, re.MULTILINE)
+    description = re.search(rf"^  {verb} .*\n(?:    .*\n)*", usage, re.MULTILINE)
     options = re.findall(r"^  -.*\n(?:     .*\n)*", usage, re.MULTILINE)
-    own = [text for text in options if any(name in lines[0] for name in re.findall("--?[a-z-]+", text.split("  ")[1]))]
-    parts = ["Usage:\n" + lines[0], does[0].rstrip() if does else "", "Options:\n" + "".join(own).rstrip()]
+    verb_options = [
+        text for text in options if any(name in lines[0] for name in re.findall("--?[a-z-]+", text.split("  ")[1]))
+    ]
+    parts = [
+        "Usage:\n" + lines[0],
+        description[0].rstrip() if description else "",
+        "Options:\n" + "".join(verb_options).rstrip(),
+    ]
     return "\n\n".join([*parts, *(["Examples:\n" + "\n".join(lines[1:])] if lines[1:] else [])]) + "\n"

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from p2pfs.config import is_loopback, new_secret, split_address
-from p2pfs.node.members.invitations import LASTS_S, Invitations
-from p2pfs.setup.node_files import Site
-from p2pfs.setup.service import is_of_service
+from p2pfs.node.members.invitations import DEFAULT_TTL_S, Invitations
+from p2pfs.setup.node_files import NodeFiles
+from p2pfs.setup.service import is_service_config
 
 
 def init(path: str, options: list[str]) -> list[str]:
@@ -13,17 +13,17 @@ def init(path: str, options: list[str]) -> list[str]:
 
     Raises ConfigError, and Refused if a node already exists.
     """
-    site = Site(path, options)
-    with site.held():
-        config, identity = site.settle([new_secret()])
+    files = NodeFiles(path, options)
+    with files.locked():
+        config, identity = files.write([new_secret()])
         address = config.node.advertise or config.node.listen
         lines = [f"{config.node.name} {identity.id[:12]} is the first node of the cluster {identity.clusters[0][:16]}:"]
-        lines += site.summary(config)
+        lines += files.summary(config)
         if split_address(address)[1] == 0:
             return lines  # the port is unknown until the node runs; use `p2pfs-cli invite` then
-        token, _ = Invitations(config.node.data_dir).invite(address, identity.clusters[0], LASTS_S, is_once=False)
-    where = f"-c {site.file} " if is_of_service(site.file) else ""
-    lines += ["", "Then, within an hour, on each machine that is to join:", f"  p2pfs-node join {where}{token}"]
+        token, _ = Invitations(config.node.data_dir).invite(address, identity.clusters[0], DEFAULT_TTL_S, is_once=False)
+    config_flag = f"-c {files.file} " if is_service_config(files.file) else ""
+    lines += ["", "Then, within an hour, on each machine that is to join:", f"  p2pfs-node join {config_flag}{token}"]
     lines += ["p2pfs-cli invite prints another token at any time. Keep tokens secret: anyone who has one can join."]
     if is_loopback(address):
         lines += [f"{address} can be reached from this machine only; for others, begin with --listen=HOST:PORT."]

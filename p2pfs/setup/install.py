@@ -31,12 +31,12 @@ Options:
   --remove   uninstall, and stop the service; configuration and data stay
   -h --help  this text
 """
-WAIT_S = 60.0
-STAYS = {
+COMMAND_TIMEOUT_S = 60.0
+REMOVAL_NOTES = {
     False: f"The user {USER}, {CONFIG_DIR} and {DATA_DIR} stay: they hold the node's data and identity.",
     True: "Configuration and data stay.",
 }
-NEXT = {
+NEXT_STEPS = {
     False: f"""
 Create the node, and start it:
   p2pfs-node init -c {CONFIG_DIR}/node.ini --listen=HOST:4801       or: join -c {CONFIG_DIR}/node.ini TOKEN
@@ -59,49 +59,49 @@ def install(argv: list[str]) -> Iterator[str]:
         yield USAGE.rstrip()
         return
     try:
-        given = docopt.docopt(USAGE, ["install", *argv])
+        options = docopt.docopt(USAGE, ["install", *argv])
     except docopt.DocoptExit as error:
         raise errors.UsageError(f"invalid arguments\n{error.usage.strip()}") from None
-    is_mine, is_dry = given["--user"], given["--dry-run"]
-    if os.geteuid() != 0 and not is_mine and not is_dry:
+    per_user, dry_run = options["--user"], options["--dry-run"]
+    if os.geteuid() != 0 and not per_user and not dry_run:
         raise errors.Refused("this requires root; --user installs it for you alone")
-    files = system_files.files(Path(os.path.realpath(sys.argv[0])).parent, is_mine)
-    if not is_mine and not given["--remove"]:
-        system_files.see_python()
-    for step in _removal(files, is_mine) if given["--remove"] else _installation(files, is_mine):
-        yield step.said
-        if not is_dry:
-            step.do()
-    yield STAYS[is_mine] if given["--remove"] else NEXT[is_mine]
+    files = system_files.files(Path(os.path.realpath(sys.argv[0])).parent, per_user)
+    if not per_user and not options["--remove"]:
+        system_files.check_python_visible()
+    for step in _removal(files, per_user) if options["--remove"] else _installation(files, per_user):
+        yield step.description
+        if not dry_run:
+            step.action()
+    yield REMOVAL_NOTES[per_user] if options["--remove"] else NEXT_STEPS[per_user]
 
 
-class Step(NamedTuple):
+class InstallStep(NamedTuple):
     """An installation step and its description."""
 
-    said: str
-    do: Callable[[], None]
+    description: str
+    action: Callable[[], None]
 
 
-def _installation(files: Mapping[Path, bytes | Path], is_mine: bool) -> Iterator[Step]:
+def _installation(files: Mapping[Path, bytes | Path], per_user: bool) -> Iterator[InstallStep]:
     for target, source in files.items():
-        said = f"{target} -> {source}" if isinstance(source, Path) else str(target)
-        yield Step(said, functools.partial(_write, target, source))
-    if not is_mine:
+        description = f"{target} -> {source}" if isinstance(source, Path) else str(target)
+        yield InstallStep(description, functools.partial(_write, target, source))
+    if not per_user:
         if not service.has_user():
             shell = "/usr/sbin/nologin"
             yield _command("useradd", "--system", "--user-group", "--home-dir", DATA_DIR, "--shell", shell, USER)
         for folder, mode in ((CONFIG_DIR, "0750"), (DATA_DIR, "0700")):
             yield _command("install", "-d", "-o", USER, "-g", USER, "-m", mode, folder)
-    yield from _systemctl(is_mine, "daemon-reload")
+    yield from _systemctl(per_user, "daemon-reload")
 
 
-def _removal(files: Iterable[Path], is_mine: bool) -> Iterator[Step]:
+def _removal(files: Iterable[Path], per_user: bool) -> Iterator[InstallStep]:
     present = [target for target in files if os.path.lexists(target)]
     if any(target.suffix == ".service" for target in present):
-        yield from _systemctl(is_mine, "disable", "--now", UNIT)
+        yield from _systemctl(per_user, "disable", "--now", UNIT)
     for target in present:
-        yield Step(f"rm {target}", target.unlink)
-    yield from _systemctl(is_mine, "daemon-reload")
+        yield InstallStep(f"rm {target}", target.unlink)
+    yield from _systemctl(per_user, "daemon-reload")
 
 
 def _write(target: Path, source: bytes | Path) -> None:
@@ -117,18 +117,18 @@ def _write(target: Path, source: bytes | Path) -> None:
         raise disk_error(f"cannot write {target}", error) from error
 
 
-def _systemctl(is_mine: bool, *words: str) -> Iterator[Step]:
+def _systemctl(per_user: bool, *args: str) -> Iterator[InstallStep]:
     """Yield a systemctl step, if systemd is running."""
     if os.path.isdir("/run/systemd/system"):
-        yield _command("systemctl", *["--user"] * is_mine, *words)
+        yield _command("systemctl", *["--user"] * per_user, *args)
 
 
-def _command(*words: str) -> Step:
+def _command(*args: str) -> InstallStep:
     def run() -> None:
         try:
-            subprocess.run(words, check=True, capture_output=True, text=True, timeout=WAIT_S)  # noqa: S603 - constants
+            subprocess.run(args, check=True, capture_output=True, text=True, timeout=COMMAND_TIMEOUT_S)  # noqa: S603 - constants
         except (OSError, subprocess.SubprocessError) as error:
-            said = getattr(error, "stderr", "") or str(error)
-            raise errors.Refused(f"{shlex.join(words)}: {said.strip()}") from None
+            stderr = getattr(error, "stderr", "") or str(error)
+            raise errors.Refused(f"{shlex.join(args)}: {stderr.strip()}") from None
 
-    return Step(shlex.join(words), run)
+    return InstallStep(shlex.join(args), run)

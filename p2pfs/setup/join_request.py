@@ -10,19 +10,19 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from p2pfs import errors
-from p2pfs.config import ROWS, SHARED, kinds
+from p2pfs.config import ALL_OPTIONS, CLUSTER_WIDE, kinds
 from p2pfs.core.auth.invitation import CLUSTER_DIGITS, InvitationToken, format_token, server_name
 from p2pfs.core.protocol import wire
 from p2pfs.net import certificates, tls
 from p2pfs.net.certificates import Authority
 from p2pfs.net.connection import connect
 
-CONNECT_S = 10.0
+CONNECT_TIMEOUT_S = 10.0
 GUEST = "guest"
 """Common name of a guest's certificate."""
 
 
-class Welcome(NamedTuple):
+class JoinResponse(NamedTuple):
     """The response to JOIN: the settings that a new member needs."""
 
     secrets: list[str]
@@ -35,7 +35,7 @@ class Welcome(NamedTuple):
         return f"Welcome(from {self.seeds})"
 
 
-def ask(token: InvitationToken, name: str) -> Welcome:
+def request_join(token: InvitationToken, name: str) -> JoinResponse:
     """Redeem an invitation under the given node name.
 
     Both sides prove over TLS that they know the token. The returned secrets are checked against the token's cluster
@@ -45,19 +45,20 @@ def ask(token: InvitationToken, name: str) -> Welcome:
     authority = certificates.derive_authority(format_token(token), certificates.INVITATION)
     try:
         connection = connect(
-            token.address, _context(authority), CONNECT_S, None, name=server_name(authority.id)
+            token.address, _context(authority), CONNECT_TIMEOUT_S, None, name=server_name(authority.id)
         )
     except errors.NotFound:
         raise errors.Refused(
             f"{token.address} does not know this invitation: it has expired by that node's clock, was withdrawn, is "
-            "of a secret that was replaced since, or another node made it; p2pfs-cli invite prints another one"
+            "for a secret that has since been replaced, or was issued by another node; p2pfs-cli invite prints "
+            "another one"
         ) from None
     with contextlib.closing(connection):
-        welcome = parse_welcome(connection.request("JOIN", wire.VERSION, name))
-    found = [certificates.derive_authority(secret).fingerprint[:CLUSTER_DIGITS] for secret in welcome.secrets]
-    if token.cluster not in found:
+        response = parse_join_response(connection.request("JOIN", wire.VERSION, name))
+    fingerprints = [certificates.derive_authority(secret).fingerprint[:CLUSTER_DIGITS] for secret in response.secrets]
+    if token.cluster not in fingerprints:
         raise errors.IdentityRefused(f"{token.address} belongs to a different cluster than the invitation")
-    return welcome
+    return response
 
 
 def _context(authority: Authority) -> ssl.SSLContext:
@@ -71,24 +72,28 @@ def _context(authority: Authority) -> ssl.SSLContext:
         return tls.client_context(authority.pem.decode("ascii"), str(cert_file), str(key_file))
 
 
-def parse_welcome(body: bytes) -> Welcome:
+def parse_join_response(body: bytes) -> JoinResponse:
     """Parse and validate a JOIN response, ignoring options that this version does not know. Raises ProtocolError."""
-    answer = wire.parse_json(body, dict)
-    secrets, seeds = _texts(answer, "secrets", 8), _texts(answer, "seeds", 16)
-    given = answer.get("options")
-    if not isinstance(given, dict):
+    document = wire.parse_json(body, dict)
+    secrets, seeds = _string_list(document, "secrets", 8), _string_list(document, "seeds", 16)
+    options = document.get("options")
+    if not isinstance(options, dict):
         raise errors.ProtocolError("its answer to JOIN has no options")
     try:
-        return Welcome(
+        return JoinResponse(
             [kinds.SECRET.parse(secret).reveal() for secret in secrets], [kinds.ADDRESS.parse(seed) for seed in seeds],
-            {name: ROWS[name].kind.parse(str(given[name])) for name in SHARED if name in given},
+            {name: ALL_OPTIONS[name].kind.parse(str(options[name])) for name in CLUSTER_WIDE if name in options},
         )
     except errors.UsageError as error:
-        raise errors.ProtocolError(f"its answer to JOIN cannot be used: {error}") from None
+        raise errors.ProtocolError(f"invalid JOIN response: {error}") from None
 
 
-def _texts(answer: dict[str, Any], field: str, most: int) -> list[str]:
-    value = answer.get(field)
-    if not isinstance(value, list) or not 1 <= len(value) <= most or not all(isinstance(one, str) for one in value):
+def _string_list(document: dict[str, Any], field: str, max_items: int) -> list[str]:
+    value = document.get(field)
+    if (
+        not isinstance(value, list)
+        or not 1 <= len(value) <= max_items
+        or not all(isinstance(item, str) for item in value)
+    ):
         raise errors.ProtocolError(f"its answer to JOIN has no {field}")
     return value

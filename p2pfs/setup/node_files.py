@@ -14,16 +14,16 @@ from pathlib import Path
 
 from p2pfs import errors, ini
 from p2pfs.config import Config, load, new_secret, to_ini
-from p2pfs.node.members.identity import CLUSTER, Identity
-from p2pfs.setup.service import UNIT, become_service, is_of_service
+from p2pfs.node.members.identity import CLUSTER_FILE, Identity
+from p2pfs.setup.service import UNIT, is_service_config, switch_to_service_user
 from p2pfs.store.datadir import disk_error, lock_data_dir, prepare_data_dir, write_atomically
 
 SECRET_FILE = "secret"
 LISTEN = "node.listen"
-_MADE_HERE = ("cluster.secret", "cluster.secret_file", "cluster.tls_")
+_GENERATED_OPTIONS = ("cluster.secret", "cluster.secret_file", "cluster.tls_")
 
 
-class Site:
+class NodeFiles:
     """The location of a new node's files. Constructing it changes nothing on disk."""
 
     def __init__(self, path: str, options: Iterable[str]) -> None:
@@ -35,13 +35,13 @@ class Site:
         self.options = list(options)
         self.file = Path(ini.absolute(os.path.expanduser(path)))
         self.secret_file = self.file.parent / SECRET_FILE
-        if is_there(self.file):
+        if path_exists(self.file):
             raise errors.Refused(
                 f"{path} already exists: p2pfs-node -c {shlex.quote(path)} starts its node; for another node, "
                 "name another file in another folder with -c"
             )
         for option in self.options:
-            for name in _MADE_HERE:
+            for name in _GENERATED_OPTIONS:
                 if option.strip().startswith(name):  # never echo the rest: it may be a secret, with or without an =
                     raise errors.ConfigError(f"-o {name}…: the secret goes to {self.secret_file}")
 
@@ -50,23 +50,23 @@ class Site:
         return load(None, [*self.options, f"cluster.secret={new_secret()}"])
 
     @contextlib.contextmanager
-    def held(self) -> Iterator[None]:
+    def locked(self) -> Iterator[None]:
         """Create the directories, check that they are usable, and lock the data directory for the `with` block.
 
         Raises ConfigError, Refused.
         """
-        become_service(self.file)
+        switch_to_service_user(self.file)
         draft = self.draft()
         data_dir = draft.node.data_dir
         try:
             f"{self.secret_file}{to_ini(draft)}".encode()
         except UnicodeEncodeError:
             raise errors.ConfigError(
-                "a path that is no UTF-8 text cannot stand in a configuration file; name another one"
+                "paths in a configuration file must be valid UTF-8; choose another path"
             ) from None
-        if is_there(data_dir / CLUSTER) and not is_there(self.secret_file):
+        if path_exists(data_dir / CLUSTER_FILE) and not path_exists(self.secret_file):
             raise errors.Refused(
-                f"{data_dir} belongs to a cluster already: put its secret into {self.secret_file} to go on with it, "
+                f"{data_dir} belongs to a cluster already: put its secret into {self.secret_file} to keep using it, "
                 "or name another folder with -o node.data_dir=DIR"
             )
         try:
@@ -80,12 +80,12 @@ class Site:
         finally:
             lock.close()
 
-    def settle(self, secrets: Iterable[str], options: Iterable[str] = ()) -> tuple[Config, Identity]:
+    def write(self, secrets: Iterable[str], options: Iterable[str] = ()) -> tuple[Config, Identity]:
         """Write all the files, keeping an existing secret file. The constructor's options override `options`.
 
         Raises ConfigError, NoSpace, and Refused if the data directory belongs to another cluster.
         """
-        if not is_there(self.secret_file):
+        if not path_exists(self.secret_file):
             write_atomically(self.secret_file, "".join(f"{secret}\n" for secret in secrets).encode("utf-8"))
         config = load(None, [*options, *self.options, f"cluster.secret_file={self.secret_file}"])
         identity = Identity(config.node.data_dir, config)
@@ -104,10 +104,12 @@ class Site:
         if os.geteuid() == 0:
             lines += ["These files belong to root: give them to the user that the node will run as (chown -R)."]
         start = f"p2pfs-node -c {shlex.quote(self.path)}"
-        return [*lines, "", "Start it:", f"  {f'systemctl enable --now {UNIT}' if is_of_service(self.file) else start}"]
+        return [
+            *lines, "", "Start it:", f"  {f'systemctl enable --now {UNIT}' if is_service_config(self.file) else start}"
+        ]
 
 
-def is_there(path: Path) -> bool:
+def path_exists(path: Path) -> bool:
     """Return whether the path exists. Raises Refused if it is inaccessible or invalid."""
     try:
         path.stat()

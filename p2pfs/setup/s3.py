@@ -10,18 +10,18 @@ from typing import Any, NamedTuple
 
 from p2pfs import errors
 from p2pfs.config import Config, new_secret
-from p2pfs.core.meta.buckets import BUCKET, may_be_bucket
-from p2pfs.core.meta.ledger import ABSENT, Change, RowKey
+from p2pfs.core.meta.buckets import BUCKET, is_bucket_name
+from p2pfs.core.meta.ledger import ABSENT, RowKey, Txn
 from p2pfs.core.protocol import wire
 from p2pfs.net.connection import Connection, connect
-from p2pfs.setup.node_files import Site, is_there
+from p2pfs.setup.node_files import NodeFiles, path_exists
 
 CONFIG = "node.ini"
-CONNECT_S = 10.0
+CONNECT_TIMEOUT_S = 10.0
 ROLE = "admin"
 
 
-class Wanted(NamedTuple):
+class S3Settings(NamedTuple):
     """The access key and buckets that environment variables request."""
 
     access_key: str = ""
@@ -33,18 +33,18 @@ class Wanted(NamedTuple):
         return f"Wanted({self.access_key!r}, buckets={self.buckets})"
 
 
-class Key(NamedTuple):
-    """An access key. `is_news` is True if it was just created with a random secret."""
+class S3Credentials(NamedTuple):
+    """An access key. `is_generated` is True if it was just created with a random secret."""
 
     access_key: str
     secret_key: str
-    is_news: bool
+    is_generated: bool
 
     def __repr__(self) -> str:
         return f"Key({self.access_key!r})"
 
 
-def take_wanted(environ: MutableMapping[str, str]) -> Wanted:
+def pop_settings(environ: MutableMapping[str, str]) -> S3Settings:
     """Read the settings and remove them from the environment, so no child inherits the secret. Raises ConfigError."""
     pairs = [
         [environ.pop(name, "") for name in names]
@@ -55,56 +55,57 @@ def take_wanted(environ: MutableMapping[str, str]) -> Wanted:
         raise errors.ConfigError("P2PFS_S3_ACCESS_KEY and P2PFS_S3_SECRET_KEY must be set together")
     buckets = tuple(environ.pop("P2PFS_S3_BUCKETS", "").replace(",", " ").split())
     for name in buckets:
-        if not may_be_bucket(name):
+        if not is_bucket_name(name):
             raise errors.ConfigError(
                 f"P2PFS_S3_BUCKETS: {name[:80]!r} is not a bucket name: 3 to 63 of a-z, 0-9, hyphens and dots"
             )
-    return Wanted(access_key, secret_key, buckets)
+    return S3Settings(access_key, secret_key, buckets)
 
 
-def settle(folder: str, options: list[str]) -> str:
+def ensure_node(folder: str, options: list[str]) -> str:
     """Create a node in `folder` unless one exists, and return its configuration path. Raises Refused, ConfigError."""
     path = str(Path(folder).expanduser() / CONFIG)
-    if not is_there(Path(path)):
-        site = Site(path, [f"node.data_dir={folder}", *options])
-        with site.held():
-            site.settle([new_secret()])
+    if not path_exists(Path(path)):
+        files = NodeFiles(path, [f"node.data_dir={folder}", *options])
+        with files.locked():
+            files.write([new_secret()])
     return path
 
 
-def open_shop(config: Config, wanted: Wanted) -> Key:
+def provision(config: Config, settings: S3Settings) -> S3Credentials:
     """Make sure that the running node has an access key and the requested buckets. Raises P2pfsError."""
-    with contextlib.closing(connect(str(config.control_path), None, CONNECT_S, None)) as connection:
-        key = _key(connection, wanted)
-        for name in wanted.buckets:
-            place = RowKey(BUCKET, "", name)
-            made = Change(((place, f'{{"at":{time.time_ns() // 1_000_000}}}'),), ((place, ABSENT),))
-            connection.request("CHANGE", body=wire.dump_json(made.to_wire()))  # an existing bucket is left unchanged
+    with contextlib.closing(connect(str(config.control_path), None, CONNECT_TIMEOUT_S, None)) as connection:
+        key = _ensure_key(connection, settings)
+        for name in settings.buckets:
+            row_key = RowKey(BUCKET, "", name)
+            transaction = Txn(((row_key, f'{{"at":{time.time_ns() // 1_000_000}}}'),), ((row_key, ABSENT),))
+            # an existing bucket is left unchanged
+            connection.request("CHANGE", body=wire.dump_json(transaction.to_wire()))
         return key
 
 
-def _key(connection: Connection, wanted: Wanted) -> Key:
+def _ensure_key(connection: Connection, settings: S3Settings) -> S3Credentials:
     """Return the requested key, or else the oldest unrestricted admin key. Creates or replaces the key if needed."""
-    keys = _ask(connection, "KEYS", do="list")["keys"]
-    able = sorted((it["created"], it["access_key"]) for it in keys if it["role"] == ROLE and not it["bucket"])
-    name = wanted.access_key or (able[0][1] if able else "")
+    keys = _request(connection, "KEYS", do="list")["keys"]
+    admin_keys = sorted((it["created"], it["access_key"]) for it in keys if it["role"] == ROLE and not it["bucket"])
+    name = settings.access_key or (admin_keys[0][1] if admin_keys else "")
     if name in {it["access_key"] for it in keys}:
-        secret = _ask(connection, "SIGNER", access_key=name)["secret_key"]
-        if wanted.secret_key in ("", secret):
-            return Key(name, secret, is_news=False)
-        _ask(connection, "KEYS", do="remove", access_key=name)
-    made = _ask(connection, "KEYS", do="new", role=ROLE, access_key=name, secret_key=wanted.secret_key)
-    return Key(made["access_key"], made["secret_key"], is_news=not wanted.secret_key)
+        secret = _request(connection, "SIGNER", access_key=name)["secret_key"]
+        if settings.secret_key in ("", secret):
+            return S3Credentials(name, secret, is_generated=False)
+        _request(connection, "KEYS", do="remove", access_key=name)
+    created = _request(connection, "KEYS", do="new", role=ROLE, access_key=name, secret_key=settings.secret_key)
+    return S3Credentials(created["access_key"], created["secret_key"], is_generated=not settings.secret_key)
 
 
-def _ask(connection: Connection, verb: str, **wish: Any) -> dict[str, Any]:
-    return wire.parse_json(connection.request(verb, body=wire.dump_json(wish)), dict)
+def _request(connection: Connection, verb: str, **fields: Any) -> dict[str, Any]:
+    return wire.parse_json(connection.request(verb, body=wire.dump_json(fields)), dict)
 
 
-def greeting(url: str, key: Key, is_terminal: bool) -> str:
+def format_credentials(url: str, key: S3Credentials, is_terminal: bool) -> str:
     """Format the environment variables for S3 clients. Outside a terminal, the secret is shown only when new."""
     lines = [f"AWS_ENDPOINT_URL={url.rstrip('/')}", f"AWS_ACCESS_KEY_ID={key.access_key}"]
-    if key.is_news or is_terminal:
+    if key.is_generated or is_terminal:
         lines.append(f"AWS_SECRET_ACCESS_KEY={key.secret_key}")
     else:
         lines.append("# the secret is unchanged; p2pfs-cli s3 key new makes another key")

@@ -21,14 +21,14 @@ def has_user() -> bool:
     return True
 
 
-def is_of_service(file: Path) -> bool:
+def is_service_config(file: Path) -> bool:
     """Return whether a configuration file is in the service's configuration directory."""
     return str(file.parent) == CONFIG_DIR
 
 
-def become_service(file: Path) -> None:
+def switch_to_service_user(file: Path) -> None:
     """Switch to the service's user if root is setting up the service's node, so that this user owns the files."""
-    if not is_of_service(file) or os.geteuid() != 0 or not has_user():
+    if not is_service_config(file) or os.geteuid() != 0 or not has_user():
         return
     user = pwd.getpwnam(USER)
     os.initgroups(USER, user.pw_gid)

@@ -11,9 +11,9 @@ from p2pfs import errors
 
 COMMANDS = ("p2pfs-node", "p2pfs-cli")
 SERVICE = "p2pfs/p2pfs-node.service"
-HIDDEN = ("/home/", "/root/", "/run/user/", "/tmp/", "/var/tmp/")  # noqa: S108 - nothing is written there
+HIDDEN_DIRS = ("/home/", "/root/", "/run/user/", "/tmp/", "/var/tmp/")  # noqa: S108 - nothing is written there
 """Directories that ProtectHome and PrivateTmp hide from the service."""
-OF_USERS = {
+USER_UNIT_KEYS = {
     "Description", "Documentation", "StartLimitIntervalSec", "Type", "NotifyAccess", "ExecStart", "ExecReload",
     "Restart", "RestartSec", "RestartPreventExitStatus", "TimeoutStartSec", "TimeoutStopSec", "WatchdogSec",
     "SyslogLevel", "StandardOutput", "StandardError", "LimitCORE", "UMask", "WantedBy",
@@ -21,40 +21,42 @@ OF_USERS = {
 """The unit settings that work under a user's own systemd instance. The others need root."""
 
 
-def files(programs: Path, is_mine: bool) -> dict[Path, bytes | Path]:
+def files(bin_dir: Path, per_user: bool) -> dict[Path, bytes | Path]:
     """Map each destination path to its content, or to the program that a symlink there should point to.
 
     Raises Refused if the service could not run the program, or if the packaged files are missing.
     """
     share, units, commands = Path("/usr/local/share"), Path("/etc/systemd/system"), Path("/usr/local/bin")
-    if is_mine:
+    if per_user:
         home = Path.home()
         share, units, commands = home / ".local/share", home / ".config/systemd/user", home / ".local/bin"
-    if not is_mine and f"{programs}/".startswith(HIDDEN):
+    if not per_user and f"{bin_dir}/".startswith(HIDDEN_DIRS):
         raise errors.Refused(
-            f"the service would not see {programs}: install p2pfs elsewhere (python3 -m venv /opt/p2pfs && "
+            f"the service would not see {bin_dir}: install p2pfs elsewhere (python3 -m venv /opt/p2pfs && "
             "/opt/p2pfs/bin/pip install ...), or only for you with --user"
         )
-    found: dict[Path, bytes | Path] = {
-        commands / name: programs / name for name in COMMANDS if programs not in (commands, Path("/usr/bin"))
+    targets: dict[Path, bytes | Path] = {
+        commands / name: bin_dir / name for name in COMMANDS if bin_dir not in (commands, Path("/usr/bin"))
     }
-    came = came_with()
-    found[units / "p2pfs-node.service"] = unit(came.pop(SERVICE).read_text(), programs / "p2pfs-node", is_mine).encode()
-    return found | {
-        share / name: path.read_bytes() for name, path in came.items() if path.resolve() != (share / name).resolve()
+    packaged = packaged_files()
+    targets[units / "p2pfs-node.service"] = unit(
+        packaged.pop(SERVICE).read_text(), bin_dir / "p2pfs-node", per_user
+    ).encode()
+    return targets | {
+        share / name: path.read_bytes() for name, path in packaged.items() if path.resolve() != (share / name).resolve()
     }
 
 
-def see_python() -> None:
+def check_python_visible() -> None:
     """Raise Refused if this Python is hidden from the service, as those of pyenv and uv in a home directory are."""
-    if f"{sys.base_prefix}/".startswith(HIDDEN):
+    if f"{sys.base_prefix}/".startswith(HIDDEN_DIRS):
         raise errors.Refused(
             f"the service would not see {sys.base_prefix}, where this Python is: recreate the environment with the "
             "system's (/usr/bin/python3 -m venv --clear /opt/p2pfs && /opt/p2pfs/bin/pip install ...)"
         )
 
 
-def came_with() -> dict[str, Path]:
+def packaged_files() -> dict[str, Path]:
     """Return the packaged files, keyed by their path below `share`. Raises Refused if they are missing."""
     conf = Path(__file__).parents[2] / "conf"
     if (conf / "p2pfs-node.service").is_file():  # a source checkout
@@ -64,21 +66,21 @@ def came_with() -> dict[str, Path]:
         installed = importlib.metadata.files("p2pfs") or []
     except importlib.metadata.PackageNotFoundError:
         installed = []
-    found = {
+    packaged = {
         str(path).rpartition("/share/")[2] if "/share/" in str(path) else str(path).removeprefix("share/"):
         Path(str(path.locate())) for path in installed if "share" in path.parts
     }
-    if SERVICE not in found:
-        raise errors.Refused("the files of the service did not come with this p2pfs: install it with pip")
-    return found
+    if SERVICE not in packaged:
+        raise errors.Refused("the service files are missing from this installation of p2pfs: install it with pip")
+    return packaged
 
 
-def unit(text: str, program: Path, is_mine: bool) -> str:
-    """Adapt the unit file to this program's path, and with `is_mine` to a user's systemd instance."""
+def unit(text: str, program: Path, per_user: bool) -> str:
+    """Adapt the unit file to this program's path, and with `per_user` to a user's systemd instance."""
     path = str(program).replace("%", "%%")
-    text = re.sub("(?m)^(Exec[A-Z][a-z]+)=.*?p2pfs-node ", lambda found: f"{found[1]}={path} ", text)
-    if not is_mine:
+    text = re.sub("(?m)^(Exec[A-Z][a-z]+)=.*?p2pfs-node ", lambda match: f"{match[1]}={path} ", text)
+    if not per_user:
         return text
-    lines = [line for line in text.splitlines() if line.startswith("[") or line.partition("=")[0] in OF_USERS]
+    lines = [line for line in text.splitlines() if line.startswith("[") or line.partition("=")[0] in USER_UNIT_KEYS]
     text = "\n".join(lines).replace("/etc/p2pfs/", "%E/p2pfs/").replace("multi-user.target", "default.target")
     return text.replace("\n[", "\n\n[") + "\n"

@@ -27,7 +27,7 @@ _earliest_boot_ns = 0
 _latest_boot_ns: int | None = None
 
 
-def follow(confirmed_ns: int | None, is_alone: bool = False) -> None:
+def set_cluster_time(confirmed_ns: int | None, is_alone: bool = False) -> None:
     """Bound future stamps by the current confirmed cluster time. None means that no time is confirmed any more."""
     global _earliest_boot_ns, _latest_boot_ns
     _latest_boot_ns = None

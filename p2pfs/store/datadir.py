@@ -13,16 +13,16 @@ from p2pfs import errors
 
 FORMAT = 2
 """The latest layout version of a data directory. Increment it for any change that an older node could not read."""
-PLAIN = 1
+FORMAT_WITHOUT_LEDGER = 1
 """The format without a ledger. A ledger needs FORMAT: an older node would garbage-collect the contents of buckets."""
 FORMAT_FILE = "format"
 LOCK_FILE = "lock"
-TEMP_ENDING = ".temp"
+TEMP_SUFFIX = ".temp"
 """The suffix of a small file that is being written next to the file it will replace."""
 
 _NO_SPACE_ERRNOS = {errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EROFS, errno.EIO}
 LIMIT_ADVICE = "raise the limit of open files (LimitNOFILE, ulimit -n)"
-_TOO_MANY = {errno.EMFILE, errno.ENFILE, errno.ENOMEM}
+_RESOURCE_ERRNOS = {errno.EMFILE, errno.ENFILE, errno.ENOMEM}
 _FULL_SYNC = {
     0xEF53: "ext4", 0x58465342: "xfs", 0x9123683E: "btrfs", 0xF2F52010: "f2fs", 0x2FC12FC1: "zfs",
     0xCA451A4E: "bcachefs", 0x794C7630: "overlay", 0x01021994: "tmpfs",
@@ -30,12 +30,12 @@ _FULL_SYNC = {
 """File systems with a working syncfs, by `f_type` of statfs(2). Overlay forwards each sync to its upper layer."""
 
 
-def disk_error(what: str, error: OSError) -> errors.P2pfsError:
-    """Convert an OSError to a p2pfs error. `what` describes the failed operation ("cannot write /a/b")."""
-    text = f"{what}: {error.strerror or error}"
+def disk_error(operation: str, error: OSError) -> errors.P2pfsError:
+    """Convert an OSError to a p2pfs error. `operation` describes the failed operation ("cannot write /a/b")."""
+    text = f"{operation}: {error.strerror or error}"
     if error.errno in _NO_SPACE_ERRNOS:
         return errors.NoSpace(f"{text}; free some space, or check the disk and the kernel's log")
-    if error.errno in _TOO_MANY:
+    if error.errno in _RESOURCE_ERRNOS:
         return errors.Busy(f"{text}; {LIMIT_ADVICE}")
     return errors.Refused(f"{text}; check the owner and permissions of its directory")
 
@@ -70,10 +70,10 @@ def has_full_sync(path: str) -> bool:
     On FUSE, syncfs succeeds without doing anything, and on mergerfs so does fsync of a directory. The fallback is to
     sync each file after its rename, which makes the underlying file system's journal commit the name too.
     """
-    found = (ctypes.c_ulong * 32)()  # larger than struct statfs, whose first field is f_type
-    if ctypes.CDLL(None, use_errno=True).statfs(os.fsencode(path), found):
+    statfs = (ctypes.c_ulong * 32)()  # larger than struct statfs, whose first field is f_type
+    if ctypes.CDLL(None, use_errno=True).statfs(os.fsencode(path), statfs):
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), path)
-    return found[0] & 0xFFFFFFFF in _FULL_SYNC
+    return statfs[0] & 0xFFFFFFFF in _FULL_SYNC
 
 
 def sync_file_system(path: str) -> None:
@@ -102,7 +102,7 @@ def write_atomically(path: str | os.PathLike[str], data: bytes, mode: int = 0o60
     NoSpace, Busy, Refused.
     """
     path = os.fspath(path)
-    temp = f"{path}{TEMP_ENDING}"
+    temp = f"{path}{TEMP_SUFFIX}"
     try:
         with contextlib.suppress(FileNotFoundError):
             os.unlink(temp)
@@ -130,12 +130,12 @@ def _write_format(path: str, version: int) -> None:
     write_atomically(os.path.join(path, FORMAT_FILE), text.encode("ascii"), 0o644)
 
 
-def raise_format(path: str) -> None:
+def upgrade_format(path: str) -> None:
     """Durably upgrade the data directory to the latest format. Raises NoSpace, also if its disk is gone."""
-    found = _read_format(path)
-    if found is None:  # an empty mount point must not become a data directory
+    version = _read_format(path)
+    if version is None:  # an empty mount point must not become a data directory
         raise errors.NoSpace(f"{path} holds no data: is its disk mounted?")
-    if found < FORMAT:
+    if version < FORMAT:
         _write_format(path, FORMAT)
 
 
@@ -148,18 +148,18 @@ def prepare_data_dir(path: str | os.PathLike[str]) -> None:
     path = os.fspath(path)
     try:
         os.makedirs(path, mode=0o700, exist_ok=True)
-        found = _read_format(path)
-        if found is None:
+        version = _read_format(path)
+        if version is None:
             if os.path.lexists(os.path.join(path, "blocks")):
                 raise errors.Refused(
                     f"{path} has blocks and no file {FORMAT_FILE!r}; is it a p2pfs data directory? "
                     f"If so, write '{FORMAT}' into {FORMAT_FILE!r} there"
                 )
-            _sync_way(path)
-            _write_format(path, PLAIN)
-        elif found > FORMAT:
+            _sync_ancestors(path)
+            _write_format(path, FORMAT_WITHOUT_LEDGER)
+        elif version > FORMAT:
             raise errors.Refused(
-                f"{path} was written by a newer p2pfs (format {found}, this one reads up to {FORMAT}); "
+                f"{path} was written by a newer p2pfs (format {version}, this one reads up to {FORMAT}); "
                 "start that version, or use another data_dir"
             )
         # Mode bits do not show whether root can write: a read-only mount or image is only detected by trying.
@@ -170,9 +170,9 @@ def prepare_data_dir(path: str | os.PathLike[str]) -> None:
             raise errors.Unready(
                 f"data_dir {path} cannot be used: {error.strerror}; check the disk and the kernel's log"
             ) from error
-        why = "it is not a directory" if isinstance(error, FileExistsError) else error.strerror
+        reason = "it is not a directory" if isinstance(error, FileExistsError) else error.strerror
         raise errors.ConfigError(
-            f"data_dir {path} cannot be used: {why}; create it, give it to the user that the node "
+            f"data_dir {path} cannot be used: {reason}; create it, give it to the user that the node "
             "runs as, or set [node] data_dir to another one"
         ) from error
 
@@ -182,7 +182,7 @@ def is_data_dir(path: str | os.PathLike[str]) -> bool:
     return os.path.exists(os.path.join(path, FORMAT_FILE))
 
 
-def _sync_way(path: str) -> None:
+def _sync_ancestors(path: str) -> None:
     """Sync all ancestors of a possibly new directory, so that it is durable before it holds data. Raises OSError."""
     for folder in Path(os.path.realpath(path)).parents:
         try:
@@ -231,7 +231,7 @@ def lock_data_dir(path: str | os.PathLike[str]) -> DataDirLock:
         os.ftruncate(fd, 0)
         os.pwrite(fd, b"%d\n" % os.getpid(), 0)
         for name in os.listdir(path):
-            if name.endswith(TEMP_ENDING):
+            if name.endswith(TEMP_SUFFIX):
                 os.unlink(os.path.join(path, name))
     except BlockingIOError:
         pid = os.pread(fd, 20, 0).decode("ascii", "replace").strip()

@@ -13,18 +13,18 @@ blocks over their allocation groups, and cleanup at startup scans 16 directories
 from __future__ import annotations
 
 from p2pfs import errors
-from p2pfs.core.ipld.multihash import BLAKE3, SHA2_256, SHA2_512, SIZES, Multihash
+from p2pfs.core.ipld.multihash import BLAKE3, DIGEST_SIZES, SHA2_256, SHA2_512, Multihash
 from p2pfs.core.placement import SHARDS
 
 BLOCKS = "blocks"
 TEMP = "temp"
 QUARANTINE = "quarantine"
-RECENT = "recent"
+WAL = "recent"
 TEMP_FOLDERS = tuple(f"{digit:x}" for digit in range(16))
 SHARD_FOLDERS = tuple(f"{shard:03x}" for shard in range(SHARDS))
 
 _HASHES = {SHA2_256: "", BLAKE3: ".blake3", SHA2_512: ".sha2-512"}
-_SUFFIXES = {bytes((code, SIZES[code])): suffix for code, suffix in _HASHES.items()}
+_SUFFIXES = {bytes((code, DIGEST_SIZES[code])): suffix for code, suffix in _HASHES.items()}
 _PREFIXES = {suffix: prefix for prefix, suffix in _SUFFIXES.items()}
 
 

@@ -13,7 +13,7 @@ from botocore.config import Config
 
 from devtools.harness.cluster import Cluster, Node, free_port
 from devtools.harness.s3 import ACCESS, SECRET, make_key
-from p2pfs.core.meta.ledger import Change, Row, RowKey
+from p2pfs.core.meta.ledger import Row, RowKey, Txn
 from p2pfs.gateway.common.node_client import NodeClient as Gateway
 
 
@@ -39,21 +39,21 @@ def boto(node: Node, **config: Any) -> Any:
         )
 
 
-def read(s3: Any, bucket: str, key: str, **more: str) -> bytes:
-    return bytes(s3.get_object(Bucket=bucket, Key=key, **more)["Body"].read())
+def read(s3: Any, bucket: str, key: str, **extra: str) -> bytes:
+    return bytes(s3.get_object(Bucket=bucket, Key=key, **extra)["Body"].read())
 
 
 def contents(s3: Any, bucket: str) -> list[Any]:
     """Return everything that a client can see of a bucket's versions."""
     listed = s3.list_object_versions(Bucket=bucket)
-    found = list(listed.get("DeleteMarkers", []))
+    versions = list(listed.get("DeleteMarkers", []))
     for version in listed.get("Versions", []):
         name = {"Bucket": bucket, "Key": version["Key"], "VersionId": version["VersionId"]}
-        answer = s3.get_object(**name)
-        del answer["ResponseMetadata"]
+        response = s3.get_object(**name)
+        del response["ResponseMetadata"]
         tags = s3.get_object_tagging(**name)["TagSet"]
-        found.append(version | answer | {"Body": answer["Body"].read(), "Tags": tags})
-    return found
+        versions.append(version | response | {"Body": response["Body"].read(), "Tags": tags})
+    return versions
 
 
 def rows(node: Node, kind: str, bucket: str = "") -> list[Row]:
@@ -62,6 +62,6 @@ def rows(node: Node, kind: str, bucket: str = "") -> list[Row]:
 
 
 def change(node: Node, *written: tuple[RowKey, str | dict[str, Any] | None]) -> None:
-    values = tuple((place, json.dumps(value) if isinstance(value, dict) else value) for place, value in written)
+    values = tuple((row_key, json.dumps(value) if isinstance(value, dict) else value) for row_key, value in written)
     with Gateway(str(node.control)) as gateway:
-        assert isinstance(gateway.change(Change(values)), int)
+        assert isinstance(gateway.change(Txn(values)), int)

@@ -21,7 +21,7 @@ MULTIBLOCK = file_node([(piece.cid, len(piece.data)) for piece in PIECES])
 TRICKY = ("a#b?c.txt", "emoji🚀.txt", "Portugal%2C+España=Peninsula Ibérica.txt", "<b>\n&.txt")
 
 
-class Tree(NamedTuple):
+class FixtureTree(NamedTuple):
     """The blocks of a directory tree."""
 
     root: Block
@@ -49,7 +49,7 @@ def unpack(data: bytes) -> list[CID]:
     return [cid for cid, _ in car.CarReader(io.BytesIO(data).read)]
 
 
-def tree() -> Tree:
+def tree() -> FixtureTree:
     """Build one directory that contains all fixtures."""
     ascii_file, copy = raw(ASCII), raw(b"hello world\n")
     link = node([], unixfs.encode_symlink(b"ascii.txt"))
@@ -67,4 +67,4 @@ def tree() -> Tree:
     blocks = [
         root, subdir, ascii_file, copy, MULTIBLOCK, *PIECES, site, page, outer, inner, data, text, odd, link,
     ]
-    return Tree(root, {block.cid.multihash: block for block in blocks})
+    return FixtureTree(root, {block.cid.multihash: block for block in blocks})

@@ -13,19 +13,19 @@ from typing import Any
 from devtools.harness.cluster import ROOT, Cluster, wait_until
 from devtools.harness.s3 import ACCESS, SECRET, S3Client
 
-SECONDS = 280.0
+TIMEOUT_S = 280.0
 HOME = ROOT / ".peers" / "s3"
 MIB = 1024 * 1024
 
 
-class Served:
+class S3Cluster:
     """A three-node cluster and the endpoints that clients use to reach it."""
 
     def __init__(self, cluster: Cluster, ports: list[int]) -> None:
         self.cluster = cluster
         self.ports = ports
         self.urls = [f"http://127.0.0.1:{port}" for port in ports]
-        self.door = S3Client(ports)
+        self.client = S3Client(ports)
 
     def environment(self, node: int = 0, **more: str) -> dict[str, str]:
         """Return the environment for a client of this node. It disables region and key lookups at cloud metadata
@@ -44,54 +44,56 @@ class Served:
         """Run a client and return its output. If it fails, fail the test with its error output."""
         environment = self.environment(node, **env or {})
         done = subprocess.run(
-            list(map(str, command)), env=environment, capture_output=True, check=False, timeout=SECONDS, **options)
+            list(map(str, command)), env=environment, capture_output=True, check=False, timeout=TIMEOUT_S, **options)
         assert done.returncode == 0, (done.stdout + done.stderr).decode(errors="replace")[-4000:]
         return done.stdout.decode()
 
-    def run_while_one_dies(
-        self, bucket: str, *command: str | Path, dies: int = 2, then: Callable[[], None] = lambda: None, **options: Any
+    def run_with_node_failure(
+        self, bucket: str, *command: str | Path, victim: int = 2, after_kill: Callable[[], None] = lambda: None,
+        **options: Any
     ) -> None:
         """Run a client that fills a bucket through the first node, and kill a node once the bucket has content.
 
-        `then` is called after the kill. The client's own node is restarted at once, any other when the client exits.
+        `after_kill` is called after the kill. The client's own node is restarted at once, any other when the client
+        exits.
         """
         environment = self.environment(0, **options.pop("env", {}))
         with subprocess.Popen(
             list(map(str, command)), env=environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, **options
         ) as client:
-            wait_until(lambda: client.poll() is not None or self.has_something(bucket), SECONDS, "an object is there")
-            is_early = client.poll() is None
-            self.cluster[dies].kill()
-            then()
+            wait_until(lambda: client.poll() is not None or self.has_content(bucket), TIMEOUT_S, "an object is there")
+            was_running = client.poll() is None
+            self.cluster[victim].kill()
+            after_kill()
             try:
-                if dies == 0:
+                if victim == 0:
                     self.cluster[0].start()
-                said = client.communicate(timeout=SECONDS)[0].decode(errors="replace")
+                output = client.communicate(timeout=TIMEOUT_S)[0].decode(errors="replace")
             finally:
                 client.kill()
-                if dies != 0:
-                    self.cluster[dies].start()
+                if victim != 0:
+                    self.cluster[victim].start()
                 self.cluster.wait_alive()
-        assert client.returncode == 0, said[-4000:]
-        assert is_early, "the client was quicker than the death: give it more to do"
+        assert client.returncode == 0, output[-4000:]
+        assert was_running, "the client was quicker than the death: give it more to do"
 
-    def has_something(self, bucket: str) -> bool:
+    def has_content(self, bucket: str) -> bool:
         """Return whether the bucket has an object or a multipart upload."""
         return any(
-            self.door("GET", f"/{bucket}", query=query).texts("Key")
+            self.client("GET", f"/{bucket}", query=query).texts("Key")
             for query in ({"max-keys": "1"}, {"uploads": "", "max-uploads": "1"})
         )
 
 
 def write_tree(root: Path) -> Path:
     """Write a tree of small files with unusual names, and one file large enough for a multipart upload."""
-    chance = random.Random(0)
+    rng = random.Random(0)
     for number in range(60):
         path = root / f"d{number % 5}" / f"{number} +ü%&.txt"
         path.parent.mkdir(parents=True, exist_ok=True)
-        path.write_bytes(chance.randbytes(chance.randrange(100_000)))
+        path.write_bytes(rng.randbytes(rng.randrange(100_000)))
     (root / "empty").touch()
-    (root / "big").write_bytes(chance.randbytes(40 * MIB))
+    (root / "big").write_bytes(rng.randbytes(40 * MIB))
     return root
 
 

@@ -34,7 +34,7 @@ BIG = random.Random(1).randbytes(5 * MIB + 17)
 BUCKETS = ("plain", "versioned", "locked")
 
 
-class Source(NamedTuple):
+class BackupSource(NamedTuple):
     node: Node
     s3: Any
     backup: Path
@@ -42,7 +42,7 @@ class Source(NamedTuple):
 
 
 @pytest.fixture(scope="module")
-def source(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Source]:
+def source(tmp_path_factory: pytest.TempPathFactory) -> Iterator[BackupSource]:
     folder = tmp_path_factory.mktemp("source")
     with serving(folder, cluster__secret=OLD_SECRET) as (node,):
         s3 = boto(node)
@@ -68,22 +68,22 @@ def source(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Source]:
         s3.put_object(Bucket="locked", Key="k", Body=b"evidence", ObjectLockMode="COMPLIANCE",
                       ObjectLockRetainUntilDate=datetime.now(UTC) + timedelta(days=1))
         node.cli("s3", "export", str(folder / "backup"))
-        yield Source(node, s3, folder / "backup")
+        yield BackupSource(node, s3, folder / "backup")
 
 
 @pytest.fixture
-def client(source: Source) -> Iterator[Client]:
+def client(source: BackupSource) -> Iterator[Client]:
     with Client(source.node.control) as connected:
         yield connected
 
 
 def block_file(backup: Path, node: Node, bucket: str, key: str) -> Path:
-    (row,) = (row for row in rows(node, "object", bucket) if row.place.key == key)
+    (row,) = (row for row in rows(node, "object", bucket) if row.row_key.key == key)
     name = block_name(CID.parse(value_of(row)["cid"]))
     return backup / "blocks" / name[:3] / name
 
 
-def test_a_new_cluster_gets_everything_back(source: Source, tmp_path: Path) -> None:
+def test_a_new_cluster_gets_everything_back(source: BackupSource, tmp_path: Path) -> None:
     assert {stat.S_IMODE(path.stat().st_mode) for path in source.backup.rglob("*")} == {0o600, 0o700}
     assert SECRET.encode() not in (source.backup / "ledger.jsonl").read_bytes()
     with serving(tmp_path, 2, False, cluster__secret=OLD_SECRET, cluster__write_quorum="2") as (a, b):
@@ -101,7 +101,7 @@ def test_a_new_cluster_gets_everything_back(source: Source, tmp_path: Path) -> N
 
 
 @pytest.mark.slow
-def test_what_cannot_be_imported_is_named_and_follows_later(source: Source, tmp_path: Path) -> None:
+def test_import_reports_failed_rows_and_retries_them(source: BackupSource, tmp_path: Path) -> None:
     damaged = shutil.copytree(source.backup, tmp_path / "damaged")
     block_file(damaged, source.node, "plain", "ü/small").write_bytes(b"smell")
     next(path for path in damaged.glob("blocks/*/*") if path.stat().st_size == MIB).unlink()
@@ -113,7 +113,7 @@ def test_what_cannot_be_imported_is_named_and_follows_later(source: Source, tmp_
         named = {row["name"]: row["outcome"] for row in map(json.loads, done.stdout.splitlines()[:-1])}
         assert named == {ACCESS: "skipped", "s3://plain/big": "missing", "s3://plain/ü/small": "missing"}
         assert done.returncode == 1 and "another cluster secret" in done.stdout
-        assert [row.place.key for row in rows(node, "object", "plain")] == ["empty"]
+        assert [row.row_key.key for row in rows(node, "object", "plain")] == ["empty"]
         for lines in (["2" * 64, OLD_SECRET], ["2" * 64]):
             node.stop()
             secrets.write_text("\n".join(lines))
@@ -123,7 +123,7 @@ def test_what_cannot_be_imported_is_named_and_follows_later(source: Source, tmp_
         assert read(boto(node), "plain", "big") == BIG + b"tail", "the key works without the old secret"
 
 
-def test_later_exports_copy_what_is_new_and_keep_earlier_ones(source: Source, client: Client, tmp_path: Path) -> None:
+def test_exports_are_incremental_and_keep_earlier_ones(source: BackupSource, client: Client, tmp_path: Path) -> None:
     s3, backup = source.s3, shutil.copytree(source.backup, tmp_path / "backup")
     s3.create_bucket(Bucket="zz-nightly")
     client.export_buckets(backup)
@@ -141,7 +141,7 @@ def test_later_exports_copy_what_is_new_and_keep_earlier_ones(source: Source, cl
         assert tuesday.read_bytes() == b"tuesday"
 
 
-def test_an_interrupted_export_leaves_the_one_before(source: Source, client: Client, tmp_path: Path) -> None:
+def test_interrupted_export_keeps_previous_export(source: BackupSource, client: Client, tmp_path: Path) -> None:
     backup = shutil.copytree(source.backup, tmp_path / "backup")
     source.s3.create_bucket(Bucket="zz-interrupted")
     source.s3.put_object(Bucket="zz-interrupted", Key="k", Body=b"interrupted")
@@ -157,21 +157,21 @@ def test_an_interrupted_export_leaves_the_one_before(source: Source, client: Cli
     assert sorted(path.name for path in backup.iterdir()) == ["blocks", "ledger-000001.jsonl", "ledger.jsonl", "lock"]
 
 
-def test_lost_content_is_named_and_expires_no_export(source: Source, client: Client, tmp_path: Path) -> None:
+def test_lost_content_is_reported_and_expires_no_export(source: BackupSource, client: Client, tmp_path: Path) -> None:
     backup = shutil.copytree(source.backup, tmp_path / "backup")
-    place = RowKey("object", "plain", "lost")
+    row_key = RowKey("object", "plain", "lost")
     cid = "bafkreiepinbumzepnoln7co5vea4kf3lcctnqolb3u6bvsellgznymt2uq"
-    change(source.node, (place, {"at": 1, "id": 1, "cid": cid, "size": 3, "is_null": True}))
+    change(source.node, (row_key, {"at": 1, "id": 1, "cid": cid, "size": 3, "is_null": True}))
     try:
         done = source.node.cli("s3", "export", "--keep=1", str(backup), check=False)
     finally:
-        change(source.node, (place, None))
+        change(source.node, (row_key, None))
     assert done.returncode == 1 and done.stdout.startswith("missing  s3://plain/lost: ")
     assert (backup / "ledger-000001.jsonl").exists()
 
 
 @pytest.mark.slow
-def test_a_cluster_that_lost_all_buckets_expires_no_export(source: Source, tmp_path: Path) -> None:
+def test_a_cluster_that_lost_all_buckets_expires_no_export(source: BackupSource, tmp_path: Path) -> None:
     backup = shutil.copytree(source.backup, tmp_path / "backup")
     with serving(tmp_path, with_key=False) as (node,), Client(node.control) as client:
         for _ in range(2):
@@ -180,14 +180,14 @@ def test_a_cluster_that_lost_all_buckets_expires_no_export(source: Source, tmp_p
         assert client.import_buckets(backup / "ledger-000001.jsonl", "s3://plain").restored == 4
 
 
-def test_an_export_refuses_other_folders(source: Source, client: Client, tmp_path: Path) -> None:
+def test_an_export_refuses_other_folders(source: BackupSource, client: Client, tmp_path: Path) -> None:
     (tmp_path / "notes.txt").touch()
     for folder, content in ((source.node.data_dir, True), (tmp_path, True), (source.backup, False)):
         with pytest.raises(errors.Refused):
             client.export_buckets(folder, content=content)
 
 
-def test_an_import_replaces_newer_objects_only_by_force(source: Source, client: Client, tmp_path: Path) -> None:
+def test_an_import_replaces_newer_objects_only_by_force(source: BackupSource, client: Client, tmp_path: Path) -> None:
     s3, node, backup = source.s3, source.node, str(tmp_path / "metadata")
     s3.create_bucket(Bucket="zz-newer")
     for key in ("a/deleted", "a/overwritten", "b/deleted"):
@@ -211,12 +211,12 @@ def test_an_import_replaces_newer_objects_only_by_force(source: Source, client: 
 
 
 def test_a_second_copy_is_imported_and_a_damaged_dump_changes_nothing(
-    source: Source, client: Client, tmp_path: Path
+    source: BackupSource, client: Client, tmp_path: Path
 ) -> None:
-    value = next(row.value for row in rows(source.node, "object", "plain") if row.place.key == "ü/small")
+    value = next(row.value for row in rows(source.node, "object", "plain") if row.row_key.key == "ü/small")
     bucket = Row(RowKey("bucket", "", "zz-second"), 1, '{"at":1}')
     gone, stays, torn = (Row(RowKey("object", "zz-second", key), 2, value) for key in ("gone", "stays", "torn"))
-    others = [Row(RowKey("incident", "", "x"), 2, "{}"), Row(conflicts.place_of("h", gone.place), 2, value)]
+    others = [Row(RowKey("incident", "", "x"), 2, "{}"), Row(conflicts.conflict_key("h", gone.row_key), 2, value)]
 
     def checkpoint(*state: Row) -> bytes:
         digest = sum(map(ledger_dump.row_checksum, state)) & ledger_dump.DIGEST_MASK
@@ -248,7 +248,7 @@ def test_lost_metadata_is_imported_before_the_loss_is_accepted(tmp_path: Path, s
         for key, body in (("k", b"first"), ("k", b"second"), ("deleted", b"x")):
             s3.put_object(Bucket="lost", Key=key, Body=body)
         s3.delete_object(Bucket="lost", Key="deleted")
-        wanted = contents(s3, "lost")
+        expected = contents(s3, "lost")
         node.cli("s3", "export", str(backup))
         assert node.json("ledger", "accept-loss") == [{"accepted": False}]
         for it in nodes:
@@ -265,11 +265,11 @@ def test_lost_metadata_is_imported_before_the_loss_is_accepted(tmp_path: Path, s
         assert done.returncode == 1 and "1 object" in done.stdout
         assert b"incident" not in (backup / "ledger-incomplete.jsonl").read_bytes()
         assert node.json("ledger", "accept-loss") == [{"accepted": True}]
-        assert contents(s3, "lost") == wanted
+        assert contents(s3, "lost") == expected
 
 
 @pytest.mark.slow
-def test_an_export_is_of_one_moment_and_of_any_length(tmp_path: Path) -> None:
+def test_large_export_is_a_consistent_snapshot(tmp_path: Path) -> None:
     count = 700
     with serving(tmp_path / "old") as (old,), Client(old.control) as client, ThreadPoolExecutor(4) as threads:
         s3 = boto(old)
@@ -277,7 +277,7 @@ def test_an_export_is_of_one_moment_and_of_any_length(tmp_path: Path) -> None:
         list(threads.map(lambda it: s3.put_object(Bucket="many", Key=f"m{it}", Body=b"%d" % it), range(count)))
         value = value_of(rows(old, "object", "many")[0])
         ends = [RowKey("object", "many", key) for key in "az"]
-        change(old, *((place, value) for place in ends))
+        change(old, *((row_key, value) for row_key in ends))
         writing = threads.submit(
             lambda: [change(old, *((it, value | {"id": id}) for it in ends)) for id in range(1, 200)]
         )
@@ -296,9 +296,9 @@ def test_an_export_is_of_one_moment_and_of_any_length(tmp_path: Path) -> None:
 
 # --- docs/recover.py ---------------------------------------------------------------------------------
 
-def recover(*words: str | Path) -> subprocess.CompletedProcess[str]:
+def recover(*args: str | Path) -> subprocess.CompletedProcess[str]:
     """Run docs/recover.py without any installed package."""
-    command = [sys.executable, "-IS", ROOT / "docs" / "recover.py", *words]
+    command = [sys.executable, "-IS", ROOT / "docs" / "recover.py", *args]
     return subprocess.run(command, capture_output=True, text=True, check=False, timeout=60)
 
 
@@ -306,7 +306,7 @@ def files_in(folder: Path) -> dict[str, bytes]:
     return {str(path.relative_to(folder)): path.read_bytes() for path in folder.rglob("*") if path.is_file()}
 
 
-def test_recover_reads_a_backup_and_names_what_is_lost(source: Source, tmp_path: Path) -> None:
+def test_recover_reads_a_backup_and_names_what_is_lost(source: BackupSource, tmp_path: Path) -> None:
     backup = shutil.copytree(source.backup, tmp_path / "backup")
     assert recover("s3://versioned", tmp_path / "one", backup).returncode == 0
     assert files_in(tmp_path / "one") == {"k": b"third"}
@@ -330,16 +330,16 @@ def test_recover_reads_a_killed_node_with_odd_keys(tmp_path: Path) -> None:
         for key in plain + odd:
             s3.put_object(Bucket="odd", Key=f"k{len(rows(node, 'object', 'odd')):02}", Body=key.encode())
         written = rows(node, "object", "odd")
-        change(node, *((row.place, None) for row in written),
-               *((row.place._replace(key=key), row.value) for row, key in zip(written, plain + odd, strict=True)))
+        change(node, *((row.row_key, None) for row in written),
+               *((row.row_key._replace(key=key), row.value) for row, key in zip(written, plain + odd, strict=True)))
         s3.put_object(Bucket="odd", Key="folder/", Body=b"")
         node.kill()
     for ledger in ("ledger.sqlite", "ledger.jsonl"):
         before, target = files_in(node.data_dir), tmp_path / ledger / "bucket"
         done = recover("s3://odd", target, node.data_dir)
         assert done.returncode == 0 and f"using {node.data_dir / ledger}" in done.stderr, done.stderr
-        told = map(json.loads, done.stdout.splitlines())
-        renamed = {row["key"]: Path(row["path"]).relative_to(target) for row in told}
+        reported = map(json.loads, done.stdout.splitlines())
+        renamed = {row["key"]: Path(row["path"]).relative_to(target) for row in reported}
         assert sorted(renamed) == sorted(odd)
         assert files_in(target.parent) == {f"bucket/{renamed.get(key, key)}": key.encode() for key in plain + odd}
         assert (target / "folder").is_dir() and files_in(node.data_dir) == before
@@ -347,7 +347,7 @@ def test_recover_reads_a_killed_node_with_odd_keys(tmp_path: Path) -> None:
             db.execute("DELETE FROM rows WHERE key = 'a/b'")  # so that the second copy has to be used
 
 
-def test_exports_of_a_cluster_that_was_set_up_anew_do_not_push_the_backup_out(source: Source, tmp_path: Path) -> None:
+def test_export_from_rebuilt_cluster_does_not_expire_backup(source: BackupSource, tmp_path: Path) -> None:
     backup = Path(shutil.copytree(source.backup, tmp_path / "backup"))
     before = files_in(backup)
     with serving(tmp_path) as (node,):

@@ -9,7 +9,7 @@ import pytest
 
 from devtools.bench.__main__ import ROWS, main
 
-JUDGED = {
+THRESHOLDS = {
     "loopback": [], "ids": [], "ready": ["< 400"], "overhead": ["< 150"],
     "one": ["<= 1.2 x ref's time", "<= 2 x ref's time", "< 60", "< 160", "< 40"],
     "encrypted": 2 * ["<= 1.43 x ref's time"],
@@ -21,22 +21,24 @@ JUDGED = {
     "holes": [*2 * ["< 2 x ref's time"], "< 0.44"],
 }
 """The thresholds of each row. `heal` is omitted, because it waits for a member to be marked out at any size."""
-LONG = {"far", "small", "crowd", "four", "audit", "http", "s3", "workers", "doubling", "sparse"}
+SLOW_ROWS = {"far", "small", "crowd", "four", "audit", "http", "s3", "workers", "doubling", "sparse"}
 
 pytestmark = pytest.mark.timeout(600)
 
 
-@pytest.mark.parametrize("name", [pytest.param(it, marks=pytest.mark.slow if it in LONG else []) for it in JUDGED])
-def test_a_row_prints_its_figures_and_judges_them(name: str, tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    "name", [pytest.param(it, marks=pytest.mark.slow if it in SLOW_ROWS else []) for it in THRESHOLDS]
+)
+def test_row_reports_figures_and_thresholds(name: str, tmp_path: Path) -> None:
     out = tmp_path / "table.json"
     assert main(["--runs=1", "--size=4", f"--json={out}", name]) == 0
     rows = json.loads(out.read_text())
-    assert [row["wanted"] for row in rows if row["wanted"]] == JUDGED[name]
+    assert [row["wanted"] for row in rows if row["wanted"]] == THRESHOLDS[name]
     for row in rows:
         assert row["median"] > 0, row
         assert (row["is_met"] is None) == (row["wanted"] is None)
         assert len(row["reference_values"]) in (0, len(row["values"]))
 
 
-def test_every_row_of_a_plain_run_is_tried_here() -> None:
-    assert set(ROWS) <= set(JUDGED)
+def test_all_default_rows_are_covered() -> None:
+    assert set(ROWS) <= set(THRESHOLDS)

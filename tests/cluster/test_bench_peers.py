@@ -14,7 +14,7 @@ from devtools.harness.processes import Cost
 
 
 @pytest.mark.slow
-def test_p2pfs_does_every_job_and_the_missing_are_named(
+def test_p2pfs_runs_all_jobs_and_missing_systems_are_reported(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(peers, "ENVIRONMENTS", tmp_path / "none")
@@ -29,7 +29,7 @@ def test_p2pfs_does_every_job_and_the_missing_are_named(
         assert row[job]["rates"][0] > 0 < row[job]["cpu_s"][0], job
 
 
-def test_a_system_without_a_job_has_an_empty_place() -> None:
+def test_unsupported_job_has_empty_cell() -> None:
     result = Result(PEERS["syncthing"], "1", 2**30, 2000)
     result.add("store", None)
     result.add("fetch", Cost(4.0, 6.0, 0, 0))
@@ -41,6 +41,6 @@ def test_a_system_without_a_job_has_an_empty_place() -> None:
 
 
 @pytest.mark.parametrize("kind", PEERS.values(), ids=PEERS)
-def test_a_competitor_says_what_it_does_not_do(kind: type[peers.Peer]) -> None:
+def test_competitor_declares_features_and_source(kind: type[peers.Peer]) -> None:
     assert all(kind.does)
     assert kind.name == "p2pfs" or sum(map(bool, (kind.pypi, kind.conda, kind.debian))) == 1

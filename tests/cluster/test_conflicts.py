@@ -39,25 +39,31 @@ def discarded(node: Node, *buckets: str) -> Iterator[None]:
     """Undo the writes made in the `with` block, and record them as conflicts."""
     def state() -> dict[RowKey, Row]:
         groups = [("bucket", ""), ("key", ""), *((kind, it) for it in buckets for kind in ("object", "version"))]
-        return {row.place: row for group in groups for row in rows(node, *group)}
+        return {row.row_key: row for group in groups for row in rows(node, *group)}
 
     before = state()
     yield
     after = state()
-    changed = [place for place in {*before, *after} if before.get(place) != after.get(place)]
-    change(node, *((place, before[place].value if place in before else None) for place in changed))
+    changed = [row_key for row_key in {*before, *after} if before.get(row_key) != after.get(row_key)]
+    change(node, *((row_key, before[row_key].value if row_key in before else None) for row_key in changed))
     now = state()
-    change(node, *(
-        (conflicts.place_of("h1", place), after[place].value if place in after else conflicts.removal(now[place].seq))
-        for place in changed
-    ))
+    change(
+        node,
+        *(
+            (
+                conflicts.conflict_key("h1", row_key),
+                after[row_key].value if row_key in after else conflicts.removal_value(now[row_key].seq),
+            )
+            for row_key in changed
+        ),
+    )
 
 
-def listed(node: Node, *scope: str) -> list[tuple[str, str]]:
+def list_conflicts(node: Node, *scope: str) -> list[tuple[str, str]]:
     return sorted((row["name"], row["change"]) for row in node.json("ledger", "conflicts", *scope))
 
 
-def test_what_a_restore_replaces_becomes_a_conflict(node: Node, s3: Any) -> None:
+def test_rows_replaced_by_restore_become_conflicts(node: Node, s3: Any) -> None:
     s3.create_bucket(Bucket="plain")
     for key in ("overwritten", "deleted"):
         s3.put_object(Bucket="plain", Key=key, Body=b"common")
@@ -66,7 +72,7 @@ def test_what_a_restore_replaces_becomes_a_conflict(node: Node, s3: Any) -> None
             s3.put_object(Bucket="plain", Key=key, Body=b"discarded")
         s3.delete_object(Bucket="plain", Key="deleted")
     s3.put_object(Bucket="plain", Key="both", Body=b"surviving")
-    assert listed(node, "s3://plain/de") == [("s3://plain/deleted", "remove")]
+    assert list_conflicts(node, "s3://plain/de") == [("s3://plain/deleted", "remove")]
     assert node.json("ledger", "discard", "s3://plain/unwanted/")[-1]["discarded"] == 1
 
     for _ in range(2):  # the second run does not undo the first
@@ -79,10 +85,10 @@ def test_what_a_restore_replaces_becomes_a_conflict(node: Node, s3: Any) -> None
     left = {row["name"]: node.cli("cat", row["cid"]).stdout for row in node.json("ledger", "conflicts")}
     assert left == {"s3://plain/both": "surviving", "s3://plain/deleted": "common", "s3://plain/overwritten": "common"}
     node.cli("ledger", "discard")
-    assert not listed(node)
+    assert not list_conflicts(node)
 
 
-def test_versions_buckets_and_access_keys_come_back(node: Node, s3: Any) -> None:
+def test_versions_buckets_and_access_keys_are_restored(node: Node, s3: Any) -> None:
     s3.create_bucket(Bucket="versioned")
     s3.create_bucket(Bucket="removed")
     s3.put_bucket_versioning(Bucket="versioned", VersioningConfiguration={"Status": "Enabled"})
@@ -99,13 +105,13 @@ def test_versions_buckets_and_access_keys_come_back(node: Node, s3: Any) -> None
         s3.put_object(Bucket="created", Key="k", Body=b"discarded")
         make_key(node.control, "granted")
         node.cli("s3", "key", "rm", "revoked")
-        wanted = contents(s3, "versioned"), contents(s3, "created"), node.json("s3", "key", "ls")
+        expected = contents(s3, "versioned"), contents(s3, "created"), node.json("s3", "key", "ls")
     assert "secret" not in node.cli("--json", "ledger", "conflicts").stdout
     done = node.json("ledger", "restore")[-1]
-    assert (contents(s3, "versioned"), contents(s3, "created"), node.json("s3", "key", "ls")) == wanted
-    assert [name for name, _ in listed(node)] == ["revoked", "s3://removed", "s3://versioned/undeleted"]
+    assert (contents(s3, "versioned"), contents(s3, "created"), node.json("s3", "key", "ls")) == expected
+    assert [name for name, _ in list_conflicts(node)] == ["revoked", "s3://removed", "s3://versioned/undeleted"]
     node.cli("ledger", "discard", f"--history={done['displaced_history']}")
-    assert not listed(node)
+    assert not list_conflicts(node)
 
 
 def test_a_version_that_was_locked_meanwhile_stays(node: Node, s3: Any) -> None:
@@ -120,7 +126,7 @@ def test_a_version_that_was_locked_meanwhile_stays(node: Node, s3: Any) -> None:
     assert node.json("ledger", "discard")[-1]["discarded"] == 1
 
 
-def test_a_lone_node_has_nobody_to_hand_over_to(node: Node) -> None:
+def test_single_node_cannot_transfer_leadership(node: Node) -> None:
     assert node.cli("ledger", "transfer-leader", "nobody", check=False).returncode == errors.NotFound.exit_code
     assert node.cli("ledger", "transfer-leader", check=False).returncode == errors.Refused.exit_code
 
@@ -135,7 +141,7 @@ def test_leadership_is_transferred_at_any_node(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_what_only_the_node_that_was_not_rolled_back_had_is_restored(tmp_path: Path) -> None:
+def test_writes_lost_in_majority_rollback_are_restored(tmp_path: Path) -> None:
     with serving(tmp_path, 3) as nodes:
         a, b, c = nodes
         s3 = boto(a)
@@ -151,7 +157,7 @@ def test_what_only_the_node_that_was_not_rolled_back_had_is_restored(tmp_path: P
         nodes.start()
         s3.put_object(Bucket="forked", Key="overwritten", Body=b"discarded")
         s3.delete_object(Bucket="forked", Key="deleted")
-        wanted = contents(s3, "forked")
+        expected = contents(s3, "forked")
         for node in nodes:
             node.stop()
         # overwrite in place, like a VM snapshot, so that the nodes cannot detect the rollback
@@ -161,6 +167,6 @@ def test_what_only_the_node_that_was_not_rolled_back_had_is_restored(tmp_path: P
         c.start()
         wait_until(lambda: not b.cli("s3", "key", "new", check=False).returncode, 60, "the copies go on alone")
         a.start()
-        wait_until(lambda: len(listed(b)) >= 4, 60, "the discarded history is reported")
+        wait_until(lambda: len(list_conflicts(b)) >= 4, 60, "the discarded history is reported")
         b.cli("ledger", "restore")
-        assert contents(s3, "forked") == wanted and not listed(c)
+        assert contents(s3, "forked") == expected and not list_conflicts(c)

@@ -29,51 +29,51 @@ pytestmark = [
 HOSTILE = "<img src=x onerror=\"document.title='run'\">.html"
 
 
-class Page:
+class DashboardPage:
     """The dashboard in a browser."""
 
     def __init__(self, cluster: Cluster, driver: Browser) -> None:
         self.cluster, self.driver = cluster, driver
 
-    def enter(self, role: str) -> None:
+    def log_in(self, role: str) -> None:
         with Client(self.cluster[0].control) as client:
-            made = client.token(role=role, expires_s=3600)
-        self.driver.get(f"{made.url}login?token={made.token}")
+            grant = client.token(role=role, expires_s=3600)
+        self.driver.get(f"{grant.url}login?token={grant.token}")
         self.wait_text("#rows, #nothing:not([hidden])", "")
 
-    def one(self, selector: str) -> WebElement:
+    def element(self, selector: str) -> WebElement:
         return self.driver.find_element(By.CSS_SELECTOR, selector)
 
     def text(self, selector: str) -> str:
-        return " ".join(str(found.text) for found in self.driver.find_elements(By.CSS_SELECTOR, selector))
+        return " ".join(str(match.text) for match in self.driver.find_elements(By.CSS_SELECTOR, selector))
 
     def wait_text(self, selector: str, text: str, seconds: float = 60) -> None:
         WebDriverWait(self.driver, seconds).until(lambda _: text in self.text(selector), f"{text!r} in {selector}")
 
     def press(self, label: str) -> None:
-        self.one(f'[aria-label="{label}"]').click()
+        self.element(f'[aria-label="{label}"]').click()
 
 
 @pytest.fixture(scope="module")
-def page(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Page]:
+def page(tmp_path_factory: pytest.TempPathFactory) -> Iterator[DashboardPage]:
     with Cluster(tmp_path_factory.mktemp("page"), 3, gateway__listen="127.0.0.1:0") as cluster:
         with Client(cluster[0].control) as client:
             client.store(io.BytesIO(b"older"), name="notes.md")
             client.store(io.BytesIO(b"newer!"), name="notes.md")
             client.store(io.BytesIO(b"text"), name=HOSTILE)
         with Browser() as driver:
-            yield Page(cluster, driver)
+            yield DashboardPage(cluster, driver)
 
 
-def test_one_sees_the_cluster_and_finds_explains_and_shares_a_file(page: Page) -> None:
-    page.enter("admin")
+def test_status_search_explain_and_share(page: DashboardPage) -> None:
+    page.log_in("admin")
     page.wait_text("#headline", "Healthy")
     page.wait_text("#node-list", "node-c")
     page.wait_text("#legend", "fully replicated")
     page.wait_text("#rows", HOSTILE)  # as text
     assert "run" not in page.driver.title
 
-    page.one("body").send_keys("/")
+    page.element("body").send_keys("/")
     page.driver.switch_to.active_element.send_keys("notes")
     page.wait_text("#pin-count", "1 match")
     page.press("Explain: notes.md")
@@ -81,27 +81,27 @@ def test_one_sees_the_cluster_and_finds_explains_and_shares_a_file(page: Page) -
     page.wait_text("#dialog", "Versions")
     page.driver.switch_to.active_element.send_keys(Keys.ESCAPE)
     page.press("Share: notes.md")
-    assert "/ipfs/baf" in str(page.one(".copyable input").get_attribute("value"))
+    assert "/ipfs/baf" in str(page.element(".copyable input").get_attribute("value"))
     page.driver.switch_to.active_element.send_keys(Keys.ESCAPE)
-    page.one("#search").clear()
-    page.one("#search").send_keys(" ")
+    page.element("#search").clear()
+    page.element("#search").send_keys(" ")
 
 
-def test_a_file_and_a_folder_are_uploaded_and_a_file_is_removed(page: Page, tmp_path: Path) -> None:
-    page.enter("admin")
+def test_a_file_and_a_folder_are_uploaded_and_a_file_is_removed(page: DashboardPage, tmp_path: Path) -> None:
+    page.log_in("admin")
     (tmp_path / "trip" / "day 1").mkdir(parents=True)
     (tmp_path / "trip" / "day 1" / "Ä.jpg").write_bytes(b"\xff" * 300_000)
     (tmp_path / "trip" / "list.txt").write_text("tent")
     (tmp_path / "alone.txt").write_text("alone")
-    page.one("#pick-folder").send_keys(str(tmp_path / "trip"))
-    page.one("#pick-files").send_keys(str(tmp_path / "alone.txt"))
+    page.element("#pick-folder").send_keys(str(tmp_path / "trip"))
+    page.element("#pick-files").send_keys(str(tmp_path / "alone.txt"))
     page.wait_text("#rows", "trip")
     page.wait_text("#rows", "alone.txt")
     with Client(page.cluster[1].control) as client:
         assert b"".join(client.read("trip/day 1/Ä.jpg")) == b"\xff" * 300_000
         assert b"".join(client.read("trip/list.txt")) == b"tent"
         page.press("Remove: alone.txt")
-        page.one("#dialog .danger").click()
+        page.element("#dialog .danger").click()
         wait_until(lambda: "alone.txt" not in page.text("#rows"), 60, "it is gone from the list")
         assert "alone.txt" not in {pin.name for pin in client.pins()}
 
@@ -115,46 +115,46 @@ for (const kind of ["dragenter", "dragover", "drop"]) {
 """
 
 
-def test_a_file_that_is_dropped_is_stored_and_who_logs_out_is_out(page: Page) -> None:
-    page.enter("store")
+def test_drag_and_drop_upload_and_logout(page: DashboardPage) -> None:
+    page.log_in("store")
     page.driver.execute_script(DROP)
     page.wait_text("#rows", "dropped #1?.txt")
     with Client(page.cluster[0].control) as client:
         assert b"".join(client.read("dropped #1?.txt")) == b"dropped"
-    page.one("#logout").click()
+    page.element("#logout").click()
     page.wait_text("h1", "requires a token")
 
 
-def test_who_may_only_read_gets_no_buttons_for_more(page: Page) -> None:
-    page.enter("read")
+def test_read_role_sees_no_write_buttons(page: DashboardPage) -> None:
+    page.log_in("read")
     page.wait_text("#rows", "notes.md")
-    assert not page.one("#add-files").is_displayed()
+    assert not page.element("#add-files").is_displayed()
     assert not page.driver.find_elements(By.CSS_SELECTOR, '[aria-label^="Remove"]')
 
 
-def test_it_fits_a_phone_and_complains_of_nothing(page: Page) -> None:
+def test_page_is_responsive_without_console_errors(page: DashboardPage) -> None:
     page.driver.get_log("browser")  # discard the log entries of earlier tests
-    page.enter("admin")
+    page.log_in("admin")
     page.wait_text("#rows", "notes.md")
     for width in (360, 820, 1400):
         page.driver.resize(width)
         assert page.driver.execute_script("return document.documentElement.scrollWidth") <= width
-    asked = page.driver.execute_script("return performance.getEntriesByType('resource').map(one => one.name)")
+    requested = page.driver.execute_script("return performance.getEntriesByType('resource').map(one => one.name)")
     origin = page.driver.execute_script("return location.origin")
-    assert asked and all(name.startswith(f"{origin}/") for name in asked)
+    assert requested and all(name.startswith(f"{origin}/") for name in requested)
     assert not [entry for entry in page.driver.get_log("browser") if entry["level"] == "SEVERE"]
 
 
-def test_leader_voters_and_lag_are_shown(page: Page) -> None:
-    page.enter("read")
+def test_leader_voters_and_lag_are_shown(page: DashboardPage) -> None:
+    page.log_in("read")
     make_key(page.cluster[0].control)
     page.wait_text("#ledger", "voters node-a, node-b, node-c")
     page.wait_text("#node-list", "leader, lag 0")
     page.wait_text("#node-list", "voter, lag 0")
 
 
-def test_what_a_frozen_node_said_last_is_marked_as_stale(page: Page) -> None:
-    page.enter("read")
+def test_frozen_node_is_marked_stale(page: DashboardPage) -> None:
+    page.log_in("read")
     page.wait_text("#headline", "Healthy")
     page.cluster[0].signal(signal.SIGSTOP)
     try:
@@ -166,8 +166,8 @@ def test_what_a_frozen_node_said_last_is_marked_as_stale(page: Page) -> None:
     assert not page.driver.find_elements(By.CSS_SELECTOR, "body[data-stale]")
 
 
-def test_a_node_that_goes_away_is_seen(page: Page) -> None:
-    page.enter("read")
+def test_dead_node_is_shown(page: DashboardPage) -> None:
+    page.log_in("read")
     page.wait_text("#headline", "Healthy")
     page.cluster[2].kill()
     page.wait_text("#headline", "Degraded: 2 of 3 replicas")

@@ -30,13 +30,15 @@ def shell(command: str, folder: Path, **environment: str) -> str:
     return done.stdout
 
 
-def clean_environment(**more: str) -> dict[str, str]:
+def clean_environment(**extra: str) -> dict[str, str]:
     """Return the environment without P2PFS_ variables, with this interpreter first on the PATH."""
-    kept = {key: value for key, value in os.environ.items() if not key.startswith("P2PFS_")}
-    return {**kept, "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}", "PYTHONPATH": str(ROOT), **more}
+    inherited = {key: value for key, value in os.environ.items() if not key.startswith("P2PFS_")}
+    return {
+        **inherited, "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}", "PYTHONPATH": str(ROOT), **extra
+    }
 
 
-def fences(text: str, language: str) -> list[str]:
+def code_blocks(text: str, language: str) -> list[str]:
     """The code blocks of a page."""
     return re.findall(rf"^```{language}\n(.*?)^```", text, re.MULTILINE | re.DOTALL)
 
@@ -60,31 +62,33 @@ def started(command: str, folder: Path, **environment: str) -> Iterator[None]:
 
 def test_a_cluster_in_five_minutes(tmp_path: Path) -> None:
     # Simulate two machines with separate home directories. Only the addresses differ from the README.
-    first, second, anywhere = fences((ROOT / "README.md").read_text().partition("## A cluster in five")[2], "sh")[:3]
+    first, second, anywhere = code_blocks((ROOT / "README.md").read_text().partition("## A cluster in five")[2], "sh")[
+        :3
+    ]
     (tmp_path / "movie.mkv").write_bytes(random.randbytes(3 * ONE_MIB))
     ports = {f"10.0.0.{number}:4801": f"127.0.0.1:{free_port()}" for number in (1, 2)}
 
-    def here(text: str) -> str:
+    def localize(text: str) -> str:
         for page_address, address in ports.items():
             text = text.replace(page_address, address)
         return text
 
     homes = {name: {"XDG_DATA_HOME": str(tmp_path / name)} for name in ("1", "2")}
     sockets = [tmp_path / name / "p2pfs" / "control.sock" for name in homes]
-    places = [tmp_path / "place-1", tmp_path / "place-2"]
-    for place in places:
-        place.mkdir()
-    init, start = here(first).strip().splitlines()
-    (token,) = re.findall(r"join (p2pfs-join-\w+)", shell(init, places[0], **homes["1"]))
-    join, start_next = here(second).replace("TOKEN", token).strip().splitlines()
-    with started(start, places[0], **homes["1"]):
+    workdirs = [tmp_path / "place-1", tmp_path / "place-2"]
+    for workdir in workdirs:
+        workdir.mkdir()
+    init, start = localize(first).strip().splitlines()
+    (token,) = re.findall(r"join (p2pfs-join-\w+)", shell(init, workdirs[0], **homes["1"]))
+    join, start_next = localize(second).replace("TOKEN", token).strip().splitlines()
+    with started(start, workdirs[0], **homes["1"]):
         wait_until(sockets[0].exists, 60, "the first one listens")
-        shell(join, places[1], **homes["2"])
-        with started(start_next, places[1], **homes["2"]):
-            use(anywhere, tmp_path, homes, sockets)
+        shell(join, workdirs[1], **homes["2"])
+        with started(start_next, workdirs[1], **homes["2"]):
+            run_user_commands(anywhere, tmp_path, homes, sockets)
 
 
-def use(anywhere: str, tmp_path: Path, homes: dict[str, dict[str, str]], sockets: list[Path]) -> None:
+def run_user_commands(anywhere: str, tmp_path: Path, homes: dict[str, dict[str, str]], sockets: list[Path]) -> None:
     """Run the README's client commands against the two nodes."""
     for socket in sockets:
         wait_until(socket.exists, 60, f"{socket} is there")
@@ -93,14 +97,14 @@ def use(anywhere: str, tmp_path: Path, homes: dict[str, dict[str, str]], sockets
     assert re.fullmatch(r"b\w{58}  movie\.mkv\n", shell(store, tmp_path, **homes["1"]))
     shell(get, tmp_path, **homes["2"])
     assert (tmp_path / "copy.mkv").read_bytes() == (tmp_path / "movie.mkv").read_bytes()
-    ask = f"{status.partition('#')[0]} || true"
-    wait_until(lambda: shell(ask, tmp_path, **homes["2"]).startswith("healthy"), 60, "all is well")
+    status_command = f"{status.partition('#')[0]} || true"
+    wait_until(lambda: shell(status_command, tmp_path, **homes["2"]).startswith("healthy"), 60, "all is well")
 
 
 def test_the_python_example_runs(cluster: Cluster, tmp_path: Path) -> None:
     node = cluster[0]
     (tmp_path / "model.bin").write_bytes(random.randbytes(2 * ONE_MIB))
-    (example,) = fences((ROOT / "docs" / "USING.md").read_text(), "python")
+    (example,) = code_blocks((ROOT / "docs" / "USING.md").read_text(), "python")
     (tmp_path / "example.py").write_text(f"{example}\nassert tail == open('model.bin', 'rb').read()[-1024:]\n")
     shell("python example.py", tmp_path, P2PFS_NODE=str(node.control))
     assert (tmp_path / "copy.bin").read_bytes() == (tmp_path / "model.bin").read_bytes()
@@ -110,7 +114,7 @@ def test_the_python_example_runs(cluster: Cluster, tmp_path: Path) -> None:
 
 def test_the_first_five_minutes_with_s3(tmp_path: Path) -> None:
     """Run the p2pfs commands of that section. `test_s3_clients.py` covers the S3 clients."""
-    start, keys = (fences(section("S3.md", title), "sh")[0] for title in ("The first five", "Keys"))
+    start, keys = (code_blocks(section("S3.md", title), "sh")[0] for title in ("The first five", "Keys"))
     ports = {f"P2PFS_{name}_LISTEN": f"127.0.0.1:{free_port()}" for name in ("NODE", "S3", "GATEWAY")}
     (tmp_path / "a.jpg").write_bytes(random.randbytes(ONE_MIB))
     names = [row[0].strip("`") for row in cells(section("S3.md", "Names"))]
@@ -135,13 +139,13 @@ def test_the_first_five_minutes_with_s3(tmp_path: Path) -> None:
 
 # --- docs/MONITORING.md ------------------------------------------------------------------------------
 
-def test_the_operator_finds_every_field_of_status(cluster: Cluster) -> None:
+def test_every_status_field_is_documented(cluster: Cluster) -> None:
     listed = [name for row in cells(section("MONITORING.md", "Status")) for name in re.findall(r"`(\w+)`", row[1])]
     assert sorted(listed) == sorted(cluster[0].json("status", check=False)[0])
 
 
-def test_the_metrics_reach_a_file(cluster: Cluster, tmp_path: Path) -> None:
-    (command,) = fences(section("MONITORING.md", "Metrics"), "sh")
+def test_metrics_textfile_recipe(cluster: Cluster, tmp_path: Path) -> None:
+    (command,) = code_blocks(section("MONITORING.md", "Metrics"), "sh")
     shell(command, tmp_path, P2PFS_NODE=str(cluster[0].control))
     written = (tmp_path / "p2pfs.prom").read_text()
     names = re.findall(r"`(p2pfs_\w*[a-z])\b", section("MONITORING.md", "Metrics"))
@@ -151,8 +155,8 @@ def test_the_metrics_reach_a_file(cluster: Cluster, tmp_path: Path) -> None:
 
 
 @pytest.mark.skipif(shutil.which("jq") is None, reason="the scripts need jq")
-def test_a_backup_brings_names_and_their_newest_versions_into_a_new_cluster(tmp_path: Path) -> None:
-    back_up, restore = fences(section("OPERATIONS.md", "Back up and restore everything"), "sh")
+def test_backup_and_restore_recipe(tmp_path: Path) -> None:
+    back_up, restore = code_blocks(section("OPERATIONS.md", "Back up and restore everything"), "sh")
     versions = [("notes", "first"), ("notes", "second"), ("it's $a b", "first")]
     with Cluster(tmp_path / "old", 1) as (old,):
         for name, text in versions:
@@ -167,7 +171,7 @@ def test_a_backup_brings_names_and_their_newest_versions_into_a_new_cluster(tmp_
 
 
 @pytest.mark.slow
-def test_a_node_that_died_for_good(tmp_path: Path) -> None:
+def test_dead_node_runbook(tmp_path: Path) -> None:
     file = tmp_path / "f.bin"
     file.write_bytes(random.randbytes(8 * ONE_MIB))
     with Cluster(tmp_path, 3, cluster__replicas="2") as nodes:
@@ -184,7 +188,7 @@ def test_a_node_that_died_for_good(tmp_path: Path) -> None:
         wait_until(lambda: a.json("status", check=False)[0]["verdict"] == "healthy", 60, "all is well")
 
 
-def test_a_secret_is_replaced_step_by_step(tmp_path: Path) -> None:
+def test_secret_rotation_runbook(tmp_path: Path) -> None:
     old, new = "1" * 64, "2" * 64
     nodes = Cluster(tmp_path, 2, cluster__replicas="2")
     for node in nodes:
@@ -244,7 +248,7 @@ def test_a_secret_is_replaced_step_by_step(tmp_path: Path) -> None:
 
 # --- docs/STORE.md -----------------------------------------------------------------------------------
 
-def test_what_a_node_leaves_can_be_read_by_hand(tmp_path: Path) -> None:
+def test_data_directory_is_readable_without_p2pfs(tmp_path: Path) -> None:
     big = tmp_path / "big.bin"
     big.write_bytes(random.randbytes(3 * ONE_MIB + 5))
     tree = tmp_path / "tree"
@@ -254,8 +258,8 @@ def test_what_a_node_leaves_can_be_read_by_hand(tmp_path: Path) -> None:
     with Cluster(tmp_path, 2, cluster__replicas="1", cluster__write_quorum="1") as nodes:
         data_dirs = [node.data_dir for node in nodes]
         stored = {"big": [big], "blake": ["--hash=blake3", big], "cut": ["--chunker=fastcdc-1MiB", big], "tree": [tree]}
-        roots = {name: nodes[0].json("store", f"--name={name}", *map(str, words))[0]["cid"]
-                 for name, words in stored.items()}
+        roots = {name: nodes[0].json("store", f"--name={name}", *map(str, args))[0]["cid"]
+                 for name, args in stored.items()}
         nodes[0].kill()  # the data must be readable after a crash, too
         assert nodes[1].stop() == 0
 
@@ -269,15 +273,15 @@ def test_what_a_node_leaves_can_be_read_by_hand(tmp_path: Path) -> None:
     assert [line.split()[1] for line in lines] == ["0.txt", "1.txt", "2.txt", "deep"]
     assert recover("big", tmp_path / "nothing").returncode == 1
 
-    check = fences(section("STORE.md", "Blocks"), "sh")[0].splitlines()
+    check = code_blocks(section("STORE.md", "Blocks"), "sh")[0].splitlines()
     for folder in data_dirs:
         assert shell("\n".join(check[:2]), tmp_path, DATA_DIR=str(folder)) == ""
-    digest = shell(fences(section("STORE.md", "Blocks"), "sh")[1], tmp_path, CID=roots["big"]).strip()
+    digest = shell(code_blocks(section("STORE.md", "Blocks"), "sh")[1], tmp_path, CID=roots["big"]).strip()
     path = data_dirs[0] / "blocks" / digest[:3] / digest
     assert path.exists()
-    to_cid = fences(section("STORE.md", "Recovery"), "sh")[1]
+    to_cid = code_blocks(section("STORE.md", "Recovery"), "sh")[1]
     assert shell(to_cid, tmp_path, DIGEST=digest).strip() == roots["big"]
-    pinned = shell(fences(section("STORE.md", "Catalog"), "sh")[0], tmp_path, DATA_DIR=str(data_dirs[1]))
+    pinned = shell(code_blocks(section("STORE.md", "Catalog"), "sh")[0], tmp_path, DATA_DIR=str(data_dirs[1]))
     assert all(root in pinned for root in roots.values())
 
     path.chmod(0o600)

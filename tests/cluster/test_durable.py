@@ -22,7 +22,7 @@ _LINE = re.compile(r"(\d+) +(\d+\.\d+) (?:<\.\.\. \w+ resumed>|(\w+)\()(.*)")
 _TOOK = re.compile(r"<(\d+\.\d+)>$")
 
 
-class Call(NamedTuple):
+class Syscall(NamedTuple):
     """A completed system call. Times are in seconds, on a clock that all processes share."""
 
     begin: float
@@ -55,9 +55,9 @@ class Trace:
         self._strace.send_signal(signal.SIGINT)
         self._strace.wait(60)
 
-    def calls(self) -> list[Call]:
+    def calls(self) -> list[Syscall]:
         """Return the calls, ordered by start time."""
-        done: list[Call] = []
+        done: list[Syscall] = []
         open_calls: dict[str, tuple[float, str, str]] = {}
         for line in self._path.read_text(errors="replace").splitlines():
             if (match := _LINE.fullmatch(line)) is None:
@@ -68,7 +68,7 @@ class Trace:
                 continue
             begin, name, head = (float(at), name, "") if name else open_calls.pop(thread)
             if took := _TOOK.search(text):
-                done.append(Call(begin, begin + float(took[1]), name, head + text))
+                done.append(Syscall(begin, begin + float(took[1]), name, head + text))
         return sorted(done)
 
 
@@ -86,33 +86,33 @@ def traced(cluster: Cluster, folder: Path) -> Iterator[list[Trace]]:
             trace.end()
 
 
-def only(calls: list[Call], names: str, *parts: str) -> Call:
+def find_one(calls: list[Syscall], names: str, *parts: str) -> Syscall:
     """Return the only call that has one of these names and contains all `parts`."""
     found = [call for call in calls if call.name in names.split() and all(part in call.text for part in parts)]
     assert len(found) == 1, (names, parts, found)
     return found[0]
 
 
-def durable_at(calls: list[Call], block: str) -> float:
+def durable_at(calls: list[Syscall], block: str) -> float:
     """Return when the block became durable: written, synced, renamed and its directory synced, in that order."""
-    rename = only(calls, "rename renameat renameat2", f"/{block}\"", " = 0 ")
+    rename = find_one(calls, "rename renameat renameat2", f"/{block}\"", " = 0 ")
     _, temp, _, final, _ = rename.text.split('"')
-    written = only(calls, "write pwrite64", f"<{temp}>")
-    synced = only(calls, "fsync fdatasync", f"<{temp}>", " = 0 ")
+    written = find_one(calls, "write pwrite64", f"<{temp}>")
+    synced = find_one(calls, "fsync fdatasync", f"<{temp}>", " = 0 ")
     folder = final.rpartition("/")[0]
-    named = [
+    dir_syncs = [
         call for call in calls
         if call.name == "fsync" and f"<{folder}>" in call.text and " = 0 " in call.text and call.begin > rename.end
     ]
-    assert named, f"{folder} was not synced after the rename"
+    assert dir_syncs, f"{folder} was not synced after the rename"
     assert written.end < synced.begin
     assert synced.end < rename.begin
-    return named[0].end
+    return dir_syncs[0].end
 
 
-def logged_at(calls: list[Call], block: str) -> float:
+def logged_at(calls: list[Syscall], block: str) -> float:
     """Return when the block was renamed into place, checking that a write-ahead log was synced first."""
-    rename = only(calls, "rename renameat renameat2", f"/{block}\"", " = 0 ")
+    rename = find_one(calls, "rename renameat renameat2", f"/{block}\"", " = 0 ")
     synced = [call for call in calls if call.name == "fdatasync" and "/recent/" in call.text and " = 0 " in call.text]
     assert any(call.end < rename.begin for call in synced)
     return rename.end
@@ -125,9 +125,9 @@ def test_block_and_pin_are_synced_on_both_nodes_before_the_receipt(tmp_path: Pat
     with Cluster(tmp_path, 2, cluster__replicas="2", cluster__write_quorum="2") as cluster:
         with traced(cluster, tmp_path) as traces:
             cid = cluster[0].json("store", str(path))[0]["cid"]
-        ours, theirs = (trace.calls() for trace in traces)
-        receipt = only(ours, "sendto sendmsg", "OK ", f'\\"cid\\":\\"{cid}\\"')
-        for calls in (ours, theirs):
+        local, remote = (trace.calls() for trace in traces)
+        receipt = find_one(local, "sendto sendmsg", "OK ", f'\\"cid\\":\\"{cid}\\"')
+        for calls in (local, remote):
             stored = durable_at(calls, block)
             assert stored < receipt.begin
             pinned = [
@@ -146,11 +146,11 @@ def test_every_small_file_is_synced_on_both_nodes_before_the_receipt(tmp_path: P
     with Cluster(tmp_path, 2, cluster__replicas="2", cluster__write_quorum="2") as cluster:
         with traced(cluster, tmp_path) as traces:
             cid = cluster[0].json("store", str(tree))[0]["cid"]
-        ours, theirs = (trace.calls() for trace in traces)
-        receipt = only(ours, "sendto sendmsg", "OK ", f'\\"cid\\":\\"{cid}\\"')
-        for calls in (ours, theirs):
+        local, remote = (trace.calls() for trace in traces)
+        receipt = find_one(local, "sendto sendmsg", "OK ", f'\\"cid\\":\\"{cid}\\"')
+        for calls in (local, remote):
             for path in tree.iterdir():
                 block = hashlib.sha256(path.read_bytes()).hexdigest()
-                temp = only(calls, "rename renameat renameat2", f"/{block}\"", " = 0 ").text.split('"')[1]
+                temp = find_one(calls, "rename renameat renameat2", f"/{block}\"", " = 0 ").text.split('"')[1]
                 is_alone = any(call.name == "fdatasync" and f"<{temp}>" in call.text for call in calls)
                 assert (durable_at if is_alone else logged_at)(calls, block) < receipt.begin

@@ -14,11 +14,11 @@ from devtools.demo import is_same_tree
 from devtools.harness import forkserver
 from devtools.harness.cluster import CLI, Cluster, Node
 from p2pfs import CID, Client
-from p2pfs.crypt.links import Link
+from p2pfs.crypt.links import EncryptedLink
 from p2pfs.crypt.segments import SEGMENT_BYTES, capacity
 
 FIRST, OTHER = capacity(0), capacity(1)
-WORD = b"the treasure is below the third palm tree"
+SECRET_TEXT = b"the treasure is below the third palm tree"
 
 
 @pytest.fixture(autouse=True)
@@ -32,7 +32,7 @@ def make_tree(folder: Path) -> Path:
     tree = folder / "confidential-tree"
     (tree / "passports" / "scans").mkdir(parents=True)
     (tree / "nothing-within").mkdir()
-    (tree / "passports" / "größe.txt").write_bytes(WORD)
+    (tree / "passports" / "größe.txt").write_bytes(SECRET_TEXT)
     (tree / "passports" / "empty.txt").write_bytes(b"")
     (tree / "passports" / "scans" / "anna.tiff").write_bytes(random.randbytes(FIRST + 2 * OTHER + 77))
     (tree / "shortcut").symlink_to("passports/scans/anna.tiff")
@@ -45,7 +45,7 @@ def store(node: Node, path: Path, *options: str) -> str:
     return link
 
 
-def inside(link: str, path: str) -> str:
+def sublink(link: str, path: str) -> str:
     named, _, fragment = link.partition("#")
     return f"{named}/{path}#{fragment}"
 
@@ -56,12 +56,12 @@ def cat(node: Node, ref: str, *options: str) -> tuple[int, bytes, bytes]:
     return done.returncode, done.stdout, done.stderr
 
 
-def another_key(link: str) -> str:
-    parsed = Link.parse(link)
+def with_wrong_key(link: str) -> str:
+    parsed = EncryptedLink.parse(link)
     return str(parsed._replace(value=bytes([parsed.value[0] ^ 1]) + parsed.value[1:]))
 
 
-def spellings(secret: bytes) -> list[bytes]:
+def encodings(secret: bytes) -> list[bytes]:
     """Return the encodings in which the bytes could appear in a file."""
     return [
         secret, secret.hex().encode(), base64.b64encode(secret).rstrip(b"="),
@@ -82,31 +82,31 @@ def files_with(folder: Path, secrets: list[bytes]) -> list[tuple[Path, bytes]]:
 # --- what nodes store --------------------------------------------------------------------------------
 
 @pytest.mark.parametrize("how", ["--encrypt", "--key-file", "--passphrase", "--convergent"])
-def test_no_disk_and_no_log_has_a_name_a_byte_or_the_key(
+def test_no_plaintext_or_key_on_disk_or_in_logs(
     cluster: Cluster, tmp_path: Path, key_file: Path, how: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("P2PFS_PASSPHRASE", "a phrase of some words")
     tree = make_tree(tmp_path)
     a, b, _ = cluster
-    door = [f"--key-file={key_file}"] if how in ("--key-file", "--convergent") else []
-    link: str = a.json("store", *door, *([] if how == "--key-file" else [how]), str(tree))[0]["link"]
-    b.cli(*door, "get", link, "-o", str(tmp_path / "back"))
+    key_args = [f"--key-file={key_file}"] if how in ("--key-file", "--convergent") else []
+    link: str = a.json("store", *key_args, *([] if how == "--key-file" else [how]), str(tree))[0]["link"]
+    b.cli(*key_args, "get", link, "-o", str(tmp_path / "back"))
     assert is_same_tree(tree, tmp_path / "back")
-    b.cli(*door, "ls", inside(link, "passports"))
-    b.cli(*door, "stat", inside(link, "passports/scans/anna.tiff"))
-    b.cli(*door, "explain", link)
+    b.cli(*key_args, "ls", sublink(link, "passports"))
+    b.cli(*key_args, "stat", sublink(link, "passports/scans/anna.tiff"))
+    b.cli(*key_args, "explain", link)
     big = (tree / "passports" / "scans" / "anna.tiff").read_bytes()
     words = [name.encode() for name in ("confidential", "passports", "größe", "anna", "shortcut", "nothing-within")]
     samples = [big[start : start + 24] for start in range(0, len(big), 300_007)]
-    secrets = [Link.parse(link).value] if how in ("--encrypt", "--convergent") else []
-    if door:
+    secrets = [EncryptedLink.parse(link).value] if how in ("--encrypt", "--convergent") else []
+    if key_args:
         secrets.append(key_file.read_bytes())
-    keys = [text for secret in secrets for text in spellings(secret)]
-    assert files_with(cluster.folder, [WORD, b"a phrase of some words", *words, *samples, *keys]) == []
+    keys = [text for secret in secrets for text in encodings(secret)]
+    assert files_with(cluster.folder, [SECRET_TEXT, b"a phrase of some words", *words, *samples, *keys]) == []
 
 
 def test_modes_and_times_come_back(cluster: Cluster, tmp_path: Path) -> None:
-    def kept(tree: Path) -> list[tuple[int, int]]:
+    def metadata(tree: Path) -> list[tuple[int, int]]:
         return [(found.st_mode, found.st_mtime_ns) for found in map(Path.lstat, [tree, *sorted(tree.rglob("*"))])]
 
     tree, copy = make_tree(tmp_path), tmp_path / "copy"
@@ -116,18 +116,18 @@ def test_modes_and_times_come_back(cluster: Cluster, tmp_path: Path) -> None:
         os.utime(path, ns=(0, 10**18 + number), follow_symlinks=False)
     link = store(cluster[0], tree, "--encrypt", "--preserve")
     cluster[1].cli("get", link, "-o", str(copy))
-    assert kept(copy) == kept(tree)
+    assert metadata(copy) == metadata(tree)
     (copy / "passports").chmod(0o700)
     (copy / "passports" / "empty.txt").chmod(0o600)
     cluster[1].cli("get", "--update", link, str(copy))
-    assert kept(copy) == kept(tree)
-    cluster[1].cli("get", inside(link, "passports/empty.txt"), "-o", str(tmp_path / "one"))
-    assert kept(tmp_path / "one") == kept(tree / "passports" / "empty.txt")
-    for ref in (link, inside(link, "passports")):
+    assert metadata(copy) == metadata(tree)
+    cluster[1].cli("get", sublink(link, "passports/empty.txt"), "-o", str(tmp_path / "one"))
+    assert metadata(tmp_path / "one") == metadata(tree / "passports" / "empty.txt")
+    for ref in (link, sublink(link, "passports")):
         assert cluster[1].json("stat", ref)[0]["mode"] == 0o510
 
 
-def test_the_search_of_disks_finds_what_is_stored_in_clear(cluster: Cluster, tmp_path: Path) -> None:
+def test_disk_search_finds_unencrypted_content(cluster: Cluster, tmp_path: Path) -> None:
     tree = make_tree(tmp_path / "plain")
     word = random.randbytes(30)
     (tree / "a-name-in-clear").write_bytes(word)
@@ -153,14 +153,14 @@ def test_a_directory_by_its_link_at_another_node(cluster: Cluster, tmp_path: Pat
         "passports": "directory", "nothing-within": "directory", "shortcut": "symlink"
     }
     rows = {row["name"]: row for row in c.json("ls", rows["passports"]["link"])}
-    assert rows["größe.txt"]["size"] == len(WORD)
-    assert cat(b, rows["größe.txt"]["link"]) == (0, WORD, b"")
+    assert rows["größe.txt"]["size"] == len(SECRET_TEXT)
+    assert cat(b, rows["größe.txt"]["link"]) == (0, SECRET_TEXT, b"")
     for offset, length in ((0, 1), (FIRST - 1, 2), (FIRST + OTHER - 5, OTHER + 10), (len(big) - 3, 99), (len(big), 5)):
         options = [f"--offset={offset}", f"--length={length}"]
-        assert cat(c, inside(link, "passports/scans/anna.tiff"), *options)[:2] == (0, big[offset : offset + length])
-    b.cli("get", inside(link, "passports"), "-o", str(tmp_path / "part"))
+        assert cat(c, sublink(link, "passports/scans/anna.tiff"), *options)[:2] == (0, big[offset : offset + length])
+    b.cli("get", sublink(link, "passports"), "-o", str(tmp_path / "part"))
     assert is_same_tree(tree / "passports", tmp_path / "part")
-    with Client(str(c.control)) as client, client.open(inside(link, "passports/scans/anna.tiff")) as file:
+    with Client(str(c.control)) as client, client.open(sublink(link, "passports/scans/anna.tiff")) as file:
         file.seek(FIRST + 3)
         assert file.read(1000) == big[FIRST + 3 : FIRST + 1003]
 
@@ -191,26 +191,26 @@ def test_rm_and_restore_by_link(cluster: Cluster, tmp_path: Path) -> None:
 
 # --- decryption failures -----------------------------------------------------------------------------
 
-def test_another_key_gives_exit_5_and_nothing_else(cluster: Cluster, tmp_path: Path) -> None:
+def test_wrong_key_exits_5_without_output(cluster: Cluster, tmp_path: Path) -> None:
     tree = make_tree(tmp_path)
-    here = tmp_path / "here"
-    here.mkdir()
+    out_dir = tmp_path / "here"
+    out_dir.mkdir()
     for link in (store(cluster[0], tree), store(cluster[0], tree / "passports" / "scans" / "anna.tiff")):
-        wrong = another_key(link)
+        wrong = with_wrong_key(link)
         assert cat(cluster[1], wrong)[1] == b""
-        done = cluster[1].cli("get", wrong, "-o", str(here / "back"), check=False)
+        done = cluster[1].cli("get", wrong, "-o", str(out_dir / "back"), check=False)
         assert (done.returncode, done.stdout) == (5, ""), done.stderr
         assert wrong.partition("=")[2] not in done.stderr
-    assert cluster[1].cli("ls", another_key(store(cluster[0], tree)), check=False).returncode == 5
-    assert os.listdir(here) == []
+    assert cluster[1].cli("ls", with_wrong_key(store(cluster[0], tree)), check=False).returncode == 5
+    assert os.listdir(out_dir) == []
 
 
-def forged(node: Node, folder: Path, sealed: bytes, link: str) -> str:
+def forged(node: Node, folder: Path, ciphertext: bytes, link: str) -> str:
     """Return a link with the same key to other ciphertext, simulating forged content that has a valid CID."""
     path = folder / "forged"
-    path.write_bytes(sealed)
+    path.write_bytes(ciphertext)
     cid = node.json("store", "--chunker=fixed-1MiB", "--name=", str(path))[0]["cid"]
-    return str(Link.parse(link)._replace(cid=CID.parse(cid)))
+    return str(EncryptedLink.parse(link)._replace(cid=CID.parse(cid)))
 
 
 FORGERIES = {
@@ -228,30 +228,30 @@ FORGERIES = {
 
 
 @pytest.mark.parametrize("change", FORGERIES.values(), ids=FORGERIES)
-def test_what_was_changed_gives_exit_5_and_no_byte_that_was_not_proved(
+def test_tampering_exits_5_and_yields_only_verified_bytes(
     cluster: Cluster, tmp_path: Path, change: Any
 ) -> None:
     path = tmp_path / "f"
     path.write_bytes(random.randbytes(FIRST + 2 * OTHER + 77))
     link = store(cluster[0], path)
-    code, sealed, _ = cat(cluster[0], str(Link.parse(link).cid))
+    code, ciphertext, _ = cat(cluster[0], str(EncryptedLink.parse(link).cid))
     assert code == 0
-    assert cat(cluster[1], forged(cluster[0], tmp_path, sealed, link))[:2] == (0, path.read_bytes())
-    wrong = forged(cluster[0], tmp_path, change(sealed), link)
+    assert cat(cluster[1], forged(cluster[0], tmp_path, ciphertext, link))[:2] == (0, path.read_bytes())
+    wrong = forged(cluster[0], tmp_path, change(ciphertext), link)
     code, got, _ = cat(cluster[1], wrong)
     assert code == 5
     assert path.read_bytes().startswith(got) and len(got) in (0, FIRST, FIRST + OTHER, FIRST + 2 * OTHER)
-    here = tmp_path / "here"
-    here.mkdir()
-    assert cluster[1].cli("get", wrong, "-o", str(here / "back"), check=False).returncode == 5
-    assert os.listdir(here) == []
+    out_dir = tmp_path / "here"
+    out_dir.mkdir()
+    assert cluster[1].cli("get", wrong, "-o", str(out_dir / "back"), check=False).returncode == 5
+    assert os.listdir(out_dir) == []
 
 
-def test_a_flipped_bit_in_all_copies_gives_exit_5_and_no_file(tmp_path: Path) -> None:
+def test_bit_flip_in_all_replicas_exits_5(tmp_path: Path) -> None:
     path = tmp_path / "f"
     path.write_bytes(random.randbytes(FIRST + 2 * OTHER + 77))
-    here = tmp_path / "here"
-    here.mkdir()
+    out_dir = tmp_path / "here"
+    out_dir.mkdir()
     with Cluster(tmp_path, 2, cluster__replicas="2", cluster__write_quorum="2") as cluster:
         link = store(cluster[0], path)
         leaves = 0
@@ -263,9 +263,9 @@ def test_a_flipped_bit_in_all_copies_gives_exit_5_and_no_file(tmp_path: Path) ->
                     block.write_bytes(data)
                     leaves += 1
         assert leaves == 2 * 3
-        done = cluster[1].cli("get", link, "-o", str(here / "back"), check=False)
+        done = cluster[1].cli("get", link, "-o", str(out_dir / "back"), check=False)
         assert done.returncode == 5, done.stderr
-        assert os.listdir(here) == []
+        assert os.listdir(out_dir) == []
         # By now the corrupt replicas are quarantined, so no node has the block.
         code, got, error = cat(cluster[0], link)
         assert code in (3, 5), error

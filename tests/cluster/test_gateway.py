@@ -34,26 +34,26 @@ from devtools.harness.cluster import Cluster, Node
 from p2pfs.core.ipld import unixfs
 from p2pfs.core.ipld.balanced import Block
 from p2pfs.core.ipld.cid import CBOR, CID, JSON
-from tests.cluster.gateway import ASCII, MULTIBLOCK, PIECES, TRICKY, Tree, folder, pack, tree, unpack
-from tests.cluster.test_http_access import Answer, ask
+from tests.cluster.gateway import ASCII, MULTIBLOCK, PIECES, TRICKY, FixtureTree, folder, pack, tree, unpack
+from tests.cluster.test_http_access import HttpResponse, http_request
 from tests.unit.core.dags import file_node, node, raw
 from tests.unit.core.ipld.test_dag_codecs import block, dag_cbor, dag_json
 from tests.unit.core.ipld.test_dag_codecs import link as link_in_cbor
 
 ABSENT = "QmYzfKSE55XCjD1MW128RfciAf2DViABhEiXfgVFMabSjN"
-FOREVER = "public, max-age=29030400, immutable"
+IMMUTABLE = "public, max-age=29030400, immutable"
 RAW, CAR = "application/vnd.ipld.raw", "application/vnd.ipld.car"
 
 
-class Door(NamedTuple):
+class GatewayFixture(NamedTuple):
     """A node that has the fixture tree and allows anonymous reads."""
 
     node: Node
     url: str
-    tree: Tree
+    tree: FixtureTree
 
-    def get(self, path: str, method: str = "GET", **headers: str) -> Answer:
-        return ask(f"{self.url}{path}", method, **headers)
+    def get(self, path: str, method: str = "GET", **headers: str) -> HttpResponse:
+        return http_request(f"{self.url}{path}", method, **headers)
 
     def path(self, *names: str) -> str:
         """Return the gateway path of an entry in the fixture tree."""
@@ -61,35 +61,35 @@ class Door(NamedTuple):
 
 
 @pytest.fixture(scope="module")
-def door(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Door]:
+def door(tmp_path_factory: pytest.TempPathFactory) -> Iterator[GatewayFixture]:
     folder = tmp_path_factory.mktemp("gateway")
     with Cluster(folder, 1, gateway__listen="127.0.0.1:0", gateway__anonymous="read") as cluster:
-        found = tree()
-        (folder / "in.car").write_bytes(pack(found.root.cid, found.blocks.values()))
+        fixtures = tree()
+        (folder / "in.car").write_bytes(pack(fixtures.root.cid, fixtures.blocks.values()))
         cluster[0].cli("import", "--name=a/tree", str(folder / "in.car"))
-        yield Door(cluster[0], cluster[0].json("token", "--role=read")[0]["url"], found)
+        yield GatewayFixture(cluster[0], cluster[0].json("token", "--role=read")[0]["url"], fixtures)
 
 
-def test_a_file_with_what_caches_and_scripts_need(door: Door) -> None:
+def test_file_headers(door: GatewayFixture) -> None:
     path, cid = door.path("subdir", "ascii.txt"), door.tree.cid("subdir", "ascii.txt")
     for method in ("GET", "HEAD"):
-        found = door.get(path, method)
-        assert (found.status, found.body) == (200, ASCII if method == "GET" else b"")
-        assert found.headers["Content-Type"] == "text/plain; charset=utf-8"
-        assert found.headers["Content-Length"] == "31"
-        assert found.headers["Etag"] == f'"{cid}"'
-        assert found.headers["Cache-Control"] == FOREVER
-        assert found.headers["X-Ipfs-Path"] == f"/{path}"
-        assert found.headers["X-Ipfs-Roots"] == f"{door.tree.root.cid},{door.tree.cid('subdir')},{cid}"
-        assert found.headers["Access-Control-Allow-Origin"] == "*"
-        assert found.headers["Content-Security-Policy"].startswith("sandbox")
-        assert "allow-same-origin" not in found.headers["Content-Security-Policy"]
+        response = door.get(path, method)
+        assert (response.status, response.body) == (200, ASCII if method == "GET" else b"")
+        assert response.headers["Content-Type"] == "text/plain; charset=utf-8"
+        assert response.headers["Content-Length"] == "31"
+        assert response.headers["Etag"] == f'"{cid}"'
+        assert response.headers["Cache-Control"] == IMMUTABLE
+        assert response.headers["X-Ipfs-Path"] == f"/{path}"
+        assert response.headers["X-Ipfs-Roots"] == f"{door.tree.root.cid},{door.tree.cid('subdir')},{cid}"
+        assert response.headers["Access-Control-Allow-Origin"] == "*"
+        assert response.headers["Content-Security-Policy"].startswith("sandbox")
+        assert "allow-same-origin" not in response.headers["Content-Security-Policy"]
     for known in (f'"{cid}"', f'W/"{cid}"', f'"other", "{cid}"', "*"):
         assert door.get(path, If_None_Match=known).status == 304
     assert door.get(path, If_None_Match='"other"').status == 200
 
 
-def test_ranges(door: Door) -> None:
+def test_ranges(door: GatewayFixture) -> None:
     path = door.path("ascii.txt")
     one = door.get(path, Range="bytes=6-16")
     assert (one.status, one.body, one.headers["Content-Range"]) == (206, ASCII[6:17], "bytes 6-16/31")
@@ -109,15 +109,15 @@ def test_ranges(door: Door) -> None:
     assert door.get(path, Range="bytes=0-0", If_Range=f'"{door.tree.cid("ascii.txt")}"').status == 206
 
 
-def test_folders(door: Door) -> None:
+def test_folders(door: GatewayFixture) -> None:
     root = door.tree.root.cid
     moved = door.get(door.path("ą", "ę"))
     assert (moved.status, moved.headers["Location"]) == (301, f"/ipfs/{root}/%C4%85/%C4%99/")
-    found = door.get(door.path("ą", "ę") + "/")
-    page, cid = found.body.decode(), door.tree.cid("ą", "ę")
-    assert found.status == 200
-    assert found.headers["Cache-Control"] is None
-    etag = found.headers["Etag"]
+    response = door.get(door.path("ą", "ę") + "/")
+    page, cid = response.body.decode(), door.tree.cid("ą", "ę")
+    assert response.status == 200
+    assert response.headers["Cache-Control"] is None
+    etag = response.headers["Etag"]
     assert etag.startswith('"DirIndex-')
     assert etag.endswith(f'_CID-{cid}"')
     for known in (etag, f"W/{etag}", f'W/"{cid}"'):
@@ -135,11 +135,11 @@ def test_folders(door: Door) -> None:
     assert '">..</a>' not in door.get(door.path() + "/").body.decode()
     index = door.get(door.path("site") + "/")
     assert (index.status, index.body) == (200, b"<h1>a page</h1>")
-    assert (index.headers["Etag"], index.headers["Cache-Control"]) == (f'"{door.tree.cid("site")}"', FOREVER)
+    assert (index.headers["Etag"], index.headers["Cache-Control"]) == (f'"{door.tree.cid("site")}"', IMMUTABLE)
     assert index.headers["Content-Type"] == "text/html; charset=utf-8"
 
 
-def test_a_large_folder_has_pages(door: Door, tmp_path: Path) -> None:
+def test_a_large_folder_has_pages(door: GatewayFixture, tmp_path: Path) -> None:
     leaf = raw(b"x")
     wide = folder(**{f"{number:04}": leaf for number in range(2500)})
     (tmp_path / "wide.car").write_bytes(pack(wide.cid, (wide, leaf)))
@@ -152,29 +152,31 @@ def test_a_large_folder_has_pages(door: Door, tmp_path: Path) -> None:
     assert door.get(f"ipfs/{wide.cid}/?page=x").status == 400
 
 
-def test_whatever_a_file_is_called_is_text(door: Door) -> None:
+def test_file_names_are_escaped(door: GatewayFixture) -> None:
     page = door.get(door.path("odd") + "/")
     assert b"&lt;b&gt;\\n&amp;.txt</a>" in page.body
     assert "script" not in page.headers["Content-Security-Policy"]
     for name in TRICKY:
-        found = door.get(door.path("odd", name) + "?filename=" + quote(name))
-        assert found.status == 200
-        assert found.headers["Ipfs-Uri"] == f"ipfs://{door.tree.root.cid}/odd/{quote(name, safe='')}"
-        assert found.headers["X-Ipfs-Path"] == (None if name != TRICKY[0] else f"/ipfs/{door.tree.root.cid}/odd/{name}")
-        assert f"filename*=UTF-8''{quote(name, safe='')}" in found.headers["Content-Disposition"]
+        response = door.get(door.path("odd", name) + "?filename=" + quote(name))
+        assert response.status == 200
+        assert response.headers["Ipfs-Uri"] == f"ipfs://{door.tree.root.cid}/odd/{quote(name, safe='')}"
+        assert response.headers["X-Ipfs-Path"] == (
+            None if name != TRICKY[0] else f"/ipfs/{door.tree.root.cid}/odd/{name}"
+        )
+        assert f"filename*=UTF-8''{quote(name, safe='')}" in response.headers["Content-Disposition"]
     slashes = door.get(door.path() + "/odd%2F..%2Fsubdir/ascii%2Etxt")
     assert (slashes.body, slashes.headers["Ipfs-Uri"]) == (ASCII, f"ipfs://{door.tree.root.cid}/subdir/ascii.txt")
 
 
-def test_blocks(door: Door) -> None:
+def test_blocks(door: GatewayFixture) -> None:
     path, cid = door.path("subdir", "ascii.txt"), door.tree.cid("subdir", "ascii.txt")
     by_header = door.get(path, Accept=RAW)
-    for found in (door.get(path + "?format=raw"), by_header, door.get(path + "?format=raw", Accept=CAR)):
-        assert (found.status, found.body) == (200, ASCII)
-        assert found.headers["Content-Type"] == RAW
-        assert found.headers["Etag"] == f'"{cid}.raw"'
-        assert found.headers["Content-Disposition"] == f'attachment; filename="{cid}.bin"'
-        assert found.headers["X-Content-Type-Options"] == "nosniff"
+    for response in (door.get(path + "?format=raw"), by_header, door.get(path + "?format=raw", Accept=CAR)):
+        assert (response.status, response.body) == (200, ASCII)
+        assert response.headers["Content-Type"] == RAW
+        assert response.headers["Etag"] == f'"{cid}.raw"'
+        assert response.headers["Content-Disposition"] == f'attachment; filename="{cid}.bin"'
+        assert response.headers["X-Content-Type-Options"] == "nosniff"
     assert by_header.headers["Content-Location"] == f"/{path}?format=raw"
     assert 'filename="a b.bin"' in door.get(path + "?filename=a%20b.bin", Accept=RAW).headers["Content-Disposition"]
     subdir = door.tree.blocks[door.tree.cid("subdir").multihash].data
@@ -200,31 +202,31 @@ def test_blocks(door: Door) -> None:
     (("subdir",), "entity-bytes=0:*", [(), ("subdir",)]),
 ])
 def test_cars_have_the_blocks_of_their_scope(
-    door: Door, names: tuple[str, ...], query: str, wanted: list[tuple[str, ...] | Block]
+    door: GatewayFixture, names: tuple[str, ...], query: str, wanted: list[tuple[str, ...] | Block]
 ) -> None:
-    found = door.get(f"{door.path(*names)}?format=car&{query}")
-    assert found.status == 200
+    response = door.get(f"{door.path(*names)}?format=car&{query}")
+    assert response.status == 200
     cids: list[CID] = [what.cid if isinstance(what, Block) else door.tree.cid(*what) for what in wanted]
-    assert unpack(found.body) == cids
-    assert found.headers["Content-Type"] == f"{CAR}; version=1; order=dfs; dups=n"
-    assert found.headers["Content-Disposition"] == f'attachment; filename="{door.tree.cid(*names)}.car"'
-    assert found.headers["Etag"].startswith('W/"')
-    assert found.headers["Accept-Ranges"] == "none"
+    assert unpack(response.body) == cids
+    assert response.headers["Content-Type"] == f"{CAR}; version=1; order=dfs; dups=n"
+    assert response.headers["Content-Disposition"] == f'attachment; filename="{door.tree.cid(*names)}.car"'
+    assert response.headers["Etag"].startswith('W/"')
+    assert response.headers["Accept-Ranges"] == "none"
 
 
-def test_cars_repeat_blocks_for_those_who_want_it(door: Door) -> None:
+def test_cars_repeat_blocks_on_request(door: GatewayFixture) -> None:
     path, twice = door.path(), door.tree.cid("ascii.txt")
     for url, header, count in (
         (path, f"{CAR}; version=1; order=dfs; dups=y", 3), (path, f"{CAR}; order=unk", 1), (path, f"{CAR}; dups=n", 1),
         (f"{path}?format=car", f"{CAR}; dups=y", 3), (f"{path}?format=car&car-dups=n", f"{CAR}; dups=y", 1),
     ):
-        found = door.get(url, Accept=header)
-        assert f"dups={'y' if count > 1 else 'n'}" in found.headers["Content-Type"]
-        assert unpack(found.body).count(twice) == count
+        response = door.get(url, Accept=header)
+        assert f"dups={'y' if count > 1 else 'n'}" in response.headers["Content-Type"]
+        assert unpack(response.body).count(twice) == count
     assert unpack(door.get("ipfs/bafkqaf3imvwgy3zaneqgc3janfxgy2lomvscay3jmqfa?format=car").body) == []
 
 
-def test_a_part_needs_its_own_blocks_alone_and_a_gap_ends_uncleanly(door: Door, tmp_path: Path) -> None:
+def test_range_skips_missing_blocks_and_gap_resets_connection(door: GatewayFixture, tmp_path: Path) -> None:
     pieces = [raw(bytes([number]) * 1024) for number in range(3)]
     file = file_node([(piece.cid, 1024) for piece in pieces])
     (tmp_path / "gap.car").write_bytes(pack(file.cid, (file, pieces[0], pieces[2])))
@@ -244,34 +246,34 @@ def test_a_part_needs_its_own_blocks_alone_and_a_gap_ends_uncleanly(door: Door, 
                 pass
 
 
-def test_a_range_does_not_need_the_first_block(door: Door, tmp_path: Path) -> None:
+def test_a_range_does_not_need_the_first_block(door: GatewayFixture, tmp_path: Path) -> None:
     pieces = [raw(bytes([number]) * 5000) for number in (7, 8)]
     file = file_node([(piece.cid, 5000) for piece in pieces])
     (tmp_path / "tail.car").write_bytes(pack(file.cid, (file, pieces[1])))
     assert door.node.cli("import", str(tmp_path / "tail.car"), check=False).returncode == 3
-    found = door.get(f"ipfs/{file.cid}", Range="bytes=5000-")
-    assert (found.status, found.body) == (206, pieces[1].data)
+    response = door.get(f"ipfs/{file.cid}", Range="bytes=5000-")
+    assert (response.status, response.body) == (206, pieces[1].data)
     several = door.get(f"ipfs/{file.cid}", Range="bytes=5000-5001,-2")
     assert several.status == 206 and b"Content-Type" not in several.body
 
 
-def test_what_cannot_be_read_is_told_before_the_answer_begins(door: Door, tmp_path: Path) -> None:
+def test_malformed_file_fails_before_streaming(door: GatewayFixture, tmp_path: Path) -> None:
     leaf = raw(b"text")
-    lies = node([(leaf.cid, b"", 4)], b"\x08\x02\x18\x09\x20\x04")
-    root = folder(a=lies)
-    (tmp_path / "lies.car").write_bytes(pack(root.cid, (root, lies, leaf)))
+    corrupt = node([(leaf.cid, b"", 4)], b"\x08\x02\x18\x09\x20\x04")
+    root = folder(a=corrupt)
+    (tmp_path / "lies.car").write_bytes(pack(root.cid, (root, corrupt, leaf)))
     door.node.cli("import", str(tmp_path / "lies.car"))
     for tail in ("", "?filename=x.bin", "?format=car&dag-scope=entity", "?format=tar"):
-        refused = door.get(f"ipfs/{lies.cid}{tail}")
+        refused = door.get(f"ipfs/{corrupt.cid}{tail}")
         assert (refused.status, b"says it is a file of 9 bytes" in refused.body) == (422, True), tail
 
 
-def test_a_tar(door: Door) -> None:
-    found = door.get(f"{door.path()}?format=tar")
-    assert (found.headers["Content-Type"], found.headers["Etag"]) == (
+def test_a_tar(door: GatewayFixture) -> None:
+    response = door.get(f"{door.path()}?format=tar")
+    assert (response.headers["Content-Type"], response.headers["Etag"]) == (
         "application/x-tar", f'W/"{door.tree.root.cid}.x-tar"'
     )
-    with tarfile.open(fileobj=io.BytesIO(found.body)) as archive:
+    with tarfile.open(fileobj=io.BytesIO(response.body)) as archive:
         file = archive.extractfile(f"{door.tree.root.cid}/ą/ę/file-źł.txt")
         assert file is not None
         assert file.read() == b"I am a txt file on path with utf8\n"
@@ -288,22 +290,25 @@ def test_a_tar(door: Door) -> None:
     ("x", "../../file", None), ("x", "..", None), ("x", ".", None), ("x", "../x/../../file", None), ("x", "a\0b", None),
 ])
 def test_a_tar_stays_in_its_folder(
-    door: Door, tmp_path: Path, folder_name: str, name: str, place: str | None
+    door: GatewayFixture, tmp_path: Path, folder_name: str, name: str, place: str | None
 ) -> None:
     leaf = raw(b"text")
     below = folder(**{name: leaf})
     root = folder(**{folder_name: below})
     (tmp_path / "in.car").write_bytes(pack(root.cid, (root, below, leaf)))
     door.node.cli("import", str(tmp_path / "in.car"))
-    found = door.get(f"ipfs/{root.cid}?format=tar")
+    response = door.get(f"ipfs/{root.cid}?format=tar")
     if place is None:
-        assert (found.status, b"relative UnixFS paths outside the root are not allowed" in found.body) == (422, True)
+        assert (response.status, b"relative UnixFS paths outside the root are not allowed" in response.body) == (
+            422,
+            True,
+        )
         return
-    with tarfile.open(fileobj=io.BytesIO(found.body)) as archive:
+    with tarfile.open(fileobj=io.BytesIO(response.body)) as archive:
         assert archive.getmember(f"{root.cid}/{place}").size == 4
 
 
-def test_a_tar_leads_through_no_link(door: Door, tmp_path: Path) -> None:
+def test_tar_rejects_path_through_symlink(door: GatewayFixture, tmp_path: Path) -> None:
     link, leaf = node([], unixfs.encode_symlink(b"/etc")), raw(b"text")
     root = folder(**{"a": link, "a/passwd": leaf})
     (tmp_path / "in.car").write_bytes(pack(root.cid, (root, link, leaf)))
@@ -315,20 +320,20 @@ DAG_JSON, DAG_CBOR = "application/vnd.ipld.dag-json", "application/vnd.ipld.dag-
 
 
 @pytest.fixture(scope="module")
-def data(door: Door, tmp_path_factory: pytest.TempPathFactory) -> dict[str, Block]:
+def data(door: GatewayFixture, tmp_path_factory: pytest.TempPathFactory) -> dict[str, Block]:
     """Import a document of each codec, and the blocks that the DAG-JSON and DAG-CBOR ones link to."""
-    found = {"json": block(JSON, b'{"plain": 1}'), "cbor": block(CBOR, b"\xa0"), "large": dag_json("x" * 65536)}
+    blocks = {"json": block(JSON, b'{"plain": 1}'), "cbor": block(CBOR, b"\xa0"), "large": dag_json("x" * 65536)}
     for name, make, refer in (
         ("dag-json", dag_json, lambda cid: {"/": str(cid)}), ("dag-cbor", dag_cbor, link_in_cbor),
     ):
-        found[f"{name}-end"] = end = make({"hello": "this is not a <link>"})
-        found[f"{name}-middle"] = middle = make({"bar": refer(end.cid)})
-        found[name] = make({"foo": {"link": refer(middle.cid)}, "bytes": None})
-    root = folder(**found)
+        blocks[f"{name}-end"] = end = make({"hello": "this is not a <link>"})
+        blocks[f"{name}-middle"] = middle = make({"bar": refer(end.cid)})
+        blocks[name] = make({"foo": {"link": refer(middle.cid)}, "bytes": None})
+    root = folder(**blocks)
     path = tmp_path_factory.mktemp("data") / "in.car"
-    path.write_bytes(pack(root.cid, (root, *found.values())))
+    path.write_bytes(pack(root.cid, (root, *blocks.values())))
     door.node.cli("import", str(path))
-    return found
+    return blocks
 
 
 @pytest.mark.parametrize(("name", "tail", "accept", "gives"), [
@@ -345,19 +350,21 @@ def data(door: Door, tmp_path_factory: pytest.TempPathFactory) -> dict[str, Bloc
     ("dag-json", "/foo", "*/*", 501), ("dag-json", "/foo?format=car", "*/*", 501), ("dag-cbor", "/foo", DAG_CBOR, 501),
     ("dag-json", "/foo/none", "*/*", 404), ("dag-cbor", "/foo/none", "*/*", 404),
 ])
-def test_data(door: Door, data: dict[str, Block], name: str, tail: str, accept: str, gives: int | str) -> None:
+def test_data(
+    door: GatewayFixture, data: dict[str, Block], name: str, tail: str, accept: str, gives: int | str
+) -> None:
     document = data[name]
-    found = door.get(f"ipfs/{document.cid}{tail}", Accept=accept)
+    response = door.get(f"ipfs/{document.cid}{tail}", Accept=accept)
     if isinstance(gives, int):
-        assert found.status == gives
+        assert response.status == gives
         return
-    assert (found.status, found.headers["Content-Type"], found.body) == (200, gives, document.data)
-    assert found.headers["Cache-Control"] == FOREVER
+    assert (response.status, response.headers["Content-Type"], response.body) == (200, gives, document.data)
+    assert response.headers["Cache-Control"] == IMMUTABLE
     kind = "inline" if "json" in gives else "attachment"
-    assert found.headers["Content-Disposition"].startswith(f'{kind}; filename="{document.cid}.')
+    assert response.headers["Content-Disposition"].startswith(f'{kind}; filename="{document.cid}.')
 
 
-def test_data_leads_on_and_has_a_page_for_people(door: Door, data: dict[str, Block]) -> None:
+def test_dag_traversal_and_html_view(door: GatewayFixture, data: dict[str, Block]) -> None:
     for name in ("dag-json", "dag-cbor"):
         assert door.get(f"ipfs/{data[name].cid}/foo/link/bar").body == data[f"{name}-end"].data
         assert door.get(f"ipfs/{data[name].cid}/", Range="bytes=2-4").body == data[name].data[2:5]
@@ -372,7 +379,7 @@ def test_data_leads_on_and_has_a_page_for_people(door: Door, data: dict[str, Blo
     assert door.get(f"ipfs/{data['large'].cid}", Accept="text/html").headers["Content-Type"] == DAG_JSON
 
 
-def test_blocks_with_their_fields_in_either_order(door: Door, tmp_path: Path) -> None:
+def test_blocks_with_their_fields_in_either_order(door: GatewayFixture, tmp_path: Path) -> None:
     leaf = raw(b"hello\n")
     links = "{}0a24015512205891b5b522d5df086d0ff0b110fbd9d21bb4fc7163af34d08286a2e846f6be03{}68656c6c6f2e7478741806"
     plain, shard = links.format("1233", "1209"), links.format("1235", "120b4446")
@@ -393,25 +400,25 @@ def test_blocks_with_their_fields_in_either_order(door: Door, tmp_path: Path) ->
         assert door.get(f"ipfs/{root.cid}", Accept=RAW).body == root.data
 
 
-def test_json_and_links_are_given_as_they_are(door: Door) -> None:
+def test_json_and_symlinks_are_served_verbatim(door: GatewayFixture) -> None:
     cid = door.tree.cid("ą", "ę", "t.json")
-    for found in (door.get(f"ipfs/{cid}"), door.get(f"ipfs/{cid}", Accept="application/json, text/plain, */*")):
-        assert found.headers["Content-Type"] == "application/json"
-        assert found.body == b'{"test": "i am a plain json file"}\n'
+    for response in (door.get(f"ipfs/{cid}"), door.get(f"ipfs/{cid}", Accept="application/json, text/plain, */*")):
+        assert response.headers["Content-Type"] == "application/json"
+        assert response.body == b'{"test": "i am a plain json file"}\n'
     assert door.get(door.path("bar")).body == b"ascii.txt"
 
 
-def test_pins_by_name(door: Door) -> None:
-    found = door.get("pins/a/tree/subdir/ascii.txt")
-    assert (found.body, found.headers["Cache-Control"]) == (ASCII, "no-cache")
-    assert door.get("pins/a/tree/subdir/ascii.txt", If_None_Match=found.headers["Etag"]).status == 304
+def test_pins_by_name(door: GatewayFixture) -> None:
+    response = door.get("pins/a/tree/subdir/ascii.txt")
+    assert (response.body, response.headers["Cache-Control"]) == (ASCII, "no-cache")
+    assert door.get("pins/a/tree/subdir/ascii.txt", If_None_Match=response.headers["Etag"]).status == 304
     moved = door.get("pins/a/tree")
     assert (moved.status, moved.headers["Location"]) == (302, "/pins/a/tree/")
     assert b'href="/pins/a/tree/subdir/"' in door.get("pins/a/tree/").body
     assert door.get("pins/other").status == 404
 
 
-def test_what_is_wrong_is_refused_at_once(door: Door) -> None:
+def test_invalid_requests_are_rejected(door: GatewayFixture) -> None:
     root = door.path()
     for path, status in (
         ("ipfs/", 400), ("ipfs/nothing", 400), (f"{root}/../..", 400),

@@ -14,8 +14,8 @@ import pytest
 from devtools.harness.cluster import Cluster, Node
 from p2pfs import Client
 from p2pfs.client.rpc.deadline import Deadline
-from p2pfs.client.rpc.request_stream import outgoing
-from p2pfs.client.upload.live_files import InLine
+from p2pfs.client.rpc.request_stream import open_request
+from p2pfs.client.upload.live_files import InlineSender
 
 MIB = 1024 * 1024
 
@@ -35,12 +35,12 @@ def busy_home(tmp_path: Path) -> Iterator[Path]:
     log, database = home / "log", home / "database"
     log.write_bytes(b"a line\n" * 50_000)
     database.write_bytes(bytes(8 * MIB))
-    is_over = threading.Event()
+    stop = threading.Event()
 
     def work() -> None:
         with log.open("ab", buffering=0) as lines, database.open("r+b", buffering=0) as pages:
             count = 0
-            while not is_over.wait(0.0005):
+            while not stop.wait(0.0005):
                 count += 1
                 lines.write(b"a line\n")
                 pages.seek(count * 4096 % (8 * MIB))
@@ -51,11 +51,11 @@ def busy_home(tmp_path: Path) -> Iterator[Path]:
         agent.bind(str(home / "agent"))
         worker.start()
         yield home
-        is_over.set()
+        stop.set()
         worker.join()
 
 
-def test_a_home_is_stored_while_somebody_works_in_it(node: Node, busy_home: Path, tmp_path: Path) -> None:
+def test_directory_is_stored_while_being_modified(node: Node, busy_home: Path, tmp_path: Path) -> None:
     done = node.cli("store", str(busy_home), check=False)
     assert done.returncode == 10, done.stderr
     node.cli("get", "home", "-o", str(tmp_path / "back"))
@@ -70,20 +70,20 @@ def test_a_file_that_is_sent_again_counts_once(node: Node) -> None:
     """Send the bytes inline, as a remote client does when the node cannot read the file itself."""
     with Client(str(node.control)) as client:
         for is_root in (True, False):
-            with outgoing(client._calls, "STORE", {"name": "again"}, Deadline(60.0), None) as out:
+            with open_request(client._calls, "STORE", {"name": "again"}, Deadline(60.0), None) as out:
                 if not is_root:
                     out.record("DIR", b"d")
-                with InLine(out, b"f", may_be_small=False) as file:
+                with InlineSender(out, b"f", may_be_small=False) as file:
                     file.send([bytes(MIB), b"x"])
                     file.send([b"the second try"])
                 if not is_root:
                     out.record("END")
-                answer = out.end()
-            assert (answer["size"], answer["blocks"]) == (14, 1 if is_root else 2)
-            assert client.open(answer["cid"] + ("" if is_root else "/f")).read() == b"the second try"
+                receipt = out.end()
+            assert (receipt["size"], receipt["blocks"]) == (14, 1 if is_root else 2)
+            assert client.open(receipt["cid"] + ("" if is_root else "/f")).read() == b"the second try"
 
 
-def test_modes_and_times_are_kept_and_told(node: Node, tmp_path: Path) -> None:
+def test_modes_and_times_are_preserved_and_listed(node: Node, tmp_path: Path) -> None:
     """Cover each way of uploading a file, which depends on its size."""
     tree = tmp_path / "kept"
     (tree / "folder").mkdir(parents=True)
@@ -112,8 +112,11 @@ def test_modes_and_times_are_kept_and_told(node: Node, tmp_path: Path) -> None:
             assert client.open(inside).read() == (tree / name).read_bytes()
             assert client.store(tree / name, preserve=True).cid == inside
             assert client.store(tree / name, preserve=True, strict=False).cid == inside
-            with outgoing(client._calls, "STORE", {}, Deadline(60.0), None) as out, (tree / name).open("rb") as opened:
-                with InLine(out, b"from another machine", may_be_small=False, fd=opened.fileno()) as file:
+            with (
+                open_request(client._calls, "STORE", {}, Deadline(60.0), None) as out,
+                (tree / name).open("rb") as opened,
+            ):
+                with InlineSender(out, b"from another machine", may_be_small=False, fd=opened.fileno()) as file:
                     file.send(iter(lambda: opened.read(MIB), b""))
                 assert out.end()["cid"] == str(inside)
         assert client.store(tree).cid != stored.cid

@@ -15,22 +15,22 @@ from devtools.harness.cluster import Cluster, Node, wait_until
 from p2pfs import Client, errors
 
 
-class Answer(NamedTuple):
+class HttpResponse(NamedTuple):
     status: int
     headers: http.client.HTTPMessage
     body: bytes
 
 
-def ask(url: str, method: str = "GET", body: bytes | None = None, **headers: str) -> Answer:
+def http_request(url: str, method: str = "GET", body: bytes | None = None, **headers: str) -> HttpResponse:
     """Send one request. `_` in a header name stands for `-`."""
     parts = urlsplit(url)
     connection = http.client.HTTPConnection(parts.netloc, timeout=30)
     target = parts.path + (f"?{parts.query}" if parts.query else "")
     connection.request(method, target, body, {name.replace("_", "-"): value for name, value in headers.items()})
     response = connection.getresponse()
-    answer = Answer(response.status, response.headers, response.read())
+    result = HttpResponse(response.status, response.headers, response.read())
     connection.close()
-    return answer
+    return result
 
 
 @pytest.fixture(scope="module")
@@ -39,46 +39,48 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
         yield cluster[0]
 
 
-def made(node: Node, role: str = "read") -> dict[str, Any]:
+def new_token(node: Node, role: str = "read") -> dict[str, Any]:
     return node.json("token", f"--role={role}")[0]
 
 
-def may_read(url: str, **headers: str) -> int:
+def read_status(url: str, **headers: str) -> int:
     """Return the status for a path that needs a token. 400 means authenticated, since the path is not a valid CID."""
-    return ask(f"{url}ipfs/nothing", **headers).status
+    return http_request(f"{url}ipfs/nothing", **headers).status
 
 
-def test_a_token_lets_in_until_it_is_taken_back(node: Node) -> None:
+def test_token_works_until_revoked(node: Node) -> None:
     token = node.cli("token", "--role=read", "--expires=10m").stdout.strip()
-    url = made(node)["url"]
-    assert may_read(url) == 401
-    assert may_read(url, Authorization=f"Bearer {token}") == 400
-    taken = made(node)
-    node.cli("forget", "--revoke", taken["id"])
-    assert may_read(url, Authorization=f"Bearer {taken['token']}") == 401
+    url = new_token(node)["url"]
+    assert read_status(url) == 401
+    assert read_status(url, Authorization=f"Bearer {token}") == 400
+    revoked = new_token(node)
+    node.cli("forget", "--revoke", revoked["id"])
+    assert read_status(url, Authorization=f"Bearer {revoked['token']}") == 401
     for other in (f"Basic {token}", "Basic !", "Bearer", token, "Bearer p2pfs-token-" + 69 * "a"):
-        refused = ask(f"{url}ipfs/nothing", Authorization=other)
+        refused = http_request(f"{url}ipfs/nothing", Authorization=other)
         assert (refused.status, refused.headers["WWW-Authenticate"]) == (401, "Bearer")
         assert b"p2pfs-cli token" in refused.body
 
 
-def test_a_browser_follows_the_link_and_is_logged_in_until_it_logs_out(node: Node) -> None:
+def test_browser_login_and_logout(node: Node) -> None:
     link = node.cli("web").stdout.strip()
-    opened = ask(link)
+    opened = http_request(link)
     assert (opened.status, opened.headers["Location"]) == (303, "/")
     cookie, *attributes = opened.headers["Set-Cookie"].split("; ")
     assert {"HttpOnly", "SameSite=Strict", "Path=/"} <= set(attributes)
     lasts_s = int(next(one for one in attributes if one.startswith("Max-Age=")).partition("=")[2])
     assert 86000 < lasts_s <= 86400
     url = link.partition("login")[0]
-    assert may_read(url, Cookie=cookie) == 400
-    assert ask(f"{url}logout", "POST", Cookie=cookie).status == 403
-    left = ask(f"{url}logout", "POST", Cookie=cookie, Origin=url.rstrip("/"))
+    assert read_status(url, Cookie=cookie) == 400
+    assert http_request(f"{url}logout", "POST", Cookie=cookie).status == 403
+    left = http_request(f"{url}logout", "POST", Cookie=cookie, Origin=url.rstrip("/"))
     assert left.status == 303
     assert "Max-Age=0" in left.headers["Set-Cookie"]
-    assert ask(f"{url}login?token=nonsense").status == 401
-    assert b"<form" in ask(f"{url}login").body
-    assert ask(f"{url}login", "POST", bytes(5000), Content_Type="application/x-www-form-urlencoded").status == 413
+    assert http_request(f"{url}login?token=nonsense").status == 401
+    assert b"<form" in http_request(f"{url}login").body
+    assert (
+        http_request(f"{url}login", "POST", bytes(5000), Content_Type="application/x-www-form-urlencoded").status == 413
+    )
     assert "GET /login" in node.log()
     assert "p2pfs-token-" not in node.log()
 
@@ -87,17 +89,17 @@ def test_a_browser_follows_the_link_and_is_logged_in_until_it_logs_out(node: Nod
     {"Origin": "http://elsewhere.example"}, {"Origin": "null"}, {"Origin": "http://127.0.0.1:1"},
     {"Sec_Fetch_Site": "same-site", "Origin": "OURS"},
 ])
-def test_a_page_of_another_site_changes_nothing(node: Node, headers: dict[str, str]) -> None:
-    token = made(node)
+def test_cross_site_post_is_rejected(node: Node, headers: dict[str, str]) -> None:
+    token = new_token(node)
     ours = token["url"].rstrip("/")
     headers = {name: value.replace("OURS", ours) for name, value in headers.items()}
     form = f"token={token['token']}".encode()
     kind = "application/x-www-form-urlencoded"
-    assert ask(f"{ours}/login", "POST", form, Content_Type=kind, **headers).status == 403
-    assert ask(f"{ours}/login", "POST", form, Content_Type=kind, Origin=ours).status == 303
+    assert http_request(f"{ours}/login", "POST", form, Content_Type=kind, **headers).status == 403
+    assert http_request(f"{ours}/login", "POST", form, Content_Type=kind, Origin=ours).status == 303
 
 
-def test_nobody_gives_more_than_he_has(node: Node) -> None:
+def test_token_cannot_exceed_issuer_rights(node: Node) -> None:
     folder = node.folder / "reader"
     client_id = node.json("grant", "--role=read", "--expires=1h", f"--output={folder}", "reader")[0]["id"]
     with Client(node.address, tls_dir=folder) as reader:
@@ -107,12 +109,12 @@ def test_nobody_gives_more_than_he_has(node: Node) -> None:
     with Client(node.control) as local:
         lasting = local.token(role="read", expires_s=86400)
     assert lasting.expires - token.expires > 80000, "it lasts as long as the certificate"
-    assert may_read(token.url, Authorization=f"Bearer {token.token}") == 400
+    assert read_status(token.url, Authorization=f"Bearer {token.token}") == 400
     # The token has the client's ID, so revoking the client also revokes its tokens.
     assert token.id == client_id
 
 
-def test_web_says_why_there_is_no_door(node: Node, tmp_path: Path) -> None:
+def test_web_explains_missing_gateway(node: Node, tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as other:
         port = other.getsockname()[1]
         with Cluster(tmp_path, 1, gateway__listen=f"127.0.0.1:{port}") as cluster:
@@ -123,10 +125,10 @@ def test_web_says_why_there_is_no_door(node: Node, tmp_path: Path) -> None:
             assert cluster[0].cli("token", "--role=read").stdout.startswith("p2pfs-token-")
 
 
-def test_a_client_that_pauses_keeps_no_stream_of_the_node_and_gets_all(node: Node, tmp_path: Path) -> None:
+def test_paused_client_releases_stream_and_resumes(node: Node, tmp_path: Path) -> None:
     data = bytes(range(256)) * 4096 * 24
     (tmp_path / "big.bin").write_bytes(data)
-    url, token = made(node)["url"], made(node)["token"]
+    url, token = new_token(node)["url"], new_token(node)["token"]
     with Client(str(node.control)) as client, socket.socket() as slow:
         cid = client.store(tmp_path / "big.bin").cid
         slow.settimeout(30)
@@ -135,5 +137,5 @@ def test_a_client_that_pauses_keeps_no_stream_of_the_node_and_gets_all(node: Nod
         slow.sendall(f"GET /ipfs/{cid} HTTP/1.0\r\nAuthorization: Bearer {token}\r\n\r\n".encode())
         wait_until(client.transfers, 20, "the node sends")
         wait_until(lambda: not client.transfers(), 20, "the node has no stream for who takes nothing")
-        with slow.makefile("rb") as answer:
-            assert answer.read().partition(b"\r\n\r\n")[2] == data
+        with slow.makefile("rb") as result:
+            assert result.read().partition(b"\r\n\r\n")[2] == data

@@ -19,11 +19,11 @@ import pytest
 from devtools.harness.cluster import ROOT, Cluster, Node, wait_until
 from p2pfs import Client
 from p2pfs.client import answers, reports
-from p2pfs.client.parsing import parse, plain
+from p2pfs.client.parsing import parse, to_plain
 from p2pfs.gateway.api.openapi import role_for
 from p2pfs.gateway.api.routes import ROUTES
-from tests.cluster.test_documents import fences, shell
-from tests.cluster.test_http_access import Answer, ask
+from tests.cluster.test_documents import code_blocks, shell
+from tests.cluster.test_http_access import HttpResponse, http_request
 from tests.test_docs import cells, section
 
 MIB = 1024 * 1024
@@ -35,22 +35,24 @@ class Api:
     def __init__(self, node: Node) -> None:
         self.node = node
         with Client(node.control) as client:
-            made = {role: client.token(role=role, expires_s=3600) for role in ("read", "store", "admin")}
-        self.url = f"{made['read'].url}api/v1/"
-        self.tokens = {role: one.token for role, one in made.items()}
+            tokens = {role: client.token(role=role, expires_s=3600) for role in ("read", "store", "admin")}
+        self.url = f"{tokens['read'].url}api/v1/"
+        self.tokens = {role: one.token for role, one in tokens.items()}
 
-    def ask(self, method: str, path: str, body: bytes | None = None, role: str = "admin", **headers: str) -> Answer:
-        return ask(self.url + path, method, body, Authorization=f"Bearer {self.tokens[role]}", **headers)
+    def request(
+        self, method: str, path: str, body: bytes | None = None, role: str = "admin", **headers: str
+    ) -> HttpResponse:
+        return http_request(self.url + path, method, body, Authorization=f"Bearer {self.tokens[role]}", **headers)
 
     def json(self, method: str, path: str, body: bytes | None = None, status: int = 200, **headers: str) -> Any:
-        answer = self.ask(method, path, body, **headers)
-        assert (answer.status, answer.headers["Content-Type"]) == (status, "application/json"), answer.body
-        return json.loads(answer.body)
+        response = self.request(method, path, body, **headers)
+        assert (response.status, response.headers["Content-Type"]) == (status, "application/json"), response.body
+        return json.loads(response.body)
 
-    def curl(self, *words: str, role: str = "store", input: bytes = b"") -> tuple[int, bytes]:
+    def curl(self, *args: str, role: str = "store", input: bytes = b"") -> tuple[int, bytes]:
         """Run curl and return its exit code and output."""
         header = f"Authorization: Bearer {self.tokens[role]}"
-        done = subprocess.run(["curl", "-sS", "-H", header, *words], input=input, capture_output=True, timeout=60)
+        done = subprocess.run(["curl", "-sS", "-H", header, *args], input=input, capture_output=True, timeout=60)
         return done.returncode, done.stdout
 
     def names(self) -> set[str]:
@@ -67,12 +69,12 @@ def api(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Api]:
 def test_curl_stores_files_and_streams_and_gets_them_back(api: Api, tmp_path: Path) -> None:
     data = bytes(range(256)) * 4096 * 3
     (tmp_path / "a file.bin").write_bytes(data)
-    for words, name in (
+    for args, name in (
         (["-T", str(tmp_path / "a file.bin"), f"{api.url}files/"], "a%20file.bin"),
         (["-T", "-", f"{api.url}files/dir/piped"], "dir/piped"),
         (["-T", "-", "-H", "Expect: 100-continue", f"{api.url}files/asked"], "asked"),
     ):
-        code, printed = api.curl(*words, input=data)
+        code, printed = api.curl(*args, input=data)
         stored = parse(answers.Stored, json.loads(printed))
         assert (code, stored.size, stored.sha256) == (0, len(data), hashlib.sha256(data).hexdigest())
         assert api.curl(f"{api.url}files/{name}", role="read") == (0, data)
@@ -81,14 +83,14 @@ def test_curl_stores_files_and_streams_and_gets_them_back(api: Api, tmp_path: Pa
 
 def test_a_stored_page_does_not_run(api: Api) -> None:
     api.json("PUT", "files/page.html", b"<script>alert(1)</script>", status=201, Content_Type="text/html")
-    headers = api.ask("GET", "files/page.html").headers
+    headers = api.request("GET", "files/page.html").headers
     assert headers["Content-Type"] == "application/octet-stream"
     assert headers["Content-Disposition"].startswith("attachment;")
     assert headers["Content-Security-Policy"].startswith("sandbox;")
     assert headers["X-Content-Type-Options"] == "nosniff"
 
 
-def test_answers_are_those_of_the_command_line(api: Api) -> None:
+def test_responses_match_cli(api: Api) -> None:
     api.json("PUT", "files/shown", b"shown", status=201)
     for path, verb in (("stat/shown", "stat"), ("peers", "peers"), ("status", "status")):
         # A busy node's `status` may be degraded and exit with 1.
@@ -98,7 +100,7 @@ def test_answers_are_those_of_the_command_line(api: Api) -> None:
     assert explained.pop("placements") == lines[:-1]
     assert explained == lines[-1]
     with Client(api.node.control) as client:
-        assert api.json("GET", "pins?name=shown")["pins"] == plain(list(client.pins()))[:1]
+        assert api.json("GET", "pins?name=shown")["pins"] == to_plain(list(client.pins()))[:1]
 
 
 def test_pins_come_page_by_page(api: Api) -> None:
@@ -130,10 +132,10 @@ def test_what_is_removed_can_be_restored(api: Api) -> None:
     assert [one["name"] for one in api.json("DELETE", "files/gone")] == ["gone"]
     assert api.json("GET", "files/gone", status=404)["error"] == "NOT_FOUND"
     assert [one["name"] for one in api.json("POST", "restore/gone")] == ["gone"]
-    assert api.ask("GET", "files/gone").body == b"gone"
+    assert api.request("GET", "files/gone").body == b"gone"
 
 
-def test_a_car_comes_in_and_work_is_begun(api: Api, tmp_path: Path) -> None:
+def test_import_audit_and_scrub(api: Api, tmp_path: Path) -> None:
     cid = api.json("PUT", "files/whole", b"whole", status=201)["cid"]
     api.node.cli("export", "whole", "-o", str(tmp_path / "car"))
     imported = api.json("POST", "import?name=imported", (tmp_path / "car").read_bytes(), status=201)
@@ -143,7 +145,7 @@ def test_a_car_comes_in_and_work_is_begun(api: Api, tmp_path: Path) -> None:
     parse(reports.Scrubbed, api.json("POST", "scrub", status=202))
 
 
-def test_only_what_is_as_it_should_be_gets_a_pin(api: Api) -> None:
+def test_invalid_upload_is_not_pinned(api: Api) -> None:
     data, other = b"x" * (2 * MIB), hashlib.sha256(b"other").digest()
     good = hashlib.sha256(data).hexdigest()
     assert api.json("PUT", f"files/checked?sha256={good}", data, status=201)["sha256"] == good
@@ -155,13 +157,13 @@ def test_only_what_is_as_it_should_be_gets_a_pin(api: Api) -> None:
     assert "bad" not in api.names()
 
 
-def test_a_name_that_has_to_be_new_or_as_it_was(api: Api) -> None:
-    first = api.ask("PUT", "files/once", b"1", If_None_Match="*")
+def test_conditional_put(api: Api) -> None:
+    first = api.request("PUT", "files/once", b"1", If_None_Match="*")
     assert first.status == 201
-    assert api.ask("PUT", "files/once", b"2", If_None_Match="*").status == 412
-    assert api.ask("PUT", "files/once", b"2", If_Match='"other"').status == 412
-    assert api.ask("PUT", "files/once", b"2", If_Match=first.headers["ETag"]).status == 201
-    assert api.ask("GET", "files/once").body == b"2"
+    assert api.request("PUT", "files/once", b"2", If_None_Match="*").status == 412
+    assert api.request("PUT", "files/once", b"2", If_Match='"other"').status == 412
+    assert api.request("PUT", "files/once", b"2", If_Match=first.headers["ETag"]).status == 201
+    assert api.request("GET", "files/once").body == b"2"
 
 
 @pytest.mark.parametrize(("framing", "body"), [
@@ -206,46 +208,46 @@ def test_a_transfer_is_seen_while_it_runs(api: Api) -> None:
     assert api.json("GET", "transfers") == []
 
 
-def test_each_role_may_what_the_table_says(api: Api) -> None:
-    for method, path, least in (
+def test_role_permissions(api: Api) -> None:
+    for method, path, min_role in (
         ("GET", "status", "read"), ("PUT", "files/role", "store"), ("POST", "restore/none", "store"),
         ("DELETE", "files/none", "admin"), ("POST", "audit", "admin"),
     ):
         roles = ["read", "store", "admin"]
         for role in roles:
-            answer = api.ask(method, path, b"" if method == "PUT" else None, role=role)
-            assert (answer.status == 403) == (roles.index(role) < roles.index(least)), (method, path, role)
-        assert ask(api.url + path, method, b"").status == 401
+            response = api.request(method, path, b"" if method == "PUT" else None, role=role)
+            assert (response.status == 403) == (roles.index(role) < roles.index(min_role)), (method, path, role)
+        assert http_request(api.url + path, method, b"").status == 401
 
 
-def test_who_may_not_remove_takes_no_copies_away(api: Api) -> None:
+def test_store_role_cannot_reduce_replicas(api: Api) -> None:
     api.json("PUT", "files/copies?replicas=3", b"copies", status=201)
-    assert api.ask("PUT", "files/copies?replicas=1", b"copies", role="store").status == 201
+    assert api.request("PUT", "files/copies?replicas=1", b"copies", role="store").status == 201
     assert api.json("GET", "pins?name=copies")["pins"][0]["replicas"] == 3
-    assert api.ask("PUT", "files/copies?replicas=1", b"copies").status == 201
+    assert api.request("PUT", "files/copies?replicas=1", b"copies").status == 201
     assert api.json("GET", "pins?name=copies")["pins"][0]["replicas"] == 1
 
 
-def test_what_is_none_is_told_as_json(api: Api) -> None:
+def test_errors_are_json(api: Api) -> None:
     for method, path, status in (
         ("GET", "nothing", 404), ("PATCH", "pins", 405), ("GET", "pins?limit=0", 400), ("GET", "pins?limit=1001", 400),
     ):
         assert set(api.json(method, path, status=status)) == {"error", "message"}
-    assert json.loads(ask(f"{api.url}status", Authorization="Basic x").body)["error"] == "IDENTITY"
-    assert api.ask("OPTIONS", "files/x").headers["Allow"] == "GET, PUT, DELETE, HEAD, OPTIONS"
+    assert json.loads(http_request(f"{api.url}status", Authorization="Basic x").body)["error"] == "IDENTITY"
+    assert api.request("OPTIONS", "files/x").headers["Allow"] == "GET, PUT, DELETE, HEAD, OPTIONS"
 
 
 # --- docs/API.md -------------------------------------------------------------------------------------
 
-def test_the_page_has_the_table_of_the_code() -> None:
-    said = {row[0].strip("`"): row[1:] for row in cells(section("API.md", "Requests"))}
-    assert said == {f"{one.method} {one.path}": [role_for(one.needs), one.summary] for one in ROUTES}
+def test_documented_routes_match_code() -> None:
+    documented = {row[0].strip("`"): row[1:] for row in cells(section("API.md", "Requests"))}
+    assert documented == {f"{one.method} {one.path}": [role_for(one.required), one.summary] for one in ROUTES}
 
 
-def test_the_examples_of_the_page(api: Api, tmp_path: Path) -> None:
+def test_documented_examples(api: Api, tmp_path: Path) -> None:
     (tmp_path / "movie.mkv").write_bytes(b"movie" * 1000)
     (tmp_path / "photos").mkdir()
-    (example,) = fences((ROOT / "docs" / "API.md").read_text(), "sh")
+    (example,) = code_blocks((ROOT / "docs" / "API.md").read_text(), "sh")
     example = example.replace("http://127.0.0.1:4880/api/v1", api.url.rstrip("/")).replace("curl ", "curl -sS --fail ")
     shell(example, tmp_path, P2PFS_NODE=str(api.node.control), PATH=f"{ROOT / 'bin'}:{os.environ['PATH']}")
     assert (tmp_path / "copy.mkv").read_bytes() == (tmp_path / "movie.mkv").read_bytes()

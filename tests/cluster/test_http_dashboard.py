@@ -18,12 +18,12 @@ import pytest
 from devtools.harness.cluster import Cluster, wait_until
 from p2pfs import Client
 from p2pfs.core.placement import SHARDS
-from p2pfs.core.stats import UNKNOWN, WHOLE
+from p2pfs.core.stats import HEALTHY, UNKNOWN
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.s3.backend import Backend
-from p2pfs.gateway.s3.rows import Bucket
+from p2pfs.gateway.s3.rows import BucketInfo
 from p2pfs.gateway.web.assets import FOLDER
-from tests.cluster.test_http_access import ask
+from tests.cluster.test_http_access import http_request
 from tests.cluster.test_http_api import Api
 
 MAX_BYTES = 150 * 1024
@@ -51,12 +51,12 @@ class Dashboard(Api):
                     yield name, json.loads(value)
 
     def first(self, names: set[str]) -> dict[str, object]:
-        found: dict[str, object] = {}
+        values: dict[str, object] = {}
         for name, value in self.events():
-            found.setdefault(name, value)
-            if names <= found.keys():
+            values.setdefault(name, value)
+            if names <= values.keys():
                 break
-        return found
+        return values
 
 
 @pytest.fixture(scope="module")
@@ -65,8 +65,8 @@ def dashboard(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Dashboard]:
         yield Dashboard(cluster)
 
 
-def test_all_of_the_page_is_small_strict_and_our_own(dashboard: Dashboard) -> None:
-    page = dashboard.ask("GET", "", **{"Accept-Encoding": "gzip"})
+def test_assets_are_small_and_self_contained(dashboard: Dashboard) -> None:
+    page = dashboard.request("GET", "", **{"Accept-Encoding": "gzip"})
     policy = page.headers["Content-Security-Policy"]
     assert page.status == 200 and "default-src 'self'" in policy and "unsafe" not in policy
     text, total = gzip.decompress(page.body).decode(), len(page.body)
@@ -75,11 +75,11 @@ def test_all_of_the_page_is_small_strict_and_our_own(dashboard: Dashboard) -> No
     names = {path.name for path in FOLDER.iterdir()} - {"index.html", "entrance.html"}
     assert set(re.findall(r"/pages/([\w.]+)", text)) <= names
     for name in names:
-        answer = dashboard.ask("GET", f"pages/{name}", **{"Accept-Encoding": "gzip"})
-        assert answer.status == 200
-        total += len(answer.body)
-        again = dashboard.ask("GET", f"pages/{name}", **{
-            "Accept-Encoding": "gzip", "If-None-Match": answer.headers["ETag"],
+        response = dashboard.request("GET", f"pages/{name}", **{"Accept-Encoding": "gzip"})
+        assert response.status == 200
+        total += len(response.body)
+        again = dashboard.request("GET", f"pages/{name}", **{
+            "Accept-Encoding": "gzip", "If-None-Match": response.headers["ETag"],
         })
         assert (again.status, again.body) == (304, b"")
         source = (FOLDER / name).read_text()
@@ -88,15 +88,15 @@ def test_all_of_the_page_is_small_strict_and_our_own(dashboard: Dashboard) -> No
     assert total < MAX_BYTES
 
 
-def test_who_may_not_see_it_hears_how_to_get_in(dashboard: Dashboard) -> None:
+def test_unauthenticated_user_gets_login_hint(dashboard: Dashboard) -> None:
     refused = {"": 401, "events": 401, "dashboard/pins": 401, "nothing": 404, "pages/index.html": 404}
-    assert {path: ask(dashboard.url + path).status for path in refused} == refused
-    assert b"p2pfs-cli web" in ask(dashboard.url).body
-    assert b'data-may="read"' in dashboard.ask("GET", "", role="read").body
-    assert dashboard.ask("POST", "dashboard/folder?name=x", b"", role="read").status == 403
+    assert {path: http_request(dashboard.url + path).status for path in refused} == refused
+    assert b"p2pfs-cli web" in http_request(dashboard.url).body
+    assert b'data-may="read"' in dashboard.request("GET", "", role="read").body
+    assert dashboard.request("POST", "dashboard/folder?name=x", b"", role="read").status == 403
 
 
-def test_events_tell_of_both_nodes_and_of_what_clients_did(dashboard: Dashboard) -> None:
+def test_events_report_peers_and_traffic(dashboard: Dashboard) -> None:
     with Client(dashboard.cluster[1].control) as client:
         client.store(io.BytesIO(b"seen by all" * 1000), name="seen")
         assert b"".join(client.read("seen")) == b"seen by all" * 1000
@@ -104,7 +104,7 @@ def test_events_tell_of_both_nodes_and_of_what_clients_did(dashboard: Dashboard)
     def shards() -> str:
         return str(dashboard.first({"shards"})["shards"])
 
-    wait_until(lambda: WHOLE in shards() and UNKNOWN not in shards(), 60, "both nodes count their shards")
+    wait_until(lambda: HEALTHY in shards() and UNKNOWN not in shards(), 60, "both nodes count their shards")
     found = dashboard.first({"status", "peers", "shards", "traffic"})
     assert len(str(found["shards"])) == SHARDS
     assert {row["name"] for row in found["peers"]} == {"node-a", "node-b"}  # type: ignore[attr-defined]
@@ -114,20 +114,20 @@ def test_events_tell_of_both_nodes_and_of_what_clients_did(dashboard: Dashboard)
     assert hour[0].requests and hour[0].reads and sum(step.stored_bytes for step in node.traffic()) >= 11_000
 
 
-def test_pins_are_found_by_all_words_with_the_number_of_their_versions(dashboard: Dashboard) -> None:
+def test_pin_search(dashboard: Dashboard) -> None:
     with Client(dashboard.node.control) as client:
         for text in (b"one", b"two"):
             client.store(io.BytesIO(text), name="Räume/<b>plan</b>")
     found = dashboard.json("GET", "dashboard/pins?fresh=&search=PLAN%20r%C3%A4ume")
     assert [(pin["name"], pin["versions"], pin["size"]) for pin in found["pins"]] == [("Räume/<b>plan</b>", 2, 3)]
     assert dashboard.json("GET", "dashboard/pins?search=nobody")["total"] == 0
-    assert dashboard.ask("GET", "dashboard/pins?order=colour").status == 400
+    assert dashboard.request("GET", "dashboard/pins?order=colour").status == 400
     explained = dashboard.json("GET", f"dashboard/explain?ref={found['pins'][0]['cid']}")
     assert explained["holders"] == {"node-a": 1, "node-b": 1}
 
 
-def test_what_is_in_a_bucket_is_listed_and_removed(dashboard: Dashboard) -> None:
-    Backend(NodeClient(str(dashboard.cluster[1].control))).make(Bucket("photos", 0, 1))
+def test_objects_are_listed_and_deleted(dashboard: Dashboard) -> None:
+    Backend(NodeClient(str(dashboard.cluster[1].control))).create_bucket(BucketInfo("photos", 0, 1))
     with Client(dashboard.node.control) as client:
         client.store(io.BytesIO(b"three"), name="s3://photos/2024/a b.jpg")
     (found,) = dashboard.json("GET", "dashboard/pins?fresh=&search=photos")["pins"]
@@ -137,16 +137,16 @@ def test_what_is_in_a_bucket_is_listed_and_removed(dashboard: Dashboard) -> None
 
 
 def tar(*entries: tuple[str, bytes | None]) -> bytes:
-    made = io.BytesIO()
-    with tarfile.open(fileobj=made, mode="w") as file:
+    buffer = io.BytesIO()
+    with tarfile.open(fileobj=buffer, mode="w") as file:
         for name, data in entries:
             entry = tarfile.TarInfo(name)
             entry.type, entry.size = (tarfile.DIRTYPE, 0) if data is None else (tarfile.REGTYPE, len(data))
             file.addfile(entry, io.BytesIO(data or b""))
-    return made.getvalue()
+    return buffer.getvalue()
 
 
-def test_a_tar_becomes_one_directory_and_half_a_tar_nothing(dashboard: Dashboard) -> None:
+def test_tar_upload_is_atomic(dashboard: Dashboard) -> None:
     large = bytes(range(256)) * 1000
     body = tar(("a.txt", b"a"), ("deep/er/large", large), ("deep/er", None), ("deep/x", b""), ("empty", None))
     stored = dashboard.json("POST", "dashboard/folder?name=folder", body, status=201, Origin=dashboard.url[:-1])
@@ -155,7 +155,7 @@ def test_a_tar_becomes_one_directory_and_half_a_tar_nothing(dashboard: Dashboard
         assert b"".join(client.read("folder/deep/er/large")) == large
         assert [pin.name for pin in client.pins() if str(pin.cid) == stored["cid"]] == ["folder"]
         for bad in (tar(("../out", b"")), tar(("a/" * 513, None)), b"no tar" * 200, body[:200_000]):
-            assert dashboard.ask("POST", "dashboard/folder?name=bad", bad).status == 400
+            assert dashboard.request("POST", "dashboard/folder?name=bad", bad).status == 400
         # The sender disconnects after a complete entry, which a tar reader would take for the end of the archive.
         address = urlsplit(dashboard.url)
         with socket.create_connection((str(address.hostname), address.port or 0)) as sock:
@@ -164,11 +164,11 @@ def test_a_tar_becomes_one_directory_and_half_a_tar_nothing(dashboard: Dashboard
             sock.shutdown(socket.SHUT_WR)
             while sock.recv(4096):  # until the server closes the connection
                 pass
-        assert dashboard.ask("POST", "dashboard/folder?name=good", tar(("x", b"x"))).status == 201
+        assert dashboard.request("POST", "dashboard/folder?name=good", tar(("x", b"x"))).status == 201
         assert "bad" not in {pin.name for pin in client.pins()}
 
 
-def test_a_node_stops_at_once_though_somebody_looks(dashboard: Dashboard) -> None:
+def test_event_stream_does_not_delay_shutdown(dashboard: Dashboard) -> None:
     events = dashboard.events()
     next(events)
     begin = time.monotonic()

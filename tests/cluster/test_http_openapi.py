@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from devtools.harness.cluster import Cluster
-from tests.cluster.test_http_access import ask
+from tests.cluster.test_http_access import http_request
 
 CONFIG = """
 hooks = "hooks.py"
@@ -58,15 +58,15 @@ def test_schemathesis_finds_nothing(tmp_path: Path) -> None:
         for name in ("known", "unwanted"):
             node.cli("store", f"--name={name}", str(tmp_path / "folder" / "file"))
         node.cli("store", str(tmp_path / "folder"))
-        made = node.json("token", "--role=admin")[0]
-        document = f"{made['url']}api/v1/openapi.json"
-        assert json.loads(ask(document).body)["openapi"] == "3.1.0"
+        token = node.json("token", "--role=admin")[0]
+        document = f"{token['url']}api/v1/openapi.json"
+        assert json.loads(http_request(document).body)["openapi"] == "3.1.0"
         (tmp_path / "schemathesis.toml").write_text(CONFIG)
         (tmp_path / "hooks.py").write_text(HOOKS)
         done = subprocess.run(
             [
                 Path(sys.executable).with_name("schemathesis"), "--config-file=schemathesis.toml", "run", document,
-                f"--header=Authorization: Bearer {made['token']}", "--max-examples=50", "--no-color", "--seed=1",
+                f"--header=Authorization: Bearer {token['token']}", "--max-examples=50", "--no-color", "--seed=1",
             ],
             cwd=tmp_path, capture_output=True, text=True, timeout=280, check=False,
         )

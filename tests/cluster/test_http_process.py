@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from devtools.harness.cluster import Cluster, Node, wait_until
-from devtools.harness.processes import MIB, family
+from devtools.harness.processes import MIB, process_tree
 from p2pfs import Client
 
 BIG = bytes(range(256)) * 4096 * 24
@@ -61,10 +61,10 @@ def connect(node: Node, folder: Path) -> http.client.HTTPSConnection:
     return connection
 
 
-def door(node: Node) -> int | None:
+def gateway_pid(node: Node) -> int | None:
     """Return the PID of the gateway process, or None if it is not running."""
     assert node.process is not None
-    return next((pid for pid in family(node.process.pid) if pid != node.process.pid), None)
+    return next((pid for pid in process_tree(node.process.pid) if pid != node.process.pid), None)
 
 
 def has_ended(pid: int | None) -> bool:
@@ -75,20 +75,20 @@ def has_ended(pid: int | None) -> bool:
         return True
 
 
-def test_it_comes_with_the_first_visitor_again_when_it_died_and_goes_with_the_node(
+def test_process_starts_lazily_restarts_and_exits_with_node(
     node: Node, folder: Path
 ) -> None:
-    assert door(node) is None
+    assert gateway_pid(node) is None
     for _ in range(2):
         connection = connect(node, folder)
         connection.request("GET", "/healthz")
         assert connection.getresponse().read() == b"ok\n"
-        pid = door(node)
+        pid = gateway_pid(node)
         assert pid is not None
         os.kill(pid, signal.SIGKILL)
-        wait_until(lambda: door(node) is None, 10, "the node waits for the process that died")
+        wait_until(lambda: gateway_pid(node) is None, 10, "the node waits for the process that died")
     connect(node, folder)
-    pid = door(node)
+    pid = gateway_pid(node)
     node.kill()
     wait_until(lambda: has_ended(pid), 15, "without a node the process ends")
     node.start()
@@ -101,8 +101,8 @@ def test_a_reload_renews_the_certificate_and_breaks_no_download(node: Node, fold
     running = connect(node, folder)
     running.sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, MIB)
     running.request("GET", f"/ipfs/{cid}")
-    answer = running.getresponse()
-    begun = answer.read(MIB)
+    response = running.getresponse()
+    head = response.read(MIB)
     certificate(folder, "second")
     node.signal(signal.SIGHUP)
 
@@ -113,27 +113,27 @@ def test_a_reload_renews_the_certificate_and_breaks_no_download(node: Node, fold
         return False
 
     wait_until(has_second, 20, "new connections get the new certificate")
-    assert hashlib.sha256(begun + answer.read()).digest() == hashlib.sha256(BIG).digest()
+    assert hashlib.sha256(head + response.read()).digest() == hashlib.sha256(BIG).digest()
 
 
-def test_a_stop_lets_a_download_end(node: Node, folder: Path) -> None:
+def test_stop_waits_for_downloads(node: Node, folder: Path) -> None:
     file = folder / "big.bin"
     file.write_bytes(BIG)
     cid = node.json("store", str(file))[0]["cid"]
     running = connect(node, folder)
     running.sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, MIB)
     running.request("GET", f"/ipfs/{cid}")
-    answer = running.getresponse()
-    begun = answer.read(MIB)
-    said = len(node.log())
+    response = running.getresponse()
+    head = response.read(MIB)
+    log_offset = len(node.log())
     node.signal(signal.SIGTERM)
-    wait_until(lambda: "stopping" in node.log()[said:], 10, "the node begins to stop")
-    assert hashlib.sha256(begun + answer.read()).digest() == hashlib.sha256(BIG).digest()
+    wait_until(lambda: "stopping" in node.log()[log_offset:], 10, "the node begins to stop")
+    assert hashlib.sha256(head + response.read()).digest() == hashlib.sha256(BIG).digest()
     assert node.process is not None and node.process.wait(30) == 0
     node.start()
 
 
-def test_who_says_nothing_in_a_handshake_holds_up_nobody(node: Node, folder: Path) -> None:
+def test_stalled_handshakes_do_not_block_others(node: Node, folder: Path) -> None:
     with contextlib.ExitStack() as stack:
         for _ in range(50):
             stack.enter_context(socket.create_connection(address(node), 10))
@@ -142,7 +142,7 @@ def test_who_says_nothing_in_a_handshake_holds_up_nobody(node: Node, folder: Pat
         assert connection.getresponse().status == 200
 
 
-def test_half_a_certificate_is_refused(folder: Path) -> None:
+def test_certificate_without_key_is_rejected(folder: Path) -> None:
     cluster = Cluster(folder / "half", 1, gateway__tls_cert=str(folder / "cert.pem"))
     with pytest.raises(RuntimeError, match="tls_key is missing"):
         cluster[0].start()

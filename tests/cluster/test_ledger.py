@@ -8,13 +8,13 @@ from pathlib import Path
 
 from devtools.harness.cluster import Cluster, wait_until
 from p2pfs import errors
-from p2pfs.core.meta.ledger import ABSENT, Change, RowKey
+from p2pfs.core.meta.ledger import ABSENT, RowKey, Txn
 from p2pfs.gateway.common.node_client import NodeClient
 
-AGAIN_S = 20.0
+RETRY_S = 20.0
 
 
-def door(cluster: Cluster, number: int) -> NodeClient:
+def node_client(cluster: Cluster, number: int) -> NodeClient:
     return NodeClient(str(cluster[number].control))
 
 
@@ -22,14 +22,14 @@ def key(number: int) -> RowKey:
     return RowKey("object", "bucket", f"key{number:03}")
 
 
-def change(node: NodeClient, wanted: Change) -> int | RowKey:
+def change(node: NodeClient, txn: Txn) -> int | RowKey:
     """Commit a transaction, retrying while its outcome is unknown."""
-    end = time.monotonic() + AGAIN_S
+    deadline = time.monotonic() + RETRY_S
     while True:
         try:
-            return node.change(wanted)
+            return node.change(txn)
         except errors.Unreachable:
-            if time.monotonic() > end:
+            if time.monotonic() > deadline:
                 raise
 
 
@@ -38,30 +38,30 @@ def rows(node: NodeClient) -> list[object]:
     return list(node.rows(after=["object", "bucket", "", 0], limit=100)["rows"])
 
 
-def keepers(cluster: Cluster, number: int) -> int:
+def voter_count(cluster: Cluster, number: int) -> int:
     """Return the number of voters, as known to that node."""
-    return len(names_of_keepers(cluster, number))
+    return len(voter_names(cluster, number))
 
 
-def names_of_keepers(cluster: Cluster, number: int) -> set[str]:
+def voter_names(cluster: Cluster, number: int) -> set[str]:
     last = cluster[number].log_path.read_text().rpartition("keepers=")[2].split("\n")[0]
     return set(last.strip('"').replace(",", " ").split())
 
 
-def test_changes_have_one_order_and_every_node_shows_it(tmp_path: Path) -> None:
+def test_changes_are_linearizable_across_nodes(tmp_path: Path) -> None:
     with Cluster(tmp_path, 3, cluster__replicas="2", cluster__write_quorum="2") as cluster:
-        nodes = [door(cluster, number) for number in range(3)]
+        nodes = [node_client(cluster, number) for number in range(3)]
         assert nodes[2].rows(places=[key(0)])["places"] == [None], "there is no ledger yet, and nothing in it"
         for number in range(12):
-            wanted = Change(((key(number), json.dumps({"n": number})),), ((key(number), ABSENT),))
-            made = nodes[number % 3].change(wanted)
+            txn = Txn(((key(number), json.dumps({"n": number})),), ((key(number), ABSENT),))
+            seq = nodes[number % 3].change(txn)
             found = nodes[(number + 1) % 3].rows(places=[key(number)])["places"][0]
-            assert found[4:] == [made, json.dumps({"n": number})], "what was acknowledged is seen by everybody"
-        assert nodes[0].change(Change(((key(0), "{}"),), ((key(0), ABSENT),))) == key(0)
+            assert found[4:] == [seq, json.dumps({"n": number})], "what was acknowledged is seen by everybody"
+        assert nodes[0].change(Txn(((key(0), "{}"),), ((key(0), ABSENT),))) == key(0)
 
-        wait_until(lambda: keepers(cluster, 0) == 3, 30, "three keepers, so that one may die")
+        wait_until(lambda: voter_count(cluster, 0) == 3, 30, "three keepers, so that one may die")
         cluster[0].kill()
-        outcome = change(nodes[1], Change(((key(50), "{}"),)))
+        outcome = change(nodes[1], Txn(((key(50), "{}"),)))
         assert isinstance(outcome, int)
         assert nodes[2].rows(places=[key(50)])["places"][0][4] >= outcome
         assert nodes[2].rows(usage=["object", "bucket"])["usage"][0] == 13
@@ -72,11 +72,11 @@ def test_changes_have_one_order_and_every_node_shows_it(tmp_path: Path) -> None:
         assert len(rows(nodes[0])) == 13
 
 
-def test_the_last_of_two_goes_on_when_the_other_is_struck(tmp_path: Path) -> None:
+def test_last_of_two_voters_continues_after_forget(tmp_path: Path) -> None:
     with Cluster(tmp_path, 2, cluster__replicas="2", cluster__write_quorum="1", repair__suspicion_min="1s") as cluster:
-        assert isinstance(door(cluster, 0).change(Change(((key(0), "{}"),))), int)
-        wait_until(lambda: keepers(cluster, 0) == 2, 30, "two keepers")
-        door(cluster, 0).change(Change(((key(1), "{}"),)))
+        assert isinstance(node_client(cluster, 0).change(Txn(((key(0), "{}"),))), int)
+        wait_until(lambda: voter_count(cluster, 0) == 2, 30, "two keepers")
+        node_client(cluster, 0).change(Txn(((key(1), "{}"),)))
         cluster[1].kill()
         wait_until(lambda: cluster[0].json("peers")[1]["state"] == "dead", 30, "it is known to be dead")
         wait_until(
@@ -85,26 +85,26 @@ def test_the_last_of_two_goes_on_when_the_other_is_struck(tmp_path: Path) -> Non
         )
         assert cluster[0].metric("p2pfs_raft_unavailable") == cluster[0].metric("p2pfs_keepers_lack") == 1
         cluster[0].cli("forget", "node-b")
-        assert isinstance(change(door(cluster, 0), Change(((key(2), "{}"),))), int)
-        assert len(rows(door(cluster, 0))) == 3
+        assert isinstance(change(node_client(cluster, 0), Txn(((key(2), "{}"),))), int)
+        assert len(rows(node_client(cluster, 0))) == 3
 
 
-def test_two_of_five_go_on_when_the_three_keepers_are_lost_and_struck(tmp_path: Path) -> None:
+def test_two_of_five_continue_after_all_voters_are_forgotten(tmp_path: Path) -> None:
     with Cluster(tmp_path, 5, cluster__replicas="2", cluster__write_quorum="1", repair__suspicion_min="1s") as cluster:
-        nodes = [door(cluster, number) for number in range(5)]
+        nodes = [node_client(cluster, number) for number in range(5)]
         for number in range(4):
-            assert isinstance(nodes[number].change(Change(((key(number), "{}"),))), int)
-        wait_until(lambda: keepers(cluster, 0) == 3, 30, "three keepers")
-        lost = [node for node in cluster if node.name in names_of_keepers(cluster, 0)]
-        left = [number for number, node in enumerate(cluster) if node not in lost]
+            assert isinstance(nodes[number].change(Txn(((key(number), "{}"),))), int)
+        wait_until(lambda: voter_count(cluster, 0) == 3, 30, "three keepers")
+        lost = [node for node in cluster if node.name in voter_names(cluster, 0)]
+        survivors = [number for number, node in enumerate(cluster) if node not in lost]
         cluster[0].kill()  # the leader
-        for number in left:
-            assert isinstance(change(nodes[number], Change(((key(5 + number), "{}"),))), int)
-        for number in left:
+        for number in survivors:
+            assert isinstance(change(nodes[number], Txn(((key(5 + number), "{}"),))), int)
+        for number in survivors:
             assert len(rows(nodes[number])) == 6, "what they have seen stays"
         for node in lost:
             node.kill()
-        one = cluster[left[0]]
+        one = cluster[survivors[0]]
         wait_until(lambda: list(one.states().values()).count("dead") == 3, 30, "they are known to be dead")
         for node in lost[:2]:
             one.cli("forget", node.name)
@@ -113,11 +113,11 @@ def test_two_of_five_go_on_when_the_three_keepers_are_lost_and_struck(tmp_path: 
             "status says who may know newer changes",
         )
         one.cli("forget", lost[2].name)
-        for number in left:
-            assert isinstance(change(nodes[number], Change(((key(10 + number), "{}"),))), int)
+        for number in survivors:
+            assert isinstance(change(nodes[number], Txn(((key(10 + number), "{}"),))), int)
 
         lost[0].start()  # it was forgotten by mistake, and still considers itself a voter
-        back = door(cluster, next(number for number, node in enumerate(cluster) if node is lost[0]))
-        assert isinstance(change(back, Change(((key(20), "{}"),))), int)
-        assert rows(back) == rows(nodes[left[0]]) == rows(nodes[left[1]])
-        assert len(rows(back)) == 9
+        returned = node_client(cluster, next(number for number, node in enumerate(cluster) if node is lost[0]))
+        assert isinstance(change(returned, Txn(((key(20), "{}"),))), int)
+        assert rows(returned) == rows(nodes[survivors[0]]) == rows(nodes[survivors[1]])
+        assert len(rows(returned)) == 9

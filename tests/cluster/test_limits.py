@@ -16,9 +16,9 @@ from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
 from p2pfs.core.meta.pins import MAX_NAME_BYTES
 from p2pfs.core.protocol import block_batch, wire
-from p2pfs.core.swim.member import MAX_NEWS, MAX_ROWS, Member, news_to_wire
+from p2pfs.core.swim.member import MAX_BROADCASTS, MAX_ROWS, Member, gossip_to_wire
 from p2pfs.net import tls
-from p2pfs.net.stream import Limits
+from p2pfs.net.stream import TimeLimits
 from p2pfs.node.handlers.peer_requests import MAX_HAVE_CIDS
 from p2pfs.node.handlers.store import MAX_REPLICAS
 from p2pfs.node.handlers.store_records import MAX_DEPTH
@@ -42,17 +42,17 @@ def message(verb: str, body: bytes) -> bytes:
     return b"%s %d\r\n%s" % (verb.encode(), len(body), body)
 
 
-def news(target: Target, rows: int) -> bytes:
+def gossip_body(target: Target, rows: int) -> bytes:
     others = [ME._replace(id=f"other-{number}") for number in range(rows)]
     # A member that has left owns no blocks, so the other tests still see a one-node cluster.
-    return wire.dump_json(news_to_wire(target.member._replace(state="left"), others))
+    return wire.dump_json(gossip_to_wire(target.member._replace(state="left"), others))
 
 
 def blocks(count: int) -> bytes:
     return block_batch.pack((cid, b"x") for cid in CIDS[:count])
 
 
-MEMBER: dict[str, tuple[bytes, type[errors.P2pfsError]]] = {
+MEMBER_CASES: dict[str, tuple[bytes, type[errors.P2pfsError]]] = {
     "a line": (b"GET " + b"x" * wire.MAX_LINE + b"\r\n", errors.TooLong),
     "digits of a length": (b"PUTS " + b"0" * (wire.MAX_LENGTH_DIGITS + 1) + b"\r\n", errors.ProtocolError),
     "a block": (b"PUT %s %d\r\n" % (str(CIDS[0]).encode(), wire.MAX_BLOCK + 1), errors.TooBig),
@@ -73,7 +73,7 @@ MEMBER: dict[str, tuple[bytes, type[errors.P2pfsError]]] = {
     "another's id": (b"HELLO p2pfs/1 %s 0123456789abcdef 0\r\n" % (b"a" * 52), errors.IdentityRefused),
     "digits of a time": (b"HELLO p2pfs/1 x 0 %s\r\n" % (b"9" * 21), errors.ProtocolError),
 }
-LOCAL: dict[str, tuple[bytes, type[errors.P2pfsError]]] = {
+LOCAL_CASES: dict[str, tuple[bytes, type[errors.P2pfsError]]] = {
     "folders in folders": (message("STORE", b"{}") + b"DIR d\r\n" * (MAX_DEPTH + 1), errors.Refused),
     "copies": (message("STORE", b'{"replicas": %d}' % (MAX_REPLICAS + 1)) + b"FILE -\r\nEND\r\n", errors.UsageError),
     "a pin's name": (message("STORE", b'{"name": "%s"}' % (b"n" * (MAX_NAME_BYTES + 1))), errors.UsageError),
@@ -92,19 +92,19 @@ LOCAL: dict[str, tuple[bytes, type[errors.P2pfsError]]] = {
 }
 
 
-def heard(sock: socket.socket, sent: bytes) -> bytes:
+def error_response(sock: socket.socket, sent: bytes) -> bytes:
     """Send a request and return the error line of the response, skipping any progress lines."""
-    answer = b""
+    response = b""
     with contextlib.suppress(OSError):
         sock.sendall(sent)
-    sock.settimeout(Limits().control_answer_s)
+    sock.settimeout(TimeLimits().control_answer_s)
     with contextlib.suppress(OSError):
-        while b"ERR " not in answer or not answer.endswith(b"\n"):
+        while b"ERR " not in response or not response.endswith(b"\n"):
             piece = sock.recv(65536)
             if not piece:
                 break
-            answer += piece
-    return answer[answer.find(b"ERR ") :]
+            response += piece
+    return response[response.find(b"ERR ") :]
 
 
 def check_served(node: Node) -> None:
@@ -114,40 +114,40 @@ def check_served(node: Node) -> None:
         assert [peer.name for peer in client.peers() if peer.self] == [node.name]
 
 
-@pytest.mark.parametrize("case", MEMBER)
-def test_a_member_hears_what_is_too_much(node: Node, target: Target, case: str) -> None:
-    sent, error = MEMBER[case]
+@pytest.mark.parametrize("case", MEMBER_CASES)
+def test_member_request_over_limit(node: Node, target: Target, case: str) -> None:
+    sent, error = MEMBER_CASES[case]
     with tls.connect(target.plain(), target.context, target.address, 10.0) as sock:
-        assert heard(sock, sent).startswith(b"ERR %s " % error.token.encode())
+        assert error_response(sock, sent).startswith(b"ERR %s " % error.token.encode())
     check_served(node)
 
 
-@pytest.mark.parametrize(("verb", "most"), [("PING", MAX_NEWS), ("MEMBERS", MAX_ROWS)])
-def test_news_have_so_many_rows(node: Node, target: Target, verb: str, most: int) -> None:
+@pytest.mark.parametrize(("verb", "most"), [("PING", MAX_BROADCASTS), ("MEMBERS", MAX_ROWS)])
+def test_gossip_row_limit(node: Node, target: Target, verb: str, most: int) -> None:
     with contextlib.closing(target.connect()) as connection:
-        connection.request(verb, body=news(target, most))
+        connection.request(verb, body=gossip_body(target, most))
         with pytest.raises(errors.ProtocolError, match=f"at most {most} rows"):
-            connection.request(verb, body=news(target, most + 1))
+            connection.request(verb, body=gossip_body(target, most + 1))
     check_served(node)
 
 
-def test_who_speaks_for_another_member_is_refused(node: Node, target: Target) -> None:
-    body = wire.dump_json(news_to_wire(ME._replace(id="a" * 52), []))
+def test_impersonating_a_member_is_rejected(node: Node, target: Target) -> None:
+    body = wire.dump_json(gossip_to_wire(ME._replace(id="a" * 52), []))
     with contextlib.closing(target.connect()) as connection, pytest.raises(errors.IdentityRefused, match="speaks as"):
         connection.request("MEMBERS", body=body)
     assert not any(row["id"] == "a" * 52 for row in node.json("peers"))
 
 
-@pytest.mark.parametrize("case", LOCAL)
-def test_a_user_hears_what_is_too_much(node: Node, case: str) -> None:
-    sent, error = LOCAL[case]
+@pytest.mark.parametrize("case", LOCAL_CASES)
+def test_client_request_over_limit(node: Node, case: str) -> None:
+    sent, error = LOCAL_CASES[case]
     with socket.socket(socket.AF_UNIX) as sock:
         sock.connect(str(node.control))
-        assert heard(sock, sent).startswith(b"ERR %s " % error.token.encode())
+        assert error_response(sock, sent).startswith(b"ERR %s " % error.token.encode())
     check_served(node)
 
 
-def test_nothing_of_it_was_kept(node: Node, tmp_path: Path) -> None:
+def test_rejected_requests_left_no_state(node: Node, tmp_path: Path) -> None:
     (tmp_path / "f").write_bytes(b"a file")
     node.cli("store", str(tmp_path / "f"))
     assert [row["name"] for row in node.json("ls")] == ["f"]

@@ -21,7 +21,7 @@ from typing import NamedTuple
 import pytest
 
 from devtools.harness.cluster import Cluster, Node, free_port
-from devtools.harness.s3 import Answer, S3Client, send
+from devtools.harness.s3 import S3Client, S3Response, send
 from p2pfs import Client
 from p2pfs.core.meta.ledger import MAX_VALUE_BYTES
 from p2pfs.gateway.api.routes import MAX_PINS
@@ -50,7 +50,7 @@ class Port(NamedTuple):
     def connect(self) -> socket.socket:
         return socket.create_connection(("127.0.0.1", self.number), 60)
 
-    def ask(self, head: bytes) -> tuple[int, bytes]:
+    def request(self, head: bytes) -> tuple[int, bytes]:
         with self.connect() as sock:
             return exchange(sock, head)
 
@@ -115,19 +115,19 @@ def test_connections(port: Port, count: int) -> None:
 def test_the_head_of_a_request(port: Port) -> None:
     for over, status in ((0, 200), (1, 400)):
         fields = [f"X-{number}: y" for number in range(parser.MAX_FIELDS - len(port.fields) + over)]
-        assert port.ask(port.head(*fields))[0] == status
+        assert port.request(port.head(*fields))[0] == status
         padding = "y" * (parser.MAX_HEAD_BYTES - len(port.head("X: ")) + over)
-        assert port.ask(port.head(f"X: {padding}"))[0] == status
+        assert port.request(port.head(f"X: {padding}"))[0] == status
     for over, status in ((0, 200), (1, 414)):
         target = f"{port.target}?x-id=".ljust(parser.MAX_TARGET_BYTES + over, "y")
-        assert port.ask(port.head(target=target))[0] == status
+        assert port.request(port.head(target=target))[0] == status
 
 
 def test_ranges(gateway: Port) -> None:
     text = ",".join(f"{number}-{number}" for number in range(0, 2 * ranges.MAX_RANGES, 2))
-    status, body = gateway.ask(gateway.head(f"Range: bytes={text}"))
+    status, body = gateway.request(gateway.head(f"Range: bytes={text}"))
     assert (status, body.count(b"Content-Range")) == (206, ranges.MAX_RANGES)
-    assert gateway.ask(gateway.head(f"Range: bytes={text},-1"))[0] == 416
+    assert gateway.request(gateway.head(f"Range: bytes={text},-1"))[0] == 416
 
 
 def test_key_metadata_and_document(s3: S3Client) -> None:
@@ -141,7 +141,7 @@ def test_key_metadata_and_document(s3: S3Client) -> None:
 
 
 def test_policy_and_settings(s3: S3Client, node: Node) -> None:
-    def put_tags(size: int) -> Answer:
+    def put_tags(size: int) -> S3Response:
         values = ["v" * 250] * (size // 250) + ["v" * (size % 250)]
         tags = "".join(f"<Tag><Key>{at:02}</Key><Value>{value}</Value></Tag>" for at, value in enumerate(values))
         return s3("PUT", "/settings", f"<Tagging><TagSet>{tags}</TagSet></Tagging>".encode(), {"tagging": ""})
@@ -149,9 +149,9 @@ def test_policy_and_settings(s3: S3Client, node: Node) -> None:
     s3("PUT", "/settings")
     policy = json.dumps({"Statement": [
         {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::settings/KEY"}]})
-    for over, is_taken in ((1, False), (0, True)):
+    for over, is_accepted in ((1, False), (0, True)):
         text = policy.replace("KEY", "k" * (policies.MAX_BYTES - len(policy) + 3 + over)).encode()
-        assert (s3("PUT", "/settings", text, {"policy": ""}).status < 300) == is_taken
+        assert (s3("PUT", "/settings", text, {"policy": ""}).status < 300) == is_accepted
     size = 3000
     while (status := put_tags(size).status) < 300:
         size += 100
@@ -183,14 +183,16 @@ def test_pages(s3: S3Client, gateway: Port, node: Node, tmp_path: Path) -> None:
     for number in range(paging.MAX_ENTRIES + 1):
         s3("PUT", f"/pages/{number}")
     assert len(s3("GET", "/pages").texts("}Key")) == paging.MAX_ENTRIES
-    for number in range(listing.ROWS):
+    for number in range(listing.ROWS_PER_PAGE):
         (tmp_path / f"entry-{number:04}").touch()
-    status, page = gateway.ask(gateway.head(target=f"/ipfs/{node.json('store', str(tmp_path))[0]['cid']}/"))
+    status, page = gateway.request(gateway.head(target=f"/ipfs/{node.json('store', str(tmp_path))[0]['cid']}/"))
     assert status == 200 and b"entry-0999" in page and b"page=2" not in page
     with Client(str(node.control)) as client:
         for number in range(MAX_PINS):
             client.store(io.BytesIO(b"x"), name=f"pin-{number}")
-    assert len(json.loads(gateway.ask(gateway.head(target=f"/api/v1/pins?limit={MAX_PINS}"))[1])["pins"]) == MAX_PINS
+    assert (
+        len(json.loads(gateway.request(gateway.head(target=f"/api/v1/pins?limit={MAX_PINS}"))[1])["pins"]) == MAX_PINS
+    )
 
 
 @pytest.mark.slow
@@ -200,7 +202,7 @@ def test_nested_directories_from_a_browser(gateway: Port) -> None:
         tar.addfile(tarfile.TarInfo(path))
     stored = send(gateway.number, "POST", "/dashboard/folder?name=deep", packed.getvalue(), gateway.fields)
     assert stored.status < 300, stored.body
-    assert gateway.ask(gateway.head(target=f"/pins/deep/{path}")) == (200, b"")
+    assert gateway.request(gateway.head(target=f"/pins/deep/{path}")) == (200, b"")
 
 
 def pause(sock: socket.socket, limit_s: float) -> None:
@@ -221,8 +223,8 @@ def test_pauses(node: Node, s3: S3Client, gateway: Port) -> None:
         with port.connect() as sock:
             sock.sendall(before)
             pause(sock, limit_s)
-            status, found = exchange(sock, after)
-            assert status < 300 and (body is None or found == body)
+            status, received = exchange(sock, after)
+            assert status < 300 and (body is None or received == body)
 
     public = Port(port_of(node, "s3"), "/public/data", {"Host": "x"})
     cases: list[tuple[Port, bytes, float, bytes, bytes | None]] = []

@@ -16,7 +16,7 @@ import pytest
 from devtools.harness.attacks import Target
 from devtools.harness.cluster import Cluster, Node, wait_until
 from p2pfs import Client
-from p2pfs.config.options import ROWS
+from p2pfs.config.options import ALL_OPTIONS
 from p2pfs.core import restore
 from p2pfs.core.ipld import car, dag, dag_codecs, dagpb, hamt, unixfs
 from p2pfs.core.ipld.balanced import Block
@@ -29,7 +29,7 @@ from p2pfs.core.swim import member
 from p2pfs.net import connection_limits, tls
 from p2pfs.net.connection import split_address
 from p2pfs.net.server import CONTROL_SLOTS
-from p2pfs.net.stream import Limits
+from p2pfs.net.stream import TimeLimits
 from p2pfs.node.handlers import store, store_records
 from p2pfs.node.handlers.peer_requests import MAX_HAVE_CIDS
 from p2pfs.node.members import invitations
@@ -43,7 +43,7 @@ from tests.unit.core.ipld.test_dag_codecs import block
 pytestmark = pytest.mark.slow
 
 LEAF = dags.raw(b"x")
-SEATS = int(ROWS["node.max_connections"].default)
+SLOTS = int(ALL_OPTIONS["node.max_connections"].default)
 
 
 @pytest.fixture
@@ -86,26 +86,26 @@ def are_open(socks: Sequence[socket.socket], seconds: float = 0.0) -> bool:
 
 # --- connections ---------------------------------------------------------------------------------------
 
-def test_strangers_and_a_late_handshake(node: Node, tmp_path: Path) -> None:
+def test_unauthenticated_connections_and_late_handshake(node: Node, tmp_path: Path) -> None:
     target = identity(node, tmp_path / "member")
     with contextlib.ExitStack() as stack:
         socks = [stack.enter_context(plain(node, 2 + number // connection_limits.MAX_UNAUTHENTICATED_PER_HOST))
                  for number in range(connection_limits.MAX_UNAUTHENTICATED)]
-        assert are_open(socks, 0.7 * Limits().handshake_s)
+        assert are_open(socks, 0.7 * TimeLimits().handshake_s)
         hello(socks[0], target).close()
 
 
-def test_seats_of_members_of_addresses_and_in_all(node: Node, tmp_path: Path) -> None:
+def test_slots_per_member_per_address_and_total(node: Node, tmp_path: Path) -> None:
     """Each address opens a full burst of connections, and then the rest at the permitted rate."""
     targets = [
         identity(node, tmp_path / str(number))
-        for number in range(SEATS // connection_limits.CONNECTIONS_PER_MEMBER + 1)
+        for number in range(SLOTS // connection_limits.CONNECTIONS_PER_MEMBER + 1)
     ]
-    share = SEATS // connection_limits.SHARE_OF_ADDRESS
+    share = SLOTS // connection_limits.ADDRESS_SHARE_DIVISOR
     with contextlib.ExitStack() as stack:
         socks: list[socket.socket] = []
         # minus the slots reserved for the one known member
-        for number in range(SEATS - connection_limits.SLOTS_PER_MEMBER):
+        for number in range(SLOTS - connection_limits.SLOTS_PER_MEMBER):
             if number % share >= connection_limits.HANDSHAKE_BURST:
                 assert are_open(socks, 1 / connection_limits.HANDSHAKES_PER_S)
             target = targets[number // connection_limits.CONNECTIONS_PER_MEMBER]
@@ -139,10 +139,10 @@ def test_batches(node: Node, tmp_path: Path) -> None:
         assert connection.request("HAVE", "check", body=block_batch.pack_cids(cids[:MAX_HAVE_CIDS]))
         connection.request("DISCARD", body=block_batch.pack_tokens((cid, 1) for cid in cids[-block_batch.MAX_TOKENS :]))
     with buckets.Gateway(str(node.control)) as gateway:
-        assert gateway.small(cids[: block_batch.MAX_BLOCKS_PER_BATCH]) == dict(batch)
+        assert gateway.small_blocks(cids[: block_batch.MAX_BLOCKS_PER_BATCH]) == dict(batch)
 
 
-def test_the_row_of_a_member_and_the_copies_of_its_pin(node: Node, client: Client, tmp_path: Path) -> None:
+def test_largest_member_row_and_pin(node: Node, client: Client, tmp_path: Path) -> None:
     target, text = identity(node, tmp_path / "member"), "é" * member.MAX_TEXT
     stored = client.store(io.BytesIO(b"x"), name="n" * pins.MAX_NAME_BYTES)
     row = target.member._replace(
@@ -152,26 +152,26 @@ def test_the_row_of_a_member_and_the_copies_of_its_pin(node: Node, client: Clien
     now_ms = target.member.incarnation
     pin = pins.Pin(stored.cid, "many", 1, None, pins.MAX_REPLICAS, 1, now_ms // 1000, stamp_of(now_ms), target.id)
     with contextlib.closing(target.connect()) as connection:
-        connection.request("MEMBERS", body=wire.dump_json(member.news_to_wire(row, [])))
+        connection.request("MEMBERS", body=wire.dump_json(member.gossip_to_wire(row, [])))
         connection.request("PIN", body=wire.dump_json([pin.to_wire()]))
     assert {it["name"] for it in node.json("ls")} == {"many", "n" * pins.MAX_NAME_BYTES}
 
 
-def test_copies_that_a_user_asks_for(client: Client) -> None:
+def test_max_replicas(client: Client) -> None:
     stored = client.store(io.BytesIO(b"x"), replicas=store.MAX_REPLICAS)
     assert b"".join(client.read(stored.cid)) == b"x"
 
 
 def test_invitations(client: Client) -> None:
-    tokens = {client.invite(lasts_s=invitations.MAX_S) for _ in range(invitations.MAX_OPEN)}
+    tokens = {client.invite(lasts_s=invitations.MAX_TTL_S) for _ in range(invitations.MAX_OPEN)}
     assert len(tokens) == invitations.MAX_OPEN
 
 
-def test_rows_of_a_change_and_of_a_load(node: Node) -> None:
-    places = [ledger.RowKey("test", "bucket", str(number)) for number in range(ledger.MAX_ROWS)]
-    buckets.change(node, *((place, "{}") for place in places))
+def test_rows_per_transaction_and_load(node: Node) -> None:
+    row_keys = [ledger.RowKey("test", "bucket", str(number)) for number in range(ledger.MAX_ROWS)]
+    buckets.change(node, *((place, "{}") for place in row_keys))
     value = buckets.rows(node, "test", "bucket")[0]
-    rows = [value._replace(place=ledger.RowKey("test", "other", str(number))).to_wire()
+    rows = [value._replace(row_key=ledger.RowKey("test", "other", str(number))).to_wire()
             for number in range(restore.MAX_LOAD_ROWS)]
     with buckets.Gateway(str(node.control)) as gateway:
         body = json.dumps({"rows": rows, "displaced": f"{restore.DISPLACED}01234567"}).encode()
@@ -206,7 +206,7 @@ def test_the_header_of_a_car() -> None:
 def test_documents_and_shards(node: Node, client: Client, tmp_path: Path) -> None:
     nested = block(DAG_CBOR, b"\x81" * dag_codecs.MAX_DEPTH + b"\x00")
     assert b"".join(client.read(imported(node, tmp_path / "in.car", nested))) == nested.data
-    shape = hamt.Shape(10, 3, 6)
+    shape = hamt.HamtParams(10, 3, 6)
     prefix = hamt.prefix_at(hamt.name_hash(b"name"), 0, shape)
     bitfield = unixfs.encode_shard(1 << int(prefix, 16))
     assert bitfield.endswith(b"\x80\x02") and 1 << shape.bits == hamt.MAX_FANOUT
@@ -222,13 +222,13 @@ def test_nested_directories(node: Node, client: Client, tmp_path: Path) -> None:
     assert client.stat(root).blocks == dag.MAX_PATH_DEPTH + 1
     client.get(nested[MAX_TREE_DEPTH].cid, tmp_path / "out")
     assert tmp_path.joinpath("out", *"d" * MAX_TREE_DEPTH).read_bytes() == b"x"
-    with socket.socket(socket.AF_UNIX) as sock, sock.makefile("rb") as answer:
+    with socket.socket(socket.AF_UNIX) as sock, sock.makefile("rb") as response:
         sock.connect(str(node.control))
         sock.settimeout(60)
         sock.sendall(
             message("STORE", b"{}") + b"DIR d\r\n" * store_records.MAX_DEPTH + b"END\r\n" * store_records.MAX_DEPTH
         )
-        assert b"OK " in next(line for line in answer if b"OK " in line or b"ERR " in line)
+        assert b"OK " in next(line for line in response if b"OK " in line or b"ERR " in line)
     wait_until(lambda: node.cli("status", check=False).returncode == 0, 60, "all roots can be read")
 
 

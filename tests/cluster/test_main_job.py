@@ -59,7 +59,7 @@ def test_every_way_to_name_a_file(cluster: Cluster, big_file: Path) -> None:
         assert b.json("stat", ref)[0]["cid"] == receipt["cid"]
 
 
-def test_a_file_without_its_sha256_is_the_same_and_loses_no_name(cluster: Cluster, tmp_path: Path) -> None:
+def test_no_sha256_keeps_cid_and_existing_digest(cluster: Cluster, tmp_path: Path) -> None:
     a, b, _ = cluster
     (file := tmp_path / "image.raw").write_bytes(random.randbytes(3_000_000))
     (without,) = a.json("store", "--no-sha256", str(file))
@@ -71,7 +71,7 @@ def test_a_file_without_its_sha256_is_the_same_and_loses_no_name(cluster: Cluste
     assert b.json("stat", f"sha256:{usual['sha256']}")[0]["cid"] == usual["cid"]
 
 
-def test_a_pin_that_is_called_like_a_cid_takes_nothing_over(cluster: Cluster, big_file: Path, tmp_path: Path) -> None:
+def test_pin_named_like_a_cid_does_not_shadow_it(cluster: Cluster, big_file: Path, tmp_path: Path) -> None:
     a, b, _ = cluster
     tree = tmp_path / "tree"
     tree.mkdir()
@@ -137,7 +137,7 @@ def test_storing_again_sends_nothing(cluster: Cluster, big_file: Path) -> None:
     assert second["cid"] == first["cid"]
 
 
-def test_a_dry_run_stores_nothing_and_says_what_it_would(cluster: Cluster, big_file: Path) -> None:
+def test_dry_run_reports_without_storing(cluster: Cluster, big_file: Path) -> None:
     a, b, _ = cluster
     receipt = a.json("store", "--dry-run", str(big_file))[0]
     assert receipt["new_bytes"] >= big_file.stat().st_size
@@ -204,7 +204,7 @@ def test_a_range_reads_only_its_blocks(cluster: Cluster, tmp_path: Path) -> None
     assert fetched() - before <= 2 * 2
 
 
-def test_explain_says_what_is_on_the_disks(cluster: Cluster, big_file: Path) -> None:
+def test_explain_matches_the_disks(cluster: Cluster, big_file: Path) -> None:
     a, b, _ = cluster
     receipt = a.json("store", str(big_file))[0]
     *rows, summary = b.json("explain", receipt["cid"])
@@ -217,7 +217,7 @@ def test_explain_says_what_is_on_the_disks(cluster: Cluster, big_file: Path) -> 
         assert set(row["owners"]) <= holders
 
 
-def test_a_car_goes_out_and_comes_in(cluster: Cluster, tmp_path: Path) -> None:
+def test_car_export_and_import(cluster: Cluster, tmp_path: Path) -> None:
     a, b, _ = cluster
     tree = make_tree(tmp_path)
     cid = a.json("store", str(tree))[0]["cid"]
@@ -234,8 +234,8 @@ def test_a_remote_client_needs_only_its_certificate(cluster: Cluster, big_file: 
     a, b, _ = cluster
 
     def remote(*args: str) -> subprocess.CompletedProcess[str]:
-        door = [f"--node={b.address}", f"--tls-dir={a.data_dir / 'client'}"]
-        command = [sys.executable, str(CLI), *door, "--json", *args]
+        connect_args = [f"--node={b.address}", f"--tls-dir={a.data_dir / 'client'}"]
+        command = [sys.executable, str(CLI), *connect_args, "--json", *args]
         return subprocess.run(command, capture_output=True, text=True, timeout=60)
 
     stored = remote("store", str(big_file))
@@ -260,7 +260,7 @@ def test_peers_and_status(cluster: Cluster) -> None:
     ("bafkreigh2akiscaildcqabsyg3dfr6chu3fgpregiymsck7e7aqa4s52zy", 3), ("no-such-name", 3), ("bafybroken", 3),
     ("sha256:" + "0" * 64, 3), ("sha256:xyz", 2),
 ])
-def test_what_nobody_has(cluster: Cluster, ref: str, code: int) -> None:
+def test_unknown_ref_exit_codes(cluster: Cluster, ref: str, code: int) -> None:
     done = cluster[0].cli("get", ref, "-o", "/dev/null/x", check=False)
     assert done.returncode == code, done.stderr
     if ref.startswith("bafkrei"):

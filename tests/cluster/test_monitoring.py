@@ -48,8 +48,8 @@ def scrape(cluster: Cluster) -> Samples:
 def fires(expr: str, samples: Samples) -> bool:
     """Evaluate a rule's condition on one scrape. `increase` then means the increase since the node started."""
     def value(match: re.Match[str]) -> str:
-        wanted = {tuple(pair.replace('"', "").split("=")) for pair in (match[2] or "").split(",") if pair}
-        found = [number for (name, labels), number in samples.items() if name == match[1] and wanted <= set(labels)]
+        expected = {tuple(pair.replace('"', "").split("=")) for pair in (match[2] or "").split(",") if pair}
+        found = [number for (name, labels), number in samples.items() if name == match[1] and expected <= set(labels)]
         return f"({sum(found)!r})" if found else "nan"
 
     text = re.sub(r"\b(sum|max) by \([^)]*\)", r"\1", expr)
@@ -64,17 +64,17 @@ def fires(expr: str, samples: Samples) -> bool:
     return bool(eval(text, {"time": time.time, "nan": math.nan, "inf": math.inf, **known}))
 
 
-def test_rules_and_dashboard_ask_for_what_there_is(cluster: Cluster) -> None:
-    there = {name for name, _ in scrape(cluster)} | {"up"}
-    there |= {sample.name for family in families(http_metrics.render().decode()) for sample in family.samples}
-    there |= {f"{row.name}{end}" for row in metrics.table() for end in ("", "_total") if row.labels}
-    there |= {f"{family._name}{end}" for family in (http_metrics.REQUESTS, http_metrics.SECONDS, http_metrics.SENT)
+def test_rules_and_dashboard_use_existing_metrics(cluster: Cluster) -> None:
+    exported = {name for name, _ in scrape(cluster)} | {"up"}
+    exported |= {sample.name for family in families(http_metrics.render().decode()) for sample in family.samples}
+    exported |= {f"{row.name}{end}" for row in metrics.table() for end in ("", "_total") if row.labels}
+    exported |= {f"{family._name}{end}" for family in (http_metrics.REQUESTS, http_metrics.SECONDS, http_metrics.SENT)
               for end in ("_total", "_bucket")}
-    asked = {name for expr in expressions() for name in re.findall(METRIC, expr)}
-    assert len(asked) > 30 and asked <= there
+    queried = {name for expr in expressions() for name in re.findall(METRIC, expr)}
+    assert len(queried) > 30 and queried <= exported
 
 
-def test_every_alert_says_what_to_do_and_where_more_stands() -> None:
+def test_every_alert_has_description_and_runbook() -> None:
     def anchor(title: str) -> str:
         return re.sub(r"[^\w -]", "", title.lower()).replace(" ", "-")
 
@@ -102,27 +102,27 @@ def test_a_healthy_node_sets_off_no_alert(cluster: Cluster, big_file: Path) -> N
         assert fires(conditions[alert], samples | {(metric, ()): number}), alert
 
 
-def test_what_users_move_is_counted_by_door_and_verb(cluster: Cluster, big_file: Path, tmp_path: Path) -> None:
-    def moved(name: str, verb: str, door: str = "local") -> float:
-        return scrape(cluster).get((name, (("door", door), ("verb", verb))), 0.0)
+def test_traffic_is_counted_by_caller_kind_and_verb(cluster: Cluster, big_file: Path, tmp_path: Path) -> None:
+    def counter(name: str, verb: str, entry: str = "local") -> float:
+        return scrape(cluster).get((name, (("door", entry), ("verb", verb))), 0.0)
 
     size = big_file.stat().st_size
-    before = moved("p2pfs_received_bytes_total", "STORE")
+    before = counter("p2pfs_received_bytes_total", "STORE")
     cluster[0].cli("store", "--name=counted", str(big_file))
-    assert size <= moved("p2pfs_received_bytes_total", "STORE") - before < size + 1000
-    before = moved("p2pfs_sent_bytes_total", "FETCH")
+    assert size <= counter("p2pfs_received_bytes_total", "STORE") - before < size + 1000
+    before = counter("p2pfs_sent_bytes_total", "FETCH")
     cluster[0].cli("get", "counted", "-o", str(tmp_path / "copy"))
-    assert size <= moved("p2pfs_sent_bytes_total", "FETCH") - before < size + 1000
-    assert moved("p2pfs_request_seconds_count", "FETCH") >= 1
+    assert size <= counter("p2pfs_sent_bytes_total", "FETCH") - before < size + 1000
+    assert counter("p2pfs_request_seconds_count", "FETCH") >= 1
     with Client(cluster[0].address, tls_dir=cluster[0].data_dir / "client") as client:
         assert sum(map(len, client.read("counted"))) == size
-    assert moved("p2pfs_sent_bytes_total", "READ", "client") >= size
+    assert counter("p2pfs_sent_bytes_total", "READ", "client") >= size
 
 
 # --- promtool ----------------------------------------------------------------------------------------
 
-def promtool(*words: str) -> str:
-    done = subprocess.run(["promtool", *words], capture_output=True, text=True, check=False)
+def promtool(*args: str) -> str:
+    done = subprocess.run(["promtool", *args], capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout
 
@@ -132,17 +132,17 @@ needs_promtool = pytest.mark.skipif(shutil.which("promtool") is None, reason="pr
 
 @pytest.mark.slow
 @needs_promtool
-def test_prometheus_takes_the_rules() -> None:
+def test_promtool_accepts_rules() -> None:
     assert f"{len(rules())} rules found" in promtool("check", "rules", str(RULES))
 
 
 @pytest.mark.slow
 @needs_promtool
-def test_prometheus_understands_what_the_dashboard_asks(tmp_path: Path) -> None:
-    asked = [expr.replace("$__rate_interval", "5m") for expr in expressions()]
-    recorded = [{"record": f"panel:{number}", "expr": expr} for number, expr in enumerate(asked)]
+def test_promtool_accepts_dashboard_queries(tmp_path: Path) -> None:
+    queried = [expr.replace("$__rate_interval", "5m") for expr in expressions()]
+    recorded = [{"record": f"panel:{number}", "expr": expr} for number, expr in enumerate(queried)]
     (tmp_path / "rules.yml").write_text(json.dumps({"groups": [{"name": "dashboard", "rules": recorded}]}))
-    assert f"{len(asked)} rules found" in promtool("check", "rules", str(tmp_path / "rules.yml"))
+    assert f"{len(queried)} rules found" in promtool("check", "rules", str(tmp_path / "rules.yml"))
 
 
 DAY = 1440
@@ -194,10 +194,10 @@ def test_alerts_fire_when_they_should(cluster: Cluster, tmp_path: Path) -> None:
 
     def case(alert: str, given: list[dict[str, str]], minutes: int, is_fired: bool) -> dict[str, Any]:
         name = f'alertname="P2pfs{alert}",' if alert else ""
-        wanted = [{"labels": "{}", "value": 1}] if is_fired else []
+        expected = [{"labels": "{}", "value": 1}] if is_fired else []
         return {"interval": "1m", "input_series": given, "promql_expr_test": [
             {"expr": f'count(ALERTS{{{name}alertstate="firing"}}) > bool 0', "eval_time": f"{minutes}m",
-             "exp_samples": wanted},
+             "exp_samples": expected},
         ]}
 
     cases = []

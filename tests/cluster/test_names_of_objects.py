@@ -12,7 +12,7 @@ from p2pfs import Client, errors
 from p2pfs.core.ipld.profile import profile
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.s3.backend import Backend
-from p2pfs.gateway.s3.rows import Bucket
+from p2pfs.gateway.s3.rows import BucketInfo
 from p2pfs.identify import identify
 
 
@@ -20,11 +20,11 @@ from p2pfs.identify import identify
 def bucket(cluster: Cluster) -> str:
     """Create a bucket as the S3 gateway does."""
     with NodeClient(str(cluster[0].control)) as node:
-        Backend(node).make(Bucket("photos", 0, 1))
+        Backend(node).create_bucket(BucketInfo("photos", 0, 1))
     return "photos"
 
 
-def test_what_one_node_puts_into_a_bucket_the_others_have_at_once(
+def test_object_is_visible_on_other_nodes_at_once(
     cluster: Cluster, bucket: str, big_file: Path, tmp_path: Path
 ) -> None:
     a, b, c = cluster
@@ -43,16 +43,16 @@ def test_what_one_node_puts_into_a_bucket_the_others_have_at_once(
     assert c.cli("stat", ref, check=False).returncode == errors.NotFound.exit_code
 
 
-def test_a_bucket_becomes_the_directory_that_its_keys_say(cluster: Cluster, bucket: str, tmp_path: Path) -> None:
+def test_bucket_snapshot_is_a_directory_of_its_keys(cluster: Cluster, bucket: str, tmp_path: Path) -> None:
     tree = tmp_path / "tree"
     for name in ("a.txt", "a/b/c", "a/b.txt", "z/ä"):
         (tree / name).parent.mkdir(parents=True, exist_ok=True)
         (tree / name).write_text(name)
         cluster[0].cli("store", str(tree / name), f"--name=s3://{bucket}/{name}")
-    made = cluster[1].json("snapshot", bucket)[0]
-    assert made["cid"] == str(identify(str(tree), profile()).cid)
-    assert made["name"].startswith(f"{bucket}@20") and made["objects"] == 4
-    assert cluster[2].cli("cat", f"{made['name']}/a/b/c").stdout == "a/b/c"
+    created = cluster[1].json("snapshot", bucket)[0]
+    assert created["cid"] == str(identify(str(tree), profile()).cid)
+    assert created["name"].startswith(f"{bucket}@20") and created["objects"] == 4
+    assert cluster[2].cli("cat", f"{created['name']}/a/b/c").stdout == "a/b/c"
     cluster[0].cli("store", str(tree / "a.txt"), f"--name=s3://{bucket}/a/b")
     refused = cluster[1].cli("snapshot", bucket, check=False)
     assert refused.returncode == errors.Refused.exit_code
@@ -60,16 +60,16 @@ def test_a_bucket_becomes_the_directory_that_its_keys_say(cluster: Cluster, buck
 
 
 def test_access_keys_are_the_same_on_all_nodes(cluster: Cluster) -> None:
-    made = cluster[0].json("s3", "key", "new", "--bucket=photos", "--role=read")[0]
-    assert made["role"] == "read" and len(made["secret_key"]) == 40
+    created = cluster[0].json("s3", "key", "new", "--bucket=photos", "--role=read")[0]
+    assert created["role"] == "read" and len(created["secret_key"]) == 40
     listed = cluster[1].cli("--json", "s3", "key", "ls").stdout
     assert [row["bucket"] for row in map(json.loads, listed.splitlines())] == ["photos"]
-    assert made["secret_key"] not in listed
-    cluster[2].cli("s3", "key", "rm", made["access_key"])
+    assert created["secret_key"] not in listed
+    cluster[2].cli("s3", "key", "rm", created["access_key"])
     assert not cluster[0].json("s3", "key", "ls")
 
 
-def test_what_cannot_be_an_object_is_refused_before_it_is_sent(cluster: Cluster, bucket: str, tmp_path: Path) -> None:
+def test_invalid_object_is_rejected_before_upload(cluster: Cluster, bucket: str, tmp_path: Path) -> None:
     with Client(cluster[0].control) as client:
         for name, encrypt in ((f"s3://{bucket}/d", None), (f"s3://{bucket}/e", True)):
             with pytest.raises(errors.UsageError):

@@ -34,7 +34,7 @@ def read(path: Path) -> dict[CID, bytes]:
         return dict(car.CarReader(file.read))
 
 
-def test_all_of_them_come_in_are_kept_and_go_out(cluster: Cluster, tmp_path: Path) -> None:
+def test_foreign_codecs_survive_import_gc_and_export(cluster: Cluster, tmp_path: Path) -> None:
     leaves = [
         block(JSON, b'{"plain": 1}'), block(CBOR, b"\xa0", SHA2_512), block(RAW, b"x" * 100_000, SHA2_512),
     ]
@@ -54,7 +54,7 @@ def test_all_of_them_come_in_are_kept_and_go_out(cluster: Cluster, tmp_path: Pat
     assert other.cli("cat", f"{root.cid}/inner/0").stdout == '{"plain": 1}'
 
 
-def test_what_is_not_what_its_name_says_is_refused(cluster: Cluster, tmp_path: Path) -> None:
+def test_block_with_wrong_hash_is_rejected(cluster: Cluster, tmp_path: Path) -> None:
     right = block(RAW, b"right", SHA2_512)
     path = write(tmp_path / "bad.car", Block(right.cid, b"wrong"))
     done = cluster[0].cli("import", str(path), check=False)

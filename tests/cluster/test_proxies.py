@@ -21,7 +21,7 @@ from urllib.parse import urlsplit
 import pytest
 
 from devtools.harness.cluster import Node, free_port, wait_until
-from devtools.harness.s3 import ACCESS, SECRET, Answer
+from devtools.harness.s3 import ACCESS, SECRET, S3Response
 from tests.cluster.buckets import boto, serving
 
 CONF = Path(__file__).parents[2] / "conf"
@@ -113,7 +113,7 @@ def is_open(port: int) -> bool:
 def fetch(
     url: str, source: str = INSIDE, headers: Mapping[str, str] = {}, body: bytes | None = None,
     certificate: Path | None = None,
-) -> Answer:
+) -> S3Response:
     """GET, or PUT of a body."""
     parts = urlsplit(url)
     connection = http.client.HTTPSConnection(
@@ -121,8 +121,8 @@ def fetch(
     ) if parts.scheme == "https" else http.client.HTTPConnection(parts.netloc, timeout=30, source_address=(source, 0))
     with contextlib.closing(connection):
         connection.request("GET" if body is None else "PUT", url.partition(parts.netloc)[2], body, dict(headers))
-        answer = connection.getresponse()
-        return Answer(answer.status, answer.headers, answer.read())
+        response = connection.getresponse()
+        return S3Response(response.status, response.headers, response.read())
 
 
 def client(proxy: Proxy, url: str, signature: str = "s3v4") -> Any:
@@ -136,7 +136,7 @@ def client(proxy: Proxy, url: str, signature: str = "s3v4") -> Any:
         )
 
 
-def test_only_a_trusted_peer_is_believed(node: Node) -> None:
+def test_forwarding_headers_need_a_trusted_proxy(node: Node) -> None:
     def status(bucket: str, source: str, forwarded_for: str | None = None) -> int:
         headers = {} if forwarded_for is None else {"X-Forwarded-For": forwarded_for, "X-Forwarded-Proto": "https"}
         return fetch(f"http://{node.options['s3.listen']}/{bucket}/k", source, headers).status
@@ -148,7 +148,7 @@ def test_only_a_trusted_peer_is_believed(node: Node) -> None:
     assert status("lan", OUTSIDE, INSIDE) == status("blocklist", OUTSIDE, INSIDE) == 403, "forged"
 
 
-def test_a_proxy_that_is_not_listed_does_not_lend_its_address(node: Node) -> None:
+def test_clients_do_not_inherit_address_of_unlisted_proxy(node: Node) -> None:
     for bucket in ("lan", "blocklist"):
         url = f"http://{node.options['s3.listen']}/{bucket}/k"
         assert [fetch(url, INSIDE, {"X-Forwarded-For": it}).status for it in ("127.0.0.3", OUTSIDE)] == [200, 403]

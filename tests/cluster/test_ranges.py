@@ -8,11 +8,11 @@ from collections.abc import Callable, Iterator, Mapping
 import pytest
 
 from devtools.harness.cluster import Node, free_port
-from devtools.harness.s3 import Answer, S3Client, send
+from devtools.harness.s3 import S3Client, S3Response, send
 from tests.cluster.buckets import serving
 
 DATA = b"0123456789"
-Get = Callable[[str, Mapping[str, str]], Answer]
+Get = Callable[[str, Mapping[str, str]], S3Response]
 
 
 @pytest.fixture(scope="module")
@@ -31,14 +31,14 @@ def s3(node: Node) -> S3Client:
 
 
 @pytest.fixture(scope="module")
-def api(node: Node) -> Callable[..., Answer]:
+def api(node: Node) -> Callable[..., S3Response]:
     port = int(node.options["gateway.listen"].rpartition(":")[2])
     token = {"Authorization": f"Bearer {node.cli('token', '--role=admin').stdout.strip()}"}
     return lambda method, path, body=b"", headers={}: send(port, method, path, body, {**token, **headers})
 
 
 @pytest.fixture(scope="module", params=["s3", "ipfs", "api"])
-def get(request: pytest.FixtureRequest, s3: S3Client, api: Callable[..., Answer]) -> Get:
+def get(request: pytest.FixtureRequest, s3: S3Client, api: Callable[..., S3Response]) -> Get:
     if request.param == "s3":
         return lambda name, headers: s3("GET", f"/bucket/{name}", headers=headers)
     cids = {name: json.loads(api("PUT", f"/api/v1/files/{name}", data).body)["cid"]
@@ -49,9 +49,9 @@ def get(request: pytest.FixtureRequest, s3: S3Client, api: Callable[..., Answer]
 
 def test_ranges(get: Get) -> None:
     for text, first, last in (("2-4", 2, 4), ("-65536", 0, 9), ("-1", 9, 9), ("7-" + "9" * 5000, 7, 9)):
-        found = get("ten", {"Range": f"bytes={text}"})
-        assert (found.status, found.body) == (206, DATA[first : last + 1])
-        assert found.headers["Content-Range"] == f"bytes {first}-{last}/10"
+        response = get("ten", {"Range": f"bytes={text}"})
+        assert (response.status, response.body) == (206, DATA[first : last + 1])
+        assert response.headers["Content-Range"] == f"bytes {first}-{last}/10"
     for name, text, size in (("ten", "10-", 10), ("ten", "-0", 10), ("empty", "0-", 0)):
         refused = get(name, {"Range": f"bytes={text}"})
         assert (refused.status, refused.headers["Content-Range"]) == (416, f"bytes */{size}")
@@ -84,7 +84,7 @@ def test_part_numbers(s3: S3Client) -> None:
         assert outcome(number) == (400, "InvalidArgument")
 
 
-def test_a_write_whose_precondition_fails_changes_nothing(s3: S3Client, api: Callable[..., Answer]) -> None:
+def test_a_write_whose_precondition_fails_changes_nothing(s3: S3Client, api: Callable[..., S3Response]) -> None:
     weak = f"W/{s3('HEAD', '/bucket/ten').headers['ETag']}"
     assert s3("PUT", "/bucket/ten", b"new", headers={"If-None-Match": weak}).status == 412
     path = "/api/v1/files/kept"

@@ -58,14 +58,14 @@ RANK = ["read", "store", "admin"]
 def test_each_verb_of_the_command_line_with_each_role(
     node: Node, folders: dict[str, Path], tmp_path: Path, words: str, role: str
 ) -> None:
-    least, code = VERBS[words]
+    min_role, code = VERBS[words]
     names = {"FILE": str(node.folder / "file"), "OUT": str(tmp_path / "out")}
     done = remote(node, folders[role], *(names.get(word, word) for word in words.split()))
-    if RANK.index(role) >= RANK.index(least):
+    if RANK.index(role) >= RANK.index(min_role):
         assert done.returncode == code, done.stderr
         assert "right" not in done.stderr
     else:
-        needed = {"store": "store", "admin": "administer"}[least]
+        needed = {"store": "store", "admin": "administer"}[min_role]
         assert done.returncode == errors.Forbidden.exit_code == 9
         assert f"needs the right to {needed}; you may read" in done.stderr
 
@@ -76,7 +76,7 @@ def pinned(node: Node, name: str) -> dict[str, Any]:
     return next(row for row in rows if row["name"] == name)
 
 
-def test_who_may_store_cannot_take_copies_or_a_checksum_from_what_is_pinned(
+def test_store_role_cannot_reduce_replicas_or_drop_checksum(
     node: Node, folders: dict[str, Path], tmp_path: Path
 ) -> None:
     file, car = tmp_path / "file", tmp_path / "car"
@@ -100,7 +100,7 @@ def test_who_may_store_cannot_take_copies_or_a_checksum_from_what_is_pinned(
     assert pinned(node, "dear")["replicas"] == 1, "a pin that was removed wants none"
 
 
-def test_the_nodes_own_client_may_everything(node: Node) -> None:
+def test_node_client_certificate_has_admin_role(node: Node) -> None:
     assert remote(node, node.data_dir / "client", "scrub").returncode == 0
 
 
@@ -108,7 +108,7 @@ def test_the_nodes_own_client_may_everything(node: Node) -> None:
     ["--role=root", "x"], ["--role=read", "--expires=1s", "x"], ["--role=read", "--expires=9999d", "x"],
     ["--role=read", "a b"], ["--role=read", "x" * 64], ["--role=read", "a\nb"],
 ])
-def test_what_cannot_be_granted_is_a_usage_error(node: Node, tmp_path: Path, wishes: list[str]) -> None:
+def test_invalid_grant_is_a_usage_error(node: Node, tmp_path: Path, wishes: list[str]) -> None:
     done = node.cli("grant", "-o", str(tmp_path / "out"), *wishes, check=False)
     assert (done.returncode, done.stdout) == (2, "")
     assert not (tmp_path / "out").exists()
@@ -126,7 +126,7 @@ def test_a_key_that_others_can_read_is_not_used(node: Node, folders: dict[str, P
     assert remote(node, folder, "ls").returncode == 0
 
 
-def test_an_authority_of_ones_own_issues_roles_with_openssl(tmp_path: Path) -> None:
+def test_own_ca_issues_roles_with_openssl(tmp_path: Path) -> None:
     """Follow the commands in docs/SECURITY.md, and also try a client certificate without an extended key usage."""
     _, _, recipe = (ROOT / "docs/SECURITY.md").read_text().partition("\n### An authority of your own\n")
     commands = recipe.partition("```sh\n")[2].partition("```")[0]

@@ -41,11 +41,11 @@ def door(ports: list[int]) -> S3Client:
 
 def listed(door: S3Client, **query: str) -> tuple[list[str], list[str]]:
     """List the bucket and return its keys and common prefixes."""
-    answer = door("GET", "/shelf", query={"list-type": "2", **query})
-    return answer.texts("Key"), answer.texts("Prefix")[1:]
+    response = door("GET", "/shelf", query={"list-type": "2", **query})
+    return response.texts("Key"), response.texts("Prefix")[1:]
 
 
-def test_main_job(door: S3Client) -> None:
+def test_put_get_list_delete(door: S3Client) -> None:
     content = random.Random(0).randbytes(MIB + 12345)
     headers = {"Content-Type": "text/x", "x-amz-meta-Under_Score": "1"}
     put = door("PUT", "/shelf/a b/ü+%.bin", content, headers=headers)
@@ -62,7 +62,7 @@ def test_main_job(door: S3Client) -> None:
     assert door("GET", "/nowhere/a").outcome == (404, "NoSuchBucket")
 
 
-def test_what_was_written_is_read_anywhere(door: S3Client) -> None:
+def test_read_after_write_across_nodes(door: S3Client) -> None:
     for number in range(6):
         door("PUT", "/shelf/same", str(number).encode())
         assert door("GET", "/shelf/same").body == str(number).encode()
@@ -76,8 +76,8 @@ def test_listing(door: S3Client) -> None:
     first = door("GET", "/shelf", query={"list-type": "2", "prefix": "l/", "max-keys": "3"})
     assert first.texts("Key") == keys[:3]
     assert listed(door, prefix="l/", **{"continuation-token": first.texts("NextContinuationToken")[0]})[0] == keys[3:]
-    doomed = "".join(f"<Object><Key>{key}</Key></Object>" for key in keys)
-    assert door("POST", "/shelf", f"<Delete>{doomed}</Delete>".encode(), {"delete": ""}).texts("Key") == keys
+    to_delete = "".join(f"<Object><Key>{key}</Key></Object>" for key in keys)
+    assert door("POST", "/shelf", f"<Delete>{to_delete}</Delete>".encode(), {"delete": ""}).texts("Key") == keys
     assert listed(door, prefix="l/") == ([], [])
 
 
@@ -89,18 +89,18 @@ def test_long_keys_and_much_metadata_fit_into_messages(door: S3Client) -> None:
         puts = threads.map(lambda key: door("PUT", f"/wordy/{key}", b"x", headers={"Content-Type": "x" * 12_000}), keys)
         assert {put.status for put in puts} == {200}
     for query in ({}, {"list-type": "2"}, {"versions": ""}):
-        answer = door("GET", "/wordy", query=query)
-        assert answer.outcome == (200, "")
-        assert answer.texts("}Key") == keys
+        response = door("GET", "/wordy", query=query)
+        assert response.outcome == (200, "")
+        assert response.texts("}Key") == keys
 
 
 def test_conditions_have_one_winner(door: S3Client) -> None:
     new = {"If-None-Match": "*"}
     with ThreadPoolExecutor(6) as threads:
-        answers = list(threads.map(lambda number: door("PUT", "/shelf/race", b"%d" % number, headers=new), range(6)))
-    won = [number for number, answer in enumerate(answers) if answer.status == 200]
+        responses = list(threads.map(lambda number: door("PUT", "/shelf/race", b"%d" % number, headers=new), range(6)))
+    won = [number for number, response in enumerate(responses) if response.status == 200]
     assert len(won) == 1
-    assert {answer.outcome for answer in answers} <= {
+    assert {response.outcome for response in responses} <= {
         (200, ""), (412, "PreconditionFailed"), (409, "ConditionalRequestConflict")}
     got = door("GET", "/shelf/race")
     assert got.body == b"%d" % won[0]
@@ -111,7 +111,7 @@ def test_conditions_have_one_winner(door: S3Client) -> None:
     assert door("GET", "/shelf/race", headers=known).status == 304
 
 
-def complete(door: S3Client, path: str, upload: dict[str, str], parts: Sequence[tuple[int, str]]) -> s3.Answer:
+def complete(door: S3Client, path: str, upload: dict[str, str], parts: Sequence[tuple[int, str]]) -> s3.S3Response:
     """Complete a multipart upload from (part number, ETag) pairs."""
     named = "".join(f"<Part><PartNumber>{number}</PartNumber><ETag>{etag}</ETag></Part>" for number, etag in parts)
     body = f"<CompleteMultipartUpload>{named}</CompleteMultipartUpload>".encode()
@@ -140,7 +140,7 @@ def test_parts_in_any_order(door: S3Client) -> None:
     assert door("DELETE", "/shelf/parts", query=upload).outcome == (404, "NoSuchUpload")
 
 
-def test_uploads_go_with_their_bucket(door: S3Client) -> None:
+def test_deleting_bucket_deletes_uploads(door: S3Client) -> None:
     assert door("PUT", "/reborn").status == 200
     (upload,) = door("POST", "/reborn/a", query={"uploads": ""}).texts("UploadId")
     assert door("PUT", "/reborn/a", b"part", {"uploadId": upload, "partNumber": "1"}).status == 200
@@ -151,7 +151,7 @@ def test_uploads_go_with_their_bucket(door: S3Client) -> None:
     assert door("DELETE", "/reborn").status == 204
 
 
-def test_an_upload_becomes_what_the_client_knows_or_nothing(door: S3Client) -> None:
+def test_complete_verifies_checksum_and_size(door: S3Client) -> None:
     upload = {"uploadId": door("POST", "/shelf/known", query={"uploads": ""}).texts("UploadId")[0]}
     other = door("POST", "/shelf/known", query={"uploads": ""}).texts("UploadId")[0]
     assert {*door("GET", "/shelf", query={"uploads": ""}).texts("UploadId")} >= {upload["uploadId"], other}
@@ -178,27 +178,27 @@ def test_versions(door: S3Client) -> None:
     status = b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
     assert door("PUT", "/versions", status, {"versioning": ""}).status == 200
     first = door("PUT", "/versions/k", b"1").headers["x-amz-version-id"]
-    mark = door("DELETE", "/versions/k").headers["x-amz-version-id"]
+    marker_id = door("DELETE", "/versions/k").headers["x-amz-version-id"]
     hidden = door("GET", "/versions/k")
-    assert (hidden.outcome, hidden.headers["x-amz-version-id"]) == ((404, "NoSuchKey"), mark)
+    assert (hidden.outcome, hidden.headers["x-amz-version-id"]) == ((404, "NoSuchKey"), marker_id)
     stale = {"If-Match": '"another"'}
     assert door("DELETE", "/versions/k", query={"versionId": first}, headers=stale).status == 412
-    assert door("GET", "/versions", query={"versions": ""}).texts("VersionId") == [mark, first, "null"]
+    assert door("GET", "/versions", query={"versions": ""}).texts("VersionId") == [marker_id, first, "null"]
     page = door("GET", "/versions", query={"versions": "", "max-keys": "2"})
-    assert page.texts("}VersionId") == [mark, first]
-    place = {name: page.texts(f"Next{marker}")[0] for name, marker in (
+    assert page.texts("}VersionId") == [marker_id, first]
+    markers = {name: page.texts(f"Next{marker}")[0] for name, marker in (
         ("key-marker", "KeyMarker"), ("version-id-marker", "VersionIdMarker"),
     )}
-    assert door("GET", "/versions", query={"versions": "", **place}).texts("}VersionId") == ["null"]
+    assert door("GET", "/versions", query={"versions": "", **markers}).texts("}VersionId") == ["null"]
     assert door("DELETE", "/versions").outcome == (409, "BucketNotEmpty")
-    for version, left in ((mark, b"1"), (first, b"0")):
+    for version, left in ((marker_id, b"1"), (first, b"0")):
         assert door("DELETE", "/versions/k", query={"versionId": version}).status == 204
         assert door("GET", "/versions/k").body == left
     door("DELETE", "/versions/k", query={"versionId": "null"})
     assert door("DELETE", "/versions").status == 204
 
 
-def test_a_quota_holds_for_all_doors(served: tuple[Cluster, list[int]], door: S3Client, tmp_path: Path) -> None:
+def test_quota_applies_to_s3_and_cli(served: tuple[Cluster, list[int]], door: S3Client, tmp_path: Path) -> None:
     node = served[0][0]
     assert door("PUT", "/narrow").status == 200
     assert node.json("s3", "quota", "narrow", "1MiB") == [{"name": "narrow", "bytes": 0, "quota": MIB}]
@@ -217,8 +217,8 @@ def test_locked_versions_stay(served: tuple[Cluster, list[int]], door: S3Client)
     suspended = b"<VersioningConfiguration><Status>Suspended</Status></VersioningConfiguration>"
     assert door("PUT", "/vault", suspended, {"versioning": ""}).outcome == (409, "InvalidBucketState")
     rule = b"<Rule><DefaultRetention><Mode>GOVERNANCE</Mode><Days>1</Days></DefaultRetention></Rule>"
-    wanted = b"<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled>%b</ObjectLockConfiguration>"
-    assert door("PUT", "/vault", wanted % rule, {"object-lock": ""}).status == 200
+    template = b"<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled>%b</ObjectLockConfiguration>"
+    assert door("PUT", "/vault", template % rule, {"object-lock": ""}).status == 200
     version = {"versionId": door("PUT", "/vault/k", b"backup").headers["x-amz-version-id"]}
     assert door("PUT", "/vault/k", b"overwritten").status == 200
     served[0][0].cli("rm", "s3://vault/k")
@@ -234,13 +234,13 @@ def test_locked_versions_stay(served: tuple[Cluster, list[int]], door: S3Client)
     assert door("PUT", "/shelf/locked", b"x", headers=locked).outcome == (400, "InvalidRequest")
 
 
-def test_a_key_that_the_client_sends_encrypts(
+def test_sse_c(
     served: tuple[Cluster, list[int]], door: S3Client, tmp_path: Path
 ) -> None:
     def key(byte: bytes, names: str = "x-amz-server-side-encryption-customer-") -> dict[str, str]:
-        said = {"key": byte * 32, "key-md5": hashlib.md5(byte * 32).digest()}
+        values = {"key": byte * 32, "key-md5": hashlib.md5(byte * 32).digest()}
         return {f"{names}algorithm": "AES256",
-                **{names + name: base64.b64encode(value).decode() for name, value in said.items()}}
+                **{names + name: base64.b64encode(value).decode() for name, value in values.items()}}
 
     content = random.Random(1).randbytes(2 * MIB + 5)
     assert door("PUT", "/shelf/sealed", content, headers=key(b"k")).status == 200
@@ -270,15 +270,15 @@ def test_copy(door: S3Client) -> None:
     assert (got.body, got.headers["x-amz-meta-a"]) == (b"hello", "1")
 
 
-def test_pages_of_other_sites(ports: list[int], door: S3Client) -> None:
-    asked = {"Origin": "https://a.example", "Access-Control-Request-Method": "PUT"}
+def test_cors(ports: list[int], door: S3Client) -> None:
+    preflight = {"Origin": "https://a.example", "Access-Control-Request-Method": "PUT"}
     assert door("PUT", "/web").status == 200
-    assert s3.send(ports[0], "OPTIONS", "/web/k", headers=asked).outcome == (403, "AccessForbidden")
+    assert s3.send(ports[0], "OPTIONS", "/web/k", headers=preflight).outcome == (403, "AccessForbidden")
     rules = (b"<CORSConfiguration><CORSRule><AllowedOrigin>https://*.example</AllowedOrigin><AllowedMethod>PUT"
              b"</AllowedMethod><ExposeHeader>ETag</ExposeHeader></CORSRule></CORSConfiguration>")
     assert door("PUT", "/web", rules, {"cors": ""}).status == 200
     assert door("GET", "/web", query={"cors": ""}).texts("AllowedOrigin") == ["https://*.example"]
-    allowed = s3.send(ports[0], "OPTIONS", "/web/k", headers=asked)
+    allowed = s3.send(ports[0], "OPTIONS", "/web/k", headers=preflight)
     assert (allowed.status, allowed.headers["Access-Control-Allow-Origin"]) == (200, "https://a.example")
     assert s3.send(ports[0], "OPTIONS", "/web/k").outcome == (400, "BadRequest")
     port, target = door.signed_url("PUT", "/web/k")
@@ -307,7 +307,7 @@ def test_a_key_for_one_bucket(served: tuple[Cluster, list[int]], door: S3Client)
     assert one("PUT", "/mine/copy", headers=source).outcome == (403, "AccessDenied")
 
 
-def test_who_may_not(ports: list[int], door: S3Client) -> None:
+def test_authentication_failures(ports: list[int], door: S3Client) -> None:
     assert S3Client(ports, "another")("GET", "/").outcome == (403, "SignatureDoesNotMatch")
     assert s3.send(ports[0], "GET", "/shelf").outcome == (403, "AccessDenied")
     late = door("GET", "/", headers={"x-amz-date": "20200102T030405Z"})
@@ -320,37 +320,37 @@ def test_who_may_not(ports: list[int], door: S3Client) -> None:
 ])
 def test_wrong_digests(door: S3Client, header: str, code: str) -> None:
     digests = {"Content-MD5": hashlib.md5(b"x").digest(), "x-amz-checksum-crc32": b"1234"}
-    said = base64.b64encode(digests[header]).decode() if header in digests else hashlib.sha256(b"x").hexdigest()
-    assert door("PUT", "/shelf/bad", b"content", headers={header: said}).outcome == (400, code)
+    value = base64.b64encode(digests[header]).decode() if header in digests else hashlib.sha256(b"x").hexdigest()
+    assert door("PUT", "/shelf/bad", b"content", headers={header: value}).outcome == (400, code)
     assert door("HEAD", "/shelf/bad").status == 404
 
 
-def test_what_is_open_to_everybody(served: tuple[Cluster, list[int]], door: S3Client) -> None:
-    def anybody(method: str, target: str, body: bytes = b"") -> tuple[int, str]:
+def test_public_acls(served: tuple[Cluster, list[int]], door: S3Client) -> None:
+    def anonymous(method: str, target: str, body: bytes = b"") -> tuple[int, str]:
         return s3.send(served[1][0], method, target, body).outcome
 
-    is_open = {"x-amz-acl": "public-read"}
+    public = {"x-amz-acl": "public-read"}
     s3.make_key(served[0][0].control, "storing", "store")
     storing = S3Client(served[1], access="storing")
     assert door("PUT", "/open").status == door("PUT", "/open/closed", b"x").status == 200
-    assert storing("PUT", "/open/k", b"x", headers=is_open).outcome == (403, "AccessDenied")
-    assert door("PUT", "/open/k", b"x", headers=is_open).status == 200
-    assert [anybody("GET", it) for it in ("/open/k", "/open/closed", "/open/none", "/open")] == [
+    assert storing("PUT", "/open/k", b"x", headers=public).outcome == (403, "AccessDenied")
+    assert door("PUT", "/open/k", b"x", headers=public).status == 200
+    assert [anonymous("GET", it) for it in ("/open/k", "/open/closed", "/open/none", "/open")] == [
         (200, ""), *3 * [(403, "AccessDenied")]]
-    assert storing("PUT", "/open", query={"acl": ""}, headers=is_open).outcome == (403, "AccessDenied")
-    assert door("PUT", "/open", query={"acl": ""}, headers=is_open).status == 200
-    assert storing("PUT", "/open/k2", b"x", headers=is_open).status == 200, "in an open bucket, who stores may"
-    assert [anybody("GET", it) for it in ("/open", "/open/k2", "/open/closed", "/open/none")] == [
+    assert storing("PUT", "/open", query={"acl": ""}, headers=public).outcome == (403, "AccessDenied")
+    assert door("PUT", "/open", query={"acl": ""}, headers=public).status == 200
+    assert storing("PUT", "/open/k2", b"x", headers=public).status == 200, "in an open bucket, who stores may"
+    assert [anonymous("GET", it) for it in ("/open", "/open/k2", "/open/closed", "/open/none")] == [
         (200, ""), (200, ""), (403, "AccessDenied"), (404, "NoSuchKey")]
-    assert anybody("PUT", "/open/k", b"y") == anybody("DELETE", "/open/k") == (403, "AccessDenied")
-    assert anybody("GET", "/open?acl") == anybody("GET", "/") == (403, "AccessDenied")
+    assert anonymous("PUT", "/open/k", b"y") == anonymous("DELETE", "/open/k") == (403, "AccessDenied")
+    assert anonymous("GET", "/open?acl") == anonymous("GET", "/") == (403, "AccessDenied")
     block = "PublicAccessBlockConfiguration"
     body = f"<{block}><IgnorePublicAcls>true</IgnorePublicAcls></{block}>".encode()
     assert door("PUT", "/open", body, {"publicAccessBlock": ""}).status == 200
-    assert anybody("GET", "/open/k") == (403, "AccessDenied")
+    assert anonymous("GET", "/open/k") == (403, "AccessDenied")
 
 
-def test_a_policy_opens_and_closes(served: tuple[Cluster, list[int]], door: S3Client) -> None:
+def test_policy_allows_and_denies(served: tuple[Cluster, list[int]], door: S3Client) -> None:
     def statement(effect: str, action: str, resource: str) -> dict[str, str]:
         return {"Effect": effect, "Principal": "*", "Action": f"s3:{action}", "Resource": f"arn:aws:s3:::{resource}"}
 
@@ -368,10 +368,10 @@ def test_a_policy_opens_and_closes(served: tuple[Cluster, list[int]], door: S3Cl
     seen = [s3.send(served[1][0], "GET", f"/ruled/{key}").status for key in ("near", "far", "keep/a")]
     assert seen == [200, 403, 403]
     assert door("DELETE", "/ruled/keep/a").outcome == (403, "AccessDenied")
-    doomed = b"<Delete><Object><Key>keep/a</Key></Object><Object><Key>b</Key></Object></Delete>"
-    told = door("POST", "/ruled", doomed, {"delete": ""})
-    assert (told.texts("Key"), told.texts("Code")) == (["keep/a", "b"], ["AccessDenied"])
-    assert s3.send(served[1][0], "POST", "/shelf?delete", doomed).outcome == (403, "AccessDenied")
+    to_delete = b"<Delete><Object><Key>keep/a</Key></Object><Object><Key>b</Key></Object></Delete>"
+    result = door("POST", "/ruled", to_delete, {"delete": ""})
+    assert (result.texts("Key"), result.texts("Code")) == (["keep/a", "b"], ["AccessDenied"])
+    assert s3.send(served[1][0], "POST", "/shelf?delete", to_delete).outcome == (403, "AccessDenied")
     source = {"x-amz-copy-source": "/ruled/keep/a"}
     assert door("PUT", "/ruled/copy", headers=source).status == 200
     assert json.loads(door("GET", "/ruled", query={"policy": ""}).body) == policy
@@ -384,7 +384,7 @@ def test_a_policy_opens_and_closes(served: tuple[Cluster, list[int]], door: S3Cl
     assert door("DELETE", "/ruled", query={"policy": ""}).status == 204, "who administers can always take it back"
 
 
-def test_versions_and_uploads_of_more_keys_than_one_question_brings(door: S3Client) -> None:
+def test_version_and_upload_listings_span_queries(door: S3Client) -> None:
     door("PUT", "/crowded")
     status = b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
     assert door("PUT", "/crowded", status, {"versioning": ""}).status == 200

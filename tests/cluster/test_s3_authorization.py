@@ -14,7 +14,7 @@ import pytest
 
 from devtools.harness import s3
 from devtools.harness.cluster import free_port
-from devtools.harness.s3 import Answer, S3Client
+from devtools.harness.s3 import S3Client, S3Response
 from p2pfs.client import Client
 from p2pfs.core.meta.ledger import RowKey
 from tests.cluster import buckets
@@ -44,7 +44,7 @@ class Server:
         s3.make_key(self.node.control, role + bucket, role, bucket)
         return S3Client([self.port], access=role + bucket)
 
-    def anonymous(self, method: str, path: str, body: bytes = b"", query: Any = (), headers: Any = ()) -> Answer:
+    def anonymous(self, method: str, path: str, body: bytes = b"", query: Any = (), headers: Any = ()) -> S3Response:
         return s3.send(self.port, method, f"{path}?{urlencode(query)}", body, dict(headers))
 
     def bucket(self, headers: Any = ()) -> str:
@@ -53,12 +53,12 @@ class Server:
         return path
 
     def policy(self, path: str, *statements: dict[str, Any]) -> None:
-        whole = [{"Principal": "*", "Resource": f"arn:aws:s3:::{path[1:]}/*", **it} for it in statements]
-        answer = self.admin("PUT", path, json.dumps({"Version": "2012-10-17", "Statement": whole}).encode(),
+        full = [{"Principal": "*", "Resource": f"arn:aws:s3:::{path[1:]}/*", **it} for it in statements]
+        response = self.admin("PUT", path, json.dumps({"Version": "2012-10-17", "Statement": full}).encode(),
                             {"policy": ""})
-        assert answer.status == 204, answer.body
+        assert response.status == 204, response.body
 
-    def http(self, target: str, headers: Any = ()) -> Answer:
+    def http(self, target: str, headers: Any = ()) -> S3Response:
         return s3.send(self.http_port, "GET", target, headers=dict(headers))
 
 
@@ -103,26 +103,28 @@ def test_each_input_of_an_upload_needs_its_permission(server: Server, action: st
     GOVERNANCE, {"acl": "public-read"},
     {"tagging": "<Tagging><TagSet><Tag><Key>a</Key><Value>b</Value></Tag></TagSet></Tagging>"},
 ])
-def test_so_does_each_field_of_a_form(server: Server, fields: dict[str, str]) -> None:
+def test_each_form_field_needs_its_permission(server: Server, fields: dict[str, str]) -> None:
     path = server.bucket(LOCKABLE)
     body = "".join(f'--x\r\nContent-Disposition: form-data; name="{name}"\r\n\r\n{value}\r\n'
                    for name, value in {"key": "k", **fields, "file": "content"}.items()) + "--x--\r\n"
     for actions, status in ((["PutObject"], 403), (["PutObject", *INPUTS], 204)):
         server.policy(path, allow(*actions))
-        answer = server.anonymous("POST", path, body.encode(), (), {"content-type": "multipart/form-data; boundary=x"})
-        assert answer.status == status
+        response = server.anonymous(
+            "POST", path, body.encode(), (), {"content-type": "multipart/form-data; boundary=x"}
+        )
+        assert response.status == status
 
 
 def test_tags_and_locks_are_read_only_with_permission(server: Server) -> None:
     path = server.bucket(LOCKABLE)
     inputs = {**GOVERNANCE, **INPUTS["PutObjectLegalHold"], "x-amz-tagging": "a=b"}
     assert server.store("PUT", f"{path}/k", b"x", headers=inputs).status == 200
-    told = ("x-amz-tagging-count", "x-amz-object-lock-mode", "x-amz-object-lock-legal-hold")
+    reported = ("x-amz-tagging-count", "x-amz-object-lock-mode", "x-amz-object-lock-legal-hold")
     copy = {"x-amz-copy-source": f"{path}/k"}
     server.policy(path, deny("GetObjectTagging", "GetObjectRetention", Principal={"AWS": "read"}),
                   allow("GetObject", "PutObject", "PutObjectTagging"))
-    assert [it in server.store("GET", f"{path}/k").headers for it in told] == [True, True, True]
-    assert [it in server.reader("GET", f"{path}/k").headers for it in told] == [False, False, True]
+    assert [it in server.store("GET", f"{path}/k").headers for it in reported] == [True, True, True]
+    assert [it in server.reader("GET", f"{path}/k").headers for it in reported] == [False, False, True]
     assert server.anonymous("PUT", f"{path}/copy", headers=copy).outcome == DENIED
     server.policy(path, deny("PutObject", Condition={"StringEquals": {"s3:RequestObjectTag/a": "b"}}))
     assert server.store("PUT", f"{path}/copy", headers=copy).outcome == DENIED
@@ -178,7 +180,7 @@ def test_a_deny_binds_keys_by_variable_and_by_account(server: Server) -> None:
     assert server.admin("PUT", path, json.dumps(unknown).encode(), {"policy": ""}).outcome == (400, "MalformedPolicy")
 
 
-def test_deleting_a_bucket_does_not_shed_its_settings(server: Server) -> None:
+def test_deleting_bucket_with_settings_needs_admin(server: Server) -> None:
     path = server.bucket()
     limited, limited_admin = server.key("store", path[1:]), server.key("admin", path[1:])
     assert [limited(method, path).status for method in ("DELETE", "PUT")] == [204, 200]

@@ -26,7 +26,7 @@ import pytest
 from devtools.harness import s3
 from devtools.harness.cluster import free_port, wait_until
 from devtools.harness.s3 import ACCESS, SECRET
-from tests.cluster.s3_clients import HOME, MIB, SECONDS, Served, contents, write_tree
+from tests.cluster.s3_clients import HOME, MIB, TIMEOUT_S, S3Cluster, contents, write_tree
 
 PYPI = {
     "aws": ("awscli", "boto3[crt]"),  # separate, because s3fs needs a different botocore version
@@ -64,10 +64,10 @@ def install() -> None:
 
 
 @pytest.fixture(scope="module")
-def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Served]:
+def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[S3Cluster]:
     install()
     with s3.serving(tmp_path_factory.mktemp("s3")) as (cluster, ports):
-        yield Served(cluster, ports)
+        yield S3Cluster(cluster, ports)
 
 
 @pytest.fixture
@@ -75,17 +75,17 @@ def tree(tmp_path: Path) -> Path:
     return write_tree(tmp_path / "tree")
 
 
-def test_aws(served: Served, tree: Path, tmp_path: Path) -> None:
+def test_aws(served: S3Cluster, tree: Path, tmp_path: Path) -> None:
     served.run("aws", "s3", "mb", "s3://aws")
-    served.run_while_one_dies("aws", "aws", "s3", "sync", tree, "s3://aws/tree")
+    served.run_with_node_failure("aws", "aws", "s3", "sync", tree, "s3://aws/tree")
     assert served.run("aws", "s3", "sync", tree, "s3://aws/tree", node=1) == ""  # nothing is left to sync
     served.run("aws", "s3", "mv", "s3://aws/tree/big", "s3://aws/tree/bigger", node=2)
     served.run("aws", "s3", "sync", "s3://aws/tree", tmp_path / "back", node=1)
     (tree / "big").rename(tree / "bigger")
     assert contents(tmp_path / "back") == contents(tree)
     url = served.run("aws", "s3", "presign", "s3://aws/tree/empty").strip()
-    with urllib.request.urlopen(url) as answer:
-        assert answer.read() == b""
+    with urllib.request.urlopen(url) as response:
+        assert response.read() == b""
     served.run("aws", "s3", "rb", "--force", "s3://aws", node=2)
 
 
@@ -125,11 +125,11 @@ assert keys == ["key", "other", "sum"], keys
 """
 
 
-def test_boto3(served: Served, tmp_path: Path) -> None:
+def test_boto3(served: S3Cluster, tmp_path: Path) -> None:
     served.run(HOME / "aws/bin/python", "-c", BOTO3, *served.urls, cwd=tmp_path)
 
 
-def rclone(served: Served, node: int) -> dict[str, str]:
+def rclone(served: S3Cluster, node: int) -> dict[str, str]:
     """Return the environment that defines rclone's remote `s3:`."""
     return {
         "RCLONE_CONFIG": "/dev/null", "RCLONE_CONFIG_S3_TYPE": "s3", "RCLONE_CONFIG_S3_PROVIDER": "Other",
@@ -137,9 +137,9 @@ def rclone(served: Served, node: int) -> dict[str, str]:
     }
 
 
-def test_rclone(served: Served, tree: Path, tmp_path: Path) -> None:
+def test_rclone(served: S3Cluster, tree: Path, tmp_path: Path) -> None:
     served.run("rclone", "mkdir", "s3:rclone", env=rclone(served, 1))
-    served.run_while_one_dies("rclone", "rclone", "sync", tree, "s3:rclone/tree", dies=0, env=rclone(served, 0))
+    served.run_with_node_failure("rclone", "rclone", "sync", tree, "s3:rclone/tree", victim=0, env=rclone(served, 0))
     served.run("rclone", "check", "--download", tree, "s3:rclone/tree", env=rclone(served, 2))
     shutil.rmtree(tree / "d1")
     served.run("rclone", "sync", "--track-renames", tree, "s3:rclone/tree", env=rclone(served, 1))
@@ -148,45 +148,45 @@ def test_rclone(served: Served, tree: Path, tmp_path: Path) -> None:
 
 
 @pytest.mark.skipif(not os.access("/dev/fuse", os.W_OK), reason="no /dev/fuse here")
-def test_rclone_mount(served: Served, tree: Path, tmp_path: Path) -> None:
-    place = tmp_path / "mounted"
-    place.mkdir()
+def test_rclone_mount(served: S3Cluster, tree: Path, tmp_path: Path) -> None:
+    mountpoint = tmp_path / "mounted"
+    mountpoint.mkdir()
     served.run("rclone", "mkdir", "s3:mount", env=rclone(served, 0))
-    command = ["rclone", "mount", "s3:mount", str(place), "--vfs-cache-mode=writes", "--vfs-write-back=0",
+    command = ["rclone", "mount", "s3:mount", str(mountpoint), "--vfs-cache-mode=writes", "--vfs-write-back=0",
                f"--cache-dir={tmp_path / 'cache'}"]
     with subprocess.Popen(command, env=served.environment(**rclone(served, 0))) as mounted:
         try:
-            wait_until(lambda: mounted.poll() is not None or place.is_mount(), 30.0, "it is mounted")
-            shutil.copytree(tree, place / "tree")
-            assert contents(place / "tree") == contents(tree)
+            wait_until(lambda: mounted.poll() is not None or mountpoint.is_mount(), 30.0, "it is mounted")
+            shutil.copytree(tree, mountpoint / "tree")
+            assert contents(mountpoint / "tree") == contents(tree)
             count = len(contents(tree))  # rclone uploads files asynchronously, after they are written
-            wait_until(lambda: len(served.door("GET", "/mount").texts("Key")) == count, SECONDS, "all is uploaded")
+            wait_until(lambda: len(served.client("GET", "/mount").texts("Key")) == count, TIMEOUT_S, "all is uploaded")
         finally:
             mounted.terminate()
     served.run("rclone", "check", tree, "s3:mount/tree", env=rclone(served, 1))
 
 
-def test_restic(served: Served, tree: Path, tmp_path: Path) -> None:
+def test_restic(served: S3Cluster, tree: Path, tmp_path: Path) -> None:
     def repository(node: int) -> dict[str, str]:
         return {"RESTIC_REPOSITORY": f"s3:{served.urls[node]}/restic/a", "RESTIC_PASSWORD": "x",
                 "RESTIC_CACHE_DIR": str(tmp_path / f"cache{node}")}
 
     served.run("restic", "init", env=repository(1))
-    served.run_while_one_dies("restic", "restic", "backup", ".", dies=0, env=repository(0), cwd=tree)
+    served.run_with_node_failure("restic", "restic", "backup", ".", victim=0, env=repository(0), cwd=tree)
     served.run("restic", "check", "--read-data", env=repository(2))
     served.run("restic", "restore", "latest", "--target", tmp_path / "back", env=repository(1))
     assert contents(tmp_path / "back") == contents(tree)
     served.run("restic", "forget", "--prune", "--keep-last=1", env=repository(2))
 
 
-def test_s3cmd(served: Served, tree: Path, tmp_path: Path) -> None:
+def test_s3cmd(served: S3Cluster, tree: Path, tmp_path: Path) -> None:
     def s3cmd(node: int) -> list[str]:
         address = served.urls[node].removeprefix("http://")
         return ["s3cmd", "--config=/dev/null", f"--access_key={ACCESS}", f"--secret_key={SECRET}", "--no-ssl",
                 f"--host={address}", f"--host-bucket={address}"]
 
     served.run(*s3cmd(1), "mb", "s3://s3cmd")
-    served.run_while_one_dies("s3cmd", *s3cmd(0), "sync", f"{tree}/", "s3://s3cmd/tree/")
+    served.run_with_node_failure("s3cmd", *s3cmd(0), "sync", f"{tree}/", "s3://s3cmd/tree/")
     served.run(*s3cmd(2), "cp", "s3://s3cmd/tree/big", "s3://s3cmd/big")
     assert "MD5" in served.run(*s3cmd(1), "info", "s3://s3cmd/tree/empty")
     assert "s3cmd" in served.run(*s3cmd(1), "info", "s3://s3cmd")
@@ -263,16 +263,16 @@ assert found == (1000,), found
 """
 
 
-def test_pandas_and_s3fs(served: Served) -> None:
+def test_pandas_and_s3fs(served: S3Cluster) -> None:
     served.run("python", "-c", PANDAS, *served.urls)
 
 
-def test_pyarrow(served: Served) -> None:
+def test_pyarrow(served: S3Cluster) -> None:
     served.run("python", "-c", ARROW, *served.urls)
 
 
-def test_duckdb(served: Served) -> None:
-    served.door("PUT", "/duckdb")
+def test_duckdb(served: S3Cluster) -> None:
+    served.client("PUT", "/duckdb")
     served.run("python", "-c", DUCKDB, ACCESS, SECRET, *served.urls)
 
 
@@ -286,16 +286,16 @@ tests.main()
 """
 
 
-def test_minio_py(served: Served, tmp_path: Path) -> None:
+def test_minio_py(served: S3Cluster, tmp_path: Path) -> None:
     """Run minio-py's own functional tests."""
     folder = next(HOME.glob("minio-*/tests/functional"))
     address = served.urls[1].removeprefix("http://")
     environment = {"SERVER_ENDPOINT": address, "ACCESS_KEY": ACCESS, "SECRET_KEY": SECRET, "ENABLE_HTTPS": "0",
                    "MINT_MODE": "full"}
-    without = ("test_select_object_content", "test_set_get_bucket_versioning", "test_upload_snowball_objects",
+    skipped = ("test_select_object_content", "test_set_get_bucket_versioning", "test_upload_snowball_objects",
                "test_upload_snowball_objects_with_staging", "test_list_objects_with_1001_files")
-    said = served.run("python", "-c", MINIO, folder, *without, env=environment, cwd=tmp_path)
-    rows = [json.loads(line) for line in said.splitlines()]
+    output = served.run("python", "-c", MINIO, folder, *skipped, env=environment, cwd=tmp_path)
+    rows = [json.loads(line) for line in output.splitlines()]
     assert len(rows) > 40
 
 
@@ -314,8 +314,8 @@ while left:
 """
 
 
-def test_litestream(served: Served, tmp_path: Path) -> None:
-    served.door("PUT", "/litestream")
+def test_litestream(served: S3Cluster, tmp_path: Path) -> None:
+    served.client("PUT", "/litestream")
     config = tmp_path / "litestream.yml"
     config.write_text(json.dumps({"dbs": [{"path": str(tmp_path / "db"), "replica": {
         "type": "s3", "bucket": "litestream", "path": "db", "endpoint": served.urls[0], "force-path-style": True,
@@ -323,9 +323,9 @@ def test_litestream(served: Served, tmp_path: Path) -> None:
     }}]}))
     writer, is_dead = tmp_path / "writer.py", tmp_path / "is-dead"
     writer.write_text(WRITER)
-    served.run_while_one_dies(
+    served.run_with_node_failure(
         "litestream", "litestream", "replicate", "-config", config, "-exec",
-        f"{sys.executable} {writer} {tmp_path / 'db'} {is_dead}", then=is_dead.touch,
+        f"{sys.executable} {writer} {tmp_path / 'db'} {is_dead}", after_kill=is_dead.touch,
     )
     config.write_text(config.read_text().replace(served.urls[0], served.urls[1]))
     served.run("litestream", "restore", "-config", config, "-o", tmp_path / "back", tmp_path / "db", node=1)
@@ -335,7 +335,7 @@ def test_litestream(served: Served, tmp_path: Path) -> None:
 
 
 @contextlib.contextmanager
-def registry(served: Served, folder: Path, node: int) -> Iterator[str]:
+def registry(served: S3Cluster, folder: Path, node: int) -> Iterator[str]:
     """Run a Docker registry that stores its images on a node, and yield its URL."""
     port = free_port()
     config = folder / f"registry{node}.yml"
@@ -348,36 +348,36 @@ def registry(served: Served, folder: Path, node: int) -> Iterator[str]:
     with (folder / "registry.log").open("ab") as log, subprocess.Popen(
         ["docker-registry", "serve", str(config)], env=served.environment(node), stdout=log, stderr=log
     ) as process:
-        def answers() -> bool:
+        def is_up() -> bool:
             assert process.poll() is None, (folder / "registry.log").read_text()[-3000:]
             with contextlib.suppress(OSError):
                 return s3.send(port, "GET", "/v2/").status == 200
             return False
 
         try:
-            wait_until(answers, 30.0, "the registry answers")
+            wait_until(is_up, 30.0, "the registry answers")
             yield url
         finally:
             process.terminate()
 
 
-def test_docker_registry(served: Served, tmp_path: Path) -> None:
+def test_docker_registry(served: S3Cluster, tmp_path: Path) -> None:
     """Push an image through one registry and pull it through another, with the requests that Docker sends."""
-    served.door("PUT", "/registry")
+    served.client("PUT", "/registry")
     layer = random.Random(1).randbytes(25 * MIB)
 
-    def ask(method: str, url: str, data: bytes | None = None, **headers: str) -> Any:
+    def request(method: str, url: str, data: bytes | None = None, **headers: str) -> Any:
         named = {name.replace("_", "-"): value for name, value in headers.items()}
-        with urllib.request.urlopen(urllib.request.Request(url, data, named, method=method), timeout=60) as answer:
-            return answer.headers, answer.read()
+        with urllib.request.urlopen(urllib.request.Request(url, data, named, method=method), timeout=60) as response:
+            return response.headers, response.read()
 
     def push(url: str, blob: bytes) -> dict[str, Any]:
         digest = f"sha256:{hashlib.sha256(blob).hexdigest()}"
-        at = ask("POST", f"{url}app/blobs/uploads/", b"")[0]["Location"]
+        location = request("POST", f"{url}app/blobs/uploads/", b"")[0]["Location"]
         half = len(blob) // 2
         for piece in (blob[:half], blob[half:]):
-            at = ask("PATCH", at, piece, Content_Type="application/octet-stream")[0]["Location"]
-        ask("PUT", f"{at}&digest={digest}", b"")
+            location = request("PATCH", location, piece, Content_Type="application/octet-stream")[0]["Location"]
+        request("PUT", f"{location}&digest={digest}", b"")
         return {"digest": digest, "size": len(blob)}
 
     kind = "application/vnd.docker.distribution.manifest.v2+json"
@@ -387,8 +387,8 @@ def test_docker_registry(served: Served, tmp_path: Path) -> None:
             "config": {"mediaType": "application/vnd.docker.container.image.v1+json", **push(url, b"{}")},
             "layers": [{"mediaType": "application/vnd.docker.image.rootfs.diff.tar.gzip", **push(url, layer)}],
         }).encode()
-        ask("PUT", f"{url}app/manifests/latest", manifest, Content_Type=kind)
+        request("PUT", f"{url}app/manifests/latest", manifest, Content_Type=kind)
     with registry(served, tmp_path, 1) as url:
-        assert json.loads(ask("GET", f"{url}app/tags/list")[1])["tags"] == ["latest"]
-        pulled = json.loads(ask("GET", f"{url}app/manifests/latest", Accept=kind)[1])
-        assert ask("GET", f"{url}app/blobs/{pulled['layers'][0]['digest']}")[1] == layer
+        assert json.loads(request("GET", f"{url}app/tags/list")[1])["tags"] == ["latest"]
+        pulled = json.loads(request("GET", f"{url}app/manifests/latest", Accept=kind)[1])
+        assert request("GET", f"{url}app/blobs/{pulled['layers'][0]['digest']}")[1] == layer

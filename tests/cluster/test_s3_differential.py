@@ -11,7 +11,7 @@ import pytest
 
 from devtools.differential.comparison import compare, recorded
 from devtools.differential.known import AVOIDED, KNOWN
-from devtools.differential.transcripts import Step
+from devtools.differential.transcripts import Exchange
 from tests.cluster.buckets import serving
 
 RECORDED = recorded()
@@ -34,7 +34,7 @@ def test_other_content_is_a_difference(port: int) -> None:
     number, seed = min((number, seed) for seed, steps in RECORDED.items()
                        for number, step in enumerate(steps) if "body" in step.fields)
     steps = RECORDED[seed]
-    changed = Step(steps[number].request, steps[number].fields | {"body": "other"})
+    changed = Exchange(steps[number].request, steps[number].fields | {"body": "other"})
     result = compare(port, "changed", [*steps[:number], changed])
     assert [(difference.step, difference.field) for difference in result.unknown] == [(number, "body")]
 

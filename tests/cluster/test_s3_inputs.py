@@ -13,7 +13,7 @@ import pytest
 from botocore.exceptions import ClientError
 
 from devtools.harness.cluster import Node
-from devtools.harness.s3 import Answer, S3Client, post_form, send
+from devtools.harness.s3 import S3Client, S3Response, post_form, send
 from p2pfs.core.meta.ledger import RowKey
 from p2pfs.gateway.s3 import routing, signing
 from tests.cluster import buckets
@@ -49,12 +49,12 @@ def s3(node: Node) -> Any:
     return buckets.boto(node)
 
 
-def presigned(door: S3Client, method: str, path: str, query: dict[str, str], body: bytes = b"") -> Answer:
+def presigned(door: S3Client, method: str, path: str, query: dict[str, str], body: bytes = b"") -> S3Response:
     port, target = door.signed_url(method, path, query=query)
     return send(port, method, target, body)
 
 
-def form(s3: Any, port: int, key: str, fields: dict[str, str]) -> Answer:
+def form(s3: Any, port: int, key: str, fields: dict[str, str]) -> S3Response:
     signed = s3.generate_presigned_post("photos", key, fields, [{name: value} for name, value in fields.items()])
     return post_form(port, "/photos", signed["fields"])
 
@@ -129,15 +129,15 @@ def test_a_read_ignores_parameters_of_pages_but_not_subresources(door: S3Client)
     ("GET", "/", {"list-type": "2"}, b""),
 ])
 def test_a_bucket_in_an_unknown_host_name(door: S3Client, method: str, path: str, query: Any, body: bytes) -> None:
-    answer = door(method, path, body, query, {"host": "photos.s3.example"})
-    assert answer.status in (400, 404) and b"[s3] domains" in answer.body and b"path style" in answer.body
+    response = door(method, path, body, query, {"host": "photos.s3.example"})
+    assert response.status in (400, 404) and b"[s3] domains" in response.body and b"path style" in response.body
     assert door("GET", "/").texts("}Name") == ["photos"]
 
 
 @pytest.mark.parametrize("value", ["Łódź", "two\r\nlines", "a\0b"])
 def test_metadata_from_a_form_can_be_read(door: S3Client, s3: Any, port: int, value: str) -> None:
-    answer = form(s3, port, "a b/ż?", {"x-amz-meta-n": value, "success_action_status": "201"})
-    assert answer.texts("Location") == [answer.headers["Location"]] == [f"http://127.0.0.1:{port}/photos/a%20b/%C5%BC%3F"]
+    response = form(s3, port, "a b/ż?", {"x-amz-meta-n": value, "success_action_status": "201"})
+    assert response.texts("Location") == [response.headers["Location"]] == [f"http://127.0.0.1:{port}/photos/a%20b/%C5%BC%3F"]
     assert str(make_header(decode_header(door("HEAD", "/photos/a b/ż?").headers["x-amz-meta-n"]))) == value
 
 
@@ -163,11 +163,11 @@ def test_a_signed_form_takes_no_inputs_from_outside_its_policy(door: S3Client, s
 
 @pytest.mark.parametrize("host", ["xn--", "my_host:9000"])
 def test_the_location_of_a_form_has_the_host_as_it_was_sent(s3: Any, port: int, host: str) -> None:
-    answer = post_form(port, "/photos/", s3.generate_presigned_post("photos", "k")["fields"], headers={"Host": host})
-    assert answer.headers["Location"] == f"http://{host}/photos/k"
+    response = post_form(port, "/photos/", s3.generate_presigned_post("photos", "k")["fields"], headers={"Host": host})
+    assert response.headers["Location"] == f"http://{host}/photos/k"
 
 
-def test_a_write_that_lost_its_selector_is_not_taken_for_another(door: S3Client) -> None:
+def test_write_without_selector_is_rejected(door: S3Client) -> None:
     door("PUT", "/photos/kept", b"content")
     for method, name in (("PUT", "CopyObject"), ("PUT", "UploadPart"), ("DELETE", "AbortMultipartUpload")):
         assert door(method, "/photos/kept", query={"x-id": name}).outcome == (400, "InvalidArgument"), name
@@ -180,16 +180,16 @@ def test_a_link_may_have_parameters_that_are_named_like_subresources(door: S3Cli
     assert door("GET", "/photos/linked", query={"torrent": ""}).status == 501
 
 
-def test_any_file_name_can_be_offered(door: S3Client) -> None:
+def test_non_ascii_content_disposition(door: S3Client) -> None:
     door("PUT", "/photos/named", b"content")
-    wanted = 'attachment; filename="d\u2019été.pdf"'
-    got = presigned(door, "GET", "/photos/named", {"response-content-disposition": wanted})
-    assert got.headers["Content-Disposition"].encode("latin-1").decode() == wanted
+    disposition = 'attachment; filename="d\u2019été.pdf"'
+    got = presigned(door, "GET", "/photos/named", {"response-content-disposition": disposition})
+    assert got.headers["Content-Disposition"].encode("latin-1").decode() == disposition
 
 
-def test_what_an_older_version_stored_from_a_form_can_be_read(door: S3Client, node: Node) -> None:
+def test_legacy_form_metadata_is_readable(door: S3Client, node: Node) -> None:
     door("PUT", "/photos/old", b"content")
-    row = next(it for it in buckets.rows(node, "object", "photos") if it.place.key == "old")
+    row = next(it for it in buckets.rows(node, "object", "photos") if it.row_key.key == "old")
     stored = {"meta": {"n": "Łódź", "bad\nname": "x"}, "headers": {"Content-Disposition": "a\r\nX: ż"}}
     buckets.change(node, (RowKey("object", "photos", "old"), json.loads(row.value) | stored))
     got = door("GET", "/photos/old")

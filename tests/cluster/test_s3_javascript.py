@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from devtools.harness import s3
-from tests.cluster.s3_clients import Served
+from tests.cluster.s3_clients import S3Cluster
 from tests.cluster.test_gateway_clients import install
 
 PROGRAM = Path(__file__).with_name("s3_sdk.mjs")
@@ -28,11 +28,11 @@ def program(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.fixture(scope="module")
-def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Served]:
+def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[S3Cluster]:
     with s3.serving(tmp_path_factory.mktemp("s3")) as (cluster, ports):
-        yield Served(cluster, ports)
+        yield S3Cluster(cluster, ports)
 
 
 @pytest.mark.parametrize("case", CASES)
-def test_the_javascript_sdk(program: Path, served: Served, case: str) -> None:
+def test_the_javascript_sdk(program: Path, served: S3Cluster, case: str) -> None:
     served.run("node", program, case, served.urls[CASES.index(case) % 3])

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from devtools.harness import s3
-from tests.cluster.s3_clients import MIB, Served, contents, write_tree
+from tests.cluster.s3_clients import MIB, S3Cluster, contents, write_tree
 
 Mc = Callable[..., str]
 
@@ -31,7 +31,7 @@ def mc(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Mc]:
         hosts = {f"MC_HOST_n{node}": f"http://{s3.ACCESS}:{s3.SECRET}@127.0.0.1:{port}"
                  for node, port in enumerate(ports)}
         environment = {"MC_CONFIG_DIR": str(tmp_path_factory.mktemp("mc")), "MC_UPDATE": "off", **hosts}
-        yield functools.partial(Served(cluster, ports).run, program, "--quiet", env=environment)
+        yield functools.partial(S3Cluster(cluster, ports).run, program, "--quiet", env=environment)
 
 
 @pytest.mark.parametrize("size", [0, 3, 20 * MIB])

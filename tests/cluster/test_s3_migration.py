@@ -17,11 +17,11 @@ from devtools.harness import minio
 from devtools.harness.cluster import ROOT
 from devtools.harness.s3 import ACCESS, SECRET, S3Client
 from tests.cluster.buckets import serving
-from tests.cluster.test_documents import clean_environment, fences
+from tests.cluster.test_documents import clean_environment, code_blocks
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(not shutil.which("minio"), reason=minio.MISSING)]
 
-FIRST_COPY, LAST_COPY_AND_CHECK = fences((ROOT / "docs" / "MIGRATION.md").read_text(), "sh")
+FIRST_COPY, LAST_COPY_AND_CHECK = code_blocks((ROOT / "docs" / "MIGRATION.md").read_text(), "sh")
 EXPORT, CHECK = FIRST_COPY.splitlines()[0], LAST_COPY_AND_CHECK.splitlines()[1]
 PAGE = gzip.compress(b"<p>hello</p>", mtime=0)
 HEADERS = {
@@ -40,7 +40,7 @@ class Migration:
 
     def __init__(self, old_port: int, new_port: int) -> None:
         self.old, self.new = S3Client([old_port]), S3Client([new_port])
-        self._words = {"old:9000": f"127.0.0.1:{old_port}", "127.0.0.1:4881": f"127.0.0.1:{new_port}",
+        self._substitutions = {"old:9000": f"127.0.0.1:{old_port}", "127.0.0.1:4881": f"127.0.0.1:{new_port}",
                        "=KEY": f"={ACCESS}", "=SECRET": f"={SECRET}"}
         self._environment = {name: value for name, value in clean_environment().items() if "AWS_" not in name} | {
             "AWS_ACCESS_KEY_ID": ACCESS, "AWS_SECRET_ACCESS_KEY": SECRET, "AWS_EC2_METADATA_DISABLED": "true",
@@ -50,7 +50,7 @@ class Migration:
     def run(self, commands: str, exit_code: int = 0) -> str:
         """Run commands and return their output. The test replaces `aws s3 mb`, since aws may not be installed."""
         script = "\n".join(line for line in [EXPORT, *commands.splitlines()] if line != "aws s3 mb s3://photos")
-        for word, value in self._words.items():
+        for word, value in self._substitutions.items():
             script = script.replace(word, value)
         done = subprocess.run(["sh", "-ec", script], cwd=ROOT, env=self._environment, capture_output=True, text=True,
                               check=False, timeout=120)
@@ -58,14 +58,14 @@ class Migration:
         return done.stdout
 
 
-def everything(server: S3Client) -> dict[str, Any]:
+def snapshot(server: S3Client) -> dict[str, Any]:
     """Read the bucket's objects, headers and tags independently of the migration script."""
-    found = {}
+    objects = {}
     for key in server("GET", "/photos").texts("Key"):
-        answer, tags = server("GET", f"/photos/{key}"), server("GET", f"/photos/{key}", query={"tagging": ""})
-        headers = {name: answer.headers[name] for name in (*HEADERS, "etag")}
-        found[key] = answer.body, headers, dict(zip(tags.texts("Key"), tags.texts("Value"), strict=True))
-    return found
+        response, tags = server("GET", f"/photos/{key}"), server("GET", f"/photos/{key}", query={"tagging": ""})
+        headers = {name: response.headers[name] for name in (*HEADERS, "etag")}
+        objects[key] = response.body, headers, dict(zip(tags.texts("Key"), tags.texts("Value"), strict=True))
+    return objects
 
 
 @pytest.fixture
@@ -79,8 +79,8 @@ def migration(tmp_path: Path) -> Iterator[Migration]:
         [upload_id] = both.old("POST", "/photos/big", b"", {"uploads": ""}, HEADERS | TAGS).texts("UploadId")
         upload, parts = {"uploadId": upload_id}, ""
         for number, size in enumerate((34 << 20, (5 << 20) + 1, 7), 1):
-            answer = both.old("PUT", "/photos/big", random.randbytes(size), upload | {"partNumber": str(number)})
-            parts += f"<Part><PartNumber>{number}</PartNumber><ETag>{answer.headers['etag']}</ETag></Part>"
+            response = both.old("PUT", "/photos/big", random.randbytes(size), upload | {"partNumber": str(number)})
+            parts += f"<Part><PartNumber>{number}</PartNumber><ETag>{response.headers['etag']}</ETag></Part>"
         both.old("POST", "/photos/big", f"<CompleteMultipartUpload>{parts}</CompleteMultipartUpload>".encode(), upload)
         assert both.run(FIRST_COPY) == "5 objects, 0 failed\n"
         yield both
@@ -88,8 +88,8 @@ def migration(tmp_path: Path) -> Iterator[Migration]:
 
 def test_everything_moves_and_only_changes_move_again(migration: Migration) -> None:
     old, new = migration.old, migration.new
-    assert everything(new) == everything(old)
-    assert everything(new)["page.html"][0] == PAGE and "empty/" in everything(new)
+    assert snapshot(new) == snapshot(old)
+    assert snapshot(new)["page.html"][0] == PAGE and "empty/" in snapshot(new)
 
     new("PUT", "/photos", b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>",
         {"versioning": ""})
@@ -97,7 +97,7 @@ def test_everything_moves_and_only_changes_move_again(migration: Migration) -> N
     old("PUT", "/photos/d/x y+ü&%", b"new", headers=TAGS)
     old("DELETE", "/photos/page.html", query={"tagging": ""})
     assert migration.run(LAST_COPY_AND_CHECK) == "4 objects, 0 failed\n4 objects, 0 differ\n"
-    assert everything(new) == everything(old)
+    assert snapshot(new) == snapshot(old)
     versions = new("GET", "/photos", query={"versions": ""}).texts("Key")
     assert {key for key in versions if versions.count(key) > 1} == {"nothing", "d/x y+ü&%", "page.html"}
 
@@ -109,10 +109,10 @@ def test_the_check_notices_each_loss(migration: Migration) -> None:
     new("PUT", "/photos/d/x y+ü&%", b"ODD", headers=TAGS)
     new("PUT", "/photos/stray")
     *lines, total = migration.run(CHECK, exit_code=1).splitlines()
-    said = dict(line.split(": ", 1) for line in lines)
+    reported = dict(line.split(": ", 1) for line in lines)
     assert total == "5 objects, 4 differ"
-    assert (said["empty/"], said["stray"]) == ("missing in the target", "only in the target")
-    assert said["d/x y+ü&%"].startswith("content was")
+    assert (reported["empty/"], reported["stray"]) == ("missing in the target", "only in the target")
+    assert reported["d/x y+ü&%"].startswith("content was")
     for name in ("ContentEncoding", "Metadata", "Tagging", "ContentType", "CacheControl", "Expires", "StorageClass"):
-        assert f"{name} was" in said["page.html"]
+        assert f"{name} was" in reported["page.html"]
     migration.run(LAST_COPY_AND_CHECK)

@@ -21,7 +21,7 @@ from botocore import xform_name
 from botocore.exceptions import ClientError
 from botocore.session import get_session
 
-from p2pfs.core.meta.ledger import Change, RowKey
+from p2pfs.core.meta.ledger import RowKey, Txn
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.s3.operations import OPERATIONS
 from tests.cluster import buckets
@@ -140,7 +140,7 @@ def fill(value: Any, names: dict[str, str]) -> Any:
     return re.sub(r"\{(\w+)\}", lambda found: names[found[1]], value) if isinstance(value, str) else value
 
 
-class Walk:
+class ModelRunner:
     """Runs each case on a copy of one bucket with a locked single-part object, a copy source and an open upload."""
 
     def __init__(self, s3: Any, node: NodeClient) -> None:
@@ -173,7 +173,7 @@ class Walk:
         if operation == "CreateBucket":
             bucket = f"walk-{next(self._numbers)}"
         elif not self._unused:
-            self._node.change(Change(tuple(
+            self._node.change(Txn(tuple(
                 (RowKey(kind, bucket, key, version) if name else RowKey(kind, "", bucket), value)
                 for kind, name, key, version, _, value in self._template
             )))
@@ -192,11 +192,11 @@ class Walk:
 
 
 @pytest.fixture(scope="module")
-def walk(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Walk]:
+def walk(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ModelRunner]:
     config = {"parameter_validation": False, "inject_host_prefix": False, "retries": {"total_max_attempts": 1},
               "response_checksum_validation": "when_required"}
     with buckets.serving(tmp_path_factory.mktemp("model")) as cluster, NodeClient(str(cluster[0].control)) as node:
-        yield Walk(buckets.boto(cluster[0], **config), node)
+        yield ModelRunner(buckets.boto(cluster[0], **config), node)
 
 
 def base_arguments(operation: str) -> dict[str, Any]:
@@ -209,13 +209,13 @@ OTHER_ENDPOINTS = ("ListDirectoryBuckets", "WriteGetObjectResponse")
 
 
 @pytest.mark.parametrize("operation", sorted(set(MODEL.operation_names) - {*IMPLEMENTED, *OTHER_ENDPOINTS}))
-def test_a_missing_operation_is_refused_and_changes_nothing(walk: Walk, operation: str) -> None:
+def test_a_missing_operation_is_refused_and_changes_nothing(walk: ModelRunner, operation: str) -> None:
     status, _, state = walk.run(operation, base_arguments(operation))
     assert (status, state) == (501, walk.unchanged)
 
 
 @pytest.mark.parametrize("operation", IMPLEMENTED)
-def test_no_member_is_ignored(walk: Walk, operation: str) -> None:
+def test_no_member_is_ignored(walk: ModelRunner, operation: str) -> None:
     base = base_arguments(operation)
     plain = walk.run(operation, base)
     if plain[0] == 501:

@@ -15,7 +15,7 @@ from werkzeug.http import http_date
 
 from devtools.harness import s3
 from devtools.harness.cluster import Cluster
-from devtools.harness.s3 import Answer, S3Client
+from devtools.harness.s3 import S3Client, S3Response
 
 BIG, SMALL = random.Random(1).randbytes(5 * 1024 * 1024), b"the end"
 CRC32, SHA256, TYPE, ALGORITHM = (f"x-amz-checksum-{it}" for it in ("crc32", "sha256", "type", "algorithm"))
@@ -51,17 +51,17 @@ def door(served: tuple[Cluster, list[int]]) -> S3Client:
     return door
 
 
-class Upload:
+class MultipartUpload:
     """A multipart upload to the bucket `parts`."""
 
     def __init__(self, door: S3Client, key: str, headers: Mapping[str, str] = {}) -> None:
         self.door, self.path = door, f"/parts/{key}"
         self.query = {"uploadId": door("POST", self.path, b"", {"uploads": ""}, headers).texts("UploadId")[0]}
 
-    def part(self, number: int, data: bytes = b"", headers: Mapping[str, str] = {}) -> Answer:
+    def part(self, number: int, data: bytes = b"", headers: Mapping[str, str] = {}) -> S3Response:
         return self.door("PUT", self.path, data, {**self.query, "partNumber": str(number)}, headers)
 
-    def complete(self, *sums: str, headers: Mapping[str, str] = {}) -> Answer:
+    def complete(self, *sums: str, headers: Mapping[str, str] = {}) -> S3Response:
         """Complete the upload with one part for each CRC32 in `sums`. An empty string omits that part's checksum."""
         parts = "".join(
             f"<Part><PartNumber>{number}</PartNumber>{it and f'<ChecksumCRC32>{it}</ChecksumCRC32>'}</Part>"
@@ -72,23 +72,23 @@ class Upload:
 
 
 def test_a_composite_checksum_may_lack_its_number_of_parts(door: S3Client) -> None:
-    upload, right = Upload(door, "a b?é", {ALGORITHM: "CRC32"}), b64(crc(crc(SMALL)))
+    upload, correct = MultipartUpload(door, "a b?é", {ALGORITHM: "CRC32"}), b64(crc(crc(SMALL)))
     assert upload.part(1, SMALL, {CRC32: b64(crc(SMALL))}).status == 200
-    for headers in ({CRC32: WRONG}, {CRC32: f"{right}-2"}, {CRC32: right, TYPE: "FULL_OBJECT"},
-                    {SHA256: b64(b"x" * 32)}, {CRC32: right, SHA256: b64(b"x" * 32)}):
+    for headers in ({CRC32: WRONG}, {CRC32: f"{correct}-2"}, {CRC32: correct, TYPE: "FULL_OBJECT"},
+                    {SHA256: b64(b"x" * 32)}, {CRC32: correct, SHA256: b64(b"x" * 32)}):
         assert upload.complete("", headers=headers).outcome == (400, "BadDigest"), headers
     assert upload.complete(WRONG).outcome == (400, "InvalidPart")
-    done = upload.complete(b64(crc(SMALL)), headers={CRC32: right})
-    assert done.texts("ChecksumCRC32") == [f"{right}-1"]
+    done = upload.complete(b64(crc(SMALL)), headers={CRC32: correct})
+    assert done.texts("ChecksumCRC32") == [f"{correct}-1"]
     assert done.texts("Location")[0].endswith("/parts/a%20b%3F%C3%A9")
-    assert upload.complete("", headers={CRC32: right}).status == 200
+    assert upload.complete("", headers={CRC32: correct}).status == 200
     assert upload.complete("", headers={CRC32: WRONG}).outcome == (400, "BadDigest")
 
 
 @pytest.mark.parametrize("declared", [FULL, {}], ids=["declared", "undeclared"])
 @pytest.mark.parametrize("span", ["", "bytes=4-6"])
 def test_full_object_checksums_of_parts_that_have_none(door: S3Client, declared: dict[str, str], span: str) -> None:
-    upload, last = Upload(door, "full", declared), SMALL[4:] if span else SMALL
+    upload, last = MultipartUpload(door, "full", declared), SMALL[4:] if span else SMALL
     assert upload.part(1, BIG).status == 200
     copied = upload.part(2, headers={SOURCE: "parts/small", f"{SOURCE}-range": span})
     assert copied.texts("ChecksumCRC32") == ([b64(crc(last))] if declared else [])
@@ -100,7 +100,7 @@ def test_full_object_checksums_of_parts_that_have_none(door: S3Client, declared:
 
 
 def test_a_part_has_the_algorithm_of_its_upload(door: S3Client) -> None:
-    upload = Upload(door, "other", FULL)
+    upload = MultipartUpload(door, "other", FULL)
     for headers in ({SHA256: b64(hashlib.sha256(SMALL).digest())}, {TYPE: "COMPOSITE"}, {ALGORITHM: "SHA1"}):
         assert upload.part(1, SMALL, headers).outcome == (400, "InvalidRequest")
     listed = door("GET", upload.path, query=upload.query)
@@ -110,17 +110,17 @@ def test_a_part_has_the_algorithm_of_its_upload(door: S3Client) -> None:
 
 
 def test_checksums_of_an_encrypted_upload_are_verified_and_not_kept(door: S3Client) -> None:
-    key, right = customer_key(b"k" * 32), b64(crc(SMALL))
-    upload = Upload(door, "sealed", FULL | key)
+    key, correct = customer_key(b"k" * 32), b64(crc(SMALL))
+    upload = MultipartUpload(door, "sealed", FULL | key)
     assert upload.part(1, SMALL, key | {CRC32: WRONG}).outcome == (400, "BadDigest")
-    assert upload.part(1, SMALL, key).headers[CRC32] == right
+    assert upload.part(1, SMALL, key).headers[CRC32] == correct
     assert door("GET", upload.path, query=upload.query).texts("ChecksumCRC32") == []
-    assert door("GET", upload.path, query=upload.query, headers=key).texts("ChecksumCRC32") == [right]
-    assert upload.complete(right).outcome == (400, "InvalidRequest")
+    assert door("GET", upload.path, query=upload.query, headers=key).texts("ChecksumCRC32") == [correct]
+    assert upload.complete(correct).outcome == (400, "InvalidRequest")
     assert upload.complete("", headers=customer_key(b"x" * 32)).outcome == (400, "InvalidRequest")
     assert upload.complete(WRONG, headers=key).outcome == (400, "InvalidPart")
-    assert upload.complete(right, headers=key | {CRC32: WRONG}).outcome == (400, "BadDigest")
-    assert upload.complete(right, headers=key | {CRC32: right}).status == 200
+    assert upload.complete(correct, headers=key | {CRC32: WRONG}).outcome == (400, "BadDigest")
+    assert upload.complete(correct, headers=key | {CRC32: correct}).status == 200
     found = door("GET", upload.path, headers=key | {"x-amz-checksum-mode": "ENABLED"})
     assert (found.body, found.headers[CRC32]) == (SMALL, None)
 
@@ -174,7 +174,7 @@ def test_bad_values_are_refused(door: S3Client) -> None:
 
 
 def test_the_storage_class_is_that_of_the_request(door: S3Client) -> None:
-    upload = Upload(door, "class/parts", {CLASS: "GLACIER_IR"})
+    upload = MultipartUpload(door, "class/parts", {CLASS: "GLACIER_IR"})
     assert upload.part(1, SMALL).status == 200
     assert door("GET", upload.path, query=upload.query).texts("StorageClass") == ["GLACIER_IR"]
     assert door("GET", "/parts", query={"uploads": "", "prefix": "class/"}).texts("StorageClass") == ["GLACIER_IR"]
@@ -190,7 +190,7 @@ def test_the_storage_class_is_that_of_the_request(door: S3Client) -> None:
 
 def test_later_requests_may_repeat_the_headers_of_their_upload(door: S3Client) -> None:
     headers = {"x-amz-meta-a": "1", "x-amz-acl": "private", CLASS: "STANDARD_IA", "x-amz-tagging": "k=v"}
-    upload = Upload(door, "repeated", headers)
+    upload = MultipartUpload(door, "repeated", headers)
     assert upload.part(1, SMALL, headers).status == 200
     for other in ({"x-amz-meta-a": "2"}, {"x-amz-meta-b": "1"}, {CLASS: "STANDARD"}, {"x-amz-tagging": "k=w"},
                   {"x-amz-object-lock-legal-hold": "ON"}):
@@ -210,11 +210,11 @@ def test_buckets_by_region(door: S3Client) -> None:
     assert door("GET", "/", query={"bucket-region": "eu-west-1"}).texts("}Name") == []
 
 
-def test_an_abort_on_condition(door: S3Client) -> None:
-    upload, name = Upload(door, "aborted"), "x-amz-if-match-initiated-time"
+def test_conditional_abort(door: S3Client) -> None:
+    upload, name = MultipartUpload(door, "aborted"), "x-amz-if-match-initiated-time"
     (initiated,) = door("GET", "/parts", query={"uploads": "", "prefix": "aborted"}).texts("Initiated")
-    right = http_date(datetime.fromisoformat(initiated))
-    for value, status in (("soon", 400), (http_date(0), 412), (right, 204), (right, 204)):
+    correct = http_date(datetime.fromisoformat(initiated))
+    for value, status in (("soon", 400), (http_date(0), 412), (correct, 204), (correct, 204)):
         assert door("DELETE", upload.path, b"", upload.query, {name: value}).status == status
     assert upload.part(1, SMALL).outcome == (404, "NoSuchUpload")
 
@@ -224,14 +224,14 @@ def test_each_entry_of_delete_objects_has_its_own_result(served: tuple[Cluster, 
     held = door("PUT", "/bulk/held", b"x", headers={"x-amz-object-lock-legal-hold": "ON"}).headers["x-amz-version-id"]
     first, second = (door("PUT", "/bulk/twice", b"x").headers["x-amz-version-id"] for _ in range(2))
     denial = {"Effect": "Deny", "Principal": "*", "Action": "s3:DeleteObject", "Resource": "arn:aws:s3:::bulk/kept"}
-    here = S3Client(served[1][:1])  # a policy takes effect immediately only on the node that received it
-    assert here("PUT", "/bulk", json.dumps({"Statement": [denial]}).encode(), {"policy": ""}).status == 204
+    same_node = S3Client(served[1][:1])  # a policy takes effect immediately only on the node that received it
+    assert same_node("PUT", "/bulk", json.dumps({"Statement": [denial]}).encode(), {"policy": ""}).status == 204
     entries = [
         f"<Key>held</Key><VersionId>{held}</VersionId>", "<Key>held</Key><Size>2</Size>", "<Key>kept</Key>",
         f"<Key>{'k' * 1025}</Key>", *(f"<Key>twice</Key><VersionId>{it}</VersionId>" for it in (second, first, second)),
     ]
     body = f"<Delete>{''.join(f'<Object>{it}</Object>' for it in entries)}</Delete>".encode()
-    result = here("POST", "/bulk", body, {"delete": ""})
+    result = same_node("POST", "/bulk", body, {"delete": ""})
     assert result.texts("Code") == ["AccessDenied", "PreconditionFailed", "AccessDenied", "KeyTooLongError"]
     assert len(result.texts("Deleted")) == 3
     assert door("GET", "/bulk", query={"versions": ""}).texts("}VersionId") == [held]

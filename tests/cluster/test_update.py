@@ -17,7 +17,7 @@ from p2pfs import Client, errors
 from p2pfs.client import local_files
 from p2pfs.client.download import hash_cache
 from p2pfs.client.download import update as download_update
-from p2pfs.client.download.atomic_replace import PART
+from p2pfs.client.download.atomic_replace import PART_SUFFIX
 from p2pfs.client.download.update import Updated
 from p2pfs.client.rpc.calls import Answers
 from p2pfs.core.ipld import car, dagpb, varint
@@ -25,7 +25,7 @@ from p2pfs.core.ipld.cid import CID, DAG_PB
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
 
 MIB = 1024 * 1024
-WAYS = [("here", False), ("afar", False), ("here", True), ("afar", True)]
+MODES = [("here", False), ("afar", False), ("here", True), ("afar", True)]
 
 
 @pytest.fixture(scope="module")
@@ -37,8 +37,8 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
 @pytest.fixture(scope="module")
 def clients(node: Node) -> Iterator[dict[str, Client]]:
     node.cli("grant", "--role=store", "--expires=1h", f"--output={node.folder / 'tls'}", "tester")
-    with Client(node.control) as here, Client(node.address, tls_dir=node.folder / "tls") as afar:
-        yield {"here": here, "afar": afar}
+    with Client(node.control) as local, Client(node.address, tls_dir=node.folder / "tls") as remote:
+        yield {"here": local, "afar": remote}
 
 
 @pytest.fixture(autouse=True)
@@ -46,7 +46,7 @@ def _own_folders(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("CONFIG", "CACHE"):
         monkeypatch.setenv(f"XDG_{name}_HOME", str(tmp_path / name))
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(hash_cache, "SETTLED_NS", 0)
+    monkeypatch.setattr(hash_cache, "MIN_AGE_NS", 0)
 
 
 def data(size: int) -> bytes:
@@ -63,7 +63,7 @@ def make_tree(path: Path) -> Path:
     return path
 
 
-def refer(client: Client, path: Path, encrypt: bool) -> str:
+def store_ref(client: Client, path: Path, encrypt: bool) -> str:
     stored = client.store(path, encrypt=encrypt)
     return stored.link or str(stored.cid)
 
@@ -71,10 +71,10 @@ def refer(client: Client, path: Path, encrypt: bool) -> str:
 def count_bytes(client: Client, monkeypatch: pytest.MonkeyPatch) -> list[int]:
     """Return a list that collects the size of every file chunk downloaded from now on."""
     sizes: list[int] = []
-    usual = type(client._calls).parts
+    original = type(client._calls).parts
 
-    def parts(calls: Any, deadline: Any, shape: Any, verb: str, *args: Any, **named: Any) -> Any:
-        answers = usual(calls, deadline, shape, verb, *args, **named)
+    def parts(calls: Any, deadline: Any, shape: Any, verb: str, *args: Any, **kwargs: Any) -> Any:
+        answers = original(calls, deadline, shape, verb, *args, **kwargs)
 
         def counted() -> Generator[bytes, None, Any]:
             for part in answers:
@@ -93,12 +93,12 @@ def state(path: Path) -> tuple[int, int]:
     return path.stat().st_ino, path.stat().st_ctime_ns
 
 
-@pytest.mark.parametrize(("where", "encrypt"), WAYS)
-def test_a_directory_becomes_equal(
+@pytest.mark.parametrize(("where", "encrypt"), MODES)
+def test_update_syncs_directory(
     clients: dict[str, Client], tmp_path: Path, monkeypatch: pytest.MonkeyPatch, where: str, encrypt: bool
 ) -> None:
     client, tree, copy = clients[where], make_tree(tmp_path / "tree"), tmp_path / "copy"
-    ref = refer(client, tree, encrypt)
+    ref = store_ref(client, tree, encrypt)
     assert client.get(ref, copy, update=True) == Updated(str(copy), 4, 0, 0, 0, 0)
     before = state(copy / "sub/small")
     (copy / "nothing").write_bytes(b"something")
@@ -116,28 +116,28 @@ def test_a_directory_becomes_equal(
     assert (copy / "mine" / "a").read_bytes() == b"mine"
     assert client.get(ref, copy, update=True, delete=True) == Updated(str(copy), 0, 0, 4, 1, 0)
     assert is_same_tree(tree, copy)
-    again = refer(client, tree, encrypt)
+    again = store_ref(client, tree, encrypt)
     assert client.get(again, copy, update=True).same == 4, "also when it was encrypted anew"
     assert state(copy / "sub/small") == before, "what is the same is not touched"
 
 
-def test_after_a_get_an_update_asks_for_no_block_that_came_with_it(clients: dict[str, Client], tmp_path: Path) -> None:
+def test_update_after_get_fetches_no_blocks(clients: dict[str, Client], tmp_path: Path) -> None:
     client, copy = clients["here"], tmp_path / "copy"
-    ref = refer(client, make_tree(tmp_path / "tree"), encrypt=False)
+    ref = store_ref(client, make_tree(tmp_path / "tree"), encrypt=False)
 
-    def asked() -> list[str]:
+    def block_requests() -> list[str]:
         return [line for line in client.metrics().splitlines() if re.match(r".*requests_total.*BLOCK|READ", line)]
 
     client.get(ref, copy)
-    before = asked()
+    before = block_requests()
     assert before
     assert client.get(ref, copy, update=True).same == 4
-    assert asked() == before
+    assert block_requests() == before
 
 
-def test_what_is_there_as_something_else_gives_way(clients: dict[str, Client], tmp_path: Path) -> None:
+def test_entries_of_another_type_are_replaced(clients: dict[str, Client], tmp_path: Path) -> None:
     client, tree, copy, outside = clients["here"], make_tree(tmp_path / "tree"), tmp_path / "copy", tmp_path / "outside"
-    ref = refer(client, tree, False)
+    ref = store_ref(client, tree, False)
     outside.mkdir()
     (outside / "small").write_bytes(b"of somebody else")
     copy.mkdir()
@@ -162,42 +162,42 @@ def test_an_interrupted_update_leaves_each_file_old_or_new(
     clients: dict[str, Client], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     client, tree, copy = clients["here"], make_tree(tmp_path / "tree"), tmp_path / "copy"
-    client.get(refer(client, tree, False), copy)
+    client.get(store_ref(client, tree, False), copy)
     (tree / "sub/deep/big").write_bytes(data(5 * MIB))
     (tree / "sub/small").write_bytes(b"2")
-    ref = refer(client, tree, False)
-    usual = download_update.FolderUpdate.fetch_one
+    ref = store_ref(client, tree, False)
+    original = download_update.DirUpdate.fetch_one
 
-    def fail(getter: download_update.FolderUpdate, job: Any) -> None:
-        usual(getter, job)
+    def fail(getter: download_update.DirUpdate, job: Any) -> None:
+        original(getter, job)
         raise errors.Unreachable("the node went away")
 
     with monkeypatch.context() as patch:
-        patch.setattr(download_update.FolderUpdate, "fetch_one", fail)
+        patch.setattr(download_update.DirUpdate, "fetch_one", fail)
         with pytest.raises(errors.Unreachable) as caught:
             client.get(ref, copy, update=True)
     assert ["to resume" in note for note in caught.value.__notes__] == [True]
     assert (copy / "sub/deep/big").read_bytes() == data(4 * MIB)
     assert (copy / "sub/small").read_bytes() in (b"1", b"2")
-    assert [name for name in os.listdir(copy / "sub/deep") if name.endswith(os.fsdecode(PART))]
+    assert [name for name in os.listdir(copy / "sub/deep") if name.endswith(os.fsdecode(PART_SUFFIX))]
     client.get(ref, copy, update=True)
     assert is_same_tree(tree, copy)
 
 
-def test_what_a_user_may_not_change_is_named_and_the_rest_is_done(
+def test_permission_error_is_reported_and_rest_is_updated(
     clients: dict[str, Client], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     client, tree, copy = clients["here"], make_tree(tmp_path / "tree"), tmp_path / "copy"
-    ref = refer(client, tree, False)
+    ref = store_ref(client, tree, False)
     client.get(ref, copy)
     (copy / "nothing").write_bytes(b"1")
     (copy / "sub" / "small").write_bytes(b"other")
-    usual = os.rename
+    original = os.rename
 
-    def refuse(source: bytes, target: bytes, **named: Any) -> None:
+    def refuse(source: bytes, target: bytes, **kwargs: Any) -> None:
         if target == b"nothing":
             raise PermissionError(1, "Operation not permitted")
-        usual(source, target, **named)
+        original(source, target, **kwargs)
 
     monkeypatch.setattr(os, "rename", refuse)
     with pytest.raises(errors.Refused, match=r"may not change .*copy/nothing.*: Operation not permitted$"):
@@ -205,9 +205,9 @@ def test_what_a_user_may_not_change_is_named_and_the_rest_is_done(
     assert (copy / "sub" / "small").read_bytes() == b"1"
 
 
-def test_no_change_is_overlooked_however_its_times_look(clients: dict[str, Client], tmp_path: Path) -> None:
+def test_change_with_unchanged_mtime_is_detected(clients: dict[str, Client], tmp_path: Path) -> None:
     client, tree, copy = clients["here"], make_tree(tmp_path / "tree"), tmp_path / "copy"
-    ref = refer(client, tree, False)
+    ref = store_ref(client, tree, False)
     client.get(ref, copy)
     client.get(ref, copy, update=True)
     before = (copy / "sub" / "small").stat()
@@ -217,10 +217,10 @@ def test_no_change_is_overlooked_however_its_times_look(clients: dict[str, Clien
     assert is_same_tree(tree, copy)
 
 
-def test_two_updates_of_one_directory_do_not_mix(
+def test_concurrent_update_is_refused(
     clients: dict[str, Client], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    ref = refer(clients["here"], make_tree(tmp_path / "tree"), False)
+    ref = store_ref(clients["here"], make_tree(tmp_path / "tree"), False)
     clients["here"].get(ref, "copy")
     monkeypatch.setattr(local_files, "LOCK_WAIT_S", 0.0)
     other = os.open("copy", os.O_RDONLY)
@@ -231,7 +231,7 @@ def test_two_updates_of_one_directory_do_not_mix(
 
 
 def test_a_home_is_not_emptied(clients: dict[str, Client], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    ref = refer(clients["here"], make_tree(tmp_path / "tree"), False)
+    ref = store_ref(clients["here"], make_tree(tmp_path / "tree"), False)
     monkeypatch.setenv("HOME", str(tmp_path))
     with pytest.raises(errors.Refused, match="--delete would remove everything else"):
         clients["here"].get(ref, tmp_path, update=True, delete=True)
@@ -239,7 +239,7 @@ def test_a_home_is_not_emptied(clients: dict[str, Client], tmp_path: Path, monke
         clients["here"].get(f"{ref}/nothing", tmp_path / "x", update=True)
 
 
-def car_of(path: Path, content: bytes) -> Path:
+def make_car(path: Path, content: bytes) -> Path:
     """Write a CAR of a read-only directory with one file, with modes and times as `ipfs add` stores them."""
     blocks = []
 
@@ -260,7 +260,7 @@ def test_modes_and_times_are_brought_up_to_date(clients: dict[str, Client], tmp_
     copy.mkdir()
 
     def update(content: bytes) -> Updated:
-        (root,) = client.import_car(car_of(tmp_path / "car", content)).roots
+        (root,) = client.import_car(make_car(tmp_path / "car", content)).roots
         done = client.get(root.cid, copy, update=True)
         assert (copy / "tool").read_bytes() == content
         assert [(path.stat().st_mode & 0o7777, path.stat().st_mtime) for path in (copy / "tool", copy)] == [
@@ -278,20 +278,20 @@ def test_modes_and_times_are_brought_up_to_date(clients: dict[str, Client], tmp_
 WHOLE = data(3 * MIB) + bytes(2 * MIB) + data(MIB)
 
 
-@pytest.mark.parametrize(("where", "encrypt"), WAYS[1:])
+@pytest.mark.parametrize(("where", "encrypt"), MODES[1:])
 @pytest.mark.parametrize(
     ("left", "most"),
     [(b"\1" * 7 * MIB, 6), (WHOLE[: 2 * MIB + 5], 4), (WHOLE[: 5 * MIB - 1] + b"\1" + WHOLE[5 * MIB :], 2)],
     ids=["all wrong", "half", "a wrong byte"],
 )
-def test_an_interrupted_get_goes_on(
+def test_interrupted_get_resumes(
     clients: dict[str, Client], tmp_path: Path, monkeypatch: pytest.MonkeyPatch, where: str, encrypt: bool, left: bytes,
     most: int,
 ) -> None:
     """Resume from any partial file that a crash may have left."""
     client, source = clients[where], tmp_path / "source"
     source.write_bytes(WHOLE)
-    ref = refer(client, source, encrypt)
+    ref = store_ref(client, source, encrypt)
 
     def fail(part: str, *_: Any) -> None:
         Path(part).write_bytes(left)

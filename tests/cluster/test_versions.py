@@ -39,7 +39,7 @@ def text(client: Client, ref: str) -> str:
     return b"".join(client.read(ref)).decode()
 
 
-def test_a_removed_name_is_gone_with_all_versions_and_they_come_back_the_newest_first(client: Client) -> None:
+def test_remove_name_then_restore_versions_newest_first(client: Client) -> None:
     old, middle, new = store(client, "a", "a1", "a2", "a3")
     removed = client.remove("a")
     assert [str(one.cid) for one in removed] == [new, middle, old]
@@ -53,7 +53,7 @@ def test_a_removed_name_is_gone_with_all_versions_and_they_come_back_the_newest_
     assert [str(one.cid) for one in client.restore("a")] == [new], "nothing is left to do"
 
 
-def test_one_version_goes_and_comes_by_its_cid(client: Client) -> None:
+def test_remove_and_restore_version_by_cid(client: Client) -> None:
     old, new = store(client, "b", "b1", "b2")
     for cid, left in ((new, "b1"), (old, "b2")):
         assert [str(one.cid) for one in client.remove(cid)] == [cid]
@@ -62,7 +62,7 @@ def test_one_version_goes_and_comes_by_its_cid(client: Client) -> None:
         assert text(client, "b") == "b2"
 
 
-def test_what_was_removed_does_not_come_before_what_was_stored_since(client: Client) -> None:
+def test_restored_version_does_not_supersede_newer_one(client: Client) -> None:
     store(client, "c", "c1")
     client.remove("c")
     store(client, "c", "c2")
@@ -71,7 +71,7 @@ def test_what_was_removed_does_not_come_before_what_was_stored_since(client: Cli
     assert len(list(client.versions("c"))) == 2
 
 
-def test_some_versions_stay(client: Client) -> None:
+def test_remove_with_retention_options(client: Client) -> None:
     cids = store(client, "d", "d1", "d2", "d3", "d4")
     assert client.remove("d", older_than_s=3600) == []
     dry = client.remove("d", keep_last=3, dry_run=True)
@@ -83,7 +83,7 @@ def test_some_versions_stay(client: Client) -> None:
     assert text(client, "d") == "d4"
 
 
-def test_a_pattern_is_no_name_and_a_name_is_no_pattern(client: Client, node: Node) -> None:
+def test_patterns_and_literal_names_are_distinguished(client: Client, node: Node) -> None:
     for name in ("e/1", "e/2", "e/[1]", "f1"):
         store(client, name, name)
     with pytest.raises(errors.NotFound):
@@ -96,7 +96,7 @@ def test_a_pattern_is_no_name_and_a_name_is_no_pattern(client: Client, node: Nod
     assert text(client, "f1") == "f1"
 
 
-def test_what_a_pattern_removed_is_listed_and_restored_by_it(client: Client, node: Node) -> None:
+def test_list_and_restore_removed_names_by_pattern(client: Client, node: Node) -> None:
     for name, *contents in (("o/1", "old", "new"), ("o/2", "2"), ("o/live", "old", "new"), ("o/[2]", "[2]")):
         store(client, name, *contents)
     client.remove("o/live", keep_last=1)
@@ -113,8 +113,8 @@ def test_what_a_pattern_removed_is_listed_and_restored_by_it(client: Client, nod
     with pytest.raises(errors.NotFound):
         client.restore("o/*")
 
-    would = node.cli("restore", "--dry-run", "o/*").stdout
-    assert sorted(would.splitlines()) == sorted(f"{one.cid}  {one.name}" for one in listed)
+    preview = node.cli("restore", "--dry-run", "o/*").stdout
+    assert sorted(preview.splitlines()) == sorted(f"{one.cid}  {one.name}" for one in listed)
     assert len(list(client.removed(pattern="o/*"))) == 3, "nothing was changed"
     assert [one.name for one in client.restore("o/[2]", patterns=True)] == ["o/[2]"], "a name is no pattern"
     assert sorted(one.name for one in client.restore("o/*", patterns=True)) == ["o/1", "o/2"]
@@ -124,16 +124,16 @@ def test_what_a_pattern_removed_is_listed_and_restored_by_it(client: Client, nod
         client.restore("o/*", patterns=True)
 
 
-def test_a_trial_of_restore_names_what_it_brings_back(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("p2pfs.client.api.names.FIRST_PAGE", 1)
+def test_restore_dry_run_matches_restore(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("p2pfs.client.api.names.FIRST_PAGE_ROWS", 1)
     old, new = store(client, "p", "p1", "p2")
     store(client, "q", "p1")
     for ref in (new, old):
         client.remove(ref)
     for ref, names in (("p", ["p"]), (old, ["p", "q"])):
-        would = client.restore(ref, dry_run=True)
-        assert sorted(one.name for one in would) == names
-        assert would == client.restore(ref)
+        preview = client.restore(ref, dry_run=True)
+        assert sorted(one.name for one in preview) == names
+        assert preview == client.restore(ref)
     for ref in ("p", old):
         assert client.restore(ref, dry_run=True) == [], "nothing is left to do"
     with pytest.raises(errors.NotFound):
@@ -167,7 +167,7 @@ def test_each_name_is_listed_once_and_its_versions_with_removed_ones(client: Cli
 
 
 def test_long_lists_come_in_pages(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("p2pfs.client.api.names.FIRST_PAGE", 1)
+    monkeypatch.setattr("p2pfs.client.api.names.FIRST_PAGE_ROWS", 1)
     monkeypatch.setattr("p2pfs.client.api.names.PAGE", 2)
     for number in range(5):
         store(client, f"j{number}", "j")
@@ -176,7 +176,7 @@ def test_long_lists_come_in_pages(client: Client, monkeypatch: pytest.MonkeyPatc
     assert [one.name for one in client.removed(pattern="j?")] == ["j0", "j1", "j2", "j3", "j4"]
 
 
-def test_a_folder_has_a_size_and_the_cluster_room(client: Client, node: Node, tmp_path: Path) -> None:
+def test_directory_size_and_cluster_capacity(client: Client, node: Node, tmp_path: Path) -> None:
     (tmp_path / "sub").mkdir()
     for name in ("a", "sub/b", "sub/c"):
         (tmp_path / name).write_text("12345")
@@ -185,16 +185,16 @@ def test_a_folder_has_a_size_and_the_cluster_room(client: Client, node: Node, tm
     assert (whole.size, whole.total_size, part.total_size, part.created) == (None, 15, 10, None)
     assert whole.created is not None
     assert "size     15\n" in node.cli("stat", "k", "k/a").stdout
-    room = client.room()
-    assert (room.copies, room.members[0].name) == (1, node.name)
-    assert room.used > 0 and 0 < room.fits == room.free
+    capacity = client.room()
+    assert (capacity.copies, capacity.members[0].name) == (1, node.name)
+    assert capacity.used > 0 and 0 < capacity.fits == capacity.free
     client.remove("k")
     client.gc(dry_run=True)
-    room = client.room()
-    assert room.held >= 10 and room.until is not None and room.until > time.time()
+    capacity = client.room()
+    assert capacity.held >= 10 and capacity.until is not None and capacity.until > time.time()
 
 
-def keep(node: Node, content: str, **options: object) -> dict[str, Any]:
+def store_raw(node: Node, content: str, **options: object) -> dict[str, Any]:
     """Send a raw STORE request with arbitrary options."""
     with closing(connect(str(node.control), None, 10.0, None)) as connection:
         stream = connection.stream("STORE", body=json.dumps(options).encode())
@@ -204,11 +204,11 @@ def keep(node: Node, content: str, **options: object) -> dict[str, Any]:
         return cast("dict[str, Any]", json.loads(stream.result))
 
 
-def test_a_store_keeps_some_versions_and_none_for_longer_than_it_says(client: Client, node: Node) -> None:
+def test_store_with_keep_and_expiry(client: Client, node: Node) -> None:
     store(client, "l", "l1", "l2", "l3")
-    keep(node, "l4", name="l", keep=2)
+    store_raw(node, "l4", name="l", keep=2)
     assert [text(client, str(pin.cid)) for pin in client.history("l") if pin.until is None] == ["l4", "l3"]
-    cid = keep(node, "m", name="m", expires_s=0.5)["cid"]
+    cid = store_raw(node, "m", name="m", expires_s=0.5)["cid"]
     assert client.stat(cid).expires is not None
     wait_until(lambda: not list(client.pins(pattern="m")), 20, "it is removed by itself")
     assert [one.until is None for one in client.history("m")] == [False]
@@ -216,12 +216,12 @@ def test_a_store_keeps_some_versions_and_none_for_longer_than_it_says(client: Cl
     assert client.stat("m").expires is None
     for options in ({"keep": 1}, {"keep": 0, "name": "l"}, {"expires_s": 0}, {"expires_s": 1, "pinned": False}):
         with pytest.raises(errors.UsageError):
-            keep(node, "n", **options)
+            store_raw(node, "n", **options)
     with pytest.raises(errors.Forbidden, match="removes older versions and needs the right to administer"):
-        keep(node, "n", name="l", keep=1, role="store")
+        store_raw(node, "n", name="l", keep=1, role="store")
 
 
-def test_a_store_may_do_without_the_sha256(node: Node) -> None:
-    usual, without = (keep(node, "abc", pinned=False, **options) for options in ({}, {"sha256": False}))
+def test_store_without_sha256(node: Node) -> None:
+    usual, without = (store_raw(node, "abc", pinned=False, **options) for options in ({}, {"sha256": False}))
     assert usual["sha256"] == "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad"
     assert (without["cid"], without["sha256"]) == (usual["cid"], None)

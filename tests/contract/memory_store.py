@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 from p2pfs import errors
 from p2pfs.core.ipld.multihash import Multihash, digest_of, matches, shard_of
 from p2pfs.store.age_clock import stamp_ns
-from p2pfs.store.blocks.base import Outcome, Seen, Usage, check_block, check_buffer
+from p2pfs.store.blocks.base import BlockStat, PutResult, Usage, check_block, check_buffer
 from p2pfs.store.blocks.reflink import Clone
 from p2pfs.store.layout import block_name
 
@@ -23,9 +23,9 @@ class MemoryStore:
         self._bytes = 0
         self._last_token = 0
         self._blocks: dict[Multihash, tuple[bytes, int]] = {}
-        self._bad: list[bytes] = []
+        self._quarantined: list[bytes] = []
 
-    def _renewed(self) -> int:
+    def _next_token(self) -> int:
         # Tokens are strictly increasing nanoseconds, so even an immediate renewal changes the token.
         self._last_token = max(stamp_ns(), self._last_token + 1)
         return self._last_token
@@ -33,16 +33,16 @@ class MemoryStore:
     def has(self, block: Multihash, renew: bool = False) -> bool:
         """See `BlockStore.has`."""
         with self._lock:
-            found = self._blocks.get(block)
-            if found and renew:
-                self._blocks[block] = found[0], self._renewed()
-            return found is not None
+            entry = self._blocks.get(block)
+            if entry and renew:
+                self._blocks[block] = entry[0], self._next_token()
+            return entry is not None
 
-    def seen(self, block: Multihash) -> Seen | None:
-        """See `BlockStore.seen`."""
+    def stat_block(self, block: Multihash) -> BlockStat | None:
+        """See `BlockStore.stat_block`."""
         with self._lock:
-            found = self._blocks.get(block)
-            return Seen(len(found[0]), found[1]) if found else None
+            entry = self._blocks.get(block)
+            return BlockStat(len(entry[0]), entry[1]) if entry else None
 
     def size(self, block: Multihash) -> int:
         """See `BlockStore.size`."""
@@ -55,7 +55,7 @@ class MemoryStore:
         if not matches(block, data):
             with self._lock:
                 if block in self._blocks and self._blocks[block][0] is data:
-                    self._bad.append(self._take_out(block))
+                    self._quarantined.append(self._remove(block))
             raise errors.Corrupt(f"block {digest_of(block).hex()} in memory: its bytes do not have that hash")
         into[: len(data)] = data
         return len(data)
@@ -66,7 +66,7 @@ class MemoryStore:
                 raise errors.NotFound(f"block {digest_of(block).hex()} is not in memory")
             return self._blocks[block][0]
 
-    def _take_out(self, block: Multihash) -> bytes:
+    def _remove(self, block: Multihash) -> bytes:
         data, _ = self._blocks.pop(block)
         self._bytes -= len(data)
         return data
@@ -75,42 +75,42 @@ class MemoryStore:
         """See `BlockStore.read_unchecked`."""
         return self.read(block, into)
 
-    def lend(self, block: Multihash, fd: int, offset: int, scratch: memoryview | None = None) -> bool:
-        """See `BlockStore.lend`."""
+    def reflink_into(self, block: Multihash, fd: int, offset: int, scratch: memoryview | None = None) -> bool:
+        """See `BlockStore.reflink_into`."""
         return False
 
-    def part_of(self, fd: int, offset: int, size: int) -> Clone | None:
-        """See `BlockStore.part_of`."""
+    def clone_range(self, fd: int, offset: int, size: int) -> Clone | None:
+        """See `BlockStore.clone_range`."""
         return None
 
-    def put(
+    def download(
         self, block: Multihash, data: memoryview, is_verified: bool = False, clone: Clone | None = None
     ) -> int | None:
-        """See `BlockStore.put`."""
+        """See `BlockStore.download`."""
         block_name(block)  # raises BadCid for the same hashes as the disk store
         check_block(block, data, is_verified)
         with self._lock:
             if block in self._blocks:
-                there = self._blocks[block][0]
-                if len(there) == len(data):
-                    self._blocks[block] = there, self._renewed()
+                stored = self._blocks[block][0]
+                if len(stored) == len(data):
+                    self._blocks[block] = stored, self._next_token()
                     return None
-                self._bad.append(self._take_out(block))
+                self._quarantined.append(self._remove(block))
             if self._max_size is not None and self._bytes + len(data) > self._max_size:
                 raise errors.NoSpace(
                     f"no room for {len(data)} bytes: {self._bytes} of {self._max_size} are in use"
                 )
-            token = self._renewed()
+            token = self._next_token()
             self._blocks[block] = bytes(data), token
             self._bytes += len(data)
             return token
 
-    def put_many(self, blocks: Sequence[tuple[Multihash, memoryview]], is_verified: bool = False) -> list[Outcome]:
+    def put_many(self, blocks: Sequence[tuple[Multihash, memoryview]], is_verified: bool = False) -> list[PutResult]:
         """See `BlockStore.put_many`."""
-        outcomes: list[Outcome] = []
+        outcomes: list[PutResult] = []
         for block, data in blocks:
             try:
-                outcomes.append(self.put(block, data, is_verified))
+                outcomes.append(self.download(block, data, is_verified))
             except errors.P2pfsError as error:
                 outcomes.append(error)
         return outcomes
@@ -120,7 +120,7 @@ class MemoryStore:
         with self._lock:
             if block not in self._blocks or self._blocks[block][1] != token:
                 return False
-            self._take_out(block)
+            self._remove(block)
             return True
 
     def delete(self, block: Multihash) -> bool:
@@ -128,17 +128,17 @@ class MemoryStore:
         with self._lock:
             if block not in self._blocks:
                 return False
-            self._take_out(block)
+            self._remove(block)
             return True
 
     def iterate(self, shard: int) -> Iterator[Multihash]:
         """See `BlockStore.iterate`."""
         with self._lock:
-            found = [block for block in self._blocks if shard_of(block) == shard]
-        yield from sorted(found, key=digest_of)
+            blocks = [block for block in self._blocks if shard_of(block) == shard]
+        yield from sorted(blocks, key=digest_of)
 
-    needs_count = False
-    """See `BlockStore.needs_count`."""
+    needs_recount = False
+    """See `BlockStore.needs_recount`."""
 
     def usage(self) -> Usage:
         """See `BlockStore.usage`."""
@@ -149,8 +149,8 @@ class MemoryStore:
         """See `BlockStore.recount`."""
         return self.usage()
 
-    def stop_counting(self) -> None:
-        """See `BlockStore.stop_counting`."""
+    def stop_recount(self) -> None:
+        """See `BlockStore.stop_recount`."""
 
     def free_bytes(self) -> int:
         """See `BlockStore.free_bytes`. Without a limit, the result is larger than any real disk."""
@@ -168,7 +168,7 @@ class MemoryStore:
 
     def quarantined(self) -> int:
         """See `BlockStore.quarantined`."""
-        return len(self._bad)
+        return len(self._quarantined)
 
     def close(self) -> None:
         """See `BlockStore.close`."""

@@ -21,27 +21,27 @@ from hypothesis.stateful import (
 from p2pfs import errors
 from p2pfs.core.ipld.multihash import BLAKE3, SHA2_256, digest_of, multihash, shard_of
 from p2pfs.core.protocol.wire import MAX_BLOCK
-from p2pfs.store.blocks.base import BlockStore, Seen
+from p2pfs.store.blocks.base import BlockStat, BlockStore
 from p2pfs.store.blocks.disk import DiskStore
 from tests.contract.memory_store import MemoryStore
 
-Open = Callable[..., BlockStore]
+OpenStore = Callable[..., BlockStore]
 BUFFER = memoryview(bytearray(MAX_BLOCK))
 
 
 @pytest.fixture(params=["memory", "disk"])
-def open_store(request: pytest.FixtureRequest, tmp_path: Path) -> Open:
+def open_store(request: pytest.FixtureRequest, tmp_path: Path) -> OpenStore:
     if request.param == "memory":
         return MemoryStore
     return lambda **options: DiskStore(tmp_path, **options)
 
 
 @pytest.fixture
-def store(open_store: Open) -> BlockStore:
+def store(open_store: OpenStore) -> BlockStore:
     return open_store()
 
 
-def named(data: bytes, code: int = SHA2_256) -> tuple[bytes, memoryview]:
+def make_block(data: bytes, code: int = SHA2_256) -> tuple[bytes, memoryview]:
     return multihash(code, data), memoryview(data)
 
 
@@ -49,121 +49,126 @@ def in_one_shard(count: int) -> list[tuple[bytes, memoryview]]:
     """Return distinct blocks that belong to the same shard."""
     by_shard: dict[int, list[tuple[bytes, memoryview]]] = {}
     for number in itertools.count():
-        block, data = named(b"%d" % number)
-        found = by_shard.setdefault(shard_of(block), [])
-        found.append((block, data))
-        if len(found) == count:
-            return found
+        block, data = make_block(b"%d" % number)
+        blocks = by_shard.setdefault(shard_of(block), [])
+        blocks.append((block, data))
+        if len(blocks) == count:
+            return blocks
     raise AssertionError
 
 
 @pytest.mark.parametrize("code", [SHA2_256, BLAKE3])
 @pytest.mark.parametrize("length", [0, 1, 4096, 1_000_001, MAX_BLOCK])
-def test_what_was_put_is_read(store: BlockStore, code: int, length: int) -> None:
-    block, data = named(bytes(range(251)) * (length // 251) + bytes(length % 251), code)
+def test_put_read_round_trip(store: BlockStore, code: int, length: int) -> None:
+    block, data = make_block(bytes(range(251)) * (length // 251) + bytes(length % 251), code)
     assert not store.has(block)
-    assert store.put(block, data)
+    assert store.download(block, data)
     assert store.has(block) and store.size(block) == length
     assert store.read(block, BUFFER) == length
     assert BUFFER[:length] == data
     assert store.usage() == (1, length, True)
 
 
-def test_a_second_put_is_no_new_block(store: BlockStore) -> None:
-    block, data = named(b"twice")
-    assert store.put(block, data)
-    assert store.put(block, data) is None
-    assert store.put(block, data, is_verified=True) is None
+def test_put_is_idempotent(store: BlockStore) -> None:
+    block, data = make_block(b"twice")
+    assert store.download(block, data)
+    assert store.download(block, data) is None
+    assert store.download(block, data, is_verified=True) is None
     assert store.usage() == (1, 5, True)
 
 
 def test_one_content_under_two_hashes_is_two_blocks(store: BlockStore) -> None:
     for code in (SHA2_256, BLAKE3):
-        assert store.put(*named(b"same bytes", code))
+        assert store.download(*make_block(b"same bytes", code))
     assert store.usage().blocks == 2
 
 
 def test_absent_blocks_are_not_found(store: BlockStore) -> None:
-    block, _ = named(b"nowhere")
+    block, _ = make_block(b"nowhere")
     with pytest.raises(errors.NotFound, match=digest_of(block).hex()):
         store.read(block, BUFFER)
     with pytest.raises(errors.NotFound):
         store.size(block)
     assert not store.has(block) and not store.has(block, renew=True)
     assert not store.delete(block) and not store.discard(block, 1)
-    assert store.seen(block) is None
+    assert store.stat_block(block) is None
 
 
-def test_put_refuses_bytes_of_another_name(store: BlockStore) -> None:
-    block, _ = named(b"a name")
+def test_put_rejects_hash_mismatch(store: BlockStore) -> None:
+    block, _ = make_block(b"a name")
     with pytest.raises(errors.Corrupt):
-        store.put(block, memoryview(b"other bytes"))
+        store.download(block, memoryview(b"other bytes"))
     assert not store.has(block) and store.usage() == (0, 0, True)
 
 
-def test_put_refuses_names_that_no_block_is_stored_under(store: BlockStore) -> None:
+def test_put_rejects_unsupported_multihash(store: BlockStore) -> None:
     for block in (b"\x00\x02ab", b"\x11\x14" + bytes(20), b"", b"\x12\x20short"):
         with pytest.raises(errors.BadCid):
-            store.put(block, memoryview(b"ab"))
+            store.download(block, memoryview(b"ab"))
     assert store.usage() == (0, 0, True)
 
 
 def test_put_refuses_more_than_2_mib(store: BlockStore) -> None:
-    block, data = named(bytes(MAX_BLOCK + 1))
+    block, data = make_block(bytes(MAX_BLOCK + 1))
     for is_verified in (False, True):
         with pytest.raises(errors.TooBig):
-            store.put(block, data, is_verified)
+            store.download(block, data, is_verified)
     assert not store.has(block)
 
 
-def test_of_many_each_has_the_fate_that_it_would_have_alone(open_store: Open) -> None:
+def test_put_many_reports_each_outcome(open_store: OpenStore) -> None:
     store = open_store(max_size=20)
-    here, new, big, last = named(b"here"), named(b"twelve bytes"), named(b"too much now"), named(b"last")
-    store.put(*here)
-    wrong, nameless = (here[0], memoryview(b"hare")), (b"\x11\x14" + bytes(20), memoryview(b"ab"))
-    outcomes = store.put_many([here, new, wrong, big, new, nameless, last])
+    existing, new, big, last = (
+        make_block(b"here"),
+        make_block(b"twelve bytes"),
+        make_block(b"too much now"),
+        make_block(b"last"),
+    )
+    store.download(*existing)
+    wrong, nameless = (existing[0], memoryview(b"hare")), (b"\x11\x14" + bytes(20), memoryview(b"ab"))
+    outcomes = store.put_many([existing, new, wrong, big, new, nameless, last])
     assert [type(outcome) for outcome in outcomes] == [
         type(None), int, errors.Corrupt, errors.NoSpace, type(None), errors.BadCid, int,
     ]
     assert store.usage() == (3, 20, True) == store.recount()
-    for block, data in (here, new, last):
+    for block, data in (existing, new, last):
         assert store.has(block) and BUFFER[: store.read(block, BUFFER)] == data
     assert isinstance(outcomes[1], int) and store.discard(new[0], outcomes[1]) is False, "it was renewed as the fifth"
     assert isinstance(outcomes[6], int) and store.discard(last[0], outcomes[6])
     assert store.put_many([]) == []
 
 
-def test_read_refuses_a_buffer_that_a_block_may_not_fit_in(store: BlockStore) -> None:
-    block, data = named(b"small")
-    store.put(block, data)
+def test_read_rejects_short_buffer(store: BlockStore) -> None:
+    block, data = make_block(b"small")
+    store.download(block, data)
     with pytest.raises(ValueError, match="buffer"):
         store.read(block, BUFFER[:-1])
 
 
-def test_a_false_name_that_was_called_verified_is_never_served(store: BlockStore) -> None:
-    block, _ = named(b"a name")
-    store.put(block, memoryview(b"wrong!"), is_verified=True)
+def test_wrong_data_marked_verified_is_never_served(store: BlockStore) -> None:
+    block, _ = make_block(b"a name")
+    store.download(block, memoryview(b"wrong!"), is_verified=True)
     with pytest.raises(errors.Corrupt):
         store.read(block, BUFFER)
     assert not store.has(block) and store.quarantined() == 1
     with pytest.raises(errors.NotFound):
         store.read(block, BUFFER)
     assert store.usage() == (0, 0, True)
-    assert store.put(block, memoryview(b"a name"))
+    assert store.download(block, memoryview(b"a name"))
     assert store.read(block, BUFFER) == 6
 
 
 def test_a_copy_of_the_wrong_length_is_replaced_by_put(store: BlockStore) -> None:
-    block, data = named(b"the right one")
-    store.put(block, memoryview(b"short"), is_verified=True)
-    assert store.put(block, data)
+    block, data = make_block(b"the right one")
+    store.download(block, memoryview(b"short"), is_verified=True)
+    assert store.download(block, data)
     assert store.read(block, BUFFER) == 13
     assert store.quarantined() == 1 and store.usage() == (1, 13, True)
 
 
-def test_discard_takes_back_what_nobody_renewed(store: BlockStore) -> None:
-    block, data = named(b"taken back")
-    token = store.put(block, data)
+def test_discard_removes_unrenewed_block(store: BlockStore) -> None:
+    block, data = make_block(b"taken back")
+    token = store.download(block, data)
     assert token
     assert store.discard(block, token)
     assert not store.has(block) and store.usage() == (0, 0, True)
@@ -171,40 +176,40 @@ def test_discard_takes_back_what_nobody_renewed(store: BlockStore) -> None:
 
 @pytest.mark.parametrize("renew", [
     lambda store, block, data: store.has(block, renew=True),
-    lambda store, block, data: store.put(block, data) is None,
+    lambda store, block, data: store.download(block, data) is None,
 ], ids=["has", "put"])
-def test_discard_leaves_what_was_renewed_a_moment_later(
+def test_discard_keeps_just_renewed_block(
     store: BlockStore, renew: Callable[[BlockStore, bytes, memoryview], bool]
 ) -> None:
     for number in range(50):  # faster than the kernel's clock ticks
-        block, data = named(b"renewed %d" % number)
-        token = store.put(block, data)
+        block, data = make_block(b"renewed %d" % number)
+        token = store.download(block, data)
         assert token
         assert renew(store, block, data)
         assert not store.discard(block, token)
         assert store.has(block)
 
 
-def test_seen_tells_length_and_age(store: BlockStore) -> None:
+def test_stat_returns_size_and_token(store: BlockStore) -> None:
     before = time.time_ns()
-    block, data = named(b"seen")
-    token = store.put(block, data)
+    block, data = make_block(b"seen")
+    token = store.download(block, data)
     assert token
-    assert store.seen(block) == Seen(4, token) == store.seen(block), "looking does not renew"
+    assert store.stat_block(block) == BlockStat(4, token) == store.stat_block(block), "looking does not renew"
     assert before - 50_000_000 < token < time.time_ns() + 50_000_000, "apart by a tick of the kernel's clock"
     assert store.discard(block, token)
-    assert store.seen(block) is None
+    assert store.stat_block(block) is None
 
 
-def test_discard_takes_what_seen_told_and_leaves_what_was_renewed_since(store: BlockStore) -> None:
+def test_discard_needs_current_token(store: BlockStore) -> None:
     for number in range(50):
-        block, data = named(b"seen %d" % number)
-        store.put(block, data)
+        block, data = make_block(b"seen %d" % number)
+        store.download(block, data)
         assert store.has(block, renew=True)
-        seen = store.seen(block)
+        seen = store.stat_block(block)
         assert seen
         assert store.has(block, renew=True)
-        again = store.seen(block)
+        again = store.stat_block(block)
         assert again and again.token > seen.token
         assert not store.discard(block, seen.token) and store.has(block)
         assert store.discard(block, again.token) and not store.has(block)
@@ -216,25 +221,25 @@ def round_down(folder: Path, block: bytes, changed: int) -> None:
     os.utime(folder / "blocks" / name[:3] / name, (changed, changed))
 
 
-def test_whole_seconds_hide_a_renewal_so_a_young_block_stays(tmp_path: Path) -> None:
+def test_coarse_mtime_keeps_young_block(tmp_path: Path) -> None:
     store = DiskStore(tmp_path)
-    block, data = named(b"rounded")
-    store.put(block, data)
+    block, data = make_block(b"rounded")
+    store.download(block, data)
     now = int(time.time())
     round_down(tmp_path, block, now)
-    seen = store.seen(block)
+    seen = store.stat_block(block)
     assert seen
     round_down(tmp_path, block, now)  # a renewal in the same second leaves the mtime unchanged
     assert not store.discard(block, seen.token) and store.has(block)
 
 
-def test_whole_seconds_do_not_stop_the_discard_of_an_older_block(tmp_path: Path) -> None:
+def test_coarse_mtime_allows_discarding_old_block(tmp_path: Path) -> None:
     store = DiskStore(tmp_path)
-    block, data = named(b"rounded")
-    store.put(block, data)
+    block, data = make_block(b"rounded")
+    store.download(block, data)
     now = int(time.time())
     round_down(tmp_path, block, now - 3)
-    seen = store.seen(block)
+    seen = store.stat_block(block)
     assert seen
     round_down(tmp_path, block, now)
     assert not store.discard(block, seen.token), "it was renewed"
@@ -242,25 +247,25 @@ def test_whole_seconds_do_not_stop_the_discard_of_an_older_block(tmp_path: Path)
     assert store.discard(block, seen.token) and not store.has(block)
 
 
-def test_what_is_no_file_is_not_seen(tmp_path: Path) -> None:
+def test_stat_ignores_non_regular_file(tmp_path: Path) -> None:
     store = DiskStore(tmp_path)
-    block, _ = named(b"a folder in its place")
+    block, _ = make_block(b"a folder in its place")
     name = digest_of(block).hex()
     (tmp_path / "blocks" / name[:3] / name).mkdir(parents=True)
-    assert store.seen(block) is None
+    assert store.stat_block(block) is None
 
 
-def test_looking_does_not_renew(store: BlockStore) -> None:
-    block, data = named(b"looked at")
-    token = store.put(block, data)
+def test_reads_do_not_renew(store: BlockStore) -> None:
+    block, data = make_block(b"looked at")
+    token = store.download(block, data)
     assert token
-    assert store.has(block) and store.read(block, BUFFER) and store.size(block) and store.seen(block)
+    assert store.has(block) and store.read(block, BUFFER) and store.size(block) and store.stat_block(block)
     assert store.discard(block, token)
 
 
 def test_delete_removes_whatever_its_age(store: BlockStore) -> None:
-    block, data = named(b"deleted")
-    store.put(block, data)
+    block, data = make_block(b"deleted")
+    store.download(block, data)
     store.has(block, renew=True)
     assert store.delete(block)
     assert not store.delete(block)
@@ -270,45 +275,45 @@ def test_delete_removes_whatever_its_age(store: BlockStore) -> None:
 def test_iterate_gives_a_shard_in_order(store: BlockStore) -> None:
     blocks = in_one_shard(3)
     for block, data in blocks:
-        store.put(block, data)
-    other = next(b for b in map(named, (b"x", b"y")) if shard_of(b[0]) != shard_of(blocks[0][0]))
-    store.put(*other)
+        store.download(block, data)
+    other = next(b for b in map(make_block, (b"x", b"y")) if shard_of(b[0]) != shard_of(blocks[0][0]))
+    store.download(*other)
     assert list(store.iterate(shard_of(blocks[0][0]))) == sorted(block for block, _ in blocks)
     assert sum(len(list(store.iterate(shard))) for shard in range(4096)) == 4
 
 
-def test_max_size_is_hard_and_removal_makes_room(open_store: Open) -> None:
+def test_max_size_is_enforced_and_delete_frees_space(open_store: OpenStore) -> None:
     store = open_store(max_size=10)
-    first, second = named(b"12345"), named(b"6789012")
+    first, second = make_block(b"12345"), make_block(b"6789012")
     assert store.free_bytes() == 10
-    store.put(*first)
+    store.download(*first)
     with pytest.raises(errors.NoSpace, match=r"max_size|10"):
-        store.put(*second)
+        store.download(*second)
     assert not store.has(second[0]) and store.free_bytes() == 5
-    assert store.put(*first) is None, "what is here needs no room"
-    assert store.put(*named(b"abcde"))
+    assert store.download(*first) is None, "what is here needs no room"
+    assert store.download(*make_block(b"abcde"))
     assert store.free_bytes() == 0
     assert store.delete(first[0]) and store.free_bytes() == 5
 
 
-def test_limits_can_change(open_store: Open) -> None:
+def test_limits_can_change(open_store: OpenStore) -> None:
     store = open_store(max_size=4)
-    first, second = named(b"12345"), named(b"67890")
+    first, second = make_block(b"12345"), make_block(b"67890")
     with pytest.raises(errors.NoSpace):
-        store.put(*first)
+        store.download(*first)
     store.set_limits(5, 0)
-    assert store.put(*first)
+    assert store.download(*first)
     store.set_limits(3, 0)
     assert store.has(first[0]) and store.free_bytes() == 0
     with pytest.raises(errors.NoSpace):
-        store.put(*second)
+        store.download(*second)
     store.set_limits(None, 0)
-    assert store.put(*second)
+    assert store.download(*second)
 
 
 def test_recount_agrees(store: BlockStore) -> None:
     for number in range(20):
-        store.put(*named(b"%d" % number))
+        store.download(*make_block(b"%d" % number))
     before = store.usage()
     assert store.recount() == before == (20, 30, True)
 
@@ -337,50 +342,50 @@ def in_threads(count: int, run: Callable[[int], None]) -> None:
 def test_many_threads_put_one_block(store: BlockStore) -> None:
     def put_at_once(block: bytes, data: memoryview) -> list[int | None]:
         tokens: list[int | None] = []
-        in_threads(4, lambda _: tokens.append(store.put(block, data)))
+        in_threads(4, lambda _: tokens.append(store.download(block, data)))
         return tokens
 
     for number in range(20):
-        tokens = put_at_once(*named(b"%d" % number * 1000))
+        tokens = put_at_once(*make_block(b"%d" % number * 1000))
         assert len(tokens) == 4 and sum(token is not None for token in tokens) == 1
     assert store.usage() == store.recount()
 
 
 def test_many_threads_put_the_same_blocks_in_any_order(store: BlockStore) -> None:
-    blocks = [named(b"%d" % number * 100) for number in range(12)]
+    blocks = [make_block(b"%d" % number * 100) for number in range(12)]
     outcomes: list[object] = []
 
     def run(number: int) -> None:
         for turn in range(4):
             at = (5 * number + turn) % len(blocks)
-            mine = blocks[at:] + blocks[:at]
-            outcomes.extend(store.put_many(mine[::-1] if number % 2 else mine))
+            rotated = blocks[at:] + blocks[:at]
+            outcomes.extend(store.put_many(rotated[::-1] if number % 2 else rotated))
 
     in_threads(4, run)
     assert sum(outcome is not None for outcome in outcomes) == len(blocks)
     assert store.usage() == (12, sum(len(data) for _, data in blocks), True) == store.recount()
 
 
-def test_limits_hold_against_many_threads(open_store: Open) -> None:
+def test_limits_hold_against_many_threads(open_store: OpenStore) -> None:
     store = open_store(max_size=100_000)
-    refused = []
+    failures = []
 
     def run(number: int) -> None:
         for turn in range(20):
             try:
-                store.put(*named(b"%d %d " % (number, turn) * 1000))
+                store.download(*make_block(b"%d %d " % (number, turn) * 1000))
             except errors.NoSpace as error:
-                refused.append(error)
+                failures.append(error)
 
     in_threads(6, run)
-    assert refused
+    assert failures
     assert 90_000 < store.usage().bytes <= 100_000
     assert store.usage() == store.recount()
 
 
-def test_who_is_told_that_it_is_here_can_rely_on_it(store: BlockStore) -> None:
+def test_successful_renewal_prevents_concurrent_discard(store: BlockStore) -> None:
     """One thread puts and discards a block while others renew it. If `has` returned True, the block must remain."""
-    block, data = named(b"contended" * 100)
+    block, data = make_block(b"contended" * 100)
     for _ in range(100):
         promised = threading.Event()
 
@@ -389,7 +394,7 @@ def test_who_is_told_that_it_is_here_can_rely_on_it(store: BlockStore) -> None:
                 if store.has(block, renew=True):
                     promised.set()
             else:
-                token = store.put(block, data)
+                token = store.download(block, data)
                 assert token
                 store.discard(block, token)
 
@@ -398,7 +403,7 @@ def test_who_is_told_that_it_is_here_can_rely_on_it(store: BlockStore) -> None:
         store.delete(block)
 
 
-def test_a_count_beside_changes_is_exact(store: BlockStore) -> None:
+def test_recount_is_exact_under_concurrent_changes(store: BlockStore) -> None:
     done = threading.Event()
 
     def run(number: int) -> None:
@@ -410,8 +415,8 @@ def test_a_count_beside_changes_is_exact(store: BlockStore) -> None:
         for turn in itertools.count():
             if done.is_set():
                 return
-            block, data = named(b"%d %d" % (number, turn))
-            store.put(block, data)
+            block, data = make_block(b"%d %d" % (number, turn))
+            store.download(block, data)
             if turn % 3:
                 store.delete(block)
 
@@ -435,9 +440,9 @@ class Model(RuleBasedStateMachine):
         self.stale: dict[bytes, int] = {}
 
     @rule(data=DATA, code=st.sampled_from([SHA2_256, BLAKE3]))
-    def put(self, data: bytes, code: int) -> None:
-        block, view = named(data, code)
-        token = self.store.put(block, view)
+    def download(self, data: bytes, code: int) -> None:
+        block, view = make_block(data, code)
+        token = self.store.download(block, view)
         assert (token is None) == (block in self.model)
         self.model[block] = data
         self.renewed(block)
@@ -446,9 +451,9 @@ class Model(RuleBasedStateMachine):
 
     @rule(several=st.lists(DATA, max_size=4))
     def put_many(self, several: list[bytes]) -> None:
-        outcomes = self.store.put_many([named(data) for data in several])
+        outcomes = self.store.put_many([make_block(data) for data in several])
         for data, outcome in zip(several, outcomes, strict=True):
-            block, _ = named(data)
+            block, _ = make_block(data)
             assert (outcome is None) == (block in self.model)
             self.renewed(block)
             self.model[block] = data
@@ -463,18 +468,18 @@ class Model(RuleBasedStateMachine):
     def put_under_a_wrong_name(self, data: bytes, other: bytes) -> None:
         if data != other:
             with pytest.raises(errors.Corrupt):
-                self.store.put(named(data)[0], memoryview(other))
+                self.store.download(make_block(data)[0], memoryview(other))
 
     @rule(data=DATA, renew=st.booleans())
     def has(self, data: bytes, renew: bool) -> None:
-        block, _ = named(data)
+        block, _ = make_block(data)
         assert self.store.has(block, renew) == (block in self.model)
         if renew:
             self.renewed(block)
 
     @rule(data=DATA)
     def read(self, data: bytes) -> None:
-        block, _ = named(data)
+        block, _ = make_block(data)
         if block in self.model:
             assert BUFFER[: self.store.read(block, BUFFER)] == data
             assert self.store.size(block) == len(data)
@@ -484,22 +489,22 @@ class Model(RuleBasedStateMachine):
 
     @rule(data=DATA)
     def seen(self, data: bytes) -> None:
-        block, _ = named(data)
-        seen = self.store.seen(block)
+        block, _ = make_block(data)
+        seen = self.store.stat_block(block)
         assert (seen.size if seen else None) == (len(data) if block in self.model else None)
         if seen:
             assert self.tokens.setdefault(block, seen.token) == seen.token
 
     @rule(data=DATA)
     def delete(self, data: bytes) -> None:
-        block, _ = named(data)
+        block, _ = make_block(data)
         assert self.store.delete(block) == (block in self.model)
         self.model.pop(block, None)
         self.renewed(block)
 
     @rule(data=DATA, is_stale=st.booleans())
     def discard(self, data: bytes, is_stale: bool) -> None:
-        block, _ = named(data)
+        block, _ = make_block(data)
         token = self.stale.get(block, 1) if is_stale else self.tokens.get(block, 1)
         can_go = block in self.tokens and not is_stale
         assert self.store.discard(block, token) == can_go

@@ -15,17 +15,17 @@ from p2pfs.store.blocks.disk import DiskStore
 def main(folder: str, seed: int) -> None:
     store = DiskStore(folder)
 
-    def put_for_ever(number: int) -> None:
-        chance = random.Random(seed * 100 + number)
+    def put_forever(number: int) -> None:
+        rng = random.Random(seed * 100 + number)
         while True:
-            count, most = chance.choice(((1, 1_000_000), (1, 4096), (10, 4096)))
-            several = [memoryview(chance.randbytes(chance.randrange(1, most))) for _ in range(count)]
-            blocks = [(multihash(SHA2_256, data), data) for data in several]
+            count, max_size = rng.choice(((1, 1_000_000), (1, 4096), (10, 4096)))
+            payloads = [memoryview(rng.randbytes(rng.randrange(1, max_size))) for _ in range(count)]
+            blocks = [(multihash(SHA2_256, data), data) for data in payloads]
             store.put_many(blocks)
             # A single write keeps the lines of different threads from interleaving.
             os.write(1, b"".join(block.hex().encode("ascii") + b"\n" for block, _ in blocks))
 
-    threads = [threading.Thread(target=put_for_ever, args=(number,)) for number in range(4)]
+    threads = [threading.Thread(target=put_forever, args=(number,)) for number in range(4)]
     for thread in threads:
         thread.start()
 

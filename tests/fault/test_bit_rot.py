@@ -32,7 +32,7 @@ def block(request: pytest.FixtureRequest) -> Multihash:
     return multihash(request.param, DATA)
 
 
-def file_of(folder: Path) -> Path:
+def only_block_file(folder: Path) -> Path:
     (path,) = (folder / "blocks").glob("*/*")
     return path
 
@@ -49,17 +49,17 @@ def check_heals(store: DiskStore, block: Multihash, quarantined: int) -> None:
     """Check the quarantine count, that `has` returns False, and that a put restores the block."""
     assert store.quarantined() == quarantined
     assert not store.has(block)
-    assert store.put(block, DATA)
+    assert store.download(block, DATA)
     assert BUFFER[: store.read(block, BUFFER)] == DATA
     assert list(store.iterate(int.from_bytes(block[2:4], "big") >> 4)) == [block]
 
 
-def damages() -> Iterator[bytes]:
+def corrupt_variants() -> Iterator[bytes]:
     """Yield DATA with each byte changed, truncated to each length, extended, and zeroed."""
-    chance = random.Random(8)
+    rng = random.Random(8)
     for position in range(len(DATA)):
         flipped = bytearray(DATA)
-        flipped[position] ^= chance.randrange(1, 256)
+        flipped[position] ^= rng.randrange(1, 256)
         yield bytes(flipped)
     for length in range(len(DATA)):
         yield bytes(DATA[:length])
@@ -71,17 +71,17 @@ def damages() -> Iterator[bytes]:
 def test_each_flipped_byte_and_each_length_is_detected_and_healed(
     store: DiskStore, block: Multihash, tmp_path: Path
 ) -> None:
-    store.put(block, DATA)
-    path = file_of(tmp_path)
+    store.download(block, DATA)
+    path = only_block_file(tmp_path)
     number = 0
-    for number, data in enumerate(damages(), 1):
+    for number, data in enumerate(corrupt_variants(), 1):
         replace(path, data)
         with pytest.raises(errors.Corrupt, match="does not match its hash"):
             store.read(block, BUFFER)
         check_heals(store, block, number)
     assert number == 603
-    kept = sorted(file.read_bytes() for file in (tmp_path / "quarantine").iterdir())
-    assert kept == sorted(damages()), "what was bad is kept as it was found"
+    quarantined = sorted(file.read_bytes() for file in (tmp_path / "quarantine").iterdir())
+    assert quarantined == sorted(corrupt_variants()), "what was bad is kept as it was found"
     assert store.recount() == (1, len(DATA), True)
 
 
@@ -99,11 +99,11 @@ def make_link_to_folder(path: Path) -> None:
 
 
 @pytest.mark.parametrize("make", [make_folder, os.mkfifo, make_loop, make_link_to_folder])
-def test_what_is_no_file_is_detected_and_healed(
+def test_non_regular_file_is_detected_and_healed(
     store: DiskStore, block: Multihash, tmp_path: Path, make: Callable[[Path], None]
 ) -> None:
-    store.put(block, DATA)
-    path = file_of(tmp_path)
+    store.download(block, DATA)
+    path = only_block_file(tmp_path)
     path.unlink()
     make(path)
     with pytest.raises(errors.Corrupt):
@@ -111,11 +111,11 @@ def test_what_is_no_file_is_detected_and_healed(
     check_heals(store, block, 1)
 
 
-def test_a_link_to_nothing_is_a_missing_block_and_a_put_replaces_it(
+def test_dangling_symlink_is_missing_and_replaced(
     store: DiskStore, block: Multihash, tmp_path: Path
 ) -> None:
-    store.put(block, DATA)
-    path = file_of(tmp_path)
+    store.download(block, DATA)
+    path = only_block_file(tmp_path)
     path.unlink()
     path.symlink_to(tmp_path / "nowhere")
     with pytest.raises(errors.NotFound):
@@ -126,17 +126,17 @@ def test_a_link_to_nothing_is_a_missing_block_and_a_put_replaces_it(
 
 
 def test_a_vanished_block_is_missing_and_healed(store: DiskStore, block: Multihash, tmp_path: Path) -> None:
-    store.put(block, DATA)
-    file_of(tmp_path).unlink()
+    store.download(block, DATA)
+    only_block_file(tmp_path).unlink()
     with pytest.raises(errors.NotFound):
         store.read(block, BUFFER)
     check_heals(store, block, 0)
 
 
-def test_a_fifo_is_no_empty_block(store: DiskStore, tmp_path: Path) -> None:
+def test_fifo_is_not_read_as_empty_block(store: DiskStore, tmp_path: Path) -> None:
     empty = multihash(SHA2_256, b"")
-    store.put(empty, memoryview(b""))
-    path = file_of(tmp_path)
+    store.download(empty, memoryview(b""))
+    path = only_block_file(tmp_path)
     path.unlink()
     os.mkfifo(path)
     with pytest.raises(errors.Corrupt):

@@ -22,7 +22,7 @@ from p2pfs.store.blocks.disk import DiskStore
 MIB = 1024 * 1024
 
 
-def filled(size: int) -> tuple[bytes, memoryview]:
+def random_block(size: int) -> tuple[bytes, memoryview]:
     data = direct_io.new_buffer()[:size]
     data[:] = random.Random(size).randbytes(size)
     return multihash(SHA2_256, data), data
@@ -34,29 +34,29 @@ def cached(path: Path) -> int:
 
 @pytest.mark.skipif(shutil.which("fincore") is None, reason="util-linux tells what is in the page cache")
 @pytest.mark.parametrize(("setting", "expected"), [("reread", [0, 0, MIB]), ("always", [MIB, MIB, MIB])])
-def test_what_is_in_the_cache_after_a_store_and_two_reads(tmp_path: Path, setting: str, expected: list[int]) -> None:
+def test_page_cache_use_after_store_and_two_reads(tmp_path: Path, setting: str, expected: list[int]) -> None:
     if not subprocess.check_output(["stat", "--file-system", "--format=%T", tmp_path]).startswith(b"ext"):
         pytest.skip("other file systems have no direct I/O, or share the blocks")
     (tmp_path / "file").write_bytes(data := random.Random(1).randbytes(2 * MIB))
     with Cluster(tmp_path, 1, storage__page_cache=setting) as (node,):
         node.cli("store", str(tmp_path / "file"))
         (path,) = node.data_dir.glob(f"blocks/*/{multihash(SHA2_256, data[MIB:])[2:].hex()}")
-        found = [cached(path)]
+        cached_bytes = [cached(path)]
         for name in ("first", "second"):
             node.cli("get", "file", str(tmp_path / name))
             assert (tmp_path / name).read_bytes() == data
-            found.append(cached(path))
-    assert found == expected
+            cached_bytes.append(cached(path))
+    assert cached_bytes == expected
 
 
 @pytest.mark.parametrize("size", [direct_io.MIN_BYTES - 4096, direct_io.MIN_BYTES, MIB - 1, MIB, MIB + 4096, MAX_BLOCK])
 @pytest.mark.parametrize("trouble", ["none", "refused", "short", "unaligned"])
-def test_a_block_comes_back_whole(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, size: int, trouble: str) -> None:
+def test_block_round_trip(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, size: int, trouble: str) -> None:
     def refuse(fd: int, command: int, flags: int) -> None:
         if flags & os.O_DIRECT:
             raise OSError(errno.EINVAL, "no direct I/O here")
 
-    store, (block, data), into = DiskStore(tmp_path), filled(size), direct_io.new_buffer()
+    store, (block, data), into = DiskStore(tmp_path), random_block(size), direct_io.new_buffer()
     if trouble == "refused":
         monkeypatch.setattr(fcntl, "fcntl", refuse)
     if trouble == "short":
@@ -64,14 +64,14 @@ def test_a_block_comes_back_whole(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
             monkeypatch.setattr(os, call.__name__, lambda fd, views, call=call: call(fd, [views[0][:65536]]))
     if trouble == "unaligned":
         data, into = memoryview(b"x" + data)[1:], memoryview(bytearray(1 + MAX_BLOCK))[1:]
-    store.put(block, data)
+    store.download(block, data)
     assert bytes(into[: store.read(block, into)]) == bytes(data)
 
 
 @pytest.mark.parametrize("size", [MIB - 4096, MIB + 1, MIB + 4096, MAX_BLOCK + 4096])
 def test_a_file_of_another_length_is_damaged(tmp_path: Path, size: int) -> None:
-    store, (block, data) = DiskStore(tmp_path), filled(MIB)
-    store.put(block, data)
+    store, (block, data) = DiskStore(tmp_path), random_block(MIB)
+    store.download(block, data)
     (path,) = tmp_path.glob("blocks/*/*")
     path.chmod(0o600)
     os.truncate(path, size)
@@ -79,7 +79,7 @@ def test_a_file_of_another_length_is_damaged(tmp_path: Path, size: int) -> None:
         store.read(block, direct_io.new_buffer())
 
 
-def test_a_write_that_fails_is_told_and_leaves_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failed_write_raises_and_leaves_no_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def fail(*_: object) -> int:
         raise OSError(errno.EIO, "the disk is broken")
 
@@ -87,12 +87,12 @@ def test_a_write_that_fails_is_told_and_leaves_nothing(tmp_path: Path, monkeypat
     monkeypatch.setattr(fcntl, "fcntl", lambda *_: 0)
     monkeypatch.setattr(os, "writev", fail)
     with pytest.raises(errors.NoSpace, match="the disk is broken"):
-        store.put(*filled(MIB))
+        store.download(*random_block(MIB))
     assert not [*tmp_path.glob("blocks/*/*"), *tmp_path.glob("temp/*/*")]
 
 
-def test_reads_are_remembered_for_a_while_only() -> None:
-    rereads, blocks = direct_io.Rereads(), [b"%d" % number for number in range(2 * direct_io.REMEMBERED + 1)]
-    assert not any(map(rereads.is_again, blocks))
-    assert rereads.is_again(blocks[-direct_io.REMEMBERED])
-    assert not rereads.is_again(blocks[0])
+def test_read_history_is_bounded() -> None:
+    rereads, blocks = direct_io.RecentReads(), [b"%d" % number for number in range(2 * direct_io.HISTORY_SIZE + 1)]
+    assert not any(map(rereads.is_reread, blocks))
+    assert rereads.is_reread(blocks[-direct_io.HISTORY_SIZE])
+    assert not rereads.is_reread(blocks[0])

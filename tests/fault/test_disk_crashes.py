@@ -47,11 +47,11 @@ def write_until_killed(folder: Path, seed: int, acknowledged: int) -> list[bytes
 def test_every_acknowledged_block_survives_kill_9(tmp_path: Path) -> None:
     seed = random.SystemRandom().randrange(1_000_000)
     print(f"seed {seed}")  # shown by pytest when the test fails
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     blocks: set[bytes] = set()
     interrupted = 0
     for turn in range(6):
-        blocks.update(write_until_killed(tmp_path, seed + turn, chance.randrange(1, 150)))
+        blocks.update(write_until_killed(tmp_path, seed + turn, rng.randrange(1, 150)))
         interrupted += len(temp_files(tmp_path))
         store = DiskStore(tmp_path)
         assert temp_files(tmp_path) == []
@@ -85,8 +85,8 @@ def in_child(run: Callable[[], object]) -> int:
 @pytest.mark.usefixtures("without_log")
 def test_a_crash_in_a_batch_leaves_whole_blocks_only(tmp_path: Path, step: str, call: int) -> None:
     store = DiskStore(tmp_path)
-    several = [memoryview(b"one of five blocks: %d" % number * 50) for number in range(5)]
-    blocks = [(multihash(SHA2_256, data), data) for data in several]
+    payloads = [memoryview(b"one of five blocks: %d" % number * 50) for number in range(5)]
+    blocks = [(multihash(SHA2_256, data), data) for data in payloads]
     store.put_many(blocks)
     assert all(store.delete(block) for block, _ in blocks)  # only their shard directories remain
 
@@ -107,14 +107,14 @@ def test_a_crash_in_a_batch_leaves_whole_blocks_only(tmp_path: Path, step: str, 
         store.put_many(blocks)
 
     assert in_child(die_at_step) == -signal.SIGKILL
-    again = DiskStore(tmp_path)
+    reopened = DiskStore(tmp_path)
     assert temp_files(tmp_path) == []
-    there = [block for block, _ in blocks if again.has(block)]
-    assert len(there) == (5 if step == "fsync" else call - 1 if step == "rename" else 0)
-    assert again.recount().blocks == len(there) and again.quarantined() == 0
-    for block in there:
-        again.read(block, BUFFER)
-    assert sum(outcome is None for outcome in again.put_many(blocks)) == len(there)
+    present = [block for block, _ in blocks if reopened.has(block)]
+    assert len(present) == (5 if step == "fsync" else call - 1 if step == "rename" else 0)
+    assert reopened.recount().blocks == len(present) and reopened.quarantined() == 0
+    for block in present:
+        reopened.read(block, BUFFER)
+    assert sum(outcome is None for outcome in reopened.put_many(blocks)) == len(present)
 
 
 @pytest.mark.parametrize("is_after", [False, True], ids=["before", "after"])
@@ -133,38 +133,38 @@ def test_a_crash_at_each_step_leaves_all_or_nothing(tmp_path: Path, step: str, i
             os.kill(os.getpid(), signal.SIGKILL)
 
         setattr(os, step, die)
-        store.put(BLOCK, DATA)
+        store.download(BLOCK, DATA)
 
     assert in_child(die_at_step) == -signal.SIGKILL
-    again = DiskStore(tmp_path)
+    reopened = DiskStore(tmp_path)
     assert temp_files(tmp_path) == []
-    is_there = step == "fsync" or (step == "rename" and is_after)
-    assert again.has(BLOCK) == is_there
-    if is_there:
-        assert again.read(BLOCK, BUFFER) == len(DATA)
-    assert again.recount()[:2] == ((1, len(DATA)) if is_there else (0, 0))
-    assert (again.put(BLOCK, DATA) is None) == is_there
+    is_present = step == "fsync" or (step == "rename" and is_after)
+    assert reopened.has(BLOCK) == is_present
+    if is_present:
+        assert reopened.read(BLOCK, BUFFER) == len(DATA)
+    assert reopened.recount()[:2] == ((1, len(DATA)) if is_present else (0, 0))
+    assert (reopened.download(BLOCK, DATA) is None) == is_present
 
 
 def test_a_block_counts_only_after_its_folder_was_synced(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store = DiskStore(tmp_path)
-    is_named, may_sync = threading.Event(), threading.Event()
+    is_renamed, may_sync = threading.Event(), threading.Event()
     real = datadir.sync_folder
 
     def sync_later(path: str) -> None:
-        is_named.set()
+        is_renamed.set()
         assert may_sync.wait(30)
         real(path)
 
     monkeypatch.setattr(blockfile, "sync_folder", sync_later)
     results: list[int | None] = []
-    first = threading.Thread(target=lambda: results.append(store.put(BLOCK, DATA)))
+    first = threading.Thread(target=lambda: results.append(store.download(BLOCK, DATA)))
     first.start()
-    assert is_named.wait(30)
+    assert is_renamed.wait(30)
     assert not store.has(BLOCK) and not store.has(BLOCK, renew=True)
-    second = threading.Thread(target=lambda: results.append(store.put(BLOCK, DATA)))
+    second = threading.Thread(target=lambda: results.append(store.download(BLOCK, DATA)))
     second.start()
     assert store.usage().blocks == 0 and results == []
     may_sync.set()
@@ -206,13 +206,13 @@ os.write(1, b"returned")
 """
 
 
-def test_a_batch_is_in_a_synced_log_before_any_block_has_its_name(tmp_path: Path) -> None:
+def test_wal_is_synced_before_any_rename(tmp_path: Path) -> None:
     before = trace_of(tmp_path, SOME_PUTS).partition("rename(")[0]
     log = r"\d+<\S*/recent/1>"
     assert re.search(rf"fsync\(\d+<\S*/recent>\) += 0.*write\({log}.*fdatasync\({log}\) += 0", before, re.DOTALL)
 
 
-def test_without_a_log_each_block_of_a_batch_takes_the_durable_order(tmp_path: Path) -> None:
+def test_batch_without_wal_syncs_each_block_in_order(tmp_path: Path) -> None:
     calls = trace_of(tmp_path, "from p2pfs.store.blocks import disk; disk.MIN_BLOCKS = 6" + SOME_PUTS)
     for number in range(5):
         written = re.search(rf"write\(\d+<(\S*/temp/\w/\d+)>, \"traced {number}\", 8\) += 8", calls)
@@ -247,7 +247,7 @@ os.write(1, b"returned")
 """
 
 
-def test_what_an_unclean_stop_left_is_synced_before_it_counts(tmp_path: Path) -> None:
+def test_start_after_crash_syncs_file_system(tmp_path: Path) -> None:
     calls = trace_of(tmp_path, AFTER_A_CRASH)
     assert re.search(r"syncfs\(\d+<\S*/blocks>\) += 0", calls)
 

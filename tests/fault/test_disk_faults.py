@@ -25,7 +25,7 @@ NAME = BLOCK[2:].hex()
 @pytest.fixture
 def store(tmp_path: Path) -> DiskStore:
     store = DiskStore(tmp_path)
-    store.put(BLOCK, DATA)
+    store.download(BLOCK, DATA)
     return store
 
 
@@ -43,7 +43,7 @@ def replace(path: Path, data: bytes | bytearray) -> None:
     path.write_bytes(data)
 
 
-def check_condemned(store: DiskStore, match: str = "does not|does not match its hash") -> None:
+def check_quarantined(store: DiskStore, match: str = "does not|does not match its hash") -> None:
     """Check that the read fails, the corrupt replica is quarantined, and a good one can replace it."""
     before = store.quarantined()
     with pytest.raises(errors.Corrupt, match=match):
@@ -52,7 +52,7 @@ def check_condemned(store: DiskStore, match: str = "does not|does not match its 
     assert not store.has(BLOCK)
     with pytest.raises(errors.NotFound):
         store.read(BLOCK, BUFFER)
-    assert store.put(BLOCK, DATA)
+    assert store.download(BLOCK, DATA)
     assert BUFFER[: store.read(BLOCK, BUFFER)] == DATA
 
 
@@ -61,7 +61,7 @@ def test_each_flipped_byte_is_detected(store: DiskStore, path: Path, tmp_path: P
         damaged = bytearray(DATA)
         damaged[position] ^= 1 << position % 8
         replace(path, damaged)
-        check_condemned(store)
+        check_quarantined(store)
     kept = files_below(tmp_path / "quarantine")
     assert len(kept) == len(DATA), "several of one block in one second do not replace each other"
     assert all(name.startswith(f"{NAME}.") for name in kept)
@@ -74,13 +74,13 @@ def test_each_flipped_byte_is_detected(store: DiskStore, path: Path, tmp_path: P
 )
 def test_a_file_of_another_length_is_detected(store: DiskStore, path: Path, data: bytes) -> None:
     replace(path, data)
-    check_condemned(store)
+    check_quarantined(store)
 
 
-def test_a_full_block_with_more_behind_it_is_detected(tmp_path: Path) -> None:
+def test_trailing_bytes_after_max_block_are_detected(tmp_path: Path) -> None:
     store, data = DiskStore(tmp_path), memoryview(bytes(MAX_BLOCK))
     block = multihash(SHA2_256, data)
-    store.put(block, data)
+    store.download(block, data)
     path = next((tmp_path / "blocks").glob("*/*"))
     replace(path, bytes(MAX_BLOCK + 1))
     with pytest.raises(errors.Corrupt):
@@ -98,7 +98,7 @@ def test_a_file_that_vanished_is_not_found(store: DiskStore, path: Path) -> None
 def test_a_shard_folder_that_vanished_is_made_again(store: DiskStore, path: Path) -> None:
     shutil.rmtree(path.parent)
     assert not store.has(BLOCK) and list(store.iterate(int(NAME[:3], 16))) == []
-    assert store.put(BLOCK, DATA)
+    assert store.download(BLOCK, DATA)
     assert store.read(BLOCK, BUFFER) == len(DATA)
 
 
@@ -112,19 +112,19 @@ def make_loop(path: Path) -> None:
 
 
 @pytest.mark.parametrize("make", [make_folder, make_loop, os.mkfifo])
-def test_what_is_no_file_goes_to_quarantine(
+def test_non_regular_file_is_quarantined(
     store: DiskStore, path: Path, make: Callable[[Path], None]
 ) -> None:
     path.unlink()
     make(path)
-    check_condemned(store, match="cannot be read|does not match its hash")
+    check_quarantined(store, match="cannot be read|does not match its hash")
 
 
 @pytest.mark.parametrize("make", [make_folder, os.mkfifo])
-def test_put_replaces_what_is_no_file(store: DiskStore, path: Path, make: Callable[[Path], None]) -> None:
+def test_put_replaces_non_regular_file(store: DiskStore, path: Path, make: Callable[[Path], None]) -> None:
     path.unlink()
     make(path)
-    assert store.put(BLOCK, DATA)
+    assert store.download(BLOCK, DATA)
     assert store.read(BLOCK, BUFFER) == len(DATA) and store.quarantined() == 1
 
 
@@ -157,7 +157,7 @@ def test_an_unreadable_file_goes_to_quarantine(
     assert store.quarantined() == 1 and not store.has(BLOCK)
 
 
-def test_too_many_open_files_condemn_nothing(store: DiskStore, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_emfile_quarantines_nothing(store: DiskStore, monkeypatch: pytest.MonkeyPatch) -> None:
     with monkeypatch.context() as patch:
         patch.setattr(os, "open", fail_with(errno.EMFILE))
         with pytest.raises(errors.Busy, match="LimitNOFILE"):
@@ -175,7 +175,7 @@ def test_a_bad_copy_that_cannot_be_moved_is_still_not_served(
             with pytest.raises(errors.Corrupt, match="could not be moved to quarantine") as found:
                 store.read(BLOCK, BUFFER)
             assert found.value.is_in_place
-    check_condemned(store)
+    check_quarantined(store)
 
 
 def test_a_bad_copy_goes_to_quarantine_after_somebody_removed_the_folder(
@@ -184,11 +184,11 @@ def test_a_bad_copy_goes_to_quarantine_after_somebody_removed_the_folder(
     shutil.rmtree(tmp_path / "quarantine")
     assert store.quarantined() == 0
     replace(path, bytes(len(DATA)))
-    check_condemned(store)
+    check_quarantined(store)
     assert store.usage() == (1, len(DATA), True)
 
 
-def test_a_bad_copy_that_has_nowhere_to_go_is_not_said_to_be_gone(
+def test_failed_quarantine_reports_file_in_place(
     store: DiskStore, path: Path, tmp_path: Path
 ) -> None:
     (tmp_path / "quarantine").rmdir()
@@ -223,18 +223,18 @@ def test_a_put_that_fails_leaves_nothing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, step: str, number: int
 ) -> None:
     store = DiskStore(tmp_path, max_size=100)
-    store.put(BLOCK, DATA)
+    store.download(BLOCK, DATA)
     data = memoryview(b"another")
     block = multihash(SHA2_256, data)
     before = files_below(tmp_path)
     with monkeypatch.context() as patch:
         patch.setattr(os, step, fail_with(number))
         with pytest.raises(errors.NoSpace, match=os.strerror(number)):
-            store.put(block, data)
+            store.download(block, data)
     assert files_below(tmp_path) == before and not store.has(block)
     assert store.usage() == (1, len(DATA), True)
     assert store.free_bytes() == 100 - len(DATA), "what was reserved is free again"
-    assert store.put(block, data)
+    assert store.download(block, data)
 
 
 @pytest.mark.parametrize("step", ["write", "fdatasync", "fstat", "rename", "fsync"])
@@ -270,7 +270,7 @@ def test_a_short_write_is_continued(tmp_path: Path, monkeypatch: pytest.MonkeyPa
     real = os.write
     monkeypatch.setattr(os, "write", lambda fd, data: real(fd, data[:7]))
     store = DiskStore(tmp_path)
-    assert store.put(BLOCK, DATA)
+    assert store.download(BLOCK, DATA)
     assert BUFFER[: store.read(BLOCK, BUFFER)] == DATA
 
 
@@ -314,18 +314,18 @@ def test_a_full_disk(tmp_path: Path, who_refuses: str) -> None:
     assert ("reserve_free" if who_refuses == "checked" else "No space left on device") in printed
 
 
-def test_after_an_unclean_stop_a_limit_is_kept_by_counting_first(tmp_path: Path) -> None:
+def test_max_size_forces_recount_after_crash(tmp_path: Path) -> None:
     limited = len(DATA) + 10
-    DiskStore(tmp_path).put(BLOCK, DATA)  # not closed, as in a crash
+    DiskStore(tmp_path).download(BLOCK, DATA)  # not closed, as in a crash
     store = DiskStore(tmp_path, max_size=limited)
     assert store.usage() == (0, 0, False)
     with pytest.raises(errors.NoSpace, match=f"max_size is {limited} and {len(DATA)} are in use"):
-        store.put(multihash(SHA2_256, b"eleven byte"), memoryview(b"eleven byte"))
+        store.download(multihash(SHA2_256, b"eleven byte"), memoryview(b"eleven byte"))
     assert store.usage() == (1, len(DATA), True)
-    assert store.put(multihash(SHA2_256, b"ten bytes!"), memoryview(b"ten bytes!"))
+    assert store.download(multihash(SHA2_256, b"ten bytes!"), memoryview(b"ten bytes!"))
 
 
-def test_a_read_only_place_is_a_clear_error() -> None:
+def test_read_only_directory_gives_clear_error() -> None:
     with pytest.raises(errors.P2pfsError, match="cannot open the block store /proc/p2pfs"):
         DiskStore("/proc/p2pfs")
 
@@ -341,7 +341,7 @@ except OSError as error:
 """
 
 
-def test_a_file_system_that_cannot_be_synced_says_so(tmp_path: Path) -> None:
+def test_syncfs_failure_raises(tmp_path: Path) -> None:
     assert run_on_failing_disk(tmp_path, SYNC) == "Input/output error\n"
 
 
@@ -396,7 +396,7 @@ print(store.fault())
 """
 
 
-def test_a_disk_that_goes_is_noticed_and_so_is_that_it_is_back(tmp_path: Path) -> None:
+def test_disk_failure_and_recovery_are_detected(tmp_path: Path) -> None:
     assert run_on_failing_disk(tmp_path, GONE).splitlines() == [
         "read-only file system",
         "it is not mounted any more",

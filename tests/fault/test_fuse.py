@@ -48,7 +48,7 @@ def disk(tmp_path: Path) -> Path:
     return tmp_path / "disk"
 
 
-def calls_below(disk: Path, program: str) -> str:
+def traced_calls(disk: Path, program: str) -> str:
     """Return the system calls that mergerfs makes while a program uses a store on the mount."""
     words = ["unshare", "--mount", "sh", "-c", MOUNTED, "sh", str(disk.parent), sys.executable, START + program]
     done = subprocess.run(words, cwd=ROOT, capture_output=True, text=True, timeout=120, check=False)
@@ -65,22 +65,22 @@ def unsynced(calls: str) -> list[bytes]:
 
 
 def test_small_blocks_are_on_the_disk_when_they_are_acknowledged(disk: Path) -> None:
-    calls = calls_below(disk, "assert all(type(outcome) is int for outcome in store.put_many(blocks))")
+    calls = traced_calls(disk, "assert all(type(outcome) is int for outcome in store.put_many(blocks))")
     assert unsynced(calls) == []
     assert not os.listdir(disk / "recent")
 
 
-def test_a_log_that_was_left_goes_only_after_its_blocks_are_on_the_disk(disk: Path) -> None:
+def test_replayed_wal_is_deleted_after_blocks_are_synced(disk: Path) -> None:
     if not has_full_sync(str(disk)):
         pytest.skip("no log is written on this file system")
     DiskStore(disk).put_many(BLOCKS)
     lost, damaged, *_ = sorted(disk.glob("blocks/*/*"))
     lost.unlink()
     damaged.write_bytes(b"")
-    calls = calls_below(disk, "assert all(store.has(block) for block, _ in blocks)")
+    calls = traced_calls(disk, "assert all(store.has(block) for block, _ in blocks)")
     before, dropped, _ = calls.partition('/recent/1"')
     assert dropped and unsynced(before) == []
 
 
 def test_a_small_file_is_synced_under_its_name(disk: Path) -> None:
-    assert re.search(r"fsync\(\d+<\S+/small>", calls_below(disk, "write_atomically(sys.argv[1] + '/small', b'')"))
+    assert re.search(r"fsync\(\d+<\S+/small>", traced_calls(disk, "write_atomically(sys.argv[1] + '/small', b'')"))

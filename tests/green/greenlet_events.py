@@ -17,17 +17,17 @@ NODE = cast(Any, None)
 def asked(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     asked: list[int] = []
 
-    def question(node: object) -> int:
+    def query(node: object) -> int:
         asked.append(len(asked))
         return asked[-1]
 
-    monkeypatch.setattr(events, "QUESTIONS", (("number", 0.0, question),))
+    monkeypatch.setattr(events, "QUERIES", (("number", 0.0, query),))
     monkeypatch.setattr(events, "PAUSE_S", 0.01)
     monkeypatch.setattr(events, "HEARTBEAT_S", 0.05)
     return asked
 
 
-def test_listeners_share_the_questions_and_the_last_one_ends_them(asked: list[int]) -> None:
+def test_listeners_share_polling_until_last_leaves(asked: list[int]) -> None:
     feed = Feed()
     one, other = feed.listen(NODE), feed.listen(NODE)
     with green.deadline(10, "events for both"):
@@ -48,9 +48,9 @@ def test_listeners_share_the_questions_and_the_last_one_ends_them(asked: list[in
         assert len(list(again)) <= 1
 
 
-def test_a_new_listener_gets_no_beat_from_before_it_came(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_new_listener_gets_no_stale_heartbeat(monkeypatch: pytest.MonkeyPatch) -> None:
     answers = iter([1])
-    monkeypatch.setattr(events, "QUESTIONS", (("number", 0.0, lambda node: next(answers, 0) or green.sleep(60)),))
+    monkeypatch.setattr(events, "QUERIES", (("number", 0.0, lambda node: next(answers, 0) or green.sleep(60)),))
     feed = Feed()
     early, late = feed.listen(NODE), feed.listen(NODE)
     with green.deadline(10, "events for both"):
@@ -63,7 +63,7 @@ def test_a_new_listener_gets_no_beat_from_before_it_came(monkeypatch: pytest.Mon
     cast(Any, late).close()
 
 
-def test_there_is_an_end_to_how_many_may_listen(asked: list[int], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_listener_limit(asked: list[int], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(events, "MAX_LISTENERS", 1)
     feed = Feed()
     one = feed.listen(NODE)

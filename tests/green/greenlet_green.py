@@ -28,19 +28,19 @@ def pool() -> Iterator[green.NativePool]:
     pool.close()
 
 
-def test_the_process_is_patched_and_says_so() -> None:
+def test_process_is_patched() -> None:
     green.check_patched()
 
 
-def test_an_exception_in_a_greenlet_is_logged_counted_and_told(caplog: pytest.LogCaptureFixture) -> None:
-    told: list[str] = []
+def test_greenlet_exception_is_logged_counted_and_reported(caplog: pytest.LogCaptureFixture) -> None:
+    reported: list[str] = []
     before = metrics.GREENLET_FAILURES.value
-    group = green.Group("test", lambda name, error: told.append(f"{name}: {error}"))
+    group = green.Group("test", lambda name, error: reported.append(f"{name}: {error}"))
     with caplog.at_level(logging.ERROR):
         group.spawn("broken", lambda: 1 // 0)
         assert group.join(30)
     assert "greenlet test/broken failed" in caplog.text
-    assert told == ["broken: integer division or modulo by zero"]
+    assert reported == ["broken: integer division or modulo by zero"]
     assert metrics.GREENLET_FAILURES.value == before + 1
 
 
@@ -85,13 +85,13 @@ def test_a_worker_that_keeps_failing_is_reported_until_it_works_again(
     getattr(group, how)("worker", work)
     until(lambda: len(reported) == 4)
     assert reported == [False, False, False, True]
-    (found,) = green.failing_workers()
-    assert found.name == "test/worker" and "bad page" in found.error
+    (worker,) = green.failing_workers()
+    assert worker.name == "test/worker" and "bad page" in worker.error
     monkeypatch.setattr(green, "RECOVERY_S", 0.0)
     until(lambda: not green.failing_workers())
 
 
-def test_idle_steps_between_failures_hide_nothing_and_a_closed_worker_is_forgotten(
+def test_intermittent_failures_are_reported_until_close(
     group: green.Group, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(green, "BACKOFF_S", 0.001)
@@ -128,7 +128,7 @@ def test_native_jobs_run_beside_greenlets_and_raise_in_the_caller(pool: green.Na
         pool.run(_raise, errors.Corrupt("bad"))
 
 
-def test_where_no_thread_can_be_started_the_limit_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_thread_start_failure_names_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     def start(thread: threading.Thread) -> None:
         raise RuntimeError("can't start new thread")
 
@@ -149,7 +149,7 @@ def test_each_of_many_callers_gets_the_result_of_its_own_job(pool: green.NativeP
     assert results == {number: [(1000 * number + turn) ** 2 for turn in range(20)] for number in range(50)}
 
 
-def test_closing_a_pool_lets_the_jobs_end_that_it_was_given(group: green.Group) -> None:
+def test_pool_close_finishes_queued_jobs(group: green.Group) -> None:
     pool = green.NativePool("test", 1)
     done: list[int] = []
     for number in range(5):
@@ -165,11 +165,11 @@ def _raise(error: Exception) -> None:
 
 
 def test_a_caller_that_is_killed_ends_only_after_its_native_job(group: green.Group, pool: green.NativePool) -> None:
-    begun, may_end = threading.Event(), threading.Event()
+    started, may_end = threading.Event(), threading.Event()
     order: list[str] = []
 
     def job() -> None:
-        begun.set()
+        started.set()
         may_end.wait(30)
         order.append("job")
 
@@ -181,7 +181,7 @@ def test_a_caller_that_is_killed_ends_only_after_its_native_job(group: green.Gro
 
     group.spawn("caller", caller)
     other = green.NativePool("other", 1)
-    assert other.run(begun.wait, 5)
+    assert other.run(started.wait, 5)
     other.close()
     closer = green.Group("closer")
     closer.spawn("close", group.close)
@@ -205,20 +205,20 @@ def missing() -> str:
     raise errors.NotFound("not here")
 
 
-def test_a_race_is_won_by_the_first_who_returns(group: green.Group) -> None:
+def test_race_returns_first_result(group: green.Group) -> None:
     assert green.race(group, "r", runners(lambda: "quick"), lambda: 60.0, 5) == "quick"
 
 
-def test_the_next_one_starts_when_one_fails(group: green.Group) -> None:
+def test_race_moves_on_after_failure(group: green.Group) -> None:
     assert green.race(group, "r", runners(missing, missing, lambda: "third"), lambda: 60.0, 5) == "third"
 
 
-def test_the_next_one_starts_beside_a_slow_one_which_is_ended(group: green.Group) -> None:
+def test_race_hedges_and_cancels_slow_runner(group: green.Group) -> None:
     assert green.race(group, "r", runners(slow, lambda: "hedge"), lambda: 0.01, 5) == "hedge"
     assert group.join(30)
 
 
-def test_a_race_that_all_lose_raises_the_last_error_and_one_without_end_its_deadline(group: green.Group) -> None:
+def test_race_raises_last_error_or_deadline(group: green.Group) -> None:
     with pytest.raises(errors.NotFound):
         green.race(group, "r", runners(missing, missing), lambda: 60.0, 5)
     begin = time.monotonic()
@@ -227,7 +227,7 @@ def test_a_race_that_all_lose_raises_the_last_error_and_one_without_end_its_dead
     assert time.monotonic() - begin < 5
 
 
-def test_a_deadline_ends_a_wait_and_only_its_own() -> None:
+def test_deadline_interrupts_wait_and_passes_other_errors() -> None:
     with pytest.raises(errors.DeadlinePassed, match="the nap"), green.deadline(0.01, "the nap"):
         green.sleep(60)
     with pytest.raises(KeyError), green.deadline(60, "nothing"):

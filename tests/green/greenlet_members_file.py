@@ -14,7 +14,7 @@ from p2pfs import green
 from p2pfs.node import node as node_module
 
 
-def test_news_of_several_members_are_written_one_after_the_other(
+def test_concurrent_changes_are_saved_serially(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     rows, saved = ["me"], [[""]]
@@ -27,7 +27,7 @@ def test_news_of_several_members_are_written_one_after_the_other(
         writing.release()
 
     monkeypatch.setattr(node_module, "save_members", save)
-    monkeypatch.setattr(node_module.Node, "_tell_server", lambda node: None)
+    monkeypatch.setattr(node_module.Node, "_update_server_members", lambda node: None)
     pool = green.NativePool("disk", 4)
     node = node_module.Node(cast(Any, SimpleNamespace(node=SimpleNamespace(data_dir=tmp_path))))
     membership = SimpleNamespace(snapshot=lambda: list(rows), me=SimpleNamespace(fault=""))
@@ -38,13 +38,13 @@ def test_news_of_several_members_are_written_one_after_the_other(
     failures: list[BaseException] = []
     group = green.Group("test", lambda name, error: failures.append(error))
 
-    def hear(name: str) -> None:
+    def add_member(name: str) -> None:
         rows.append(name)
-        node._changed([cast(Any, SimpleNamespace(old="", new="dead"))])
+        node._on_members_changed([cast(Any, SimpleNamespace(old="", new="dead"))])
         assert name in saved[-1]
 
     for name in "abcde":
-        group.spawn(name, hear, name)
+        group.spawn(name, add_member, name)
     assert group.join(30)
     assert failures == []
     assert saved[-1] == list("abcde")

@@ -17,7 +17,7 @@ from p2pfs.node.node import Node
 from p2pfs.systemd import Notifier
 
 
-def test_a_reload_reads_writes_and_syncs_off_the_hub(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_reload_does_disk_io_off_the_event_loop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     secrets = tmp_path / "secret"
     secrets.touch(0o600)
     (tmp_path / "node.ini").write_text(
@@ -51,12 +51,12 @@ def test_a_reload_reads_writes_and_syncs_off_the_hub(tmp_path: Path, monkeypatch
         node.stop()
 
 
-def test_after_replicas_were_raised_status_counts_the_pins_that_want_fewer(tmp_path: Path) -> None:
+def test_reload_recounts_low_replica_pins(tmp_path: Path) -> None:
     def configured(replicas: int) -> Config:
         return load(None, [f"node.data_dir={tmp_path}", "node.listen=127.0.0.1:0", f"cluster.replicas={replicas}"], {})
 
     def counts(pins: int) -> bool:
-        return audit.is_done_once and audit.is_current and audit.scarce_pins == pins
+        return audit.has_compared and audit.is_current and audit.low_replica_pins == pins
 
     node = Node(configured(2))
     node.start()

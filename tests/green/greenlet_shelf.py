@@ -11,32 +11,32 @@ from p2pfs.gateway.common.ttl_cache import TtlCache
 
 
 @pytest.mark.parametrize("fails", [False, True])
-def test_who_asks_the_same_meanwhile_gets_the_same_answer_or_asks_himself(fails: bool) -> None:
-    shelf: TtlCache[int] = TtlCache(10)
-    asked: list[int] = []
-    answers: list[int] = []
+def test_concurrent_lookups_share_results_but_not_errors(fails: bool) -> None:
+    cache: TtlCache[int] = TtlCache(10)
+    misses: list[int] = []
+    results: list[int] = []
 
-    def ask(number: int) -> None:
-        found = shelf.await_answer("question")
-        if found is None:
-            with shelf.asking("question"):
-                asked.append(number)
+    def lookup(number: int) -> None:
+        value = cache.get_or_wait("question")
+        if value is None:
+            with cache.fetching("question"):
+                misses.append(number)
                 green.sleep(0.05)
                 if fails and number == 0:
                     raise ConnectionError
-                shelf.keep("question", found := number)
-        answers.append(found)
+                cache.put("question", value := number)
+        results.append(value)
 
     def quietly(number: int) -> None:
         with contextlib.suppress(ConnectionError):
-            ask(number)
+            lookup(number)
 
     with contextlib.closing(green.Group("clients")) as clients:
         for number in range(20):
             clients.spawn("client", quietly, number)
         assert clients.join(10.0)
     if fails:
-        assert len(answers) == 19, "none of them has the error of another one"
+        assert len(results) == 19, "none of them has the error of another one"
     else:
-        assert (asked, set(answers), len(answers)) == ([0], {0}, 20)
-    assert not shelf._asked
+        assert (misses, set(results), len(results)) == ([0], {0}, 20)
+    assert not cache._in_flight

@@ -8,7 +8,7 @@ from p2pfs import errors, green
 from p2pfs.net.stream import Stream
 
 
-def test_a_look_takes_no_byte_and_lets_nobody_else_run():
+def test_can_read_neither_consumes_nor_yields():
     ours, theirs = socket.socketpair()
     stream, group, ran = Stream(ours, "other"), green.Group("others"), []
     ours.settimeout(7)

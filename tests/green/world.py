@@ -19,15 +19,15 @@ from p2pfs.core.swim.membership import Membership, SwimTiming
 from p2pfs.net.connection import Connection
 from p2pfs.node.members.cluster import Cluster
 from p2pfs.node.members.handshake import Caller
-from p2pfs.node.members.peer import Peer, SmallBlock
+from p2pfs.node.members.peer import PeerClient, SmallBlock
 from p2pfs.node.members.peers import Peers
 from p2pfs.node.meta.gc_roots import GcRoots
 from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.node.transfer.fetch import Fetcher
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.node.transfer.replicate import Replicator
-from p2pfs.store.blocks.base import Outcome
-from p2pfs.store.meta.ledger_reader import Changed, Dropped, LedgerUsage
+from p2pfs.store.blocks.base import PutResult
+from p2pfs.store.meta.ledger_reader import DroppedContent, LedgerUsage, WriteResult
 from tests.contract.memory_store import MemoryStore
 
 T = TypeVar("T")
@@ -39,7 +39,7 @@ def no_connection() -> ssl.SSLContext:
     raise AssertionError("no connection is made")
 
 
-class ScriptedPeer(Peer):
+class ScriptedPeer(PeerClient):
     """A peer that keeps its blocks in a dict, and can hang, return wrong bytes or raise errors."""
 
     def __init__(self, member: Member) -> None:
@@ -47,28 +47,28 @@ class ScriptedPeer(Peer):
         self.blocks: dict[bytes, bytes] = {}
         self.messages = 0
         """The number of small-block batches that it has handled."""
-        self.questions = self.puts = 0
+        self.have_queries = self.puts = 0
         self.hangs = False
         self.lies = False
         self.refuses: errors.P2pfsError | None = None
-        self.is_asked = green.Event()
+        self.was_called = green.Event()
 
-    def _answer(self) -> None:
-        self.is_asked.set()
+    def _respond(self) -> None:
+        self.was_called.set()
         if self.hangs:
             green.sleep(60)
         if self.refuses:
             raise self.refuses
 
-    def get_block(self, cid: CID, into: memoryview, is_doubted: bool = False) -> int:
-        return self._move(metrics.BLOCKS_FETCHED, 1, lambda _: self._get(cid, into))
+    def get_block(self, cid: CID, into: memoryview, verify: bool = False) -> int:
+        return self._transfer(metrics.BLOCKS_FETCHED, 1, lambda _: self._get(cid, into))
 
-    def call(self, lane: str, use: Callable[[Connection], T], wait_s: float = 10.0) -> T:
+    def call(self, pool: str, use: Callable[[Connection], T], wait_s: float = 10.0) -> T:
         """Call `use` without a connection."""
         return use(cast(Connection, None))
 
     def _get(self, cid: CID, into: memoryview) -> int:
-        self._answer()
+        self._respond()
         if cid.multihash not in self.blocks:
             raise errors.NotFound("not here")
         data = self.blocks[cid.multihash]
@@ -76,33 +76,33 @@ class ScriptedPeer(Peer):
         return len(data)
 
     def put_block(self, cid: CID, data: memoryview) -> int | None:
-        self._answer()
+        self._respond()
         self.puts += 1
         is_new = cid.multihash not in self.blocks
         self.blocks[cid.multihash] = bytes(data)
         return 1 if is_new else None
 
-    def put_blocks(self, blocks: list[SmallBlock]) -> list[Outcome]:
+    def put_blocks(self, blocks: list[SmallBlock]) -> list[PutResult]:
         self.messages += 1
         return [self.put_block(cid, memoryview(data)) for cid, data in blocks]
 
     def get_blocks(self, cids: list[CID]) -> dict[CID, memoryview]:
-        self._answer()
+        self._respond()
         self.messages += 1
-        there = {cid: self.blocks[cid.multihash] for cid in cids if cid.multihash in self.blocks}
-        there = {cid: data for cid, data in there.items() if len(data) <= MAX_SMALL}
-        return {cid: memoryview(bytes(len(data)) if self.lies else data) for cid, data in there.items()}
+        present = {cid: self.blocks[cid.multihash] for cid in cids if cid.multihash in self.blocks}
+        present = {cid: data for cid, data in present.items() if len(data) <= MAX_SMALL}
+        return {cid: memoryview(bytes(len(data)) if self.lies else data) for cid, data in present.items()}
 
     def have(self, mode: str, cids: list[CID]) -> list[bool]:
-        self._answer()
+        self._respond()
         return [cid.multihash in self.blocks for cid in cids]
 
-    def has_renewed(self, cid: CID) -> bool:
-        self.questions += 1
+    def renew_if_present(self, cid: CID) -> bool:
+        self.have_queries += 1
         return self.have("renew", [cid])[0]
 
 
-class World:
+class ScriptedCluster:
     """This node and some scripted members."""
 
     def __init__(self, size: int, replicas: int = 2) -> None:
@@ -134,7 +134,7 @@ class World:
         assert self.buffers.in_use == self.paced.in_use == 0
 
 
-def block_owned_by_others(world: World) -> tuple[CID, bytes]:
+def block_owned_by_others(world: ScriptedCluster) -> tuple[CID, bytes]:
     """Return a random block that this node does not own."""
     while True:
         data = random.randbytes(1000)
@@ -143,14 +143,14 @@ def block_owned_by_others(world: World) -> tuple[CID, bytes]:
             return cid, data
 
 
-def remember_nothing(cid: CID, id: str, token: int) -> None:
+def ignore_token(cid: CID, id: str, token: int) -> None:
     """Ignore the age token of a put."""
 
 
-class NoLedger:
+class EmptyLedger:
     """An empty ledger: no bucket holds anything."""
 
-    on_change: Callable[[Changed], None]
+    on_change: Callable[[WriteResult], None]
     beginnings = whole_up_to = 0
 
     def read_any(self, query: Callable[[Any], T]) -> T:
@@ -159,19 +159,19 @@ class NoLedger:
     def written(self, after: int, up_to: int, least: int) -> list[Row]:
         return []
 
-    def dropped(self, since_ms: int, after: str, limit: int) -> list[Dropped]:
+    def dropped(self, since_ms: int, after: str, limit: int) -> list[DroppedContent]:
         return []
 
     def kept(self) -> LedgerUsage:
         return LedgerUsage(0, 0)
 
 
-def contents_of(replicated_catalog: Any) -> GcRoots:
+def gc_roots_of(replicated_catalog: Any) -> GcRoots:
     """Return garbage collection roots that consist only of this catalog's pins."""
-    return GcRoots(replicated_catalog, cast(Any, NoLedger()), lambda: None, lambda: 1)
+    return GcRoots(replicated_catalog, cast(Any, EmptyLedger()), lambda: None, lambda: 1)
 
 
-def clock_of(now_ms: Callable[[], int]) -> Any:
+def fake_clock(now_ms: Callable[[], int]) -> Any:
     """Return a fake node clock whose time is always confirmed."""
     readings = ("now_ms", "stamp_ms", "object_stamp_ms", "confirmed_ms", "require_ms")
     return SimpleNamespace(**dict.fromkeys(readings, now_ms))

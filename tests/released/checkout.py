@@ -11,11 +11,11 @@ from devtools.harness.cluster import ROOT
 def is_in_history(commit: str) -> bool:
     """Return whether git has the commit. False in a shallow clone, in a source archive, and without git."""
     try:
-        found = subprocess.run(["git", "cat-file", "-e", f"{commit}^{{commit}}"], cwd=ROOT, capture_output=True,
+        result = subprocess.run(["git", "cat-file", "-e", f"{commit}^{{commit}}"], cwd=ROOT, capture_output=True,
                                check=False)
     except FileNotFoundError:
         return False
-    return found.returncode == 0
+    return result.returncode == 0
 
 
 def checkout(commit: str, tree: Path) -> Path:

@@ -13,7 +13,7 @@ from devtools.harness.s3 import S3Client, make_key
 from p2pfs import errors
 from p2pfs.net import tls
 from p2pfs.net.connection import connect
-from tests.sockets import material
+from tests.sockets import issue_tls_files
 
 WAIT_S = 60.0
 
@@ -28,7 +28,7 @@ def s3(*nodes: Node) -> S3Client:
     return S3Client([int(node.options["s3.listen"].rpartition(":")[2]) for node in nodes])
 
 
-class Mixed(Cluster):
+class MixedCluster(Cluster):
     """Nodes that serve S3. Initially all run the release in `tree`."""
 
     def __init__(self, folder: Path, size: int, tree: Path) -> None:
@@ -36,7 +36,7 @@ class Mixed(Cluster):
         for node in self:
             node.options["s3.listen"] = f"127.0.0.1:{free_port()}"
             use(node, tree)
-        self._member = material(folder / "member", self[0].options["cluster.secret"])
+        self._member = issue_tls_files(folder / "member", self[0].options["cluster.secret"])
 
     def bootstrap(self, first: Node) -> None:
         """Let `first` bootstrap the ledger with an access key and the bucket "bucket", and wait for three voters."""
@@ -56,21 +56,21 @@ class Mixed(Cluster):
         """Return the voters' node ids according to `node`. Call it only once a ledger exists, or FOUND obtains a
         promise.
         """
-        return {voter.partition("/")[0] for voter in json.loads(self._ask(node, "FOUND"))["voters"]}
+        return {voter.partition("/")[0] for voter in json.loads(self._request(node, "FOUND"))["voters"]}
 
     def leader(self) -> Node:
         """Wait for a leader and return it. Only the leader responds to NEWEST."""
         def find() -> Node | None:
             for node in self.running():
                 with contextlib.suppress(errors.Unreachable):
-                    self._ask(node, "NEWEST", 0)
+                    self._request(node, "NEWEST", 0)
                     return node
             return None
 
         leader: Node = wait_until(find, WAIT_S, "a leader")
         return leader
 
-    def _ask(self, node: Node, verb: str, *args: Any) -> bytes:
+    def _request(self, node: Node, verb: str, *args: Any) -> bytes:
         context = tls.client_context(*self._member.files)
         with contextlib.closing(connect(node.address, context, WAIT_S, None)) as connection:
             connection.request("HELLO", "p2pfs/1", self._member.id, "0123456789abcdef", 0)

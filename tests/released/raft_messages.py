@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from p2pfs.core.meta.ledger import Change
+from p2pfs.core.meta.ledger import Txn
 from p2pfs.core.protocol import wire
 from p2pfs.core.raft.messages import from_wire, to_wire
 from p2pfs.node.meta import proposer, raft_cluster
@@ -23,19 +23,19 @@ class Codec(NamedTuple):
     format: Callable[[Any], bytes]
 
 
-def _format_news(fields: tuple[Any, ...]) -> bytes:
+def _format_update(fields: tuple[Any, ...]) -> bytes:
     """Encode a LEARN response from a plain tuple, since e02f8ee has no class for it."""
-    return raft_cluster.format_news(raft_cluster.RaftEvent(*fields))
+    return raft_cluster.format_update(raft_cluster.LedgerUpdate(*fields))
 
 
 CODECS = {
     "KEEP request": Codec(from_wire, to_wire),
     "KEEP answer": Codec(from_wire, to_wire),
     "LEARN request": Codec(lambda body: wire.parse_json(body, dict), wire.dump_json),
-    "LEARN answer": Codec(lambda body: tuple(raft_cluster.parse_news(body))[:4], _format_news),
+    "LEARN answer": Codec(lambda body: tuple(raft_cluster.parse_update(body))[:4], _format_update),
     "NEWEST answer": Codec(proposer.parse_newest, lambda newest: proposer.format_newest(*newest)),
     "ENTER request": Codec(
-        lambda body: [Change.from_wire(row) for row in wire.parse_json(body, list)],
+        lambda body: [Txn.from_wire(row) for row in wire.parse_json(body, list)],
         lambda changes: wire.dump_json([change.to_wire() for change in changes]),
     ),
     "ENTER answer": Codec(proposer.parse_outcomes, wire.dump_json),
@@ -43,19 +43,19 @@ CODECS = {
 }
 
 
-def meaning(value: Any) -> Any:
+def to_json(value: Any) -> Any:
     """Convert a parser's result to JSON. A named tuple becomes an object whose first key is its class name."""
     if hasattr(value, "_asdict"):
-        return {type(value).__name__: None, **{name: meaning(it) for name, it in value._asdict().items()}}
+        return {type(value).__name__: None, **{name: to_json(it) for name, it in value._asdict().items()}}
     if isinstance(value, list | tuple):
-        return [meaning(it) for it in value]
+        return [to_json(it) for it in value]
     return value.decode("latin-1") if isinstance(value, bytes) else value
 
 
-def means_the_same(before: Any, now: Any) -> bool:
+def is_compatible(before: Any, now: Any) -> bool:
     """Compare by position: classes and fields may have been renamed, and new fields may follow the recorded ones."""
     if isinstance(before, dict) and isinstance(now, dict):
-        return len(before) <= len(now) and all(map(means_the_same, before.values(), now.values()))
+        return len(before) <= len(now) and all(map(is_compatible, before.values(), now.values()))
     if isinstance(before, list) and isinstance(now, list):
-        return len(before) == len(now) and all(map(means_the_same, before, now))
+        return len(before) == len(now) and all(map(is_compatible, before, now))
     return type(before) is type(now) and bool(before == now)

@@ -23,13 +23,13 @@ from typing import Any
 from urllib.parse import parse_qsl
 
 from devtools.harness.cluster import Node, clean_environment, free_port
-from devtools.harness.s3 import Answer, S3Client, make_key
+from devtools.harness.s3 import S3Client, S3Response, make_key
 from p2pfs.core.ipld.cid import CID
-from p2pfs.core.meta.pins import bucket_of
+from p2pfs.core.meta.pins import partition_of
 from p2pfs.net import tls
 from tests.released.checkout import checkout
-from tests.released.talk import ME, READER, Talk, content
-from tests.sockets import material
+from tests.released.talk import ME, READER, NodeSession, content
+from tests.sockets import issue_tls_files
 
 HERE = Path(__file__).parent
 YEARS = "3650d"
@@ -73,12 +73,12 @@ PIN = {
     "replicas": 1, "sha256": None, "size": 290, "stamp": 1_750_000_000_000 << 16,
 }
 CALLER = {"id": ME, "name": "caller", "addresses": ["127.0.0.1:1"], "state": "alive", "incarnation": 7}
-NEWS = json.dumps({"from": CALLER, "rows": []})
+GOSSIP = json.dumps({"from": CALLER, "rows": []})
 
 MEMBER = [
     request(f"HELLO p2pfs/1 {ME} 0123456789abcdef 0"),
     request("DIGESTS"),
-    request(f"BUCKET {bucket_of((CID.parse(SMALL), 'small'))}", ""),
+    request(f"BUCKET {partition_of((CID.parse(SMALL), 'small'))}", ""),
     request("HAVE check", f"{SMALL}\n{HI}"),
     request(f"GET {SMALL}"),
     request(f"GET {HI}"),
@@ -120,13 +120,13 @@ COMMANDS = [
     "--json grant --role=read -o alice alice", "--json invite --once", "get", "--json forget nobody",
     "--json cat nothing", "--json get small -o out", "--json id nothing",
 ]
-MEETING = [  # must come last: it adds a second member, which is unreachable
+MEMBERSHIP = [  # must come last: it adds a second member, which is unreachable
     request(f"HELLO p2pfs/1 {ME} 0123456789abcdef 0"),
-    request("PING", NEWS),
-    request("MEMBERS", NEWS),
+    request("PING", GOSSIP),
+    request("MEMBERS", GOSSIP),
     request(f"PINGREQ {'b' * 32}"),
 ]
-OF_VERSIONS = [
+VERSION_COMMANDS = [
     "--json ls --versions notes", "--json stat lasting", "--json ls kept", "--json restore lost", "cat lost",
     "--json ls s3://", "--json ls s3://photos", "cat photos/a", "--json s3 quota photos", "--json s3 key ls",
 ]
@@ -140,7 +140,7 @@ LOCKS = [
     "GET /vault?versions", "GET /vault/by default", "GET /vault/compliance", "GET /vault/compliance?retention",
     "GET /vault/held?legal-hold", "GET /vault/public/größe?acl", "DELETE /vault",
 ]
-OF_OTHERS = ["GET /photos/a", "PUT /photos/a", "GET /vault/compliance", "GET /vault/public/größe"]
+UNPRIVILEGED = ["GET /photos/a", "PUT /photos/a", "GET /vault/compliance", "GET /vault/public/größe"]
 """Requests sent with a key that may read one bucket, and without a key."""
 HTTP = [
     "GET /", "GET /login", "GET /healthz", "GET /readyz", "GET /metrics", "GET /events", "GET /pages/main.js",
@@ -155,10 +155,10 @@ HTTP = [
     "PATCH /api/v1/status", "GET /api/v1/pins?unknown=1", "POST /logout",
 ]
 WITHOUT_TOKEN = ["GET /healthz", "GET /api/v1/status", f"GET /ipfs/{SMALL}", "GET /events", "GET /dashboard/pins"]
-QUESTIONS = [
-    ("member", MEMBER), ("client", CLIENT), ("command", COMMANDS), ("command", OF_VERSIONS), ("s3", BUCKET),
-    ("s3", LOCKS), ("s3 reader", OF_OTHERS), ("s3 anonymous", OF_OTHERS), ("http", HTTP),
-    ("http anonymous", WITHOUT_TOKEN), ("member", MEETING),
+REQUESTS = [
+    ("member", MEMBER), ("client", CLIENT), ("command", COMMANDS), ("command", VERSION_COMMANDS), ("s3", BUCKET),
+    ("s3", LOCKS), ("s3 reader", UNPRIVILEGED), ("s3 anonymous", UNPRIVILEGED), ("http", HTTP),
+    ("http anonymous", WITHOUT_TOKEN), ("member", MEMBERSHIP),
 ]
 SETTINGS = {
     "versioning": "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>",
@@ -188,7 +188,7 @@ PARTS = [b"\0" * 5 * 1024 * 1024, b"the end"]
 """Only the last part may be smaller than 5 MiB."""
 
 
-def sources(folder: Path) -> None:
+def write_sources(folder: Path) -> None:
     """Create the files to store."""
     for name, size in {"small": 400, "empty": 0, "big": 1_400_000, "cut": 600_000, "blake": 1_200_000,
                        "copies": 100, "new": 200, "lasting": 100, "lost": 100, "notes-1": 100,
@@ -217,7 +217,7 @@ def sources(folder: Path) -> None:
         (folder / secret).chmod(0o600)
 
 
-class Released(Node):
+class ReleasedNode(Node):
     """A node that runs another source tree."""
 
     def __init__(self, folder: Path, tree: Path) -> None:
@@ -237,20 +237,20 @@ class Released(Node):
         return self.run("p2pfs-cli", f"--node={self.control}", *words)
 
 
-def make(node: Released, port: int, http_port: int) -> dict[str, dict[str, str]]:
+def populate(node: ReleasedNode, port: int, http_port: int) -> dict[str, dict[str, str]]:
     """Set up the node and store everything. Returns the content hashes by REF."""
     options = [f"node.listen={node.address}", f"s3.listen=127.0.0.1:{port}", *OPTIONS]
     options.append(f"gateway.listen=127.0.0.1:{http_port}")
-    made = node.run("p2pfs-node", "init", "-c", "node.ini", *(f"-o{option}" for option in options))
-    assert made.returncode == 0, made.stderr
+    result = node.run("p2pfs-node", "init", "-c", "node.ini", *(f"-o{option}" for option in options))
+    assert result.returncode == 0, result.stderr
     node.config, node.options = node.folder / "node.ini", {}
     node.start()
-    stored = {name: store(node, name, how) for name, how in STORES.items()}
-    preserved = {name: store(node, name, how) for name, how in PRESERVED.items()}
+    stored = {name: store(node, name, flags) for name, flags in STORES.items()}
+    preserved = {name: store(node, name, flags) for name, flags in PRESERVED.items()}
     for words in ("store --name=removed small", "rm removed", "rm lost", f"forget --revoke {'a' * 32}"):
         assert node.command(*words.split()).returncode == 0
     make_key(node.control)
-    fill(S3Client([port]))
+    fill_buckets(S3Client([port]))
     make_key(node.control, READER, "read", "photos")
     (node.folder / "token").write_text(node.command("token", "--role=admin", f"--expires={YEARS}").stdout.strip())
     for words in ("s3 key new --bucket=photos --role=read", "s3 quota photos 1GiB"):
@@ -259,7 +259,7 @@ def make(node: Released, port: int, http_port: int) -> dict[str, dict[str, str]]
     node.start()
     stored["many"] = store(node, "many")
     node.kill()
-    lose(node.data_dir)
+    drop_logged_blocks(node.data_dir)
     del stored["lost"]
     return {
         "stored": {ref: content(node.folder / name) for name, ref in stored.items()},
@@ -267,20 +267,20 @@ def make(node: Released, port: int, http_port: int) -> dict[str, dict[str, str]]
     }
 
 
-def store(node: Released, name: str, how: str = "") -> str:
+def store(node: ReleasedNode, name: str, flags: str = "") -> str:
     """Store a path and return a REF for exactly this content: its link or name, or its CID if the name is reused."""
-    done = node.command("--json", "store", *how.split(), name)
+    done = node.command("--json", "store", *flags.split(), name)
     assert done.returncode == 0, done.stderr
-    told = json.loads(done.stdout)
-    return str(told["link"] or (name if told["name"] == name else told["cid"]))
+    fields = json.loads(done.stdout)
+    return str(fields["link"] or (name if fields["name"] == name else fields["cid"]))
 
 
-def fill(door: S3Client) -> None:
+def fill_buckets(client: S3Client) -> None:
     """Create buckets with an example of everything that S3 clients can store."""
-    def done(method: str, path: str, body: bytes = b"", query: str = "", **headers: str) -> Answer:
-        answer = door(method, path, body, dict(parse_qsl(query, keep_blank_values=True)), headers)
-        assert answer.status in (200, 204), answer.body
-        return answer
+    def done(method: str, path: str, body: bytes = b"", query: str = "", **headers: str) -> S3Response:
+        response = client(method, path, body, dict(parse_qsl(query, keep_blank_values=True)), headers)
+        assert response.status in (200, 204), response.body
+        return response
 
     done("PUT", "/photos")
     done("PUT", "/photos/a", b"before there were versions")
@@ -306,7 +306,7 @@ def fill(door: S3Client) -> None:
         done("PUT", f"/vault/{key}", key.encode(), **headers)
 
 
-def lose(data_dir: Path) -> None:
+def drop_logged_blocks(data_dir: Path) -> None:
     """Simulate a power loss by deleting the files of the blocks that are in the write-ahead log."""
     log = (data_dir / "recent" / "1").read_bytes()
     lost = [path for path in data_dir.glob("blocks/*/*") if path.stat().st_size and path.read_bytes() in log]
@@ -315,14 +315,14 @@ def lose(data_dir: Path) -> None:
         path.unlink()
 
 
-def versions(door: S3Client) -> Iterator[str]:
+def versions(client: S3Client) -> Iterator[str]:
     """Yield requests for each version, for the parts of the incomplete upload, and to delete the locked versions."""
-    listed = door("GET", "/photos", query={"versions": ""})
+    listed = client("GET", "/photos", query={"versions": ""})
     yield from (f"GET /photos/{key}?versionId={id}" for key, id in zip(
         listed.texts("Key"), listed.texts("VersionId"), strict=True))
-    upload = door("GET", "/photos", query={"uploads": ""}).texts("UploadId")[0]
+    upload = client("GET", "/photos", query={"uploads": ""}).texts("UploadId")[0]
     yield f"GET /photos/not complete?uploadId={upload}"
-    listed = door("GET", "/vault", query={"versions": ""})
+    listed = client("GET", "/vault", query={"versions": ""})
     yield from (f"DELETE /vault/{key}?versionId={id}" for key, id in zip(
         listed.texts("Key"), listed.texts("VersionId"), strict=True))
 
@@ -342,21 +342,23 @@ def main(commit: str) -> None:
     """Write the archive and the JSON file."""
     with tempfile.TemporaryDirectory(dir="/tmp") as name:
         folder = Path(name)
-        sources(folder)
-        node, port, http_port = Released(folder, checkout(commit, folder / "release")), free_port(), free_port()
+        write_sources(folder)
+        node, port, http_port = ReleasedNode(folder, checkout(commit, folder / "release")), free_port(), free_port()
         try:
-            stored = make(node, port, http_port)
+            stored = populate(node, port, http_port)
             pack(folder, HERE / f"{commit}.tar.xz")
             node.start()
-            member = material(folder / "member", (folder / "secret").read_text().strip())
-            talk = Talk(node.command, node, tls.client_context(*member.files), member.id, port, http_port)
-            questions = [*QUESTIONS[:-1], ("s3", [*versions(S3Client([port]))]), QUESTIONS[-1]]
-            heard: list[Any] = [[who, says, talk.ask(who, says)] for who, asked in questions for says in asked]
-            talk.close()
+            member = issue_tls_files(folder / "member", (folder / "secret").read_text().strip())
+            session = NodeSession(node.command, node, tls.client_context(*member.files), member.id, port, http_port)
+            requests = [*REQUESTS[:-1], ("s3", [*versions(S3Client([port]))]), REQUESTS[-1]]
+            transcript: list[Any] = [
+                [caller, line, session.request(caller, line)] for caller, batch in requests for line in batch
+            ]
+            session.close()
         finally:
             node.kill()
-    id = heard[0][2][1]["id"]  # from the first HELLO response
-    (HERE / f"{commit}.json").write_text(json.dumps({"id": id, **stored, "talk": heard}, indent=1) + "\n")
+    id = transcript[0][2][1]["id"]  # from the first HELLO response
+    (HERE / f"{commit}.json").write_text(json.dumps({"id": id, **stored, "talk": transcript}, indent=1) + "\n")
 
 
 if __name__ == "__main__":

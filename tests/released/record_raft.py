@@ -1,6 +1,8 @@
 """Records `raft/COMMIT.json`: one example of each shape of Raft message between four nodes of a release.
 
     .venv/bin/python -m tests.released.record_raft COMMIT
+
+The tap imports modules by their current names, so record a release before those modules are moved or renamed.
 """
 
 from __future__ import annotations
@@ -12,15 +14,15 @@ from pathlib import Path
 from typing import Any
 
 from devtools.harness.cluster import wait_until
-from p2pfs.core.meta.ledger import ABSENT, THERE, Change, RowKey
+from p2pfs.core.meta.ledger import ABSENT, EXISTS, RowKey, Txn
 from p2pfs.gateway.common.node_client import NodeClient
 from tests.released.checkout import checkout
-from tests.released.mixed import WAIT_S, Mixed, s3
+from tests.released.mixed import WAIT_S, MixedCluster, s3
 
 HERE = Path(__file__).parent
 
 
-def write(cluster: Mixed) -> None:
+def write(cluster: MixedCluster) -> None:
     """At each node, make successful writes, rejected writes and reads."""
     for node in cluster.running():
         client, path = s3(node), f"/bucket/größe {node.name}"
@@ -29,12 +31,12 @@ def write(cluster: Mixed) -> None:
             assert s3(other)("GET", path).body == b"x"
         assert client("DELETE", path).status == 204
         with NodeClient(str(node.control)) as local:
-            place = RowKey("recorded", "bucket", node.name, -1)
-            for seen in (THERE, ABSENT, ABSENT):
-                local.change(Change(((place, "{}"),), ((place, seen),), (("nothing", "bucket"),)))
+            row_key = RowKey("recorded", "bucket", node.name, -1)
+            for seen in (EXISTS, ABSENT, ABSENT):
+                local.change(Txn(((row_key, "{}"),), ((row_key, seen),), (("nothing", "bucket"),)))
 
 
-def exercise(cluster: Mixed) -> None:
+def exercise(cluster: MixedCluster) -> None:
     """Cover a bootstrap, a learner, a leader transfer, a leader crash, and nodes that need a snapshot."""
     cluster.bootstrap(cluster[0])
     write(cluster)
@@ -51,12 +53,12 @@ def exercise(cluster: Mixed) -> None:
         write(cluster)
 
 
-def form(value: Any) -> Any:
+def shape(value: Any) -> Any:
     """Reduce a parsed message to its structure, without the values of numbers and strings."""
     if isinstance(value, dict):
-        return [[name, form(it)] for name, it in value.items()]
+        return [[name, shape(it)] for name, it in value.items()]
     if isinstance(value, list):
-        return sorted({json.dumps(form(it)) for it in value})
+        return sorted({json.dumps(shape(it)) for it in value})
     return value if value is None or isinstance(value, bool) else [type(value).__name__, bool(value)]
 
 
@@ -65,16 +67,16 @@ def main(commit: str) -> None:
     with tempfile.TemporaryDirectory(dir="/tmp") as name:
         folder = Path(name)
         tree, log = checkout(commit, folder / "tree"), folder / "tapped"
-        cluster = Mixed(folder, 4, tree)
+        cluster = MixedCluster(folder, 4, tree)
         for node in cluster:
             node.program, node.environment = HERE / "tap.py", {"TAP_TREE": str(tree), "TAP_LOG": str(log)}
         with cluster:
             exercise(cluster)
-        heard = [json.loads(line) for line in log.read_text().splitlines()]
-    forms: dict[str, Any] = {}
-    for message in sorted(heard, key=lambda message: (message["kind"], len(message["bytes"]))):
-        forms.setdefault(json.dumps([message["kind"], form(message["meaning"])]), message)
-    lines = ",\n".join(map(json.dumps, forms.values()))
+        messages = [json.loads(line) for line in log.read_text().splitlines()]
+    shapes: dict[str, Any] = {}
+    for message in sorted(messages, key=lambda message: (message["kind"], len(message["bytes"]))):
+        shapes.setdefault(json.dumps([message["kind"], shape(message["meaning"])]), message)
+    lines = ",\n".join(map(json.dumps, shapes.values()))
     (HERE / "raft" / f"{commit}.json").write_text(f"[\n{lines}\n]\n")
 
 

@@ -20,7 +20,7 @@ from p2pfs import client, daemon, errors, metrics
 from p2pfs.cli import usage
 from p2pfs.client import answers, reports
 from p2pfs.client.rpc.calls import Answers
-from p2pfs.config import ROWS
+from p2pfs.config import ALL_OPTIONS
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.protocol import wire
 from p2pfs.gateway import router
@@ -42,7 +42,7 @@ def tables() -> Iterator[str]:
             words = [name for name, _ in verb.args]
             words += [] if verb.max_body is None else [f"body<={verb.max_body}"]
             yield f"{kind} {verb.name} = {' '.join([*words, 'for', *(right.name or '' for right in verb.needs)])}"
-    for row in ROWS.values():
+    for row in ALL_OPTIONS.values():
         yield f"option {row.name} = {row.default if isinstance(row.default, str) else row.default.shown}"
     for metric in metrics.table():
         yield f"metric {metric.name} = {' '.join([metric.type, *metric.labels])}"
@@ -51,18 +51,18 @@ def tables() -> Iterator[str]:
 def routes() -> Iterator[str]:
     """Yield the HTTP paths, the API routes with status, right and parameters, and the S3 operations with their rights.
     """
-    yield f"http paths : {' '.join(room.path for room in router.ROOMS)}"
+    yield f"http paths : {' '.join(mount.path for mount in router.MOUNTS)}"
     for route in ROUTES:
         name = f"http {route.method} /api/v1/{route.path}"
-        yield f"{name} = {route.status} for {route.needs.name}"
+        yield f"{name} = {route.status} for {route.required.name}"
         if route.parameters:
             yield f"{name} : {' '.join(parameter.name for parameter in route.parameters)}"
     subresources: dict[str, dict[str, None]] = {}
     for operation in OPERATIONS:
-        needs = None if operation.name == "PostObject" else operation.needs.name  # a form carries its own signature
+        needs = None if operation.name == "PostObject" else operation.right.name  # a form carries its own signature
         name = f"s3 {operation.method} {operation.target} for {needs or 'anybody'}"
         subresources.setdefault(name, {})[operation.subresource or "-"] = None
-    yield from (f"{name} : {' '.join(found)}" for name, found in subresources.items())
+    yield from (f"{name} : {' '.join(items)}" for name, items in subresources.items())
 
 
 def python() -> Iterator[str]:
@@ -88,14 +88,18 @@ def python() -> Iterator[str]:
 
 def arguments(name: str, function: Callable[..., object]) -> Iterator[str]:
     """Yield a line for the required and positional parameters, and one for the optional keyword-only parameters."""
-    given: list[str] = []
+    positional: list[str] = []
     named: list[str] = []
-    for one in inspect.signature(function).parameters.values():
-        if one.name == "self":
+    for parameter in inspect.signature(function).parameters.values():
+        if parameter.name == "self":
             continue
-        text = one.name if one.default is one.empty else f"{one.name}={one.default!r}"
-        (named if one.kind is one.KEYWORD_ONLY and one.default is not one.empty else given).append(text)
-    yield f"{name}() = {' '.join(given)}"
+        text = parameter.name if parameter.default is parameter.empty else f"{parameter.name}={parameter.default!r}"
+        (
+            named
+            if parameter.kind is parameter.KEYWORD_ONLY and parameter.default is not parameter.empty
+            else positional
+        ).append(text)
+    yield f"{name}() = {' '.join(positional)}"
     if named:
         yield f"{name}() : {' '.join(named)}"
 
@@ -112,20 +116,20 @@ def commands() -> Iterator[str]:
         yield f"{program} environment : {' '.join(sorted(set(re.findall('P2PFS_[A-Z0-9_]+', text))))}"
 
 
-def broken(before: Iterable[str], now: Iterable[str]) -> Iterator[str]:
+def breaking_changes(before: Iterable[str], now: Iterable[str]) -> Iterator[str]:
     """Yield the changes from `before` to `now` that would break existing programs."""
-    found: dict[str, str] = {}
+    current: dict[str, str] = {}
     for line in now:
         name, words = split(line)
-        found[name] = f"{found.get(name, '')} {words}".strip()
+        current[name] = f"{current.get(name, '')} {words}".strip()
     for line in before:
         name, words = split(line)
-        if name not in found:
+        if name not in current:
             yield f"{name[:-2]} is gone"
         elif name.endswith("="):
-            if words != found[name]:
-                yield f"{name[:-2]} was ({words}), is ({found[name]})"
-        elif lost := [word for word in words.split() if {word, f"{word}..."}.isdisjoint(found[name].split())]:
+            if words != current[name]:
+                yield f"{name[:-2]} was ({words}), is ({current[name]})"
+        elif lost := [word for word in words.split() if {word, f"{word}..."}.isdisjoint(current[name].split())]:
             yield f"{name[:-2]} has no {' '.join(lost)} any more"
 
 
@@ -139,7 +143,7 @@ def split(line: str) -> tuple[str, str]:
 def main() -> None:
     """Record the additions, or exit if there is a breaking change."""
     now = surface()
-    if lost := list(broken(RECORDED.read_text().splitlines(), now)):
+    if lost := list(breaking_changes(RECORDED.read_text().splitlines(), now)):
         sys.exit("\n".join(["this breaks programs of others:", *lost]))
     RECORDED.write_text("\n".join(now) + "\n")
 

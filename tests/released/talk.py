@@ -33,15 +33,15 @@ ME = "m" * 32
 """Placeholder for the member's id in a request."""
 READER = "reader"
 """An access key that may read one bucket."""
-OF_CONTENT = ("/api/v1/", "/ipfs/", "/pins/")
+CONTENT_PATHS = ("/api/v1/", "/ipfs/", "/pins/")
 """Paths whose responses programs parse. For other paths, HTML and error texts, only status and media type are kept."""
 HTTP_HEADERS = ("accept-ranges", "allow", "content-disposition", "content-type", "etag", "location", "x-ipfs-path")
 PROGRESS = (b'{"bytes":', b'{"phase":')
 """Prefixes of progress reports, which depend on timing."""
-SHORT = 4096
-OF_ONE_ANSWER = frozenset({"connection", "content-length", "date", "server", "x-amz-id-2", "x-amz-request-id"})
+MAX_TEXT_BYTES = 4096
+VOLATILE_HEADERS = frozenset({"connection", "content-length", "date", "server", "x-amz-id-2", "x-amz-request-id"})
 """Headers that differ between responses."""
-VARIES = frozenset({
+VOLATILE_FIELDS = frozenset({
     "Message", "RequestId", "address", "addresses", "advice", "audit", "buffers_in_use", "created", "expires",
     "free", "free_bytes", "health", "id", "incarnation", "instance", "is_current", "is_done_once", "last_seen",
     "live_blocks", "live_bytes", "memory_bytes", "message", "next", "oldest_scrub_s", "reasons", "rows", "rtt_ms",
@@ -50,7 +50,7 @@ VARIES = frozenset({
 """Fields that depend on the time or the machine. Only their type is compared."""
 
 
-class Talk:
+class NodeSession:
     """Connections to one node, for each kind of caller."""
 
     def __init__(
@@ -66,74 +66,76 @@ class Talk:
         host, _, port = node.address.rpartition(":")
         member = context.wrap_socket(socket.create_connection((host, int(port))))
         self._sockets = {"client": local, "member": member}
-        for one in self._sockets.values():
-            one.settimeout(WAIT_S)
+        for sock in self._sockets.values():
+            sock.settimeout(WAIT_S)
 
     def close(self) -> None:
         """Close the connections."""
-        for one in self._sockets.values():
-            one.close()
+        for sock in self._sockets.values():
+            sock.close()
 
-    def ask(self, who: str, says: str) -> list[Any]:
+    def request(self, caller: str, text: str) -> list[Any]:
         """Send a request as "command", "client", "member", "s3" or "http", and return the response. A second word in
-        `who` selects the credentials.
+        `caller` selects the credentials.
         """
-        if who == "command":
-            done = self._command(*shlex.split(says))
+        if caller == "command":
+            done = self._command(*shlex.split(text))
             # the errors that --json prints
             failures = [line for line in done.stderr.splitlines() if line.startswith("{")]
-            return [done.returncode, *(readable(line.encode()) for line in [*done.stdout.splitlines(), *failures])]
-        if who.startswith("s3"):
-            return self._ask_s3(who, says)
-        if who.startswith("http"):
-            return self._ask_http(who, says)
+            return [done.returncode, *(normalize(line.encode()) for line in [*done.stdout.splitlines(), *failures])]
+        if caller.startswith("s3"):
+            return self._request_s3(caller, text)
+        if caller.startswith("http"):
+            return self._request_http(caller, text)
         with tempfile.TemporaryFile() as file:
             file.write(b"passed along")
             file.seek(0)
-            for line in says.replace(ME, self._id).encode("latin-1").splitlines(keepends=True):
+            for line in text.replace(ME, self._id).encode("latin-1").splitlines(keepends=True):
                 if line.startswith(WITH_FILE):
-                    socket.send_fds(self._sockets[who], [line], [file.fileno()])
+                    socket.send_fds(self._sockets[caller], [line], [file.fileno()])
                 else:
-                    self._sockets[who].sendall(line)
-            heard = self._answer(self._sockets[who])
-            if says.startswith("FETCH"):
-                heard.append(readable(os.pread(file.fileno(), SHORT, 0)))
-        return heard
+                    self._sockets[caller].sendall(line)
+            response = self._read_response(self._sockets[caller])
+            if text.startswith("FETCH"):
+                response.append(normalize(os.pread(file.fileno(), MAX_TEXT_BYTES, 0)))
+        return response
 
-    def _ask_http(self, who: str, says: str) -> list[Any]:
-        """Return status, headers and body. The request body follows the first line of `says`."""
-        line, _, body = says.partition("\n")
+    def _request_http(self, caller: str, text: str) -> list[Any]:
+        """Return status, headers and body. The request body follows the first line of `text`."""
+        line, _, body = text.partition("\n")
         method, target = line.split()
-        headers = {"Authorization": f"Bearer {self._token.read_text()}"} if who == "http" else {}
+        headers = {"Authorization": f"Bearer {self._token.read_text()}"} if caller == "http" else {}
         with contextlib.closing(http.client.HTTPConnection("127.0.0.1", self._http_port, timeout=WAIT_S)) as connection:
             connection.request(method, target, body.encode(), headers)
-            answer = connection.getresponse()
-            kind = answer.headers.get_content_type()
-            is_prose = kind == "text/html" or (kind == "text/plain" and answer.status >= 400)
-            is_progress = answer.status == 202
-            if not target.startswith(OF_CONTENT) or is_prose or is_progress or target.endswith("openapi.json"):
-                return [answer.status, kind]
-            told = {name: answer.headers[name] for name in HTTP_HEADERS if name in answer.headers}
-            content = answer.read()
-        return [answer.status, told, json.loads(content) if kind == "application/json" else readable(content)]
+            response = connection.getresponse()
+            kind = response.headers.get_content_type()
+            is_prose = kind == "text/html" or (kind == "text/plain" and response.status >= 400)
+            is_progress = response.status == 202
+            if not target.startswith(CONTENT_PATHS) or is_prose or is_progress or target.endswith("openapi.json"):
+                return [response.status, kind]
+            stable_headers = {name: response.headers[name] for name in HTTP_HEADERS if name in response.headers}
+            content = response.read()
+        return [
+            response.status, stable_headers, json.loads(content) if kind == "application/json" else normalize(content)
+        ]
 
-    def _ask_s3(self, who: str, says: str) -> list[Any]:
+    def _request_s3(self, caller: str, text: str) -> list[Any]:
         """Return status, headers and body."""
-        method, _, target = says.partition(" ")
+        method, _, target = text.partition(" ")
         path, _, query = target.partition("?")
-        if who == "s3 anonymous":
-            answer = send(self._s3_port, method, f"{quote(path)}?{query}")
+        if caller == "s3 anonymous":
+            response = send(self._s3_port, method, f"{quote(path)}?{query}")
         else:
-            client = S3Client([self._s3_port], access=READER) if who == "s3 reader" else S3Client([self._s3_port])
-            answer = client(method, path, query=dict(parse_qsl(query, keep_blank_values=True)))
-        headers = {name.lower(): value for name, value in answer.headers.items()}
-        told = {name: value for name, value in headers.items() if name not in OF_ONE_ANSWER}
-        if answer.body.startswith(b"<?xml"):
-            return [answer.status, told, plain(ElementTree.fromstring(answer.body))]
-        return [answer.status, told, readable(answer.body)]
+            client = S3Client([self._s3_port], access=READER) if caller == "s3 reader" else S3Client([self._s3_port])
+            response = client(method, path, query=dict(parse_qsl(query, keep_blank_values=True)))
+        headers = {name.lower(): value for name, value in response.headers.items()}
+        stable_headers = {name: value for name, value in headers.items() if name not in VOLATILE_HEADERS}
+        if response.body.startswith(b"<?xml"):
+            return [response.status, stable_headers, xml_to_json(ElementTree.fromstring(response.body))]
+        return [response.status, stable_headers, normalize(response.body)]
 
     @staticmethod
-    def _answer(sock: socket.socket) -> list[Any]:
+    def _read_response(sock: socket.socket) -> list[Any]:
         """Return the concatenated parts and the final body, or the error token."""
         parts = b""
         with sock.makefile("rb") as stream:
@@ -144,36 +146,36 @@ class Talk:
                     return [f"ERR {rest.split()[0]}"]
                 body = stream.read(int(rest))
                 if kind == "OK":
-                    return [readable(parts), readable(body)]
+                    return [normalize(parts), normalize(body)]
                 if not body.startswith(PROGRESS):
                     parts += body
 
 
-def readable(body: bytes) -> Any:
+def normalize(body: bytes) -> Any:
     """Return parsed JSON, short text unchanged, or the hash of anything else."""
     try:
         text = body.decode("ascii")
         if text.startswith(("{", "[")):
             rows = [json.loads(line) for line in text.splitlines()]
             return rows[0] if len(rows) == 1 else rows
-        if len(text) <= SHORT:
+        if len(text) <= MAX_TEXT_BYTES:
             return text
     except ValueError:
         pass
     return f"sha256:{hashlib.sha256(body).hexdigest()}"
 
 
-def plain(element: ElementTree.Element) -> Any:
+def xml_to_json(element: ElementTree.Element) -> Any:
     """Return an XML element's text, or its children grouped by name."""
-    found: dict[str, list[Any]] = {}
+    children: dict[str, list[Any]] = {}
     for child in element:
-        found.setdefault(child.tag.rpartition("}")[2], []).append(plain(child))
-    return found or element.text
+        children.setdefault(child.tag.rpartition("}")[2], []).append(xml_to_json(child))
+    return children or element.text
 
 
 def differences(before: Any, now: Any, where: str = "") -> Iterator[str]:
     """Yield the differences that would break a reader of `before`. Objects may gain fields."""
-    if where.rpartition(".")[2] in VARIES:
+    if where.rpartition(".")[2] in VOLATILE_FIELDS:
         if before is not None and type(before) is not type(now):
             yield f"{where}: {before!r} was {type(before).__name__}, {now!r} is not"
     elif isinstance(before, dict) and isinstance(now, dict):
@@ -191,10 +193,10 @@ def differences(before: Any, now: Any, where: str = "") -> Iterator[str]:
 
 def content(path: Path, *, is_preserved: bool = False) -> str:
     """Hash a tree's names, bytes and link targets, and also its modes and times if `is_preserved`."""
-    found = hashlib.sha256()
-    for one in [path, *sorted(path.rglob("*"))]:
-        what = os.readlink(one).encode() if one.is_symlink() else b"" if one.is_dir() else one.read_bytes()
-        found.update(f"{one.relative_to(path)} {one.is_symlink()} {one.is_dir()} {len(what)} ".encode() + what)
+    digest = hashlib.sha256()
+    for entry in [path, *sorted(path.rglob("*"))]:
+        data = os.readlink(entry).encode() if entry.is_symlink() else b"" if entry.is_dir() else entry.read_bytes()
+        digest.update(f"{entry.relative_to(path)} {entry.is_symlink()} {entry.is_dir()} {len(data)} ".encode() + data)
         if is_preserved:
-            found.update(f"{one.lstat().st_mode:o} {one.lstat().st_mtime_ns} ".encode())
-    return found.hexdigest()
+            digest.update(f"{entry.lstat().st_mode:o} {entry.lstat().st_mtime_ns} ".encode())
+    return digest.hexdigest()

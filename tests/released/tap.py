@@ -19,13 +19,13 @@ request = Connection.request
 
 
 def tapped(self, name, *args, body=None, **options):
-    answer = request(self, name, *args, body=body, **options)
-    for kind, data in ((f"{name} request", body), (f"{name} answer", answer)):
+    response = request(self, name, *args, body=body, **options)
+    for kind, data in ((f"{name} request", body), (f"{name} answer", response)):
         if name in VERBS and data:
             line = {"kind": kind, "bytes": data.decode("latin-1"), "meaning": meaning(CODECS[kind].parse(data))}
             with open(os.environ["TAP_LOG"], "a") as log:
                 log.write(json.dumps(line) + "\n")
-    return answer
+    return response
 
 
 Connection.request = tapped

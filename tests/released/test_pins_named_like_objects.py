@@ -12,7 +12,7 @@ from devtools.harness.cluster import Cluster, Node
 from p2pfs import Client, errors
 from p2pfs.gateway.common.node_client import NodeClient as Gateway
 from p2pfs.gateway.s3.backend import Backend
-from p2pfs.gateway.s3.rows import Bucket
+from p2pfs.gateway.s3.rows import BucketInfo
 from tests.released.checkout import checkout, is_in_history
 from tests.released.mixed import use
 
@@ -46,7 +46,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
         cluster.close()
 
 
-def test_it_is_read(node: Node, tmp_path: Path) -> None:
+def test_pin_is_readable(node: Node, tmp_path: Path) -> None:
     for name in ("s3://bkt/key", "s3://No Bucket"):
         assert node.cli("cat", name).stdout == name
         assert node.json("stat", name)[0]["pins"] == [name]
@@ -59,7 +59,7 @@ def test_it_is_read(node: Node, tmp_path: Path) -> None:
     assert (tmp_path / "car").read_bytes().endswith(b"s3://bkt/key")
 
 
-def test_it_is_removed_restored_and_stored_again(node: Node) -> None:
+def test_pin_can_be_removed_restored_and_stored(node: Node) -> None:
     name = "s3://removed/key"
     node.cli("rm", name)
     assert f"p2pfs-cli restore {name}" in node.cli("cat", name, check=False).stderr
@@ -79,18 +79,18 @@ def test_a_mistyped_bucket_stays_an_error(node: Node, words: str) -> None:
     assert done.returncode == errors.NotFound.exit_code and "there is no bucket 'bk'" in done.stderr
 
 
-def test_once_the_bucket_is_there_the_name_means_the_object(node: Node) -> None:
+def test_object_takes_precedence_once_bucket_exists(node: Node) -> None:
     name = "s3://later/key"
     cid = node.json("stat", name)[0]["cid"]
     with Gateway(str(node.control)) as gateway:
-        Backend(gateway).make(Bucket("later", 0, 1))
+        Backend(gateway).create_bucket(BucketInfo("later", 0, 1))
     assert node.cli("rm", name, check=False).returncode == errors.NotFound.exit_code
     node.cli("store", f"--name={name}", "-", input="object")
     assert node.cli("cat", "later/key").stdout == node.cli("cat", name).stdout == "object"
     assert node.json("stat", cid)[0]["pins"] == [name]
 
 
-def test_it_is_read_while_nobody_can_say_whether_there_are_buckets(tmp_path: Path) -> None:
+def test_pin_is_readable_while_bucket_state_is_unknown(tmp_path: Path) -> None:
     with Cluster(tmp_path, 2, cluster__replicas="2", cluster__write_quorum="2") as cluster:
         one, other = cluster
         one.cli("store", "--name=plain", "-", input="text")

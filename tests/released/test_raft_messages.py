@@ -10,20 +10,20 @@ from pathlib import Path
 
 import pytest
 
-from tests.released.raft_messages import CODECS, meaning, means_the_same
+from tests.released.raft_messages import CODECS, is_compatible, to_json
 
 RECORDS = {path.stem: json.loads(path.read_text()) for path in sorted(Path(__file__).parent.glob("raft/*.json"))}
 
 
 @pytest.mark.parametrize("kind", CODECS)
 @pytest.mark.parametrize("commit", RECORDS)
-def test_a_recorded_message_means_the_same_and_is_written_in_the_same_bytes(commit: str, kind: str) -> None:
+def test_recorded_messages_round_trip(commit: str, kind: str) -> None:
     messages = [message for message in RECORDS[commit] if message["kind"] == kind]
     assert messages
     for message in messages:
         data = message["bytes"].encode("latin-1")
         parsed = CODECS[kind].parse(data)
-        assert means_the_same(message["meaning"], meaning(parsed)), f"{message['meaning']} is now {parsed}"
+        assert is_compatible(message["meaning"], to_json(parsed)), f"{message['meaning']} is now {parsed}"
         assert CODECS[kind].format(parsed) == data
 
 

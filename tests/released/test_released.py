@@ -22,13 +22,13 @@ from p2pfs import Client
 from p2pfs.client import answers, reports
 from p2pfs.client.parsing import parse
 from p2pfs.core.meta.pins import Pin
-from p2pfs.core.swim.member import news_from_wire
+from p2pfs.core.swim.member import gossip_from_wire
 from p2pfs.net import tls
-from p2pfs.node.handlers.health import Checkup
+from p2pfs.node.handlers.health import NodeHealth
 from p2pfs.node.members.handshake import parse_hello
 from tests.released.record import PARTS
-from tests.released.talk import Talk, content, differences
-from tests.sockets import material
+from tests.released.talk import NodeSession, content, differences
+from tests.sockets import issue_tls_files
 
 HERE = Path(__file__).parent
 RECORDS = {path.stem: json.loads(path.read_text()) for path in sorted(HERE.glob("*.json"))}
@@ -39,19 +39,22 @@ def each(read: Callable[[Any], object]) -> Callable[[Any], object]:
     return lambda rows: [read(row) for row in (rows if isinstance(rows, list) else [rows])]
 
 
-def of(shape: type[Any]) -> Callable[[Any], object]:
+def parser_for(shape: type[Any]) -> Callable[[Any], object]:
     return functools.partial(parse, shape)
 
 
 READERS: dict[str, tuple[Callable[[Any], object] | None, Callable[[Any], object] | None]] = {
-    "HELLO": (None, lambda said: parse_hello(json.dumps(said).encode())),
-    "HEALTH": (None, lambda said: Checkup.from_wire(json.dumps(said).encode())),
-    "PING": (None, news_from_wire), "MEMBERS": (None, news_from_wire), "BUCKET": (each(Pin.from_wire), None),
-    "READ": (None, of(answers.ReadEnd)), "LIST": (each(of(answers.Entry)), None), "STAT": (None, of(answers.Stat)),
-    "EXPLAIN": (each(of(answers.Placement)), of(answers.Explanation)), "EXPORT": (None, of(answers.ExportEnd)),
-    "FETCH": (None, of(answers.FetchEnd)), "STORE": (None, of(answers.Stored)), "UNPIN": (None, of(answers.Unpinned)),
-    "RESTORE": (None, of(answers.Repinned)), "PEERS": (each(of(answers.Peer)), None),
-    "STATUS": (None, of(reports.Status)),
+    "HELLO": (None, lambda response: parse_hello(json.dumps(response).encode())),
+    "HEALTH": (None, lambda response: NodeHealth.from_wire(json.dumps(response).encode())),
+    "PING": (None, gossip_from_wire), "MEMBERS": (None, gossip_from_wire), "BUCKET": (each(Pin.from_wire), None),
+    "READ": (None, parser_for(answers.ReadEnd)), "LIST": (each(parser_for(answers.Entry)), None),
+    "STAT": (None, parser_for(answers.Stat)),
+    "EXPLAIN": (each(parser_for(answers.Placement)), parser_for(answers.Explanation)),
+    "EXPORT": (None, parser_for(answers.ExportEnd)),
+    "FETCH": (None, parser_for(answers.FetchEnd)), "STORE": (None, parser_for(answers.Stored)),
+    "UNPIN": (None, parser_for(answers.Unpinned)),
+    "RESTORE": (None, parser_for(answers.Repinned)), "PEERS": (each(parser_for(answers.Peer)), None),
+    "STATUS": (None, parser_for(reports.Status)),
 }
 """For each verb, the parsers of the response's parts and of its final body."""
 
@@ -71,7 +74,7 @@ def http_port() -> int:
     return free_port()
 
 
-def as_of_now(member: tarfile.TarInfo, path: str) -> tarfile.TarInfo:
+def with_current_mtime(member: tarfile.TarInfo, path: str) -> tarfile.TarInfo:
     """Reset the mtime, or unpinned blocks that `restore` needs would be collected a year after the recording."""
     member.mtime = time.time()
     return member
@@ -81,7 +84,7 @@ def as_of_now(member: tarfile.TarInfo, path: str) -> tarfile.TarInfo:
 def running(commit: str, folder: Path, s3_port: int, http_port: int) -> Iterator[Node]:
     """Run this version with a release's data directory and configuration."""
     with tarfile.open(HERE / f"{commit}.tar.xz") as archive:
-        archive.extraction_filter = as_of_now
+        archive.extraction_filter = with_current_mtime
         archive.extractall(folder)
     node = Node(folder, "node", {
         "cluster.secret_file": str(folder / "secret"), "s3.listen": f"127.0.0.1:{s3_port}",
@@ -100,7 +103,7 @@ def node(commit: str, s3_port: int, http_port: int, tmp_path_factory: pytest.Tem
         yield node
 
 
-def test_what_was_stored_is_read_back(commit: str, node: Node, tmp_path: Path) -> None:
+def test_released_data_is_readable(commit: str, node: Node, tmp_path: Path) -> None:
     folder, record = node.folder, RECORDS[commit]
     preserved = record.get("preserved", {})
     with Client(node.control, key_file=folder / "key", passphrase=(folder / "word").read_text()) as client:
@@ -110,19 +113,20 @@ def test_what_was_stored_is_read_back(commit: str, node: Node, tmp_path: Path) -
             assert content(got, is_preserved=ref in preserved) == hash, ref
 
 
-def test_who_asked_before_is_answered_in_the_same_way(
+def test_responses_match_the_recording(
     commit: str, node: Node, s3_port: int, http_port: int, tmp_path: Path
 ) -> None:
-    member = material(tmp_path, (node.folder / "secret").read_text().strip())
+    member = issue_tls_files(tmp_path, (node.folder / "secret").read_text().strip())
     command = functools.partial(run, CLI, f"--node={node.control}", cwd=node.folder)
     context = tls.client_context(*member.files)
-    talk = Talk(command, node, context, member.id, s3_port, http_port)
-    found = [
-        f"{who} {says!r}: {difference}"
-        for who, says, heard in RECORDS[commit]["talk"] for difference in differences(heard, talk.ask(who, says))
+    session = NodeSession(command, node, context, member.id, s3_port, http_port)
+    mismatches = [
+        f"{caller} {text!r}: {difference}"
+        for caller, text, recorded in RECORDS[commit]["talk"]
+        for difference in differences(recorded, session.request(caller, text))
     ]
-    talk.close()
-    assert not found, "\n".join(found)
+    session.close()
+    assert not mismatches, "\n".join(mismatches)
 
 
 def test_an_upload_that_e02f8ee_began_is_completed_after_a_crash_and_a_collection(tmp_path: Path) -> None:
@@ -143,12 +147,14 @@ def test_an_upload_that_e02f8ee_began_is_completed_after_a_crash_and_a_collectio
 
 
 @pytest.mark.parametrize("verb", READERS)
-def test_what_an_older_node_says_is_understood(verb: str) -> None:
+def test_recorded_responses_can_be_parsed(verb: str) -> None:
     """Fields added since the release must have defaults."""
     for commit, record in RECORDS.items():
-        heard = [heard for _, says, heard in record["talk"] if says.startswith(f"{verb} ") or says == f"{verb}\r\n"]
-        assert heard, commit
-        for parts, *last in heard:
-            for read, said in zip(READERS[verb], [parts, *last], strict=False):
+        recorded = [
+            recorded for _, text, recorded in record["talk"] if text.startswith(f"{verb} ") or text == f"{verb}\r\n"
+        ]
+        assert recorded, commit
+        for parts, *last in recorded:
+            for read, response in zip(READERS[verb], [parts, *last], strict=False):
                 if last and read is not None:
-                    read(said)
+                    read(response)

@@ -14,7 +14,7 @@ import pytest
 
 from devtools.harness.cluster import Node, wait_until
 from tests.released.checkout import checkout, is_in_history
-from tests.released.mixed import WAIT_S, Mixed, s3, use
+from tests.released.mixed import WAIT_S, MixedCluster, s3, use
 
 RELEASE = "e02f8ee"
 PAUSE_S = 0.05
@@ -27,7 +27,7 @@ def tree(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @contextlib.contextmanager
-def writing(cluster: Mixed) -> Iterator[list[str]]:
+def writing(cluster: MixedCluster) -> Iterator[list[str]]:
     """Write new objects to all nodes in turn, running or not. Yields the acknowledged paths; each body is its path."""
     acknowledged: list[str] = []
     client, is_over = s3(*cluster), threading.Event()
@@ -50,7 +50,7 @@ def writing(cluster: Mixed) -> Iterator[list[str]]:
         writer.result()
 
 
-def check_each_pair(cluster: Mixed, step: str) -> None:
+def check_each_pair(cluster: MixedCluster, step: str) -> None:
     """Check that a write at any node is immediately visible to reads and conditional writes at all nodes."""
     for node in cluster.running():
         body, client = f"{step} at {node.name}".encode(), s3(node)
@@ -61,7 +61,7 @@ def check_each_pair(cluster: Mixed, step: str) -> None:
             assert s3(other)("PUT", "/bucket/last", b"", headers={"If-None-Match": "*"}).status == 412, other.name
 
 
-def restart(cluster: Mixed, node: Node, tree: Path | None) -> None:
+def restart(cluster: MixedCluster, node: Node, tree: Path | None) -> None:
     """Restart the node with the release in `tree`, or with this tree. It misses some writes while it is down."""
     assert node.stop() == 0
     check_each_pair(cluster, f"without {node.name}")
@@ -71,7 +71,7 @@ def restart(cluster: Mixed, node: Node, tree: Path | None) -> None:
     check_each_pair(cluster, f"with {node.name}")
 
 
-def check_all(cluster: Mixed, acknowledged: list[str]) -> None:
+def check_all(cluster: MixedCluster, acknowledged: list[str]) -> None:
     """Check that no object is lost, that all listings are equal, and that all nodes are healthy."""
     assert len(acknowledged) > len(cluster.nodes)
     listings = [s3(node)("GET", "/bucket", query={"versions": ""}).body for node in cluster]
@@ -85,7 +85,7 @@ def check_all(cluster: Mixed, acknowledged: list[str]) -> None:
 
 
 def test_followers_and_a_learner_are_upgraded_under_an_old_leader(tree: Path, tmp_path: Path) -> None:
-    with Mixed(tmp_path, 4, tree) as cluster:
+    with MixedCluster(tmp_path, 4, tree) as cluster:
         cluster.bootstrap(cluster[0])
         with writing(cluster) as acknowledged:
             old = cluster.nodes.copy()
@@ -98,7 +98,7 @@ def test_followers_and_a_learner_are_upgraded_under_an_old_leader(tree: Path, tm
 
 
 def test_old_followers_follow_a_new_leader_and_take_over_from_it(tree: Path, tmp_path: Path) -> None:
-    with Mixed(tmp_path, 3, tree) as cluster:
+    with MixedCluster(tmp_path, 3, tree) as cluster:
         cluster.bootstrap(cluster[0])
         new, *old = cluster
         with writing(cluster) as acknowledged:
@@ -124,7 +124,7 @@ def test_old_followers_follow_a_new_leader_and_take_over_from_it(tree: Path, tmp
 
 
 def test_old_nodes_become_voters_and_learners_of_a_ledger_that_a_new_one_began(tree: Path, tmp_path: Path) -> None:
-    cluster = Mixed(tmp_path, 4, tree)
+    cluster = MixedCluster(tmp_path, 4, tree)
     use(cluster[0], None)
     with cluster:
         cluster.bootstrap(cluster[0])

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from tests.released.surface import RECORDED, broken, surface
+from tests.released.surface import RECORDED, breaking_changes, surface
 
 
-def test_programs_that_were_written_against_a_release_go_on() -> None:
+def test_public_surface_is_compatible() -> None:
     before, now = RECORDED.read_text().splitlines(), surface()
-    lost = list(broken(before, now))
+    lost = list(breaking_changes(before, now))
     assert not lost, "\n".join(["this breaks programs of others:", *lost])
     new = [line for line in now if line not in before]
     assert not new, "\n".join(["what is new stays, too: `make reference` writes it down:", *new])
@@ -22,5 +22,5 @@ def test_programs_that_were_written_against_a_release_go_on() -> None:
     ("answer Removed = cid", "answer Removed = cid name", "answer Removed was (cid), is (cid name)"),
     ("option a.b =", "option a.c =", "option a.b is gone"),
 ])
-def test_a_break_is_named(before: str, now: str, message: str | None) -> None:
-    assert list(broken([before], [now])) == ([message] if message else [])
+def test_breaking_changes_are_described(before: str, now: str, message: str | None) -> None:
+    assert list(breaking_changes([before], [now])) == ([message] if message else [])

@@ -5,22 +5,22 @@ from __future__ import annotations
 import pytest
 
 from p2pfs.core.swim.membership import SwimTiming
-from tests.sim.world import Node, World
+from tests.sim.world import SwimNode, SwimWorld
 
 
 def detection_s(count: int, seed: int, refuses: bool = True) -> float:
     """Kill a node and return the seconds until all others consider it dead. Asserts that no other node is declared
     dead.
     """
-    world = World(count, seed)
+    world = SwimWorld(count, seed)
     nodes = world.introduce_all()
-    world.run(7 + world.chance.random())
+    world.run(7 + world.rng.random())
     assert world.deaths() == []
-    victim = nodes[world.chance.randrange(count)]
+    victim = nodes[world.rng.randrange(count)]
     start = world.now
     world.kill(victim, refuses)
     world.run(15)
-    assert {whom for _, _, whom in world.deaths()} == {victim.id}
+    assert {target for _, _, target in world.deaths()} == {victim.id}
     others = [node for node in nodes if node is not victim]
     assert all(node.when(victim, "suspect", start) or node.when(victim, "dead", start) for node in others)
     return max(node.when(victim, "dead", start) or world.now for node in others) - start
@@ -42,37 +42,37 @@ def test_fifty_members_find_a_killed_one() -> None:
 
 @pytest.mark.slow
 def test_a_thousand_members_find_a_killed_one_and_no_other() -> None:
-    world = World(1000, 3, tick_s=0.5)
+    world = SwimWorld(1000, 3, tick_s=0.5)
     nodes = world.introduce_all()
     world.run(2)
     world.kill(nodes[500])
     world.run(25)
     assert world.states(nodes[500]) == {"dead"}
-    assert {whom for _, _, whom in world.deaths()} == {nodes[500].id}
+    assert {target for _, _, target in world.deaths()} == {nodes[500].id}
 
 
 @pytest.mark.parametrize("count", [2, 3, 5, 10])
-def test_late_answers_bring_nobody_under_suspicion(count: int) -> None:
+def test_late_responses_cause_no_suspicion(count: int) -> None:
     """Every member delays one message in five by up to 2 s, which must not make it suspect."""
-    world = World(count, seed=count)
+    world = SwimWorld(count, seed=count)
     for node in world.introduce_all():
-        node.busy_s = lambda: world.chance.uniform(0.0, 2.0) if world.chance.random() < 0.2 else 0.0
+        node.busy_s = lambda: world.rng.uniform(0.0, 2.0) if world.rng.random() < 0.2 else 0.0
     world.run(120)
     assert not any(change.new in ("suspect", "dead") for node in world.nodes.values() for _, change in node.log)
 
 
 @pytest.mark.parametrize("count", [2, 3, 5, 10])
-def test_members_that_stand_still_for_a_moment_die_for_nobody_and_blame_nobody(count: int) -> None:
+def test_short_pauses_cause_no_deaths(count: int) -> None:
     """All members repeatedly pause for 1 to 2 s, as under heavy load on a small machine."""
-    world = World(count, seed=count)
-    chance = world.chance
-    watch = Node(world, 9999, 0)
+    world = SwimWorld(count, seed=count)
+    chance = world.rng
+    watch = SwimNode(world, 9999, 0)
 
-    def stop(node: Node) -> None:
+    def stop(node: SwimNode) -> None:
         world.pause(node)
-        world.after(chance.uniform(1.0, 2.0), watch, lambda: go_on(node))
+        world.after(chance.uniform(1.0, 2.0), watch, lambda: resume(node))
 
-    def go_on(node: Node) -> None:
+    def resume(node: SwimNode) -> None:
         world.resume(node)
         world.after(chance.uniform(1.0, 5.0), watch, lambda: stop(node))
 
@@ -84,7 +84,7 @@ def test_members_that_stand_still_for_a_moment_die_for_nobody_and_blame_nobody(c
 
 
 def test_loss_and_doubling_of_messages_kill_nobody() -> None:
-    world = World(20, seed=5)
+    world = SwimWorld(20, seed=5)
     world.loss, world.duplication = 0.03, 0.1
     world.introduce_all()
     world.run(60)
@@ -93,7 +93,7 @@ def test_loss_and_doubling_of_messages_kill_nobody() -> None:
 
 @pytest.mark.parametrize("count", [2, 3, 10])
 def test_a_paused_member_dies_refutes_and_comes_back(count: int) -> None:
-    world = World(count, seed=7)
+    world = SwimWorld(count, seed=7)
     nodes = world.introduce_all()
     world.run(5)
     victim = nodes[0]
@@ -104,12 +104,12 @@ def test_a_paused_member_dies_refutes_and_comes_back(count: int) -> None:
     world.run(10)
     assert world.states(victim) == {"alive"}
     assert victim.membership.refutations > 0
-    assert {whom for _, _, whom in world.deaths()} == {victim.id}, "who stood still must not blame the others"
+    assert {target for _, _, target in world.deaths()} == {victim.id}, "who stood still must not blame the others"
 
 
 @pytest.mark.parametrize("halves", [(1, 1), (1, 2), (3, 3), (10, 15)])
 def test_two_halves_of_a_split_cluster_find_each_other(halves: tuple[int, int]) -> None:
-    world = World(sum(halves), seed=11)
+    world = SwimWorld(sum(halves), seed=11)
     nodes = world.introduce_all()
     world.run(5)
     left = {node.id for node in nodes[: halves[0]]}
@@ -125,7 +125,7 @@ def test_two_halves_of_a_split_cluster_find_each_other(halves: tuple[int, int]) 
 
 
 def test_one_seed_suffices_and_may_be_gone_later() -> None:
-    world = World(1, seed=13)
+    world = SwimWorld(1, seed=13)
     seed = world.nodes["n0000"]
     seed.start()
     joined = [world.add() for _ in range(11)]
@@ -144,11 +144,11 @@ def test_one_seed_suffices_and_may_be_gone_later() -> None:
     world.run(8)
     assert world.states(late) == {"alive"}
     assert {row.id for row in late.membership.members()} == set(world.nodes)
-    assert {whom for _, _, whom in world.deaths()} == {seed.id}
+    assert {target for _, _, target in world.deaths()} == {seed.id}
 
 
 def test_joining_while_the_seed_is_away_goes_on_until_it_answers() -> None:
-    world = World(2, seed=17)
+    world = SwimWorld(2, seed=17)
     seed, node = world.nodes.values()
     world.kill(seed)
     node.start()
@@ -161,8 +161,8 @@ def test_joining_while_the_seed_is_away_goes_on_until_it_answers() -> None:
     assert again.state_of(node) == node.state_of(again) == "alive"
 
 
-def test_a_restarted_member_replaces_its_earlier_life() -> None:
-    world = World(4, seed=19)
+def test_restart_replaces_old_incarnation() -> None:
+    world = SwimWorld(4, seed=19)
     nodes = world.introduce_all()
     world.run(5)
     world.kill(nodes[2])
@@ -177,7 +177,7 @@ def test_a_restarted_member_replaces_its_earlier_life() -> None:
 
 
 def test_a_member_that_leaves_is_never_suspected() -> None:
-    world = World(5, seed=23)
+    world = SwimWorld(5, seed=23)
     nodes = world.introduce_all()
     world.run(5)
     nodes[1].membership.leave()
@@ -188,8 +188,8 @@ def test_a_member_that_leaves_is_never_suspected() -> None:
     assert all(node.when(nodes[1], "suspect") is None for node in nodes)
 
 
-def test_a_forgotten_member_stays_forgotten_though_news_are_late() -> None:
-    world = World(5, seed=29)
+def test_stale_gossip_does_not_revive_forgotten_member() -> None:
+    world = SwimWorld(5, seed=29)
     nodes = world.introduce_all()
     world.run(5)
     world.kill(nodes[4])
@@ -204,26 +204,26 @@ def test_a_forgotten_member_stays_forgotten_though_news_are_late() -> None:
 
 
 def test_draining_reaches_everybody_and_outlives_suspicion() -> None:
-    world = World(5, seed=31)
+    world = SwimWorld(5, seed=31)
     nodes = world.introduce_all()
     world.run(5)
     nodes[1].membership.drain()
     world.run(3)
     for node in nodes:
-        owners = {candidate.id for candidate in node.membership.owners_candidates(world.now, 600)}
+        owners = {candidate.id for candidate in node.membership.placement_candidates(world.now, 600)}
         assert owners == set(world.nodes) - {"n0001"}
     world.kill(nodes[1])
     world.run(2)
     for node in nodes:
-        owners = {candidate.id for candidate in node.membership.owners_candidates(world.now, 600)}
+        owners = {candidate.id for candidate in node.membership.placement_candidates(world.now, 600)}
         assert owners == set(world.nodes) - {"n0001"}
 
 
-def test_who_reaches_the_others_and_cannot_be_reached_stays_a_member_until_it_dies() -> None:
-    world = World(4, seed=41)
+def test_firewalled_member_stays_until_it_dies() -> None:
+    world = SwimWorld(4, seed=41)
     nodes = world.introduce_all()
     inside = nodes[3]
-    world.is_closed = lambda caller, callee: callee is inside
+    world.is_firewalled = lambda caller, callee: callee is inside
     world.run(120)
     assert world.deaths() == []
     for node in nodes[:3]:
@@ -234,7 +234,7 @@ def test_who_reaches_the_others_and_cannot_be_reached_stays_a_member_until_it_di
     world.kill(inside)
     world.run(20)
     assert max(node.when(inside, "dead", start) or world.now for node in nodes[:3]) - start < 15
-    world.is_closed = lambda caller, callee: False
+    world.is_firewalled = lambda caller, callee: False
     again = world.restart(inside)
     again.start()
     again.join(nodes[0])
@@ -243,12 +243,12 @@ def test_who_reaches_the_others_and_cannot_be_reached_stays_a_member_until_it_di
     assert not any(node.membership.unreached() for node in nodes[:3])
 
 
-def test_sixty_that_start_together_on_a_busy_machine_take_nobody_for_dead() -> None:
+def test_busy_mass_start_causes_no_deaths() -> None:
     """For half a minute every node handles events up to 1.5 s late. Soon afterward all agree."""
-    world = World(60, seed=43)
+    world = SwimWorld(60, seed=43)
     nodes = list(world.nodes.values())
     for node in nodes:
-        node.busy_s = node.late_s = lambda: world.chance.uniform(0.0, 1.5) if world.now < 1030 else 0.0
+        node.busy_s = node.late_s = lambda: world.rng.uniform(0.0, 1.5) if world.now < 1030 else 0.0
         node.start()
         if node is not nodes[0]:
             node.join(nodes[0])
@@ -261,7 +261,7 @@ def test_sixty_that_start_together_on_a_busy_machine_take_nobody_for_dead() -> N
 
 def test_the_whole_table_is_exchanged_now_and_then() -> None:
     """An update that gossip no longer retransmits still reaches the nodes that missed it."""
-    world = World(6, seed=37, timing=SwimTiming(retransmit=0))
+    world = SwimWorld(6, seed=37, timing=SwimTiming(retransmit=0))
     nodes = world.introduce_all()
     world.run(1)
     nodes[0].membership.update_self(zone="east")
@@ -275,11 +275,11 @@ def test_the_whole_table_is_exchanged_now_and_then() -> None:
 
 
 @pytest.mark.parametrize("count", [3, 60])
-def test_a_member_short_of_cpu_is_taken_for_dead_by_nobody(count: int) -> None:
+def test_cpu_starved_member_is_not_declared_dead(count: int) -> None:
     """One node, such as a seed that all others dial, handles everything up to 5 s late. The others are healthy."""
-    world = World(count, seed=47)
+    world = SwimWorld(count, seed=47)
     nodes = world.introduce_all()
     world.run(10)
-    nodes[0].busy_s = nodes[0].late_s = lambda: world.chance.uniform(1.0, 5.0)
+    nodes[0].busy_s = nodes[0].late_s = lambda: world.rng.uniform(1.0, 5.0)
     world.run(120)
     assert world.deaths() == []

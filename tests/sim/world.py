@@ -14,20 +14,20 @@ from itertools import count
 from p2pfs.core.swim.membership import TICK_S, Member, MemberChange, Membership, SwimTiming
 
 Reply = tuple[Member, list[Member]]
-NEWS_ROWS = 32
-MEET_S = 0.1
-MEETINGS = 8
+BROADCAST_ROWS = 32
+CONFIRM_S = 0.1
+CONFIRM_BATCH = 8
 
 
-class Node:
+class SwimNode:
     """A simulated node: its membership, its process state and the changes that it observed."""
 
-    def __init__(self, world: World, index: int, incarnation: int) -> None:
+    def __init__(self, world: SwimWorld, index: int, incarnation: int) -> None:
         self.world = world
         self.id = f"n{index:04}"
         address = f"10.0.{index // 256}.{index % 256}:4001"
         me = Member(self.id, f"node{index}", (address,), "alive", incarnation)
-        self.membership = Membership(me, world.timing, random.Random(world.chance.random()))
+        self.membership = Membership(me, world.timing, random.Random(world.rng.random()))
         self.is_running = True
         self.refuses = True
         """While the node is down, connections are refused at once (dead process) rather than timing out (dead host)."""
@@ -41,9 +41,9 @@ class Node:
 
     def start(self) -> None:
         """Start probing and ticking."""
-        self.world.after(self.world.chance.random() * 0.5, self, self._probe)
+        self.world.after(self.world.rng.random() * 0.5, self, self._probe)
         self._tick()
-        self._meet()
+        self._probe_unconfirmed()
 
     def note(self, changes: Iterable[MemberChange]) -> None:
         """Log membership changes with the current time."""
@@ -53,19 +53,19 @@ class Node:
         """Merge received rows, as the real driver does for every message."""
         self.note(self.membership.merge(self.world.now, rows, source_id))
 
-    def state_of(self, other: Node) -> str:
+    def state_of(self, other: SwimNode) -> str:
         """Return this node's view of another node's state."""
         row = self.membership.get(other.id)
         return row.state if row else ""
 
-    def when(self, other: Node, state: str, since: float = 0.0) -> float | None:
+    def when(self, other: SwimNode, state: str, since: float = 0.0) -> float | None:
         """Return when this node first saw another in `state`, at or after `since`."""
         for time, change in self.log:
             if change.member.id == other.id and change.new == state and time >= since:
                 return time
         return None
 
-    def join(self, seed: Node) -> None:
+    def join(self, seed: SwimNode) -> None:
         """Exchange tables with a seed, retrying until it responds."""
         def done(reply: Reply | None) -> None:
             if reply is None:
@@ -83,7 +83,7 @@ class Node:
     def pinged(self, body: Reply) -> Reply:
         """Handle PING."""
         self.merge([body[0], *body[1]], body[0].id)
-        return self.membership.me, self.membership.updates(NEWS_ROWS, body[0].id)
+        return self.membership.me, self.membership.updates(BROADCAST_ROWS, body[0].id)
 
     def _tick(self, late_s: float = 0.0) -> None:
         self.note(self.membership.tick(self.world.now, late_s))
@@ -101,16 +101,16 @@ class Node:
                        membership.busy_timeout_s)
         world.after(membership.probe_interval_s(), self, self._probe)
 
-    def _meet(self) -> None:
+    def _probe_unconfirmed(self) -> None:
         membership = self.membership
-        for _ in range(MEETINGS):
-            target = membership.next_unauthenticated(self.world.now)
+        for _ in range(CONFIRM_BATCH):
+            target = membership.next_unconfirmed(self.world.now)
             if target:
                 self._ping(self.world.nodes[target.id], membership.probe_timeout_s, self._finish_probe,
                            membership.busy_timeout_s)
-        self.world.after(MEET_S, self, self._meet)
+        self.world.after(CONFIRM_S, self, self._probe_unconfirmed)
 
-    def _sync_with(self, partner: Node) -> None:
+    def _sync_with(self, partner: SwimNode) -> None:
         def done(reply: Reply | None) -> None:
             if reply:
                 self.merge([reply[0], *reply[1]], partner.id)
@@ -118,16 +118,17 @@ class Node:
         self.world.call(self, partner, lambda: partner.sync(body), 2.0, done)
 
     def _ping(
-        self, target: Node, timeout_s: float, done: Callable[[Node, float, Reply | None], None], busy_s: float = 0.0
+        self, target: SwimNode, timeout_s: float, done: Callable[[SwimNode, float, Reply | None], None],
+        busy_s: float = 0.0
     ) -> None:
         start = self.world.now
         if target.is_running and not self.world.is_cut(self, target):
             timeout_s = max(timeout_s, busy_s)
-        body = (self.membership.me, self.membership.updates(NEWS_ROWS, target.id))
+        body = (self.membership.me, self.membership.updates(BROADCAST_ROWS, target.id))
         self.world.call(self, target, lambda: target.pinged(body), timeout_s,
                         lambda reply: done(target, self.world.now - start, reply))
 
-    def _finish_probe(self, target: Node, rtt_s: float, reply: Reply | None) -> None:
+    def _finish_probe(self, target: SwimNode, rtt_s: float, reply: Reply | None) -> None:
         membership, now = self.membership, self.world.now
         if reply:
             self.merge([reply[0], *reply[1]], target.id)
@@ -147,11 +148,11 @@ class Node:
                 self.note(membership.indirect_failed(self.world.now, target.id, results.count(None)))
 
         for helper in helpers:
-            self._ask(self.world.nodes[helper.id], target, helped)
+            self._ping_indirect(self.world.nodes[helper.id], target, helped)
 
-    def _ask(self, helper: Node, target: Node, done: Callable[[bool | None], None]) -> None:
+    def _ping_indirect(self, helper: SwimNode, target: SwimNode, done: Callable[[bool | None], None]) -> None:
         """Send PINGREQ. `done` gets whether the target was reached, or None if the helper does not respond."""
-        if self.world.is_closed(self, helper):
+        if self.world.is_firewalled(self, helper):
             done(False)
             return
         wait_s = 2 * self.membership.probe_timeout_s
@@ -162,7 +163,7 @@ class Node:
                 answered.append(True)
                 done(result)
 
-        def pinged(_: Node, rtt_s: float, reply: Reply | None) -> None:
+        def pinged(_: SwimNode, rtt_s: float, reply: Reply | None) -> None:
             if reply:
                 helper.merge([reply[0], *reply[1]], target.id)
             self.world.deliver(helper, self, lambda: answer(reply is not None))
@@ -172,35 +173,35 @@ class Node:
         self.world.after(wait_s, self, lambda: answer(None))
 
 
-class World:
+class SwimWorld:
     """The clock, the network and the nodes."""
 
     def __init__(
         self, size: int, seed: int = 1, timing: SwimTiming | None = None, tick_s: float = TICK_S
     ) -> None:
         self.now = 1000.0
-        self.chance = random.Random(seed)
+        self.rng = random.Random(seed)
         self.timing = timing or SwimTiming()
         self.tick_s = tick_s
         self.loss = 0.0
         self.duplication = 0.0
         self.delay_s: Callable[[], float] = lambda: 0.0005
-        self.is_closed: Callable[[Node, Node], bool] = lambda caller, callee: False
+        self.is_firewalled: Callable[[SwimNode, SwimNode], bool] = lambda caller, callee: False
         """A firewall: the caller cannot connect to the callee, although responses get through."""
-        self.is_cut: Callable[[Node, Node], bool] = lambda a, b: False
-        self._events: list[tuple[float, int, Node, Callable[[], None]]] = []
+        self.is_cut: Callable[[SwimNode, SwimNode], bool] = lambda a, b: False
+        self._events: list[tuple[float, int, SwimNode, Callable[[], None]]] = []
         self._serial = count()
-        self.nodes: dict[str, Node] = {}
+        self.nodes: dict[str, SwimNode] = {}
         for _ in range(size):
             self.add()
 
-    def add(self) -> Node:
+    def add(self) -> SwimNode:
         """Add a node that knows no members and is not started."""
-        node = Node(self, len(self.nodes), int(self.now * 1000))
+        node = SwimNode(self, len(self.nodes), int(self.now * 1000))
         self.nodes[node.id] = node
         return node
 
-    def introduce_all(self) -> list[Node]:
+    def introduce_all(self) -> list[SwimNode]:
         """Introduce all nodes to each other, and start them."""
         nodes = list(self.nodes.values())
         rows = [node.membership.me for node in nodes]
@@ -209,19 +210,19 @@ class World:
             node.start()
         return nodes
 
-    def after(self, delay_s: float, node: Node, what: Callable[[], None]) -> None:
+    def after(self, delay_s: float, node: SwimNode, event: Callable[[], None]) -> None:
         """Schedule an event at a node."""
-        heapq.heappush(self._events, (self.now + delay_s, next(self._serial), node, what))
+        heapq.heappush(self._events, (self.now + delay_s, next(self._serial), node, event))
 
-    def deliver(self, sender: Node, receiver: Node, what: Callable[[], None]) -> None:
+    def deliver(self, sender: SwimNode, receiver: SwimNode, event: Callable[[], None]) -> None:
         """Deliver a message, which may be lost, delayed or duplicated."""
-        for _ in range(2 if self.chance.random() < self.duplication else 1):
-            if self.is_cut(sender, receiver) or self.chance.random() < self.loss:
+        for _ in range(2 if self.rng.random() < self.duplication else 1):
+            if self.is_cut(sender, receiver) or self.rng.random() < self.loss:
                 continue
-            self.after(self.delay_s() + receiver.busy_s(), receiver, what)
+            self.after(self.delay_s() + receiver.busy_s(), receiver, event)
 
     def call(
-        self, caller: Node, callee: Node, handle: Callable[[], Reply], timeout_s: float,
+        self, caller: SwimNode, callee: SwimNode, handle: Callable[[], Reply], timeout_s: float,
         done: Callable[[Reply | None], None],
     ) -> None:
         """Send a request. `done` is called exactly once, and a response after the timeout is dropped.
@@ -238,7 +239,7 @@ class World:
         def respond(reply: Reply) -> None:
             self.deliver(callee, caller, lambda: finish(reply))
 
-        is_refused = (not callee.is_running and callee.refuses) or self.is_closed(caller, callee)
+        is_refused = (not callee.is_running and callee.refuses) or self.is_firewalled(caller, callee)
         if is_refused and not self.is_cut(caller, callee):
             self.after(2 * self.delay_s(), caller, lambda: finish(None))
             return
@@ -249,40 +250,40 @@ class World:
         """Advance the clock, running the events that are due."""
         end = self.now + seconds
         while self._events and self._events[0][0] <= end:
-            self.now, _, node, what = heapq.heappop(self._events)
+            self.now, _, node, event = heapq.heappop(self._events)
             if not node.is_running:
                 continue
             if node.is_paused:
-                node.waiting.append(what)
+                node.waiting.append(event)
             else:
-                what()
+                event()
         self.now = end
 
-    def kill(self, node: Node, refuses: bool = True) -> None:
+    def kill(self, node: SwimNode, refuses: bool = True) -> None:
         """Kill the process, or the whole host if `refuses` is false."""
         node.is_running, node.refuses = False, refuses
 
-    def pause(self, node: Node) -> None:
+    def pause(self, node: SwimNode) -> None:
         """Pause the node, like SIGSTOP."""
         node.is_paused = True
 
-    def resume(self, node: Node) -> None:
+    def resume(self, node: SwimNode) -> None:
         """Resume the node, like SIGCONT, and run its held events."""
         node.is_paused = False
         waiting, node.waiting = node.waiting, []
-        for what in waiting:
-            self.after(0.0, node, what)
+        for event in waiting:
+            self.after(0.0, node, event)
 
-    def restart(self, node: Node) -> Node:
+    def restart(self, node: SwimNode) -> SwimNode:
         """Return a new process with the same identity, which knows no members."""
         index = int(node.id[1:])
-        again = Node(self, index, int(self.now * 1000))
+        again = SwimNode(self, index, int(self.now * 1000))
         self.nodes[node.id] = again
         return again
 
-    def states(self, of: Node) -> set[str]:
+    def states(self, subject: SwimNode) -> set[str]:
         """Return the states in which the other running nodes see this one."""
-        return {node.state_of(of) for node in self.nodes.values() if node.is_running and node.id != of.id}
+        return {node.state_of(subject) for node in self.nodes.values() if node.is_running and node.id != subject.id}
 
     def deaths(self) -> list[tuple[float, str, str]]:
         """Return the time, observer and target of every declaration of death."""

@@ -15,7 +15,17 @@ from hypothesis import strategies as st
 
 from p2pfs import config as configuration
 from p2pfs import errors
-from p2pfs.config import ROWS, Config, load, loading, new_secret, overruled, reloaded, to_ini, to_markdown
+from p2pfs.config import (
+    ALL_OPTIONS,
+    Config,
+    load,
+    loading,
+    merge_reloadable,
+    new_secret,
+    override_warnings,
+    to_ini,
+    to_markdown,
+)
 from p2pfs.core.swim.membership import SwimTiming
 
 ROOT = Path(__file__).parents[2]
@@ -84,20 +94,20 @@ def test_data_dir_follows_xdg() -> None:
     assert load(None, [], {"XDG_DATA_HOME": "relative"}).node.data_dir == Path("~/.local/share/p2pfs").expanduser()
 
 
-def test_a_home_that_nobody_has_is_no_folder_of_this_name() -> None:
+def test_tilde_with_unknown_user_is_rejected() -> None:
     with pytest.raises(errors.ConfigError, match=r"-o: node.data_dir: the leading ~ names no user"):
         load(None, ["node.data_dir=~nobody-of-this-name/p2pfs"], {})
     assert load(None, ["node.data_dir=./~name"], {}).node.data_dir == Path("~name").absolute()
 
 
-def test_without_a_home_nothing_is_made_in_a_folder_called_tilde(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_tilde_without_home_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(os.path, "expanduser", lambda path: path)  # as for a user with no passwd entry and no HOME
     with pytest.raises(errors.ConfigError, match="no user with a home"):
         load(None, [], {})
     assert load(None, ["node.data_dir=/srv/~x"], {}).node.data_dir == Path("/srv/~x")
 
 
-def test_unknown_names_give_place_and_nearest(ini: Write) -> None:
+def test_unknown_names_give_line_and_suggestion(ini: Write) -> None:
     path = ini("# comment\n[node]\nname = a\n\ncapcity = 2\n")
     assert refused(path=path) == f"{path} line 5: [node] has no option capcity; did you mean capacity?"
     path = ini("[node]\n[strage]\nhash = blake3\n")
@@ -153,7 +163,7 @@ def test_unreadable_files(tmp_path: Path) -> None:
     assert "Is a directory" in refused(path=tmp_path)
     (tmp_path / "binary").write_bytes(b"[node]\nname = \xff\n")
     assert "not UTF-8 text (byte 14, in line 2); save it as UTF-8" in refused(path=tmp_path / "binary")
-    (tmp_path / "huge").write_bytes(b"#" * (loading.MAX_FILE + 1))
+    (tmp_path / "huge").write_bytes(b"#" * (loading.MAX_FILE_BYTES + 1))
     assert "longer than" in refused(path=tmp_path / "huge")
 
 
@@ -196,7 +206,7 @@ def test_contradictions_are_refused(overrides: list[str], words: str) -> None:
         ("/srv/d,,", ",, is not allowed at the end"),
     ],
 )
-def test_a_slip_in_a_path_is_refused_and_makes_no_folder_of_that_name(
+def test_mistyped_path_is_rejected(
     ini: Write, key: str, text: str, words: str
 ) -> None:
     path = ini(f"[node]\n# where it is\n{key} = {text}\n")
@@ -206,7 +216,7 @@ def test_a_slip_in_a_path_is_refused_and_makes_no_folder_of_that_name(
     assert words in refused(f"node.{key}={text}")
 
 
-def test_a_folder_that_is_there_under_a_strange_name_is_meant(tmp_path: Path) -> None:
+def test_existing_directory_with_odd_name_is_accepted(tmp_path: Path) -> None:
     for name in ("disk #2", "$data", "<new>"):
         (tmp_path / name).mkdir()
         assert load(None, [f"node.data_dir={tmp_path}/{name}/p2pfs"], {}).node.data_dir == tmp_path / name / "p2pfs"
@@ -221,12 +231,12 @@ def test_a_folder_that_is_there_under_a_strange_name_is_meant(tmp_path: Path) ->
         ("control_rights = Read", "read"), ("buffers = 1G", 1 << 30), ("max_connections = '99'", 99),
     ],
 )
-def test_what_can_only_mean_one_thing_is_understood(ini: Write, line: str, value: object) -> None:
+def test_unambiguous_spellings_are_accepted(ini: Write, line: str, value: object) -> None:
     assert getattr(load(ini(f"[node]\n{line}\n"), [], {}).node, re.split("[ :]", line)[0]) == value
 
 
 @pytest.mark.parametrize(("text", "level"), [("INFO", "info"), ("warn", "warning"), ("ERR", "error")])
-def test_levels_as_other_programs_call_them(text: str, level: str) -> None:
+def test_log_level_aliases(text: str, level: str) -> None:
     assert load(None, [f"log.level={text}"], {}).log.level == level
 
 
@@ -247,7 +257,7 @@ def test_one_replica_alone_needs_no_other_option(ini: Write) -> None:
 
 
 @pytest.mark.parametrize("between", ["# b:1", "  # b:1", "", "  "])
-def test_a_list_goes_on_after_a_comment_or_an_empty_line(ini: Write, between: str) -> None:
+def test_list_continues_after_comment_or_blank_line(ini: Write, between: str) -> None:
     path = ini(f"[cluster]\nsecret = {SECRET}\nseeds = a:1\n{between}\n  c:1\nreplicas = 2\n")
     cluster = load(path, [], {}).cluster
     assert (cluster.seeds, cluster.replicas) == (("a:1", "c:1"), 2)
@@ -270,7 +280,7 @@ def test_an_encoding_that_the_file_does_not_name_is_refused(tmp_path: Path, enco
     assert "save it as UTF-8" in refused(path=path)
 
 
-def test_the_configuration_may_be_named_from_home(ini: Write, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_config_path_expands_tilde(ini: Write, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("HOME", str(ini("[node]\nname = nas\n").parent))
     assert load("~/node.ini", [], {}).node.name == "nas"
 
@@ -300,7 +310,7 @@ def test_secrets_are_never_shown(ini: Write) -> None:
     assert "hunter2" not in refused(environ={"P2PFS_CLUSTER_SECRET": "hunter2"})
 
 
-def test_secret_file_has_ours_first_and_others_after_it(tmp_path: Path) -> None:
+def test_secret_file_lists_primary_secret_first(tmp_path: Path) -> None:
     path = tmp_path / "secret"
     ours, old = new_secret(), new_secret()
     path.write_text(f"# since May\n{ours}\n\n{old}\n")
@@ -317,7 +327,7 @@ def test_secret_file_has_ours_first_and_others_after_it(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("form", ['"{}"', "'{}'", "{}.", "\u201c{}\u201d", "`{}`,"])
 @pytest.mark.parametrize("change", [str, str.upper])
-def test_a_secret_of_ours_is_recognised_in_quotes_in_capitals_and_before_a_full_stop(
+def test_generated_secret_is_normalized(
     tmp_path: Path, ini: Write, form: str, change: Callable[[str], str]
 ) -> None:
     ours = new_secret()
@@ -332,7 +342,7 @@ def test_a_secret_of_ours_is_recognised_in_quotes_in_capitals_and_before_a_full_
 
 
 @pytest.mark.parametrize("secret", ['"hunter2-hunter2-hunter2-hunter2-"', "A" * 32, f"{'ab' * 32}-more"])
-def test_a_secret_of_another_form_is_what_was_written(secret: str) -> None:
+def test_other_secret_is_used_verbatim(secret: str) -> None:
     assert [one.reveal() for one in load(None, [f"cluster.secret={secret}"], {}).secrets] == [secret]
 
 
@@ -345,13 +355,13 @@ def test_a_secret_in_place_of_its_path_is_not_shown(ini: Write, tmp_path: Path, 
         path = ini(f"[cluster]\n{others}{key} = {secret}\n")
         line = len(others.splitlines()) + 2
         environ = {f"P2PFS_CLUSTER_{key.upper()}": secret}
-        for message, place in (
+        for message, source in (
             (refused(path=path), f"{path} line {line}"),
             (refused(f"cluster.{key}={secret}", path=ini(f"[cluster]\n{others}")), "-o"),
             (refused(path=ini(f"[cluster]\n{others}"), environ=environ), "environment variable"),
         ):
             assert "hunter2" not in message
-            assert message.startswith(place)
+            assert message.startswith(source)
             assert f"cluster.{key} is not the path of a file" in message
 
 
@@ -381,7 +391,7 @@ def test_files_with_secrets_must_be_private(tmp_path: Path, ini: Write) -> None:
 def test_reload_takes_what_can_change_and_names_what_cannot() -> None:
     old = load(None, ["node.zone=a"], {})
     new = load(None, ["node.zone=b", "log.level=debug", f"cluster.secret={SECRET}"], {})
-    merged, applied, waiting = reloaded(old, new)
+    merged, applied, waiting = merge_reloadable(old, new)
     assert [row.name for row in applied] == ["cluster.secret", "log.level"]
     assert [row.name for row in waiting] == ["node.zone"]
     assert merged == dataclasses.replace(old, log=new.log, cluster=new.cluster, secrets=new.secrets)
@@ -394,7 +404,7 @@ def test_reload_sees_another_secret_in_the_same_file(tmp_path: Path) -> None:
         path.write_text(new_secret())
         path.chmod(0o600)
         configs.append(load(None, [f"cluster.secret_file={path}"], {}))
-    merged, applied, waiting = reloaded(*configs)
+    merged, applied, waiting = merge_reloadable(*configs)
     assert merged.secrets == configs[1].secrets
     assert ([row.name for row in applied], waiting) == (["cluster.secret_file"], [])
 
@@ -403,7 +413,7 @@ def test_reload_refuses_a_mixture_that_contradicts_itself() -> None:
     # Changing the address needs a restart, so the secret that the old address requires must stay until then.
     old = load(None, [f"cluster.secret={SECRET}", "node.listen=10.0.0.1:1"], {})
     with pytest.raises(errors.ConfigError, match=r"node\.listen"):
-        reloaded(old, load(None, [], {}))
+        merge_reloadable(old, load(None, [], {}))
 
 
 # --- arbitrary input ---------------------------------------------------------------------------------
@@ -444,9 +454,9 @@ def test_a_file_is_read_as_configparser_reads_it(text: str) -> None:
     assert {name: setting.text.split() for name, setting in given.items()} == {k: v.split() for k, v in wanted.items()}
 
 
-@given(st.sampled_from(sorted(ROWS)), st.text(max_size=60))
-def test_any_value_is_taken_and_printed_back_or_refused(name: str, text: str) -> None:
-    row = ROWS[name]
+@given(st.sampled_from(sorted(ALL_OPTIONS)), st.text(max_size=60))
+def test_any_value_round_trips_or_is_rejected(name: str, text: str) -> None:
+    row = ALL_OPTIONS[name]
     try:
         value = row.kind.parse(text)
     except errors.UsageError:
@@ -460,7 +470,7 @@ def test_every_option_is_read_by_the_program() -> None:
         path.read_text() for path in (ROOT / "p2pfs").rglob("*.py")
         if path.parent.name != "config" or path.name == "loading.py"
     )
-    unread = [name for name in ROWS if not re.search(rf"\b{re.escape(name)}\b", sources)]
+    unread = [name for name in ALL_OPTIONS if not re.search(rf"\b{re.escape(name)}\b", sources)]
     assert not unread, f"nobody reads {unread}: an option that does nothing is a lie"
 
 
@@ -469,7 +479,7 @@ def test_public_names_exist() -> None:
 
 
 @pytest.mark.parametrize("override", ["cluster.secret:{}", "cluster.secret {}", "cluster.secret{}", "{}", " {}"])
-def test_an_override_without_its_sign_is_not_quoted(override: str) -> None:
+def test_malformed_override_is_not_echoed(override: str) -> None:
     secret = "0123456789abcdef" * 4
     with pytest.raises(errors.ConfigError, match="write it as") as refused:
         load(None, [override.format(secret)], {})
@@ -483,14 +493,14 @@ def test_under_the_shipped_unit_the_data_is_where_the_file_says(ini: Write) -> N
     assert load(ini(""), [], environ).node.data_dir == Path("/var/lib/p2pfs")
 
 
-def test_what_the_environment_overrules_in_the_file_is_named(ini: Write) -> None:
+def test_environment_overrides_are_reported(ini: Write) -> None:
     path = ini(f"[node]\ndata_dir = /srv/disk\ncontrol_mode = 0600\n[cluster]\nsecret = {'s' * 40}\nreplicas = 2")
     environ = {
         "P2PFS_NODE_DATA_DIR": "/var/lib/p2pfs", "P2PFS_NODE_CONTROL_MODE": "0660", "P2PFS_CLUSTER_REPLICAS": "2"
     }
-    assert overruled(str(path), [], environ) == [
+    assert override_warnings(str(path), [], environ) == [
         f"{path} line 2: node.data_dir = /srv/disk is overridden: "
         "environment variable P2PFS_NODE_DATA_DIR sets /var/lib/p2pfs"
     ], "a default that init wrote down is nobody's wish"
-    assert overruled(str(path), ["node.data_dir=/srv/disk"], environ) == [], "-o holds against both"
-    assert "ssss" not in "".join(overruled(str(path), [], {"P2PFS_CLUSTER_SECRET": "t" * 40}))
+    assert override_warnings(str(path), ["node.data_dir=/srv/disk"], environ) == [], "-o holds against both"
+    assert "ssss" not in "".join(override_warnings(str(path), [], {"P2PFS_CLUSTER_SECRET": "t" * 40}))

@@ -13,10 +13,10 @@ from p2pfs.setup import s3
 TEXT = (Path(__file__).parents[2] / "conf/Containerfile").read_text()
 
 
-def test_a_node_takes_its_environment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_node_accepts_container_environment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     given = re.findall(r"(P2PFS_\w+)=(\S+)", "\n".join(re.findall("(?m)^ENV .*", TEXT)))
     assert given
     for name, value in given:
         monkeypatch.setenv(name, value)
-    config = load(s3.settle(str(tmp_path), []), [])
+    config = load(s3.ensure_node(str(tmp_path), []), [])
     assert config.s3.listen == "0.0.0.0:4881"

@@ -22,10 +22,10 @@ WAIT_S = 60
 
 
 def run(*arguments: str, **environ: str) -> subprocess.CompletedProcess[str]:
-    kept = {key: value for key, value in os.environ.items() if not key.startswith("P2PFS_")}
+    inherited = {key: value for key, value in os.environ.items() if not key.startswith("P2PFS_")}
     return subprocess.run(
         [*COMMAND, *arguments],
-        capture_output=True, text=True, timeout=WAIT_S, cwd=ROOT, env=kept | environ, check=False,
+        capture_output=True, text=True, timeout=WAIT_S, cwd=ROOT, env=inherited | environ, check=False,
     )
 
 
@@ -63,8 +63,8 @@ def test_version_and_help() -> None:
 
 
 @pytest.mark.parametrize("option", ["--help", "--version", "--new-secret", "--print-config"])
-def test_output_that_gets_nowhere_is_an_error_and_a_reader_that_leaves_is_none(option: str) -> None:
-    for target, code, says in (
+def test_output_errors_and_broken_pipe(option: str) -> None:
+    for target, code, message in (
         (">/dev/full", 6, "standard output: no space left on device"),
         (">&-", 2, "standard output is closed; give it a file, a pipe or /dev/null"),
         ("| true; exit ${PIPESTATUS[0]}", 128 + signal.SIGPIPE, ""),
@@ -73,10 +73,10 @@ def test_output_that_gets_nowhere_is_an_error_and_a_reader_that_leaves_is_none(o
         words = ["bash", "-c", script, *COMMAND]
         done = subprocess.run(words, capture_output=True, text=True, timeout=WAIT_S, check=False)
         assert done.returncode == code, done.stderr
-        assert done.stderr == (f"p2pfs-node: error: {says}\n" if says else "")
+        assert done.stderr == (f"p2pfs-node: error: {message}\n" if message else "")
 
 
-def test_a_node_that_was_set_up_does_not_begin_anew_where_its_disk_is_not_mounted(tmp_path: Path) -> None:
+def test_node_does_not_start_on_unmounted_disk(tmp_path: Path) -> None:
     file, data = tmp_path / "node.ini", tmp_path / "data"
     run("init", "-c", str(file), "--listen=127.0.0.1:0", "-o", f"node.data_dir={data}")
     data.rename(tmp_path / "disk")
@@ -121,7 +121,7 @@ def test_usage_error_does_not_quote_arguments() -> None:
     assert "hunter2" not in done.stderr
 
 
-def test_an_error_does_not_command_a_terminal_or_pass_for_another_one() -> None:
+def test_error_message_is_sanitized() -> None:
     # The message may come from the inviting node, or from anyone who has the token.
     done = run("-c", "conf/node.ini", "-o", "node.\x1b[2Jx\nb is a node=1", "--check-config")
     assert done.stderr.startswith("p2pfs-node: error: -o: [node] has no option ?[2Jx\n  b is a node")
@@ -218,9 +218,9 @@ def test_a_stop_that_hangs_ends_with_the_process(tmp_path: Path) -> None:
     process = Process(tmp_path, "hang")
     process.send("SIGTERM")
     process.wait_for("stop")
-    begun = time.monotonic()
+    started = time.monotonic()
     code, lines = process.end()
-    assert (code, time.monotonic() - begun < 30) == (1, True), lines
+    assert (code, time.monotonic() - started < 30) == (1, True), lines
     assert "shutdown took over 0.2 s" in lines[-1]
 
 
@@ -251,7 +251,7 @@ def test_failure_of_the_node_ends_the_process(tmp_path: Path) -> None:
     assert lines.count("stopped") == 1
 
 
-def test_the_watchdogs_signal_leaves_behind_where_the_node_hung(tmp_path: Path) -> None:
+def test_watchdog_abort_dumps_traceback(tmp_path: Path) -> None:
     process = Process(tmp_path, "stuck")
     process.wait_for("stuck")
     process.send("SIGABRT")
@@ -260,22 +260,22 @@ def test_the_watchdogs_signal_leaves_behind_where_the_node_hung(tmp_path: Path) 
     assert "Fatal Python error: Aborted" in "".join(lines) and "in wait" in "".join(lines)
 
 
-def test_systemd_hears_of_every_step(tmp_path: Path) -> None:
+def test_systemd_is_notified_of_each_state(tmp_path: Path) -> None:
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
         manager.settimeout(WAIT_S)
         manager.bind(str(tmp_path / "notify"))
 
-        def hear(first: str) -> None:
+        def expect(first: str) -> None:
             while not (message := manager.recv(4096).decode()).startswith(first):
                 assert message == "WATCHDOG=1", message
 
         process = Process(tmp_path, NOTIFY_SOCKET=str(tmp_path / "notify"), WATCHDOG_USEC="60000")
-        hear("READY=1\nSTATUS=listening on here:1")
+        expect("READY=1\nSTATUS=listening on here:1")
         for _ in range(3):
-            hear("WATCHDOG=1")
+            expect("WATCHDOG=1")
         process.send("SIGHUP")
-        hear("RELOADING=1\nMONOTONIC_USEC=")
-        hear("READY=1")
+        expect("RELOADING=1\nMONOTONIC_USEC=")
+        expect("READY=1")
         process.send("SIGTERM")
-        hear("STOPPING=1")
+        expect("STOPPING=1")
         assert process.end()[0] == 0

@@ -13,15 +13,15 @@ from pathlib import Path
 import pytest
 
 from p2pfs import errors, identify
-from p2pfs.core.ipld.directory import Entry, build_directory, build_symlink
+from p2pfs.core.ipld.directory import DirEntry, build_directory, build_symlink
 from p2pfs.core.ipld.profile import CHUNKERS, MIB, Profile, profile
-from tests.unit.core.dags import Blocks, add_file
+from tests.unit.core.dags import BlockDict, add_file
 
 NOISE = random.Random(2).randbytes(5 * MIB + 77)
 SMALL = Profile(max_links=3).with_chunk(1000)
 
 
-class Dribble(io.RawIOBase):
+class ShortReader(io.RawIOBase):
     """A stream that returns short reads."""
 
     def __init__(self, data: bytes) -> None:
@@ -38,12 +38,12 @@ def test_files_and_streams_have_the_cid_of_the_layout(tmp_path: Path, chunker: s
     made = profile(chunker, hash)
     path = tmp_path / "file"
     path.write_bytes(NOISE[:size])
-    expected = add_file([NOISE[:size]], made, Blocks(), keeps=False)
+    expected = add_file([NOISE[:size]], made, BlockDict(), keeps=False)
     seen: list[int] = []
     assert identify.identify(path, made, seen.append) == (expected.cid, size)
     assert sum(seen) == size
     assert identify.identify(io.BytesIO(NOISE[:size]), made) == (expected.cid, size)
-    assert identify.identify(Dribble(NOISE[:size]), made) == (expected.cid, size)
+    assert identify.identify(ShortReader(NOISE[:size]), made) == (expected.cid, size)
 
 
 def test_a_directory_has_the_cid_of_its_parts(tmp_path: Path) -> None:
@@ -51,21 +51,21 @@ def test_a_directory_has_the_cid_of_its_parts(tmp_path: Path) -> None:
     (tmp_path / "sub" / "big").write_bytes(NOISE[:123_456])
     (tmp_path / "small").write_bytes(b"small")
     (tmp_path / "link").symlink_to("small")
-    big = add_file([NOISE[:123_456]], SMALL, Blocks())
-    small = add_file([b"small"], SMALL, Blocks())
+    big = add_file([NOISE[:123_456]], SMALL, BlockDict())
+    small = add_file([b"small"], SMALL, BlockDict())
     empty = build_directory([], SMALL)[0]
-    sub = build_directory([Entry(b"big", big.cid, big.tsize), Entry(b"empty", empty.cid, empty.tsize)], SMALL)[0]
+    sub = build_directory([DirEntry(b"big", big.cid, big.tsize), DirEntry(b"empty", empty.cid, empty.tsize)], SMALL)[0]
     link = build_symlink(b"small", SMALL)[0]
     top = build_directory([
-        Entry(b"sub", sub.cid, sub.tsize), Entry(b"small", small.cid, small.tsize),
-        Entry(b"link", link.cid, link.tsize),
+        DirEntry(b"sub", sub.cid, sub.tsize), DirEntry(b"small", small.cid, small.tsize),
+        DirEntry(b"link", link.cid, link.tsize),
     ], SMALL)[0]
     assert identify.identify(str(tmp_path), SMALL) == (top.cid, 123_456 + 5)
 
 
 def test_a_file_of_proc_without_a_size_is_read_to_its_end() -> None:
-    found = identify.identify("/proc/self/cmdline", profile())
-    assert found.size > 0
+    result = identify.identify("/proc/self/cmdline", profile())
+    assert result.size > 0
 
 
 CDC = Profile("fastcdc", 300, 64, 1024, is_fixed=False)
@@ -85,7 +85,7 @@ def _once(act: Callable[[], None]) -> Callable[[int], None]:
     return lambda _: left.pop()() if left else None
 
 
-def test_a_stream_that_has_nothing_now_is_refused() -> None:
+def test_non_blocking_stream_is_rejected() -> None:
     class Nothing(io.RawIOBase):
         def readinto(self, buffer) -> None:  # type: ignore[no-untyped-def]
             return None
@@ -95,7 +95,7 @@ def test_a_stream_that_has_nothing_now_is_refused() -> None:
 
 
 @pytest.mark.parametrize("error", [KeyboardInterrupt(), BrokenPipeError()], ids=["ctrl-c", "a broken pipe"])
-def test_an_error_of_the_caller_ends_it(tmp_path: Path, error: BaseException) -> None:
+def test_progress_callback_error_propagates(tmp_path: Path, error: BaseException) -> None:
     (tmp_path / "file").write_bytes(NOISE)
 
     def progress(count: int) -> None:
@@ -130,15 +130,15 @@ def test_memory_is_a_few_leaves_and_imports_are_few(tmp_path: Path, chunker: str
     assert not banned
 
 
-def test_holes_are_known_without_being_read(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_holes_are_not_read(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     sparse, dense = tmp_path / "sparse", tmp_path / "dense"
     dense.write_bytes(bytes(3 * MIB) + b"end")
     with sparse.open("wb") as opened:
         opened.seek(3 * MIB)
         opened.write(b"end")
-    wanted = identify.identify(dense, profile())
+    expected = identify.identify(dense, profile())
     read: list[int] = []
     preadv = os.preadv
     monkeypatch.setattr(os, "preadv", lambda fd, views, at: read.append(at) or preadv(fd, views, at))
-    assert identify.identify(sparse, profile()) == wanted
+    assert identify.identify(sparse, profile()) == expected
     assert read == [3 * MIB]

@@ -30,30 +30,30 @@ def files(folder: Path) -> set[str]:
     return {str(path.relative_to(folder)) for path in folder.rglob("*") if not path.is_dir()}
 
 
-def test_it_is_there_for_one_user_and_goes_again(home: Path) -> None:
+def test_user_install_and_remove(home: Path) -> None:
     (home / "mine").touch()
     assert list(install.install(["--user", "--dry-run"])) and files(home) == {"mine"}
     for _ in range(2):  # the second run updates the installation
-        said = list(install.install(["--user"]))
-    there = files(home)
-    assert {".local/bin/p2pfs-cli", ".local/bin/p2pfs-node", ".config/systemd/user/p2pfs-node.service"} <= there
-    assert {f"{home}/{name}" for name in there - {"mine"}} == {line.split(" -> ")[0] for line in said[:-1]}
+        output = list(install.install(["--user"]))
+    installed = files(home)
+    assert {".local/bin/p2pfs-cli", ".local/bin/p2pfs-node", ".config/systemd/user/p2pfs-node.service"} <= installed
+    assert {f"{home}/{name}" for name in installed - {"mine"}} == {line.split(" -> ")[0] for line in output[:-1]}
     assert os.readlink(home / ".local/bin/p2pfs-cli") == f"{PROGRAMS}/p2pfs-cli"
     list(install.install(["--user", "--remove"]))
     assert files(home) == {"mine"}
 
 
-def test_the_unit_runs_this_program_and_asks_of_a_users_systemd_what_it_can_do(home: Path) -> None:
-    text = system_files.came_with()[system_files.SERVICE].read_text()
-    unit = system_files.unit(text, PROGRAMS / "p2pfs-node", is_mine=False)
+def test_system_and_user_units(home: Path) -> None:
+    text = system_files.packaged_files()[system_files.SERVICE].read_text()
+    unit = system_files.unit(text, PROGRAMS / "p2pfs-node", per_user=False)
     assert "\nExecStart=/opt/p2pfs/bin/p2pfs-node -c /etc/p2pfs/node.ini\n" in unit and "\nUser=p2pfs\n" in unit
-    unit = system_files.unit(text, Path("/a%b/p2pfs-node"), is_mine=True)
+    unit = system_files.unit(text, Path("/a%b/p2pfs-node"), per_user=True)
     assert "\nExecStart=/a%%b/p2pfs-node -c %E/p2pfs/node.ini\n" in unit
     assert "\nExecReload=/a%%b/p2pfs-node -c %E/p2pfs/node.ini --check-config\n" in unit
     assert "User=" not in unit and "Protect" not in unit and unit.endswith("\nWantedBy=default.target\n")
 
 
-def test_for_all_it_takes_root_and_a_place_that_the_service_sees(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_system_install_needs_root_and_visible_path(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     planned = list(install.install(["--dry-run"]))
     assert f"/usr/local/bin/p2pfs-cli -> {PROGRAMS}/p2pfs-cli" in planned
     assert "install -d -o p2pfs -g p2pfs -m 0750 /etc/p2pfs" in planned
@@ -83,7 +83,7 @@ def test_help_after_a_verb_is_about_that_verb(verb: str, capsys: pytest.CaptureF
     assert command.main([verb, "--", "--help"], daemon.USAGE, len) == 3, "behind -- it is no option"
 
 
-def test_whoever_closed_the_pipe_stops_nothing() -> None:
+def test_closed_pipe_is_not_an_error() -> None:
     program = Path(__file__).parents[2] / "bin/p2pfs-node"
     words = f"{sys.executable} {program} install --help | true"
     done = subprocess.run([shutil.which("bash") or "sh", "-c", words], capture_output=True, timeout=60, check=False)

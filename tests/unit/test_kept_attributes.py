@@ -9,25 +9,25 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from p2pfs import errors
-from p2pfs.crypt.attributes import Kept, head_line, line
+from p2pfs.crypt.attributes import AttributeTable, encode_line, header_line
 
 ENTRY = st.tuples(st.none() | st.integers(0, 0o7777), st.integers(-(2**63), 2**63 - 1), st.integers(0, 999_999_999))
 
 
 @given(st.lists(ENTRY), st.integers(1, 50))
-def test_what_is_written_is_read_in_any_pieces(entries: list[tuple[int | None, int, int]], step: int) -> None:
-    data = head_line() + b"".join(line(*entry) for entry in entries)
-    kept = Kept(data[start : start + step] for start in range(0, len(data), step))
+def test_round_trip_with_any_chunking(entries: list[tuple[int | None, int, int]], step: int) -> None:
+    data = header_line() + b"".join(encode_line(*entry) for entry in entries)
+    kept = AttributeTable(data[start : start + step] for start in range(0, len(data), step))
     assert [(found.mode, *found.mtime) for found in map(kept.__getitem__, range(len(kept)))] == entries
 
 
 @given(st.binary(max_size=60) | st.sampled_from([b"[1,2]", b"[true,1,1]", b"[1,9e9,1]", b"[1,1,1000000000]", b"{}"]))
 def test_anything_else_is_malformed(data: bytes) -> None:
-    for whole in (data, head_line() + data, head_line() + data + b"\n"):
+    for whole in (data, header_line() + data, header_line() + data + b"\n"):
         with contextlib.suppress(errors.Malformed):
-            assert len(Kept([whole])) <= 1
+            assert len(AttributeTable([whole])) <= 1
 
 
 def test_more_entries_than_attributes_are_malformed() -> None:
     with pytest.raises(errors.Malformed, match="more entries"):
-        Kept([head_line()])[0]
+        AttributeTable([header_line()])[0]

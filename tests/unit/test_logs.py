@@ -115,19 +115,19 @@ def test_each_line_in_the_journal_has_its_priority(tmp_path: Path, format: str) 
 
 
 @pytest.mark.parametrize(("program", "words"), [("p2pfs-node", ["-c", "none"]), ("p2pfs-cli", ["--json", "put"])])
-def test_why_a_unit_or_a_timer_failed_is_an_error_in_the_journal(
+def test_startup_error_has_journal_priority(
     tmp_path: Path, program: str, words: list[str]
 ) -> None:
-    for is_there in (True, False):
+    for is_journal in (True, False):
         with (tmp_path / "journal").open("w+") as stream:
             status = os.fstat(stream.fileno())
-            environ = {**os.environ, "JOURNAL_STREAM": f"{status.st_dev}:{status.st_ino + (not is_there)}"}
+            environ = {**os.environ, "JOURNAL_STREAM": f"{status.st_dev}:{status.st_ino + (not is_journal)}"}
             command = [sys.executable, str(ROOT / "bin" / program), *words]
             done = subprocess.run(command, env=environ, stderr=stream, check=False, timeout=60)
             stream.seek(0)
             lines = stream.read().splitlines()
         assert done.returncode == 2
-        assert lines and all(line.startswith("<3>") == is_there for line in lines), lines
+        assert lines and all(line.startswith("<3>") == is_journal for line in lines), lines
 
 
 @given(st.text(), st.text())

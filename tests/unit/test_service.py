@@ -24,7 +24,7 @@ def test_verify_is_clean() -> None:
     assert (done.returncode, done.stdout + done.stderr) == (0, "")
 
 
-def test_it_is_nobody_special_and_keeps_what_it_makes_to_itself() -> None:
+def test_service_is_unprivileged() -> None:
     settings = dict(line.split("=", 1) for line in UNIT.read_text().splitlines() if re.match("[A-Za-z]+=", line))
     assert settings["User"] == settings["Group"] == "p2pfs"
     assert settings["UMask"] == "0077"
@@ -33,7 +33,7 @@ def test_it_is_nobody_special_and_keeps_what_it_makes_to_itself() -> None:
     assert settings["CapabilityBoundingSet"] == settings["AmbientCapabilities"] == ""
 
 
-def test_it_hides_nothing_that_the_node_reads_in_proc() -> None:
+def test_proc_is_not_restricted() -> None:
     """Without /proc/stat, the process metrics are silently omitted."""
     assert not re.search("^ProcSubset=", UNIT.read_text(), re.MULTILINE)
 

@@ -18,12 +18,12 @@ from hypothesis import strategies as st
 
 from p2pfs import config, errors
 from p2pfs.core.auth.invitation import InvitationToken, format_token
-from p2pfs.node.members.identity import Identity, remind_of_id
+from p2pfs.node.members.identity import Identity, warn_if_id_unset
 from p2pfs.setup import node_files as site_module
 from p2pfs.setup import s3
 from p2pfs.setup.init import init
-from p2pfs.setup.join import _listen, join
-from p2pfs.setup.join_request import Welcome, parse_welcome
+from p2pfs.setup.join import _listen_address, join
+from p2pfs.setup.join_request import JoinResponse, parse_join_response
 
 SECRET = "s" * 40
 EXPIRES = 1_800_000_000
@@ -43,13 +43,13 @@ def plain_environment(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_init_writes_a_configuration_that_can_be_used(tmp_path: Path) -> None:
     file = tmp_path / "new" / "node.ini"
     lines = init(str(file), [f"node.data_dir={tmp_path / 'data'}", "node.listen=10.0.0.1:4801", "node.zone=r1"])
-    found = config.load(file, [], {})
-    assert (found.node.listen, found.node.zone, len(found.secrets)) == ("10.0.0.1:4801", "r1", 1)
-    assert found.cluster.secret_file == tmp_path / "new" / "secret"
-    assert file.read_text() == config.to_ini(found)
+    loaded = config.load(file, [], {})
+    assert (loaded.node.listen, loaded.node.zone, len(loaded.secrets)) == ("10.0.0.1:4801", "r1", 1)
+    assert loaded.cluster.secret_file == tmp_path / "new" / "secret"
+    assert file.read_text() == config.to_ini(loaded)
     for path in (file, tmp_path / "new" / "secret", tmp_path / "data" / "identity.pem"):
         assert stat.S_IMODE(path.stat().st_mode) == 0o600
-    assert found.secrets[0].reveal() not in "\n".join(lines)
+    assert loaded.secrets[0].reveal() not in "\n".join(lines)
     assert sum("p2pfs-node join p2pfs-join-" in line for line in lines) == 1
 
 
@@ -61,14 +61,14 @@ def test_init_without_a_current_folder_says_so(tmp_path: Path, monkeypatch: pyte
         init("node.ini", [])
 
 
-def test_init_goes_on_with_a_secret_that_is_there(tmp_path: Path) -> None:
+def test_init_reuses_existing_secret(tmp_path: Path) -> None:
     (tmp_path / "secret").touch(0o600)
     (tmp_path / "secret").write_text(f"{SECRET}\n")
     init(str(tmp_path / "node.ini"), [f"node.data_dir={tmp_path / 'data'}"])
     assert config.load(tmp_path / "node.ini", [], {}).secrets[0].reveal() == SECRET
 
 
-def test_a_cluster_that_began_with_its_secret_in_quotes_stays_with_it(tmp_path: Path) -> None:
+def test_cluster_created_with_quoted_secret_keeps_its_id(tmp_path: Path) -> None:
     written = config.Secret(f'"{"0f" * 32}"')
     now = config.load(None, [f"cluster.secret={written.reveal()}"], {})
     # as an older node reads it, with the quotes
@@ -79,29 +79,29 @@ def test_a_cluster_that_began_with_its_secret_in_quotes_stays_with_it(tmp_path: 
     assert Identity(tmp_path, now).clusters == Identity(tmp_path, now).clusters != before.clusters
 
 
-def test_a_node_with_a_disk_of_its_own_is_told_to_write_down_its_id(
+def test_separate_disk_prompts_to_set_node_id(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    look = os.stat
-    monkeypatch.setattr(os, "stat", lambda path: look("/proc" if path == tmp_path else path))
+    real_stat = os.stat
+    monkeypatch.setattr(os, "stat", lambda path: real_stat("/proc" if path == tmp_path else path))
     for id in ("n1", ""):
-        remind_of_id(config.load(None, [f"node.data_dir={tmp_path}", f"node.id={id}"], {}), "n1")
-    monkeypatch.setattr(os, "stat", lambda path: look("/"))
-    remind_of_id(config.load(None, [f"node.data_dir={tmp_path}"], {}), "n1")
+        warn_if_id_unset(config.load(None, [f"node.data_dir={tmp_path}", f"node.id={id}"], {}), "n1")
+    monkeypatch.setattr(os, "stat", lambda path: real_stat("/"))
+    warn_if_id_unset(config.load(None, [f"node.data_dir={tmp_path}"], {}), "n1")
     assert caplog.text.count("set `id = n1` under [node]") == 1
 
 
-def test_init_that_was_cut_off_can_be_begun_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_interrupted_init_can_be_rerun(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     words = str(tmp_path / "node.ini"), [f"node.data_dir={tmp_path / 'data'}"]
     write, calls = site_module.write_atomically, []
 
-    def dies(path: Path, data: bytes) -> None:
+    def fail_once(path: Path, data: bytes) -> None:
         if Path(path).name == "node.ini" and not calls:
             calls.append(path)
             raise errors.NoSpace("full")
         write(path, data)
 
-    monkeypatch.setattr(site_module, "write_atomically", dies)
+    monkeypatch.setattr(site_module, "write_atomically", fail_once)
     with pytest.raises(errors.NoSpace):
         init(*words)
     secret = (tmp_path / "secret").read_bytes()
@@ -116,7 +116,7 @@ def test_init_without_a_known_port_prints_no_token(tmp_path: Path) -> None:
 
 # --- join ------------------------------------------------------------------------------------------------
 
-def test_a_token_is_looked_at_before_anything_is_connected(tmp_path: Path) -> None:
+def test_token_expiry_is_checked_before_connecting(tmp_path: Path) -> None:
     path = str(tmp_path / "node.ini")
     for late_s, says in ((0, "0 ms ago"), (7200, "2 h ago by this machine's clock")):
         with pytest.raises(errors.Refused, match=says):
@@ -127,20 +127,20 @@ def test_a_token_is_looked_at_before_anything_is_connected(tmp_path: Path) -> No
     assert not (tmp_path / "secret").exists()
 
 
-def test_a_node_listens_where_it_reaches_the_others_from(monkeypatch: pytest.MonkeyPatch) -> None:
-    assert _listen(TOKEN) == "127.0.0.1:4801"
-    assert _listen(TOKEN._replace(address="localhost:5")) in ("127.0.0.1:4801", "[::1]:4801")
+def test_default_listen_address_follows_route(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert _listen_address(TOKEN) == "127.0.0.1:4801"
+    assert _listen_address(TOKEN._replace(address="localhost:5")) in ("127.0.0.1:4801", "[::1]:4801")
     with pytest.raises(errors.Unreachable):
-        _listen(TOKEN._replace(address="there-is-no-such-host.invalid:5"))
+        _listen_address(TOKEN._replace(address="there-is-no-such-host.invalid:5"))
     monkeypatch.setenv("P2PFS_NODE_LISTEN", "10.0.0.2:4900")
-    assert _listen(TOKEN) == "10.0.0.2:4900"
+    assert _listen_address(TOKEN) == "10.0.0.2:4900"
 
 
 # --- the join response -----------------------------------------------------------------------------------
 
-def test_an_answer_is_taken() -> None:
+def test_valid_join_response() -> None:
     later = {"options": GOOD["options"] | {"of.later": "1"}, "of_later": 1}
-    assert parse_welcome(json.dumps(GOOD | later).encode()) == Welcome(
+    assert parse_join_response(json.dumps(GOOD | later).encode()) == JoinResponse(
         GOOD["secrets"], GOOD["seeds"], {"cluster.replicas": 2}
     )
 
@@ -151,9 +151,9 @@ def test_an_answer_is_taken() -> None:
     {"seeds": ["a:1"] * 17}, {"options": []}, {"options": {"cluster.replicas": "-1"}},
     {"options": {"storage.chunker": "fixed-1MiB\n[cluster]\nsecret=x"}}, {"options": {"cluster.replicas": None}},
 ])
-def test_an_answer_of_another_form_is_refused_and_not_quoted(wrong: dict[str, Any]) -> None:
+def test_malformed_join_response_is_not_echoed(wrong: dict[str, Any]) -> None:
     with pytest.raises(errors.ProtocolError) as refused:
-        parse_welcome(json.dumps(GOOD | wrong).encode())
+        parse_join_response(json.dumps(GOOD | wrong).encode())
     assert SECRET not in str(refused.value)
 
 
@@ -165,24 +165,24 @@ JSON = st.recursive(
 
 
 @given(st.binary() | st.fixed_dictionaries(dict.fromkeys(GOOD, JSON)).map(lambda row: json.dumps(row).encode()))
-def test_any_answer_is_taken_or_refused(body: bytes) -> None:
+def test_any_join_response_is_parsed_or_rejected(body: bytes) -> None:
     with contextlib.suppress(errors.ProtocolError):
-        assert parse_welcome(body).secrets
+        assert parse_join_response(body).secrets
 
 
-def test_what_a_node_says_cannot_add_lines_to_the_configuration(tmp_path: Path) -> None:
+def test_join_response_cannot_inject_config(tmp_path: Path) -> None:
     # Each parsed value is written through its option's type, so it reads back as a single value.
-    welcome = parse_welcome(json.dumps(GOOD).encode())
-    site = site_module.Site(str(tmp_path / "node.ini"), [f"node.data_dir={tmp_path / 'data'}"])
-    with site.held():
-        site.settle(welcome.secrets, [f"cluster.seeds={','.join(welcome.seeds)}", "cluster.replicas=2"])
-    found = config.load(tmp_path / "node.ini", [], {})
-    assert [secret.reveal() for secret in found.secrets] == GOOD["secrets"]
-    assert (found.cluster.seeds, found.cluster.replicas) == (("10.0.0.1:4801",), 2)
+    welcome = parse_join_response(json.dumps(GOOD).encode())
+    site = site_module.NodeFiles(str(tmp_path / "node.ini"), [f"node.data_dir={tmp_path / 'data'}"])
+    with site.locked():
+        site.write(welcome.secrets, [f"cluster.seeds={','.join(welcome.seeds)}", "cluster.replicas=2"])
+    loaded = config.load(tmp_path / "node.ini", [], {})
+    assert [secret.reveal() for secret in loaded.secrets] == GOOD["secrets"]
+    assert (loaded.cluster.seeds, loaded.cluster.replicas) == (("10.0.0.1:4801",), 2)
 
 
 @pytest.mark.parametrize("make", [init, lambda path, options: join(format_token(TOKEN), path, options, lambda: 0.0)])
-def test_the_secret_is_no_option_of_these(make: Callable[[str, list[str]], object], tmp_path: Path) -> None:
+def test_secret_options_are_rejected(make: Callable[[str, list[str]], object], tmp_path: Path) -> None:
     for option in (f"cluster.secret={SECRET}", f"cluster.secret:{SECRET}", "cluster.secret_file=x", "cluster.tls_ca=x"):
         with pytest.raises(errors.ConfigError) as refused:
             make(str(tmp_path / "node.ini"), [f"node.data_dir={tmp_path}", option])
@@ -196,7 +196,7 @@ def test_the_secret_is_no_option_of_these(make: Callable[[str, list[str]], objec
     lambda file, options: join(format_token(TOKEN), file, options, now=lambda: EXPIRES - 60.0),
 ])
 @pytest.mark.parametrize("place", ["file", "data"])
-def test_a_folder_that_may_not_be_looked_into_is_refused(
+def test_inaccessible_directory_is_rejected(
     tmp_path: Path, make: Callable[[str, list[str]], object], place: str
 ) -> None:
     # Permissions do not stop root, so use a symlink loop instead.
@@ -208,7 +208,7 @@ def test_a_folder_that_may_not_be_looked_into_is_refused(
 
 
 @pytest.mark.parametrize("place", ["file", "data"])
-def test_a_path_that_is_no_text_is_refused_before_anything_is_made(tmp_path: Path, place: str) -> None:
+def test_non_utf8_path_is_rejected(tmp_path: Path, place: str) -> None:
     odd = os.fsdecode(os.fsencode(tmp_path) + b"/\xff")
     folders = {"file": str(tmp_path / "site"), "data": str(tmp_path / "data")} | {place: odd}
     with pytest.raises(errors.ConfigError, match="no UTF-8"):
@@ -228,29 +228,29 @@ def test_the_command_to_start_it_can_be_pasted(tmp_path: Path) -> None:
 
 def test_a_folder_becomes_a_node_once(tmp_path: Path) -> None:
     folder = str(tmp_path / "d")
-    path = s3.settle(folder, ["node.listen=127.0.0.1:4901"])
-    found = config.load(path, [], {})
-    assert (str(found.node.data_dir), found.node.listen) == (folder, "127.0.0.1:4901")
+    path = s3.ensure_node(folder, ["node.listen=127.0.0.1:4901"])
+    loaded = config.load(path, [], {})
+    assert (str(loaded.node.data_dir), loaded.node.listen) == (folder, "127.0.0.1:4901")
     before = Path(path).read_text()
-    assert s3.settle(folder, ["node.listen=127.0.0.1:1"]) == path
+    assert s3.ensure_node(folder, ["node.listen=127.0.0.1:1"]) == path
     assert Path(path).read_text() == before
 
 
-def test_the_environment_says_key_and_buckets_and_keeps_no_secret() -> None:
+def test_s3_settings_are_consumed_from_environment() -> None:
     minio = {"MINIO_ROOT_USER": "root", "MINIO_ROOT_PASSWORD": "password"}
     environ = {**minio, "P2PFS_S3_BUCKETS": "one, two-2", "HOME": "/"}
-    wanted = s3.take_wanted(environ)
-    assert wanted == ("root", "password", ("one", "two-2")) and "password" not in repr(wanted)
+    settings = s3.pop_settings(environ)
+    assert settings == ("root", "password", ("one", "two-2")) and "password" not in repr(settings)
     assert environ == {"HOME": "/"}
     ours = {"P2PFS_S3_ACCESS_KEY": "mine", "P2PFS_S3_SECRET_KEY": "my-secret", "MINIO_ROOT_USER": "root"}
-    assert s3.take_wanted(ours).access_key == "mine"
+    assert s3.pop_settings(ours).access_key == "mine"
     for wrong in ({"P2PFS_S3_ACCESS_KEY": "mine"}, {"P2PFS_S3_BUCKETS": "Photos"}):
         with pytest.raises(errors.ConfigError):
-            s3.take_wanted(wrong)
+            s3.pop_settings(wrong)
 
 
-def test_a_log_gets_a_secret_when_it_is_made_and_not_again() -> None:
-    for is_news, is_terminal in ((True, False), (False, True), (False, False)):
-        text = s3.greeting("http://h:1/", s3.Key("a", "hidden", is_news), is_terminal)
+def test_secret_is_shown_only_if_new_or_on_terminal() -> None:
+    for is_new, is_terminal in ((True, False), (False, True), (False, False)):
+        text = s3.format_credentials("http://h:1/", s3.S3Credentials("a", "hidden", is_new), is_terminal)
         assert text.startswith("AWS_ENDPOINT_URL=http://h:1\nAWS_ACCESS_KEY_ID=a\n")
-        assert ("hidden" in text) is (is_news or is_terminal)
+        assert ("hidden" in text) is (is_new or is_terminal)

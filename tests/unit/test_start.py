@@ -28,19 +28,19 @@ def checkout(tmp_path: Path) -> Path:
 
 def start(command: Path, *words: str) -> subprocess.CompletedProcess[str]:
     """Run the command with a Python that has only gevent and docopt, as a system one might (-S: no site-packages)."""
-    some = command.parent.parent.parent / "some"
-    (some / "gevent").mkdir(parents=True, exist_ok=True)
-    (some / "gevent/__init__.py").touch()
-    (some / "gevent/monkey.py").write_text("def patch_all(**options): pass\n")
-    (some / "docopt.py").touch()
+    stubs = command.parent.parent.parent / "some"
+    (stubs / "gevent").mkdir(parents=True, exist_ok=True)
+    (stubs / "gevent/__init__.py").touch()
+    (stubs / "gevent/monkey.py").write_text("def patch_all(**options): pass\n")
+    (stubs / "docopt.py").touch()
     return subprocess.run(
         [sys.executable, "-S", str(command), *words],
-        capture_output=True, text=True, timeout=WAIT_S, env=os.environ | {"PYTHONPATH": str(some)}, check=False,
+        capture_output=True, text=True, timeout=WAIT_S, env=os.environ | {"PYTHONPATH": str(stubs)}, check=False,
     )
 
 
 @pytest.mark.parametrize("name", ["p2pfs-node", "p2pfs-cli"])
-def test_a_python_that_has_only_some_of_what_is_needed_leaves_it_to_that_of_make_venv(
+def test_incomplete_python_falls_back_to_venv(
     checkout: Path, name: str
 ) -> None:
     python = checkout / ".venv/bin/python"
@@ -52,26 +52,26 @@ def test_a_python_that_has_only_some_of_what_is_needed_leaves_it_to_that_of_make
 
 
 @pytest.mark.parametrize("name", ["p2pfs-node", "p2pfs-cli"])
-def test_without_one_it_says_what_is_missing(checkout: Path, name: str) -> None:
+def test_missing_dependencies_are_reported(checkout: Path, name: str) -> None:
     done = start(checkout / "bin" / name, "--version")
     assert (done.returncode, done.stdout) == (1, "")
     assert re.fullmatch(rf"{name}: error: needs Crypto, .*blake3, .*xxhash; `make venv` in .*\n", done.stderr)
 
 
-def test_what_the_commands_look_for_is_what_is_installed() -> None:
+def test_checked_dependencies_match_setup_cfg() -> None:
     setup = configparser.ConfigParser()
     setup.read(ROOT / "setup.cfg")
     required = [re.split(r"[ >]", line)[0] for line in setup["options"]["install_requires"].split("\n") if line]
     modules = {MODULES.get(name, name) for name in required} - {"rich"}  # the one verb that needs it checks for it
     assert needed("p2pfs-node") == modules
-    of_nodes = {"awscrt", "cbor2", "gevent", "httptools", "prometheus_client", "werkzeug"}
-    assert needed("p2pfs-cli") == modules - of_nodes, "a client needs no node's packages"
+    node_only = {"awscrt", "cbor2", "gevent", "httptools", "prometheus_client", "werkzeug"}
+    assert needed("p2pfs-cli") == modules - node_only, "a client needs no node's packages"
 
 
 def needed(name: str) -> set[str]:
-    found = re.search('^NEEDED = "+([^"]*)"', (ROOT / "bin" / name).read_text(), re.MULTILINE)
-    assert found is not None
-    return set(found[1].split())
+    match = re.search('^NEEDED = "+([^"]*)"', (ROOT / "bin" / name).read_text(), re.MULTILINE)
+    assert match is not None
+    return set(match[1].split())
 
 
 def test_a_source_distribution_is_the_checkout() -> None:
@@ -79,5 +79,5 @@ def test_a_source_distribution_is_the_checkout() -> None:
     if listed.returncode:
         pytest.skip("this is no checkout of git's")
     words = set((ROOT / "MANIFEST.in").read_text().split())
-    by_itself = {"LICENSE", "MANIFEST.in", "README.md", "pyproject.toml", "setup.cfg", "setup.py"}
-    assert {line.split("/")[0] for line in listed.stdout.splitlines()} <= words | by_itself
+    implicit = {"LICENSE", "MANIFEST.in", "README.md", "pyproject.toml", "setup.cfg", "setup.py"}
+    assert {line.split("/")[0] for line in listed.stdout.splitlines()} <= words | implicit

@@ -41,14 +41,14 @@ def test_messages(manager: tuple[socket.socket, str]) -> None:
     assert server.recv(4096) == b"WATCHDOG=1"
 
 
-def test_nobody_listens() -> None:
+def test_without_notify_socket() -> None:
     notifier = Notifier({"WATCHDOG_USEC": "1000000"})
     notifier.ready("x")
     notifier.alive()
     assert notifier.watchdog_s is None
 
 
-def test_a_gone_or_strange_manager_is_logged_and_survived(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_bad_notify_socket_is_logged(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     Notifier({"NOTIFY_SOCKET": str(tmp_path / "gone")}).ready("x")
     assert "cannot notify systemd of READY=1" in caplog.text
     Notifier({"NOTIFY_SOCKET": "vsock:2:1234"}).ready("x")

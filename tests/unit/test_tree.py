@@ -80,7 +80,7 @@ def test_special_files_are_refused_by_path_and_never_waited_for(tmp_path: Path) 
         list(scan("/dev/null"))
 
 
-def test_what_is_not_there_is_not_found(tmp_path: Path) -> None:
+def test_missing_or_invalid_path(tmp_path: Path) -> None:
     with pytest.raises(errors.NotFound, match="absent"):
         list(scan(tmp_path / "absent"))
     for path in (b"", b"a\0b"):
@@ -138,7 +138,7 @@ def make(target: Path) -> None:
         writer.enter(b"empty")
 
 
-def test_a_tree_is_made_and_made_again(tmp_path: Path) -> None:
+def test_writing_a_tree_is_idempotent(tmp_path: Path) -> None:
     target = tmp_path / "out"
     for _ in range(2):
         make(target)
@@ -148,7 +148,7 @@ def test_a_tree_is_made_and_made_again(tmp_path: Path) -> None:
         assert (target / "empty").is_dir()
 
 
-def test_a_file_of_an_earlier_run_is_opened_with_what_is_in_it(tmp_path: Path) -> None:
+def test_existing_file_is_not_truncated(tmp_path: Path) -> None:
     (tmp_path / "part").write_bytes(b"half")
     with TreeWriter(tmp_path) as writer:
         fd = writer.open_file(b"part")
@@ -157,7 +157,7 @@ def test_a_file_of_an_earlier_run_is_opened_with_what_is_in_it(tmp_path: Path) -
         os.close(fd)
 
 
-def test_a_link_of_an_earlier_run_is_put_right(tmp_path: Path) -> None:
+def test_existing_symlink_is_replaced(tmp_path: Path) -> None:
     (tmp_path / "link").symlink_to("old")
     with TreeWriter(tmp_path) as writer:
         writer.symlink(b"link", b"new")
@@ -204,7 +204,7 @@ def test_a_target_that_is_a_symbolic_link_is_refused(tmp_path: Path) -> None:
         TreeWriter(tmp_path / "out")
 
 
-def test_a_second_name_of_a_file_elsewhere_is_refused(tmp_path: Path) -> None:
+def test_hard_link_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "victim").write_bytes(b"precious")
     (tmp_path / "out").mkdir()
     os.link(tmp_path / "victim", tmp_path / "out" / "file")
@@ -212,7 +212,7 @@ def test_a_second_name_of_a_file_elsewhere_is_refused(tmp_path: Path) -> None:
         writer.open_file(b"file")
 
 
-def test_what_is_there_as_something_else_is_refused(tmp_path: Path) -> None:
+def test_entry_of_other_type_is_rejected(tmp_path: Path) -> None:
     os.mkfifo(tmp_path / "pipe")
     (tmp_path / "file").write_bytes(b"x")
     (tmp_path / "folder").mkdir()
@@ -225,7 +225,7 @@ def test_what_is_there_as_something_else_is_refused(tmp_path: Path) -> None:
             writer.symlink(b"folder", b"x")
 
 
-def test_making_has_a_depth_limit_and_lets_go_of_its_descriptors(tmp_path: Path) -> None:
+def test_writer_limits_depth_and_closes_descriptors(tmp_path: Path) -> None:
     before = len(os.listdir("/proc/self/fd"))
     with TreeWriter(tmp_path) as writer:
         for _ in range(MAX_TREE_DEPTH):
@@ -240,16 +240,16 @@ def test_the_target_itself_is_not_left(tmp_path: Path) -> None:
         writer.leave()
 
 
-class OneCase:
+class CaseInsensitiveOs:
     """A fake `os` whose file system preserves but ignores case and Unicode normalization, as on macOS."""
 
     def __init__(self) -> None:
-        self._kept: dict[tuple[int, bytes], bytes] = {}
+        self._names: dict[tuple[int, bytes], bytes] = {}
 
     def _fold(self, name: bytes, dir_fd: int | None) -> bytes:
         folder = os.fstat(dir_fd).st_ino if dir_fd is not None else 0
         folded = unicodedata.normalize("NFC", os.fsdecode(name)).casefold()
-        return self._kept.setdefault((folder, os.fsencode(folded)), name)
+        return self._names.setdefault((folder, os.fsencode(folded)), name)
 
     def __getattr__(self, name: str) -> Any:
         call = getattr(os, name)
@@ -267,12 +267,12 @@ PAIRS = {"case": (b"readme", b"README"), "normal form": ("caf\u00e9".encode(), "
 @pytest.mark.parametrize("second", ["file", "link", "same link", "folder"])
 @pytest.mark.parametrize("first", ["file", "link", "folder"])
 @pytest.mark.parametrize("pair", PAIRS)
-def test_two_names_that_are_one_to_the_file_system_are_refused(
+def test_colliding_names_are_rejected(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, pair: str, first: str, second: str
 ) -> None:
     one, other = PAIRS[pair]
 
-    def make_it(writer: TreeWriter, kind: str, name: bytes) -> None:
+    def create(writer: TreeWriter, kind: str, name: bytes) -> None:
         if kind == "file":
             put(writer, name, b"data of " + name)
         elif kind == "folder":
@@ -282,15 +282,15 @@ def test_two_names_that_are_one_to_the_file_system_are_refused(
             writer.symlink(name, b"/first" if kind == "same link" or name == one else b"/second")
 
     with TreeWriter(tmp_path / "usual") as writer:
-        make_it(writer, first, one)
-        make_it(writer, second, other)
+        create(writer, first, one)
+        create(writer, second, other)
     assert len(os.listdir(tmp_path / "usual")) == 2
-    monkeypatch.setattr(tree_writer, "os", OneCase())
+    monkeypatch.setattr(tree_writer, "os", CaseInsensitiveOs())
     with TreeWriter(tmp_path / "out") as writer:
-        make_it(writer, first, one)
+        create(writer, first, one)
         before = sorted((path.name, path.lstat().st_ino, path.lstat().st_size) for path in (tmp_path / "out").iterdir())
         with pytest.raises(errors.Refused):
-            make_it(writer, second, other)
+            create(writer, second, other)
     after = sorted((path.name, path.lstat().st_ino, path.lstat().st_size) for path in (tmp_path / "out").iterdir())
     assert after == before
     with TreeWriter(tmp_path / "again") as writer:
@@ -299,7 +299,7 @@ def test_two_names_that_are_one_to_the_file_system_are_refused(
             writer.open_file(other)
 
 
-def test_a_tree_has_so_many_names_at_most(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_entry_limit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tree_writer, "MAX_TREE_ENTRIES", 3)
     with TreeWriter(tmp_path / "out") as writer:
         put(writer, b"1", b"")

@@ -19,7 +19,7 @@ def test_sizes(text: str, size: int) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "-1", "1X", "1.5", "GiB", "1e9", "9" * 21, "8192PiB", "1 000", "٣", "1KiBx"])
-def test_what_is_no_size(text: str) -> None:
+def test_invalid_sizes(text: str) -> None:
     with pytest.raises(errors.UsageError):
         units.parse_size(text)
 
@@ -33,7 +33,7 @@ def test_durations(text: str, seconds: float) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "-1s", "10 mon", "1M", "s", "nan", "inf", "999999d", "1h30m"])
-def test_what_is_no_duration(text: str) -> None:
+def test_invalid_durations(text: str) -> None:
     with pytest.raises(errors.UsageError, match="duration"):
         units.parse_duration(text)
 

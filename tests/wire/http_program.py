@@ -31,30 +31,30 @@ def failing(start: int, length: int) -> Iterator[bytes]:
 
 
 def application(environ: dict[str, Any], start_response: Any) -> Any:
-    what, _, number = environ["PATH_INFO"][1:].partition("/")
-    if what == "refuse":
+    action, _, number = environ["PATH_INFO"][1:].partition("/")
+    if action == "refuse":
         start_response("403 Forbidden", [("Content-Length", "2")])
         return [b"no"]
-    if what == "headers":
+    if action == "headers":
         start_response("200 OK", [
             ("Content-Length", "0"), ("A", "a\r\nB: b\0c\rd"), ("C", "Łódź \udcff"), ("D", "\xe9\tx"), ("ł\r\n:", "e"),
         ])
         return []
-    if what == "host":
+    if action == "host":
         text = f"{environ['HTTP_HOST']} {environ['RAW_URI']}".encode()
-    elif what == "memory":
+    elif action == "memory":
         text = str(resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024).encode()
-    elif what == "small":
+    elif action == "small":
         text = str(small.getsockname()[1]).encode()
-    elif what == "limit":
+    elif action == "limit":
         name, _, value = number.partition("/")
         module = next(it for it in (streaming, parser, server) if hasattr(it, name))
         text = str(getattr(module, name)).encode()
         setattr(module, name, float(value))
-    elif what in ("pour", "fail"):
+    elif action in ("pour", "fail"):
         start_response("200 OK", [("Content-Length", number)])
-        return streaming.Content(content if what == "pour" else failing, 0, int(number))
-    elif what == "stream":
+        return streaming.RangeBody(content if action == "pour" else failing, 0, int(number))
+    elif action == "stream":
         start_response("200 OK", [])
         return (failing if number == "fail" else content)(0, 3 * MIB)
     else:
@@ -68,8 +68,8 @@ def application(environ: dict[str, Any], start_response: Any) -> Any:
 
 parser.HEAD_S = 1.0
 listener = socket.create_server(("127.0.0.1", 0), backlog=1024)
-serving = server.HttpServer(listener, application)
-serving.start()
+http_server = server.HttpServer(listener, application)
+http_server.start()
 server.MAX_CONNECTIONS = 2
 small = socket.create_server(("127.0.0.1", 0))
 server.HttpServer(small, application).start()
@@ -77,4 +77,4 @@ print(listener.getsockname()[1], flush=True)
 stopped = green.Event()
 green.on_signal(signal.SIGTERM, stopped.set)
 stopped.wait()
-serving.finish()
+http_server.drain()

@@ -14,22 +14,22 @@ from p2pfs.core.auth.rights import Right
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net.server import Server, Session
-from p2pfs.net.stream import Limits, Stream
-from p2pfs.net.tls import Party
+from p2pfs.net.stream import Stream, TimeLimits
+from p2pfs.net.tls import PeerIdentity
 from tests.sockets import read_all, semaphore, spawn
 
 PEERS = {
-    "member": Party("a" * 32, "member", "a test", rights.OF_MEMBER),
-    "local": Party(None, "local", "a test", rights.ROLES["admin"] | Right.LOCAL),
-    "guest": Party(None, "guest", "a test", rights.OF_GUEST),
-    **{role: Party(None, "client", "a test", found) for role, found in rights.ROLES.items()},
+    "member": PeerIdentity("a" * 32, "member", "a test", rights.MEMBER_RIGHTS),
+    "local": PeerIdentity(None, "local", "a test", rights.ROLES["admin"] | Right.LOCAL),
+    "guest": PeerIdentity(None, "guest", "a test", rights.GUEST_RIGHTS),
+    **{role: PeerIdentity(None, "client", "a test", found) for role, found in rights.ROLES.items()},
 }
 
 
 REFUSED = {"UNPIN": "NOT_FOUND", "IMPORT": "NOT_FOUND", "HAVE": "NO_SPACE"}
 
 
-def answer(session: Session, line: Line) -> None:
+def echo(session: Session, line: Line) -> None:
     """Handle any verb by echoing its body and its records up to the outermost END. Three verbs raise errors."""
     if line.verb.name == "HAVE":
         raise errors.NoSpace("before its body was read")
@@ -49,27 +49,27 @@ def answer(session: Session, line: Line) -> None:
     session.reply(b"".join(seen)[:1000])
 
 
-LIMITS = Limits(linger_s=0.2)
+LIMITS = TimeLimits(linger_s=0.2)
 
 
-def serve(party: Party, sent: bytes) -> bytes:
+def serve(peer: PeerIdentity, sent: bytes) -> bytes:
     """Send these bytes and EOF to a server, and return everything that it responds."""
     server = Server(spawn, semaphore, LIMITS)
-    server.handlers.update(dict.fromkeys(wire.VERBS, answer))
+    server.handlers.update(dict.fromkeys(wire.VERBS, echo))
     ours, theirs = socket.socketpair()
     with ours:
         ours.settimeout(10.0)
         ours.sendall(sent)
         ours.shutdown(socket.SHUT_WR)
-        server._serve(Stream(theirs, "a test", LIMITS, takes_descriptors=party.kind == "local"), party)
+        server._serve(Stream(theirs, "a test", LIMITS, takes_descriptors=peer.kind == "local"), peer)
         return read_all(ours)
 
 
-def replies(heard: bytes) -> list[str]:
+def replies(received: bytes) -> list[str]:
     """Return the kinds of the replies in order, failing if one is malformed."""
     kinds = []
-    while heard:
-        line, end, heard = heard.partition(b"\r\n")
+    while received:
+        line, end, received = received.partition(b"\r\n")
         assert end, line
         try:
             reply = wire.parse_reply(line)
@@ -77,8 +77,8 @@ def replies(heard: bytes) -> list[str]:
             assert line.startswith(b"ERR "), line
             kinds.append(error.token)
             continue
-        assert len(heard) >= reply.length
-        heard = heard[reply.length :]
+        assert len(received) >= reply.length
+        received = received[reply.length :]
         kinds.append("OK" if reply.is_last else "PART")
     return kinds
 
@@ -103,7 +103,7 @@ GARBAGE = st.binary(max_size=40) | st.binary(max_size=20).map(lambda raw: raw + 
 
 @pytest.mark.parametrize("kind", PEERS)
 @given(pieces=st.lists(REQUESTS | STORES | GARBAGE, max_size=6))
-def test_any_bytes_are_answered_in_the_grammar(kind: str, pieces: list[bytes]) -> None:
+def test_any_input_gets_well_formed_responses(kind: str, pieces: list[bytes]) -> None:
     kinds = replies(serve(PEERS[kind], b"".join(pieces)))
     assert "INTERNAL" not in kinds
     tokens = [errors.BY_TOKEN.get(token) for token in kinds]
@@ -120,12 +120,12 @@ def test_every_request_has_its_answer_in_order(names: list[str]) -> None:
     assert [kind for kind in kinds if kind != "PART"] == ["NOT_FOUND" if name == "UNPIN" else "OK" for name in names]
 
 
-def test_a_body_that_nobody_read_does_not_put_the_next_request_out_of_step() -> None:
+def test_unread_body_does_not_desync_next_request() -> None:
     sent = request("HAVE", "check", body=b"STATUS\r\n") + request("STATUS")
     assert replies(serve(PEERS["member"], sent)) == ["NO_SPACE", "OK"]
 
 
-def test_records_that_nobody_read_are_no_requests() -> None:
+def test_unread_records_are_not_parsed_as_requests() -> None:
     sent = request("IMPORT", body=b"{}") + request("PART", body=b"STATUS\r\n") + request("END") + request("STATUS")
     assert replies(serve(PEERS["local"], sent)) == ["NOT_FOUND"]
 
@@ -149,7 +149,7 @@ BETWEEN_MEMBERS = (
     ("guest", "JOIN"), ("read", READING), ("store", STORING), ("admin", ALL),
     ("local", f"{ALL} FETCH POUR ADMIT ROWS CHANGE WRITE OBJECTS SIGNER"), ("member", f"{ALL} {BETWEEN_MEMBERS}"),
 ])
-def test_every_verb_for_everybody(kind: str, allowed: str) -> None:
+def test_authorization_of_every_verb_and_role(kind: str, allowed: str) -> None:
     words = {"mode": "check", "cid": "bafkreiepinbumzepnoln7co5vea4kf3lcctnqolb3u6bvsellgznymt2uq"}
     for verb in wire.VERBS.values():
         sent = request(verb.name, *(words.get(name, "1") for name, _ in verb.args))

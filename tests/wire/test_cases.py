@@ -17,22 +17,22 @@ from p2pfs import errors
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.protocol import wire
 from p2pfs.net.stream import Stream
-from tests.sockets import Script
+from tests.sockets import ScriptedSocket
 
 FOLDER = Path(__file__).parent
 VALID = sorted((FOLDER / "valid").glob("*.txt"))
 INVALID = sorted((FOLDER / "invalid").glob("*.txt"))
 
 
-def understood(data: bytes, cuts: list[int]) -> Iterator[list[Any]]:
-    stream = Stream(Script(data, cuts), "script")  # type: ignore[arg-type]
+def parse_requests(data: bytes, cuts: list[int]) -> Iterator[list[Any]]:
+    stream = Stream(ScriptedSocket(data, cuts), "script")  # type: ignore[arg-type]
     while text := stream.read_line(10.0):
         line = wire.parse_request(text)
         args = [str(arg) if isinstance(arg, CID) else arg for arg in line.args]
         yield [line.verb.name, args, stream.read_body(line.length).decode("ascii")]
 
 
-def ways_to_cut(data: bytes) -> Iterator[list[int]]:
+def split_patterns(data: bytes) -> Iterator[list[int]]:
     whole = max(1, len(data))
     yield [whole]
     yield [1]
@@ -49,16 +49,16 @@ def test_there_are_cases() -> None:
 def test_valid(path: Path) -> None:
     data = path.read_bytes()
     expected = [json.loads(row) for row in path.with_suffix(".expect").read_text().splitlines()]
-    for cuts in ways_to_cut(data):
-        assert list(understood(data, cuts)) == expected
+    for cuts in split_patterns(data):
+        assert list(parse_requests(data, cuts)) == expected
 
 
 @pytest.mark.parametrize("path", INVALID, ids=lambda path: path.stem)
 def test_invalid(path: Path) -> None:
     data = path.read_bytes()
     token = path.with_suffix(".expect").read_text().strip()
-    for cuts in ways_to_cut(data):
+    for cuts in split_patterns(data):
         with pytest.raises(errors.ProtocolError) as caught:
-            list(understood(data, cuts))
+            list(parse_requests(data, cuts))
         assert caught.value.token == token
         assert str(caught.value)

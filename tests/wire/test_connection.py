@@ -23,8 +23,19 @@ from p2pfs.net import certificates, listen, tls
 from p2pfs.net import server as server_module
 from p2pfs.net.connection import Connection, connect
 from p2pfs.net.server import Session
-from p2pfs.net.stream import Limits, Stream
-from tests.sockets import SHORT, Running, Script, Signal, Task, material, read_all, running, semaphore, spawn
+from p2pfs.net.stream import Stream, TimeLimits
+from tests.sockets import (
+    SHORT,
+    RunningServer,
+    ScriptedSocket,
+    Signal,
+    Task,
+    issue_tls_files,
+    read_all,
+    running,
+    semaphore,
+    spawn,
+)
 
 PIECE = bytes(wire.MAX_PART)
 
@@ -43,7 +54,7 @@ def hang_up(session: Session, line: Line) -> None:
 
 
 def status(session: Session, line: Line) -> None:
-    session.reply(session.party.kind.encode())
+    session.reply(session.peer.kind.encode())
 
 
 def send_until_it_fails(connection: Connection) -> None:
@@ -57,38 +68,38 @@ def send_until_it_fails(connection: Connection) -> None:
 
 # --- final errors ------------------------------------------------------------------------------------
 
-def ask(node: Running, kind: str, folder: Path) -> Connection:
+def connect_as(node: RunningServer, kind: str, folder: Path) -> Connection:
     return node.local() if kind == "local" else node.member(folder)
 
 
 @pytest.mark.parametrize("kind", ["local", "member"])
-def test_why_a_stream_was_refused_is_read_after_sending_failed(tmp_path: Path, kind: str) -> None:
-    with running(tmp_path, {"STORE": refuse_store}, Limits(linger_s=0.02)) as node, \
-            contextlib.closing(ask(node, kind, tmp_path / "m")) as connection:
-        answer = connection.stream("STORE", body=b"{}")
+def test_final_error_is_read_after_send_fails(tmp_path: Path, kind: str) -> None:
+    with running(tmp_path, {"STORE": refuse_store}, TimeLimits(linger_s=0.02)) as node, \
+            contextlib.closing(connect_as(node, kind, tmp_path / "m")) as connection:
+        response = connection.stream("STORE", body=b"{}")
         send_until_it_fails(connection)
-        refusal = answer.last_words()
-        assert isinstance(refusal, errors.Unreachable) and str(refusal) == "the last holder went away"
+        error = response.read_final_error()
+        assert isinstance(error, errors.Unreachable) and str(error) == "the last holder went away"
         assert connection.is_broken
         with pytest.raises(errors.Unreachable, match="is closed"):
             connection.request("STATUS")
 
 
-def test_who_hangs_up_without_a_word_has_no_last_words(tmp_path: Path) -> None:
+def test_silent_disconnect_has_no_final_error(tmp_path: Path) -> None:
     with running(tmp_path, {"STORE": hang_up}) as node, contextlib.closing(node.local()) as connection:
-        answer = connection.stream("STORE", body=b"{}")
+        response = connection.stream("STORE", body=b"{}")
         send_until_it_fails(connection)
-        assert answer.last_words() is None
+        assert response.read_final_error() is None
         assert connection.is_broken
 
 
 @pytest.mark.parametrize("left", [b"", b"PART 3\r\nab", b"PART 3\r\nabcERR NO_SP", b"PART 0\r\nOK 0\r\n"])
-def test_half_a_last_word_is_none(left: bytes) -> None:
+def test_truncated_final_error_is_ignored(left: bytes) -> None:
     connection = Connection(Stream(Sent(left), "script"))  # type: ignore[arg-type]
-    assert connection.stream("STORE", body=b"{}").last_words() is None
+    assert connection.stream("STORE", body=b"{}").read_final_error() is None
 
 
-class Sent(Script):
+class Sent(ScriptedSocket):
     """A socket that accepts every send, and returns its data one byte at a time."""
 
     def __init__(self, data: bytes) -> None:
@@ -100,38 +111,38 @@ class Sent(Script):
 
 # --- timeouts ----------------------------------------------------------------------------------------
 
-class Asked(Limits):
+class RecordingLimits(TimeLimits):
     """Timeouts that record each access. A client's deadline computes them on access, too."""
 
-    asked: list[str]
+    accessed: list[str]
 
     @property
     def control_answer_s(self) -> float:
-        self.asked.append("control")
+        self.accessed.append("control")
         return 10.0
 
     @property
     def bulk_answer_s(self) -> float:
-        self.asked.append("bulk")
+        self.accessed.append("bulk")
         return 10.0
 
     @property
     def part_s(self) -> float:
-        self.asked.append("part")
+        self.accessed.append("part")
         return 10.0
 
 
-def test_each_wait_asks_for_its_limit_when_it_begins() -> None:
-    limits = Asked()
-    limits.asked = []
+def test_each_timeout_is_read_when_its_wait_begins() -> None:
+    limits = RecordingLimits()
+    limits.accessed = []
     connection = Connection(Stream(Sent(b"PART 1\r\naPART 1\r\nbOK 0\r\nOK 0\r\n"), "script", limits))  # type: ignore[arg-type]
-    answer = connection.stream("READ", "x", 0, None)
-    assert limits.asked == []
-    assert next(answer) == b"a" and limits.asked == ["bulk"]
-    assert next(answer) == b"b" and limits.asked == ["bulk", "part"]
-    assert list(answer) == [] and limits.asked == ["bulk", "part", "part"]
+    response = connection.stream("READ", "x", 0, None)
+    assert limits.accessed == []
+    assert next(response) == b"a" and limits.accessed == ["bulk"]
+    assert next(response) == b"b" and limits.accessed == ["bulk", "part"]
+    assert list(response) == [] and limits.accessed == ["bulk", "part", "part"]
     connection.request("DIGESTS")
-    assert limits.asked[3:] == ["control"]
+    assert limits.accessed[3:] == ["control"]
 
 
 # --- accepting ---------------------------------------------------------------------------------------
@@ -151,7 +162,7 @@ class OutOfDescriptors:
         return self._listener.accept()
 
 
-def test_a_server_that_cannot_accept_waits_longer_each_time(
+def test_accept_failures_back_off(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     pauses: list[float] = []
@@ -159,8 +170,8 @@ def test_a_server_that_cannot_accept_waits_longer_each_time(
     monkeypatch.setattr(server_module, "CONTROL_SLOTS", 1)  # a failure must not leak a slot
     server = server_module.Server(spawn, semaphore)
     server.listen_unix(str(tmp_path / "control.sock"), 0o600)
-    door = server._doors.pop()
-    server._doors.append(door._replace(listener=OutOfDescriptors(door.listener, pauses)))  # type: ignore[arg-type]
+    endpoint = server._endpoints.pop()
+    server._endpoints.append(endpoint._replace(listener=OutOfDescriptors(endpoint.listener, pauses)))  # type: ignore[arg-type]
     server.start({"STATUS": status})
     with contextlib.closing(connect(str(tmp_path / "control.sock"), None, 10.0, None)) as connection:
         assert connection.request("STATUS") == b"local"
@@ -169,7 +180,7 @@ def test_a_server_that_cannot_accept_waits_longer_each_time(
     assert "Too many open files; trying again in 0.1 s" in caplog.text
 
 
-def test_nobody_connects_to_the_control_socket_before_it_has_its_mode(
+def test_control_socket_is_private_until_chmod(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     path, before = str(tmp_path / "control.sock"), []
@@ -189,7 +200,7 @@ def test_nobody_connects_to_the_control_socket_before_it_has_its_mode(
     assert stat.S_IMODE(os.stat(path).st_mode) == 0o660
 
 
-def test_who_finds_the_node_full_is_served_when_somebody_has_left(tmp_path: Path) -> None:
+def test_full_node_accepts_again_after_disconnect(tmp_path: Path) -> None:
     with running(tmp_path, {"STATUS": status}, max_connections=1) as node:
         with contextlib.closing(node.member(tmp_path / "a")) as first:
             assert first.request("STATUS") == b"member"
@@ -202,40 +213,40 @@ def test_who_finds_the_node_full_is_served_when_somebody_has_left(tmp_path: Path
             assert second.request("STATUS") == b"member"
 
 
-def test_a_node_that_stops_answers_what_it_was_asked_and_no_more(tmp_path: Path) -> None:
-    begun, goes_on = Signal(), Signal()
+def test_drain_finishes_current_request_only(tmp_path: Path) -> None:
+    started, resume = Signal(), Signal()
 
     def slow(session: Session, line: Line) -> None:
-        begun.set()
-        goes_on.wait()
+        started.set()
+        resume.wait()
         session.reply(b"done")
 
     with running(tmp_path, {"STATUS": slow}) as node, node.raw_local() as sock, node.raw_local() as idle:
         sock.sendall(b"STATUS\r\nSTATUS\r\n")
-        begun.wait()
+        started.wait()
         drained = Task(node.server.drain, 10.0)
         assert read_all(idle) == b""
-        goes_on.set()
+        resume.set()
         assert read_all(sock) == b"OK 4\r\ndone"
         drained.result()
 
 
-def test_half_open_connections_end_in_their_time(tmp_path: Path) -> None:
+def test_half_open_connections_time_out(tmp_path: Path) -> None:
     # Long enough for a legitimate handshake on any machine.
     with running(tmp_path, {"STATUS": status}, SHORT._replace(handshake_s=2.0), max_connections=1) as node:
         silent = [node.raw() for _ in range(3)]
         assert [read_all(sock) for sock in silent] == [b""] * 3
         for sock in silent:
             sock.close()
-        with contextlib.closing(node.member(tmp_path / "m")) as friend:
-            assert friend.request("STATUS") == b"member"
+        with contextlib.closing(node.member(tmp_path / "m")) as member:
+            assert member.request("STATUS") == b"member"
 
 
 # --- untrusted clients -------------------------------------------------------------------------------
 
 def test_a_self_signed_certificate_is_not_served(tmp_path: Path) -> None:
-    stranger = material(tmp_path / "stranger")
-    key = certificates.load_key(Path(stranger.key).read_bytes())
+    untrusted = issue_tls_files(tmp_path / "stranger")
+    key = certificates.load_key(Path(untrusted.key).read_bytes())
     now = datetime.datetime.now(datetime.UTC)
     day = datetime.timedelta(days=1)
     # Use the real CA's name, to show that the signature is checked.
@@ -245,13 +256,13 @@ def test_a_self_signed_certificate_is_not_served(tmp_path: Path) -> None:
         .serial_number(1).not_valid_before(now - day).not_valid_after(now + day).sign(key, None)
     ).public_bytes(Encoding.PEM)
     assert issuer.get_attributes_for_oid(NameOID.COMMON_NAME)
-    Path(stranger.cert).write_bytes(pem)
+    Path(untrusted.cert).write_bytes(pem)
     with running(tmp_path, {"STATUS": status}) as node, node.raw() as plain:
-        secure = tls.connect(plain, tls.client_context(*stranger.files), "node", 10.0)
-        secure.settimeout(10.0)
-        with secure:
-            secure.sendall(b"STATUS\r\n")
+        tls_sock = tls.connect(plain, tls.client_context(*untrusted.files), "node", 10.0)
+        tls_sock.settimeout(10.0)
+        with tls_sock:
+            tls_sock.sendall(b"STATUS\r\n")
             with pytest.raises(ssl.SSLError, match=r"(?i)alert"):
-                secure.recv(100)
+                tls_sock.recv(100)
         node.join()
         assert not node.server._sessions

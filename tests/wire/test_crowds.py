@@ -23,30 +23,30 @@ from p2pfs.net import connection_limits, tls
 from p2pfs.net import listen as listen_module
 from p2pfs.net import server as server_module
 from p2pfs.net.connection import Connection, connect
-from p2pfs.net.connection_limits import ConnectionLimiter, UnauthenticatedClient, host_of
+from p2pfs.net.connection_limits import ConnectionLimiter, UnauthenticatedClient, host_key
 from p2pfs.net.server import Session
-from p2pfs.net.tls import Party
-from tests.sockets import IS_GREEN, Material, Running, Task, material, read_all, running
+from p2pfs.net.tls import PeerIdentity
+from tests.sockets import IS_GREEN, RunningServer, Task, TlsFiles, issue_tls_files, read_all, running
 
 MEMBER = "a" * 32
 
 
 def status(session: Session, line: Line) -> None:
-    session.reply(f"{session.party.kind}".encode())
+    session.reply(f"{session.peer.kind}".encode())
 
 
 @pytest.fixture
-def node(tmp_path: Path) -> Iterator[Running]:
+def node(tmp_path: Path) -> Iterator[RunningServer]:
     with running(tmp_path, {"HELLO": status, "STATUS": status}, max_connections=200) as started:
         yield started
 
 
-def refused(why: str) -> float:
-    return metrics.CONNECTIONS_REFUSED.labels(why).value
+def refused(reason: str) -> float:
+    return metrics.CONNECTIONS_REFUSED.labels(reason).value
 
 
-def ask(node: Running, who: Material) -> Connection:
-    connection = connect(node.address, tls.client_context(*who.files), 10.0, node.node.id)
+def open_checked(node: RunningServer, creds: TlsFiles) -> Connection:
+    connection = connect(node.address, tls.client_context(*creds.files), 10.0, node.node.id)
     try:
         connection.request("STATUS")
     except BaseException:
@@ -57,54 +57,54 @@ def ask(node: Running, who: Material) -> Connection:
 
 # --- over real sockets -------------------------------------------------------------------------------
 
-def test_silent_strangers_go_when_others_come(
-    node: Running, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+def test_oldest_unauthenticated_connections_are_evicted(
+    node: RunningServer, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.setattr(connection_limits, "MAX_UNAUTHENTICATED_PER_HOST", 3)
     before = refused("crowd")
-    friend = material(tmp_path / "friend")
+    member = issue_tls_files(tmp_path / "friend")
     with contextlib.ExitStack() as stack:
         silent = [stack.enter_context(node.raw()) for _ in range(10)]
         assert [read_all(sock) for sock in silent[:7]] == [b""] * 7  # long before the 10 s handshake timeout
-        stack.enter_context(contextlib.closing(ask(node, friend)))
+        stack.enter_context(contextlib.closing(open_checked(node, member)))
         assert refused("crowd") - before == 8
         assert len(node.server._limiter._unauthenticated) == 2
 
 
-def test_a_stranger_whose_end_comes_while_tls_takes_its_socket_is_ended() -> None:
+def test_eviction_during_tls_wrap_closes_socket() -> None:
     ours, theirs = socket.socketpair()
-    stranger = UnauthenticatedClient(ours, "host")
+    client = UnauthenticatedClient(ours, "host")
 
     def prepare(plain: socket.socket) -> socket.socket:
         changed = socket.socket(fileno=plain.detach())  # as ssl does it
-        stranger.end()
+        client.shutdown()
         return changed
 
-    with theirs, stranger.put_in(prepare):
+    with theirs, client.wrap_socket(prepare):
         theirs.settimeout(10)
         assert theirs.recv(1) == b""
 
 
-def test_a_flood_of_connections_is_closed_and_friends_that_are_in_are_served(
-    node: Running, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+def test_connection_flood_does_not_affect_open_connections(
+    node: RunningServer, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.setattr(connection_limits, "HANDSHAKE_BURST", 5)
     monkeypatch.setattr(connection_limits, "HANDSHAKES_PER_S", 0.0)
     before, handles = refused("rate"), len(os.listdir("/proc/self/fd"))
-    with contextlib.closing(ask(node, material(tmp_path / "friend"))) as friend:
+    with contextlib.closing(open_checked(node, issue_tls_files(tmp_path / "friend"))) as member:
         for number in range(200):
             with node.raw() as sock:
                 if number >= 4:
                     assert read_all(sock) == b""
-        assert friend.request("STATUS") == b"member"
+        assert member.request("STATUS") == b"member"
         assert refused("rate") - before == 196
     node.join()
     assert not node.server._limiter._unauthenticated
     assert len(os.listdir("/proc/self/fd")) <= handles
 
 
-def test_a_bug_at_the_door_costs_one_connection_and_not_all_that_come_after(
-    node: Running, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, caplog: pytest.LogCaptureFixture
+def test_admission_bug_costs_only_one_connection(
+    node: RunningServer, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     def fail(host: str) -> None:
         raise RuntimeError("a bug")
@@ -114,12 +114,12 @@ def test_a_bug_at_the_door_costs_one_connection_and_not_all_that_come_after(
         with node.raw() as sock:
             assert read_all(sock) == b""
     assert "could not be accepted" in caplog.text
-    ask(node, material(tmp_path / "friend")).close()
+    open_checked(node, issue_tls_files(tmp_path / "friend")).close()
 
 
 @pytest.mark.parametrize("option", [0, ssl.OP_IGNORE_UNEXPECTED_EOF])
-def test_a_client_of_a_crowd_waits_for_its_turn(
-    node: Running, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, option: int
+def test_rate_limited_client_retries(
+    node: RunningServer, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, option: int
 ) -> None:
     """HANDSHAKES_PER_S is shared by all clients at an address, and a loop of commands there must not see errors.
 
@@ -135,7 +135,7 @@ def test_a_client_of_a_crowd_waits_for_its_turn(
     monkeypatch.setattr(tls, "client_context_from_dir", with_option)
     monkeypatch.setattr(connection_limits, "HANDSHAKE_BURST", 2)
     monkeypatch.setattr(connection_limits, "HANDSHAKES_PER_S", 2.0)  # slower than any machine
-    before, client = refused("rate"), material(tmp_path / "client", role="read")
+    before, client = refused("rate"), issue_tls_files(tmp_path / "client", role="read")
     folder = str(Path(client.key).parent)
     for _ in range(5):
         with contextlib.closing(Pool(node.address, folder)) as pool, pool.connection(Deadline(None)) as one:
@@ -145,39 +145,41 @@ def test_a_client_of_a_crowd_waits_for_its_turn(
     with contextlib.closing(Pool(node.address, folder)) as pool:
         with pytest.raises(errors.DeadlinePassed), pool.connection(Deadline(0.3)):
             pass
-        monkeypatch.setattr(deadline_module, "SILENCE_S", 0.3)
+        monkeypatch.setattr(deadline_module, "IDLE_TIMEOUT_S", 0.3)
         with pytest.raises(errors.Unreachable, match="no node answers"), pool.connection(Deadline(None)):
             pass
 
 
-def test_one_member_has_so_many_connections_and_another_gets_in(
-    node: Running, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+def test_connection_limit_per_member(
+    node: RunningServer, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.setattr(connection_limits, "CONNECTIONS_PER_MEMBER", 4)
-    greedy, friend = material(tmp_path / "greedy"), material(tmp_path / "friend")
+    greedy, member = issue_tls_files(tmp_path / "greedy"), issue_tls_files(tmp_path / "friend")
     with contextlib.ExitStack() as stack:
-        kept = [stack.enter_context(contextlib.closing(ask(node, greedy))) for _ in range(4)]
+        kept = [stack.enter_context(contextlib.closing(open_checked(node, greedy))) for _ in range(4)]
         with pytest.raises(errors.Busy, match=f"member {greedy.id} has 4 connections"):
-            ask(node, greedy)
-        stack.enter_context(contextlib.closing(ask(node, friend)))
+            open_checked(node, greedy)
+        stack.enter_context(contextlib.closing(open_checked(node, member)))
         assert all(connection.request("STATUS") == b"member" for connection in kept)
     node.join()
-    ask(node, greedy).close()
+    open_checked(node, greedy).close()
 
 
-def test_one_address_has_a_half_at_most(node: Running, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_one_address_gets_at_most_half_the_slots(
+    node: RunningServer, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
     node.server._limiter._max_slots = 6
     with contextlib.ExitStack() as stack:
         for number in range(3):
-            stack.enter_context(contextlib.closing(ask(node, material(tmp_path / f"m{number}"))))
+            stack.enter_context(contextlib.closing(open_checked(node, issue_tls_files(tmp_path / f"m{number}"))))
         with pytest.raises(errors.Busy, match=r"127\.0\.0\.1 has 3 connections"):
-            ask(node, material(tmp_path / "one-more"))
+            open_checked(node, issue_tls_files(tmp_path / "one-more"))
         with contextlib.closing(node.local()) as operator:
             assert operator.request("STATUS") == b"local"
 
 
-def test_a_flood_makes_a_line_of_the_log_now_and_then(
-    node: Running, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+def test_rejection_log_is_rate_limited(
+    node: RunningServer, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(connection_limits, "HANDSHAKE_BURST", 0)
     for _ in range(50):
@@ -186,31 +188,31 @@ def test_a_flood_makes_a_line_of_the_log_now_and_then(
     assert len([record for record in caplog.records if "connections a second" in record.message]) == 1
 
 
-def test_messages_of_one_member_wait_and_those_of_others_do_not(
-    node: Running, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+def test_message_rate_limit_is_per_member(
+    node: RunningServer, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     pauses: list[float] = []
     monkeypatch.setattr(server_module.time, "sleep", pauses.append)
     monkeypatch.setattr(connection_limits, "MESSAGE_BURST_BYTES", 100_000)
     monkeypatch.setattr(node.server._limiter, "_clock", Clock())  # frozen, so that the allowance does not refill
 
-    def answer(session: Session, line: Line) -> None:
+    def respond(session: Session, line: Line) -> None:
         session.body()
         session.reply(bytes(40_000))
 
-    node.server.handlers.update(PIN=answer, PUTS=answer, PING=answer)
-    greedy, friend = material(tmp_path / "greedy"), material(tmp_path / "friend")
-    with contextlib.closing(ask(node, greedy)) as one, contextlib.closing(ask(node, friend)) as other:
+    node.server.handlers.update(PIN=respond, PUTS=respond, PING=respond)
+    greedy, member = issue_tls_files(tmp_path / "greedy"), issue_tls_files(tmp_path / "friend")
+    with contextlib.closing(open_checked(node, greedy)) as one, contextlib.closing(open_checked(node, member)) as other:
         for _ in range(5):
             one.request("PUTS", body=bytes(100_000))
         assert not pauses, "blocks are no messages"
         one.request("PIN", body=bytes(60_000))
         one.request("PIN", body=b"")
         expected = (
-            2 * 60_000 + 40_000 / 4 + connection_limits.REQUEST_BYTES - 100_000
-        ) / connection_limits.MESSAGES_PER_S
+            2 * 60_000 + 40_000 / 4 + connection_limits.REQUEST_COST_BYTES - 100_000
+        ) / connection_limits.MESSAGE_BYTES_PER_S
         assert pauses == [pytest.approx(expected, rel=0.1)]
-        with contextlib.closing(ask(node, greedy)) as another:
+        with contextlib.closing(open_checked(node, greedy)) as another:
             another.request("PIN", body=b"")
         assert len(pauses) == 2, "on whatever connection"
         other.request("PIN", body=b"")
@@ -218,23 +220,23 @@ def test_messages_of_one_member_wait_and_those_of_others_do_not(
         assert len(pauses) == 2, "nor do others, or its own probes, wait"
 
 
-def test_a_crowd_at_the_control_socket_is_served_one_after_the_other(
+def test_excess_control_clients_queue(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.setattr(server_module, "CONTROL_SLOTS", 2)
     with running(tmp_path, {"STATUS": status}) as node, contextlib.ExitStack() as stack:
-        crowd = [stack.enter_context(contextlib.closing(node.local())) for _ in range(6)]
-        for connection in crowd[:2]:
+        clients = [stack.enter_context(contextlib.closing(node.local())) for _ in range(6)]
+        for connection in clients[:2]:
             assert connection.request("STATUS") == b"local"
-        late = Task(crowd[2].request, "STATUS")
+        late = Task(clients[2].request, "STATUS")
         assert len(node.server._sessions) == 2
-        for connection in crowd[:2]:
+        for connection in clients[:2]:
             connection.close()
         assert late.result() == b"local"
 
 
 @pytest.mark.skipif(IS_GREEN, reason="clients are plain processes")
-def test_a_client_that_finds_the_queue_of_the_control_socket_full_waits_for_its_turn(
+def test_client_retries_when_control_backlog_is_full(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.setattr(server_module, "CONTROL_SLOTS", 1)
@@ -246,14 +248,14 @@ def test_a_client_that_finds_the_queue_of_the_control_socket_full_waits_for_its_
             return connect(*args)
         except errors.TurnedAway as error:
             turned_away.append(error)
-            crowd.close()
+            clients.close()
             raise
 
     monkeypatch.setattr(pool_module, "connect", attempt)
-    with running(tmp_path, {"HELLO": status, "STATUS": status}) as node, contextlib.ExitStack() as crowd:
+    with running(tmp_path, {"HELLO": status, "STATUS": status}) as node, contextlib.ExitStack() as clients:
         with contextlib.suppress(errors.TurnedAway):
             while True:
-                crowd.enter_context(contextlib.closing(node.local()))
+                clients.enter_context(contextlib.closing(node.local()))
         with contextlib.closing(Pool(node.control, None)) as pool, pool.connection(Deadline(None)) as late:
             assert late.request("STATUS") == b"local"
     assert turned_away
@@ -276,7 +278,7 @@ def sock() -> Iterator[socket.socket]:
         yield made
 
 
-def test_who_waits_may_begin_again(sock: socket.socket) -> None:
+def test_connection_rate_recovers_over_time(sock: socket.socket) -> None:
     clock = Clock()
     limiter = ConnectionLimiter(100, clock)
     admitted = [limiter.admit(sock, "10.0.0.1") for _ in range(connection_limits.HANDSHAKE_BURST + 10)]
@@ -287,7 +289,7 @@ def test_who_waits_may_begin_again(sock: socket.socket) -> None:
     assert 100 - admitted.count(None) == connection_limits.HANDSHAKES_PER_S
 
 
-def test_strangers_from_everywhere_push_out_the_oldest(sock: socket.socket) -> None:
+def test_total_unauthenticated_limit_evicts_oldest(sock: socket.socket) -> None:
     limiter = ConnectionLimiter(100, Clock())
     for number in range(connection_limits.MAX_UNAUTHENTICATED + 50):
         assert limiter.admit(sock, f"10.0.{number // 250}.{number % 250}") is not None
@@ -295,63 +297,63 @@ def test_strangers_from_everywhere_push_out_the_oldest(sock: socket.socket) -> N
     assert next(iter(limiter._unauthenticated)).host == "10.0.0.50"
 
 
-def test_what_is_remembered_of_addresses_is_bounded(sock: socket.socket) -> None:
+def test_tracked_addresses_are_bounded(sock: socket.socket) -> None:
     limiter = ConnectionLimiter(100, Clock())
-    for number in range(3 * connection_limits.HOSTS):
-        stranger = limiter.admit(sock, f"10.{number >> 16}.{number >> 8 & 255}.{number & 255}")
-        assert stranger is not None
-        limiter.forget(stranger)
-    assert len(limiter._hosts) == connection_limits.HOSTS
+    for number in range(3 * connection_limits.MAX_TRACKED_HOSTS):
+        client = limiter.admit(sock, f"10.{number >> 16}.{number >> 8 & 255}.{number & 255}")
+        assert client is not None
+        limiter.forget(client)
+    assert len(limiter._hosts) == connection_limits.MAX_TRACKED_HOSTS
     assert not limiter._unauthenticated
 
 
-def test_seats_are_given_back(sock: socket.socket) -> None:
+def test_slots_are_released(sock: socket.socket) -> None:
     limiter = ConnectionLimiter(2, Clock())
-    party = Party(MEMBER, "member", "10.0.0.1:5", rights.OF_MEMBER)
-    with limiter.seat(party), pytest.raises(errors.Busy, match=r"10\.0\.0\.1 has 1 "), limiter.seat(party):
+    peer = PeerIdentity(MEMBER, "member", "10.0.0.1:5", rights.MEMBER_RIGHTS)
+    with limiter.slot(peer), pytest.raises(errors.Busy, match=r"10\.0\.0\.1 has 1 "), limiter.slot(peer):
         pass
-    with pytest.raises(ZeroDivisionError), limiter.seat(party):
+    with pytest.raises(ZeroDivisionError), limiter.slot(peer):
         raise ZeroDivisionError
-    assert not limiter._seats
+    assert not limiter._slots
 
 
-def test_there_are_seats_for_all_members_and_always_for_their_probes(sock: socket.socket) -> None:
+def test_members_always_get_slots_for_probes(sock: socket.socket) -> None:
     """100 members on one machine use seven connections each, and unknown peers with certificates take all other slots.
     """
     limiter = ConnectionLimiter(512, Clock())
     members = {f"{number:032}": (f"10.0.0.1:{5000 + number}",) for number in range(100)}
-    limiter.know(members)
+    limiter.set_members(members)
     assert None not in [limiter.admit(sock, "10.0.0.1") for _ in range(700)]
 
-    def seat(id: str, host: str = "10.0.0.1") -> contextlib.AbstractContextManager[None]:
-        return limiter.seat(Party(id, "member", f"{host}:5", rights.OF_MEMBER))
+    def slot(id: str, host: str = "10.0.0.1") -> contextlib.AbstractContextManager[None]:
+        return limiter.slot(PeerIdentity(id, "member", f"{host}:5", rights.MEMBER_RIGHTS))
 
     with contextlib.ExitStack() as stack:
         for id in list(members)[1:]:
             for _ in range(7):
-                stack.enter_context(seat(id))
+                stack.enter_context(slot(id))
         with contextlib.suppress(errors.Busy):
             for number in range(1000):
-                stack.enter_context(seat(f"x{number}", f"10.0.1.{number % 250}"))
+                stack.enter_context(slot(f"x{number}", f"10.0.1.{number % 250}"))
         for _ in range(connection_limits.SLOTS_FOR_PROBES):
-            stack.enter_context(seat(next(iter(members))))
+            stack.enter_context(slot(next(iter(members))))
         with pytest.raises(errors.Busy):
-            stack.enter_context(seat(next(iter(members))))
+            stack.enter_context(slot(next(iter(members))))
 
 
-def test_a_client_with_a_network_of_its_own_has_no_more_seats_than_one_with_an_address() -> None:
+def test_ipv6_network_counts_as_one_client() -> None:
     limiter = ConnectionLimiter(512, Clock())
-    parties = [Party(MEMBER, "client", f"[2001:db8::{number:x}]:5", rights.OF_GUEST) for number in range(40)]
-    most = connection_limits.CONNECTIONS_PER_MEMBER
+    peers = [PeerIdentity(MEMBER, "client", f"[2001:db8::{number:x}]:5", rights.GUEST_RIGHTS) for number in range(40)]
+    limit = connection_limits.CONNECTIONS_PER_MEMBER
     with contextlib.ExitStack() as stack:
-        for party in parties[:most]:
-            stack.enter_context(limiter.seat(party))
-        with pytest.raises(errors.Busy, match=r"in 2001:db8::/64 has 36 connections"), limiter.seat(parties[most]):
+        for peer in peers[:limit]:
+            stack.enter_context(limiter.slot(peer))
+        with pytest.raises(errors.Busy, match=r"in 2001:db8::/64 has 36 connections"), limiter.slot(peers[limit]):
             pass
-        for other in (parties[most]._replace(id="b" * 32), parties[0]._replace(address="[2001:db8:0:1::1]:5")):
-            stack.enter_context(limiter.seat(other))
-    assert not limiter._seats
-    assert len({connection_limits.who(party) for party in parties}) == 1, "and no more of the buffers"
+        for other in (peers[limit]._replace(id="b" * 32), peers[0]._replace(address="[2001:db8:0:1::1]:5")):
+            stack.enter_context(limiter.slot(other))
+    assert not limiter._slots
+    assert len({connection_limits.quota_key(peer) for peer in peers}) == 1, "and no more of the buffers"
 
 
 @pytest.mark.parametrize(("one", "other", "same"), [
@@ -359,5 +361,5 @@ def test_a_client_with_a_network_of_its_own_has_no_more_seats_than_one_with_an_a
     ("2001:db8::1", "2001:db8::ffff:1", True), ("2001:db8:0:1::1", "2001:db8:0:2::1", False),
     ("fe80::1%eth0", "fe80::2%eth0", True), ("strange", "strange", True),
 ])
-def test_what_counts_as_one_address(one: str, other: str, same: bool) -> None:
-    assert (host_of(one) == host_of(other)) == same
+def test_host_key_groups_addresses(one: str, other: str, same: bool) -> None:
+    assert (host_key(one) == host_key(other)) == same

@@ -18,7 +18,7 @@ import pytest
 MIB = 1024 * 1024
 BLOCK = bytes(range(256)) * 4096
 NEXT = b"GET /echo HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"
-NOTHING = hashlib.sha256().hexdigest().encode()
+EMPTY_SHA256 = hashlib.sha256().hexdigest().encode()
 
 
 @pytest.fixture(scope="module")
@@ -32,18 +32,18 @@ def port() -> Iterator[int]:
         assert process.wait(20) == 0
 
 
-def talk(port: int, *words: bytes) -> bytes:
+def exchange(port: int, *chunks: bytes) -> bytes:
     """Send the data and return all that is received until EOF, followed by b"reset" if the connection was reset."""
     with socket.create_connection(("127.0.0.1", port), 20) as sock:
-        for word in words:
-            sock.sendall(word)
-        answer = bytearray()
+        for chunk in chunks:
+            sock.sendall(chunk)
+        response = bytearray()
         try:
             while piece := sock.recv(65536):
-                answer += piece
+                response += piece
         except ConnectionResetError:
-            answer += b"reset"
-        return bytes(answer)
+            response += b"reset"
+        return bytes(response)
 
 
 def post(*fields: bytes, body: bytes = b"") -> bytes:
@@ -58,10 +58,10 @@ def post(*fields: bytes, body: bytes = b"") -> bytes:
     ([b"X-%d: y" % number for number in range(10_000)], b"too long"),
     ([b"X: " + b"y" * 100_000], b""),
 ])
-def test_a_head_that_is_too_long_or_has_two_meanings_is_refused(port: int, fields: list[bytes], why: bytes) -> None:
-    answer = talk(port, post(*fields, body=b"abc"), NEXT)
-    assert answer.startswith(b"HTTP/1.1 400") and why in answer
-    assert answer.count(b"HTTP/1.1") == 1, "what follows must not be taken for a request"
+def test_oversized_or_ambiguous_head_is_rejected(port: int, fields: list[bytes], why: bytes) -> None:
+    response = exchange(port, post(*fields, body=b"abc"), NEXT)
+    assert response.startswith(b"HTTP/1.1 400") and why in response
+    assert response.count(b"HTTP/1.1") == 1, "what follows must not be taken for a request"
 
 
 @pytest.mark.parametrize("head", [
@@ -73,8 +73,8 @@ def test_a_head_that_is_too_long_or_has_two_meanings_is_refused(port: int, field
     b"GET http://a@x/echo HTTP/1.1\r\nHost: x", b"POST /echo HTTP/1.0\r\nTransfer-Encoding: chunked",
 ])
 def test_a_head_against_rfc_9112_is_refused(port: int, head: bytes) -> None:
-    answer = talk(port, head + b"\r\n\r\n", NEXT)
-    assert answer.startswith(b"HTTP/1.1 400") and answer.count(b"\r\n\r\n") == 1
+    response = exchange(port, head + b"\r\n\r\n", NEXT)
+    assert response.startswith(b"HTTP/1.1 400") and response.count(b"\r\n\r\n") == 1
 
 
 @pytest.mark.parametrize(("head", "seen"), [
@@ -84,7 +84,7 @@ def test_a_head_against_rfc_9112_is_refused(port: int, head: bytes) -> None:
     (b"GET http://x:80/host HTTP/1.1\r\nHost: x", b"x /host"),
 ])
 def test_the_host_of_a_request(port: int, head: bytes, seen: bytes) -> None:
-    assert talk(port, head + b"\r\nConnection: close\r\n\r\n").endswith(b"\r\n\r\n" + seen)
+    assert exchange(port, head + b"\r\nConnection: close\r\n\r\n").endswith(b"\r\n\r\n" + seen)
 
 
 @pytest.mark.parametrize("body", [
@@ -92,19 +92,19 @@ def test_the_host_of_a_request(port: int, head: bytes, seen: bytes) -> None:
     b"3;a\rb\r\nabc\r\n0\r\n\r\n", b"3\r\nabc\r\n0\r\nA: b\n\r\n", b"3\r\nabc\r\n0\r\nGET / HTTP/1.1\r\n\r\n",
     b"3;" + b"a" * 2000 + b"\r\nabc\r\n0\r\n\r\n",
 ])
-def test_a_chunked_body_with_another_framing_is_not_read(port: int, body: bytes) -> None:
-    answer = talk(port, post(b"Transfer-Encoding: chunked", body=body), NEXT)
-    assert b"200 OK" not in answer and answer.count(b"HTTP/1.1") == 1
+def test_malformed_chunked_body_is_rejected(port: int, body: bytes) -> None:
+    response = exchange(port, post(b"Transfer-Encoding: chunked", body=body), NEXT)
+    assert b"200 OK" not in response and response.count(b"HTTP/1.1") == 1
 
 
 def test_chunk_extensions_and_trailers_are_skipped(port: int) -> None:
     body = b"00000000000000003 ; a=b\r\nabc\r\n0\r\nA: b\r\n\r\n"
-    answer = talk(port, post(b"Transfer-Encoding: chunked", body=body), NEXT)
-    assert hashlib.sha256(b"abc").hexdigest().encode() in answer and answer.endswith(NOTHING)
+    response = exchange(port, post(b"Transfer-Encoding: chunked", body=body), NEXT)
+    assert hashlib.sha256(b"abc").hexdigest().encode() in response and response.endswith(EMPTY_SHA256)
 
 
 def test_any_header_of_the_application_is_sent_on_one_line(port: int) -> None:
-    lines = talk(port, NEXT.replace(b"/echo", b"/headers")).split(b"\r\n")
+    lines = exchange(port, NEXT.replace(b"/echo", b"/headers")).split(b"\r\n")
     assert lines[:6] == [
         b"HTTP/1.1 200 OK", b"Content-Length: 0", b"A: a  B: b c d", "C: Łódź ?".encode(), b"D: \xe9\tx",
         b"%C5%82%0D%0A%3A: e",
@@ -112,15 +112,15 @@ def test_any_header_of_the_application_is_sent_on_one_line(port: int) -> None:
 
 
 def test_100_continue_is_sent_for_an_empty_body_but_not_to_http_1_0(port: int) -> None:
-    answer = talk(port, post(b"Content-Length: 0", b"Expect: 100-continue"), NEXT)
-    assert answer.startswith(b"HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200") and answer.count(b"Continue") == 1
+    response = exchange(port, post(b"Content-Length: 0", b"Expect: 100-continue"), NEXT)
+    assert response.startswith(b"HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200") and response.count(b"Continue") == 1
     old = post(b"Content-Length: 3", b"Expect: 100-continue", body=b"abc").replace(b"1.1", b"1.0")
-    assert talk(port, old).startswith(b"HTTP/1.1 200")
+    assert exchange(port, old).startswith(b"HTTP/1.1 200")
 
 
-def test_a_head_that_does_not_end_costs_a_connection_for_a_moment_only(port: int) -> None:
+def test_incomplete_head_times_out(port: int) -> None:
     began = time.monotonic()
-    assert talk(port, b"GET /echo HTTP/1.1\r\nHost: ") == b""
+    assert exchange(port, b"GET /echo HTTP/1.1\r\nHost: ") == b""
     assert 0.9 < time.monotonic() - began < 15
     with socket.create_connection(("127.0.0.1", port), 20) as sock, contextlib.suppress(ConnectionError):
         while time.monotonic() - began < 30:
@@ -132,9 +132,9 @@ def test_a_head_that_does_not_end_costs_a_connection_for_a_moment_only(port: int
     ("IDLE_S", b""), ("BODY_S", post(b"Content-Length: 9", body=b"abc")),
     ("STALL_S", b"GET /pour/1000000000 HTTP/1.1\r\nHost: x\r\n\r\n"),
 ])
-def test_who_does_nothing_for_long_is_let_go(port: int, limit: str, request_bytes: bytes) -> None:
+def test_inactive_client_is_disconnected(port: int, limit: str, request_bytes: bytes) -> None:
     def set_limit(value: str) -> str:
-        return talk(port, NEXT.replace(b"/echo", f"/limit/{limit}/{value}".encode())).split(b"\r\n\r\n")[1].decode()
+        return exchange(port, NEXT.replace(b"/echo", f"/limit/{limit}/{value}".encode())).split(b"\r\n\r\n")[1].decode()
 
     before = set_limit("0.2")
     try:
@@ -147,8 +147,8 @@ def test_who_does_nothing_for_long_is_let_go(port: int, limit: str, request_byte
         set_limit(before)
 
 
-def test_who_comes_when_all_connections_are_taken_waits(port: int) -> None:
-    small = int(talk(port, NEXT.replace(b"/echo", b"/small")).split(b"\r\n\r\n")[1])
+def test_excess_connections_wait(port: int) -> None:
+    small = int(exchange(port, NEXT.replace(b"/echo", b"/small")).split(b"\r\n\r\n")[1])
     first, second, third = (socket.create_connection(("127.0.0.1", small), 20) for _ in range(3))
     with first, second, third:
         for sock in (first, second, third):
@@ -162,20 +162,20 @@ def test_who_comes_when_all_connections_are_taken_waits(port: int) -> None:
 def test_a_refused_body_is_not_the_next_request(port: int) -> None:
     short = b"PUT /refuse HTTP/1.1\r\nHost: x\r\nContent-Length: 50\r\n\r\n" + NEXT
     assert len(NEXT) == 50
-    assert talk(port, short, NEXT).endswith(b"\r\n\r\n" + NOTHING), "a short one is read away"
+    assert exchange(port, short, NEXT).endswith(b"\r\n\r\n" + EMPTY_SHA256), "a short one is read away"
     long = b"PUT /refuse HTTP/1.1\r\nHost: x\r\nContent-Length: 9000000\r\n\r\n" + NEXT
-    answer = talk(port, long, NEXT, bytes(3 * MIB))
-    assert b"Connection: close" in answer and answer.endswith(b"\r\n\r\nno") and answer.count(b"HTTP/1.1") == 1
+    response = exchange(port, long, NEXT, bytes(3 * MIB))
+    assert b"Connection: close" in response and response.endswith(b"\r\n\r\nno") and response.count(b"HTTP/1.1") == 1
 
 
 @pytest.mark.parametrize("expect", [b"100-continue", b"100-Continue"])
-def test_a_client_that_asks_first_is_answered_at_once(port: int, expect: bytes) -> None:
+def test_expect_continue_is_answered_at_once(port: int, expect: bytes) -> None:
     with socket.create_connection(("127.0.0.1", port), 20) as sock:
         sock.sendall(post(b"Content-Length: 3", b"Expect: " + expect))
         assert sock.recv(100).startswith(b"HTTP/1.1 100 ")
         sock.sendall(b"abc")
         assert hashlib.sha256(b"abc").hexdigest().encode() in sock.recv(1000)
-    refused = talk(port, b"PUT /refuse HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\nExpect: " + expect + b"\r\n\r\n")
+    refused = exchange(port, b"PUT /refuse HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\nExpect: " + expect + b"\r\n\r\n")
     assert refused.startswith(b"HTTP/1.1 403") and b"Connection: close" in refused
 
 
@@ -186,8 +186,8 @@ def test_bodies_come_whole_with_and_without_a_length(port: int) -> None:
         client.request("POST", "/echo", **options)  # type: ignore[arg-type]
         assert client.getresponse().read().decode() == hashlib.sha256(BLOCK).hexdigest()
     client.request("HEAD", "/pour/5000000")
-    answer = client.getresponse()
-    assert answer.getheader("Content-Length") == "5000000" and not answer.read()
+    response = client.getresponse()
+    assert response.getheader("Content-Length") == "5000000" and not response.read()
     client.request("GET", "/pour/5000001")
     assert client.getresponse().read() == BLOCK * 4 + BLOCK[: 5000001 - 4 * MIB]
 
@@ -195,23 +195,23 @@ def test_bodies_come_whole_with_and_without_a_length(port: int) -> None:
 @pytest.mark.parametrize("request_line", [
     b"GET /fail/4194304 HTTP/1.1", b"GET /stream/fail HTTP/1.1", b"GET /stream/fail HTTP/1.0",
 ])
-def test_an_answer_that_fails_in_its_middle_does_not_look_whole(port: int, request_line: bytes) -> None:
-    answer = talk(port, request_line + b"\r\nHost: x\r\n\r\n")
-    assert answer.startswith(b"HTTP/1.1 200") and not answer.endswith(b"\r\n0\r\n\r\n")
-    assert answer.endswith(b"reset"), "in HTTP/1.0 the end of the connection is the end of the file"
+def test_failed_response_resets_connection(port: int, request_line: bytes) -> None:
+    response = exchange(port, request_line + b"\r\nHost: x\r\n\r\n")
+    assert response.startswith(b"HTTP/1.1 200") and not response.endswith(b"\r\n0\r\n\r\n")
+    assert response.endswith(b"reset"), "in HTTP/1.0 the end of the connection is the end of the file"
 
 
 def test_slow_clients_cost_no_memory_and_hold_up_nobody(port: int) -> None:
-    before = int(talk(port, NEXT.replace(b"/echo", b"/memory")).split(b"\r\n\r\n")[1])
+    before = int(exchange(port, NEXT.replace(b"/echo", b"/memory")).split(b"\r\n\r\n")[1])
     request = b"GET /pour/1000000000 HTTP/1.1\r\nHost: x\r\n\r\n"
     slow = [socket.create_connection(("127.0.0.1", port), 20) for _ in range(200)]
     try:
         for sock in slow:
             sock.sendall(request)
         began = time.monotonic()
-        assert talk(port, NEXT.replace(b"/echo", b"/pour/3000000")).endswith(BLOCK[: 3000000 - 2 * MIB])
+        assert exchange(port, NEXT.replace(b"/echo", b"/pour/3000000")).endswith(BLOCK[: 3000000 - 2 * MIB])
         assert time.monotonic() - began < 20, "all turns are taken by clients that take nothing"
-        after = int(talk(port, NEXT.replace(b"/echo", b"/memory")).split(b"\r\n\r\n")[1])
+        after = int(exchange(port, NEXT.replace(b"/echo", b"/memory")).split(b"\r\n\r\n")[1])
         assert after - before < 64 * MIB
     finally:
         for sock in slow:

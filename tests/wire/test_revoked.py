@@ -15,80 +15,80 @@ from p2pfs.net.connection import Connection, connect
 from p2pfs.net.server import Session
 from p2pfs.node.members.handshake import Caller
 from p2pfs.node.members.peers import Peers
-from tests.sockets import Material, Running, Signal, Task, material, running
+from tests.sockets import RunningServer, Signal, Task, TlsFiles, issue_tls_files, running
 
 
 def status(session: Session, line: Line) -> None:
     session.reply(b"fine")
 
 
-def revoking(revoked: set[str]) -> tls.Refusal:
-    return lambda party: f"{party.id} was revoked in this cluster" if party.id in revoked else None
+def revoking(revoked: set[str]) -> tls.PeerFilter:
+    return lambda peer: f"{peer.id} was revoked in this cluster" if peer.id in revoked else None
 
 
-def opened(node: Running, who: Material) -> Connection:
-    return connect(node.address, tls.client_context(*who.files), 10.0, node.node.id)
+def connect_as(node: RunningServer, creds: TlsFiles) -> Connection:
+    return connect(node.address, tls.client_context(*creds.files), 10.0, node.node.id)
 
 
 @pytest.mark.parametrize("role", ["", "admin"])
-def test_a_new_connection_is_answered_with_why_and_closed(tmp_path: Path, role: str) -> None:
-    bad, good = material(tmp_path / "bad", role=role), material(tmp_path / "good", role=role)
+def test_revoked_peer_gets_reason_and_is_disconnected(tmp_path: Path, role: str) -> None:
+    bad, good = issue_tls_files(tmp_path / "bad", role=role), issue_tls_files(tmp_path / "good", role=role)
     with running(tmp_path, {"STATUS": status}, refusal=revoking({bad.id})) as node:
-        with contextlib.closing(opened(node, bad)) as connection:
+        with contextlib.closing(connect_as(node, bad)) as connection:
             with pytest.raises(errors.IdentityRefused, match=f"{bad.id} was revoked in this cluster"):
                 connection.request("STATUS")
             with pytest.raises(errors.Unreachable):
                 connection.request("STATUS")
-        with contextlib.closing(opened(node, good)) as connection:
+        with contextlib.closing(connect_as(node, good)) as connection:
             assert connection.request("STATUS") == b"fine"
 
 
-def test_open_connections_are_severed_idle_or_in_the_middle_and_no_others(tmp_path: Path) -> None:
-    begun, go_on = Signal(), Signal()
+def test_only_revoked_connections_are_closed(tmp_path: Path) -> None:
+    started, resume = Signal(), Signal()
 
     def slow(session: Session, line: Line) -> None:
         session.part(b"one")
-        begun.set()
-        go_on.wait()
+        started.set()
+        resume.wait()
         session.part(b"two")
         session.reply()
 
     revoked: set[str] = set()
-    bad, good = material(tmp_path / "bad"), material(tmp_path / "good")
+    bad, good = issue_tls_files(tmp_path / "bad"), issue_tls_files(tmp_path / "good")
     verbs = {"STATUS": status, "PINS": slow}
     with running(tmp_path, verbs, refusal=revoking(revoked)) as node, contextlib.ExitStack() as stack:
         idle, busy, other = (
-            stack.enter_context(contextlib.closing(opened(node, who))) for who in (bad, bad, good)
+            stack.enter_context(contextlib.closing(connect_as(node, creds))) for creds in (bad, bad, good)
         )
         local = stack.enter_context(contextlib.closing(node.local()))
         for connection in (idle, other, local):
             assert connection.request("STATUS") == b"fine"
         reading = Task(list, busy.stream("PINS"))
-        begun.wait()
+        started.wait()
         revoked.add(bad.id)
-        node.server.retire(at_once=True)
+        node.server.close_disallowed(force=True)
         with pytest.raises(errors.Unreachable):
             reading.result()
         with pytest.raises(errors.Unreachable):
             idle.request("STATUS")
-        go_on.set()
+        resume.set()
         for connection in (other, local):
             assert connection.request("STATUS") == b"fine"
 
 
-def test_a_node_does_not_talk_to_whom_it_refuses(tmp_path: Path) -> None:
-    def refusal(party: tls.Party) -> str | None:
-        return f"not to the {party.kind} {party.id}"
+def test_connect_applies_peer_filter(tmp_path: Path) -> None:
+    def refusal(peer: tls.PeerIdentity) -> str | None:
+        return f"not to the {peer.kind} {peer.id}"
 
     with running(tmp_path, {}) as node:
-        context = tls.client_context(*material(tmp_path / "m").files)
+        context = tls.client_context(*issue_tls_files(tmp_path / "m").files)
         with pytest.raises(errors.IdentityRefused, match=f"not to the member {node.node.id}"):
-            connect(node.address, context, 10.0, None, refusal=refusal)
+            connect(node.address, context, 10.0, None, peer_filter=refusal)
         node.join()
 
 
-def test_a_node_calls_nobody_who_is_revoked(tmp_path: Path) -> None:
-    me = material(tmp_path / "me")
+def test_revoked_member_is_not_dialled(tmp_path: Path) -> None:
+    me = issue_tls_files(tmp_path / "me")
     with running(tmp_path, {"STATUS": status}) as node:
         peers = Peers(
             Caller(me.id, "me", "0" * 16), lambda: tls.client_context(*me.files), revoking({node.node.id})

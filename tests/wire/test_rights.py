@@ -22,18 +22,18 @@ from p2pfs.core.protocol.wire import Line
 from p2pfs.net import tls
 from p2pfs.net.connection import Connection, connect
 from p2pfs.net.server import Server, Session
-from tests.sockets import Running, material, running, semaphore, spawn
+from tests.sockets import RunningServer, issue_tls_files, running, semaphore, spawn
 from tests.wire.test_any_bytes import ALL, BETWEEN_MEMBERS, READING, STORING
 
-MAY = {"read": READING, "store": STORING, "admin": ALL, "": f"{ALL} {BETWEEN_MEMBERS}"}
+ALLOWED_VERBS = {"read": READING, "store": STORING, "admin": ALL, "": f"{ALL} {BETWEEN_MEMBERS}"}
 """The allowed verbs by role, with "" for a member. They are listed explicitly, so that a change to the table shows."""
-WORDS: dict[arguments.Type, Any] = {
-    arguments.INT: 1, arguments.END: None, arguments.TEXT: "x", arguments.MODE: "check",
+SAMPLE_ARGS: dict[arguments.ArgType, Any] = {
+    arguments.INT: 1, arguments.OPTIONAL_INT: None, arguments.TEXT: "x", arguments.MODE: "check",
     arguments.CID_WORD: CID(0x55, b"\x12\x20" + bytes(32)),
 }
 
 
-def answer(session: Session, line: Line) -> None:
+def echo_verb(session: Session, line: Line) -> None:
     """Handle any verb by replying with its name."""
     session.body()
     if line.verb.streams_in:
@@ -43,22 +43,24 @@ def answer(session: Session, line: Line) -> None:
 
 
 @pytest.fixture(scope="module")
-def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Running]:
-    with running(tmp_path_factory.mktemp("node"), dict.fromkeys(wire.VERBS, answer)) as started:
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningServer]:
+    with running(tmp_path_factory.mktemp("node"), dict.fromkeys(wire.VERBS, echo_verb)) as started:
         yield started
 
 
-@pytest.fixture(scope="module", params=MAY)
-def caller(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory, node: Running) -> Iterator[Any]:
+@pytest.fixture(scope="module", params=ALLOWED_VERBS)
+def caller(
+    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory, node: RunningServer
+) -> Iterator[Any]:
     """A role, and a function that connects with it."""
     folder = tmp_path_factory.mktemp("caller")
-    context = tls.client_context(*material(folder, role=request.param).files)
+    context = tls.client_context(*issue_tls_files(folder, role=request.param).files)
     return request.param, lambda: connect(node.address, context, 10.0, node.node.id)
 
 
-def ask(connection: Connection, verb: wire.Verb) -> bytes:
+def call(connection: Connection, verb: wire.Verb) -> bytes:
     body = None if verb.max_body is None else b""
-    args = [WORDS[kind] for _, kind in verb.args]
+    args = [SAMPLE_ARGS[kind] for _, kind in verb.args]
     if not verb.streams_in:
         return connection.request(verb.name, *args, body=body)
     stream = connection.stream(verb.name, *args, body=body)
@@ -72,11 +74,11 @@ def test_a_role_allows_what_it_should_and_nothing_else(name: str, caller: Any) -
     role, opened = caller
     verb = wire.VERBS[name]
     with contextlib.closing(opened()) as connection:
-        if name in MAY[role].split():
-            assert ask(connection, verb) == name.encode()
+        if name in ALLOWED_VERBS[role].split():
+            assert call(connection, verb) == name.encode()
             return
         with pytest.raises(errors.Forbidden, match=f"{name} (needs|is for)") as refused:
-            ask(connection, verb)
+            call(connection, verb)
         assert refused.value.exit_code == 9
         if not verb.streams_in:
             assert connection.request("STATUS") == b"STATUS"
@@ -90,18 +92,18 @@ def test_a_role_allows_what_it_should_and_nothing_else(name: str, caller: Any) -
     ("admin", "FETCH", "FETCH needs the control socket of a node on the same machine"),
     ("none", "STATUS", "STATUS needs the right to read; you may do nothing"),
 ])
-def test_the_refusal_says_which_right_lacks(node: Running, tmp_path: Path, role: str, name: str, text: str) -> None:
-    context = tls.client_context(*material(tmp_path, role=role).files)
+def test_error_names_the_missing_right(node: RunningServer, tmp_path: Path, role: str, name: str, text: str) -> None:
+    context = tls.client_context(*issue_tls_files(tmp_path, role=role).files)
     with contextlib.closing(connect(node.address, context, 10.0, None)) as connection, \
             pytest.raises(errors.Forbidden) as refused:
-        ask(connection, wire.VERBS[name])
+        call(connection, wire.VERBS[name])
     assert str(refused.value) == text
 
 
 # --- the control socket ------------------------------------------------------------------------------
 
 NOBODY = 65534
-ASK_AS = """
+CALL_AS_SCRIPT = """
 import os, socket, sys
 os.setgroups([]); os.setgid(int(sys.argv[2])); os.setuid(int(sys.argv[2]))
 with socket.socket(socket.AF_UNIX) as sock:
@@ -114,11 +116,11 @@ with socket.socket(socket.AF_UNIX) as sock:
 """
 
 
-def ask_as(uid: int, path: Path) -> list[str]:
+def call_as(uid: int, path: Path) -> list[str]:
     """Return the replies that a process of another user gets."""
     interpreter = shutil.which("python3", path="/usr/local/bin:/usr/bin:/bin") or sys.executable
     done = subprocess.run(
-        [interpreter, "-I", "-c", ASK_AS, str(path), str(uid), str(WORDS[arguments.CID_WORD])],
+        [interpreter, "-I", "-c", CALL_AS_SCRIPT, str(path), str(uid), str(SAMPLE_ARGS[arguments.CID_WORD])],
         capture_output=True, text=True, timeout=60, check=False, cwd="/",
     )
     assert done.returncode == 0, done.stderr
@@ -143,16 +145,16 @@ def test_other_users_of_the_control_socket_have_the_rights_configured(
     server = Server(spawn, semaphore)
     try:
         server.listen_unix(str(open_folder / "control.sock"), 0o666, lambda: role)
-        server.start(dict.fromkeys(wire.VERBS, answer))
-        said = ask_as(uid, open_folder / "control.sock")
+        server.start(dict.fromkeys(wire.VERBS, echo_verb))
+        replies = call_as(uid, open_folder / "control.sock")
     finally:
         server.close()
     # Member verbs are forbidden to every local user.
-    assert said == ["OK 6", "OK 7", "OK 5"][:may] + ["ERR FORBIDDEN"] * (4 - may)
+    assert replies == ["OK 6", "OK 7", "OK 5"][:may] + ["ERR FORBIDDEN"] * (4 - may)
 
 
 @pytest.mark.parametrize(("uid", "is_over"), [(NOBODY, True), (os.geteuid(), False)])
-def test_connections_of_other_users_end_with_the_role_that_they_had(
+def test_role_change_closes_connections_of_other_users(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, uid: int, is_over: bool
 ) -> None:
     monkeypatch.setattr("p2pfs.net.listen.peer_uid", lambda sock: uid)
@@ -161,11 +163,11 @@ def test_connections_of_other_users_end_with_the_role_that_they_had(
     path = str(tmp_path / "control.sock")
     server.listen_unix(path, 0o600, lambda: roles[0])
     try:
-        server.start(dict.fromkeys(wire.VERBS, answer))
+        server.start(dict.fromkeys(wire.VERBS, echo_verb))
         with contextlib.closing(connect(path, None, 10.0, None)) as connection:
             assert connection.request("UNPIN", "x") == b"UNPIN"
             roles[0] = "read"
-            assert server.retire() == is_over
+            assert server.close_disallowed() == is_over
             if is_over:
                 with pytest.raises(errors.Unreachable):
                     connection.request("UNPIN", "x")
@@ -180,4 +182,4 @@ def test_connections_of_other_users_end_with_the_role_that_they_had(
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can be another user for a while")
 def test_the_mode_keeps_other_users_out(open_folder: Path) -> None:
     with running(open_folder, {}) as node, pytest.raises(AssertionError, match="PermissionError"):
-        ask_as(NOBODY, Path(node.control))
+        call_as(NOBODY, Path(node.control))

@@ -24,9 +24,9 @@ from p2pfs.core.protocol.wire import Line
 from p2pfs.net import tls
 from p2pfs.net.connection import Connection, connect, split_address
 from p2pfs.net.server import Server, Session
-from p2pfs.net.stream import MAX_DESCRIPTORS, Limits
+from p2pfs.net.stream import MAX_DESCRIPTORS, TimeLimits
 from p2pfs.node.handlers import peer_requests
-from tests.sockets import SHORT, Running, Signal, Task, material, read_all, running, semaphore, spawn
+from tests.sockets import SHORT, RunningServer, Signal, Task, issue_tls_files, read_all, running, semaphore, spawn
 
 BLOCK = CID(0x55, b"\x12\x20" + bytes(32))
 LARGE = os.urandom(wire.MAX_BLOCK)
@@ -35,7 +35,7 @@ LARGE = os.urandom(wire.MAX_BLOCK)
 # --- handlers of the tests ---------------------------------------------------------------------------
 
 def status(session: Session, line: Line) -> None:
-    session.reply(f"{session.party.kind} {session.party.id}".encode())
+    session.reply(f"{session.peer.kind} {session.peer.id}".encode())
 
 
 def put(session: Session, line: Line) -> None:
@@ -101,26 +101,26 @@ HANDLERS: dict[str, Callable[[Session, Line], None]] = {
 
 
 @pytest.fixture
-def node(tmp_path: Path) -> Iterator[Running]:
+def node(tmp_path: Path) -> Iterator[RunningServer]:
     with running(tmp_path, HANDLERS) as started:
         yield started
 
 
 @pytest.fixture
-def hasty(tmp_path: Path) -> Iterator[Running]:
+def hasty(tmp_path: Path) -> Iterator[RunningServer]:
     """A node with short deadlines."""
     with running(tmp_path, HANDLERS, SHORT) as started:
         yield started
 
 
 @pytest.fixture
-def member(node: Running, tmp_path: Path) -> Iterator[Connection]:
+def member(node: RunningServer, tmp_path: Path) -> Iterator[Connection]:
     with contextlib.closing(node.member(tmp_path / "member")) as connection:
         yield connection
 
 
 @pytest.fixture
-def local(node: Running) -> Iterator[Connection]:
+def local(node: RunningServer) -> Iterator[Connection]:
     with contextlib.closing(node.local()) as connection:
         yield connection
 
@@ -135,7 +135,7 @@ def test_blocks_go_both_ways(member: Connection) -> None:
     assert member.request("GET", BLOCK) == LARGE
 
 
-def test_an_answer_larger_than_the_buffer_is_refused(member: Connection) -> None:
+def test_response_larger_than_buffer_is_refused(member: Connection) -> None:
     with pytest.raises(errors.TooBig):
         member.request_into(memoryview(bytearray(100)), "GET", BLOCK)
     assert member.is_broken
@@ -143,7 +143,7 @@ def test_an_answer_larger_than_the_buffer_is_refused(member: Connection) -> None
         member.request("STATUS")
 
 
-def test_a_refusal_leaves_the_connection_in_step(member: Connection) -> None:
+def test_error_response_keeps_connection_in_sync(member: Connection) -> None:
     with pytest.raises(errors.NotFound, match="no pin x y"):
         member.request("UNPIN", "x y")
     with pytest.raises(errors.NoSpace):
@@ -152,7 +152,7 @@ def test_a_refusal_leaves_the_connection_in_step(member: Connection) -> None:
     assert member.request("STATUS").startswith(b"member ")
 
 
-def test_a_bug_is_told_and_ends_the_connection(local: Connection, caplog: pytest.LogCaptureFixture) -> None:
+def test_handler_bug_is_reported_and_closes_connection(local: Connection, caplog: pytest.LogCaptureFixture) -> None:
     with pytest.raises(errors.InternalError, match="ZeroDivisionError"):
         local.request("STAT", "x")
     assert local.is_broken
@@ -172,7 +172,7 @@ def test_parts_come_one_by_one(local: Connection) -> None:
     assert local.request("STATUS") == b"local None"
 
 
-def test_parts_where_none_are_allowed(local: Connection) -> None:
+def test_unexpected_parts_are_a_protocol_error(local: Connection) -> None:
     with pytest.raises(errors.ProtocolError, match="in parts"):
         local.request("PINS")
     assert local.is_broken
@@ -193,9 +193,9 @@ def test_a_request_streams_in(local: Connection) -> None:
 
 @pytest.mark.parametrize("kind", ["local", "member"])
 @pytest.mark.parametrize("linger_s", [0.02, 5.0])
-def test_who_is_refused_while_sending_hears_why(tmp_path: Path, kind: str, linger_s: float) -> None:
+def test_sender_can_read_error_after_rejection(tmp_path: Path, kind: str, linger_s: float) -> None:
     """The error can be read whether the node is still draining the input or has closed, so that sending fails."""
-    with running(tmp_path, HANDLERS, Limits(linger_s=linger_s)) as node, \
+    with running(tmp_path, HANDLERS, TimeLimits(linger_s=linger_s)) as node, \
             contextlib.closing(node.local() if kind == "local" else node.member(tmp_path / "m")) as connection:
         answer = connection.stream("STORE", body=b"{}")
         with contextlib.nullcontext() if linger_s > 1 else contextlib.suppress(errors.Unreachable):
@@ -206,7 +206,7 @@ def test_who_is_refused_while_sending_hears_why(tmp_path: Path, kind: str, linge
         assert connection.is_broken
 
 
-def test_requests_may_be_pipelined(node: Running) -> None:
+def test_requests_may_be_pipelined(node: RunningServer) -> None:
     with node.raw_local() as sock:
         sock.sendall(b"STATUS\r\nUNPIN x\r\nSTATUS\r\nFROB\r\nSTATUS\r\n")
         sock.shutdown(socket.SHUT_WR)
@@ -226,7 +226,7 @@ def test_requests_may_be_pipelined(node: Running) -> None:
     (b"STORE 2\r\n{}FROB\r\n", b"UNKNOWN_VERB"),
     (b"STORE 2\r\n{}PART 1048577\r\n", b"TOO_BIG"),
 ])
-def test_garbage_is_told_and_ends_the_connection(node: Running, sent: bytes, token: bytes) -> None:
+def test_garbage_gets_error_and_closes_connection(node: RunningServer, sent: bytes, token: bytes) -> None:
     with node.raw_local() as sock:
         sock.sendall(sent + b"STATUS\r\n")
         heard = read_all(sock)
@@ -236,7 +236,7 @@ def test_garbage_is_told_and_ends_the_connection(node: Running, sent: bytes, tok
 
 
 @pytest.mark.parametrize("sent", [b"STA", b"STORE 10\r\n{", b"STORE 2\r\n{}PART 5\r\nab"])
-def test_who_hangs_up_in_the_middle_costs_nothing(node: Running, sent: bytes) -> None:
+def test_disconnect_within_request(node: RunningServer, sent: bytes) -> None:
     with node.raw_local() as sock:
         sock.sendall(sent)
         sock.shutdown(socket.SHUT_WR)
@@ -250,13 +250,13 @@ def test_who_hangs_up_in_the_middle_costs_nothing(node: Running, sent: bytes) ->
     (b"STORE 2\r\n{}", b"ERR DEADLINE"),
     (b"STORE 2\r\n{}PART 5\r\nab", b"ERR DEADLINE"),
 ])
-def test_who_falls_silent_is_let_go(hasty: Running, sent: bytes, heard: bytes) -> None:
+def test_silent_client_times_out(hasty: RunningServer, sent: bytes, heard: bytes) -> None:
     with hasty.raw_local() as sock:
         sock.sendall(sent)
         assert read_all(sock).startswith(heard)
 
 
-def test_who_does_not_read_is_let_go(hasty: Running) -> None:
+def test_client_that_does_not_read_times_out(hasty: RunningServer) -> None:
     ends: list[BaseException] = []
 
     def flood(session: Session, line: Line) -> None:
@@ -275,7 +275,7 @@ def test_who_does_not_read_is_let_go(hasty: Running) -> None:
     assert isinstance(ends[0], errors.DeadlinePassed)
 
 
-def test_a_silent_server_is_given_up(tmp_path: Path) -> None:
+def test_silent_server_times_out(tmp_path: Path) -> None:
     path = str(tmp_path / "silent.sock")
     with socket.socket(socket.AF_UNIX) as listener:
         listener.bind(path)
@@ -288,17 +288,17 @@ def test_a_silent_server_is_given_up(tmp_path: Path) -> None:
 
 # --- authentication ----------------------------------------------------------------------------------
 
-def test_kinds_of_peers(node: Running, tmp_path: Path) -> None:
-    friend = material(tmp_path / "friend")
-    user = material(tmp_path / "user", role="admin")
-    for who, said in ((friend, f"member {friend.id}"), (user, f"client {user.id}")):
-        context = tls.client_context(*who.files)
+def test_kinds_of_peers(node: RunningServer, tmp_path: Path) -> None:
+    peer = issue_tls_files(tmp_path / "friend")
+    user = issue_tls_files(tmp_path / "user", role="admin")
+    for identity, expected in ((peer, f"member {peer.id}"), (user, f"client {user.id}")):
+        context = tls.client_context(*identity.files)
         with contextlib.closing(connect(node.address, context, 10.0, node.node.id)) as connection:
-            assert connection.request("STATUS").decode() == said
+            assert connection.request("STATUS").decode() == expected
 
 
-def test_member_verbs_are_for_members(node: Running, local: Connection, tmp_path: Path) -> None:
-    user = tls.client_context(*material(tmp_path / "user", role="admin").files)
+def test_member_verbs_are_for_members(node: RunningServer, local: Connection, tmp_path: Path) -> None:
+    user = tls.client_context(*issue_tls_files(tmp_path / "user", role="admin").files)
     for connection in (local, connect(node.address, user, 10.0, None)):
         with contextlib.closing(connection), pytest.raises(errors.Forbidden, match="for members"):
             connection.request("GET", BLOCK)
@@ -309,7 +309,7 @@ def test_member_verbs_are_for_members(node: Running, local: Connection, tmp_path
     (b"STORE 2\r\n{}FD x\r\n", errors.ProtocolError, "descriptors can only be passed over the control socket"),
 ])
 def test_no_descriptor_over_tcp(
-    node: Running, tmp_path: Path, sent: bytes, refusal: type[errors.P2pfsError], why: str
+    node: RunningServer, tmp_path: Path, sent: bytes, refusal: type[errors.P2pfsError], why: str
 ) -> None:
     with contextlib.closing(node.member(tmp_path / "m")) as connection:
         connection._stream.send(sent)
@@ -317,7 +317,7 @@ def test_no_descriptor_over_tcp(
             connection.request("STATUS")
 
 
-MAX_UNAUTHENTICATED: dict[str, tuple[dict[str, object], str]] = {
+BAD_CERTIFICATES: dict[str, tuple[dict[str, object], str]] = {
     "another secret": ({"secret": "two", "accepts": ("one",)}, "does not accept our certificate"),
     "another secret, foreign to each other": ({"secret": "two"}, "a certificate that we do not accept"),
     "expired": ({"age_days": 40}, "does not accept our certificate .*expired"),
@@ -325,10 +325,10 @@ MAX_UNAUTHENTICATED: dict[str, tuple[dict[str, object], str]] = {
 }
 
 
-@pytest.mark.parametrize("stranger", MAX_UNAUTHENTICATED)
-def test_a_stranger_gets_nothing_but_the_reason(node: Running, tmp_path: Path, stranger: str) -> None:
-    how, reason = MAX_UNAUTHENTICATED[stranger]
-    context = tls.client_context(*material(tmp_path / "stranger", **how).files)  # type: ignore[arg-type]
+@pytest.mark.parametrize("stranger", BAD_CERTIFICATES)
+def test_bad_certificate_is_refused_with_reason(node: RunningServer, tmp_path: Path, stranger: str) -> None:
+    how, reason = BAD_CERTIFICATES[stranger]
+    context = tls.client_context(*issue_tls_files(tmp_path / "stranger", **how).files)  # type: ignore[arg-type]
 
     def ask() -> bytes:
         with contextlib.closing(connect(node.address, context, 10.0, None)) as connection:
@@ -339,17 +339,17 @@ def test_a_stranger_gets_nothing_but_the_reason(node: Running, tmp_path: Path, s
     assert not node.server._sessions
 
 
-def test_no_certificate_no_byte(node: Running) -> None:
+def test_client_certificate_is_required(node: RunningServer) -> None:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-    with node.raw() as plain, context.wrap_socket(plain) as secure:
-        secure.sendall(b"STATUS\r\n")
+    with node.raw() as plain, context.wrap_socket(plain) as tls_sock:
+        tls_sock.sendall(b"STATUS\r\n")
         with pytest.raises(ssl.SSLError, match=r"(?i)certificate.required"):
-            secure.recv(100)
+            tls_sock.recv(100)
 
 
-def test_an_older_tls_is_refused(node: Running, tmp_path: Path) -> None:
-    files = material(tmp_path / "old").files
+def test_an_older_tls_is_refused(node: RunningServer, tmp_path: Path) -> None:
+    files = issue_tls_files(tmp_path / "old").files
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.maximum_version = False, ssl.TLSVersion.TLSv1_2
     context.load_verify_locations(files[0])
@@ -361,15 +361,15 @@ def test_an_older_tls_is_refused(node: Running, tmp_path: Path) -> None:
 @pytest.mark.parametrize("sent", [
     b"STATUS\r\n", b"GET / HTTP/1.1\r\nHost: a\r\n\r\n", b"\x16\x03\x01" + b"\x00" * 500, b"",
 ])
-def test_plain_bytes_get_no_answer(hasty: Running, sent: bytes) -> None:
+def test_plain_bytes_get_no_answer(hasty: RunningServer, sent: bytes) -> None:
     with hasty.raw() as sock:
         sock.sendall(sent)
         heard = read_all(sock)
     assert heard == b"" or heard[:1] == b"\x15"  # nothing, or a TLS alert
 
 
-def test_a_handshake_that_trickles_ends_in_its_time(tmp_path: Path) -> None:
-    limits = Limits(handshake_s=0.3)
+def test_trickling_handshake_times_out(tmp_path: Path) -> None:
+    limits = TimeLimits(handshake_s=0.3)
     with running(tmp_path, HANDLERS, limits) as node, node.raw() as sock:
         def trickle() -> None:
             with contextlib.suppress(OSError):
@@ -386,22 +386,22 @@ def test_a_handshake_that_trickles_ends_in_its_time(tmp_path: Path) -> None:
 
 
 def test_two_secrets_during_a_rotation(tmp_path: Path) -> None:
-    keeper = material(tmp_path / "keeper", "old", accepts=("new",))
-    with running(tmp_path, HANDLERS, node=keeper) as node:
+    creds = issue_tls_files(tmp_path / "keeper", "old", accepts=("new",))
+    with running(tmp_path, HANDLERS, node=creds) as node:
         for secret, other in (("old", "new"), ("new", "old")):
-            files = material(tmp_path / secret, secret, accepts=(other,)).files
-            with contextlib.closing(connect(node.address, tls.client_context(*files), 10.0, keeper.id)) as connection:
+            files = issue_tls_files(tmp_path / secret, secret, accepts=(other,)).files
+            with contextlib.closing(connect(node.address, tls.client_context(*files), 10.0, creds.id)) as connection:
                 assert connection.request("STATUS").startswith(b"member")
 
 
-def test_another_node_at_the_address_is_refused(node: Running, tmp_path: Path) -> None:
-    context = tls.client_context(*material(tmp_path / "m").files)
+def test_another_node_at_the_address_is_refused(node: RunningServer, tmp_path: Path) -> None:
+    context = tls.client_context(*issue_tls_files(tmp_path / "m").files)
     with pytest.raises(errors.IdentityRefused, match=f"is not the node {'a' * 32} but {node.node.id}"):
         connect(node.address, context, 10.0, "a" * 32)
 
 
-def test_nobody_there_has_the_address_and_the_reason(tmp_path: Path) -> None:
-    context = tls.client_context(*material(tmp_path).files)
+def test_connect_error_names_address_and_reason(tmp_path: Path) -> None:
+    context = tls.client_context(*issue_tls_files(tmp_path).files)
     with socket.create_server(("127.0.0.1", 0)) as listener:
         port = listener.getsockname()[1]
     with pytest.raises(errors.Unreachable, match=f"127.0.0.1:{port} cannot be reached: .*refused"):
@@ -410,8 +410,8 @@ def test_nobody_there_has_the_address_and_the_reason(tmp_path: Path) -> None:
         connect(str(tmp_path / "none.sock"), None, 10.0, None)
 
 
-def test_who_is_no_p2pfs_is_named(tmp_path: Path) -> None:
-    context = tls.client_context(*material(tmp_path).files)
+def test_non_p2pfs_server_is_reported(tmp_path: Path) -> None:
+    context = tls.client_context(*issue_tls_files(tmp_path).files)
     with socket.create_server(("127.0.0.1", 0)) as listener:
         def answer() -> None:
             sock, _ = listener.accept()
@@ -450,7 +450,7 @@ def test_a_line_that_comes_without_its_descriptor(local: Connection) -> None:
         list(local.stream("FETCH", "x"))
 
 
-def test_descriptors_have_their_limit(node: Running) -> None:
+def test_descriptors_have_their_limit(node: RunningServer) -> None:
     before = len(os.listdir("/proc/self/fd"))
     with node.raw_local() as sock, tempfile.TemporaryFile() as file:
         for _ in range(3):
@@ -477,7 +477,7 @@ def test_a_full_node_lets_the_operator_in(tmp_path: Path) -> None:
             assert second.request("STATUS").startswith(b"member")
 
 
-def test_a_taken_port_is_told(node: Running) -> None:
+def test_port_in_use_is_reported(node: RunningServer) -> None:
     server = Server(spawn, semaphore)
     with pytest.raises(errors.Refused, match=r"the port is in use; is a node running there"):
         server.listen_tcp(node.address, lambda: ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER))
@@ -500,59 +500,59 @@ def test_the_control_socket_has_its_mode_and_replaces_a_dead_one(tmp_path: Path)
     assert path.read_text() == "mine"
 
 
-def test_draining_lets_the_running_request_end(node: Running, tmp_path: Path) -> None:
-    begun, goes_on = Signal(), Signal()
+def test_draining_lets_the_running_request_end(node: RunningServer, tmp_path: Path) -> None:
+    started, resume = Signal(), Signal()
 
     def slow(session: Session, line: Line) -> None:
-        begun.set()
-        goes_on.wait()
+        started.set()
+        resume.wait()
         session.reply(b"done")
 
     node.server.handlers["STATUS"] = slow
     with contextlib.closing(node.local()) as busy, contextlib.closing(node.member(tmp_path / "m")) as idle:
         answer = Task(busy.request, "STATUS")
-        begun.wait()
+        started.wait()
         drained = Task(node.server.drain, 10.0)
         assert idle._stream.read_line(10.0) == b""
         with pytest.raises(errors.Unreachable):
             node.local()
-        goes_on.set()
+        resume.set()
         assert answer.result() == b"done"
         drained.result()
     assert not node.server._sessions
 
 
-def test_draining_ends_with_its_grace(node: Running) -> None:
-    begun, never = Signal(), Signal()
+def test_draining_ends_with_its_grace(node: RunningServer) -> None:
+    started, never = Signal(), Signal()
 
     def stuck(session: Session, line: Line) -> None:
-        begun.set()
+        started.set()
         never.wait()
 
     node.server.handlers["STATUS"] = stuck
     with contextlib.closing(node.local()) as busy:
         answer = Task(busy.request, "STATUS")
-        begun.wait()
+        started.wait()
         node.server.drain(0.1)
         with pytest.raises(errors.Unreachable):
             answer.result()
     never.set()
 
 
-def test_draining_waits_for_no_connection_that_is_lent(node: Running, tmp_path: Path) -> None:
-    begun, never = Signal(), Signal()
+def test_drain_does_not_wait_for_reverse_dialled_connection(node: RunningServer, tmp_path: Path) -> None:
+    started, never = Signal(), Signal()
 
     def offer(turn: object) -> bool:
-        begun.set()
+        started.set()
         never.wait()
         return False
 
-    peer = SimpleNamespace(borrowing=SimpleNamespace(offer=offer))
+    peer = SimpleNamespace(reverse=SimpleNamespace(offer=offer))
     services = cast(Any, SimpleNamespace(cluster=SimpleNamespace(peer=lambda id: peer)))
-    node.server.handlers["LEND"] = functools.partial(peer_requests.lend, services)
-    with contextlib.closing(node.member(tmp_path / "m")) as lender:
-        answer = Task(lender.request, "LEND")
-        begun.wait()
+    node.server.handlers["LEND"] = functools.partial(peer_requests.reverse_dial, services)
+    with contextlib.closing(node.member(tmp_path / "m")) as dialler:
+        answer = Task(dialler.request, "LEND")
+        started.wait()
         began = time.monotonic()
         node.server.drain(10.0)
         assert time.monotonic() < began + 5.0
@@ -571,6 +571,6 @@ def test_addresses(address: str, parsed: tuple[str, int]) -> None:
 @pytest.mark.parametrize("address", [
     "", "host", ":1", "host:", "host:x", "::1:4801", "host:65536", "host:-1", "[]:1", "h:\u0661",
 ])
-def test_what_is_no_address(address: str) -> None:
+def test_invalid_addresses(address: str) -> None:
     with pytest.raises(errors.UsageError, match="HOST:PORT"):
         split_address(address)

@@ -20,10 +20,10 @@ PLACEHOLDERS = {
 }
 
 
-class Step(NamedTuple):
+class TranscriptStep(NamedTuple):
     """One line, or one body, or the end of the connection."""
 
-    who: str
+    side: str
     kind: str
     """`:` a line, `|` a body, ` ` it closes the connection."""
     text: str
@@ -31,12 +31,12 @@ class Step(NamedTuple):
     """The line number in the document."""
 
 
-def steps() -> Iterator[Step]:
+def steps() -> Iterator[TranscriptStep]:
     """The transcript; the lines of one body are one step."""
     before, _, rest = PROTOCOL.read_text().partition("\n## 9. Transcript\n")
     prose, _, block = rest.partition("```\n")
     first = (before + prose).count("\n") + 3
-    body: Step | None = None
+    body: TranscriptStep | None = None
     for number, line in enumerate(block.partition("```")[0].splitlines(), first):
         match = re.fullmatch(r"([CS])(?:([:|]) (.*)|( closes))", line)
         assert match or not line or line.startswith("# "), f"line {number}: {line}"
@@ -47,12 +47,12 @@ def steps() -> Iterator[Step]:
             continue
         if match[2] == "|":
             text = match[3].replace("\\n", "\n")
-            body = body._replace(text=body.text + text) if body else Step(match[1], "|", text, number)
+            body = body._replace(text=body.text + text) if body else TranscriptStep(match[1], "|", text, number)
         else:
-            yield Step(match[1], match[2] or " ", match[3] or "", number)
+            yield TranscriptStep(match[1], match[2] or " ", match[3] or "", number)
 
 
-class Talk:
+class ControlConnection:
     """A connection to the control socket that reconnects after the server closes it."""
 
     def __init__(self, path: Path) -> None:
@@ -65,7 +65,7 @@ class Talk:
         self._sock.connect(str(self._path))
         self._file = self._sock.makefile("rb")
 
-    def send(self, step: Step) -> None:
+    def send(self, step: TranscriptStep) -> None:
         self._sock.sendall(step.text.encode() + (b"\r\n" if step.kind == ":" else b""))
 
     def read_line(self) -> str:
@@ -92,38 +92,38 @@ class Talk:
 
 def pattern(text: str) -> str:
     escaped = re.escape(text)
-    for name, what in PLACEHOLDERS.items():
-        escaped = escaped.replace(re.escape(name), what)
+    for name, regex in PLACEHOLDERS.items():
+        escaped = escaped.replace(re.escape(name), regex)
     return escaped
 
 
 def play(path: Path) -> None:
-    talk, line = Talk(path), ""
+    connection, line = ControlConnection(path), ""
     try:
         for step in steps():
             where = f"line {step.number}"
-            if step.who == "C":
-                talk.send(step)
+            if step.side == "C":
+                connection.send(step)
             elif step.kind == " ":
-                talk.expect_end()
+                connection.expect_end()
             elif step.kind == ":":
-                line = talk.read_line()
+                line = connection.read_line()
                 assert re.fullmatch(pattern(step.text), line), f"{where}: not {step.text!r} but {line!r}"
             else:
-                body = talk.read_body(line)
+                body = connection.read_body(line)
                 assert re.fullmatch(pattern(step.text), body), f"{where}: not {step.text!r} but {body!r}"
     finally:
-        talk.close()
+        connection.close()
 
 
-def test_the_transcript_is_what_a_node_says(tmp_path: Path) -> None:
+def test_transcript_matches_real_node(tmp_path: Path) -> None:
     with Cluster(tmp_path, 1, cluster__replicas="1", cluster__write_quorum="1") as cluster:
         play(cluster[0].control)
 
 
 def test_the_transcript_shows_both_sides() -> None:
-    said = [step.text.split(" ")[0] for step in steps() if step.kind == ":"]
-    assert {"HELLO", "STORE", "READ", "LIST", "STAT", "PINS", "EXPLAIN", "UNPIN", "OK", "PART", "ERR"} <= set(said)
+    verbs = [step.text.split(" ")[0] for step in steps() if step.kind == ":"]
+    assert {"HELLO", "STORE", "READ", "LIST", "STAT", "PINS", "EXPLAIN", "UNPIN", "OK", "PART", "ERR"} <= set(verbs)
     assert {step.kind for step in steps()} == {":", "|", " "}
 
 

@@ -12,7 +12,7 @@ _SPECIAL = {"": r"""[\s\\'"`$&|;<>()\[\]{}*?~#!]""", '"': r'[\\"`$]'}
 """The characters that need a backslash, keyed by the open quote."""
 
 
-class Typed(NamedTuple):
+class PartialLine(NamedTuple):
     """A parsed command line, up to the cursor."""
 
     before: list[str]
@@ -23,7 +23,7 @@ class Typed(NamedTuple):
     """The quote that is open at the cursor, or an empty string."""
 
 
-def parse(line: str) -> Typed:
+def parse(line: str) -> PartialLine:
     """Split a line into words as bash would, but without expansions."""
     words, word, quote = [], "", ""
     is_word = False
@@ -43,16 +43,16 @@ def parse(line: str) -> Typed:
         else:
             word += char
         is_word = True
-    return Typed(words[1:], word, quote)
+    return PartialLine(words[1:], word, quote)
 
 
 def completion(line: str, replaced: str, word: str) -> str:
     """Return the raw text that must replace `replaced`, the end of the line, to complete it to `word`."""
-    kept = parse(line.removesuffix(replaced))
-    rest = word.removeprefix(kept.current)
-    if kept.quote == "'":
+    prefix = parse(line.removesuffix(replaced))
+    rest = word.removeprefix(prefix.current)
+    if prefix.quote == "'":
         raw = rest.replace("'", r"'\''")
     else:
-        raw = re.sub(_SPECIAL[kept.quote], lambda found: "\\" + found[0], rest)
+        raw = re.sub(_SPECIAL[prefix.quote], lambda match: "\\" + match[0], rest)
     # bash closes the quote itself, unless it mistakes the last character for the closing quote.
-    return raw + kept.quote if kept.quote and raw.endswith(kept.quote) else raw
+    return raw + prefix.quote if prefix.quote and raw.endswith(prefix.quote) else raw

@@ -16,16 +16,16 @@ if TYPE_CHECKING:
     from p2pfs.client.api.names import NamesApi
 
 
-def main(how: str, *words: str) -> int:
+def main(mode: str, *words: str) -> int:
     """Print the completion candidates."""
-    if how == "bash":
+    if mode == "bash":
         line, replaced = words
         typed = bash_line.parse(line)
-        found = _find(typed.before, typed.current)
-        found = found._replace(words=[bash_line.completion(line, replaced, word) for word in found.words])
+        result = _find(typed.before, typed.current)
+        result = result._replace(words=[bash_line.completion(line, replaced, word) for word in result.words])
     else:
-        found = _find(list(words[:-1]), words[-1])
-    lines = ["files" if found.are_files else "names", *found.words]
+        result = _find(list(words[:-1]), words[-1])
+    lines = ["files" if result.are_files else "names", *result.words]
     sys.stdout.buffer.write("".join(f"{line}\n" for line in lines).encode("utf-8", "replace"))
     return 0
 
@@ -34,28 +34,28 @@ def _find(before: list[str], current: str) -> candidates.Candidates:
     if before and before[-1] in ("<", ">"):
         return candidates.Candidates([], are_files=True)
 
-    def ask(kind: str, start: str) -> list[str]:
+    def lookup(kind: str, prefix: str) -> list[str]:
         from p2pfs.cli.completion import remote_names
         from p2pfs.client.settings import read_settings
 
         try:
             if kind == "CLUSTER":
-                return [name for name in read_settings().clusters if name.startswith(start)]
+                return [name for name in read_settings().clusters if name.startswith(prefix)]
             with _client(before, kind) as client:
-                return remote_names.names(client, kind, start)
+                return remote_names.names(client, kind, prefix)
         except errors.P2pfsError:
             return []
 
-    return candidates.find(before, current, ask)
+    return candidates.find(before, current, lookup)
 
 
 def _client(before: list[str], kind: str) -> NamesApi:
     """Return a client for the node on the command line. Most kinds need only `NamesApi`, which loads twice as fast."""
     import os
 
-    from p2pfs.cli.completion.remote_names import ASK_S, OF_OPERATORS
+    from p2pfs.cli.completion.remote_names import ADMIN_KINDS, REQUEST_TIMEOUT_S
 
-    if kind in OF_OPERATORS:
+    if kind in ADMIN_KINDS:
         from p2pfs.client.client import Client as Asked
     else:
         from p2pfs.client.api.names import NamesApi as Asked  # type: ignore[assignment]
@@ -68,4 +68,4 @@ def _client(before: list[str], kind: str) -> NamesApi:
                 return os.path.expanduser(word.partition("=")[2])
         return None
 
-    return Asked(value("--node"), tls_dir=value("--tls-dir"), cluster=value("--cluster"), timeout_s=ASK_S)
+    return Asked(value("--node"), tls_dir=value("--tls-dir"), cluster=value("--cluster"), timeout_s=REQUEST_TIMEOUT_S)

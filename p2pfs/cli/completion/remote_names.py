@@ -14,70 +14,70 @@ if TYPE_CHECKING:
     from p2pfs.client import Client
     from p2pfs.client.api.names import NamesApi
 
-ASK_S = 0.5
+REQUEST_TIMEOUT_S = 0.5
 """Timeout for the node's response."""
 MAX_CANDIDATES = 1001
 """Maximum number of candidates; nobody reads more."""
-BUCKETS = "s3://"
-OF_OPERATORS = ("NODE", "ACCESS_KEY")
+S3_SCHEME = "s3://"
+ADMIN_KINDS = ("NODE", "ACCESS_KEY")
 """Kinds that need the full `Client`."""
 
 
-def names(client: NamesApi, kind: str, start: str) -> list[str]:
+def names(client: NamesApi, kind: str, prefix: str) -> list[str]:
     """Return the names with the prefix `start`. `kind` is an uppercase placeholder of the usage text."""
-    ask: dict[str, Callable[[], Iterable[str]]] = {
-        "REF": lambda: _refs(client, start),
-        "NAME": lambda: client.complete(start),
-        "REMOVED": lambda: (row.name for row in client.removed(pattern=f"{glob.escape(start)}*")),
+    lookups: dict[str, Callable[[], Iterable[str]]] = {
+        "REF": lambda: _refs(client, prefix),
+        "NAME": lambda: client.complete(prefix),
+        "REMOVED": lambda: (row.name for row in client.removed(pattern=f"{glob.escape(prefix)}*")),
         "BUCKET": lambda: (bucket.name for bucket in client.buckets()),
         "NODE": lambda: (peer.name for peer in cast("Client", client).peers()),
         "ACCESS_KEY": lambda: (key.access_key for key in cast("Client", client).access_keys()),
     }
-    return _some(ask[kind], start)
+    return _collect(lookups[kind], prefix)
 
 
-def _some(ask: Callable[[], Iterable[str]], start: str) -> list[str]:
+def _collect(lookup: Callable[[], Iterable[str]], prefix: str) -> list[str]:
     """Return the distinct matching names that arrived before any error or timeout."""
-    found: dict[str, None] = {}
+    matches: dict[str, None] = {}
     with contextlib.suppress(errors.P2pfsError, OSError):
         for name in itertools.islice(
-            (name for name in ask() if name.startswith(start) and _can_be_typed(name)), MAX_CANDIDATES
+            (name for name in lookup() if name.startswith(prefix) and _is_printable(name)), MAX_CANDIDATES
         ):
-            found[name] = None
-    return list(found)
+            matches[name] = None
+    return list(matches)
 
 
-def _can_be_typed(name: str) -> bool:
+def _is_printable(name: str) -> bool:
     """Reject names with control characters, because shells print candidates unescaped."""
     return bool(name) and name.replace("\u3000", " ").replace("\u00a0", " ").isprintable()
 
 
-def _refs(client: NamesApi, start: str) -> Iterator[str]:
+def _refs(client: NamesApi, prefix: str) -> Iterator[str]:
     """Yield pins, paths inside them, and objects. A sole match that is a directory is also offered with a slash."""
-    if start.startswith(BUCKETS):
-        yield from _objects(client, start)
+    if prefix.startswith(S3_SCHEME):
+        yield from _objects(client, prefix)
         return
-    found = _some(lambda: client.complete(start), start)
-    folder, slash, _ = start.rpartition("/")
+    matches = _collect(lambda: client.complete(prefix), prefix)
+    folder, slash, _ = prefix.rpartition("/")
     if slash:
-        found += _some(
-            lambda: (f"{folder}/{entry.name}{'/' * (entry.type == 'directory')}" for entry in client.ls(folder)), start
+        matches += _collect(
+            lambda: (f"{folder}/{entry.name}{'/' * (entry.type == 'directory')}" for entry in client.ls(folder)), prefix
         )
-    if len(found) == 1:
-        name = found.pop().rstrip("/")
-        found += [name, f"{name}/"] if client.stat(name).type == "directory" else [name]
-    yield from found
-    if start and BUCKETS.startswith(start):
-        yield BUCKETS
+    if len(matches) == 1:
+        name = matches.pop().rstrip("/")
+        matches += [name, f"{name}/"] if client.stat(name).type == "directory" else [name]
+    yield from matches
+    if prefix and S3_SCHEME.startswith(prefix):
+        yield S3_SCHEME
 
 
-def _objects(client: NamesApi, start: str) -> Iterator[str]:
+def _objects(client: NamesApi, prefix: str) -> Iterator[str]:
     """Yield bucket names, or object keys up to their next slash."""
-    bucket, slash, _ = start.removeprefix(BUCKETS).partition("/")
+    bucket, slash, _ = prefix.removeprefix(S3_SCHEME).partition("/")
     if not slash:
-        yield from (f"{BUCKETS}{bucket.name}/" for bucket in client.buckets())
+        yield from (f"{S3_SCHEME}{bucket.name}/" for bucket in client.buckets())
         return
-    for entry in client.ls(start):
-        key = f"{BUCKETS}{bucket}/{entry.name}"
-        end = key.find("/", len(start))
+    for entry in client.ls(prefix):
+        key = f"{S3_SCHEME}{bucket}/{entry.name}"
+        end = key.find("/", len(prefix))
         yield key if end < 0 else key[: end + 1]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from p2pfs import errors
-from p2pfs.cli.context import Call
+from p2pfs.cli.context import Invocation
 
 BASH = r"""# bash completion for p2pfs-cli and p2pfs-node
 _p2pfs_cli() {
@@ -93,7 +93,7 @@ NODE_VERBS = "init join s3 install"
 NODE_FLAGS = "--config= --listen= --data= --check-config --print-config --new-secret --help --version"
 
 
-def completion(call: Call) -> int:
+def completion(call: Invocation) -> int:
     """Print the completion script for one shell."""
     print(script(call.options["SHELL"]), end="")
     return 0
@@ -101,9 +101,9 @@ def completion(call: Call) -> int:
 
 def script(shell: str) -> str:
     """Return the script that a shell sources once. Raises UsageError for an unsupported shell."""
-    from p2pfs.config import ROWS
+    from p2pfs.config import ALL_OPTIONS
 
     if shell not in SCRIPTS:
         raise errors.UsageError(f"{shell[:40]!r}: there is completion for {', '.join(SCRIPTS)}")
-    options = " ".join(f"{name}=" for name in ROWS)
+    options = " ".join(f"{name}=" for name in ALL_OPTIONS)
     return SCRIPTS[shell].replace("@VERBS@", NODE_VERBS).replace("@FLAGS@", NODE_FLAGS).replace("@OPTIONS@", options)

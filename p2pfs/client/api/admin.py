@@ -79,15 +79,15 @@ class AdminApi(ClientBase):
 
         Returns immediately or, with `wait`, when a pass that began after the request has finished.
         """
-        return self._calls.work(self._deadline(), "AUDIT", {"wait": bool(wait)}, AuditStep, progress, Audited)
+        return self._calls.run_task(self._deadline(), "AUDIT", {"wait": bool(wait)}, AuditStep, progress, Audited)
 
     def scrub(self, *, wait: bool = False, progress: Callable[[ScrubStep], None] | None = None) -> Scrubbed:
         """Start a scrub, which rereads and rehashes all of the node's blocks. With `wait`, return when it is done."""
-        return self._calls.work(self._deadline(), "SCRUB", {"wait": bool(wait)}, ScrubStep, progress, Scrubbed)
+        return self._calls.run_task(self._deadline(), "SCRUB", {"wait": bool(wait)}, ScrubStep, progress, Scrubbed)
 
     def gc(self, *, dry_run: bool = False, progress: Callable[[AuditStep], None] | None = None) -> Collected:
         """Delete the node's unreferenced blocks whose grace period has ended. With `dry_run`, only count them."""
-        return self._calls.work(self._deadline(), "GC", {"dry_run": bool(dry_run)}, AuditStep, progress, Collected)
+        return self._calls.run_task(self._deadline(), "GC", {"dry_run": bool(dry_run)}, AuditStep, progress, Collected)
 
     def drain(
         self, *, wait: bool = False, cancel: bool = False, progress: Callable[[DrainStep], None] | None = None
@@ -97,13 +97,13 @@ class AdminApi(ClientBase):
         Returns immediately or, with `wait`, when the other nodes have everything. Raises TooFewNodes or Refused if they
         cannot hold the data.
         """
-        return self._calls.work(
+        return self._calls.run_task(
             self._deadline(), "DRAIN", {"wait": bool(wait), "cancel": bool(cancel)}, DrainStep, progress, Drained
         )
 
     def can_stop(self, *, progress: Callable[[AuditStep], None] | None = None) -> CanStop:
         """Check whether the node can be stopped safely. It asks its peers about every live block that it holds."""
-        return self._calls.work(self._deadline(), "CANSTOP", {}, AuditStep, progress, CanStop)
+        return self._calls.run_task(self._deadline(), "CANSTOP", {}, AuditStep, progress, CanStop)
 
     def raise_copies(
         self, ref: str | None = None, *, replicas: int | None = None,
@@ -115,18 +115,18 @@ class AdminApi(ClientBase):
         """
         options = {"ref": ref, "replicas": replicas}
         given = {name: value for name, value in options.items() if value is not None}
-        return self._calls.work(self._deadline(), "RAISE", given, AuditStep, progress, Raised)
+        return self._calls.run_task(self._deadline(), "RAISE", given, AuditStep, progress, Raised)
 
     def forget(self, member: str) -> Forgotten:
         """Permanently remove a dead member, by name or ID. Raises NotFound, and Refused if the member is alive."""
-        return parse(Forgotten, self._calls.object(self._deadline(), "FORGET", _no_link(member)))
+        return parse(Forgotten, self._calls.object(self._deadline(), "FORGET", _reject_link(member)))
 
     def revoke(self, who: str) -> Revoked:
         """Permanently ban a member (by name or ID, alive or not) or a client (by ID) on every node.
 
         Anyone who knows the cluster secret can rejoin under another ID, so rotate it. Raises NotFound, Refused.
         """
-        return parse(Revoked, self._calls.object(self._deadline(), "REVOKE", _no_link(who)))
+        return parse(Revoked, self._calls.object(self._deadline(), "REVOKE", _reject_link(who)))
 
     def grant(self, name: str, path: str | os.PathLike[str], *, role: str, expires_s: float) -> Granted:
         """Create a directory for `tls_dir` with a client key and a certificate for a role (read, store or admin).
@@ -136,7 +136,7 @@ class AdminApi(ClientBase):
         """
         from p2pfs.client import grant as client_grant
 
-        seconds = int(_finite(expires_s))
+        seconds = int(_check_finite(expires_s))
         return client_grant.grant(self._calls, self._deadline(), name, role, seconds, local_path(path))
 
     def invite(self, *, lasts_s: float = 3600.0, once: bool = False) -> Invited:
@@ -144,7 +144,7 @@ class AdminApi(ClientBase):
 
         Raises Refused if the node has no cluster secret.
         """
-        options = wire.dump_json({"lasts_s": _finite(lasts_s), "once": bool(once)})
+        options = wire.dump_json({"lasts_s": _check_finite(lasts_s), "once": bool(once)})
         return parse_line(Invited, self._calls.body(self._deadline(), "INVITE", options))
 
     def token(self, *, role: str, expires_s: float) -> AccessToken:
@@ -153,26 +153,26 @@ class AdminApi(ClientBase):
         If the caller uses a certificate, the token does not outlast it. `revoke` invalidates a token by its ID. Raises
         Forbidden if the role has more rights than the caller; also UsageError.
         """
-        wishes = wire.dump_json({"role": role, "seconds": int(_finite(expires_s))})
-        return parse_line(AccessToken, self._calls.body(self._deadline(), "TOKEN", wishes))
+        request = wire.dump_json({"role": role, "seconds": int(_check_finite(expires_s))})
+        return parse_line(AccessToken, self._calls.body(self._deadline(), "TOKEN", request))
 
     def bucket_quota(self, bucket: str, quota: int | None = None) -> BucketQuota:
         """Return a bucket's usage and quota, after setting the quota if given (in bytes; 0 means no limit).
 
         Works only over the control socket. Data above the quota is kept. Raises NotFound, Forbidden.
         """
-        def ask(**wish: Any) -> dict[str, Any]:
-            return wire.parse_json(self._calls.body(self._deadline(), "ROWS", wire.dump_json(wish)), dict)
+        def query(**request: Any) -> dict[str, Any]:
+            return wire.parse_json(self._calls.body(self._deadline(), "ROWS", wire.dump_json(request)), dict)
 
-        place = ["bucket", "", bucket, 0]
-        used = sum(ask(usage=[kind, bucket])["usage"][1] for kind in (OBJECT, VERSION, PART))
-        while (row := ask(places=[place])["places"][0]) is not None:
+        row_key = ["bucket", "", bucket, 0]
+        used = sum(query(usage=[kind, bucket])["usage"][1] for kind in (OBJECT, VERSION, PART))
+        while (row := query(places=[row_key])["places"][0]) is not None:
             value = wire.parse_json(row[5].encode(), dict)
             if quota is None or quota == value.get("quota", 0):
                 return BucketQuota(bucket, used, value.get("quota", 0))
             value["quota"] = quota
             changed = wire.dump_json({key: it for key, it in value.items() if it != 0}).decode()
-            change = {"rows": [[*place, changed]], "seen": [[*place, row[4]]], "empty": []}
+            change = {"rows": [[*row_key, changed]], "seen": [[*row_key, row[4]]], "empty": []}
             self._calls.body(self._deadline(), "CHANGE", wire.dump_json(change))  # applies only if the row is unchanged
         raise errors.NotFound(f"there is no bucket {bucket!r}")
 
@@ -184,18 +184,18 @@ class AdminApi(ClientBase):
 
         The key and the secret are random unless given. Raises Refused if the key exists; also UsageError, Forbidden.
         """
-        wish = {"do": "new", "role": role, "bucket": bucket, "access_key": access_key, "secret_key": secret_key}
-        return parse_line(NewAccessKey, self._calls.body(self._deadline(), "KEYS", wire.dump_json(wish)))
+        request = {"do": "new", "role": role, "bucket": bucket, "access_key": access_key, "secret_key": secret_key}
+        return parse_line(NewAccessKey, self._calls.body(self._deadline(), "KEYS", wire.dump_json(request)))
 
     def access_keys(self) -> list[AccessKey]:
         """Return all access keys, without their secrets."""
-        answer = self._calls.body(self._deadline(), "KEYS", wire.dump_json({"do": "list"}))
-        return parse_line(_AccessKeys, answer).keys
+        response = self._calls.body(self._deadline(), "KEYS", wire.dump_json({"do": "list"}))
+        return parse_line(_AccessKeys, response).keys
 
     def remove_access_key(self, access_key: str) -> AccessKey:
         """Remove an access key from all nodes. Raises NotFound."""
-        wish = {"do": "remove", "access_key": access_key}
-        return parse_line(AccessKey, self._calls.body(self._deadline(), "KEYS", wire.dump_json(wish)))
+        request = {"do": "remove", "access_key": access_key}
+        return parse_line(AccessKey, self._calls.body(self._deadline(), "KEYS", wire.dump_json(request)))
 
 
 class _Transfers(NamedTuple):
@@ -206,13 +206,13 @@ class _AccessKeys(NamedTuple):
     keys: list[AccessKey]
 
 
-def _no_link(member: str) -> str:
+def _reject_link(member: str) -> str:
     if is_link(member):
         raise errors.UsageError("that is a link, not a member; use rm to remove its content")
     return member
 
 
-def _finite(seconds: float) -> float:
+def _check_finite(seconds: float) -> float:
     if not math.isfinite(seconds):
         raise errors.UsageError(f"{seconds} s is not a valid finite duration")
     return seconds

@@ -18,7 +18,7 @@ from p2pfs.client.settings import NodeLocation
 from p2pfs.crypt import is_link
 
 if TYPE_CHECKING:
-    from p2pfs.client.links import Sealed
+    from p2pfs.client.links import EncryptedRef
 
 
 @checks_arguments
@@ -43,8 +43,8 @@ class ClientBase:
         self.timeout_s = timeout_s
         self._secrets = Secrets(key_file, passphrase)
         given = NodeLocation(local_path(address or ""), None if tls_dir is None else local_path(tls_dir))
-        place = find(given, cluster, lambda: self._secrets.settings)
-        self._calls = Calls(Pool(place.node, place.tls_dir))
+        location = find(given, cluster, lambda: self._secrets.settings)
+        self._calls = Calls(Pool(location.node, location.tls_dir))
 
     def __enter__(self) -> Self:
         return self
@@ -61,15 +61,15 @@ class ClientBase:
         """The node's socket path or HOST:PORT."""
         return self._calls.pool.address
 
-    def _sealed(self, link: str) -> Sealed:
-        from p2pfs.client.links import Sealed
+    def _encrypted(self, link: str) -> EncryptedRef:
+        from p2pfs.client.links import EncryptedRef
 
-        return Sealed(self._calls, self._secrets, link, self._deadline())
+        return EncryptedRef(self._calls, self._secrets, link, self._deadline())
 
-    def _held(self, ref: Ref) -> str:
+    def _node_ref(self, ref: Ref) -> str:
         """Return the REF to send to the node. An encrypted link becomes the REF of its ciphertext, without the key."""
         ref = ref_text(ref)
-        return self._sealed(ref).held() if is_link(ref) else ref
+        return self._encrypted(ref).node_ref() if is_link(ref) else ref
 
     def _deadline(self) -> Deadline:
         if self.timeout_s is not None and math.isnan(self.timeout_s):

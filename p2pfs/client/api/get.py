@@ -65,7 +65,7 @@ class GetApi(ClientBase):
             special_files.write(local_path(path), self.read(ref), force, self._deadline(), progress)
             return Path(path)
         if is_link(ref):
-            return Path(self._sealed(ref).get(None if path is None else local_path(path), force, progress))
+            return Path(self._encrypted(ref).get(None if path is None else local_path(path), force, progress))
         from p2pfs.client.download import get as download_get
 
         target = None if path is None else local_path(path)
@@ -79,7 +79,7 @@ class GetApi(ClientBase):
 
         with local_files.local_errors(target=path):
             if is_link(ref):
-                return self._sealed(ref).update(path, delete, dry_run, progress)
+                return self._encrypted(ref).update(path, delete, dry_run, progress)
             return download_get.update(self._calls, ref, path, delete, dry_run, self._deadline(), progress)
 
     def open(self, ref: Ref) -> io.BufferedReader:
@@ -94,12 +94,12 @@ class GetApi(ClientBase):
         if is_link(ref):
             from p2pfs.client.download import decrypt
 
-            file = self._sealed(ref).open_file()
+            file = self._encrypted(ref).open_file()
             read = partial(decrypt.read, self._calls, file)
             plain = RemoteFile(file.cid, file.size, lambda offset, length: read(offset, length, self._deadline()))
             return io.BufferedReader(plain, BUFFER_BYTES)
-        found = self._calls.parts(self._deadline(), ReadEnd, "READ", ref, 0, 0).end
-        raw = RemoteFile(found.cid, found.size, lambda offset, length: self.read(found.cid, offset, length))
+        info = self._calls.parts(self._deadline(), ReadEnd, "READ", ref, 0, 0).end
+        raw = RemoteFile(info.cid, info.size, lambda offset, length: self.read(info.cid, offset, length))
         return io.BufferedReader(raw, BUFFER_BYTES)
 
     def read(self, ref: Ref, offset: int = 0, length: int | None = None) -> Iterator[bytes]:
@@ -115,11 +115,11 @@ class GetApi(ClientBase):
         if is_link(ref):
             from p2pfs.client.download import decrypt
 
-            file = self._sealed(ref).file()
+            file = self._encrypted(ref).file()
             yield from map(bytes, decrypt.read(self._calls, file, offset, length, self._deadline()))
             return
         parts = self._calls.parts(self._deadline(), ReadEnd, "READ", ref, offset, length)
-        sha256 = Sha256.named_by(ref) if not offset and length is None else None
+        sha256 = Sha256.from_ref(ref) if not offset and length is None else None
         sent = 0
         for part in parts:
             sent += len(part)
@@ -141,4 +141,4 @@ class GetApi(ClientBase):
         """
         from p2pfs.client.download import export_car as download_export_car
 
-        return download_export_car.export_car(self._calls, self._held(ref), file, force, self._deadline(), progress)
+        return download_export_car.export_car(self._calls, self._node_ref(ref), file, force, self._deadline(), progress)

@@ -32,7 +32,7 @@ from p2pfs.core.meta.buckets import SCHEME
 from p2pfs.core.protocol import wire
 from p2pfs.crypt import is_link
 
-FIRST_PAGE, PAGE = 100, 1000
+FIRST_PAGE_ROWS, PAGE = 100, 1000
 """Rows per request. The first page is small, so that a long listing starts to appear immediately."""
 Row = TypeVar("Row", bound=tuple[Any, ...])
 
@@ -55,7 +55,7 @@ class NamesApi(ClientBase):
         if ref == SCHEME:
             raise errors.UsageError(f"{SCHEME} names no bucket; use buckets() to list them")
         if is_link(ref):
-            return Answers(self._sealed(ref).ls())
+            return Answers(self._encrypted(ref).ls())
         return self._calls.rows(self._deadline(), Entry, "LIST", ref)
 
     def buckets(self) -> Answers[Bucket, bytes]:
@@ -78,9 +78,9 @@ class NamesApi(ClientBase):
         The common prefix of the result is therefore that of all matching names.
         """
         # An older node understands only `pattern`, and responds with pins.
-        wish = {"limit": PAGE, "begins": start, "newest": True, "pattern": f"{glob.escape(start)}*"}
-        answer = wire.parse_json(self._calls.body(self._deadline(), "PAGE", wire.dump_json(wish)), dict)
-        names, pins = answer.get("names"), answer.get("pins", [])
+        request = {"limit": PAGE, "begins": start, "newest": True, "pattern": f"{glob.escape(start)}*"}
+        response = wire.parse_json(self._calls.body(self._deadline(), "PAGE", wire.dump_json(request)), dict)
+        names, pins = response.get("names"), response.get("pins", [])
         if names is None and isinstance(pins, list):
             return [parse(Listed, row).name for row in pins]
         if not isinstance(names, list) or not all(isinstance(name, str) for name in names):
@@ -90,13 +90,13 @@ class NamesApi(ClientBase):
     def history(self, name: str) -> Answers[Listed, None]:
         """Stream the versions of a name, newest first, then its restorable removed versions. Raises NotFound."""
         def source() -> Generator[Listed, None, None]:
-            is_any = False
-            for wish in ({"name": name}, {"name": name, "removed": True}):
-                for row in self._pages(Listed, wish):
-                    if (row.until is not None) == ("removed" in wish):  # older nodes ignore "removed"
-                        is_any = True
+            has_rows = False
+            for request in ({"name": name}, {"name": name, "removed": True}):
+                for row in self._pages(Listed, request):
+                    if (row.until is not None) == ("removed" in request):  # older nodes ignore "removed"
+                        has_rows = True
                         yield row
-            if not is_any:
+            if not has_rows:
                 raise errors.NotFound(f"no pin is called {name[:200]!r}, and no removed one can be restored")
 
         return Answers(source())
@@ -109,25 +109,25 @@ class NamesApi(ClientBase):
         """
         return Answers(self._removed({"pattern": pattern}))
 
-    def _removed(self, wish: dict[str, Any]) -> Generator[Listed, None, None]:
-        for row in self._pages(Listed, {**wish, "removed": True}):
+    def _removed(self, request: dict[str, Any]) -> Generator[Listed, None, None]:
+        for row in self._pages(Listed, {**request, "removed": True}):
             if row.until is None:
                 raise errors.UnknownVerb("the node is of an older version, which cannot list removed names; upgrade it")
             yield row
 
-    def _pages(self, shape: type[Row], wish: dict[str, Any]) -> Generator[Row, None, None]:
+    def _pages(self, row_type: type[Row], request: dict[str, Any]) -> Generator[Row, None, None]:
         """Yield the rows of successive PAGE requests."""
-        deadline, after, limit = self._deadline(), None, FIRST_PAGE
+        deadline, after, limit = self._deadline(), None, FIRST_PAGE_ROWS
         while True:
-            body = wire.dump_json({"limit": limit, "after": after, **wish})
-            answer = wire.parse_json(self._calls.body(deadline, "PAGE", body), dict)
-            rows, after = answer.get("pins"), answer.get("next")
+            body = wire.dump_json({"limit": limit, "after": after, **request})
+            response = wire.parse_json(self._calls.body(deadline, "PAGE", body), dict)
+            rows, after = response.get("pins"), response.get("next")
             if not isinstance(rows, list):
                 raise errors.ProtocolError("an answer to PAGE has no pins")
             for row in rows:
-                if wish.get("pattern") is not None and "versions" not in row:
+                if request.get("pattern") is not None and "versions" not in row:
                     raise errors.UnknownVerb("the node is of an older version, without pattern support; upgrade it")
-                yield parse(shape, row)
+                yield parse(row_type, row)
             if after is None:
                 return
             limit = PAGE
@@ -143,7 +143,7 @@ class NamesApi(ClientBase):
         """Return information about a root or a path inside it."""
         ref = ref_text(ref)
         if is_link(ref):
-            return self._sealed(ref).stat()
+            return self._encrypted(ref).stat()
         return parse(Stat, self._calls.object(self._deadline(), "STAT", ref))
 
     def room(self) -> Room:
@@ -155,7 +155,7 @@ class NamesApi(ClientBase):
 
     def explain(self, ref: Ref) -> Answers[Placement, Explanation]:
         """Stream the intended and actual placement of each block. `.end` is the summary."""
-        return self._calls.explain(self._deadline(), self._held(ref))
+        return self._calls.explain(self._deadline(), self._node_ref(ref))
 
     def remove(
         self, ref: Ref, *, keep_last: int = 0, older_than_s: float = 0, dry_run: bool = False, patterns: bool = False
@@ -165,24 +165,24 @@ class NamesApi(ClientBase):
         The `keep_last` newest versions are kept, and so are those stored less than `older_than_s` ago. With `patterns`,
         a REF that matches no name is tried as a glob, such as `logs/*`. Raises NotFound.
         """
-        held = self._held(ref)
+        node_ref = self._node_ref(ref)
         if not (keep_last or older_than_s or dry_run):
             try:
-                return parse(Unpinned, self._calls.object(self._deadline(), "UNPIN", held)).removed
+                return parse(Unpinned, self._calls.object(self._deadline(), "UNPIN", node_ref)).removed
             except errors.NotFound:
-                if not (patterns and is_pattern(held)):
+                if not (patterns and is_pattern(node_ref)):
                     raise
-        wish = {
-            "ref": held, "keep_last": int(keep_last), "older_than_s": float(older_than_s), "dry_run": bool(dry_run),
+        request = {
+            "ref": node_ref, "keep_last": int(keep_last), "older_than_s": float(older_than_s), "dry_run": bool(dry_run),
             "patterns": bool(patterns),
         }
-        return list(self._rows(Removed, "REMOVE", wish))
+        return list(self._rows(Removed, "REMOVE", request))
 
-    def _rows(self, shape: type[Row], verb: str, wish: dict[str, Any]) -> Iterator[Row]:
-        """Send a request with JSON options and yield its JSON lines as `shape`."""
+    def _rows(self, row_type: type[Row], verb: str, request: dict[str, Any]) -> Iterator[Row]:
+        """Send a request with JSON options and yield its JSON lines as `row_type`."""
         try:
-            for part in self._calls.stream(self._deadline(), verb, body=wire.dump_json(wish)):
-                yield from (parse_line(shape, line) for line in part.splitlines())
+            for part in self._calls.stream(self._deadline(), verb, body=wire.dump_json(request)):
+                yield from (parse_line(row_type, line) for line in part.splitlines())
         except errors.UnknownVerb:
             raise errors.UnknownVerb(f"the node is of an older version without {verb}; upgrade it") from None
 
@@ -200,27 +200,31 @@ class NamesApi(ClientBase):
         glob over removed names (see `removed`). Raises NotFound if nothing was removed or blocks are gone, the latter
         only after all other names are restored. Also raises TooFewNodes.
         """
-        held, deadline = self._held(ref), self._deadline()
+        node_ref, deadline = self._node_ref(ref), self._deadline()
         try:
             if dry_run:
-                return [Restored(row.cid, row.name) for row in self._removed({"ref": held})]
-            return self._restore(deadline, held)
+                return [Restored(row.cid, row.name) for row in self._removed({"ref": node_ref})]
+            return self._restore(deadline, node_ref)
         except errors.NotFound:
-            gone = [row for row in self.removed(pattern=held) if row.name] if patterns and is_pattern(held) else []
-            if not gone:
+            removed = (
+                [row for row in self.removed(pattern=node_ref) if row.name] if patterns and is_pattern(node_ref) else []
+            )
+            if not removed:
                 raise
         if dry_run:
-            return [Restored(row.cid, row.name) for row in gone]
-        back: list[Restored] = []
-        lost: list[errors.NotFound] = []
-        for row in gone:
+            return [Restored(row.cid, row.name) for row in removed]
+        restored: list[Restored] = []
+        failures: list[errors.NotFound] = []
+        for row in removed:
             try:
-                back += self._restore(deadline, row.name)
+                restored += self._restore(deadline, row.name)
             except errors.NotFound as error:  # its blocks are gone, but other names may still be restorable
-                lost.append(error)
-        if lost:
-            raise errors.NotFound(f"{len(back)} of {len(gone)} names were restored; first failure: {lost[0]}")
-        return back
+                failures.append(error)
+        if failures:
+            raise errors.NotFound(
+                f"{len(restored)} of {len(removed)} names were restored; first failure: {failures[0]}"
+            )
+        return restored
 
     def _restore(self, deadline: Deadline, ref: str) -> list[Restored]:
         return self._calls.parts(deadline, Repinned, "RESTORE", ref).end.restored

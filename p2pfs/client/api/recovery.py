@@ -10,7 +10,7 @@ from p2pfs import errors
 from p2pfs.client.answers import OnProgress
 from p2pfs.client.api.base import ClientBase
 from p2pfs.client.arguments import checks_arguments
-from p2pfs.client.backup.results import Conflict, Exported, Leader, Merged, OnRow, RowResult
+from p2pfs.client.backup.results import Conflict, Exported, LeaderInfo, Merged, OnRow, RowResult
 from p2pfs.client.local_files import local_errors, local_path
 from p2pfs.client.parsing import parse, parse_line
 from p2pfs.core.protocol import wire
@@ -58,9 +58,9 @@ class RecoveryApi(ClientBase):
         from p2pfs.client.backup.importer import Importer
         from p2pfs.core.restore import Scope
 
-        name, limit = local_path(path), Scope.parse(scope or "")
+        name, parsed_scope = local_path(path), Scope.parse(scope or "")
         with local_errors(target=name):
-            return Importer(self._calls, self._deadline(), name, report, progress).run(limit, bool(force))
+            return Importer(self._calls, self._deadline(), name, report, progress).run(parsed_scope, bool(force))
 
     def conflicts(self, scope: str | None = None, *, history: str | None = None) -> Iterator[Conflict]:
         """Stream acknowledged changes that only a discarded ledger history had, and rows displaced by a restore."""
@@ -82,10 +82,10 @@ class RecoveryApi(ClientBase):
         """Discard conflicts permanently, so that their blocks are garbage-collected."""
         return self._settle("discard", scope, history, False, report)
 
-    def transfer_leader(self, member: str | None = None) -> Leader:
+    def transfer_leader(self, member: str | None = None) -> LeaderInfo:
         """Transfer Raft leadership to a voter given by name or ID, or by default to any other voter."""
         request = wire.dump_json({"member": member or ""})
-        return parse_line(Leader, self._calls.body(self._deadline(), "LEADER", request))
+        return parse_line(LeaderInfo, self._calls.body(self._deadline(), "LEADER", request))
 
     def accept_loss(self) -> bool:
         """Accept the loss of metadata: buckets become available again, and unreferenced blocks are collected.
@@ -94,16 +94,18 @@ class RecoveryApi(ClientBase):
         """
         return parse(_Accepted, self._calls.object(self._deadline(), "ACCEPTLOSS")).accepted
 
-    def _settle(self, do: str, scope: str | None, history: str | None, force: bool, report: OnRow | None) -> Merged:
-        from p2pfs.client.backup.importer import Tally
+    def _settle(self, action: str, scope: str | None, history: str | None, force: bool, report: OnRow | None) -> Merged:
+        from p2pfs.client.backup.importer import OutcomeCounter
 
-        tally = Tally(report)
-        for row in self._conflicts(do, scope, history, force=force, displaced=tally.history):
-            tally.add(parse(RowResult, row))
-        return tally.total()
+        counter = OutcomeCounter(report)
+        for row in self._conflicts(action, scope, history, force=force, displaced=counter.history):
+            counter.add(parse(RowResult, row))
+        return counter.total()
 
-    def _conflicts(self, do: str, scope: str | None, history: str | None, **more: object) -> Iterator[dict[str, Any]]:
-        request = wire.dump_json({"do": do, "scope": scope or "", "history": history or "", **more})
+    def _conflicts(
+        self, action: str, scope: str | None, history: str | None, **options: object
+    ) -> Iterator[dict[str, Any]]:
+        request = wire.dump_json({"do": action, "scope": scope or "", "history": history or "", **options})
         for part in self._calls.stream(self._deadline(), "CONFLICTS", body=request):
             if part.endswith(b"\n"):  # other parts report progress
                 yield from (wire.parse_json(line, dict) for line in part.splitlines())

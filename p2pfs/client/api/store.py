@@ -57,27 +57,27 @@ class StoreApi(NamesApi):
         others.
         """
         from p2pfs.client.upload import send
-        from p2pfs.client.upload.exclude import choose
+        from p2pfs.client.upload.exclude import build_selection
 
         if preserve is None and isinstance(source, (str, os.PathLike)):
             preserve = getattr(self._secrets.settings, "preserve", False)
-        choice = choose(source, exclude, exclude_from, one_file_system, strict, bool(preserve))
+        selection = build_selection(source, exclude, exclude_from, one_file_system, strict, bool(preserve))
         options = {
             "name": name, "replicas": replicas, "chunker": chunker, "hash": hash, "dry_run": bool(dry_run) or None,
             "keep": keep, "expires_s": expires_s, "sha256": None if sha256 else False,
         }
-        if name is not None and name.startswith(SCHEME) and not self._is_name_of_pin(name):
+        if name is not None and name.startswith(SCHEME) and not self._is_pin_name(name):
             return self._store_object(source, name, options, encrypt, progress)
-        kind = self._secrets.kind(encrypt)
-        if kind is not None:
+        key_source = self._secrets.key_source(encrypt)
+        if key_source is not None:
             from p2pfs.client.upload import encrypt as upload_encrypt
 
             return upload_encrypt.store(
-                self._calls, source, options, self._secrets, kind, self._deadline(), progress, choice
+                self._calls, source, options, self._secrets, key_source, self._deadline(), progress, selection
             )
-        return send.store(self._calls, source, options, self._deadline(), progress, choice)
+        return send.store(self._calls, source, options, self._deadline(), progress, selection)
 
-    def _is_name_of_pin(self, name: str) -> bool:
+    def _is_pin_name(self, name: str) -> bool:
         """Return whether an `s3://` name means a pin. Such pins must exist, so a mistyped bucket stays an error."""
         bucket = split_name(name)[0]
         try:
@@ -96,7 +96,7 @@ class StoreApi(NamesApi):
     ) -> Stored:
         from p2pfs.client.upload import send
 
-        if self._secrets.kind(encrypt) is not None:
+        if self._secrets.key_source(encrypt) is not None:
             raise errors.UsageError("encrypted content cannot be an object: S3 clients could not read it")
         if options["keep"] is not None or options["expires_s"] is not None:
             raise errors.UsageError("expiry and version limits of objects are set by a rule of their bucket")

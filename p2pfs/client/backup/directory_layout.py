@@ -25,7 +25,7 @@ from p2pfs.core.meta import ledger_dump
 
 DUMP, NEW_DUMP, INCOMPLETE, BLOCKS = "ledger.jsonl", "ledger.jsonl.part", "ledger-incomplete.jsonl", "blocks"
 _SUFFIXES = {SHA2_256: "", BLAKE3: ".blake3", SHA2_512: ".sha2-512"}
-_EARLIER = re.compile(r"ledger-([0-9]{6,18})\.jsonl")
+_EARLIER_DUMP = re.compile(r"ledger-([0-9]{6,18})\.jsonl")
 _BLOCK = re.compile(r"[0-9a-f]{64,128}(\.[a-z0-9-]+)?")
 _TEMP = "tmp"
 
@@ -52,17 +52,17 @@ class BackupFolder:
         return os.path.isdir(self._blocks)
 
     @contextlib.contextmanager
-    def writing(self, with_blocks: bool) -> Iterator[int]:
+    def open_export(self, with_blocks: bool) -> Iterator[int]:
         """Lock the directory for an export and yield the descriptor of the new dump. Raises Refused."""
-        os.makedirs(self.path, local_files.PRIVATE, exist_ok=True)
+        os.makedirs(self.path, local_files.PRIVATE_MODE, exist_ok=True)
         self._check_is_backup()
         if self.has_blocks and not with_blocks:
             raise errors.Refused(f"{self.path} is a backup with content; export metadata alone into another folder")
         with self._locked():
             if with_blocks:
                 shutil.rmtree(self._temp, ignore_errors=True)  # left by an interrupted export
-                os.makedirs(self._blocks, local_files.PRIVATE, exist_ok=True)
-                os.makedirs(self._temp, local_files.PRIVATE, exist_ok=True)
+                os.makedirs(self._blocks, local_files.PRIVATE_MODE, exist_ok=True)
+                os.makedirs(self._temp, local_files.PRIVATE_MODE, exist_ok=True)
             _remove(self.new_dump)
             fd = os.open(self.new_dump, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
             try:
@@ -87,8 +87,10 @@ class BackupFolder:
 
     def _check_is_backup(self) -> None:
         """Refuse other directories, especially a data directory, whose ledger.jsonl and blocks would be replaced."""
-        ours = (DUMP, NEW_DUMP, INCOMPLETE, BLOCKS, "lock", "lost+found")
-        foreign = [name for name in os.listdir(self.path) if name not in ours and not _EARLIER.fullmatch(name)]
+        own_names = (DUMP, NEW_DUMP, INCOMPLETE, BLOCKS, "lock", "lost+found")
+        foreign = [
+            name for name in os.listdir(self.path) if name not in own_names and not _EARLIER_DUMP.fullmatch(name)
+        ]
         try:
             with open(self.dump, "rb") as file:
                 header = ledger_dump.parse_header(file.readline(ledger_dump.MAX_LINE_BYTES))
@@ -102,8 +104,8 @@ class BackupFolder:
 
     def earlier_dumps(self) -> list[tuple[int, str]]:
         """Return the number and path of each earlier dump, oldest first."""
-        found = filter(None, map(_EARLIER.fullmatch, os.listdir(self.path)))
-        return sorted((int(name[1]), os.path.join(self.path, name[0])) for name in found)
+        numbered = filter(None, map(_EARLIER_DUMP.fullmatch, os.listdir(self.path)))
+        return sorted((int(name[1]), os.path.join(self.path, name[0])) for name in numbered)
 
     def publish(self, is_complete: bool) -> None:
         """Sync the blocks, then rename the new dump into place. An existing ledger.jsonl is replaced atomically."""
@@ -125,34 +127,34 @@ class BackupFolder:
 
     # --- blocks --------------------------------------------------------------------------------------
 
-    def _path_of(self, cid: CID) -> str:
+    def _block_path(self, cid: CID) -> str:
         name = block_name(cid)
         return os.path.join(self._blocks, name[:3], name)
 
-    def size_of(self, cid: CID) -> int | None:
+    def block_size(self, cid: CID) -> int | None:
         """Return the size of a block, or None if it is missing."""
         try:
-            return os.stat(self._path_of(cid)).st_size
+            return os.stat(self._block_path(cid)).st_size
         except FileNotFoundError:
             return None
 
     def read(self, cid: CID) -> bytes:
         """Read and verify a block. Raises NotFound, Corrupt."""
         try:
-            with open(self._path_of(cid), "rb") as file:
+            with open(self._block_path(cid), "rb") as file:
                 data = file.read(MAX_BLOCK_BYTES + 1)
         except FileNotFoundError:
             raise errors.NotFound(f"the backup is missing block {cid}") from None
         if not matches(cid.multihash, data):
-            raise errors.Corrupt(f"{self._path_of(cid)} is damaged")
+            raise errors.Corrupt(f"{self._block_path(cid)} is damaged")
         return data
 
     def write(self, cid: CID, data: bytes | memoryview) -> None:
         """Write a block. Raises Corrupt if the data does not match the CID."""
         if not matches(cid.multihash, data):
             raise errors.Corrupt(f"the node sent wrong bytes for block {cid}")
-        path = self._path_of(cid)
-        os.makedirs(os.path.dirname(path), local_files.PRIVATE, exist_ok=True)
+        path = self._block_path(cid)
+        os.makedirs(os.path.dirname(path), local_files.PRIVATE_MODE, exist_ok=True)
         with self._new_file(path, self._temp) as file:
             file.write(data)
 

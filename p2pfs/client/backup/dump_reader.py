@@ -16,7 +16,7 @@ from p2pfs.core.meta import ledger_dump
 from p2pfs.core.meta.ledger import Row, RowKey
 from p2pfs.core.meta.ledger_dump import DIGEST_MASK, MAX_LINE_BYTES, DumpCheckpoint
 
-_AT = "(bucket, key, kind, version) = (?, ?, ?, ?)"
+_WHERE_KEY = "(bucket, key, kind, version) = (?, ?, ?, ?)"
 
 
 @contextlib.contextmanager
@@ -55,12 +55,12 @@ class Dump:
         number, verified = 1, 0
         for number, (line, is_last) in enumerate(_lines(file), 2):
             try:
-                found = ledger_dump.parse_line(line)
-                if isinstance(found, DumpCheckpoint):
-                    self._commit(found)
+                record = ledger_dump.parse_line(line)
+                if isinstance(record, DumpCheckpoint):
+                    self._commit(record)
                     verified = number
                 else:
-                    self._apply(found)
+                    self._apply(record)
             except errors.Corrupt as error:
                 if is_last and not line.endswith(b"\n") and not self.is_export:
                     break
@@ -78,23 +78,25 @@ class Dump:
         self.seq = checkpoint.seq
 
     def _apply(self, row: Row) -> None:
-        place = (row.place.bucket, row.place.key, row.place.kind, row.place.version)
-        for (old,) in self._db.execute(f"SELECT checksum FROM rows WHERE {_AT}", place):  # noqa: S608
+        row_key = (row.row_key.bucket, row.row_key.key, row.row_key.kind, row.row_key.version)
+        for (old,) in self._db.execute(f"SELECT checksum FROM rows WHERE {_WHERE_KEY}", row_key):  # noqa: S608
             self._digest -= old
         if row.value is None:
-            self._db.execute(f"DELETE FROM rows WHERE {_AT}", place)  # noqa: S608
+            self._db.execute(f"DELETE FROM rows WHERE {_WHERE_KEY}", row_key)  # noqa: S608
             return
         checksum = ledger_dump.row_checksum(row)
         self._digest += checksum
         value = row.value.encode("utf-8", "surrogatepass")
-        self._db.execute("INSERT OR REPLACE INTO rows VALUES (?, ?, ?, ?, ?, ?, ?)", (*place, row.seq, value, checksum))
+        self._db.execute(
+            "INSERT OR REPLACE INTO rows VALUES (?, ?, ?, ?, ?, ?, ?)", (*row_key, row.seq, value, checksum)
+        )
 
     def rows(self) -> Iterator[Row]:
         """Yield the rows to import: buckets and access keys, then the versions of each key, newest first."""
         query = "SELECT kind, bucket, key, version, seq, value FROM rows ORDER BY bucket, key, kind, version"
-        for *place, seq, value in self._db.execute(query):
-            if not restore.is_transient(place[0]):
-                yield Row(RowKey(*place), seq, value.decode("utf-8", "surrogatepass"))
+        for *row_key, seq, value in self._db.execute(query):
+            if not restore.is_transient(row_key[0]):
+                yield Row(RowKey(*row_key), seq, value.decode("utf-8", "surrogatepass"))
 
 
 def _lines(file: IO[bytes]) -> Iterator[tuple[bytes, bool]]:
@@ -104,9 +106,9 @@ def _lines(file: IO[bytes]) -> Iterator[tuple[bytes, bool]]:
         rest = line
         while rest and not rest.endswith(b"\n"):
             rest = file.readline(MAX_LINE_BYTES)
-        following = file.readline(MAX_LINE_BYTES + 1)
-        yield line, not following
-        line = following
+        next_line = file.readline(MAX_LINE_BYTES + 1)
+        yield line, not next_line
+        line = next_line
 
 
 @contextlib.contextmanager

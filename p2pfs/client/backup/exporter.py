@@ -18,7 +18,7 @@ from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.core import restore
 from p2pfs.core.ipld import dag
-from p2pfs.core.ipld.branch import Load
+from p2pfs.core.ipld.branch import BlockLoader
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.meta.buckets import BUCKET, OBJECT, VERSION, value_of
 from p2pfs.core.meta.ledger import Row
@@ -36,23 +36,25 @@ def export(
     report: OnRow | None, progress: OnProgress | None,
 ) -> Exported:
     """Implement `Client.export_buckets`. Also raises OSError."""
-    with folder.writing(content) as fd:
+    with folder.open_export(content) as fd:
         with open(fd, "wb", closefd=False) as file:
             file.writelines(calls.stream(deadline, "DUMP"))
         os.fsync(fd)
         copier = _Copier(calls, deadline, folder, verify, progress)
         missing = 0
         with read_dump(folder.new_dump) as dump:
-            kinds = collections.Counter(row.place.kind for row in dump.rows())
-            doubt = dump.header.get("warning") or _why_no_successor(dump, folder)
+            kinds = collections.Counter(row.row_key.kind for row in dump.rows())
+            warning = dump.header.get("warning") or _regression_warning(dump, folder)
             for row, reason in copier.copy(dump) if content else ():
                 missing += 1
                 if report is not None:
                     report(RowResult(**restore.describe(row), outcome=restore.MISSING, reason=reason, displaced=0))
-        folder.publish(is_complete=not doubt)
-        warnings = [f"the export may be incomplete, and is saved as {folder.incomplete_dump}: {doubt}"] if doubt else []
+        folder.publish(is_complete=not warning)
+        warnings = (
+            [f"the export may be incomplete, and is saved as {folder.incomplete_dump}: {warning}"] if warning else []
+        )
         removed = 0, 0
-        if keep is not None and not doubt and folder.earlier_dumps():
+        if keep is not None and not warning and folder.earlier_dumps():
             if missing:
                 warnings.append("earlier exports are all kept, because this one is incomplete")
             else:
@@ -63,7 +65,7 @@ def export(
     )
 
 
-def _why_no_successor(dump: Dump, folder: BackupFolder) -> str:
+def _regression_warning(dump: Dump, folder: BackupFolder) -> str:
     """Return why the dump must not supersede the previous one, or "".
 
     Scheduled exports continue after a cluster is emptied or recreated, and must not rotate out the good backup.
@@ -83,17 +85,17 @@ def _why_no_successor(dump: Dump, folder: BackupFolder) -> str:
 
 def _buckets_with_content(dump: Dump) -> set[tuple[str, int]]:
     """Return the name and creation time of each bucket that has objects."""
-    created, filled = {}, set()
+    created, non_empty = {}, set()
     for row in dump.rows():
-        if row.place.kind == BUCKET:
-            created[row.place.key] = value_of(row).get("at", 0)
-        elif row.place.kind in (OBJECT, VERSION):
-            filled.add(row.place.bucket)
-    return {(name, created.get(name, 0)) for name in filled}
+        if row.row_key.kind == BUCKET:
+            created[row.row_key.key] = value_of(row).get("at", 0)
+        elif row.row_key.kind in (OBJECT, VERSION):
+            non_empty.add(row.row_key.bucket)
+    return {(name, created.get(name, 0)) for name in non_empty}
 
 
-def _visits(load: Load, row: Row) -> Iterator[dag.Visit]:
-    root = restore.content_of(row)
+def _walk_content(load: BlockLoader, row: Row) -> Iterator[dag.WalkedBlock]:
+    root = restore.content_cid(row)
     return iter(()) if root is None else dag.walk(load, root, value_of(row).get("size", 0))
 
 
@@ -117,7 +119,7 @@ class _Copier:
         """Copy the blocks, then yield each row whose content is still incomplete, with the reason."""
         threads = ThreadPoolExecutor(THREADS, "p2pfs-export")
         try:
-            for cids in self._wanted(dump):
+            for cids in self._missing_batches(dump):
                 self._pending.append((cids, threads.submit(self._fetch, cids)))
                 self._wait(MAX_PENDING)
             self._wait(0)
@@ -125,26 +127,26 @@ class _Copier:
             threads.shutdown(cancel_futures=True)
         for row in dump.rows() if self._has_failed else ():
             try:
-                for visit in _visits(self._folder.read, row):
-                    if not self._has(visit):
-                        self._folder.read(visit.cid)
+                for block in _walk_content(self._folder.read, row):
+                    if not self._has(block):
+                        self._folder.read(block.cid)
             except UNREADABLE as error:
                 yield row, f"its content cannot be read from the cluster ({error})"
 
-    def _wanted(self, dump: Dump) -> Iterator[list[CID]]:
+    def _missing_batches(self, dump: Dump) -> Iterator[list[CID]]:
         """Yield the missing leaves in batches of one request each. Branch blocks are fetched during the walk."""
         small: list[CID] = []
         for row in dump.rows():
             self._deadline.wait_s()
             try:
-                for visit in _visits(self._branch, row):
-                    if visit.is_branch or visit.cid in self._requested or self._has(visit):
+                for block in _walk_content(self._load_branch, row):
+                    if block.is_branch or block.cid in self._requested or self._has(block):
                         continue
-                    self._requested.add(visit.cid)
-                    if visit.size > wire.MAX_SMALL:
-                        yield [visit.cid]
+                    self._requested.add(block.cid)
+                    if block.size > wire.MAX_SMALL:
+                        yield [block.cid]
                         continue
-                    small.append(visit.cid)
+                    small.append(block.cid)
                     if len(small) == SMALL_BATCH_SIZE:
                         yield small
                         small = []
@@ -153,46 +155,46 @@ class _Copier:
         if small:
             yield small
 
-    def _has(self, visit: dag.Visit) -> bool:
+    def _has(self, block: dag.WalkedBlock) -> bool:
         if not self._verify:
-            return self._folder.size_of(visit.cid) == visit.size
+            return self._folder.block_size(block.cid) == block.size
         try:
-            self._folder.read(visit.cid)
+            self._folder.read(block.cid)
         except UNREADABLE:
             return False
         return True
 
-    def _branch(self, cid: CID) -> bytes:
+    def _load_branch(self, cid: CID) -> bytes:
         with contextlib.suppress(*UNREADABLE):
             return self._folder.read(cid)
-        data = self._block(cid)
+        data = self._fetch_block(cid)
         self._folder.write(cid, data)
         self._count([len(data)])
         return data
 
-    def _block(self, cid: CID) -> bytes:
+    def _fetch_block(self, cid: CID) -> bytes:
         with self._calls.pool.connection(self._deadline) as connection:
             return connection.request("BLOCK", cid)
 
     def _fetch(self, cids: list[CID]) -> list[int]:
         """Fetch and write blocks, and return the sizes of those written. Runs in a worker thread."""
-        found: dict[CID, memoryview] = {}
+        fetched: dict[CID, memoryview] = {}
         if len(cids) > 1:
             with contextlib.suppress(*UNREADABLE):  # fall back to one request per block
                 body = self._calls.body(self._deadline, "READS", block_batch.pack_cids(cids))
-                found = dict(block_batch.unpack(memoryview(body)))
+                fetched = dict(block_batch.unpack(memoryview(body)))
         sizes = []
         for cid in cids:
             try:
-                data = found[cid] if cid in found else self._block(cid)
+                data = fetched[cid] if cid in fetched else self._fetch_block(cid)
                 self._folder.write(cid, data)
                 sizes.append(len(data))
             except UNREADABLE:
                 self._has_failed = True
         return sizes
 
-    def _wait(self, pending: int) -> None:
-        while len(self._pending) > pending:
+    def _wait(self, max_pending: int) -> None:
+        while len(self._pending) > max_pending:
             cids, future = self._pending.popleft()
             self._count(future.result())
             self._requested.difference_update(cids)
@@ -220,7 +222,7 @@ def _prune(folder: BackupFolder, keep: int, warnings: list[str]) -> tuple[int, i
         try:
             for path in kept:
                 with read_dump(path) as dump:
-                    names = ((block_name(it.cid),) for row in dump.rows() for it in _visits(folder.read, row))
+                    names = ((block_name(it.cid),) for row in dump.rows() for it in _walk_content(folder.read, row))
                     db.executemany("INSERT OR IGNORE INTO needed VALUES (?)", names)
         except (*UNREADABLE, errors.Refused) as error:
             warnings.append(f"no blocks are removed, because an earlier export cannot be read completely: {error}")

@@ -16,7 +16,7 @@ from p2pfs.client.backup.results import Merged, OnRow, RowResult
 from p2pfs.client.parsing import parse_line
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
-from p2pfs.client.rpc.request_stream import RequestStream, outgoing
+from p2pfs.client.rpc.request_stream import RequestStream, open_request
 from p2pfs.core import restore
 from p2pfs.core.ipld import car, dag
 from p2pfs.core.ipld.cid import CID
@@ -28,7 +28,7 @@ from p2pfs.core.restore import MISSING, Scope
 BATCH_BYTES = 512 * 1024
 
 
-class Tally:
+class OutcomeCounter:
     """Counts the outcomes of one run."""
 
     def __init__(self, report: OnRow | None) -> None:
@@ -63,21 +63,21 @@ class Importer:
         self._calls = calls
         self._deadline = deadline
         self._progress = progress
-        self._tally = Tally(report)
+        self._counter = OutcomeCounter(report)
         self._sent_bytes = 0
 
     def run(self, scope: Scope, force: bool) -> Merged:
         """Import the rows within `scope`. Also raises OSError."""
         with read_dump(self._path) as dump:
             if scope.bucket:
-                bucket = [row for row in dump.rows() if row.place == RowKey(BUCKET, "", scope.bucket)]
+                bucket = [row for row in dump.rows() if row.row_key == RowKey(BUCKET, "", scope.bucket)]
                 if not bucket:
                     raise errors.NotFound(f"{self._path} has no bucket {SCHEME}{scope.bucket}")
                 if scope.prefix:  # create the bucket if necessary, but do not overwrite its settings
                     self._import(bucket, force=False)
-            for rows in _batches(row for row in dump.rows() if scope.includes(row.place)):
+            for rows in _batches(row for row in dump.rows() if scope.includes(row.row_key)):
                 self._import(rows, force)
-            return self._tally.total(dump.ignored_lines)
+            return self._counter.total(dump.ignored_lines)
 
     def _import(self, rows: list[Row], force: bool) -> None:
         has_blocks = self._folder.has_blocks
@@ -86,19 +86,19 @@ class Importer:
             if result.outcome == MISSING and has_blocks:
                 incomplete.append(row)
             else:
-                self._tally.add(result)
+                self._counter.add(result)
         if incomplete:
-            self._send_blocks(root for root in dict.fromkeys(map(restore.content_of, incomplete)) if root)
+            self._send_blocks(root for root in dict.fromkeys(map(restore.content_cid, incomplete)) if root)
             for result in self._load(incomplete, force, is_partial=True):
-                self._tally.add(result)
+                self._counter.add(result)
 
     def _load(self, rows: list[Row], force: bool, is_partial: bool) -> list[RowResult]:
         request = {
             "rows": [row.to_wire() for row in rows], "force": force, "partial": is_partial,
-            "displaced": self._tally.history,
+            "displaced": self._counter.history,
         }
-        answer = self._calls.stream(self._deadline, "LOAD", body=wire.dump_json(request)).end
-        results = parse_line(_Loaded, answer).rows
+        response = self._calls.stream(self._deadline, "LOAD", body=wire.dump_json(request)).end
+        results = parse_line(_LoadResponse, response).rows
         if len(results) != len(rows):
             raise errors.ProtocolError(f"the node reports {len(results)} outcomes for {len(rows)} rows")
         return results
@@ -108,14 +108,14 @@ class Importer:
 
         Blocks missing from the backup are skipped: the cluster may have them, and LOAD reports if it does not.
         """
-        with outgoing(self._calls, "IMPORT", {}, self._deadline, None) as out:
-            out.gather("PART", body=car.header([]))
+        with open_request(self._calls, "IMPORT", {}, self._deadline, None) as out:
+            out.buffer_record("PART", body=car.header([]))
             for root in roots:
                 with contextlib.suppress(_Unreadable, errors.Malformed):
-                    for visit in dag.walk(self._read, root):
-                        out.stay()
+                    for block in dag.walk(self._read, root):
+                        out.keepalive()
                         with contextlib.suppress(_Unreadable):
-                            self._send(out, visit.cid, self._read(visit.cid))
+                            self._send(out, block.cid, self._read(block.cid))
             out.record("END")
             out.end()
 
@@ -128,7 +128,7 @@ class Importer:
     def _send(self, out: RequestStream, cid: CID, data: bytes) -> None:
         frame = car.frame(cid, data) + data
         for start in range(0, len(frame), wire.MAX_PART):
-            out.gather("PART", body=frame[start : start + wire.MAX_PART])
+            out.buffer_record("PART", body=frame[start : start + wire.MAX_PART])
         self._sent_bytes += len(data)
         if self._progress is not None:
             self._progress(Progress(self._sent_bytes, None))
@@ -138,7 +138,7 @@ class _Unreadable(Exception):
     """A block of the backup is missing or corrupt. This class distinguishes that from errors returned by the node."""
 
 
-class _Loaded(NamedTuple):
+class _LoadResponse(NamedTuple):
     rows: list[RowResult]
 
 

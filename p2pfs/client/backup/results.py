@@ -77,7 +77,7 @@ class Conflict(NamedTuple):
     written: float | None
 
 
-class Leader(NamedTuple):
+class LeaderInfo(NamedTuple):
     """The Raft leader, which orders changes to buckets."""
 
     id: str

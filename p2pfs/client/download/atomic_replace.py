@@ -17,24 +17,24 @@ from typing import NamedTuple
 
 from p2pfs import errors
 from p2pfs.client import local_files
-from p2pfs.client.download.attributes import Preserved
-from p2pfs.core.ipld.directory import show
-from p2pfs.tree import FOLDER
+from p2pfs.client.download.attributes import FileAttrs
+from p2pfs.core.ipld.directory import quote_name
+from p2pfs.tree import DIR_FLAGS
 
-NOT_OURS = (errno.EACCES, errno.EPERM, errno.EROFS, errno.EBUSY, errno.ETXTBSY, errno.ENOTEMPTY)
+PER_FILE_ERRNOS = (errno.EACCES, errno.EPERM, errno.EROFS, errno.EBUSY, errno.ETXTBSY, errno.ENOTEMPTY)
 """Errors that affect a single file and need not stop the update."""
-PART = b".p2pfs-update"
+PART_SUFFIX = b".p2pfs-update"
 """Suffix of temporary files. Only updates create such names."""
-READ = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
-_PART = os.O_RDWR | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CREAT | os.O_CLOEXEC
-Names = tuple[bytes, ...]
+READ_FLAGS = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
+_PART_FLAGS = os.O_RDWR | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CREAT | os.O_CLOEXEC
+PathParts = tuple[bytes, ...]
 """The path components from the target to a directory inside it."""
 
 
 class Destination(NamedTuple):
     """A destination path and the stat result of whatever is currently there."""
 
-    folder: Names
+    folder: PathParts
     name: bytes
     old: os.stat_result | None
 
@@ -53,7 +53,7 @@ class Replacer:
         self.problems: list[str] = []
         self._target = os.fsencode(target)
         self._delete = delete
-        self._guard = threading.Lock()
+        self._lock = threading.Lock()
         self._root: int | None = None
         if not dry_run or os.path.lexists(target):
             self._root = os.open(target, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
@@ -63,151 +63,153 @@ class Replacer:
                 os.close(self._root)
                 raise
 
-    def is_same(self) -> None:
+    def count_unchanged(self) -> None:
         """Count an unchanged entry."""
-        with self._guard:
+        with self._lock:
             self.same += 1
 
-    def is_other(self, place: Destination) -> None:
+    def count_changed(self, dest: Destination) -> None:
         """Count a new or changed entry."""
-        if self.dry_run and self._delete and place.old is not None and stat.S_ISDIR(place.old.st_mode):
-            self.deleted += self.inside(place)
-        with self._guard:
-            if place.old is None:
+        if self.dry_run and self._delete and dest.old is not None and stat.S_ISDIR(dest.old.st_mode):
+            self.deleted += self.count_files(dest)
+        with self._lock:
+            if dest.old is None:
                 self.new += 1
             else:
                 self.changed += 1
 
-    def open_old(self, place: Destination) -> int | None:
+    def open_old(self, dest: Destination) -> int | None:
         """Open the existing file for comparison, or return None if there is no readable file."""
-        if not place.is_file:
+        if not dest.is_file:
             return None
-        with contextlib.suppress(OSError), self.folder(place.folder) as folder:
-            fd = os.open(place.name, READ, dir_fd=folder)
+        with contextlib.suppress(OSError), self.folder(dest.folder) as folder:
+            fd = os.open(dest.name, READ_FLAGS, dir_fd=folder)
             if stat.S_ISREG(os.fstat(fd).st_mode):
                 return fd
             os.close(fd)
         return None
 
-    def open_part(self, place: Destination, key: str, kept: Preserved) -> int | None:
+    def open_part(self, dest: Destination, key: str, attrs: FileAttrs) -> int | None:
         """Open the replacement's part file, keeping data from an earlier attempt. Return None if access is denied."""
-        with self.naming((*place.folder, place.name)), self.folder(place.folder) as folder:
-            part = part_name(place.name, key)
-            is_private = kept.mode is not None or place.is_file
+        with self.collect_errors((*dest.folder, dest.name)), self.folder(dest.folder) as folder:
+            part = part_name(dest.name, key)
+            is_private = attrs.mode is not None or dest.is_file
             for _ in range(2):
-                fd = os.open(part, _PART, 0o600 if is_private else 0o666, dir_fd=folder)
-                found = os.fstat(fd)
-                if stat.S_ISREG(found.st_mode) and found.st_nlink == 1 and found.st_uid == os.geteuid():
+                fd = os.open(part, _PART_FLAGS, 0o600 if is_private else 0o666, dir_fd=folder)
+                st = os.fstat(fd)
+                if stat.S_ISREG(st.st_mode) and st.st_nlink == 1 and st.st_uid == os.geteuid():
                     return fd
                 os.close(fd)
                 os.unlink(part, dir_fd=folder)
-            raise errors.Refused(f"{show(self.path(place.folder, part))} is in the way; remove it")
+            raise errors.Refused(f"{quote_name(self.path(dest.folder, part))} is in the way; remove it")
         return None
 
-    def put_in_place(self, place: Destination, key: str, fd: int, kept: Preserved) -> None:
+    def commit_part(self, dest: Destination, key: str, fd: int, attrs: FileAttrs) -> None:
         """Set the attributes of a complete part file, sync it and rename it into place."""
-        if kept.mode is None and place.old is not None and place.is_file:
-            kept = kept._replace(mode=place.old.st_mode)
-        kept.set_on(fd)
+        if attrs.mode is None and dest.old is not None and dest.is_file:
+            attrs = attrs._replace(mode=dest.old.st_mode)
+        attrs.apply(fd)
         os.fsync(fd)
-        with self.naming((*place.folder, place.name)), self.folder(place.folder) as folder:
-            self.replace(place, part_name(place.name, key), folder)
+        with self.collect_errors((*dest.folder, dest.name)), self.folder(dest.folder) as folder:
+            self.replace(dest, part_name(dest.name, key), folder)
 
-    def sync_folder(self, folder: Names) -> None:
+    def sync_folder(self, folder: PathParts) -> None:
         """Sync a directory, so that its entries are durable."""
         with self.folder(folder) as fd:
             os.fsync(fd)
 
-    def adjust(self, place: Destination, fd: int, kept: Preserved) -> None:
+    def fix_attributes(self, dest: Destination, fd: int, attrs: FileAttrs) -> None:
         """Fix the mode and time of a file whose content is already correct."""
         if not self.dry_run:
-            with self.naming((*place.folder, place.name)):
-                kept.set_on(fd)
+            with self.collect_errors((*dest.folder, dest.name)):
+                attrs.apply(fd)
                 os.fsync(fd)
-                self.is_other(place)
+                self.count_changed(dest)
         else:
-            self.is_other(place)
+            self.count_changed(dest)
 
-    def replace(self, place: Destination, part: bytes, folder: int) -> None:
+    def replace(self, dest: Destination, part: bytes, folder: int) -> None:
         """Rename a part over the destination. A non-empty directory there is removed only with `delete`."""
-        if place.old is None and exists(place.name, folder):
-            raise errors.Refused(f"{show(self.path(place.folder, place.name))} was created meanwhile")
-        if place.old is not None and stat.S_ISDIR(place.old.st_mode):
+        if dest.old is None and exists(dest.name, folder):
+            raise errors.Refused(f"{quote_name(self.path(dest.folder, dest.name))} was created meanwhile")
+        if dest.old is not None and stat.S_ISDIR(dest.old.st_mode):
             if self._delete:
-                self.deleted += self.inside(place)
-                shutil.rmtree(place.name, dir_fd=folder)
+                self.deleted += self.count_files(dest)
+                shutil.rmtree(dest.name, dir_fd=folder)
             else:
-                os.rmdir(place.name, dir_fd=folder)
-        os.rename(part, place.name, src_dir_fd=folder, dst_dir_fd=folder)
-        self.is_other(place)
+                os.rmdir(dest.name, dir_fd=folder)
+        os.rename(part, dest.name, src_dir_fd=folder, dst_dir_fd=folder)
+        self.count_changed(dest)
 
-    def remove(self, place: Destination) -> None:
+    def remove(self, dest: Destination) -> None:
         """Remove a local-only entry recursively."""
-        assert place.old is not None
-        with self.naming((*place.folder, place.name)), self.folder(place.folder) as folder:
+        assert dest.old is not None
+        with self.collect_errors((*dest.folder, dest.name)), self.folder(dest.folder) as folder:
             with contextlib.suppress(FileNotFoundError):
-                if stat.S_ISDIR(place.old.st_mode):
-                    shutil.rmtree(place.name, dir_fd=folder)
+                if stat.S_ISDIR(dest.old.st_mode):
+                    shutil.rmtree(dest.name, dir_fd=folder)
                 else:
-                    os.unlink(place.name, dir_fd=folder)
+                    os.unlink(dest.name, dir_fd=folder)
             os.fsync(folder)
 
-    def inside(self, place: Destination) -> int:
+    def count_files(self, dest: Destination) -> int:
         """Count the files and symbolic links at or below the destination."""
-        assert place.old is not None
-        if not stat.S_ISDIR(place.old.st_mode):
+        assert dest.old is not None
+        if not stat.S_ISDIR(dest.old.st_mode):
             return 1
-        with contextlib.suppress(OSError), self.folder(place.folder) as folder:
+        with contextlib.suppress(OSError), self.folder(dest.folder) as folder:
             return sum(
-                len(names) + sum(stat.S_ISLNK(_look(name, fd).st_mode) for name in folders)
-                for _, folders, names, fd in os.fwalk(place.name, dir_fd=folder)
+                len(names) + sum(stat.S_ISLNK(_lstat(name, fd).st_mode) for name in folders)
+                for _, folders, names, fd in os.fwalk(dest.name, dir_fd=folder)
             )
         return 0
 
     @contextlib.contextmanager
-    def folder(self, names: Names) -> Iterator[int]:
+    def folder(self, names: PathParts) -> Iterator[int]:
         """Open a directory below the target, one component at a time."""
         assert self._root is not None
         fd = os.dup(self._root)
         try:
             for name in names:
-                above, fd = fd, os.open(name, FOLDER, dir_fd=fd)
-                os.close(above)
+                parent, fd = fd, os.open(name, DIR_FLAGS, dir_fd=fd)
+                os.close(parent)
             yield fd
         finally:
             os.close(fd)
 
     @contextlib.contextmanager
-    def naming(self, names: Names) -> Iterator[None]:
+    def collect_errors(self, names: PathParts) -> Iterator[None]:
         """Record NOT_OURS errors for the final report and continue. Raise other OSErrors with the path."""
-        path = show(self.path(names))
+        path = quote_name(self.path(names))
         try:
             yield
         except OSError as error:
-            if error.errno not in NOT_OURS:
+            if error.errno not in PER_FILE_ERRNOS:
                 raise local_files.local_error(error, path) from error
-            is_full = error.errno == errno.ENOTEMPTY
-            why = "a folder that is not empty is in its place; --delete removes it" if is_full else error.strerror
-            self.problems.append(f"{path}: {why}")
+            is_not_empty = error.errno == errno.ENOTEMPTY
+            reason = (
+                "a folder that is not empty is in its place; --delete removes it" if is_not_empty else error.strerror
+            )
+            self.problems.append(f"{path}: {reason}")
 
-    def path(self, names: Names, *more: bytes) -> bytes:
+    def path(self, names: PathParts, *more: bytes) -> bytes:
         """Return the full path, for messages."""
         return os.path.join(self._target, *names, *more)
 
 
 def part_name(name: bytes, key: str) -> bytes:
     """Return a part file name that depends only on the name and content, so an interrupted update can resume."""
-    tail = b"." + key[-local_files.CID_CHARS :].encode() + PART
+    tail = b"." + key[-local_files.CID_CHARS :].encode() + PART_SUFFIX
     return b"." + name[: local_files.MAX_NAME_BYTES - 1 - len(tail)] + tail
 
 
-def _look(name: str | bytes, folder: int) -> os.stat_result:
+def _lstat(name: str | bytes, folder: int) -> os.stat_result:
     return os.stat(name, dir_fd=folder, follow_symlinks=False)
 
 
 def exists(name: bytes, folder: int) -> bool:
     """Return whether the entry exists, without following symbolic links."""
     with contextlib.suppress(FileNotFoundError):
-        _look(name, folder)
+        _lstat(name, folder)
         return True
     return False

@@ -13,13 +13,13 @@ MAX_BYTES = 256 * 1024 * 1024
 def path_for(folder: str, kind: str) -> str:
     """Return the path of the cache file for a directory and a kind of data."""
     name = hashlib.sha256(os.fsencode(os.path.realpath(folder))).hexdigest()[:32]
-    return os.path.join(_home(), f"{name}.{kind}")
+    return os.path.join(_cache_root(), f"{name}.{kind}")
 
 
-def read(path: str, most_bytes: int = -1) -> bytes:
+def read(path: str, max_bytes: int = -1) -> bytes:
     """Return the content of a cache file, or empty bytes if it cannot be read."""
     with contextlib.suppress(OSError), open(path, "rb") as file:
-        return file.read(most_bytes)
+        return file.read(max_bytes)
     return b""
 
 
@@ -33,20 +33,20 @@ def write(path: str, data: bytes | None) -> None:
         with open(os.open(part, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600), "wb") as file:
             file.write(data)
         os.replace(part, path)
-        _tidy(folder)
+        _evict(folder)
     return None
 
 
-def _tidy(folder: str) -> None:
+def _evict(folder: str) -> None:
     total = 0
-    held = [(entry.stat(), entry.path) for entry in os.scandir(folder)]
-    for found, path in sorted(held, key=lambda one: one[0].st_mtime, reverse=True):
-        total += found.st_size
+    files = [(entry.stat(), entry.path) for entry in os.scandir(folder)]
+    for st, path in sorted(files, key=lambda one: one[0].st_mtime, reverse=True):
+        total += st.st_size
         if total > MAX_BYTES:
             os.unlink(path)
 
 
-def _home() -> str:
+def _cache_root() -> str:
     for home in (os.environ.get("XDG_CACHE_HOME", ""), os.path.expanduser("~/.cache")):
         if os.path.isabs(home):
             return os.path.join(home, "p2pfs", "known")

@@ -15,10 +15,10 @@ from p2pfs.client.answers import OnProgress, Progress, ReadEnd
 from p2pfs.client.download.file_writer import write_at
 from p2pfs.client.rpc.calls import Answers, Calls
 from p2pfs.client.rpc.deadline import Deadline
-from p2pfs.client.thread_map import THREADS, Job, in_order
+from p2pfs.client.thread_map import THREADS, SegmentJob, map_ordered
 from p2pfs.core.ipld.cid import CID
 from p2pfs.crypt import index, segments
-from p2pfs.crypt.index import Row
+from p2pfs.crypt.index import IndexRow
 from p2pfs.crypt.segments import HEADER_BYTES, Cipher, Segment
 
 SPOOL_BYTES = 1024 * 1024
@@ -28,7 +28,7 @@ FLUSH_BYTES = 64 * 1024 * 1024
 """A download is synced in the background at this interval, so the final sync has little left to do."""
 
 
-class SealedFile(NamedTuple):
+class EncryptedFile(NamedTuple):
     """An encrypted file stored on a node."""
 
     cid: CID
@@ -37,19 +37,19 @@ class SealedFile(NamedTuple):
     cipher: Cipher
 
 
-def find_file(calls: Calls, ref: str, key: bytes, deadline: Deadline, size: int | None = None) -> SealedFile:
+def find_file(calls: Calls, ref: str, key: bytes, deadline: Deadline, size: int | None = None) -> EncryptedFile:
     """Look up the encrypted file at a node's REF. Raises Corrupt if it is not one, or its size is not `size`."""
     parts = calls.parts(deadline, ReadEnd, "READ", ref, 0, HEADER_BYTES)
     header = b"".join(parts)
     end = parts.end
-    file = SealedFile(end.cid, segments.plain_size(end.size), Cipher(key, header))
+    file = EncryptedFile(end.cid, segments.plaintext_size(end.size), Cipher(key, header))
     if size is not None and size != file.size:
         raise errors.Corrupt(f"{end.cid}: {file.size} plain bytes, and the directory says {size}")
     return file
 
 
 def read(
-    calls: Calls, file: SealedFile, offset: int, length: int | None, deadline: Deadline, fd: int | None = None,
+    calls: Calls, file: EncryptedFile, offset: int, length: int | None, deadline: Deadline, fd: int | None = None,
     threads: int = THREADS,
 ) -> Iterator[memoryview]:
     """Yield the plaintext of a range, and also write it to `fd` if given. Each chunk is valid until the next iteration.
@@ -59,33 +59,33 @@ def read(
     stop = file.size if length is None else min(file.size, offset + length)
     first = next(segments.segments(file.size, offset, stop))
     last = next(segments.segments(file.size, max(offset, stop - 1), stop))
-    sealed_stop = last.sealed_start + last.sealed_length
+    cipher_stop = last.cipher_start + last.cipher_length
     parts = calls.parts(
-        deadline, ReadEnd, "READ", str(file.cid), first.sealed_start, sealed_stop - first.sealed_start
+        deadline, ReadEnd, "READ", str(file.cid), first.cipher_start, cipher_stop - first.cipher_start
     )
-    wanted = segments.segments(file.size, offset, stop)
-    yield from in_order(_jobs(file.cipher, wanted, Whole(parts), offset, stop, fd), threads)
+    needed = segments.segments(file.size, offset, stop)
+    yield from map_ordered(_jobs(file.cipher, needed, ExactReader(parts), offset, stop, fd), threads)
 
 
 def _jobs(
-    cipher: Cipher, wanted: Iterable[Segment], sealed: Whole, start: int, stop: int, fd: int | None
-) -> Iterator[Job]:
-    for segment in wanted:
-        yield partial(_open, cipher, segment, sealed.take(segment.sealed_length), start, stop, fd)
-    sealed.end()
+    cipher: Cipher, needed: Iterable[Segment], reader: ExactReader, start: int, stop: int, fd: int | None
+) -> Iterator[SegmentJob]:
+    for segment in needed:
+        yield partial(_decrypt_segment, cipher, segment, reader.take(segment.cipher_length), start, stop, fd)
+    reader.end()
 
 
-def _open(
-    cipher: Cipher, segment: Segment, sealed: memoryview, start: int, stop: int, fd: int | None, out: memoryview
+def _decrypt_segment(
+    cipher: Cipher, segment: Segment, ciphertext: memoryview, start: int, stop: int, fd: int | None, out: memoryview
 ) -> memoryview:
-    plain = cipher.open(segment, sealed, out)
+    plain = cipher.decrypt(segment, ciphertext, out)
     plain = plain[max(0, start - segment.start) : max(0, stop - segment.start)]
     if fd is not None:
         write_at(fd, plain, max(start, segment.start))
     return plain
 
 
-class Whole:
+class ExactReader:
     """Splits a READ response into chunks of requested lengths. Most parts already fit and are not copied."""
 
     def __init__(self, parts: Answers[bytes, ReadEnd]) -> None:
@@ -99,7 +99,7 @@ class Whole:
             if not self._rest:
                 self._rest = memoryview(next(self._parts, b""))
                 if not self._rest:
-                    raise errors.ProtocolError("the node sent fewer bytes than it has")
+                    raise errors.ProtocolError("the node sent fewer bytes than requested")
             pieces.append(self._rest[:length])
             self._rest = self._rest[length:]
             length -= len(pieces[-1])
@@ -108,11 +108,11 @@ class Whole:
     def end(self) -> None:
         """Raise ProtocolError if any data is left."""
         if self._rest or next(self._parts, None) is not None:
-            raise errors.ProtocolError("the node sent more bytes than it has")
+            raise errors.ProtocolError("the node sent more bytes than requested")
 
 
 def read_into(
-    calls: Calls, file: SealedFile, fd: int, deadline: Deadline, progress: OnProgress | None, threads: int = THREADS
+    calls: Calls, file: EncryptedFile, fd: int, deadline: Deadline, progress: OnProgress | None, threads: int = THREADS
 ) -> None:
     """Write the plaintext to `fd`, keeping existing data that is already correct.
 
@@ -131,13 +131,13 @@ def read_into(
     try:
         # The thread starts with the first flush, so small files never need it.
         with ThreadPoolExecutor(1, "flush") as pool:
-            for start, stop in _missing(calls, file, fd, deadline, advance):
+            for start, stop in _missing_ranges(calls, file, fd, deadline, advance):
                 for piece in read(calls, file, start, stop - start, deadline, fd, threads):
                     advance(len(piece))
                     if done - flushed >= FLUSH_BYTES and (flush is None or flush.done()):
-                        _check(flush)
+                        _check_flush(flush)
                         flush, flushed = pool.submit(os.fdatasync, fd), done
-        _check(flush)
+        _check_flush(flush)
         os.ftruncate(fd, file.size)
     except BaseException as error:
         # Nothing can be resumed: a partial block cannot be verified, and corrupt content will not decrypt on a retry.
@@ -146,8 +146,8 @@ def read_into(
         raise
 
 
-def _missing(
-    calls: Calls, file: SealedFile, fd: int, deadline: Deadline, right: Callable[[int], None]
+def _missing_ranges(
+    calls: Calls, file: EncryptedFile, fd: int, deadline: Deadline, on_valid: Callable[[int], None]
 ) -> Iterator[tuple[int, int]]:
     """Yield the ranges to fetch. An empty file still yields one range, which authenticates its size."""
     if os.fstat(fd).st_size and file.size:
@@ -155,27 +155,29 @@ def _missing(
 
         load = resume.loader(calls, deadline)
         with contextlib.suppress(errors.UnknownVerb):  # an older node fails at the root, before any range
-            yield from resume.missing(fd, resume.sealed_parts(load, file.cid, file.size, file.cipher), right)
+            yield from resume.missing_ranges(
+                fd, resume.encrypted_ranges(load, file.cid, file.size, file.cipher), on_valid
+            )
             return
     os.ftruncate(fd, 0)
     yield 0, file.size
 
 
-def _check(flush: Future[None] | None) -> None:
+def _check_flush(flush: Future[None] | None) -> None:
     """Raise a background flush's error. The kernel reports it only once, so the final sync would miss it."""
     if flush is not None:
         flush.result()
 
 
-def open_small(data: memoryview, key: bytes, size: int) -> memoryview:
+def decrypt_small(data: memoryview, key: bytes, size: int) -> memoryview:
     """Decrypt a file that has a single segment. Raises Corrupt."""
-    if len(data) != segments.sealed_size(size):
+    if len(data) != segments.ciphertext_size(size):
         raise errors.Corrupt(f"{len(data)} bytes arrived for an encrypted file of {size}")
     cipher = Cipher(key, bytes(data[:HEADER_BYTES]))
-    return cipher.open(next(segments.segments(size)), data, memoryview(bytearray(len(data))))
+    return cipher.decrypt(next(segments.segments(size)), data, memoryview(bytearray(len(data))))
 
 
-def read_index(calls: Calls, root: CID, key: bytes, deadline: Deadline) -> Iterator[Row]:
+def read_index(calls: Calls, root: CID, key: bytes, deadline: Deadline) -> Iterator[IndexRow]:
     """Yield the rows of an encrypted directory's index. Raises Corrupt, Malformed, and NotFound if it has no index.
 
     The whole index is fetched first, because the node would not wait while the files of a long one are downloaded.
@@ -183,11 +185,12 @@ def read_index(calls: Calls, root: CID, key: bytes, deadline: Deadline) -> Itera
     with tempfile.SpooledTemporaryFile(SPOOL_BYTES) as spool:
         for part in calls.parts(deadline, ReadEnd, "READ", f"{root}/{index.NAME}", 0, None):
             spool.write(part)
-        size = segments.plain_size(spool.tell())
+        size = segments.plaintext_size(spool.tell())
         spool.seek(0)
         cipher = index.IndexCipher(key, spool.read(HEADER_BYTES))
         spool.seek(0)
         out = memoryview(bytearray(segments.SEGMENT_BYTES))
         yield from index.read_rows(
-            bytes(cipher.open(one, memoryview(spool.read(one.sealed_length)), out)) for one in segments.segments(size)
+            bytes(cipher.decrypt(one, memoryview(spool.read(one.cipher_length)), out))
+            for one in segments.segments(size)
         )

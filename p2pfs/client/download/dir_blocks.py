@@ -18,9 +18,9 @@ from p2pfs.core.ipld.cid import CID, DAG_PB, RAW
 from p2pfs.core.ipld.multihash import Multihash, matches
 from p2pfs.core.protocol import block_batch
 
-TOGETHER = 32
+BATCH_SIZE = 32
 """Blocks per request. This many full shards fit into one message."""
-MAX_AHEAD = 8 * TOGETHER
+MAX_PREFETCHED = 8 * BATCH_SIZE
 """Maximum number of prefetched blocks. Unused ones, such as those of up-to-date files, are evicted oldest first."""
 
 
@@ -31,23 +31,23 @@ class DirectoryBlocks:
         self._calls = calls
         self._deadline = deadline
         self._load = resume.loader(calls, deadline)
-        self._ahead: dict[Multihash, bytes] = {}
+        self._prefetched: dict[Multihash, bytes] = {}
         """Prefetched blocks."""
         self._last = b""
         """The block returned last. A tree walk asks for its first child next."""
-        self._rows: dict[Multihash, tuple[list[CID], int]] = {}
+        self._siblings: dict[Multihash, tuple[list[CID], int]] = {}
         """Each block's siblings and its position among them."""
 
-    def __call__(self, cid: CID, known: Container[Multihash]) -> bytes:
-        """Return a block, without prefetching those in `known`. Raises what `resume.loader` raises."""
-        if cid.multihash not in self._rows and cid.encode() in self._last:
+    def __call__(self, cid: CID, cached: Container[Multihash]) -> bytes:
+        """Return a block, without prefetching those in `cached`. Raises what `resume.loader` raises."""
+        if cid.multihash not in self._siblings and cid.encode() in self._last:
             children = [branch.child(cid, hash) for hash, _, _ in branch.links_of(cid, self._last)]
-            row = [child for child in children if child.codec == DAG_PB and not child.is_identity]
-            self._rows.update((child.multihash, (row, number)) for number, child in enumerate(row))
-        row, at = self._rows.pop(cid.multihash, ([cid], 0))
-        if cid.multihash not in self._ahead:
-            self._fetch([it for it in row[at : at + TOGETHER] if it.multihash not in known])
-        self._last = self._ahead.pop(cid.multihash, b"") or self._load(cid)
+            siblings = [child for child in children if child.codec == DAG_PB and not child.is_identity]
+            self._siblings.update((child.multihash, (siblings, number)) for number, child in enumerate(siblings))
+        siblings, position = self._siblings.pop(cid.multihash, ([cid], 0))
+        if cid.multihash not in self._prefetched:
+            self._fetch([it for it in siblings[position : position + BATCH_SIZE] if it.multihash not in cached])
+        self._last = self._prefetched.pop(cid.multihash, b"") or self._load(cid)
         return self._last
 
     def _fetch(self, cids: list[CID]) -> None:
@@ -56,7 +56,7 @@ class DirectoryBlocks:
         # READS returns small files as raw blocks, so request these as such. Omitted blocks are fetched singly later.
         body = block_batch.pack_cids(CID(RAW, cid.multihash) for cid in cids)
         with contextlib.suppress(errors.NotFound, errors.Corrupt, errors.UnknownVerb):
-            found = block_batch.unpack(memoryview(self._calls.body(self._deadline, "READS", body)))
-            self._ahead.update((cid.multihash, bytes(it)) for cid, it in found if matches(cid.multihash, it))
-        while len(self._ahead) > MAX_AHEAD:
-            del self._ahead[next(iter(self._ahead))]
+            blocks = block_batch.unpack(memoryview(self._calls.body(self._deadline, "READS", body)))
+            self._prefetched.update((cid.multihash, bytes(it)) for cid, it in blocks if matches(cid.multihash, it))
+        while len(self._prefetched) > MAX_PREFETCHED:
+            del self._prefetched[next(iter(self._prefetched))]

@@ -14,15 +14,15 @@ import xxhash
 
 from p2pfs.client.download import cache_dir
 from p2pfs.core.ipld import dag
-from p2pfs.core.ipld.branch import Load
+from p2pfs.core.ipld.branch import BlockLoader
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.dagpb import PBLink
 from p2pfs.core.ipld.multihash import Multihash, matches
 
 MAX_BYTES = 64 * 1024 * 1024
 """Limit in memory and in the user's cache. It is enough for about half a million entries."""
-_HEAD = b"p2pfs known directories 1\n"
-_CHECK_BYTES = 16
+_MAGIC = b"p2pfs known directories 1\n"
+_CHECKSUM_BYTES = 16
 _SIZES = struct.Struct("<HII")
 _COUNT = struct.Struct("<I")
 
@@ -31,7 +31,7 @@ _Shard = tuple[bytes, bytes]
 
 
 class DirectoryCache:
-    """A caching `Load` function that also caches the parsed entries of large directories' shards."""
+    """A caching `BlockLoader` function that also caches the parsed entries of large directories' shards."""
 
     def __init__(self, load: Callable[[CID, Container[Multihash]], bytes], folder: str) -> None:
         """`load` returns a verified block on a cache miss. Its second argument is the set of cached blocks."""
@@ -42,41 +42,41 @@ class DirectoryCache:
         self._are_unpacked = False
         """Whether the shards' blocks were added to `_blocks`. They are needed only if something changed."""
         self._bytes = 0
-        for name, entries, blocks in _rows(_checked(cache_dir.read(self._path, 2 * MAX_BYTES))):
+        for name, entries, blocks in _rows(_verified_payload(cache_dir.read(self._path, 2 * MAX_BYTES))):
             if entries:
                 self._shards[name] = entries, blocks
             else:
                 self._blocks[name] = blocks
-        self._was = self._blocks.keys() | self._shards.keys()
-        self._seen: dict[bytes, bytes] = {}
-        self._seen_shards: dict[bytes, _Shard] = {}
+        self._loaded_keys = self._blocks.keys() | self._shards.keys()
+        self._used: dict[bytes, bytes] = {}
+        self._used_shards: dict[bytes, _Shard] = {}
 
     def __call__(self, cid: CID) -> bytes:
         """Return a branch block."""
         name = cid.multihash
-        block = self._seen.get(name) or self._find(cid)
-        if name not in self._seen and self._has_space(len(block)):
-            self._seen[name] = block
+        block = self._used.get(name) or self._find(cid)
+        if name not in self._used and self._has_space(len(block)):
+            self._used[name] = block
         return block
 
     def entries(self, cid: CID) -> Iterator[PBLink]:
         """Return a directory's entries, like `dag.entry_links`."""
-        return dag.entry_links(self, cid, self._below)
+        return dag.entry_links(self, cid, self._shard_entries)
 
-    def _below(self, shard: CID, read: Callable[[Load], Iterator[PBLink]]) -> list[PBLink]:
+    def _shard_entries(self, shard: CID, read: Callable[[BlockLoader], Iterator[PBLink]]) -> list[PBLink]:
         name = shard.multihash
-        if known := self._shards.get(name):
-            self._seen_shards[name] = known
-            return _unpack(known[0])
+        if cached := self._shards.get(name):
+            self._used_shards[name] = cached
+            return _unpack(cached[0])
         blocks: dict[bytes, bytes] = {}
 
         def load(cid: CID) -> bytes:
             return blocks.setdefault(cid.multihash, self._find(cid))
 
         entries = list(read(load))
-        made = _pack(entries), b"".join(_row(name, b"", block) for name, block in blocks.items())
-        if self._has_space(len(made[0]) + len(made[1])):
-            self._seen_shards[name] = made
+        packed = _pack(entries), b"".join(_row(name, b"", block) for name, block in blocks.items())
+        if self._has_space(len(packed[0]) + len(packed[1])):
+            self._used_shards[name] = packed
         return entries
 
     def _find(self, cid: CID) -> bytes:
@@ -88,24 +88,24 @@ class DirectoryCache:
             block = self._blocks.get(cid.multihash)
         return block if block is not None and matches(cid.multihash, block) else self._load(cid, self._blocks)
 
-    def _has_space(self, more: int) -> bool:
-        self._bytes += more
+    def _has_space(self, size: int) -> bool:
+        self._bytes += size
         return self._bytes <= MAX_BYTES
 
     def save(self) -> None:
         """Write the blocks used in this run to the cache."""
-        if self._seen.keys() | self._seen_shards.keys() == self._was:
+        if self._used.keys() | self._used_shards.keys() == self._loaded_keys:
             return cache_dir.write(self._path, None)
-        rows = [_row(name, b"", block) for name, block in self._seen.items()]
-        data = b"".join(rows + [_row(name, *shard) for name, shard in self._seen_shards.items()])
-        return cache_dir.write(self._path, _HEAD + xxhash.xxh3_128_digest(data) + data)
+        rows = [_row(name, b"", block) for name, block in self._used.items()]
+        data = b"".join(rows + [_row(name, *shard) for name, shard in self._used_shards.items()])
+        return cache_dir.write(self._path, _MAGIC + xxhash.xxh3_128_digest(data) + data)
 
 
-def _checked(data: bytes) -> bytes:
+def _verified_payload(data: bytes) -> bytes:
     """Return a cache file's payload if its checksum matches. Parsed entries cannot be verified by block hashes."""
-    start = len(_HEAD) + _CHECK_BYTES
-    is_whole = data.startswith(_HEAD) and xxhash.xxh3_128_digest(data[start:]) == data[len(_HEAD) : start]
-    return data[start:] if is_whole else b""
+    start = len(_MAGIC) + _CHECKSUM_BYTES
+    is_intact = data.startswith(_MAGIC) and xxhash.xxh3_128_digest(data[start:]) == data[len(_MAGIC) : start]
+    return data[start:] if is_intact else b""
 
 
 def _row(name: bytes, entries: bytes, blocks: bytes) -> bytes:
@@ -113,11 +113,11 @@ def _row(name: bytes, entries: bytes, blocks: bytes) -> bytes:
 
 
 def _rows(data: bytes) -> Iterator[tuple[bytes, bytes, bytes]]:
-    at = 0
-    while at < len(data):
-        ends = [*accumulate(_SIZES.unpack_from(data, at), initial=at + _SIZES.size)]
+    offset = 0
+    while offset < len(data):
+        ends = [*accumulate(_SIZES.unpack_from(data, offset), initial=offset + _SIZES.size)]
         yield data[ends[0] : ends[1]], data[ends[1] : ends[2]], data[ends[2] : ends[3]]
-        at = ends[3]
+        offset = ends[3]
 
 
 def _pack(entries: list[PBLink]) -> bytes:
@@ -134,5 +134,5 @@ def _unpack(data: bytes) -> list[PBLink]:
     sizes.frombytes(data[_COUNT.size : start])
     end = start + 2 * count * lengths.itemsize
     lengths.frombytes(data[start:end])
-    texts = [data[a:b] for a, b in pairwise(accumulate(lengths, initial=end))]
-    return list(zip(texts[:count], texts[count:], sizes, strict=True))
+    fields = [data[a:b] for a, b in pairwise(accumulate(lengths, initial=end))]
+    return list(zip(fields[:count], fields[count:], sizes, strict=True))

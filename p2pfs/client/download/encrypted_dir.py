@@ -8,56 +8,56 @@ from collections.abc import Iterator
 from p2pfs import errors
 from p2pfs.client.answers import Entry, OnProgress
 from p2pfs.client.download import decrypt, encrypted_lines
-from p2pfs.client.download.attributes import preserved
-from p2pfs.client.download.directory import FolderGet
-from p2pfs.client.download.file_jobs import Job, Tree
+from p2pfs.client.download.attributes import parse_attrs
+from p2pfs.client.download.directory import DirDownload
+from p2pfs.client.download.file_jobs import FileJob, TreeBuilder
 from p2pfs.client.parsing import parse_line
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.core.ipld.cid import CID
 from p2pfs.crypt import index
-from p2pfs.crypt.index import GROUP, Row
+from p2pfs.crypt.index import GROUP, IndexRow
 
 
-class SealedFolderGet(FolderGet):
+class EncryptedDirDownload(DirDownload):
     """A FolderGet that lists entries from the encrypted index and decrypts what it fetches."""
 
     def __init__(
-        self, calls: Calls, deadline: Deadline, progress: OnProgress | None, about_bytes: int | None, key: bytes,
+        self, calls: Calls, deadline: Deadline, progress: OnProgress | None, approx_bytes: int | None, key: bytes,
         path: tuple[str, ...],
     ) -> None:
-        super().__init__(calls, deadline, progress, about_bytes)
+        super().__init__(calls, deadline, progress, approx_bytes)
         self._key = key
         self._path = path
         """The path inside the root of the directory to download."""
         self._group_number = -1
         self._group: dict[str, Entry] = {}
 
-    def make(self, writer: Tree, cid: CID) -> None:
+    def walk(self, writer: TreeBuilder, cid: CID) -> None:
         """Create the entries in the index and queue its files."""
         rows = encrypted_lines.read_rows(self._calls, cid, self._key, self._deadline)
         if self._path:
             index.find(rows, self._path)
-        for _, row in index.inside(rows):
-            name, kept = os.fsencode(row.name), preserved(row)
+        for _, row in index.descendants(rows):
+            name, attrs = os.fsencode(row.name), parse_attrs(row)
             if row.kind == "enter":
-                writer.enter(name, kept)
+                writer.enter(name, attrs)
             elif row.kind == "leave":
                 writer.sync()
                 writer.leave()
             elif row.kind == "symlink":
-                writer.symlink(name, os.fsencode(row.target), kept)
+                writer.symlink(name, os.fsencode(row.target), attrs)
             else:
                 entry = self._entry(cid, row)
-                self.place(writer, name, Job(-1, entry.cid, entry.size, row, kept))
+                self.add_file(writer, name, FileJob(-1, entry.cid, entry.size, row, attrs))
         writer.sync()
 
-    def _entry(self, root: CID, row: Row) -> Entry:
+    def _entry(self, root: CID, row: IndexRow) -> Entry:
         """Return the stored entry for a file. The listing of its group is cached for the following rows."""
-        folder, _, name = index.place(row.number).rpartition("/")
+        folder, _, name = index.stream_path(row.number).rpartition("/")
         if row.number // GROUP != self._group_number:
             self._group, self._group_number = {}, row.number // GROUP
-            for entry in self.held(root, folder):
+            for entry in self.list_group(root, folder):
                 self._group[entry.name] = entry
                 if len(self._group) > GROUP:
                     raise errors.Malformed(f"{root}/{folder}: no encrypted directory has over {GROUP} entries there")
@@ -65,19 +65,19 @@ class SealedFolderGet(FolderGet):
             raise errors.Malformed(f"{root}/{folder}/{name}: listed in the index, but missing")
         return self._group[name]
 
-    def held(self, root: CID, folder: str) -> Iterator[Entry]:
+    def list_group(self, root: CID, folder: str) -> Iterator[Entry]:
         """List one group directory of the stored root."""
         for part in self._calls.stream(self._deadline, "LIST", f"{root}/{folder}"):
             yield from (parse_line(Entry, line) for line in part.splitlines())
 
-    def content(self, job: Job, data: memoryview) -> memoryview:
+    def decode(self, job: FileJob, data: memoryview) -> memoryview:
         """Decrypt a small file."""
         assert job.row is not None
-        return decrypt.open_small(data, job.row.key, job.row.size)
+        return decrypt.decrypt_small(data, job.row.key, job.row.size)
 
-    def fetch_one(self, job: Job) -> None:
+    def fetch_one(self, job: FileJob) -> None:
         """Fetch and decrypt one file in a single thread, since several files are fetched concurrently."""
         assert job.row is not None
-        file = decrypt.find_file(self._fetching, str(job.cid), job.row.key, self._deadline, job.row.size)
-        advance = self.advance_by_steps()
-        decrypt.read_into(self._fetching, file, job.fd, self._deadline, advance, threads=1)
+        file = decrypt.find_file(self._worker_calls, str(job.cid), job.row.key, self._deadline, job.row.size)
+        advance = self.file_progress()
+        decrypt.read_into(self._worker_calls, file, job.fd, self._deadline, advance, threads=1)

@@ -25,7 +25,7 @@ def export_car(
     if not target:
         raise errors.UsageError("the output path is empty; - is standard output")
     if special_files.is_special(target):
-        with special_files.opened(target, force, deadline) as opened:
+        with special_files.open_special(target, force, deadline) as opened:
             return _write(calls, ref, opened, deadline, progress)
     if os.path.isdir(target):
         raise errors.Refused(f"{target} is a folder; name a file")

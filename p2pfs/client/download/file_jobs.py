@@ -6,42 +6,42 @@ import contextlib
 import os
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
-from p2pfs.client.download.attributes import NOTHING, Preserved
+from p2pfs.client.download.attributes import NO_ATTRS, FileAttrs
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.protocol import wire
 
 if TYPE_CHECKING:
     from p2pfs.client.download.atomic_replace import Destination
-    from p2pfs.crypt.index import Row
+    from p2pfs.crypt.index import IndexRow
 
 
-class Tree(Protocol):
+class TreeBuilder(Protocol):
     """Creates local entries as a directory listing is walked."""
 
-    def enter(self, name: bytes, preserved: Preserved = NOTHING) -> None:
+    def enter(self, name: bytes, attrs: FileAttrs = NO_ATTRS) -> None:
         """Enter a directory, creating it if necessary."""
 
     def leave(self) -> None:
         """Return to the parent directory."""
 
-    def symlink(self, name: bytes, target: bytes, preserved: Preserved = NOTHING) -> None:
+    def symlink(self, name: bytes, target: bytes, attrs: FileAttrs = NO_ATTRS) -> None:
         """Create a symbolic link."""
 
     def sync(self) -> None:
         """Signal that all entries of the current directory have been created."""
 
 
-class Job(NamedTuple):
+class FileJob(NamedTuple):
     """A file that is still to be fetched."""
 
     fd: int
     cid: CID
     size: int | None
     """The size according to the directory."""
-    row: Row | None = None
+    row: IndexRow | None = None
     """The file's index row, if the directory is encrypted."""
-    kept: Preserved = NOTHING
-    place: Destination | None = None
+    attrs: FileAttrs = NO_ATTRS
+    dest: Destination | None = None
     """The destination in an update. `fd` is then opened only if the file differs."""
 
     @property
@@ -50,11 +50,11 @@ class Job(NamedTuple):
         return self.cid.codec == RAW and self.size is not None and self.size <= wire.MAX_SMALL
 
 
-Batch = list[Job]
+Batch = list[FileJob]
 """Several small files, or a single file of any size."""
 
 
-def fill(fd: int, data: memoryview) -> None:
+def write_small(fd: int, data: memoryview) -> None:
     """Write a small file's content, unless the file already has it."""
     size = os.fstat(fd).st_size
     if size:
@@ -69,7 +69,7 @@ def fill(fd: int, data: memoryview) -> None:
         os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_DONTNEED)
 
 
-def close(batch: Batch) -> None:
+def close_batch(batch: Batch) -> None:
     """Close the open descriptors of a batch."""
     for job in batch:
         if job.fd >= 0:

@@ -51,16 +51,16 @@ def read_into(
             progress(Progress(done, size))
 
     try:
-        for start, stop in _missing(calls, fd, cid, size, deadline, advance):
+        for start, stop in _missing_ranges(calls, fd, cid, size, deadline, advance):
             parts = calls.parts(deadline, ReadEnd, "READ", str(cid), start, None if stop is None else stop - start)
-            at = start
+            offset = start
             for part in parts:
-                write_at(fd, memoryview(part), at)
-                at += len(part)
+                write_at(fd, memoryview(part), offset)
+                offset += len(part)
                 advance(len(part))
             check_cid(parts.end.cid, cid)
-            if at != (parts.end.size if stop is None else stop):
-                raise errors.ProtocolError(f"{cid}: {parts.end.size} bytes were announced, {at} arrived")
+            if offset != (parts.end.size if stop is None else stop):
+                raise errors.ProtocolError(f"{cid}: {parts.end.size} bytes were announced, {offset} arrived")
         os.ftruncate(fd, done)
     except BaseException:
         if cid.is_leaf:  # a partial block cannot be verified
@@ -68,16 +68,16 @@ def read_into(
         raise
 
 
-def _missing(
-    calls: Calls, fd: int, cid: CID, size: int | None, deadline: Deadline, right: Callable[[int], None]
+def _missing_ranges(
+    calls: Calls, fd: int, cid: CID, size: int | None, deadline: Deadline, on_valid: Callable[[int], None]
 ) -> Iterator[tuple[int, int | None]]:
     """Yield the (start, stop) ranges to fetch. A stop of None means the end of the file."""
     if size is not None and os.fstat(fd).st_size:
         from p2pfs.client.download import resume  # only needed to resume
 
         with contextlib.suppress(errors.UnknownVerb):  # an older node fails at the root, before any range
-            parts = resume.parts(resume.loader(calls, deadline), cid, size)
-            for start, stop in resume.missing(fd, parts, right):
+            parts = resume.block_ranges(resume.loader(calls, deadline), cid, size)
+            for start, stop in resume.missing_ranges(fd, parts, on_valid):
                 # The size of a single-block file is unverified, so read to the end.
                 yield start, None if cid.is_leaf else stop
             return
@@ -95,14 +95,14 @@ def write_at(fd: int, data: memoryview, offset: int) -> None:
         offset += count
 
 
-def check_cid(sent: CID, wanted: CID) -> None:
+def check_cid(sent: CID, expected: CID) -> None:
     """Raise ProtocolError if the node sent a different CID than requested."""
-    if sent != wanted:
-        raise errors.ProtocolError(f"the node sent {sent} for {wanted}")
+    if sent != expected:
+        raise errors.ProtocolError(f"the node sent {sent} for {expected}")
 
 
-def link_text(found: Stat) -> str:
+def symlink_target(info: Stat) -> str:
     """Return a symbolic link's target. Raises Malformed if it is empty or contains a NUL."""
-    if not found.target or "\0" in found.target:
-        raise errors.Malformed(f"{found.cid}: a symbolic link to {found.target!r} cannot exist")
-    return found.target
+    if not info.target or "\0" in info.target:
+        raise errors.Malformed(f"{info.cid}: a symbolic link to {info.target!r} cannot exist")
+    return info.target

@@ -9,9 +9,9 @@ from collections.abc import Callable, Iterator
 from p2pfs import errors
 from p2pfs.core.ipld.cid import CID
 
-FIRST_BYTES = 128 * 1024
+MIN_WINDOW_BYTES = 128 * 1024
 """Request size for the first read and for a read after a seek."""
-MAX_BYTES = 4 * 1024 * 1024
+MAX_WINDOW_BYTES = 4 * 1024 * 1024
 """Maximum request size for sequential reads. At this size the round-trip time is negligible."""
 
 ReadRange = Callable[[int, int], Iterator[bytes | memoryview]]
@@ -27,9 +27,9 @@ class RemoteFile(io.RawIOBase):
         self.size = size
         self._read_range = read_range
         self._position = 0
-        self._ahead = memoryview(b"")
-        self._ahead_from = 0
-        self._ask_bytes = FIRST_BYTES
+        self._buffer = memoryview(b"")
+        self._buffer_start = 0
+        self._window_bytes = MIN_WINDOW_BYTES
 
     def readable(self) -> bool:
         """Return True: the file is open for reading."""
@@ -58,34 +58,34 @@ class RemoteFile(io.RawIOBase):
     def readinto(self, buffer: memoryview) -> int:  # type: ignore[override]
         """Read into the buffer and return the byte count, which is 0 only at the end. Raises P2pfsError."""
         self._check_open()
-        wanted = min(len(buffer), self.size - self._position)
-        if wanted <= 0:
+        needed = min(len(buffer), self.size - self._position)
+        if needed <= 0:
             return 0
-        offset = self._position - self._ahead_from
-        if not 0 <= offset < len(self._ahead):
-            self._fetch(wanted)
+        offset = self._position - self._buffer_start
+        if not 0 <= offset < len(self._buffer):
+            self._fetch(needed)
             offset = 0
-        count = min(wanted, len(self._ahead) - offset)
-        memoryview(buffer).cast("B")[:count] = self._ahead[offset : offset + count]
+        count = min(needed, len(self._buffer) - offset)
+        memoryview(buffer).cast("B")[:count] = self._buffer[offset : offset + count]
         self._position += count
         return count
 
-    def _fetch(self, wanted: int) -> None:
-        is_in_order = self._position == self._ahead_from + len(self._ahead) and self._position > 0
-        self._ask_bytes = min(2 * self._ask_bytes, MAX_BYTES) if is_in_order else FIRST_BYTES
-        length = min(max(wanted, self._ask_bytes), MAX_BYTES, self.size - self._position)
+    def _fetch(self, needed: int) -> None:
+        is_sequential = self._position == self._buffer_start + len(self._buffer) and self._position > 0
+        self._window_bytes = min(2 * self._window_bytes, MAX_WINDOW_BYTES) if is_sequential else MIN_WINDOW_BYTES
+        length = min(max(needed, self._window_bytes), MAX_WINDOW_BYTES, self.size - self._position)
         # Release the old window first, so that only one is in memory.
-        self._ahead = memoryview(b"")
-        gathered = bytearray()
+        self._buffer = memoryview(b"")
+        data = bytearray()
         for piece in self._read_range(self._position, length):
-            gathered += piece
-        if len(gathered) != length:
-            raise errors.ProtocolError(f"{self.cid}: {length} bytes were requested, {len(gathered)} arrived")
-        self._ahead, self._ahead_from = memoryview(gathered), self._position
+            data += piece
+        if len(data) != length:
+            raise errors.ProtocolError(f"{self.cid}: {length} bytes were requested, {len(data)} arrived")
+        self._buffer, self._buffer_start = memoryview(data), self._position
 
     def close(self) -> None:
         """Close the file and release the read-ahead buffer."""
-        self._ahead = memoryview(b"")
+        self._buffer = memoryview(b"")
         super().close()
 
     def _check_open(self) -> None:

@@ -21,7 +21,7 @@ from p2pfs.client.rpc.deadline import Deadline
 
 MAX_LINKS = 40
 """The longest chain of symbolic links that Linux follows."""
-READER_PAUSE_S = 0.05
+READER_POLL_S = 0.05
 
 
 def own_descriptor(path: str) -> int | None:
@@ -57,7 +57,7 @@ def write(
     """Write the chunks to a special file."""
     first = next(pieces, b"")  # report unavailable content before opening anything
     done = 0
-    with opened(path, force, deadline) as file:
+    with open_special(path, force, deadline) as file:
         for piece in itertools.chain([first], pieces):
             write_all(file, [piece])
             done += len(piece)
@@ -66,7 +66,7 @@ def write(
 
 
 @contextlib.contextmanager
-def opened(path: str, force: bool, deadline: Deadline) -> Iterator[IO[bytes]]:
+def open_special(path: str, force: bool, deadline: Deadline) -> Iterator[IO[bytes]]:
     """Open a special file for writing. For a FIFO, wait for a reader.
 
     Raises Refused for a block device without `force`, because its contents would be destroyed.
@@ -74,8 +74,8 @@ def opened(path: str, force: bool, deadline: Deadline) -> Iterator[IO[bytes]]:
     with local_errors(path):
         if stat.S_ISBLK(os.stat(path).st_mode) and not force:
             raise errors.Refused(f"{path} is a block device; --force overwrites what is on it")
-        own = own_descriptor(path)
-        fd = _open(path, deadline) if own is None else os.dup(own)
+        own_fd = own_descriptor(path)
+        fd = _open(path, deadline) if own_fd is None else os.dup(own_fd)
         with open(fd, "wb", buffering=0) as file:
             yield file
 
@@ -87,7 +87,7 @@ def _open(path: str, deadline: Deadline) -> int:
         except OSError as error:
             if error.errno != errno.ENXIO or not stat.S_ISFIFO(os.stat(path).st_mode):
                 raise
-            time.sleep(min(READER_PAUSE_S, deadline.wait_s()))
+            time.sleep(min(READER_POLL_S, deadline.wait_s()))
         else:
             os.set_blocking(fd, True)
             return fd

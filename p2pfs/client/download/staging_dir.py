@@ -15,13 +15,13 @@ TREE = "tree"
 
 
 @contextlib.contextmanager
-def part_folder(path: str) -> Iterator[None]:
+def staging_folder(path: str) -> Iterator[None]:
     """Create and lock a private staging directory. Unless it is empty, it is kept for a retry.
 
     Raises Refused if it belongs to another user or is in use.
     """
-    fd = _open_part(path)
-    with local_files.named_if_left(path):
+    fd = _open_staging(path)
+    with local_files.note_leftover(path):
         try:
             yield
         finally:
@@ -31,7 +31,7 @@ def part_folder(path: str) -> Iterator[None]:
             os.close(fd)
 
 
-def _open_part(path: str) -> int:
+def _open_staging(path: str) -> int:
     while True:
         with contextlib.suppress(FileExistsError):
             os.mkdir(path, 0o700)
@@ -45,10 +45,10 @@ def _open_part(path: str) -> int:
             raise
         try:
             local_files.lock(fd, path)
-            what = os.fstat(fd)
-            if what.st_uid != os.geteuid() or stat.S_IMODE(what.st_mode) & 0o077:
+            st = os.fstat(fd)
+            if st.st_uid != os.geteuid() or stat.S_IMODE(st.st_mode) & 0o077:
                 raise errors.Refused(f"{path} is in the way: not a private folder of yours; remove it")
-            if local_files.is_at(fd, path):
+            if local_files.is_same_file(fd, path):
                 return fd
         except BaseException:
             os.close(fd)

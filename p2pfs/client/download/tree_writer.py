@@ -14,16 +14,16 @@ from types import TracebackType
 from typing import Self
 
 from p2pfs import errors
-from p2pfs.client.download.attributes import NOTHING, Preserved
+from p2pfs.client.download.attributes import NO_ATTRS, FileAttrs
 from p2pfs.client.download.hash_cache import clock_ns
-from p2pfs.client.local_files import PRIVATE, let_in
-from p2pfs.core.ipld.directory import check_name, show
-from p2pfs.tree import FOLDER, MAX_TREE_DEPTH, SPECIAL, cannot
+from p2pfs.client.local_files import PRIVATE_MODE, grant_owner_access
+from p2pfs.core.ipld.directory import check_name, quote_name
+from p2pfs.tree import DIR_FLAGS, MAX_TREE_DEPTH, TYPE_NAMES, raise_os_error
 
 MAX_TREE_ENTRIES = 1 << 24
 """Limit on the total entries of a created tree, because a few blocks can expand to any number of files."""
-_RESUME = os.O_RDWR | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
-_CREATE = os.O_RDWR | os.O_NOFOLLOW | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
+_RESUME_FLAGS = os.O_RDWR | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
+_CREATE_FLAGS = os.O_RDWR | os.O_NOFOLLOW | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
 
 
 class TreeWriter:
@@ -40,8 +40,8 @@ class TreeWriter:
         try:
             self._fds = [_enter(path, None, mode)]
         except OSError as error:
-            cannot("make the directory", path, error)
-        self._folders: list[tuple[list[bytes], Preserved]] = []
+            raise_os_error("make the directory", path, error)
+        self._folders: list[tuple[list[bytes], FileAttrs]] = []
         """Directories that need a mode or time, by their path components."""
         self._paths = [path]
         self._names: list[set[bytes]] = [set()]
@@ -50,18 +50,18 @@ class TreeWriter:
         self.files = 0
         """Number of files and symbolic links created."""
 
-    def enter(self, name: bytes, preserved: Preserved = NOTHING) -> None:
+    def enter(self, name: bytes, attrs: FileAttrs = NO_ATTRS) -> None:
         """Create and enter a directory. If it has a stored mode, it stays private until `finish`."""
         path = self._claim(name)
         if len(self._fds) > MAX_TREE_DEPTH:
-            raise errors.Refused(f"{show(path)}: over {MAX_TREE_DEPTH} nested directories")
+            raise errors.Refused(f"{quote_name(path)}: over {MAX_TREE_DEPTH} nested directories")
         try:
-            fd = _enter(name, self._fds[-1], PRIVATE if preserved.mode is not None else 0o777)
+            fd = _enter(name, self._fds[-1], PRIVATE_MODE if attrs.mode is not None else 0o777)
         except OSError as error:
-            cannot("make the directory", path, error)
+            raise_os_error("make the directory", path, error)
         self._claim_inode(name, path, fd)
-        if preserved != NOTHING:
-            self._folders.append((path[len(self._paths[0]) :].strip(b"/").split(b"/"), preserved))
+        if attrs != NO_ATTRS:
+            self._folders.append((path[len(self._paths[0]) :].strip(b"/").split(b"/"), attrs))
         self._fds.append(fd)
         self._paths.append(path)
         self._names.append(set())
@@ -70,8 +70,8 @@ class TreeWriter:
     def leave(self) -> None:
         """Check the current directory and return to its parent. Not allowed at the target itself."""
         if len(self._fds) == 1:
-            raise ValueError("the target itself is left by close")
-        self.check()
+            raise ValueError("cannot leave the root directory; call close instead")
+        self.check_no_extras()
         os.close(self._fds.pop())
         self._paths.pop()
         self._names.pop()
@@ -81,7 +81,7 @@ class TreeWriter:
         """Sync the current directory by its descriptor, since its path may exceed the system's limit."""
         os.fsync(self._fds[-1])
 
-    def check(self) -> None:
+    def check_no_extras(self) -> None:
         """Raise Refused if the directory has an entry that this writer did not create, and which is thus unverified."""
         folder = self._fds[-1]
         for name in map(os.fsencode, os.listdir(folder)):
@@ -90,28 +90,28 @@ class TreeWriter:
             # Some file systems return a name in a different spelling.
             if os.stat(name, dir_fd=folder, follow_symlinks=False).st_ino not in self._inodes[-1]:
                 path = os.path.join(self._paths[-1], name)
-                raise errors.Refused(f"{show(path)} exists, and is not part of the download; move it away")
+                raise errors.Refused(f"{quote_name(path)} exists, and is not part of the download; move it away")
 
     def clock_ns(self) -> int:
         """Return the current time according to the target's file system."""
         return clock_ns(self._fds[0])
 
-    def finish(self, preserved: Preserved = NOTHING) -> None:
+    def finish(self, attrs: FileAttrs = NO_ATTRS) -> None:
         """Set the modes and times of the completed directories, innermost first and the target last."""
-        self._folders.insert(0, ([], preserved))
+        self._folders.insert(0, ([], attrs))
         while self._folders:
-            names, preserved = self._folders.pop()
-            if preserved == NOTHING:
+            names, attrs = self._folders.pop()
+            if attrs == NO_ATTRS:
                 continue
             fd = os.dup(self._fds[0])
             try:
                 for name in names:
-                    above, fd = fd, os.open(name, FOLDER, dir_fd=fd)
-                    os.close(above)
-                preserved.set_on(fd)
+                    parent, fd = fd, os.open(name, DIR_FLAGS, dir_fd=fd)
+                    os.close(parent)
+                attrs.apply(fd)
                 os.fsync(fd)
             except OSError as error:
-                cannot("set the mode and time of", os.path.join(self._paths[0], *names), error)
+                raise_os_error("set the mode and time of", os.path.join(self._paths[0], *names), error)
             finally:
                 os.close(fd)
 
@@ -123,34 +123,36 @@ class TreeWriter:
         path = self._claim(name)
         folder = self._fds[-1]
         try:
-            fd = os.open(name, _CREATE, mode, dir_fd=folder)
+            fd = os.open(name, _CREATE_FLAGS, mode, dir_fd=folder)
         except FileExistsError:
             fd = _resume(name, folder, path)
         except OSError as error:
-            cannot("make", path, error)
+            raise_os_error("make", path, error)
         self._claim_inode(name, path, fd)
         self.files += 1
         return fd
 
-    def symlink(self, name: bytes, target: bytes, preserved: Preserved = NOTHING) -> None:
+    def symlink(self, name: bytes, target: bytes, attrs: FileAttrs = NO_ATTRS) -> None:
         """Create a symbolic link. It may point anywhere, because this class never follows it."""
         path = self._claim(name)
         folder = self._fds[-1]
         try:
-            found = _link_at(name, folder)
-            if found is not None:
+            existing = _read_link(name, folder)
+            if existing is not None:
                 self._check_inode(name, path, os.stat(name, dir_fd=folder, follow_symlinks=False))
-            if found is not None and found != target:
+            if existing is not None and existing != target:
                 os.unlink(name, dir_fd=folder)
-            if found != target:
+            if existing != target:
                 os.symlink(target, name, dir_fd=folder)
             self._check_inode(name, path, os.stat(name, dir_fd=folder, follow_symlinks=False))
-            preserved.set_on_link(name, folder)
+            attrs.apply_to_link(name, folder)
             self.files += 1
         except OSError as error:
-            cannot("make the link", path, error)
+            raise_os_error("make the link", path, error)
         except ValueError:
-            raise errors.Refused(f"cannot make the link {show(path)}: a NUL in its target {show(target)}") from None
+            raise errors.Refused(
+                f"cannot make the link {quote_name(path)}: a NUL in its target {quote_name(target)}"
+            ) from None
 
     def close(self) -> None:
         """Close all directory descriptors."""
@@ -170,12 +172,12 @@ class TreeWriter:
         try:
             check_name(name)
         except errors.UsageError as error:
-            raise errors.Refused(f"cannot create an entry in {show(self._paths[-1])}: {error}") from None
+            raise errors.Refused(f"cannot create an entry in {quote_name(self._paths[-1])}: {error}") from None
         path = os.path.join(self._paths[-1], name)
         if name in self._names[-1]:
-            raise errors.Refused(f"{show(path)} appears twice in one directory")
+            raise errors.Refused(f"{quote_name(path)} appears twice in one directory")
         if self._count == MAX_TREE_ENTRIES:
-            raise errors.Refused(f"{show(self._paths[0])} would hold over {MAX_TREE_ENTRIES} names")
+            raise errors.Refused(f"{quote_name(self._paths[0])} would hold over {MAX_TREE_ENTRIES} names")
         self._names[-1].add(name)
         self._count += 1
         return path
@@ -188,12 +190,12 @@ class TreeWriter:
             os.close(fd)
             raise
 
-    def _check_inode(self, name: bytes, path: bytes, found: os.stat_result) -> None:
+    def _check_inode(self, name: bytes, path: bytes, st: os.stat_result) -> None:
         """Raise Refused if two names have the same inode, which means that the file system treats them as equal."""
-        other = self._inodes[-1].setdefault(found.st_ino, name)
+        other = self._inodes[-1].setdefault(st.st_ino, name)
         if other != name:
             raise errors.Refused(
-                f"{show(path)} and {show(other)} are the same name on this file system, which ignores case "
+                f"{quote_name(path)} and {quote_name(other)} are the same name on this file system, which ignores case "
                 "or Unicode normalization; get it elsewhere, or get its entries one by one"
             )
 
@@ -202,31 +204,31 @@ def _enter(name: bytes, folder: int | None, mode: int) -> int:
     # An existing entry is from an earlier run. If it is not a directory, opening it fails.
     with contextlib.suppress(FileExistsError):
         os.mkdir(name, mode, dir_fd=folder)
-    return _open(name, FOLDER, folder)
+    return _open(name, DIR_FLAGS, folder)
 
 
 def _open(name: bytes, flags: int, folder: int | None) -> int:
     with contextlib.suppress(PermissionError):
         return os.open(name, flags, dir_fd=folder)
-    let_in(name, folder)
+    grant_owner_access(name, folder)
     return os.open(name, flags, dir_fd=folder)
 
 
 def _resume(name: bytes, folder: int, path: bytes) -> int:
     try:
-        fd = _open(name, _RESUME, folder)
+        fd = _open(name, _RESUME_FLAGS, folder)
     except OSError as error:
-        cannot("go on with", path, error)
-    found = os.fstat(fd)
+        raise_os_error("resume", path, error)
+    st = os.fstat(fd)
     # Refuse hard links: writing here would also change a file that may be outside the target.
-    if stat.S_ISREG(found.st_mode) and found.st_nlink == 1:
+    if stat.S_ISREG(st.st_mode) and st.st_nlink == 1:
         return fd
     os.close(fd)
-    what = SPECIAL.get(stat.S_IFMT(found.st_mode), "a file with several hard links")
-    raise errors.Refused(f"{show(path)} already exists, and is {what}; move it away")
+    file_type = TYPE_NAMES.get(stat.S_IFMT(st.st_mode), "a file with several hard links")
+    raise errors.Refused(f"{quote_name(path)} already exists, and is {file_type}; move it away")
 
 
-def _link_at(name: bytes, folder: int) -> bytes | None:
+def _read_link(name: bytes, folder: int) -> bytes | None:
     """Return a symbolic link's target, or None if the name does not exist. Raises OSError for other file types."""
     try:
         return os.readlink(name, dir_fd=folder)

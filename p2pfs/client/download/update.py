@@ -10,14 +10,14 @@ from typing import NamedTuple
 from p2pfs import errors
 from p2pfs.client.answers import Entry
 from p2pfs.client.download import decrypt, resume
-from p2pfs.client.download.attributes import NOTHING, Preserved
+from p2pfs.client.download.attributes import NO_ATTRS, FileAttrs
 from p2pfs.client.download.dir_blocks import DirectoryBlocks
 from p2pfs.client.download.dir_cache import DirectoryCache
-from p2pfs.client.download.directory import FolderGet
-from p2pfs.client.download.encrypted_dir import SealedFolderGet
-from p2pfs.client.download.file_jobs import Batch, Job, Tree, fill
-from p2pfs.client.download.hash_cache import UNTOLD, HashCache, tag_of
-from p2pfs.client.download.resume import Part
+from p2pfs.client.download.directory import DirDownload
+from p2pfs.client.download.encrypted_dir import EncryptedDirDownload
+from p2pfs.client.download.file_jobs import Batch, FileJob, TreeBuilder, write_small
+from p2pfs.client.download.hash_cache import ATTRS_UNKNOWN, HashCache, content_tag
+from p2pfs.client.download.resume import BlockRange
 from p2pfs.client.download.tree_updater import TreeUpdater
 from p2pfs.core.ipld import branch, dag
 from p2pfs.core.ipld.cid import CID
@@ -39,7 +39,7 @@ class Updated(NamedTuple):
     """Local-only entries that were left alone."""
 
 
-def is_there(target: str, delete: bool, dry_run: bool) -> bool:
+def should_update(target: str, delete: bool, dry_run: bool) -> bool:
     """Return whether to update, because the target exists or this is a dry run. Otherwise a plain get suffices.
 
     Raises Refused if the target is not a directory, and for `delete` on the home or root directory, where one mistake
@@ -52,173 +52,175 @@ def is_there(target: str, delete: bool, dry_run: bool) -> bool:
     return dry_run or os.path.lexists(target)
 
 
-class FolderUpdate(FolderGet):
+class DirUpdate(DirDownload):
     """Updates an existing directory: compares it with the listing and fetches differing files into part files."""
 
-    def update(self, root: CID, target: str, delete: bool, dry_run: bool, kept: Preserved = NOTHING) -> Updated:
+    def update(self, root: CID, target: str, delete: bool, dry_run: bool, attrs: FileAttrs = NO_ATTRS) -> Updated:
         """Run the update. At the end, raise Refused if there is anything that this user may not change."""
-        self._kept = kept
+        self._root_attrs = attrs
         self._target = target
-        self._load = DirectoryCache(DirectoryBlocks(self._fetching, self._deadline), target)
+        self._load = DirectoryCache(DirectoryBlocks(self._worker_calls, self._deadline), target)
         with TreeUpdater(target, HashCache(target), delete=delete, dry_run=dry_run) as updater:
             self._updater = updater
 
-            def make() -> None:
-                self.make(updater, root)
+            def walk() -> None:
+                self.walk(updater, root)
                 updater.leave()
 
             try:
-                self.run(make)
+                self.run(walk)
             except BaseException as error:
                 if not dry_run:
                     error.add_note(f"{target}: each file is unchanged or fully updated; rerun the command to resume")
                 raise
             if not dry_run:
                 self._load.save()
-            updater.finish(self._kept)
+            updater.finish(self._root_attrs)
             return Updated(target, updater.new, updater.changed, updater.same, updater.deleted, updater.kept)
 
     # --- listing: from locally verified blocks, which are fetched only if they are not cached ---------
 
-    def make(self, writer: Tree, cid: CID) -> None:
+    def walk(self, writer: TreeBuilder, cid: CID) -> None:
         """Compare a directory's entries, and queue the files that differ or are slow to compare."""
         links, node = branch.parse(cid, self._load(cid))
-        self._kept = Preserved(node.mode, node.mtime)
-        self._updater.open_up(self._kept)
-        self.make_from(writer, cid, links, node)
+        self._root_attrs = FileAttrs(node.mode, node.mtime)
+        self._updater.make_writable(self._root_attrs)
+        self.walk_links(writer, cid, links, node)
 
-    def unknown(self, links: Iterable[PBLink]) -> Iterable[PBLink]:
+    def filter_stale(self, links: Iterable[PBLink]) -> Iterable[PBLink]:
         """Filter out the links that are known to be up to date."""
-        return self._updater.unknown(links)
+        return self._updater.filter_stale(links)
 
-    def is_there(self, name: bytes, job: Job) -> bool:
+    def is_up_to_date(self, name: bytes, job: FileJob) -> bool:
         """Compare a single-block file immediately. For other files, accept a tag cached by an earlier `get`."""
         if branch.is_plain(job.cid):
-            return self._updater.holds(name, job.cid, job.size or 0)
-        return job.kept == NOTHING and self._updater.is_known(name, tag_of(job.cid, UNTOLD), tag_of(job.cid))
+            return self._updater.matches_block(name, job.cid, job.size or 0)
+        return job.attrs == NO_ATTRS and self._updater.retag(
+            name, content_tag(job.cid, ATTRS_UNKNOWN), content_tag(job.cid)
+        )
 
-    def place(self, writer: Tree, name: bytes, job: Job) -> None:
+    def add_file(self, writer: TreeBuilder, name: bytes, job: FileJob) -> None:
         """Queue a file that may differ for a worker thread."""
-        place = self._updater.claim(name)
-        if place is None:
+        dest = self._updater.claim(name)
+        if dest is None:
             return
         size = job.size if job.row is None else job.row.size
-        is_other = place.old is None or not place.is_file or (size is not None and place.old.st_size != size)
-        if is_other and self._updater.dry_run:
-            self._updater.is_other(place)
+        differs = dest.old is None or not dest.is_file or (size is not None and dest.old.st_size != size)
+        if differs and self._updater.dry_run:
+            self._updater.count_changed(dest)
         else:
-            self.want(job._replace(place=place))
+            self.queue_file(job._replace(dest=dest))
 
     # --- fetching ------------------------------------------------------------------------------------
 
     def _fetch(self, batch: Batch) -> None:
-        found = self._ask_small(batch) if batch[0].is_small else {}
+        blocks = self._fetch_small(batch) if batch[0].is_small else {}
         for number, job in enumerate(batch):
-            data = found.get(job.cid)
-            self._prepare(batch, number, None if data is None else self.content(job, data))
+            data = blocks.get(job.cid)
+            self._prepare(batch, number, None if data is None else self.decode(job, data))
         folders = set()
         for job in batch:
-            if job.fd >= 0 and job.place is not None:
-                self._updater.put_in_place(job.place, str(job.cid), job.fd, job.kept)
-                folders.add(job.place.folder)
+            if job.fd >= 0 and job.dest is not None:
+                self._updater.commit_part(job.dest, str(job.cid), job.fd, job.attrs)
+                folders.add(job.dest.folder)
         for folder in folders:
             self._updater.sync_folder(folder)
 
     def _prepare(self, batch: Batch, number: int, data: memoryview | None) -> None:
         """Write the new content to a part file and put its descriptor in the batch, unless the file is up to date."""
         job, updater = batch[number], self._updater
-        assert job.place is not None
-        old = updater.open_old(job.place)
+        assert job.dest is not None
+        old_fd = updater.open_old(job.dest)
         try:
-            right: Ranges = []
-            if old is not None:
-                found = os.fstat(old)
+            valid: Ranges = []
+            if old_fd is not None:
+                st = os.fstat(old_fd)
                 if data is None:
-                    right, size = self._compare(job, old)
-                    is_same = sum(stop - start for start, stop in right) == size == found.st_size
+                    valid, size = self._compare(job, old_fd)
+                    is_same = sum(stop - start for start, stop in valid) == size == st.st_size
                 else:
-                    is_same = read_all(old, len(data)) == data
+                    is_same = read_small(old_fd, len(data)) == data
                 if is_same:
-                    self._stays(job, old, found)
+                    self._keep_file(job, old_fd, st)
                     return
             if updater.dry_run:
-                updater.is_other(job.place)
+                updater.count_changed(job.dest)
                 return
-            fd = updater.open_part(job.place, str(job.cid), job.kept)
+            fd = updater.open_part(job.dest, str(job.cid), job.attrs)
             if fd is None:
                 return
             job = batch[number] = job._replace(fd=fd)
             if data is not None:
-                fill(fd, data)
+                write_small(fd, data)
                 self._advance(len(data))
                 return
-            if old is not None and not os.fstat(fd).st_size:
-                copy(old, fd, right)
+            if old_fd is not None and not os.fstat(fd).st_size:
+                copy_ranges(old_fd, fd, valid)
             self.fetch_one(job)
         finally:
-            if old is not None:
-                os.close(old)
+            if old_fd is not None:
+                os.close(old_fd)
 
-    def _compare(self, job: Job, old: int) -> tuple[Ranges, int]:
+    def _compare(self, job: FileJob, old_fd: int) -> tuple[Ranges, int]:
         """Return the correct ranges of the old file, and the size of the new one."""
-        right: Ranges = []
+        valid: Ranges = []
         size = 0
-        for part in self.parts(job, old):
-            self._check()
+        for part in self.block_ranges(job, old_fd):
+            self._raise_if_failed()
             end = part.start + part.length
-            if part.is_in(old):
-                first = right.pop()[0] if right and right[-1][1] == part.start else part.start
-                right.append((first, end))
+            if part.is_valid_in(old_fd):
+                first = valid.pop()[0] if valid and valid[-1][1] == part.start else part.start
+                valid.append((first, end))
             size = end
-        return right, size
+        return valid, size
 
-    def parts(self, job: Job, old: int) -> Iterator[Part]:
+    def block_ranges(self, job: FileJob, old_fd: int) -> Iterator[BlockRange]:
         """Return the ranges by which a file can be compared."""
-        size = os.fstat(old).st_size if job.size is None else job.size
-        return resume.parts(self._load, job.cid, size)
+        size = os.fstat(old_fd).st_size if job.size is None else job.size
+        return resume.block_ranges(self._load, job.cid, size)
 
-    def _stays(self, job: Job, fd: int, found: os.stat_result) -> None:
-        assert job.place is not None
-        if job.kept.is_on(found):
-            self._updater.is_same()
-            self._updater.known.learn(found, self.tag(job))
+    def _keep_file(self, job: FileJob, fd: int, st: os.stat_result) -> None:
+        assert job.dest is not None
+        if job.attrs.matches(st):
+            self._updater.count_unchanged()
+            self._updater.hash_cache.add_if_stable(st, self.tag(job))
         else:
-            self._updater.adjust(job.place, fd, job.kept)
+            self._updater.fix_attributes(job.dest, fd, job.attrs)
 
 
-class SealedFolderUpdate(FolderUpdate, SealedFolderGet):
+class EncryptedDirUpdate(DirUpdate, EncryptedDirDownload):
     """Updates from an encrypted directory. Each store re-encrypts files, so small ones are fetched to be compared."""
 
-    def make(self, writer: Tree, cid: CID) -> None:
+    def walk(self, writer: TreeBuilder, cid: CID) -> None:
         """Compare the entries in the encrypted index."""
-        self._updater.open_up(self._kept)
-        SealedFolderGet.make(self, writer, cid)
+        self._updater.make_writable(self._root_attrs)
+        EncryptedDirDownload.walk(self, writer, cid)
 
-    def place(self, writer: Tree, name: bytes, job: Job) -> None:
+    def add_file(self, writer: TreeBuilder, name: bytes, job: FileJob) -> None:
         """Queue a file unless it is known to be up to date."""
-        for _ in self._updater.unknown([(self.tag(job), name, 0)]):
-            super().place(writer, name, job)
+        for _ in self._updater.filter_stale([(self.tag(job), name, 0)]):
+            super().add_file(writer, name, job)
 
-    def held(self, root: CID, folder: str) -> Iterator[Entry]:
+    def list_group(self, root: CID, folder: str) -> Iterator[Entry]:
         """List one group directory of the stored root from its blocks."""
         for name, cid, tsize in dag.entries(self._load, dag.resolve(self._load, root, [folder.encode()])):
             yield Entry(os.fsdecode(name), cid, "file", tsize if branch.is_plain(cid) else None)
 
-    def parts(self, job: Job, old: int) -> Iterator[Part]:
+    def block_ranges(self, job: FileJob, old_fd: int) -> Iterator[BlockRange]:
         """Return the plaintext ranges by which an encrypted file can be compared."""
         assert job.row is not None
-        file = decrypt.find_file(self._fetching, str(job.cid), job.row.key, self._deadline, job.row.size)
-        return resume.sealed_parts(self._load, file.cid, file.size, file.cipher)
+        file = decrypt.find_file(self._worker_calls, str(job.cid), job.row.key, self._deadline, job.row.size)
+        return resume.encrypted_ranges(self._load, file.cid, file.size, file.cipher)
 
 
-def copy(old: int, new: int, ranges: Ranges) -> None:
+def copy_ranges(old_fd: int, new_fd: int, ranges: Ranges) -> None:
     """Copy the correct ranges, as reflinks where supported. Ranges that fail to copy are fetched later."""
     with contextlib.suppress(OSError):
         for start, stop in ranges:
-            while start < stop and (count := os.copy_file_range(old, new, stop - start, start, start)):
+            while start < stop and (count := os.copy_file_range(old_fd, new_fd, stop - start, start, start)):
                 start += count
 
 
-def read_all(fd: int, size: int) -> bytes:
+def read_small(fd: int, size: int) -> bytes:
     """Read a small file, plus one byte to detect that it is longer than `size`."""
     return os.pread(fd, size + 1, 0)

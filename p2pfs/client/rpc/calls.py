@@ -50,7 +50,7 @@ class Answers(Iterator[Row], Generic[Row, End]):
         for _ in self:
             pass
         if not self._end:
-            raise errors.UsageError("it was closed before its end")
+            raise errors.UsageError("the response was closed before its final result arrived")
         return self._end[0]
 
     def close(self) -> None:
@@ -90,42 +90,42 @@ class Calls:
         return Answers(source())
 
     def parts(
-        self, deadline: Deadline, shape: type[Shape], verb: str, *args: Any, fds: tuple[int, ...] = ()
+        self, deadline: Deadline, result_type: type[Shape], verb: str, *args: Any, fds: tuple[int, ...] = ()
     ) -> Answers[bytes, Shape]:
-        """Like `stream`, but parse the final result as `shape`."""
+        """Like `stream`, but parse the final result as `result_type`."""
         def source() -> Generator[bytes, None, Shape]:
             parts = self.stream(deadline, verb, *args, fds=fds)
             yield from parts
-            return parse_line(shape, parts.end)
+            return parse_line(result_type, parts.end)
 
         return Answers(source())
 
-    def rows(self, deadline: Deadline, shape: type[Shape], verb: str, *args: Any) -> Answers[Shape, bytes]:
-        """Like `stream`, but parse each JSON line of the parts as `shape`."""
+    def rows(self, deadline: Deadline, result_type: type[Shape], verb: str, *args: Any) -> Answers[Shape, bytes]:
+        """Like `stream`, but parse each JSON line of the parts as `result_type`."""
         def source() -> Generator[Shape, None, bytes]:
             parts = self.stream(deadline, verb, *args)
             for part in parts:
-                yield from (parse_line(shape, line) for line in part.splitlines())
+                yield from (parse_line(result_type, line) for line in part.splitlines())
             return parts.end
 
         return Answers(source())
 
-    def work(
-        self, deadline: Deadline, verb: str, options: dict[str, Any], step: type[Step],
-        progress: Callable[[Step], None] | None, shape: type[Shape],
+    def run_task(
+        self, deadline: Deadline, verb: str, options: dict[str, Any], step_type: type[Step],
+        progress: Callable[[Step], None] | None, result_type: type[Shape],
     ) -> Shape:
         """Send a long-running request with JSON options, pass each part to `progress`, and return the final result."""
         parts = self.stream(deadline, verb, body=wire.dump_json(options))
         try:
             for part in parts:
-                done = parse_line(step, part)
+                update = parse_line(step_type, part)
                 if progress is not None:
-                    progress(done)
+                    progress(update)
         except errors.UnknownVerb:
             raise errors.UnknownVerb(
                 f"the node is of an older version, which does not know {verb} yet; upgrade it, or ask a newer one"
             ) from None
-        return parse_line(shape, parts.end)
+        return parse_line(result_type, parts.end)
 
     def explain(self, deadline: Deadline, ref: str) -> Answers[Placement, Explanation]:
         """Send EXPLAIN, and return one row per block followed by the summary."""

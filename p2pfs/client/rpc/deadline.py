@@ -6,7 +6,7 @@ import time
 
 from p2pfs import errors
 
-SILENCE_S = 60.0
+IDLE_TIMEOUT_S = 60.0
 """An operation fails after this long without a byte from the node."""
 
 
@@ -17,15 +17,15 @@ class Deadline:
         self._timeout_s = timeout_s
         self._end_s = None if timeout_s is None else time.monotonic() + timeout_s
 
-    def left_s(self) -> float:
+    def remaining_s(self) -> float:
         """Return the seconds until the deadline, or the idle timeout if there is no deadline."""
-        return SILENCE_S if self._end_s is None else self._end_s - time.monotonic()
+        return IDLE_TIMEOUT_S if self._end_s is None else self._end_s - time.monotonic()
 
-    def wait_s(self, longest_s: float = SILENCE_S) -> float:
-        """Return the timeout for the next wait, at most `longest_s`. Raises DeadlinePassed if no time is left."""
+    def wait_s(self, max_s: float = IDLE_TIMEOUT_S) -> float:
+        """Return the timeout for the next wait, at most `max_s`. Raises DeadlinePassed if no time is left."""
         if self._end_s is None:
-            return longest_s
-        left_s = self._end_s - time.monotonic()
-        if left_s <= 0:
+            return max_s
+        remaining_s = self._end_s - time.monotonic()
+        if remaining_s <= 0:
             raise errors.DeadlinePassed(f"not done within {self._timeout_s:g} s; raise --timeout")
-        return min(left_s, longest_s)
+        return min(remaining_s, max_s)

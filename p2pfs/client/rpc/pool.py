@@ -13,18 +13,18 @@ from p2pfs import errors
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.core.protocol import wire
 from p2pfs.net.connection import Connection, connect
-from p2pfs.net.stream import Limits
+from p2pfs.net.stream import TimeLimits
 
 if TYPE_CHECKING:
     import ssl
 
-CONNECT_S = 10.0
-PROGRESS_S = 10.0
-IDLE_S = 240.0
+CONNECT_TIMEOUT_S = 10.0
+PROGRESS_TIMEOUT_S = 10.0
+MAX_IDLE_S = 240.0
 """Connections idle for longer are not reused, because the node closes them after 300 s."""
-AGAIN_S = 0.25
+RETRY_DELAY_S = 0.25
 """Delay between attempts to connect to a node that is rejecting connections (docs/LIMITS.md)."""
-AGE_S = 60.0
+MAX_TLS_AGE_S = 60.0
 """Maximum age for reusing a TLS connection, so that long-running programs reauthenticate with current certificates."""
 MAX_IDLE = 4
 """Maximum number of idle connections."""
@@ -43,10 +43,10 @@ def default_address() -> str:
         return given
     base = os.environ.get("XDG_DATA_HOME", "")
     data_home = base if os.path.isabs(base) else os.path.expanduser("~/.local/share")  # same rule as in the node
-    own = os.path.join(data_home, "p2pfs", SOCKET_NAME)
-    if not os.path.exists(own) and os.path.isdir(os.path.dirname(SYSTEM_SOCKET)):
+    user_socket = os.path.join(data_home, "p2pfs", SOCKET_NAME)
+    if not os.path.exists(user_socket) and os.path.isdir(os.path.dirname(SYSTEM_SOCKET)):
         return SYSTEM_SOCKET
-    return own
+    return user_socket
 
 
 def is_socket_path(address: str) -> bool:
@@ -57,7 +57,7 @@ def is_socket_path(address: str) -> bool:
     return not (colon and port.isdigit())
 
 
-class ClientTimeouts(Limits):
+class ClientTimeouts(TimeLimits):
     """The protocol's timeouts, capped by the deadline of the operation that is using the connection."""
 
     deadline = Deadline(None)
@@ -80,37 +80,37 @@ class ClientTimeouts(Limits):
     @property
     def line_s(self) -> float:
         """Timeout for the rest of a line that has begun."""
-        return self.deadline.wait_s(PROGRESS_S)
+        return self.deadline.wait_s(PROGRESS_TIMEOUT_S)
 
     @property
     def progress_s(self) -> float:
         """Timeout for any progress on a body."""
-        return self.deadline.wait_s(PROGRESS_S)
+        return self.deadline.wait_s(PROGRESS_TIMEOUT_S)
 
     @property
-    def taking_s(self) -> float:
+    def send_stall_s(self) -> float:
         """Timeout for the node to accept some of the data being sent."""
-        return self.deadline.wait_s(PROGRESS_S)
+        return self.deadline.wait_s(PROGRESS_TIMEOUT_S)
 
     def whole_body_s(self, length: int) -> float:
         """Return the timeout for a whole body of this length."""
         return self.deadline.wait_s(super().whole_body_s(length))
 
 
-class Pooled(NamedTuple):
+class PooledConnection(NamedTuple):
     """A pooled connection and its timeouts."""
 
     connection: Connection
-    patience: ClientTimeouts
+    timeouts: ClientTimeouts
     opened_s: float
-    since_s: float
+    idle_since_s: float
     """When the connection became idle."""
-    process: int
+    pid: int
     """PID of the process that opened it. A forked child must not shut down its parent's connection."""
 
     def close(self) -> None:
         """Close the connection if this process opened it. Otherwise only drop the descriptor."""
-        if self.process == os.getpid():
+        if self.pid == os.getpid():
             self.connection.close()
         else:
             self.connection.drop()
@@ -123,7 +123,7 @@ class Pool:
         """Raises UsageError for HOST:PORT without a certificate directory."""
         self.address = address
         self.is_local = is_socket_path(address)
-        self.most_idle = MAX_IDLE
+        self.max_idle = MAX_IDLE
         self._tls_dir = tls_dir
         if not self.is_local and tls_dir is None:
             raise errors.UsageError(
@@ -131,35 +131,35 @@ class Pool:
                 "$P2PFS_TLS_DIR, or tls_dir in client.ini"
             )
         self._is_closed = False
-        self._begin()
+        self._reset()
 
-    def _begin(self) -> None:
+    def _reset(self) -> None:
         self._instance = os.urandom(8).hex()
-        self._idle: list[Pooled] = []
-        self._guard = threading.Lock()
-        self._process = os.getpid()
+        self._idle: list[PooledConnection] = []
+        self._lock = threading.Lock()
+        self._pid = os.getpid()
 
-    def _begin_after_fork(self) -> None:
+    def _reset_after_fork(self) -> None:
         # A child shares its parent's idle connections, and the two would read each other's responses. Drop them without
         # shutting them down for the parent. Replace the lock too, which a parent thread may have held.
-        if self._process != os.getpid():
+        if self._pid != os.getpid():
             idle = self._idle
-            self._begin()
+            self._reset()
             for pooled in idle:
                 pooled.close()
 
     @contextlib.contextmanager
     def connection(self, deadline: Deadline) -> Iterator[Connection]:
         """Borrow a connection for one request. It is reused afterwards, unless a failure left it out of sync."""
-        pooled = self._take() or self._open(deadline)
-        pooled.patience.deadline = deadline
+        pooled = self._acquire() or self._open(deadline)
+        pooled.timeouts.deadline = deadline
         try:
             yield pooled.connection
         except errors.P2pfsError as error:
             if error.is_fatal or pooled.connection.is_broken:
                 pooled.close()
             else:
-                self._give(pooled)
+                self._release(pooled)
             if isinstance(error, errors.DeadlinePassed):
                 deadline.wait_s()  # Raises instead if the whole operation has timed out.
             raise
@@ -167,38 +167,38 @@ class Pool:
             # After Ctrl-C, or if the caller stopped reading, the state of the connection is unknown.
             pooled.close()
             raise
-        self._give(pooled)
+        self._release(pooled)
 
-    def _take(self) -> Pooled | None:
-        self._begin_after_fork()
+    def _acquire(self) -> PooledConnection | None:
+        self._reset_after_fork()
         while True:
-            with self._guard:
+            with self._lock:
                 if self._is_closed:
                     raise errors.UsageError("the client is closed")
                 if not self._idle:
                     return None
                 pooled = self._idle.pop()
-            if self._is_young(pooled) and not pooled.connection.can_read():
+            if self._is_fresh(pooled) and not pooled.connection.can_read():
                 return pooled  # a readable idle connection is closed or has unsolicited data
             pooled.close()
 
-    def _is_young(self, pooled: Pooled) -> bool:
+    def _is_fresh(self, pooled: PooledConnection) -> bool:
         now = time.monotonic()
-        return now - pooled.since_s < IDLE_S and (self.is_local or now - pooled.opened_s < AGE_S)
+        return now - pooled.idle_since_s < MAX_IDLE_S and (self.is_local or now - pooled.opened_s < MAX_TLS_AGE_S)
 
-    def _give(self, pooled: Pooled) -> None:
-        if not pooled.connection.is_broken and pooled.process == self._process == os.getpid():
-            with self._guard:
-                if not self._is_closed and len(self._idle) < self.most_idle:
-                    self._idle.append(pooled._replace(since_s=time.monotonic()))
+    def _release(self, pooled: PooledConnection) -> None:
+        if not pooled.connection.is_broken and pooled.pid == self._pid == os.getpid():
+            with self._lock:
+                if not self._is_closed and len(self._idle) < self.max_idle:
+                    self._idle.append(pooled._replace(idle_since_s=time.monotonic()))
                     return
         pooled.close()
 
-    def _open(self, deadline: Deadline) -> Pooled:
-        patience = ClientTimeouts()
-        patience.deadline = deadline
+    def _open(self, deadline: Deadline) -> PooledConnection:
+        timeouts = ClientTimeouts()
+        timeouts.deadline = deadline
         try:
-            connection = self._connect(deadline, patience)
+            connection = self._connect(deadline, timeouts)
         except errors.Unreachable as error:
             raise errors.Unreachable(f"no node answers at {self.address} ({error}); {self._advice(error)}") from None
         try:
@@ -207,7 +207,7 @@ class Pool:
             connection.close()
             raise
         now = time.monotonic()
-        return Pooled(connection, patience, now, now, os.getpid())
+        return PooledConnection(connection, timeouts, now, now, os.getpid())
 
     def _advice(self, error: errors.Unreachable) -> str:
         if isinstance(error.__cause__, PermissionError):
@@ -216,14 +216,14 @@ class Pool:
             return "a control socket is named by its path, and a node on another machine is HOST:PORT"
         return "start one with `p2pfs-node -c FILE` (see --help), or give its address with --node or P2PFS_NODE"
 
-    def _connect(self, deadline: Deadline, patience: ClientTimeouts) -> Connection:
+    def _connect(self, deadline: Deadline, timeouts: ClientTimeouts) -> Connection:
         """Connect, retrying if rejected: a node limits new connections per address and second, and has a queue."""
-        end = time.monotonic() + deadline.left_s()
+        end = time.monotonic() + deadline.remaining_s()
         while True:
             try:
-                return connect(self.address, self._tls(), deadline.wait_s(CONNECT_S), None, patience)
+                return connect(self.address, self._tls(), deadline.wait_s(CONNECT_TIMEOUT_S), None, timeouts)
             except errors.TurnedAway:
-                pause_s = deadline.wait_s(AGAIN_S)
+                pause_s = deadline.wait_s(RETRY_DELAY_S)
                 if time.monotonic() > end:
                     raise
                 time.sleep(pause_s)
@@ -239,40 +239,40 @@ class Pool:
 
     def close(self) -> None:
         """Close the idle connections; those in use are closed when their request ends."""
-        self._begin_after_fork()
-        with self._guard:
+        self._reset_after_fork()
+        with self._lock:
             self._is_closed = True
             idle, self._idle = self._idle, []
         for pooled in idle:
             pooled.close()
 
 
-class Branch(Pool):
+class AbortablePool(Pool):
     """A view of another pool whose in-flight requests can be aborted. It has no connections of its own."""
 
     def __init__(self, pool: Pool) -> None:
         super().__init__(pool.address, pool._tls_dir)
         self._pool = pool
         self._in_use: set[Connection] = set()
-        self._is_cut = False
+        self._is_aborted = False
 
     @contextlib.contextmanager
     def connection(self, deadline: Deadline) -> Iterator[Connection]:
-        """Borrow a connection from the underlying pool. Raises Unreachable after `cut`."""
+        """Borrow a connection from the underlying pool. Raises Unreachable after `abort`."""
         with self._pool.connection(deadline) as connection:
-            with self._guard:
-                if self._is_cut:
+            with self._lock:
+                if self._is_aborted:
                     raise errors.Unreachable("the request was abandoned")
                 self._in_use.add(connection)
             try:
                 yield connection
             finally:
-                with self._guard:  # otherwise `cut` could hit the connection's next user
+                with self._lock:  # otherwise `abort` could hit the connection's next user
                     self._in_use.discard(connection)
 
-    def cut(self) -> None:
+    def abort(self) -> None:
         """Abort all in-flight requests, so that the waiting threads get Unreachable immediately."""
-        with self._guard:
-            self._is_cut = True
+        with self._lock:
+            self._is_aborted = True
             for connection in self._in_use:
-                connection.cut()
+                connection.shutdown()

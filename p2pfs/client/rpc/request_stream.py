@@ -20,9 +20,9 @@ from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.core.protocol import wire
 from p2pfs.net.connection import Connection
 
-ALIVE_S = 15.0
+KEEPALIVE_S = 15.0
 """A keepalive is sent after this long without data. The node gives up after 60 s of silence."""
-GATHER_BYTES = 64 * 1024
+BUFFER_BYTES = 64 * 1024
 """Small records are buffered up to this size."""
 
 
@@ -42,35 +42,37 @@ class RequestStream:
         self._progress = progress
         given = {key: value for key, value in options.items() if value is not None}
         self._clock = clock
-        self._gathered = bytearray()
-        self._answer = connection.stream(verb, body=wire.dump_json(given))
+        self._buffer = bytearray()
+        self._response = connection.stream(verb, body=wire.dump_json(given))
         self._sent_s = clock()
 
     def record(self, name: str, *args: Any, body: bytes | memoryview | None = None, fds: tuple[int, ...] = ()) -> None:
         """Send a record. If the node has already failed the request, raise its error."""
         self.flush()
-        self._send(lambda: self._connection.send_record(name, *args, body=body, fds=fds, hear=self._hear))
+        self._send(
+            lambda: self._connection.send_record(name, *args, body=body, fds=fds, poll_peer=self._poll_responses)
+        )
 
-    def gather(self, name: str, *args: Any, body: bytes | None = None) -> None:
+    def buffer_record(self, name: str, *args: Any, body: bytes | None = None) -> None:
         """Buffer a small record. The buffer is sent when full, before an unbuffered record, or as a keepalive."""
-        self._gathered += wire.format_record(name, *args, body=body)
-        if len(self._gathered) >= GATHER_BYTES or self._clock() - self._sent_s >= ALIVE_S:
+        self._buffer += wire.format_record(name, *args, body=body)
+        if len(self._buffer) >= BUFFER_BYTES or self._clock() - self._sent_s >= KEEPALIVE_S:
             self.flush()
 
     def flush(self) -> None:
         """Send the buffered records."""
-        if self._gathered:
-            lines, self._gathered = bytes(self._gathered), bytearray()
-            self._send(lambda: self._connection.send_records(lines, self._hear))
+        if self._buffer:
+            lines, self._buffer = bytes(self._buffer), bytearray()
+            self._send(lambda: self._connection.send_records(lines, self._poll_responses))
 
     def _send(self, send: Callable[[], None]) -> None:
-        self._hear()
+        self._poll_responses()
         try:
             send()
         except errors.Unreachable:
             # The node closes the connection when it fails a request midway, but its error can still be read.
-            if (refusal := self._answer.last_words()) is not None:
-                raise refusal from None
+            if (error := self._response.read_final_error()) is not None:
+                raise error from None
             raise
         self._sent_s = self._clock()
 
@@ -80,31 +82,31 @@ class RequestStream:
         Only sent data resets the keepalive timer, because the node's own progress reports prove nothing to the node.
         """
         while True:
-            silence_left_s = self._sent_s + ALIVE_S - self._clock()
-            if silence_left_s <= 0:
+            until_keepalive_s = self._sent_s + KEEPALIVE_S - self._clock()
+            if until_keepalive_s <= 0:
                 self.record("PART", body=b"")
                 continue
-            ready = self._wait(self._deadline.wait_s(silence_left_s), fd)
+            ready = self._wait(self._deadline.wait_s(until_keepalive_s), fd)
             if fd in ready:
                 return
             if ready:
-                self._hear()
+                self._poll_responses()
 
-    def stay(self) -> None:
+    def keepalive(self) -> None:
         """Send a keepalive if one is due. Call it during long work between records."""
-        if self._clock() - self._sent_s >= ALIVE_S:
+        if self._clock() - self._sent_s >= KEEPALIVE_S:
             self.record("PART", body=b"")
 
-    def _hear(self) -> bool:
+    def _poll_responses(self) -> bool:
         """Read pending responses and return whether there were any. Raises on an error or a premature final result."""
-        has_heard = False
+        has_read = False
         while self._connection.can_read():
-            part = next(self._answer, None)
+            part = next(self._response, None)
             if part is None:
                 raise errors.ProtocolError("the node responded before the request was complete")
-            self._heard(part)
-            has_heard = True
-        return has_heard
+            self._on_progress(part)
+            has_read = True
+        return has_read
 
     def _wait(self, wait_s: float, *fds: int) -> set[int]:
         poll = select.poll()
@@ -115,11 +117,11 @@ class RequestStream:
     def end(self) -> dict[str, Any]:
         """Wait for the node's final result after the last record, and return it."""
         self.flush()
-        for part in self._answer:
-            self._heard(part)
-        return wire.parse_json(self._answer.result, dict)
+        for part in self._response:
+            self._on_progress(part)
+        return wire.parse_json(self._response.result, dict)
 
-    def _heard(self, part: bytes) -> None:
+    def _on_progress(self, part: bytes) -> None:
         self._deadline.wait_s()
         if self._progress is not None:
             done = wire.parse_json(part, dict).get("bytes")
@@ -129,7 +131,7 @@ class RequestStream:
 
 
 @contextlib.contextmanager
-def outgoing(
+def open_request(
     calls: Calls, verb: str, options: dict[str, Any], deadline: Deadline, progress: OnProgress | None
 ) -> Iterator[RequestStream]:
     """Open a streaming request. On an exception the connection is closed, and nothing becomes visible."""

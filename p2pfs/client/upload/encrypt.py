@@ -13,29 +13,29 @@ from p2pfs.client.download.encrypted_lines import LinesWriter
 from p2pfs.client.local_files import local_path
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
-from p2pfs.client.rpc.request_stream import RequestStream, outgoing
+from p2pfs.client.rpc.request_stream import RequestStream, open_request
 from p2pfs.client.secrets import Secrets
-from p2pfs.client.thread_map import Job, in_order
+from p2pfs.client.thread_map import SegmentJob, map_ordered
 from p2pfs.client.upload import send as upload_send
 from p2pfs.client.upload.encrypt_file import SPOOL_BYTES, FileEncryptor, new_header
-from p2pfs.client.upload.live_files import InLine, missing, refuse_nothing, steadily
-from p2pfs.client.upload.receipts import Stored, receipt
+from p2pfs.client.upload.live_files import InlineSender, check_any_readable, skip_unreadable, steadily
+from p2pfs.client.upload.receipts import Stored, parse_receipt
 from p2pfs.core.file_selection import FileSelection
 from p2pfs.core.ipld.cid import CID, RAW
-from p2pfs.core.ipld.directory import show
+from p2pfs.core.ipld.directory import quote_name
 from p2pfs.crypt import attributes, index, keys, segments
-from p2pfs.crypt.index import Row
-from p2pfs.crypt.links import Link
+from p2pfs.crypt.index import IndexRow
+from p2pfs.crypt.links import EncryptedLink
 from p2pfs.crypt.segments import KEY_BYTES, Cipher, Segment
-from p2pfs.tree import Attributes, Event, Unread, attributes_of, hides_bytes, open_file, reading, scan
+from p2pfs.tree import Event, FileAttributes, ReadFailed, has_unsized_content, open_file, reading, scan, stat_attributes
 
 CHUNKER = "fixed-1MiB"
 """Makes each segment exactly one leaf, whatever the cluster's chunker setting is."""
-ROOT = b"-"
+ROOT_NAME = b"-"
 """The placeholder name of a root on the wire."""
 
 
-class Root(NamedTuple):
+class RootKey(NamedTuple):
     """The root key of encrypted content, and the key parameters that go into its link."""
 
     key: bytes
@@ -43,205 +43,208 @@ class Root(NamedTuple):
     salt: bytes = b""
     log_n: int = 0
 
-    def link(self, cid: CID) -> Link:
+    def link(self, cid: CID) -> EncryptedLink:
         """Return the link for the stored CID."""
-        return Link(cid, (), self.kind, self.key if self.kind == "link" else self.salt, self.log_n)
+        return EncryptedLink(cid, (), self.kind, self.key if self.kind == "link" else self.salt, self.log_n)
 
 
-def new_root(secrets: Secrets, kind: str) -> Root:
+def new_root_key(secrets: Secrets, kind: str) -> RootKey:
     """Create a unique root key of the given kind."""
     if kind in ("link", "convergent"):
-        return Root(os.urandom(KEY_BYTES))
+        return RootKey(os.urandom(KEY_BYTES))
     salt, log_n = os.urandom(keys.ROOT_SALT_BYTES), keys.SCRYPT_LOG_N if kind == "passphrase" else 0
     # The key does not depend on the CID, which is not known yet, so any CID will do.
-    return Root(secrets.root_key(Link(CID(RAW, b""), (), kind, salt, log_n)), kind, salt, log_n)
+    return RootKey(secrets.root_key(EncryptedLink(CID(RAW, b""), (), kind, salt, log_n)), kind, salt, log_n)
 
 
 def store(
     calls: Calls, source: str | os.PathLike[str] | IO[bytes], options: dict[str, Any], secrets: Secrets, kind: str,
-    deadline: Deadline, progress: OnProgress | None, choice: FileSelection,
+    deadline: Deadline, progress: OnProgress | None, selection: FileSelection,
 ) -> Stored:
     """Encrypt and store a path or an open file. The pin is unnamed by default, so that nodes do not learn the name."""
-    root = new_root(secrets, kind)
+    root = new_root_key(secrets, kind)
     secret = secrets.key_file() if kind == "convergent" else None
     options = {**options, "name": options["name"] or "", "chunker": options["chunker"] or CHUNKER}
     if not isinstance(source, (str, os.PathLike)):
-        with outgoing(calls, "STORE", options, deadline, progress) as out:
-            return _stored(out, Sealer(out, secret, choice).open_file(source, root), choice)
+        with open_request(calls, "STORE", options, deadline, progress) as out:
+            return _finish(out, EncryptingSender(out, secret, selection).send_file_object(source, root), selection)
     path = local_path(source)
-    events = scan(path, choice)
+    events = scan(path, selection)
     first = next(events)
-    size = upload_send.size_below(path, choice) if progress is not None else None
+    size = upload_send.total_size(path, selection) if progress is not None else None
     if first.kind == "file":
-        choice.keeps_attributes = False  # a single file has no encrypted metadata to hold them
-    with outgoing(calls, "STORE", options, deadline, progress) as out:
+        selection.keeps_attributes = False  # a single file has no encrypted metadata to hold them
+    with open_request(calls, "STORE", options, deadline, progress) as out:
         out.size = size
-        sealer = Sealer(out, secret, choice)
-        sent = sealer.path(first.path, root) if first.kind == "file" else sealer.tree(first, events, root)
-        return _stored(out, sent, choice)
+        sender = EncryptingSender(out, secret, selection)
+        sent = sender.path(first.path, root) if first.kind == "file" else sender.send_tree(first, events, root)
+        return _finish(out, sent, selection)
 
 
-def _stored(out: RequestStream, sent: tuple[Root, int], choice: FileSelection) -> Stored:
-    stored = receipt(out.end(), choice)
+def _finish(out: RequestStream, sent: tuple[RootKey, int], selection: FileSelection) -> Stored:
+    stored = parse_receipt(out.end(), selection)
     root, size = sent
     return stored._replace(size=size, sha256=None, link=str(root.link(stored.cid)))
 
 
-class Sealer:
+class EncryptingSender:
     """Encrypts and sends the content of one store. With `secret`, file keys are convergent (derived from content)."""
 
-    def __init__(self, out: RequestStream, secret: bytes | None, choice: FileSelection) -> None:
+    def __init__(self, out: RequestStream, secret: bytes | None, selection: FileSelection) -> None:
         self._out = out
         self._secret = secret
-        self._choice = choice
+        self._selection = selection
         self._group = -1
-        self._attributes: Attributes | None = None
+        self._attributes: FileAttributes | None = None
         """Attributes of the last file, at the time it was read."""
 
     # --- roots: each method returns the root key and the plaintext size ------------------------------
 
-    def open_file(self, file: IO[bytes], root: Root) -> tuple[Root, int]:
+    def send_file_object(self, file: IO[bytes], root: RootKey) -> tuple[RootKey, int]:
         """Send a file object, reading it in parallel if it is a whole regular file and sequentially otherwise."""
-        fd = upload_send.whole_file(file)
+        fd = upload_send.regular_file_fd(file)
         if fd is not None:
             self._out.size = os.fstat(fd).st_size
-            key, size = self._file(ROOT, fd, root.key, "the file")
+            key, size = self._send_file(ROOT_NAME, fd, root.key, "the file")
             return root._replace(key=key), size
         if self._secret is not None:
             raise errors.UsageError("a convergent key requires reading the content twice: store a file, not a stream")
-        pieces = Whole(self._out, file)
-        self._send(ROOT, in_order(_stream_jobs(Cipher(root.key, new_header()), pieces.read)))
-        return root, pieces.done
+        reader = ChunkReader(self._out, file)
+        self._send(ROOT_NAME, map_ordered(_stream_jobs(Cipher(root.key, new_header()), reader.read)))
+        return root, reader.done
 
-    def path(self, path: bytes, root: Root) -> tuple[Root, int]:
+    def path(self, path: bytes, root: RootKey) -> tuple[RootKey, int]:
         """Send the regular file at `path` as the root."""
-        key, size = self._path(ROOT, path, root.key)
+        key, size = self._send_path(ROOT_NAME, path, root.key)
         return root._replace(key=key), size
 
-    def tree(self, top: Event, events: Iterable[Event], root: Root) -> tuple[Root, int]:
+    def send_tree(self, top: Event, events: Iterable[Event], root: RootKey) -> tuple[RootKey, int]:
         """Send the tree at `top`: numbered files in directories of 1024, then the index that holds their names."""
         import tempfile
 
-        self._out.gather("DIR", ROOT)
+        self._out.buffer_record("DIR", ROOT_NAME)
         count = total = links = 0
-        with tempfile.SpooledTemporaryFile(SPOOL_BYTES) as spool, tempfile.SpooledTemporaryFile(SPOOL_BYTES) as beside:
-            written = IndexWriter(index.IndexCipher(root.key, new_header()), spool)
-            kept = AttributesWriter(root.key, beside, _attributes(top))
+        with (
+            tempfile.SpooledTemporaryFile(SPOOL_BYTES) as spool,
+            tempfile.SpooledTemporaryFile(SPOOL_BYTES) as attrs_spool,
+        ):
+            index_writer = IndexWriter(index.IndexCipher(root.key, new_header()), spool)
+            attrs_writer = AttributesWriter(root.key, attrs_spool, _attributes(top))
             depth = 0
             for event in events:
                 depth += {"enter": 1, "leave": -1}.get(event.kind, 0)
                 if depth < 0:
                     break
-                row = Row(event.kind, event.name.decode("utf-8"))
+                row = IndexRow(event.kind, event.name.decode("utf-8"))
                 if event.kind == "symlink":
                     row = row._replace(target=event.target.decode("utf-8", "surrogateescape"))
                     links += 1
                 elif event.kind == "file":
                     self._enter_group(count // index.GROUP)
-                    name = index.place(count).rpartition("/")[2].encode("ascii")
+                    name = index.stream_path(count).rpartition("/")[2].encode("ascii")
                     key = b""
-                    with missing(self._choice, event.path):
-                        key, size = self._path(name, event.path, os.urandom(KEY_BYTES))
+                    with skip_unreadable(self._selection, event.path):
+                        key, size = self._send_path(name, event.path, os.urandom(KEY_BYTES))
                     if not key:
                         continue
                     row = row._replace(key=key, size=size)
                     count, total = count + 1, total + size
-                written.add(row)
-                if self._choice.keeps_attributes:
-                    kept.add(self._attributes if event.kind == "file" else _attributes(event))
-            refuse_nothing(self._choice, count + links)
+                index_writer.add(row)
+                if self._selection.keeps_attributes:
+                    attrs_writer.add(self._attributes if event.kind == "file" else _attributes(event))
+            check_any_readable(self._selection, count + links)
             if self._group >= 0:
-                self._out.gather("END")
-            if self._choice.keeps_attributes:
-                kept.close()
-                self._send(attributes.NAME.encode("ascii"), kept.sealed())
-            written.close()
-            self._send(index.NAME.encode("ascii"), written.sealed())
-        self._out.gather("END")
+                self._out.buffer_record("END")
+            if self._selection.keeps_attributes:
+                attrs_writer.close()
+                self._send(attributes.NAME.encode("ascii"), attrs_writer.ciphertext())
+            index_writer.close()
+            self._send(index.NAME.encode("ascii"), index_writer.ciphertext())
+        self._out.buffer_record("END")
         return root, total
 
     def _enter_group(self, number: int) -> None:
         if number != self._group:
             if self._group >= 0:
-                self._out.gather("END")
-            self._out.gather("DIR", b"%d" % number)
+                self._out.buffer_record("END")
+            self._out.buffer_record("DIR", b"%d" % number)
             self._group = number
 
     # --- files ---------------------------------------------------------------------------------------
 
-    def _path(self, name: bytes, path: bytes, key: bytes) -> tuple[bytes, int]:
-        fd, shown = open_file(path), show(path)
+    def _send_path(self, name: bytes, path: bytes, key: bytes) -> tuple[bytes, int]:
+        fd, label = open_file(path), quote_name(path)
         try:
-            with reading(shown):
-                is_of_unknown_size = hides_bytes(fd, os.fstat(fd).st_size)
-            if is_of_unknown_size:
-                raise Unread(f"{shown}: its size is not known, so give it through a pipe")
-            return self._file(name, fd, key, shown, path)
+            with reading(label):
+                size_unknown = has_unsized_content(fd, os.fstat(fd).st_size)
+            if size_unknown:
+                raise ReadFailed(f"{label}: its size is not known, so give it through a pipe")
+            return self._send_file(name, fd, key, label, path)
         finally:
             os.close(fd)
 
-    def _file(self, name: bytes, fd: int, key: bytes, shown: str, path: bytes = b"") -> tuple[bytes, int]:
+    def _send_file(self, name: bytes, fd: int, key: bytes, label: str, path: bytes = b"") -> tuple[bytes, int]:
         """Encrypt and send a regular file. Return its key and plaintext size. Raises Refused if it changes."""
-        sealed = FileEncryptor(fd, shown, key, self._secret, self._out.stay)
-        with InLine(self._out, name, may_be_small=name != ROOT) as file:
+        encryptor = FileEncryptor(fd, label, key, self._secret, self._out.keepalive)
+        with InlineSender(self._out, name, may_be_small=name != ROOT_NAME) as file:
             def send(size: int) -> list[int]:
-                self._attributes = attributes_of(os.fstat(fd))
-                file.send(sealed.pieces(size))
-                return sealed.sums
+                self._attributes = stat_attributes(os.fstat(fd))
+                file.send(encryptor.chunks(size))
+                return encryptor.checksums
 
-            steadily(self._choice, path, shown, fd, send, sealed.read_again)
-        return sealed.key, sealed.size
+            steadily(self._selection, path, label, fd, send, encryptor.reread_checksums)
+        return encryptor.key, encryptor.size
 
     def _send(self, name: bytes, pieces: Iterable[bytes | memoryview]) -> None:
-        with InLine(self._out, name, may_be_small=False) as file:
+        with InlineSender(self._out, name, may_be_small=False) as file:
             file.send(pieces)
 
 
-def _attributes(event: Event) -> Attributes | None:
-    return None if event.found is None else attributes_of(event.found)
+def _attributes(event: Event) -> FileAttributes | None:
+    return None if event.info is None else stat_attributes(event.info)
 
 
 # --- streams -----------------------------------------------------------------------------------------
 
-def _stream_jobs(cipher: Cipher, read: Callable[[int], bytes]) -> Iterator[Job]:
+def _stream_jobs(cipher: Cipher, read: Callable[[int], bytes]) -> Iterator[SegmentJob]:
     """Yield encryption jobs, reading one segment ahead to know which one is the last."""
     number = start = 0
     data = read(segments.capacity(0))
     while True:
-        following = read(segments.capacity(number + 1)) if len(data) == segments.capacity(number) else b""
-        segment = Segment(number, start, len(data), not following)
-        yield partial(cipher.seal, segment, data)
-        if not following:
+        next_data = read(segments.capacity(number + 1)) if len(data) == segments.capacity(number) else b""
+        segment = Segment(number, start, len(data), not next_data)
+        yield partial(cipher.encrypt, segment, data)
+        if not next_data:
             return
-        number, start, data = number + 1, start + len(data), following
+        number, start, data = number + 1, start + len(data), next_data
 
 
-class Whole:
+class ChunkReader:
     """Reads a file object in chunks of exactly the requested length, except for the last."""
 
     def __init__(self, out: RequestStream, file: IO[bytes]) -> None:
-        self._pieces = upload_send.pieces(out, file)
+        self._pieces = upload_send.stream_chunks(out, file)
         self._rest = b""
         self.done = 0
 
     def read(self, length: int) -> bytes:
         """Return `length` bytes, or fewer at the end of the file."""
-        gathered = bytearray(self._rest)
-        while len(gathered) < length and (piece := next(self._pieces, b"")):
-            gathered += piece
-        self._rest = bytes(gathered[length:])
-        del gathered[length:]
-        self.done += len(gathered)
-        return bytes(gathered)
+        buffer = bytearray(self._rest)
+        while len(buffer) < length and (piece := next(self._pieces, b"")):
+            buffer += piece
+        self._rest = bytes(buffer[length:])
+        del buffer[length:]
+        self.done += len(buffer)
+        return bytes(buffer)
 
 
 class IndexWriter(LinesWriter):
     """Writes the encrypted index of a directory."""
 
     def __init__(self, cipher: Cipher, file: IO[bytes]) -> None:
-        super().__init__(cipher, file, index.head_line())
+        super().__init__(cipher, file, index.header_line())
 
-    def add(self, row: Row) -> None:
+    def add(self, row: IndexRow) -> None:
         """Append a row to the index."""
         self.add_line(index.row_line(row))
 
@@ -249,11 +252,11 @@ class IndexWriter(LinesWriter):
 class AttributesWriter(LinesWriter):
     """Writes the encrypted modes and times of a directory, starting with its own."""
 
-    def __init__(self, root_key: bytes, file: IO[bytes], top: Attributes | None) -> None:
-        super().__init__(Cipher(attributes.key_of(root_key), new_header()), file, attributes.head_line())
+    def __init__(self, root_key: bytes, file: IO[bytes], top: FileAttributes | None) -> None:
+        super().__init__(Cipher(attributes.derive_key(root_key), new_header()), file, attributes.header_line())
         self.add(top)
 
-    def add(self, kept: Attributes | None) -> None:
+    def add(self, attrs: FileAttributes | None) -> None:
         """Append the attributes of the next row. None, for the end of a directory, adds nothing."""
-        if kept is not None:
-            self.add_line(attributes.line(*kept))
+        if attrs is not None:
+            self.add_line(attributes.encode_line(*attrs))

@@ -14,7 +14,7 @@ from p2pfs.tree import MAX_PATTERNS_BYTES, pattern_lines
 Path = str | os.PathLike[str]
 
 
-def choose(
+def build_selection(
     source: object, exclude: str | Iterable[str] = (), exclude_from: Path | Iterable[Path] = (),
     one_file_system: bool = False, strict: bool = True, preserve: bool = False,
 ) -> FileSelection:
@@ -25,10 +25,10 @@ def choose(
     patterns = list(_patterns(exclude, exclude_from))
     if patterns and isinstance(source, (str, os.PathLike)):
         with local_errors("the current folder"):
-            top = os.path.abspath(local_path(source))
-        for where, lines in patterns if top != "/" else ():
-            _refuse_whole_paths(where, lines, f"{top}/")
-    given = [Patterns(lines, where) for where, lines in patterns]
+            root = os.path.abspath(local_path(source))
+        for origin, lines in patterns if root != "/" else ():
+            _reject_absolute(origin, lines, f"{root}/")
+    given = [Patterns(lines, origin) for origin, lines in patterns]
     return FileSelection(given, bool(one_file_system), bool(strict), bool(preserve))
 
 
@@ -43,9 +43,9 @@ def _patterns(exclude: str | Iterable[str], exclude_from: Path | Iterable[Path])
         yield path, pattern_lines(data, path)
 
 
-def _refuse_whole_paths(where: str, lines: Sequence[str], top: str) -> None:
+def _reject_absolute(origin: str, lines: Sequence[str], root: str) -> None:
     """Reject patterns with an absolute path. Other tools accept them, but here they would silently match nothing."""
     for line in lines:
-        if line.startswith(top):
-            rest = line[len(top):]
-            raise errors.UsageError(f"{where}: {line!r}: patterns are relative to the stored directory; write /{rest}")
+        if line.startswith(root):
+            rest = line[len(root):]
+            raise errors.UsageError(f"{origin}: {line!r}: patterns are relative to the stored directory; write /{rest}")

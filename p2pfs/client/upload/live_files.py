@@ -12,7 +12,7 @@ from p2pfs import errors
 from p2pfs.client.rpc.request_stream import RequestStream
 from p2pfs.core.file_selection import FileSelection
 from p2pfs.core.protocol import wire
-from p2pfs.tree import Attributes, Unread, attributes_of, is_same, read_steadily, reading
+from p2pfs.tree import FileAttributes, ReadFailed, is_unchanged, read_stable, reading, stat_attributes
 
 T = TypeVar("T")
 
@@ -21,45 +21,45 @@ SMALL_BYTES = wire.MAX_SMALL
 
 
 @contextlib.contextmanager
-def missing(choice: FileSelection, path: bytes) -> Iterator[None]:
+def skip_unreadable(selection: FileSelection, path: bytes) -> Iterator[None]:
     """Record a read error in the block as a skipped file, or raise it if the store is strict."""
     try:
         yield
-    except (Unread, errors.NotFound) as error:
-        choice.miss(path, error)
+    except (ReadFailed, errors.NotFound) as error:
+        selection.skip(path, error)
 
 
-def refuse_nothing(choice: FileSelection, count: int) -> None:
+def check_any_readable(selection: FileSelection, count: int) -> None:
     """Raise Refused if a directory had unreadable entries and nothing in it could be stored."""
-    unread = [one for one in choice.left_out if one.kind == "unread"]
+    unread = [one for one in selection.skipped if one.kind == "unread"]
     if unread and not count:
         raise errors.Refused(f"nothing was stored, because nothing could be read: {unread[0].reason}")
 
 
 def steadily(
-    choice: FileSelection, path: bytes, shown: str, fd: int, read: Callable[[int], T],
-    again: Callable[[int], T] | None = None,
+    selection: FileSelection, path: bytes, label: str, fd: int, read: Callable[[int], T],
+    reread: Callable[[int], T] | None = None,
 ) -> T:
-    """Like `read_steadily`, but record a file that keeps changing. A strict store raises Refused on any change."""
-    if choice.is_strict:
+    """Like `read_stable`, but record a file that keeps changing. A strict store raises Refused on any change."""
+    if selection.is_strict:
         before = os.fstat(fd)
-        found, is_steady = read(before.st_size), is_same(before, os.fstat(fd))
+        result, is_stable = read(before.st_size), is_unchanged(before, os.fstat(fd))
     else:
-        found, is_steady = read_steadily(fd, read, again)
-    if not is_steady:
-        if choice.is_strict:
-            raise changed(shown)
-        says = errors.Refused(f"{shown} kept changing; it is stored as it was read")
-        choice.miss(path, says, "changed")
-    return found
+        result, is_stable = read_stable(fd, read, reread)
+    if not is_stable:
+        if selection.is_strict:
+            raise changed_error(label)
+        error = errors.Refused(f"{label} kept changing; it is stored as it was read")
+        selection.skip(path, error, "changed")
+    return result
 
 
-def changed(shown: str) -> errors.Refused:
+def changed_error(label: str) -> errors.Refused:
     """Return the error that a strict store raises for a modified file."""
-    return errors.Refused(f"{shown} was changed while it was read; store it again")
+    return errors.Refused(f"{label} was changed while it was read; store it again")
 
 
-def pieces(path: bytes, fd: int, size: int | None) -> Iterator[bytes]:
+def read_chunks(path: bytes, fd: int, size: int | None) -> Iterator[bytes]:
     """Yield up to `size` bytes from the start of a file, or all of it if `size` is None. Raises Unread."""
     done = 0
     while size is None or done < size:
@@ -71,7 +71,7 @@ def pieces(path: bytes, fd: int, size: int | None) -> Iterator[bytes]:
         done += len(piece)
 
 
-class Summed(Iterable[bytes]):
+class Checksummed(Iterable[bytes]):
     """Passes chunks through and computes a checksum, which shows whether two passes read the same data."""
 
     def __init__(self, data: Iterable[bytes]) -> None:
@@ -85,14 +85,14 @@ class Summed(Iterable[bytes]):
             self._hash.update(piece)
             yield piece
 
-    def total(self) -> int:
+    def checksum(self) -> int:
         """Consume the remaining chunks and return the checksum."""
         for _ in self:
             pass
         return self._hash.intdigest()
 
 
-class InLine:
+class InlineSender:
     """Sends a file's bytes inline. The file can be restarted, and is dropped if it cannot be read."""
 
     def __init__(self, out: RequestStream, name: bytes, may_be_small: bool = True, fd: int | None = None) -> None:
@@ -100,39 +100,39 @@ class InLine:
         self._out = out
         self._name = name
         self._fd = fd
-        self._attributes: Attributes | None = None
-        self._most_held = SMALL_BYTES if may_be_small else -1
-        self._held: bytes | None = None
+        self._attributes: FileAttributes | None = None
+        self._max_buffered = SMALL_BYTES if may_be_small else -1
+        self._buffered: bytes | None = None
         self._has_begun = False
 
     def send(self, data: Iterable[bytes | memoryview]) -> None:
         """Send the whole content, discarding anything sent before."""
         self._drop()
         if self._fd is not None:
-            self._attributes = attributes_of(os.fstat(self._fd))
-        held = b""
+            self._attributes = stat_attributes(os.fstat(self._fd))
+        buffered = b""
         for piece in data:
-            if not self._has_begun and len(held) + len(piece) <= self._most_held:
-                held += piece
+            if not self._has_begun and len(buffered) + len(piece) <= self._max_buffered:
+                buffered += piece
                 continue
-            self._begin(held)
-            held = b""
+            self._begin(buffered)
+            buffered = b""
             self._out.record("PART", body=piece)
-        self._held = held
-        if self._most_held < 0:
+        self._buffered = buffered
+        if self._max_buffered < 0:
             self._begin(b"")
 
-    def _begin(self, held: bytes) -> None:
+    def _begin(self, buffered: bytes) -> None:
         if not self._has_begun:
             self._send_attributes()
             self._out.record("FILE", self._name)
             self._has_begun = True
-            if held:
-                self._out.record("PART", body=held)
+            if buffered:
+                self._out.record("PART", body=buffered)
 
     def _send_attributes(self) -> None:
         if self._attributes is not None:
-            self._out.gather("META", *self._attributes)
+            self._out.buffer_record("META", *self._attributes)
 
     def _drop(self) -> None:
         if self._has_begun:
@@ -145,10 +145,10 @@ class InLine:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        if isinstance(error, Unread):
+        if isinstance(error, ReadFailed):
             self._drop()
         elif error is None and self._has_begun:
             self._out.record("END")
         elif error is None:
             self._send_attributes()
-            self._out.gather("SMALL", self._name, body=self._held)
+            self._out.buffer_record("SMALL", self._name, body=self._buffered)

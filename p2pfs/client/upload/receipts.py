@@ -6,25 +6,25 @@ import os
 from typing import Any
 
 from p2pfs.client import answers
-from p2pfs.client.extra_fields import Grown
+from p2pfs.client.extra_fields import ExtraFields
 from p2pfs.client.parsing import parse
-from p2pfs.core.file_selection import FileSelection, LeftOut
+from p2pfs.core.file_selection import FileSelection, SkippedEntry
 
 
-class Stored(Grown, answers.Stored):
+class Stored(ExtraFields, answers.Stored):
     """The result of a store: what was written durably, and where."""
 
-    left_out: list[LeftOut] = []  # noqa: RUF012 - each receipt brings its own
+    left_out: list[SkippedEntry] = []  # noqa: RUF012 - each receipt brings its own
     """Selected entries of a directory that could not be stored, and files that kept changing."""
 
     lost: list[str] = []  # noqa: RUF012
     """Properties of some files (`executable`, `private`) that a download will not restore unless `preserve` is used."""
 
 
-def receipt(answer: dict[str, Any], choice: FileSelection, top: bytes = b"") -> Stored:
+def parse_receipt(response: dict[str, Any], selection: FileSelection, top: bytes = b"") -> Stored:
     """Parse the node's response to a store of the path `top`. Raises ProtocolError."""
-    stored = parse(Stored, answer)
+    stored = parse(Stored, response)
     # The node's paths start with the root's name, so replace that with the local path.
-    above = os.fsdecode(top)
-    by_node = [one._replace(path=above + "".join(one.path.partition("/")[1:])) for one in stored.left_out]
-    return stored._replace(left_out=[*choice.left_out, *by_node], lost=choice.lost)
+    prefix = os.fsdecode(top)
+    node_skipped = [one._replace(path=prefix + "".join(one.path.partition("/")[1:])) for one in stored.left_out]
+    return stored._replace(left_out=[*selection.skipped, *node_skipped], lost=selection.lost_modes)

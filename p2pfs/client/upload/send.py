@@ -19,83 +19,83 @@ from p2pfs.client.local_files import local_errors, local_path
 from p2pfs.client.parsing import parse
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
-from p2pfs.client.rpc.request_stream import RequestStream, outgoing
+from p2pfs.client.rpc.request_stream import RequestStream, open_request
 from p2pfs.client.upload.live_files import SMALL_BYTES as SMALL_BYTES
-from p2pfs.client.upload.receipts import Stored, receipt
+from p2pfs.client.upload.receipts import Stored, parse_receipt
 from p2pfs.client.upload.send_tree import TreeSender
 from p2pfs.core.file_selection import FileSelection
-from p2pfs.core.ipld.directory import show
+from p2pfs.core.ipld.directory import quote_name
 from p2pfs.core.meta.buckets import SCHEME
 from p2pfs.core.protocol import wire
-from p2pfs.tree import attributes_of, hides_bytes, own_name, reading, scan
+from p2pfs.tree import base_name, has_unsized_content, reading, scan, stat_attributes
 
-TOO_OLD = "the node is of an older version, which keeps no modes and times; restart it with this one, or store without"
+TOO_OLD = "the node is of an older version, which cannot store modes and times; upgrade it, or omit --preserve"
 
 
 def store(
     calls: Calls, source: str | os.PathLike[str] | IO[bytes], options: dict[str, Any], deadline: Deadline,
-    progress: OnProgress | None, choice: FileSelection | None = None,
+    progress: OnProgress | None, selection: FileSelection | None = None,
 ) -> Stored:
-    """Store an open file or a path. `choice` selects the entries of a directory."""
-    choice = choice or FileSelection()
+    """Store an open file or a path. `selection` selects the entries of a directory."""
+    selection = selection or FileSelection()
     if isinstance(source, (str, os.PathLike)):
         path = local_path(source)
         if options["name"] is None:
-            options["name"] = os.fsdecode(own_name(os.fsencode(path)))
+            options["name"] = os.fsdecode(base_name(os.fsencode(path)))
         send = functools.partial(_store_path, calls, path, options, deadline, progress)
     else:
         send = functools.partial(_store_open_file, calls, source, options, deadline, progress)
-    if not choice.is_strict and calls.pool.is_local:
+    if not selection.is_strict and calls.pool.is_local:
         with contextlib.suppress(errors.UnknownVerb):  # an older node cannot store files that change
-            return send(choice, is_live=True)
+            return send(selection, is_live=True)
     try:
-        return send(choice.again(), is_live=False)
+        return send(selection.fresh_copy(), is_live=False)
     except errors.UnknownVerb:
-        if choice.keeps_attributes:
+        if selection.keeps_attributes:
             raise errors.Unsupported(TOO_OLD) from None
         raise
 
 
 def _store_path(
     calls: Calls, path: str, options: dict[str, Any], deadline: Deadline, progress: OnProgress | None,
-    choice: FileSelection, is_live: bool,
+    selection: FileSelection, is_live: bool,
 ) -> Stored:
-    events = scan(path, choice)
+    events = scan(path, selection)
     # Reject a path that cannot be stored at all before contacting a node.
     first = next(events)
-    size = size_below(path, choice) if progress is not None else None
-    with outgoing(calls, "STORE", options, deadline, progress) as out:
+    size = total_size(path, selection) if progress is not None else None
+    with open_request(calls, "STORE", options, deadline, progress) as out:
         out.size = size
         if is_live:
             out.record("LIVE")
-        TreeSender(out, choice).send(itertools.chain([first], events))
-        return receipt(out.end(), choice, first.path)
+        TreeSender(out, selection).send(itertools.chain([first], events))
+        return parse_receipt(out.end(), selection, first.path)
 
 
 def _store_open_file(
     calls: Calls, file: IO[bytes], options: dict[str, Any], deadline: Deadline, progress: OnProgress | None,
-    choice: FileSelection, is_live: bool,
+    selection: FileSelection, is_live: bool,
 ) -> Stored:
-    with outgoing(calls, "STORE", options, deadline, progress) as out:
-        fd = whole_file(file)
+    with open_request(calls, "STORE", options, deadline, progress) as out:
+        fd = regular_file_fd(file)
         if is_live and fd is not None:
             out.record("LIVE")
-        if choice.keeps_attributes and fd is not None:
-            out.gather("META", *attributes_of(os.fstat(fd)))
+        if selection.keeps_attributes and fd is not None:
+            out.buffer_record("META", *stat_attributes(os.fstat(fd)))
         send_open_file(out, file)
-        return receipt(out.end(), choice)
+        return parse_receipt(out.end(), selection)
 
 
 def object_name(source: str | os.PathLike[str] | IO[bytes], name: str) -> str:
     """Return the full object name for a source. Raises UsageError for a directory, or if no key can be derived."""
     path = local_path(source) if isinstance(source, (str, os.PathLike)) else None
     if path is not None and os.path.isdir(path):
-        raise errors.UsageError(f"{show(os.fsencode(path))} is a directory, and an object is a file: name one")
+        raise errors.UsageError(f"{quote_name(os.fsencode(path))} is a directory, and an object is a file: name one")
     if "/" in name.removeprefix(SCHEME) and not name.endswith("/"):
         return name
     if path is None:
         raise errors.UsageError(f"{name}: unnamed input needs an object key: {SCHEME}BUCKET/KEY")
-    return f"{name.rstrip('/')}/{os.fsdecode(own_name(os.fsencode(path)))}"
+    return f"{name.rstrip('/')}/{os.fsdecode(base_name(os.fsencode(path)))}"
 
 
 def import_car(
@@ -104,25 +104,25 @@ def import_car(
 ) -> Imported:
     """Import a CAR from a path or an open file."""
     with contextlib.ExitStack() as stack:
-        shown = None
+        label = None
         if isinstance(source, (str, os.PathLike)):
             path = local_path(source)
-            shown = show(os.fsencode(path))
+            label = quote_name(os.fsencode(path))
             with local_errors():
                 source = stack.enter_context(open(path, "rb", buffering=0))
-        out = stack.enter_context(outgoing(calls, "IMPORT", options, deadline, progress))
-        send_stream(out, source, shown)
+        out = stack.enter_context(open_request(calls, "IMPORT", options, deadline, progress))
+        send_stream(out, source, label)
         return parse(Imported, out.end())
 
 
-def size_below(path: str, choice: FileSelection) -> int:
+def total_size(path: str, selection: FileSelection) -> int:
     """Return the total size of the selected files at or below the path."""
-    return sum(event.size for event in scan(path, choice.again()))
+    return sum(event.size for event in scan(path, selection.fresh_copy()))
 
 
 def send_open_file(out: RequestStream, file: IO[bytes]) -> None:
     """Send a file object as the root. A local node reads a regular file itself; anything else is streamed."""
-    fd = whole_file(file) if out.is_local else None
+    fd = regular_file_fd(file) if out.is_local else None
     if fd is not None:
         out.size = os.fstat(fd).st_size
         out.record("FD", b"-", fds=(fd,))
@@ -131,18 +131,18 @@ def send_open_file(out: RequestStream, file: IO[bytes]) -> None:
         send_stream(out, file)
 
 
-def whole_file(file: IO[bytes]) -> int | None:
+def regular_file_fd(file: IO[bytes]) -> int | None:
     """Return the descriptor if this is a readable regular file of known size at position 0, otherwise None."""
-    raw = _plain(file)
+    raw = _raw_file(file)
     if raw is None or not raw.readable():
         return None
     fd = raw.fileno()
-    found = os.fstat(fd)
-    is_whole = stat.S_ISREG(found.st_mode) and file.tell() == 0 and not hides_bytes(fd, found.st_size)
+    st = os.fstat(fd)
+    is_whole = stat.S_ISREG(st.st_mode) and file.tell() == 0 and not has_unsized_content(fd, st.st_size)
     return fd if is_whole else None
 
 
-def _plain(file: IO[bytes]) -> io.FileIO | None:
+def _raw_file(file: IO[bytes]) -> io.FileIO | None:
     """Return the underlying FileIO if the object reads directly from a descriptor, otherwise None.
 
     Other objects may have no descriptor (a tar member, a file from `Client.open`), or may transform its bytes.
@@ -151,27 +151,27 @@ def _plain(file: IO[bytes]) -> io.FileIO | None:
     return raw if type(raw) is io.FileIO else None
 
 
-def send_stream(out: RequestStream, file: IO[bytes], shown: str | None = None) -> None:
+def send_stream(out: RequestStream, file: IO[bytes], label: str | None = None) -> None:
     """Send the rest of a file object as PART records and END, with one PART in memory at a time."""
-    for piece in pieces(out, file, shown):
+    for piece in stream_chunks(out, file, label):
         out.record("PART", body=piece)
     out.record("END")
 
 
-def pieces(out: RequestStream, file: IO[bytes], shown: str | None = None) -> Iterator[bytes]:
+def stream_chunks(out: RequestStream, file: IO[bytes], label: str | None = None) -> Iterator[bytes]:
     """Yield the rest of a file object as data arrives, sending keepalives meanwhile.
 
-    If the client opened the file, `shown` is its name, and OS errors become NotFound or Refused. Errors from a caller's
+    If the client opened the file, `label` is its name, and OS errors become NotFound or Refused. Errors from a caller's
     own object propagate unchanged.
     """
-    fd = _descriptor(file)
+    fd = _pollable_fd(file)
     # These two return the available data, whereas read() of other objects blocks until a whole PART is there.
     read = file.read1 if isinstance(file, io.BufferedReader) else file.read
     while True:
         if fd is not None:
             out.wait_readable(fd)
         try:
-            with reading(shown) if shown is not None else contextlib.nullcontext():
+            with reading(label) if label is not None else contextlib.nullcontext():
                 piece = read(wire.MAX_PART)
         except io.UnsupportedOperation as error:
             raise errors.UsageError(f"expected a readable file: {error}") from None
@@ -182,12 +182,12 @@ def pieces(out: RequestStream, file: IO[bytes], shown: str | None = None) -> Ite
         yield piece
 
 
-def _descriptor(file: IO[bytes]) -> int | None:
+def _pollable_fd(file: IO[bytes]) -> int | None:
     """Return a descriptor to poll before reading, or None if the object may buffer data that polling would miss."""
     if type(file) is io.BufferedReader and type(file.raw) is socket.SocketIO:
         # A TLS socket may have buffered data that its descriptor does not show.
         return None if hasattr(file.raw._sock, "pending") else file.fileno()  # type: ignore[attr-defined]
-    raw = _plain(file)
+    raw = _raw_file(file)
     if raw is None:
         return None
     fd = raw.fileno()

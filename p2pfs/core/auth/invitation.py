@@ -24,11 +24,11 @@ DOMAIN = ".join.p2pfs.invalid"
 """Follows the invitation's id in the TLS server name (SNI) that a joining machine sends. RFC 2606 reserves `.invalid`.
 """
 _EXPIRES_BYTES = 5
-_SUM_BYTES = 4
-_FIXED_BYTES = 1 + _EXPIRES_BYTES + CLUSTER_DIGITS // 2 + SECRET_BYTES + _SUM_BYTES
+_CHECKSUM_BYTES = 4
+_FIXED_BYTES = 1 + _EXPIRES_BYTES + CLUSTER_DIGITS // 2 + SECRET_BYTES + _CHECKSUM_BYTES
 _MAX_ADDRESS = 320
 MAX_TEXT = len(PREFIX) + (_FIXED_BYTES + _MAX_ADDRESS) * 8 // 5 + 1
-_NAME = re.compile(r"([a-z2-7]{32})" + re.escape(DOMAIN))
+_SERVER_NAME = re.compile(r"([a-z2-7]{32})" + re.escape(DOMAIN))
 
 
 class InvitationToken(NamedTuple):
@@ -57,10 +57,10 @@ def format_token(token: InvitationToken) -> str:
 
 def parse_token(text: str) -> InvitationToken:
     """Parse a token, ignoring whitespace and surrounding text. Raises Refused, without quoting the token."""
-    found = re.search(re.escape(PREFIX) + "[a-z2-7]*", "".join(text.split()).lower())
-    if found is None:
+    token_match = re.search(re.escape(PREFIX) + "[a-z2-7]*", "".join(text.split()).lower())
+    if token_match is None:
         raise errors.Refused(f"not an invitation: it must begin with {PREFIX}; run p2pfs-cli invite on a member")
-    body = _decode(found[0])
+    body = _decode(token_match[0])
     if body is None:
         raise errors.Refused("the invitation is damaged: characters are missing or wrong; copy it again")
     if body[0] != VERSION:
@@ -86,13 +86,13 @@ def _decode(word: str) -> bytes | None:
         data = base64.b32decode(digits + "=" * (-len(digits) % 8))
     except (binascii.Error, ValueError):
         return None
-    body, checksum = data[:-_SUM_BYTES], data[-_SUM_BYTES:]
-    is_exact = base64.b32encode(data).decode("ascii").rstrip("=") == digits
-    return body if is_exact and len(data) > _FIXED_BYTES and checksum == _checksum(body) else None
+    body, checksum = data[:-_CHECKSUM_BYTES], data[-_CHECKSUM_BYTES:]
+    is_canonical = base64.b32encode(data).decode("ascii").rstrip("=") == digits
+    return body if is_canonical and len(data) > _FIXED_BYTES and checksum == _checksum(body) else None
 
 
 def _checksum(body: bytes) -> bytes:
-    return hashlib.sha256(b"p2pfs invitation" + body).digest()[:_SUM_BYTES]
+    return hashlib.sha256(b"p2pfs invitation" + body).digest()[:_CHECKSUM_BYTES]
 
 
 def server_name(id: str) -> str:
@@ -102,5 +102,5 @@ def server_name(id: str) -> str:
 
 def id_of_server_name(name: str) -> str | None:
     """Return the invitation id in a TLS server name, or None if it has none."""
-    match = _NAME.fullmatch(name)
+    match = _SERVER_NAME.fullmatch(name)
     return match[1] if match else None

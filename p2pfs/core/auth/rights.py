@@ -32,17 +32,17 @@ ROLES: dict[str, Right] = {
     "admin": Right.READ | Right.STORE | Right.ADMINISTER,
 }
 """The rights of each client role. Each role includes the previous one."""
-OF_MEMBER = ROLES["admin"] | Right.MEMBER
+MEMBER_RIGHTS = ROLES["admin"] | Right.MEMBER
 """A member has access to every block and pin, so restricting its requests would protect nothing."""
-OF_GUEST = Right.JOIN
+GUEST_RIGHTS = Right.JOIN
 """The rights of a machine that is invited but not yet a member."""
 
 CLIENT = "client"
 """The common name of a client certificate. A node's is its id or any other name."""
-ROLE = "p2pfs-"
+ROLE_PREFIX = "p2pfs-"
 """The prefix of an organizational unit that names a role."""
 
-_WORDS: dict[Right, str] = {Right.READ: "read", Right.STORE: "store", Right.ADMINISTER: "administer"}
+_RIGHT_NAMES: dict[Right, str] = {Right.READ: "read", Right.STORE: "store", Right.ADMINISTER: "administer"}
 _REQUIREMENTS: dict[Right, str] = {
     Right.MEMBER: "is for members of the cluster only",
     Right.LOCAL: "needs the control socket of a node on the same machine",
@@ -50,36 +50,36 @@ _REQUIREMENTS: dict[Right, str] = {
 }
 
 
-def of_roles(names: Sequence[str]) -> Right:
+def for_roles(names: Sequence[str]) -> Right:
     """Return the intersection of the rights of one or more roles. An unknown role has no rights."""
     return functools.reduce(operator.and_, (ROLES.get(name, Right(0)) for name in names))
 
 
-def of_subject(names: Iterable[str], units: Iterable[str]) -> Right | None:
+def for_subject(names: Iterable[str], units: Iterable[str]) -> Right | None:
     """Return the rights of a certificate with these common names and organizational units, or None for a member's.
 
     Ambiguity means fewer rights. Any common name `client`, or any role, makes it a client. Several roles give their
     intersection, an unknown role gives nothing, and a client without a role may read.
     """
-    roles = [unit.removeprefix(ROLE) for unit in map(_plain, units) if unit.startswith(ROLE)]
-    if not roles and CLIENT not in map(_plain, names):
+    roles = [unit.removeprefix(ROLE_PREFIX) for unit in map(_normalize, units) if unit.startswith(ROLE_PREFIX)]
+    if not roles and CLIENT not in map(_normalize, names):
         return None
-    return of_roles(roles or ["read"])
+    return for_roles(roles or ["read"])
 
 
-def _plain(name: str) -> str:
+def _normalize(name: str) -> str:
     """Normalize a name as X.520 does for comparison."""
     return name.strip(" \0").casefold()
 
 
-def refusal(needs: Right, has: Right) -> str | None:
-    """Return why `has` does not satisfy `needs`, as text to follow the verb's name, or None if it does."""
-    lacking = needs & ~has
-    if not lacking:
+def denial_reason(required: Right, granted: Right) -> str | None:
+    """Return why `granted` does not satisfy `required`, as text to follow the verb's name, or None if it does."""
+    missing = required & ~granted
+    if not missing:
         return None
-    for right, why in _REQUIREMENTS.items():
-        if right in lacking:
-            return why
-    wanted = next(word for right, word in _WORDS.items() if right in lacking)
-    may = " and ".join(word for right, word in _WORDS.items() if right in has)
-    return f"needs the right to {wanted}; you may {may or 'do nothing'}" + (" only" if may else "")
+    for right, reason in _REQUIREMENTS.items():
+        if right in missing:
+            return reason
+    needed = next(word for right, word in _RIGHT_NAMES.items() if right in missing)
+    allowed = " and ".join(word for right, word in _RIGHT_NAMES.items() if right in granted)
+    return f"needs the right to {needed}; you may {allowed or 'do nothing'}" + (" only" if allowed else "")

@@ -16,7 +16,7 @@ from typing import NamedTuple
 from p2pfs import errors
 
 PREFIX = "p2pfs-token-"
-PURPOSE = b"p2pfs token for HTTP, version 1"
+KEY_CONTEXT = b"p2pfs token for HTTP, version 1"
 """The context string for deriving the key."""
 VERSION = 1
 ID_BYTES = 20
@@ -24,9 +24,9 @@ MAX_TEXT = 128
 _ROLES = ("read", "store", "admin")
 """A token stores an index into this tuple, so new roles go at the end."""
 _EXPIRES_BYTES = 5
-_PROOF_BYTES = 16
+_MAC_BYTES = 16
 _FIXED_BYTES = 2 + _EXPIRES_BYTES + ID_BYTES
-_FORM = re.compile(re.escape(PREFIX) + "[a-z2-7]{69}")
+_TOKEN_PATTERN = re.compile(re.escape(PREFIX) + "[a-z2-7]{69}")
 
 
 class Token(NamedTuple):
@@ -38,22 +38,22 @@ class Token(NamedTuple):
     """Unix time in seconds."""
 
 
-def make(key: bytes, role: str, expires: int, id_bytes: bytes) -> tuple[str, Token]:
+def issue(key: bytes, role: str, expires: int, id_bytes: bytes) -> tuple[str, Token]:
     """Return a new token's text and claims. `id_bytes` must be ID_BYTES random bytes."""
     body = bytes([VERSION, _ROLES.index(role)]) + expires.to_bytes(_EXPIRES_BYTES, "big") + id_bytes
-    return PREFIX + _base32(body + _proof(key, body)), Token(_base32(id_bytes), role, expires)
+    return PREFIX + _base32(body + _mac(key, body)), Token(_base32(id_bytes), role, expires)
 
 
-def check(keys: Iterable[bytes], text: str, now: float) -> Token:
+def verify(keys: Iterable[bytes], text: str, now: float) -> Token:
     """Verify a token against any of `keys` and return its claims. Raises IdentityRefused, without quoting the token."""
-    if not _FORM.fullmatch(text):
+    if not _TOKEN_PATTERN.fullmatch(text):
         raise errors.IdentityRefused("not a valid token; p2pfs-cli token prints one")
     digits = text.removeprefix(PREFIX)
     data = base64.b32decode(digits.upper() + "=" * (-len(digits) % 8))
-    body, proof = data[:_FIXED_BYTES], data[_FIXED_BYTES:]
-    is_ours = any(hmac.compare_digest(proof, _proof(key, body)) for key in keys)
+    body, mac = data[:_FIXED_BYTES], data[_FIXED_BYTES:]
+    is_authentic = any(hmac.compare_digest(mac, _mac(key, body)) for key in keys)
     # The last digit has an unused bit; accept only the canonical encoding.
-    if not is_ours or _base32(data) != digits or body[0] != VERSION or body[1] >= len(_ROLES):
+    if not is_authentic or _base32(data) != digits or body[0] != VERSION or body[1] >= len(_ROLES):
         raise errors.IdentityRefused(
             "the token is from another cluster, or its secret is no longer accepted; p2pfs-cli token makes a new one"
         )
@@ -66,12 +66,12 @@ def check(keys: Iterable[bytes], text: str, now: float) -> Token:
 
 
 def id_bytes(id: str) -> bytes:
-    """Decode a token or client id into the bytes that `make` takes."""
+    """Decode a token or client id into the bytes that `issue` takes."""
     return base64.b32decode(id.upper())
 
 
-def _proof(key: bytes, body: bytes) -> bytes:
-    return hmac.digest(key, body, hashlib.sha256)[:_PROOF_BYTES]
+def _mac(key: bytes, body: bytes) -> bytes:
+    return hmac.digest(key, body, hashlib.sha256)[:_MAC_BYTES]
 
 
 def _base32(data: bytes) -> str:

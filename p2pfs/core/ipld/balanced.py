@@ -24,7 +24,7 @@ class Block(NamedTuple):
     data: bytes
 
 
-class Link(NamedTuple):
+class DagLink(NamedTuple):
     """What a parent records about a child."""
 
     cid: CID
@@ -38,11 +38,11 @@ INLINE_BYTES = 4096
 """Every member stores each root and reads it in each walk, so inline content must stay small."""
 
 
-def small_file(data: bytes, attributes: bytes, hash_code: int) -> tuple[Link, Block]:
+def small_file(data: bytes, attributes: bytes, hash_code: int) -> tuple[DagLink, Block]:
     """Build a file of at most INLINE_BYTES, with `attributes` from `unixfs.encode_attributes`."""
-    block = dagpb.encode((), unixfs.encode_whole_file(data) + attributes)
+    block = dagpb.encode((), unixfs.encode_inline_file(data) + attributes)
     cid = CID(DAG_PB, multihash(hash_code, block))
-    return Link(cid, len(data), len(block)), Block(cid, block)
+    return DagLink(cid, len(data), len(block)), Block(cid, block)
 
 
 class BalancedLayout:
@@ -56,15 +56,15 @@ class BalancedLayout:
         self._attributes = attributes
         self._max_links = profile.max_links
         self._hash_code = profile.hash_code
-        self._levels: list[list[Link]] = [[]]
+        self._levels: list[list[DagLink]] = [[]]
 
-    def add(self, leaf: Link) -> list[Block]:
+    def add(self, leaf: DagLink) -> list[Block]:
         """Add the next leaf and return the branches that it completes, usually none."""
-        done: list[Block] = []
-        self._push(0, leaf, done)
-        return done
+        completed: list[Block] = []
+        self._push(0, leaf, completed)
+        return completed
 
-    def finish(self) -> tuple[Link, list[Block]]:
+    def finish(self) -> tuple[DagLink, list[Block]]:
         """Return the file's link and the remaining blocks. No leaf may be added afterward."""
         leaves = self._levels[0]
         if not leaves and self._attributes:
@@ -72,18 +72,18 @@ class BalancedLayout:
             return link, [block]
         if not leaves:
             empty = Block(CID(RAW, multihash(self._hash_code, b"")), b"")
-            return Link(empty.cid, 0, 0), [empty]
-        done: list[Block] = []
+            return DagLink(empty.cid, 0, 0), [empty]
+        completed: list[Block] = []
         if len(self._levels) == 1 and len(leaves) == 1 and not self._attributes:
-            return leaves[0], done
+            return leaves[0], completed
         level = 0
         while level + 1 < len(self._levels):
-            branch = self._close(self._levels[level], done)
+            branch = self._close(self._levels[level], completed)
             level += 1
-            self._push(level, branch, done)
-        return self._close(self._levels[level], done, self._attributes), done
+            self._push(level, branch, completed)
+        return self._close(self._levels[level], completed, self._attributes), completed
 
-    def _push(self, level: int, link: Link, done: list[Block]) -> None:
+    def _push(self, level: int, link: DagLink, completed: list[Block]) -> None:
         # A full level is closed only when the next link arrives, so that exactly 1024 leaves need just one root.
         while level < len(self._levels):
             links = self._levels[level]
@@ -91,15 +91,15 @@ class BalancedLayout:
                 links.append(link)
                 return
             self._levels[level] = [link]
-            link = self._close(links, done)
+            link = self._close(links, completed)
             level += 1
         self._levels.append([link])
 
-    def _close(self, links: list[Link], done: list[Block], attributes: bytes = b"") -> Link:
+    def _close(self, links: list[DagLink], completed: list[Block], attributes: bytes = b"") -> DagLink:
         data = dagpb.encode(
             [(link.cid.encode(), b"", link.tsize) for link in links],
             unixfs.encode_file([link.size for link in links]) + attributes,
         )
         cid = CID(DAG_PB, multihash(self._hash_code, data))
-        done.append(Block(cid, data))
-        return Link(cid, sum(link.size for link in links), len(data) + sum(link.tsize for link in links))
+        completed.append(Block(cid, data))
+        return DagLink(cid, sum(link.size for link in links), len(data) + sum(link.tsize for link in links))

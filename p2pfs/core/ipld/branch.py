@@ -10,12 +10,12 @@ from typing import TypeAlias
 
 from p2pfs import errors
 from p2pfs.core.ipld import dag_codecs, dagpb, hamt, unixfs
-from p2pfs.core.ipld.cid import CID, DAG_PB, DOCUMENTS, codec_name
+from p2pfs.core.ipld.cid import CID, DAG_PB, DOCUMENT_CODECS, codec_name
 from p2pfs.core.ipld.dagpb import PBLink
 from p2pfs.core.ipld.multihash import Buffer, digest_of
 from p2pfs.core.ipld.unixfs import TYPE_DIRECTORY, TYPE_FILE, TYPE_RAW, TYPE_SHARD, TYPE_SYMLINK, UnixFs
 
-Load: TypeAlias = Callable[[CID], bytes]
+BlockLoader: TypeAlias = Callable[[CID], bytes]
 """Returns a branch's verified block from the caller's source. It may raise NotFound."""
 
 _KINDS = {
@@ -23,16 +23,16 @@ _KINDS = {
 }
 
 
-def fetch(load: Load, cid: CID) -> bytes:
+def fetch(load: BlockLoader, cid: CID) -> bytes:
     """Return a branch's block, from `load` or from an identity CID itself."""
-    if cid.codec != DAG_PB and cid.codec not in DOCUMENTS:
+    if cid.codec != DAG_PB and cid.codec not in DOCUMENT_CODECS:
         raise errors.Malformed(f"{cid} is {codec_name(cid.codec)}, whose links are not known here")
     return digest_of(cid.multihash) if cid.is_identity else load(cid)
 
 
 def is_plain(cid: CID) -> bool:
     """Return True if the block's bytes are the file itself, and False for UnixFS. Raises Malformed for other codecs."""
-    if cid.is_leaf or cid.codec in DOCUMENTS:
+    if cid.is_leaf or cid.codec in DOCUMENT_CODECS:
         return True
     if cid.codec != DAG_PB:
         raise errors.Malformed(f"{cid} is {codec_name(cid.codec)}, which cannot be read here")
@@ -54,7 +54,7 @@ def parse(cid: CID, block: Buffer) -> tuple[list[PBLink], UnixFs]:
 
 def links_of(cid: CID, block: Buffer) -> list[PBLink]:
     """Return the links of any branch, UnixFS or not. A document's links look like named ones with a tsize of 0."""
-    if cid.codec in DOCUMENTS:
+    if cid.codec in DOCUMENT_CODECS:
         return [(link.encode(), b"/", 0) for link in dag_codecs.parse(cid, block)[1]]
     try:
         return dagpb.decode(block)[0]
@@ -78,12 +78,12 @@ def kind(cid: CID, node: UnixFs) -> str:
     return _KINDS[node.type]
 
 
-def want(cid: CID, node: UnixFs, wanted: str, is_root: bool = True) -> None:
+def expect_kind(cid: CID, node: UnixFs, expected: str, is_root: bool = True) -> None:
     """Check a node's kind. A mismatch is a UsageError for a root, which the user chose, and Malformed for a child."""
-    found = kind(cid, node)
-    if found != wanted:
+    actual = kind(cid, node)
+    if actual != expected:
         error = errors.UsageError if is_root else errors.Malformed
-        raise error(f"{cid} is a {found}, not a {wanted}")
+        raise error(f"{cid} is a {actual}, not a {expected}")
 
 
 def file_size(cid: CID, links: list[PBLink], node: UnixFs) -> int:
@@ -105,9 +105,9 @@ def payload(cid: CID, block: Buffer) -> memoryview:
     return memoryview(parse(cid, block)[1].data)
 
 
-def shard_links(load: Load, cid: CID, shape: hamt.Shape) -> list[PBLink]:
+def shard_links(load: BlockLoader, cid: CID, shape: hamt.HamtParams) -> list[PBLink]:
     """Load a child HAMT shard and return its links. It must have its parent's `shape`."""
     links, node = parse(cid, fetch(load, cid))
-    if node.type != TYPE_SHARD or hamt.shape_of(node) != shape:
+    if node.type != TYPE_SHARD or hamt.parse_params(node) != shape:
         raise errors.Malformed(f"{cid} is not a directory shard of the same kind as its parent")
     return links

@@ -24,10 +24,10 @@ _TAG_CID = 42
 
 def header(roots: Sequence[CID]) -> bytes:
     """Encode a CAR header with its length prefix."""
-    parts = [b"\xa2\x65roots", _head(_ARRAY, len(roots))]
+    parts = [b"\xa2\x65roots", _encode_head(_ARRAY, len(roots))]
     for root in roots:
         data = root.encode()
-        parts += (b"\xd8\x2a", _head(_BYTES, len(data) + 1), b"\0", data)
+        parts += (b"\xd8\x2a", _encode_head(_BYTES, len(data) + 1), b"\0", data)
     parts.append(b"\x67version\x01")
     body = b"".join(parts)
     return varint.encode(len(body)) + body
@@ -35,8 +35,8 @@ def header(roots: Sequence[CID]) -> bytes:
 
 def frame(cid: CID, data: Buffer) -> bytes:
     """Encode the length and CID that precede a block."""
-    name = cid.encode()
-    return varint.encode(len(name) + len(data)) + name
+    cid_bytes = cid.encode()
+    return varint.encode(len(cid_bytes) + len(data)) + cid_bytes
 
 
 class CarReader:
@@ -49,18 +49,18 @@ class CarReader:
     def __init__(self, read: Callable[[int], bytes]) -> None:
         self._read = read
         self._offset = 0
-        size = self._length("header", MAX_HEADER_BYTES)
+        size = self._read_length("header", MAX_HEADER_BYTES)
         if size is None:
             raise errors.Malformed("the CAR is empty")
-        self.roots: list[CID] = _decode_header(self._exactly(size, "header"))
+        self.roots: list[CID] = _decode_header(self._read_exactly(size, "header"))
 
     def __iter__(self) -> Iterator[tuple[CID, bytes]]:
         while True:
             start = self._offset
-            size = self._length("frame", MAX_FRAME_BYTES)
+            size = self._read_length("frame", MAX_FRAME_BYTES)
             if size is None:
                 return
-            data = self._exactly(size, "frame")
+            data = self._read_exactly(size, "frame")
             try:
                 cid, end = CID.read(data, 0)
             except errors.BadCid as error:
@@ -73,7 +73,7 @@ class CarReader:
             if not cid.is_identity:
                 yield cid, block
 
-    def _length(self, what: str, limit: int) -> int | None:
+    def _read_length(self, section: str, limit: int) -> int | None:
         """Read the next length prefix, or return None at the end of the input."""
         start = self._offset
         raw = b""
@@ -89,28 +89,28 @@ class CarReader:
                 break
         size, _ = varint.decode(raw, 0)
         if not size:
-            raise errors.Malformed(f"an empty {what} at byte {start} of the CAR")
+            raise errors.Malformed(f"an empty {section} at byte {start} of the CAR")
         if size > limit:
-            raise errors.Malformed(f"a {what} of {size} bytes at byte {start} of the CAR; the limit is {limit}")
+            raise errors.Malformed(f"a {section} of {size} bytes at byte {start} of the CAR; the limit is {limit}")
         return size
 
-    def _exactly(self, size: int, what: str) -> bytes:
+    def _read_exactly(self, size: int, section: str) -> bytes:
         data = self._read(size)
         self._offset += len(data)
         if len(data) != size:
-            raise errors.Malformed(f"the CAR ends inside a {what}, at byte {self._offset}")
+            raise errors.Malformed(f"the CAR ends inside a {section}, at byte {self._offset}")
         return data
 
 
 def _decode_header(data: bytes) -> list[CID]:
     """Return the roots. The header must have exactly the two keys, in either order."""
     fields: dict[bytes, int | list[CID]] = {}
-    count, pos = _expect(data, 0, _MAP)
+    count, pos = _decode_head(data, 0, _MAP)
     for _ in range(count):
-        size, pos = _expect(data, pos, _TEXT)
+        size, pos = _decode_head(data, pos, _TEXT)
         key, pos = data[pos : pos + size], pos + size
         if key == b"version":
-            fields[key], pos = _expect(data, pos, 0)
+            fields[key], pos = _decode_head(data, pos, 0)
         elif key == b"roots":
             fields[key], pos = _decode_roots(data, pos)
         else:
@@ -127,38 +127,38 @@ def _decode_header(data: bytes) -> list[CID]:
 
 def _decode_roots(data: bytes, pos: int) -> tuple[list[CID], int]:
     roots: list[CID] = []
-    count, pos = _expect(data, pos, _ARRAY)
+    count, pos = _decode_head(data, pos, _ARRAY)
     for _ in range(count):
-        tag, pos = _expect(data, pos, _TAG)
-        size, pos = _expect(data, pos, _BYTES)
-        name, pos = data[pos : pos + size], pos + size
-        if tag != _TAG_CID or len(name) != size or not name.startswith(b"\0"):
+        tag, pos = _decode_head(data, pos, _TAG)
+        size, pos = _decode_head(data, pos, _BYTES)
+        cid_bytes, pos = data[pos : pos + size], pos + size
+        if tag != _TAG_CID or len(cid_bytes) != size or not cid_bytes.startswith(b"\0"):
             raise errors.Malformed("a root in the CAR's header is not a CID")
         try:
-            roots.append(CID.decode(name[1:]))
+            roots.append(CID.decode(cid_bytes[1:]))
         except errors.BadCid as error:
             raise errors.Malformed(f"a root in the CAR's header is not a usable CID: {error}") from None
     return roots, pos
 
 
-def _expect(data: bytes, pos: int, major: int) -> tuple[int, int]:
+def _decode_head(data: bytes, pos: int, major: int) -> tuple[int, int]:
     """Decode a CBOR head of this major type; return its argument and end position (RFC 8949, section 3)."""
     if pos >= len(data) or data[pos] >> 5 != major:
         raise errors.Malformed(f"the CAR's header is not valid CARv1, at header byte {pos}")
-    short = data[pos] & 31
-    if short < 24:
-        return short, pos + 1
-    size = {24: 1, 25: 2, 26: 4, 27: 8}.get(short, 0)
+    info = data[pos] & 31
+    if info < 24:
+        return info, pos + 1
+    size = {24: 1, 25: 2, 26: 4, 27: 8}.get(info, 0)
     raw = data[pos + 1 : pos + 1 + size]
     if not size or len(raw) != size:
         raise errors.Malformed(f"the CAR's header is cut off or has no end, at byte {pos} of it")
     return int.from_bytes(raw, "big"), pos + 1 + size
 
 
-def _head(major: int, argument: int) -> bytes:
+def _encode_head(major: int, argument: int) -> bytes:
     if argument < 24:
         return bytes([major << 5 | argument])
-    for short, size in ((24, 1), (25, 2), (26, 4), (27, 8)):
+    for info, size in ((24, 1), (25, 2), (26, 4), (27, 8)):
         if argument < 1 << 8 * size:
-            return bytes([major << 5 | short]) + argument.to_bytes(size, "big")
+            return bytes([major << 5 | info]) + argument.to_bytes(size, "big")
     raise ValueError(f"{argument} is over 64 bits")

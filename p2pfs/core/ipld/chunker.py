@@ -20,14 +20,14 @@ NORMALIZATION: Literal[1] = 1
 SEED = 0
 
 
-def fixed_cuts(size: int, chunk_bytes: int) -> Iterator[tuple[int, int]]:
+def fixed_chunks(size: int, chunk_bytes: int) -> Iterator[tuple[int, int]]:
     """Yield the offset and length of each leaf of a file. An empty file has one empty leaf."""
     yield 0, min(size, chunk_bytes)
     for offset in range(chunk_bytes, size, chunk_bytes):
         yield offset, min(chunk_bytes, size - offset)
 
 
-class Cutter:
+class Chunker:
     """Finds the leaf boundaries in a buffer. Not thread-safe.
 
     A leaf's end depends only on the `window_bytes` of content from its start, not on how the input was buffered.
@@ -47,7 +47,7 @@ class Cutter:
                 normalized_chunking=NORMALIZATION, seed=SEED,
             )
 
-    def cuts(self, window: Buffer, is_end: bool) -> list[int]:
+    def split(self, window: Buffer, is_end: bool) -> list[int]:
         """Return the lengths of the leaves at the start of `window` whose boundaries are certain.
 
         The remainder must begin the next window. With `is_end` there is no remainder; without it the window must hold
@@ -57,19 +57,19 @@ class Cutter:
         if len(view) < self.window_bytes and not is_end:
             raise ValueError(f"a window of {len(view)} bytes before the end; {self.window_bytes} are needed")
         lengths = []
-        left = len(view)
+        remaining = len(view)
         for length in self._lengths(view):
             # A leaf that reaches the window's end was cut short by it, unless it has the maximum length.
-            if length == left and length < self.window_bytes and not is_end:
+            if length == remaining and length < self.window_bytes and not is_end:
                 break
             lengths.append(length)
-            left -= length
-            if left < self._chunk_bytes and not is_end:
+            remaining -= length
+            if remaining < self._chunk_bytes and not is_end:
                 break  # The rest probably has no boundary, and the next window searches it again.
         return lengths
 
     def _lengths(self, view: memoryview) -> Iterator[int]:
         if self._fastcdc is None:
-            return (length for _, length in fixed_cuts(len(view), self.window_bytes) if length)
+            return (length for _, length in fixed_chunks(len(view), self.window_bytes) if length)
         # The search releases the GIL.
         return (chunk.length for chunk in self._fastcdc.cut_buf(view)) if view else iter(())

@@ -26,9 +26,9 @@ CODECS = {
     RAW: "raw", DAG_PB: "dag-pb", CBOR: "cbor", JSON: "json", DAG_CBOR: "dag-cbor", DAG_JSON: "dag-json",
     0x72: "libp2p-key",
 }
-LEAVES = frozenset((RAW, CBOR, JSON))
+LEAF_CODECS = frozenset((RAW, CBOR, JSON))
 """Codecs without links. Such a block is read as a file of its bytes."""
-DOCUMENTS = frozenset((DAG_CBOR, DAG_JSON))
+DOCUMENT_CODECS = frozenset((DAG_CBOR, DAG_JSON))
 """Codecs of structured data with links. Such a block is read as a file of its bytes, and is also a branch."""
 MAX_CID_BYTES = 160
 """An identity CID of 128 bytes with the longest codec is well below this."""
@@ -46,13 +46,13 @@ _BASE32_DIGITS = bytes.maketrans(_BASE32.encode(), b"0123456789abcdefghijklmnopq
 _BASE32_LETTERS = bytes.maketrans(bytes(range(32)), _BASE32.encode())
 _COMMON_TEXT = re.compile("baf[a-z2-7]{55}[aeimquy4]")
 """36 bytes in base32. The last character has two unused bits."""
-_V0_START = bytes([SHA2_256, DIGEST_BYTES])
+_V0_PREFIX = bytes([SHA2_256, DIGEST_BYTES])
 _V0_BYTES = 2 + DIGEST_BYTES
-_COMMON = {
+_COMMON_PREFIXES = {
     bytes([1, codec, code, DIGEST_BYTES]): codec for codec in (RAW, DAG_PB) for code in HASHES.values()
 }
 """The prefixes of nearly all CIDs, for a fast decoding path."""
-_V1_HEADS = {RAW: bytes([1, RAW]), DAG_PB: bytes([1, DAG_PB])}
+_V1_PREFIXES = {RAW: bytes([1, RAW]), DAG_PB: bytes([1, DAG_PB])}
 
 
 class CID(NamedTuple):
@@ -67,27 +67,27 @@ class CID(NamedTuple):
         """Parse a multibase CID (base32, base36, base16 or base58) or a CIDv0 ("Qm..."). Raises BadCid."""
         if _COMMON_TEXT.fullmatch(text):
             data = (int(text[1:].encode().translate(_BASE32_DIGITS), 32) >> 2).to_bytes(4 + DIGEST_BYTES)
-            if (codec := _COMMON.get(data[:4])) is not None:
+            if (codec := _COMMON_PREFIXES.get(data[:4])) is not None:
                 return cls(codec, data[2:])
         if len(text) > MAX_TEXT_CHARS:
             raise errors.BadCid(f"{text[:64]}...: {len(text)} characters are too many for a CID")
         try:
             data = _decode_text(text)
             if len(text) != 46 or not text.startswith("Qm"):
-                if data.startswith(_V0_START):
+                if data.startswith(_V0_PREFIX):
                     raise ValueError("a CIDv0 takes no multibase letter")
             elif len(data) != _V0_BYTES:
                 raise ValueError("a CIDv0 has 34 bytes")
             return cls.decode(data)
         except (ValueError, errors.BadCid) as error:
             is_digest = _HEX_DIGEST.fullmatch(text)
-            why = f"it looks like a SHA-256; refer to the file as sha256:{text}" if is_digest else error
-            raise errors.BadCid(f"{text!r} is not a valid CID: {why}") from None
+            reason = f"it looks like a SHA-256; refer to the file as sha256:{text}" if is_digest else error
+            raise errors.BadCid(f"{text!r} is not a valid CID: {reason}") from None
 
     @classmethod
     def decode(cls, data: bytes) -> CID:
         """Decode a binary CID with no trailing bytes. Raises BadCid."""
-        codec = _COMMON.get(data[:4])
+        codec = _COMMON_PREFIXES.get(data[:4])
         if codec is not None and len(data) == 4 + DIGEST_BYTES:
             return cls(codec, data[2:])
         cid, end = cls.read(data, 0)
@@ -99,7 +99,7 @@ class CID(NamedTuple):
     def read(cls, buf: bytes, pos: int) -> tuple[CID, int]:
         """Decode the CID at `pos`; return it and its end position. Raises BadCid, also for an unsupported hash."""
         try:
-            if buf[pos : pos + 2] == _V0_START:
+            if buf[pos : pos + 2] == _V0_PREFIX:
                 mh, end = read(buf, pos)
                 return cls(DAG_PB, mh, 0), end
             version, at = varint.decode(buf, pos)
@@ -115,7 +115,7 @@ class CID(NamedTuple):
         """Return the binary form, as used in links and CARs."""
         if self.version == 0:
             return self.multihash
-        head = _V1_HEADS.get(self.codec)
+        head = _V1_PREFIXES.get(self.codec)
         return (head or b"\x01" + varint.encode(self.codec)) + self.multihash
 
     def __str__(self) -> str:
@@ -131,7 +131,7 @@ class CID(NamedTuple):
     @property
     def is_leaf(self) -> bool:
         """Whether the codec has no links."""
-        return self.codec in LEAVES
+        return self.codec in LEAF_CODECS
 
     @property
     def is_identity(self) -> bool:
@@ -195,14 +195,14 @@ def _from_base32(body: str) -> bytes:
 def _to_base32(data: bytes) -> str:
     letters = -(-8 * len(data) // 5)
     number = int.from_bytes(data) << (5 * letters - 8 * len(data))
-    for stays, shift in _spreading(letters):
-        low = number & stays
+    for mask, shift in _spread_masks(letters):
+        low = number & mask
         number = low | (number ^ low) << shift
     return number.to_bytes(letters).translate(_BASE32_LETTERS).decode()
 
 
 @functools.cache
-def _spreading(letters: int) -> list[tuple[int, int]]:
+def _spread_masks(letters: int) -> list[tuple[int, int]]:
     """Return the masks and shifts that spread 5-bit groups into bytes, by repeatedly moving upper halves up."""
     halves = [1 << power for power in reversed(range(letters.bit_length()))]
     return [(sum(((1 << 5 * half) - 1) << 8 * at for at in range(0, letters, 2 * half)), 3 * half) for half in halves]

@@ -13,10 +13,10 @@ from typing import Any, NamedTuple, TypeAlias
 
 from p2pfs import errors
 from p2pfs.core.ipld import branch, dag_codecs, hamt
-from p2pfs.core.ipld.branch import Load
-from p2pfs.core.ipld.cid import CID, DOCUMENTS
+from p2pfs.core.ipld.branch import BlockLoader
+from p2pfs.core.ipld.cid import CID, DOCUMENT_CODECS
 from p2pfs.core.ipld.dagpb import PBLink
-from p2pfs.core.ipld.directory import Entry, show
+from p2pfs.core.ipld.directory import DirEntry, quote_name
 from p2pfs.core.ipld.multihash import Buffer, Multihash, digest_of
 from p2pfs.core.ipld.unixfs import MODE_BITS, TYPE_DIRECTORY, TYPE_SHARD, UnixFs
 
@@ -29,10 +29,10 @@ MAX_PENDING = 1 << 19
 MAX_BLOCKS = 1 << 24
 """Limit on the distinct blocks of one walk: 16 TiB of 1 MiB leaves."""
 
-Below: TypeAlias = Callable[[CID, Callable[[Load], Iterator[PBLink]]], Iterable[PBLink]]
+ShardExpander: TypeAlias = Callable[[CID, Callable[[BlockLoader], Iterator[PBLink]]], Iterable[PBLink]]
 """Returns the entries below a HAMT shard, given its CID and a function that reads them."""
 
-PARSED, PARSED_BYTES = 8, 64 * 1024
+PARSE_CACHE_SIZE, MAX_CACHED_BYTES = 8, 64 * 1024
 """The number of parsed file branches to cache, and the size limit of each. They take at most 3 MB."""
 
 
@@ -50,7 +50,7 @@ class Span(NamedTuple):
     """The payload's size according to the parent; None for a raw block that is the whole file."""
 
 
-class Visit(NamedTuple):
+class WalkedBlock(NamedTuple):
     """A block found by `walk`."""
 
     cid: CID
@@ -74,16 +74,16 @@ def describe(cid: CID, block: Buffer) -> dict[str, Any]:
     if branch.is_plain(cid):
         return {"type": "file", "size": len(block)}
     links, node = branch.parse(cid, block)
-    found: dict[str, Any] = {"type": branch.kind(cid, node), "size": None}
-    if found["type"] == "file":
-        found["size"] = branch.file_size(cid, links, node)
-    elif found["type"] == "symlink":
-        found["size"] = len(node.data)
+    fields: dict[str, Any] = {"type": branch.kind(cid, node), "size": None}
+    if fields["type"] == "file":
+        fields["size"] = branch.file_size(cid, links, node)
+    elif fields["type"] == "symlink":
+        fields["size"] = len(node.data)
     if node.mode is not None:
-        found["mode"] = node.mode & MODE_BITS
+        fields["mode"] = node.mode & MODE_BITS
     if node.mtime is not None:
-        found["mtime"] = [*node.mtime]
-    return found
+        fields["mtime"] = [*node.mtime]
+    return fields
 
 
 def file_size(cid: CID, block: Buffer) -> int:
@@ -91,37 +91,37 @@ def file_size(cid: CID, block: Buffer) -> int:
     if branch.is_plain(cid):
         return len(block)
     links, node = branch.parse(cid, block)
-    branch.want(cid, node, "file")
+    branch.expect_kind(cid, node, "file")
     return branch.file_size(cid, links, node)
 
 
 def symlink_target(cid: CID, block: Buffer) -> bytes:
     """Return a symbolic link's target: arbitrary bytes, never followed here. Raises UsageError if it is not a link."""
     _, node = branch.parse(cid, block)
-    branch.want(cid, node, "symlink")
+    branch.expect_kind(cid, node, "symlink")
     return node.data
 
 
 def span_payload(span: Span, block: Buffer) -> memoryview:
     """Return a span's bytes. Raises Malformed if the block's size differs from what its parent claims."""
     payload = branch.payload(span.cid, block)
-    wanted = len(payload) if span.size is None else span.size
-    if len(payload) != wanted or span.skip + span.length > wanted:
+    expected = len(payload) if span.size is None else span.size
+    if len(payload) != expected or span.skip + span.length > expected:
         raise errors.Malformed(
-            f"{span.cid} has {len(payload)} bytes of a file, its parent says {max(wanted, span.skip + span.length)}"
+            f"{span.cid} has {len(payload)} bytes of a file, its parent says {max(expected, span.skip + span.length)}"
         )
     return payload[span.skip : span.skip + span.length]
 
 
-_parse_again = functools.lru_cache(PARSED)(branch.parse)
+_parse_cached = functools.lru_cache(PARSE_CACHE_SIZE)(branch.parse)
 
 
 def _parse(cid: CID, block: bytes) -> tuple[list[PBLink], UnixFs]:
     # Consecutive range reads revisit the same branches, and parsing a thousand links takes 5 ms.
-    return (_parse_again if len(block) <= PARSED_BYTES else branch.parse)(cid, block)
+    return (_parse_cached if len(block) <= MAX_CACHED_BYTES else branch.parse)(cid, block)
 
 
-def spans(load: Load, root: CID, start: int, stop: int) -> Iterator[Span]:
+def spans(load: BlockLoader, root: CID, start: int, stop: int) -> Iterator[Span]:
     """Yield, in order, the spans that cover a file from `start` up to `stop` or its end.
 
     Only branches above the range are loaded; dag-pb leaves count as branches. A raw root is not loaded to find its
@@ -137,7 +137,7 @@ def spans(load: Load, root: CID, start: int, stop: int) -> Iterator[Span]:
         if depth == MAX_FILE_DEPTH:
             raise errors.Malformed(f"{root} has more than {MAX_FILE_DEPTH} branches above a leaf")
         links, node = _parse(cid, branch.fetch(load, cid))
-        branch.want(cid, node, "file", is_root=not depth)
+        branch.expect_kind(cid, node, "file", is_root=not depth)
         total = branch.file_size(cid, links, node)
         if size is not None and total != size:
             raise errors.Malformed(f"{cid} is {total} bytes of a file, its parent says {size}")
@@ -145,91 +145,91 @@ def spans(load: Load, root: CID, start: int, stop: int) -> Iterator[Span]:
         if inline and offset < stop and start < offset + inline:
             first = max(start, offset)
             yield Span(cid, first, min(stop, offset + inline) - first, first - offset, inline)
-        below = []
+        pending = []
         offset += inline
         for (hash, _, _), size in zip(links, node.blocksizes, strict=True):
             if size and offset < stop and start < offset + size:
-                below.append((branch.child(cid, hash), offset, size, depth + 1))
+                pending.append((branch.child(cid, hash), offset, size, depth + 1))
             offset += size
-        stack += reversed(below)
+        stack += reversed(pending)
         _limit_pending(root, stack)
 
 
 def _leaf_span(cid: CID, offset: int, size: int | None, start: int, stop: int) -> Iterator[Span]:
     if cid.is_identity:
-        held = len(digest_of(cid.multihash))
-        if size is not None and size != held:
-            raise errors.Malformed(f"{cid} holds {held} bytes, its parent says {size}")
-        size = held
+        actual = len(digest_of(cid.multihash))
+        if size is not None and size != actual:
+            raise errors.Malformed(f"{cid} holds {actual} bytes, its parent says {size}")
+        size = actual
     end = stop if size is None else min(stop, offset + size)
     first = max(start, offset)
     if first < end:
         yield Span(cid, first, end - first, first - offset, size)
 
 
-def resolve(load: Load, root: CID, path: Sequence[bytes]) -> CID:
+def resolve(load: BlockLoader, root: CID, path: Sequence[bytes]) -> CID:
     """Return the CID at a path below a root, without following symbolic links. Raises NotFound."""
-    return trail(load, root, path)[-1]
+    return resolve_all(load, root, path)[-1]
 
 
-def trail(load: Load, root: CID, path: Sequence[bytes]) -> list[CID]:
+def resolve_all(load: BlockLoader, root: CID, path: Sequence[bytes]) -> list[CID]:
     """Return the root and the CID that each path component resolves to. Raises NotFound.
 
     A component inside a dag-cbor or dag-json document resolves to that document, until one reaches a link.
     """
-    passed = [root]
-    while len(passed) <= len(path):
-        cid, rest = passed[-1], path[len(passed) - 1 :]
-        if cid.codec in DOCUMENTS:
-            found, count = dag_codecs.follow(cid, branch.fetch(load, cid), rest)
-            passed += [*[cid] * (count - 1), found]
+    cids = [root]
+    while len(cids) <= len(path):
+        cid, rest = cids[-1], path[len(cids) - 1 :]
+        if cid.codec in DOCUMENT_CODECS:
+            target, count = dag_codecs.follow(cid, branch.fetch(load, cid), rest)
+            cids += [*[cid] * (count - 1), target]
             continue
-        entry = _enter(load, cid, rest[0])
+        entry = _find_entry(load, cid, rest[0])
         if entry is None:
-            shown = "/".join(show(part)[1:-1] for part in path[: len(passed)])
+            shown = "/".join(quote_name(part)[1:-1] for part in path[: len(cids)])
             raise errors.NotFound(f"there is no {root}/{shown}")
-        passed.append(entry)
-    return passed
+        cids.append(entry)
+    return cids
 
 
-def _enter(load: Load, cid: CID, name: bytes) -> CID | None:
+def _find_entry(load: BlockLoader, cid: CID, name: bytes) -> CID | None:
     """Look up a name in a directory. Raises NotFound if `cid` is not a directory."""
     links, node = ([], None) if branch.is_plain(cid) else branch.parse(cid, branch.fetch(load, cid))
     if node is None or branch.kind(cid, node) != "directory":
-        raise errors.NotFound(f"there is no {show(name)} in {cid}, which is not a directory")
+        raise errors.NotFound(f"there is no {quote_name(name)} in {cid}, which is not a directory")
     if node.type == TYPE_SHARD:
-        return _look_up(load, cid, links, node, name)
+        return _find_in_hamt(load, cid, links, node, name)
     return next((branch.child(cid, hash) for hash, other, _ in links if other == name), None)
 
 
-def _look_up(load: Load, cid: CID, links: list[PBLink], node: UnixFs, name: bytes) -> CID | None:
+def _find_in_hamt(load: BlockLoader, cid: CID, links: list[PBLink], node: UnixFs, name: bytes) -> CID | None:
     """Look up a name in a HAMT directory, reading one shard per level."""
-    shape = hamt.shape_of(node)
+    shape = hamt.parse_params(node)
     hash = hamt.name_hash(name)
     for depth in range(shape.max_depth):
         prefix = hamt.prefix_at(hash, depth, shape)
-        deeper = None
+        child_shard = None
         for target, other, _ in links:
             if other == prefix + name:
                 return branch.child(cid, target)
             if other == prefix:
-                deeper = branch.child(cid, target)
-        if deeper is None:
+                child_shard = branch.child(cid, target)
+        if child_shard is None:
             return None
-        cid = deeper
+        cid = child_shard
         links = branch.shard_links(load, cid, shape)
     raise errors.Malformed(f"{cid} is a directory shard nested deeper than the name hash allows")
 
 
-def entries(load: Load, cid: CID) -> Iterator[Entry]:
+def entries(load: BlockLoader, cid: CID) -> Iterator[DirEntry]:
     """Yield a directory's entries in stored order. The names are untrusted and may contain any bytes.
 
     Raises UsageError if `cid` is not a directory.
     """
-    return (Entry(name, branch.child(cid, hash), tsize) for hash, name, tsize in entry_links(load, cid))
+    return (DirEntry(name, branch.child(cid, hash), tsize) for hash, name, tsize in entry_links(load, cid))
 
 
-def entry_links(load: Load, cid: CID, below: Below | None = None) -> Iterator[PBLink]:
+def entry_links(load: BlockLoader, cid: CID, expand: ShardExpander | None = None) -> Iterator[PBLink]:
     """Like `entries`, but yield raw links, for callers that need few of the CIDs decoded.
 
     `below` may supply a HAMT shard's entries from a cache. Otherwise it calls the function that it is given with a
@@ -238,11 +238,11 @@ def entry_links(load: Load, cid: CID, below: Below | None = None) -> Iterator[PB
     if branch.is_plain(cid):
         raise errors.UsageError(f"{cid} is a file, not a directory")
     links, node = branch.parse(cid, branch.fetch(load, cid))
-    branch.want(cid, node, "directory")
+    branch.expect_kind(cid, node, "directory")
     if node.type == TYPE_DIRECTORY:
         yield from links
         return
-    shape = hamt.shape_of(node)
+    shape = hamt.parse_params(node)
     seen = {cid.multihash}
     for entry_name, (hash, _, tsize) in hamt.split_links(links, shape):
         if entry_name is not None:
@@ -250,10 +250,10 @@ def entry_links(load: Load, cid: CID, below: Below | None = None) -> Iterator[PB
             continue
         shard = branch.child(cid, hash)
         read = functools.partial(_shard_entries, shard=shard, shape=shape, seen=seen)
-        yield from read(load) if below is None else below(shard, read)
+        yield from read(load) if expand is None else expand(shard, read)
 
 
-def _shard_entries(load: Load, shard: CID, shape: hamt.Shape, seen: set[Multihash]) -> Iterator[PBLink]:
+def _shard_entries(load: BlockLoader, shard: CID, shape: hamt.HamtParams, seen: set[Multihash]) -> Iterator[PBLink]:
     stack: list[tuple[CID, Iterator[tuple[bytes | None, PBLink]]]] = []
 
     def enter(shard: CID) -> None:
@@ -276,7 +276,7 @@ def _shard_entries(load: Load, shard: CID, shape: hamt.Shape, seen: set[Multihas
             stack.pop()
 
 
-def walk(load: Load, root: CID, root_bytes: int = 0) -> Iterator[Visit]:
+def walk(load: BlockLoader, root: CID, root_bytes: int = 0) -> Iterator[WalkedBlock]:
     """Yield every block of a DAG once per multihash, root first, depth first in link order.
 
     Leaves are not loaded; `root_bytes` is the size reported for a raw root. Identity CIDs are skipped, but their links
@@ -288,30 +288,30 @@ def walk(load: Load, root: CID, root_bytes: int = 0) -> Iterator[Visit]:
     stack: list[tuple[CID, int, int, int]] = [(root, root_bytes, 0, 0)]
     while stack:
         cid, size, path_depth, file_depth = stack.pop()
-        block_name = cid.multihash
+        mh = cid.multihash
         if cid.is_leaf:
-            if block_name not in leaves and block_name not in branches and not cid.is_identity:
-                leaves.add(block_name)
-                yield Visit(cid, False, size)
+            if mh not in leaves and mh not in branches and not cid.is_identity:
+                leaves.add(mh)
+                yield WalkedBlock(cid, False, size)
             continue
-        if block_name in branches:
+        if mh in branches:
             continue
         if path_depth > MAX_PATH_DEPTH or file_depth >= MAX_FILE_DEPTH:
             raise errors.Malformed(
                 f"{root} is nested too deep: over {MAX_PATH_DEPTH} directories or {MAX_FILE_DEPTH} branches of a file"
             )
-        branches.add(block_name)
+        branches.add(mh)
         if len(leaves) + len(branches) > MAX_BLOCKS:
             raise errors.Malformed(f"{root} has more than {MAX_BLOCKS} blocks")
         block = branch.fetch(load, cid)
         if not cid.is_identity:
-            yield Visit(cid, True, len(block))
-        below = []
+            yield WalkedBlock(cid, True, len(block))
+        pending = []
         for hash, name, tsize in branch.links_of(cid, block):
             child = branch.child(cid, hash)
             if child.multihash not in (leaves if child.is_leaf else branches):
-                below.append((child, tsize, path_depth + 1 if name else path_depth, 0 if name else file_depth + 1))
-        stack += reversed(below)
+                pending.append((child, tsize, path_depth + 1 if name else path_depth, 0 if name else file_depth + 1))
+        stack += reversed(pending)
         _limit_pending(root, stack)
 
 

@@ -28,7 +28,7 @@ def parse(cid: CID, block: Buffer) -> tuple[Any, list[CID]]:
     """Return a block's value, with links as CIDs, and the list of its links in order. Raises Malformed."""
     links: list[CID] = []
     try:
-        with _no_collector():
+        with _gc_paused():
             return (_parse_cbor if cid.codec == DAG_CBOR else _parse_json)(bytes(block), links), links
     except (errors.BadCid, cbor2.CBORError, ValueError, RecursionError, MemoryError) as error:
         raise errors.Malformed(f"{cid} cannot be read: {str(error.__cause__ or error)[:300]}") from None
@@ -61,12 +61,12 @@ def _parse_cbor(block: bytes, links: list[CID]) -> Any:
         return links[-1]
 
     return cbor2.loads(
-        block, tag_hook=link, semantic_decoders=dict.fromkeys(_OTHER_TAGS, _refuse), max_depth=MAX_DEPTH,
+        block, tag_hook=link, semantic_decoders=dict.fromkeys(_OTHER_TAGS, _reject_tag), max_depth=MAX_DEPTH,
         allow_indefinite=False, strict_hashable_types=True,
     )
 
 
-def _refuse(*_: Any) -> NoReturn:
+def _reject_tag(*_: Any) -> NoReturn:
     raise ValueError("dag-cbor allows only the link tag")
 
 
@@ -81,7 +81,7 @@ def _parse_json(block: bytes, links: list[CID]) -> Any:
 
 
 @contextlib.contextmanager
-def _no_collector() -> Iterator[None]:
+def _gc_paused() -> Iterator[None]:
     """Pause Python's garbage collector, which would spend 6 s rescanning a hostile block's million small lists."""
     was_enabled = gc.isenabled()
     gc.disable()

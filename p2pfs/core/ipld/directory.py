@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from p2pfs import errors
 from p2pfs.core.ipld import dagpb, hamt, unixfs, varint
-from p2pfs.core.ipld.balanced import Block, Link
+from p2pfs.core.ipld.balanced import Block, DagLink
 from p2pfs.core.ipld.cid import CID, DAG_PB
 from p2pfs.core.ipld.dagpb import PBLink
 from p2pfs.core.ipld.multihash import multihash
@@ -23,7 +23,7 @@ MAX_TARGET_BYTES = 4096
 """PATH_MAX: Linux cannot create a longer symbolic link."""
 
 
-class Entry(NamedTuple):
+class DirEntry(NamedTuple):
     """A directory entry: a name and the DAG that it links to."""
 
     name: bytes
@@ -32,34 +32,36 @@ class Entry(NamedTuple):
 
 
 def build_directory(
-    entries: Iterable[Entry], profile: Profile, attributes: bytes = b""
-) -> tuple[Link, Iterator[Block]]:
+    entries: Iterable[DirEntry], profile: Profile, attributes: bytes = b""
+) -> tuple[DagLink, Iterator[Block]]:
     """Build a directory from entries in any order. Return its link and its blocks, children first.
 
     `attributes` come from `unixfs.encode_attributes`, or are empty. Raises UsageError, naming the entry, for an invalid
     or duplicate name.
     """
-    links: list[PBLink] = sorted(((entry.cid.encode(), entry.name, entry.tsize) for entry in entries), key=_name)
+    links: list[PBLink] = sorted(((entry.cid.encode(), entry.name, entry.tsize) for entry in entries), key=_link_name)
     last = b""
     for _, name, _ in links:
         check_name(name)
         if name == last:
-            raise errors.UsageError(f"the name {show(name)} occurs twice in one directory")
+            raise errors.UsageError(f"the name {quote_name(name)} occurs twice in one directory")
         last = name
     data = unixfs.DIRECTORY_DATA + attributes
-    if _size(links, data, profile) > HAMT_THRESHOLD_BYTES:
+    if _estimate_size(links, data, profile) > HAMT_THRESHOLD_BYTES:
         link, blocks = hamt.build(links, profile.hash_code, attributes)
         return link, iter(blocks)
-    block = _block(dagpb.encode(links, data), profile)
-    return Link(block.cid, 0, len(block.data) + sum(tsize for _, _, tsize in links)), iter([block])
+    block = _make_block(dagpb.encode(links, data), profile)
+    return DagLink(block.cid, 0, len(block.data) + sum(tsize for _, _, tsize in links)), iter([block])
 
 
-def build_symlink(target: bytes, profile: Profile, attributes: bytes = b"") -> tuple[Link, Block]:
+def build_symlink(target: bytes, profile: Profile, attributes: bytes = b"") -> tuple[DagLink, Block]:
     """Build a symbolic link with a verbatim target. Raises UsageError if that is empty, too long or contains NUL."""
     if not target or len(target) > MAX_TARGET_BYTES or b"\0" in target:
-        raise errors.UsageError(f"a link to {show(target)}: a target has 1 to {MAX_TARGET_BYTES} bytes, and no NUL")
-    block = _block(dagpb.encode((), unixfs.encode_symlink(target) + attributes), profile)
-    return Link(block.cid, 0, len(block.data)), block
+        raise errors.UsageError(
+            f"a link to {quote_name(target)}: a target has 1 to {MAX_TARGET_BYTES} bytes, and no NUL"
+        )
+    block = _make_block(dagpb.encode((), unixfs.encode_symlink(target) + attributes), profile)
+    return DagLink(block.cid, 0, len(block.data)), block
 
 
 def check_name(name: bytes) -> None:
@@ -67,27 +69,29 @@ def check_name(name: bytes) -> None:
     if not name:
         raise errors.UsageError("an entry of a directory has an empty name")
     if name in (b".", b".."):
-        raise errors.UsageError(f"the name {show(name)} is reserved; no entry may have it")
+        raise errors.UsageError(f"the name {quote_name(name)} is reserved; no entry may have it")
     if b"/" in name or b"\0" in name:
-        raise errors.UsageError(f"the name {show(name)} has a slash or a NUL in it")
+        raise errors.UsageError(f"the name {quote_name(name)} has a slash or a NUL in it")
     if len(name) > MAX_NAME_BYTES:
-        raise errors.UsageError(f"the name {show(name[:32])}... has {len(name)} bytes; the limit is {MAX_NAME_BYTES}")
+        raise errors.UsageError(
+            f"the name {quote_name(name[:32])}... has {len(name)} bytes; the limit is {MAX_NAME_BYTES}"
+        )
     try:
         name.decode("utf-8")
     except UnicodeDecodeError:
-        raise errors.UsageError(f"the name {show(name)} is not UTF-8; rename it") from None
+        raise errors.UsageError(f"the name {quote_name(name)} is not UTF-8; rename it") from None
 
 
-def show(name: bytes) -> str:
+def quote_name(name: bytes) -> str:
     """Quote a name for a message, always on one line."""
     return repr(name[:256].decode("utf-8", "backslashreplace"))
 
 
-def _name(link: PBLink) -> bytes:
+def _link_name(link: PBLink) -> bytes:
     return link[1]
 
 
-def _size(links: list[PBLink], data: bytes, profile: Profile) -> int:
+def _estimate_size(links: list[PBLink], data: bytes, profile: Profile) -> int:
     """Return the size to compare with the HAMT threshold: the exact unsharded block, or only names and CIDs."""
     if not profile.counts_block_bytes:
         return sum(len(hash) + len(name) for hash, name, _ in links)
@@ -99,5 +103,5 @@ def _size(links: list[PBLink], data: bytes, profile: Profile) -> int:
     return total
 
 
-def _block(data: bytes, profile: Profile) -> Block:
+def _make_block(data: bytes, profile: Profile) -> Block:
     return Block(CID(DAG_PB, multihash(profile.hash_code, data)), data)

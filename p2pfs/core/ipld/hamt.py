@@ -16,7 +16,7 @@ import mmh3
 
 from p2pfs import errors
 from p2pfs.core.ipld import dagpb, unixfs
-from p2pfs.core.ipld.balanced import Block, Link
+from p2pfs.core.ipld.balanced import Block, DagLink
 from p2pfs.core.ipld.cid import CID, DAG_PB
 from p2pfs.core.ipld.dagpb import PBLink
 from p2pfs.core.ipld.multihash import multihash
@@ -36,18 +36,18 @@ def name_hash(name: bytes) -> bytes:
     return mmh3.hash64(name, x64arch=True, signed=False)[0].to_bytes(_HASH_BYTES, "big")
 
 
-def build(entries: list[PBLink], hash_code: int, attributes: bytes = b"") -> tuple[Link, list[Block]]:
+def build(entries: list[PBLink], hash_code: int, attributes: bytes = b"") -> tuple[DagLink, list[Block]]:
     """Build a HAMT from (cid, name, tsize) with distinct names. Return the root's link and all shards, children first.
 
     The directory's `attributes` go into the root only. Raises UsageError if two names have the same hash.
     """
     hashed = sorted((name_hash(entry[1]), entry) for entry in entries)
     blocks: list[Block] = []
-    cid, tsize = _shard(hashed, 0, len(hashed), 0, hash_code, blocks, attributes)
-    return Link(cid, 0, tsize), blocks
+    cid, tsize = _build_shard(hashed, 0, len(hashed), 0, hash_code, blocks, attributes)
+    return DagLink(cid, 0, tsize), blocks
 
 
-def _shard(
+def _build_shard(
     hashed: list[_Hashed], start: int, stop: int, depth: int, hash_code: int, blocks: list[Block],
     attributes: bytes = b"",
 ) -> tuple[CID, int]:
@@ -67,7 +67,7 @@ def _shard(
             hash, name, tsize = hashed[start][1]
             links.append((hash, _PREFIXES[bucket] + name, tsize))
         else:
-            child, tsize = _shard(hashed, start, end, depth + 1, hash_code, blocks)
+            child, tsize = _build_shard(hashed, start, end, depth + 1, hash_code, blocks)
             links.append((child.encode(), _PREFIXES[bucket], tsize))
         start = end
     data = dagpb.encode(links, unixfs.encode_shard(bitfield) + attributes)
@@ -76,7 +76,7 @@ def _shard(
     return cid, len(data) + sum(link[2] for link in links)
 
 
-class Shape(NamedTuple):
+class HamtParams(NamedTuple):
     """The parameters that follow from a shard's fanout."""
 
     bits: int
@@ -86,7 +86,7 @@ class Shape(NamedTuple):
     max_depth: int
 
 
-def shape_of(node: unixfs.UnixFs) -> Shape:
+def parse_params(node: unixfs.UnixFs) -> HamtParams:
     """Validate an untrusted shard's hash type and fanout, and return its shape. Raises Malformed."""
     fanout = node.fanout
     if node.hash_type != unixfs.HASH_MURMUR3:
@@ -96,29 +96,29 @@ def shape_of(node: unixfs.UnixFs) -> Shape:
             f"a directory shard with a fanout of {fanout}; a power of two from {MIN_FANOUT} to {MAX_FANOUT} is read"
         )
     bits = fanout.bit_length() - 1
-    return Shape(bits, len(b"%X" % (fanout - 1)), HASH_BITS // bits)
+    return HamtParams(bits, len(b"%X" % (fanout - 1)), HASH_BITS // bits)
 
 
-def split_links(links: list[PBLink], shape: Shape) -> Iterator[tuple[bytes | None, PBLink]]:
+def split_links(links: list[PBLink], params: HamtParams) -> Iterator[tuple[bytes | None, PBLink]]:
     """Yield (entry name, link) for each link; the name is None for a child shard. Raises Malformed for invalid links.
     """
-    prefixes = _prefixes(shape)
+    prefixes = _prefixes(params)
     if len(links) > len(prefixes):
         raise errors.Malformed(f"a directory shard with {len(links)} links and {len(prefixes)} buckets")
     for link in links:
         name = link[1]
-        if name[: shape.width] not in prefixes:
+        if name[: params.width] not in prefixes:
             raise errors.Malformed(f"the link {name[:64]!r} in a directory shard does not begin with its bucket")
-        yield name[shape.width :] or None, link
+        yield name[params.width :] or None, link
 
 
 @lru_cache(maxsize=8)  # one for each valid fanout
-def _prefixes(shape: Shape) -> frozenset[bytes]:
-    return frozenset(b"%0*X" % (shape.width, bucket) for bucket in range(1 << shape.bits))
+def _prefixes(params: HamtParams) -> frozenset[bytes]:
+    return frozenset(b"%0*X" % (params.width, bucket) for bucket in range(1 << params.bits))
 
 
-def prefix_at(hash: bytes, depth: int, shape: Shape) -> bytes:
+def prefix_at(hash: bytes, depth: int, params: HamtParams) -> bytes:
     """Return the link name prefix for this hash at a depth."""
-    shift = HASH_BITS - shape.bits * (depth + 1)
-    bucket = int.from_bytes(hash, "big") >> shift & ((1 << shape.bits) - 1)
-    return b"%0*X" % (shape.width, bucket)
+    shift = HASH_BITS - params.bits * (depth + 1)
+    bucket = int.from_bytes(hash, "big") >> shift & ((1 << params.bits) - 1)
+    return b"%0*X" % (params.width, bucket)

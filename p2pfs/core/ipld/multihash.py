@@ -28,7 +28,7 @@ IDENTITY = 0x00
 HASHES: dict[str, int] = {"sha2-256": SHA2_256, "blake3": BLAKE3}
 """The hashes available for new content, by their value of the `hash` option."""
 DIGEST_BYTES = 32
-SIZES = {SHA2_256: DIGEST_BYTES, BLAKE3: DIGEST_BYTES, SHA2_512: 64}
+DIGEST_SIZES = {SHA2_256: DIGEST_BYTES, BLAKE3: DIGEST_BYTES, SHA2_512: 64}
 """The digest size of each hash that can identify a block."""
 MAX_IDENTITY_BYTES = 128
 """The UnixFS specification's limit on data inside a CID."""
@@ -38,7 +38,7 @@ Buffer: TypeAlias = bytes | bytearray | memoryview
 
 _SHA2_256_PREFIX = bytes([SHA2_256, DIGEST_BYTES])
 _BLAKE3_PREFIX = bytes([BLAKE3, DIGEST_BYTES])
-_SHA2_512_PREFIX = bytes([SHA2_512, SIZES[SHA2_512]])
+_SHA2_512_PREFIX = bytes([SHA2_512, DIGEST_SIZES[SHA2_512]])
 _OTHER_NAMES = {
     0x11: "sha1", 0x16: "sha3-256", 0x1B: "keccak-256", 0x20: "sha2-384", 0xB220: "blake2b-256"
 }
@@ -54,11 +54,11 @@ def multihash(code: int, data: Buffer) -> Multihash:
         return _SHA2_512_PREFIX + hashlib.sha512(data).digest()
     if code == IDENTITY and len(data) <= MAX_IDENTITY_BYTES:
         return b"\0" + varint.encode(len(data)) + bytes(data)
-    raise errors.Malformed(f"no block of {len(data)} bytes can be hashed with {name_of(code)}")
+    raise errors.Malformed(f"no block of {len(data)} bytes can be hashed with {hash_name(code)}")
 
 
 @functools.lru_cache(64)
-def of_zeros(code: int, length: int) -> Multihash:
+def hash_zeros(code: int, length: int) -> Multihash:
     """Return the multihash of `length` zero bytes, as in the leaves of a sparse file's holes."""
     return multihash(code, bytes(length))
 
@@ -81,14 +81,14 @@ def read(buf: bytes, pos: int) -> tuple[Multihash, int]:
     if code == IDENTITY:
         if size > MAX_IDENTITY_BYTES:
             raise errors.Malformed(f"{size} bytes inside an identity hash; the limit is {MAX_IDENTITY_BYTES}")
-    elif code not in SIZES:
-        known = ", ".join(map(name_of, (*SIZES, IDENTITY)))
-        raise errors.Malformed(f"{name_of(code)} cannot be verified here; p2pfs knows {known}")
-    elif size != SIZES[code]:
-        raise errors.Malformed(f"a {name_of(code)} digest of {size} bytes; it has {SIZES[code]}")
+    elif code not in DIGEST_SIZES:
+        known = ", ".join(map(hash_name, (*DIGEST_SIZES, IDENTITY)))
+        raise errors.Malformed(f"{hash_name(code)} cannot be verified here; p2pfs knows {known}")
+    elif size != DIGEST_SIZES[code]:
+        raise errors.Malformed(f"a {hash_name(code)} digest of {size} bytes; it has {DIGEST_SIZES[code]}")
     end = at + size
     if end > len(buf):
-        raise errors.Malformed(f"a {name_of(code)} digest is cut off")
+        raise errors.Malformed(f"a {hash_name(code)} digest is cut off")
     return bytes(buf[pos:end]), end
 
 
@@ -108,7 +108,7 @@ def shard_of(mh: Multihash) -> int:
     return mh[2] << 4 | mh[3] >> 4
 
 
-def name_of(code: int) -> str:
+def hash_name(code: int) -> str:
     """Return a hash function's name for messages."""
     for name, known in (*HASHES.items(), ("sha2-512", SHA2_512), ("identity", IDENTITY)):
         if known == code:

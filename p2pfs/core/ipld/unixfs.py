@@ -26,7 +26,7 @@ FANOUT = 256
 """The fanout that Kubo and p2pfs write. Other values can be read."""
 DIRECTORY_DATA = b"\x08\x01"
 _SHARD_BEGIN, _SHARD_END = b"\x08\x05\x12", b"\x28\x22\x30" + varint.encode(FANOUT)
-MAX_SIZES = 65536
+MAX_BLOCKSIZES = 65536
 """The same as the limit on a block's links."""
 MODE_BITS = 0o7777
 _SECONDS_BITS = 64
@@ -55,8 +55,8 @@ def encode_attributes(mode: int | None, mtime: tuple[int, int]) -> bytes:
     time = b"\x08" + varint.encode(seconds % (1 << _SECONDS_BITS))
     if nanoseconds:
         time += b"\x15" + nanoseconds.to_bytes(4, "little")
-    rights = b"" if mode is None else b"\x38" + varint.encode(mode & MODE_BITS)
-    return b"%b\x42%b%b" % (rights, varint.encode(len(time)), time)
+    mode_field = b"" if mode is None else b"\x38" + varint.encode(mode & MODE_BITS)
+    return b"%b\x42%b%b" % (mode_field, varint.encode(len(time)), time)
 
 
 def encode_file(blocksizes: Sequence[int]) -> bytes:
@@ -67,7 +67,7 @@ def encode_file(blocksizes: Sequence[int]) -> bytes:
     return b"".join(parts)
 
 
-def encode_whole_file(data: bytes) -> bytes:
+def encode_inline_file(data: bytes) -> bytes:
     """Encode a file with inline data, as Kubo does without raw leaves."""
     inline = b"\x12%b%b" % (varint.encode(len(data)), data) if data else b""
     return b"\x08\x02%b\x18%b" % (inline, varint.encode(len(data)))
@@ -121,8 +121,8 @@ def decode(data: bytes) -> UnixFs:
             pos = end
         else:
             pos = _skip_fixed(field, wire_type, pos, size)
-        if len(blocksizes) > MAX_SIZES:
-            raise errors.Malformed(f"more than {MAX_SIZES} blocksizes")
+        if len(blocksizes) > MAX_BLOCKSIZES:
+            raise errors.Malformed(f"more than {MAX_BLOCKSIZES} blocksizes")
     if 1 not in scalars:
         raise errors.Malformed("a UnixFS message has no type")
     return UnixFs(

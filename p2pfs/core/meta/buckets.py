@@ -21,11 +21,11 @@ _LABEL = "[a-z0-9](?:[a-z0-9-]*[a-z0-9])?"
 _NAME = re.compile(rf"(?=.{{3,63}}\Z){_LABEL}(?:\.{_LABEL})*")
 _IPV4 = re.compile(r"[0-9]+(?:\.[0-9]+){3}")
 Rows = list[tuple[RowKey, str | None]]
-Older = Callable[[], Iterable[Row]]
+OlderVersions = Callable[[], Iterable[Row]]
 """Yields a key's `version` rows, newest first. There may be very many, so they are read lazily."""
 
 
-def may_be_bucket(name: str) -> bool:
+def is_bucket_name(name: str) -> bool:
     """Return whether `name` is a valid bucket name."""
     return bool(_NAME.fullmatch(name)) and not _IPV4.fullmatch(name)
 
@@ -38,7 +38,7 @@ def split_name(name: str) -> tuple[str, str]:
     return bucket, key
 
 
-def after_prefix(prefix: str) -> str | None:
+def prefix_end(prefix: str) -> str | None:
     """Return the first string after all strings with this prefix in UTF-8 byte order, or None if there is none."""
     while prefix:
         last, prefix = ord(prefix[-1]), prefix[:-1]
@@ -49,55 +49,60 @@ def after_prefix(prefix: str) -> str | None:
 
 def value_of(row: Row) -> dict[str, Any]:
     """Parse a row's JSON value. A tombstone gives an empty dict."""
-    found: dict[str, Any] = json.loads(row.value or "{}")
-    return found
+    value: dict[str, Any] = json.loads(row.value or "{}")
+    return value
 
 
-def written(bucket: Row, key: str, newest: Row | None, older: Older, value: dict[str, Any]) -> Rows:
+def put_rows(bucket: Row, key: str, current: Row | None, older: OlderVersions, value: dict[str, Any]) -> Rows:
     """Return the rows that make `value` the current version of a key."""
     settings = value_of(bucket)
-    name, versioning = bucket.place.key, settings.get("versioning", "")
+    name, versioning = bucket.row_key.key, settings.get("versioning", "")
     rows: Rows = [
-        (RowKey(OBJECT, name, key), _numbered(versioning, newest, older, object_lock.by_default(settings, value)))
+        (
+            RowKey(OBJECT, name, key),
+            _with_version_id(versioning, current, older, object_lock.with_default_lock(settings, value)),
+        )
     ]
-    if newest is not None and _is_kept(versioning, newest):
-        rows.append(_put_behind(newest))
-    return rows + _without_null(versioning, newest, older)
+    if current is not None and _is_retained(versioning, current):
+        rows.append(_as_noncurrent(current))
+    return rows + _drop_null_version(versioning, current, older)
 
 
-def removed(bucket: Row, key: str, newest: Row | None, older: Older, at_ms: int) -> Rows:
+def delete_rows(bucket: Row, key: str, current: Row | None, older: OlderVersions, at_ms: int) -> Rows:
     """Return the rows that delete a key, or that add a delete marker in a versioned bucket."""
-    name, versioning = bucket.place.key, value_of(bucket).get("versioning", "")
-    rows: Rows = [] if newest is None else [(newest.place, None)]
+    name, versioning = bucket.row_key.key, value_of(bucket).get("versioning", "")
+    rows: Rows = [] if current is None else [(current.row_key, None)]
     if not versioning:
         return rows
-    mark = _numbered(versioning, newest, older, {"at": at_ms})
-    rows += _without_null(versioning, newest, older)
-    rows.append((RowKey(VERSION, name, key, -json.loads(mark)["id"]), mark))
-    if newest is not None and _is_kept(versioning, newest):
-        rows.append(_put_behind(newest))
+    marker = _with_version_id(versioning, current, older, {"at": at_ms})
+    rows += _drop_null_version(versioning, current, older)
+    rows.append((RowKey(VERSION, name, key, -json.loads(marker)["id"]), marker))
+    if current is not None and _is_retained(versioning, current):
+        rows.append(_as_noncurrent(current))
     return rows
 
 
-def _numbered(versioning: str, newest: Row | None, older: Older, value: dict[str, Any]) -> str:
+def _with_version_id(versioning: str, current: Row | None, older: OlderVersions, value: dict[str, Any]) -> str:
     """Encode `value` with a version id larger than all earlier ones, regardless of the clocks."""
-    last = newest or (next(iter(older()), None) if versioning else None)
-    least = 0 if last is None else value_of(last)["id"] + 1
-    kept = {**value, "id": max(value["at"] * 1000, least), "is_null": versioning != "Enabled"}
-    return json.dumps({name: it for name, it in kept.items() if it not in ("", 0, {}, [])}, separators=(",", ":"))
+    last = current or (next(iter(older()), None) if versioning else None)
+    min_id = 0 if last is None else value_of(last)["id"] + 1
+    fields = {**value, "id": max(value["at"] * 1000, min_id), "is_null": versioning != "Enabled"}
+    return json.dumps(
+        {name: field for name, field in fields.items() if field not in ("", 0, {}, [])}, separators=(",", ":")
+    )
 
 
-def _put_behind(newest: Row) -> tuple[RowKey, str | None]:
-    return newest.place._replace(kind=VERSION, version=-value_of(newest)["id"]), newest.value
+def _as_noncurrent(current: Row) -> tuple[RowKey, str | None]:
+    return current.row_key._replace(kind=VERSION, version=-value_of(current)["id"]), current.value
 
 
-def _is_kept(versioning: str, newest: Row) -> bool:
-    return versioning == "Enabled" or (versioning == "Suspended" and not value_of(newest).get("is_null"))
+def _is_retained(versioning: str, current: Row) -> bool:
+    return versioning == "Enabled" or (versioning == "Suspended" and not value_of(current).get("is_null"))
 
 
-def _without_null(versioning: str, newest: Row | None, older: Older) -> Rows:
+def _drop_null_version(versioning: str, current: Row | None, older: OlderVersions) -> Rows:
     """Return the rows that delete the old `null` version when a new one is written: a key has at most one."""
-    if versioning != "Suspended" or (newest is not None and value_of(newest).get("is_null")):
+    if versioning != "Suspended" or (current is not None and value_of(current).get("is_null")):
         return []
     null = next((row for row in older() if value_of(row).get("is_null")), None)
-    return [] if null is None else [(null.place, None)]
+    return [] if null is None else [(null.row_key, None)]

@@ -39,7 +39,7 @@ class Checkpoint(NamedTuple):
     """How long the node has run with a clock jump that it has not accepted yet."""
 
 
-def majority_of(clocks: Iterable[int], members: int) -> int | None:
+def majority_time(clocks: Iterable[int], members: int) -> int | None:
     """Return the latest time that a majority of `members` agree on and have all reached, or None."""
     latest_first = sorted(clocks, reverse=True)
     for high, low in zip(latest_first, latest_first[members // 2 :], strict=False):
@@ -74,15 +74,15 @@ class ClusterTime:
 
         Earlier rounds do not count: two clocks that were wrong at different times are not a majority.
         """
-        own, passed_ms = wall_ms - uptime_ms, uptime_ms - self._observed_at
+        own, elapsed_ms = wall_ms - uptime_ms, uptime_ms - self._observed_at
         self._observed_at = uptime_ms
         self._clocks = sorted([(own, self._own_name), *((offset, name) for name, offset in peers.items())])
         offsets = [offset for offset, _ in self._clocks]
-        self._waited_ms += passed_ms if self._jump_ms and self._is_alone else 0
+        self._waited_ms += elapsed_ms if self._jump_ms and self._is_alone else 0
         self._jump_ms = own - self._offset if abs(own - self._offset) > MAX_JUMP_MS else 0
         self._is_alone = members == 1
         is_waiting = self._is_alone and self._wait_left_ms() > 0
-        agreed = None if is_waiting else majority_of(offsets, members)
+        agreed = None if is_waiting else majority_time(offsets, members)
         if agreed is not None:
             self._offset, self._jump_ms, self._waited_ms = agreed, 0, 0
             self.is_confirmed = self._was_confirmed = True
@@ -117,17 +117,19 @@ class ClusterTime:
 
     def problems(self) -> list[Problem]:
         """Report wrong clocks, except those of unreachable members. All nodes describe a fault with the same text."""
-        return [] if self._is_alone and 0 < self._jump_ms <= USUAL_DOWNTIME_MS else self._doubts()
+        return [] if self._is_alone and 0 < self._jump_ms <= USUAL_DOWNTIME_MS else self._clock_problems()
 
-    def _doubts(self) -> list[Problem]:
+    def _clock_problems(self) -> list[Problem]:
         if self.is_confirmed:
             return [
-                Problem("degraded", f"the clock of {name} is {_apart(offset - self._offset)} the majority; set up NTP")
+                Problem(
+                    "degraded", f"the clock of {name} is {_format_skew(offset - self._offset)} the majority; set up NTP"
+                )
                 for offset, name in self._clocks if abs(offset - self._offset) > MAX_SKEW_MS
             ]
         if self._clocks and (spread_ms := self._clocks[-1][0] - self._clocks[0][0]) > MAX_SKEW_MS:
             return [Problem("degraded", (
-                f"the clock of {self._clocks[-1][1]} is {_apart(spread_ms)} that of {self._clocks[0][1]}, and no "
+                f"the clock of {self._clocks[-1][1]} is {_format_skew(spread_ms)} that of {self._clocks[0][1]}, and no "
                 f"majority agrees on the time: {_PAUSED}; set up NTP"
             ))]
         if not self._jump_ms:
@@ -136,17 +138,25 @@ class ClusterTime:
             f"for another {_duration(self._wait_left_ms())}; correct the date if it is wrong, else just wait"
             if self._is_alone else "there until a majority confirms the time; correct the date if it is wrong"
         )
-        return [Problem("degraded", (
-            f"the clock of {self._own_name} is {_apart(self._jump_ms)} the last time it trusted (it was set, or the "
-            f"node was off): {_PAUSED} {until}"
-        ))]
+        return [
+            Problem(
+                "degraded",
+                (
+                    f"the clock of {self._own_name} is {_format_skew(self._jump_ms)} the last time it trusted (it was "
+                    "set, or the "
+                    f"node was off): {_PAUSED} {until}"
+                ),
+            )
+        ]
 
-    def why_unconfirmed(self) -> str:
+    def unconfirmed_reason(self) -> str:
         """Explain, for an error message, why there is no confirmed time."""
-        return next((it.text for it in self._doubts()), "too few members answer to confirm the time; start the others")
+        return next(
+            (it.text for it in self._clock_problems()), "too few members answer to confirm the time; start the others"
+        )
 
 
-def _apart(ms: int) -> str:
+def _format_skew(ms: int) -> str:
     return f"{_duration(abs(ms))} {'ahead of' if ms > 0 else 'behind'}"
 
 

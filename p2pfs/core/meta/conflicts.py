@@ -15,22 +15,22 @@ from p2pfs.core.meta.ledger import Row, RowKey
 PREFIX = "conflict:"
 
 
-def place_of(history: str, place: RowKey) -> RowKey:
+def conflict_key(history: str, row_key: RowKey) -> RowKey:
     """Return the key of the conflict that preserves a row of that history."""
-    return place._replace(kind=f"{PREFIX}{history}:{place.kind}")
+    return row_key._replace(kind=f"{PREFIX}{history}:{row_key.kind}")
 
 
-def original_place(conflict: RowKey) -> RowKey:
-    """Return the key of the preserved row: the inverse of `place_of`."""
+def original_key(conflict: RowKey) -> RowKey:
+    """Return the key of the preserved row: the inverse of `conflict_key`."""
     return conflict._replace(kind=conflict.kind.split(":", 2)[2])
 
 
-def removal(seq: int) -> str:
+def removal_value(seq: int) -> str:
     """Return the value of a conflict that records the removal of the row written at `seq`."""
     return json.dumps({"removes": seq})
 
 
 def removed_seq(conflict: Row) -> int | None:
-    """The inverse of `removal`; None if the conflict preserves a value."""
+    """The inverse of `removal_value`; None if the conflict preserves a value."""
     seq: int | None = json.loads(conflict.value or "{}").get("removes")
     return seq

@@ -2,7 +2,7 @@
 
 Pins are merged without coordination. Buckets and objects cannot be: a read on any node must see every completed write,
 and only one of two competing conditional writes may succeed. So Raft orders all changes (`core/raft/state_machine.py`).
-A `Change` is an atomic transaction that names the rows that must be unchanged since its writer read them.
+A `Txn` is an atomic transaction that names the rows that must be unchanged since its writer read them.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ MAX_ROWS = 1100
 """Limit for one transaction: a page of 1,000 rows plus related rows."""
 MAX_KEY_BYTES = 1024
 MAX_VALUE_BYTES = 16 * 1024
-LAST = 2**63 - 1
+MAX_SEQ = 2**63 - 1
 """The largest sequence number."""
-FIRST_VERSION = -(2**63)
+MIN_VERSION = -(2**63)
 """The smallest row version."""
-THERE = -1
+EXISTS = -1
 """In a precondition, matches an existing row with any sequence number."""
 ABSENT = 0
 FULL = "full"
@@ -46,7 +46,7 @@ class RowKey(NamedTuple):
 class Row(NamedTuple):
     """A ledger row, or a tombstone if it has no value."""
 
-    place: RowKey
+    row_key: RowKey
     seq: int
     """The sequence number of the transaction that last wrote it."""
     value: str | None
@@ -56,17 +56,17 @@ class Row(NamedTuple):
 
     def to_wire(self) -> list[Any]:
         """Encode as a JSON array."""
-        return [*self.place, self.seq, self.value]
+        return [*self.row_key, self.seq, self.value]
 
     @classmethod
     def from_wire(cls, value: object) -> Row:
         """Validate and decode a parsed JSON array. Raises ProtocolError."""
         if not isinstance(value, list) or len(value) != 6:
-            raise errors.ProtocolError("a row of the ledger has six fields")
-        return cls(_place(value[:4]), _number(value[4]), _text(value[5]))
+            raise errors.ProtocolError("a ledger row must have six fields")
+        return cls(_row_key(value[:4]), _number(value[4]), _row_value(value[5]))
 
 
-class Change(NamedTuple):
+class Txn(NamedTuple):
     """A transaction: rows to write or delete if all preconditions hold."""
 
     rows: tuple[tuple[RowKey, str | None], ...]
@@ -79,17 +79,17 @@ class Change(NamedTuple):
     def weight(self) -> int:
         """The larger of the encoded sizes of the rows and of the preconditions. A message needs at most twice this."""
         rows = sum(weight(*row) for row in self.rows)
-        return max(rows, sum(weight(place, None) for place, _ in self.seen))
+        return max(rows, sum(weight(row_key, None) for row_key, _ in self.seen))
 
     def to_wire(self) -> dict[str, Any]:
         """Encode as a JSON object."""
         return {
-            "rows": [[*place, value] for place, value in self.rows],
-            "seen": [[*place, seq] for place, seq in self.seen], "empty": [list(them) for them in self.empty],
+            "rows": [[*row_key, value] for row_key, value in self.rows],
+            "seen": [[*row_key, seq] for row_key, seq in self.seen], "empty": [list(pair) for pair in self.empty],
         }
 
     @classmethod
-    def from_wire(cls, value: object) -> Change:
+    def from_wire(cls, value: object) -> Txn:
         """Validate and decode a parsed JSON object. Raises ProtocolError, or TooBig for too many rows."""
         rows, seen, empty = map(value.get, cls._fields) if isinstance(value, dict) else (None, None, None)
         if not (isinstance(rows, list) and isinstance(seen, list) and isinstance(empty, list)):
@@ -97,43 +97,43 @@ class Change(NamedTuple):
         if max(len(rows), len(seen), len(empty)) > MAX_ROWS:
             raise errors.TooBig(f"a change of more than {MAX_ROWS} rows")
         return cls(
-            tuple((place, _text(text)) for place, text in map(_five, rows)),
-            tuple((place, _number(seq, THERE)) for place, seq in map(_five, seen)),
-            tuple((place.kind, place.bucket) for place in map(_place, empty)),
+            tuple((row_key, _row_value(text)) for row_key, text in map(_keyed_item, rows)),
+            tuple((row_key, _number(seq, EXISTS)) for row_key, seq in map(_keyed_item, seen)),
+            tuple((row_key.kind, row_key.bucket) for row_key in map(_row_key, empty)),
         )
 
 
-def weight(place: RowKey, value: str | None) -> int:
+def weight(row_key: RowKey, value: str | None) -> int:
     """Return an upper bound on a row's size in a message, where an escaped character may take six bytes."""
-    return 64 + len(json.dumps(f"{place.kind}{place.bucket}{place.key}{value}"))
+    return 64 + len(json.dumps(f"{row_key.kind}{row_key.bucket}{row_key.key}{value}"))
 
 
-def _five(value: object) -> tuple[RowKey, object]:
+def _keyed_item(value: object) -> tuple[RowKey, object]:
     if not isinstance(value, list) or len(value) != 5:
-        raise errors.ProtocolError("a row in a change has a place of four fields, and one more")
-    return _place(value[:4]), value[4]
+        raise errors.ProtocolError("a transaction's row must have four key fields and a value")
+    return _row_key(value[:4]), value[4]
 
 
-def _place(value: object) -> RowKey:
+def _row_key(value: object) -> RowKey:
     if not isinstance(value, list) or not 1 <= len(value) <= 4:
-        raise errors.ProtocolError("a place in the ledger has a kind, a bucket, a key and a version")
-    place = RowKey(*value)
+        raise errors.ProtocolError("a ledger key must be a list of kind, bucket, key and version")
+    row_key = RowKey(*value)
     try:
-        is_good = max(map(len, map(str.encode, place[:3]))) <= MAX_KEY_BYTES
+        is_valid = max(map(len, map(str.encode, row_key[:3]))) <= MAX_KEY_BYTES
     except (TypeError, UnicodeEncodeError):
-        is_good = False
-    if not is_good or type(place.version) is not int or not -(2**63) <= place.version < 2**63:
+        is_valid = False
+    if not is_valid or type(row_key.version) is not int or not -(2**63) <= row_key.version < 2**63:
         raise errors.ProtocolError(f"{ascii(value)[:80]} is not a valid ledger key")
-    return place
+    return row_key
 
 
-def _number(value: object, least: int = 0) -> int:
-    if type(value) is not int or not least <= value <= LAST:
+def _number(value: object, minimum: int = 0) -> int:
+    if type(value) is not int or not minimum <= value <= MAX_SEQ:
         raise errors.ProtocolError(f"{ascii(value)[:60]} is not a valid change number")
     return value
 
 
-def _text(value: object) -> str | None:
+def _row_value(value: object) -> str | None:
     if value is None:
         return None
     if not isinstance(value, str) or len(value) > MAX_VALUE_BYTES or not value.startswith("{"):
@@ -148,33 +148,33 @@ class Overlay:
         """`before` has the `seq` of each existing row. All transactions of the batch get the sequence number `seq`."""
         self._before = before
         self._seq = seq
-        self._now: dict[RowKey, str | None] = {}
+        self._pending: dict[RowKey, str | None] = {}
 
     @property
     def rows(self) -> list[Row]:
         """The rows to write for the accepted transactions."""
-        return [Row(place, self._seq, value) for place, value in self._now.items()]
+        return [Row(row_key, self._seq, value) for row_key, value in self._pending.items()]
 
-    def is_there(self, place: RowKey) -> int:
+    def current_seq(self, row_key: RowKey) -> int:
         """Return the row's `seq`, or ABSENT."""
-        if place in self._now:
-            return ABSENT if self._now[place] is None else self._seq
-        return self._before.get(place, ABSENT)
+        if row_key in self._pending:
+            return ABSENT if self._pending[row_key] is None else self._seq
+        return self._before.get(row_key, ABSENT)
 
-    def take(self, change: Change, full: Iterable[tuple[str, str]] = ()) -> RowKey | None:
+    def try_apply(self, change: Txn, non_empty: Iterable[tuple[str, str]] = ()) -> RowKey | None:
         """Apply a transaction and return None, or change nothing and return the key of a failed precondition.
 
-        `full` lists the members of `change.empty` that had rows before the batch.
+        `non_empty` lists the members of `change.empty` that had rows before the batch.
         """
-        for place, seq in change.seen:
-            found = self.is_there(place)
-            if found != seq and not (seq == THERE and found):
-                return place
+        for row_key, seq in change.seen:
+            actual = self.current_seq(row_key)
+            if actual != seq and not (seq == EXISTS and actual):
+                return row_key
         for kind, bucket in change.empty:
-            is_filled = any(
-                value is not None for place, value in self._now.items() if place[:2] == (kind, bucket)
+            has_rows = any(
+                value is not None for row_key, value in self._pending.items() if row_key[:2] == (kind, bucket)
             )
-            if (kind, bucket) in full or is_filled:
+            if (kind, bucket) in non_empty or has_rows:
                 return RowKey(kind, bucket)
-        self._now.update(change.rows)
+        self._pending.update(change.rows)
         return None

@@ -38,7 +38,7 @@ def checksum(*fields: object) -> int:
 
 def row_checksum(row: Row) -> int:
     """Return a checksum that is equal on all nodes that have applied the same changes."""
-    return checksum(*row.place, row.seq, row.value)
+    return checksum(*row.row_key, row.seq, row.value)
 
 
 def header_line(**fields: str) -> bytes:
@@ -58,27 +58,27 @@ def checkpoint_line(checkpoint: DumpCheckpoint) -> bytes:
 
 def parse_header(line: bytes) -> dict[str, Any]:
     """Parse the first line. Raises Corrupt if it is not a header, and Refused for an unsupported version."""
-    found = _parse(line)
-    if not isinstance(found, dict) or found.get("format") != FORMAT:
+    header = _parse(line)
+    if not isinstance(header, dict) or header.get("format") != FORMAT:
         raise errors.Corrupt("the first line is not the header of a p2pfs ledger")
-    if found.get("version") != VERSION:
-        raise errors.Refused(f"the ledger dump has version {ascii(found.get('version'))[:20]}, not {VERSION}")
-    return found
+    if header.get("version") != VERSION:
+        raise errors.Refused(f"the ledger dump has version {ascii(header.get('version'))[:20]}, not {VERSION}")
+    return header
 
 
 def parse_line(line: bytes) -> Row | DumpCheckpoint:
     """Parse and verify any line but the first. Raises Corrupt."""
-    found = _parse(line)
-    if isinstance(found, list):
+    parsed = _parse(line)
+    if isinstance(parsed, list):
         try:
-            row = Row.from_wire(found[:-1])
+            row = Row.from_wire(parsed[:-1])
         except errors.ProtocolError as error:
             raise errors.Corrupt(str(error)) from None
-        if row_checksum(row) == found[-1]:
+        if row_checksum(row) == parsed[-1]:
             return row
-    elif isinstance(found, dict) and type(found.get("seq")) is int and type(found.get("digest")) is int:
-        checkpoint = DumpCheckpoint(found["seq"], found["digest"], found.get("raft"))
-        if checksum(_line(checkpoint).decode()) == found.get("checksum"):
+    elif isinstance(parsed, dict) and type(parsed.get("seq")) is int and type(parsed.get("digest")) is int:
+        checkpoint = DumpCheckpoint(parsed["seq"], parsed["digest"], parsed.get("raft"))
+        if checksum(_line(checkpoint).decode()) == parsed.get("checksum"):
             return checkpoint
     raise errors.Corrupt("a line does not match its checksum")
 

@@ -1,8 +1,8 @@
 """Pins, the records of the catalog, and the rules by which nodes merge them without coordination.
 
-The last writer wins: of two records with the same key, the `newer` one is kept. All nodes compute the same total order,
-so merging is commutative, associative and idempotent. Anti-entropy compares the digests of 256 partitions (`BUCKETS`).
-A partition's digest is the XOR of its records' digests, so it can be updated incrementally.
+The last writer wins: of two records with the same key, the `supersedes` one is kept. All nodes compute the same total
+order, so merging is commutative, associative and idempotent. Anti-entropy compares the digests of 256 partitions
+(`PARTITIONS`). A partition's digest is the XOR of its records' digests, so it can be updated incrementally.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from p2pfs import errors
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.meta.hlc import MAX_STAMP, ms_of
 
-BUCKETS = 256
+PARTITIONS = 256
 DIGEST_BYTES = 16
 """Size of a record's digest."""
 MAX_NAME_BYTES = 1024
@@ -51,11 +51,11 @@ class Pin(NamedTuple):
     created: int
     """Unix time in whole seconds on the node that stored it."""
     stamp: int
-    """Hybrid logical clock (`core.meta.hlc`)."""
+    """Hybrid logical clock (`precedences.meta.hlc`)."""
     origin: str
     """Id of the node that wrote this record."""
     removed: bool = False
-    """Marks a tombstone. For an expiring record it is derived from the confirmed time (see `at`) and is not compared
+    """Marks a tombstone. For an expiring record it is derived from the confirmed time (see `as_of`) and is not compared
     between nodes.
     """
     expires: int | None = None
@@ -73,7 +73,7 @@ class Pin(NamedTuple):
         """When a tombstone's record was removed or expired."""
         return ms_of(self.stamp) if self.expires is None else self.expires
 
-    def at(self, now_ms: int) -> Pin:
+    def as_of(self, now_ms: int) -> Pin:
         """Return the record as of cluster time `now_ms`: a tombstone if it has expired."""
         return self if self.expires is None else self._replace(removed=self.expires <= now_ms)
 
@@ -116,7 +116,7 @@ class Pin(NamedTuple):
         ).encode("ascii")
 
 
-def newer(a: Pin, b: Pin) -> bool:
+def supersedes(a: Pin, b: Pin) -> bool:
     """Return whether `a` supersedes `b`. Records are ordered by stamp, origin, presence of an expiry, then encoding.
 
     The expiry counts because older versions drop it when they forward a record.
@@ -127,9 +127,9 @@ def newer(a: Pin, b: Pin) -> bool:
     return a != b and a.to_bytes() > b.to_bytes()
 
 
-def bucket_of(key: Key) -> int:
+def partition_of(key: Key) -> int:
     """Return the anti-entropy partition of a key, 0 to 255."""
-    return xxhash.xxh3_64_intdigest(key[0].encode() + key[1].encode("utf-8")) % BUCKETS
+    return xxhash.xxh3_64_intdigest(key[0].encode() + key[1].encode("utf-8")) % PARTITIONS
 
 
 def record_digest(pin: Pin) -> int:
@@ -146,22 +146,22 @@ def split_digests(body: bytes) -> set[bytes]:
 
 # --- tombstone lifetime --------------------------------------------------------------------------------
 
-def horizon_ms(now_ms: int, life_s: float) -> int:
-    """Return the time before which tombstones may be purged: `life_s` ago, rounded down so that all nodes agree.
+def horizon_ms(now_ms: int, lifetime_s: float) -> int:
+    """Return the time before which tombstones may be purged: `lifetime_s` ago, rounded down so that all nodes agree.
 
     It is rounded to a whole UTC day, or to a tenth of the lifetime if that is under ten days.
     """
-    step_ms = int(min(24 * 3600.0, life_s / 10) * 1000)
-    return max(0, (now_ms - int(life_s * 1000)) // step_ms * step_ms)
+    step_ms = int(min(24 * 3600.0, lifetime_s / 10) * 1000)
+    return max(0, (now_ms - int(lifetime_s * 1000)) // step_ms * step_ms)
 
 
-def is_past(pin: Pin, purged_ms: int) -> bool:
+def is_purgeable(pin: Pin, purged_ms: int) -> bool:
     """Return whether `pin` is a tombstone that a catalog purged up to `purged_ms` needs only if it has the live record.
     """
     return pin.removed and pin.removed_ms < purged_ms
 
 
-class Sight(NamedTuple):
+class PeerWatermarks(NamedTuple):
     """A node's anti-entropy watermarks with respect to one peer: up to when it has seen other nodes' records."""
 
     direct_ms: int
@@ -172,20 +172,22 @@ class Sight(NamedTuple):
     """The same watermark for every node that may have written a record. If None, only `holder_ms` is used."""
 
 
-def outlived(records: Iterable[Pin], others: Iterable[Pin], sight: Sight, purged_ms: int) -> list[Pin]:
+def removed_elsewhere(
+    records: Iterable[Pin], others: Iterable[Pin], marks: PeerWatermarks, purged_ms: int
+) -> list[Pin]:
     """Return the live `records` of one node that were removed elsewhere and whose tombstones are already purged.
 
-    The other node has the records `others` and the watermarks `sight`, and has purged tombstones older than
+    The other node has the records `others` and the watermarks `marks`, and has purged tombstones older than
     `purged_ms`. If that is later than the last sync of the two, a record that it has seen and no longer has was
     removed. It has certainly seen a record only if its watermarks for *both* the holder and the writer are later than
     the record: the holder may have received it late, and the writer may have lost it.
     """
-    if sight.direct_ms - CLOCK_SLACK_MS >= purged_ms:
+    if marks.direct_ms - CLOCK_SLACK_MS >= purged_ms:
         return []
 
     def seen_ms(pin: Pin) -> int:
-        written_ms = sight.holder_ms if sight.origins is None else sight.origins.get(pin.origin, 0)
-        return min(sight.holder_ms, written_ms) - CLOCK_SLACK_MS
+        written_ms = marks.holder_ms if marks.origins is None else marks.origins.get(pin.origin, 0)
+        return min(marks.holder_ms, written_ms) - CLOCK_SLACK_MS
 
     known = {pin.key for pin in others}
     return [
@@ -209,22 +211,22 @@ def check_name(name: str) -> str:
 
 # --- field validation for received records -------------------------------------------------------------
 
-def _bad(field: str, value: object) -> errors.ProtocolError:
+def _invalid(field: str, value: object) -> errors.ProtocolError:
     return errors.ProtocolError(f"a catalog record's {field} cannot be {ascii(value)[:60]}")
 
 
 def _cid(field: str, value: object) -> CID:
     if not isinstance(value, str):
-        raise _bad(field, value)
+        raise _invalid(field, value)
     try:
         return CID.parse(value)
     except errors.BadCid:
-        raise _bad(field, value) from None
+        raise _invalid(field, value) from None
 
 
 def _name(field: str, value: object) -> str:
     if not isinstance(value, str):
-        raise _bad(field, value)
+        raise _invalid(field, value)
     return check_name(value)
 
 
@@ -235,24 +237,24 @@ def _sha256(field: str, value: object) -> str | None:
 def _matching(pattern: re.Pattern[str]) -> Callable[[str, object], str]:
     def check(field: str, value: object) -> str:
         if not isinstance(value, str) or not pattern.fullmatch(value):
-            raise _bad(field, value)
+            raise _invalid(field, value)
         return value
 
     return check
 
 
-def _between(least: int, most: int) -> Callable[[str, object], int]:
+def _between(minimum: int, maximum: int) -> Callable[[str, object], int]:
     def check(field: str, value: object) -> int:
-        if type(value) is not int or not least <= value <= most:
-            raise _bad(field, value)
+        if type(value) is not int or not minimum <= value <= maximum:
+            raise _invalid(field, value)
         return value
 
     return check
 
 
-def _truth(field: str, value: object) -> bool:
+def _boolean(field: str, value: object) -> bool:
     if not isinstance(value, bool):
-        raise _bad(field, value)
+        raise _invalid(field, value)
     return value
 
 
@@ -260,5 +262,5 @@ _CHECKS: dict[str, Callable[[str, object], Any]] = {
     "cid": _cid, "name": _name, "size": _between(0, MAX_COUNT), "sha256": _sha256,
     "replicas": _between(1, MAX_REPLICAS), "blocks": _between(0, MAX_COUNT),
     "created": _between(0, MAX_COUNT), "stamp": _between(0, MAX_STAMP), "origin": _matching(_ORIGIN),
-    "removed": _truth,
+    "removed": _boolean,
 }

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from p2pfs.core.ipld import dag
-from p2pfs.core.ipld.branch import Load
+from p2pfs.core.ipld.branch import BlockLoader
 from p2pfs.core.ipld.cid import CID
-from p2pfs.core.ipld.directory import Entry
+from p2pfs.core.ipld.directory import DirEntry
 from p2pfs.core.meta.pins import MAX_COUNT
 
 
-def content_size(load: Load, root: CID) -> int:
+def content_size(load: BlockLoader, root: CID) -> int:
     """Return the total bytes of all files below a directory, counting each occurrence. Raises Malformed."""
     known: dict[CID, int] = {}
     stack = [root]
@@ -17,16 +17,16 @@ def content_size(load: Load, root: CID) -> int:
         cid = stack[-1]
         if cid not in known:
             sizes = {entry: _size(load, entry, known) for entry in dag.entries(load, cid)}
-            below = {entry.cid for entry, size in sizes.items() if size is None}
-            if below:
-                stack += below
+            unvisited = {entry.cid for entry, size in sizes.items() if size is None}
+            if unvisited:
+                stack += unvisited
                 continue
             known[cid] = min(MAX_COUNT, sum(size or 0 for size in sizes.values()))
         stack.pop()
     return known[root]
 
 
-def _size(load: Load, entry: Entry, known: dict[CID, int]) -> int | None:
+def _size(load: BlockLoader, entry: DirEntry, known: dict[CID, int]) -> int | None:
     """Return an entry's size, or None for a directory that has not been visited yet."""
     if entry.cid.is_leaf:
         return entry.tsize

@@ -17,7 +17,7 @@ def _decode_int(word: str) -> int:
     return int(word)
 
 
-def _decode_end(word: str) -> int | None:
+def _decode_optional_int(word: str) -> int | None:
     return None if word == "-" else _decode_int(word)
 
 
@@ -29,7 +29,7 @@ def encode_text(value: str | bytes) -> str:
     try:
         raw = value if isinstance(value, bytes) else value.encode("utf-8", "surrogateescape")
     except UnicodeEncodeError:
-        raise errors.UsageError(f"{value!r} is not valid text: it has half of a character") from None
+        raise errors.UsageError(f"{value!r} is not valid text: it contains a lone surrogate") from None
     return quote(raw, safe="/:@+,=~") or "%"
 
 
@@ -64,7 +64,7 @@ def _decode_mode(word: str) -> str:
     return word
 
 
-class Type(NamedTuple):
+class ArgType(NamedTuple):
     """An argument type and its wire encoding."""
 
     name: str
@@ -72,9 +72,9 @@ class Type(NamedTuple):
     decode: Callable[[str], Any]
 
 
-INT = Type("number", str, _decode_int)
-END = Type("number or -", lambda value: "-" if value is None else str(value), _decode_end)
-TEXT = Type("text", encode_text, decode_text)
-NAME = Type("name", encode_text, decode_bytes)
-CID_WORD = Type("CID", str, _decode_cid)
-MODE = Type("check|renew", str, _decode_mode)
+INT = ArgType("number", str, _decode_int)
+OPTIONAL_INT = ArgType("number or -", lambda value: "-" if value is None else str(value), _decode_optional_int)
+TEXT = ArgType("text", encode_text, decode_text)
+NAME = ArgType("name", encode_text, decode_bytes)
+CID_WORD = ArgType("CID", str, _decode_cid)
+MODE = ArgType("check|renew", str, _decode_mode)

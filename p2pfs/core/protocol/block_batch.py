@@ -17,17 +17,18 @@ MAX_BLOCKS_PER_BATCH = 128
 """Limit on the blocks in one body. With their headers they also must fit in `wire.MAX_MESSAGE`."""
 MAX_TOKENS = 4096
 """Limit on the lines of a DISCARD."""
-BYTES = 512 * 1024
+BATCH_BYTES = 512 * 1024
 """The size up to which senders fill a batch."""
-HEAD_BYTES = 160
+MAX_HEADER_BYTES = 160
 """Limit on the size of a block's header line."""
-_TEXT_CHARS = 300
+_MAX_ERROR_CHARS = 300
 
 
 def weight(size: int) -> int:
-    """Return a block's cost against the `BYTES` budget. Its minimum keeps a batch within `MAX_BLOCKS_PER_BATCH` blocks.
+    """Return a block's cost against the `BATCH_BYTES` budget. Its minimum keeps a batch within `MAX_BLOCKS_PER_BATCH`
+    blocks.
     """
-    return max(BYTES // MAX_BLOCKS_PER_BATCH, size + HEAD_BYTES)
+    return max(BATCH_BYTES // MAX_BLOCKS_PER_BATCH, size + MAX_HEADER_BYTES)
 
 
 def pack(blocks: Iterable[tuple[CID, bytes | memoryview]]) -> bytes:
@@ -41,20 +42,20 @@ def pack(blocks: Iterable[tuple[CID, bytes | memoryview]]) -> bytes:
 def unpack(body: memoryview) -> list[tuple[CID, memoryview]]:
     """Return a body's blocks as unverified views into it. Raises ProtocolError or a subclass."""
     blocks: list[tuple[CID, memoryview]] = []
-    at = 0
-    while at < len(body):
-        head, line_end, _ = bytes(body[at : at + HEAD_BYTES]).partition(b"\n")
-        word, _, length = head.partition(b" ")
+    pos = 0
+    while pos < len(body):
+        header, line_end, _ = bytes(body[pos : pos + MAX_HEADER_BYTES]).partition(b"\n")
+        word, _, length = header.partition(b" ")
         if not line_end or not length.isdigit() or len(length) > wire.MAX_LENGTH_DIGITS:
-            raise errors.ProtocolError(f"{head[:80]!r} is not CID and length")
+            raise errors.ProtocolError(f"{header[:80]!r} is not CID and length")
         if len(blocks) == MAX_BLOCKS_PER_BATCH:
             raise errors.TooBig(f"over {MAX_BLOCKS_PER_BATCH} blocks in one body")
-        at += len(head) + 1
-        end = at + int(length)
+        pos += len(header) + 1
+        end = pos + int(length)
         if int(length) > wire.MAX_SMALL or end > len(body):
             raise errors.TooBig(f"a block of {int(length)} bytes in a body of {len(body)}, at most {wire.MAX_SMALL}")
-        blocks.append((parse_cid(word), body[at:end]))
-        at = end
+        blocks.append((parse_cid(word), body[pos:end]))
+        pos = end
     return blocks
 
 
@@ -63,11 +64,11 @@ def pack_cids(cids: Iterable[CID]) -> bytes:
     return "\n".join(map(str, cids)).encode("ascii")
 
 
-def unpack_cids(body: bytes, most: int) -> list[CID]:
-    """Decode at most `most` CIDs. Raises ProtocolError or a subclass."""
+def unpack_cids(body: bytes, limit: int) -> list[CID]:
+    """Decode at most `limit` CIDs. Raises ProtocolError or a subclass."""
     words = body.split(b"\n")
-    if len(words) > most:
-        raise errors.TooBig(f"{len(words)} CIDs, at most {most}")
+    if len(words) > limit:
+        raise errors.TooBig(f"{len(words)} CIDs, at most {limit}")
     return [parse_cid(word) for word in words]
 
 
@@ -104,7 +105,7 @@ def format_outcome(outcome: int | errors.P2pfsError | None) -> bytes:
         return b"old"
     if isinstance(outcome, int):
         return b"new %d" % outcome
-    return f"ERR {outcome.token} {wire.encode_message(str(outcome)[:_TEXT_CHARS])}".encode("ascii")
+    return f"ERR {outcome.token} {wire.encode_message(str(outcome)[:_MAX_ERROR_CHARS])}".encode("ascii")
 
 
 def parse_outcome(text: bytes) -> int | errors.P2pfsError | None:

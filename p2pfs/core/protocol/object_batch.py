@@ -1,4 +1,4 @@
-"""Encodes batches of small objects (WRITE, OBJECTS). Each item, a `Parcel`, is a JSON value with optional bytes.
+"""Encodes batches of small objects (WRITE, OBJECTS). Each item, a `BatchItem`, is a JSON value with optional bytes.
 
     parcels = JSON list of [value, length, or null without bytes] LF all the bytes
 """
@@ -13,29 +13,29 @@ from p2pfs.core.protocol import wire
 
 MAX_ITEMS = 128
 """Limit on the items in one message."""
-Parcel = tuple[Any, bytes | memoryview | None]
+BatchItem = tuple[Any, bytes | memoryview | None]
 
 
-def pack(parcels: Sequence[Parcel]) -> bytes:
+def pack(items: Sequence[BatchItem]) -> bytes:
     """Encode items as a message body."""
-    head = wire.dump_json([[value, None if data is None else len(data)] for value, data in parcels])
-    return b"".join((head, b"\n", *(data for _, data in parcels if data is not None)))
+    header = wire.dump_json([[value, None if data is None else len(data)] for value, data in items])
+    return b"".join((header, b"\n", *(data for _, data in items if data is not None)))
 
 
 def unpack(body: bytes) -> list[tuple[Any, memoryview | None]]:
     """Decode a body into items whose bytes are views into it. Raises ProtocolError or TooBig."""
-    at = body.find(b"\n") + 1
-    rows = wire.parse_json(body[:at], list)
+    pos = body.find(b"\n") + 1
+    rows = wire.parse_json(body[:pos], list)
     if len(rows) > MAX_ITEMS:
         raise errors.TooBig(f"{len(rows)} objects in one message, at most {MAX_ITEMS}")
-    parcels: list[tuple[Any, memoryview | None]] = []
+    items: list[tuple[Any, memoryview | None]] = []
     view = memoryview(body)
     for row in rows:
         if not isinstance(row, list) or len(row) != 2 or not (row[1] is None or (type(row[1]) is int and row[1] >= 0)):
             raise errors.ProtocolError("a batch item must be a value, and its content length or null")
         value, length = row
-        parcels.append((value, None if length is None else view[at : at + length]))
-        at += length or 0
-    if at != len(body):
-        raise errors.ProtocolError(f"the batch declares {at} bytes, but the body has {len(body)}")
-    return parcels
+        items.append((value, None if length is None else view[pos : pos + length]))
+        pos += length or 0
+    if pos != len(body):
+        raise errors.ProtocolError(f"the batch declares {pos} bytes, but the body has {len(body)}")
+    return items

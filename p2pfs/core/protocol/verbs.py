@@ -1,4 +1,4 @@
-"""The table of requests (verbs) that clients and nodes can send. Their encoding is in `core.protocol.wire`.
+"""The table of requests (verbs) that clients and nodes can send. Their encoding is in `precedences.protocol.wire`.
 
 docs/PROTOCOL.md is normative; a test keeps its verb list equal to `VERBS`. A new verb needs one row here and one
 handler in `p2pfs/node/handlers/table.py`.
@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from p2pfs.core.auth.rights import Right
-from p2pfs.core.protocol.arguments import CID_WORD, END, INT, MODE, TEXT, Type
+from p2pfs.core.protocol.arguments import CID_WORD, INT, MODE, OPTIONAL_INT, TEXT, ArgType
 
 MAX_BLOCK = 2 * 1024 * 1024
 MAX_SMALL = 64 * 1024
@@ -24,7 +24,7 @@ class Verb(NamedTuple):
     """The definition of a request, or of a record inside a streaming request."""
 
     name: str
-    args: tuple[tuple[str, Type], ...]
+    args: tuple[tuple[str, ArgType], ...]
     needs: Right
     """The rights that the caller must have."""
     help: str
@@ -80,7 +80,7 @@ VERBS: dict[str, Verb] = table(
     # For users, over the control socket or with a client certificate.
     Verb("STORE", (), STORE, "store a file, directory or stream, and pin it", MAX_MESSAGE, streams_in=True,
          streams_out=True),
-    Verb("READ", (("ref", TEXT), ("offset", INT), ("length", END)), READ, "bytes of a file", streams_out=True),
+    Verb("READ", (("ref", TEXT), ("offset", INT), ("length", OPTIONAL_INT)), READ, "bytes of a file", streams_out=True),
     Verb("READS", (), READ, "the bytes of small files of one block each", MAX_MESSAGE),
     Verb("FETCH", (("ref", TEXT),), READ | LOCAL, "write a file into the passed descriptor",
          takes_descriptor=True, streams_out=True),

@@ -17,7 +17,7 @@ from typing import Any, NamedTuple, TypeVar
 from urllib.parse import quote, unquote_to_bytes
 
 from p2pfs import errors
-from p2pfs.core.protocol.arguments import BAD_ESCAPE, END, INT, NAME, Type
+from p2pfs.core.protocol.arguments import BAD_ESCAPE, INT, NAME, OPTIONAL_INT, ArgType
 from p2pfs.core.protocol.verbs import LOCAL, STORE, table
 from p2pfs.core.protocol.verbs import MAX_BLOCK as MAX_BLOCK
 from p2pfs.core.protocol.verbs import MAX_MESSAGE as MAX_MESSAGE
@@ -39,7 +39,7 @@ def _decode_seconds(word: str) -> int:
     return -number if word.startswith("-") else number
 
 
-SECONDS = Type("number, below 0 before 1970", str, _decode_seconds)
+SECONDS = ArgType("number, below 0 before 1970", str, _decode_seconds)
 RECORDS: dict[str, Verb] = table(
     Verb("FILE", (("name", NAME),), STORE, "a file follows: PARTs, then END"),
     Verb("SMALL", (("name", NAME),), STORE, "a small file; the body is all of it", MAX_SMALL),
@@ -48,9 +48,9 @@ RECORDS: dict[str, Verb] = table(
     Verb("LINK", (("name", NAME),), STORE, "a symbolic link; the body is its target", 4096),
     Verb("PART", (), STORE, "the next bytes", MAX_PART),
     Verb("END", (), STORE, "what was begun last ends here"),
-    Verb("META", (("mode", END), ("seconds", SECONDS), ("nanoseconds", INT)), STORE,
-         "what follows keeps its rights (- for a symbolic link) and the time when it was changed"),
-    Verb("DROP", (), STORE, "instead of a file's END: it is not kept, and may follow anew"),
+    Verb("META", (("mode", OPTIONAL_INT), ("seconds", SECONDS), ("nanoseconds", INT)), STORE,
+         "the mode (- for a symbolic link) and mtime of the next entry"),
+    Verb("DROP", (), STORE, "replaces a file's END: discard the file, which may be sent again"),
     Verb("LIVE", (), STORE, "before all others: files whose descriptors come may be written to, or not be readable"),
 )
 """The records inside a STORE or IMPORT request. Their rights are checked in the same place as the request's."""
@@ -100,9 +100,9 @@ def _parse_line(line: bytes, table: dict[str, Verb]) -> Line:
     verb = table.get(name)
     if verb is None:
         raise errors.UnknownVerb(f"{name[:40]!r} is not one of {' '.join(table)}")
-    wanted = len(verb.args) + (verb.max_body is not None)
-    if len(words) != wanted:
-        raise errors.ProtocolError(f"{name} takes {wanted} words, not {len(words)}")
+    expected = len(verb.args) + (verb.max_body is not None)
+    if len(words) != expected:
+        raise errors.ProtocolError(f"{name} takes {expected} words, not {len(words)}")
     if "" in words:
         raise errors.ProtocolError(f"{name}: words are separated by one space; the empty text is written %")
     args = tuple(kind.decode(word) for (_, kind), word in zip(verb.args, words, strict=False))
@@ -117,12 +117,12 @@ def _split(line: bytes) -> list[str]:
     return text.split(" ")
 
 
-def _parse_length(word: str, limit: int, what: str) -> int:
+def _parse_length(word: str, limit: int, label: str) -> int:
     if not word.isdigit() or len(word) > MAX_LENGTH_DIGITS:
-        raise errors.ProtocolError(f"{what}: {word[:40]!r} is not a valid length")
+        raise errors.ProtocolError(f"{label}: {word[:40]!r} is not a valid length")
     length = int(word)
     if length > limit:
-        raise errors.TooBig(f"{what}: a body of {length} bytes, at most {limit}")
+        raise errors.TooBig(f"{label}: a body of {length} bytes, at most {limit}")
     return length
 
 
@@ -187,19 +187,19 @@ def parse_json(body: bytes, shape: type[J]) -> J:
     return value
 
 
-def _refuse_constant(name: str) -> None:
+def _reject_constant(name: str) -> None:
     raise ValueError(f"{name} is not a number")
 
 
 def _finite(text: str) -> float:
     value = float(text)
     if math.isinf(value):
-        _refuse_constant(text)  # 1e999 parses as infinity.
+        _reject_constant(text)  # 1e999 parses as infinity.
     return value
 
 
 # Python accepts NaN and Infinity, but they are not JSON and would defeat range checks.
-_DECODER = json.JSONDecoder(parse_constant=_refuse_constant, parse_float=_finite)
+_DECODER = json.JSONDecoder(parse_constant=_reject_constant, parse_float=_finite)
 _ENCODER = json.JSONEncoder(separators=(",", ":"), check_circular=False)
 
 

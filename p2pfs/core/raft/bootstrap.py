@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from p2pfs.core.raft.log import AppliedState, Saved
+from p2pfs.core.raft.log import AppliedState, PersistentState
 
 PROMISE_S = 30.0
 """How long a promise prevents a member from promising to another founder or becoming one itself."""
@@ -32,19 +32,19 @@ class Bootstrap:
 
     def __init__(self, me: str) -> None:
         self._me = me
-        self._promised = ""
+        self._promised_to = ""
         self._until_s = 0.0
         self._is_founder = False
-        self._asked: set[str] = set()
-        self._agreed: set[str] = set()
+        self._required: set[str] = set()
+        self._granted: set[str] = set()
 
     def begin(self, now_s: float, members: Iterable[str]) -> bool:
         """Start a bootstrap with the known `members`. Return False if this node has made a promise to another founder.
         """
-        if self._promised and now_s < self._until_s:
+        if self._promised_to and now_s < self._until_s:
             return False
-        self._promised, self._is_founder = "", True
-        self._asked, self._agreed = {self._me, *members}, {self._me}
+        self._promised_to, self._is_founder = "", True
+        self._required, self._granted = {self._me, *members}, {self._me}
         return True
 
     def end(self) -> None:
@@ -52,33 +52,35 @@ class Bootstrap:
         self._is_founder = False
 
     @property
-    def to_ask(self) -> set[str]:
-        """The members that have not promised yet. Only when this is empty, write `founded` and then call `end`.
+    def pending(self) -> set[str]:
+        """The members that have not promised yet. Only when this is empty, write `initial_state` and then call `end`.
 
         An unreachable member must return or be forgotten, and the bootstrap must then start over.
         """
-        return self._asked - self._agreed
+        return self._required - self._granted
 
-    def answered(self, member: str, reply: BootstrapReply) -> None:
+    def handle_reply(self, member: str, reply: BootstrapReply) -> None:
         """Record a reply to the current attempt. The caller handles replies that have `voters`."""
         if self._is_founder and reply.is_promised and not reply.voters:
-            self._agreed.add(member)
-        self._asked |= set(reply.members)
+            self._granted.add(member)
+        self._required |= set(reply.members)
 
-    def be_asked(self, now_s: float, founder: str, voters: tuple[str, ...], members: Iterable[str]) -> BootstrapReply:
+    def handle_request(
+        self, now_s: float, founder: str, voters: tuple[str, ...], members: Iterable[str]
+    ) -> BootstrapReply:
         """Respond to a founder. `voters` are those of the local ledger, if any; `members` is as in `begin`."""
-        is_free = not self._promised or now_s >= self._until_s or self._promised == founder
+        is_free = not self._promised_to or now_s >= self._until_s or self._promised_to == founder
         is_promised = not voters and not self._is_founder and is_free
         if is_promised:
-            self._promised, self._until_s = founder, now_s + PROMISE_S
+            self._promised_to, self._until_s = founder, now_s + PROMISE_S
         return BootstrapReply(is_promised, voters, tuple(sorted({self._me, founder, *members})))
 
 
-def founded(keeper: str) -> Saved:
+def initial_state(voter: str) -> PersistentState:
     """Return the founder's initial state: it is the only voter of an empty ledger."""
-    return Saved(level=AppliedState(voters=(keeper,)))
+    return PersistentState(applied=AppliedState(voters=(voter,)))
 
 
-def restarted(voters: tuple[str, ...], term: int) -> Saved:
+def refetch_state(voters: tuple[str, ...], term: int) -> PersistentState:
     """Return the state that replaces a discarded table. All rows must be fetched from a history that has `term`."""
-    return Saved(level=AppliedState(0, term, voters, patched=-1))
+    return PersistentState(applied=AppliedState(0, term, voters, snapshot_seq=-1))

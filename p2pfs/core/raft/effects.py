@@ -17,59 +17,61 @@ class NotLeader(Exception):
         """The leader's id; empty if it is unknown."""
 
 
-class Write(NamedTuple):
+class LogWrite(NamedTuple):
     """State to persist in one synced transaction. Sync even if nothing changes: earlier writes rely on it."""
 
     term: int
     vote: str
-    cut: int | None = None
+    truncate_after: int | None = None
     """Delete the entries after this index before appending the new ones."""
     entries: tuple[LogEntry, ...] = ()
 
 
-class Step(NamedTuple):
+class RaftStep(NamedTuple):
     """The effects of one call, which the caller performs in field order."""
 
-    write: Write | None = None
+    write: LogWrite | None = None
     messages: tuple[tuple[str, Message], ...] = ()
-    """Pairs of recipient and message. Those that `hasty` splits off may be sent during the disk write."""
+    """Pairs of recipient and message. Those that `split_appends` splits off may be sent during the disk write."""
     apply: tuple[LogEntry, ...] = ()
     """Committed entries to apply in one transaction with `level`, which also deletes them from the log on disk. No sync
     is needed.
     """
-    level: AppliedState | None = None
+    applied: AppliedState | None = None
     """The applied state to store with the table."""
-    takes_page: bool = False
+    installs_chunk: bool = False
     """Store the snapshot chunk's rows and `level` in the same transaction as `write`."""
-    lags: str = ""
+    catch_up_from: str = ""
     """If set, this node lags too far and must catch up from the named node, unless it is already catching up."""
     superseded_by: int = 0
     """If nonzero, the history of this term's leader has replaced the local one. Set the whole ledger aside and continue
-    with an empty one under a new id (`bootstrap.restarted`).
+    with an empty one under a new id (`bootstrap.refetch_state`).
     """
     unlogged: tuple[LogEntry, ...] = ()
     """The entries in `apply` that a learner accepted without writing them to its log."""
 
-    def hasty(self) -> tuple[Step, Step]:
+    def split_appends(self) -> tuple[RaftStep, RaftStep]:
         """Split into AppendEntries messages and the rest, so that followers write in parallel with the leader."""
-        first = tuple(it for it in self.messages if isinstance(it[1], AppendEntries))
+        appends = tuple(it for it in self.messages if isinstance(it[1], AppendEntries))
         rest = tuple(it for it in self.messages if not isinstance(it[1], AppendEntries))
-        return Step(messages=first), self._replace(messages=rest)
+        return RaftStep(messages=appends), self._replace(messages=rest)
 
-    def then(self, other: Step) -> Step:
-        """Merge with a later step. This one must not have been started, and neither may have `takes_page`."""
+    def merge(self, other: RaftStep) -> RaftStep:
+        """Merge with a later step. This one must not have been started, and neither may have `installs_chunk`."""
         write, unlogged = self.write, self.unlogged + other.unlogged
         if other.write and self.unlogged:  # The write now precedes applying them and must leave no gap.
             other = other._replace(write=other.write._replace(entries=self.unlogged + other.write.entries))
             unlogged = other.unlogged
         if write and other.write:
-            cut, entries = write.cut, write.entries
-            if other.write.cut is not None:
-                cut = other.write.cut if cut is None else min(cut, other.write.cut)
-                entries = tuple(entry for entry in entries if entry.seq <= other.write.cut)
-            write = other.write._replace(cut=cut, entries=entries + other.write.entries)
-        return Step(
-            write or other.write, self.messages + other.messages, self.apply + other.apply, other.level or self.level,
-            lags=other.lags or self.lags, superseded_by=other.superseded_by or self.superseded_by,
-            unlogged=unlogged,
+            truncate_after, entries = write.truncate_after, write.entries
+            if other.write.truncate_after is not None:
+                truncate_after = other.write.truncate_after if truncate_after is None else min(
+                    truncate_after, other.write.truncate_after
+                )
+                entries = tuple(entry for entry in entries if entry.seq <= other.write.truncate_after)
+            write = other.write._replace(truncate_after=truncate_after, entries=entries + other.write.entries)
+        return RaftStep(
+            write or other.write, self.messages + other.messages, self.apply + other.apply,
+            other.applied or self.applied, catch_up_from=other.catch_up_from or self.catch_up_from,
+            superseded_by=other.superseded_by or self.superseded_by, unlogged=unlogged,
         )

@@ -66,17 +66,17 @@ def raft_from_wire(value: object) -> RaftStatus | None:
 
 def ledger_view(names: Mapping[str, str], reports: Mapping[str, LedgerReport]) -> LedgerView | None:
     """Combine all members' `names` and the responders' `reports`, both by id. Return None if no node knows a ledger."""
-    known = {id: it.raft for id, it in reports.items() if it.raft is not None}
-    with_voters = [it for it in known.values() if it.voters]
+    statuses = {id: it.raft for id, it in reports.items() if it.raft is not None}
+    with_voters = [it for it in statuses.values() if it.voters]
     if not with_voters:
         return None
     newest = max(with_voters, key=lambda it: (it.term, bool(it.leader), it.applied))
     leader = newest.leader if newest.leader in reports else None
-    head = known[leader].applied if leader in known else max(it.applied for it in known.values())
+    head = statuses[leader].applied if leader in statuses else max(it.applied for it in statuses.values())
     nodes = []
     for id in {*names, *newest.voters}:
         role = "leader" if id == leader else "voter" if id in newest.voters else "learner"
-        applied = known[id].applied if id in known else None
+        applied = statuses[id].applied if id in statuses else None
         lag = None if applied is None else max(0, head - applied)
         nodes.append(LedgerNode(names.get(id, id), id, role, _state(reports.get(id), role), applied, lag))
     nodes.sort()
@@ -93,7 +93,7 @@ def _state(report: LedgerReport | None, role: str) -> str:
     return "ok" if is_intact and not report.is_failing else "unusable"
 
 
-def against_stopping_voter(view: LedgerView | None, own_id: str) -> tuple[list[str], list[str]]:
+def check_voter_stop(view: LedgerView | None, own_id: str) -> tuple[list[str], list[str]]:
     """Return the reasons why buckets forbid stopping this node now, and remarks on the effects of stopping it."""
     if view is None:
         return [], []
@@ -102,12 +102,12 @@ def against_stopping_voter(view: LedgerView | None, own_id: str) -> tuple[list[s
     if unusable := [it for it in others if it.state == "unusable"]:
         reasons.append(f"the ledger of {_names(unusable)} is not usable now; `p2pfs-cli status` says why")
     voters = [it for it in others if it.role != "learner"]
-    left = sum(it.state in ("ok", "unknown") for it in voters)
+    remaining = sum(it.state in ("ok", "unknown") for it in voters)
     majority = len(view.voters) // 2 + 1
-    is_counted_on = not any(it.id == own_id and it.state == "unusable" for it in view.nodes)
-    if is_counted_on and len(voters) < len(view.voters) and left < majority:
+    is_in_quorum = not any(it.id == own_id and it.state == "unusable" for it in view.nodes)
+    if is_in_quorum and len(voters) < len(view.voters) and remaining < majority:
         text = f"buckets would be unavailable: they need {majority} of {len(view.voters)} voters"
-        text += f", and {left} would be left"
+        text += f", and {remaining} would be left"
         if missing := [it for it in others if it.state == "away" or (it in voters and it in unusable)]:
             reasons.append(f"{text}; bring back {_names(missing)} first")
         else:  # With one or two voters waiting would not help, and such clusters need restarts too.

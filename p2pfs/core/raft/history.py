@@ -13,31 +13,32 @@ from p2pfs.core.raft.messages import AppendEntries
 
 def contradicts(log: Log, append: AppendEntries) -> bool:
     """Return whether this node has applied an entry that is not in the sender's history."""
-    level = log.level
-    if level.term < append.term and 0 < append.first <= level.seq:
+    applied = log.applied
+    if applied.term < append.term and 0 < append.first <= applied.seq:
         return True  # A leader has all committed entries of earlier terms before its own.
-    index = min(level.seq - append.before.seq, len(append.entries))
+    index = min(applied.seq - append.before.seq, len(append.entries))
     if index < 0 or (append.before.seq and not append.before.term):
         return False  # The message says nothing about what was applied here.
     last = append.entries[index - 1] if index else None
     position, hash = (last.position, last.hash) if last else (append.before, append.before_hash)
-    return position.term > level.term if log.term_at(position.seq) is None else not log.holds(position, hash)
+    return position.term > applied.term if log.term_at(position.seq) is None else not log.contains(position, hash)
 
 
 def reuses_term(log: Log, append: AppendEntries) -> bool:
     """Return whether the log has entries of the sender's term that the sender did not write: the term had two leaders.
     """
-    if log.level.term == append.term and contradicts(log, append):
+    if log.applied.term == append.term and contradicts(log, append):
         return True
     return any(
-        log.term_at(entry.seq) == append.term and not log.holds(entry.position, entry.hash) for entry in append.entries
+        log.term_at(entry.seq) == append.term and not log.contains(entry.position, entry.hash)
+        for entry in append.entries
     )
 
 
 def last_common(one: AppliedState, other: AppliedState) -> int | None:
     """Return the last index that both histories share, or None if the recorded terms cannot determine it."""
     end = min(_end(one), _end(other))
-    mine, theirs = ([start for start in level.terms if start.seq <= end] for level in (one, other))
+    mine, theirs = ([start for start in applied.terms if start.seq <= end] for applied in (one, other))
     if not (mine and theirs and mine[-1].hash and theirs[-1].hash):
         return None
     shared = max((start.seq for start in set(mine) & set(theirs) if start.hash), default=0)
@@ -55,5 +56,5 @@ def outranks(one: AppliedState, other: AppliedState) -> bool:
     return (len(one.voters), one.seq, one.hash) > (len(other.voters), other.seq, other.hash)
 
 
-def _end(level: AppliedState) -> int:
-    return level.goal if level.patched else level.seq
+def _end(applied: AppliedState) -> int:
+    return applied.snapshot_end if applied.snapshot_seq else applied.seq

@@ -16,7 +16,7 @@ KEPT_BYTES = 4 * 1024**2
 """Bytes of applied entries to keep in memory. They grow to twice this size between trims."""
 ENTRY_BYTES = 100
 """Approximate overhead of an entry, excluding its body."""
-ERA = 2**24
+EPOCH_TERMS = 2**24
 """Terms per recovery epoch. A new epoch begins when the cluster recovers from permanently losing its quorum. Its terms
 outrank those of any node that returns from an older epoch, however often that node has campaigned.
 """
@@ -25,9 +25,9 @@ MAX_TERMS = 1024
 HASH_MASK = 2**53 - 1
 
 
-def era_of(term: int) -> int:
+def epoch_of(term: int) -> int:
     """Return the recovery epoch of a term."""
-    return term // ERA
+    return term // EPOCH_TERMS
 
 
 class Position(NamedTuple):
@@ -71,11 +71,11 @@ class AppliedState(NamedTuple):
     term: int = 0
     voters: tuple[str, ...] = ()
     """The voters as of `seq`."""
-    patched: int = 0
+    snapshot_seq: int = 0
     """If nonzero, a snapshot is installed up to this index. The table is incomplete: it must not be read, and no
     command applies to it. If negative, the whole table must be fetched again.
     """
-    goal: int = 0
+    snapshot_end: int = 0
     """The table is complete when the snapshot chunks reach this index."""
     hash: int = 0
     """The hash of the last applied entry."""
@@ -88,9 +88,9 @@ class AppliedState(NamedTuple):
         return Position(self.seq, self.term)
 
     @property
-    def has(self) -> int:
+    def resume_after(self) -> int:
         """The index after which the next snapshot chunk must begin."""
-        return self.patched or self.seq
+        return self.snapshot_seq or self.seq
 
 
 class SnapshotChunk(NamedTuple):
@@ -99,16 +99,16 @@ class SnapshotChunk(NamedTuple):
     after: int
     """If 0, the receiver empties its table first. This serves nodes that lag by more than the tombstone lifetime."""
     up_to: int
-    of: AppliedState
+    source: AppliedState
     """The state of the sender's table, read in the same transaction as the rows."""
 
 
-class Saved(NamedTuple):
-    """The persistent Raft state that a node starts with. `Saved()` is that of a new ledger."""
+class PersistentState(NamedTuple):
+    """The persistent Raft state that a node starts with. `PersistentState()` is that of a new ledger."""
 
     term: int = 0
     vote: str = ""
-    level: AppliedState = AppliedState()
+    applied: AppliedState = AppliedState()
     entries: tuple[LogEntry, ...] = ()
     """The entries that are not applied yet, in order."""
     is_partial: bool = False
@@ -118,22 +118,22 @@ class Saved(NamedTuple):
 class Log:
     """The entries in memory: the most recently applied ones and all unapplied ones."""
 
-    def __init__(self, level: AppliedState, entries: Sequence[LogEntry]) -> None:
-        self.level = level
-        self.begin = level.position if level.seq else Position(0, 0)
+    def __init__(self, applied: AppliedState, entries: Sequence[LogEntry]) -> None:
+        self.applied = applied
+        self.base = applied.position if applied.seq else Position(0, 0)
         """The position just before the first entry in memory."""
-        self._begin_hash = level.hash
+        self._base_hash = applied.hash
         self._entries: list[LogEntry] = []
         self._kept_bytes = 0
         """Size of the applied entries in memory."""
-        self._voters = [(level.seq, level.voters)]
+        self._voters = [(applied.seq, applied.voters)]
         """Voter configurations with their start indexes. The first is committed, and at most one other is not."""
         self._add(entries)
 
     @property
     def last(self) -> Position:
         """The position of the last entry."""
-        return self._entries[-1].position if self._entries else self.begin
+        return self._entries[-1].position if self._entries else self.base
 
     @property
     def voters(self) -> tuple[str, ...]:
@@ -143,24 +143,24 @@ class Log:
     @property
     def are_voters_settled(self) -> bool:
         """Whether the latest voter configuration is committed."""
-        return self._voters[-1][0] <= self.level.seq
+        return self._voters[-1][0] <= self.applied.seq
 
     def term_at(self, seq: int) -> int | None:
-        """Return the term of an entry in memory or of the one at `begin`; None for any other index."""
-        if seq == self.begin.seq:
-            return self.begin.term
-        index = seq - self.begin.seq - 1
+        """Return the term of an entry in memory or of the one at `base`; None for any other index."""
+        if seq == self.base.seq:
+            return self.base.term
+        index = seq - self.base.seq - 1
         return self._entries[index].term if 0 <= index < len(self._entries) else None
 
     def hash_at(self, seq: int) -> int:
-        """Return the hash of an entry in memory or of the one at `begin`; 0 if it is unknown."""
-        if seq == self.begin.seq:
-            return self._begin_hash
-        index = seq - self.begin.seq - 1
+        """Return the hash of an entry in memory or of the one at `base`; 0 if it is unknown."""
+        if seq == self.base.seq:
+            return self._base_hash
+        index = seq - self.base.seq - 1
         return self._entries[index].hash if 0 <= index < len(self._entries) else 0
 
-    def holds(self, position: Position, hash: int) -> bool:
-        """Return whether that entry is in memory or at `begin`. If so, the two logs match up to it."""
+    def contains(self, position: Position, hash: int) -> bool:
+        """Return whether that entry is in memory or at `base`. If so, the two logs match up to it."""
         mine = self.hash_at(position.seq)
         return self.term_at(position.seq) == position.term and (mine == hash or not mine or not hash)
 
@@ -172,49 +172,51 @@ class Log:
         self._add([entry])
         return entry
 
-    def after(self, seq: int, most: int, most_bytes: int) -> tuple[LogEntry, ...]:
+    def entries_after(self, seq: int, limit: int, max_bytes: int) -> tuple[LogEntry, ...]:
         """Return the entries after `seq` that fit the limits, and at least one if any exist. `seq` must not precede
-        `begin`.
+        `base`.
         """
-        start = end = seq - self.begin.seq
+        start = end = seq - self.base.seq
         size = 0
-        while end < len(self._entries) and end - start < most:
+        while end < len(self._entries) and end - start < limit:
             size += len(self._entries[end].body) + ENTRY_BYTES
-            if size > most_bytes and end > start:
+            if size > max_bytes and end > start:
                 break
             end += 1
         return tuple(self._entries[start:end])
 
-    def take(self, entries: Iterable[LogEntry]) -> tuple[LogEntry, ...]:
+    def merge(self, entries: Iterable[LogEntry]) -> tuple[LogEntry, ...]:
         """Append entries that continue the log, truncating any that conflict. Return those that were new."""
-        unapplied = (entry for entry in entries if entry.seq > self.level.seq)
-        new = list(itertools.dropwhile(lambda entry: self.holds(entry.position, entry.hash), unapplied))
+        unapplied = (entry for entry in entries if entry.seq > self.applied.seq)
+        new = list(itertools.dropwhile(lambda entry: self.contains(entry.position, entry.hash), unapplied))
         if new:
-            self._cut(new[0].seq - 1)
+            self._truncate(new[0].seq - 1)
             self._add(new)
         return tuple(new)
 
     def apply(self, up_to: int) -> tuple[LogEntry, ...]:
         """Mark the entries up to index `up_to` as committed and applied. Return those that were not applied before."""
-        start = self.level.seq - self.begin.seq
-        done = tuple(self._entries[start : max(start, up_to - self.begin.seq)])
-        if done:
-            while len(self._voters) > 1 and self._voters[1][0] <= done[-1].seq:
+        start = self.applied.seq - self.base.seq
+        committed = tuple(self._entries[start : max(start, up_to - self.base.seq)])
+        if committed:
+            while len(self._voters) > 1 and self._voters[1][0] <= committed[-1].seq:
                 del self._voters[0]
-            term, terms = self.level.term, self.level.terms
-            for entry in done:
+            term, terms = self.applied.term, self.applied.terms
+            for entry in committed:
                 if entry.term != term:
                     term, terms = entry.term, (*terms[1 - MAX_TERMS :], TermStart(entry.seq, entry.hash))
-            self.level = AppliedState(*done[-1].position, self._voters[0][1], hash=done[-1].hash, terms=terms)
-            self._kept_bytes += sum(len(entry.body) + ENTRY_BYTES for entry in done)
-            self._forget()
-        return done
+            self.applied = AppliedState(
+                *committed[-1].position, self._voters[0][1], hash=committed[-1].hash, terms=terms
+            )
+            self._kept_bytes += sum(len(entry.body) + ENTRY_BYTES for entry in committed)
+            self._compact()
+        return committed
 
-    def moved(self, level: AppliedState) -> Log:
+    def after_snapshot(self, applied: AppliedState) -> Log:
         """Return the log that follows an installed snapshot. Later entries are kept if the log contains its last entry.
         """
-        goes_on = self.holds(level.position, level.hash)
-        return Log(level, self._entries[level.seq - self.begin.seq :] if goes_on else ())
+        continues = self.contains(applied.position, applied.hash)
+        return Log(applied, self._entries[applied.seq - self.base.seq :] if continues else ())
 
     def _add(self, entries: Iterable[LogEntry]) -> None:
         for entry in entries:
@@ -222,11 +224,11 @@ class Log:
             if entry.voters is not None:
                 self._voters.append((entry.seq, entry.voters))
 
-    def _cut(self, seq: int) -> None:
-        del self._entries[seq - self.begin.seq :]
+    def _truncate(self, seq: int) -> None:
+        del self._entries[seq - self.base.seq :]
         self._voters = [row for row in self._voters if row[0] <= seq]
 
-    def _forget(self) -> None:
+    def _compact(self) -> None:
         """Drop the oldest applied entries. This is batched because deleting shifts the rest of the list."""
         if self._kept_bytes <= 2 * KEPT_BYTES:
             return
@@ -234,5 +236,5 @@ class Log:
         while self._kept_bytes > KEPT_BYTES:
             self._kept_bytes -= len(self._entries[count].body) + ENTRY_BYTES
             count += 1
-        self.begin, self._begin_hash = self._entries[count - 1].position, self._entries[count - 1].hash
+        self.base, self._base_hash = self._entries[count - 1].position, self._entries[count - 1].hash
         del self._entries[:count]

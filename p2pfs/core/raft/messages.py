@@ -133,16 +133,16 @@ def from_wire(data: bytes) -> Message:
         raise errors.ProtocolError(f"invalid Raft message: {ascii(str(error))[:80]}") from None
 
 
-def level_from_wire(value: Any) -> AppliedState:
+def applied_from_wire(value: Any) -> AppliedState:
     """Validate an `AppliedState` in a JSON array; older versions send its first five fields. Raises ProtocolError."""
     try:
-        seq, term, voters, patched, goal, *history = value
+        seq, term, voters, snapshot_seq, snapshot_end, *history = value
         hash, terms = history or (0, [])
         if len(terms) > MAX_TERMS:
             raise ValueError("too many terms")
         return AppliedState(
             _number(seq), _number(term), () if voters == [] else _voters(voters),
-            -1 if patched == -1 else _number(patched), _number(goal), _number(hash),
+            -1 if snapshot_seq == -1 else _number(snapshot_seq), _number(snapshot_end), _number(hash),
             tuple(TermStart(*map(_number, start)) for start in terms),
         )
     except (ValueError, TypeError, AttributeError) as error:
@@ -176,7 +176,7 @@ def _position(value: Any) -> Position:
     return Position(_number(seq), _number(term))
 
 
-def _truth(value: Any) -> bool:
+def _boolean(value: Any) -> bool:
     if type(value) is not bool:
         raise ValueError("neither true nor false")
     return value
@@ -191,12 +191,12 @@ def _time(value: Any) -> float:
 def _voters(value: Any) -> tuple[str, ...]:
     if type(value) is not list or not 1 <= len(value) <= MAX_VOTERS or len(set(value)) < len(value):
         raise ValueError("invalid voter list")
-    if not all(is_voter(id) for id in value):
+    if not all(is_raft_id(id) for id in value):
         raise ValueError("invalid voter id")
     return tuple(value)
 
 
-def is_voter(id: str) -> bool:
+def is_raft_id(id: str) -> bool:
     """Return whether `id` is a valid Raft id: "member id/ledger id"."""
     member, slash, ledger = id.partition("/")
     return bool(slash and ID.fullmatch(member) and ID.fullmatch(ledger))
@@ -204,6 +204,6 @@ def is_voter(id: str) -> bool:
 
 _CHECKS: dict[str, Any] = {
     "term": _number, "last": _position, "before": _position, "committed": _number, "seq": _number, "sent_s": _time,
-    "is_trial": _truth, "is_bidden": _truth, "is_given": _truth, "is_taken": _truth, "is_far": _truth,
-    **{name: _truth if default is False else _number for name, default in _OPTIONAL.items()},
+    "is_trial": _boolean, "is_bidden": _boolean, "is_given": _boolean, "is_taken": _boolean, "is_far": _boolean,
+    **{name: _boolean if default is False else _number for name, default in _OPTIONAL.items()},
 }

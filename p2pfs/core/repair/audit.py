@@ -2,7 +2,7 @@
 
 The audit compares the live set with the local disk. The logic is pure, so a simulator can run it with arbitrary views
 and interleavings. Each node decides from its own, possibly stale, view of the membership. That is safe because nothing
-here deletes a block: `GIVE_UP` and `COLLECT` only mark candidates.
+here deletes a block: `DROP` and `COLLECT` only mark candidates.
 
 A surplus replica is deleted once enough other nodes confirm that they hold the block, and they are asked after its age
 token was read. The query renews their replicas, so among nodes that rely on each other at least one keeps its own. For
@@ -15,42 +15,42 @@ import enum
 from collections.abc import Sequence, Set
 from typing import NamedTuple
 
-from p2pfs.core.health import Figures
+from p2pfs.core.health import AuditCounts
 from p2pfs.core.ipld.multihash import Multihash
 
 
-class Live(NamedTuple):
+class LiveBlock(NamedTuple):
     """A block in the live set."""
 
     block: Multihash
-    copies: int
+    replicas: int
     """The highest replica count among its pins. If 0, only removed pins refer to it: it is kept but not repaired."""
     size: int
     """Size in bytes."""
     is_branch: bool
 
 
-class Stand(NamedTuple):
+class ShardView(NamedTuple):
     """A node's view of one shard's placement."""
 
     me: str
     order: tuple[str, ...]
     """The members that take part in placement, in rank order. Dead ones are included until `out_after`."""
     reachable: frozenset[str]
-    possible: int
+    eligible: int
     """The number of members that may own the shard."""
     members: int = 0
-    """That number if all dead members that are not forgotten returned; 0 means the same as `possible`."""
+    """That number if all dead members that are not forgotten returned; 0 means the same as `eligible`."""
 
 
-class Task(enum.Flag):
+class AuditAction(enum.Flag):
     """The actions needed for a block. Several may apply."""
 
     NONE = 0
     FETCH = enum.auto()
     """The block should be on this node and is missing."""
-    GIVE_UP = enum.auto()
-    """The block is here but owned by others: drop it once they hold it (`may_give_up`). A node that owns nothing keeps
+    DROP = enum.auto()
+    """The block is here but owned by others: drop it once they hold it (`may_drop`). A node that owns nothing keeps
     its branches, because it also walks DAGs, but all others must hold them before it leaves permanently.
     """
     COUNT = enum.auto()
@@ -59,75 +59,75 @@ class Task(enum.Flag):
     """The block is here but not live, and may be garbage-collected once it is old enough."""
 
 
-def wanted(stand: Stand, live: Live) -> int:
+def target_replicas(view: ShardView, live: LiveBlock) -> int:
     """Return the target replica count, limited by the number of members; 0 for a block that is only kept."""
-    return max(1, min(live.copies, stand.possible)) if live.copies > 0 else 0
+    return max(1, min(live.replicas, view.eligible)) if live.replicas > 0 else 0
 
 
-def owners(stand: Stand, live: Live) -> tuple[str, ...]:
+def owners(view: ShardView, live: LiveBlock) -> tuple[str, ...]:
     """Return the members that should hold the block, in rank order.
 
     Every member holds every branch. A block that is only kept has no owners.
     """
-    if live.copies <= 0:
+    if live.replicas <= 0:
         return ()
-    return stand.order if live.is_branch else stand.order[: wanted(stand, live)]
+    return view.order if live.is_branch else view.order[: target_replicas(view, live)]
 
 
-def may_give_up(stand: Stand, live: Live, holders: Set[str], full: Set[str]) -> bool:
+def may_drop(view: ShardView, live: LiveBlock, holders: Set[str], full: Set[str]) -> bool:
     """Return whether this node may drop its surplus replica. `holders` have confirmed theirs; `full` have no space.
 
     As in a write, the next-ranked member substitutes for an owner that is full.
     """
-    others = [id for id in stand.order if id != stand.me]
-    lacking = {id for id in owners(stand, live) if id not in holders}
-    return lacking <= full and sum(id in holders for id in others) >= wanted(stand, live) > 0
+    others = [id for id in view.order if id != view.me]
+    missing = {id for id in owners(view, live) if id not in holders}
+    return missing <= full and sum(id in holders for id in others) >= target_replicas(view, live) > 0
 
 
-def is_in_charge(stand: Stand) -> bool:
+def is_counter(view: ShardView) -> bool:
     """Return whether this node counts the shard's replicas, which is the job of the highest-ranked reachable member."""
-    for id in stand.order:
-        if id == stand.me or id in stand.reachable:
-            return id == stand.me
+    for id in view.order:
+        if id == view.me or id in view.reachable:
+            return id == view.me
     return False
 
 
-def decide(stand: Stand, live: Live | None, is_here: bool) -> Task:
+def decide(view: ShardView, live: LiveBlock | None, is_local: bool) -> AuditAction:
     """Return this node's tasks for a block. `live` is None if no current or recently removed pin refers to it.
 
-    The result is the same for all blocks of a shard with equal `copies`, `is_branch` and `is_here`.
+    The result is the same for all blocks of a shard with equal `copies`, `is_branch` and `is_local`.
     """
     if live is None:
-        return Task.COLLECT if is_here else Task.NONE
-    if live.copies <= 0:
-        return Task.NONE
-    task = Task.COUNT if is_in_charge(stand) else Task.NONE
-    holders = owners(stand, live)
-    if not is_here:
-        return task | Task.FETCH if stand.me in holders or live.is_branch else task
+        return AuditAction.COLLECT if is_local else AuditAction.NONE
+    if live.replicas <= 0:
+        return AuditAction.NONE
+    task = AuditAction.COUNT if is_counter(view) else AuditAction.NONE
+    holders = owners(view, live)
+    if not is_local:
+        return task | AuditAction.FETCH if view.me in holders or live.is_branch else task
     # If all members are draining there are no owners, so our replica is not surplus.
-    return task | Task.GIVE_UP if holders and stand.me not in holders else task
+    return task | AuditAction.DROP if holders and view.me not in holders else task
 
 
-def count_state(stand: Stand, lives: Sequence[Live], copies: int, is_certain: bool) -> Figures:
+def count_group(view: ShardView, group: Sequence[LiveBlock], replicas: int, is_certain: bool) -> AuditCounts:
     """Return the audit figures for a group of equivalent blocks in a shard (see `decide`).
 
     `copies` is the number of members, including this one, that report holding each block. `is_certain` means that every
     possible holder responded. Only then is a block without replicas lost; otherwise it is silent.
     """
     # A replica for which no node is available cannot be repaired, but still counts as missing.
-    aim = max(wanted(stand, lives[0]), min(lives[0].copies, stand.members)) if lives else 0
-    if aim == 0:
-        return Figures()
-    blocks, size = len(lives), sum(live.size for live in lives)
-    state = Figures(live_blocks=blocks, live_bytes=size)
-    if copies >= aim:
-        return state
-    state = state._replace(below_blocks=blocks, below_bytes=size)
-    if copies == 1:
-        return state._replace(single_blocks=blocks, single_bytes=size)
-    if copies > 1:
-        return state
+    target = max(target_replicas(view, group[0]), min(group[0].replicas, view.members)) if group else 0
+    if target == 0:
+        return AuditCounts()
+    blocks, size = len(group), sum(live.size for live in group)
+    counts = AuditCounts(live_blocks=blocks, live_bytes=size)
+    if replicas >= target:
+        return counts
+    counts = counts._replace(below_blocks=blocks, below_bytes=size)
+    if replicas == 1:
+        return counts._replace(single_blocks=blocks, single_bytes=size)
+    if replicas > 1:
+        return counts
     if is_certain:
-        return state._replace(lost_blocks=blocks, lost_bytes=size)
-    return state._replace(silent_blocks=blocks, silent_bytes=size)
+        return counts._replace(lost_blocks=blocks, lost_bytes=size)
+    return counts._replace(silent_blocks=blocks, silent_bytes=size)

@@ -9,20 +9,20 @@ from __future__ import annotations
 import enum
 import math
 
-SETTLE_S = 0.5
+DEBOUNCE_S = 0.5
 """The debounce delay after a change."""
-REMOVED_S = 10.0
+UNPIN_DELAY_S = 10.0
 """Delay before the walk that follows a pin removal, so that its blocks stop being reported as missing."""
-REMOVED_REST = 10
+UNPIN_PAUSE_FACTOR = 10
 """S3 clients overwrite constantly, so that walk also waits this multiple of the previous walk's duration."""
-REST = 3
+PAUSE_FACTOR = 3
 """After any work, the same kind of work pauses for this multiple of its duration."""
-REST_MAX_S = 600.0
-UNSETTLED_S = 2.0
+MAX_PAUSE_S = 600.0
+RECHECK_S = 2.0
 """The minimum interval between checks while blocks are missing or waiting to be dropped."""
-FAILED_S = 10.0
+RETRY_S = 10.0
 """Delay before a failed pass is retried."""
-HEARD_S = 5.0
+PROPAGATION_S = 5.0
 """Time for a membership change to reach all nodes, and for blocks placed before it to arrive."""
 
 
@@ -44,47 +44,48 @@ class AuditSchedule:
 
     def __init__(self, now: float) -> None:
         self._due = {
-            AuditWork.WALK: now + SETTLE_S, AuditWork.COMPARE: math.inf, AuditWork.SETTLE: math.inf,
+            AuditWork.WALK: now + DEBOUNCE_S, AuditWork.COMPARE: math.inf, AuditWork.SETTLE: math.inf,
             AuditWork.RECENT: math.inf,
         }
-        self._rested_at = now
-        self._rests = dict.fromkeys(AuditWork, now)
+        self._full_pause_end = now
+        self._pause_ends = dict.fromkeys(AuditWork, now)
         self._changes = 0
-        self._seen = -1
+        self._covered = -1
         """The value of `_changes` at the start of the last pass that covered everything."""
-        self._members_at = self._compared_at = self._looked_at = -math.inf
-        self._begun_at = self._walked_at = now
+        self._members_changed_at = self._compared_at = self._pins_checked_at = -math.inf
+        self._started_at = self._walked_at = now
         self._walk_s = 0.0
         """Duration of the last walk."""
-        self._begun_with = 0
+        self._changes_at_start = 0
         self._was_compared = False
-        self._takes_walk = False
+        self._needs_walk = False
         """Some new pins were not recorded individually, so only a walk covers them."""
 
     # --- triggers --------------------------------------------------------------------------------------
 
-    def members_changed(self, now: float, is_held_up: bool) -> None:
-        """Record a change of shard ownership or reachability. `is_held_up` means that garbage collection is blocked."""
-        self._members_at = now
+    def members_changed(self, now: float, is_gc_blocked: bool) -> None:
+        """Record a change of shard ownership or reachability. `is_gc_blocked` means that garbage collection is blocked.
+        """
+        self._members_changed_at = now
         self._changes += 1
-        self.want(AuditWork.COMPARE, now + SETTLE_S)
-        if is_held_up:  # The changed member may be what blocked it.
-            self.want(AuditWork.WALK, now + SETTLE_S)
+        self.schedule(AuditWork.COMPARE, now + DEBOUNCE_S)
+        if is_gc_blocked:  # The changed member may be what blocked it.
+            self.schedule(AuditWork.WALK, now + DEBOUNCE_S)
 
-    def pins_came(self, now: float, are_noted: bool) -> None:
-        """Record new pins. `are_noted` is False if there were too many to check individually."""
+    def pins_added(self, now: float, are_tracked: bool) -> None:
+        """Record new pins. `are_tracked` is False if there were too many to check individually."""
         self._changes += 1
-        if are_noted:
-            self.want(AuditWork.RECENT, now + SETTLE_S)
+        if are_tracked:
+            self.schedule(AuditWork.RECENT, now + DEBOUNCE_S)
         else:
-            self._takes_walk = True
-            self.want(AuditWork.WALK, now)
+            self._needs_walk = True
+            self.schedule(AuditWork.WALK, now)
 
-    def pins_went(self, now: float) -> None:
+    def pins_removed(self, now: float) -> None:
         """Schedule a walk after pins were removed."""
-        self.want(AuditWork.WALK, max(now + REMOVED_S, self._walked_at + REMOVED_REST * self._walk_s))
+        self.schedule(AuditWork.WALK, max(now + UNPIN_DELAY_S, self._walked_at + UNPIN_PAUSE_FACTOR * self._walk_s))
 
-    def want(self, work: AuditWork, at: float) -> None:
+    def schedule(self, work: AuditWork, at: float) -> None:
         """Schedule `work` for `at`, unless it is due earlier."""
         self._due[work] = min(self._due[work], at)
 
@@ -92,24 +93,24 @@ class AuditSchedule:
 
     def next(self, now: float) -> AuditWork | None:
         """Return the pass to run now, or None if none is due."""
-        return next((work for work in AuditWork if self._at(work) <= now), None)
+        return next((work for work in AuditWork if self._ready_at(work) <= now), None)
 
     def wait_s(self, now: float) -> float:
         """Return the time until the next pass is due, barring further changes."""
-        return max(0.0, min(map(self._at, AuditWork)) - now)
+        return max(0.0, min(map(self._ready_at, AuditWork)) - now)
 
-    def _at(self, work: AuditWork) -> float:
+    def _ready_at(self, work: AuditWork) -> float:
         """Return when `work` can start. Small checks do not wait for the pause after a full pass."""
-        at = max(self._due[work], self._rests[work])
-        return at if work in (AuditWork.SETTLE, AuditWork.RECENT) else max(at, self._rested_at)
+        at = max(self._due[work], self._pause_ends[work])
+        return at if work in (AuditWork.SETTLE, AuditWork.RECENT) else max(at, self._full_pause_end)
 
     def begin(self, work: AuditWork, now: float) -> None:
         """Record the start of a pass, whether it was due or not. Later changes schedule another one."""
-        self._begun_at, self._begun_with = now, self._changes
+        self._started_at, self._changes_at_start = now, self._changes
         self._was_compared = math.isinf(self._due[AuditWork.COMPARE])
         if work is AuditWork.WALK:
             self._due[AuditWork.WALK] = self._due[AuditWork.RECENT] = math.inf
-            self._takes_walk = False
+            self._needs_walk = False
         if work in (AuditWork.WALK, AuditWork.COMPARE):
             self._due[AuditWork.COMPARE] = math.inf
         if work is not AuditWork.RECENT:
@@ -123,40 +124,40 @@ class AuditSchedule:
         Pins that it was checking are no longer recorded, so only a walk finds them.
         """
         is_walk = work in (AuditWork.WALK, AuditWork.RECENT)
-        self._takes_walk |= is_walk
-        self.want(AuditWork.WALK if is_walk else AuditWork.COMPARE, self._begun_at + FAILED_S)
+        self._needs_walk |= is_walk
+        self.schedule(AuditWork.WALK if is_walk else AuditWork.COMPARE, self._started_at + RETRY_S)
 
     def end(self, work: AuditWork, now: float, is_unsettled: bool, interval_s: float) -> None:
         """Record a completed pass. `is_unsettled` means that discrepancies remain; `interval_s` is the longest time
         between walks.
         """
-        took_s = now - self._begun_at
-        self._rests[work] = now + min(REST * took_s, REST_MAX_S)
-        if work is AuditWork.RECENT and not self._takes_walk:
-            self._looked_at = self._begun_at
-            self._seen = self._begun_with if self._was_compared else self._seen
+        elapsed_s = now - self._started_at
+        self._pause_ends[work] = now + min(PAUSE_FACTOR * elapsed_s, MAX_PAUSE_S)
+        if work is AuditWork.RECENT and not self._needs_walk:
+            self._pins_checked_at = self._started_at
+            self._covered = self._changes_at_start if self._was_compared else self._covered
         if work in (AuditWork.WALK, AuditWork.COMPARE):
-            self._rested_at = now + took_s
+            self._full_pause_end = now + elapsed_s
             # A comparison does not cover earlier pins that still await their first check.
-            is_all = work is AuditWork.WALK or (math.isinf(self._due[AuditWork.RECENT]) and not self._takes_walk)
-            self._seen = self._begun_with if is_all else self._seen
-            self._compared_at = self._begun_at
-            self._looked_at = self._begun_at if is_all else self._looked_at
+            covers_all = work is AuditWork.WALK or (math.isinf(self._due[AuditWork.RECENT]) and not self._needs_walk)
+            self._covered = self._changes_at_start if covers_all else self._covered
+            self._compared_at = self._started_at
+            self._pins_checked_at = self._started_at if covers_all else self._pins_checked_at
         if work is AuditWork.WALK:
-            self._walked_at, self._walk_s = now, took_s
-            self.want(AuditWork.WALK, now + interval_s)
+            self._walked_at, self._walk_s = now, elapsed_s
+            self.schedule(AuditWork.WALK, now + interval_s)
         if is_unsettled:
-            self.want(AuditWork.SETTLE, now + UNSETTLED_S)
+            self.schedule(AuditWork.SETTLE, now + RECHECK_S)
 
     # --- progress --------------------------------------------------------------------------------------
 
     @property
     def is_current(self) -> bool:
         """Whether completed passes cover every change so far."""
-        return self._seen == self._changes
+        return self._covered == self._changes
 
     @property
-    def has_seen_the_members(self) -> bool:
+    def covers_membership(self) -> bool:
         """Whether the audit covers the last membership change, including blocks that other nodes placed before they
         knew.
 
@@ -164,4 +165,7 @@ class AuditSchedule:
         """
         if self.is_current:
             return True
-        return self._compared_at > self._members_at and self._looked_at > self._members_at + HEARD_S
+        return (
+            self._compared_at > self._members_changed_at
+            and self._pins_checked_at > self._members_changed_at + PROPAGATION_S
+        )

@@ -20,26 +20,26 @@ class RateLimit:
         ValueError.
         """
         if burst < 0:
-            raise ValueError(f"a burst of {burst} bytes")
-        self._rate = _checked(rate)
+            raise ValueError(f"the burst must not be negative: {burst} bytes")
+        self._rate = _check_rate(rate)
         self._burst = burst
         self._level = 0.0
-        self._at = -math.inf
+        self._updated_at = -math.inf
 
     def set_rate(self, rate: int) -> None:
         """Change the rate, starting with the next reservation. Raises ValueError."""
-        self._rate = _checked(rate)
+        self._rate = _check_rate(rate)
 
     def reserve(self, now: float, bytes: int) -> float:
         """Reserve bytes and return the seconds to wait before using them."""
-        self._level = max(0.0, self._level - max(0.0, now - self._at) * self._rate)
-        self._at = max(now, self._at)
+        self._level = max(0.0, self._level - max(0.0, now - self._updated_at) * self._rate)
+        self._updated_at = max(now, self._updated_at)
         wait_s = max(0.0, self._level - self._burst) / self._rate
         self._level += bytes
         return wait_s
 
 
-def _checked(rate: int) -> int:
+def _check_rate(rate: int) -> int:
     if rate < 1:
-        raise ValueError(f"a pace of {rate} bytes a second")
+        raise ValueError(f"the rate must be at least 1 byte per second, not {rate}")
     return rate

@@ -16,11 +16,11 @@ from typing import NamedTuple
 
 UNKNOWN = -math.inf
 """The verification time of a shard with no usable record."""
-SPREAD = 0.8
+SPREAD_FRACTION = 0.8
 """The fraction of the period over which shards are spread. The rest is slack."""
-RETRY = 0.01
+RETRY_FRACTION = 0.01
 """The fraction of the period after which a failed shard is retried."""
-LATE = 0.01
+LATE_FRACTION = 0.01
 """The fraction of the period by which a scrub must be late before it runs at the maximum rate."""
 MIN_RATE = 1024 * 1024
 """A rate in bytes per second that burdens no disk."""
@@ -30,7 +30,7 @@ CLOCK_ERROR_S = 60.0
 """Saved times are still trusted if the wall clock went back by up to this much between runs."""
 
 
-class Next(NamedTuple):
+class NextShard(NamedTuple):
     """The next shard to verify."""
 
     shard: int
@@ -45,57 +45,59 @@ class ScrubSchedule:
     starts are spaced as evenly as that allows. After a burst they are even again one round later.
     """
 
-    def __init__(self, begun: Sequence[float], period_s: float) -> None:
+    def __init__(self, start_times: Sequence[float], period_s: float) -> None:
         self.period_s = period_s
         """May be changed at any time."""
-        self._begun = list(begun)
-        self._held_until: dict[int, float] = {}
-        self._last = max(begun)
+        self._start_times = list(start_times)
+        self._retry_at: dict[int, float] = {}
+        self._last_start = max(start_times)
 
     @property
-    def begun(self) -> tuple[float, ...]:
+    def start_times(self) -> tuple[float, ...]:
         """The start time of each shard's last complete verification."""
-        return tuple(self._begun)
+        return tuple(self._start_times)
 
     def begin(self, shard: int, now: float) -> None:
         """Record the start of a shard's verification. If it fails in any way, other shards go first."""
-        self._last = now
-        self._held_until[shard] = now + RETRY * self.period_s
+        self._last_start = now
+        self._retry_at[shard] = now + RETRY_FRACTION * self.period_s
 
-    def verified(self, shard: int, began: float) -> None:
-        """Record that every block that was in the shard at `began` has been read."""
-        self._begun[shard] = began
-        self._held_until.pop(shard, None)
+    def verified(self, shard: int, started: float) -> None:
+        """Record that every block that was in the shard at `started` has been read."""
+        self._start_times[shard] = started
+        self._retry_at.pop(shard, None)
 
-    def next(self, now: float) -> Next:
+    def next(self, now: float) -> NextShard:
         """Return the next shard and its start time."""
-        self._held_until = {shard: until for shard, until in self._held_until.items() if until > now}
-        ready = sorted((began, shard) for shard, began in enumerate(self._begun) if shard not in self._held_until)
+        self._retry_at = {shard: until for shard, until in self._retry_at.items() if until > now}
+        ready = sorted(
+            (started, shard) for shard, started in enumerate(self._start_times) if shard not in self._retry_at
+        )
         if not ready:
-            shard = min(self._held_until, key=self._held_until.__getitem__)
-            return Next(shard, self._held_until[shard])
-        goal_s = SPREAD * self.period_s
+            shard = min(self._retry_at, key=self._retry_at.__getitem__)
+            return NextShard(shard, self._retry_at[shard])
+        goal_s = SPREAD_FRACTION * self.period_s
         oldest, shard = ready[0]
         if oldest + goal_s <= now:
-            return Next(shard, oldest + goal_s)
+            return NextShard(shard, oldest + goal_s)
         # With one start every `gap_s` after the last, the n-th shard must not miss its deadline.
-        gap_s = min((began + goal_s - self._last) / n for n, (began, _) in enumerate(ready, 1))
-        return Next(shard, self._last + gap_s)
+        gap_s = min((started + goal_s - self._last_start) / n for n, (started, _) in enumerate(ready, 1))
+        return NextShard(shard, self._last_start + gap_s)
 
     def oldest_s(self, now: float) -> float | None:
         """Return an upper bound on the time since any block was last verified, or None if unknown."""
-        oldest = min(self._begun)
+        oldest = min(self._start_times)
         return None if oldest == UNKNOWN else max(0.0, now - oldest)
 
-    def rate(self, stored_cost: int, late_s: float, ceiling: int) -> int:
-        """Return the read rate in `cost` bytes per second: twice what the period requires, or `ceiling` when late.
+    def rate(self, stored_cost: int, late_s: float, max_rate: int) -> int:
+        """Return the read rate in `cost` bytes per second: twice what the period requires, or `max_rate` when late.
 
         `stored_cost` is the cost of all stored blocks, and `late_s` is how overdue the shard is.
         """
-        if late_s > LATE * self.period_s:
-            return ceiling
-        needed = stored_cost / (SPREAD * self.period_s)
-        return min(ceiling, max(MIN_RATE, math.ceil(2 * needed)))
+        if late_s > LATE_FRACTION * self.period_s:
+            return max_rate
+        needed = stored_cost / (SPREAD_FRACTION * self.period_s)
+        return min(max_rate, max(MIN_RATE, math.ceil(2 * needed)))
 
 
 def cost(blocks: int, size: int) -> int:
@@ -103,9 +105,9 @@ def cost(blocks: int, size: int) -> int:
     return size + blocks * BLOCK_COST
 
 
-def to_unix(begun: Sequence[float], wall: float, now: float) -> tuple[int, ...]:
+def to_unix(start_times: Sequence[float], wall: float, now: float) -> tuple[int, ...]:
     """Convert times to whole Unix seconds, given that the wall clock reads `wall` at `now`. UNKNOWN becomes 0."""
-    return tuple(0 if began == UNKNOWN else max(0, math.floor(wall - (now - began))) for began in begun)
+    return tuple(0 if started == UNKNOWN else max(0, math.floor(wall - (now - started))) for started in start_times)
 
 
 def from_unix(saved: Sequence[int], saved_at: int, wall: float, now: float) -> tuple[float, ...]:
@@ -116,6 +118,7 @@ def from_unix(saved: Sequence[int], saved_at: int, wall: float, now: float) -> t
     if saved_at > wall + CLOCK_ERROR_S:
         return (UNKNOWN,) * len(saved)
     times = {  # Many are equal in a new store or after a fast scrub.
-        began: now - max(0.0, wall - began) if 0 < began <= wall + CLOCK_ERROR_S else UNKNOWN for began in set(saved)
+        started: now - max(0.0, wall - started) if 0 < started <= wall + CLOCK_ERROR_S else UNKNOWN
+        for started in set(saved)
     }
     return tuple(map(times.__getitem__, saved))

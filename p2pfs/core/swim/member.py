@@ -18,7 +18,7 @@ STATES = ("alive", "suspect", "dead", "left")
 MAX_INCARNATION = 2**53 - 1
 MAX_ROWS = 1024
 """Limit on the rows in one message and in the table."""
-MAX_NEWS = 64
+MAX_BROADCASTS = 64
 """Limit on the rows in a PING."""
 MAX_TEXT = 64
 """Limit on the characters of a name, zone or version."""
@@ -84,16 +84,16 @@ class Member(NamedTuple):
             return "no-disk"
         return "draining" if self.drains and self.state == "alive" else self.state
 
-    def has_room(self, size: int) -> bool:
+    def has_space(self, size: int) -> bool:
         """Return whether, by its last report, the member's disk can take `size` more bytes."""
         return not self.fault and self.free_bytes >= size
 
     def to_wire(self) -> dict[str, Any]:
         """Encode as a JSON object, omitting optional fields that have their defaults."""
         row = self._asdict()
-        short = {field: row[field] for field in row if row[field] != Member._field_defaults.get(field)}
+        non_default = {field: row[field] for field in row if row[field] != Member._field_defaults.get(field)}
         always = {"addresses": list(self.addresses), "state": self.state, "incarnation": self.incarnation}
-        return short | always
+        return non_default | always
 
     @classmethod
     def from_wire(cls, value: object) -> Member:
@@ -103,11 +103,11 @@ class Member(NamedTuple):
         missing = [field for field in _REQUIRED if field not in value]
         if missing:
             raise errors.ProtocolError(f"a membership row lacks {', '.join(missing)}")
-        given = {field: check(field, value[field]) for field, check in _CHECKS.items() if field in value}
-        return cls(**given)
+        fields = {field: check(field, value[field]) for field, check in _CHECKS.items() if field in value}
+        return cls(**fields)
 
 
-def machine_of(address: str) -> str:
+def default_zone(address: str) -> str:
     """Return the host of HOST:PORT, the default zone: nodes with the same host address share a machine.
 
     The zone is sent in the node's row, so members of all versions use the same zones.
@@ -115,28 +115,28 @@ def machine_of(address: str) -> str:
     return address.rpartition(":")[0].strip("[]")[:MAX_TEXT]
 
 
-def news_to_wire(me: Member, rows: Iterable[Member]) -> dict[str, Any]:
+def gossip_to_wire(me: Member, rows: Iterable[Member]) -> dict[str, Any]:
     """Build the body of a PING or MEMBERS request or response."""
     return {"from": me.to_wire(), "rows": [row.to_wire() for row in rows]}
 
 
-def news_from_wire(value: object, most: int = MAX_ROWS) -> tuple[Member, list[Member]]:
+def gossip_from_wire(value: object, max_rows: int = MAX_ROWS) -> tuple[Member, list[Member]]:
     """Decode such a body into the sender's row and the other rows. Raises ProtocolError."""
     rows = value.get("rows") if isinstance(value, dict) else None
-    if not isinstance(value, dict) or not isinstance(rows, list) or len(rows) > most:
-        raise errors.ProtocolError(f"membership gossip must be a sender and a list of at most {most} rows")
+    if not isinstance(value, dict) or not isinstance(rows, list) or len(rows) > max_rows:
+        raise errors.ProtocolError(f"membership gossip must be a sender and a list of at most {max_rows} rows")
     return Member.from_wire(value.get("from")), [Member.from_wire(row) for row in rows]
 
 
 # --- field validation for received rows ----------------------------------------------------------------
 
-def _bad(field: str, value: object) -> errors.ProtocolError:
+def _invalid(field: str, value: object) -> errors.ProtocolError:
     return errors.ProtocolError(f"a membership row's {field} cannot be {ascii(value)[:60]}")
 
 
 def _id(field: str, value: object) -> str:
     if not isinstance(value, str) or not ID.fullmatch(value):
-        raise _bad(field, value)
+        raise _invalid(field, value)
     return value
 
 
@@ -146,29 +146,29 @@ def _id_or_none(field: str, value: object) -> str:
 
 def _text(field: str, value: object) -> str:
     if not isinstance(value, str) or len(value) > MAX_TEXT or not value.isprintable():
-        raise _bad(field, value)
+        raise _invalid(field, value)
     return value
 
 
 def _addresses(field: str, value: object) -> tuple[str, ...]:
     if not isinstance(value, list) or len(value) > MAX_ADDRESSES:
-        raise _bad(field, value)
+        raise _invalid(field, value)
     for address in value:
         match = ADDRESS.fullmatch(address) if isinstance(address, str) else None
         if not match or not 1 <= int(match[1]) <= 65535:
-            raise _bad(field, address)
+            raise _invalid(field, address)
     return tuple(value)
 
 
 def _state(field: str, value: object) -> str:
     if not isinstance(value, str) or value not in STATES:
-        raise _bad(field, value)
+        raise _invalid(field, value)
     return value
 
 
 def _number(field: str, value: object) -> int:
     if type(value) is not int or not 0 <= value <= MAX_INCARNATION:
-        raise _bad(field, value)
+        raise _invalid(field, value)
     return value
 
 
@@ -178,20 +178,20 @@ def _age(field: str, value: object) -> int:
 
 def _weight(field: str, value: object) -> float:
     if isinstance(value, bool) or not isinstance(value, int | float) or not 0 <= value <= MAX_CAPACITY:
-        raise _bad(field, value)
+        raise _invalid(field, value)
     return float(value)
 
 
-def _truth(field: str, value: object) -> bool:
+def _bool(field: str, value: object) -> bool:
     if not isinstance(value, bool):
-        raise _bad(field, value)
+        raise _invalid(field, value)
     return value
 
 
 _REQUIRED = ("id", "name", "addresses", "state", "incarnation")
 _CHECKS: dict[str, Callable[[str, object], Any]] = {
     "id": _id, "name": _text, "addresses": _addresses, "state": _state, "incarnation": _number, "zone": _text,
-    "capacity": _weight, "version": _text, "drains": _truth, "used_bytes": _number, "free_bytes": _number,
+    "capacity": _weight, "version": _text, "drains": _bool, "used_bytes": _number, "free_bytes": _number,
     "fault": _text, "fault_s": _age,
     "accuser": _id_or_none, "dead_s": _age,
 }

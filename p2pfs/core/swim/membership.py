@@ -12,7 +12,7 @@ The driver owns the sockets and the clock. `now` is seconds on a monotonic clock
   `probe_timeout_s`, or `busy_timeout_s` once its host has accepted the probe, `merge` its rows and call `probe_ok`.
   Otherwise ask the members that `probe_failed` returns to ping it, and call `indirect_ok` if one succeeds, or else
   `indirect_failed`. A late response is still worth a `merge`.
-- Frequently ping `next_unauthenticated()` in the same way, a few at a time. A member known only from gossip counts once
+- Frequently ping `next_unconfirmed()` in the same way, a few at a time. A member known only from gossip counts once
   it has been reached.
 - Answer a ping by merging its rows and then sending `me` and `updates(limit, sender's id)`.
 - Exchange `snapshot()` with the member that `next_sync()` occasionally returns. Both sides `merge`.
@@ -47,7 +47,7 @@ __all__ = [
 TICK_S = 0.1
 SILENT_ROUNDS = 3
 """A member that we cannot reach stays alive if it reaches us at least once in this many probe rounds."""
-HASTY_PROBES = 8
+EAGER_PROBERS = 8
 """About this many members probe a suspect immediately when they hear of the suspicion."""
 
 
@@ -59,7 +59,7 @@ class Membership:
     """
 
     def __init__(
-        self, me: Member, timing: SwimTiming, chance: RandomSource, revoked: Revocations | None = None
+        self, me: Member, timing: SwimTiming, rng: RandomSource, revoked: Revocations | None = None
     ) -> None:
         self.me = me
         self.timing = timing
@@ -67,22 +67,22 @@ class Membership:
         """Ids whose rows are ignored, whoever sends them."""
         self.refutations = 0
         """How often this node refuted a report that it was suspect, dead or had left."""
-        self.contested = 0
+        self.id_conflicts = 0
         """How often a newer row had this node's id with other addresses, which indicates a duplicate identity."""
         self.stalls = 0
         """How often this node was stalled for more than `stall_s`."""
-        self._chance = chance
+        self._rng = rng
         self._table = MemberTable(timing)
         self._unconfirmed = UnconfirmedMembers(timing.max_members)
         self._health = LocalHealth()
-        self._news = Broadcasts()
-        self._round = ProbeOrder(chance)
+        self._broadcasts = Broadcasts()
+        self._probe_order = ProbeOrder(rng)
         self._probing: set[str] = set()
         self._burst = 0
         """Remaining probes to send at the burst interval because they carry a refutation."""
         self._sync_soon: list[str] = []
-        self._now = self._introduced_at = -math.inf
-        self._next_revival = -math.inf
+        self._now = self._grace_start = -math.inf
+        self._next_dead_probe = -math.inf
         self._next_sync = -math.inf
 
     # --- queries ---------------------------------------------------------------------------------------
@@ -102,9 +102,9 @@ class Membership:
 
     def snapshot(self) -> list[Member]:
         """Return every row, this node first, for a full sync or for saving to disk."""
-        return [self.me, *(self._table.dated(row, self._now) for row in self._table.in_state(*STATES))]
+        return [self.me, *(self._table.with_dead_time(row, self._now) for row in self._table.in_state(*STATES))]
 
-    def owners_candidates(self, now: float, out_after_s: float) -> list[Candidate]:
+    def placement_candidates(self, now: float, out_after_s: float) -> list[Candidate]:
         """Return the members that take part in placement.
 
         This excludes those that left, are draining, have been dead for `out_after_s`, or are dead and known only from
@@ -119,19 +119,19 @@ class Membership:
             for row in (self.me, *others) if row.state != "left" and not row.drains
         ]
 
-    def unmet(self) -> list[UnconfirmedMember]:
+    def unconfirmed(self) -> list[UnconfirmedMember]:
         """Return the recently gossiped members that were not reached. They may exist and have data that we lack.
 
         Members known to have left are excluded, since a node that was down may still gossip their old rows.
         """
-        return [told for told in self._unconfirmed.unmet(self._now) if not self._has_left(told.row)]
+        return [entry for entry in self._unconfirmed.pending(self._now) if not self._has_left(entry.row)]
 
-    def _has_left(self, told: Member) -> bool:
-        row = self._table.get(told.id)
-        return row is not None and row.state == "left" and row.precedence >= told.precedence
+    def _has_left(self, gossiped: Member) -> bool:
+        row = self._table.get(gossiped.id)
+        return row is not None and row.state == "left" and row.precedence >= gossiped.precedence
 
     @property
-    def left_out(self) -> int:
+    def rejected_rows(self) -> int:
         """The number of rows that did not fit in the table since startup."""
         return self._table.refused
 
@@ -144,26 +144,26 @@ class Membership:
     @property
     def probe_timeout_s(self) -> float:
         """The probe timeout, which grows when this node is slow."""
-        return self._health.patience_s(self.timing.probe_timeout_s)
+        return self._health.scale_timeout(self.timing.probe_timeout_s)
 
     @property
     def busy_timeout_s(self) -> float:
         """The probe timeout once the member's host has accepted the probe: it is up but may be short of CPU."""
-        return self._health.patience_s(self.timing.busy_s)
+        return self._health.scale_timeout(self.timing.busy_s)
 
     def unreached(self) -> list[Member]:
         """Return the members that can reach this node but that it cannot reach, as behind a firewall or NAT."""
-        found = (self._table.get(id) for id in sorted(self._table.reachable) if self._reaches_us_only(id))
-        return [member for member in found if member is not None]
+        rows = (self._table.get(id) for id in sorted(self._table.reachable) if self._reaches_us_only(id))
+        return [member for member in rows if member is not None]
 
     def _reaches_us_only(self, id: str) -> bool:
         round_s = self._table.size * self.timing.probe_interval_s
         return self._table.reaches_us_only(self._now, id, SILENT_ROUNDS * round_s)
 
     @property
-    def _may_accuse(self) -> bool:
+    def _may_suspect(self) -> bool:
         """False during the startup grace period and under CPU starvation, when a timeout proves little."""
-        is_starting = self._now - self._introduced_at < self.timing.start_s
+        is_starting = self._now - self._grace_start < self.timing.start_s
         return not is_starting and self._health.late_s < self.timing.probe_timeout_s / 2
 
     # --- probing ---------------------------------------------------------------------------------------
@@ -173,13 +173,13 @@ class Membership:
         self._advance(now)
         self._burst = max(0, self._burst - 1)
         target = self._pick_dead(now)
-        if target is None and (id := self._round.next(self._table.reachable)) is not None:
+        if target is None and (id := self._probe_order.next(self._table.reachable)) is not None:
             target = self._table.get(id)
         if target:
             self._probing.add(target.id)
         return target
 
-    def next_unauthenticated(self, now: float) -> Member | None:
+    def next_unconfirmed(self, now: float) -> Member | None:
         """Return an unconfirmed member to ping, or None. It counts as a member only once it has been reached."""
         self._advance(now)
         target = self._unconfirmed.next()
@@ -188,18 +188,18 @@ class Membership:
         return target
 
     def _pick_dead(self, now: float) -> Member | None:
-        if now < self._next_revival:
+        if now < self._next_dead_probe:
             return None
-        self._next_revival = now + self.timing.revive_interval_s * (0.5 + self._chance.random())
+        self._next_dead_probe = now + self.timing.revive_interval_s * (0.5 + self._rng.random())
         dead = self._table.in_state("dead")
-        return self._chance.sample(dead, k=1)[0] if dead else None
+        return self._rng.sample(dead, k=1)[0] if dead else None
 
     def probe_ok(self, now: float, id: str, rtt_s: float) -> None:
         """Record that the member answered a probe in time."""
         self._advance(now)
         self._probing.discard(id)
-        self._health.answered(rtt_s)
-        self._table.saw(now, id, rtt_s)
+        self._health.record_ack(rtt_s)
+        self._table.record_contact(now, id, rtt_s)
 
     def probe_failed(self, now: float, id: str) -> list[Member]:
         """Record a failed probe and return the members to ask for an indirect one.
@@ -207,24 +207,24 @@ class Membership:
         Follow with `indirect_ok` or `indirect_failed`, even if the list is empty.
         """
         self._advance(now)
-        told = self._unconfirmed.told(id)
+        unconfirmed = self._unconfirmed.get_probing(id)
         if id in self._probing:
-            self._table.missed(now, id)
-        if id not in self._probing or not (told or id in self._table.reachable):
+            self._table.record_miss(now, id)
+        if id not in self._probing or not (unconfirmed or id in self._table.reachable):
             return []
         # A member that invented this one would also claim that it responds.
-        apart = (id, told.teller if told else "")
-        helpers = sorted(row for row in self._table.in_state("alive") if row.id not in apart)
-        return self._chance.sample(helpers, k=min(self.timing.helpers, len(helpers)))
+        excluded = (id, unconfirmed.source_id if unconfirmed else "")
+        helpers = sorted(row for row in self._table.in_state("alive") if row.id not in excluded)
+        return self._rng.sample(helpers, k=min(self.timing.helpers, len(helpers)))
 
     def indirect_ok(self, now: float, id: str) -> list[MemberChange]:
         """Record that an indirect probe reached the member."""
         self._advance(now)
         self._probing.discard(id)
-        told = self._unconfirmed.told(id)
-        changes = self._take(now, told.row, id) if told else []
+        unconfirmed = self._unconfirmed.get_probing(id)
+        changes = self._apply(now, unconfirmed.row, id) if unconfirmed else []
         self._unconfirmed.drop(id)
-        self._table.saw(now, id)
+        self._table.record_contact(now, id)
         return changes
 
     def indirect_failed(
@@ -235,22 +235,22 @@ class Membership:
         `is_refused` means that its host refused the connection, which cannot be blamed on slowness.
         """
         self._advance(now)
-        is_unauthenticated = self._unconfirmed.told(id) is not None
-        self._unconfirmed.missed(now, id)
+        is_unconfirmed = self._unconfirmed.get_probing(id) is not None
+        self._unconfirmed.record_miss(now, id)
         if id not in self._probing:
             return []
         self._probing.discard(id)
-        if is_unauthenticated:
+        if is_unconfirmed:
             return []
         if silent_helpers:
-            self._health.worse()
+            self._health.degrade()
         row = self._table.get(id)
         if row is None or not row.is_reachable or self._reaches_us_only(id):
             return []
-        if not (is_refused or self._may_accuse):
-            self._health.worse()
+        if not (is_refused or self._may_suspect):
+            self._health.degrade()
             return []
-        return self._take(now, row._replace(state="suspect", accuser=self.me.id), self.me.id)
+        return self._apply(now, row._replace(state="suspect", accuser=self.me.id), self.me.id)
 
     # --- gossip ----------------------------------------------------------------------------------------
 
@@ -264,29 +264,29 @@ class Membership:
         changes = []
         for row in rows:
             if row.id == self.me.id:
-                self._hear_of_myself(row)
+                self._refute(row)
             elif row.id in self.revoked:
                 continue
             elif row.is_reachable and source_id not in ("", row.id) and not self._table.is_proven(row.id):
-                self._unconfirmed.note(row, source_id)
+                self._unconfirmed.add(row, source_id)
             else:
-                changes += self._take(now, row, source_id)
-        self._table.spoke(now, source_id)
+                changes += self._apply(now, row, source_id)
+        self._table.record_gossip(now, source_id)
         return changes
 
-    def _take(self, now: float, row: Member, source_id: str) -> list[MemberChange]:
-        change = self._table.take(now, row, source_id)
+    def _apply(self, now: float, row: Member, source_id: str) -> list[MemberChange]:
+        change = self._table.merge(now, row, source_id)
         if change is None:
             if self._table.confirm(row, source_id):
-                self._news.add(row)
+                self._broadcasts.add(row)
             if source_id == row.id:
-                self._table.note_disk(row)
+                self._table.record_disk(row)
             return []
         self._schedule(change, source_id)
         if self._table.is_proven(row.id):
             self._unconfirmed.drop(row.id)
         if source_id and self._table.is_proven(row.id):
-            self._news.replace(row)
+            self._broadcasts.replace(row)
         return [change]
 
     def _schedule(self, change: MemberChange, source_id: str) -> None:
@@ -297,29 +297,29 @@ class Membership:
         """
         id = change.member.id
         if change.new == "suspect":
-            if source_id == self.me.id or self._chance.random() * self._table.size < HASTY_PROBES:
-                self._round.put_first(id)
+            if source_id == self.me.id or self._rng.random() * self._table.size < EAGER_PROBERS:
+                self._probe_order.put_first(id)
         elif not change.old and change.member.is_reachable:
-            self._introduced_at = self._now
-            self._round.put_somewhere(id)
+            self._grace_start = self._now
+            self._probe_order.insert_randomly(id)
         if change.old == "dead" and source_id == id and id not in self._sync_soon:
             self._sync_soon.append(id)
 
-    def _hear_of_myself(self, row: Member) -> None:
+    def _refute(self, row: Member) -> None:
         if self.me.state == "left" or row.precedence <= self.me.precedence:
             return
         if row.state == "alive":
-            self.contested += row.incarnation > self.me.incarnation and row.addresses != self.me.addresses
+            self.id_conflicts += row.incarnation > self.me.incarnation and row.addresses != self.me.addresses
         else:
             self.refutations += 1
-            self._health.worse()
-        self._raise(row.incarnation)
+            self._health.degrade()
+        self._bump_incarnation(row.incarnation)
 
-    def _raise(self, above: int, **fields: Any) -> None:
+    def _bump_incarnation(self, above: int, **fields: Any) -> None:
         self.me = self.me._replace(incarnation=min(above + 1, MAX_INCARNATION), **fields)
-        self._burst = self._times()
+        self._burst = self._max_transmits()
 
-    def _times(self) -> int:
+    def _max_transmits(self) -> int:
         return self.timing.retransmit * math.ceil(math.log10(self._table.size + 1))
 
     def updates(self, limit: int, to_id: str) -> list[Member]:
@@ -327,14 +327,14 @@ class Membership:
         """
         receiver = self._table.get(to_id)
         accusation = [receiver] if receiver and receiver.state != "alive" else []
-        is_heard = receiver is None or receiver.is_reachable
+        is_reachable = receiver is None or receiver.is_reachable
         skip = to_id if accusation else ""
-        news = self._news.take(limit - len(accusation), self._times(), is_heard, skip)
-        return [self._table.dated(row, self._now) for row in accusation + news]
+        broadcasts = self._broadcasts.take(limit - len(accusation), self._max_transmits(), is_reachable, skip)
+        return [self._table.with_dead_time(row, self._now) for row in accusation + broadcasts]
 
     def revoked_updates(self) -> list[str]:
         """Return the revoked ids to piggyback on the next message."""
-        return self.revoked.news(self._times())
+        return self.revoked.broadcasts(self._max_transmits())
 
     def next_sync(self, now: float) -> Member | None:
         """Return the member for a full table exchange, or None if none is due."""
@@ -346,18 +346,18 @@ class Membership:
         if now < self._next_sync or not self._table.reachable:
             return None
         is_first = self._next_sync == -math.inf
-        self._next_sync = now + self.timing.sync_interval_s * (0.5 + self._chance.random())
-        return None if is_first else self._table.get(self._chance.sample(sorted(self._table.reachable), k=1)[0])
+        self._next_sync = now + self.timing.sync_interval_s * (0.5 + self._rng.random())
+        return None if is_first else self._table.get(self._rng.sample(sorted(self._table.reachable), k=1)[0])
 
     # --- timers ----------------------------------------------------------------------------------------
 
     def tick(self, now: float, late_s: float = 0.0) -> list[MemberChange]:
         """Declare timed-out suspects dead and drop expired rows. `late_s` is how late this call is."""
         self._advance(now)
-        self._health.ticked(late_s)
+        self._health.record_tick(late_s)
         changes = self._table.expire(now)
         for change in changes:
-            self._news.replace(change.member)
+            self._broadcasts.replace(change.member)
         return changes
 
     def _advance(self, now: float) -> None:
@@ -365,12 +365,12 @@ class Membership:
         """
         gap = now - self._now
         if math.isinf(gap):
-            self._introduced_at = now
+            self._grace_start = now
         self._now = max(now, self._now)
         if not self.timing.stall_s < gap < math.inf:
             return
         self.stalls += 1
-        self._health.worse()
+        self._health.degrade()
         self._probing.clear()
         self._table.delay(gap)
 
@@ -379,7 +379,7 @@ class Membership:
     def update_self(self, **fields: Any) -> None:
         """Change this node's name, addresses, zone, capacity or version, and broadcast the change."""
         if any(getattr(self.me, field) != value for field, value in fields.items()):
-            self._raise(self.me.incarnation, **fields)
+            self._bump_incarnation(self.me.incarnation, **fields)
 
     def report_disk(self, used_bytes: int, free_bytes: int, fault: str = "", fault_s: int = 0) -> None:
         """Update the disk usage that this node's own messages carry."""
@@ -387,13 +387,13 @@ class Membership:
             used_bytes=used_bytes, free_bytes=free_bytes, fault=fault[:MAX_TEXT], fault_s=fault_s
         )
 
-    def drain(self, is_wanted: bool = True) -> None:
+    def drain(self, is_draining: bool = True) -> None:
         """Start or stop giving up this node's shards."""
-        self.update_self(drains=is_wanted)
+        self.update_self(drains=is_draining)
 
     def leave(self) -> None:
         """Announce departure with the next probes, after which the driver stops. Only a restart reverses this."""
-        self._raise(self.me.incarnation, state="left")
+        self._bump_incarnation(self.me.incarnation, state="left")
 
     def forget(self, now: float, id: str) -> MemberChange:
         """Remove a dead member cluster-wide. If it is alive after all, it refutes this. Raises NotFound or Refused."""
@@ -403,7 +403,7 @@ class Membership:
             raise errors.NotFound(f"no member has the id {id}; `p2pfs-cli peers` lists them")
         if row.state != "dead":
             raise errors.Refused(f"{row.name} is {row.state}: only a dead member can be forgotten; stop it first")
-        return self._take(now, row._replace(state="left", dead_s=0), self.me.id)[0]
+        return self._apply(now, row._replace(state="left", dead_s=0), self.me.id)[0]
 
     def revoke(self, now: float, ids: Iterable[str]) -> list[MemberChange]:
         """Add ids to the revocation list and remove their members, alive or not."""
@@ -413,5 +413,5 @@ class Membership:
             self._unconfirmed.drop(id)
             row = self._table.get(id)
             if row is not None and row.state != "left":
-                changes += self._take(now, row._replace(state="left", dead_s=0), self.me.id)
+                changes += self._apply(now, row._replace(state="left", dead_s=0), self.me.id)
         return changes

@@ -24,8 +24,8 @@ class RandomSource(Protocol):
 class ProbeOrder:
     """The ids that remain to be probed in this round."""
 
-    def __init__(self, chance: RandomSource) -> None:
-        self._chance = chance
+    def __init__(self, rng: RandomSource) -> None:
+        self._rng = rng
         self._ids: list[str] = []
 
     def next(self, reachable: set[str]) -> str | None:
@@ -35,14 +35,14 @@ class ProbeOrder:
             if id in reachable:
                 return id
         self._ids = sorted(reachable)
-        self._chance.shuffle(self._ids)
+        self._rng.shuffle(self._ids)
         return self._ids.pop() if self._ids else None
 
     def put_first(self, id: str) -> None:
         """Probe this member next."""
         self._ids.append(id)
 
-    def put_somewhere(self, id: str) -> None:
+    def insert_randomly(self, id: str) -> None:
         """Insert a new member at a random position in the current round."""
         if self._ids:
-            self._ids.insert(int(self._chance.random() * (len(self._ids) + 1)), id)
+            self._ids.insert(int(self._rng.random() * (len(self._ids) + 1)), id)

@@ -15,7 +15,7 @@ from typing import Any
 from p2pfs import errors
 
 MAX_IDS = 4096
-MAX_NEWS = 32
+MAX_BROADCASTS = 32
 """Limit on the ids piggybacked on one probe."""
 ID = re.compile(r"[a-z2-7]{32}")
 
@@ -27,7 +27,7 @@ class Revocations:
         self.refused = 0
         """How often an id was refused because the list is full."""
         self._ids: set[str] = set()
-        self._told: dict[str, int] = {}
+        self._transmits: dict[str, int] = {}
         """The transmit count of each recently added id."""
         self.merge(ids)
 
@@ -51,17 +51,19 @@ class Revocations:
                 self.refused += 1
                 continue
             self._ids.add(id)
-            self._told[id] = 0
+            self._transmits[id] = 0
             new.append(id)
         return new
 
-    def news(self, times: int) -> list[str]:
-        """Return the ids for the next probe, least sent first. After `times` sends, only a full sync spreads an id."""
-        chosen = heapq.nsmallest(MAX_NEWS, self._told, key=lambda id: (self._told[id], id))
+    def broadcasts(self, max_transmits: int) -> list[str]:
+        """Return the ids for the next probe, least sent first. After `max_transmits` sends, only a full sync spreads an
+        id.
+        """
+        chosen = heapq.nsmallest(MAX_BROADCASTS, self._transmits, key=lambda id: (self._transmits[id], id))
         for id in chosen:
-            self._told[id] += 1
-            if self._told[id] >= times:
-                del self._told[id]
+            self._transmits[id] += 1
+            if self._transmits[id] >= max_transmits:
+                del self._transmits[id]
         return chosen
 
 

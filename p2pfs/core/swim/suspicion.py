@@ -11,39 +11,39 @@ import math
 
 MAX_LOCAL_HEALTH = 8
 """Lifeguard's S. At the worst health score a node probes nine times more slowly."""
-LATE_TIMES = 10
+LAG_FACTOR = 10
 """Probe timeouts grow by this multiple of the node's own scheduling delay."""
-USUAL_TIMES = 4
+RTT_FACTOR = 4
 """Probe timeouts also grow by this multiple of the average round-trip time, for busy or distant machines."""
-LATE_MAX_S = 0.5
-LATE_FADES = 0.9
+MAX_LAG_S = 0.5
+LAG_DECAY = 0.9
 """Decay of the scheduling delay per tick."""
 
 
-def suspicion_timeout_s(confirmations: int, wanted: int, min_s: float, max_s: float) -> float:
+def suspicion_timeout_s(confirmations: int, expected: int, min_s: float, max_s: float) -> float:
     """Return how long after its start a suspicion declares the member dead.
 
     `confirmations` counts the independent accusers after the first. `wanted` is Lifeguard's K, the count at which the
     timeout reaches `min_s`. It falls logarithmically because the first confirmations carry the most information.
     """
-    if confirmations >= wanted:
+    if confirmations >= expected:
         return min_s
-    return max(min_s, max_s - (max_s - min_s) * math.log(confirmations + 1) / math.log(wanted + 1))
+    return max(min_s, max_s - (max_s - min_s) * math.log(confirmations + 1) / math.log(expected + 1))
 
 
 class Suspicion:
     """The start time and the accusers of one suspected member."""
 
-    def __init__(self, since: float, accuser: str, wanted: int, min_s: float, max_s: float) -> None:
+    def __init__(self, since: float, accuser: str, expected: int, min_s: float, max_s: float) -> None:
         self._since = since
         self._accusers = {accuser}
-        self._wanted = wanted
+        self._expected = expected
         self._min_s = min_s
         self._max_s = max_s
 
     def confirm(self, accuser: str) -> bool:
         """Count an accuser. Return True if it is new and among the first K, and so should be broadcast."""
-        if accuser in self._accusers or len(self._accusers) > self._wanted:
+        if accuser in self._accusers or len(self._accusers) > self._expected:
             return False
         self._accusers.add(accuser)
         return True
@@ -56,7 +56,7 @@ class Suspicion:
     def deadline(self) -> float:
         """When the suspect is declared dead."""
         confirmations = len(self._accusers) - 1
-        return self._since + suspicion_timeout_s(confirmations, self._wanted, self._min_s, self._max_s)
+        return self._since + suspicion_timeout_s(confirmations, self._expected, self._min_s, self._max_s)
 
 
 class LocalHealth:
@@ -64,7 +64,7 @@ class LocalHealth:
 
     def __init__(self) -> None:
         self._score = 0
-        self._usual_s = 0.0
+        self._mean_rtt_s = 0.0
         """Moving average of the probe round-trip time over all members."""
         self.late_s = 0.0
         """This node's recent scheduling delay, a sign of CPU starvation."""
@@ -74,24 +74,24 @@ class LocalHealth:
         """The factor for the probe interval and timeout: 1 to MAX_LOCAL_HEALTH + 1."""
         return self._score + 1
 
-    def better(self) -> None:
+    def improve(self) -> None:
         """Improve the score after a probe was answered in time."""
         self._score = max(0, self._score - 1)
 
-    def worse(self) -> None:
+    def degrade(self) -> None:
         """Worsen the score, for example after a silent indirect prober, a refutation or a stall."""
         self._score = min(MAX_LOCAL_HEALTH, self._score + 1)
 
-    def answered(self, after_s: float) -> None:
-        """Record a probe that was answered after `after_s`."""
-        self.better()
-        self._usual_s += (after_s - self._usual_s) / 8
+    def record_ack(self, rtt_s: float) -> None:
+        """Record a probe that was answered after `rtt_s`."""
+        self.improve()
+        self._mean_rtt_s += (rtt_s - self._mean_rtt_s) / 8
 
-    def ticked(self, late_s: float) -> None:
+    def record_tick(self, late_s: float) -> None:
         """Record that the periodic tick ran `late_s` late."""
-        self.late_s = max(late_s, LATE_FADES * self.late_s)
+        self.late_s = max(late_s, LAG_DECAY * self.late_s)
 
-    def patience_s(self, timeout_s: float) -> float:
+    def scale_timeout(self, timeout_s: float) -> float:
         """Return `timeout_s` extended for local health, scheduling delay and the usual round-trip time."""
-        slowness_s = LATE_TIMES * min(self.late_s, LATE_MAX_S) + USUAL_TIMES * self._usual_s
+        slowness_s = LAG_FACTOR * min(self.late_s, MAX_LAG_S) + RTT_FACTOR * self._mean_rtt_s
         return timeout_s * self.multiplier + slowness_s

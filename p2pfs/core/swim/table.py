@@ -69,7 +69,7 @@ class KnownMember(NamedTuple):
     """This node has had contact with it, possibly before a restart. Otherwise it is only reported dead by others."""
 
 
-class _Entry:
+class _MemberState:
     """The mutable state kept for one member."""
 
     __slots__ = (
@@ -108,10 +108,10 @@ class MemberTable:
         self.refused = 0
         """Number of rows rejected or evicted because the table was full."""
         self._timing = timing
-        self._entries: dict[str, _Entry] = {}
+        self._entries: dict[str, _MemberState] = {}
         self._suspects: set[str] = set()
         self._left: set[str] = set()
-        self._next_end = math.inf
+        self._next_expiry = math.inf
         """No row of a departed member expires before this time. It spares the frequent `expire` a scan of hundreds."""
 
     @property
@@ -140,7 +140,7 @@ class MemberTable:
         for entry in self._entries.values():
             yield KnownMember(entry.row, entry.state_since, entry.last_seen, entry.rtt_s, entry.is_proven)
 
-    def dated(self, row: Member, now: float) -> Member:
+    def with_dead_time(self, row: Member, now: float) -> Member:
         """Return the row for sending, with `dead_s` updated if the member is dead or has left."""
         entry = self._entries.get(row.id)
         if entry is None or row.state not in ("dead", "left"):
@@ -149,7 +149,7 @@ class MemberTable:
 
     # --- updates ---------------------------------------------------------------------------------------
 
-    def saw(self, now: float, id: str, rtt_s: float | None = None) -> None:
+    def record_contact(self, now: float, id: str, rtt_s: float | None = None) -> None:
         """Record a message from the member. `rtt_s` is the round-trip time if it answered a probe."""
         entry = self._entries.get(id)
         if entry is None:
@@ -160,13 +160,13 @@ class MemberTable:
             entry.misses, entry.missed_at = 0, math.inf
             entry.rtt_s = rtt_s if entry.rtt_s is None else entry.rtt_s + (rtt_s - entry.rtt_s) / 8
 
-    def spoke(self, now: float, id: str) -> None:
+    def record_gossip(self, now: float, id: str) -> None:
         """Record that the member sent us gossip directly, whichever side opened the connection."""
-        self.saw(now, id)
+        self.record_contact(now, id)
         if id in self._entries:
             self._entries[id].spoke_at = now
 
-    def missed(self, now: float, id: str) -> None:
+    def record_miss(self, now: float, id: str) -> None:
         """Record that the member did not answer a probe."""
         entry = self._entries.get(id)
         if entry is not None:
@@ -178,7 +178,7 @@ class MemberTable:
         entry = self._entries.get(id)
         return entry is not None and entry.misses > 1 and entry.spoke_at > max(entry.missed_at, now - silence_s)
 
-    def take(self, now: float, row: Member, source_id: str) -> MemberChange | None:
+    def merge(self, now: float, row: Member, source_id: str) -> MemberChange | None:
         """Merge a row, which replaces the local one if its precedence is larger. Return None if nothing changed.
 
         `source_id` is the sender, or empty for this node's disk. It counts as the accuser if a suspect row names none.
@@ -191,7 +191,7 @@ class MemberTable:
             if not self._has_space(row.state, is_proven):
                 self.refused += row.state != "left"  # A member that left is no loss.
                 return None
-            entry = self._entries[row.id] = _Entry(row, now, is_proven)
+            entry = self._entries[row.id] = _MemberState(row, now, is_proven)
             old = ""
         elif row.precedence > entry.row.precedence:
             old = entry.row.state
@@ -207,26 +207,26 @@ class MemberTable:
         Members that are only reported dead fill at most half the table and are evicted for confirmed ones. Members that
         left are evicted first, oldest first.
         """
-        room = self._timing.max_members - 1 - len(self._entries)
-        least = 0 if is_proven else self._timing.max_members // 2
-        if room > least or state == "left":
-            return room > least
-        if self._left and room + len(self._left) > least:
+        free_slots = self._timing.max_members - 1 - len(self._entries)
+        reserved = 0 if is_proven else self._timing.max_members // 2
+        if free_slots > reserved or state == "left":
+            return free_slots > reserved
+        if self._left and free_slots + len(self._left) > reserved:
             self._drop(min(self._left, key=lambda id: self._entries[id].state_since))
             return True
-        words = next((id for id, entry in self._entries.items() if not entry.is_proven), None)
-        if not is_proven or words is None:
+        unproven_id = next((id for id, entry in self._entries.items() if not entry.is_proven), None)
+        if not is_proven or unproven_id is None:
             return False
-        self._drop(words)
+        self._drop(unproven_id)
         self.refused += 1
         return True
 
     def _drop(self, id: str) -> None:
         del self._entries[id]
-        for some in (self._suspects, self._left):
-            some.discard(id)
+        for ids in (self._suspects, self._left):
+            ids.discard(id)
 
-    def _adopt(self, now: float, entry: _Entry, row: Member, accuser: str, old: str) -> None:
+    def _adopt(self, now: float, entry: _MemberState, row: Member, accuser: str, old: str) -> None:
         if row.addresses != entry.row.addresses:
             entry.misses, entry.missed_at = 0, math.inf
         entry.row = row
@@ -238,14 +238,14 @@ class MemberTable:
         (self._suspects.add if row.state == "suspect" else self._suspects.discard)(row.id)
         (self._left.add if row.state == "left" else self._left.discard)(row.id)
         if row.state == "left":
-            self._next_end = min(self._next_end, entry.state_since + self._timing.forget_after_s)
+            self._next_expiry = min(self._next_expiry, entry.state_since + self._timing.forget_after_s)
         entry.suspicion = self._suspicion(now, row.accuser or accuser) if row.state == "suspect" else None
 
     def _suspicion(self, now: float, accuser: str) -> Suspicion:
         # The first accuser and the suspect itself cannot confirm.
-        wanted = min(self._timing.confirmations, max(0, self.size - 2))
+        expected = min(self._timing.confirmations, max(0, self.size - 2))
         min_s = self._timing.suspicion_min_s * max(1.0, math.log10(self.size))
-        return Suspicion(now, accuser, wanted, min_s, min_s * self._timing.suspicion_max_factor)
+        return Suspicion(now, accuser, expected, min_s, min_s * self._timing.suspicion_max_factor)
 
     def confirm(self, row: Member, accuser: str) -> bool:
         """Record another accuser of a current suspect. Return True if that should be broadcast."""
@@ -254,7 +254,7 @@ class MemberTable:
             return False
         return entry.suspicion.confirm(row.accuser or accuser)
 
-    def note_disk(self, row: Member) -> None:
+    def record_disk(self, row: Member) -> None:
         """Record a member's own disk report, which is newer than any gossip."""
         entry = self._entries.get(row.id)
         if entry and row.precedence == entry.row.precedence:
@@ -271,11 +271,11 @@ class MemberTable:
                 dead = entry.row._replace(state="dead", accuser="", dead_s=0)
                 self._adopt(now, entry, dead, "", "suspect")
                 changes.append(MemberChange(dead, "suspect", "dead"))
-        if now > self._next_end:
-            ends = {id: self._entries[id].state_since + self._timing.forget_after_s for id in self._left}
-            for id in [id for id, end in ends.items() if now > end]:
+        if now > self._next_expiry:
+            expiries = {id: self._entries[id].state_since + self._timing.forget_after_s for id in self._left}
+            for id in [id for id, expiry in expiries.items() if now > expiry]:
                 self._drop(id)
-            self._next_end = min((ends[id] for id in self._left), default=math.inf)
+            self._next_expiry = min((expiries[id] for id in self._left), default=math.inf)
         return changes
 
     def delay(self, by_s: float) -> None:

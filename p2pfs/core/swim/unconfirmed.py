@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from p2pfs.core.swim.member import Member
 
-UNMET_S = 600.0
+UNREACHED_TTL_S = 600.0
 """How long an unreachable member is remembered. A live one is gossiped again much sooner."""
 
 
@@ -19,60 +19,61 @@ class UnconfirmedMember(NamedTuple):
     """A gossiped row and the id of the member that sent it."""
 
     row: Member
-    teller: str
+    source_id: str
 
 
 class UnconfirmedMembers:
-    """A FIFO queue of at most `most` members to contact."""
+    """A FIFO queue of at most `limit` members to contact."""
 
-    def __init__(self, most: int) -> None:
-        self._most = most
+    def __init__(self, limit: int) -> None:
+        self._limit = limit
         self._waiting: dict[str, UnconfirmedMember] = {}
-        self._being_met: dict[str, UnconfirmedMember] = {}
-        self._unmet: dict[str, tuple[UnconfirmedMember, float]] = {}  # With the time of the last attempt, oldest first.
+        self._probing: dict[str, UnconfirmedMember] = {}
+        # With the time of the last attempt, oldest first.
+        self._unreached: dict[str, tuple[UnconfirmedMember, float]] = {}
 
     def __len__(self) -> int:
-        return len(self._waiting) + len(self._being_met)
+        return len(self._waiting) + len(self._probing)
 
-    def note(self, row: Member, teller: str) -> None:
+    def add(self, row: Member, source_id: str) -> None:
         """Record gossip about a member."""
-        if row.id in self._being_met:
+        if row.id in self._probing:
             return
         known = self._waiting.get(row.id)
-        if known is None and len(self) >= self._most:
+        if known is None and len(self) >= self._limit:
             return  # A live member will be gossiped again.
         if known is None or row.precedence > known.row.precedence:
-            self._waiting[row.id] = UnconfirmedMember(row, teller)
+            self._waiting[row.id] = UnconfirmedMember(row, source_id)
 
     def next(self) -> Member | None:
-        """Return the next member to contact. Follow with `drop` or `missed`."""
+        """Return the next member to contact. Follow with `drop` or `record_miss`."""
         if not self._waiting:
             return None
         id = next(iter(self._waiting))
-        self._being_met[id] = self._waiting.pop(id)
-        return self._being_met[id].row
+        self._probing[id] = self._waiting.pop(id)
+        return self._probing[id].row
 
-    def told(self, id: str) -> UnconfirmedMember | None:
+    def get_probing(self, id: str) -> UnconfirmedMember | None:
         """Return the gossip about a member that is being contacted."""
-        return self._being_met.get(id)
+        return self._probing.get(id)
 
     def drop(self, id: str) -> None:
         """Remove a member that is now in the table or never will be."""
         self._waiting.pop(id, None)
-        self._being_met.pop(id, None)
-        self._unmet.pop(id, None)
+        self._probing.pop(id, None)
+        self._unreached.pop(id, None)
 
-    def missed(self, now: float, id: str) -> None:
+    def record_miss(self, now: float, id: str) -> None:
         """Record a failed contact. The member is retried when it is gossiped again."""
-        told = self._being_met.pop(id, None)
-        if told is not None:
-            self._unmet.pop(id, None)
-            self._unmet[id] = told, now
-            if len(self._unmet) > self._most:
-                del self._unmet[next(iter(self._unmet))]
+        entry = self._probing.pop(id, None)
+        if entry is not None:
+            self._unreached.pop(id, None)
+            self._unreached[id] = entry, now
+            if len(self._unreached) > self._limit:
+                del self._unreached[next(iter(self._unreached))]
 
-    def unmet(self, now: float) -> list[UnconfirmedMember]:
+    def pending(self, now: float) -> list[UnconfirmedMember]:
         """Return the recently gossiped members that are still unconfirmed but may exist."""
-        while self._unmet and now - self._unmet[next(iter(self._unmet))][1] > UNMET_S:
-            del self._unmet[next(iter(self._unmet))]
-        return [*self._waiting.values(), *self._being_met.values(), *(told for told, _ in self._unmet.values())]
+        while self._unreached and now - self._unreached[next(iter(self._unreached))][1] > UNREACHED_TTL_S:
+            del self._unreached[next(iter(self._unreached))]
+        return [*self._waiting.values(), *self._probing.values(), *(entry for entry, _ in self._unreached.values())]

@@ -4,6 +4,6 @@
 are all derived from that table.
 """
 
-from p2pfs.gateway.api.dispatch import answer
+from p2pfs.gateway.api.dispatch import handle
 
-__all__ = ["answer"]
+__all__ = ["handle"]

@@ -9,93 +9,97 @@ from typing import Any
 from werkzeug.wrappers import Response
 
 from p2pfs import errors
-from p2pfs.client.parsing import plain
+from p2pfs.client.parsing import to_plain
 from p2pfs.client.rpc.calls import Answers
 from p2pfs.gateway.api import openapi
 from p2pfs.gateway.api.routes import ROUTES
-from p2pfs.gateway.api.table import Question, Route, Stream
-from p2pfs.gateway.common.error_status import refusal
+from p2pfs.gateway.api.table import ApiCall, Route, StreamedRows
+from p2pfs.gateway.common.error_status import error_response
 from p2pfs.gateway.common.request_context import RequestContext
 
-GATHERED_BYTES = 64 * 1024
+CHUNK_BYTES = 64 * 1024
 JSON = "application/json"
-_ABOUT = {"": openapi.page, "openapi.json": openapi.openapi}
+_DOC_ENDPOINTS = {"": openapi.page, "openapi.json": openapi.openapi}
 """Endpoints that describe the API itself. They need no authentication."""
 
 
-def answer(visit: RequestContext) -> Response:
+def handle(ctx: RequestContext) -> Response:
     """Handle any request under /api/."""
-    version, first, *rest = [*visit.words[1:], "", ""][: max(2, len(visit.words) - 1)]
-    routes = {route.method: route for route in ROUTES if route.first == first and bool(route.word) == bool(rest)}
-    if version == "v1" and first in _ABOUT and not rest:
-        text, kind = _ABOUT[first](ROUTES)
-        return Response(text, content_type=kind, headers={"Content-Security-Policy": openapi.POLICY})
+    version, first, *rest = [*ctx.segments[1:], "", ""][: max(2, len(ctx.segments) - 1)]
+    routes = {
+        route.method: route
+        for route in ROUTES
+        if route.first_segment == first and bool(route.placeholder) == bool(rest)
+    }
+    if version == "v1" and first in _DOC_ENDPOINTS and not rest:
+        text, content_type = _DOC_ENDPOINTS[first](ROUTES)
+        return Response(text, content_type=content_type, headers={"Content-Security-Policy": openapi.CSP})
     if version != "v1" or not routes:
-        raise errors.NotFound(f"there is nothing at {visit.request.path[:200]}; /api/v1/ lists the endpoints")
-    method = visit.request.method
+        raise errors.NotFound(f"there is nothing at {ctx.request.path[:200]}; /api/v1/ lists the endpoints")
+    method = ctx.request.method
     route = routes.get("GET" if method == "HEAD" else method)
     if route is None:
-        return _other_method(visit, [*routes, *(["HEAD"] if "GET" in routes else []), "OPTIONS"])
-    visit.need(route.needs)
+        return _unrouted_method(ctx, [*routes, *(["HEAD"] if "GET" in routes else []), "OPTIONS"])
+    ctx.require(route.required)
     try:
-        return _respond(route, route.run(Question(visit, "/".join(rest), _query(route, visit))))
+        return _respond(route, route.handler(ApiCall(ctx, "/".join(rest), _parse_query(route, ctx))))
     except errors.Corrupt as error:
         # If the corrupt data came in the request body, it is a client error.
-        return refusal(error, visit.request, 400 if route.takes else None)
+        return error_response(error, ctx.request, 400 if route.body_types else None)
 
 
-def _other_method(visit: RequestContext, allowed: list[str]) -> Response:
-    if visit.request.method == "OPTIONS":
+def _unrouted_method(ctx: RequestContext, allowed: list[str]) -> Response:
+    if ctx.request.method == "OPTIONS":
         response = Response(status=204)
     else:
-        response = refusal(errors.UsageError(f"{visit.request.method} is not for this; {', '.join(allowed)} are"),
-                           visit.request, 405)
+        response = error_response(errors.UsageError(f"{ctx.request.method} is not for this; {', '.join(allowed)} are"),
+                           ctx.request, 405)
     response.headers["Allow"] = ", ".join(allowed)
     return response
 
 
-def _query(route: Route, visit: RequestContext) -> dict[str, Any]:
+def _parse_query(route: Route, ctx: RequestContext) -> dict[str, Any]:
     """Parse the query. An unknown or repeated parameter raises UsageError, since it would be silently ignored."""
     known = {parameter.name: parameter for parameter in route.parameters}
-    given: dict[str, Any] = {}
-    for name, text in visit.request.args.items(multi=True):
-        if name not in known or name in given:
-            what = "is given twice" if name in given else "is no parameter of this"
-            raise errors.UsageError(f"{name[:40]!r} {what}; there are: {', '.join(known) or 'none'}")
-        given[name] = known[name].parse(text)
-    return given
+    values: dict[str, Any] = {}
+    for name, text in ctx.request.args.items(multi=True):
+        if name not in known or name in values:
+            problem = "is given twice" if name in values else "is no parameter of this"
+            raise errors.UsageError(f"{name[:40]!r} {problem}; there are: {', '.join(known) or 'none'}")
+        values[name] = known[name].parse(text)
+    return values
 
 
-def _respond(route: Route, found: Any) -> Response:
-    if isinstance(found, Response):
-        return found
-    if isinstance(route.gives, Stream):
-        return Response(_first_drawn(_pieces(route.gives, found)), content_type=JSON)
-    return Response(json.dumps(plain(found)), route.status, content_type=JSON)
+def _respond(route: Route, result: Any) -> Response:
+    if isinstance(result, Response):
+        return result
+    if isinstance(route.returns, StreamedRows):
+        return Response(_prefetch_first(_json_chunks(route.returns, result)), content_type=JSON)
+    return Response(json.dumps(to_plain(result)), route.status, content_type=JSON)
 
 
-def _first_drawn(pieces: Iterator[bytes]) -> Iterator[bytes]:
+def _prefetch_first(chunks: Iterator[bytes]) -> Iterator[bytes]:
     """Fetch the first chunk eagerly, so that an error at the start can still become an error response."""
-    first = next(pieces)
+    first = next(chunks)
 
-    def both() -> Iterator[bytes]:
+    def chained() -> Iterator[bytes]:
         yield first
-        yield from pieces
+        yield from chunks
 
-    return both()
+    return chained()
 
 
-def _pieces(shape: Stream, rows: Answers[Any, Any]) -> Iterator[bytes]:
-    text = [f'{{"{shape.rows}":[' if shape.rows else "["]
+def _json_chunks(spec: StreamedRows, rows: Answers[Any, Any]) -> Iterator[bytes]:
+    text = [f'{{"{spec.rows_key}":[' if spec.rows_key else "["]
     size, comma = 0, ""
     for row in rows:
-        text.append(comma + json.dumps(plain(row)))
+        text.append(comma + json.dumps(to_plain(row)))
         comma = ","
         size += len(text[-1])
-        if size >= GATHERED_BYTES:
+        if size >= CHUNK_BYTES:
             yield "".join(text).encode()
             text, size = [], 0
     text.append("]")
-    if shape.end is not None:
-        text.append("," + json.dumps(plain(rows.end))[1:])
+    if spec.summary_type is not None:
+        text.append("," + json.dumps(to_plain(rows.end))[1:])
     yield "".join(text).encode()

@@ -12,51 +12,51 @@ from typing import Any
 
 from p2pfs.core.ipld.cid import CID
 
-PLAIN: dict[Any, dict[str, Any]] = {
+PRIMITIVES: dict[Any, dict[str, Any]] = {
     str: {"type": "string"}, int: {"type": "integer"}, float: {"type": "number"}, bool: {"type": "boolean"},
     CID: {"type": "string", "description": "a CID"},
 }
 
 
-def schema(hint: Any, named: dict[str, Any]) -> dict[str, Any]:
-    """Return the schema of a type. Schemas of named tuples are added to `named` by class name and referenced."""
-    if hint in PLAIN:
-        return PLAIN[hint]
+def schema(hint: Any, components: dict[str, Any]) -> dict[str, Any]:
+    """Return the schema of a type. Schemas of named tuples are added to `components` by class name and referenced."""
+    if hint in PRIMITIVES:
+        return PRIMITIVES[hint]
     origin, inner = typing.get_origin(hint), typing.get_args(hint)
     if origin is list:
-        return {"type": "array", "items": schema(inner[0], named)}
+        return {"type": "array", "items": schema(inner[0], components)}
     if origin is dict:
-        return {"type": "object", "additionalProperties": schema(inner[1], named)}
+        return {"type": "object", "additionalProperties": schema(inner[1], components)}
     if origin is types.UnionType:
-        return {"anyOf": [schema(inner[0], named), {"type": "null"}]}
+        return {"anyOf": [schema(inner[0], components), {"type": "null"}]}
     name = hint.__name__
-    if name not in named:
-        named[name] = {}  # placeholder that stops recursive types
-        told = _told(hint)
-        fields = {field: schema(kind, named) for field, kind in typing.get_type_hints(hint).items()}
-        named[name] = {
+    if name not in components:
+        components[name] = {}  # placeholder that stops recursive types
+        docs = _field_docs(hint)
+        fields = {field: schema(kind, components) for field, kind in typing.get_type_hints(hint).items()}
+        components[name] = {
             "type": "object", "description": inspect.cleandoc(hint.__doc__ or ""), "required": list(fields),
-            "properties": {field: with_words(found, told.get(field)) for field, found in fields.items()},
+            "properties": {field: with_description(sub, docs.get(field)) for field, sub in fields.items()},
         }
     return {"$ref": f"#/components/schemas/{name}"}
 
 
-def with_words(found: dict[str, Any], words: str | None) -> dict[str, Any]:
-    """Return the schema with `words` as its description, if given."""
-    return found if words is None else {**found, "description": words}
+def with_description(base: dict[str, Any], description: str | None) -> dict[str, Any]:
+    """Return the schema with `description` as its description, if given."""
+    return base if description is None else {**base, "description": description}
 
 
-def _told(shape: type) -> dict[str, str]:
+def _field_docs(record_type: type) -> dict[str, str]:
     """Return the docstring of each field, including inherited fields."""
-    found: dict[str, str] = {}
-    for cls in reversed(shape.__mro__):
+    docs: dict[str, str] = {}
+    for cls in reversed(record_type.__mro__):
         if cls.__module__.startswith("p2pfs."):
-            found |= _texts(cls.__module__).get(cls.__name__, {})
-    return found
+            docs |= _module_field_docs(cls.__module__).get(cls.__name__, {})
+    return docs
 
 
 @functools.cache
-def _texts(module: str) -> dict[str, dict[str, str]]:
+def _module_field_docs(module: str) -> dict[str, dict[str, str]]:
     """Return the field docstrings in a module's source, by class name and field name."""
     try:
         tree = ast.parse(inspect.getsource(sys.modules[module]))

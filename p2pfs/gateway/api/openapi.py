@@ -10,9 +10,9 @@ from typing import Any
 
 from p2pfs.core.auth.rights import ROLES, Right
 from p2pfs.gateway.api.json_schema import schema
-from p2pfs.gateway.api.table import Parameter, Route, Stream
+from p2pfs.gateway.api.table import Parameter, Route, StreamedRows
 
-POLICY = "default-src 'none'; style-src 'unsafe-inline'; frame-ancestors 'none'; base-uri 'none'"
+CSP = "default-src 'none'; style-src 'unsafe-inline'; frame-ancestors 'none'; base-uri 'none'"
 BINARY = {"type": "string", "format": "binary"}
 ERROR = {
     "type": "object", "required": ["error", "message"],
@@ -21,7 +21,7 @@ ERROR = {
         "message": {"type": "string", "description": "the cause and, where known, the remedy"},
     },
 }
-PAGE = """\
+PAGE_TEMPLATE = """\
 <!doctype html><html lang="en"><meta charset="utf-8"><meta name="viewport" content="width=device-width">
 <title>p2pfs: API</title>
 <style>body{{font:16px/1.5 system-ui,sans-serif;max-width:70rem;margin:2rem auto;padding:0 1rem}}
@@ -37,36 +37,38 @@ REF in a path may have slashes; other characters are percent-encoded. Errors are
 """
 
 
-def role_for(needs: Right) -> str:
+def role_for(required: Right) -> str:
     """Return the least privileged role that has these rights."""
-    return next(name for name, rights in ROLES.items() if needs in rights)
+    return next(name for name, rights in ROLES.items() if required in rights)
 
 
 @functools.cache
 def page(routes: tuple[Route, ...]) -> tuple[str, str]:
     """Return the HTML reference page and its content type."""
     rows = "".join(
-        f"\n<tr><td><code>{route.method} /api/v1/{html.escape(route.path)}</code><td>{role_for(route.needs)}"
+        f"\n<tr><td><code>{route.method} /api/v1/{html.escape(route.path)}</code><td>{role_for(route.required)}"
         f"<td>{html.escape(route.summary)}" + "".join(
             f"<br><code>{html.escape(name)}</code> {html.escape(text)}" for name, text in options(route)
         )
         for route in routes
     )
-    return PAGE.format(rows=rows), "text/html; charset=utf-8"
+    return PAGE_TEMPLATE.format(rows=rows), "text/html; charset=utf-8"
 
 
 def options(route: Route) -> list[tuple[str, str]]:
     """Return the route's query parameters and headers, each with its description."""
-    return [*((f"?{one.name}=", one.summary) for one in route.parameters), *((f"{a}:", b) for a, b in route.headers)]
+    return [
+        *((f"?{param.name}=", param.summary) for param in route.parameters), *((f"{a}:", b) for a, b in route.headers)
+    ]
 
 
 @functools.cache
 def openapi(routes: tuple[Route, ...]) -> tuple[str, str]:
     """Return the OpenAPI document and its content type."""
-    named: dict[str, Any] = {"Error": ERROR}
+    components: dict[str, Any] = {"Error": ERROR}
     paths: dict[str, dict[str, Any]] = {}
     for route in routes:
-        paths.setdefault(f"/{route.path}", {})[route.method.lower()] = _operation(route, named)
+        paths.setdefault(f"/{route.path}", {})[route.method.lower()] = _operation(route, components)
     return json.dumps({
         "openapi": "3.1.0",
         "info": {"title": "p2pfs", "version": "1", "description": "A content-addressed file store."},
@@ -74,58 +76,60 @@ def openapi(routes: tuple[Route, ...]) -> tuple[str, str]:
         "security": [{"token": []}],
         "paths": paths,
         "components": {
-            "schemas": named,
+            "schemas": components,
             "securitySchemes": {"token": {"type": "http", "scheme": "bearer", "description": "p2pfs-cli token"}},
         },
     }, indent=1), "application/json"
 
 
-def _operation(route: Route, named: dict[str, Any]) -> dict[str, Any]:
-    word = [{
-        "name": route.word, "in": "path", "required": True, "schema": {"type": "string", "minLength": 1},
-        "description": "a pin's name" + ("" if route.word == "name" else "; to find it also CID, CID/path, sha256:HEX"),
-    }] if route.word else []
+def _operation(route: Route, components: dict[str, Any]) -> dict[str, Any]:
+    path_params = [{
+        "name": route.placeholder, "in": "path", "required": True, "schema": {"type": "string", "minLength": 1},
+        "description": "a pin's name" + (
+            "" if route.placeholder == "name" else "; to find it also CID, CID/path, sha256:HEX"
+        ),
+    }] if route.placeholder else []
     operation = {
-        "operationId": f"{route.method.lower()}_{route.first}", "summary": route.summary,
-        "description": f"Requires the role {role_for(route.needs)} or higher.",
-        "parameters": [*word, *map(_parameter, route.parameters), *(
+        "operationId": f"{route.method.lower()}_{route.first_segment}", "summary": route.summary,
+        "description": f"Requires the role {role_for(route.required)} or higher.",
+        "parameters": [*path_params, *map(_parameter, route.parameters), *(
             {"name": name, "in": "header", "schema": {"type": "string"}, "description": text}
             for name, text in route.headers
         )],
         "responses": {
             **{
-                str(status): {"description": HTTPStatus(status).phrase, "content": _content(route.gives, named)}
-                for status in (route.status, *route.also)
+                str(status): {"description": HTTPStatus(status).phrase, "content": _content(route.returns, components)}
+                for status in (route.status, *route.other_statuses)
             },
             "default": {"description": "not done", "content": {
                 "application/json": {"schema": {"$ref": "#/components/schemas/Error"}},
             }},
         },
     }
-    if route.takes:
+    if route.body_types:
         # The body is optional, because HTTP does not distinguish an empty file from no body.
-        operation["requestBody"] = {"content": {kind: {"schema": BINARY} for kind in route.takes}}
+        operation["requestBody"] = {"content": {kind: {"schema": BINARY} for kind in route.body_types}}
     return operation
 
 
-def _parameter(one: Parameter) -> dict[str, Any]:
-    kind: dict[str, Any] = {"type": {str: "string", int: "integer", bool: "boolean"}[one.kind]}
-    if one.kind is int:
-        kind |= {"minimum": one.least} | ({} if one.most is None else {"maximum": one.most})
-    if one.pattern is not None:
-        kind["pattern"] = f"^{one.pattern}$"
-    if one.choices:
-        kind["enum"] = list(one.choices)
-    return {"name": one.name, "in": "query", "schema": kind, "description": one.summary}
+def _parameter(param: Parameter) -> dict[str, Any]:
+    spec: dict[str, Any] = {"type": {str: "string", int: "integer", bool: "boolean"}[param.kind]}
+    if param.kind is int:
+        spec |= {"minimum": param.minimum} | ({} if param.maximum is None else {"maximum": param.maximum})
+    if param.pattern is not None:
+        spec["pattern"] = f"^{param.pattern}$"
+    if param.choices:
+        spec["enum"] = list(param.choices)
+    return {"name": param.name, "in": "query", "schema": spec, "description": param.summary}
 
 
-def _content(gives: Any, named: dict[str, Any]) -> dict[str, Any]:
-    if isinstance(gives, str):
-        return {gives: {"schema": BINARY}}
-    if not isinstance(gives, Stream):
-        return {"application/json": {"schema": schema(gives, named)}}
-    rows = {"type": "array", "items": schema(gives.row, named)}
-    if gives.end is None:
+def _content(returns: Any, components: dict[str, Any]) -> dict[str, Any]:
+    if isinstance(returns, str):
+        return {returns: {"schema": BINARY}}
+    if not isinstance(returns, StreamedRows):
+        return {"application/json": {"schema": schema(returns, components)}}
+    rows = {"type": "array", "items": schema(returns.row_type, components)}
+    if returns.summary_type is None:
         return {"application/json": {"schema": rows}}
-    with_rows = {"type": "object", "required": [gives.rows], "properties": {gives.rows: rows}}
-    return {"application/json": {"schema": {"allOf": [with_rows, schema(gives.end, named)]}}}
+    with_rows = {"type": "object", "required": [returns.rows_key], "properties": {returns.rows_key: rows}}
+    return {"application/json": {"schema": {"allOf": [with_rows, schema(returns.summary_type, components)]}}}

@@ -22,55 +22,55 @@ from p2pfs.core.auth.rights import Right
 from p2pfs.core.ipld.multihash import HASHES
 from p2pfs.core.ipld.profile import CHUNKERS
 from p2pfs.gateway.api import handlers
-from p2pfs.gateway.api.handlers import ref_of
-from p2pfs.gateway.api.table import Parameter, Question, Route, Stream
+from p2pfs.gateway.api.handlers import path_ref
+from p2pfs.gateway.api.table import ApiCall, Parameter, Route, StreamedRows
 from p2pfs.gateway.common.node_client import Page
 
 READ, STORE, ADMINISTER = Right.READ, Right.STORE, Right.ADMINISTER
 MAX_PINS = 1000
-REPLICAS = Parameter("replicas", int, "number of replicas; overrides the cluster's setting", least=1, most=64)
-RANGE = ("Range", "only these bytes, as `bytes=0-99`")
-CONDITIONS = (
+REPLICAS = Parameter("replicas", int, "number of replicas; overrides the cluster's setting", minimum=1, maximum=64)
+RANGE_HEADER = ("Range", "only these bytes, as `bytes=0-99`")
+UPLOAD_HEADERS = (
     ("If-None-Match", "`*`: only if the name does not exist, else 412"),
     ("If-Match", "an ETag: only if the name still has this ETag, else 412"),
     ("Content-Digest", "`sha-256=:BASE64:`, as ?sha256="),
 )
 
 
-def _pins(question: Question) -> Page:
-    query: dict[str, Any] = {"limit": 100, **question.query}
-    return question.visit.node.page(query["limit"], query.get("after") or None, query.get("name"))
+def _pins(call: ApiCall) -> Page:
+    query: dict[str, Any] = {"limit": 100, **call.query}
+    return call.ctx.node.pin_page(query["limit"], query.get("after") or None, query.get("name"))
 
 
 ROUTES = (
-    Route("GET", "status", READ, lambda asked: asked.visit.node.status(), "cluster health (lost, at-risk or "
+    Route("GET", "status", READ, lambda call: call.ctx.node.status(), "cluster health (lost, at-risk or "
           "under-replicated blocks) and repair progress", Status),
-    Route("GET", "peers", READ, lambda asked: asked.visit.node.peers(), "every member of the cluster", list[Peer]),
-    Route("GET", "transfers", READ, lambda asked: asked.visit.node.transfers(),
+    Route("GET", "peers", READ, lambda call: call.ctx.node.peers(), "every member of the cluster", list[Peer]),
+    Route("GET", "transfers", READ, lambda call: call.ctx.node.transfers(),
           "uploads and downloads in progress on this node", list[Transfer]),
     Route("GET", "pins", READ, _pins, "pins, newest first, paginated", Page, (
-        Parameter("limit", int, "page size; default 100", least=1, most=MAX_PINS),
+        Parameter("limit", int, "page size; default 100", minimum=1, maximum=MAX_PINS),
         Parameter("after", str, "the `next` value of the previous page"),
         Parameter("name", str, "only pins with this name"),
     )),
-    Route("GET", "versions/{name}", READ, lambda asked: asked.visit.node.versions(asked.word),
-          "the pins of a name, newest first, and what each shares with the one before it", Stream(Version)),
-    Route("GET", "stat/{ref}", READ, lambda asked: asked.visit.node.stat(ref_of(asked)),
+    Route("GET", "versions/{name}", READ, lambda call: call.ctx.node.versions(call.path_arg),
+          "the pins of a name, newest first, and what each shares with the one before it", StreamedRows(Version)),
+    Route("GET", "stat/{ref}", READ, lambda call: call.ctx.node.stat(path_ref(call)),
           "size, kind, number of blocks and pins", Stat),
-    Route("GET", "ls/{ref}", READ, lambda asked: asked.visit.node.ls(ref_of(asked)), "the entries of a directory",
-          Stream(Entry)),
-    Route("GET", "explain/{ref}", READ, lambda asked: asked.visit.node.explain(ref_of(asked)),
+    Route("GET", "ls/{ref}", READ, lambda call: call.ctx.node.ls(path_ref(call)), "the entries of a directory",
+          StreamedRows(Entry)),
+    Route("GET", "explain/{ref}", READ, lambda call: call.ctx.node.explain(path_ref(call)),
           "expected and actual placement of each block, and how to restore missing replicas",
-          Stream(Placement, "placements", Explanation)),
+          StreamedRows(Placement, "placements", Explanation)),
     Route("GET", "files/{ref}", READ, handlers.get, "the bytes of a file", "application/octet-stream",
-          also=(206,), headers=(RANGE,)),
+          other_statuses=(206,), headers=(RANGE_HEADER,)),
     Route("PUT", "files/{ref}", STORE, handlers.put, "store the body under this name (`files/`: no name); it is "
           "durable once the response is 201; with any other status nothing is stored", Stored, (
               REPLICAS,
               Parameter("sha256", str, "expected SHA-256 of the body, in hex", pattern="[0-9a-fA-F]{64}"),
               Parameter("chunker", str, "how the body is split into blocks", choices=CHUNKERS),
               Parameter("hash", str, "hash function of the CIDs", choices=tuple(HASHES)),
-          ), ("application/octet-stream",), 201, headers=CONDITIONS),
+          ), ("application/octet-stream",), 201, headers=UPLOAD_HEADERS),
     Route("DELETE", "files/{ref}", ADMINISTER, handlers.remove, "remove a name with all its versions, or all pins of "
           "a CID", list[Removed]),
     Route("POST", "restore/{ref}", STORE, handlers.restore, "undo a removal while the blocks still exist; for a "
@@ -79,8 +79,8 @@ ROUTES = (
     Route("POST", "import", STORE, handlers.import_car, "import the CAR in the body and pin its roots", Imported,
           (Parameter("name", str, "the pins' name"), REPLICAS),
           ("application/vnd.ipld.car", "application/octet-stream"), 201),
-    Route("POST", "audit", ADMINISTER, lambda asked: asked.visit.node.audit(),
+    Route("POST", "audit", ADMINISTER, lambda call: call.ctx.node.audit(),
           "start an audit: compare the node's disk with the live set", Audited, status=202),
-    Route("POST", "scrub", ADMINISTER, lambda asked: asked.visit.node.scrub(),
+    Route("POST", "scrub", ADMINISTER, lambda call: call.ctx.node.scrub(),
           "start a scrub: re-read and verify all of the node's blocks", Scrubbed, status=202),
 )

@@ -18,9 +18,9 @@ class Parameter(NamedTuple):
     kind: type
     """`str`, `int` or `bool`."""
     summary: str
-    least: int = 0
+    minimum: int = 0
     """The minimum value of an `int` parameter."""
-    most: int | None = None
+    maximum: int | None = None
     pattern: str | None = None
     choices: tuple[str, ...] = ()
 
@@ -32,9 +32,9 @@ class Parameter(NamedTuple):
             return text == "true"
         if self.kind is int:
             is_number = text.isascii() and text.isdigit() and len(text) < 20
-            if not is_number or not self.least <= int(text) <= (self.most or int(text)):
-                most = "on" if self.most is None else f"to {self.most}"
-                raise errors.UsageError(f"{self.name} must be a number from {self.least} {most}")
+            if not is_number or not self.minimum <= int(text) <= (self.maximum or int(text)):
+                upper = "on" if self.maximum is None else f"to {self.maximum}"
+                raise errors.UsageError(f"{self.name} must be a number from {self.minimum} {upper}")
             return int(text)
         if self.pattern is not None and not re.fullmatch(self.pattern, text):
             raise errors.UsageError(f"{self.name}: {text[:80]!r} is invalid")
@@ -43,19 +43,19 @@ class Parameter(NamedTuple):
         return text
 
 
-class Stream(NamedTuple):
+class StreamedRows(NamedTuple):
     """A streamed response: a JSON array of rows, or an object with that array followed by summary fields."""
 
-    row: type
-    rows: str = ""
-    end: type | None = None
+    row_type: type
+    rows_key: str = ""
+    summary_type: type | None = None
 
 
-class Question(NamedTuple):
+class ApiCall(NamedTuple):
     """The argument passed to a route's handler."""
 
-    visit: RequestContext
-    word: str
+    ctx: RequestContext
+    path_arg: str
     """The rest of the path, decoded: a REF or a name."""
     query: dict[str, Any]
     """The parsed query parameters that the request contains."""
@@ -67,27 +67,27 @@ class Route(NamedTuple):
     method: str
     path: str
     """The path under /api/v1/. A placeholder in braces matches the whole remainder, including slashes."""
-    needs: Right
-    run: Callable[[Question], Any]
+    required: Right
+    handler: Callable[[ApiCall], Any]
     """The handler. It returns a named tuple from `client/answers.py` or `reports.py`, a list of them, or a Response."""
     summary: str
-    gives: Any
-    """The handler's result type, a `Stream`, or a media type."""
+    returns: Any
+    """The handler's result type, a `StreamedRows`, or a media type."""
     parameters: tuple[Parameter, ...] = ()
-    takes: tuple[str, ...] = ()
+    body_types: tuple[str, ...] = ()
     """The documented media types of the request body. Other types are accepted too."""
     status: int = 200
-    also: tuple[int, ...] = ()
+    other_statuses: tuple[int, ...] = ()
     """Other status codes that have the same kind of response body."""
     headers: tuple[tuple[str, str], ...] = ()
     """The supported request headers, each with its description."""
 
     @property
-    def first(self) -> str:
+    def first_segment(self) -> str:
         """The first path segment. Routes are distinguished by this segment and the method."""
         return self.path.partition("/")[0]
 
     @property
-    def word(self) -> str:
+    def placeholder(self) -> str:
         """The name of the path's placeholder, or an empty string if it has none."""
         return self.path.partition("{")[2].rstrip("}")

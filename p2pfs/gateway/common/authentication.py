@@ -13,13 +13,13 @@ from werkzeug.wrappers import Request
 from p2pfs import errors
 from p2pfs.core.auth.rights import ROLES, Right
 from p2pfs.gateway.common.node_client import NodeClient
-from p2pfs.gateway.common.ttl_cache import HOLDS_S, TtlCache
+from p2pfs.gateway.common.ttl_cache import MAX_STALE_S, TtlCache
 
 log = logging.getLogger(__name__)
 
 MAX_TOKENS = 1024
-LOCAL_ENDS = (".localhost", ".local", ".internal", ".home.arpa")
-SAFE = frozenset({"GET", "HEAD", "OPTIONS"})
+LOCAL_SUFFIXES = (".localhost", ".local", ".internal", ".home.arpa")
+SAFE_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
 
 
 def cookie_name(request: Request) -> str:
@@ -34,15 +34,15 @@ class Authenticator:
         """`names` lists the host names, besides local ones, under which anonymous access is allowed."""
         self._node = node
         self._names = frozenset(names.split())
-        self._is_told = False
-        self.everybody = ROLES.get(anonymous, Right(0))
+        self._has_warned = False
+        self.anonymous_rights = ROLES.get(anonymous, Right(0))
         """The rights of an anonymous caller."""
-        self._known: TtlCache[Right] = TtlCache(MAX_TOKENS)
+        self._token_cache: TtlCache[Right] = TtlCache(MAX_TOKENS)
 
     def rights(self, request: Request) -> Right:
         """Return the caller's rights. Raises IdentityRefused for an invalid token, Forbidden for a cross-site write."""
         rights = self._authenticate(request)
-        return self._of_anybody(request) if rights is None else rights
+        return self._rights_without_token(request) if rights is None else rights
 
     def is_anonymous(self, request: Request) -> bool:
         """Return whether the request has no valid token. Raises the same errors as `rights`."""
@@ -57,33 +57,34 @@ class Authenticator:
                     f"{scheme[:20]!r} is not supported; send `Authorization: Bearer TOKEN`; p2pfs-cli token "
                     "prints one"
                 )
-            return self._of_token(token.strip())  # browsers never add this header themselves, so there is no CSRF risk
+            # browsers never add this header themselves, so there is no CSRF risk
+            return self._token_rights(token.strip())
         cookie = request.cookies.get(cookie_name(request)) if "Cookie" in request.headers else None
-        if request.method not in SAFE:
+        if request.method not in SAFE_METHODS:
             _check_origin(request, has_cookie=cookie is not None)
         if cookie is None:
             return None
         try:
-            return self._of_token(cookie)
+            return self._token_rights(cookie)
         except errors.IdentityRefused:
             return None  # a stale cookie must not block anonymous access
 
-    def _of_anybody(self, request: Request) -> Right:
+    def _rights_without_token(self, request: Request) -> Right:
         """Return the anonymous rights, but only under a local or configured host name, to prevent DNS rebinding."""
         name = _host(request)
-        if not self.everybody or _is_local(name) or name in self._names:
-            return self.everybody
-        if not self._is_told:
+        if not self.anonymous_rights or _is_local(name) or name in self._names:
+            return self.anonymous_rights
+        if not self._has_warned:
             log.warning("anonymous clients may not read under the name %s; see [gateway] names", name[:200])
-            self._is_told = True
+            self._has_warned = True
         return Right(0)
 
-    def _of_token(self, token: str) -> Right:
-        rights = self._known.find(token)
+    def _token_rights(self, token: str) -> Right:
+        rights = self._token_cache.get(token)
         if rights is None:
-            admitted = self._node.admit(token)
-            rights = ROLES[admitted.role]
-            self._known.keep(token, rights, holds_s=min(HOLDS_S, admitted.expires - time.time()))
+            token_info = self._node.admit(token)
+            rights = ROLES[token_info.role]
+            self._token_cache.put(token, rights, ttl_s=min(MAX_STALE_S, token_info.expires - time.time()))
         return rights
 
 
@@ -100,7 +101,7 @@ def _is_local(name: str) -> bool:
     with contextlib.suppress(ValueError):
         ipaddress.ip_address(name)
         return True
-    return "." not in name or name.endswith(LOCAL_ENDS)
+    return "." not in name or name.endswith(LOCAL_SUFFIXES)
 
 
 def _check_origin(request: Request, has_cookie: bool) -> None:
@@ -112,8 +113,8 @@ def _check_origin(request: Request, has_cookie: bool) -> None:
     if origin is None and not has_cookie:
         return
     scheme, _, host = (origin or "").partition("://")
-    is_ours = host == request.host and scheme in ("https", request.scheme)  # a proxy may have terminated TLS
-    if not is_ours or request.headers.get("Sec-Fetch-Site", "same-origin") != "same-origin":
+    is_same_origin = host == request.host and scheme in ("https", request.scheme)  # a proxy may have terminated TLS
+    if not is_same_origin or request.headers.get("Sec-Fetch-Site", "same-origin") != "same-origin":
         raise errors.Forbidden(
             f"a page from {(origin or 'an unnamed site')[:200]} may not write to {request.host}; programs send a "
             "token"

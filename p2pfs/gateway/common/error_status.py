@@ -33,18 +33,18 @@ STATUS: dict[type[errors.P2pfsError], int] = {
     errors.Interrupted: 400,
     ConditionFailed: 412,
 }
-RETRY_S = 5
+RETRY_AFTER_S = 5
 """The `Retry-After` value of a 503 response."""
 
 
-def status_of(error: errors.P2pfsError) -> int:
+def http_status(error: errors.P2pfsError) -> int:
     """Return the HTTP status code of the error's nearest listed class."""
     return next(STATUS[kind] for kind in type(error).__mro__ if kind in STATUS)
 
 
-def refusal(error: errors.P2pfsError, request: Request | None = None, status: int | None = None) -> Response:
+def error_response(error: errors.P2pfsError, request: Request | None = None, status: int | None = None) -> Response:
     """Build the error response: JSON for requests under /api/, plain text otherwise."""
-    status = status or status_of(error)
+    status = status or http_status(error)
     if request is not None and request.path.startswith("/api/"):
         body = json.dumps({"error": error.token, "message": str(error)}).encode()
         response = Response(body, status, content_type="application/json")
@@ -53,5 +53,5 @@ def refusal(error: errors.P2pfsError, request: Request | None = None, status: in
     if status == 401:
         response.headers["WWW-Authenticate"] = "Bearer"
     if status == 503:
-        response.headers["Retry-After"] = str(RETRY_S)
+        response.headers["Retry-After"] = str(RETRY_AFTER_S)
     return response

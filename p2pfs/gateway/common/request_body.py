@@ -20,15 +20,15 @@ from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.http.conditional import Validators, failed_precondition
 from p2pfs.gateway.http.parser import Body
 
-PIECE_BYTES = 256 * 1024
+CHUNK_BYTES = 256 * 1024
 """Data of at least this size is worth its own record and is forwarded without copying."""
-GATHER_S = 5.0
+BUFFER_WAIT_S = 5.0
 """Smaller reads are buffered for this long before they are forwarded."""
-STAY_S = 5.0
+KEEPALIVE_S = 5.0
 DIGEST = re.compile(r"(?:^|[,\s])sha-256=:([0-9A-Za-z+/]{43}=):", re.IGNORECASE)
 """Matches the SHA-256 entry in `Content-Digest` and `Repr-Digest` (RFC 9530)."""
 
-_claimed: set[str] = set()
+_locked_names: set[str] = set()
 """The names that have a conditional write in progress."""
 
 
@@ -45,74 +45,75 @@ class Upload:
         """
         self._input = body
         self._content = content or self._input
-        self._wanted = sha256
+        self._expected_sha256 = sha256
         self._digest = hashlib.sha256()
         self._check = check
 
     def read(self, size: int) -> bytes:
         """Read up to `size` bytes; b"" at EOF. Raises Interrupted on a disconnect and Corrupt on a SHA-256 mismatch."""
         try:
-            gathered = self._gather(size)
+            data = self._read_buffered(size)
         except (OSError, ValueError) as error:
             self._input.abandon()
             raise errors.Interrupted(f"the body ended early, nothing was stored: {error}") from None
-        if self._wanted is not None:
-            self._digest.update(gathered)
-        if not gathered:
+        if self._expected_sha256 is not None:
+            self._digest.update(data)
+        if not data:
             self._finish()
-        return gathered
+        return data
 
-    def _gather(self, size: int) -> bytes:
-        gathered = bytearray()
-        end = time.monotonic() + GATHER_S
-        while len(gathered) < min(size, PIECE_BYTES) and time.monotonic() < end:
-            piece: bytes = self._content.read(size - len(gathered))
-            if not piece:
+    def _read_buffered(self, size: int) -> bytes:
+        data = bytearray()
+        deadline = time.monotonic() + BUFFER_WAIT_S
+        while len(data) < min(size, CHUNK_BYTES) and time.monotonic() < deadline:
+            chunk: bytes = self._content.read(size - len(data))
+            if not chunk:
                 break
-            if not gathered and len(piece) >= PIECE_BYTES:
-                return piece
-            gathered += piece
-        return bytes(gathered)
+            if not data and len(chunk) >= CHUNK_BYTES:
+                return chunk
+            data += chunk
+        return bytes(data)
 
-    def whole(self) -> bytes:
+    def read_all(self) -> bytes:
         """Read a small body completely. Raises the same errors as `read`."""
         return b"".join(iter(lambda: self.read(wire.MAX_SMALL), b""))
 
-    def pieces(self, stay: Callable[[], None]) -> Generator[bytes, None, None]:
-        """Yield the body as it arrives, calling the keep-alive `stay` every STAY_S while idle. Raises like `read`."""
+    def chunks(self, keepalive: Callable[[], None]) -> Generator[bytes, None, None]:
+        """Yield the body as it arrives, calling the keep-alive `keepalive` every STAY_S while idle. Raises like `read`.
+        """
         group = green.Group("upload")
-        reading = group.spawn("body", self._tried)
+        reader = group.spawn("body", self._try_read)
         try:
             while True:
-                reading.join(STAY_S)
-                if not reading.dead:
-                    stay()
+                reader.join(KEEPALIVE_S)
+                if not reader.dead:
+                    keepalive()
                     continue
-                piece = reading.value
-                if isinstance(piece, errors.P2pfsError):
-                    raise piece
-                if not piece:
+                chunk = reader.value
+                if isinstance(chunk, errors.P2pfsError):
+                    raise chunk
+                if not chunk:
                     return
-                reading = group.spawn("body", self._tried)  # read the next piece while this one is sent
-                yield piece
+                reader = group.spawn("body", self._try_read)  # read the next piece while this one is sent
+                yield chunk
         finally:
-            if not reading.dead:
+            if not reader.dead:
                 group.close()
                 self._input.abandon()
 
-    def _tried(self) -> bytes | errors.P2pfsError:
+    def _try_read(self) -> bytes | errors.P2pfsError:
         try:
             return self.read(wire.MAX_PART)
         except errors.P2pfsError as error:
             return error
 
     def _finish(self) -> None:
-        if self._wanted is not None and (found := self._digest.hexdigest()) != self._wanted:
-            raise errors.Corrupt(f"the body has the SHA-256 {found}, not {self._wanted}; nothing was stored")
+        if self._expected_sha256 is not None and (actual := self._digest.hexdigest()) != self._expected_sha256:
+            raise errors.Corrupt(f"the body has the SHA-256 {actual}, not {self._expected_sha256}; nothing was stored")
         self._check()
 
 
-def check_form(request: Request) -> None:
+def check_plain_body(request: Request) -> None:
     """Raise UsageError unless the request has a body that is the whole file, without a form or an encoding."""
     headers = request.headers
     if "Content-Length" not in headers and "Transfer-Encoding" not in headers:
@@ -123,20 +124,20 @@ def check_form(request: Request) -> None:
         raise errors.UsageError("send the whole file without Content-Encoding: the body is stored as is")
 
 
-def wanted_sha256(request: Request, given: str | None) -> str | None:
+def expected_sha256(request: Request, from_query: str | None) -> str | None:
     """Return the expected SHA-256 in hex, from the parameter or a header. Raises UsageError if they disagree."""
-    found = {given.lower()} if given else set()
+    digests = {from_query.lower()} if from_query else set()
     for name in ("Content-Digest", "Repr-Digest"):
         for digest in DIGEST.findall(request.headers.get(name, "")):
             with contextlib.suppress(binascii.Error):
-                found.add(base64.b64decode(digest).hex())
-    if len(found) > 1:
-        raise errors.UsageError(f"conflicting SHA-256 values: {' and '.join(sorted(found))}")
-    return next(iter(found), None)
+                digests.add(base64.b64decode(digest).hex())
+    if len(digests) > 1:
+        raise errors.UsageError(f"conflicting SHA-256 values: {' and '.join(sorted(digests))}")
+    return next(iter(digests), None)
 
 
 @contextlib.contextmanager
-def holding(request: Request, node: NodeClient, name: str) -> Iterator[Callable[[], None]]:
+def conditional_write(request: Request, node: NodeClient, name: str) -> Iterator[Callable[[], None]]:
     """Check the preconditions on a name, and reject other conditional writes to it in this process during the block.
 
     Yields a function that raises ConditionFailed if `If-Match` or `If-None-Match` no longer holds.
@@ -148,7 +149,7 @@ def holding(request: Request, node: NodeClient, name: str) -> Iterator[Callable[
         raise errors.UsageError("a conditional request requires a name")
 
     def check() -> None:
-        newest = next(iter(node.page(1, name=name).pins), None)
+        newest = next(iter(node.pin_page(1, name=name).pins), None)
         cid = "" if newest is None else str(newest.cid)
         failed = failed_precondition(request.headers, Validators(cid) if cid else None, is_read=False)
         if failed == "If-None-Match":
@@ -156,11 +157,11 @@ def holding(request: Request, node: NodeClient, name: str) -> Iterator[Callable[
         if failed is not None:
             raise ConditionFailed(f"{name!r} is {cid or 'not there'}, which does not match If-Match")
 
-    if name in _claimed:
+    if name in _locked_names:
         raise ConditionFailed(f"another request is storing {name!r}")
-    _claimed.add(name)
+    _locked_names.add(name)
     try:
         check()
         yield check
     finally:
-        _claimed.discard(name)
+        _locked_names.discard(name)

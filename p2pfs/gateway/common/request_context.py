@@ -24,19 +24,19 @@ class RequestContext:
     def __init__(self, request: Request, node: NodeClient, authenticator: Authenticator, guard: Guard) -> None:
         self.request = request
         self.node = node
-        if authenticator.everybody:
+        if authenticator.anonymous_rights:
             self.node = guard(node, request, functools.partial(authenticator.is_anonymous, request))
         self._authenticator = authenticator
         self._guard = guard
 
     @functools.cached_property
-    def words(self) -> list[str]:
+    def segments(self) -> list[str]:
         """The percent-decoded path segments. Bytes that are not valid UTF-8 become surrogates.
 
         A slash encoded as %2F stays inside its segment.
         """
         path = self.request.environ["RAW_URI"].partition("?")[0]
-        return [unquote_to_bytes(word).decode("utf-8", "surrogateescape") for word in path[1:].split("/")]
+        return [unquote_to_bytes(segment).decode("utf-8", "surrogateescape") for segment in path[1:].split("/")]
 
     @functools.cached_property
     def rights(self) -> Right:
@@ -51,15 +51,15 @@ class RequestContext:
     @property
     def is_public(self) -> bool:
         """Whether anonymous reads are allowed, in which case shared caches may store the response."""
-        return Right.READ in self._authenticator.everybody
+        return Right.READ in self._authenticator.anonymous_rights
 
-    def need(self, right: Right) -> None:
+    def require(self, right: Right) -> None:
         """Require a right. Raises IdentityRefused if the caller has no rights at all, and Forbidden otherwise."""
-        why = rights.refusal(right, self.rights)
-        if why is not None and not self.rights:
+        reason = rights.denial_reason(right, self.rights)
+        if reason is not None and not self.rights:
             raise errors.IdentityRefused(
                 "a token is needed: `p2pfs-cli web` opens this in a browser, `p2pfs-cli token` prints one for programs "
                 "(Authorization: Bearer TOKEN)"
             )
-        if why is not None:
-            raise errors.Forbidden(f"this {why}")
+        if reason is not None:
+            raise errors.Forbidden(f"this {reason}")

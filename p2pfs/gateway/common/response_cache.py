@@ -15,16 +15,16 @@ from werkzeug.wrappers import Response
 from p2pfs import errors
 from p2pfs.core.auth.rights import Right
 from p2pfs.gateway.common.request_context import RequestContext
-from p2pfs.gateway.common.ttl_cache import HOLDS_S, TtlCache
-from p2pfs.gateway.http.streaming import Content
+from p2pfs.gateway.common.ttl_cache import MAX_STALE_S, TtlCache
+from p2pfs.gateway.http.streaming import RangeBody
 
-KEPT_S = HOLDS_S / 2
+TTL_S = MAX_STALE_S / 2
 """This is half of the staleness limit, because the handler's cached data may use up the other half."""
-DUE_S = 0.8 * KEPT_S
+REFRESH_AFTER_S = 0.8 * TTL_S
 MAX_BYTES = 4 * 1024 * 1024
-ENTRY_BYTES = 2048
+ENTRY_OVERHEAD_BYTES = 2048
 """The memory overhead of an entry, in addition to its key."""
-CONDITIONS = frozenset({
+BYPASS_HEADERS = frozenset({
     "HTTP_RANGE", "HTTP_IF_RANGE", "HTTP_IF_MATCH", "HTTP_IF_NONE_MATCH", "HTTP_IF_MODIFIED_SINCE",
     "HTTP_IF_UNMODIFIED_SINCE", "HTTP_SERVICE_WORKER",
 })
@@ -34,11 +34,11 @@ CONDITIONS = frozenset({
 class CachedResponse:
     """A response that can be replayed."""
 
-    room: str
+    route: str
     status: str
     headers: list[tuple[str, str]]
-    content: Content
-    due: float
+    content: RangeBody
+    refresh_at: float
     """The monotonic time after which the next request refreshes the entry."""
 
 
@@ -46,35 +46,36 @@ class ResponseCache:
     """Caches responses by method, URI and Accept header."""
 
     def __init__(self) -> None:
-        self._answers: TtlCache[CachedResponse] = TtlCache(MAX_BYTES)
+        self._entries: TtlCache[CachedResponse] = TtlCache(MAX_BYTES)
 
-    def find(self, visit: RequestContext) -> CachedResponse | None:
+    def get(self, ctx: RequestContext) -> CachedResponse | None:
         """Return the cached response, if there is one and the caller may read it."""
-        answer = self._answers.find(_question(visit))
-        if answer is None or not CONDITIONS.isdisjoint(visit.request.environ):
+        entry = self._entries.get(_cache_key(ctx))
+        if entry is None or not BYPASS_HEADERS.isdisjoint(ctx.request.environ):
             return None
-        if time.monotonic() > answer.due:
-            answer.due = math.inf  # this request refreshes the entry early, so that others need not wait at expiry
+        if time.monotonic() > entry.refresh_at:
+            # this request refreshes the entry early, so that others need not wait at expiry
+            entry.refresh_at = math.inf
             return None
         with contextlib.suppress(errors.P2pfsError):  # the handler reports the error
-            if Right.READ in visit.rights:
-                return answer
+            if Right.READ in ctx.rights:
+                return entry
         return None
 
-    def keep(self, visit: RequestContext, room: str, response: Response) -> None:
+    def put(self, ctx: RequestContext, route: str, response: Response) -> None:
         """Cache the response if it is a complete, immutable response to a GET."""
         content, headers = response.response, response.headers
         if (
-            type(content) is Content and response.status_code == 200 and visit.request.method == "GET"
+            type(content) is RangeBody and response.status_code == 200 and ctx.request.method == "GET"
             and "immutable" in headers.get("Cache-Control", "") and headers.get("Vary") == "Accept"
         ):
-            question = _question(visit)
-            answer = CachedResponse(
-                room, response.status, headers.to_wsgi_list(), content.again(), time.monotonic() + DUE_S
+            key = _cache_key(ctx)
+            entry = CachedResponse(
+                route, response.status, headers.to_wsgi_list(), content.clone(), time.monotonic() + REFRESH_AFTER_S
             )
-            self._answers.keep(question, answer, len(question) + ENTRY_BYTES, KEPT_S)
+            self._entries.put(key, entry, len(key) + ENTRY_OVERHEAD_BYTES, TTL_S)
 
 
-def _question(visit: RequestContext) -> str:
-    environ = visit.request.environ
-    return f"{environ['REQUEST_METHOD']} {visit.is_public} {environ['RAW_URI']} {environ.get('HTTP_ACCEPT', '')}"
+def _cache_key(ctx: RequestContext) -> str:
+    environ = ctx.request.environ
+    return f"{environ['REQUEST_METHOD']} {ctx.is_public} {environ['RAW_URI']} {environ.get('HTTP_ACCEPT', '')}"

@@ -21,7 +21,7 @@ from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.request_body import Upload
 
 MAX_DEPTH = 512
-PIECE_BYTES = 64 * 1024
+DRAIN_BYTES = 64 * 1024
 
 
 def store_folder(request: Request, node: NodeClient, name: str, role: str) -> Stored:
@@ -29,65 +29,65 @@ def store_folder(request: Request, node: NodeClient, name: str, role: str) -> St
     if not name:
         raise errors.UsageError("the parameter name is required")
     upload = Upload(request.environ["wsgi.input"])
-    with node.storing({"name": name, "role": role}) as out:
+    with node.open_store({"name": name, "role": role}) as out:
         out.record("DIR", b"-")
-        tree = _Tree(out)
+        converter = _TarConverter(out)
         try:
             with tarfile.open(fileobj=cast(Any, upload), mode="r|", errorlevel=2) as tar:
                 for entry in tar:
-                    tree.add(tar, entry)
+                    converter.add(tar, entry)
         except (tarfile.TarError, UnicodeError, EOFError, ValueError, OverflowError) as error:
             raise errors.UsageError(f"the body is not a complete tar archive: {error}") from None
-        while upload.read(PIECE_BYTES):
+        while upload.read(DRAIN_BYTES):
             pass  # drain the padding after the archive, which also detects a disconnect
-        tree.leave(0)
+        converter.close_dirs(0)
         out.record("END")
         return parse(Stored, out.end())
 
 
-class _Tree:
+class _TarConverter:
     """Converts tar entries to STORE records and tracks the current directory."""
 
     def __init__(self, out: RequestStream) -> None:
         self._out = out
-        self._at: list[str] = []
+        self._open_dirs: list[str] = []
 
     def add(self, tar: tarfile.TarFile, entry: tarfile.TarInfo) -> None:
         """Send an entry and any parent directories that are not open yet. A directory's entries must be contiguous."""
-        words = [word for word in entry.name.split("/") if word not in ("", ".")]
-        if ".." in words or entry.name.startswith("/") or len(words) > MAX_DEPTH:
+        segments = [segment for segment in entry.name.split("/") if segment not in ("", ".")]
+        if ".." in segments or entry.name.startswith("/") or len(segments) > MAX_DEPTH:
             raise errors.UsageError(f"{entry.name[:200]!r} is not inside the folder")
-        parents = words if entry.isdir() else words[:-1]
+        parents = segments if entry.isdir() else segments[:-1]
         common = 0
-        while common < min(len(parents), len(self._at)) and parents[common] == self._at[common]:
+        while common < min(len(parents), len(self._open_dirs)) and parents[common] == self._open_dirs[common]:
             common += 1
         if not entry.isdir() or common < len(parents):
-            self.leave(common)
-        for word in parents[common:]:
-            self._out.gather("DIR", _encoded(word))
-            self._at.append(word)
+            self.close_dirs(common)
+        for segment in parents[common:]:
+            self._out.buffer_record("DIR", _encoded(segment))
+            self._open_dirs.append(segment)
         if entry.issym():
-            self._out.gather("LINK", _encoded(words[-1]), body=_encoded(entry.linkname))
+            self._out.buffer_record("LINK", _encoded(segments[-1]), body=_encoded(entry.linkname))
         elif entry.isreg():
-            self._file(tar, entry, _encoded(words[-1]))
+            self._send_file(tar, entry, _encoded(segments[-1]))
         elif not entry.isdir():
             raise errors.UsageError(f"{entry.name[:200]!r} is neither file, directory nor symbolic link")
 
-    def leave(self, depth: int) -> None:
+    def close_dirs(self, depth: int) -> None:
         """Close the open directories below this depth."""
-        for _ in self._at[depth:]:
-            self._out.gather("END")
-        del self._at[depth:]
+        for _ in self._open_dirs[depth:]:
+            self._out.buffer_record("END")
+        del self._open_dirs[depth:]
 
-    def _file(self, tar: tarfile.TarFile, entry: tarfile.TarInfo, name: bytes) -> None:
+    def _send_file(self, tar: tarfile.TarFile, entry: tarfile.TarInfo, name: bytes) -> None:
         file = tar.extractfile(entry)
         assert file is not None
         if entry.size <= SMALL_BYTES:
-            self._out.gather("SMALL", name, body=file.read())
+            self._out.buffer_record("SMALL", name, body=file.read())
             return
         self._out.record("FILE", name)
-        while piece := file.read(wire.MAX_PART):
-            self._out.record("PART", body=piece)
+        while chunk := file.read(wire.MAX_PART):
+            self._out.record("PART", body=chunk)
         self._out.record("END")
 
 

@@ -11,54 +11,54 @@ from typing import Generic, TypeVar
 from p2pfs import green
 
 T = TypeVar("T")
-HOLDS_S = 10.0
+MAX_STALE_S = 10.0
 """The maximum time for which removed content is still served or a revoked token is still accepted."""
-WAIT_S = 10.0
+FETCH_WAIT_S = 10.0
 """How long a caller waits for another caller's fetch before fetching the value itself."""
 
 
 class TtlCache(Generic[T]):
     """A cache with per-entry expiry and a weight limit. The oldest entries are evicted first."""
 
-    def __init__(self, most: int) -> None:
-        """`most` limits the sum of the weights passed to `keep`."""
-        self._most = most
+    def __init__(self, max_weight: int) -> None:
+        """`max_weight` limits the sum of the weights passed to `put`."""
+        self._max_weight = max_weight
         self._weight = 0
-        self._answers: collections.OrderedDict[str, tuple[float, int, T]] = collections.OrderedDict()
-        self._asked: dict[str, green.Event] = {}
+        self._entries: collections.OrderedDict[str, tuple[float, int, T]] = collections.OrderedDict()
+        self._in_flight: dict[str, green.Event] = {}
 
-    def find(self, question: str) -> T | None:
+    def get(self, key: str) -> T | None:
         """Return the cached value, or None if it is missing or expired."""
-        until, _, answer = self._answers.get(question, (0.0, 0, None))
-        return answer if time.monotonic() < until else None
+        expires, _, value = self._entries.get(key, (0.0, 0, None))
+        return value if time.monotonic() < expires else None
 
     @contextlib.contextmanager
-    def asking(self, question: str) -> Iterator[None]:
-        """Mark a key as being fetched during the `with` block, so that `await_answer` waits for it."""
-        is_over = self._asked[question] = green.Event()
+    def fetching(self, key: str) -> Iterator[None]:
+        """Mark a key as being fetched during the `with` block, so that `get_or_wait` waits for it."""
+        done = self._in_flight[key] = green.Event()
         try:
             yield
         finally:
-            is_over.set()
-            if self._asked.get(question) is is_over:
-                del self._asked[question]
+            done.set()
+            if self._in_flight.get(key) is done:
+                del self._in_flight[key]
 
-    def await_answer(self, question: str) -> T | None:
-        """Like `find`, but wait for a fetch in progress. This prevents a stampede when a popular entry has expired."""
-        answer = self.find(question)
-        if answer is None and question in self._asked:
-            self._asked[question].wait(WAIT_S)
-            answer = self.find(question)
-        return answer
+    def get_or_wait(self, key: str) -> T | None:
+        """Like `get`, but wait for a fetch in progress. This prevents a stampede when a popular entry has expired."""
+        value = self.get(key)
+        if value is None and key in self._in_flight:
+            self._in_flight[key].wait(FETCH_WAIT_S)
+            value = self.get(key)
+        return value
 
-    def keep(self, question: str, answer: T, weight: int = 1, holds_s: float = HOLDS_S) -> None:
-        """Cache a value for `holds_s` seconds from now."""
-        self._drop(question)
-        self._answers[question] = time.monotonic() + holds_s, weight, answer
+    def put(self, key: str, value: T, weight: int = 1, ttl_s: float = MAX_STALE_S) -> None:
+        """Cache a value for `ttl_s` seconds from now."""
+        self._evict(key)
+        self._entries[key] = time.monotonic() + ttl_s, weight, value
         self._weight += weight
-        while self._weight > self._most:
-            self._drop(next(iter(self._answers)))
+        while self._weight > self._max_weight:
+            self._evict(next(iter(self._entries)))
 
-    def _drop(self, question: str) -> None:
-        _, weight, _ = self._answers.pop(question, (0.0, 0, None))
+    def _evict(self, key: str) -> None:
+        _, weight, _ = self._entries.pop(key, (0.0, 0, None))
         self._weight -= weight

@@ -36,7 +36,7 @@ class Validators(NamedTuple):
     is_weak: bool = False
 
 
-class Stretch(NamedTuple):
+class ByteRange(NamedTuple):
     """The half-open byte range [start, stop)."""
 
     start: int
@@ -66,12 +66,12 @@ def failed_precondition(headers: Headers, current: Validators | None, is_read: b
     if (tags := headers.get(f"{prefix}if-match")) is not None:
         if current is None or not matches(tags, current, is_strong=True):
             return "If-Match"
-    elif modified and (date := _date(headers.get(f"{prefix}if-unmodified-since"))) and modified > date:
+    elif modified and (date := _parse_date(headers.get(f"{prefix}if-unmodified-since"))) and modified > date:
         return "If-Unmodified-Since"
     if (tags := headers.get(f"{prefix}if-none-match")) is not None:
         if current is not None and matches(tags, current, is_strong=False):
             return "If-None-Match"
-    elif is_read and modified and (date := _date(headers.get(f"{prefix}if-modified-since"))) and modified <= date:
+    elif is_read and modified and (date := _parse_date(headers.get(f"{prefix}if-modified-since"))) and modified <= date:
         return "If-Modified-Since"
     return None
 
@@ -84,7 +84,7 @@ def matches(tags: str, current: Validators, is_strong: bool) -> bool:
     )
 
 
-def _date(text: str | None) -> datetime | None:
+def _parse_date(text: str | None) -> datetime | None:
     """Return None unless the text is a single valid date; the condition is then ignored (13.1.3, 13.1.4)."""
     try:
         return parse_date(text) if text and text.count(",") < 2 else None
@@ -100,11 +100,11 @@ def range_header(headers: Headers, current: Validators) -> str | None:
     if text is None:
         return headers.get("range")
     is_same_tag = not current.is_weak and text in (f'"{current.etag}"', current.etag)
-    is_same_date = current.modified is not None and _date(text) == current.modified
+    is_same_date = current.modified is not None and _parse_date(text) == current.modified
     return headers.get("range") if is_same_tag or is_same_date else None
 
 
-def parse_ranges(header: str, size: int) -> list[Stretch] | None:
+def parse_ranges(header: str, size: int) -> list[ByteRange] | None:
     """Return the satisfiable ranges in header order (14.1.2), or None to send all `size` bytes with status 200.
 
     Raises Unsatisfiable, or UsageError for a malformed header.
@@ -115,13 +115,13 @@ def parse_ranges(header: str, size: int) -> list[Stretch] | None:
     parts = [part for it in text.split(",") if (part := it.strip(" \t"))]
     if not parts:
         raise errors.UsageError("the Range header is empty")
-    found = [stretch for part in parts if (stretch := _stretch(part, size)) is not None]
-    if not found:
+    ranges = [span for part in parts if (span := _parse_range(part, size)) is not None]
+    if not ranges:
         raise Unsatisfiable(f"no byte is in the range {text[:80]!r}: the size is {size}")
-    return found if size else None  # a suffix of an empty file is satisfiable, but Content-Range cannot express it
+    return ranges if size else None  # a suffix of an empty file is satisfiable, but Content-Range cannot express it
 
 
-def single_range(headers: Headers, current: Validators, size: int) -> Stretch | None:
+def single_range(headers: Headers, current: Validators, size: int) -> ByteRange | None:
     """Return the one requested range, or None to send everything. Raises Unsatisfiable.
 
     Multiple ranges and malformed headers are ignored, as 14.2 allows and Amazon S3 does.
@@ -130,27 +130,27 @@ def single_range(headers: Headers, current: Validators, size: int) -> Stretch | 
     if header is None or header.count("-") != 1:
         return None
     try:
-        found = parse_ranges(header, size)
+        ranges = parse_ranges(header, size)
     except Unsatisfiable:
         raise
     except errors.UsageError:
         return None
-    return found[0] if found else None
+    return ranges[0] if ranges else None
 
 
-def _stretch(part: str, size: int) -> Stretch | None:
+def _parse_range(part: str, size: int) -> ByteRange | None:
     match = _RANGE.fullmatch(part)
     if match is None or part == "-":
         raise errors.UsageError(f"{part[:80]!r} is not a valid range; use bytes=FIRST-LAST, FIRST- or -COUNT")
-    first, last = (_number(digits) if digits else None for digits in match.groups())
+    first, last = (_clamped_int(digits) if digits else None for digits in match.groups())
     if first is None:
-        return Stretch(max(0, size - last), size) if last else None
+        return ByteRange(max(0, size - last), size) if last else None
     if last is not None and last < first:
         raise errors.UsageError(f"the range {part[:80]!r} ends before it begins")
-    return Stretch(first, size if last is None else min(size, last + 1)) if first < size else None
+    return ByteRange(first, size if last is None else min(size, last + 1)) if first < size else None
 
 
-def _number(digits: str) -> int:
+def _clamped_int(digits: str) -> int:
     """Parse a number of any length by clamping it, because `int` rejects more than 4,300 digits."""
     digits = digits.lstrip("0") or "0"
     return int(digits if len(digits) <= _MAX_DIGITS else "9" * _MAX_DIGITS)

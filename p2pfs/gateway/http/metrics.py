@@ -1,4 +1,4 @@
-"""The Prometheus metrics of the HTTP server. The `room` label is the name of the route."""
+"""The Prometheus metrics of the HTTP server. The `route` label is the name of the route."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ SECONDS = Histogram(
     "p2pfs_http_seconds", "Time to first byte of an HTTP response, by route group", ["room"], registry=REGISTRY,
 )
 SENT = Counter("p2pfs_http_sent_bytes", "Bytes sent in HTTP responses, by route group", ["room"], registry=REGISTRY)
-ROOM = "p2pfs.room"
+ROUTE_KEY = "p2pfs.room"
 """The WSGI environ key that holds the name of the route that handled the request."""
 METHODS = {"GET", "HEAD", "PUT", "POST", "DELETE", "OPTIONS"}
 # Looking up a labelled metric costs more than updating it.
@@ -25,15 +25,15 @@ _seconds = functools.cache(SECONDS.labels)
 _sent = functools.cache(SENT.labels)
 
 
-def count(room: str, method: str, status: int, seconds: float) -> None:
+def record_request(route: str, method: str, status: int, seconds: float) -> None:
     """Record one handled request and its latency."""
-    _requests(room, method if method in METHODS else "other", status).inc()
-    _seconds(room).observe(seconds)
+    _requests(route, method if method in METHODS else "other", status).inc()
+    _seconds(route).observe(seconds)
 
 
-def sent(environ: dict[str, Any], size: int) -> None:
+def record_sent(environ: dict[str, Any], size: int) -> None:
     """Record the bytes sent for a response, whether or not it was completed."""
-    _sent(environ.get(ROOM, "none")).inc(size)
+    _sent(environ.get(ROUTE_KEY, "none")).inc(size)
 
 
 def render() -> bytes:

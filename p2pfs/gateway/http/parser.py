@@ -19,10 +19,10 @@ MAX_FIELDS = 100
 MAX_LINE_BYTES = 1024
 """The maximum length of a chunk-size or trailer line."""
 READ_BYTES = 64 * 1024
-SKIPPED_BYTES = 64 * 1024
+MAX_DRAIN_BYTES = 64 * 1024
 """Up to this much of an unread body is drained to keep the connection alive. With more, the connection is closed."""
-_END = re.compile(rb"\n\r?\n")
-_NO_ASCII = re.compile(rb"[\x80-\xff]")
+_HEAD_END = re.compile(rb"\n\r?\n")
+_NON_ASCII = re.compile(rb"[\x80-\xff]")
 _CHUNK = re.compile(rb"0*([0-9a-fA-F]{1,15})[ \t]*(?:;[\t -~\x80-\xff]*)?")
 _TRAILER = re.compile(rb"[!#$%&'*+.^_`|~0-9A-Za-z-]+:[\t -~\x80-\xff]*")
 _HOST = re.compile(r"(?:\[[0-9A-Za-z:.%_~-]+\]|[0-9A-Za-z._~%!$&'()*+;=-]*)(?::[0-9]*)?")
@@ -39,7 +39,7 @@ class Head(NamedTuple):
     """The path and query as received, with non-ASCII bytes percent-encoded."""
     version: str
     """`1.1` or `1.0`."""
-    is_last: bool
+    wants_close: bool
     """Whether the client wants the connection closed after the response."""
     fields: dict[str, str]
     """The headers by lowercase name. Repeated headers are joined with commas (cookies with semicolons)."""
@@ -49,7 +49,7 @@ class TargetTooLong(ValueError):
     """The request target is longer than MAX_TARGET_BYTES."""
 
 
-class _Reading:
+class _HeadCollector:
     """Collects the results of the httptools callbacks."""
 
     def __init__(self) -> None:
@@ -67,9 +67,9 @@ def parse_head(data: bytes) -> Head:
     """Parse a request head. Raises TargetTooLong, or ValueError if the head is malformed or ambiguous."""
     if not data.isascii():  # `curl` sends the path as typed, without percent-encoding
         line, newline, rest = data.partition(b"\n")
-        data = _NO_ASCII.sub(lambda found: b"%%%02X" % found[0][0], line) + newline + rest
-    reading = _Reading()
-    parser = HttpRequestParser(reading)
+        data = _NON_ASCII.sub(lambda match: b"%%%02X" % match[0][0], line) + newline + rest
+    collector = _HeadCollector()
+    parser = HttpRequestParser(collector)
     try:
         parser.feed_data(data)
     except HttpParserUpgrade:
@@ -79,12 +79,12 @@ def parse_head(data: bytes) -> Head:
     method, version = parser.get_method().decode(), parser.get_http_version()
     if version not in ("1.0", "1.1") or method == "CONNECT":
         raise ValueError(f"only HTTP/1.1 is supported, not {method} in HTTP/{version}")
-    if len(reading.target) > MAX_TARGET_BYTES:
-        raise TargetTooLong(f"the URL has {len(reading.target)} bytes; the limit is {MAX_TARGET_BYTES}")
-    if len(reading.fields) > MAX_FIELDS:
+    if len(collector.target) > MAX_TARGET_BYTES:
+        raise TargetTooLong(f"the URL has {len(collector.target)} bytes; the limit is {MAX_TARGET_BYTES}")
+    if len(collector.fields) > MAX_FIELDS:
         raise ValueError(f"the header is too long: over {MAX_FIELDS} fields")
     fields: dict[str, str] = {}
-    for raw_name, raw_value in reading.fields:
+    for raw_name, raw_value in collector.fields:
         name, value = raw_name.decode("latin-1").lower(), raw_value.decode("latin-1").strip(" \t")
         fields[name] = fields[name] + _SEPARATORS.get(name, ",") + value if name in fields else value
     if fields.get("transfer-encoding", "chunked").lower() != "chunked":
@@ -94,12 +94,12 @@ def parse_head(data: bytes) -> Head:
     if version == "1.1" and "host" not in fields:  # RFC 9112, 3.2
         raise ValueError("the header Host is missing")
     _check_host(fields.get("host", ""))
-    target = reading.target.decode("latin-1")
+    target = collector.target.decode("latin-1")
     if not target.startswith("/"):
         target = "/" if (method, target) == ("OPTIONS", "*") else _origin_form(target, fields)
     options = fields.get("connection", "").lower().replace(",", " ").split()
-    is_last = "close" in options or (version == "1.0" and "keep-alive" not in options)
-    return Head(method, target, version, is_last, fields)
+    wants_close = "close" in options or (version == "1.0" and "keep-alive" not in options)
+    return Head(method, target, version, wants_close, fields)
 
 
 def _check_host(host: str) -> None:
@@ -109,14 +109,14 @@ def _check_host(host: str) -> None:
 
 def _origin_form(target: str, fields: dict[str, str]) -> str:
     """Return the path and query of an absolute-form target. Its host replaces the Host header (RFC 9112, 3.2.2)."""
-    found = _ABSOLUTE.fullmatch(target)
-    if found is None:
+    match = _ABSOLUTE.fullmatch(target)
+    if match is None:
         raise ValueError("the request's target is neither a path nor an http URL")
-    _check_host(found[1])
+    _check_host(match[1])
     host = fields.get("host", "").lower()
-    if found[1].lower() not in (host, f"{host}:80", f"{host}:443"):  # otherwise keep Host exactly as it was signed
-        fields["host"] = found[1]
-    return f"/{found[2]}"
+    if match[1].lower() not in (host, f"{host}:80", f"{host}:443"):  # otherwise keep Host exactly as it was signed
+        fields["host"] = match[1]
+    return f"/{match[2]}"
 
 
 class RequestReader:
@@ -124,64 +124,64 @@ class RequestReader:
 
     def __init__(self, sock: socket.socket) -> None:
         self._sock = sock
-        self._ahead = bytearray()
+        self._buffer = bytearray()
         """Bytes that were received but not yet consumed."""
 
     def wait(self, seconds: float) -> bool:
         """Wait for data. Return False if the client closed the connection."""
-        if not self._ahead:
+        if not self._buffer:
             self._sock.settimeout(seconds)
-            self._ahead += self._sock.recv(READ_BYTES)
-        return bool(self._ahead)
+            self._buffer += self._sock.recv(READ_BYTES)
+        return bool(self._buffer)
 
-    def head(self) -> Head:
+    def read_head(self) -> Head:
         """Read the head of the next request. Raises the same errors as `parse_head`."""
-        ahead, start, end = self._ahead, 0, 0.0
+        buffer, start, end = self._buffer, 0, 0.0
         while True:
-            while ahead.startswith((b"\r", b"\n")):  # some clients send an extra CRLF after a body
-                del ahead[:1]
-            if (found := _END.search(ahead, start)) is not None or len(ahead) > MAX_HEAD_BYTES:
+            while buffer.startswith((b"\r", b"\n")):  # some clients send an extra CRLF after a body
+                del buffer[:1]
+            if (match := _HEAD_END.search(buffer, start)) is not None or len(buffer) > MAX_HEAD_BYTES:
                 break
-            start = max(0, len(ahead) - 2)
+            start = max(0, len(buffer) - 2)
             end = end or time.monotonic() + HEAD_S
             if (left_s := end - time.monotonic()) <= 0:
                 raise TimeoutError("timed out reading the request header")
             self._sock.settimeout(left_s)
-            if not (piece := self._sock.recv(READ_BYTES)):
+            if not (chunk := self._sock.recv(READ_BYTES)):
                 raise ConnectionError("the client disconnected while sending the header")
-            ahead += piece
-        if found is None or found.end() > MAX_HEAD_BYTES:
+            buffer += chunk
+        if match is None or match.end() > MAX_HEAD_BYTES:
             raise ValueError(f"the header is too long: over {MAX_HEAD_BYTES} bytes")
-        data = bytes(ahead[: found.end()])
-        del ahead[: found.end()]
+        data = bytes(buffer[: match.end()])
+        del buffer[: match.end()]
         self._sock.settimeout(BODY_S)
         return parse_head(data)
 
-    def take(self, size: int) -> bytes:
+    def read(self, size: int) -> bytes:
         """Read up to `size` bytes. Raises ConnectionError at EOF."""
-        if ahead := self._ahead:
-            piece = bytes(ahead[:size])
-            del ahead[:size]
+        if buffer := self._buffer:
+            chunk = bytes(buffer[:size])
+            del buffer[:size]
         else:
             self._sock.settimeout(BODY_S)
-            piece = self._sock.recv(size)
-        if not piece:
+            chunk = self._sock.recv(size)
+        if not chunk:
             raise ConnectionError("the client disconnected while sending the body")
-        return piece
+        return chunk
 
     def line(self) -> bytes:
         """Read a line without its CRLF. Raises ValueError if it is too long or ends in a bare LF (RFC 9112, 7.1)."""
         line = b""
         while not line.endswith(b"\n"):
-            stop = self._ahead.find(b"\n") + 1
-            line += self.take(stop or max(1, len(self._ahead)))
+            stop = self._buffer.find(b"\n") + 1
+            line += self.read(stop or max(1, len(self._buffer)))
             if len(line) > MAX_LINE_BYTES:
                 raise ValueError("invalid chunked encoding")
         if not line.endswith(b"\r\n"):
             raise ValueError("a line of the chunked body does not end in CRLF")
         return line[:-2]
 
-    def proceed(self) -> None:
+    def send_continue(self) -> None:
         """Send the interim response to `Expect: 100-continue`."""
         self._sock.sendall(b"HTTP/1.1 100 Continue\r\n\r\n")
 
@@ -189,22 +189,22 @@ class RequestReader:
 class Body:
     """A request body, used as `wsgi.input`."""
 
-    def __init__(self, incoming: RequestReader, head: Head) -> None:
-        self._incoming = incoming
+    def __init__(self, reader: RequestReader, head: Head) -> None:
+        self._reader = reader
         self._is_chunked = "transfer-encoding" in head.fields
-        self._left = int(head.fields.get("content-length") or 0)
+        self._remaining = int(head.fields.get("content-length") or 0)
         """The bytes remaining in the body, or in the current chunk."""
-        self.is_over = not self._is_chunked and not self._left
+        self.is_eof = not self._is_chunked and not self._remaining
         # HTTP/1.0 has no interim responses (RFC 9110, 10.1.1).
-        self._is_awaited = head.version == "1.1" and head.fields.get("expect", "").lower() == "100-continue"
+        self._expects_continue = head.version == "1.1" and head.fields.get("expect", "").lower() == "100-continue"
         self._is_abandoned = False
-        if self.is_over:  # botocore 1.43 misreads its next response unless it gets 100 Continue for an empty body, too
-            self._proceed()
+        if self.is_eof:  # botocore 1.43 misreads its next response unless it gets 100 Continue for an empty body, too
+            self._send_continue()
 
-    def _proceed(self) -> None:
-        if self._is_awaited:
-            self._is_awaited = False
-            self._incoming.proceed()
+    def _send_continue(self) -> None:
+        if self._expects_continue:
+            self._expects_continue = False
+            self._reader.send_continue()
 
     def read(self, size: int = -1) -> bytes:
         """Read up to `size` bytes, or everything if `size` is negative. Returns b"" at the end of the body.
@@ -213,42 +213,42 @@ class Body:
         """
         if size < 0:
             return b"".join(iter(lambda: self.read(READ_BYTES), b""))
-        if self.is_over or not size:
+        if self.is_eof or not size:
             return b""
-        self._proceed()
-        if not self._left and not self._begin_chunk():
+        self._send_continue()
+        if not self._remaining and not self._begin_chunk():
             return b""
-        piece = self._incoming.take(min(size, self._left))
-        self._left -= len(piece)
-        if not self._left:
+        chunk = self._reader.read(min(size, self._remaining))
+        self._remaining -= len(chunk)
+        if not self._remaining:
             if not self._is_chunked:
-                self.is_over = True
-            elif self._incoming.line():
+                self.is_eof = True
+            elif self._reader.line():
                 raise ValueError("a chunk of the body exceeds its declared size")
-        return piece
+        return chunk
 
     def _begin_chunk(self) -> int:
-        found = _CHUNK.fullmatch(self._incoming.line())
-        if found is None:
+        match = _CHUNK.fullmatch(self._reader.line())
+        if match is None:
             raise ValueError("invalid chunked encoding")
-        self._left = int(found[1], 16)
-        if not self._left:
+        self._remaining = int(match[1], 16)
+        if not self._remaining:
             for _ in range(MAX_FIELDS + 1):
-                if not (line := self._incoming.line()):
+                if not (line := self._reader.line()):
                     break
                 if not _TRAILER.fullmatch(line):
                     raise ValueError("invalid trailer field after the last chunk")
             else:
                 raise ValueError(f"over {MAX_FIELDS} trailer fields")
-            self.is_over = True
-        return self._left
+            self.is_eof = True
+        return self._remaining
 
     @property
-    def is_nearly_read(self) -> bool:
+    def can_drain(self) -> bool:
         """Whether the unread remainder is small enough to drain."""
-        if self._is_abandoned or self._is_awaited or self._is_chunked:
-            return self.is_over and not self._is_abandoned
-        return self._left <= SKIPPED_BYTES
+        if self._is_abandoned or self._expects_continue or self._is_chunked:
+            return self.is_eof and not self._is_abandoned
+        return self._remaining <= MAX_DRAIN_BYTES
 
     def abandon(self) -> None:
         """Record that a read was interrupted. The end of the body is then unknown, so the connection must be closed."""

@@ -21,7 +21,7 @@ _FOR = re.compile(r'\bfor="?([^";,]{0,100})', re.IGNORECASE)
 _FORWARDING = frozenset(("x-forwarded-for", "x-real-ip", "forwarded"))
 
 
-def sources(environ: Mapping[str, Any]) -> tuple[str, ...]:
+def source_addresses(environ: Mapping[str, Any]) -> tuple[str, ...]:
     """Return every address that the request may come from, nearly always one. A policy must allow each of them.
 
     An untrusted peer that sends a forwarding header is either an unlisted proxy or a spoofing client. Checking both
@@ -35,44 +35,44 @@ class Proxies:
 
     def __init__(self, networks: Iterable[str] = ()) -> None:
         self._networks = [ip_network(network) for network in networks]
-        self._is_logged = False
+        self._has_warned = False
 
     def origin(self, peer: str, fields: Mapping[str, str]) -> dict[str, Any]:
         """Return the WSGI environ entries that describe the origin of a request with these headers."""
         if self._is_trusted(peer):
             return self._forwarded(peer, fields)
         if _FORWARDING.isdisjoint(fields):
-            return {"REMOTE_ADDR": _text(peer)}
+            return {"REMOTE_ADDR": _normalize(peer)}
         self._warn("%s forwards requests but is not in [gateway] trusted_proxies", peer)
-        named = [
+        claimed = [
             *(hop for name in ("x-forwarded-for", "x-real-ip") if name in fields for hop in _hops(fields[name])),
             *_FOR.findall(fields.get("forwarded", ""))[-MAX_HOPS:],
         ]
-        return {"REMOTE_ADDR": _text(peer), _CLAIMED: tuple(dict.fromkeys(map(_text, named)))}
+        return {"REMOTE_ADDR": _normalize(peer), _CLAIMED: tuple(dict.fromkeys(map(_normalize, claimed)))}
 
     def _forwarded(self, peer: str, fields: Mapping[str, str]) -> dict[str, Any]:
         hops, scheme = fields.get("x-forwarded-for"), fields.get("x-forwarded-proto")
         if hops is None:
             self._warn("the trusted proxy %s sends no X-Forwarded-For: aws:SourceIp matches no network", peer)
-        origin = {"REMOTE_ADDR": UNKNOWN if hops is None else self._client(hops)}
+        origin = {"REMOTE_ADDR": UNKNOWN if hops is None else self._client_address(hops)}
         if hops is not None or scheme is not None:  # otherwise keep the scheme of the connection
             is_secure = {it.strip().lower() for it in (scheme or "").split(",")} == {"https"}
             origin["wsgi.url_scheme"] = "https" if is_secure else "http"
         return origin
 
-    def _client(self, header: str) -> str:
+    def _client_address(self, header: str) -> str:
         """Return the rightmost address that is not a trusted proxy. The client controls everything to its left."""
         hops = _hops(header)
-        whole = hops[0] if header.count(",") < MAX_HOPS else UNKNOWN
-        return _text(next((hop for hop in reversed(hops) if not self._is_trusted(hop)), whole))
+        fallback = hops[0] if header.count(",") < MAX_HOPS else UNKNOWN
+        return _normalize(next((hop for hop in reversed(hops) if not self._is_trusted(hop)), fallback))
 
     def _is_trusted(self, text: str) -> bool:
-        address = _address(text) if self._networks else None
+        address = _parse_address(text) if self._networks else None
         return address is not None and any(address in network for network in self._networks)
 
     def _warn(self, message: str, peer: str) -> None:
-        if not self._is_logged:
-            self._is_logged = True
+        if not self._has_warned:
+            self._has_warned = True
             log.warning(message, peer)
 
 
@@ -81,11 +81,11 @@ def _hops(header: str) -> list[str]:
 
 
 @functools.lru_cache(1024)
-def _address(text: str) -> IPv4Address | IPv6Address | None:
+def _parse_address(text: str) -> IPv4Address | IPv6Address | None:
     """Parse an address, dropping port and zone. IPv4-mapped addresses, as a socket on `::` reports them, become IPv4.
     """
-    if found := _WITH_PORT.fullmatch(text):
-        text = found[1] or found[2] or ""
+    if match := _WITH_PORT.fullmatch(text):
+        text = match[1] or match[2] or ""
     try:
         address = ip_address(text.partition("%")[0])
     except ValueError:
@@ -94,6 +94,6 @@ def _address(text: str) -> IPv4Address | IPv6Address | None:
 
 
 @functools.lru_cache(1024)
-def _text(text: str) -> str:
-    address = _address(text)
+def _normalize(text: str) -> str:
+    address = _parse_address(text)
     return UNKNOWN if address is None else str(address)

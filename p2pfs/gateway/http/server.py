@@ -27,7 +27,7 @@ from p2pfs import green
 from p2pfs.gateway.http import metrics
 from p2pfs.gateway.http.parser import READ_BYTES, Body, Head, RequestReader, TargetTooLong
 from p2pfs.gateway.http.proxies import Proxies
-from p2pfs.gateway.http.streaming import Content, send
+from p2pfs.gateway.http.streaming import RangeBody, send
 
 log = logging.getLogger(__name__)
 
@@ -43,7 +43,7 @@ ACCEPT_PAUSE_S = 0.1
 """The pause after accept() fails, for example because file descriptors have run out."""
 FIELDS = "p2pfs.fields"
 """The WSGI environ key for all request headers. The standard keys omit headers with an underscore in their name."""
-_BAD = "HTTP/1.1 {}\r\nContent-Type: text/plain\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{}\n"
+_ERROR_TEMPLATE = "HTTP/1.1 {}\r\nContent-Type: text/plain\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{}\n"
 _CONTROL = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
 _NAME = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
 
@@ -58,12 +58,12 @@ class HttpServer:
         self.application = application
         self.idle: set[socket.socket] = set()
         """The connections that have no request in flight."""
-        self.is_finishing = False
+        self.is_draining = False
         self.proxies = Proxies()
         self._listener = listener
         self._tls = tls
         self._group = green.Group("http")
-        self._seats = green.Semaphore(MAX_CONNECTIONS)
+        self._slots = green.Semaphore(MAX_CONNECTIONS)
         host, port = listener.getsockname()[:2]
         self.environ = {
             "SERVER_NAME": host, "SERVER_PORT": str(port), "SCRIPT_NAME": "", "wsgi.version": (1, 0),
@@ -79,11 +79,11 @@ class HttpServer:
 
     def _accept(self) -> None:
         while True:
-            self._seats.acquire()
+            self._slots.acquire()
             try:
                 sock, address = self._listener.accept()
             except OSError as error:
-                self._seats.release()
+                self._slots.release()
                 log.warning("cannot accept a connection: %s", error)
                 green.sleep(ACCEPT_PAUSE_S)
                 continue
@@ -100,11 +100,11 @@ class HttpServer:
             log.debug("%s disconnected: %s", address, error)
         finally:
             sock.close()
-            self._seats.release()
+            self._slots.release()
 
-    def finish(self) -> None:
+    def drain(self) -> None:
         """Stop accepting connections and wait up to GRACE_S for in-flight requests."""
-        self.is_finishing = True
+        self.is_draining = True
         self._accepting.kill()
         self._listener.close()
         for sock in list(self.idle):
@@ -120,52 +120,52 @@ class HttpConnection:
     def __init__(self, server: HttpServer, sock: socket.socket, address: Any) -> None:
         self._server = server
         self._sock = sock
-        self._incoming = RequestReader(sock)
+        self._reader = RequestReader(sock)
         self._client = address[0] if address else ""
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
 
     def run(self) -> None:
         """Serve requests until the connection ends. Raises OSError."""
-        while self._is_next() and self._answer_next():
+        while self._await_request() and self._handle_request():
             pass
 
-    def _is_next(self) -> bool:
+    def _await_request(self) -> bool:
         idle = self._server.idle
         idle.add(self._sock)
         try:
-            return not self._server.is_finishing and self._incoming.wait(IDLE_S)
+            return not self._server.is_draining and self._reader.wait(IDLE_S)
         finally:
             idle.discard(self._sock)
 
-    def _answer_next(self) -> bool:
+    def _handle_request(self) -> bool:
         """Handle one request. Return False if the connection must be closed."""
         try:
-            head = self._incoming.head()
+            head = self._reader.read_head()
         except ValueError as error:
             log.debug("%s sent a malformed request: %s", self._client, error)
             status = "414 URI Too Long" if isinstance(error, TargetTooLong) else "400 Bad Request"
-            send(self._sock, _BAD.format(status, len(str(error)) + 1, error).encode("ascii", "replace"))
+            send(self._sock, _ERROR_TEMPLATE.format(status, len(str(error)) + 1, error).encode("ascii", "replace"))
             self._linger()
             return False
-        body = Body(self._incoming, head)
-        answer = ResponseWriter(self._sock, head, body)
+        body = Body(self._reader, head)
+        writer = ResponseWriter(self._sock, head, body)
         environ = self._environ(head, body)
         try:
-            answer.give(self._server.application(environ, answer.start))
+            writer.write(self._server.application(environ, writer.start))
         except BaseException as error:
-            answer.fail(error)
+            writer.fail(error)
             if not isinstance(error, Exception):
                 raise
         finally:
-            metrics.sent(environ, answer.sent)
-            log.debug("%s: %s", self._client, answer)
-        if not answer.is_last:
-            if body.is_over:
+            metrics.record_sent(environ, writer.sent)
+            log.debug("%s: %s", self._client, writer)
+        if not writer.must_close:
+            if body.is_eof:
                 return True
             with contextlib.suppress(ValueError):
                 body.read()
                 return True
-        if not body.is_nearly_read:
+        if not body.can_drain:
             self._linger()
         return False
 
@@ -179,15 +179,15 @@ class HttpConnection:
             FIELDS: head.fields, "wsgi.input": body, **self._server.proxies.origin(self._client, head.fields),
         }
         for name, value in head.fields.items():
-            if key := _key_of(name):
+            if key := _wsgi_key(name):
                 environ[key] = value
         return environ
 
     def _linger(self) -> None:
-        end = time.monotonic() + LINGER_S
+        deadline = time.monotonic() + LINGER_S
         with contextlib.suppress(OSError, ValueError):
             self._sock.shutdown(socket.SHUT_WR)
-            while (left_s := end - time.monotonic()) > 0:
+            while (left_s := deadline - time.monotonic()) > 0:
                 self._sock.settimeout(left_s)
                 if not self._sock.recv(READ_BYTES):
                     return
@@ -200,56 +200,56 @@ class ResponseWriter:
         self._sock = sock
         self._head = head
         self._body = body
-        self._begin = b""
+        self._pending_head = b""
         """The status line and headers, until they are sent."""
         self._has_body = self._is_chunked = False
         self._status = self._length = ""
-        self.is_last = head.is_last
+        self.must_close = head.wants_close
         self.sent = 0
         """The number of bytes sent so far."""
 
     def start(self, status: str, headers: Headers, exc_info: Any = None) -> None:
         """Prepare the status line and headers. This is WSGI's `start_response`."""
-        told = {name.lower(): value for name, value in headers}
-        self._status, self._length = status, told.get("content-length", "")
+        fields = {name.lower(): value for name, value in headers}
+        self._status, self._length = status, fields.get("content-length", "")
         self._has_body = self._head.method != "HEAD" and not status.startswith(("1", "204", "304"))
         lines = [f"HTTP/1.1 {status}", *[f"{_field_name(name)}: {_field_value(value)}" for name, value in headers]]
-        if "date" not in told:
+        if "date" not in fields:
             lines.append(f"Date: {_date(int(time.time()))}")
         if self._has_body and not self._length:
             self._is_chunked = self._head.version == "1.1"
-            self.is_last |= not self._is_chunked
+            self.must_close |= not self._is_chunked
             lines += ["Transfer-Encoding: chunked"] * self._is_chunked
-        if not self._body.is_nearly_read:  # too much is left to drain, so the client has to reconnect
-            self.is_last = True
-        if self.is_last or self._head.version == "1.0":
-            lines.append(f"Connection: {'close' if self.is_last else 'keep-alive'}")
-        self._begin = "\r\n".join([*lines, "\r\n"]).encode("latin-1")
+        if not self._body.can_drain:  # too much is left to drain, so the client has to reconnect
+            self.must_close = True
+        if self.must_close or self._head.version == "1.0":
+            lines.append(f"Connection: {'close' if self.must_close else 'keep-alive'}")
+        self._pending_head = "\r\n".join([*lines, "\r\n"]).encode("latin-1")
 
-    def give(self, result: Iterable[bytes]) -> None:
+    def write(self, result: Iterable[bytes]) -> None:
         """Send the application's response. Raises OSError and whatever the application raises."""
         try:
-            if isinstance(result, Content) and self._has_body:
-                self._send(b"", is_begin=self._length != "0")
-                self.sent += result.pour(self._sock)
+            if isinstance(result, RangeBody) and self._has_body:
+                self._send(b"", has_more=self._length != "0")
+                self.sent += result.send_to(self._sock)
             else:
-                self._give_pieces(result if self._has_body else ())
+                self._write_chunks(result if self._has_body else ())
         finally:
             if (close := getattr(result, "close", None)) is not None:
                 close()
 
-    def _give_pieces(self, pieces: Iterable[bytes]) -> None:
-        for piece in pieces:
-            if piece:
-                self._send(b"%x\r\n%b\r\n" % (len(piece), piece) if self._is_chunked else piece)
-        if self._is_chunked or self._begin:
+    def _write_chunks(self, chunks: Iterable[bytes]) -> None:
+        for chunk in chunks:
+            if chunk:
+                self._send(b"%x\r\n%b\r\n" % (len(chunk), chunk) if self._is_chunked else chunk)
+        if self._is_chunked or self._pending_head:
             self._send(b"0\r\n\r\n" if self._is_chunked else b"")
 
-    def _send(self, data: bytes, is_begin: bool = False) -> None:
+    def _send(self, data: bytes, has_more: bool = False) -> None:
         """Send data. Pending headers go out in the same write."""
-        begin, self._begin = self._begin, b""
-        send(self._sock, begin + data if begin else data, is_begin)
-        self.sent += len(begin) + len(data)
+        head, self._pending_head = self._pending_head, b""
+        send(self._sock, head + data if head else data, has_more)
+        self.sent += len(head) + len(data)
 
     def __str__(self) -> str:
         """Describe the request for the log, omitting the query because it may contain a token."""
@@ -257,7 +257,7 @@ class ResponseWriter:
 
     def fail(self, error: BaseException) -> None:
         """Respond with 500, or reset the connection if the response has started, so that it cannot look complete."""
-        self.is_last = True
+        self.must_close = True
         if self.sent:
             log.info("%s: a response was cut off: %s", self, error)
             with contextlib.suppress(OSError):
@@ -284,7 +284,7 @@ def _field_value(value: str) -> str:
 
 
 @functools.lru_cache(256)
-def _key_of(name: str) -> str:
+def _wsgi_key(name: str) -> str:
     """Return a header's WSGI key, or an empty string if an underscore in its name would make the key ambiguous."""
     key = name.upper().replace("-", "_")
     return "" if "_" in name else key if name in ("content-type", "content-length") else f"HTTP_{key}"

@@ -14,144 +14,147 @@ import ssl
 from collections.abc import Callable, Iterator
 
 from p2pfs import errors, green
-from p2pfs.net.partial_send import offer
+from p2pfs.net.partial_send import send_partial
 
 STALL_S = 60.0
 """A client that accepts no data for this long is disconnected."""
-TURNS = 32
+MAX_STREAMS = 32
 """The maximum number of concurrent streams from the node."""
-FIRST_BYTES = 16 * 1024 * 1024
-MIN_BYTES = 1024 * 1024
-MAX_BYTES = 128 * 1024 * 1024
+FIRST_WINDOW_BYTES = 16 * 1024 * 1024
+MIN_WINDOW_BYTES = 1024 * 1024
+MAX_WINDOW_BYTES = 128 * 1024 * 1024
 """Limits on the bytes requested from the node per turn: fewer for slow clients, which may not accept them all."""
 
 Read = Callable[[int, int], Iterator[bytes]]
 """Takes an offset and a length, and yields the bytes of that range."""
 
-_turns = green.Semaphore(TURNS)
+_stream_slots = green.Semaphore(MAX_STREAMS)
 
 
-def send(sock: socket.socket, data: bytes | bytearray | memoryview, is_begin: bool = False) -> None:
+def send(sock: socket.socket, data: bytes | bytearray | memoryview, has_more: bool = False) -> None:
     """Send all of `data`. Raises OSError if the client accepts nothing for STALL_S.
 
-    With `is_begin`, the kernel may hold the data back and send it together with the next write.
+    With `has_more`, the kernel may hold the data back and send it together with the next write.
     """
-    flags = socket.MSG_MORE if is_begin and not isinstance(sock, ssl.SSLSocket) else 0
-    if offer(sock, data, STALL_S, math.inf, flags) < len(data):
+    flags = socket.MSG_MORE if has_more and not isinstance(sock, ssl.SSLSocket) else 0
+    if send_partial(sock, data, STALL_S, math.inf, flags) < len(data):
         raise TimeoutError("the client stopped reading")
 
 
-def _await_space(sock: socket.socket) -> None:
+def _await_writable(sock: socket.socket) -> None:
     poll = select.poll()  # select.select fails for descriptors from 1024 on
     poll.register(sock, select.POLLOUT)
     if not poll.poll(1000 * STALL_S):
         raise TimeoutError("the client stopped reading")
 
 
-class Stretch(Iterator[bytes]):
+class DirectRange(Iterator[bytes]):
     """A byte range of a file, which can be iterated here or written directly to the client's socket by the node."""
 
-    def __init__(self, pieces: Iterator[bytes], pour: Callable[[socket.socket], int]) -> None:
-        """`pour` returns the bytes that the client accepted before pausing. Raises like `offer`, and P2pfsError."""
+    def __init__(self, pieces: Iterator[bytes], send_to: Callable[[socket.socket], int]) -> None:
+        """`send_to` returns the bytes that the client accepted before pausing. Raises like `send_partial`, and
+        P2pfsError.
+        """
         self._pieces = pieces
-        self.pour = pour
+        self.send_to = send_to
 
     def __next__(self) -> bytes:
         return next(self._pieces)
 
 
-class Content:
-    """A byte range of a file as a WSGI response body, which `gateway/http/server.py` sends by calling `pour`."""
+class RangeBody:
+    """A byte range of a file as a WSGI response body, which `gateway/http/server.py` sends by calling `send_to`."""
 
     def __init__(self, read: Read, start: int, length: int) -> None:
         self._read = read
-        self._at = start
+        self._offset = start
         self._end = start + length
 
-    def again(self) -> Content:
+    def clone(self) -> RangeBody:
         """Return a new body for the unsent bytes, for use with another client."""
-        return Content(self._read, self._at, self.length)
+        return RangeBody(self._read, self._offset, self.length)
 
     @property
     def length(self) -> int:
         """The number of bytes left to send."""
-        return self._end - self._at
+        return self._end - self._offset
 
-    def pour(self, sock: socket.socket) -> int:
+    def send_to(self, sock: socket.socket) -> int:
         """Send the body and return its length. Raises OSError if the client is gone, and P2pfsError."""
-        begin, ask = self._at, FIRST_BYTES
-        while self._at < self._end:
-            _await_space(sock)
-            before = self._at
-            with _turns:
-                is_done = self._turn(sock, min(ask, self._end - self._at))
-            ask = min(4 * ask, MAX_BYTES) if is_done else max(MIN_BYTES, self._at - before)
+        begin, window = self._offset, FIRST_WINDOW_BYTES
+        while self._offset < self._end:
+            _await_writable(sock)
+            before = self._offset
+            with _stream_slots:
+                is_done = self._send_window(sock, min(window, self._end - self._offset))
+            window = min(4 * window, MAX_WINDOW_BYTES) if is_done else max(MIN_WINDOW_BYTES, self._offset - before)
         return self._end - begin
 
-    def _turn(self, sock: socket.socket, length: int) -> bool:
+    def _send_window(self, sock: socket.socket, length: int) -> bool:
         """Request `length` bytes and send them. Return False if the client was too slow to accept them all."""
-        pieces, left = self._read(self._at, length), length
-        if isinstance(pieces, Stretch) and not isinstance(sock, ssl.SSLSocket):  # only this process has the TLS state
-            sent = pieces.pour(sock)
-            self._at += sent
+        pieces, remaining = self._read(self._offset, length), length
+        # only this process has the TLS state
+        if isinstance(pieces, DirectRange) and not isinstance(sock, ssl.SSLSocket):
+            sent = pieces.send_to(sock)
+            self._offset += sent
             return sent == length
         for piece in pieces:
-            sent = offer(sock, piece)
-            self._at += sent
-            left -= sent
+            sent = send_partial(sock, piece)
+            self._offset += sent
+            remaining -= sent
             if sent < len(piece):
                 return False
-        if left:
-            raise errors.ProtocolError(f"{length} bytes were requested, {length - left} received")
+        if remaining:
+            raise errors.ProtocolError(f"{length} bytes were requested, {length - remaining} received")
         return True
 
     def __iter__(self) -> Iterator[bytes]:
-        """Yield the body, for WSGI servers and tests that do not call `pour`."""
-        yield from self._read(self._at, self._end - self._at)
+        """Yield the body, for WSGI servers and tests that do not call `send_to`."""
+        yield from self._read(self._offset, self._end - self._offset)
 
 
-Made = Callable[[], bytes]
+PieceFactory = Callable[[], bytes]
 """Generates a piece of a body. It is called again when a slow client resumes, so that nothing has to be buffered."""
 
 
-class Pieces(Content):
+class CompositeBody(RangeBody):
     """A body made of generated pieces and file ranges. Without `is_chunked`, it is sent without chunk framing."""
 
-    def __init__(self, pieces: Iterator[Made | Content], is_chunked: bool) -> None:
+    def __init__(self, pieces: Iterator[PieceFactory | RangeBody], is_chunked: bool) -> None:
         self._pieces = pieces
         self._is_chunked = is_chunked
 
-    def pour(self, sock: socket.socket) -> int:
+    def send_to(self, sock: socket.socket) -> int:
         """Send the body and return the bytes sent. Raises OSError if the client is gone, and P2pfsError."""
         sent = 0
         for piece in self._pieces:
-            if not isinstance(piece, Content):
-                sent += self._pour_made(sock, piece)
+            if not isinstance(piece, RangeBody):
+                sent += self._send_generated(sock, piece)
             elif piece.length:
                 if self._is_chunked:
                     send(sock, b"%x\r\n" % piece.length)
-                sent += piece.pour(sock)
+                sent += piece.send_to(sock)
                 if self._is_chunked:
                     send(sock, b"\r\n")
         if self._is_chunked:
             send(sock, b"0\r\n\r\n")
         return sent
 
-    def _pour_made(self, sock: socket.socket, make: Made) -> int:
+    def _send_generated(self, sock: socket.socket, make: PieceFactory) -> int:
         sent, length = 0, -1
         while sent != length:
-            _await_space(sock)
-            with _turns:
+            _await_writable(sock)
+            with _stream_slots:
                 data = make()
                 if self._is_chunked and data:
                     data = b"%x\r\n%b\r\n" % (len(data), data)
                 length = len(data)
-                sent += offer(sock, memoryview(data)[sent:])
+                sent += send_partial(sock, memoryview(data)[sent:])
         return sent
 
     def __iter__(self) -> Iterator[bytes]:
         for piece in self._pieces:
-            if isinstance(piece, Content):
+            if isinstance(piece, RangeBody):
                 yield from piece
             else:
                 yield piece()

@@ -18,7 +18,7 @@ class ContentPath(NamedTuple):
     names: tuple[str, ...] = ()
     is_folder: bool = False
     """Whether the path ends in a slash."""
-    called: str = ""
+    root_name: str = ""
     """The name of the root itself, if it has one."""
 
     @property
@@ -38,12 +38,12 @@ def escaped(name: str) -> str:
     return quote(name.encode("utf-8", "surrogateescape"), safe="")
 
 
-def parse(words: list[str]) -> ContentPath:
+def parse(segments: list[str]) -> ContentPath:
     """Parse the path segments after `/ipfs/`. Raises UsageError or BadCid.
 
     An encoded slash (%2F) also separates segments and dot segments are resolved, so no name can be `a/b` or `..`.
     """
-    parts = "/".join(words).split("/")
+    parts = "/".join(segments).split("/")
     names: list[str] = []
     for part in parts:
         if part == ".." and not names:

@@ -27,47 +27,47 @@ for _extension, _type in {
     ".webmanifest": "application/manifest+json", ".car": "application/vnd.ipld.car",
 }.items():
     _types.add_type(_type, _extension)
-_ENCODED = {"gzip": "application/gzip", "bzip2": "application/x-bzip2", "xz": "application/x-xz"}
-_BEGINNINGS = (
+_ENCODING_TYPES = {"gzip": "application/gzip", "bzip2": "application/x-bzip2", "xz": "application/x-xz"}
+_MAGIC_NUMBERS = (
     (b"\x89PNG\r\n\x1a\n", "image/png"), (b"\xff\xd8\xff", "image/jpeg"), (b"GIF8", "image/gif"),
     (b"%PDF-", "application/pdf"), (b"PK\x03\x04", "application/zip"), (b"\x1f\x8b", "application/gzip"),
     (b"OggS", "audio/ogg"), (b"ID3", "audio/mpeg"), (b"fLaC", "audio/flac"), (b"\x1aE\xdf\xa3", "video/webm"),
     (b"\0asm", "application/wasm"), (b"wOF2", "font/woff2"),
 )
-LOOK_BYTES = 4096
+SNIFF_BYTES = 4096
 """The number of leading bytes used for content sniffing."""
 
 
 def type_by_name(name: str) -> str | None:
     """Return the Content-Type for the name's extension, or None if it is unknown."""
-    found, encoding = _types.guess_type("x" + name[-64:].replace("/", "_"), strict=False)
+    mime, encoding = _types.guess_type("x" + name[-64:].replace("/", "_"), strict=False)
     if encoding:
-        return _ENCODED.get(encoding, "application/octet-stream")
-    return f"{found}; charset=utf-8" if found and found.startswith("text/") else found
+        return _ENCODING_TYPES.get(encoding, "application/octet-stream")
+    return f"{mime}; charset=utf-8" if mime and mime.startswith("text/") else mime
 
 
-def type_by_content(beginning: bytes, is_all: bool) -> str:
-    """Sniff the Content-Type from the first LOOK_BYTES of a file. `is_all` means that this is the whole file."""
-    for magic, found in _BEGINNINGS:
-        if beginning.startswith(magic):
-            return found
-    if beginning[:4] == b"RIFF" and beginning[8:12] == b"WEBP":
+def type_by_content(head: bytes, is_complete: bool) -> str:
+    """Sniff the Content-Type from the first LOOK_BYTES of a file. `is_complete` means that this is the whole file."""
+    for magic, mime in _MAGIC_NUMBERS:
+        if head.startswith(magic):
+            return mime
+    if head[:4] == b"RIFF" and head[8:12] == b"WEBP":
         return "image/webp"
-    if beginning[4:8] == b"ftyp":
-        return "image/avif" if beginning[8:12] == b"avif" else "video/mp4"
-    start = beginning.lstrip().lower()
+    if head[4:8] == b"ftyp":
+        return "image/avif" if head[8:12] == b"avif" else "video/mp4"
+    start = head.lstrip().lower()
     if start.startswith((b"<!doctype html", b"<html")):
         return "text/html; charset=utf-8"
     if start.startswith(b"<svg") or (start.startswith(b"<?xml") and b"<svg" in start):
         return "image/svg+xml"
     try:
         # The last character may be truncated.
-        codecs.getincrementaldecoder("utf-8")().decode(beginning, final=is_all)
+        codecs.getincrementaldecoder("utf-8")().decode(head, final=is_complete)
     except UnicodeDecodeError:
         return "application/octet-stream"
-    if b"\0" in beginning:
+    if b"\0" in head:
         return "application/octet-stream"
-    return "application/json" if is_all and _is_json(start) else "text/plain; charset=utf-8"
+    return "application/json" if is_complete and _is_json(start) else "text/plain; charset=utf-8"
 
 
 def _is_json(text: bytes) -> bool:
@@ -80,7 +80,7 @@ def _is_json(text: bytes) -> bool:
     return True
 
 
-def wished(text: str) -> str:
+def decode_filename(text: str) -> str:
     """Decode the `filename` parameter. Kubo's directory listings percent-encode non-ASCII names twice."""
     if text.isascii() and _HIGH_ESCAPES.search(text):
         return unquote_to_bytes(text).decode("utf-8", "surrogateescape")
@@ -97,7 +97,7 @@ def disposition(kind: str, name: str) -> str:
     return f"{kind}; filename=\"{ascii_name}\"; filename*=UTF-8''{encoded}"
 
 
-def shown(name: str) -> str:
+def display_name(name: str) -> str:
     """Return the name for display, with line breaks, bidirectional controls and other invisible characters escaped."""
     if name.isprintable():
         return name

@@ -10,12 +10,12 @@ from functools import partial
 from werkzeug.wrappers import Request, Response
 
 from p2pfs import errors
-from p2pfs.gateway.http.conditional import Stretch, Validators, range_header
-from p2pfs.gateway.http.streaming import Content, Made, Pieces, Read
+from p2pfs.gateway.http.conditional import ByteRange, Validators, range_header
+from p2pfs.gateway.http.streaming import CompositeBody, PieceFactory, RangeBody, Read
 from p2pfs.gateway.ipfs import file_names, ranges
 
 
-def answer(request: Request, read: Read, size: int, content_type: str | Callable[[], str], etag: str) -> Response:
+def respond(request: Request, read: Read, size: int, content_type: str | Callable[[], str], etag: str) -> Response:
     """Respond with the bytes from `read`, or with the requested ranges of them.
 
     A callable `content_type` sniffs the start of the file. If no range touches the start, no Content-Type is sent.
@@ -23,35 +23,35 @@ def answer(request: Request, read: Read, size: int, content_type: str | Callable
     # Ranges are defined for GET alone (RFC 9110, 14.2).
     header = range_header(request.headers, Validators(etag)) if request.method == "GET" else None
     try:
-        wanted = None if header is None else ranges.parse(header, size)
+        spans = None if header is None else ranges.parse(header, size)
     except errors.UsageError as error:
-        refused = Response(f"{error}\n", 416, content_type="text/plain; charset=utf-8")
-        refused.headers["Content-Range"] = f"bytes */{size}"
-        return refused
+        error_reply = Response(f"{error}\n", 416, content_type="text/plain; charset=utf-8")
+        error_reply.headers["Content-Range"] = f"bytes */{size}"
+        return error_reply
     if not isinstance(content_type, str):
-        content_type = content_type() if wanted is None else _type_of_ranges(content_type, wanted)
-    if wanted is None:
-        response = _whole(read, Stretch(0, size), 200, content_type)
-    elif len(wanted) == 1:
-        response = _whole(read, wanted[0], 206, content_type)
-        response.headers["Content-Range"] = wanted[0].content_range(size)
+        content_type = content_type() if spans is None else _type_of_ranges(content_type, spans)
+    if spans is None:
+        response = _single_part(read, ByteRange(0, size), 200, content_type)
+    elif len(spans) == 1:
+        response = _single_part(read, spans[0], 206, content_type)
+        response.headers["Content-Range"] = spans[0].content_range(size)
     else:
-        response = _several(read, wanted, size, content_type)
+        response = _multipart(read, spans, size, content_type)
     response.headers["Accept-Ranges"] = "bytes"
     return response
 
 
-def _type_of_ranges(sniff: Callable[[], str], wanted: list[Stretch]) -> str:
-    if min(wanted).start < file_names.LOOK_BYTES:
+def _type_of_ranges(sniff: Callable[[], str], spans: list[ByteRange]) -> str:
+    if min(spans).start < file_names.SNIFF_BYTES:
         with contextlib.suppress(errors.P2pfsError):  # the unreadable block may be outside the ranges
             return sniff()
     return ""
 
 
-def _whole(read: Read, stretch: Stretch, status: int, content_type: str) -> Response:
-    length = stretch.stop - stretch.start
+def _single_part(read: Read, span: ByteRange, status: int, content_type: str) -> Response:
+    length = span.stop - span.start
     response = Response(
-        Content(read, stretch.start, length), status, content_type=content_type, direct_passthrough=True
+        RangeBody(read, span.start, length), status, content_type=content_type, direct_passthrough=True
     )
     response.content_length = length
     if not content_type:
@@ -59,20 +59,20 @@ def _whole(read: Read, stretch: Stretch, status: int, content_type: str) -> Resp
     return response
 
 
-def _several(read: Read, wanted: list[Stretch], size: int, content_type: str) -> Response:
+def _multipart(read: Read, spans: list[ByteRange], size: int, content_type: str) -> Response:
     """Build a multipart/byteranges response (RFC 9110, 14.6)."""
     boundary = secrets.token_hex(16)
     common = f"\r\n--{boundary}\r\n" + (f"Content-Type: {content_type}\r\n" if content_type else "")
-    heads = [f"{common}Content-Range: {stretch.content_range(size)}\r\n\r\n".encode() for stretch in wanted]
-    end = f"\r\n--{boundary}--\r\n".encode()
+    heads = [f"{common}Content-Range: {span.content_range(size)}\r\n\r\n".encode() for span in spans]
+    trailer = f"\r\n--{boundary}--\r\n".encode()
 
-    def pieces() -> Iterator[Made | Content]:
-        for head, (start, stop) in zip(heads, wanted, strict=True):
+    def pieces() -> Iterator[PieceFactory | RangeBody]:
+        for head, (start, stop) in zip(heads, spans, strict=True):
             yield partial(bytes, head)
-            yield Content(read, start, stop - start)
-        yield partial(bytes, end)
+            yield RangeBody(read, start, stop - start)
+        yield partial(bytes, trailer)
 
-    response = Response(Pieces(pieces(), is_chunked=False), 206, direct_passthrough=True)
+    response = Response(CompositeBody(pieces(), is_chunked=False), 206, direct_passthrough=True)
     response.content_type = f"multipart/byteranges; boundary={boundary}"
-    response.content_length = sum(map(len, heads)) + sum(stop - start for start, stop in wanted) + len(end)
+    response.content_length = sum(map(len, heads)) + sum(stop - start for start, stop in spans) + len(trailer)
     return response

@@ -34,7 +34,7 @@ class RequestedFormat(NamedTuple):
     """Whether the URL names the format, so that caches can distinguish the representations by URL."""
 
 
-def choose(query: Mapping[str, str], accept: str) -> RequestedFormat:
+def negotiate(query: Mapping[str, str], accept: str) -> RequestedFormat:
     """Return the requested format. Raises UsageError for an unknown one.
 
     `format` takes precedence over Accept, but the header's parameters for that format still apply. `car-version`,
@@ -53,15 +53,15 @@ def choose(query: Mapping[str, str], accept: str) -> RequestedFormat:
 
 def _accepted(accept: str) -> dict[str, dict[str, str]]:
     """Return the formats in an `Accept` header with their parameters, most preferred first."""
-    found: dict[str, dict[str, str]] = {}
+    formats: dict[str, dict[str, str]] = {}
     for value, quality in parse_accept_header(accept[:_MAX_ACCEPT]):
         media_type, parameters = parse_options_header(value)
         name = _FORMATS.get(media_type.lower())
         if name is not None and quality > 0:
-            found.setdefault(name, parameters)
-    return found
+            formats.setdefault(name, parameters)
+    return formats
 
 
-def wants_page(accept: str) -> bool:
+def accepts_html(accept: str) -> bool:
     """Return whether the client accepts HTML, which indicates a browser."""
     return "text/html" in accept[:_MAX_ACCEPT].lower()

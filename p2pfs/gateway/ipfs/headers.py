@@ -13,7 +13,7 @@ from p2pfs.gateway.ipfs.content_path import ContentPath
 from p2pfs.gateway.ipfs.formats import RequestedFormat
 
 METHODS = "GET, HEAD, OPTIONS"
-CROSS_ORIGIN = {
+CORS = {
     "Access-Control-Allow-Origin": "*",
     "Access-Control-Allow-Methods": METHODS,
     "Access-Control-Allow-Headers": "Authorization, Content-Type, Range, User-Agent, X-Requested-With",
@@ -25,7 +25,7 @@ CROSS_ORIGIN = {
 """The specification lets any origin read. `*` excludes cookies, so other sites see only what is public."""
 SANDBOX = "sandbox allow-scripts allow-forms allow-popups allow-downloads allow-modals"
 """Gives a stored page an opaque origin, so that it can neither read the dashboard nor act on the user's behalf."""
-FOREVER = "max-age=29030400, immutable"
+IMMUTABLE = "max-age=29030400, immutable"
 REVALIDATE = "no-cache"
 
 
@@ -37,23 +37,23 @@ def add_address(response: Response, address: ContentPath, trail: list[CID], path
         response.headers["X-Ipfs-Path"] = path
 
 
-def add_name(response: Response, request: Request, kind: str, default: str | None) -> None:
+def add_disposition(response: Response, request: Request, kind: str, default: str | None) -> None:
     """Set Content-Disposition from the `filename` and `download` parameters and the defaults, if any applies."""
-    given = request.args.get("filename")
+    filename = request.args.get("filename")
     download = request.args.get("download")
     if download is not None and download.lower() not in ("false", "0", "no"):
         kind = "attachment"
-    name = file_names.wished(given) if given else default
+    name = file_names.decode_filename(filename) if filename else default
     if name is not None:
         response.headers["Content-Disposition"] = file_names.disposition(kind, name)
     elif kind == "attachment":
         response.headers["Content-Disposition"] = kind
 
 
-def add_location(response: Response, request: Request, address: ContentPath, wish: RequestedFormat) -> None:
+def add_location(response: Response, request: Request, address: ContentPath, requested: RequestedFormat) -> None:
     """Set Content-Location if only `Accept` chose the format, so that caches keyed by URL get a distinct URL."""
-    if wish.format and not wish.is_in_url:
-        query = [*request.args.items(multi=True), ("format", wish.format)]
+    if requested.format and not requested.is_in_url:
+        query = [*request.args.items(multi=True), ("format", requested.format)]
         response.headers["Content-Location"] = f"{address.path}?{urlencode(query, errors='replace')}"
 
 

@@ -11,22 +11,22 @@ from urllib.parse import quote
 from p2pfs import errors
 from p2pfs.client.answers import Entry
 from p2pfs.core.ipld import dag
-from p2pfs.core.ipld.branch import Load, fetch
+from p2pfs.core.ipld.branch import BlockLoader, fetch
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.multihash import matches
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.ipfs import blocks
 from p2pfs.gateway.ipfs.content_path import ContentPath, escaped
-from p2pfs.gateway.ipfs.file_names import shown
+from p2pfs.gateway.ipfs.file_names import display_name
 from p2pfs.gateway.ipfs.pages import STYLE, page
 
-ROWS = 1000
+ROWS_PER_PAGE = 1000
 """The number of entries per page."""
 MAX_SORTED_ENTRIES = 20_000
 """A directory with more entries is listed in stored order, which for a large (HAMT) directory is hash order."""
 VERSION = hashlib.sha256(f"1{STYLE}".encode()).hexdigest()[:8]
 """Part of the ETag, so that the ETag changes with the page's design."""
-MAX_UNKNOWN = 3
+MAX_LOAD_FAILURES = 3
 """After this many entries fail to load, no more are inspected, because each failure may take seconds."""
 _ICONS = {"directory": "\U0001f4c1", "file": "\U0001f4c4", "symlink": "\U0001f517"}
 
@@ -50,14 +50,14 @@ def render(node: NodeClient, cid: CID, address: ContentPath, number: int) -> byt
     rows, is_last = _rows(node, cid, number)
     if not rows and number > 1:
         raise errors.NotFound(f"the folder has no page {number}")
-    here = address.path
+    base_url = address.path
     title = "/".join((address.base, *address.names))
     parts = [f"<h1>Index of {breadcrumbs(address)}</h1>\n", _summary(rows, number, is_last), "<table>\n"]
     if address.names:
-        parts.append(f'<tr><td data-icon="\u2b11"><a href="{here}/..">..</a></td><td></td><td></td></tr>\n')
-    parts += [_row(here, entry) for entry in rows]
+        parts.append(f'<tr><td data-icon="\u2b11"><a href="{base_url}/..">..</a></td><td></td><td></td></tr>\n')
+    parts += [_row(base_url, entry) for entry in rows]
     parts.append("</table>\n")
-    return page(f"Index of {shown(title)}", "".join(parts))
+    return page(f"Index of {display_name(title)}", "".join(parts))
 
 
 def _rows(node: NodeClient, cid: CID, number: int) -> tuple[list[Entry], bool]:
@@ -67,24 +67,24 @@ def _rows(node: NodeClient, cid: CID, number: int) -> tuple[list[Entry], bool]:
     head = list(islice(entries, MAX_SORTED_ENTRIES + 1))
     if len(head) <= MAX_SORTED_ENTRIES:
         head.sort(key=lambda entry: (entry.name.lower(), entry.name))
-    first = (number - 1) * ROWS
-    found = list(islice(chain(head, entries), first, first + ROWS + 1))
-    unknown = 0
+    first = (number - 1) * ROWS_PER_PAGE
+    window = list(islice(chain(head, entries), first, first + ROWS_PER_PAGE + 1))
+    failures = 0
     rows = []
-    for entry in found[:ROWS]:
+    for entry in window[:ROWS_PER_PAGE]:
         row = Entry(entry.name.decode("utf-8", "surrogateescape"), entry.cid, "", None)
-        if unknown < MAX_UNKNOWN:
+        if failures < MAX_LOAD_FAILURES:
             try:
-                row = _look(load, row, entry.tsize)
+                row = _inspect(load, row, entry.tsize)
             except errors.P2pfsError:
-                unknown += 1  # the other entries are still usable
+                failures += 1  # the other entries are still usable
         rows.append(row)
-    if number == 1 and len(found) <= ROWS:
+    if number == 1 and len(window) <= ROWS_PER_PAGE:
         rows.sort(key=lambda row: row.type != "directory")
-    return rows, len(found) <= ROWS
+    return rows, len(window) <= ROWS_PER_PAGE
 
 
-def _look(load: Load, row: Entry, tsize: int) -> Entry:
+def _inspect(load: BlockLoader, row: Entry, tsize: int) -> Entry:
     """Fill in the entry's type and size. A leaf's size is taken from its link."""
     if row.cid.is_leaf:
         is_known = tsize or matches(row.cid.multihash, b"")  # some implementations omit Tsize
@@ -96,12 +96,12 @@ def _look(load: Load, row: Entry, tsize: int) -> Entry:
 
 def breadcrumbs(address: ContentPath) -> str:
     """Render the path as HTML, with a link for each segment."""
-    space, _, root = address.base[1:].partition("/")
+    namespace, _, root = address.base[1:].partition("/")
     link = address.base
-    parts = [f'/{space}/<a href="{link}">{escape(shown(root))}</a>']
+    parts = [f'/{namespace}/<a href="{link}">{escape(display_name(root))}</a>']
     for name in address.names:
         link += f"/{escaped(name)}"
-        parts.append(f'<a href="{link}">{escape(shown(name))}</a>')
+        parts.append(f'<a href="{link}">{escape(display_name(name))}</a>')
     return "/".join(parts)
 
 
@@ -117,14 +117,14 @@ def _summary(rows: list[Entry], number: int, is_last: bool) -> str:
     return f'<p>{text} · all of it as <a href="?format=tar">tar</a> or <a href="?format=car">car</a></p>\n'
 
 
-def _row(here: str, entry: Entry) -> str:
+def _row(base_url: str, entry: Entry) -> str:
     name, cid = entry.name, str(entry.cid)
-    link = f"{here}/{escaped(name)}" + "/" * (entry.type == "directory")
-    # Encode non-ASCII names twice, as Kubo does. Its tests expect that, and `file_names.wished` decodes it.
+    link = f"{base_url}/{escaped(name)}" + "/" * (entry.type == "directory")
+    # Encode non-ASCII names twice, as Kubo does. Its tests expect that, and `file_names.decode_filename` decodes it.
     filename = escaped(name) if name.isascii() else quote(escaped(name), safe="")
     size = "" if entry.size is None or entry.type != "file" else size_text(entry.size)
     return (
-        f'<tr><td data-icon="{_ICONS.get(entry.type, "")}"><a href="{link}">{escape(shown(name))}</a></td>'
+        f'<tr><td data-icon="{_ICONS.get(entry.type, "")}"><a href="{link}">{escape(display_name(name))}</a></td>'
         f'<td class="size">{size}</td><td class="cid"><a class="ipfs-hash" translate="no" '
         f'href="/ipfs/{cid}?filename={filename}">{cid[:7]}\u2026{cid[-7:]}</a></td></tr>\n'
     )

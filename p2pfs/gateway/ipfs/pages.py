@@ -9,8 +9,8 @@ from html import escape
 from werkzeug.wrappers import Response
 
 from p2pfs import errors
-from p2pfs.gateway.common.error_status import refusal
-from p2pfs.gateway.ipfs.formats import wants_page
+from p2pfs.gateway.common.error_status import error_response
+from p2pfs.gateway.ipfs.formats import accepts_html
 
 STYLE = """
 :root{color-scheme:light dark;--line:#8883;--soft:#888;--link:#0b66c3}
@@ -28,7 +28,7 @@ code{overflow-wrap:anywhere}ul{list-style:none;margin:0;padding-left:1.5rem}
 @media(max-width:40rem){td.cid{display:none}}
 """
 _STYLE_HASH = base64.b64encode(hashlib.sha256(STYLE.encode()).digest()).decode()
-POLICY = f"default-src 'none'; style-src 'sha256-{_STYLE_HASH}'; base-uri 'none'; form-action 'none'"
+CSP = f"default-src 'none'; style-src 'sha256-{_STYLE_HASH}'; base-uri 'none'; form-action 'none'"
 """The Content-Security-Policy of generated pages. Nothing can run or load, whatever a file name contains."""
 HTML = "text/html; charset=utf-8"
 
@@ -42,13 +42,13 @@ def page(title: str, body: str) -> bytes:
     ).encode("utf-8", "replace")
 
 
-def refuse(error: errors.P2pfsError, accept: str) -> Response:
+def error_page(error: errors.P2pfsError, accept: str) -> Response:
     """Build an error response: an HTML page for browsers and a line of text for other clients."""
-    response = refusal(error)
-    if wants_page(accept):
+    response = error_response(error)
+    if accepts_html(accept):
         title = response.status
         response.data = page(title, f"<h1>{escape(title)}</h1>\n<p>{escape(str(error))}</p>\n")
         response.content_type = HTML
-        response.headers["Content-Security-Policy"] = POLICY
+        response.headers["Content-Security-Policy"] = CSP
     response.headers["Cache-Control"] = "no-store"
     return response

@@ -28,11 +28,11 @@ def render(cid: CID, block: bytes, address: ContentPath) -> bytes:
     return page(str(cid), (
         f"<h1>{listing.breadcrumbs(address)}</h1>\n<p>{listing.size_text(len(block))} · "
         f'<a href="?download=true">as it is stored</a> · all below it as <a href="?format=car">car</a></p>\n'
-        f"<code>{_written(value)}</code>\n"
+        f"<code>{_to_html(value)}</code>\n"
     ))
 
 
-def _written(value: Any) -> str:
+def _to_html(value: Any) -> str:
     """Render a value as dag-json in HTML. Nesting uses nested lists, because indenting with spaces would add up."""
     if isinstance(value, CID):
         return f'{{"/": "<a href="/ipfs/{value}">{value}</a>"}}'
@@ -44,6 +44,6 @@ def _written(value: Any) -> str:
     rows = []
     for row in value:
         name = f"{escape(json.dumps(str(row), ensure_ascii=False), quote=False)}: " if is_map else ""
-        rows.append(f"<li>{name}{_written(value[row] if is_map else row)}")
+        rows.append(f"<li>{name}{_to_html(value[row] if is_map else row)}")
     begin, end = "{}" if is_map else "[]"
     return f"{begin}<ul>{','.join(rows)}</ul>{end}"

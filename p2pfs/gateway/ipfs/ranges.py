@@ -6,16 +6,16 @@ import re
 from typing import NamedTuple
 
 from p2pfs import errors
-from p2pfs.gateway.http.conditional import Stretch, parse_ranges
+from p2pfs.gateway.http.conditional import ByteRange, parse_ranges
 
-__all__ = ["MAX_RANGES", "EntityBytes", "Stretch", "parse"]
+__all__ = ["MAX_RANGES", "ByteRange", "EntityBytes", "parse"]
 
 MAX_RANGES = 64
 """The limit per request. Media players and archive readers ask for one range or a few."""
 _ENTITY_BYTES = re.compile(r"(-?[0-9]{1,19}):(-?[0-9]{1,19}|\*)")
 
 
-def parse(header: str, size: int) -> list[Stretch] | None:
+def parse(header: str, size: int) -> list[ByteRange] | None:
     """Return the requested ranges of a body of `size` bytes in header order, or None for the whole body.
 
     Raises UsageError if they are unsatisfiable or malformed. Ranges that add up to more than `size` are ignored, since
@@ -23,8 +23,8 @@ def parse(header: str, size: int) -> list[Stretch] | None:
     """
     if (count := header.count("-")) > MAX_RANGES and header.lower().startswith("bytes"):
         raise errors.UsageError(f"{count} ranges; the limit is {MAX_RANGES}")
-    found = parse_ranges(header, size)
-    return None if found is None or sum(stop - start for start, stop in found) > size else found
+    ranges = parse_ranges(header, size)
+    return None if ranges is None or sum(stop - start for start, stop in ranges) > size else ranges
 
 
 class EntityBytes(NamedTuple):
@@ -44,8 +44,8 @@ class EntityBytes(NamedTuple):
             raise errors.UsageError(f"entity-bytes={text} ends before it begins")
         return cls(first, last)
 
-    def of(self, size: int) -> Stretch:
+    def resolve(self, size: int) -> ByteRange:
         """Resolve the range against a file of `size` bytes. The result may be empty."""
         start = self.first if self.first >= 0 else max(0, size + self.first)
         last = size - 1 if self.last is None else self.last if self.last >= 0 else size + self.last
-        return Stretch(start, max(start, min(size, last + 1)))
+        return ByteRange(start, max(start, min(size, last + 1)))

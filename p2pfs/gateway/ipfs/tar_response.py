@@ -9,83 +9,84 @@ from functools import partial
 from p2pfs import errors
 from p2pfs.core.ipld import branch, dag
 from p2pfs.core.ipld.cid import CID, DAG_PB
-from p2pfs.core.ipld.directory import Entry, show
+from p2pfs.core.ipld.directory import DirEntry, quote_name
 from p2pfs.gateway.common.node_client import NodeClient
-from p2pfs.gateway.http.streaming import Content, Made
+from p2pfs.gateway.http.streaming import PieceFactory, RangeBody
 from p2pfs.gateway.ipfs import blocks
-from p2pfs.gateway.ipfs.blocks import Small
+from p2pfs.gateway.ipfs.blocks import SmallBlock
 
-Place = tuple[bytes, ...]
+TarPath = tuple[bytes, ...]
 """The path segments from the root of the archive."""
-END = bytes(2 * tarfile.BLOCKSIZE)
+END_OF_ARCHIVE = bytes(2 * tarfile.BLOCKSIZE)
 _MODES = {"file": 0o644, "directory": 0o755, "symlink": 0o777}
 _TYPES = {"file": tarfile.REGTYPE, "directory": tarfile.DIRTYPE, "symlink": tarfile.SYMTYPE}
 
 
-def pieces(node: NodeClient, cid: CID, name: str) -> Iterator[Made | Content | Small]:
+def pieces(node: NodeClient, cid: CID, name: str) -> Iterator[PieceFactory | RangeBody | SmallBlock]:
     """Yield the archive in pieces. Raises Malformed for a name that would escape the extraction directory."""
     load = partial(blocks.load, node)
-    waiting: list[Iterator[Entry]] = [iter((Entry(name.encode("utf-8", "surrogateescape"), cid, 0),))]
-    folders: list[Place] = [()]
+    stack: list[Iterator[DirEntry]] = [iter((DirEntry(name.encode("utf-8", "surrogateescape"), cid, 0),))]
+    folders: list[TarPath] = [()]
     has_links = False
     for _ in range(dag.MAX_BLOCKS):
-        entry = next(waiting[-1], None)
+        entry = next(stack[-1], None)
         while entry is None:
-            waiting.pop()
-            if not waiting:
-                yield partial(bytes, END)
+            stack.pop()
+            if not stack:
+                yield partial(bytes, END_OF_ARCHIVE)
                 return
             folders.pop()
-            entry = next(waiting[-1], None)
-        place = _place(folders[-1], entry.name)
-        if has_links and place[:-1] != folders[-1]:
-            raise errors.Malformed(f"the name {show(entry.name)} might lead through a symbolic link")
-        info = _describe(node, load, entry, b"/".join(place))
+            entry = next(stack[-1], None)
+        path = _extract_path(folders[-1], entry.name)
+        if has_links and path[:-1] != folders[-1]:
+            raise errors.Malformed(f"the name {quote_name(entry.name)} might lead through a symbolic link")
+        info = _tar_info(node, load, entry, b"/".join(path))
         has_links = has_links or info.issym()
         if blocks.is_small(entry.cid, entry.tsize):
-            yield Small(entry.cid, entry.tsize, partial(_whole, info))
+            yield SmallBlock(entry.cid, entry.tsize, partial(_small_entry, info))
             continue
-        yield partial(_head, info)
+        yield partial(_header, info)
         if info.isdir():
-            if len(waiting) > dag.MAX_PATH_DEPTH:
+            if len(stack) > dag.MAX_PATH_DEPTH:
                 raise errors.Malformed(f"{cid} is nested too deep")
-            waiting.append(dag.entries(load, entry.cid))
-            folders.append(place)
+            stack.append(dag.entries(load, entry.cid))
+            folders.append(path)
         elif info.isreg():
-            yield Content(partial(node.read, entry.cid), 0, info.size)
+            yield RangeBody(partial(node.read, entry.cid), 0, info.size)
             yield partial(bytes, -info.size % tarfile.BLOCKSIZE)
     raise errors.Malformed(f"{cid} has more than {dag.MAX_BLOCKS} entries")
 
 
-def _place(folder: Place, name: bytes) -> Place:
+def _extract_path(folder: TarPath, name: bytes) -> TarPath:
     """Return the path to which an entry is extracted. Imported names may contain `..` and slashes (IPIP-0288)."""
-    place = folder
-    for word in name.split(b"/"):
-        if word == b"..":
-            place = place[:-1]
-        elif word not in (b"", b"."):
-            place = (*place, word)
-        if not place:
+    path = folder
+    for segment in name.split(b"/"):
+        if segment == b"..":
+            path = path[:-1]
+        elif segment not in (b"", b"."):
+            path = (*path, segment)
+        if not path:
             break
-    if place == folder[: len(place)] or b"\0" in name:  # outside the archive, or an ancestor of the entry
+    if path == folder[: len(path)] or b"\0" in name:  # outside the archive, or an ancestor of the entry
         raise errors.Malformed(
-            f"the name {show(name)} leads elsewhere: relative UnixFS paths outside the root are not allowed in a tar; "
-            "format=car gives all there is"
+            f"the name {quote_name(name)} leads elsewhere: relative UnixFS paths outside the root are not allowed in "
+            "a tar; "
+            "use format=car instead"
         )
-    return place
+    return path
 
 
-def _head(info: tarfile.TarInfo) -> bytes:
+def _header(info: tarfile.TarInfo) -> bytes:
     return info.tobuf(tarfile.PAX_FORMAT, "utf-8", "surrogateescape")
 
 
-def _whole(info: tarfile.TarInfo, data: bytes) -> bytes:
+def _small_entry(info: tarfile.TarInfo, data: bytes) -> bytes:
     """Return a file's tar header, data and padding."""
     info.size = len(data)
-    return _head(info) + data + bytes(-len(data) % tarfile.BLOCKSIZE)
+    return _header(info) + data + bytes(-len(data) % tarfile.BLOCKSIZE)
 
 
-def _describe(node: NodeClient, load: branch.Load, entry: Entry, path: bytes) -> tarfile.TarInfo:
+def _tar_info(node: NodeClient, load: branch.BlockLoader, entry: DirEntry, path: bytes) -> tarfile.TarInfo:
     """Build an entry's tar header, with the mode and mtime from its UnixFS metadata."""
     info = tarfile.TarInfo(path.decode("utf-8", "surrogateescape"))
     kind, cid = "file", entry.cid

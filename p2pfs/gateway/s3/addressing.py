@@ -19,16 +19,16 @@ _BUCKET = re.compile(rf"(?=.{{3,63}}\Z){_LABEL}(?:\.{_LABEL})*")
 _IPV4 = re.compile(r"[0-9]+(?:\.[0-9]+){3}")
 
 
-class Address(NamedTuple):
+class S3Address(NamedTuple):
     """The bucket and key of a request. Each is empty if the request does not name it."""
 
     bucket: str = ""
     key: str = ""
-    is_by_host: bool = False
+    is_virtual_hosted: bool = False
     """Whether the request is virtual-hosted-style, with the bucket in the host name."""
 
 
-def locate(path: str, host: str = "", domains: Collection[str] = ()) -> Address:
+def parse_address(path: str, host: str = "", domains: Collection[str] = ()) -> S3Address:
     """Parse the raw path, taking the bucket from the Host header if that is a subdomain of one of `domains`.
 
     Percent-escapes are decoded once. Raises S3Error InvalidURI or KeyTooLongError. Bucket names are validated only on
@@ -37,9 +37,9 @@ def locate(path: str, host: str = "", domains: Collection[str] = ()) -> Address:
     name = host.lower().partition(":")[0].rstrip(".")
     for domain in domains:
         if name.endswith("." + domain.lower()):
-            return Address(name[: -len(domain) - 1], _key(path[1:]), True)
+            return S3Address(name[: -len(domain) - 1], _decode_key(path[1:]), True)
     bucket, _, key = path[1:].partition("/")
-    return Address(_decoded(bucket), _key(key))
+    return S3Address(_unquote(bucket), _decode_key(key))
 
 
 def check_bucket(name: str) -> None:
@@ -48,8 +48,8 @@ def check_bucket(name: str) -> None:
         raise S3Error("InvalidBucketName", BucketName=name)
 
 
-def _key(raw: str) -> str:
-    return check_key(_decoded(raw))
+def _decode_key(raw: str) -> str:
+    return check_key(_unquote(raw))
 
 
 def check_key(key: str) -> str:
@@ -59,7 +59,7 @@ def check_key(key: str) -> str:
     return key
 
 
-def _decoded(raw: str) -> str:
+def _unquote(raw: str) -> str:
     """Percent-decode a path as UTF-8. WSGI passes the path's bytes as Latin-1."""
     if raw.isascii() and "%" not in raw:
         return raw

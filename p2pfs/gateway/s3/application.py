@@ -15,13 +15,13 @@ from p2pfs.gateway.s3.addressing import VIRTUAL_HOST_HINT
 from p2pfs.gateway.s3.backend import Backend
 from p2pfs.gateway.s3.error_codes import S3Error
 from p2pfs.gateway.s3.handlers import cors, post_object
-from p2pfs.gateway.s3.request import S3Request, Signers
-from p2pfs.gateway.s3.response import Response
+from p2pfs.gateway.s3.request import AccessKeyCache, S3Request
+from p2pfs.gateway.s3.response import S3Response
 
 log = logging.getLogger(__name__)
 
-ROOM = "s3"
-CODES: dict[type[errors.P2pfsError], str] = {
+ROUTE = "s3"
+NODE_ERROR_CODES: dict[type[errors.P2pfsError], str] = {
     errors.QuotaExceeded: "QuotaExceeded",
     errors.NoSpace: "InsufficientStorage", errors.Unreachable: "ServiceUnavailable", errors.Busy: "SlowDown",
     errors.TooFewNodes: "ServiceUnavailable", errors.DeadlinePassed: "ServiceUnavailable",
@@ -36,50 +36,50 @@ class S3Application:
     def __init__(self, node: NodeClient) -> None:
         self._node = node
         self._backend = Backend(node)
-        self._signers = Signers(node)
+        self._access_keys = AccessKeyCache(node)
         self._domains: list[str] = []
 
-    def obey(self, orders: dict[str, Any]) -> None:
+    def configure(self, config: dict[str, Any]) -> None:
         """Apply the configuration sent by the node."""
-        self._domains = orders["domains"].split()
+        self._domains = config["domains"].split()
 
     def __call__(self, environ: dict[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:
         """Handle one request, add the common response headers and record metrics."""
-        began = time.monotonic()
-        request = S3Request(environ, self._node, self._backend, self._signers, self._domains)
-        response = self._answer(request)
+        started = time.monotonic()
+        request = S3Request(environ, self._node, self._backend, self._access_keys, self._domains)
+        response = self._respond(request)
         response.headers["x-amz-request-id"] = request.id
         response.headers.setdefault("Server", "p2pfs")
         response.headers.update(cors.headers(request))
-        environ[metrics.ROOM] = ROOM
-        metrics.count(ROOM, request.method, response.status_code, time.monotonic() - began)
+        environ[metrics.ROUTE_KEY] = ROUTE
+        metrics.record_request(ROUTE, request.method, response.status_code, time.monotonic() - started)
         return response(environ, start_response)
 
     @staticmethod
-    def _answer(request: S3Request) -> Response:
+    def _respond(request: S3Request) -> S3Response:
         try:
             return _handle(request)
         except S3Error as error:
-            return _refusal(request, _with_hint(request, error))
+            return _error_response(request, _with_hint(request, error))
         except errors.P2pfsError as error:
-            code = next(CODES[kind] for kind in type(error).__mro__ if kind in CODES)
+            code = next(NODE_ERROR_CODES[kind] for kind in type(error).__mro__ if kind in NODE_ERROR_CODES)
             log.warning("request %s: %s", request.id, error)
-            return _refusal(request, S3Error(code, str(error)))
+            return _error_response(request, S3Error(code, str(error)))
         except Exception:
             log.exception("request %s: %s %s failed", request.id, request.method, request.path[:200])
-            return _refusal(request, S3Error("InternalError"))
+            return _error_response(request, S3Error("InternalError"))
 
 
-def _handle(request: S3Request) -> Response:
+def _handle(request: S3Request) -> S3Response:
     request.read_query()
-    operation = routing.find(request.method, request.address, request.query, request.headers)
+    operation = routing.find_operation(request.method, request.address, request.query, request.headers)
     routing.check_inputs(operation, request.query, request.headers)
     if operation.handler is post_object.post:
         post_object.read_form(request)
         routing.check_inputs(operation, request.query, request.headers)
-    if operation.needs:
+    if operation.right:
         version_id = request.query.get("versionId", "")
-        access.need(request, operation.needs, operation.action, request.bucket, request.key, version_id)
+        access.authorize(request, operation.right, operation.action, request.bucket, request.key, version_id)
         access.authorize_inputs(request, operation.action)
     return operation.handler(request)
 
@@ -90,18 +90,18 @@ def _with_hint(request: S3Request, error: S3Error) -> S3Error:
     if error.code not in ("NoSuchBucket", "InvalidBucketName", "MethodNotAllowed") or not dot or label.isdigit():
         return error
     try:
-        if request.address.is_by_host or not request.backend.seen(label):
+        if request.address.is_virtual_hosted or not request.backend.cached_bucket(label):
             return error
     except errors.P2pfsError:
         return error
     return S3Error(error.code, f"{error.message}. {VIRTUAL_HOST_HINT}", error.headers, **error.fields)
 
 
-def _refusal(request: S3Request, error: S3Error) -> Response:
+def _error_response(request: S3Request, error: S3Error) -> S3Response:
     if error.status == 304:
-        return Response(status=304, headers=error.headers)
-    body = b"" if request.method == "HEAD" else xml_documents.refusal(error, request.path, request.id)
-    response = Response(body, error.status, error.headers, content_type="application/xml")
+        return S3Response(status=304, headers=error.headers)
+    body = b"" if request.method == "HEAD" else xml_documents.error_document(error, request.path, request.id)
+    response = S3Response(body, error.status, error.headers, content_type="application/xml")
     if error.status == 503:
         response.headers["Retry-After"] = "1"
     return response

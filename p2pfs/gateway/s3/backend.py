@@ -14,23 +14,23 @@ from dataclasses import replace
 from typing import Any
 
 from p2pfs.core.meta import buckets, object_lock
-from p2pfs.core.meta.ledger import ABSENT, LAST, THERE, Change, Row, RowKey
+from p2pfs.core.meta.ledger import ABSENT, EXISTS, MAX_SEQ, Row, RowKey, Txn
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.ttl_cache import TtlCache
 from p2pfs.gateway.s3 import lock_documents, rows
 from p2pfs.gateway.s3.batching import SmallObjects
-from p2pfs.gateway.s3.conditions import ANYTHING, DeleteConditions
+from p2pfs.gateway.s3.conditions import NO_CONDITIONS, DeleteConditions
 from p2pfs.gateway.s3.error_codes import S3Error
-from p2pfs.gateway.s3.rows import Bucket, Object, bucket_place, to_bucket, to_object, to_objects
-from p2pfs.gateway.s3.transaction import Transaction
+from p2pfs.gateway.s3.rows import BucketInfo, Object, bucket_row_key, to_bucket, to_object, to_objects
+from p2pfs.gateway.s3.transaction import BatchTransaction
 
-ATTEMPTS = 8
+MAX_ATTEMPTS = 8
 """The maximum number of attempts at a write that conflicts with other writers."""
-MAX_BUCKETS = 1024
-POLICY_S = 1.0
-_ID = re.compile("[0-7][0-9a-f]{15}")
-Rows = list[tuple[RowKey, str | None]]
-Decide = Callable[[Bucket, Object | None], tuple[Rows, Object | None, Sequence[Object]]]
+MAX_CACHED_BUCKETS = 1024
+POLICY_TTL_S = 1.0
+_VERSION_ID = re.compile("[0-7][0-9a-f]{15}")
+RowWrites = list[tuple[RowKey, str | None]]
+Decide = Callable[[BucketInfo, Object | None], tuple[RowWrites, Object | None, Sequence[Object]]]
 """Given a bucket and a key's current version, returns the rows to write, the result, and the older versions it read."""
 
 
@@ -38,13 +38,13 @@ class Backend:
     """Bucket and object operations on the ledger. All greenlets can share an instance. Methods raise S3Error."""
 
     def __init__(self, node: NodeClient) -> None:
-        self._node: NodeClient | Transaction = node
-        self._small = SmallObjects(node)
-        self._policies: TtlCache[str] = TtlCache(MAX_BUCKETS)
-        self._seen: TtlCache[Bucket] = TtlCache(MAX_BUCKETS)
+        self._node: NodeClient | BatchTransaction = node
+        self._small_objects = SmallObjects(node)
+        self._policy_cache: TtlCache[str] = TtlCache(MAX_CACHED_BUCKETS)
+        self._bucket_cache: TtlCache[BucketInfo] = TtlCache(MAX_CACHED_BUCKETS)
         """Recently read buckets. They may be stale, so a write that relies on one is conditional on its `seq`."""
 
-    def within(self, transaction: Transaction) -> Backend:
+    def within(self, transaction: BatchTransaction) -> Backend:
         """Return a view for deletions that reads through a transaction and stages its writes there."""
         view = copy.copy(self)
         view._node = transaction
@@ -52,64 +52,64 @@ class Backend:
 
     # --- buckets -------------------------------------------------------------------------------------
 
-    def bucket(self, name: str) -> Bucket:
+    def bucket(self, name: str) -> BucketInfo:
         """Read a bucket's settings. Raises S3Error NoSuchBucket."""
-        return self.bucket_and(name)[0]
+        return self.read_rows(name)[0]
 
-    def bucket_and(self, name: str, *places: RowKey) -> tuple[Bucket, list[Object | None]]:
+    def read_rows(self, name: str, *row_keys: RowKey) -> tuple[BucketInfo, list[Object | None]]:
         """Read a bucket and the given rows from one consistent snapshot."""
-        found = self._node.rows(places=[bucket_place(name), *places])["places"]
-        if found[0] is None:
+        fetched = self._node.rows(places=[bucket_row_key(name), *row_keys])["places"]
+        if fetched[0] is None:
             raise S3Error("NoSuchBucket", BucketName=name)
-        bucket = to_bucket(found[0])
-        self._seen.keep(name, bucket)
-        return bucket, [None if row is None else to_object(row) for row in found[1:]]
+        bucket = to_bucket(fetched[0])
+        self._bucket_cache.put(name, bucket)
+        return bucket, [None if row is None else to_object(row) for row in fetched[1:]]
 
     def policy(self, name: str) -> str:
         """Return a bucket's policy, at most POLICY_S stale. It is empty if the policy or the bucket does not exist."""
-        known = self._policies.await_answer(name)
-        if known is None:
-            with self._policies.asking(name):
+        policy = self._policy_cache.get_or_wait(name)
+        if policy is None:
+            with self._policy_cache.fetching(name):
                 try:
-                    known = self.bucket(name).policy
+                    policy = self.bucket(name).policy
                 except S3Error:
                     return ""
-                self._policies.keep(name, known, holds_s=POLICY_S)
-        return known
+                self._policy_cache.put(name, policy, ttl_s=POLICY_TTL_S)
+        return policy
 
-    def buckets(self, after: str = "", limit: int = 1000) -> list[Bucket]:
+    def buckets(self, after: str = "", limit: int = 1000) -> list[BucketInfo]:
         """Return up to `limit` buckets whose names sort after `after`."""
         return list(map(to_bucket, self._node.rows(after=RowKey(rows.BUCKET, "", after), limit=limit)["rows"]))
 
-    def make(self, bucket: Bucket) -> None:
+    def create_bucket(self, bucket: BucketInfo) -> None:
         """Create a bucket. Raises S3Error BucketAlreadyOwnedByYou."""
-        place = bucket_place(bucket.name)
-        if self._node.change(Change(((place, bucket.value()),), ((place, ABSENT),))) == place:
+        row_key = bucket_row_key(bucket.name)
+        if self._node.change(Txn(((row_key, bucket.value()),), ((row_key, ABSENT),))) == row_key:
             raise S3Error("BucketAlreadyOwnedByYou", BucketName=bucket.name)
 
-    def set(self, bucket: Bucket, *by: str, **settings: Any) -> None:
+    def update_bucket(self, bucket: BucketInfo, *depends_on: str, **settings: Any) -> None:
         """Update some of a bucket's settings, preserving concurrent updates to the others. Raises S3Error.
 
-        `by` names the settings that the update depends on. If one of them has changed, the update is aborted.
+        `depends_on` names the settings that the update depends on. If one of them has changed, the update is aborted.
         """
-        place, now = bucket_place(bucket.name), bucket
-        for _ in range(ATTEMPTS):
-            new = replace(now, **settings)
-            if self._node.change(Change(((place, new.value()),), ((place, now.seq),))) != place:
-                self._policies.keep(new.name, new.policy, holds_s=POLICY_S)
+        row_key, current = bucket_row_key(bucket.name), bucket
+        for _ in range(MAX_ATTEMPTS):
+            new = replace(current, **settings)
+            if self._node.change(Txn(((row_key, new.value()),), ((row_key, current.seq),))) != row_key:
+                self._policy_cache.put(new.name, new.policy, ttl_s=POLICY_TTL_S)
                 return
-            now = self.bucket(bucket.name)
-            if any(getattr(now, name) != getattr(bucket, name) for name in by):
+            current = self.bucket(bucket.name)
+            if any(getattr(current, name) != getattr(bucket, name) for name in depends_on):
                 break
         raise S3Error("OperationAborted", BucketName=bucket.name)
 
-    def remove(self, name: str) -> None:
+    def delete_bucket(self, name: str) -> None:
         """Delete an empty bucket. Raises S3Error NoSuchBucket or BucketNotEmpty."""
-        place = bucket_place(name)
+        row_key = bucket_row_key(name)
         empty = ((rows.OBJECT, name), (rows.VERSION, name))
-        outcome = self._node.change(Change(((place, None),), ((place, THERE),), empty))
+        outcome = self._node.change(Txn(((row_key, None),), ((row_key, EXISTS),), empty))
         if isinstance(outcome, RowKey):
-            raise S3Error("NoSuchBucket" if outcome == place else "BucketNotEmpty", BucketName=name)
+            raise S3Error("NoSuchBucket" if outcome == row_key else "BucketNotEmpty", BucketName=name)
 
     # --- objects -------------------------------------------------------------------------------------
 
@@ -118,114 +118,115 @@ class Backend:
 
         Raises S3Error NoSuchBucket, NoSuchKey or NoSuchVersion.
         """
-        place = RowKey(rows.VERSION, bucket, key, -_number(version_id))
-        found, (newest, old) = self.bucket_and(bucket, RowKey(rows.OBJECT, bucket, key), place)
-        if version_id in ("", None if newest is None else newest.version_id):
-            if newest is None:
-                mark = next(iter(self.versions(bucket, key)), None) if found.versioning else None
-                raise S3Error("NoSuchKey", headers={} if mark is None else mark.mark_headers, Key=key)
-            return newest
-        if version_id == rows.NULL:
-            old = self._old(bucket, key, version_id)
+        row_key = RowKey(rows.VERSION, bucket, key, -_version_number(version_id))
+        settings, (latest, old) = self.read_rows(bucket, RowKey(rows.OBJECT, bucket, key), row_key)
+        if version_id in ("", None if latest is None else latest.version_id):
+            if latest is None:
+                marker = next(iter(self.versions(bucket, key)), None) if settings.versioning else None
+                raise S3Error("NoSuchKey", headers={} if marker is None else marker.marker_headers, Key=key)
+            return latest
+        if version_id == rows.NULL_VERSION:
+            old = self._noncurrent(bucket, key, version_id)
         if old is None or old.version_id != version_id:
             raise S3Error("NoSuchVersion", Key=key, VersionId=version_id)
         return old
 
-    def _old(self, bucket: str, key: str, version_id: str) -> Object | None:
+    def _noncurrent(self, bucket: str, key: str, version_id: str) -> Object | None:
         """Look up a noncurrent version or a delete marker by its ID."""
-        if version_id == rows.NULL:
+        if version_id == rows.NULL_VERSION:
             return next((it for it in self.versions(bucket, key) if it.is_null), None)
-        _, (found,) = self.bucket_and(bucket, RowKey(rows.VERSION, bucket, key, -_number(version_id)))
-        return found if found is not None and not found.is_null else None
+        _, (version,) = self.read_rows(bucket, RowKey(rows.VERSION, bucket, key, -_version_number(version_id)))
+        return version if version is not None and not version.is_null else None
 
-    def read(self, bucket: str, key: str, is_read: bool) -> tuple[Object, bytes | None]:
-        """Return a key's current version, with its content if `is_read` and the content is small and readily available.
+    def read(self, bucket: str, key: str, with_content: bool) -> tuple[Object, bytes | None]:
+        """Return a key's current version, with its content if `with_content` and the content is small and readily
+        available.
         """
-        row, content = self._small.read(bucket, key, is_read)
+        row, content = self._small_objects.read(bucket, key, with_content)
         if row is None:
             return self.object(bucket, key), None  # this tells NoSuchBucket from NoSuchKey
         return to_object(row), content
 
-    def id_of(self, bucket: str, key: str, version_id: str) -> int:
+    def marker_position(self, bucket: str, key: str, version_id: str) -> int:
         """Return the position after which a listing resumes for a version marker. Raises S3Error InvalidArgument.
 
         The version may have been deleted. The position of a deleted null version is unknown, so the listing then
         repeats versions rather than skipping any.
         """
-        if version_id != rows.NULL:
-            if not _ID.fullmatch(version_id):
+        if version_id != rows.NULL_VERSION:
+            if not _VERSION_ID.fullmatch(version_id):
                 raise S3Error("InvalidArgument", "Invalid version id specified",
                               ArgumentName="version-id-marker", ArgumentValue=version_id)
-            return _number(version_id)
+            return _version_number(version_id)
         try:
             return self.object(bucket, key, version_id).id
         except S3Error:
-            return LAST
+            return MAX_SEQ
 
     def history(self, bucket: str, key: str, before: int, limit: int) -> tuple[list[Object], bool]:
         """Return a key's versions with IDs below `before`, newest first, and whether the first one is the latest.
 
         `object` and `version` rows are read from one snapshot, since a deletion moves the next version between them.
         """
-        found = self._node.rows(
+        result = self._node.rows(
             places=[RowKey(rows.OBJECT, bucket, key)], after=RowKey(rows.VERSION, bucket, key, -before), limit=limit,
             until=key + "\0", is_old_enough=True,
         )
-        older = to_objects(found["rows"])
-        if found["places"][0] is None:
+        older = to_objects(result["rows"])
+        if result["places"][0] is None:
             marker = next(iter(self.versions(bucket, key)), None)
             return older, marker is not None and marker.id < before
-        newest = to_object(found["places"][0])
-        return ([newest, *older], True) if newest.id < before else (older, False)
+        latest = to_object(result["places"][0])
+        return ([latest, *older], True) if latest.id < before else (older, False)
 
     def versions(self, bucket: str, key: str, before: int = 2**63) -> Iterable[Object]:
         """Yield a key's noncurrent versions and delete markers with IDs below `before`, newest first."""
-        place = RowKey(rows.VERSION, bucket, key, -before)
-        while found := self._node.rows(after=place, limit=100, until=key + "\0", is_old_enough=True)["rows"]:
-            yield from to_objects(found)
-            place = RowKey(*found[-1][:4])
+        row_key = RowKey(rows.VERSION, bucket, key, -before)
+        while page := self._node.rows(after=row_key, limit=100, until=key + "\0", is_old_enough=True)["rows"]:
+            yield from to_objects(page)
+            row_key = RowKey(*page[-1][:4])
 
     def uploads(self, bucket: str, key: str, after: int = 0) -> Iterable[Object]:
         """Yield a key's multipart uploads that are in progress, in ID order."""
-        place = RowKey(rows.UPLOAD, bucket, key, after)
-        while found := self._node.rows(after=place, limit=100, until=key + "\0", is_old_enough=True)["rows"]:
-            yield from to_objects(found)
-            place = RowKey(*found[-1][:4])
+        row_key = RowKey(rows.UPLOAD, bucket, key, after)
+        while page := self._node.rows(after=row_key, limit=100, until=key + "\0", is_old_enough=True)["rows"]:
+            yield from to_objects(page)
+            row_key = RowKey(*page[-1][:4])
 
-    def after(self, kind: str, bucket: str) -> Callable[[str, int], Sequence[Object]]:
+    def row_source(self, kind: str, bucket: str) -> Callable[[str, int], Sequence[Object]]:
         """Return the row source for `paging.page`. It reads locally, as the caller's bucket lookup synced the replica.
         """
-        def ask(key: str, limit: int) -> list[Object]:
+        def fetch(key: str, limit: int) -> list[Object]:
             # A key has one `object` row, and its version is 0.
-            found = self._node.rows(after=RowKey(kind, bucket, key, 2**62), limit=limit, is_old_enough=True)["rows"]
-            return to_objects(found)
+            page = self._node.rows(after=RowKey(kind, bucket, key, 2**62), limit=limit, is_old_enough=True)["rows"]
+            return to_objects(page)
 
-        return ask
+        return fetch
 
-    def change(self, bucket_name: str, key: str, decide: Decide) -> Object | None:
+    def update_key(self, bucket_name: str, key: str, decide: Decide) -> Object | None:
         """Commit the rows that `decide` returns, and call it again if the rows that it depended on have changed."""
-        place = RowKey(rows.OBJECT, bucket_name, key)
-        for _ in range(ATTEMPTS):
-            bucket, (newest,) = self.bucket_and(bucket_name, place)
-            changed, result, older = decide(bucket, newest)
-            if not changed:
-                _, (now,) = self.bucket_and(bucket_name, place)
-                if (None if now is None else now.seq) == (None if newest is None else newest.seq):
+        row_key = RowKey(rows.OBJECT, bucket_name, key)
+        for _ in range(MAX_ATTEMPTS):
+            bucket, (latest,) = self.read_rows(bucket_name, row_key)
+            writes, result, older = decide(bucket, latest)
+            if not writes:
+                _, (current,) = self.read_rows(bucket_name, row_key)
+                if (None if current is None else current.seq) == (None if latest is None else latest.seq):
                     return result
                 continue  # the version sought may have become the current one in the meantime
-            seen = (
-                (bucket_place(bucket_name), THERE), (place, ABSENT if newest is None else newest.seq),
-                *((it.old_place(bucket_name), it.seq) for it in older),
+            read_set = (
+                (bucket_row_key(bucket_name), EXISTS), (row_key, ABSENT if latest is None else latest.seq),
+                *((it.version_row_key(bucket_name), it.seq) for it in older),
             )
-            if not isinstance(self._node.change(Change(tuple(changed), seen)), RowKey):
+            if not isinstance(self._node.change(Txn(tuple(writes), read_set)), RowKey):
                 return result
         raise S3Error("ConditionalRequestConflict", Key=key)
 
-    def seen(self, name: str) -> Bucket:
+    def cached_bucket(self, name: str) -> BucketInfo:
         """Return a bucket's settings, possibly from the cache. Raises S3Error NoSuchBucket."""
-        return self._seen.find(name) or self.bucket(name)
+        return self._bucket_cache.get(name) or self.bucket(name)
 
-    def put(
+    def download(
         self, bucket_name: str, new: Object, check: Callable[[Object | None], None] | None,
         content: bytes | None = None,
     ) -> Object:
@@ -234,118 +235,121 @@ class Backend:
         `check` raises if the previous version fails a precondition. Without `check`, a write to an unversioned bucket
         needs no prior read. `content` is the data of a small object that has not been stored yet.
         """
-        seen = self.seen(bucket_name)
-        change: Change | None = None
-        written = new.but(id=new.at * 1000)
-        if check is None and not seen.versioning and not new.lock:
-            change = Change(((written.place(bucket_name), written.value()),), ((bucket_place(bucket_name), seen.seq),))
+        cached = self.cached_bucket(bucket_name)
+        change: Txn | None = None
+        written = new.replace(id=new.at * 1000)
+        if check is None and not cached.versioning and not new.lock:
+            change = Txn(
+                ((written.row_key(bucket_name), written.value()),), ((bucket_row_key(bucket_name), cached.seq),)
+            )
         if content is not None:
-            kept = self._small.write(content, change)
-            if isinstance(kept.outcome, int):
-                return written.but(cid=kept.cid, blocks=1, replicas=kept.replicas)
-            new = new.but(cid=kept.cid, blocks=1, replicas=kept.replicas)
+            stored = self._small_objects.write(content, change)
+            if isinstance(stored.outcome, int):
+                return written.replace(cid=stored.cid, blocks=1, replicas=stored.replicas)
+            new = new.replace(cid=stored.cid, blocks=1, replicas=stored.replicas)
         elif change is not None and not isinstance(self._node.change(change), RowKey):
             return written
 
-        def decide(bucket: Bucket, newest: Object | None) -> tuple[Rows, Object | None, Sequence[Object]]:
+        def decide(bucket: BucketInfo, latest: Object | None) -> tuple[RowWrites, Object | None, Sequence[Object]]:
             lock_documents.check_bucket(bucket, new.lock)
             if check is not None:
-                check(newest)
-            older = functools.partial(self._older, bucket, new.key)
-            changed = buckets.written(bucket.row(), new.key, _row(bucket, newest), older, json.loads(new.value()))
-            return changed, _object(new.key, changed[0][1]), ()
+                check(latest)
+            older = functools.partial(self._noncurrent_rows, bucket, new.key)
+            writes = buckets.put_rows(bucket.row(), new.key, _to_row(bucket, latest), older, json.loads(new.value()))
+            return writes, _parse_object(new.key, writes[0][1]), ()
 
-        decided = self.change(bucket_name, new.key, decide)
-        assert decided is not None, "a put always writes"
-        return decided
+        result = self.update_key(bucket_name, new.key, decide)
+        assert result is not None, "a put always writes"
+        return result
 
-    def delete(self, bucket_name: str, key: str, wanted: DeleteConditions = ANYTHING) -> Object | None:
+    def delete(self, bucket_name: str, key: str, conditions: DeleteConditions = NO_CONDITIONS) -> Object | None:
         """Delete a key. In a versioned bucket, write a delete marker and return it.
 
         The conditions are not checked if the key does not exist.
         """
-        def decide(bucket: Bucket, newest: Object | None) -> tuple[Rows, Object | None, Sequence[Object]]:
-            if any(wanted):
-                found = newest or next(iter(self.versions(bucket_name, key)), None)
-                if found is None:
+        def decide(bucket: BucketInfo, latest: Object | None) -> tuple[RowWrites, Object | None, Sequence[Object]]:
+            if any(conditions):
+                target = latest or next(iter(self.versions(bucket_name, key)), None)
+                if target is None:
                     return [], None, ()
-                wanted.check(found)
-            older = functools.partial(self._older, bucket, key)
-            changed = buckets.removed(bucket.row(), key, _row(bucket, newest), older, self._node.stamp_ms())
-            behind = (_object(key, value) for place, value in changed if value is not None)
-            return changed, next((it for it in behind if not it.cid), None), ()  # a delete marker has no CID
+                conditions.check(target)
+            older = functools.partial(self._noncurrent_rows, bucket, key)
+            writes = buckets.delete_rows(bucket.row(), key, _to_row(bucket, latest), older, self._node.stamp_ms())
+            written = (_parse_object(key, value) for row_key, value in writes if value is not None)
+            return writes, next((it for it in written if not it.cid), None), ()  # a delete marker has no CID
 
-        return self.change(bucket_name, key, decide)
+        return self.update_key(bucket_name, key, decide)
 
     def delete_version(
-        self, bucket_name: str, key: str, version_id: str, wanted: DeleteConditions = ANYTHING, may_bypass: bool = False
+        self, bucket_name: str, key: str, version_id: str, conditions: DeleteConditions = NO_CONDITIONS,
+        may_bypass: bool = False
     ) -> Object | None:
         """Permanently delete a version and return it, or None if it does not exist. The next older one may become
         current.
 
         Raises S3Error AccessDenied if it is locked. `may_bypass` overrides GOVERNANCE retention, but no other lock.
         """
-        def decide(bucket: Bucket, newest: Object | None) -> tuple[Rows, Object | None, Sequence[Object]]:
-            is_newest = newest is not None and newest.version_id == version_id
-            gone = newest if is_newest else self._old(bucket_name, key, version_id)
-            if gone is None:
+        def decide(bucket: BucketInfo, latest: Object | None) -> tuple[RowWrites, Object | None, Sequence[Object]]:
+            is_latest = latest is not None and latest.version_id == version_id
+            target = latest if is_latest else self._noncurrent(bucket_name, key, version_id)
+            if target is None:
                 return [], None, ()
-            wanted.check(gone)
-            now_ms = self._node.confirmed_ms() if "until" in gone.lock else 0
-            if object_lock.holds(gone.lock, now_ms, may_bypass):
+            conditions.check(target)
+            now_ms = self._node.confirmed_ms() if "until" in target.lock else 0
+            if object_lock.is_locked(target.lock, now_ms, may_bypass):
                 raise lock_documents.denied("This version is locked: it cannot be removed", now_ms)
-            changed: Rows = [((gone.place if is_newest else gone.old_place)(bucket_name), None)]
-            top = newest or next(iter(self.versions(bucket_name, key)), None)
-            if top is not None and top.id != gone.id:
-                return changed, gone, [it for it in (gone, top) if it is not newest]
-            below = next(iter(self.versions(bucket_name, key, gone.id)), None)
+            writes: RowWrites = [((target.row_key if is_latest else target.version_row_key)(bucket_name), None)]
+            top = latest or next(iter(self.versions(bucket_name, key)), None)
+            if top is not None and top.id != target.id:
+                return writes, target, [it for it in (target, top) if it is not latest]
+            below = next(iter(self.versions(bucket_name, key, target.id)), None)
             if below is not None and below.cid:
-                changed += [(below.old_place(bucket_name), None), (below.place(bucket_name), below.value())]
-            return changed, gone, [it for it in (gone, below) if it is not None and it is not newest]
+                writes += [(below.version_row_key(bucket_name), None), (below.row_key(bucket_name), below.value())]
+            return writes, target, [it for it in (target, below) if it is not None and it is not latest]
 
-        return self.change(bucket_name, key, decide)
+        return self.update_key(bucket_name, key, decide)
 
-    def describe(self, bucket: str, found: Object, other: Callable[[Object], Object]) -> None:
-        """Update a version's metadata with the function `other`, whether or not the version is still current."""
-        place = found.place(bucket) if self._is_newest(bucket, found) else found.old_place(bucket)
-        for _ in range(ATTEMPTS):
-            _, (current,) = self.bucket_and(bucket, place)
-            if current is None or current.id != found.id:
-                raise S3Error("NoSuchKey", Key=found.key)
-            change = Change(((place, other(current).value()),), ((place, current.seq),))
+    def update_metadata(self, bucket: str, obj: Object, update: Callable[[Object], Object]) -> None:
+        """Update a version's metadata with the function `update`, whether or not the version is still current."""
+        row_key = obj.row_key(bucket) if self._is_latest(bucket, obj) else obj.version_row_key(bucket)
+        for _ in range(MAX_ATTEMPTS):
+            _, (current,) = self.read_rows(bucket, row_key)
+            if current is None or current.id != obj.id:
+                raise S3Error("NoSuchKey", Key=obj.key)
+            change = Txn(((row_key, update(current).value()),), ((row_key, current.seq),))
             if not isinstance(self._node.change(change), RowKey):
                 return
-        raise S3Error("OperationAborted", Key=found.key)
+        raise S3Error("OperationAborted", Key=obj.key)
 
-    def _is_newest(self, bucket: str, found: Object) -> bool:
-        _, (newest,) = self.bucket_and(bucket, found.place(bucket))
-        return newest is not None and newest.id == found.id
+    def _is_latest(self, bucket: str, obj: Object) -> bool:
+        _, (latest,) = self.read_rows(bucket, obj.row_key(bucket))
+        return latest is not None and latest.id == obj.id
 
-    def _older(self, bucket: Bucket, key: str) -> Iterator[Row]:
-        return (Row(it.old_place(bucket.name), it.seq, it.value()) for it in self.versions(bucket.name, key))
+    def _noncurrent_rows(self, bucket: BucketInfo, key: str) -> Iterator[Row]:
+        return (Row(it.version_row_key(bucket.name), it.seq, it.value()) for it in self.versions(bucket.name, key))
 
 
-def named_version(query: Mapping[str, str]) -> str:
+def requested_version(query: Mapping[str, str]) -> str:
     """Return the `versionId` parameter, or "" if it is absent. Raises S3Error InvalidArgument if it is empty."""
     if query.get("versionId") == "":
         raise S3Error("InvalidArgument", "Version id cannot be the empty string", ArgumentName="versionId")
     return query.get("versionId", "")
 
 
-def places_of(bucket: str, key: str, version_id: str) -> list[RowKey]:
+def version_row_keys(bucket: str, key: str, version_id: str) -> list[RowKey]:
     """Return the keys of the rows in which a version is looked up first."""
-    older = [RowKey(rows.VERSION, bucket, key, -number)] if (number := _number(version_id)) else []
+    older = [RowKey(rows.VERSION, bucket, key, -number)] if (number := _version_number(version_id)) else []
     return [RowKey(rows.OBJECT, bucket, key), *older]
 
 
-def _number(version_id: str) -> int:
+def _version_number(version_id: str) -> int:
     """Convert a version ID to its number. An invalid ID becomes 0, which is older than every version."""
-    return int(version_id, 16) if _ID.fullmatch(version_id) else 0
+    return int(version_id, 16) if _VERSION_ID.fullmatch(version_id) else 0
 
 
-def _row(bucket: Bucket, newest: Object | None) -> Row | None:
-    return None if newest is None else Row(newest.place(bucket.name), newest.seq, newest.value())
+def _to_row(bucket: BucketInfo, latest: Object | None) -> Row | None:
+    return None if latest is None else Row(latest.row_key(bucket.name), latest.seq, latest.value())
 
 
-def _object(key: str, value: str | None) -> Object:
+def _parse_object(key: str, value: str | None) -> Object:
     return to_object([None, None, key, None, 0, value])

@@ -6,22 +6,22 @@ from typing import Any, NamedTuple
 
 from p2pfs import errors, green
 from p2pfs.batcher import Batcher
-from p2pfs.core.meta.ledger import Change, RowKey
+from p2pfs.core.meta.ledger import RowKey, Txn
 from p2pfs.core.protocol import block_batch, object_batch, wire
 from p2pfs.gateway.common.node_client import NodeClient
 
 MAX_BATCHES_IN_FLIGHT = 4
 """The maximum number of read batches in flight, and likewise of write batches."""
-WORTH_READS = 8
+READ_BATCH_THRESHOLD = 8
 """This many queued reads justify sending a batch while another is still in flight."""
-WORTH_WRITES = 16
+WRITE_BATCH_THRESHOLD = 16
 """The threshold for writes is higher, because each batch costs every node two fsyncs."""
-MAX_READ = 24
+MAX_READ_BATCH = 24
 """This many rows of the maximum size fit in one response along with their content."""
-ANSWER_S = 60.0
+TIMEOUT_S = 60.0
 
 
-class Written(NamedTuple):
+class SmallWriteResult(NamedTuple):
     """The result of storing a small object's content and committing its ledger transaction."""
 
     cid: str
@@ -36,39 +36,40 @@ class SmallObjects:
     def __init__(self, node: NodeClient) -> None:
         self._node = node
         group = green.Group("small-objects")
-        self._writes: Batcher[tuple[Change | None, bytes], Written] = Batcher(
-            group, "write", self._write, block_batch.BYTES, MAX_BATCHES_IN_FLIGHT, _weight, WORTH_WRITES
+        self._writes: Batcher[tuple[Txn | None, bytes], SmallWriteResult] = Batcher(
+            group, "write", self._write_batch, block_batch.BATCH_BYTES, MAX_BATCHES_IN_FLIGHT, _weight,
+            WRITE_BATCH_THRESHOLD
         )
         self._reads: Batcher[tuple[str, str, bool], tuple[list[Any] | None, bytes | None]] = Batcher(
-            group, "read", self._read, MAX_READ, MAX_BATCHES_IN_FLIGHT, worth=WORTH_READS
+            group, "read", self._read_batch, MAX_READ_BATCH, MAX_BATCHES_IN_FLIGHT, min_batch=READ_BATCH_THRESHOLD
         )
 
-    def write(self, content: bytes, change: Change | None) -> Written:
+    def write(self, content: bytes, change: Txn | None) -> SmallWriteResult:
         """Store the content, then commit `change`. The node adds the CID to its first row; the caller sets the size."""
-        return self._writes.ask((change, content), ANSWER_S)
+        return self._writes.submit((change, content), TIMEOUT_S)
 
-    def read(self, bucket: str, key: str, is_read: bool) -> tuple[list[Any] | None, bytes | None]:
-        """Return the current version's row or None, with the content if `is_read` and it is small and readily
+    def read(self, bucket: str, key: str, with_content: bool) -> tuple[list[Any] | None, bytes | None]:
+        """Return the current version's row or None, with the content if `with_content` and it is small and readily
         available.
         """
-        return self._reads.ask((bucket, key, is_read), ANSWER_S)
+        return self._reads.submit((bucket, key, with_content), TIMEOUT_S)
 
-    def _write(self, items: list[tuple[Change | None, bytes]]) -> list[Written | errors.P2pfsError]:
+    def _write_batch(self, items: list[tuple[Txn | None, bytes]]) -> list[SmallWriteResult | errors.P2pfsError]:
         body = object_batch.pack([(None if change is None else change.to_wire(), content) for change, content in items])
-        return [_written(row) for row in wire.parse_json(self._node.tell("WRITE", body), list)]
+        return [_parse_result(row) for row in wire.parse_json(self._node.call("WRITE", body), list)]
 
-    def _read(self, wishes: list[tuple[str, str, bool]]) -> list[tuple[list[Any] | None, bytes | None]]:
-        found = object_batch.unpack(self._node.tell("OBJECTS", wire.dump_json(wishes)))
-        return [(row, None if data is None else bytes(data)) for row, data in found]
+    def _read_batch(self, requests: list[tuple[str, str, bool]]) -> list[tuple[list[Any] | None, bytes | None]]:
+        results = object_batch.unpack(self._node.call("OBJECTS", wire.dump_json(requests)))
+        return [(row, None if data is None else bytes(data)) for row, data in results]
 
 
-def _weight(item: tuple[Change | None, bytes]) -> int:
+def _weight(item: tuple[Txn | None, bytes]) -> int:
     change, content = item
     return block_batch.weight(len(content) + (0 if change is None else change.weight))
 
 
-def _written(row: dict[str, Any]) -> Written | errors.P2pfsError:
+def _parse_result(row: dict[str, Any]) -> SmallWriteResult | errors.P2pfsError:
     if "error" in row:
         return errors.from_wire(*row["error"])
     outcome = row.get("outcome")
-    return Written(row["cid"], row["replicas"], RowKey(*outcome) if isinstance(outcome, list) else outcome)
+    return SmallWriteResult(row["cid"], row["replicas"], RowKey(*outcome) if isinstance(outcome, list) else outcome)

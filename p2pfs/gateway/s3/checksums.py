@@ -69,7 +69,7 @@ class Algorithm(NamedTuple):
         return (COMPOSITE, FULL_OBJECT) if self.crc else (COMPOSITE,)
 
 
-class _Running:
+class _CrcHash:
     """Adapts a CRC to the `Hash` interface."""
 
     def __init__(self, crc: Crc) -> None:
@@ -84,10 +84,10 @@ class _Running:
 
 
 def _crc(name: str, crc: Crc) -> Algorithm:
-    return Algorithm(name, lambda: _Running(crc), crc)
+    return Algorithm(name, lambda: _CrcHash(crc), crc)
 
 
-ALGORITHMS: dict[str, Algorithm] = {row.name: row for row in (
+ALGORITHMS: dict[str, Algorithm] = {algorithm.name: algorithm for algorithm in (
     _crc("CRC32", Crc(4, crt.crc32, crt.combine_crc32)),
     _crc("CRC32C", Crc(4, crt.crc32c, crt.combine_crc32c)),
     _crc("CRC64NVME", Crc(8, crt.crc64nvme, crt.combine_crc64nvme)),
@@ -102,7 +102,7 @@ ALGORITHMS: dict[str, Algorithm] = {row.name: row for row in (
 """All supported algorithms, by name."""
 
 
-def named_algorithm(headers: Mapping[str, str], header: str = ALGORITHM) -> str:
+def requested_algorithm(headers: Mapping[str, str], header: str = ALGORITHM) -> str:
     """Return the algorithm that a header names, or "" if none. Raises S3Error InvalidRequest for an unknown one."""
     name = headers.get(header, "").upper()
     if name and name not in ALGORITHMS:
@@ -110,7 +110,7 @@ def named_algorithm(headers: Mapping[str, str], header: str = ALGORITHM) -> str:
     return name
 
 
-def algorithm_of(sums: Mapping[str, str]) -> str:
+def stored_algorithm(sums: Mapping[str, str]) -> str:
     """Return the algorithm in the `sums` of an object, upload or part, or "" if there is none."""
     return next((name for name in sums if name in ALGORITHMS), "")
 
@@ -122,17 +122,17 @@ def elements(sums: Mapping[str, str]) -> list[tuple[str, str]]:
 
 def elements_with_type(sums: Mapping[str, str]) -> list[tuple[str, str]]:
     """Like `elements`, followed by ChecksumType if there is a checksum."""
-    found = elements(sums)
-    return [*found, ("ChecksumType", sums.get("type", FULL_OBJECT))] if found else []
+    result = elements(sums)
+    return [*result, ("ChecksumType", sums.get("type", FULL_OBJECT))] if result else []
 
 
 def compute(names: Iterable[str], pieces: Iterable[bytes]) -> dict[str, str]:
     """Compute the named checksums of the content. Return them in base64, by algorithm."""
-    running = {name: ALGORITHMS[name].new() for name in names}
+    hashes = {name: ALGORITHMS[name].new() for name in names}
     for piece in pieces:
-        for it in running.values():
-            it.update(piece)
-    return {name: encode(it.digest()) for name, it in running.items()}
+        for hasher in hashes.values():
+            hasher.update(piece)
+    return {name: encode(hasher.digest()) for name, hasher in hashes.items()}
 
 
 def encode(digest: bytes) -> str:
@@ -140,20 +140,20 @@ def encode(digest: bytes) -> str:
     return base64.b64encode(digest).decode()
 
 
-class Part(NamedTuple):
+class PartDigest(NamedTuple):
     """The checksum and size of one part of an object."""
 
     digest: bytes
     size: int
 
 
-def combine(algorithm: Algorithm, kind: str, parts: Sequence[Part]) -> str:
+def combine(algorithm: Algorithm, kind: str, parts: Sequence[PartDigest]) -> str:
     """Combine the checksums of parts into the object's checksum, in header format. A COMPOSITE one ends in `-N`.
 
     `kind` must be one of the algorithm's `types`.
     """
     if kind == COMPOSITE:
-        return f"{encode(_of_all(algorithm, (part.digest for part in parts)))}-{len(parts)}"
+        return f"{encode(_hash_digests(algorithm, (part.digest for part in parts)))}-{len(parts)}"
     assert algorithm.crc is not None and kind == FULL_OBJECT, f"{algorithm.name} does not support {kind}"
     value = 0
     for part in parts:
@@ -161,12 +161,12 @@ def combine(algorithm: Algorithm, kind: str, parts: Sequence[Part]) -> str:
     return encode(value.to_bytes(algorithm.crc.size, "big"))
 
 
-def etag(md5s: Sequence[bytes]) -> str:
+def multipart_etag(md5s: Sequence[bytes]) -> str:
     """Return the unquoted ETag of a multipart object: the MD5 of the parts' MD5s, followed by the part count."""
-    return f"{_of_all(ALGORITHMS['MD5'], md5s).hex()}-{len(md5s)}"
+    return f"{_hash_digests(ALGORITHMS['MD5'], md5s).hex()}-{len(md5s)}"
 
 
-def _of_all(algorithm: Algorithm, digests: Iterable[bytes]) -> bytes:
-    whole = algorithm.new()
-    whole.update(b"".join(digests))
-    return whole.digest()
+def _hash_digests(algorithm: Algorithm, digests: Iterable[bytes]) -> bytes:
+    hasher = algorithm.new()
+    hasher.update(b"".join(digests))
+    return hasher.digest()

@@ -13,18 +13,18 @@ from p2pfs.gateway.s3.error_codes import S3Error
 from p2pfs.gateway.s3.rows import Object
 
 T = TypeVar("T")
-_FOR_CACHES = ("Cache-Control", "Expires")
+_CACHE_HEADERS = ("Cache-Control", "Expires")
 """A 304 response repeats these headers (RFC 9110, 15.4.5)."""
 
 
-def check_read(headers: Mapping[str, str], found: Object, prefix: str = "") -> None:
+def check_read(headers: Mapping[str, str], obj: Object, prefix: str = "") -> None:
     """Raise S3Error PreconditionFailed or NotModified if a precondition fails. `prefix` selects copy-source headers."""
-    failed = failed_precondition(headers, _validators(found), is_read=True, prefix=prefix)
+    failed = failed_precondition(headers, _validators(obj), is_read=True, prefix=prefix)
     if failed in NOT_MODIFIED and not prefix:
-        kept = {name: found.headers[name] for name in _FOR_CACHES if name in found.headers}
-        if not found.is_null:
-            kept["x-amz-version-id"] = found.version_id
-        raise S3Error("NotModified", headers=found.validators | kept)
+        repeated = {name: obj.headers[name] for name in _CACHE_HEADERS if name in obj.headers}
+        if not obj.is_null:
+            repeated["x-amz-version-id"] = obj.version_id
+        raise S3Error("NotModified", headers=obj.validators | repeated)
     if failed is not None:
         raise S3Error("PreconditionFailed", Condition=failed)
 
@@ -35,17 +35,17 @@ def write_check(headers: Mapping[str, str], key: str) -> Callable[[Object | None
     if "if-match" not in headers and "if-none-match" not in headers:
         return None
 
-    def check(newest: Object | None) -> None:
-        if newest is None and "if-match" in headers:
+    def check(latest: Object | None) -> None:
+        if latest is None and "if-match" in headers:
             raise S3Error("NoSuchKey", Key=key)
-        if failed := failed_precondition(headers, None if newest is None else _validators(newest), is_read=False):
+        if failed := failed_precondition(headers, None if latest is None else _validators(latest), is_read=False):
             raise S3Error("PreconditionFailed", Condition=failed)
 
     return check
 
 
-def _validators(found: Object) -> Validators:
-    return Validators(found.etag, found.modified)
+def _validators(obj: Object) -> Validators:
+    return Validators(obj.etag, obj.modified)
 
 
 class DeleteConditions(NamedTuple):
@@ -55,27 +55,27 @@ class DeleteConditions(NamedTuple):
     size: str = ""
     modified: str = ""
 
-    def check(self, found: Object) -> None:
+    def check(self, obj: Object) -> None:
         """Raise S3Error PreconditionFailed if a condition fails, or InvalidArgument if it is malformed."""
-        if self.etag and not matches(self.etag, _validators(found), is_strong=True):
+        if self.etag and not matches(self.etag, _validators(obj), is_strong=True):
             raise S3Error("PreconditionFailed", Condition="If-Match")
-        if self.size and (not found.cid or _read(int, self.size) != found.length):
+        if self.size and (not obj.cid or _parse(int, self.size) != obj.length):
             raise S3Error("PreconditionFailed", Condition="x-amz-if-match-size")
-        if self.modified and (not found.cid or _read(_date, self.modified) != found.modified):
+        if self.modified and (not obj.cid or _parse(_parse_date, self.modified) != obj.modified):
             raise S3Error("PreconditionFailed", Condition="x-amz-if-match-last-modified-time")
 
 
-ANYTHING = DeleteConditions()
+NO_CONDITIONS = DeleteConditions()
 
 
-def _date(text: str) -> datetime:
+def _parse_date(text: str) -> datetime:
     """Parse an HTTP or ISO 8601 date, truncated to seconds."""
-    found = parse_date(text) or datetime.fromisoformat(text)
-    return (found if found.tzinfo else found.replace(tzinfo=UTC)).replace(microsecond=0)
+    parsed = parse_date(text) or datetime.fromisoformat(text)
+    return (parsed if parsed.tzinfo else parsed.replace(tzinfo=UTC)).replace(microsecond=0)
 
 
-def _read(how: Callable[[str], T], text: str) -> T:
+def _parse(parse: Callable[[str], T], text: str) -> T:
     try:
-        return how(text)
+        return parse(text)
     except (ValueError, OverflowError):
         raise S3Error("InvalidArgument", f"Malformed condition: {text[:80]}") from None

@@ -8,24 +8,24 @@ from werkzeug.sansio.multipart import Data, Epilogue, Event, Field, File, Multip
 
 from p2pfs.gateway.s3 import inputs
 from p2pfs.gateway.s3.error_codes import S3Error
-from p2pfs.gateway.s3.payload import Source
+from p2pfs.gateway.s3.payload import BodyReader
 
 MAX_FIELDS = 100
 MAX_FIELD_BYTES = 20 * 1024
 """The limit for all fields together."""
-_PIECE_BYTES = 32 * 1024
+_CHUNK_BYTES = 32 * 1024
 
 
 class Form:
     """One `multipart/form-data` body. Raises S3Error MalformedPOSTRequest."""
 
-    def __init__(self, source: Source, content_type: str) -> None:
+    def __init__(self, source: BodyReader, content_type: str) -> None:
         kind, options = parse_options_header(content_type)
         if kind != "multipart/form-data" or not options.get("boundary"):
             raise S3Error("PreconditionFailed", "Bucket POST must be of the enclosure-type multipart/form-data")
         self._source = source
-        self._decoder = MultipartDecoder(options["boundary"].encode(), 4 * _PIECE_BYTES, max_parts=MAX_FIELDS)
-        self._ahead = b""
+        self._decoder = MultipartDecoder(options["boundary"].encode(), 4 * _CHUNK_BYTES, max_parts=MAX_FIELDS)
+        self._buffer = b""
         """File data that was decoded but not yet consumed."""
         self._has_more = True
         self.fields: dict[str, str] = {}
@@ -35,45 +35,45 @@ class Form:
 
     def read(self, size: int) -> bytes:
         """Read up to `size` bytes of the file. Returns b"" at its end."""
-        while self._has_more and not self._ahead:
-            event = self._next()
+        while self._has_more and not self._buffer:
+            event = self._next_event()
             if not isinstance(event, Data):
                 raise S3Error("MalformedPOSTRequest")
-            self._ahead, self._has_more = event.data, event.more_data
-        piece, self._ahead = self._ahead[:size], self._ahead[size:]
-        return piece
+            self._buffer, self._has_more = event.data, event.more_data
+        chunk, self._buffer = self._buffer[:size], self._buffer[size:]
+        return chunk
 
     def _read_fields(self) -> None:
-        size, name, pieces = 0, "", list[bytes]()
+        size, name, chunks = 0, "", list[bytes]()
         while True:
-            event = self._next()
+            event = self._next_event()
             if isinstance(event, Epilogue):
                 raise S3Error("InvalidArgument", "POST requires exactly one file upload per request",
                               ArgumentName="file", ArgumentValue="0")
             if isinstance(event, Field | File):  # some clients send a filename with every field
-                name, pieces = str(event.name).lower(), []
+                name, chunks = str(event.name).lower(), []
                 if name == "file":
                     break
             elif isinstance(event, Data):
                 size += len(event.data)
                 if size > MAX_FIELD_BYTES:
                     raise S3Error("MaxPostPreDataLengthExceededError")
-                pieces.append(event.data)
+                chunks.append(event.data)
                 if not event.more_data:
-                    inputs.add(self.fields, [(name, _text(name, b"".join(pieces)))])
+                    inputs.add(self.fields, [(name, _decode_field(name, b"".join(chunks)))])
         if isinstance(event, File):
             self.filename = event.filename.replace("\\", "/").rpartition("/")[2]
 
-    def _next(self) -> Event:
+    def _next_event(self) -> Event:
         try:
             while isinstance(event := self._decoder.next_event(), NeedData):
-                self._decoder.receive_data(self._source.read(_PIECE_BYTES) or None)
+                self._decoder.receive_data(self._source.read(_CHUNK_BYTES) or None)
         except (ValueError, RequestEntityTooLarge) as error:
             raise S3Error("MalformedPOSTRequest", f"The body is not a form with a file: {error}") from None
         return event
 
 
-def _text(name: str, value: bytes) -> str:
+def _decode_field(name: str, value: bytes) -> str:
     try:
         return value.decode()
     except UnicodeError:

@@ -69,9 +69,9 @@ def from_form(fields: Mapping[str, str]) -> dict[str, str]:
     return headers
 
 
-def add(inputs: dict[str, str], more: Iterable[tuple[str, str]]) -> dict[str, str]:
+def add(inputs: dict[str, str], pairs: Iterable[tuple[str, str]]) -> dict[str, str]:
     """Add to `inputs` and return it. Raises S3Error InvalidArgument for a name with two different values."""
-    for name, value in more:
+    for name, value in pairs:
         if inputs.setdefault(name, value) != value:
             raise S3Error("InvalidArgument", f"{name} is given twice, with different values", ArgumentName=name)
     return inputs

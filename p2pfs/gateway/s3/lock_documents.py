@@ -6,41 +6,41 @@ from collections.abc import Mapping
 from datetime import UTC, datetime
 from typing import Any
 
-from p2pfs.core.meta.object_lock import DAYS_OF_YEAR, MODES
+from p2pfs.core.meta.object_lock import DAYS_PER_YEAR, MODES
 from p2pfs.gateway.s3.error_codes import S3Error
-from p2pfs.gateway.s3.rows import Bucket
+from p2pfs.gateway.s3.rows import BucketInfo
 from p2pfs.gateway.s3.xml_documents import number_at, read, value_at
 
 MODE, UNTIL, HOLD = "x-amz-object-lock-mode", "x-amz-object-lock-retain-until-date", "x-amz-object-lock-legal-hold"
 BYPASS = "x-amz-bypass-governance-retention"
-MAX_DAYS = 100 * DAYS_OF_YEAR
-LAST_MS = 253_402_300_799_999
+MAX_DAYS = 100 * DAYS_PER_YEAR
+MAX_DATE_MS = 253_402_300_799_999
 """The end of the year 9999. Parsing can round a date just before it upward."""
 _HOLDS = {"ON": {"hold": True}, "OFF": {}}
 
 
-def of_headers(headers: Mapping[str, str], now_ms: int) -> dict[str, Any]:
+def from_headers(headers: Mapping[str, str], now_ms: int) -> dict[str, Any]:
     """Return the lock that an upload's headers request. Raises S3Error InvalidArgument."""
     mode, until, hold = headers.get(MODE), headers.get(UNTIL), headers.get(HOLD, "OFF")
     if (mode is None) != (until is None):
         raise S3Error("InvalidArgument", f"{MODE} and {UNTIL} must be given together", ArgumentName=MODE)
     if hold not in _HOLDS:
-        raise S3Error("InvalidArgument", f"{HOLD} is ON or OFF", ArgumentName=HOLD, ArgumentValue=hold)
+        raise S3Error("InvalidArgument", f"{HOLD} must be ON or OFF", ArgumentName=HOLD, ArgumentValue=hold)
     if mode is None or until is None:
         return {**_HOLDS[hold]}
     try:
-        return {**_retention(mode, until, now_ms), **_HOLDS[hold]}
+        return {**_parse_retention(mode, until, now_ms), **_HOLDS[hold]}
     except ValueError as error:
         raise S3Error("InvalidArgument", str(error), ArgumentName=MODE) from None
 
 
 def to_headers(lock: Mapping[str, Any]) -> dict[str, str]:
     """Return the response headers that describe a lock."""
-    told = {MODE: lock["mode"], UNTIL: date(lock["until"])} if "mode" in lock else {}
-    return {**told, HOLD: "ON"} if lock.get("hold") else told
+    headers = {MODE: lock["mode"], UNTIL: format_date(lock["until"])} if "mode" in lock else {}
+    return {**headers, HOLD: "ON"} if lock.get("hold") else headers
 
 
-def check_bucket(bucket: Bucket, lock: Mapping[str, Any]) -> None:
+def check_bucket(bucket: BucketInfo, lock: Mapping[str, Any]) -> None:
     """Raise S3Error InvalidRequest if a lock is requested in a bucket without Object Lock."""
     if lock and not bucket.lock:
         raise S3Error("InvalidRequest", "Bucket is missing Object Lock Configuration")
@@ -67,7 +67,7 @@ def read_configuration(body: bytes) -> dict[str, Any]:
     if value_at(rule, units[0]).startswith("-"):
         raise S3Error("InvalidRetentionPeriod")
     length = number_at(rule, units[0])
-    if not 0 < length * (DAYS_OF_YEAR if units == ["Years"] else 1) <= MAX_DAYS:
+    if not 0 < length * (DAYS_PER_YEAR if units == ["Years"] else 1) <= MAX_DAYS:
         raise S3Error("InvalidRetentionPeriod")
     return {"is_on": True, "mode": value_at(rule, "Mode"), units[0].lower(): length}
 
@@ -78,7 +78,7 @@ def read_retention(body: bytes, now_ms: int) -> dict[str, Any]:
     if not len(root):
         return {}
     try:
-        return _retention(value_at(root, "Mode"), value_at(root, "RetainUntilDate"), now_ms)
+        return _parse_retention(value_at(root, "Mode"), value_at(root, "RetainUntilDate"), now_ms)
     except ValueError as error:
         raise S3Error("MalformedXML", str(error)) from None
 
@@ -91,7 +91,7 @@ def read_hold(body: bytes) -> dict[str, Any]:
     return _HOLDS[status]
 
 
-def _retention(mode: str, until: str, now_ms: int) -> dict[str, Any]:
+def _parse_retention(mode: str, until: str, now_ms: int) -> dict[str, Any]:
     """Validate a retention mode and date. Raises ValueError."""
     if mode not in MODES:
         raise ValueError(f"The retention mode must be {' or '.join(MODES)}")
@@ -105,7 +105,7 @@ def _retention(mode: str, until: str, now_ms: int) -> dict[str, Any]:
     return {"mode": mode, "until": until_ms}
 
 
-def date(at_ms: int) -> str:
+def format_date(at_ms: int) -> str:
     """Format Unix milliseconds as an ISO 8601 timestamp for XML and headers."""
-    time = datetime.fromtimestamp(min(at_ms, LAST_MS) / 1000, UTC)
+    time = datetime.fromtimestamp(min(at_ms, MAX_DATE_MS) / 1000, UTC)
     return time.isoformat(timespec="milliseconds").replace("+00:00", "Z")

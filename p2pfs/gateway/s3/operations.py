@@ -23,8 +23,8 @@ from p2pfs.gateway.s3.handlers import (
     post_object,
     retention,
 )
-from p2pfs.gateway.s3.request import NOTHING, S3Request
-from p2pfs.gateway.s3.response import Response
+from p2pfs.gateway.s3.request import NO_RIGHTS, S3Request
+from p2pfs.gateway.s3.response import S3Response
 
 READ, STORE, ADMINISTER = Right.READ, Right.STORE, Right.ADMINISTER
 SERVICE, BUCKET, OBJECT = "service", "bucket", "object"
@@ -39,11 +39,11 @@ class Operation(NamedTuple):
     """The kind of resource that the path names: SERVICE, BUCKET or OBJECT."""
     subresource: str
     """The query parameter that selects the operation; empty for the target's default operation."""
-    needs: Right
+    right: Right
     """The right that a role needs. NOTHING means that the handler authorizes the request itself."""
     action: str
     """The operation's action name in bucket policies."""
-    handler: Callable[[S3Request], Response]
+    handler: Callable[[S3Request], S3Response]
     inputs: tuple[str, ...] = ()
     """The accepted query parameters (`?name`) and headers. A trailing `*` matches any suffix.
 
@@ -65,7 +65,7 @@ _ACL = _amz("acl grant-read grant-write grant-read-acp grant-write-acp grant-ful
 _CUSTOMER_KEY = tuple(f"x-amz-server-side-encryption-customer-{name}" for name in ("algorithm", "key", "key-md5"))
 _NEW_OBJECT = (*_ACL, *_CUSTOMER_KEY, *_amz(
     "meta-* storage-class tagging object-lock-mode object-lock-retain-until-date object-lock-legal-hold "
-    "server-side-encryption server-side-encryption-aws-kms-key-id"  # `objects.refuse_encryption` explains these two
+    "server-side-encryption server-side-encryption-aws-kms-key-id"  # `objects.reject_managed_sse` explains these two
 ))
 _SOURCE = (
     *(name.replace("x-amz-", "x-amz-copy-source-") for name in _CUSTOMER_KEY),
@@ -78,16 +78,16 @@ _VERSION = _query("versionId")
 _BYPASS = _amz("bypass-governance-retention")
 _LISTING = _query("prefix delimiter encoding-type")
 _READ = (*_VERSION, *_query("partNumber response-*"), *_CONDITIONS, *_CUSTOMER_KEY, *_amz("checksum-mode"))
-_PART = (*_query("partNumber"), *_CUSTOMER_KEY, *multipart.REPEATED)
+_PART = (*_query("partNumber"), *_CUSTOMER_KEY, *multipart.REPEATED_HEADERS)
 
 OPERATIONS = (
     Operation("ListBuckets", "GET", SERVICE, "", READ, "ListAllMyBuckets", list_objects.buckets,
               _query("prefix max-buckets continuation-token bucket-region")),
 
-    Operation("CreateBucket", "PUT", BUCKET, "", STORE, "CreateBucket", bucket_settings.make,
+    Operation("CreateBucket", "PUT", BUCKET, "", STORE, "CreateBucket", bucket_settings.create,
               (*_ACL, *_amz("bucket-object-lock-enabled object-ownership bucket-namespace decoded-content-length"))),
     Operation("HeadBucket", "HEAD", BUCKET, "", READ, "ListBucket", bucket_settings.head),
-    Operation("DeleteBucket", "DELETE", BUCKET, "", STORE, "DeleteBucket", bucket_settings.remove),
+    Operation("DeleteBucket", "DELETE", BUCKET, "", STORE, "DeleteBucket", bucket_settings.delete),
     Operation("ListObjects", "GET", BUCKET, "", READ, "ListBucket", list_objects.objects,
               (*_LISTING, *_query("max-keys marker list-type continuation-token start-after fetch-owner"))),
     Operation("ListObjectVersions", "GET", BUCKET, "versions", READ, "ListBucketVersions", list_versions.listing,
@@ -95,10 +95,10 @@ OPERATIONS = (
     Operation("ListMultipartUploads", "GET", BUCKET, "uploads", READ, "ListBucketMultipartUploads",
               list_uploads.listing,
               (*_LISTING, *_query("max-uploads key-marker upload-id-marker"))),
-    Operation("DeleteObjects", "POST", BUCKET, "delete", NOTHING, "", delete_object.delete_many, (*_BODY, *_BYPASS)),
+    Operation("DeleteObjects", "POST", BUCKET, "delete", NO_RIGHTS, "", delete_object.delete_many, (*_BODY, *_BYPASS)),
     Operation("PostObject", "POST", BUCKET, "", STORE, "PutObject", post_object.post,
               (*_NEW_OBJECT, *_CHECKSUMS, *_amz("checksum-algorithm"))),
-    Operation("Preflight", "OPTIONS", BUCKET, "", NOTHING, "", cors.preflight),
+    Operation("Preflight", "OPTIONS", BUCKET, "", NO_RIGHTS, "", cors.preflight),
 
     Operation("GetBucketLocation", "GET", BUCKET, "location", READ, "GetBucketLocation", bucket_settings.location),
     Operation("GetBucketAcl", "GET", BUCKET, "acl", READ, "GetBucketAcl", access_control.acl),
@@ -135,9 +135,9 @@ OPERATIONS = (
         ("BucketReplication", "replication", "ReplicationConfiguration", "PutReplicationConfiguration"),
         ("BucketEncryption", "encryption", "EncryptionConfiguration", "PutEncryptionConfiguration"),
     ) for operation in (
-        Operation(f"Get{name}", "GET", BUCKET, subresource, READ, f"Get{action}", bucket_settings.lacking),
-        Operation(f"Put{name}", "PUT", BUCKET, subresource, READ, f"Put{action}", bucket_settings.lacking, _BODY),
-        Operation(f"Delete{name}", "DELETE", BUCKET, subresource, READ, delete_action, bucket_settings.lacking),
+        Operation(f"Get{name}", "GET", BUCKET, subresource, READ, f"Get{action}", bucket_settings.unsupported),
+        Operation(f"Put{name}", "PUT", BUCKET, subresource, READ, f"Put{action}", bucket_settings.unsupported, _BODY),
+        Operation(f"Delete{name}", "DELETE", BUCKET, subresource, READ, delete_action, bucket_settings.unsupported),
     )),
     *(operation for name, subresource, action in (
         ("BucketAccelerateConfiguration", "accelerate", "AccelerateConfiguration"),
@@ -156,7 +156,7 @@ OPERATIONS = (
               (*_SOURCE, *_NEW_OBJECT, *_CONDITIONS, *_DIRECTIVES, *_amz("checksum-algorithm"))),
     Operation("DeleteObject", "DELETE", OBJECT, "", STORE, "DeleteObject", delete_object.delete,
               (*_VERSION, *_BYPASS, "if-match", *_amz("if-match-size if-match-last-modified-time"))),
-    Operation("Preflight", "OPTIONS", OBJECT, "", NOTHING, "", cors.preflight),
+    Operation("Preflight", "OPTIONS", OBJECT, "", NO_RIGHTS, "", cors.preflight),
 
     Operation("GetObjectAttributes", "GET", OBJECT, "attributes", READ, "GetObjectAttributes",
               object_attributes.attributes,
@@ -179,7 +179,7 @@ OPERATIONS = (
     Operation("PutObjectLegalHold", "PUT", OBJECT, "legal-hold", ADMINISTER, "PutObjectLegalHold",
               retention.legal_hold, (*_VERSION, *_BODY)),
 
-    Operation("CreateMultipartUpload", "POST", OBJECT, "uploads", STORE, "PutObject", multipart.begin,
+    Operation("CreateMultipartUpload", "POST", OBJECT, "uploads", STORE, "PutObject", multipart.create,
               (*_NEW_OBJECT, *_amz("checksum-algorithm checksum-type"))),
     Operation("UploadPart", "PUT", OBJECT, "uploadId", STORE, "PutObject", multipart.put_part, (*_PART, *_BODY)),
     Operation("UploadPartCopy", "PUT", OBJECT, "uploadId", STORE, "PutObject", multipart.put_part,
@@ -187,7 +187,7 @@ OPERATIONS = (
     Operation("ListParts", "GET", OBJECT, "uploadId", READ, "ListMultipartUploadParts", multipart.parts,
               (*_query("max-parts part-number-marker"), *_CUSTOMER_KEY)),
     Operation("CompleteMultipartUpload", "POST", OBJECT, "uploadId", STORE, "PutObject", multipart.complete,
-              (*_BODY, *_CONDITIONS, *_CUSTOMER_KEY, *multipart.REPEATED, *_amz("mp-object-size"))),
+              (*_BODY, *_CONDITIONS, *_CUSTOMER_KEY, *multipart.REPEATED_HEADERS, *_amz("mp-object-size"))),
     Operation("AbortMultipartUpload", "DELETE", OBJECT, "uploadId", STORE, "AbortMultipartUpload", multipart.abort,
               _amz("if-match-initiated-time")),
 )

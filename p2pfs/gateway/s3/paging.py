@@ -19,17 +19,17 @@ from p2pfs.gateway.s3.error_codes import S3Error
 
 MAX_ENTRIES = 1000
 MAX_BUCKETS = 10_000
-ROWS_AN_ENTRY = 16
+ROWS_PER_ENTRY = 16
 """A query fetches this many rows for each entry that the previous query produced.
 
 Rows beyond the prefix or inside a common prefix are wasted, and this many cost about as much as another query.
 """
-_LAST = chr(0x10FFFF)
+_MAX_CHAR = chr(0x10FFFF)
 _CHECK_BYTES = 6
 _COUNT = re.compile("[0-9]{1,10}")
 
 
-class Row(Protocol):
+class KeyedRow(Protocol):
     """Anything that can be listed by its key."""
 
     @property
@@ -37,8 +37,8 @@ class Row(Protocol):
         """The object key."""
 
 
-AnyRow = TypeVar("AnyRow", bound=Row)
-After = Callable[[str, int], Sequence[AnyRow]]
+AnyRow = TypeVar("AnyRow", bound=KeyedRow)
+RowSource = Callable[[str, int], Sequence[AnyRow]]
 """`after(key, limit)` returns the first `limit` rows whose keys sort after `key`, or fewer if there are no more."""
 
 
@@ -52,7 +52,7 @@ class ListRequest(NamedTuple):
     max_entries: int = MAX_ENTRIES
 
 
-class Page(NamedTuple, Generic[AnyRow]):
+class ListPage(NamedTuple, Generic[AnyRow]):
     """One page of a listing. Rows and common prefixes are each sorted."""
 
     rows: list[AnyRow]
@@ -66,93 +66,93 @@ class Page(NamedTuple, Generic[AnyRow]):
         return bool(self.next_marker)
 
 
-def page(after: After[AnyRow], wish: ListRequest) -> Page[AnyRow]:
+def list_page(fetch: RowSource[AnyRow], params: ListRequest) -> ListPage[AnyRow]:
     """Return the next page. The cost depends on the number of entries, not on how many keys they stand for."""
     rows: list[AnyRow] = []
     prefixes: list[str] = []
-    if not wish.max_entries:
-        return Page(rows, prefixes, "")
+    if not params.max_entries:
+        return ListPage(rows, prefixes, "")
     last = ""
-    at = max(_before(wish.prefix), _past(wish.marker, wish))
-    expected = wish.max_entries if wish.marker else 1  # a continued listing is likely to be long
+    cursor = max(_lower_bound(params.prefix), _resume_key(params.marker, params))
+    expected = params.max_entries if params.marker else 1  # a continued listing is likely to be long
     while True:
-        had = len(rows) + len(prefixes)
-        limit = min(ROWS_AN_ENTRY * expected, wish.max_entries + 1 - len(rows))
-        found = after(at, limit)
-        for row in found:
-            if row.key <= at:
+        count_before = len(rows) + len(prefixes)
+        limit = min(ROWS_PER_ENTRY * expected, params.max_entries + 1 - len(rows))
+        batch = fetch(cursor, limit)
+        for row in batch:
+            if row.key <= cursor:
                 continue  # inside a common prefix that is already on the page
-            if not row.key.startswith(wish.prefix):
-                return Page(rows, prefixes, "")
-            if len(rows) + len(prefixes) == wish.max_entries:
-                return Page(rows, prefixes, last)
-            if wish.delimiter and _is_common(row.key, wish):
-                last = _entry(row.key, wish)
+            if not row.key.startswith(params.prefix):
+                return ListPage(rows, prefixes, "")
+            if len(rows) + len(prefixes) == params.max_entries:
+                return ListPage(rows, prefixes, last)
+            if params.delimiter and _is_common_prefix(row.key, params):
+                last = _entry(row.key, params)
                 prefixes.append(last)
-                at = _end(last)
+                cursor = _upper_bound(last)
             else:
                 rows.append(row)
-                at = last = row.key
-        if len(found) < limit:
-            return Page(rows, prefixes, "")
-        expected = len(rows) + len(prefixes) - had
+                cursor = last = row.key
+        if len(batch) < limit:
+            return ListPage(rows, prefixes, "")
+        expected = len(rows) + len(prefixes) - count_before
 
 
-def _entry(key: str, wish: ListRequest) -> str:
+def _entry(key: str, params: ListRequest) -> str:
     """Return the entry that a key belongs to: its common prefix, or the key itself."""
-    start = key.find(wish.delimiter, len(wish.prefix)) if wish.delimiter else -1
-    return key if start < 0 else key[: start + len(wish.delimiter)]
+    start = key.find(params.delimiter, len(params.prefix)) if params.delimiter else -1
+    return key if start < 0 else key[: start + len(params.delimiter)]
 
 
-def _is_common(entry: str, wish: ListRequest) -> bool:
-    return bool(wish.delimiter) and entry.find(wish.delimiter, len(wish.prefix)) >= 0
+def _is_common_prefix(entry: str, params: ListRequest) -> bool:
+    return bool(params.delimiter) and entry.find(params.delimiter, len(params.prefix)) >= 0
 
 
-def is_folded(key: str, wish: ListRequest) -> bool:
+def is_rolled_up(key: str, params: ListRequest) -> bool:
     """Return whether the key is rolled up into a common prefix."""
-    return _is_common(_entry(key, wish), wish)
+    return _is_common_prefix(_entry(key, params), params)
 
 
-def _past(marker: str, wish: ListRequest) -> str:
+def _resume_key(marker: str, params: ListRequest) -> str:
     """Return the key to resume after. If the marker is in a common prefix, the whole prefix is skipped."""
-    if marker.startswith(wish.prefix) and _is_common(marker, wish):
-        return _end(_entry(marker, wish))
+    if marker.startswith(params.prefix) and _is_common_prefix(marker, params):
+        return _upper_bound(_entry(marker, params))
     return marker
 
 
-def _end(prefix: str) -> str:
+def _upper_bound(prefix: str) -> str:
     """Return an upper bound for all keys with this prefix."""
-    return prefix + _LAST * (MAX_KEY_BYTES // 4)
+    return prefix + _MAX_CHAR * (MAX_KEY_BYTES // 4)
 
 
-def _before(prefix: str) -> str:
+def _lower_bound(prefix: str) -> str:
     """Return a string that sorts just before all keys with this prefix, with no other key in between."""
     if not prefix or prefix[-1] == "\0":
         return prefix[:-1]
     code = ord(prefix[-1]) - 1
-    return _end(prefix[:-1] + chr(0xD7FF if code == 0xDFFF else code))
+    return _upper_bound(prefix[:-1] + chr(0xD7FF if code == 0xDFFF else code))
 
 
 # --- request parameters --------------------------------------------------------------------------------------------
 
 def parse_list_v1(query: Mapping[str, str]) -> ListRequest:
     """Parse the parameters of ListObjects. Raises S3Error InvalidArgument."""
-    return _wish(query, query.get("marker", ""))
+    return _parse_params(query, query.get("marker", ""))
 
 
 def parse_list_v2(query: Mapping[str, str]) -> ListRequest:
     """Parse the parameters of ListObjectsV2. Raises S3Error InvalidArgument."""
-    token = query.get("continuation-token")
-    return _wish(query, _opened(token) if token else query.get("start-after", ""))
+    continuation = query.get("continuation-token")
+    return _parse_params(query, _decode_token(continuation) if continuation else query.get("start-after", ""))
 
 
 def parse_list_buckets(query: Mapping[str, str]) -> ListRequest:
     """Parse the parameters of ListBuckets, whose limit defaults to MAX_BUCKETS. Raises S3Error InvalidArgument."""
-    text, token = query.get("max-buckets") or str(MAX_BUCKETS), query.get("continuation-token")
+    text, continuation = query.get("max-buckets") or str(MAX_BUCKETS), query.get("continuation-token")
     if not (text.isascii() and text.isdigit() and len(text) <= 5 and 0 < int(text) <= MAX_BUCKETS):
         raise S3Error("InvalidArgument", f"max-buckets must be a whole number from 1 to {MAX_BUCKETS}",
                       ArgumentName="max-buckets", ArgumentValue=text)
-    return ListRequest(query.get("prefix", ""), "", _opened(token) if token else "", int(text))
+    return ListRequest(query.get("prefix", ""), "", _decode_token(continuation) if continuation else "", int(text))
 
 
 def parse_list_versions(query: Mapping[str, str]) -> ListRequest:
@@ -160,10 +160,10 @@ def parse_list_versions(query: Mapping[str, str]) -> ListRequest:
     if query.get("version-id-marker") and not query.get("key-marker"):
         raise S3Error("InvalidArgument", "A version-id marker cannot be specified without a key marker",
                       ArgumentName="version-id-marker", ArgumentValue=query["version-id-marker"])
-    return _wish(query, query.get("key-marker", ""))
+    return _parse_params(query, query.get("key-marker", ""))
 
 
-def _wish(query: Mapping[str, str], marker: str) -> ListRequest:
+def _parse_params(query: Mapping[str, str], marker: str) -> ListRequest:
     text = query.get("max-keys", "") or str(MAX_ENTRIES)
     if not _COUNT.fullmatch(text):
         raise S3Error("InvalidArgument", "max-keys must be a whole number from 0 to 2147483647",
@@ -171,18 +171,18 @@ def _wish(query: Mapping[str, str], marker: str) -> ListRequest:
     return ListRequest(query.get("prefix", ""), query.get("delimiter", ""), marker, min(int(text), MAX_ENTRIES))
 
 
-def token(marker: str) -> str:
+def encode_token(marker: str) -> str:
     """Encode a marker as a checksummed continuation token, which clients should treat as opaque."""
     data = marker.encode()
-    return base64.urlsafe_b64encode(_check(data) + data).decode()
+    return base64.urlsafe_b64encode(_checksum(data) + data).decode()
 
 
-def _opened(text: str) -> str:
+def _decode_token(text: str) -> str:
     """Decode a continuation token into its marker."""
     try:
         data = base64.b64decode(text, altchars=b"-_", validate=True)
         marker = data[_CHECK_BYTES:]
-        if data[:_CHECK_BYTES] == _check(marker):
+        if data[:_CHECK_BYTES] == _checksum(marker):
             return marker.decode()
     except (binascii.Error, ValueError):
         pass
@@ -190,5 +190,5 @@ def _opened(text: str) -> str:
                   ArgumentName="continuation-token", ArgumentValue=text)
 
 
-def _check(data: bytes) -> bytes:
+def _checksum(data: bytes) -> bytes:
     return hashlib.blake2s(data, digest_size=_CHECK_BYTES, person=b"s3 page").digest()

@@ -17,18 +17,18 @@ from typing import Any, NamedTuple
 
 from p2pfs.gateway.s3.acls import OWNER_ID
 from p2pfs.gateway.s3.error_codes import S3Error
-from p2pfs.gateway.s3.policy_actions import BUCKET_CHANGES, ON_BUCKETS, ON_OBJECTS
-from p2pfs.gateway.s3.policy_conditions import Condition, Context, Value, any_of, as_pattern, matches, negate
+from p2pfs.gateway.s3.policy_actions import BUCKET_ACTIONS, BUCKET_CHANGES, OBJECT_ACTIONS
+from p2pfs.gateway.s3.policy_conditions import Condition, Context, PolicyValue, any_of, as_pattern, matches, negate
 
 ARN = "arn:aws:s3:::"
 MAX_BYTES = 12 * 1024
-MAX_READINGS = 8
+MAX_INTERPRETATIONS = 8
 VERSIONS = ("2008-10-17", "2012-10-17")
 _ELEMENTS = frozenset(("Sid", "Effect", "Principal", "Action", "NotAction", "Resource", "NotResource", "Condition"))
 _ACCOUNT = re.compile(f"arn:aws:iam::[^:*?]*:root|[0-9]{{12}}|{OWNER_ID}")
 _USER = re.compile("(?:(?:arn:aws:iam::[^:]*:)?user/(?:[^*?]*/)?)?([A-Za-z0-9._-]+)")
 
-RoleOf = Callable[[str], str | None]
+RoleLookup = Callable[[str], str | None]
 """Returns the role of an access key, or None if the key does not exist."""
 
 
@@ -39,26 +39,26 @@ class Statement(NamedTuple):
     principals: tuple[str, ...]
     actions: dict[bool, list[str]]
     """Lowercase patterns, with Action under the key False and NotAction under True."""
-    resources: dict[bool, list[Value]]
+    resources: dict[bool, list[PolicyValue]]
     """Resource under the key False and NotResource under True."""
     conditions: tuple[Condition, ...]
 
-    def applies(self, who: str, action: str, resource: str, context: Context) -> bool:
-        """Return whether the statement applies to a request. `who` is the access key, or empty if anonymous."""
+    def applies(self, caller: str, action: str, resource: str, context: Context) -> bool:
+        """Return whether the statement applies to a request. `caller` is the access key, or empty if anonymous."""
         return (
-            self._counts(any_of(self._is_principal(it, who) for it in self.principals))
+            self._resolve(any_of(self._is_principal(it, caller) for it in self.principals))
             and self.covers(action, resource, context)
-            and all(self._counts(it.holds(context)) for it in self.conditions)
+            and all(self._resolve(it.holds(context)) for it in self.conditions)
         )
 
     def covers(self, action: str, resource: str, context: Context) -> bool:
         """Return whether the action and resource match, regardless of principal and conditions."""
-        return self._has_action(action) and self._counts(*(
+        return self._has_action(action) and self._resolve(*(
             negate(any_of(it.test(ARN + resource, matches, context) for it in values), is_negated)
             for is_negated, values in self.resources.items()
         ))
 
-    def names(self, action: str) -> bool:
+    def lists_action(self, action: str) -> bool:
         """Return whether the action is listed without a wildcard."""
         return f"s3:{action}".lower() in self.actions.get(False, ())
 
@@ -68,30 +68,30 @@ class Statement(NamedTuple):
         return self.is_allow and "*" in self.principals and not any(it.limits_callers for it in self.conditions)
 
     def _has_action(self, action: str) -> bool:
-        return self._counts(*(
+        return self._resolve(*(
             is_negated != any(matches(f"s3:{action}".lower(), it) for it in patterns)
             for is_negated, patterns in self.actions.items()
         ))
 
-    def _counts(self, *results: bool | None) -> bool:
+    def _resolve(self, *results: bool | None) -> bool:
         """Fail closed where an element cannot be evaluated, or contradicts its `Not` form."""
         return all(results) if self.is_allow else any(it is not False for it in results)
 
-    def _is_principal(self, principal: str, who: str) -> bool | None:
-        if principal == "*" or not who:
+    def _is_principal(self, principal: str, caller: str) -> bool | None:
+        if principal == "*" or not caller:
             return principal == "*"
-        if _access_key(principal) == who:
+        if _access_key(principal) == caller:
             return True
         if _ACCOUNT.fullmatch(principal):
             return not self.is_allow  # an Allow delegates to the account, where the key's role decides
         return None if "*" in principal or "?" in principal else False
 
-    def errors(self, bucket: str, role_of: RoleOf) -> Iterator[str]:
+    def errors(self, bucket: str, get_role: RoleLookup) -> Iterator[str]:
         """Yield the reasons why this statement is invalid in a new policy for the bucket."""
         if len(self.actions) > 1 or len(self.resources) > 1:
             yield "A statement needs either Action or NotAction, and either Resource or NotResource"
         for pattern in (it for patterns in self.actions.values() for it in patterns):
-            if not any(matches(f"s3:{it}".lower(), pattern) for it in ON_BUCKETS | ON_OBJECTS):
+            if not any(matches(f"s3:{it}".lower(), pattern) for it in BUCKET_ACTIONS | OBJECT_ACTIONS):
                 yield f"Policy has invalid action {pattern}"
         for value in (it for values in self.resources.values() for it in values):
             yield from value.errors()
@@ -102,23 +102,23 @@ class Statement(NamedTuple):
         for condition in self.conditions:
             yield from condition.errors()
         for principal in self.principals:
-            yield from self._principal_errors(principal, role_of)
+            yield from self._principal_errors(principal, get_role)
 
     def _has_target(self, bucket: str) -> bool:
         texts = [it.text for it in self.resources[False]]
         return (
-            any(matches(ARN + bucket, as_pattern(it)) for it in texts) and any(map(self._has_action, ON_BUCKETS))
-        ) or (any("/" in it or "*" in it for it in texts) and any(map(self._has_action, ON_OBJECTS)))
+            any(matches(ARN + bucket, as_pattern(it)) for it in texts) and any(map(self._has_action, BUCKET_ACTIONS))
+        ) or (any("/" in it or "*" in it for it in texts) and any(map(self._has_action, OBJECT_ACTIONS)))
 
-    def _principal_errors(self, principal: str, role_of: RoleOf) -> Iterator[str]:
+    def _principal_errors(self, principal: str, get_role: RoleLookup) -> Iterator[str]:
         if _ACCOUNT.fullmatch(principal):
             return
         key = _access_key(principal)
-        role = role_of(key) if key else None
+        role = get_role(key) if key else None
         if role is None and principal != "*":
             yield f"Invalid principal in policy: {principal} is not an existing access key or an account"
         if self.is_allow and role != "admin":
-            for action in sorted(filter(self.names, BUCKET_CHANGES)):
+            for action in sorted(filter(self.lists_action, BUCKET_CHANGES)):
                 yield f"A policy cannot allow s3:{action}: that requires an access key with the role admin"
 
 
@@ -136,66 +136,68 @@ def _is_in_bucket(resource: str, bucket: str) -> bool:
 
 # --- evaluation --------------------------------------------------------------------------------------
 
-def decide(policy: str, who: str, action: str, resource: str, context: Context, by_name: bool = False) -> bool | None:
+def decide(
+    policy: str, caller: str, action: str, resource: str, context: Context, explicit_only: bool = False
+) -> bool | None:
     """Return True if allowed, False if explicitly denied (which overrides everything), or None if nothing applies.
 
-    With `by_name`, an Allow counts only if it lists the action without a wildcard.
+    With `explicit_only`, an Allow counts only if it lists the action without a wildcard.
     """
     allowed = True
-    for statements in _readings(policy):
-        found = [it for it in statements if it.applies(who, action, resource, context)]
-        if not all(it.is_allow for it in found):
+    for statements in _interpretations(policy):
+        matching = [it for it in statements if it.applies(caller, action, resource, context)]
+        if not all(it.is_allow for it in matching):
             return False
-        allowed &= any(not by_name or it.names(action) for it in found)
+        allowed &= any(not explicit_only or it.lists_action(action) for it in matching)
     return allowed or None
 
 
 def is_public(policy: str) -> bool:
     """Return whether the policy allows anything to everyone."""
-    return any(it.is_public for statements in _readings(policy) for it in statements)
+    return any(it.is_public for statements in _interpretations(policy) for it in statements)
 
 
 def is_public_object(policy: str, resource: str) -> bool:
     """Return whether the policy allows everyone to read this object."""
     return all(
         any(it.is_public and it.covers("GetObject", resource, lambda key: None) for it in statements)
-        for statements in _readings(policy)
+        for statements in _interpretations(policy)
     )
 
 
-_DENY_ALL = Statement(False, ("*",), {False: ["*"]}, {False: [Value("*", False)]}, ())
+_DENY_ALL = Statement(False, ("*",), {False: ["*"]}, {False: [PolicyValue("*", False)]}, ())
 
 
 @functools.lru_cache(256)
-def _readings(policy: str) -> tuple[tuple[Statement, ...], ...]:
+def _interpretations(policy: str) -> tuple[tuple[Statement, ...], ...]:
     """Parse a stored policy once for each interpretation of duplicate JSON keys. All interpretations must allow."""
     if not policy:
         return ((),)
-    readings = []
-    for choice in range(MAX_READINGS):
+    parsed = []
+    for choice in range(MAX_INTERPRETATIONS):
         with contextlib.suppress(S3Error):
-            if (statements := _statements(_load(policy, choice))) not in readings:
-                readings.append(statements)
-    return tuple(readings) or ((_DENY_ALL,),)
+            if (statements := _parse_statements(_load(policy, choice))) not in parsed:
+                parsed.append(statements)
+    return tuple(parsed) or ((_DENY_ALL,),)
 
 
 # --- parsing -----------------------------------------------------------------------------------------
 
-def validate(policy: str, bucket: str, role_of: RoleOf) -> None:
+def validate(policy: str, bucket: str, get_role: RoleLookup) -> None:
     """Validate the policy of a PutBucketPolicy request. Raises S3Error MalformedPolicy."""
     if len(policy) > MAX_BYTES:
         raise _malformed(f"The policy is longer than {MAX_BYTES} bytes")
     document = _load(policy, None)
-    statements = _statements(document)
+    statements = _parse_statements(document)
     if not statements:  # older releases stored such policies, which have no effect
         raise _malformed("The policy has no Statement")
     if unknown := document.keys() - {"Version", "Id", "Statement"}:
         raise _malformed(f"Unknown element {min(unknown)}")
     if document.get("Version", VERSIONS[0]) not in VERSIONS:
         raise _malformed(f"Version must be {' or '.join(VERSIONS)}")
-    role_of = functools.cache(role_of)
+    get_role = functools.cache(get_role)
     for statement in statements:
-        for error in statement.errors(bucket, role_of):
+        for error in statement.errors(bucket, get_role):
             raise _malformed(error)
 
 
@@ -206,66 +208,73 @@ def _malformed(message: str) -> S3Error:
 def _load(policy: str, choice: int | None) -> dict[str, Any]:
     """Parse the JSON. `choice` selects among a duplicate key's values, counting from the last; None rejects them."""
     def to_dict(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-        found: dict[str, list[Any]] = {}
+        by_key: dict[str, list[Any]] = {}
         for name, value in pairs:
-            if choice is None and name in found:
+            if choice is None and name in by_key:
                 raise _malformed(f"The JSON key {name} occurs twice")
-            found.setdefault(name, []).append(value)
-        return {name: values[-1 - (choice or 0) % len(values)] for name, values in found.items()}
+            by_key.setdefault(name, []).append(value)
+        return {name: values[-1 - (choice or 0) % len(values)] for name, values in by_key.items()}
 
     try:
-        return _mapping(json.loads(policy, object_pairs_hook=to_dict, parse_int=str, parse_float=str), "A policy")
+        return _as_dict(json.loads(policy, object_pairs_hook=to_dict, parse_int=str, parse_float=str), "A policy")
     except (ValueError, RecursionError):
         raise _malformed("The policy is not valid JSON") from None
 
 
-def _statements(document: dict[str, Any]) -> tuple[Statement, ...]:
+def _parse_statements(document: dict[str, Any]) -> tuple[Statement, ...]:
     if "Statement" not in document:
         raise _malformed("The policy has no Statement")
     has_variables = document.get("Version", VERSIONS[0]) != VERSIONS[0]
-    return tuple(_statement(_mapping(it, "A statement"), has_variables) for it in _listed(document["Statement"]))
+    return tuple(_parse_statement(_as_dict(it, "A statement"), has_variables) for it in _as_list(document["Statement"]))
 
 
-def _statement(it: dict[str, Any], has_variables: bool) -> Statement:
-    if unknown := it.keys() - _ELEMENTS:
+def _parse_statement(element: dict[str, Any], has_variables: bool) -> Statement:
+    if unknown := element.keys() - _ELEMENTS:
         raise _malformed(f"Unsupported element {min(unknown)} in a statement")
-    if it.get("Effect") not in ("Allow", "Deny"):
+    if element.get("Effect") not in ("Allow", "Deny"):
         raise _malformed("Effect must be Allow or Deny")
-    principal = {"AWS": "*"} if it.get("Principal") == "*" else it.get("Principal")
+    principal = {"AWS": "*"} if element.get("Principal") == "*" else element.get("Principal")
     if not isinstance(principal, dict) or principal.keys() != {"AWS"}:
         raise _malformed('Principal must be "*", or {"AWS": access keys}')
     return Statement(
-        it["Effect"] == "Allow", tuple(_texts(principal["AWS"], "Principal")),
-        {is_not: [as_pattern(text.lower()) for text in texts] for is_not, texts in _either(it, "Action")},
-        {is_not: [Value(text, has_variables) for text in texts] for is_not, texts in _either(it, "Resource")},
+        element["Effect"] == "Allow",
+        tuple(_as_strings(principal["AWS"], "Principal")),
+        {
+            is_not: [as_pattern(text.lower()) for text in texts]
+            for is_not, texts in _element_or_negation(element, "Action")
+        },
+        {
+            is_not: [PolicyValue(text, has_variables) for text in texts]
+            for is_not, texts in _element_or_negation(element, "Resource")
+        },
         tuple(
-            Condition.parse(operator, key, _texts(values, key), has_variables)
-            for operator, keys in _mapping(it.get("Condition", {}), "Condition").items()
-            for key, values in _mapping(keys, operator).items()
+            Condition.parse(operator, key, _as_strings(values, key), has_variables)
+            for operator, keys in _as_dict(element.get("Condition", {}), "Condition").items()
+            for key, values in _as_dict(keys, operator).items()
         ),
     )
 
 
-def _either(statement: dict[str, Any], name: str) -> list[tuple[bool, list[str]]]:
+def _element_or_negation(statement: dict[str, Any], name: str) -> list[tuple[bool, list[str]]]:
     """Return whichever of an element and its `Not` form are present."""
-    found = [(it != name, _texts(statement[it], it)) for it in (name, f"Not{name}") if it in statement]
-    if not found:
+    present = [(it != name, _as_strings(statement[it], it)) for it in (name, f"Not{name}") if it in statement]
+    if not present:
         raise _malformed(f"A statement has no {name}")
-    return found
+    return present
 
 
-def _mapping(value: Any, name: str) -> dict[str, Any]:
+def _as_dict(value: Any, name: str) -> dict[str, Any]:
     if not isinstance(value, dict):
         raise _malformed(f"{name} must be a JSON object")
     return value
 
 
-def _listed(value: Any) -> list[Any]:
+def _as_list(value: Any) -> list[Any]:
     return value if isinstance(value, list) else [value]
 
 
-def _texts(value: Any, name: str) -> list[str]:
-    texts = [str(it).lower() if isinstance(it, bool) else it for it in _listed(value)]
+def _as_strings(value: Any, name: str) -> list[str]:
+    texts = [str(it).lower() if isinstance(it, bool) else it for it in _as_list(value)]
     if not texts or not all(isinstance(it, str) for it in texts):
         raise _malformed(f"{name} must be a string or a list of strings")
     return texts

@@ -20,11 +20,11 @@ BUCKET_CHANGES = frozenset((
     "UpdateBucketMetadataInventoryTableConfiguration", "UpdateBucketMetadataJournalTableConfiguration",
 ))
 """Only a role can allow these actions."""
-ON_BUCKETS = BUCKET_CHANGES | LISTINGS | {
+BUCKET_ACTIONS = BUCKET_CHANGES | LISTINGS | {
     *(f"Get{name}" for name in _SETTINGS), "GetBucketLocation", "GetBucketMetadataTableConfiguration",
     "GetBucketPolicyStatus", "ListTagsForResource",
 }
-ON_OBJECTS = frozenset((
+OBJECT_ACTIONS = frozenset((
     "AbortMultipartUpload", "BypassGovernanceRetention", "DeleteObject", "DeleteObjectAnnotation",
     "DeleteObjectTagging", "DeleteObjectVersion", "DeleteObjectVersionTagging", "GetObject", "GetObjectAcl",
     "GetObjectAnnotation", "GetObjectAttributes", "GetObjectLegalHold", "GetObjectRetention", "GetObjectTagging",

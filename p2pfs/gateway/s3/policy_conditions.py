@@ -17,7 +17,7 @@ from ipaddress import ip_address, ip_network
 from typing import Any, NamedTuple
 
 Context = Callable[[str], str | list[str] | None]
-"""Returns a request's value for a condition key normalized by `key_name`, or None if it has none."""
+"""Returns a request's value for a condition key normalized by `normalize_key`, or None if it has none."""
 
 ACCOUNT_ARN = "arn:aws:iam::p2pfs:"
 """There is one account. Any account ID in a policy stands for it."""
@@ -40,7 +40,7 @@ _DEFAULT = re.compile(r"\s*(.*?)\s*,\s*'(.*)'\s*")
 _OPERATOR = re.compile("(?:(ForAllValues|ForAnyValue):)?(.*?)(IfExists)?", re.DOTALL)
 
 
-def key_name(text: str) -> str:
+def normalize_key(text: str) -> str:
     """Normalize a condition key. Keys are case-insensitive, except for the name of a tag."""
     kind, slash, tag = text.partition("/")
     return kind.lower() + slash + tag
@@ -48,8 +48,8 @@ def key_name(text: str) -> str:
 
 def any_of(results: Iterable[bool | None]) -> bool | None:
     """OR of three-valued results."""
-    found = set(results)
-    return True if True in found else None if None in found else False
+    distinct = set(results)
+    return True if True in distinct else None if None in distinct else False
 
 
 def negate(result: bool | None, is_negated: bool = True) -> bool | None:
@@ -83,14 +83,14 @@ def as_pattern(text: str) -> str:
     return text.replace("\\", "\\\\")
 
 
-class Value(NamedTuple):
+class PolicyValue(NamedTuple):
     """A string in a policy, which may contain variables."""
 
     text: str
     has_variables: bool
     """Whether the policy's Version substitutes `${...}`."""
 
-    def test(self, found: str, compare: Callable[[str, str], bool], context: Context) -> bool | None:
+    def test(self, actual: str, compare: Callable[[str, str], bool], context: Context) -> bool | None:
         """Compare a request's value with this one. A variable without a value matches nothing."""
         is_pattern = compare in (matches, _matches_arn)
         pieces = _VARIABLE.split(self.text) if self.has_variables else [self.text]
@@ -99,7 +99,7 @@ class Value(NamedTuple):
             if index % 2 == 0:
                 expanded.append(as_pattern(piece) if is_pattern else piece)
                 continue
-            key, default = _variable(piece)
+            key, default = _parse_variable(piece)
             if key is None and default is None:
                 return None
             value = None if key is None else context(key)
@@ -108,7 +108,7 @@ class Value(NamedTuple):
                 return False
             expanded.append(re.sub(r"[*?\\]", r"\\\g<0>", text) if is_pattern else text)
         try:
-            return compare(found, "".join(expanded))
+            return compare(actual, "".join(expanded))
         except ValueError:
             return None
 
@@ -119,18 +119,18 @@ class Value(NamedTuple):
         if "${" in _VARIABLE.sub("", self.text):
             yield f"A policy variable is not closed in {self.text}"
         for name in _VARIABLE.findall(self.text):
-            key, default = _variable(name)
+            key, default = _parse_variable(name)
             if (default is None) if key is None else not _is_supported(key):
                 yield f"Unsupported policy variable ${{{name}}}"
 
 
-def _variable(text: str) -> tuple[str | None, str | None]:
+def _parse_variable(text: str) -> tuple[str | None, str | None]:
     """Return a variable's key and default. An escape like `${*}` has only a default; an unknown variable has neither.
     """
     if text in ("*", "?", "$"):
         return None, text
     name, default = match.groups() if (match := _DEFAULT.fullmatch(text)) else (text.strip(), None)
-    key = key_name(name)
+    key = normalize_key(name)
     return (key, default) if _KEYS.fullmatch(key) and key != TAG_KEYS else (None, None)
 
 
@@ -170,18 +170,18 @@ def _matches_arn(text: str, pattern: str) -> bool:
     return len(fields) == 6 and all(map(matches, fields, patterns))
 
 
-def _typed(read: Callable[[str], Any], compare: Callable[[Any, Any], bool]) -> Callable[[str, str], bool]:
-    return lambda found, value: compare(read(found), read(value))
+def _typed(parse: Callable[[str], Any], compare: Callable[[Any, Any], bool]) -> Callable[[str, str], bool]:
+    return lambda actual, value: compare(parse(actual), parse(value))
 
 
-_ORDERS = {
+_COMPARISONS = {
     "Equals": operator.eq, "LessThan": operator.lt, "LessThanEquals": operator.le, "GreaterThan": operator.gt,
     "GreaterThanEquals": operator.ge,
 }
 OPERATORS: dict[str, Callable[[str, str], bool]] = {
     "StringEquals": operator.eq, "StringEqualsIgnoreCase": _typed(str.lower, operator.eq), "StringLike": matches,
-    **{f"Numeric{name}": _typed(_number, compare) for name, compare in _ORDERS.items()},
-    **{f"Date{name}": _typed(_date, compare) for name, compare in _ORDERS.items()},
+    **{f"Numeric{name}": _typed(_number, compare) for name, compare in _COMPARISONS.items()},
+    **{f"Date{name}": _typed(_date, compare) for name, compare in _COMPARISONS.items()},
     "Bool": _typed(_boolean, operator.eq), "Null": _typed(_boolean, operator.eq), "IpAddress": _is_in_network,
     "ArnEquals": _matches_arn, "ArnLike": _matches_arn,
 }
@@ -201,36 +201,36 @@ class Condition(NamedTuple):
     is_negated: bool
     is_if_exists: bool
     key: str
-    values: tuple[Value, ...]
+    values: tuple[PolicyValue, ...]
 
     @classmethod
     def parse(cls, name: str, key: str, texts: list[str], has_variables: bool) -> Condition:
         """Parse a condition. This never fails; `errors` reports what is invalid."""
         match = _OPERATOR.fullmatch(name)
         assert match is not None, "every part is optional"
-        is_negated, key = match[2] in NEGATED, key_name(key)
+        is_negated, key = match[2] in NEGATED, normalize_key(key)
         if key == "aws:principalarn":
             texts = [re.sub("^arn:aws:iam::[^:]*:", ACCOUNT_ARN, text) for text in texts]
         elif key == "s3:x-amz-copy-source":  # clients send it with or without the slash
             texts = [text.removeprefix("/") for text in texts]
         return cls(match[1] or "", match[2].replace("Not", "") if is_negated else match[2], is_negated, bool(match[3]),
-                   key, tuple(Value(text, has_variables) for text in texts))
+                   key, tuple(PolicyValue(text, has_variables) for text in texts))
 
     def holds(self, context: Context) -> bool | None:
         """Evaluate the condition for a request. Return None if it cannot be evaluated."""
         if self.operator not in OPERATORS or not _KEYS.fullmatch(self.key):
             return None
         value = context(self.key)
-        found = [value] if isinstance(value, str) else value or []
+        actual = [value] if isinstance(value, str) else value or []
         if self.operator == "Null":
-            return self._test(str(not found), context)
-        if not found:
+            return self._test(str(not actual), context)
+        if not actual:
             return self.is_if_exists or (self.quantifier == "ForAllValues" if self.quantifier else self.is_negated)
-        results = (self._test(it, context) for it in found)
+        results = (self._test(it, context) for it in actual)
         return negate(any_of(map(negate, results))) if self.quantifier == "ForAllValues" else any_of(results)
 
-    def _test(self, found: str, context: Context) -> bool | None:
-        return negate(any_of(it.test(found, OPERATORS[self.operator], context) for it in self.values), self.is_negated)
+    def _test(self, actual: str, context: Context) -> bool | None:
+        return negate(any_of(it.test(actual, OPERATORS[self.operator], context) for it in self.values), self.is_negated)
 
     def errors(self) -> Iterator[str]:
         """Yield the reasons why this condition is invalid in a new policy."""

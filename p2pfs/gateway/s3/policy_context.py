@@ -14,7 +14,7 @@ from urllib.parse import parse_qsl, unquote
 from werkzeug.wrappers import Request
 
 from p2pfs.gateway.common.node_client import NodeClient
-from p2pfs.gateway.http.proxies import sources
+from p2pfs.gateway.http.proxies import source_addresses
 from p2pfs.gateway.s3 import acls, lock_documents, policies
 from p2pfs.gateway.s3.error_codes import S3Error
 from p2pfs.gateway.s3.policy_actions import LISTINGS
@@ -25,35 +25,36 @@ from p2pfs.gateway.s3.xml_documents import read_tagging
 DAY_MS = 86_400_000
 SOURCE = "x-amz-copy-source"
 HEADER_KEYS = {"aws:referer": "referer", "aws:useragent": "user-agent"}
-_OF_ALL_ACTIONS = ("x-amz-content-sha256", "x-amz-server-side-encryption-customer-algorithm")
+_UNIVERSAL_HEADERS = ("x-amz-content-sha256", "x-amz-server-side-encryption-customer-algorithm")
 
 
 def decide_for(
-    request: Request, policy: str, who: str, action: str, resource: str, context: Context, by_name: bool = False
+    request: Request, policy: str, caller: str, action: str, resource: str, context: Context,
+    explicit_only: bool = False
 ) -> bool | None:
     """Call `policies.decide` for each address that the request may come from, and return the strictest result."""
     def decide_from(address: str) -> bool | None:
-        return policies.decide(policy, who, action, resource,
-                               lambda name: address or None if name == "aws:sourceip" else context(name), by_name)
+        return policies.decide(policy, caller, action, resource,
+                               lambda name: address or None if name == "aws:sourceip" else context(name), explicit_only)
 
-    results = set(map(decide_from, sources(request.environ)))
+    results = set(map(decide_from, source_addresses(request.environ)))
     return False if False in results else None if None in results else True
 
 
-def global_value(name: str, request: Request, who: str, node: NodeClient) -> str | None:
-    """Return the value of an `aws:` key other than SourceIp. `who` is the access key, or empty if anonymous."""
+def global_value(name: str, request: Request, caller: str, node: NodeClient) -> str | None:
+    """Return the value of an `aws:` key other than SourceIp. `caller` is the access key, or empty if anonymous."""
     if name in ("aws:currenttime", "aws:epochtime"):
         now_ms = node.stamp_ms()
-        return lock_documents.date(now_ms) if name == "aws:currenttime" else str(now_ms // 1000)
+        return lock_documents.format_date(now_ms) if name == "aws:currenttime" else str(now_ms // 1000)
     return {
         "aws:securetransport": str(request.is_secure).lower(),
-        "aws:username": who or None, "aws:userid": who or "anonymous",
-        "aws:principaltype": "User" if who else "Anonymous",
-        "aws:principalarn": f"{ACCOUNT_ARN}user/{who}" if who else None,
+        "aws:username": caller or None, "aws:userid": caller or "anonymous",
+        "aws:principaltype": "User" if caller else "Anonymous",
+        "aws:principalarn": f"{ACCOUNT_ARN}user/{caller}" if caller else None,
     }.get(name)
 
 
-class Check(NamedTuple):
+class AccessCheck(NamedTuple):
     """One permission that a request needs."""
 
     request: S3Request
@@ -77,7 +78,7 @@ class Check(NamedTuple):
         if name in HEADER_KEYS:
             return request.headers.get(HEADER_KEYS[name])
         if name.startswith("aws:"):
-            return global_value(name, request.wsgi, request.whose, request.node)
+            return global_value(name, request.wsgi, request.access_key, request.node)
         if detail == "versionid":
             return self.version_id or None
         if detail.startswith("existingobjecttag/"):
@@ -85,7 +86,7 @@ class Check(NamedTuple):
         if detail in ("prefix", "delimiter", "max-keys"):
             query = request.query if self.prefix is None else {"prefix": self.prefix}
             return query.get(detail) if self.action in LISTINGS else None
-        if detail in _OF_ALL_ACTIONS:
+        if detail in _UNIVERSAL_HEADERS:
             return request.headers.get(detail)
         if not self.action.startswith(("Put", "Create", "Bypass")):
             return None
@@ -103,13 +104,13 @@ class Check(NamedTuple):
                 raise
             return {}
 
-    def _is_put_of(self, subresource: str) -> bool:
+    def _is_put_to(self, subresource: str) -> bool:
         return self.request.method == "PUT" and subresource in self.request.query
 
     def _new_tags(self) -> Mapping[str, str]:
         if self.tags is not None:
             return self.tags
-        if self.key and self._is_put_of("tagging"):
+        if self.key and self._is_put_to("tagging"):
             return read_tagging(self.request.document())
         return upload_tags(self.request.headers)
 
@@ -117,17 +118,18 @@ class Check(NamedTuple):
         request, now_ms = self.request, self.request.node.stamp_ms()
         lock: Mapping[str, Any]
         if name == "object-lock-legal-hold":
-            if self._is_put_of("legal-hold"):
+            if self._is_put_to("legal-hold"):
                 return "ON" if lock_documents.read_hold(request.document()) else "OFF"
             return request.headers.get(lock_documents.HOLD)
-        if self._is_put_of("retention"):
+        if self._is_put_to("retention"):
             lock = lock_documents.read_retention(request.document(), now_ms)
         else:
-            lock = lock_documents.of_headers(request.headers, now_ms)
+            lock = lock_documents.from_headers(request.headers, now_ms)
         if "mode" not in lock:
             return None
         return {
-            "object-lock-mode": str(lock["mode"]), "object-lock-retain-until-date": lock_documents.date(lock["until"]),
+            "object-lock-mode": str(lock["mode"]),
+            "object-lock-retain-until-date": lock_documents.format_date(lock["until"]),
             "object-lock-remaining-retention-days": str(math.ceil((lock["until"] - now_ms) / DAY_MS)),
         }[name]
 
@@ -135,8 +137,8 @@ class Check(NamedTuple):
         """Return a header's value in canonical form, so that another spelling cannot evade a Deny."""
         headers = self.request.headers
         if name == "x-amz-acl":
-            body = self.request.document() if self._is_put_of("acl") else b""
-            return acls.of_request(headers, body) or headers.get(name)
+            body = self.request.document() if self._is_put_to("acl") else b""
+            return acls.from_request(headers, body) or headers.get(name)
         if name == SOURCE and name in headers:
             return unquote(headers[name].partition("?")[0].encode("latin-1", "replace")).removeprefix("/")
         if name == "x-amz-storage-class" and name in headers:

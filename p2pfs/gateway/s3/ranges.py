@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import re
 
-from p2pfs.gateway.http.conditional import Stretch, Unsatisfiable, Validators, single_range
+from p2pfs.gateway.http.conditional import ByteRange, Unsatisfiable, Validators, single_range
 from p2pfs.gateway.s3.error_codes import S3Error
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.rows import Object
 from p2pfs.gateway.s3.xml_documents import MAX_PARTS
 
 
-def select_range(request: S3Request, found: Object, headers: dict[str, str]) -> tuple[int, int, int]:
+def select_range(request: S3Request, obj: Object, headers: dict[str, str]) -> tuple[int, int, int]:
     """Return start, exclusive end and status, and add the range's response headers. Raises S3Error.
 
     Unlike in RFC 9110, ranges also apply to HEAD.
@@ -19,29 +19,29 @@ def select_range(request: S3Request, found: Object, headers: dict[str, str]) -> 
     if "partNumber" in request.query:
         if "range" in request.headers:
             raise S3Error("InvalidRequest", "Cannot specify both Range header and partNumber query parameter")
-        part: Stretch | None = _part(request.query["partNumber"], found)
-        if found.part_sizes:
-            headers["x-amz-mp-parts-count"] = str(len(found.part_sizes))
+        part: ByteRange | None = _part_range(request.query["partNumber"], obj)
+        if obj.part_sizes:
+            headers["x-amz-mp-parts-count"] = str(len(obj.part_sizes))
     else:
         try:
-            part = single_range(request.headers, Validators(found.etag, found.modified), found.length)
+            part = single_range(request.headers, Validators(obj.etag, obj.modified), obj.length)
         except Unsatisfiable:
-            raise S3Error("InvalidRange", headers={"Content-Range": f"bytes */{found.length}"},
-                          ActualObjectSize=str(found.length), RangeRequested=request.headers["range"]) from None
+            raise S3Error("InvalidRange", headers={"Content-Range": f"bytes */{obj.length}"},
+                          ActualObjectSize=str(obj.length), RangeRequested=request.headers["range"]) from None
     if part is None:
-        return 0, found.length, 200
+        return 0, obj.length, 200
     if part.start == part.stop:  # Content-Range cannot express an empty part
         return *part, 200
-    headers["Content-Range"] = part.content_range(found.length)
+    headers["Content-Range"] = part.content_range(obj.length)
     return *part, 206
 
 
-def _part(text: str, found: Object) -> Stretch:
+def _part_range(text: str, obj: Object) -> ByteRange:
     if not re.fullmatch("[0-9]{1,20}", text) or not 1 <= int(text) <= MAX_PARTS:
         raise S3Error("InvalidArgument", f"partNumber must be a whole number from 1 to {MAX_PARTS}",
                       ArgumentName="partNumber")
-    number, sizes = int(text), found.part_sizes or [found.length]
+    number, sizes = int(text), obj.part_sizes or [obj.length]
     if number > len(sizes):
         raise S3Error("InvalidPartNumber")
     start = sum(sizes[: number - 1])
-    return Stretch(start, start + sizes[number - 1])
+    return ByteRange(start, start + sizes[number - 1])

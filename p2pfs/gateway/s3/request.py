@@ -16,41 +16,41 @@ from p2pfs.gateway.common.ttl_cache import TtlCache
 from p2pfs.gateway.http.parser import Body
 from p2pfs.gateway.http.server import FIELDS
 from p2pfs.gateway.s3 import inputs
-from p2pfs.gateway.s3.addressing import Address, locate
+from p2pfs.gateway.s3.addressing import S3Address, parse_address
 from p2pfs.gateway.s3.backend import Backend
 from p2pfs.gateway.s3.error_codes import S3Error
 from p2pfs.gateway.s3.form_parser import Form
 from p2pfs.gateway.s3.payload import Payload
-from p2pfs.gateway.s3.signing import Claim, SigningKey, read_claim
+from p2pfs.gateway.s3.signing import SignatureClaim, SigningKey, parse_signature
 from p2pfs.gateway.s3.xml_documents import MAX_BYTES
 
-MAX_SIGNERS = 1024
-NOTHING = Right(0)
+MAX_CACHED_KEYS = 1024
+NO_RIGHTS = Right(0)
 ENTITY_HEADERS = ("content-", "cache-control", "expires")
 """In a form upload, these headers describe the form and not the file in it."""
 FORM_HEADERS = (*ENTITY_HEADERS, "x-amz-", "if-")
 
 
-class Signers:
+class AccessKeyCache:
     """A short-lived cache of access keys."""
 
     def __init__(self, node: NodeClient) -> None:
         self._node = node
-        self._known: TtlCache[dict[str, Any]] = TtlCache(MAX_SIGNERS)
+        self._cache: TtlCache[dict[str, Any]] = TtlCache(MAX_CACHED_KEYS)
 
     def find(self, access_key: str) -> dict[str, Any]:
         """Return the key's role, bucket and secret. Raises S3Error InvalidAccessKeyId."""
-        found = self._known.find(access_key)
-        if found is None:
+        entry = self._cache.get(access_key)
+        if entry is None:
             try:
-                found = self._node.signer(access_key)
+                entry = self._node.signer(access_key)
             except errors.NotFound:
                 raise S3Error("InvalidAccessKeyId", AWSAccessKeyId=access_key) from None
-            self._known.keep(access_key, found)
-        return found
+            self._cache.put(access_key, entry)
+        return entry
 
 
-NOBODY = {"access_key": "", "role": "", "bucket": "-"}
+ANONYMOUS = {"access_key": "", "role": "", "bucket": "-"}
 """The identity of an anonymous caller: it has no role and is limited to an invalid bucket name."""
 
 
@@ -58,7 +58,8 @@ class S3Request:
     """The state of one S3 request. The address is parsed and the signature verified on first use."""
 
     def __init__(
-        self, environ: dict[str, Any], node: NodeClient, backend: Backend, signers: Signers, domains: list[str]
+        self, environ: dict[str, Any], node: NodeClient, backend: Backend, access_keys: AccessKeyCache,
+        domains: list[str]
     ) -> None:
         self._environ = environ
         self.body: Body = environ["wsgi.input"]
@@ -67,7 +68,7 @@ class S3Request:
         self.method: str = environ["REQUEST_METHOD"]
         self.id = os.urandom(8).hex().upper()
         """Identifies the request in responses and in the log."""
-        self._signers = signers
+        self._access_keys = access_keys
         self._domains = domains
         self.path, _, self.raw_query = environ["RAW_URI"].partition("?")
         self.headers: dict[str, str] = environ[FIELDS]
@@ -97,9 +98,9 @@ class S3Request:
         return Request(self._environ)
 
     @functools.cached_property
-    def address(self) -> Address:
+    def address(self) -> S3Address:
         """The bucket and key. Raises S3Error."""
-        return locate(self.path, self.headers.get("host", ""), self._domains)
+        return parse_address(self.path, self.headers.get("host", ""), self._domains)
 
     @property
     def bucket(self) -> str:
@@ -112,68 +113,68 @@ class S3Request:
         return self.address.key
 
     @functools.cached_property
-    def claim(self) -> Claim | None:
+    def claim(self) -> SignatureClaim | None:
         """The unverified signature from the header or URL, or None if there is none. Raises S3Error."""
-        host_bucket = self.address.bucket if self.address.is_by_host else ""
-        return read_claim(
+        host_bucket = self.address.bucket if self.address.is_virtual_hosted else ""
+        return parse_signature(
             self.method, self.path, self.raw_query, self._environ[FIELDS], datetime.now(UTC), host_bucket=host_bucket
         )
 
     @functools.cached_property
-    def _signed(self) -> tuple[dict[str, Any], SigningKey | None]:
+    def _identity(self) -> tuple[dict[str, Any], SigningKey | None]:
         if self.claim is None:
-            return NOBODY, None
-        signer = self._signers.find(self.claim.access_key)
+            return ANONYMOUS, None
+        signer = self._access_keys.find(self.claim.access_key)
         return signer, self.claim.check(signer["secret_key"])
 
-    def sign(self, claim: Claim) -> None:
+    def authenticate(self, claim: SignatureClaim) -> None:
         """Verify a form's signature and make its signer the caller. Raises S3Error SignatureDoesNotMatch."""
-        signer = self._signers.find(claim.access_key)
+        signer = self._access_keys.find(claim.access_key)
         claim.verify(signer["secret_key"])
-        self.claim, self._signed = claim, (signer, None)
+        self.claim, self._identity = claim, (signer, None)
 
     @property
-    def whose(self) -> str:
+    def access_key(self) -> str:
         """The access key that signed the request, or an empty string if it is anonymous."""
-        name: str = self._signed[0]["access_key"]
+        name: str = self._identity[0]["access_key"]
         return name
 
     @property
-    def only_bucket(self) -> str:
+    def bucket_scope(self) -> str:
         """The bucket to which the access key is restricted, or an empty string if it is unrestricted."""
-        name: str = self._signed[0]["bucket"]
+        name: str = self._identity[0]["bucket"]
         return name
 
     def may(self, right: Right) -> bool:
         """Return whether the access key's role has this right. Raises S3Error for an invalid signature."""
-        return right in ROLES.get(self._signed[0]["role"], NOTHING)
+        return right in ROLES.get(self._identity[0]["role"], NO_RIGHTS)
 
-    def lack(self, right: Right, bucket: str) -> S3Error | None:
+    def denial(self, right: Right, bucket: str) -> S3Error | None:
         """Return the error if the access key does not have this right on the bucket, or None. Raises like `may`."""
-        if not self.whose:
+        if not self.access_key:
             return S3Error("AccessDenied", "Sign the request: p2pfs-cli s3 key new makes an access key")
         if not self.may(right):
-            return S3Error("AccessDenied", f"This access key has the role {self._signed[0]['role']}")
-        if bucket and self.only_bucket not in ("", bucket):
-            return S3Error("AccessDenied", f"This access key is for the bucket {self.only_bucket} only")
+            return S3Error("AccessDenied", f"This access key has the role {self._identity[0]['role']}")
+        if bucket and self.bucket_scope not in ("", bucket):
+            return S3Error("AccessDenied", f"This access key is for the bucket {self.bucket_scope} only")
         return None
 
-    def payload(self, *also: str) -> Payload:
-        """Return the body as a verifying stream that also computes the checksums named in `also`."""
-        return Payload(self.body, self.headers, self._signed[1], also)
+    def payload(self, *extra: str) -> Payload:
+        """Return the body as a verifying stream that also computes the checksums named in `extra`."""
+        return Payload(self.body, self.headers, self._identity[1], extra)
 
-    def document(self, without: str = "\0") -> bytes:
-        """Read and verify a short body, ignoring headers with the prefix `without`. Raises S3Error."""
+    def document(self, ignore_prefix: str = "\0") -> bytes:
+        """Read and verify a short body, ignoring headers with the prefix `ignore_prefix`. Raises S3Error."""
         if self._document is None:  # a policy's condition may have read it before the handler does
-            self._document = self._read_document(without)
+            self._document = self._read_document(ignore_prefix)
         return self._document
 
-    def _read_document(self, without: str) -> bytes:
-        headers = {name: value for name, value in self.headers.items() if not name.startswith(without)}
-        payload, pieces, size = Payload(self.body, headers, self._signed[1]), [], 0
-        while piece := payload.read(64 * 1024):
-            size += len(piece)
+    def _read_document(self, ignore_prefix: str) -> bytes:
+        headers = {name: value for name, value in self.headers.items() if not name.startswith(ignore_prefix)}
+        payload, chunks, size = Payload(self.body, headers, self._identity[1]), [], 0
+        while chunk := payload.read(64 * 1024):
+            size += len(chunk)
             if size > MAX_BYTES:
                 raise S3Error("MalformedXML", f"The document is longer than {MAX_BYTES} bytes")
-            pieces.append(piece)
-        return b"".join(pieces)
+            chunks.append(chunk)
+        return b"".join(chunks)

@@ -6,17 +6,17 @@ from collections.abc import Callable, Iterable, Mapping
 from http import HTTPStatus
 from typing import Any
 
-from p2pfs.gateway.http.streaming import Content
+from p2pfs.gateway.http.streaming import RangeBody
 
 NO_CONTENT = frozenset((HTTPStatus.NO_CONTENT, HTTPStatus.NOT_MODIFIED))
-_LINES = {int(status): f"{int(status)} {status.phrase}" for status in HTTPStatus}
+_STATUS_LINES = {int(status): f"{int(status)} {status.phrase}" for status in HTTPStatus}
 
 
-class Response:
+class S3Response:
     """A WSGI application that sends one response."""
 
     def __init__(
-        self, content: bytes | Content = b"", status: int = 200, headers: Mapping[str, str] | None = None,
+        self, content: bytes | RangeBody = b"", status: int = 200, headers: Mapping[str, str] | None = None,
         content_type: str = "",
     ) -> None:
         self.status_code = status
@@ -24,10 +24,10 @@ class Response:
         if content_type:
             self.headers["Content-Type"] = content_type
         if status not in NO_CONTENT:
-            self.headers["Content-Length"] = str(content.length if isinstance(content, Content) else len(content))
+            self.headers["Content-Length"] = str(content.length if isinstance(content, RangeBody) else len(content))
         self.content = content
 
     def __call__(self, environ: dict[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:
         """Start the response and return its body."""
-        start_response(_LINES[self.status_code], [*self.headers.items()])
-        return self.content if isinstance(self.content, Content) else (self.content,)
+        start_response(_STATUS_LINES[self.status_code], [*self.headers.items()])
+        return self.content if isinstance(self.content, RangeBody) else (self.content,)

@@ -10,7 +10,7 @@ from __future__ import annotations
 import functools
 from collections.abc import Mapping
 
-from p2pfs.gateway.s3.addressing import VIRTUAL_HOST_HINT, Address
+from p2pfs.gateway.s3.addressing import VIRTUAL_HOST_HINT, S3Address
 from p2pfs.gateway.s3.checksums import COMPOSITE, FULL_OBJECT, TYPE
 from p2pfs.gateway.s3.error_codes import S3Error
 from p2pfs.gateway.s3.handlers.copy_object import SOURCE
@@ -23,9 +23,9 @@ NOT_IMPLEMENTED = frozenset((
 ))
 """Parameters that select Amazon S3 operations that are not implemented here. Only reads need this list."""
 SUBRESOURCES = NOT_IMPLEMENTED | {operation.subresource for operation in OPERATIONS if operation.subresource}
-COMMON = frozenset(("?x-id", "x-amz-content-sha256", "x-amz-date", "x-amz-expected-bucket-owner"))
+COMMON_INPUTS = frozenset(("?x-id", "x-amz-content-sha256", "x-amz-date", "x-amz-expected-bucket-owner"))
 """Inputs that are checked for every operation."""
-HARMLESS = {
+IGNORED_INPUTS = {
     "x-amz-api-version": "S3 has one version of its API",
     "x-amz-user-agent": "browsers do not let an SDK set User-Agent",
     "x-amz-security-token": "there are no temporary credentials, so the signature alone decides",
@@ -37,21 +37,21 @@ HARMLESS = {
     "x-amz-confirm-remove-self-bucket-access": "no policy keeps the role admin from replacing it",
 }
 """Inputs that every operation ignores, and why that is safe."""
-_GUARDED = ("x-amz-", "if-match", "if-none-match", "if-unmodified-since", "content-range")
+_GUARDED_PREFIXES = ("x-amz-", "if-match", "if-none-match", "if-unmodified-since", "content-range")
 """Prefixes of the headers that change what a write means."""
-_READS = ("GET", "HEAD")
+_READ_METHODS = ("GET", "HEAD")
 _ROUTES = {(it.method, it.target, it.subresource, SOURCE in it.inputs): it for it in OPERATIONS}
-_OF_OBJECTS = frozenset(it.subresource for it in OPERATIONS if it.target == OBJECT)
+_OBJECT_SUBRESOURCES = frozenset(it.subresource for it in OPERATIONS if it.target == OBJECT)
 _TARGETS = {it.name: it.target for it in OPERATIONS}
 
 
-def find(method: str, address: Address, query: Mapping[str, str], headers: Mapping[str, str]) -> Operation:
+def find_operation(method: str, address: S3Address, query: Mapping[str, str], headers: Mapping[str, str]) -> Operation:
     """Return the request's operation. Raises S3Error NotImplemented, MethodNotAllowed or InvalidRequest."""
     target = OBJECT if address.key else BUCKET if address.bucket else SERVICE
     # A preflight has the query of the request that it asks about.
     selectors = sorted(SUBRESOURCES.intersection(query)) if query and method != "OPTIONS" else []
-    if selectors and target == OBJECT and method in _READS:  # `?session=abc` is a page's own parameter
-        selectors = [name for name in selectors if name in _OF_OBJECTS or not query[name]]
+    if selectors and target == OBJECT and method in _READ_METHODS:  # `?session=abc` is a page's own parameter
+        selectors = [name for name in selectors if name in _OBJECT_SUBRESOURCES or not query[name]]
     if missing := NOT_IMPLEMENTED.intersection(selectors):
         raise S3Error("NotImplemented", f"?{min(missing)} is not implemented")
     if len(selectors) > 1:
@@ -71,11 +71,13 @@ def check_inputs(operation: Operation, query: Mapping[str, str], headers: Mappin
     """Raises S3Error NotImplemented or InvalidArgument for an input that must not be ignored."""
     if operation.method == "OPTIONS":
         return
-    if operation.method in _READS:
+    if operation.method in _READ_METHODS:
         if operation.target != OBJECT:  # a parameter without a value is a subresource
             _check_names(operation, tuple(f"?{name}" for name, value in query.items() if not value))
         return
-    _check_names(operation, (*(f"?{name}" for name in query), *(it for it in headers if it.startswith(_GUARDED))))
+    _check_names(
+        operation, (*(f"?{name}" for name in query), *(it for it in headers if it.startswith(_GUARDED_PREFIXES)))
+    )
     if operation.target == OBJECT and (named := query.get("x-id", operation.name)) != operation.name:
         # Without its upload ID or source, an abort would delete the object, and a copy would empty it.
         raise S3Error("InvalidArgument", f"x-id names {named[:80]}, but the other inputs are those of "
@@ -85,12 +87,12 @@ def check_inputs(operation: Operation, query: Mapping[str, str], headers: Mappin
     if headers.get("if-match") == "":
         raise S3Error("InvalidArgument", "If-Match cannot be empty", ArgumentName="If-Match")
     if headers.get(TYPE, FULL_OBJECT).upper() not in (FULL_OBJECT, COMPOSITE):
-        raise S3Error("InvalidRequest", f"{TYPE} is {FULL_OBJECT} or {COMPOSITE}")
+        raise S3Error("InvalidRequest", f"{TYPE} must be {FULL_OBJECT} or {COMPOSITE}")
 
 
 @functools.lru_cache(256)  # a client sends the same names with each request
 def _check_names(operation: Operation, names: tuple[str, ...]) -> None:
-    known = {*operation.inputs, *COMMON, *HARMLESS, f"?{operation.subresource}"}
+    known = {*operation.inputs, *COMMON_INPUTS, *IGNORED_INPUTS, f"?{operation.subresource}"}
     prefixes = tuple(name[:-1] for name in operation.inputs if name.endswith("*"))
     for name in names:
         if name not in known and not name.startswith(prefixes):

@@ -20,21 +20,21 @@ from p2pfs.core.protocol import wire
 from p2pfs.gateway.s3.error_codes import S3Error
 
 BUCKET, OBJECT, VERSION, UPLOAD, PART = "bucket", "object", "version", "upload", "part"
-PLAIN_PARTS = 700
+MAX_PLAIN_PARTS = 700
 """Up to this many part sizes are stored individually."""
 MAX_PART_SUMS = 2000
 """The checksums of an object's parts are stored only if they total at most this many characters."""
-NULL = "null"
+NULL_VERSION = "null"
 """The version ID of an object that was written while versioning was off or suspended."""
 
 
-def bucket_place(name: str) -> RowKey:
+def bucket_row_key(name: str) -> RowKey:
     """Return the key of a bucket's own row."""
     return RowKey(BUCKET, "", name)
 
 
 @dataclass(frozen=True)
-class Bucket:
+class BucketInfo:
     """A bucket's settings."""
 
     name: str
@@ -66,12 +66,12 @@ class Bucket:
 
     def row(self) -> Row:
         """Return the bucket as a ledger row."""
-        return Row(bucket_place(self.name), self.seq, self.value())
+        return Row(bucket_row_key(self.name), self.seq, self.value())
 
 
 @dataclass  # not frozen, as that would double the construction time and a listing creates 1000 of these
 class Object:
-    """One version of an object, or a delete marker. Treat it as immutable, and use `but` for a modified copy."""
+    """One version of an object, or a delete marker. Treat it as immutable, and use `replace` for a modified copy."""
 
     key: str
     seq: int
@@ -95,7 +95,7 @@ class Object:
     sums: dict[str, str] = field(default_factory=dict)
     """Checksums by algorithm name, plus `type` for a multipart checksum."""
     parts: list[Any] = field(default_factory=list)
-    """The part sizes of a multipart object, encoded by `packed`."""
+    """The part sizes of a multipart object, encoded by `pack_sizes`."""
     part_sums: list[str] = field(default_factory=list)
     """The checksums of the parts, if they fit in the row."""
     upload: int = 0
@@ -109,12 +109,12 @@ class Object:
     storage: str = ""
     """The storage class that the client named, or empty for STANDARD. It is a label and does not affect placement."""
 
-    def but(self, **other: Any) -> Object:
+    def replace(self, **changes: Any) -> Object:
         """Return a copy with some fields replaced, like `dataclasses.replace` but five times as fast."""
-        made = Object.__new__(Object)
-        made.__dict__ = vars(self) | other
-        assert len(vars(made)) == len(vars(self)), "no such field"
-        return made
+        obj = Object.__new__(Object)
+        obj.__dict__ = vars(self) | changes
+        assert len(vars(obj)) == len(vars(self)), "no such field"
+        return obj
 
     def value(self) -> str:
         """Serialize the version as the row's JSON value."""
@@ -123,7 +123,7 @@ class Object:
     @property
     def version_id(self) -> str:
         """The version ID that clients see."""
-        return NULL if self.is_null else f"{self.id:016x}"
+        return NULL_VERSION if self.is_null else f"{self.id:016x}"
 
     @property
     def storage_class(self) -> str:
@@ -135,7 +135,7 @@ class Object:
         """The size of each part, or an empty list if the object was not uploaded in parts."""
         return [size for it in self.parts for size in ([it] if isinstance(it, int) else [it[0]] * it[1])]
 
-    def sums_of_part(self, number: int) -> dict[str, str]:
+    def part_checksums(self, number: int) -> dict[str, str]:
         """Return one part's checksums in the format of `sums`, or an empty dict if they are not stored."""
         if not self.parts:
             return self.sums
@@ -159,15 +159,15 @@ class Object:
         return {"ETag": f'"{self.etag}"', "Last-Modified": _http_date(self.at // 1000)}
 
     @property
-    def mark_headers(self) -> dict[str, str]:
+    def marker_headers(self) -> dict[str, str]:
         """The response headers for a delete marker."""
         return {"x-amz-delete-marker": "true", "x-amz-version-id": self.version_id}
 
-    def place(self, bucket: str) -> RowKey:
+    def row_key(self, bucket: str) -> RowKey:
         """Return the key of this version's row while it is current."""
         return RowKey(OBJECT, bucket, self.key)
 
-    def old_place(self, bucket: str) -> RowKey:
+    def version_row_key(self, bucket: str) -> RowKey:
         """Return the key of this version's row once it is noncurrent."""
         return RowKey(VERSION, bucket, self.key, -self.id)
 
@@ -175,28 +175,28 @@ class Object:
 _http_date = functools.lru_cache(1024)(http_date)
 
 
-def packed(sizes: list[int]) -> list[Any]:
+def pack_sizes(sizes: list[int]) -> list[Any]:
     """Encode part sizes to fit in a row. A long list is run-length encoded as [size, count] pairs.
 
     If even that does not fit, the result is empty and parts cannot be requested by number.
     """
-    if len(sizes) <= PLAIN_PARTS:
+    if len(sizes) <= MAX_PLAIN_PARTS:
         return list(sizes)
-    runs = [[size, len(list(some))] for size, some in itertools.groupby(sizes)]
-    return runs if len(runs) <= PLAIN_PARTS else []
+    runs = [[size, len(list(run))] for size, run in itertools.groupby(sizes)]
+    return runs if len(runs) <= MAX_PLAIN_PARTS else []
 
 
-def _dump(row: Any, *without: str) -> str:
-    kept = {name: value for name, value in vars(row).items() if value and name not in without}
-    text = wire.dump_json(kept).decode()
+def _dump(row: Any, *omit: str) -> str:
+    fields = {name: value for name, value in vars(row).items() if value and name not in omit}
+    text = wire.dump_json(fields).decode()
     if len(text) > MAX_VALUE_BYTES:
         raise S3Error("MetadataTooLarge", f"{len(text)} bytes of metadata; the limit is {MAX_VALUE_BYTES}")
     return text
 
 
-def to_bucket(row: list[Any]) -> Bucket:
+def to_bucket(row: list[Any]) -> BucketInfo:
     """Decode a bucket from a row in wire format."""
-    return Bucket(name=row[2], seq=row[4], **json.loads(row[5]))
+    return BucketInfo(name=row[2], seq=row[4], **json.loads(row[5]))
 
 
 def to_object(row: list[Any]) -> Object:
@@ -209,12 +209,12 @@ def to_objects(rows: list[list[Any]]) -> list[Object]:
     return list(map(_object, rows, json.loads(f"[{','.join([row[5] for row in rows])}]")))
 
 
-def _object(row: list[Any], told: dict[str, Any]) -> Object:
-    made = Object.__new__(Object)  # __init__ takes three times as long
-    made.__dict__ = _UNTOLD | told
-    made.key, made.seq = row[2], row[4]
-    return made
+def _object(row: list[Any], fields: dict[str, Any]) -> Object:
+    obj = Object.__new__(Object)  # __init__ takes three times as long
+    obj.__dict__ = _DEFAULTS | fields
+    obj.key, obj.seq = row[2], row[4]
+    return obj
 
 
-_UNTOLD = vars(Object("", 0, 0, 0, is_null=False))
+_DEFAULTS = vars(Object("", 0, 0, 0, is_null=False))
 """The default values of the fields that a row omits."""

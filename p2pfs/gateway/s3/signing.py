@@ -1,7 +1,7 @@
 """Verifies AWS Signature Versions 4 and 2, in the Authorization header or in a presigned URL.
 
-There are two steps, because the secret must be looked up in between: `read_claim` extracts the access key and the
-signature, and `Claim.check` verifies them.
+There are two steps, because the secret must be looked up in between: `parse_signature` extracts the access key and the
+signature, and `SignatureClaim.check` verifies them.
 
 Sources: "Authenticating Requests (AWS Signature Version 4)" and "Signing and authenticating REST requests" (version 2)
 in Amazon S3's documentation.
@@ -28,7 +28,7 @@ UNSIGNED_PAYLOAD = "UNSIGNED-PAYLOAD"
 _V4 = "AWS4-HMAC-SHA256"
 _TIME = re.compile("[0-9]{8}T[0-9]{6}Z")
 _EPOCH = datetime.fromtimestamp(0, UTC)
-_NO_SHA256 = sha256().digest().hex()
+_EMPTY_SHA256 = sha256().digest().hex()
 _SECONDS = re.compile("[0-9]{1,11}")
 _UNESCAPED = re.compile("[A-Za-z0-9/_.~-]*")
 
@@ -55,7 +55,7 @@ class SigningKey(NamedTuple):
 
     def chunk(self, previous: str, sha256: str) -> str:
         """Return the signature of a chunk with this SHA-256 that follows the signature `previous`."""
-        return self._sign(f"{_V4}-PAYLOAD\n{self.time}\n{self.scope}\n{previous}\n{_NO_SHA256}\n{sha256}")
+        return self._sign(f"{_V4}-PAYLOAD\n{self.time}\n{self.scope}\n{previous}\n{_EMPTY_SHA256}\n{sha256}")
 
     def trailer(self, previous: str, sha256: str) -> str:
         """Return the signature of a trailer with this SHA-256 that follows the signature `previous`."""
@@ -65,13 +65,13 @@ class SigningKey(NamedTuple):
         return _hmac(self.key, text).hex()
 
 
-class Claim(NamedTuple):
+class SignatureClaim(NamedTuple):
     """An access key and a signature that has not been verified yet."""
 
     access_key: str
     version: int
     """The signature version: 4 or 2."""
-    is_in_url: bool
+    is_presigned: bool
     """Whether the signature is in a presigned URL, which anyone who has it may use."""
     expires_at: datetime | None
     """The expiry time of a presigned URL."""
@@ -103,20 +103,20 @@ class Claim(NamedTuple):
         if self.version == 2:
             self._compare(base64.b64encode(hmac.digest(key, _raw(self.string_to_sign), "sha1")).decode())
             return key
-        key = _key_of_day(secret, self.scope)
+        key = _derive_key(secret, self.scope)
         self._compare(_hmac(key, self.string_to_sign).hex())
         return key
 
-    def _compare(self, right: str) -> None:
-        if not hmac.compare_digest(right.encode(), _raw(self.signature)):
+    def _compare(self, expected: str) -> None:
+        if not hmac.compare_digest(expected.encode(), _raw(self.signature)):
             raise S3Error(
                 "SignatureDoesNotMatch", AWSAccessKeyId=self.access_key, StringToSign=self.string_to_sign,
                 SignatureProvided=self.signature, CanonicalRequest=self.canonical_request,
             )
 
 
-def read_claim(method: str, path: str, query: str, headers: Mapping[str, str], now: datetime, *,
-               host_bucket: str = "") -> Claim | None:
+def parse_signature(method: str, path: str, query: str, headers: Mapping[str, str], now: datetime, *,
+               host_bucket: str = "") -> SignatureClaim | None:
     """Extract the access key and signature from a request, or return None if it is anonymous.
 
     `path` and `query` are undecoded. `headers` has lowercase names, repeated values joined by commas, and bytes as
@@ -125,10 +125,10 @@ def read_claim(method: str, path: str, query: str, headers: Mapping[str, str], n
     """
     parameters = _parameters(query) if query else []
     names = dict(reversed(parameters))  # the first value of a repeated name wins
-    request = _Request(method, path, parameters, names, headers, now, host_bucket)
+    request = _SignedRequest(method, path, parameters, names, headers, now, host_bucket)
     authorization = headers.get("authorization", "")
-    ways = [bool(authorization), "X-Amz-Algorithm" in names, "AWSAccessKeyId" in names]
-    if sum(ways) > 1:
+    sources = [bool(authorization), "X-Amz-Algorithm" in names, "AWSAccessKeyId" in names]
+    if sum(sources) > 1:
         raise S3Error("InvalidArgument", "Sign either in the Authorization header or in the URL, not both",
                       ArgumentName="Authorization", ArgumentValue=authorization)
     if "X-Amz-Algorithm" in names:
@@ -142,12 +142,12 @@ def read_claim(method: str, path: str, query: str, headers: Mapping[str, str], n
         return _v4_in_header(request, rest)
     if kind == "AWS":
         return _v2_in_header(request, rest)
-    _refuse_ecdsa(kind)
+    _reject_ecdsa(kind)
     raise S3Error("InvalidArgument", f"Unsupported authorization type: {_V4} is required",
                   ArgumentName="Authorization", ArgumentValue=authorization)
 
 
-def read_form(fields: Mapping[str, str]) -> Claim:
+def parse_form_signature(fields: Mapping[str, str]) -> SignatureClaim:
     """Extract the signature of a form's POST policy. `fields` has lowercase names. Raises S3Error."""
     policy = fields.get("policy", "")
     if not (policy and policy.isascii()):
@@ -156,31 +156,31 @@ def read_form(fields: Mapping[str, str]) -> Claim:
         access_key, signature = fields.get("awsaccesskeyid", ""), fields.get("signature", "")
         if not signature:
             raise S3Error("InvalidArgument", "A form with a policy must have a signature", ArgumentName="signature")
-        return Claim(access_key, 2, False, None, "", policy, "", _as_header(signature))
+        return SignatureClaim(access_key, 2, False, None, "", policy, "", _as_header(signature))
     if fields.get("x-amz-algorithm") != _V4:
         raise S3Error("InvalidArgument", f"x-amz-algorithm must be {_V4}", ArgumentName="x-amz-algorithm")
-    time = _time_of_header(fields)
+    time = _signing_time(fields)
     access_key, scope = _credential(_as_header(fields.get("x-amz-credential", "")), time, "InvalidArgument")
-    return Claim(access_key, 4, False, None, scope, policy, "", _as_header(fields["x-amz-signature"]))
+    return SignatureClaim(access_key, 4, False, None, scope, policy, "", _as_header(fields["x-amz-signature"]))
 
 
 def _as_header(text: str) -> str:
     return text.encode().decode("latin-1")
 
 
-class _Request(NamedTuple):
+class _SignedRequest(NamedTuple):
     method: str
     path: str
     parameters: list[tuple[str, str]]
     """The percent-decoded query parameters, with bytes as Latin-1."""
-    named: dict[str, str]
+    by_name: dict[str, str]
     """The first value of each parameter."""
     headers: Mapping[str, str]
     now: datetime
     host_bucket: str
 
     def parameter(self, name: str) -> str:
-        return self.named.get(name, "")
+        return self.by_name.get(name, "")
 
 
 def _parameters(query: str) -> list[tuple[str, str]]:
@@ -193,7 +193,7 @@ def _parameters(query: str) -> list[tuple[str, str]]:
 
 # --- version 4 -----------------------------------------------------------------------------------------------------
 
-def _v4_in_header(request: _Request, text: str) -> Claim:
+def _v4_in_header(request: _SignedRequest, text: str) -> SignatureClaim:
     code = "AuthorizationHeaderMalformed"
     fields = dict(part.strip().partition("=")[::2] for part in text.split(","))
     missing = {"Credential", "SignedHeaders", "Signature"} - fields.keys()
@@ -202,23 +202,23 @@ def _v4_in_header(request: _Request, text: str) -> Claim:
     payload = request.headers.get("x-amz-content-sha256")
     if payload is None:
         raise S3Error("InvalidRequest", "Missing required header for this request: x-amz-content-sha256")
-    time = _time_of_header(request.headers)
+    time = _signing_time(request.headers)
     _check_skew(time, request.now)
     access_key, scope = _credential(fields["Credential"], time, code)
-    return _v4(request, access_key, scope, time, fields["SignedHeaders"], payload, fields["Signature"])
+    return _v4_claim(request, access_key, scope, time, fields["SignedHeaders"], payload, fields["Signature"])
 
 
-def _v4_in_url(request: _Request) -> Claim:
+def _v4_in_url(request: _SignedRequest) -> SignatureClaim:
     code = "AuthorizationQueryParametersError"
     algorithm = request.parameter("X-Amz-Algorithm")
-    _refuse_ecdsa(algorithm)
+    _reject_ecdsa(algorithm)
     if algorithm != _V4:
         raise S3Error(code, f"X-Amz-Algorithm must be {_V4}")
-    wanted = ("X-Amz-Credential", "X-Amz-Date", "X-Amz-Expires", "X-Amz-SignedHeaders", "X-Amz-Signature")
-    missing = [name for name in wanted if not request.parameter(name)]
+    required = ("X-Amz-Credential", "X-Amz-Date", "X-Amz-Expires", "X-Amz-SignedHeaders", "X-Amz-Signature")
+    missing = [name for name in required if not request.parameter(name)]
     if missing:
         raise S3Error(code, f"The URL has no {' and no '.join(missing)}")
-    time = _time(request.parameter("X-Amz-Date"))
+    time = _parse_time(request.parameter("X-Amz-Date"))
     if time is None:
         raise S3Error(code, "X-Amz-Date must have the form 20260102T030405Z")
     expires = request.parameter("X-Amz-Expires")
@@ -235,25 +235,25 @@ def _v4_in_url(request: _Request) -> Claim:
     payload = request.parameter("X-Amz-Content-Sha256") or sent
     if payload != sent:  # the body is verified against the header only
         raise S3Error("AccessDenied", "The URL is for a request with the header x-amz-content-sha256: " + payload)
-    claim = _v4(request, access_key, scope, time, request.parameter("X-Amz-SignedHeaders"), payload,
+    claim = _v4_claim(request, access_key, scope, time, request.parameter("X-Amz-SignedHeaders"), payload,
                 request.parameter("X-Amz-Signature"))
-    return claim._replace(is_in_url=True, expires_at=until)
+    return claim._replace(is_presigned=True, expires_at=until)
 
 
-def _v4(request: _Request, access_key: str, scope: str, time: datetime, signed: str, payload: str,
-        signature: str) -> Claim:
+def _v4_claim(request: _SignedRequest, access_key: str, scope: str, time: datetime, signed: str, payload: str,
+        signature: str) -> SignatureClaim:
     headers, path = request.headers, request.path
     if not _UNESCAPED.fullmatch(path):
-        path = _escaped(unquote_to_bytes(_raw(path)).decode("latin-1"), "/")
+        path = _escape(unquote_to_bytes(_raw(path)).decode("latin-1"), "/")
     query = _canonical_query(request.parameters) if request.parameters else ""
-    fields = [f"{name}:{_trimmed(headers.get(name, ''))}" for name in _signed_names(signed, tuple(headers))]
+    fields = [f"{name}:{_trim(headers.get(name, ''))}" for name in _signed_names(signed, tuple(headers))]
     canonical = "\n".join((request.method, path, query, *fields, "", signed, payload))
-    text = "\n".join((_V4, _stamp(time), scope, sha256(_raw(canonical)).digest().hex()))
-    return Claim(access_key, 4, False, None, scope, text, canonical, signature)
+    text = "\n".join((_V4, _format_time(time), scope, sha256(_raw(canonical)).digest().hex()))
+    return SignatureClaim(access_key, 4, False, None, scope, text, canonical, signature)
 
 
 def _canonical_query(parameters: list[tuple[str, str]]) -> str:
-    escaped = sorted((_escaped(name), _escaped(value)) for name, value in parameters)
+    escaped = sorted((_escape(name), _escape(value)) for name, value in parameters)
     return "&".join(f"{name}={value}" for name, value in escaped if name != "X-Amz-Signature")
 
 
@@ -261,8 +261,8 @@ def _canonical_query(parameters: list[tuple[str, str]]) -> str:
 def _signed_names(signed: str, sent: tuple[str, ...]) -> tuple[str, ...]:
     """Split SignedHeaders. Raises S3Error if the request has a header that must be signed but is not."""
     names = tuple(signed.split(";"))
-    wanted = {name for name in sent if name == "host" or name.startswith("x-amz-")}
-    unsigned = wanted - {*names, "x-amz-content-sha256"}  # that header is signed as the payload hash
+    required = {name for name in sent if name == "host" or name.startswith("x-amz-")}
+    unsigned = required - {*names, "x-amz-content-sha256"}  # that header is signed as the payload hash
     if unsigned:
         raise S3Error("AccessDenied", "There were headers present in the request which were not signed",
                       HeadersNotSigned=", ".join(sorted(unsigned)))
@@ -276,31 +276,31 @@ def _credential(text: str, time: datetime, code: str) -> tuple[str, str]:
     if len(parts) != 5 or not parts[0]:
         raise S3Error(code, "The credential must be ACCESS_KEY/YYYYMMDD/REGION/s3/aws4_request")
     access_key, day, _, service, end = parts
-    if day != _stamp(time)[:8]:
+    if day != _format_time(time)[:8]:
         raise S3Error(code, f"The date of the credential, {day}, does not match the request")
     if (service, end) != ("s3", "aws4_request"):
         raise S3Error(code, f"The credential is for {service}/{end}; s3/aws4_request is required")
     return access_key, "/".join(parts[1:])
 
 
-def _refuse_ecdsa(algorithm: str) -> None:
+def _reject_ecdsa(algorithm: str) -> None:
     if algorithm.startswith("AWS4-ECDSA"):
         raise S3Error("NotImplemented", f"Signatures of {algorithm} (SigV4A) are not supported: use {_V4}")
 
 
 # --- version 2 -----------------------------------------------------------------------------------------------------
 
-def _v2_in_header(request: _Request, text: str) -> Claim:
+def _v2_in_header(request: _SignedRequest, text: str) -> SignatureClaim:
     access_key, _, signature = text.strip().rpartition(":")
     if not access_key:
         raise S3Error("InvalidArgument", "AWS authorization header is invalid: AWS ACCESS_KEY:SIGNATURE is required",
                       ArgumentName="Authorization", ArgumentValue=text)
-    _check_skew(_time_of_header(request.headers), request.now)
+    _check_skew(_signing_time(request.headers), request.now)
     date = "" if "x-amz-date" in request.headers else request.headers.get("date", "")
-    return Claim(access_key, 2, False, None, "", _v2_text(request, date), "", signature)
+    return SignatureClaim(access_key, 2, False, None, "", _v2_string_to_sign(request, date), "", signature)
 
 
-def _v2_in_url(request: _Request) -> Claim:
+def _v2_in_url(request: _SignedRequest) -> SignatureClaim:
     access_key, signature, expires = map(request.parameter, ("AWSAccessKeyId", "Signature", "Expires"))
     if not (access_key and signature and expires):
         raise S3Error("AccessDenied", "Query-string authentication requires the Signature, Expires and AWSAccessKeyId "
@@ -309,10 +309,10 @@ def _v2_in_url(request: _Request) -> Claim:
         raise S3Error("AccessDenied", "Invalid date (should be seconds since epoch)")
     until = datetime.fromtimestamp(int(expires), UTC)
     _check_expiry(until, request.now)
-    return Claim(access_key, 2, True, until, "", _v2_text(request, expires), "", signature)
+    return SignatureClaim(access_key, 2, True, until, "", _v2_string_to_sign(request, expires), "", signature)
 
 
-def _v2_text(request: _Request, date: str) -> str:
+def _v2_string_to_sign(request: _SignedRequest, date: str) -> str:
     # boto3 moves some headers into the query
     headers = {name.lower(): value for name, value in request.parameters} | dict(request.headers)
     amz = sorted((name, value.strip(" \t")) for name, value in headers.items() if name.startswith("x-amz-"))
@@ -336,7 +336,7 @@ def _v2_text(request: _Request, date: str) -> str:
 # --- both versions -------------------------------------------------------------------------------------------------
 
 @functools.lru_cache
-def _key_of_day(secret: str, scope: str) -> bytes:
+def _derive_key(secret: str, scope: str) -> bytes:
     key = b"AWS4" + secret.encode()
     for part in scope.split("/"):
         key = _hmac(key, part)
@@ -344,7 +344,7 @@ def _key_of_day(secret: str, scope: str) -> bytes:
 
 
 @functools.lru_cache
-def _time(text: str) -> datetime | None:
+def _parse_time(text: str) -> datetime | None:
     """Parse a timestamp like `20260102T030405Z`, or return None."""
     try:
         return datetime.fromisoformat(text) if _TIME.fullmatch(text) else None
@@ -353,15 +353,15 @@ def _time(text: str) -> datetime | None:
 
 
 @functools.lru_cache
-def _stamp(time: datetime) -> str:
-    """The inverse of `_time`."""
+def _format_time(time: datetime) -> str:
+    """The inverse of `_parse_time`."""
     return f"{time:%Y%m%dT%H%M%SZ}"
 
 
-def _time_of_header(headers: Mapping[str, str]) -> datetime:
+def _signing_time(headers: Mapping[str, str]) -> datetime:
     """Return the signing time. Version 4 sends it as `20260102T030405Z`, and version 2 as an HTTP date."""
     text = headers.get("x-amz-date", headers.get("date", ""))
-    if time := _time(text):
+    if time := _parse_time(text):
         return time
     try:
         time = parsedate_to_datetime(text)
@@ -389,13 +389,13 @@ def _iso(time: datetime) -> str:
 
 
 def _hmac(key: bytes, text: str) -> bytes:
-    signing = _keyed(key).copy()
-    signing.update(_raw(text))
-    return signing.digest()
+    mac = _cached_hmac(key).copy()
+    mac.update(_raw(text))
+    return mac.digest()
 
 
 @functools.lru_cache
-def _keyed(key: bytes) -> hmac.HMAC:
+def _cached_hmac(key: bytes) -> hmac.HMAC:
     """Cache a keyed HMAC for copying, because OpenSSL 3 takes longer to initialize one than to sign."""
     return hmac.new(key, digestmod="sha256")
 
@@ -405,10 +405,10 @@ def _raw(text: str) -> bytes:
     return text.encode("latin-1")
 
 
-def _escaped(text: str, safe: str = "") -> str:
+def _escape(text: str, safe: str = "") -> str:
     return quote(_raw(text), safe="-_.~" + safe)
 
 
-def _trimmed(value: str) -> str:
+def _trim(value: str) -> str:
     """Trim and collapse whitespace. This works on bytes, since a UTF-8 continuation byte can look like a space."""
     return b" ".join(_raw(value).split()).decode("latin-1")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from p2pfs.gateway.s3.paging import Page
+from p2pfs.gateway.s3.paging import ListPage
 from p2pfs.gateway.s3.rows import Object
 
 
@@ -16,7 +16,7 @@ class KeyEntries(NamedTuple):
     has_latest: bool = True
 
 
-class Last(NamedTuple):
+class NextMarker(NamedTuple):
     """The last entry of a truncated page."""
 
     key: str
@@ -24,24 +24,24 @@ class Last(NamedTuple):
     """The version's or upload's ID, or 0 for a common prefix."""
 
 
-def cut(
-    rest: KeyEntries, found: Page[KeyEntries], most: int
-) -> tuple[list[tuple[Object, bool]], list[str], Last | None]:
-    """Return a page of at most `most` entries: items with their IsLatest flag, common prefixes, and the next marker.
+def cut_page(
+    rest: KeyEntries, page: ListPage[KeyEntries], limit: int
+) -> tuple[list[tuple[Object, bool]], list[str], NextMarker | None]:
+    """Return a page of at most `limit` entries: items with their IsLatest flag, common prefixes, and the next marker.
 
     `rest` holds the remaining items of the key at which the previous page ended.
     """
-    shown: list[tuple[Object, bool]] = []
+    listed: list[tuple[Object, bool]] = []
     prefixes: list[str] = []
-    last: Last | None = None
-    by_name: dict[str, KeyEntries | None] = {it.key: it for it in found.rows} | dict.fromkeys(found.prefixes)
-    for name, kept in [(rest.key, rest), *sorted(by_name.items())]:
-        for number, it in enumerate([None] if kept is None else kept.items):
-            if len(shown) + len(prefixes) == most:
-                return shown, prefixes, last
-            if it is None:
+    last: NextMarker | None = None
+    by_name: dict[str, KeyEntries | None] = {item.key: item for item in page.rows} | dict.fromkeys(page.prefixes)
+    for name, entries in [(rest.key, rest), *sorted(by_name.items())]:
+        for index, item in enumerate([None] if entries is None else entries.items):
+            if len(listed) + len(prefixes) == limit:
+                return listed, prefixes, last
+            if item is None:
                 prefixes.append(name)
             else:
-                shown.append((it, kept is not None and kept.has_latest and not number))
-            last = Last(name, 0 if it is None else it.id)
-    return shown, prefixes, last if found.is_truncated else None
+                listed.append((item, entries is not None and entries.has_latest and not index))
+            last = NextMarker(name, 0 if item is None else item.id)
+    return listed, prefixes, last if page.is_truncated else None

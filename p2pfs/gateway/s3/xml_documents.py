@@ -18,7 +18,7 @@ NAMESPACE = "http://s3.amazonaws.com/doc/2006-03-01/"
 MAX_BYTES = 4 * 1024 * 1024
 """The size limit of a request document. It fits 10,000 parts with checksums, or 1000 fully escaped keys."""
 MAX_DEPTH = 12
-MAX_DELETED = 1000
+MAX_DELETE_KEYS = 1000
 MAX_PARTS = 10_000
 MAX_BUCKET_TAGS = 50
 _NUMBER = re.compile("[0-9]{1,18}")
@@ -30,27 +30,27 @@ class RawXml(str):
     """A complete element that is written verbatim. Its creator must escape user input with `text`."""
 
 
-Content = str | int | bool | Iterable[tuple[str, "Content | None"]]
+XmlContent = str | int | bool | Iterable[tuple[str, "XmlContent | None"]]
 """Text, or child elements as (name, content) pairs. A pair whose content is None is omitted."""
 _PLAIN = re.compile("[\x20-%'-;=?-~]*")
 """Matches text that needs no escaping."""
-_NO_XML = re.compile("[^\t\n\r\x20-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
+_INVALID_XML = re.compile("[^\t\n\r\x20-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
 
 
-def document(name: str, content: Content = (), namespace: str = NAMESPACE) -> bytes:
+def document(name: str, content: XmlContent = (), namespace: str = NAMESPACE) -> bytes:
     """Serialize a document, such as `document("Tagging", [("TagSet", [("Tag", [("Key", "a"), ("Value", "b")])])])`."""
-    pieces = ['<?xml version="1.0" encoding="UTF-8"?>\n']
-    _write(f'{name} xmlns="{namespace}"' if namespace else name, content, pieces)
-    return "".join(pieces).encode()
+    out = ['<?xml version="1.0" encoding="UTF-8"?>\n']
+    _write(f'{name} xmlns="{namespace}"' if namespace else name, content, out)
+    return "".join(out).encode()
 
 
-def refusal(error: S3Error, resource: str, request_id: str) -> bytes:
+def error_document(error: S3Error, resource: str, request_id: str) -> bytes:
     """Serialize an Error document. As in Amazon S3, it has no namespace."""
     fields = [("Code", error.code), ("Message", error.message), *error.fields.items()]
     return document("Error", [*fields, ("Resource", resource), ("RequestId", request_id)], namespace="")
 
 
-def namer(encoding_type: str) -> Callable[[str], str]:
+def key_encoder(encoding_type: str) -> Callable[[str], str]:
     """Return the encoder for a listing's keys, prefixes, delimiters and markers.
 
     `encoding-type=url` can represent any character. Raises S3Error InvalidArgument for an unknown type.
@@ -63,29 +63,29 @@ def namer(encoding_type: str) -> Callable[[str], str]:
     return str
 
 
-def _write(tag: str, content: Content, pieces: list[str]) -> None:
-    """Append an element to `pieces`. `tag` may include attributes."""
-    pieces.append(f"<{tag}>")
+def _write(tag: str, content: XmlContent, out: list[str]) -> None:
+    """Append an element to `out`. `tag` may include attributes."""
+    out.append(f"<{tag}>")
     if isinstance(content, bool):
-        pieces.append("true" if content else "false")
+        out.append("true" if content else "false")
     elif isinstance(content, int):
-        pieces.append(str(content))
+        out.append(str(content))
     elif isinstance(content, str):
-        pieces.append(text(content))
+        out.append(text(content))
     else:
         for name, inner in content:
             if isinstance(inner, RawXml):
-                pieces.append(inner)
+                out.append(inner)
             elif inner is not None:
-                _write(name, inner, pieces)
-    pieces.append(f"</{tag.partition(' ')[0]}>")
+                _write(name, inner, out)
+    out.append(f"</{tag.partition(' ')[0]}>")
 
 
 def text(content: str) -> str:
     """Escape text. Characters that XML 1.0 cannot represent become U+FFFD, so that a listing stays parseable."""
     if _PLAIN.fullmatch(content):
         return content
-    return escape(_NO_XML.sub("\ufffd", content), {"\r": "&#13;"})
+    return escape(_INVALID_XML.sub("\ufffd", content), {"\r": "&#13;"})
 
 
 # --- parsing -------------------------------------------------------------------------------------------------------
@@ -100,7 +100,7 @@ class ObjectIdentifier(NamedTuple):
     last_modified: str = ""
 
 
-class Deletion(NamedTuple):
+class DeleteRequest(NamedTuple):
     """A parsed DeleteObjects request."""
 
     objects: list[ObjectIdentifier]
@@ -108,7 +108,7 @@ class Deletion(NamedTuple):
     """Whether the response should list only failures."""
 
 
-class ChosenPart(NamedTuple):
+class CompletedPart(NamedTuple):
     """A part listed in a CompleteMultipartUpload request."""
 
     number: int
@@ -118,27 +118,27 @@ class ChosenPart(NamedTuple):
     """The base64 checksums by algorithm name."""
 
 
-def read_delete(body: bytes) -> Deletion:
+def read_delete(body: bytes) -> DeleteRequest:
     """Parse the body of DeleteObjects. Like all the parsers here, it raises S3Error MalformedXML."""
     root = read(body, "Delete", "Quiet Object* Object/Key Object/VersionId Object/ETag Object/Size "
                                 "Object/LastModifiedTime")
-    objects = [_doomed(item) for item in root.findall("Object")]
-    if not 0 < len(objects) <= MAX_DELETED:
-        raise S3Error("MalformedXML", f"{len(objects)} objects: 1 to {MAX_DELETED} can be deleted at once")
-    return Deletion(objects, flag_at(root, "Quiet"))
+    objects = [_parse_identifier(item) for item in root.findall("Object")]
+    if not 0 < len(objects) <= MAX_DELETE_KEYS:
+        raise S3Error("MalformedXML", f"{len(objects)} objects: 1 to {MAX_DELETE_KEYS} can be deleted at once")
+    return DeleteRequest(objects, flag_at(root, "Quiet"))
 
 
-def _doomed(item: Element) -> ObjectIdentifier:
+def _parse_identifier(item: Element) -> ObjectIdentifier:
     key = item.findtext("Key", "")
     if not key:
         raise S3Error("MalformedXML", "An Object has no Key")
     return ObjectIdentifier(key, *(value_at(item, name) for name in ("VersionId", "ETag", "Size", "LastModifiedTime")))
 
 
-def read_complete(body: bytes) -> list[ChosenPart]:
+def read_complete(body: bytes) -> list[CompletedPart]:
     """Parse the body of CompleteMultipartUpload. Also raises S3Error InvalidPartOrder."""
     elements = " ".join(f"Part/{name}" for name in ("PartNumber", "ETag", *_CHECKSUMS))
-    parts = [_part(item) for item in read(body, "CompleteMultipartUpload", f"Part* {elements}")]
+    parts = [_parse_part(item) for item in read(body, "CompleteMultipartUpload", f"Part* {elements}")]
     if not 0 < len(parts) <= MAX_PARTS:
         raise S3Error("MalformedXML", f"{len(parts)} parts: an object has 1 to {MAX_PARTS}")
     if any(one.number >= next_.number for one, next_ in pairwise(parts)):
@@ -146,9 +146,9 @@ def read_complete(body: bytes) -> list[ChosenPart]:
     return parts
 
 
-def _part(item: Element) -> ChosenPart:
+def _parse_part(item: Element) -> CompletedPart:
     checksums = {_CHECKSUMS[child.tag]: (child.text or "").strip() for child in item if child.tag in _CHECKSUMS}
-    return ChosenPart(number_at(item, "PartNumber"), unquoted(value_at(item, "ETag")), checksums)
+    return CompletedPart(number_at(item, "PartNumber"), unquote_etag(value_at(item, "ETag")), checksums)
 
 
 def read_bucket_configuration(body: bytes) -> dict[str, str]:
@@ -169,29 +169,29 @@ def read_versioning(body: bytes) -> str:
     return status
 
 
-def read_tagging(body: bytes, most: int = 10) -> dict[str, str]:
+def read_tagging(body: bytes, max_tags: int = 10) -> dict[str, str]:
     """Parse a Tagging document. An object may have 10 tags and a bucket 50. Also raises S3Error InvalidTag."""
     root = read(body, "Tagging", "TagSet TagSet/Tag* TagSet/Tag/Key TagSet/Tag/Value")
-    return _tags(root.iterfind("TagSet/Tag"), most)
+    return _tags(root.iterfind("TagSet/Tag"), max_tags)
 
 
-def _tags(elements: Iterable[Element], most: int) -> dict[str, str]:
-    return check_tags([(tag.findtext("Key", ""), tag.findtext("Value", "")) for tag in elements], most)
+def _tags(elements: Iterable[Element], max_tags: int) -> dict[str, str]:
+    return check_tags([(tag.findtext("Key", ""), tag.findtext("Value", "")) for tag in elements], max_tags)
 
 
-def check_tags(pairs: list[tuple[str, str]], most: int) -> dict[str, str]:
+def check_tags(pairs: list[tuple[str, str]], max_tags: int) -> dict[str, str]:
     """Validate tags and return them as a dict. Raises S3Error InvalidTag."""
     tags = dict(pairs)
-    if len(tags) < len(pairs) or len(tags) > most:
-        raise S3Error("InvalidTag", f"At most {most} tags are allowed, with unique keys")
+    if len(tags) < len(pairs) or len(tags) > max_tags:
+        raise S3Error("InvalidTag", f"At most {max_tags} tags are allowed, with unique keys")
     if any(not 0 < len(key) <= 128 or len(value) > 256 for key, value in pairs):
         raise S3Error("InvalidTag", "The key of a tag has 1 to 128 characters, its value up to 256")
-    if any(_NO_XML.search(key + value) for key, value in pairs):
+    if any(_INVALID_XML.search(key + value) for key, value in pairs):
         raise S3Error("InvalidTag", "A tag contains a character that XML cannot represent")
     return tags
 
 
-def unquoted(etag: str) -> str:
+def unquote_etag(etag: str) -> str:
     """Strip the quotes from an ETag, if it has any."""
     return etag.strip().removeprefix('"').removesuffix('"')
 
@@ -239,14 +239,14 @@ def read(body: bytes, name: str, elements: str | None = None) -> Element:
         depth -= 1
         builder.end(tag)
 
-    def refuse(*_: object) -> None:
+    def reject(*_: object) -> None:
         raise S3Error("MalformedXML", "DTDs and entities are not allowed")
 
     parser = expat.ParserCreate("utf-8", "}")
     parser.buffer_text = True
     parser.StartElementHandler, parser.EndElementHandler = start, end
     parser.CharacterDataHandler = builder.data
-    parser.StartDoctypeDeclHandler = refuse
+    parser.StartDoctypeDeclHandler = reject
     try:
         parser.Parse(body, True)
     except expat.ExpatError as error:
@@ -259,10 +259,10 @@ def read(body: bytes, name: str, elements: str | None = None) -> Element:
     return root
 
 
-def _check_elements(parent: Element, known: frozenset[str], above: str) -> None:
+def _check_elements(parent: Element, known: frozenset[str], parent_path: str) -> None:
     seen = set()
     for child in parent:
-        path = above + child.tag
+        path = parent_path + child.tag
         if f"{path}*" not in known:
             if path not in known:
                 raise S3Error("NotImplemented", f"The element {path} is not implemented; nothing was changed")

@@ -15,7 +15,7 @@ from werkzeug.wrappers import Response
 
 from p2pfs import errors
 from p2pfs.client.answers import PinRow
-from p2pfs.client.parsing import plain
+from p2pfs.client.parsing import to_plain
 from p2pfs.core.auth.rights import ROLES, Right
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.meta.buckets import BUCKET, OBJECT, SCHEME, value_of
@@ -24,15 +24,15 @@ from p2pfs.core.protocol.wire import dump_json
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.request_context import RequestContext
 from p2pfs.gateway.common.tar_upload import store_folder
-from p2pfs.gateway.web.assets import SMALL_BYTES
+from p2pfs.gateway.web.assets import MIN_GZIP_BYTES
 
 MAX_PINS = 20_000
 """Only this many of the newest pins are searched and sorted."""
 MAX_OBJECTS = 5_000
 """Only this many objects are included, across all buckets and in name order."""
-PAGE = 25
+PAGE_SIZE = 25
 ROWS_PER_BATCH = 200
-FRESH_S = 2.0
+CACHE_TTL_S = 2.0
 """How long all searches share the cached pin list."""
 ORDERS: dict[str, Callable[[PinRow], Any]] = {
     "date": lambda pin: -pin.created, "name": lambda pin: pin.name.casefold(), "size": lambda pin: -pin.size,
@@ -45,11 +45,11 @@ class PinList:
     def __init__(self) -> None:
         self._pins: list[PinRow] = []
         self._versions: Counter[str] = Counter()
-        self._until = 0.0
+        self._expires = 0.0
 
-    def look(self, node: NodeClient) -> tuple[list[PinRow], Counter[str]]:
+    def get(self, node: NodeClient) -> tuple[list[PinRow], Counter[str]]:
         """Return the newest pin of each name and all unnamed pins, newest first, and the version count of each name."""
-        if time.monotonic() >= self._until:
+        if time.monotonic() >= self._expires:
             rows = node.pins()
             pins = list(itertools.islice(rows, MAX_PINS))
             rows.close()
@@ -59,81 +59,83 @@ class PinList:
             for pin in pins:
                 newest.setdefault(pin.name or str(pin.cid), pin)
             self._pins = list(newest.values())
-            self._until = time.monotonic() + FRESH_S
+            self._expires = time.monotonic() + CACHE_TTL_S
         return self._pins, self._versions
 
-    def forget(self) -> None:
+    def invalidate(self) -> None:
         """Invalidate the cached list."""
-        self._until = 0.0
+        self._expires = 0.0
 
 
 def objects(node: NodeClient) -> Iterator[PinRow]:
     """Yield the objects of all buckets as pins. Without a Raft leader, this node's replica is used even if stale."""
     with contextlib.suppress(errors.Unreachable):
         node.rows()
-    for bucket in _ledger(node, RowKey(BUCKET)):
-        for row in _ledger(node, RowKey(OBJECT, bucket.place.key)):
+    for bucket in _scan_ledger(node, RowKey(BUCKET)):
+        for row in _scan_ledger(node, RowKey(OBJECT, bucket.row_key.key)):
             value = value_of(row)
             yield PinRow(
-                CID.parse(value["cid"]), f"{SCHEME}{row.place.bucket}/{row.place.key}", value.get("size", 0), None,
+                CID.parse(value["cid"]), f"{SCHEME}{row.row_key.bucket}/{row.row_key.key}", value.get("size", 0), None,
                 value.get("replicas", 1), value.get("blocks", 1), value["at"] / 1000,
             )
 
 
-def _ledger(node: NodeClient, place: RowKey) -> Iterator[Row]:
-    while found := node.rows(after=place, limit=ROWS_PER_BATCH, is_old_enough=True)["rows"]:
-        for row in map(Row.from_wire, found):
-            place = row.place
+def _scan_ledger(node: NodeClient, row_key: RowKey) -> Iterator[Row]:
+    while batch := node.rows(after=row_key, limit=ROWS_PER_BATCH, is_old_enough=True)["rows"]:
+        for row in map(Row.from_wire, batch):
+            row_key = row.row_key
             yield row
 
 
 PINS = PinList()
 
 
-def pins(visit: RequestContext) -> Response:
+def pins(ctx: RequestContext) -> Response:
     """Handle GET pins?search=&order=&skip= with a page of the pins whose name or CID contains every search word."""
-    query = visit.request.args
-    words = query.get("search", "")[:200].casefold().split()
+    query = ctx.request.args
+    terms = query.get("search", "")[:200].casefold().split()
     skip, order = query.get("skip", "0"), ORDERS.get(query.get("order", "date"))
     if order is None or not (skip.isascii() and skip.isdigit() and len(skip) < 10):
         raise errors.UsageError(f"order must be one of {', '.join(ORDERS)}, skip a number")
     if "fresh" in query:
-        PINS.forget()
-    found, versions = PINS.look(visit.node)
-    found = [pin for pin in found if visit.node.may_show(pin.name)]
-    if words:
-        found = [pin for pin in found if all(word in pin.name.casefold() or word in str(pin.cid) for word in words)]
+        PINS.invalidate()
+    matching, versions = PINS.get(ctx.node)
+    matching = [pin for pin in matching if ctx.node.may_show(pin.name)]
+    if terms:
+        matching = [
+            pin for pin in matching if all(term in pin.name.casefold() or term in str(pin.cid) for term in terms)
+        ]
     if order is not ORDERS["date"]:
-        found = sorted(found, key=order)
-    page = found[int(skip) : int(skip) + PAGE]
-    return _json(visit, {
-        "total": len(found), "pins": [{**plain(pin), "versions": versions.get(pin.name, 1)} for pin in page],
+        matching = sorted(matching, key=order)
+    page = matching[int(skip) : int(skip) + PAGE_SIZE]
+    return _json(ctx, {
+        "total": len(matching), "pins": [{**to_plain(pin), "versions": versions.get(pin.name, 1)} for pin in page],
     })
 
 
-def explain(visit: RequestContext) -> Response:
+def explain(ctx: RequestContext) -> Response:
     """Handle GET explain?ref= with the placement summary and the number of blocks that each node holds."""
-    rows = visit.node.explain(_ref(visit))
+    rows = ctx.node.explain(_ref(ctx))
     holders: Counter[str] = Counter()
     for row in rows:
         holders.update(row.holders)
-    return _json(visit, {**plain(rows.end), "holders": dict(sorted(holders.items()))})
+    return _json(ctx, {**to_plain(rows.end), "holders": dict(sorted(holders.items()))})
 
 
-def download(visit: RequestContext) -> Response:
+def download(ctx: RequestContext) -> Response:
     """Handle GET download?ref=&name= by redirecting to the file, or to a tar of the directory."""
-    found = visit.node.resolve(_ref(visit))
-    name = quote(visit.request.args.get("name", "").rpartition("/")[2] or str(found.cid), safe="")
-    more = f"&format=tar&filename={name}.tar" if found.type == "directory" else f"&filename={name}"
-    return Response(status=303, headers={"Location": f"/ipfs/{found.cid}?download=true{more}"})
+    resolved = ctx.node.resolve(_ref(ctx))
+    name = quote(ctx.request.args.get("name", "").rpartition("/")[2] or str(resolved.cid), safe="")
+    params = f"&format=tar&filename={name}.tar" if resolved.type == "directory" else f"&filename={name}"
+    return Response(status=303, headers={"Location": f"/ipfs/{resolved.cid}?download=true{params}"})
 
 
-def folder(visit: RequestContext) -> Response:
+def folder(ctx: RequestContext) -> Response:
     """Handle POST folder?name= by storing the tar in the body as a directory with one pin."""
-    visit.need(Right.STORE)
-    role = next(role for role in reversed(ROLES) if ROLES[role] in visit.rights)
-    stored = store_folder(visit.request, visit.node, visit.request.args.get("name", ""), role)
-    return _json(visit, plain(stored), 201)
+    ctx.require(Right.STORE)
+    role = next(role for role in reversed(ROLES) if ROLES[role] in ctx.rights)
+    stored = store_folder(ctx.request, ctx.node, ctx.request.args.get("name", ""), role)
+    return _json(ctx, to_plain(stored), 201)
 
 
 ROUTES: dict[tuple[str, str], Callable[[RequestContext], Response]] = {
@@ -141,23 +143,23 @@ ROUTES: dict[tuple[str, str], Callable[[RequestContext], Response]] = {
 }
 
 
-def answer(visit: RequestContext) -> Response:
+def handle(ctx: RequestContext) -> Response:
     """Dispatch a request under /dashboard/ to its handler."""
-    route = ROUTES.get((visit.request.method, "/".join(visit.words[1:])))
+    route = ROUTES.get((ctx.request.method, "/".join(ctx.segments[1:])))
     if route is None:
-        raise errors.NotFound(f"there is nothing to {visit.request.method} at {visit.request.path[:200]}")
-    return route(visit)
+        raise errors.NotFound(f"there is nothing to {ctx.request.method} at {ctx.request.path[:200]}")
+    return route(ctx)
 
 
-def _ref(visit: RequestContext) -> str:
-    ref: str = visit.request.args.get("ref", "")
+def _ref(ctx: RequestContext) -> str:
+    ref: str = ctx.request.args.get("ref", "")
     if not ref:
         raise errors.UsageError("the parameter ref is required")
     return ref
 
 
-def _json(visit: RequestContext, value: Any, status: int = 200) -> Response:
+def _json(ctx: RequestContext, value: Any, status: int = 200) -> Response:
     body, headers = dump_json(value), {"Cache-Control": "no-store"}
-    if len(body) >= SMALL_BYTES and "gzip" in visit.request.headers.get("Accept-Encoding", ""):
+    if len(body) >= MIN_GZIP_BYTES and "gzip" in ctx.request.headers.get("Accept-Encoding", ""):
         body, headers["Content-Encoding"] = gzip.compress(body, 5), "gzip"
     return Response(body, status, headers, content_type="application/json")

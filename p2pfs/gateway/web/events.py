@@ -11,7 +11,7 @@ from typing import Any
 from werkzeug.wrappers import Response
 
 from p2pfs import errors, green
-from p2pfs.client.parsing import plain
+from p2pfs.client.parsing import to_plain
 from p2pfs.core.stats import STEP_S
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.request_context import RequestContext
@@ -21,31 +21,31 @@ log = logging.getLogger(__name__)
 MAX_LISTENERS = 256
 HEARTBEAT_S = 15.0
 """A disconnected listener is detected only when something is sent to it."""
-LASTS_S = 300.0
+MAX_STREAM_S = 300.0
 """A stream ends after this long. The browser then reconnects, which checks its token again."""
 PAUSE_S = 1.0
 """The pause between polling rounds."""
-AGAIN_MS = 1000
+RETRY_MS = 1000
 BEAT = "beat"
 """The event that follows every response from the node. A page that gets none for 4 s marks its data as stale."""
-LEFT_OUT = {"uptime_s", "buffers_in_use", "memory_bytes"}
+OMITTED_FIELDS = {"uptime_s", "buffers_in_use", "memory_bytes"}
 """Status fields that change constantly and are not displayed."""
 
 
 def _status(node: NodeClient) -> Any:
-    return {key: value for key, value in plain(node.status()).items() if key not in LEFT_OUT}
+    return {key: value for key, value in to_plain(node.status()).items() if key not in OMITTED_FIELDS}
 
 
 def _peers(node: NodeClient) -> Any:
-    shown = ("name", "id", "state", "self", "zone", "used", "free", "version", "error")
-    return [{key: row.get(key) for key in shown} for row in map(plain, node.peers())]
+    fields = ("name", "id", "state", "self", "zone", "used", "free", "version", "error")
+    return [{key: row.get(key) for key in fields} for row in map(to_plain, node.peers())]
 
 
 def _traffic(node: NodeClient) -> Any:
     return {"step_s": STEP_S, "steps": [list(step) for step in node.traffic()]}
 
 
-QUESTIONS: tuple[tuple[str, float, Callable[[NodeClient], Any]], ...] = (
+QUERIES: tuple[tuple[str, float, Callable[[NodeClient], Any]], ...] = (
     ("peers", 1.0, _peers),
     ("status", 1.0, _status),
     ("shards", 3.0, lambda node: node.shards()),
@@ -60,12 +60,12 @@ class Feed:
 
     def __init__(self) -> None:
         self._latest: dict[str, tuple[int, bytes]] = {}
-        self._number = 0
+        self._seq = 0
         self._changed = green.Event()
         self._listeners = 0
         self._group = green.Group("feed")
         self._due: dict[str, float] = {}
-        self._is_over = False
+        self._is_closed = False
 
     def listen(self, node: NodeClient) -> Iterator[bytes]:
         """Return a stream of the current state, followed by its changes. Raises Busy."""
@@ -78,18 +78,18 @@ class Feed:
         if self._listeners == 1:
             self._latest.clear()
             self._due.clear()
-            self._group.loop("ask", lambda: self._ask(node))
+            self._group.loop("ask", lambda: self._poll(node))
         try:
-            yield b"retry: %d\n\n" % AGAIN_MS
-            seen, end = 0, time.monotonic() + LASTS_S
+            yield b"retry: %d\n\n" % RETRY_MS
+            seen, deadline = 0, time.monotonic() + MAX_STREAM_S
             # an earlier beat does not show that the node is responding now
             old_beat = self._latest.get(BEAT, (0, b""))[1]
-            while not self._is_over and time.monotonic() < end:
+            while not self._is_closed and time.monotonic() < deadline:
                 changed = self._changed
-                news = [text for number, text in sorted(self._latest.values()) if number > seen and text != old_beat]
-                seen = self._number
-                if news:
-                    yield b"".join(news)
+                updates = [text for seq, text in sorted(self._latest.values()) if seq > seen and text != old_beat]
+                seen = self._seq
+                if updates:
+                    yield b"".join(updates)
                 elif not changed.wait(HEARTBEAT_S):
                     yield b":\n\n"
         finally:
@@ -99,44 +99,44 @@ class Feed:
                 group, self._group = self._group, green.Group("feed")
                 group.close()
 
-    def _ask(self, node: NodeClient) -> float:
-        trouble = ""
-        for name, every_s, question in QUESTIONS:
+    def _poll(self, node: NodeClient) -> float:
+        last_error = ""
+        for name, every_s, query in QUERIES:
             if time.monotonic() < self._due.get(name, 0.0):
                 continue
             try:
-                self._tell(name, question(node))
+                self._publish(name, query(node))
             except errors.P2pfsError as error:
-                trouble = str(error)
+                last_error = str(error)
                 break
             except Exception:
-                self._tell("trouble", "internal error; see the node's log")
+                self._publish("trouble", "internal error; see the node's log")
                 raise
-            self._tell(BEAT, self._number)
+            self._publish(BEAT, self._seq)
             self._due[name] = time.monotonic() + every_s
-        self._tell("trouble", trouble)
+        self._publish("trouble", last_error)
         return PAUSE_S
 
-    def _tell(self, name: str, value: Any) -> None:
+    def _publish(self, name: str, value: Any) -> None:
         text = f"event: {name}\ndata: {json.dumps(value, separators=(',', ':'))}\n\n".encode("ascii")
         if self._latest.get(name, (0, b""))[1] != text:
-            self._number += 1
-            self._latest[name] = (self._number, text)
+            self._seq += 1
+            self._latest[name] = (self._seq, text)
             changed, self._changed = self._changed, green.Event()
             changed.set()
 
     def close(self) -> None:
         """End all streams, because the process is shutting down."""
-        self._is_over = True
+        self._is_closed = True
         self._changed.set()
 
 
 FEED = Feed()
 
 
-def answer(visit: RequestContext) -> Response:
+def handle(ctx: RequestContext) -> Response:
     """Handle GET /events with an event stream."""
-    if visit.words != ["events"]:
-        raise errors.NotFound(f"there is nothing at {visit.request.path[:200]}")
+    if ctx.segments != ["events"]:
+        raise errors.NotFound(f"there is nothing at {ctx.request.path[:200]}")
     headers = {"Cache-Control": "no-store", "X-Accel-Buffering": "no"}
-    return Response(FEED.listen(visit.shared_node), headers=headers, content_type="text/event-stream")
+    return Response(FEED.listen(ctx.shared_node), headers=headers, content_type="text/event-stream")

@@ -24,10 +24,10 @@ HEADERS = {
 }
 
 
-def login(visit: RequestContext) -> Response:
+def login(ctx: RequestContext) -> Response:
     """Set the token as a cookie and redirect to the dashboard, dropping it from the URL. Raises IdentityRefused."""
-    request = visit.request
-    if visit.words != ["login"]:
+    request = ctx.request
+    if ctx.segments != ["login"]:
         raise errors.NotFound(f"there is nothing at {request.path}")
     if request.method == "POST":
         request.max_content_length = request.max_form_memory_size = MAX_FORM_BYTES
@@ -38,22 +38,22 @@ def login(visit: RequestContext) -> Response:
         # Under the default no-referrer policy, the form would be posted without its origin.
         headers = {**HEADERS, "Referrer-Policy": "same-origin"}
         return Response(PAGE, 200, headers, content_type="text/html; charset=utf-8")
-    admitted = visit.node.admit(token)
+    token_info = ctx.node.admit(token)
     response = Response("logged in\n", 303, {**HEADERS, "Location": "/"}, content_type="text/plain")
     if request.headers.get("Sec-Fetch-Site") == "cross-site":
         # After a cross-site link, as in an email, the SameSite cookie is not sent on a redirect, but is on a refresh.
         response = Response("logged in\n", 200, {**HEADERS, "Refresh": "0; url=/"}, content_type="text/plain")
     response.set_cookie(
-        cookie_name(request), token, max_age=max(1, int(admitted.expires - time.time())), httponly=True,
+        cookie_name(request), token, max_age=max(1, int(token_info.expires - time.time())), httponly=True,
         samesite="Strict", secure=request.scheme == "https",
     )
     return response
 
 
-def logout(visit: RequestContext) -> Response:
+def logout(ctx: RequestContext) -> Response:
     """Clear the cookie without revoking the token. Only POST is accepted, so that a link cannot log anyone out."""
-    request = visit.request
-    if visit.words != ["logout"]:
+    request = ctx.request
+    if ctx.segments != ["logout"]:
         raise errors.NotFound(f"there is nothing at {request.path}")
     if request.method != "POST":
         return Response("use POST to log out\n", 405, {"Allow": "POST"}, content_type="text/plain")

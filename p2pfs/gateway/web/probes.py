@@ -10,17 +10,17 @@ from p2pfs.gateway.http import metrics as http_metrics
 PROMETHEUS = "text/plain; version=0.0.4; charset=utf-8"
 
 
-def healthz(visit: RequestContext) -> Response:
+def healthz(ctx: RequestContext) -> Response:
     """Liveness probe: report that the gateway is up. Use /readyz to check the node behind it."""
     return Response("ok\n", content_type="text/plain")
 
 
-def readyz(visit: RequestContext) -> Response:
+def readyz(ctx: RequestContext) -> Response:
     """Readiness probe: check that the node responds. Raises Unreachable."""
-    visit.node.metrics()
+    ctx.node.metrics()
     return Response("ok\n", content_type="text/plain")
 
 
-def metrics(visit: RequestContext) -> Response:
+def metrics(ctx: RequestContext) -> Response:
     """Serve the node's Prometheus metrics, followed by the gateway's."""
-    return Response(visit.node.metrics().encode() + http_metrics.render(), content_type=PROMETHEUS)
+    return Response(ctx.node.metrics().encode() + http_metrics.render(), content_type=PROMETHEUS)

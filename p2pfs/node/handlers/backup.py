@@ -16,13 +16,15 @@ from p2pfs.core.protocol.wire import Line
 from p2pfs.core.restore import MAX_LOAD_ROWS
 from p2pfs.net.session import Session
 from p2pfs.node.handlers.objects import frozen_ledger
-from p2pfs.node.handlers.restore_rows import Item, Restorer
+from p2pfs.node.handlers.restore_rows import RestoreItem, Restorer
 from p2pfs.node.handlers.services import Services
 from p2pfs.store.meta.ledger_reader import LedgerReader
 
 
 def dump(services: Services, session: Session, line: Line) -> None:
-    """DUMP: stream a snapshot of buckets, access keys, objects and versions in the `core.meta.ledger_dump` format."""
+    """DUMP: stream a snapshot of buckets, access keys, objects and versions in the `precedences.meta.ledger_dump`
+    format.
+    """
     header = {"source": "export", "created": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())}
     try:
         services.proposer.sync()
@@ -31,25 +33,25 @@ def dump(services: Services, session: Session, line: Line) -> None:
         header["warning"] = str(error)
     session.part(ledger_dump.header_line(**header))
     digest = 0
-    with frozen_ledger(services, may_lack_rows="warning" in header) as reader:
+    with frozen_ledger(services, allow_incomplete="warning" in header) as reader:
         for page in _pages(services, reader):
             digest += sum(map(ledger_dump.row_checksum, page))
             lines = b"".join(map(ledger_dump.row_line, page))
             for start in range(0, len(lines), wire.MAX_PART):
                 session.part(lines[start : start + wire.MAX_PART])
-        seq = services.local.run(lambda: reader.level.seq)
+        seq = services.local.run(lambda: reader.applied.seq)
     session.part(ledger_dump.checkpoint_line(ledger_dump.DumpCheckpoint(seq, digest & ledger_dump.DIGEST_MASK)))
     session.reply()
 
 
 def _pages(services: Services, reader: LedgerReader) -> Iterator[list[Row]]:
-    for (kind, bucket), usage in services.local.run(reader.groups).items():
-        if kind not in restore.EXPORTED:
+    for (kind, bucket), usage in services.local.run(reader.usage_by_bucket).items():
+        if kind not in restore.EXPORTED_KINDS:
             continue
-        place, count = RowKey(kind, bucket, "", restore.FIRST), 0
-        while page := services.local.run(reader.after, place, restore.PAGE):
+        cursor, count = RowKey(kind, bucket, "", restore.MIN_VERSION), 0
+        while page := services.local.run(reader.after, cursor, restore.PAGE_ROWS):
             yield page
-            place, count = page[-1].place, count + len(page)
+            cursor, count = page[-1].row_key, count + len(page)
         if count != usage.rows:
             raise errors.Corrupt(
                 f"this node's ledger has {count} of the {usage.rows} {kind} rows of {bucket!r}; ask another node"
@@ -60,7 +62,7 @@ def load(services: Services, session: Session, line: Line) -> None:
     """LOAD: merge rows from a backup into the ledger, and return the outcome for each row."""
     rows, history, force, is_partial = parse_load(session.body())
     services.ledger.prepare_import()
-    items = [Item(row) for row in rows]
+    items = [RestoreItem(row) for row in rows]
     Restorer(services, session, restore.MergePolicy(force, force), history).apply(items, is_partial)
     session.reply(wire.dump_json({"rows": [item.result() for item in items]}))
 
@@ -68,16 +70,16 @@ def load(services: Services, session: Session, line: Line) -> None:
 def parse_load(body: bytes) -> tuple[list[Row], str, bool, bool]:
     """Return `rows`, `displaced`, `force` and `partial` from a LOAD body. Raises ProtocolError, Malformed."""
     request = wire.parse_json(body, dict)
-    found, force, is_partial = request.get("rows"), request.get("force", False), request.get("partial", True)
-    if not isinstance(found, list) or not isinstance(force, bool) or not isinstance(is_partial, bool):
+    raw_rows, force, is_partial = request.get("rows"), request.get("force", False), request.get("partial", True)
+    if not isinstance(raw_rows, list) or not isinstance(force, bool) or not isinstance(is_partial, bool):
         raise errors.ProtocolError("LOAD has a list of rows; force and partial are true or false")
-    if len(found) > MAX_LOAD_ROWS:
-        raise errors.TooBig(f"LOAD has {len(found)} rows, at most {MAX_LOAD_ROWS}")
-    rows = list(map(Row.from_wire, found))
+    if len(raw_rows) > MAX_LOAD_ROWS:
+        raise errors.TooBig(f"LOAD has {len(raw_rows)} rows, at most {MAX_LOAD_ROWS}")
+    rows = list(map(Row.from_wire, raw_rows))
     for row in rows:
         restore.parse_value(row)
-        if restore.is_transient(row.place.kind):
-            raise errors.ProtocolError(f"rows of the kind {row.place.kind[:40]!r} are not imported")
+        if restore.is_transient(row.row_key.kind):
+            raise errors.ProtocolError(f"rows of the kind {row.row_key.kind[:40]!r} are not imported")
     return rows, displaced_history(request), force, is_partial
 
 

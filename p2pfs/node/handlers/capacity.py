@@ -5,13 +5,13 @@ from __future__ import annotations
 from typing import Any, NamedTuple
 
 from p2pfs import errors
-from p2pfs.core.capacity import copies_of_stores, fits
+from p2pfs.core.capacity import usable_bytes, write_replicas
 from p2pfs.core.node_shortage import find_shortage
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net.server import Session
 from p2pfs.node.handlers.services import Services
-from p2pfs.node.handlers.stats import ask_all, is_about_all
+from p2pfs.node.handlers.stats import is_cluster_scope, query_peers
 
 
 class NodeCapacity(NamedTuple):
@@ -33,40 +33,40 @@ class NodeCapacity(NamedTuple):
         return cls(**{field: row[field] for field in cls._fields})
 
 
-def room(services: Services, session: Session, line: Line) -> None:
+def capacity(services: Services, session: Session, line: Line) -> None:
     """ROOM: report the disk usage of this node, or that of all members and how much more the cluster can store."""
     local, cluster = services.local, services.cluster
-    ours = NodeCapacity(
+    own = NodeCapacity(
         cluster.id, local.usage().bytes, local.run(local.store.free_bytes), services.audit.report.waiting.bytes
     )
-    if not is_about_all(line):
-        session.reply(wire.dump_json(ours._asdict()))
+    if not is_cluster_scope(line):
+        session.reply(wire.dump_json(own._asdict()))
         return
-    others, silent = ask_all(services, line.verb.name, NodeCapacity.parse)
-    told = {one.id: one for one in [ours, *others]}
+    others, unresponsive = query_peers(services, line.verb.name, NodeCapacity.parse)
+    reported = {report.id: report for report in [own, *others]}
     members: list[dict[str, Any]] = []
     for member in cluster.members():
-        one = told.get(member.id)
+        report = reported.get(member.id)
         members.append({
-            "name": member.name, "state": member.shown_state, "used": one.used if one else member.used_bytes,
-            "free": one.free if one else member.free_bytes, "held": one.held if one else None,
+            "name": member.name, "state": member.shown_state, "used": report.used if report else member.used_bytes,
+            "free": report.free if report else member.free_bytes, "held": report.held if report else None,
         })
-    takers = [
+    writable_free = [
         row["free"] or 0 for row, member in zip(members, cluster.members(), strict=True)
-        if member.is_reachable and not member.drains and not member.fault and member.id not in silent
+        if member.is_reachable and not member.drains and not member.fault and member.id not in unresponsive
     ]
     config = services.config.cluster
-    copies = copies_of_stores(takers, cluster.limited(config.replicas), cluster.quorum(config.write_quorum))
-    shortage = find_shortage(cluster.members(), silent, config.replicas)
+    replicas = write_replicas(writable_free, cluster.cap_replicas(config.replicas), cluster.quorum(config.write_quorum))
+    shortage = find_shortage(cluster.members(), unresponsive, config.replicas)
     held = sum(row["held"] or 0 for row in members)
     session.reply(wire.dump_json({
-        "used": sum(row["used"] or 0 for row in members), "free": sum(takers), "copies": copies,
-        "fits": fits(takers, copies), "held": held, "until": _until(services) if held else None, "members": members,
-        "shortage": shortage.text if shortage else "",
+        "used": sum(row["used"] or 0 for row in members), "free": sum(writable_free), "copies": replicas,
+        "fits": usable_bytes(writable_free, replicas), "held": held, "until": _reclaim_time(services) if held else None,
+        "members": members, "shortage": shortage.text if shortage else "",
     }))
 
 
-def _until(services: Services) -> float:
+def _reclaim_time(services: Services) -> float:
     """Return the Unix time at which everything removed so far becomes eligible for garbage collection."""
     replicated_catalog, grace_s = services.replicated_catalog, services.config.storage.gc_grace
     now_s = replicated_catalog.now_ms() / 1000

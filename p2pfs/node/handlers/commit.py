@@ -17,7 +17,7 @@ BATCH_SIZE = 1024
 """Number of blocks in one query to all members."""
 
 
-def secure(services: Services, ingest: Ingest, root: CID) -> int:
+def ensure_replicated(services: Services, ingest: Ingest, root: CID) -> int:
     """Ensure that every block under `root` has a write quorum of replicas, and return the number of blocks.
 
     This is for roots whose blocks were not all just written. Under-replicated blocks are replicated; every block gets
@@ -25,81 +25,83 @@ def secure(services: Services, ingest: Ingest, root: CID) -> int:
     TooFewNodes, NoSpace.
     """
     blocks = 0
-    cids = (visit.cid for visit in services.reader.walk(root))
+    cids = (node.cid for node in services.reader.walk(root))
     while batch := list(islice(cids, BATCH_SIZE)):
-        found, _ = services.fetcher.holders(batch, "renew")
-        gone = [cid for cid, holders in zip(batch, found, strict=True) if not holders]
-        if gone:
+        holder_sets, _ = services.fetcher.holders(batch, "renew")
+        missing = [cid for cid, holders in zip(batch, holder_sets, strict=True) if not holders]
+        if missing:
             raise errors.NotFound(
-                f"{root} is not complete: {len(gone)} blocks or more are missing, the first is {gone[0]}; "
-                "what is there is kept, the root is not pinned"
+                f"{root} is not complete: {len(missing)} blocks or more are missing, the first is {missing[0]}; "
+                "the existing blocks are kept, but the root is not pinned"
             )
-        for cid, holders in zip(batch, found, strict=True):
-            _replicate(services, ingest, cid, holders)
+        for cid, holders in zip(batch, holder_sets, strict=True):
+            _ensure_quorum(services, ingest, cid, holders)
         ingest.join()
         blocks += len(batch)
     return blocks
 
 
-def secure_all(services: Services, ingest: Ingest, roots: list[CID]) -> dict[CID, str]:
-    """Like `secure`, but batches the requests for many roots. Returns the incomplete roots, each with the reason."""
+def ensure_all_replicated(services: Services, ingest: Ingest, roots: list[CID]) -> dict[CID, str]:
+    """Like `ensure_replicated`, but batches the requests for many roots. Returns the incomplete roots, each with the
+    reason.
+    """
     incomplete: dict[CID, str] = {}
 
-    def below() -> Iterator[tuple[CID, CID]]:
+    def walk_all() -> Iterator[tuple[CID, CID]]:
         for root in roots:
             try:
-                yield from ((root, visit.cid) for visit in dag.walk(services.fetcher.branch, root))
+                yield from ((root, node.cid) for node in dag.walk(services.fetcher.branch, root))
             except (errors.NotFound, errors.Corrupt, errors.Malformed) as error:
                 incomplete[root] = str(error)[:300]
 
-    blocks = below()
+    blocks = walk_all()
     while batch := list(islice(blocks, BATCH_SIZE)):
-        found, _ = services.fetcher.holders([cid for _, cid in batch], "renew")
-        for (root, cid), holders in zip(batch, found, strict=True):
+        holder_sets, _ = services.fetcher.holders([cid for _, cid in batch], "renew")
+        for (root, cid), holders in zip(batch, holder_sets, strict=True):
             if not holders:
                 incomplete.setdefault(root, f"block {cid} is on no reachable node")
             elif root not in incomplete:
-                _replicate(services, ingest, cid, holders)
+                _ensure_quorum(services, ingest, cid, holders)
         ingest.join()
     return incomplete
 
 
-def _replicate(services: Services, ingest: Ingest, cid: CID, holders: set[str]) -> None:
+def _ensure_quorum(services: Services, ingest: Ingest, cid: CID, holders: set[str]) -> None:
     # As in a store, replicas on draining members do not count, because those members are leaving.
-    copies = len(holders.intersection(services.cluster.ranks(cid.shard)))
-    if copies < ingest.quorum:
-        _copy(services, ingest, cid)
+    replicas = len(holders.intersection(services.cluster.ranks(cid.shard)))
+    if replicas < ingest.quorum:
+        _rereplicate(services, ingest, cid)
     else:
-        ingest.found(cid, copies)
+        ingest.add_existing(cid, replicas)
 
 
-def renew(services: Services, ingest: Ingest) -> None:
+def renew_leases(services: Services, ingest: Ingest) -> None:
     """Before pinning a long-running ingest, renew its leases and re-replicate blocks that have lost replicas.
 
     Raises TooFewNodes if no reachable member has a block or it cannot get enough replicas; also NoSpace.
     """
-    ingest.renew(lambda cid: _copy(services, ingest, cid))
+    ingest.renew(lambda cid: _rereplicate(services, ingest, cid))
     ingest.join()
 
 
-def _copy(services: Services, ingest: Ingest, cid: CID) -> None:
+def _rereplicate(services: Services, ingest: Ingest, cid: CID) -> None:
     view = ingest.buffer()
 
     def copy() -> None:
         try:
             length = services.fetcher.block(cid, view)
             with view[:length] as block:
-                ingest.copy(cid, block)
+                ingest.replicate(cid, block)
         finally:
-            ingest.buffers.give(view)
+            ingest.buffers.release(view)
 
     ingest.spawn(f"copy-{cid}", copy)
 
 
-def make_pins(services: Services, ingest: Ingest, pins: list[Pin], has: Right) -> None:
+def publish_pins(services: Services, ingest: Ingest, pins: list[Pin], rights: Right) -> None:
     """Publish the catalog records that make the content visible.
 
-    `has` holds the caller's rights. A caller who may not remove content may not lower replica counts either, so
+    `rights` holds the caller's rights. A caller who may not remove content may not lower replica counts either, so
     existing pins then keep theirs.
 
     Raises TooFewNodes if too few nodes stored the records durably. Nothing is rolled back in that case: a tombstone
@@ -108,10 +110,10 @@ def make_pins(services: Services, ingest: Ingest, pins: list[Pin], has: Right) -
     replicated_catalog = services.replicated_catalog
     # Take the timestamp now, however long replication took: peers that synchronized with this node in the meantime have
     # not seen these pins (docs/CATALOG.md).
-    lowers = Right.ADMINISTER in has
-    pins = replicated_catalog.over([pin._replace(stamp=replicated_catalog.stamp()) for pin in pins], lowers)
+    may_lower = Right.ADMINISTER in rights
+    pins = replicated_catalog.superseding([pin._replace(stamp=replicated_catalog.stamp()) for pin in pins], may_lower)
     # From here on, another node may have the pins even if something fails.
-    ingest.keep()
+    ingest.commit()
     holders = replicated_catalog.publish(pins, ingest.quorum)
     if len(holders) >= ingest.quorum:
         return

@@ -7,13 +7,13 @@ from typing import Any
 
 from p2pfs import errors
 from p2pfs.core.ipld import dag
-from p2pfs.core.ipld.balanced import BalancedLayout, Link
+from p2pfs.core.ipld.balanced import BalancedLayout, DagLink
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net.session import Session
 from p2pfs.node.handlers.services import Services
-from p2pfs.node.handlers.store import new_ingest, running
+from p2pfs.node.handlers.store import new_ingest, run_ingest
 
 MAX_PARTS = 10_000
 
@@ -24,16 +24,16 @@ def compose(services: Services, session: Session, line: Line) -> None:
     If every part but the last is a whole number of MiB, the result is the CID of the whole file. The caller must keep
     the parts live until something references the new root.
     """
-    parts = _read_parts(session.body())
+    parts = _parse_parts(session.body())
     ingest = new_ingest(services, {})
     layout, leaves = BalancedLayout(ingest.profile), 0
-    with running(session, ingest):
+    with run_ingest(session, ingest):
         for leaf in _leaves(services, parts):
             leaves += 1
-            ingest.place_branches(layout.add(leaf))
+            ingest.add_branches(layout.add(leaf))
             ingest.check()
         link, blocks = layout.finish()
-        ingest.place_branches(blocks)
+        ingest.add_branches(blocks)
         ingest.join()
     session.reply(wire.dump_json({
         "cid": str(link.cid), "size": link.size, "blocks": leaves + ingest.blocks,
@@ -41,20 +41,20 @@ def compose(services: Services, session: Session, line: Line) -> None:
     }))
 
 
-def _leaves(services: Services, parts: list[tuple[CID, int]]) -> Iterator[Link]:
+def _leaves(services: Services, parts: list[tuple[CID, int]]) -> Iterator[DagLink]:
     for root, size in parts:
         if size and root.is_leaf:
-            yield Link(root, size, size)
+            yield DagLink(root, size, size)
         elif size:
             for span in dag.spans(services.fetcher.branch, root, 0, size):
-                yield Link(span.cid, span.length, span.length)
+                yield DagLink(span.cid, span.length, span.length)
 
 
-def _read_parts(body: bytes) -> list[tuple[CID, int]]:
-    found: Any = wire.parse_json(body, dict).get("parts")
-    if not isinstance(found, list) or not 0 < len(found) <= MAX_PARTS:
+def _parse_parts(body: bytes) -> list[tuple[CID, int]]:
+    parts: Any = wire.parse_json(body, dict).get("parts")
+    if not isinstance(parts, list) or not 0 < len(parts) <= MAX_PARTS:
         raise errors.UsageError(f"a file is composed of 1 to {MAX_PARTS} parts")
     try:
-        return [(CID.parse(cid), int(size)) for cid, size in found]
+        return [(CID.parse(cid), int(size)) for cid, size in parts]
     except (TypeError, ValueError, AttributeError) as error:
-        raise errors.ProtocolError(f"a part of COMPOSE is a CID and a size: {str(error)[:80]}") from None
+        raise errors.ProtocolError(f"each part of COMPOSE must be a CID and a size: {str(error)[:80]}") from None

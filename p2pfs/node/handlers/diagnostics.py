@@ -14,30 +14,30 @@ from collections.abc import Callable
 from typing import Any
 
 from p2pfs import errors, green, metrics
-from p2pfs.config import ROWS, SHARED
+from p2pfs.config import ALL_OPTIONS, CLUSTER_WIDE
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.core.swim.member import Member
 from p2pfs.net.server import Session
 from p2pfs.node.handlers.services import Services
-from p2pfs.node.members.peer import Peer
-from p2pfs.store.datadir import TEMP_ENDING
+from p2pfs.node.members.peer import PeerClient
+from p2pfs.store.datadir import TEMP_SUFFIX
 from p2pfs.version import VERSION
 
-LOOK_S = 3.0
+PROBE_TIMEOUT_S = 3.0
 """Timeout for a node's own checks of its disk and of its connection to each member."""
-ASK_S = 8.0
+PEER_TIMEOUT_S = 8.0
 """Timeout for the responses of all members."""
 MAX_BYTES = 256 * 1024
 """Maximum size of one member's response; enough to list a thousand peers."""
-ALIKE = (*SHARED, "storage.max_pins")
+UNIFORM_OPTIONS = (*CLUSTER_WIDE, "storage.max_pins")
 """Options that should be equal on all nodes. None of them is secret."""
-FRESH_S = 2.0
+CACHE_TTL_S = 2.0
 """How long the local facts are cached. Collecting them writes to the disk and probes every member."""
-_turn = green.Semaphore(1)
-_looking = green.Semaphore(1)
-_last: tuple[float, dict[str, Any]] = (-math.inf, {})
-_of_disk = green.Group("facts-disk")
+_gather_lock = green.Semaphore(1)
+_cache_lock = green.Semaphore(1)
+_cache: tuple[float, dict[str, Any]] = (-math.inf, {})
+_disk_probes = green.Group("facts-disk")
 
 
 def facts(services: Services, session: Session, line: Line) -> None:
@@ -46,12 +46,12 @@ def facts(services: Services, session: Session, line: Line) -> None:
         session.reply(wire.dump_json(own_facts(services)))
         return
     # Every member probes every other one, so run only one round at a time.
-    if not _turn.acquire(timeout=2 * ASK_S):
+    if not _gather_lock.acquire(timeout=2 * PEER_TIMEOUT_S):
         raise errors.Busy("too many concurrent requests of this kind; try again in a moment")
     try:
         rows = gather(services)
     finally:
-        _turn.release()
+        _gather_lock.release()
     for row in rows[1:]:
         session.part(wire.dump_json(row) + b"\n")
     session.reply(wire.dump_json(rows[0]))
@@ -61,28 +61,31 @@ def gather(services: Services) -> list[dict[str, Any]]:
     """Return this node's facts, then the others' in name order. A member that does not respond gets an error row."""
     cluster = services.cluster
     others = [member for member in cluster.members() if member.id != cluster.id]
-    found = {member.id: {"error": f"no answer within {ASK_S:g} s"} for member in others}
+    by_id = {member.id: {"error": f"no answer within {PEER_TIMEOUT_S:g} s"} for member in others}
 
-    def ask(member: Member) -> None:
-        found[member.id] = _ask(cluster.peer(member.id))
+    def query(member: Member) -> None:
+        by_id[member.id] = _query_peer(cluster.peer(member.id))
 
-    mine: dict[str, Any] = {}
+    own: dict[str, Any] = {}
     reachable = [member for member in others if member.is_reachable]
-    _all_at_once(
-        [lambda: mine.update(own_facts(services)), *(functools.partial(ask, member) for member in reachable)], ASK_S
+    _run_parallel(
+        [lambda: own.update(own_facts(services)), *(functools.partial(query, member) for member in reachable)],
+        PEER_TIMEOUT_S,
     )
-    named = {"name": services.caller.name, "id": cluster.id, "version": VERSION}
-    rows = [{**mine, **named, "state": cluster.membership.me.shown_state, "clock_ahead_s": 0.0}]
+    identity = {"name": services.caller.name, "id": cluster.id, "version": VERSION}
+    rows = [{**own, **identity, "state": cluster.membership.me.shown_state, "clock_ahead_s": 0.0}]
     for member in others:
         # Trust our membership table over what the member says about itself.
-        about = {"name": member.name, "id": member.id, "version": member.version, "state": member.shown_state}
-        rows.append({**found[member.id], **about})
+        from_table = {"name": member.name, "id": member.id, "version": member.version, "state": member.shown_state}
+        rows.append({**by_id[member.id], **from_table})
     return rows
 
 
-def _ask(peer: Peer) -> dict[str, Any]:
+def _query_peer(peer: PeerClient) -> dict[str, Any]:
     try:
-        body = peer.call("bulk", lambda it: it.request("FACTS", body=b"{}", first_byte_s=ASK_S), ASK_S)
+        body = peer.call(
+            "bulk", lambda it: it.request("FACTS", body=b"{}", first_byte_s=PEER_TIMEOUT_S), PEER_TIMEOUT_S
+        )
         if len(body) > MAX_BYTES:
             raise errors.TooBig(f"its diagnostics take {len(body)} bytes; the limit is {MAX_BYTES}")
         row = wire.parse_json(body, dict)
@@ -93,13 +96,13 @@ def _ask(peer: Peer) -> dict[str, Any]:
         return row
     except errors.UnknownVerb:
         with contextlib.suppress(errors.P2pfsError):
-            peer.read_clock("probe", LOOK_S)
+            peer.read_clock("probe", PROBE_TIMEOUT_S)
         return {"is_older": True, "clock_ahead_s": round(peer.clock_ahead_s, 3)}
     except errors.P2pfsError as error:
         return {"error": str(error)}
 
 
-def _all_at_once(jobs: list[Callable[[], object]], seconds: float) -> None:
+def _run_parallel(jobs: list[Callable[[], object]], seconds: float) -> None:
     """Run each job in a greenlet, and kill those that have not finished after `seconds`."""
     group = green.Group("facts")
     try:
@@ -112,84 +115,85 @@ def _all_at_once(jobs: list[Callable[[], object]], seconds: float) -> None:
 
 def own_facts(services: Services) -> dict[str, Any]:
     """Return this node's facts and current time. Concurrent callers share one collection."""
-    global _last
-    with _looking:
-        if time.monotonic() - _last[0] > FRESH_S:
-            row = _look(services)
-            _last = time.monotonic(), row
-        return {**_last[1], "time_ms": int(time.time() * 1000)}
+    global _cache
+    with _cache_lock:
+        if time.monotonic() - _cache[0] > CACHE_TTL_S:
+            row = _collect_facts(services)
+            _cache = time.monotonic(), row
+        return {**_cache[1], "time_ms": int(time.time() * 1000)}
 
 
-def _look(services: Services) -> dict[str, Any]:
+def _collect_facts(services: Services) -> dict[str, Any]:
     config, me = services.config, services.cluster.membership.me
     row: dict[str, Any] = {
         "name": services.caller.name, "id": me.id, "version": VERSION, "python": platform.python_version(),
         "uptime_s": round(time.time() - services.started, 1),
-        "settings": {name: ROWS[name].kind.show(config.value(ROWS[name])) for name in ALIKE},
+        "settings": {name: ALL_OPTIONS[name].kind.show(config.value(ALL_OPTIONS[name])) for name in UNIFORM_OPTIONS},
         "open_files": len(os.listdir("/proc/self/fd")), "max_open_files": resource.getrlimit(resource.RLIMIT_NOFILE)[0],
         "connections": int(metrics.CONNECTIONS.value), "max_connections": config.node.max_connections,
-        "memory_bytes": _kib("/proc/self/status", "VmRSS"), "available_bytes": _kib("/proc/meminfo", "MemAvailable"),
+        "memory_bytes": _proc_bytes("/proc/self/status", "VmRSS"),
+        "available_bytes": _proc_bytes("/proc/meminfo", "MemAvailable"),
         "stored_bytes": services.local.usage().bytes, "disk_fault": me.fault,
     }
-    reach: dict[str, str] = {}
+    peer_errors: dict[str, str] = {}
     peers = [services.cluster.peer(it.id) for it in services.cluster.members() if it.is_reachable and it.id != me.id]
 
-    def look_at_disk() -> None:
-        row["write_s"] = LOOK_S  # overwritten if the write finishes sooner
-        row.update(services.local.run(_disk, str(config.node.data_dir)))
+    def probe_disk() -> None:
+        row["write_s"] = PROBE_TIMEOUT_S  # overwritten if the write finishes sooner
+        row.update(services.local.run(_disk_facts, str(config.node.data_dir)))
         row["free_bytes"] = services.local.run(services.local.store.free_bytes)
 
-    def be_late() -> None:
+    def measure_loop_lag() -> None:
         row["late_s"] = 0.0
         for _ in range(10):
             due = time.monotonic() + 0.05
             green.sleep(0.05)
             row["late_s"] = round(max(row["late_s"], time.monotonic() - due), 3)
 
-    def knock(peer: Peer) -> None:
-        reach[peer.member.id] = f"no answer within {LOOK_S:g} s"
+    def probe_peer(peer: PeerClient) -> None:
+        peer_errors[peer.member.id] = f"no answer within {PROBE_TIMEOUT_S:g} s"
         try:
-            peer.read_clock("probe", LOOK_S)
-            reach[peer.member.id] = ""
+            peer.read_clock("probe", PROBE_TIMEOUT_S)
+            peer_errors[peer.member.id] = ""
         except errors.P2pfsError as error:
-            reach[peer.member.id] = str(error)
+            peer_errors[peer.member.id] = str(error)
 
     # A hung disk blocks its thread and anyone who joins it, so keep this job out of the group that is joined.
-    disk = [] if me.fault else [_of_disk.spawn("look", look_at_disk)]
-    _all_at_once([be_late, *(functools.partial(knock, peer) for peer in peers)], LOOK_S)
+    disk = [] if me.fault else [_disk_probes.spawn("look", probe_disk)]
+    _run_parallel([measure_loop_lag, *(functools.partial(probe_peer, peer) for peer in peers)], PROBE_TIMEOUT_S)
     green.wait(disk, 1.0)
-    row["reach"] = [{"name": it.member.name, "id": it.member.id, "error": reach[it.member.id]} for it in peers]
+    row["reach"] = [{"name": it.member.name, "id": it.member.id, "error": peer_errors[it.member.id]} for it in peers]
     return row
 
 
-def _disk(data_dir: str) -> dict[str, Any]:
+def _disk_facts(data_dir: str) -> dict[str, Any]:
     """Return the file system type, free inodes and the latency of a synced write. Runs in a native thread."""
-    found: dict[str, Any] = {"file_system": _file_system(data_dir)}
+    result: dict[str, Any] = {"file_system": _file_system(data_dir)}
     with contextlib.suppress(OSError):
-        room = os.statvfs(data_dir)
-        found["free_files"] = room.f_favail if room.f_files else None
-    with contextlib.suppress(OSError), tempfile.NamedTemporaryFile(dir=data_dir, suffix=TEMP_ENDING) as file:
-        began = time.monotonic()
+        fs_stat = os.statvfs(data_dir)
+        result["free_files"] = fs_stat.f_favail if fs_stat.f_files else None
+    with contextlib.suppress(OSError), tempfile.NamedTemporaryFile(dir=data_dir, suffix=TEMP_SUFFIX) as file:
+        start = time.monotonic()
         file.write(bytes(4096))
         file.flush()
         os.fsync(file.fileno())
-        found["write_s"] = round(time.monotonic() - began, 3)
-    return found
+        result["write_s"] = round(time.monotonic() - start, 3)
+    return result
 
 
 def _file_system(path: str) -> str | None:
     """Return the file system type from mountinfo (see proc(5)), or None if it is unavailable."""
     with contextlib.suppress(OSError, IndexError):
         device = os.stat(path).st_dev
-        wanted = f"{os.major(device)}:{os.minor(device)}"
+        device_id = f"{os.major(device)}:{os.minor(device)}"
         with open("/proc/self/mountinfo", encoding="utf-8", errors="replace") as mounts:
             for mount in mounts:
-                if mount.split()[2] == wanted:
+                if mount.split()[2] == device_id:
                     return mount.partition(" - ")[2].split()[0]
     return None
 
 
-def _kib(path: str, name: str) -> int | None:
+def _proc_bytes(path: str, name: str) -> int | None:
     """Return a KiB field of a /proc file in bytes, or None if it cannot be read."""
     with contextlib.suppress(OSError, ValueError), open(path, encoding="ascii", errors="replace") as file:
         for line in file:

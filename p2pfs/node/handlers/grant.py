@@ -16,15 +16,15 @@ from p2pfs.node.handlers.services import Services
 
 log = logging.getLogger(__name__)
 
-NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._@-]{0,62}")
-MAX_S = certificates.DAYS * 24 * 3600
+NAME_RE = re.compile(r"[A-Za-z0-9][A-Za-z0-9._@-]{0,62}")
+MAX_VALIDITY_S = certificates.LIFETIME_DAYS * 24 * 3600
 
 
 def grant(services: Services, session: Session, line: Line) -> None:
     """GRANT: sign a client's certificate request, and return the certificate together with the CA."""
-    name, role, seconds, request = _wishes(session.body())
+    name, role, seconds, request = _parse_request(session.body())
     try:
-        key = certificates.requested_key(request)
+        key = certificates.verify_csr(request)
     except ValueError as error:
         raise errors.UsageError(f"invalid certificate request: {error}") from None
     now = datetime.datetime.now(datetime.UTC)
@@ -39,16 +39,16 @@ def grant(services: Services, session: Session, line: Line) -> None:
     }))
 
 
-def _wishes(body: bytes) -> tuple[str, str, int, bytes]:
+def _parse_request(body: bytes) -> tuple[str, str, int, bytes]:
     """Return the name, role, validity in seconds and certificate request. Raises ProtocolError, UsageError."""
-    wishes = wire.parse_json(body, dict)
-    name, role, seconds, request = (wishes.get(field) for field in ("name", "role", "seconds", "request"))
+    fields = wire.parse_json(body, dict)
+    name, role, seconds, request = (fields.get(field) for field in ("name", "role", "seconds", "request"))
     if not (isinstance(name, str) and isinstance(role, str) and isinstance(request, str) and type(seconds) is int):
-        raise errors.ProtocolError("GRANT takes the texts name, role and request, and seconds, a whole number")
-    if not NAME.fullmatch(name):
+        raise errors.ProtocolError("GRANT requires name, role and request (strings) and seconds (an integer)")
+    if not NAME_RE.fullmatch(name):
         raise errors.UsageError(f"{name[:80]!r} cannot be a client's name: up to 63 letters, digits and . _ @ -")
     if role not in ROLES:
         raise errors.UsageError(f"{role[:40]!r} is not a role; there are: {', '.join(ROLES)}")
-    if not 60 <= seconds <= MAX_S:
-        raise errors.UsageError(f"a certificate is valid for a minute to {certificates.DAYS} days")
+    if not 60 <= seconds <= MAX_VALIDITY_S:
+        raise errors.UsageError(f"a certificate is valid for a minute to {certificates.LIFETIME_DAYS} days")
     return name, role, seconds, request.encode("ascii", "replace")

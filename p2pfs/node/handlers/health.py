@@ -9,13 +9,13 @@ from typing import Any, NamedTuple
 
 from p2pfs import errors, green
 from p2pfs.core.health import (
-    Away,
-    Closed,
-    Figures,
+    AuditCounts,
+    DownMember,
     Health,
+    OneWayLink,
     Problem,
-    judge,
-    of_blocks,
+    block_problems,
+    evaluate,
     problems_from_wire,
     total,
     worst_first,
@@ -26,14 +26,14 @@ from p2pfs.core.protocol import wire
 from p2pfs.core.raft.group_view import LedgerReport, LedgerView, ledger_view, raft_from_wire
 from p2pfs.node.handlers.problems import own_problems
 from p2pfs.node.handlers.services import Services
-from p2pfs.node.members.peer import Peer
+from p2pfs.node.members.peer import PeerClient
 
-ASK_S = 2.0
+PEER_TIMEOUT_S = 2.0
 MAX_LOST_PINS = 100
 """Maximum number of lost pins that one member reports."""
 
 
-class Lost(NamedTuple):
+class PinLoss(NamedTuple):
     """A pin that has lost blocks."""
 
     cid: str
@@ -42,15 +42,15 @@ class Lost(NamedTuple):
     bytes: int
 
 
-class Checkup(NamedTuple):
+class NodeHealth(NamedTuple):
     """The health report that a node gives to its peers."""
 
-    figures: Figures
+    figures: AuditCounts
     is_current: bool
     is_done_once: bool
     """Whether an audit has completed since the node started."""
     oldest_scrub_s: float | None
-    lost: list[Lost]
+    lost: list[PinLoss]
     problems: tuple[Problem, ...] = ()
     ledger: LedgerReport = LedgerReport()
 
@@ -63,7 +63,7 @@ class Checkup(NamedTuple):
         }
 
     @classmethod
-    def from_wire(cls, body: bytes) -> Checkup:
+    def from_wire(cls, body: bytes) -> NodeHealth:
         """Parse and validate a HEALTH response. Raises ProtocolError."""
         value = wire.parse_json(body, dict)
         oldest, lost = value.get("oldest_scrub_s"), value.get("lost")
@@ -75,128 +75,135 @@ class Checkup(NamedTuple):
         if not isinstance(lost, list) or len(lost) > MAX_LOST_PINS:
             raise errors.ProtocolError(f"a HEALTH response may list at most {MAX_LOST_PINS} lost pins")
         return cls(
-            Figures.from_wire(value), is_current, is_done_once, oldest, [_lost(row) for row in lost],
+            AuditCounts.from_wire(value), is_current, is_done_once, oldest, [_parse_loss(row) for row in lost],
             tuple(problems_from_wire(value.get("problems", []))),
             LedgerReport(raft_from_wire(value.get("raft")), value.get("is_ledger_failing") is True),
         )
 
 
-def _lost(row: object) -> Lost:
+def _parse_loss(row: object) -> PinLoss:
     if not isinstance(row, dict) or {type(row.get(key)) for key in ("cid", "name")} != {str} \
             or {type(row.get(key)) for key in ("blocks", "bytes")} != {int}:
         raise errors.ProtocolError("a lost pin in a HEALTH response must have cid, name, blocks and bytes")
     try:
-        return Lost(str(CID.parse(row["cid"])), row["name"], row["blocks"], row["bytes"])
+        return PinLoss(str(CID.parse(row["cid"])), row["name"], row["blocks"], row["bytes"])
     except errors.BadCid as error:
         raise errors.ProtocolError(f"invalid lost pin in a HEALTH response: {error}") from None
 
 
-def checkup(services: Services) -> Checkup:
+def node_health(services: Services) -> NodeHealth:
     """Return this node's health report."""
     audit = services.audit
-    lost = [Lost(str(it.pin.cid), it.pin.name, it.blocks, it.bytes) for it in audit.lost_pins[:MAX_LOST_PINS]]
+    lost = [PinLoss(str(it.pin.cid), it.pin.name, it.blocks, it.bytes) for it in audit.lost_pins[:MAX_LOST_PINS]]
     is_failing = any(worker.name.startswith("ledger") for worker in green.failing_workers())
-    return Checkup(
-        audit.figures, audit.is_current, audit.is_done_once, services.scrub.progress()["oldest_s"], lost,
+    return NodeHealth(
+        audit.counts, audit.is_current, audit.has_compared, services.scrub.progress()["oldest_s"], lost,
         tuple(own_problems(services)), LedgerReport(services.ledger.status(), is_failing),
     )
 
 
-class Overview(NamedTuple):
+class ClusterHealth(NamedTuple):
     """The combined health of all members that responded."""
 
     health: Health
-    figures: Figures
-    lost: list[Lost]
+    figures: AuditCounts
+    lost: list[PinLoss]
     problems: list[Problem]
     ledger: LedgerView | None
     shortage: Shortage | None
 
 
-def ask_checkups(peers: Iterable[Peer]) -> dict[str, Checkup]:
+def query_health(peers: Iterable[PeerClient]) -> dict[str, NodeHealth]:
     """Return the health reports of the peers that respond within ASK_S, keyed by ID."""
-    checkups: dict[str, Checkup] = {}
+    reports: dict[str, NodeHealth] = {}
 
-    def ask(peer: Peer) -> None:
+    def query(peer: PeerClient) -> None:
         with contextlib.suppress(errors.P2pfsError):
-            body = peer.call("probe", lambda it: it.request("HEALTH", first_byte_s=ASK_S), ASK_S)
-            checkups[peer.member.id] = Checkup.from_wire(body)
+            body = peer.call("probe", lambda it: it.request("HEALTH", first_byte_s=PEER_TIMEOUT_S), PEER_TIMEOUT_S)
+            reports[peer.member.id] = NodeHealth.from_wire(body)
 
     group = green.Group("overview")
     try:
         for peer in peers:
-            group.spawn(f"health-{peer.member.name}", ask, peer)
-        group.join(ASK_S)
+            group.spawn(f"health-{peer.member.name}", query, peer)
+        group.join(PEER_TIMEOUT_S)
     finally:
         group.close()
-    return checkups
+    return reports
 
 
-def overview(services: Services) -> Overview:
+def cluster_health(services: Services) -> ClusterHealth:
     """Query all live members and combine their reports. Waits at most ASK_S for them."""
     cluster, config = services.cluster, services.config
     peers = cluster.live_peers()
-    by_id = {cluster.id: checkup(services), **ask_checkups(peers)}
-    silent = {peer.member.id: peer.member.name for peer in peers if peer.member.id not in by_id}
-    checkups: dict[str, Checkup] = {}
-    for id, found in by_id.items():
-        checkups[_free_name(checkups, cluster.name_of(id))] = found
-    unmet = ["any seed"] if cluster.knows_nobody else []
-    problems = worst_first(it for found in checkups.values() for it in found.problems)
-    shortage = find_shortage(cluster.members(), silent, config.cluster.replicas)
-    health = judge(
-        figures={name: found.figures for name, found in checkups.items()}, away=_away(services),
-        silent=sorted([*silent.values(), *unmet]), wanted=cluster.limited(config.cluster.replicas),
-        replicas=config.cluster.replicas, rate=config.repair.rate,
-        is_current=all(found.is_current for found in checkups.values()),
-        unaudited=sorted(name for name, found in checkups.items() if not found.is_done_once), closed=_closed(services),
-        problems=problems, shortage=shortage,
-        full=[it.name for it in cluster.members() if it.used_bytes and not it.has_room(wire.MAX_BLOCK)],
+    by_id = {cluster.id: node_health(services), **query_health(peers)}
+    unresponsive = {peer.member.id: peer.member.name for peer in peers if peer.member.id not in by_id}
+    reports: dict[str, NodeHealth] = {}
+    for id, report in by_id.items():
+        reports[_unique_name(reports, cluster.name_of(id))] = report
+    no_seed = ["any seed"] if cluster.is_undiscovered else []
+    problems = worst_first(it for report in reports.values() for it in report.problems)
+    shortage = find_shortage(cluster.members(), unresponsive, config.cluster.replicas)
+    health = evaluate(
+        counts={name: report.figures for name, report in reports.items()},
+        down=_absent_members(services),
+        unresponsive=sorted([*unresponsive.values(), *no_seed]),
+        achievable=cluster.cap_replicas(config.cluster.replicas),
+        replicas=config.cluster.replicas,
+        rate=config.repair.rate,
+        is_current=all(report.is_current for report in reports.values()),
+        unaudited=sorted(name for name, report in reports.items() if not report.is_done_once),
+        one_way=_blocked_links(services),
+        problems=problems,
+        shortage=shortage,
+        full=[it.name for it in cluster.members() if it.used_bytes and not it.has_space(wire.MAX_BLOCK)],
     )
-    figures = total([found.figures for found in checkups.values()])
-    lost = _merged([lost for found in checkups.values() for lost in found.lost])
+    figures = total([report.figures for report in reports.values()])
+    lost = _merge_losses([lost for report in reports.values() for lost in report.lost])
     ledger = ledger_view({it.id: it.name for it in cluster.members()}, {id: it.ledger for id, it in by_id.items()})
-    return Overview(health, figures, lost, problems, ledger, shortage)
+    return ClusterHealth(health, figures, lost, problems, ledger, shortage)
 
 
 def local_faults(services: Services) -> list[str]:
     """Return the reasons for an unhealthy verdict that this node knows without querying its peers."""
-    problems = [*own_problems(services), *of_blocks(services.audit.figures, ())]
-    unmet = ["no seed has answered yet; check [cluster] seeds"] if services.cluster.knows_nobody else []
+    problems = [*own_problems(services), *block_problems(services.audit.counts, ())]
+    no_seed = ["no seed has answered yet; check [cluster] seeds"] if services.cluster.is_undiscovered else []
     shortage = find_shortage(services.cluster.members(), (), services.config.cluster.replicas)
     short = [] if shortage is None else [shortage.text]
-    away = [f"dead: {it.name}; bring it back, or `forget` it" for it in services.cluster.absent()]
-    return [*short, *(it.text for it in problems), *away, *(it.text for it in _closed(services)), *unmet]
+    dead = [f"dead: {it.name}; bring it back, or `forget` it" for it in services.cluster.dead_members()]
+    return [*short, *(it.text for it in problems), *dead, *(it.text for it in _blocked_links(services)), *no_seed]
 
 
-def _closed(services: Services) -> list[Closed]:
+def _blocked_links(services: Services) -> list[OneWayLink]:
     cluster, me = services.cluster, services.cluster.membership.me
-    found = [Closed(it.name, me.name, ", ".join(it.addresses)) for it in cluster.unreached.values()]
+    blocked = [OneWayLink(it.name, me.name, ", ".join(it.addresses)) for it in cluster.unreached.values()]
     if others := cluster.unreached_by:
-        found.append(Closed(me.name, ", ".join(it.name for it in others), ", ".join(me.addresses)))
-    return found
+        blocked.append(OneWayLink(me.name, ", ".join(it.name for it in others), ", ".join(me.addresses)))
+    return blocked
 
 
-def _free_name(taken: dict[str, Checkup], name: str) -> str:
+def _unique_name(taken: dict[str, NodeHealth], name: str) -> str:
     """Make a name unique, so that two members with the same name are both counted."""
     while name in taken:
         name += "'"
     return name
 
 
-def _away(services: Services) -> list[Away]:
+def _absent_members(services: Services) -> list[DownMember]:
     now, out_after_s = time.monotonic(), services.cluster.out_after_s
     known = services.cluster.membership.known()
     return [
-        Away(one.member.name, out_after_s - (now - one.state_since)) for one in known if one.member.state == "dead"
+        DownMember(entry.member.name, out_after_s - (now - entry.state_since))
+        for entry in known if entry.member.state == "dead"
     ] + [
-        Away(row.name, out_after_s - row.fault_s, row.fault) for row, *_ in known if row.fault and row.is_reachable
+        DownMember(row.name, out_after_s - row.fault_s, row.fault)
+        for row, *_ in known if row.fault and row.is_reachable
     ]
 
 
-def _merged(losses: list[Lost]) -> list[Lost]:
+def _merge_losses(losses: list[PinLoss]) -> list[PinLoss]:
     """Sum the losses by pin, since each member reports only the blocks it is responsible for."""
-    sums: dict[tuple[str, str], Lost] = {}
+    sums: dict[tuple[str, str], PinLoss] = {}
     for lost in losses:
         before = sums.get((lost.cid, lost.name))
         sums[lost.cid, lost.name] = lost if before is None else lost._replace(

@@ -11,13 +11,13 @@ import re
 
 from p2pfs import green
 from p2pfs.node.handlers.health import local_faults
-from p2pfs.node.handlers.problems import lacks_records
+from p2pfs.node.handlers.problems import is_catalog_incomplete
 from p2pfs.node.handlers.services import Services
 
 log = logging.getLogger(__name__)
 
 INTERVAL_S = 2.0
-_AMOUNTS = re.compile(r"[\d,]+ blocks? \(.*?\) \w+|(?<![\w.-])[-+]?\d[\d.,]*(?: (?:[KMGTP]?i?B|ms|[smhd])\b)? ?")
+_AMOUNTS_RE = re.compile(r"[\d,]+ blocks? \(.*?\) \w+|(?<![\w.-])[-+]?\d[\d.,]*(?: (?:[KMGTP]?i?B|ms|[smhd])\b)? ?")
 
 
 class HealthMonitor:
@@ -28,11 +28,11 @@ class HealthMonitor:
         self._group = green.Group("health")
         self._seen: set[str] = set()
         self._logged: dict[str, str] = {}
-        self._audited_with: set[str] = set()
+        self._audited_peers: set[str] = set()
 
     def start(self) -> None:
         """Start polling every INTERVAL_S."""
-        self._group.loop("monitor", self._step, first_s=INTERVAL_S)
+        self._group.loop("monitor", self._step, delay_s=INTERVAL_S)
 
     def stop(self) -> None:
         """Stop polling."""
@@ -41,14 +41,14 @@ class HealthMonitor:
     def _step(self) -> float:
         before = self._seen
         self.log_changes(local_faults(self._services))
-        if before and not self._seen and self._services.audit.report.held_up:
+        if before and not self._seen and self._services.audit.report.gc_blocker:
             self._services.audit.run()  # otherwise `status` shows the stale reason until the next pass, in an hour
         self._recheck_catalog()
         return INTERVAL_S
 
     def log_changes(self, faults: list[str]) -> None:
         """Log each fault once it is seen twice in a row. Faults that differ only in their numbers count as one."""
-        current = {_AMOUNTS.sub("", text): text for text in faults}
+        current = {_AMOUNTS_RE.sub("", text): text for text in faults}
         for key, text in current.items():
             if key in self._seen and key not in self._logged:
                 log.warning("unhealthy: %s", text)
@@ -60,7 +60,7 @@ class HealthMonitor:
     def _recheck_catalog(self) -> None:
         """Run an audit when the set of peers changes: only an audit detects that a damaged catalog is complete."""
         services = self._services
-        peers = {peer.member.id for peer in services.cluster.live_peers()} if lacks_records(services) else set()
-        if peers and peers != self._audited_with:
+        peers = {peer.member.id for peer in services.cluster.live_peers()} if is_catalog_incomplete(services) else set()
+        if peers and peers != self._audited_peers:
             services.audit.run()
-        self._audited_with = peers
+        self._audited_peers = peers

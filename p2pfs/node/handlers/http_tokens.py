@@ -18,55 +18,56 @@ from p2pfs.node.handlers.services import Services
 
 log = logging.getLogger(__name__)
 
-MAX_S = 3650 * 24 * 3600
+MAX_VALIDITY_S = 3650 * 24 * 3600
 
 
-def token(services: Services, session: Session, line: Line) -> None:
+def issue_token(services: Services, session: Session, line: Line) -> None:
     """TOKEN: issue a token, and return it with the URL of this node's HTTP gateway."""
-    wishes = wire.parse_json(session.body(), dict)
-    role, seconds = wishes.get("role"), wishes.get("seconds")
+    request = wire.parse_json(session.body(), dict)
+    role, seconds = request.get("role"), request.get("seconds")
     if not isinstance(role, str) or type(seconds) is not int:
         raise errors.ProtocolError("TOKEN requires role (a string) and seconds (an integer)")
     if role not in ROLES:
         raise errors.UsageError(f"{role[:40]!r} is not a role; there are: {', '.join(ROLES)}")
-    if ROLES[role] & ~session.party.rights:
+    if ROLES[role] & ~session.peer.rights:
         raise errors.Forbidden(f"you have fewer rights than the role {role}, and cannot give it")
-    if not 60 <= seconds <= MAX_S:
-        raise errors.UsageError(f"a token must be valid for a minute to {MAX_S // 86400} days")
+    if not 60 <= seconds <= MAX_VALIDITY_S:
+        raise errors.UsageError(f"a token must be valid for a minute to {MAX_VALIDITY_S // 86400} days")
     # A token must not outlive the caller's own credentials either.
-    expires = int(min(time.time() + seconds, session.party.ends))
-    text, made = tokens.make(services.identity.token_keys[0], role, expires, _new_id(session))
-    log.info("made a token", extra={"id": made.id, "role": role})
+    expires = int(min(time.time() + seconds, session.peer.expires))
+    text, claims = tokens.issue(services.identity.token_keys[0], role, expires, _new_id(session))
+    log.info("made a token", extra={"id": claims.id, "role": role})
     session.reply(wire.dump_json({
-        "token": text, **made._asdict(), "url": _url(services, session), "why_closed": services.doors.why_closed,
+        "token": text, **claims._asdict(), "url": _url(services, session),
+        "why_closed": services.http_gateway.closed_reason,
     }))
 
 
 def _new_id(session: Session) -> bytes:
     """Return a random token ID, or a non-admin client's own ID, so that revoking the client revokes its tokens."""
-    party = session.party
-    if party.kind == "client" and party.id is not None and Right.ADMINISTER not in party.rights:
-        return tokens.id_bytes(party.id)
+    caller = session.peer
+    if caller.kind == "client" and caller.id is not None and Right.ADMINISTER not in caller.rights:
+        return tokens.id_bytes(caller.id)
     return os.urandom(tokens.ID_BYTES)
 
 
 def _url(services: Services, session: Session) -> str:
     """Return the gateway's URL for this caller. A wildcard listen address is replaced with the node's host."""
-    scheme, _, address = services.doors.url.rstrip("/").partition("://")
+    scheme, _, address = services.http_gateway.url.rstrip("/").partition("://")
     if not address or not is_wildcard(address):
-        return services.doors.url
+        return services.http_gateway.url
     host, port = "127.0.0.1", split_address(address)[1]
-    if session.party.kind != "local":
+    if session.peer.kind != "local":
         host = services.cluster.membership.me.addresses[0].rpartition(":")[0]
     return f"{scheme}://{host}:{port}/"
 
 
-def admit(services: Services, session: Session, line: Line) -> None:
+def verify_token(services: Services, session: Session, line: Line) -> None:
     """ADMIT: return `{id, role, expires}` for a valid token of this cluster; otherwise fail with IDENTITY."""
     text = wire.parse_json(session.body(), dict).get("token")
     if not isinstance(text, str):
         raise errors.ProtocolError("ADMIT requires token (a string)")
-    found = tokens.check(services.identity.token_keys, text, time.time())
-    if found.id in services.cluster.membership.revoked:
-        raise errors.IdentityRefused(f"the token {found.id} was revoked; p2pfs-cli token makes another one")
-    session.reply(wire.dump_json(found._asdict()))
+    claims = tokens.verify(services.identity.token_keys, text, time.time())
+    if claims.id in services.cluster.membership.revoked:
+        raise errors.IdentityRefused(f"the token {claims.id} was revoked; p2pfs-cli token makes another one")
+    session.reply(wire.dump_json(claims._asdict()))

@@ -6,17 +6,17 @@ from typing import Any
 
 from p2pfs import errors
 from p2pfs.core.ipld import car
-from p2pfs.core.ipld.balanced import Block, Link
+from p2pfs.core.ipld.balanced import Block, DagLink
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.multihash import SHA2_256, SHA2_512, code_of, digest_of
 from p2pfs.core.meta.pins import MAX_COUNT, Pin
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net.server import Session
-from p2pfs.node.handlers.commit import make_pins, renew, secure
+from p2pfs.node.handlers.commit import ensure_replicated, publish_pins, renew_leases
 from p2pfs.node.handlers.services import Services
-from p2pfs.node.handlers.store import new_ingest, new_pin, read_options, rights_of, running
-from p2pfs.node.handlers.store_records import Parts
+from p2pfs.node.handlers.store import effective_rights, new_ingest, new_pin, read_options, run_ingest
+from p2pfs.node.handlers.store_records import PartReader
 from p2pfs.node.transfer.ingest import Ingest
 
 
@@ -26,31 +26,31 @@ def import_car(services: Services, session: Session, line: Line) -> None:
     session.title = options.get("name", "")
     services.replicated_catalog.check_space()
     ingest = new_ingest(services, options)
-    with running(session, ingest):
-        parts = Parts(session)
+    with run_ingest(session, ingest):
+        parts = PartReader(session)
         reader = car.CarReader(lambda count: _read_exactly(parts, count))
-        is_known = False
+        is_hash_checked = False
         for cid, data in reader:
             ingest.check()
-            if not is_known and code_of(cid.multihash) == SHA2_512:
-                _check_members(services, cid)
-                is_known = True
+            if not is_hash_checked and code_of(cid.multihash) == SHA2_512:
+                _check_hash_support(services, cid)
+                is_hash_checked = True
             if not reader.roots and len(data) <= wire.MAX_SMALL:  # a backup of many small objects: batch the fsyncs
-                ingest.place_branches([Block(cid, data)])
+                ingest.add_branches([Block(cid, data)])
             else:
-                _place_copy(ingest, cid, data)
+                _replicate_block(ingest, cid, data)
         ingest.join()
-        came = ingest.blocks
-        found = [_root(services, ingest, root, options) for root in reader.roots]
-        renew(services, ingest)
-        make_pins(services, ingest, [pin for pin, _ in found], rights_of(session, options))
+        received = ingest.blocks
+        pinned = [_pin_for_root(services, ingest, root, options) for root in reader.roots]
+        renew_leases(services, ingest)
+        publish_pins(services, ingest, [pin for pin, _ in pinned], effective_rights(session, options))
     session.reply(wire.dump_json({
-        "roots": [row for _, row in found], "blocks": came, "new_blocks": ingest.new_blocks,
-        "new_bytes": ingest.new_bytes, "replicas": ingest.fewest_copies,
+        "roots": [row for _, row in pinned], "blocks": received, "new_blocks": ingest.new_blocks,
+        "new_bytes": ingest.new_bytes, "replicas": ingest.min_replicas,
     }))
 
 
-def _check_members(services: Services, cid: CID) -> None:
+def _check_hash_support(services: Services, cid: CID) -> None:
     """Raise Refused if a member runs a version that does not support the CID's hash function.
 
     Such a member could not hold a replica. It would also reject every batch that names such a block, and every pin
@@ -65,7 +65,7 @@ def _check_members(services: Services, cid: CID) -> None:
             ) from None
 
 
-def _read_exactly(parts: Parts, count: int) -> bytes:
+def _read_exactly(parts: PartReader, count: int) -> bytes:
     data = bytearray(count)
     done = 0
     while done < count:
@@ -76,27 +76,27 @@ def _read_exactly(parts: Parts, count: int) -> bytes:
     return bytes(data[:done])
 
 
-def _place_copy(ingest: Ingest, cid: CID, data: bytes) -> None:
+def _replicate_block(ingest: Ingest, cid: CID, data: bytes) -> None:
     view = ingest.buffer()
     view[: len(data)] = data
 
-    def place() -> None:
+    def replicate() -> None:
         try:
             with view[: len(data)] as block:
-                ingest.place(cid, block)
+                ingest.add_block(cid, block)
             ingest.bytes += len(data)
         finally:
-            ingest.buffers.give(view)
+            ingest.buffers.release(view)
 
-    ingest.spawn(f"import-{cid}", place)
+    ingest.spawn(f"import-{cid}", replicate)
 
 
-def _root(services: Services, ingest: Ingest, root: CID, options: dict[str, Any]) -> tuple[Pin, dict[str, Any]]:
+def _pin_for_root(services: Services, ingest: Ingest, root: CID, options: dict[str, Any]) -> tuple[Pin, dict[str, Any]]:
     """Return the pin for an imported root, and its row in the response.
 
     Raises NotFound if its DAG is incomplete, and Malformed if it claims a size that a pin cannot represent.
     """
-    blocks = secure(services, ingest, root)
+    blocks = ensure_replicated(services, ingest, root)
     entry = services.reader.entry(root)
     size = entry["size"] if entry["size"] is not None else services.reader.leaf_bytes(root)
     if size > MAX_COUNT:
@@ -104,5 +104,5 @@ def _root(services: Services, ingest: Ingest, root: CID, options: dict[str, Any]
     sha256 = None
     if entry["type"] == "file" and root.is_leaf and code_of(root.multihash) == SHA2_256:
         sha256 = digest_of(root.multihash).hex()
-    pin = new_pin(services, Link(root, size, size), blocks, options, sha256)
+    pin = new_pin(services, DagLink(root, size, size), blocks, options, sha256)
     return pin, {"cid": str(root), "name": options.get("name", ""), **entry, "pinned": True}

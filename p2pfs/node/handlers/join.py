@@ -5,43 +5,43 @@ from __future__ import annotations
 import logging
 
 from p2pfs import errors
-from p2pfs.config import ROWS, SHARED, Config
+from p2pfs.config import ALL_OPTIONS, CLUSTER_WIDE, Config
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net.server import Session
 from p2pfs.node.handlers.services import Services
-from p2pfs.node.members.invitations import LASTS_S
+from p2pfs.node.members.invitations import DEFAULT_TTL_S
 
 log = logging.getLogger(__name__)
 
-SEEDS = 3
+MAX_SEEDS = 3
 """Maximum number of seed addresses given to a new node."""
 MAX_NAME = 63
 
 
 def invite(services: Services, session: Session, line: Line) -> None:
     """INVITE: create an invitation that can be redeemed at this node."""
-    lasts_s, is_once = _read_options(session.body())
+    ttl_s, is_once = _read_options(session.body())
     require_secret(services.config)
-    token, kept = services.local.run(
+    token, invitation = services.local.run(
         services.invitations.invite, services.cluster.membership.me.addresses[0], services.identity.clusters[0],
-        lasts_s, is_once,
+        ttl_s, is_once,
     )
-    log.info("invitation %s is open", kept.id, extra={"once": is_once, "lasts_s": lasts_s})
+    log.info("invitation %s is open", invitation.id, extra={"once": is_once, "lasts_s": ttl_s})
     session.reply(wire.dump_json({
-        "token": token, "id": kept.id, "expires": kept.expires, "once": is_once, "cluster": kept.cluster,
-        "address": services.cluster.membership.me.addresses[0],
+        "token": token, "id": invitation.id, "expires": invitation.expires, "once": is_once,
+        "cluster": invitation.cluster, "address": services.cluster.membership.me.addresses[0],
     }))
 
 
 def _read_options(body: bytes) -> tuple[float, bool]:
-    given = wire.parse_json(body, dict)
-    if unknown := sorted(set(given) - {"lasts_s", "once"}):
+    options = wire.parse_json(body, dict)
+    if unknown := sorted(set(options) - {"lasts_s", "once"}):
         raise errors.UsageError(f"unknown option {unknown[0][:40]!r}: the options are lasts_s and once")
-    lasts_s, is_once = given.get("lasts_s", LASTS_S), given.get("once", False)
-    if type(lasts_s) not in (int, float) or not isinstance(is_once, bool):
+    ttl_s, is_once = options.get("lasts_s", DEFAULT_TTL_S), options.get("once", False)
+    if type(ttl_s) not in (int, float) or not isinstance(is_once, bool):
         raise errors.UsageError("lasts_s is a number of seconds, once is true or false")
-    return float(lasts_s), is_once
+    return float(ttl_s), is_once
 
 
 def require_secret(config: Config) -> None:
@@ -65,20 +65,20 @@ def join(services: Services, session: Session, line: Line) -> None:
         raise errors.ProtocolError(f"this node speaks {wire.VERSION}, not {version[:40]}")
     if not name.isprintable() or len(name) > MAX_NAME:
         raise errors.UsageError(f"a node's name must have at most {MAX_NAME} printable characters")
-    id = str(session.party.id)
-    who = f"{name} at {session.party.address}"
-    services.local.run(services.invitations.claim, id, who)
-    log.info("%s joins by the invitation %s", who, id)
-    session.reply(wire.dump_json(welcome(services)))
+    id = str(session.peer.id)
+    joiner = f"{name} at {session.peer.address}"
+    services.local.run(services.invitations.redeem, id, joiner)
+    log.info("%s joins by the invitation %s", joiner, id)
+    session.reply(wire.dump_json(join_config(services)))
 
 
-def welcome(services: Services) -> dict[str, object]:
+def join_config(services: Services) -> dict[str, object]:
     """Return what a new node needs: the cluster secrets, seed addresses, and the options shared by all nodes."""
     config, membership = services.config, services.cluster.membership
     others = [row.addresses[0] for row in services.cluster.members()
               if row.state == "alive" and row.id != membership.me.id and row.addresses]
     return {
         "secrets": [secret.reveal() for secret in config.secrets],
-        "seeds": [membership.me.addresses[0], *others][:SEEDS],
-        "options": {name: ROWS[name].kind.show(config.value(ROWS[name])) for name in SHARED},
+        "seeds": [membership.me.addresses[0], *others][:MAX_SEEDS],
+        "options": {name: ALL_OPTIONS[name].kind.show(config.value(ALL_OPTIONS[name])) for name in CLUSTER_WIDE},
     }

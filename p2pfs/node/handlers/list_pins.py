@@ -25,12 +25,12 @@ from p2pfs.node.meta.versions import check_pattern
 MAX_PINS = 1000
 PAGE_BYTES = 1024 * 1024
 """Size limit of a page. With long names, a page can end before it has `limit` entries."""
-SLICE = 250
+SCAN_BATCH_SIZE = 250
 """Number of pins scanned in one catalog query."""
-PAGE_S = 0.1
+MAX_SCAN_S = 0.1
 """Time limit of a filtered scan. The page then ends with what was found, so the first names appear quickly."""
 
-Row = tuple[Pin, dict[str, Any]]
+PageEntry = tuple[Pin, dict[str, Any]]
 
 
 class PageRequest(NamedTuple):
@@ -47,131 +47,141 @@ class PageRequest(NamedTuple):
     """List only the newest version of each name."""
     pattern: str | None
     """List only names that match this glob pattern."""
-    begins: str | None
+    prefix: str | None
     """List names with this prefix instead of pins. Used by shell completion, which has a budget of 100 ms."""
 
     @classmethod
     def parse(cls, body: bytes) -> PageRequest:
         """Parse and validate the body. Raises UsageError, ProtocolError."""
-        given = wire.parse_json(body, dict)
-        limit, after, name, pattern, ref, begins = map(
-            given.get, ("limit", "after", "name", "pattern", "ref", "begins")
+        fields = wire.parse_json(body, dict)
+        limit, after, name, pattern, ref, prefix = map(
+            fields.get, ("limit", "after", "name", "pattern", "ref", "begins")
         )
         if type(limit) is not int or not 1 <= limit <= MAX_PINS:
             raise errors.UsageError(f"limit is a number from 1 to {MAX_PINS}")
-        if not all(isinstance(text, str | None) for text in (name, pattern, ref, begins)):
+        if not all(isinstance(text, str | None) for text in (name, pattern, ref, prefix)):
             raise errors.ProtocolError("name, pattern, ref and begins must be strings, or null to match all pins")
         if pattern is not None:
             check_pattern(pattern)
-        last = None if after is None else _parse_place(after)
-        return cls(limit, last, name, bool(given.get("removed")), ref, bool(given.get("newest")), pattern, begins)
+        last = None if after is None else _decode_cursor(after)
+        return cls(limit, last, name, bool(fields.get("removed")), ref, bool(fields.get("newest")), pattern, prefix)
 
 
 def page(services: Services, session: Session, line: Line) -> None:
     """PAGE: return pins, and the cursor to pass as `after` for the next page; it is null on the last page."""
-    wish = PageRequest.parse(session.body())
-    if wish.begins is not None:
-        names = services.replicated_catalog.run(services.replicated_catalog.catalog.names_from, wish.begins, wish.limit)
-        session.reply(wire.dump_json({"names": fitting(names), "next": None}))
+    request = PageRequest.parse(session.body())
+    if request.prefix is not None:
+        names = services.replicated_catalog.run(
+            services.replicated_catalog.catalog.names_with_prefix, request.prefix, request.limit
+        )
+        session.reply(wire.dump_json({"names": truncate_names(names), "next": None}))
         return
-    if wish.removed and wish.ref is not None:
-        found, last = _first(_to_restore(services, wish.ref, wish.after), wish.limit)
-    elif wish.name is None and (wish.newest or wish.removed or wish.pattern is not None):
-        found, last = _look(services, wish)
+    if request.removed and request.ref is not None:
+        matches, last = _first_page(_to_restore(services, request.ref, request.after), request.limit)
+    elif request.name is None and (request.newest or request.removed or request.pattern is not None):
+        matches, last = _scan(services, request)
     else:
-        found, last = _first(_plain(services, wish), wish.limit)
-    rows = b",".join(wire.dump_json(pin_row(pin) | more) for pin, more in found)
-    session.reply(b'{"pins":[' + rows + b'],"next":' + wire.dump_json(_place(last) if last else None) + b"}")
+        matches, last = _first_page(_unfiltered(services, request), request.limit)
+    rows = b",".join(wire.dump_json(pin_row(pin) | extra) for pin, extra in matches)
+    session.reply(b'{"pins":[' + rows + b'],"next":' + wire.dump_json(_encode_cursor(last) if last else None) + b"}")
 
 
-def fitting(names: list[str]) -> list[str]:
+def truncate_names(names: list[str]) -> list[str]:
     """Return as many leading names as fit into a response, plus the last name."""
-    room = PAGE_BYTES - 6 * MAX_NAME_BYTES - 100
+    budget = PAGE_BYTES - 6 * MAX_NAME_BYTES - 100
     sizes = itertools.accumulate(len(wire.dump_json(name)) + 1 for name in names)
-    return list(dict.fromkeys([*names[: sum(size <= room for size in sizes)], *names[-1:]]))
+    return list(dict.fromkeys([*names[: sum(size <= budget for size in sizes)], *names[-1:]]))
 
 
-class Rows(list[Row]):
+class PageRows(list[PageEntry]):
     """The rows of one page, limited by count and by size."""
 
-    def __init__(self, most: int) -> None:
+    def __init__(self, limit: int) -> None:
         super().__init__()
-        self._most = most
+        self._limit = limit
         self._bytes = 0
 
-    def add(self, pin: Pin, more: dict[str, Any]) -> None:
+    def add(self, pin: Pin, extra: dict[str, Any]) -> None:
         """Append a row and account for its size."""
-        self.append((pin, more))
+        self.append((pin, extra))
         self._bytes += 400 + 6 * len(pin.name)  # upper bound of its size as JSON
 
     @property
     def is_full(self) -> bool:
         """Whether the page has reached its count or size limit."""
-        return len(self) == self._most or self._bytes > PAGE_BYTES
+        return len(self) == self._limit or self._bytes > PAGE_BYTES
 
 
-def _first(found: Iterable[Row], limit: int) -> tuple[list[Row], Pin | None]:
-    """Return the first page of `found`, and its last pin if more follow."""
-    rows = Rows(limit)
-    for pin, more in found:
+def _first_page(matches: Iterable[PageEntry], limit: int) -> tuple[list[PageEntry], Pin | None]:
+    """Return the first page of `matches`, and its last pin if more follow."""
+    rows = PageRows(limit)
+    for pin, extra in matches:
         if rows.is_full:
             return rows, rows[-1][0]
-        rows.add(pin, more)
+        rows.add(pin, extra)
     return rows, None
 
 
-def _plain(services: Services, wish: PageRequest) -> Iterator[Row]:
+def _unfiltered(services: Services, request: PageRequest) -> Iterator[PageEntry]:
     """Return all pins, the pins of one name, or the removed versions of one name."""
     replicated_catalog, catalog = services.replicated_catalog, services.replicated_catalog.catalog
-    if wish.name is None:
-        return ((pin, {}) for pin in replicated_catalog.run(catalog.pins, wish.after, wish.limit + 1))
-    if not wish.removed:
-        return ((pin, {}) for pin in replicated_catalog.run(catalog.named, wish.name, wish.after, wish.limit + 1))
+    if request.name is None:
+        return ((pin, {}) for pin in replicated_catalog.run(catalog.pins, request.after, request.limit + 1))
+    if not request.removed:
+        return (
+            (pin, {}) for pin in replicated_catalog.run(catalog.named, request.name, request.after, request.limit + 1)
+        )
     removed = replicated_catalog.run(
-        catalog.removed_since, _kept_since_ms(services), wish.after, wish.limit + 1, wish.name
+        catalog.removed_since, _grace_start_ms(services), request.after, request.limit + 1, request.name
     )
-    return ((pin, _until(services, pin)) for pin in removed)
+    return ((pin, _restorable_until(services, pin)) for pin in removed)
 
 
-def _kept_since_ms(services: Services) -> int:
+def _grace_start_ms(services: Services) -> int:
     """Return the start of the grace period. Pins removed before it may have been garbage-collected."""
     return services.replicated_catalog.now_ms() - int(services.config.storage.gc_grace * 1000)
 
 
-def _until(services: Services, pin: Pin) -> dict[str, Any]:
+def _restorable_until(services: Services, pin: Pin) -> dict[str, Any]:
     """Return the `until` field of a tombstone's row: the time until which it can be restored."""
     return {"until": pin.removed_ms / 1000 + services.config.storage.gc_grace} if pin.removed else {}
 
 
-def _to_restore(services: Services, ref: str, after: Pin | None) -> Iterator[Row]:
+def _to_restore(services: Services, ref: str, after: Pin | None) -> Iterator[PageEntry]:
     """Yield what RESTORE would bring back: nothing if the REF is pinned and has no removed version."""
     for pin in remove.find_to_restore(services, ref):
-        if pin.removed and (after is None or _rank(pin) > _rank(after)):
-            yield pin, _until(services, pin)
+        if pin.removed and (after is None or _sort_key(pin) > _sort_key(after)):
+            yield pin, _restorable_until(services, pin)
 
 
-def _rank(pin: Pin) -> tuple[int, bytes, str]:
+def _sort_key(pin: Pin) -> tuple[int, bytes, str]:
     """Return the sort key that lists the newest pin first."""
     return -pin.stamp, pin.cid.encode(), pin.name
 
 
-def _look(services: Services, wish: PageRequest) -> tuple[list[Row], Pin | None]:
+def _scan(services: Services, request: PageRequest) -> tuple[list[PageEntry], Pin | None]:
     """Scan pins for up to PAGE_S, and return the matches and the pin to continue after."""
-    last, rows, end = wish.after, Rows(wish.limit), time.monotonic() + PAGE_S
-    catalog, count, pattern = services.replicated_catalog.catalog, min(wish.limit, SLICE), wish.pattern or "*"
+    last, rows, deadline = request.after, PageRows(request.limit), time.monotonic() + MAX_SCAN_S
+    catalog, count, pattern = (
+        services.replicated_catalog.catalog,
+        min(request.limit, SCAN_BATCH_SIZE),
+        request.pattern or "*",
+    )
     while True:
-        if wish.removed:
-            found, beyond = services.replicated_catalog.run(
-                catalog.look_removed, _kept_since_ms(services), last, count, pattern
+        if request.removed:
+            matches, cursor = services.replicated_catalog.run(
+                catalog.list_removed_names, _grace_start_ms(services), last, count, pattern
             )
         else:
-            found, beyond = services.replicated_catalog.run(catalog.look, last, count, pattern, not wish.newest)
-        for number, (pin, versions) in enumerate(found, 1):
-            rows.add(pin, {"versions": versions, "type": _type(services, pin), **_until(services, pin)})
+            matches, cursor = services.replicated_catalog.run(
+                catalog.list_names, last, count, pattern, not request.newest
+            )
+        for number, (pin, versions) in enumerate(matches, 1):
+            rows.add(pin, {"versions": versions, "type": _type(services, pin), **_restorable_until(services, pin)})
             if rows.is_full:
-                return rows, pin if beyond is not None or number < len(found) else None
-        last = beyond
-        if last is None or time.monotonic() > end:
+                return rows, pin if cursor is not None or number < len(matches) else None
+        last = cursor
+        if last is None or time.monotonic() > deadline:
             return rows, last
 
 
@@ -187,13 +197,13 @@ def _type(services: Services, pin: Pin) -> str | None:
         return None
 
 
-def _place(pin: Pin) -> str:
+def _encode_cursor(pin: Pin) -> str:
     """Encode a cursor that continues the listing after this pin."""
     return base64.urlsafe_b64encode(json.dumps([pin.stamp, str(pin.cid), pin.name]).encode()).decode("ascii")
 
 
-def _parse_place(text: object) -> Pin:
-    """Decode a cursor from `_place` into a pin with only the fields that queries use. Raises UsageError."""
+def _decode_cursor(text: object) -> Pin:
+    """Decode a cursor from `_encode_cursor` into a pin with only the fields that queries use. Raises UsageError."""
     try:
         stamp, cid, name = json.loads(base64.urlsafe_b64decode(str(text)))
         if type(stamp) is not int or not 0 <= stamp < 2**63 or not isinstance(name, str) or not isinstance(cid, str):

@@ -13,12 +13,12 @@ from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net.server import Session
 from p2pfs.node.handlers.read import pin_row, send_rows
-from p2pfs.node.handlers.services import Running, Services
+from p2pfs.node.handlers.services import ActiveTransfer, Services
 
-MAX_SHOWN = 1000
-MAX_COMPARED = 256 * 1024
+MAX_TRANSFERS = 1000
+MAX_COMPARED_BLOCKS = 256 * 1024
 """Versions with more blocks than this are not compared. A comparison of this size takes about 30 MB."""
-KINDS = {
+TRANSFER_KINDS = {
     "STORE": "store", "IMPORT": "import", "RESTORE": "restore", "READ": "get", "FETCH": "get", "POUR": "get",
     "EXPORT": "export",
 }
@@ -35,17 +35,17 @@ def versions(services: Services, session: Session, line: Line) -> None:
 
     def pins() -> Iterator[Pin | None]:
         after = None
-        while some := services.replicated_catalog.run(services.replicated_catalog.catalog.named, name, after, 100):
-            yield from some
-            after = some[-1]
+        while page := services.replicated_catalog.run(services.replicated_catalog.catalog.named, name, after, 100):
+            yield from page
+            after = page[-1]
         yield None
 
     def rows() -> Iterator[dict[str, Any]]:
-        known: set[bytes] | None = None
-        for pin, before in pairwise(pins()):
+        cached: set[bytes] | None = None
+        for pin, previous in pairwise(pins()):
             assert pin is not None
-            mine = known if known is not None else _blocks(services, pin)
-            known, count, size = _shared(services, mine, before)
+            blocks = cached if cached is not None else _blocks(services, pin)
+            cached, count, size = _shared_blocks(services, blocks, previous)
             yield {**pin_row(pin), "shared_blocks": count, "shared_bytes": size}
 
     send_rows(session, rows())
@@ -54,52 +54,52 @@ def versions(services: Services, session: Session, line: Line) -> None:
 
 def _is_pinned(services: Services, name: str) -> bool:
     """Report whether a pin has this name, catching up with the peers if none is found locally."""
-    def look() -> bool:
+    def exists() -> bool:
         return services.replicated_catalog.run(services.replicated_catalog.catalog.find_name, name) is not None
 
-    if look():
+    if exists():
         return True
     services.anti_entropy.catch_up()
-    return look()
+    return exists()
 
 
 def _blocks(services: Services, pin: Pin) -> set[bytes] | None:
-    if pin.blocks > MAX_COMPARED:
+    if pin.blocks > MAX_COMPARED_BLOCKS:
         return None
     try:
-        return {visit.cid.multihash for visit in services.reader.walk(pin.cid)}
+        return {node.cid.multihash for node in services.reader.walk(pin.cid)}
     except errors.P2pfsError:
         return None
 
 
-def _shared(
-    services: Services, mine: set[bytes] | None, before: Pin | None
+def _shared_blocks(
+    services: Services, blocks: set[bytes] | None, previous: Pin | None
 ) -> tuple[set[bytes] | None, int | None, int | None]:
-    """Return the previous version's blocks, and the number and total bytes of those that are also in `mine`."""
-    if before is None or before.blocks > MAX_COMPARED:
+    """Return the previous version's blocks, and the number and total bytes of those that are also in `blocks`."""
+    if previous is None or previous.blocks > MAX_COMPARED_BLOCKS:
         return None, None, None
-    theirs: set[bytes] = set()
+    previous_blocks: set[bytes] = set()
     count = size = 0
     try:
-        for visit in services.reader.walk(before.cid):
-            theirs.add(visit.cid.multihash)
-            if mine is not None and visit.cid.multihash in mine:
+        for node in services.reader.walk(previous.cid):
+            previous_blocks.add(node.cid.multihash)
+            if blocks is not None and node.cid.multihash in blocks:
                 count += 1
-                size += visit.size
+                size += node.size
     except errors.P2pfsError:  # a version that has lost a branch block is still listed
         return None, None, None
-    return (theirs, None, None) if mine is None else (theirs, count, size)
+    return (previous_blocks, None, None) if blocks is None else (previous_blocks, count, size)
 
 
-def shown(handler: Handler) -> Handler:
+def track_transfer(handler: Handler) -> Handler:
     """Wrap a handler so that its running requests appear in TRANSFERS."""
     def run(services: Services, session: Session, line: Line) -> None:
         ref = line.args[0] if line.args else ""
-        services.running[session] = Running(KINDS[line.verb.name], ref, time.time())
+        services.transfers[session] = ActiveTransfer(TRANSFER_KINDS[line.verb.name], ref, time.time())
         try:
             handler(services, session, line)
         finally:
-            del services.running[session]
+            del services.transfers[session]
 
     return run
 
@@ -107,14 +107,14 @@ def shown(handler: Handler) -> Handler:
 def transfers(services: Services, session: Session, line: Line) -> None:
     """TRANSFERS: list the transfers in progress on this node."""
     session.reply(wire.dump_json({"transfers": [
-        _transfer(who, running) for who, running in list(services.running.items())[:MAX_SHOWN]
+        _transfer(owner, running) for owner, running in list(services.transfers.items())[:MAX_TRANSFERS]
     ]}))
 
 
-def _transfer(session: Session, running: Running) -> dict[str, Any]:
+def _transfer(session: Session, running: ActiveTransfer) -> dict[str, Any]:
     progress = session.progress() if session.progress is not None else {"bytes": session.sent_bytes}
     return {
         "kind": running.kind, "name": running.ref or session.title, "bytes": progress["bytes"],
         "size": progress.get("size"), "since": running.since,
-        "address": "" if session.party.kind == "local" else session.party.address,
+        "address": "" if session.peer.kind == "local" else session.peer.address,
     }

@@ -5,12 +5,12 @@ from __future__ import annotations
 import time
 
 from p2pfs import errors, green
-from p2pfs.core.meta.pins import BUCKETS, split_digests
+from p2pfs.core.meta.pins import PARTITIONS, split_digests
 from p2pfs.core.protocol import block_batch, wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net.server import Session
 from p2pfs.net.stream import Stream
-from p2pfs.node.handlers.health import checkup
+from p2pfs.node.handlers.health import node_health
 from p2pfs.node.handlers.services import Services
 from p2pfs.node.meta.anti_entropy import format_digests
 from p2pfs.node.meta.catalog import BATCH
@@ -23,8 +23,8 @@ BUFFER_WAIT_S = 10.0
 
 def member_id(session: Session) -> str:
     """Return the caller's ID as authenticated by TLS. Only members may send these verbs."""
-    assert session.party.id is not None, "the listener was checked earlier"
-    return session.party.id
+    assert session.peer.id is not None, "the listener was checked earlier"
+    return session.peer.id
 
 
 def hello(services: Services, session: Session, line: Line) -> None:
@@ -32,8 +32,8 @@ def hello(services: Services, session: Session, line: Line) -> None:
     version, id, _, _ = line.args
     if version != wire.VERSION:
         raise errors.ProtocolError(f"this node speaks {wire.VERSION}, not {version[:40]}")
-    if session.party.kind == "member" and id != session.party.id:
-        raise errors.IdentityRefused(f"HELLO says {id[:64]}, the certificate says {session.party.id}")
+    if session.peer.kind == "member" and id != session.peer.id:
+        raise errors.IdentityRefused(f"HELLO says {id[:64]}, the certificate says {session.peer.id}")
     caller = services.caller
     session.reply(wire.dump_json({
         "version": wire.VERSION, "id": caller.id, "instance": caller.instance,
@@ -43,8 +43,8 @@ def hello(services: Services, session: Session, line: Line) -> None:
 
 def ping(services: Services, session: Session, line: Line) -> None:
     """PING: merge the caller's broadcasts, and respond with ours."""
-    caller = services.gossip.hear(session.body(), member_id(session))
-    session.reply(services.gossip.say_news(caller))
+    caller = services.gossip.receive(session.body(), member_id(session))
+    session.reply(services.gossip.encode_updates(caller))
 
 
 def pingreq(services: Services, session: Session, line: Line) -> None:
@@ -58,72 +58,72 @@ def pingreq(services: Services, session: Session, line: Line) -> None:
     session.reply()
 
 
-def lend(services: Services, session: Session, line: Line) -> None:
+def reverse_dial(services: Services, session: Session, line: Line) -> None:
     """LEND: accept this connection for requests to the caller. Responds when it is needed, or after a timeout."""
-    def turn() -> Stream:
+    def reverse() -> Stream:
         session.reply(wire.dump_json({"is_taken": True}))
-        return session.turn()
+        return session.reverse()
 
-    session.is_lent = True
-    if not services.cluster.peer(member_id(session)).borrowing.offer(turn):
+    session.is_reversed = True
+    if not services.cluster.peer(member_id(session)).reverse.offer(reverse):
         session.reply(wire.dump_json({"is_taken": False}))
 
 
 def members(services: Services, session: Session, line: Line) -> None:
     """MEMBERS: merge the caller's membership table, and respond with ours."""
-    services.gossip.hear_all(session.body(), member_id(session))
-    session.reply(services.gossip.say_all())
+    services.gossip.receive_table(session.body(), member_id(session))
+    session.reply(services.gossip.encode_table())
 
 
 def have(services: Services, session: Session, line: Line) -> None:
     """HAVE: respond with `1` or `0` for each block, depending on whether this node has it."""
     cids = block_batch.unpack_cids(session.body(), MAX_HAVE_CIDS)
-    found = services.local.have([cid.multihash for cid in cids], renew=line.args[0] == "renew")
-    session.reply(bytes(b"01"[flag] for flag in found))
+    flags = services.local.have([cid.multihash for cid in cids], renew=line.args[0] == "renew")
+    session.reply(bytes(b"01"[flag] for flag in flags))
 
 
 def put(services: Services, session: Session, line: Line) -> None:
     """PUT: read a block from the socket into a buffer, and write it durably to disk."""
-    services.local.await_count(BUFFER_WAIT_S)
-    with services.serve_buffers.of(session.whose).buffer(BUFFER_WAIT_S) as view, view[: line.length] as data:
+    services.local.await_recount(BUFFER_WAIT_S)
+    with services.serve_buffers.share_for(session.quota_key).buffer(BUFFER_WAIT_S) as view, view[: line.length] as data:
         session.body_into(data)
-        token = services.local.put(line.args[0].multihash, data)
+        token = services.local.download(line.args[0].multihash, data)
     session.reply(block_batch.format_outcome(token))
 
 
 def get(services: Services, session: Session, line: Line) -> None:
     """GET: return a block after verifying its hash."""
-    with services.serve_buffers.of(session.whose).buffer(BUFFER_WAIT_S) as view:
+    with services.serve_buffers.share_for(session.quota_key).buffer(BUFFER_WAIT_S) as view:
         length = services.local.read(line.args[0].multihash, view)
         with view[:length] as data:
             session.reply(data)
 
 
-def take(services: Services, session: Session, line: Line) -> None:
+def get_unverified(services: Services, session: Session, line: Line) -> None:
     """TAKE: return a block for the caller to verify. On a mismatch it sends GET, which checks the replica here."""
-    with services.serve_buffers.of(session.whose).buffer(BUFFER_WAIT_S) as view:
-        length = services.local.read(line.args[0].multihash, view, is_checked_there=True)
+    with services.serve_buffers.share_for(session.quota_key).buffer(BUFFER_WAIT_S) as view:
+        length = services.local.read(line.args[0].multihash, view, skip_verify=True)
         with view[:length] as data:
             session.reply(data)
 
 
-def puts(services: Services, session: Session, line: Line) -> None:
+def put_batch(services: Services, session: Session, line: Line) -> None:
     """PUTS: like PUT, for a batch of small blocks that are synced together."""
-    services.local.await_count(BUFFER_WAIT_S)
-    with services.serve_buffers.of(session.whose).buffer(BUFFER_WAIT_S) as view, view[: line.length] as data:
+    services.local.await_recount(BUFFER_WAIT_S)
+    with services.serve_buffers.share_for(session.quota_key).buffer(BUFFER_WAIT_S) as view, view[: line.length] as data:
         session.body_into(data)
         blocks = [(cid.multihash, block) for cid, block in block_batch.unpack(data)]
         outcomes = services.local.put_many(blocks)
     session.reply(block_batch.format_outcomes(outcomes))
 
 
-def gets(services: Services, session: Session, line: Line) -> None:
+def get_batch(services: Services, session: Session, line: Line) -> None:
     """GETS: return a batch of verified small blocks, omitting those that are missing or do not fit."""
     cids = block_batch.unpack_cids(session.body(), block_batch.MAX_BLOCKS_PER_BATCH)
-    with services.serve_buffers.of(session.whose).buffer(BUFFER_WAIT_S) as view:
-        found = services.local.read_small([cid.multihash for cid in cids], view)
+    with services.serve_buffers.share_for(session.quota_key).buffer(BUFFER_WAIT_S) as view:
+        results = services.local.read_small([cid.multihash for cid in cids], view)
     session.reply(block_batch.pack(
-        (cid, data) for cid, data in zip(cids, found, strict=True) if isinstance(data, bytes)
+        (cid, data) for cid, data in zip(cids, results, strict=True) if isinstance(data, bytes)
     ))
 
 
@@ -136,15 +136,15 @@ def discard(services: Services, session: Session, line: Line) -> None:
 def pin(services: Services, session: Session, line: Line) -> None:
     """PIN: merge catalog records durably. An empty request asks for this node's anti-entropy watermarks."""
     replicated_catalog = services.replicated_catalog
-    records = replicated_catalog.read(session.body())
-    refused = sum(map(replicated_catalog.is_refused, records))
-    changed = replicated_catalog.take_in(records, member_id(session))
-    full = replicated_catalog.without_room(records)
-    answer = {"changed": changed, "refused": refused, "full": full}
-    if changed < len(records) and (tombstone := replicated_catalog.outranked(records)):
-        answer["outranked_by"] = tombstone
-    seen = {} if records else {"seen": services.anti_entropy.levels.seen()}
-    session.reply(wire.dump_json(answer | seen))
+    records = replicated_catalog.parse_records(session.body())
+    refused = sum(map(replicated_catalog.is_too_far_ahead, records))
+    changed = replicated_catalog.merge_remote(records, member_id(session))
+    full = replicated_catalog.count_rejected(records)
+    response = {"changed": changed, "refused": refused, "full": full}
+    if changed < len(records) and (tombstone := replicated_catalog.outranking_stamp(records)):
+        response["outranked_by"] = tombstone
+    seen = {} if records else {"seen": services.anti_entropy.watermarks.snapshot()}
+    session.reply(wire.dump_json(response | seen))
 
 
 def digests(services: Services, session: Session, line: Line) -> None:
@@ -152,20 +152,22 @@ def digests(services: Services, session: Session, line: Line) -> None:
     session.reply(format_digests(services.replicated_catalog.run(services.replicated_catalog.catalog.digests)))
 
 
-def bucket(services: Services, session: Session, line: Line) -> None:
+def partition(services: Services, session: Session, line: Line) -> None:
     """BUCKET: stream a catalog partition's records that the caller is missing, then list those only the caller has."""
     number = line.args[0]
-    if number >= BUCKETS:
+    if number >= PARTITIONS:
         raise errors.ProtocolError(f"there is no bucket {number}")
-    theirs = split_digests(session.body())
-    records, alone = services.replicated_catalog.run(services.replicated_catalog.catalog.differences, number, theirs)
+    peer_digests = split_digests(session.body())
+    records, peer_only = services.replicated_catalog.run(
+        services.replicated_catalog.catalog.differences, number, peer_digests
+    )
     for start in range(0, len(records), BATCH):
         session.part(wire.dump_json([record.to_wire() for record in records[start : start + BATCH]]))
         green.sleep(0)
-    session.reply(b"".join(alone))
+    session.reply(b"".join(peer_only))
 
 
 def health(services: Services, session: Session, line: Line) -> None:
     """HEALTH: return this node's audit results."""
     lacks_records = services.replicated_catalog.run(services.replicated_catalog.catalog.lacks_records)
-    session.reply(wire.dump_json(checkup(services).to_wire() | {"lacks_records": lacks_records}))
+    session.reply(wire.dump_json(node_health(services).to_wire() | {"lacks_records": lacks_records}))

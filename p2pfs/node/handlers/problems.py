@@ -3,31 +3,31 @@
 from __future__ import annotations
 
 from p2pfs import green
-from p2pfs.core.health import Problem, bounded
+from p2pfs.core.health import Problem, limit_problems
 from p2pfs.node.handlers.access_keys import unusable_keys
 from p2pfs.node.handlers.services import Services
 
 
 def own_problems(services: Services) -> list[Problem]:
     """Return this node's problems, worst first, without querying other nodes."""
-    return bounded([
-        *services.ledger.problems(), *services.clock.problems(), *_of_catalog(services), *_of_keys(services),
-        *_of_workers(services.caller.name),
+    return limit_problems([
+        *services.ledger.problems(), *services.clock.problems(), *_catalog_problems(services), *_key_problems(services),
+        *_worker_problems(services.caller.name),
     ])
 
 
-def lacks_records(services: Services) -> bool:
+def is_catalog_incomplete(services: Services) -> bool:
     """Report whether the catalog has lost records.
 
     Returns False while the disk is failing: that is reported anyway, and a read might hang.
     """
-    return not services.cluster.takes_nothing and services.replicated_catalog.run(
+    return not services.cluster.has_disk_fault and services.replicated_catalog.run(
         services.replicated_catalog.catalog.lacks_records
     )
 
 
-def _of_catalog(services: Services) -> list[Problem]:
-    if not lacks_records(services):
+def _catalog_problems(services: Services) -> list[Problem]:
+    if not is_catalog_incomplete(services):
         return []
     return [Problem("at-risk", (
         f"the catalog of {services.caller.name} was damaged and may lack pins, so it collects no garbage; it recovers "
@@ -36,8 +36,8 @@ def _of_catalog(services: Services) -> list[Problem]:
     ))]
 
 
-def _of_keys(services: Services) -> list[Problem]:
-    if services.cluster.takes_nothing or not services.ledger.status().voters or not (keys := unusable_keys(services)):
+def _key_problems(services: Services) -> list[Problem]:
+    if services.cluster.has_disk_fault or not services.ledger.status().voters or not (keys := unusable_keys(services)):
         return []
     return [Problem("degraded", (
         f"{services.caller.name} cannot decrypt the access keys {', '.join(keys[:5])}{' and more' * (len(keys) > 5)}: "
@@ -45,7 +45,7 @@ def _of_keys(services: Services) -> list[Problem]:
     ))]
 
 
-def _of_workers(node: str) -> list[Problem]:
+def _worker_problems(node: str) -> list[Problem]:
     return [
         Problem("degraded", f"worker {it.name} of {node} keeps failing ({it.error[:300]}); see the log of that node")
         for it in green.failing_workers()

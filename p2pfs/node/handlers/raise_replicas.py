@@ -13,20 +13,20 @@ from p2pfs.net.server import Session
 from p2pfs.node.handlers.services import Services
 from p2pfs.node.meta.catalog import BATCH
 from p2pfs.node.meta.resolve import resolve
-from p2pfs.node.transfer.progress import Work, reporting
+from p2pfs.node.transfer.progress import Work, report_progress
 
 
-def raise_copies(services: Services, session: Session, line: Line) -> None:
+def raise_replicas(services: Services, session: Session, line: Line) -> None:
     """RAISE: publish updated pin records. The audits on all nodes then create the replicas."""
-    ref, replicas = _options(services, session.body())
-    work, looked_at, raised = Work(), 0, 0
+    ref, replicas = _parse_options(services, session.body())
+    work, scanned, raised = Work(), 0, 0
     total = 1 if ref else services.replicated_catalog.run(services.replicated_catalog.catalog.counts).live
 
     def progress() -> dict[str, Any]:
-        return {"phase": "raise", "done": looked_at, "total": total, "fetched_bytes": 0, "left_bytes": 0}
+        return {"phase": "raise", "done": scanned, "total": total, "fetched_bytes": 0, "left_bytes": 0}
 
-    with reporting(session, progress, work.fail):
-        for page in _pins(services, ref):
+    with report_progress(session, progress, work.fail):
+        for page in _pin_pages(services, ref):
             work.check()
             # Advance the timestamp by only one, so that a removal this node has not seen yet still wins.
             records = [
@@ -34,33 +34,35 @@ def raise_copies(services: Services, session: Session, line: Line) -> None:
                 for pin in page if pin.replicas < replicas
             ]
             if records:
-                services.replicated_catalog.publish(records, insists=False)
+                services.replicated_catalog.publish(records, retries=False)
                 raised += len(records)
-            looked_at += len(page)
+            scanned += len(page)
     session.reply(wire.dump_json({"pins": raised, "replicas": replicas}))
 
 
-def _options(services: Services, body: bytes) -> tuple[str | None, int]:
-    given = wire.parse_json(body, dict)
-    ref, replicas = given.pop("ref", None), given.pop("replicas", services.config.cluster.replicas)
-    if given or not isinstance(ref, str | None) or type(replicas) is not int or not 1 <= replicas <= MAX_REPLICAS:
-        raise errors.UsageError(f"the options are ref, a text, and replicas, a number from 1 to {MAX_REPLICAS}")
+def _parse_options(services: Services, body: bytes) -> tuple[str | None, int]:
+    options = wire.parse_json(body, dict)
+    ref, replicas = options.pop("ref", None), options.pop("replicas", services.config.cluster.replicas)
+    if options or not isinstance(ref, str | None) or type(replicas) is not int or not 1 <= replicas <= MAX_REPLICAS:
+        raise errors.UsageError(f"the options are ref (a string) and replicas, a number from 1 to {MAX_REPLICAS}")
     return ref, replicas
 
 
-def _pins(services: Services, ref: str | None) -> Iterator[list[Pin]]:
+def _pin_pages(services: Services, ref: str | None) -> Iterator[list[Pin]]:
     """Yield the pin that a REF names, or all pins of its root, or without a REF all pins.
 
     Raises NotFound, UsageError.
     """
     replicated_catalog = services.replicated_catalog
     if ref is not None:
-        found = resolve(ref, replicated_catalog, services.fetcher, services.config.storage.gc_grace)
-        if found.path:
+        resolved = resolve(ref, replicated_catalog, services.fetcher, services.config.storage.gc_grace)
+        if resolved.path:
             raise errors.UsageError(f"{ref!r} is inside a root; only a root has a replica count")
-        pins = [found.pin] if found.pin else replicated_catalog.run(replicated_catalog.catalog.find_cid, found.cid)
+        pins = [resolved.pin] if resolved.pin else replicated_catalog.run(
+            replicated_catalog.catalog.find_cid, resolved.cid
+        )
         if not pins:
-            raise errors.NotFound(f"{found.cid} is not pinned")
+            raise errors.NotFound(f"{resolved.cid} is not pinned")
         yield pins
         return
     # Iterate by timestamp: a raised pin moves in that order, but never past the cursor.

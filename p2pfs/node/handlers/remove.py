@@ -13,14 +13,14 @@ from p2pfs.core.meta.pins import Pin
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net.server import Session
-from p2pfs.node.handlers.commit import make_pins, renew, secure
-from p2pfs.node.handlers.read import names, objects, send_rows
+from p2pfs.node.handlers.commit import ensure_replicated, publish_pins, renew_leases
+from p2pfs.node.handlers.read import objects, resolver, send_rows
 from p2pfs.node.handlers.services import Services
-from p2pfs.node.handlers.store import new_ingest, running
+from p2pfs.node.handlers.store import new_ingest, run_ingest
 from p2pfs.node.meta import versions
 
-WILD = frozenset("*?[")
-ANSWER_BYTES = wire.MAX_MESSAGE // 2
+GLOB_CHARS = frozenset("*?[")
+MAX_RESPONSE_BYTES = wire.MAX_MESSAGE // 2
 """Size limit of an UNPIN response. Pins that do not fit into it are removed nevertheless."""
 
 
@@ -39,28 +39,28 @@ class RemoveRequest(NamedTuple):
     @classmethod
     def parse(cls, body: bytes) -> RemoveRequest:
         """Parse and validate the body. Raises UsageError, ProtocolError."""
-        given = {name: value for name, value in wire.parse_json(body, dict).items() if value is not None}
-        if "ref" not in given or any(type(value) not in _KINDS.get(name, ()) for name, value in given.items()):
-            raise errors.UsageError(f"ref must name what to remove; optional: {', '.join([*_KINDS][1:])}")
-        wish = cls(**given)
-        if wish.keep_last < 0 or wish.older_than_s < 0:
+        fields = {name: value for name, value in wire.parse_json(body, dict).items() if value is not None}
+        if "ref" not in fields or any(type(value) not in _FIELD_TYPES.get(name, ()) for name, value in fields.items()):
+            raise errors.UsageError(f"ref must name what to remove; optional: {', '.join([*_FIELD_TYPES][1:])}")
+        request = cls(**fields)
+        if request.keep_last < 0 or request.older_than_s < 0:
             raise errors.UsageError("keep_last and older_than_s must not be negative")
-        return wish
+        return request
 
 
-_KINDS: dict[str, tuple[type, ...]] = {
+_FIELD_TYPES: dict[str, tuple[type, ...]] = {
     "ref": (str,), "keep_last": (int,), "older_than_s": (int, float), "dry_run": (bool,), "patterns": (bool,),
 }
 
 
 def unpin(services: Services, session: Session, line: Line) -> None:
     """UNPIN: remove a name with all its versions, every pin of a CID, or an object."""
-    told, size = [], 0
+    removed, size = [], 0
     for row in _remove(services, RemoveRequest(line.args[0])):
         size += len(wire.dump_json(row))
-        if size < ANSWER_BYTES:
-            told.append(row)
-    session.reply(wire.dump_json({"removed": told}))
+        if size < MAX_RESPONSE_BYTES:
+            removed.append(row)
+    session.reply(wire.dump_json({"removed": removed}))
 
 
 def remove(services: Services, session: Session, line: Line) -> None:
@@ -69,58 +69,60 @@ def remove(services: Services, session: Session, line: Line) -> None:
     session.reply()
 
 
-def _remove(services: Services, wish: RemoveRequest) -> Iterator[dict[str, Any]]:
+def _remove(services: Services, request: RemoveRequest) -> Iterator[dict[str, Any]]:
     """Perform the removal and yield a row for each removed pin, newest version of each name first."""
     try:
-        found = names(services).find(wish.ref)
+        resolved = resolver(services).find(request.ref)
     except errors.NotFound:
-        fitting = _names_like(services, wish)
-        if not fitting:
+        matches = _matching_names(services, request)
+        if not matches:
             raise
-        for name in fitting:
-            yield from _bury(services, wish, versions.live(services.replicated_catalog, name))
+        for name in matches:
+            yield from _write_tombstones(services, request, versions.live(services.replicated_catalog, name))
         return
-    if found.place is not None:
-        name = f"{SCHEME}{found.place.bucket}/{found.place.key}"
-        if wish.keep_last or wish.older_than_s:
+    if resolved.row_key is not None:
+        name = f"{SCHEME}{resolved.row_key.bucket}/{resolved.row_key.key}"
+        if request.keep_last or request.older_than_s:
             raise errors.UsageError(f"{name} is an object: its bucket's rules say which versions are kept")
-        if not wish.dry_run:
-            objects(services).remove(found.place.bucket, found.place.key)
-        yield {"cid": str(found.cid), "name": name}
+        if not request.dry_run:
+            objects(services).remove(resolved.row_key.bucket, resolved.row_key.key)
+        yield {"cid": str(resolved.cid), "name": name}
         return
-    if found.path:
-        raise errors.UsageError(f"{wish.ref!r} is inside a root; only a root can be removed")
-    if found.pin is not None and found.pin.name == wish.ref:
-        yield from _bury(services, wish, versions.live(services.replicated_catalog, wish.ref))
+    if resolved.path:
+        raise errors.UsageError(f"{request.ref!r} is inside a root; only a root can be removed")
+    if resolved.pin is not None and resolved.pin.name == request.ref:
+        yield from _write_tombstones(services, request, versions.live(services.replicated_catalog, request.ref))
         return
-    if wish.keep_last:
-        raise errors.UsageError(f"{wish.ref!r} is one version; give a name to keep some of its versions")
-    pins = services.replicated_catalog.run(services.replicated_catalog.catalog.find_cid, found.cid)
+    if request.keep_last:
+        raise errors.UsageError(f"{request.ref!r} is one version; give a name to keep some of its versions")
+    pins = services.replicated_catalog.run(services.replicated_catalog.catalog.find_cid, resolved.cid)
     if not pins:
-        raise errors.NotFound(f"{found.cid} is not pinned")
-    yield from _bury(services, wish, pins)
+        raise errors.NotFound(f"{resolved.cid} is not pinned")
+    yield from _write_tombstones(services, request, pins)
 
 
-def _names_like(services: Services, wish: RemoveRequest) -> list[str]:
+def _matching_names(services: Services, request: RemoveRequest) -> list[str]:
     """Return the names that match a REF that was not found, if it is a pattern."""
     replicated_catalog = services.replicated_catalog
-    if not wish.patterns or not WILD & set(wish.ref):
+    if not request.patterns or not GLOB_CHARS & set(request.ref):
         return []
-    if replicated_catalog.run(replicated_catalog.catalog.find_removed, name=wish.ref):
+    if replicated_catalog.run(replicated_catalog.catalog.find_removed, name=request.ref):
         return []  # `report[1]` was a name a moment ago: removing it twice must not remove `report1`
-    return list(versions.names_like(replicated_catalog, wish.ref))
+    return list(versions.matching_names(replicated_catalog, request.ref))
 
 
-def _bury(services: Services, wish: RemoveRequest, pins: Iterable[Pin]) -> Iterator[dict[str, Any]]:
+def _write_tombstones(services: Services, request: RemoveRequest, pins: Iterable[Pin]) -> Iterator[dict[str, Any]]:
     """Write tombstones for the pins that the request selects. `pins` must be ordered newest first."""
     replicated_catalog = services.replicated_catalog
-    oldest = services.clock.require_ms() / 1000 - wish.older_than_s if wish.older_than_s else 0
-    going = [pin for pin in islice(pins, wish.keep_last, None) if not wish.older_than_s or pin.created < oldest]
+    cutoff = services.clock.require_ms() / 1000 - request.older_than_s if request.older_than_s else 0
+    selected = [
+        pin for pin in islice(pins, request.keep_last, None) if not request.older_than_s or pin.created < cutoff
+    ]
     until = None
-    if not wish.dry_run:
-        versions.bury(replicated_catalog, going, services.cluster.id)
+    if not request.dry_run:
+        versions.remove_versions(replicated_catalog, selected, services.cluster.id)
         until = replicated_catalog.now_ms() / 1000 + services.config.storage.gc_grace
-    for pin in going:
+    for pin in selected:
         yield {"cid": str(pin.cid), "name": pin.name, "size": pin.size, "created": pin.created, "until": until}
 
 
@@ -128,14 +130,14 @@ def restore(services: Services, session: Session, line: Line) -> None:
     """RESTORE: pin again the newest removed version of a name, or every removed pin of a CID."""
     records = find_to_restore(services, line.args[0])
     ingest = new_ingest(services, {"replicas": max(pin.replicas for pin in records)})
-    with running(session, ingest):
+    with run_ingest(session, ingest):
         for root in {pin.cid for pin in records}:
-            secure(services, ingest, root)
-        renew(services, ingest)
-        make_pins(services, ingest, [
+            ensure_replicated(services, ingest, root)
+        renew_leases(services, ingest)
+        publish_pins(services, ingest, [
             pin._replace(removed=False, origin=services.cluster.id, expires=None if pin.removed else pin.expires)
-            for pin in versions.in_old_order(services.replicated_catalog, records)
-        ], session.party.rights)
+            for pin in versions.in_original_order(services.replicated_catalog, records)
+        ], session.peer.rights)
     session.reply(wire.dump_json({"restored": [{"cid": str(pin.cid), "name": pin.name} for pin in records]}))
 
 
@@ -154,14 +156,14 @@ def to_restore(services: Services, ref: str) -> list[Pin]:
     try:
         cid = CID.parse(ref.removeprefix("ipfs://").removeprefix("/ipfs/"))
     except errors.BadCid:
-        return [_named(services, ref)]
+        return [_pin_to_restore(services, ref)]
     records = replicated_catalog.run(catalog.find_removed, cid=cid) or replicated_catalog.run(catalog.find_cid, cid)
     if not records:
         raise errors.NotFound(f"{cid} was not pinned, or the record of its removal has expired")
     return records
 
 
-def _named(services: Services, ref: str) -> Pin:
+def _pin_to_restore(services: Services, ref: str) -> Pin:
     replicated_catalog, catalog = services.replicated_catalog, services.replicated_catalog.catalog
     if ref.startswith("sha256:"):
         digest = ref.removeprefix("sha256:").lower()
@@ -171,8 +173,10 @@ def _named(services: Services, ref: str) -> Pin:
         )
     else:
         removed = replicated_catalog.run(catalog.find_removed, name=ref)
-        if kept := versions.newest_kept(removed, replicated_catalog.now_ms() / 1000 - services.config.storage.gc_grace):
-            return kept
+        if restorable := versions.newest_restorable(
+            removed, replicated_catalog.now_ms() / 1000 - services.config.storage.gc_grace
+        ):
+            return restorable
         live = replicated_catalog.run(catalog.find_name, ref)
     last = max([*removed[:1], *([live] if live else [])], key=lambda pin: pin.stamp, default=None)
     if last is None:

@@ -1,4 +1,4 @@
-"""Writes backup rows or conflicts to the ledger once their blocks are replicated, as `core.restore` plans."""
+"""Writes backup rows or conflicts to the ledger once their blocks are replicated, as `precedences.restore` plans."""
 
 from __future__ import annotations
 
@@ -9,26 +9,26 @@ from dataclasses import dataclass
 from p2pfs import errors
 from p2pfs.core import restore
 from p2pfs.core.meta import conflicts
-from p2pfs.core.meta.ledger import ABSENT, FULL, Change, Row, RowKey
+from p2pfs.core.meta.ledger import ABSENT, FULL, Row, RowKey, Txn
 from p2pfs.core.protocol import wire
-from p2pfs.core.restore import MISSING, NOT_APPLIED, SKIPPED, MergePolicy, Plan, RestoreTarget
+from p2pfs.core.restore import MISSING, NOT_APPLIED, SKIPPED, MergePolicy, RestorePlan, RestoreTarget
 from p2pfs.net.session import Session
 from p2pfs.node.handlers import access_keys
-from p2pfs.node.handlers.commit import renew, secure_all
+from p2pfs.node.handlers.commit import ensure_all_replicated, renew_leases
 from p2pfs.node.handlers.services import Services
-from p2pfs.node.handlers.store import new_ingest, running
+from p2pfs.node.handlers.store import new_ingest, run_ingest
 from p2pfs.node.meta.proposer import check_quota
 from p2pfs.node.transfer.ingest import Ingest
 
 log = logging.getLogger(__name__)
 
-ATTEMPTS = 8
+MAX_ATTEMPTS = 8
 """Maximum number of attempts for one row while clients write the same key."""
 SUBMIT_BYTES = 128 * 1024
 
 
 @dataclass
-class Item:
+class RestoreItem:
     """A row to be written to the ledger, and its outcome."""
 
     row: Row
@@ -63,7 +63,7 @@ class Restorer:
         self._policy = policy
         self._history = history
 
-    def apply(self, items: list[Item], is_partial: bool = True) -> None:
+    def apply(self, items: list[RestoreItem], is_partial: bool = True) -> None:
         """Apply the items and set their outcomes, keeping the order within each key.
 
         Without `is_partial`, the versions that follow one with missing blocks count as missing too: the caller will
@@ -73,55 +73,55 @@ class Restorer:
         for item in items:
             self._prepare(item)
         ingest = new_ingest(self._services, {})
-        with running(self._session, ingest):
+        with run_ingest(self._session, ingest):
             for is_in_bucket in (False, True):
-                stage = [it for it in items if not it.outcome and bool(it.row.place.bucket) is is_in_bucket]
+                stage = [it for it in items if not it.outcome and bool(it.row.row_key.bucket) is is_in_bucket]
                 self._services.proposer.sync()
                 for item, plan in zip(stage, self._plans(stage), strict=True):
                     if plan.outcome in NOT_APPLIED:
                         item.outcome, item.reason = plan.outcome, plan.reason
-                self._secure(ingest, [it for it in stage if not it.outcome], is_partial)
+                self._ensure_replicated(ingest, [it for it in stage if not it.outcome], is_partial)
                 while pending := _first_of_each_key(stage):
                     ingest.check()
                     self._write(pending)
 
-    def _prepare(self, item: Item) -> None:
+    def _prepare(self, item: RestoreItem) -> None:
         try:
             if item.removed_seq is None:
                 restore.check(item.row)
-                if item.row.place.kind == restore.KEY:
+                if item.row.row_key.kind == restore.KEY:
                     item.row = access_keys.reencrypted(self._services, item.row)
         except (errors.Malformed, errors.Refused) as error:
             item.outcome, item.reason = SKIPPED, str(error)
 
-    def _secure(self, ingest: Ingest, items: list[Item], is_partial: bool) -> None:
-        roots = [restore.content_of(item.row) for item in items]
+    def _ensure_replicated(self, ingest: Ingest, items: list[RestoreItem], is_partial: bool) -> None:
+        roots = [restore.content_cid(item.row) for item in items]
         if not any(roots):
             return
-        incomplete = secure_all(self._services, ingest, [root for root in dict.fromkeys(roots) if root])
-        renew(self._services, ingest)
-        ingest.keep()
-        waiting: set[tuple[str, str]] = set()
+        incomplete = ensure_all_replicated(self._services, ingest, [root for root in dict.fromkeys(roots) if root])
+        renew_leases(self._services, ingest)
+        ingest.commit()
+        blocked_keys: set[tuple[str, str]] = set()
         for item, root in zip(items, roots, strict=True):
             if root in incomplete:
                 item.outcome, item.reason = MISSING, incomplete[root]
-                waiting.add(item.row.place[1:3])
-            elif not is_partial and item.row.place[1:3] in waiting:
+                blocked_keys.add(item.row.row_key[1:3])
+            elif not is_partial and item.row.row_key[1:3] in blocked_keys:
                 item.outcome, item.reason = MISSING, "a newer version lacks blocks"
 
-    def _plans(self, items: list[Item]) -> list[Plan]:
-        def plan(table: RestoreTarget, item: Item) -> Plan:
-            if item.conflict is not None and table.row(item.conflict.place) != item.conflict:
-                return Plan(SKIPPED, "somebody else has settled this conflict")
+    def _plans(self, items: list[RestoreItem]) -> list[RestorePlan]:
+        def plan(table: RestoreTarget, item: RestoreItem) -> RestorePlan:
+            if item.conflict is not None and table.row(item.conflict.row_key) != item.conflict:
+                return RestorePlan(SKIPPED, "somebody else has settled this conflict")
             if item.conflict is not None and (seq := item.removed_seq) is not None:
                 return restore.plan_removal(table, item.conflict, seq)
             return restore.plan_write(table, item.row, self._policy)
 
         return self._services.raft_node.read(lambda reader: [plan(reader, item) for item in items])
 
-    def _write(self, items: list[Item]) -> None:
+    def _write(self, items: list[RestoreItem]) -> None:
         """Make one attempt to write each item. The items must have distinct keys."""
-        planned: list[tuple[Item, Plan, Change]] = []
+        planned: list[tuple[RestoreItem, RestorePlan, Txn]] = []
         for item, plan in zip(items, self._plans(items), strict=True):
             change = self._change(item, plan)
             if plan.outcome in NOT_APPLIED or not change.rows:
@@ -137,39 +137,39 @@ class Restorer:
                     log.info("%s %s", plan.outcome, restore.describe(item.row)["name"])
             elif outcome.kind == FULL:
                 item.outcome, item.reason = SKIPPED, "the bucket's quota is reached; see p2pfs-cli s3 quota"
-            elif item.attempts == ATTEMPTS:
+            elif item.attempts == MAX_ATTEMPTS:
                 item.outcome, item.reason = SKIPPED, "concurrent writes conflict with it; run the command again"
         if planned:
             self._services.proposer.sync()
 
-    def _change(self, item: Item, plan: Plan) -> Change:
-        rows, seen = list(plan.change.rows), list(plan.change.seen)
+    def _change(self, item: RestoreItem, plan: RestorePlan) -> Txn:
+        rows, preconditions = list(plan.change.rows), list(plan.change.seen)
         if item.conflict is not None:
-            rows.append((item.conflict.place, None))
-            seen.append((item.conflict.place, item.conflict.seq))
+            rows.append((item.conflict.row_key, None))
+            preconditions.append((item.conflict.row_key, item.conflict.seq))
         for row in self._preserved(item, plan):
-            place = conflicts.place_of(self._history, row.place)
-            rows.append((place, row.value))
-            seen.append((place, ABSENT))
-        return Change(tuple(rows), tuple(seen), plan.change.empty)
+            row_key = conflicts.conflict_key(self._history, row.row_key)
+            rows.append((row_key, row.value))
+            preconditions.append((row_key, ABSENT))
+        return Txn(tuple(rows), tuple(preconditions), plan.change.empty)
 
     @staticmethod
-    def _preserved(item: Item, plan: Plan) -> tuple[Row, ...]:
+    def _preserved(item: RestoreItem, plan: RestorePlan) -> tuple[Row, ...]:
         """Return the displaced rows to keep: all, unless an import merely replays a client's overwrite."""
         return plan.displaced if item.conflict is not None or plan.is_forced else ()
 
 
-def submit(services: Services, changes: list[Change]) -> Iterator[int | RowKey]:
+def submit(services: Services, changes: list[Txn]) -> Iterator[int | RowKey]:
     """Submit any number of transactions and yield their outcomes. Raises NoSpace if the leader's disk is full."""
-    for batch in _messages(changes):
+    for batch in _batches(changes):
         for outcome in services.proposer.submit(batch):
             if outcome == RowKey(FULL):  # with a bucket it would be a quota, which affects only that transaction
                 check_quota(outcome)
             yield outcome
 
 
-def _messages(changes: list[Change]) -> Iterator[list[Change]]:
-    batch: list[Change] = []
+def _batches(changes: list[Txn]) -> Iterator[list[Txn]]:
+    batch: list[Txn] = []
     size = 0
     for change in changes:
         batch.append(change)
@@ -181,9 +181,9 @@ def _messages(changes: list[Change]) -> Iterator[list[Change]]:
         yield batch
 
 
-def _first_of_each_key(items: list[Item]) -> list[Item]:
-    first: dict[tuple[str, str], Item] = {}
+def _first_of_each_key(items: list[RestoreItem]) -> list[RestoreItem]:
+    first: dict[tuple[str, str], RestoreItem] = {}
     for item in items:
         if not item.outcome:
-            first.setdefault(item.row.place[1:3], item)
+            first.setdefault(item.row.row_key[1:3], item)
     return list(first.values())

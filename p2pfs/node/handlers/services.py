@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from p2pfs.config import Config
 from p2pfs.net.session import Session
-from p2pfs.node.gateway_process import GatewayProcesses
+from p2pfs.node.gateway_process import GatewaySupervisor
 from p2pfs.node.members.cluster import Cluster
 from p2pfs.node.members.gossip import Gossip
 from p2pfs.node.members.handshake import Caller
@@ -31,7 +31,7 @@ from p2pfs.node.transfer.replicate import Replicator
 from p2pfs.node.transfer.small_reads import SmallReader
 
 
-class Running(NamedTuple):
+class ActiveTransfer(NamedTuple):
     """A transfer in progress."""
 
     kind: str
@@ -68,12 +68,12 @@ class Services:
     fetcher: Fetcher
     replicator: Replicator
     reader: Reader
-    small: SmallReader
+    small_reader: SmallReader
     audit: Audit
     scrub: Scrub
     traffic: TrafficLog
     invitations: Invitations
-    doors: GatewayProcesses
-    s3_gateway: GatewayProcesses
-    running: dict[Session, Running] = field(default_factory=dict)
+    http_gateway: GatewaySupervisor
+    s3_gateway: GatewaySupervisor
+    transfers: dict[Session, ActiveTransfer] = field(default_factory=dict)
     """The transfers in progress, for TRANSFERS."""

@@ -9,13 +9,13 @@ from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.multihash import multihash
 from p2pfs.core.ipld.profile import profile
 from p2pfs.core.meta.buckets import OBJECT, value_of
-from p2pfs.core.meta.ledger import MAX_VALUE_BYTES, Change, RowKey
+from p2pfs.core.meta.ledger import MAX_VALUE_BYTES, RowKey, Txn
 from p2pfs.core.protocol import object_batch, wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net.session import Session
 from p2pfs.node.handlers.services import Services
 from p2pfs.node.meta.proposer import check_quota
-from p2pfs.node.transfer.replicate import Copies
+from p2pfs.node.transfer.replicate import Replicas
 
 MAX_OBJECTS = 32
 """Maximum number of objects in one response."""
@@ -26,79 +26,81 @@ def write(services: Services, session: Session, line: Line) -> None:
 
     Errors are reported separately for each object.
     """
-    wanted = object_batch.unpack(session.body())
-    contents = [data for _, data in wanted if data is not None]
-    if len(contents) < len(wanted) or any(len(data) > wire.MAX_SMALL for data in contents):
+    writes = object_batch.unpack(session.body())
+    contents = [data for _, data in writes if data is not None]
+    if len(contents) < len(writes) or any(len(data) > wire.MAX_SMALL for data in contents):
         raise errors.ProtocolError(f"WRITE is for contents of up to {wire.MAX_SMALL} bytes")
     services.replicated_catalog.check_space()
-    services.raft_cluster.need()
-    answers: list[dict[str, Any]] = []
-    named: list[tuple[dict[str, Any], Change]] = []
-    for (change, _), (cid, kept) in zip(wanted, _keep(services, contents), strict=True):
+    services.raft_cluster.ensure_ledger()
+    results: list[dict[str, Any]] = []
+    pending: list[tuple[dict[str, Any], Txn]] = []
+    for (change, _), (cid, stored) in zip(writes, _store_contents(services, contents), strict=True):
         try:
-            if isinstance(kept, errors.P2pfsError):
-                raise kept
-            answer = {"cid": str(cid), "replicas": len(kept.holders)}
+            if isinstance(stored, errors.P2pfsError):
+                raise stored
+            result = {"cid": str(cid), "replicas": len(stored.holders)}
             if change is not None:
-                named.append((answer, _named(Change.from_wire(change), answer)))
+                pending.append((result, _with_content(Txn.from_wire(change), result)))
         except errors.P2pfsError as error:
-            answer = {"error": [error.token, str(error)]}
-        answers.append(answer)
-    outcomes = services.proposer.change_all([change for _, change in named]) if named else []
-    for (answer, _), outcome in zip(named, outcomes, strict=True):
+            result = {"error": [error.token, str(error)]}
+        results.append(result)
+    outcomes = services.proposer.commit_all([change for _, change in pending]) if pending else []
+    for (result, _), outcome in zip(pending, outcomes, strict=True):
         try:
             check_quota(outcome)
-            answer["outcome"] = outcome
+            result["outcome"] = outcome
         except errors.NoSpace as error:
-            answer["error"] = [error.token, str(error)]
-    session.reply(wire.dump_json(answers))
+            result["error"] = [error.token, str(error)]
+    session.reply(wire.dump_json(results))
 
 
-def _keep(services: Services, contents: list[memoryview]) -> list[tuple[CID, Copies | errors.P2pfsError]]:
+def _store_contents(services: Services, contents: list[memoryview]) -> list[tuple[CID, Replicas | errors.P2pfsError]]:
     config, cluster = services.config, services.cluster
     hash_code = profile(config.storage.chunker, config.storage.hash).hash_code
     blocks = [(CID(RAW, multihash(hash_code, data)), data) for data in contents]
     while True:
-        copies, members = config.cluster.replicas, cluster.order(0)
-        quorum = min(copies, cluster.quorum(config.cluster.write_quorum))
-        kept = services.replicator.put_small(blocks, cluster.limited(copies), quorum)
+        replicas, members = config.cluster.replicas, cluster.order(0)
+        quorum = min(replicas, cluster.quorum(config.cluster.write_quorum))
+        outcomes = services.replicator.put_small(blocks, cluster.cap_replicas(replicas), quorum)
         if cluster.order(0) == members:  # otherwise the owners have changed, or a lone node now has peers
-            return [(cid, it) for (cid, _), it in zip(blocks, kept, strict=True)]
+            return [(cid, it) for (cid, _), it in zip(blocks, outcomes, strict=True)]
 
 
-def _named(change: Change, kept: dict[str, Any]) -> Change:
+def _with_content(change: Txn, content: dict[str, Any]) -> Txn:
     """Return the transaction with the content's CID added to its first row."""
-    (place, value), *others = change.rows or ((RowKey(""), None),)
+    (row_key, value), *others = change.rows or ((RowKey(""), None),)
     if value is None:
-        raise errors.ProtocolError("the first row of a change in WRITE is the one that names the content")
-    value = wire.dump_json({**wire.parse_json(value.encode(), dict), **kept, "blocks": 1}).decode()
+        raise errors.ProtocolError("the first row of a WRITE transaction must have a value for the content")
+    value = wire.dump_json({**wire.parse_json(value.encode(), dict), **content, "blocks": 1}).decode()
     if len(value) > MAX_VALUE_BYTES:
         raise errors.TooBig(f"the object's metadata takes {len(value)} bytes; the limit is {MAX_VALUE_BYTES}")
-    return change._replace(rows=((place, value), *others))
+    return change._replace(rows=((row_key, value), *others))
 
 
 def objects(services: Services, session: Session, line: Line) -> None:
     """OBJECTS: return the newest version of each key, with its content if requested, small and quickly available."""
-    wishes = wire.parse_json(session.body(), list)
+    requests = wire.parse_json(session.body(), list)
     try:
-        places = [(RowKey(OBJECT, str(bucket), str(key)), bool(is_read)) for bucket, key, is_read in wishes]
+        lookups = [
+            (RowKey(OBJECT, str(bucket), str(key)), bool(with_content)) for bucket, key, with_content in requests
+        ]
     except (TypeError, ValueError):
         raise errors.ProtocolError("OBJECTS requires a bucket, a key, and whether to include the content") from None
-    if len(places) > MAX_OBJECTS:
-        raise errors.TooBig(f"{len(places)} objects were requested; the limit is {MAX_OBJECTS} per request")
+    if len(lookups) > MAX_OBJECTS:
+        raise errors.TooBig(f"{len(lookups)} objects were requested; the limit is {MAX_OBJECTS} per request")
     services.proposer.refresh()
-    there = services.raft_node.read(lambda reader: reader.rows_at(place for place, _ in places))
-    rows = [there.get(place) for place, _ in places]
+    by_key = services.raft_node.read(lambda reader: reader.rows_at(row_key for row_key, _ in lookups))
+    rows = [by_key.get(row_key) for row_key, _ in lookups]
     cids: list[CID | None] = []
-    for row, (_, is_read) in zip(rows, places, strict=True):
-        value = value_of(row) if row is not None and is_read else {}
+    for row, (_, with_content) in zip(rows, lookups, strict=True):
+        value = value_of(row) if row is not None and with_content else {}
         is_small = value.get("cid") and value.get("size", 0) <= wire.MAX_SMALL
         cids.append(CID.parse(value["cid"]) if is_small else None)
-    found: dict[CID, bytes] = {}
+    contents: dict[CID, bytes] = {}
     if any(cids):
-        with services.paced_buffers.of(session.whose).buffer() as scratch:
-            found = dict(services.small.read([cid for cid in cids if cid], scratch, is_patient=False))
+        with services.paced_buffers.share_for(session.quota_key).buffer() as scratch:
+            contents = dict(services.small_reader.read([cid for cid in cids if cid], scratch, search=False))
     session.reply(object_batch.pack([
-        (None if row is None else row.to_wire(), None if cid is None else found.get(cid))
+        (None if row is None else row.to_wire(), None if cid is None else contents.get(cid))
         for row, cid in zip(rows, cids, strict=True)
     ]))

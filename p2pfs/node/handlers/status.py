@@ -9,23 +9,23 @@ from collections.abc import Iterator
 from typing import Any
 
 from p2pfs import metrics
-from p2pfs.core.health import VERDICTS, Figures
+from p2pfs.core.health import VERDICTS, AuditCounts
 from p2pfs.core.ipld.cid import CID
-from p2pfs.core.ipld.dag import Visit
+from p2pfs.core.ipld.dag import WalkedBlock
 from p2pfs.core.node_shortage import Shortage, find_shortage
-from p2pfs.node.handlers.health import ask_checkups, overview
+from p2pfs.node.handlers.health import cluster_health, query_health
 from p2pfs.node.handlers.problems import own_problems
 from p2pfs.node.handlers.services import Services
-from p2pfs.store.meta.catalog import Counts
+from p2pfs.store.meta.catalog import RecordCounts
 from p2pfs.units import format_size
 from p2pfs.version import VERSION
 
 EXPLAIN_BATCH_SIZE = 512
-LOW_SHARE = 0.1
+LOW_SPACE_FRACTION = 0.1
 """A node counts as nearly full when less than this fraction of its space is free."""
 
 
-class Summary:
+class ExplainReport:
     """Produces the EXPLAIN output for one root: first the rows, then their totals."""
 
     def __init__(self, services: Services, root: CID) -> None:
@@ -33,41 +33,41 @@ class Summary:
         self._root = root
         self._blocks = 0
         self._bytes = 0
-        self._fewest: int | None = None
-        self._below = 0
+        self._min_replicas: int | None = None
+        self._under_replicated = 0
         self._lost = 0
-        self._silent: set[str] = set()
+        self._unresponsive: set[str] = set()
         cluster = services.cluster
         pins = services.replicated_catalog.run(services.replicated_catalog.catalog.find_cid, root)
         self._replicas = max((pin.replicas for pin in pins), default=services.config.cluster.replicas)
         # Dead members count until they are forgotten, as in the audit's figures.
-        self._wanted = max(1, min(self._replicas, sum(not member.drains for member in cluster.members())))
+        self._target = max(1, min(self._replicas, sum(not member.drains for member in cluster.members())))
 
     def rows(self) -> Iterator[dict[str, Any]]:
         """Yield one row for each distinct block, depth first."""
-        batch: list[Visit] = []
-        for visit in self._services.reader.walk(self._root):
-            batch.append(visit)
+        batch: list[WalkedBlock] = []
+        for node in self._services.reader.walk(self._root):
+            batch.append(node)
             if len(batch) == EXPLAIN_BATCH_SIZE:
                 yield from self._batch(batch)
                 batch = []
         if batch:
             yield from self._batch(batch)
 
-    def _batch(self, visits: list[Visit]) -> Iterator[dict[str, Any]]:
+    def _batch(self, nodes: list[WalkedBlock]) -> Iterator[dict[str, Any]]:
         cluster = self._services.cluster
-        found, silent = self._services.fetcher.holders([visit.cid for visit in visits])
-        self._silent.update(silent)
-        for visit, holders in zip(visits, found, strict=True):
-            owners = cluster.order(visit.cid.shard)[: self._wanted]
-            missing = max(0, self._wanted - len(holders))
+        holder_sets, unresponsive = self._services.fetcher.holders([node.cid for node in nodes])
+        self._unresponsive.update(unresponsive)
+        for node, holders in zip(nodes, holder_sets, strict=True):
+            owners = cluster.order(node.cid.shard)[: self._target]
+            missing = max(0, self._target - len(holders))
             self._blocks += 1
-            self._bytes += visit.size
-            self._fewest = len(holders) if self._fewest is None else min(self._fewest, len(holders))
-            self._below += missing > 0
+            self._bytes += node.size
+            self._min_replicas = len(holders) if self._min_replicas is None else min(self._min_replicas, len(holders))
+            self._under_replicated += missing > 0
             self._lost += not holders
             yield {
-                "cid": str(visit.cid), "kind": "branch" if visit.is_branch else "leaf", "bytes": visit.size,
+                "cid": str(node.cid), "kind": "branch" if node.is_branch else "leaf", "bytes": node.size,
                 "owners": [cluster.name_of(id) for id in owners],
                 "holders": sorted(cluster.name_of(id) for id in holders), "missing": missing,
             }
@@ -75,23 +75,27 @@ class Summary:
     def result(self) -> dict[str, Any]:
         """Return the totals. Call this after consuming `rows`."""
         cluster = self._services.cluster
-        away = [member.name for member in cluster.absent()] + [cluster.name_of(id) for id in self._silent]
+        unreachable = [member.name for member in cluster.dead_members()] + [
+            cluster.name_of(id) for id in self._unresponsive
+        ]
         return {
-            "cid": str(self._root), "blocks": self._blocks, "bytes": self._bytes, "wanted": self._wanted,
-            "fewest": self._fewest or 0, "below_wanted": self._below, "lost": self._lost,
-            "asked": cluster.size - len(away), "unreachable": sorted(away), "advice": self._advice(away),
+            "cid": str(self._root), "blocks": self._blocks, "bytes": self._bytes, "wanted": self._target,
+            "fewest": self._min_replicas or 0, "below_wanted": self._under_replicated, "lost": self._lost,
+            "asked": cluster.size - len(unreachable), "unreachable": sorted(unreachable),
+            "advice": self._advice(unreachable),
         }
 
-    def _advice(self, away: list[str]) -> str:
-        if not self._below:
-            return f"every block has the {self._wanted} copies wanted"
-        who = f"bring back {', '.join(sorted(away))}, or " if away else ""
+    def _advice(self, unreachable: list[str]) -> str:
+        if not self._under_replicated:
+            return f"every block has the {self._target} copies wanted"
+        hint = f"bring back {', '.join(sorted(unreachable))}, or " if unreachable else ""
         if self._lost:
-            return f"some blocks are on no member that answered; {who}store the file again"
-        if shortage := find_shortage(self._services.cluster.members(), self._silent, self._replicas):
+            return f"some blocks are on no member that answered; {hint}store the file again"
+        if shortage := find_shortage(self._services.cluster.members(), self._unresponsive, self._replicas):
             return shortage.text
         return (
-            f"some blocks have fewer than the required {self._wanted} replicas; {who}wait for the audit to repair them "
+            f"some blocks have fewer than the required {self._target} replicas; {hint}wait for the audit to repair "
+            "them "
             "(`p2pfs-cli status` says when)"
         )
 
@@ -99,7 +103,7 @@ class Summary:
 def peer_rows(services: Services) -> Iterator[dict[str, Any]]:
     """Yield one row for each member, sorted by name."""
     cluster = services.cluster
-    since = time.time() - time.monotonic()
+    clock_offset = time.time() - time.monotonic()
     for member, _, seen, rtt_s, _ in sorted(cluster.membership.known(), key=lambda known: known.member.name):
         is_self = member.id == cluster.id
         peer = cluster.peers.known(member.id)
@@ -109,10 +113,10 @@ def peer_rows(services: Services) -> Iterator[dict[str, Any]]:
             "used": services.local.usage().bytes if is_self else member.used_bytes,
             "free": services.local.run(services.local.store.free_bytes) if is_self else member.free_bytes,
             "incarnation": member.incarnation, "version": member.version,
-            "last_seen": round(time.time(), 3) if is_self else None if seen is None else round(since + seen, 3),
+            "last_seen": round(time.time(), 3) if is_self else None if seen is None else round(clock_offset + seen, 3),
             "rtt_ms": None if rtt_s is None else round(1000 * rtt_s, 3),
             "clock_ahead_s": round(peer.clock_ahead_s, 3) if peer else 0.0,
-            "error": member.fault or (peer.trouble if peer else ""),
+            "error": member.fault or (peer.recent_error if peer else ""),
         }
 
 
@@ -123,21 +127,21 @@ def status(services: Services) -> dict[str, Any]:
     usage = services.local.usage()
     free = services.local.run(services.local.store.free_bytes)
     counts = services.replicated_catalog.run(services.replicated_catalog.catalog.counts)
-    found = overview(services)
-    ledger = found.ledger and found.ledger._asdict() | {"nodes": [node._asdict() for node in found.ledger.nodes]}
+    summary = cluster_health(services)
+    ledger = summary.ledger and summary.ledger._asdict() | {"nodes": [node._asdict() for node in summary.ledger.nodes]}
     return {
-        "verdict": found.health.verdict, "reasons": [*found.health.reasons, *_remarks(services, free, counts)],
-        "problems": [it._asdict() for it in found.problems], "ledger": ledger,
-        "shortage": found.shortage.text if found.shortage else "",
-        "left_bytes": found.health.left_bytes, "time_to_go_s": found.health.time_to_go_s,
-        "health": found.figures.to_wire(), "lost_pins": [lost._asdict() for lost in found.lost],
+        "verdict": summary.health.verdict, "reasons": [*summary.health.reasons, *_warnings(services, free, counts)],
+        "problems": [it._asdict() for it in summary.problems], "ledger": ledger,
+        "shortage": summary.shortage.text if summary.shortage else "",
+        "left_bytes": summary.health.left_bytes, "time_to_go_s": summary.health.time_to_go_s,
+        "health": summary.figures.to_wire(), "lost_pins": [lost._asdict() for lost in summary.lost],
         "node": services.caller.name, "id": cluster.id, "version": VERSION,
         "address": ",".join(cluster.membership.me.addresses),
         "uptime_s": round(time.time() - services.started, 1), "is_draining": cluster.membership.me.drains,
         "members": {state: sum(m.state == state for m in members) for state in sorted({m.state for m in members})},
-        "replicas": config.cluster.replicas, "replicas_possible": _possible(services, found.shortage),
+        "replicas": config.cluster.replicas, "replicas_possible": _possible_replicas(services, summary.shortage),
         "write_quorum": cluster.quorum(config.cluster.write_quorum),
-        "scarce_pins": services.audit.scarce_pins, "pins": counts.live, "tombstones": counts.removed,
+        "scarce_pins": services.audit.low_replica_pins, "pins": counts.live, "tombstones": counts.removed,
         "blocks": usage.blocks, "stored_bytes": usage.bytes, "is_counted": usage.is_exact, "free_bytes": free,
         "quarantined": services.local.run(services.local.store.quarantined),
         "audit": services.audit.state(), "scrub": services.scrub.progress(),
@@ -148,36 +152,36 @@ def status(services: Services) -> dict[str, Any]:
     }
 
 
-def _possible(services: Services, shortage: Shortage | None) -> int:
-    return shortage.available if shortage else services.cluster.limited(services.config.cluster.replicas)
+def _possible_replicas(services: Services, shortage: Shortage | None) -> int:
+    return shortage.available if shortage else services.cluster.cap_replicas(services.config.cluster.replicas)
 
 
-def _remarks(services: Services, free: int, counts: Counts) -> list[str]:
+def _warnings(services: Services, free: int, counts: RecordCounts) -> list[str]:
     """Return warnings about conditions that do not endanger data yet, but will cause problems."""
-    remarks = []
+    warnings = []
     for member in services.cluster.members():
         is_self = member.id == services.cluster.id
         left, used = (free, services.local.usage().bytes) if is_self else (member.free_bytes, member.used_bytes)
-        if member.is_reachable and (left or used) and left < LOW_SHARE * (left + used):
-            remarks.append(
+        if member.is_reachable and (left or used) and left < LOW_SPACE_FRACTION * (left + used):
+            warnings.append(
                 f"{member.name} is nearly full: {format_size(left)} are left; add a node, remove something, or raise "
                 "its limits"
             )
-    if services.cluster.absent() and not services.cluster.live_peers():
-        remarks.append(
+    if services.cluster.dead_members() and not services.cluster.live_peers():
+        warnings.append(
             "no other member responds at its last known address; if the addresses have changed, list the new ones in "
             "[cluster] seeds of this node, and reload it"
         )
-    most = services.config.storage.max_pins
-    if sum(counts) > (1 - LOW_SHARE) * most:
-        remarks.append(
-            f"the catalog is nearly full: {sum(counts)} of {most} records; remove something, or raise [storage] "
+    max_pins = services.config.storage.max_pins
+    if sum(counts) > (1 - LOW_SPACE_FRACTION) * max_pins:
+        warnings.append(
+            f"the catalog is nearly full: {sum(counts)} of {max_pins} records; remove something, or raise [storage] "
             "max_pins"
         )
-    held_up = services.audit.report.held_up
-    if held_up and services.audit.report.waiting.blocks:
-        remarks.append(f"garbage collection is paused on {services.caller.name}: {held_up}")
-    return remarks
+    pause_reason = services.audit.report.gc_blocker
+    if pause_reason and services.audit.report.waiting.blocks:
+        warnings.append(f"garbage collection is paused on {services.caller.name}: {pause_reason}")
+    return warnings
 
 
 def _resident_bytes() -> int:
@@ -185,35 +189,35 @@ def _resident_bytes() -> int:
         return int(statm.read().split()[1]) * os.sysconf("SC_PAGE_SIZE")
 
 
-def refresh_audit_gauges(figures: Figures) -> None:
+def refresh_audit_gauges(figures: AuditCounts) -> None:
     """Set the gauges from the audit's current figures."""
     # Setting them only after a full comparison would not do: repair continues afterwards, and the next comparison may
     # be an hour away.
-    metrics.LEFT_BYTES.set(figures.missing_bytes)
+    metrics.REPAIR_BACKLOG_BYTES.set(figures.missing_bytes)
     metrics.LIVE_BLOCKS.set(figures.live_blocks)
-    metrics.BELOW_BLOCKS.set(figures.below_blocks)
-    metrics.SINGLE_BLOCKS.set(figures.single_blocks)
-    metrics.SILENT_BLOCKS.set(figures.silent_blocks)
+    metrics.UNDER_REPLICATED_BLOCKS.set(figures.below_blocks)
+    metrics.SINGLE_REPLICA_BLOCKS.set(figures.single_blocks)
+    metrics.UNREACHABLE_BLOCKS.set(figures.silent_blocks)
     metrics.LOST_BLOCKS.set(figures.lost_blocks)
 
 
 def refresh_gauges(services: Services) -> None:
     """Update the gauges that are sampled rather than counted as events happen."""
-    refresh_audit_gauges(services.audit.figures)
+    refresh_audit_gauges(services.audit.counts)
     oldest_s = services.scrub.oldest_s()
     metrics.SCRUB_OLDEST.set(math.inf if oldest_s is None else oldest_s)
     members, me = services.cluster.members(), services.cluster.membership.me
     metrics.FAILED_DISKS.set(sum(bool(row.fault) and row.is_reachable for row in members))
-    metrics.CLOCK_APART.set(max((abs(peer.clock_ahead_s) for peer in services.cluster.live_peers()), default=0.0))
+    metrics.CLOCK_SKEW.set(max((abs(peer.clock_ahead_s) for peer in services.cluster.live_peers()), default=0.0))
     usage = services.local.usage()
     metrics.STORED_BLOCKS.set(usage.blocks)
     metrics.STORED_BYTES.set(usage.bytes)
-    metrics.DISK_FAILS.set(bool(me.fault))
-    for gauge in (metrics.RAFT_UNAVAILABLE, metrics.KEEPERS_LACK):
-        gauge.set(bool(services.raft_cluster.trouble))
+    metrics.DISK_FAILING.set(bool(me.fault))
+    for gauge in (metrics.RAFT_UNAVAILABLE, metrics.RAFT_UNAVAILABLE_ALIAS):
+        gauge.set(bool(services.raft_cluster.outage_reason))
     suspects = {member.id for member in members if member.state == "suspect"}
     metrics.REPLICAS_POSSIBLE.set(
-        _possible(services, find_shortage(members, suspects, services.config.cluster.replicas))
+        _possible_replicas(services, find_shortage(members, suspects, services.config.cluster.replicas))
     )
     _refresh_raft(services)
     problems = own_problems(services)
@@ -235,8 +239,8 @@ def _refresh_raft(services: Services) -> None:
     if not raft.voters or raft.leader == cluster.id:
         metrics.RAFT_LAG.set(0)
         return
-    told = [found.ledger.raft for found in ask_checkups(leaders).values() if found.ledger.raft]
-    metrics.RAFT_LAG.set(max(0, told[0].applied - services.ledger.status().applied) if told else math.nan)
+    reported = [report.ledger.raft for report in query_health(leaders).values() if report.ledger.raft]
+    metrics.RAFT_LAG.set(max(0, reported[0].applied - services.ledger.status().applied) if reported else math.nan)
 
 
 def refresh_limits(services: Services) -> None:
@@ -247,5 +251,5 @@ def refresh_limits(services: Services) -> None:
     metrics.REPLICAS_WANTED.set(config.cluster.replicas)
     metrics.MAX_PINS.set(config.storage.max_pins)
     metrics.MAX_CONNECTIONS.set(config.node.max_connections)
-    for of, end in services.identity.ends.items():
-        metrics.CERTIFICATE_END.labels(of).set(end)
+    for subject, end in services.identity.expiries.items():
+        metrics.CERTIFICATE_EXPIRY.labels(subject).set(end)

@@ -9,22 +9,22 @@ from typing import Any
 
 from p2pfs import errors
 from p2pfs.core.auth.rights import ROLES, Right
-from p2pfs.core.ipld.balanced import Link
+from p2pfs.core.ipld.balanced import DagLink
 from p2pfs.core.ipld.profile import profile
 from p2pfs.core.meta.pins import Pin, check_name
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net.server import Session
 from p2pfs.node.handlers import store_expiry
-from p2pfs.node.handlers.commit import make_pins, renew
+from p2pfs.node.handlers.commit import publish_pins, renew_leases
 from p2pfs.node.handlers.services import Services
-from p2pfs.node.handlers.store_records import Tree
+from p2pfs.node.handlers.store_records import RecordParser
 from p2pfs.node.transfer.ingest import Ingest
 from p2pfs.node.transfer.leases import interval_s
-from p2pfs.node.transfer.progress import reporting
+from p2pfs.node.transfer.progress import report_progress
 
 MAX_REPLICAS = 64
-CLOCKS_DIFFER_S = 60
+MAX_CLOCK_SKEW_S = 60
 OPTIONS: dict[str, type] = {
     "name": str, "replicas": int, "chunker": str, "hash": str, "dry_run": bool, "role": str,
     "pinned": bool, "sha256": bool,
@@ -34,12 +34,12 @@ OPTIONS: dict[str, type] = {
 """
 
 
-def read_options(body: bytes, more: Mapping[str, type] = MappingProxyType({})) -> dict[str, Any]:
-    """Parse the JSON options of IMPORT, or with `more` those of STORE. Raises UsageError, ProtocolError.
+def read_options(body: bytes, extra: Mapping[str, type] = MappingProxyType({})) -> dict[str, Any]:
+    """Parse the JSON options of IMPORT, or with `extra` those of STORE. Raises UsageError, ProtocolError.
 
     A null value counts as absent.
     """
-    known = {**OPTIONS, **more}
+    known = {**OPTIONS, **extra}
     options = {key: value for key, value in wire.parse_json(body, dict).items() if value is not None}
     for key, value in options.items():
         if known.get(key) is float and type(value) is int:
@@ -57,38 +57,38 @@ def read_options(body: bytes, more: Mapping[str, type] = MappingProxyType({})) -
     return options
 
 
-def rights_of(session: Session, options: dict[str, Any]) -> Right:
+def effective_rights(session: Session, options: dict[str, Any]) -> Right:
     """Return the caller's rights, limited to the role that it acts for."""
-    return session.party.rights & ROLES[options.get("role", "admin")]
+    return session.peer.rights & ROLES[options.get("role", "admin")]
 
 
 def new_ingest(services: Services, options: dict[str, Any]) -> Ingest:
     """Create an ingest with the requested replica count, limited by the number of members."""
     config, cluster = services.config, services.cluster
-    copies: int = options.get("replicas", config.cluster.replicas)
+    replicas: int = options.get("replicas", config.cluster.replicas)
 
     def quorum() -> int:
-        return min(copies, cluster.quorum(services.config.cluster.write_quorum))
+        return min(replicas, cluster.quorum(services.config.cluster.write_quorum))
 
     return Ingest(
         services.local, services.replicator, services.own_buffers,
         profile(options.get("chunker", config.storage.chunker), options.get("hash", config.storage.hash)),
-        cluster.limited(copies), quorum, options.get("dry_run", False),
+        cluster.cap_replicas(replicas), quorum, options.get("dry_run", False),
         lambda: interval_s(services.config.storage.gc_grace),
-        None if options.get("pinned", True) else services.replicator.of_buckets,
+        None if options.get("pinned", True) else services.replicator.bucket_predictor,
     )
 
 
 @contextlib.contextmanager
-def running(session: Session, ingest: Ingest) -> Iterator[None]:
+def run_ingest(session: Session, ingest: Ingest) -> Iterator[None]:
     """Report progress while the `with` block runs. A client disconnect aborts it, and NoSpace rolls back its writes."""
-    with reporting(session, lambda: {"bytes": ingest.bytes, "new_bytes": ingest.new_bytes}, ingest.fail):
+    with report_progress(session, lambda: {"bytes": ingest.bytes, "new_bytes": ingest.new_bytes}, ingest.fail):
         try:
-            ingest.local.await_count()  # wait before taking buffers, which readers also need
+            ingest.local.await_recount()  # wait before taking buffers, which readers also need
             yield
             ingest.join()
         except errors.NoSpace:
-            ingest.take_back()
+            ingest.roll_back()
             raise
         finally:
             ingest.close()
@@ -97,35 +97,35 @@ def running(session: Session, ingest: Ingest) -> Iterator[None]:
 def store(services: Services, session: Session, line: Line) -> None:
     """STORE: build and replicate the DAG, then pin its root."""
     options = read_options(session.body(), store_expiry.OPTIONS)
-    store_expiry.check(services, rights_of(session, options), options)
+    store_expiry.check(services, effective_rights(session, options), options)
     session.title = options.get("name", "")
     services.replicated_catalog.check_space()
     ingest = new_ingest(services, options)
-    with running(session, ingest):
-        paced = services.paced_buffers.of(session.whose)
-        link, sha256 = Tree(session, ingest, paced, options.get("sha256", True)).read()
+    with run_ingest(session, ingest):
+        paced = services.paced_buffers.share_for(session.quota_key)
+        link, sha256 = RecordParser(session, ingest, paced, options.get("sha256", True)).read()
         ingest.join()
-        renew(services, ingest)
+        renew_leases(services, ingest)
         # A directory's size is the total size of its files.
         link = link._replace(size=ingest.bytes)
         receipt = {
             "cid": str(link.cid), "name": options.get("name", ""), "size": link.size, "sha256": sha256,
             "blocks": ingest.blocks, "new_blocks": ingest.new_blocks, "new_bytes": ingest.new_bytes,
-            "replicas": ingest.fewest_copies, "nodes": [],
-        } | ({"left_out": ingest.left_out} if ingest.left_out else {})
+            "replicas": ingest.min_replicas, "nodes": [],
+        } | ({"left_out": ingest.skipped} if ingest.skipped else {})
         if not options.get("pinned", True):
-            ingest.keep()
+            ingest.commit()
         elif not options.get("dry_run"):
             pin = new_pin(services, link, ingest.blocks, options, sha256)
-            make_pins(services, ingest, [pin], rights_of(session, options))
+            publish_pins(services, ingest, [pin], effective_rights(session, options))
             if "keep" in options:
-                store_expiry.keep(services, pin.name, options["keep"])
+                store_expiry.prune_versions(services, pin.name, options["keep"])
             receipt["nodes"] = sorted(services.cluster.name_of(id) for id in ingest.nodes)
     session.reply(wire.dump_json(receipt))
 
 
-def new_pin(services: Services, link: Link, blocks: int, options: dict[str, Any], sha256: str | None) -> Pin:
-    """Return the pin record for a root. `make_pins` sets its timestamp."""
+def new_pin(services: Services, link: DagLink, blocks: int, options: dict[str, Any], sha256: str | None) -> Pin:
+    """Return the pin record for a root. `publish_pins` sets its timestamp."""
     return Pin(
         cid=link.cid,
         name=options.get("name", ""),
@@ -133,7 +133,7 @@ def new_pin(services: Services, link: Link, blocks: int, options: dict[str, Any]
         sha256=sha256,
         replicas=options.get("replicas", services.config.cluster.replicas),
         blocks=blocks,
-        created=_created(services, options.get("name", "")),
+        created=_creation_time(services, options.get("name", "")),
         stamp=0,
         origin=services.cluster.id,
         removed=False,
@@ -143,10 +143,10 @@ def new_pin(services: Services, link: Link, blocks: int, options: dict[str, Any]
     )
 
 
-def _created(services: Services, name: str) -> int:
+def _creation_time(services: Services, name: str) -> int:
     """Return the current time, but later than the previous version (of the same second, or a slightly fast clock)."""
     now, last = (
         services.clock.stamp_ms() // 1000,
         services.replicated_catalog.run(services.replicated_catalog.catalog.find_name, name),
     )
-    return now if last is None or last.created >= now + CLOCKS_DIFFER_S else max(now, last.created + 1)
+    return now if last is None or last.created >= now + MAX_CLOCK_SKEW_S else max(now, last.created + 1)

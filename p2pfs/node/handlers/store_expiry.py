@@ -7,24 +7,24 @@ from itertools import islice
 from typing import Any
 
 from p2pfs import errors, green
-from p2pfs.core.auth.rights import Right, refusal
+from p2pfs.core.auth.rights import Right, denial_reason
 from p2pfs.node.handlers.services import Services
-from p2pfs.node.members.peer import Peer
+from p2pfs.node.members.peer import PeerClient
 from p2pfs.node.meta import versions
 
 OPTIONS: dict[str, type] = {"keep": int, "expires_s": float}
-"""`keep`: the number of versions of the name to keep, including the new one.
+"""`prune_versions`: the number of versions of the name to keep, including the new one.
 `expires_s`: the number of seconds after which the pin is removed automatically.
 """
 MAX_EXPIRES_S = 100 * 366 * 24 * 3600
-ASK_S = 2.0
+PEER_TIMEOUT_S = 2.0
 
 
-def check(services: Services, may: Right, options: dict[str, Any]) -> None:
+def check(services: Services, rights: Right, options: dict[str, Any]) -> None:
     """Validate the retention options before any content is sent.
 
-    Raises UsageError; Forbidden if `keep` is given by a caller who may not remove; Refused if a member is too old to
-    support expiry.
+    Raises UsageError; Forbidden if `prune_versions` is given by a caller who may not remove; Refused if a member is too
+    old to support expiry.
     """
     count, expires_s = options.get("keep"), options.get("expires_s")
     if count is None and expires_s is None:
@@ -33,9 +33,9 @@ def check(services: Services, may: Right, options: dict[str, Any]) -> None:
         raise errors.UsageError("objects are kept and expire as the rules of their bucket say")
     if count is not None:
         if count < 1 or not options.get("name"):
-            raise errors.UsageError(f"keep = {count}: give a number from 1 on, and a name that has versions")
-        if refused := refusal(Right.ADMINISTER, may):
-            raise errors.Forbidden(f"STORE with keep removes older versions and {refused}")
+            raise errors.UsageError(f"keep = {count}: keep must be at least 1, and requires a name")
+        if denial := denial_reason(Right.ADMINISTER, rights):
+            raise errors.Forbidden(f"STORE with keep removes older versions and {denial}")
     if expires_s is not None:
         if not 0 < expires_s <= MAX_EXPIRES_S:
             raise errors.UsageError(f"expires_s = {expires_s}: give seconds, for 100 years at most")
@@ -45,26 +45,26 @@ def check(services: Services, may: Right, options: dict[str, Any]) -> None:
 
 def _older_members(services: Services) -> str:
     """Return the names of reachable members that do not know ROOM, which was introduced together with pin expiry."""
-    found: list[str] = []
+    names: list[str] = []
 
-    def ask(peer: Peer) -> None:
+    def query(peer: PeerClient) -> None:
         with contextlib.suppress(errors.P2pfsError):
             try:
-                peer.call("probe", lambda it: it.request("ROOM", "node", first_byte_s=ASK_S), ASK_S)
+                peer.call("probe", lambda it: it.request("ROOM", "node", first_byte_s=PEER_TIMEOUT_S), PEER_TIMEOUT_S)
             except errors.UnknownVerb:
-                found.append(peer.member.name)
+                names.append(peer.member.name)
 
     group = green.Group("ask-version")
     try:
         for peer in services.cluster.live_peers():
-            group.spawn(f"version-{peer.member.name}", ask, peer)
-        group.join(ASK_S)
+            group.spawn(f"version-{peer.member.name}", query, peer)
+        group.join(PEER_TIMEOUT_S)
     finally:
         group.close()
-    return ", ".join(sorted(found))
+    return ", ".join(sorted(names))
 
 
-def keep(services: Services, name: str, count: int) -> None:
+def prune_versions(services: Services, name: str, count: int) -> None:
     """Remove all but the newest `count` versions of a name."""
     older = islice(versions.live(services.replicated_catalog, name), count, None)
-    versions.bury(services.replicated_catalog, list(older), services.cluster.id)
+    versions.remove_versions(services.replicated_catalog, list(older), services.cluster.id)

@@ -7,23 +7,23 @@ import os
 from collections.abc import Callable
 
 from p2pfs import errors
-from p2pfs.core.ipld.balanced import Link
-from p2pfs.core.ipld.directory import show
+from p2pfs.core.ipld.balanced import DagLink
+from p2pfs.core.ipld.directory import quote_name
 from p2pfs.core.ipld.unixfs import encode_attributes
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net.server import Session
 from p2pfs.node.transfer.buffers import Buffers
 from p2pfs.node.transfer.chunking import add_descriptor, add_live_descriptor, add_stream
-from p2pfs.node.transfer.ingest import Folder, Ingest
+from p2pfs.node.transfer.ingest import Ingest, PendingDirectory
 from p2pfs.node.transfer.leaves import FileIngest
-from p2pfs.tree import Unread, attributes_of
+from p2pfs.tree import ReadFailed, stat_attributes
 
 MAX_DEPTH = 512
-BEFORE_ALL = ("PART", "LIVE", "META")
+NON_ENTRY_RECORDS = ("PART", "LIVE", "META")
 """Records that do not start an entry."""
 
 
-class Tree:
+class RecordParser:
     """Reads the root entry of a STORE: a file, a directory tree or a symlink."""
 
     def __init__(self, session: Session, ingest: Ingest, paced: Buffers, wants_sha256: bool) -> None:
@@ -31,27 +31,27 @@ class Tree:
         self._ingest = ingest
         self._paced = paced
         self._wants_sha256 = wants_sha256
-        self._root: list[tuple[Link, str | None]] = []
-        self._folders: list[Folder] = []
+        self._root: list[tuple[DagLink, str | None]] = []
+        self._folders: list[PendingDirectory] = []
         self._names: list[bytes] = []  # of the open directories, for messages
         self._is_live = False
         self._attributes = b""
         """Attributes of the next entry."""
         self._is_dropped = False
 
-    def read(self) -> tuple[Link, str | None]:
+    def read(self) -> tuple[DagLink, str | None]:
         """Return the root's link and, for a file, its plain SHA-256. Re-raises the error of any entry."""
         while True:
             record = self._session.next_record()
             self._ingest.check()
             self._is_dropped = False
-            self._take(record)
-            if not self._folders and record.verb.name not in BEFORE_ALL and not self._is_dropped:
+            self._handle(record)
+            if not self._folders and record.verb.name not in NON_ENTRY_RECORDS and not self._is_dropped:
                 break
         self._ingest.join()
         return self._root[0]
 
-    def _take(self, record: Line) -> None:
+    def _handle(self, record: Line) -> None:
         kind = record.verb.name
         if kind == "META":
             self._attributes = _attributes(*record.args)
@@ -69,11 +69,11 @@ class Tree:
             self._is_live = True
         elif kind == "LINK":
             target = self._session.record_body(record)
-            self._done(record.args[0])(self._ingest.symlink(target, attributes))
+            self._link_callback(record.args[0])(self._ingest.symlink(target, attributes))
         elif kind == "DIR":
             if len(self._folders) >= MAX_DEPTH:
                 raise errors.Refused(f"directories nest deeper than {MAX_DEPTH}")
-            self._folders.append(Folder(self._ingest, self._done(record.args[0]), attributes))
+            self._folders.append(PendingDirectory(self._ingest, self._link_callback(record.args[0]), attributes))
             self._names.append(record.args[0])
         elif kind == "END" and self._folders:
             self._names.pop()
@@ -81,7 +81,7 @@ class Tree:
         elif kind != "PART" or record.length:
             raise errors.ProtocolError(f"{kind} is not allowed here")
 
-    def _done(self, name: bytes) -> Callable[[Link], None]:
+    def _link_callback(self, name: bytes) -> Callable[[DagLink], None]:
         if self._folders:
             return self._folders[-1].expect(name)
         return lambda link: self._root.append((link, None))
@@ -91,7 +91,7 @@ class Tree:
 
     def _file(self, name: bytes, attributes: bytes) -> None:
         file = self._new_file(attributes)
-        parts = Parts(self._session)
+        parts = PartReader(self._session)
         add_stream(file, parts.read_into, self._paced)
         if parts.is_dropped:
             self._is_dropped = True
@@ -102,7 +102,7 @@ class Tree:
 
     def _small(self, name: bytes, data: bytes, attributes: bytes) -> None:
         if self._folders:
-            self._ingest.small_file(data, self._done(name), attributes)
+            self._ingest.small_file(data, self._link_callback(name), attributes)
             return
         file = self._new_file(attributes)
         add_stream(file, io.BytesIO(data).readinto, self._paced)
@@ -112,9 +112,9 @@ class Tree:
         fd = self._session.take_descriptor()
         path = b"/".join([*self._names, name])
 
-        def new_file(found: os.stat_result) -> FileIngest:
+        def new_file(file_stat: os.stat_result) -> FileIngest:
             # Use the current attributes: the file may have been modified since the client looked at it.
-            attributes = _attributes(*attributes_of(found)) if keeps_attributes else b""
+            attributes = _attributes(*stat_attributes(file_stat)) if keeps_attributes else b""
             return self._new_file(attributes, may_fail=self._is_live)
 
         with self._ingest.source(fd):
@@ -129,25 +129,25 @@ class Tree:
         self, name: bytes, fd: int, path: bytes, new_file: Callable[[os.stat_result], FileIngest]
     ) -> None:
         try:
-            link, sha256, is_steady = add_live_descriptor(new_file, fd, path)
-        except Unread as error:
+            link, sha256, is_stable = add_live_descriptor(new_file, fd, path)
+        except ReadFailed as error:
             if not self._folders:
                 raise
-            self._leave_out(path, str(error), "unread")
+            self._report_skipped(path, str(error), "unread")
             return
-        if not is_steady:
-            self._leave_out(path, f"{show(path)} kept changing; it is stored as it was read", "changed")
-        self._found(name, link, sha256)
+        if not is_stable:
+            self._report_skipped(path, f"{quote_name(path)} kept changing; it is stored as it was read", "changed")
+        self._add_entry(name, link, sha256)
 
-    def _leave_out(self, path: bytes, reason: str, kind: str) -> None:
-        self._ingest.left_out.append({"path": os.fsdecode(path), "reason": reason, "kind": kind})
+    def _report_skipped(self, path: bytes, reason: str, kind: str) -> None:
+        self._ingest.skipped.append({"path": os.fsdecode(path), "reason": reason, "kind": kind})
 
     def _finish(self, name: bytes, file: FileIngest) -> None:
-        self._found(name, *file.finish())
+        self._add_entry(name, *file.finish())
 
-    def _found(self, name: bytes, link: Link, sha256: str | None) -> None:
+    def _add_entry(self, name: bytes, link: DagLink, sha256: str | None) -> None:
         if self._folders:
-            self._done(name)(link)
+            self._link_callback(name)(link)
         else:
             self._root.append((link, sha256))
 
@@ -158,32 +158,32 @@ def _attributes(mode: int | None, seconds: int, nanoseconds: int) -> bytes:
     return encode_attributes(mode, (seconds, nanoseconds))
 
 
-class Parts:
+class PartReader:
     """Reads a file's PART records, up to its END, as a byte stream."""
 
     def __init__(self, session: Session) -> None:
         self._session = session
-        self._left = 0
-        self._is_over = False
+        self._remaining = 0
+        self._is_eof = False
         self.is_dropped = False
 
     def read_into(self, view: memoryview) -> int:
         """Read into `view` and return the number of bytes read, or 0 at the end of the file."""
-        if not self._left and not self._next():
+        if not self._remaining and not self._next():
             return 0
-        count = min(len(view), self._left)
+        count = min(len(view), self._remaining)
         self._session.record_into(view[:count])
-        self._left -= count
+        self._remaining -= count
         return count
 
     def _next(self) -> bool:
-        while not self._is_over and not self._left:
+        while not self._is_eof and not self._remaining:
             record = self._session.next_record()
             if record.verb.name in ("END", "DROP"):
-                self._is_over = True
+                self._is_eof = True
                 self.is_dropped = record.verb.name == "DROP"
             elif record.verb.name == "PART":
-                self._left = record.length
+                self._remaining = record.length
             else:
                 raise errors.ProtocolError(f"{record.verb.name} is not allowed inside a file")
-        return not self._is_over
+        return not self._is_eof

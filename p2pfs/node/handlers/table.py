@@ -1,4 +1,4 @@
-"""Maps each wire verb to its handler. The server checks the rights listed in `core.protocol.verbs.VERBS`."""
+"""Maps each wire verb to its handler. The server checks the rights listed in `precedences.protocol.verbs.VERBS`."""
 
 from __future__ import annotations
 
@@ -41,29 +41,29 @@ HANDLERS: dict[str, Handler] = {
     "PING": peer_requests.ping,
     "PINGREQ": peer_requests.pingreq,
     "MEMBERS": peer_requests.members,
-    "LEND": peer_requests.lend,
+    "LEND": peer_requests.reverse_dial,
     "HAVE": peer_requests.have,
     "PUT": peer_requests.put,
     "GET": peer_requests.get,
-    "TAKE": peer_requests.take,
-    "PUTS": peer_requests.puts,
-    "GETS": peer_requests.gets,
+    "TAKE": peer_requests.get_unverified,
+    "PUTS": peer_requests.put_batch,
+    "GETS": peer_requests.get_batch,
     "DISCARD": peer_requests.discard,
     "PIN": peer_requests.pin,
     "DIGESTS": peer_requests.digests,
-    "BUCKET": peer_requests.bucket,
-    "KEEP": ledger.keep,
-    "LEARN": ledger.learn,
-    "ENTER": ledger.enter,
-    "NEWEST": ledger.newest,
-    "FOUND": ledger.found,
-    "RAFT": ledger.raft,
+    "BUCKET": peer_requests.partition,
+    "KEEP": ledger.raft_message,
+    "LEARN": ledger.catch_up,
+    "ENTER": ledger.propose_forwarded,
+    "NEWEST": ledger.read_index,
+    "FOUND": ledger.bootstrap_check,
+    "RAFT": ledger.raft_state,
     "HEALTH": peer_requests.health,
     "STORE": store.store,
     "READ": read.read,
-    "READS": read.reads,
+    "READS": read.read_batch,
     "FETCH": read.fetch,
-    "POUR": read.pour,
+    "POUR": read.stream_to_socket,
     "LIST": read.list_entries,
     "PINS": read.pins,
     "PAGE": list_pins.page,
@@ -84,18 +84,18 @@ HANDLERS: dict[str, Handler] = {
     "METRICS": read.metrics_text,
     "SHARDS": stats.shards,
     "TRAFFIC": stats.traffic,
-    "ROOM": capacity.room,
+    "ROOM": capacity.capacity,
     "FACTS": diagnostics.facts,
     "AUDIT": admin.audit,
     "GC": admin.gc,
     "DRAIN": admin.drain,
     "CANSTOP": can_stop.can_stop,
-    "RAISE": raise_replicas.raise_copies,
+    "RAISE": raise_replicas.raise_replicas,
     "FORGET": admin.forget,
     "REVOKE": admin.revoke,
     "GRANT": grant.grant,
-    "TOKEN": http_tokens.token,
-    "ADMIT": http_tokens.admit,
+    "TOKEN": http_tokens.issue_token,
+    "ADMIT": http_tokens.verify_token,
     "ROWS": ledger.rows,
     "CHANGE": ledger.change,
     "WRITE": small_objects.write,
@@ -117,8 +117,8 @@ HANDLERS: dict[str, Handler] = {
 
 def bind(services: Services) -> dict[str, Callable[[Session, Line], None]]:
     """Return the handlers bound to a node's services, for use by a server."""
-    shown = {
-        name: list_versions.shown(handler) if name in list_versions.KINDS else handler
+    tracked = {
+        name: list_versions.track_transfer(handler) if name in list_versions.TRANSFER_KINDS else handler
         for name, handler in HANDLERS.items()
     }
-    return {name: functools.partial(handler, services) for name, handler in shown.items()}
+    return {name: functools.partial(handler, services) for name, handler in tracked.items()}

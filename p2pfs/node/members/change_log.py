@@ -11,7 +11,7 @@ from p2pfs.core.swim.membership import MemberChange
 
 log = logging.getLogger(__name__)
 
-LINES_A_MINUTE = 6
+MAX_LINES_PER_MINUTE = 6
 """Limit for each member. Further changes are logged only with `[log] level = debug`."""
 
 
@@ -20,20 +20,20 @@ class MemberChangeLog:
 
     def __init__(self) -> None:
         self._lines: Counter[str] = Counter()
-        self._since = -math.inf
+        self._window_start = -math.inf
 
-    def tell(self, change: MemberChange) -> None:
+    def record(self, change: MemberChange) -> None:
         """Log the change if the member's state differs from before."""
         if change.old == change.new:
             return
         now, member = time.monotonic(), change.member
-        if now - self._since > 60.0:
-            self._since = now
+        if now - self._window_start > 60.0:
+            self._window_start = now
             self._lines.clear()
         self._lines[member.id] += 1
         level = logging.WARNING if change.new == "dead" else logging.INFO
         log.log(
-            level if self._lines[member.id] <= LINES_A_MINUTE else logging.DEBUG,
+            level if self._lines[member.id] <= MAX_LINES_PER_MINUTE else logging.DEBUG,
             "member %s is %s", member.name, change.new,
             extra={"id": member.id, "before": change.old, "address": ",".join(member.addresses)},
         )

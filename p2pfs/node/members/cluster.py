@@ -10,10 +10,10 @@ from p2pfs import errors, metrics
 from p2pfs.core.placement import Candidate, Placement
 from p2pfs.core.swim.member import STATES, Member
 from p2pfs.core.swim.membership import Membership
-from p2pfs.node.members.peer import Peer
+from p2pfs.node.members.peer import PeerClient
 from p2pfs.node.members.peers import Peers
 
-UNREACHED_S = 120.0
+REPORT_TTL_S = 120.0
 """How long a member's report on its connectivity to this node stays valid. Every probe repeats the report."""
 
 
@@ -21,22 +21,22 @@ class Cluster:
     """This node's current view of the cluster. `changed` must be called whenever a membership row changes."""
 
     def __init__(
-        self, membership: Membership, peers: Peers, out_after_s: float, seeks_others: bool = False
+        self, membership: Membership, peers: Peers, out_after_s: float, has_seeds: bool = False
     ) -> None:
-        """`seeks_others` means that seeds are configured, so this node is not alone."""
+        """`has_seeds` means that seeds are configured, so this node is not alone."""
         self.membership = membership
         self.peers = peers
         self.out_after_s = out_after_s
-        self.seeks_others = seeks_others
+        self.has_seeds = has_seeds
         self.id = membership.me.id
         self._placement: Placement | None = None
         self._ranks: dict[int, tuple[str, ...]] = {}
-        self._basis: tuple[tuple[Candidate, ...], tuple[str, ...], bool] = ((), (), False)
+        self._inputs: tuple[tuple[Candidate, ...], tuple[str, ...], bool] = ((), (), False)
         self.unreached: dict[str, Member] = {}
         """Members that can reach this node but that it cannot reach, keyed by ID."""
         self._unreached_by: dict[str, float] = {}
-        self._borrowers: dict[str, float] = {}
-        self.has_met = False
+        self._reverse_clients: dict[str, float] = {}
+        self.has_gossiped = False
         """Whether any member has sent its membership table since this node started."""
         self.has_lost_members = False
         """Whether this node once had peers but has lost its list of them."""
@@ -45,12 +45,12 @@ class Cluster:
 
     def changed(self) -> None:
         """Recompute the state derived from the membership table, where it has changed."""
-        candidates = tuple(sorted(self.membership.owners_candidates(time.monotonic(), self.out_after_s)))
+        candidates = tuple(sorted(self.membership.placement_candidates(time.monotonic(), self.out_after_s)))
         self.unreached = {member.id: member for member in self.membership.unreached()}
-        reachable = tuple(sorted(member.id for member in self.members() if self._answers(member)))
-        basis = (candidates, reachable, self.takes_nothing)
-        if basis != self._basis:
-            self._basis = basis
+        reachable = tuple(sorted(member.id for member in self.members() if self._is_reachable(member)))
+        inputs = (candidates, reachable, self.has_disk_fault)
+        if inputs != self._inputs:
+            self._inputs = inputs
             self._placement = Placement(candidates)
             self._ranks = {}
             if self.on_change:
@@ -61,35 +61,35 @@ class Cluster:
         for state, count in counts.items():
             metrics.MEMBERS.labels(state).set(count)
 
-    def _answers(self, member: Member) -> bool:
+    def _is_reachable(self, member: Member) -> bool:
         return member.is_reachable and member.id not in self.unreached
 
-    def note_unreached_by(self, id: str, is_unreached: bool, is_borrower: bool) -> None:
+    def record_reachability(self, id: str, is_unreached: bool, uses_reverse: bool) -> None:
         """Record whether a member can connect to this node, and whether it depends on reverse dialing."""
-        for known, is_so in ((self._unreached_by, is_unreached), (self._borrowers, is_borrower)):
-            if is_so:
-                known[id] = time.monotonic()
+        for reports, is_reported in ((self._unreached_by, is_unreached), (self._reverse_clients, uses_reverse)):
+            if is_reported:
+                reports[id] = time.monotonic()
             else:
-                known.pop(id, None)
+                reports.pop(id, None)
 
     @property
     def unreached_by(self) -> list[Member]:
         """Members that recently reported that they cannot reach this node."""
-        return self._lately(self._unreached_by)
+        return self._recent_reporters(self._unreached_by)
 
     @property
-    def borrowers(self) -> list[Member]:
+    def reverse_clients(self) -> list[Member]:
         """Members that recently reported that they reach this node only by reverse dial, or not yet at all."""
-        return self._lately(self._borrowers)
+        return self._recent_reporters(self._reverse_clients)
 
-    def _lately(self, said: dict[str, float]) -> list[Member]:
-        since = time.monotonic() - UNREACHED_S
-        return [it for it in self.members() if it.is_reachable and said.get(it.id, -math.inf) > since]
+    def _recent_reporters(self, reported_at: dict[str, float]) -> list[Member]:
+        since = time.monotonic() - REPORT_TTL_S
+        return [it for it in self.members() if it.is_reachable and reported_at.get(it.id, -math.inf) > since]
 
-    def borrows_of(self, id: str) -> bool:
+    def uses_reverse_dial(self, id: str) -> bool:
         """Report whether this node reaches the member over reverse-dialed connections."""
         peer = self.peers.known(id)
-        return peer is not None and peer.borrowing.is_usual
+        return peer is not None and peer.reverse.is_active
 
     # --- members -------------------------------------------------------------------------------------
 
@@ -99,10 +99,10 @@ class Cluster:
 
     def member(self, id: str) -> Member:
         """Return a member's row. Raises NotFound."""
-        found = self.membership.get(id)
-        if found is None:
+        member = self.membership.get(id)
+        if member is None:
             raise errors.NotFound(f"no member has the id {id}")
-        return found
+        return member
 
     @property
     def size(self) -> int:
@@ -110,12 +110,12 @@ class Cluster:
         return len(self.membership.members())
 
     @property
-    def knows_nobody(self) -> bool:
+    def is_undiscovered(self) -> bool:
         """Whether other members should exist, but none has been met or is listed, even as left or forgotten."""
-        has_others = self.seeks_others or self.has_lost_members
-        return has_others and not self.has_met and len(self.membership.snapshot()) == 1
+        has_others = self.has_seeds or self.has_lost_members
+        return has_others and not self.has_gossiped and len(self.membership.snapshot()) == 1
 
-    def absent(self) -> list[Member]:
+    def dead_members(self) -> list[Member]:
         """Return the members that are dead but not forgotten."""
         return [member for member in self.members() if member.state == "dead"]
 
@@ -125,16 +125,18 @@ class Cluster:
 
     def name_of(self, id: str) -> str:
         """Return a member's name, or its ID if it is unknown."""
-        found = self.membership.get(id)
-        return found.name if found else id
+        member = self.membership.get(id)
+        return member.name if member else id
 
-    def peer(self, id: str) -> Peer:
+    def peer(self, id: str) -> PeerClient:
         """Return the `Peer` for a member. Raises NotFound."""
         return self.peers.get(self.member(id))
 
-    def live_peers(self) -> list[Peer]:
+    def live_peers(self) -> list[PeerClient]:
         """Return all other members that are believed to be reachable."""
-        return [self.peers.get(member) for member in self.members() if self._answers(member) and member.id != self.id]
+        return [
+            self.peers.get(member) for member in self.members() if self._is_reachable(member) and member.id != self.id
+        ]
 
     @property
     def is_draining(self) -> bool:
@@ -142,24 +144,24 @@ class Cluster:
         return self.membership.me.drains
 
     @property
-    def takes_nothing(self) -> bool:
+    def has_disk_fault(self) -> bool:
         """Whether this node's disk is failing."""
         return bool(self.membership.me.fault)
 
     # --- placement -----------------------------------------------------------------------------------
 
-    def limited(self, copies: int) -> int:
+    def cap_replicas(self, replicas: int) -> int:
         """Cap a replica count at the number of members that may own a shard, including dead ones until `out_after`."""
-        return max(1, min(copies, len(self._basis[0])))
+        return max(1, min(replicas, len(self._inputs[0])))
 
-    def quorum(self, copies: int) -> int:
+    def quorum(self, replicas: int) -> int:
         """Cap a write quorum at the number of members that are not draining, including dead ones until `forget`.
 
         There is no cap while a node with seeds knows no other member, because the cluster's size is still unknown.
         """
-        if self.knows_nobody:
-            return copies
-        return max(1, min(copies, sum(not member.drains for member in self.members())))
+        if self.is_undiscovered:
+            return replicas
+        return max(1, min(replicas, sum(not member.drains for member in self.members())))
 
     def order(self, shard: int) -> tuple[str, ...]:
         """Return all members that may own a shard in rank order, including dead ones until `out_after`."""
@@ -168,10 +170,10 @@ class Cluster:
 
     def ranks(self, shard: int) -> tuple[str, ...]:
         """Return the members that can accept a block of the shard now, in rank order. Native threads call it too."""
-        known = self._ranks  # keep this dict: if membership changes meanwhile, our result must not enter the new one
-        ranks = known.get(shard)
+        cache = self._ranks  # keep this dict: if membership changes meanwhile, our result must not enter the new one
+        ranks = cache.get(shard)
         if ranks is None:
-            ranks = known[shard] = tuple(id for id in self.order(shard) if self._answers(self.member(id)))
+            ranks = cache[shard] = tuple(id for id in self.order(shard) if self._is_reachable(self.member(id)))
         return ranks
 
     def is_avoided(self, id: str) -> bool:
@@ -179,10 +181,10 @@ class Cluster:
         peer = self.peers.known(id)
         return peer is not None and peer.is_avoided
 
-    def willing(self, shard: int) -> list[str]:
+    def preferred_ranks(self, shard: int) -> list[str]:
         """Like `ranks`, but with recently failed members last."""
         return sorted(self.ranks(shard), key=self.is_avoided)
 
-    def owner_peers(self, shard: int, copies: int) -> list[Peer]:
+    def owner_peers(self, shard: int, replicas: int) -> list[PeerClient]:
         """Return the other reachable members that should hold a shard."""
-        return [self.peer(id) for id in self.ranks(shard)[:copies] if id != self.id]
+        return [self.peer(id) for id in self.ranks(shard)[:replicas] if id != self.id]

@@ -16,24 +16,24 @@ from p2pfs.net.connection import Connection
 
 T = TypeVar("T")
 
-IDLE_S = 120.0
+MAX_IDLE_S = 120.0
 """Connections that were idle for longer are not reused, because the peer closes them after 300 s."""
 
 
 class ConnectionPool:
     """A bounded pool of connections to one member."""
 
-    def __init__(self, open_one: Callable[[], Connection], most: int, size: Callable[[], int] | None = None) -> None:
-        """`size` returns how many connections may currently be in use, up to `most`, which is the default."""
-        self._open = open_one
-        self._most = most
-        self._size = size or (lambda: most)
-        self._slots = green.Semaphore(most)
+    def __init__(self, connect: Callable[[], Connection], max_size: int, size: Callable[[], int] | None = None) -> None:
+        """`size` returns how many connections may currently be in use, up to `max_size`, which is the default."""
+        self._connect = connect
+        self._max_size = max_size
+        self._size = size or (lambda: max_size)
+        self._slots = green.Semaphore(max_size)
         self._withheld = 0
         """Number of slots held back because the pool's current size is below its maximum."""
         self._idle: collections.deque[tuple[float, Connection]] = collections.deque()
         self._busy: set[Connection] = set()
-        self._retired = 0
+        self._generation = 0
         """Number of calls to `retire`. Connections from before the last call are not reused."""
 
     def use(self, use: Callable[[Connection, bool], T], wait_s: float, is_fresh: bool = False) -> T:
@@ -42,10 +42,10 @@ class ConnectionPool:
         `is_fresh` forces a new connection, for when the pooled ones turned out to be dead. Raises DeadlinePassed if
         none becomes free within `wait_s`.
         """
-        self._follow()
+        self._resize()
         if not self._slots.acquire(timeout=wait_s):
             raise errors.DeadlinePassed(f"no connection became free within {wait_s:g} s")
-        connection, retired = None, self._retired
+        connection, generation = None, self._generation
         try:
             if is_fresh:
                 self.close()  # only now: others may have returned theirs while we waited for a slot
@@ -58,42 +58,42 @@ class ConnectionPool:
             raise
         finally:
             if connection is not None:
-                self._let_go(connection, retired == self._retired)
-            self._leave()
+                self._put_back(connection, generation == self._generation)
+            self._release_slot()
 
-    def _follow(self) -> None:
+    def _resize(self) -> None:
         """Withhold free slots, or release withheld ones, to match the pool's current size."""
-        wanted = self._most - self._size()
-        while self._withheld < wanted and self._slots.acquire(blocking=False):
+        excess = self._max_size - self._size()
+        while self._withheld < excess and self._slots.acquire(blocking=False):
             self._withheld += 1
-        while self._withheld > wanted:
+        while self._withheld > excess:
             self._withheld -= 1
             self._slots.release()
 
-    def _leave(self) -> None:
+    def _release_slot(self) -> None:
         # A pool that is always busy shrinks here.
-        if self._withheld < self._most - self._size():
+        if self._withheld < self._max_size - self._size():
             self._withheld += 1
         else:
             self._slots.release()
 
-    def _let_go(self, connection: Connection, is_current: bool) -> None:
+    def _put_back(self, connection: Connection, is_current: bool) -> None:
         self._busy.discard(connection)
-        if not is_current or connection.is_broken or connection.is_answering:
+        if not is_current or connection.is_broken or connection.is_streaming:
             connection.close()
             return
         now = time.monotonic()
         self._idle.append((now, connection))
-        while now - self._idle[0][0] >= IDLE_S:
+        while now - self._idle[0][0] >= MAX_IDLE_S:
             self._idle.popleft()[1].close()
 
     def _take(self) -> tuple[Connection, bool]:
         while self._idle:
             since, connection = self._idle.pop()
-            if time.monotonic() - since < IDLE_S:
+            if time.monotonic() - since < MAX_IDLE_S:
                 return connection, True
             connection.close()
-        return self._open(), False
+        return self._connect(), False
 
     @property
     def is_open(self) -> bool:
@@ -107,10 +107,10 @@ class ConnectionPool:
 
     def retire(self) -> None:
         """Never reuse a connection that is open or being opened now. Calls in progress run to completion."""
-        self._retired += 1
+        self._generation += 1
         self.close()
 
-    def sever(self) -> None:
+    def abort(self) -> None:
         """Close all connections, including those in use, whose users get Unreachable immediately."""
         self.close()
         for connection in list(self._busy):

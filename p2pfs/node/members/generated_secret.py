@@ -16,8 +16,8 @@ from p2pfs.store.layout import QUARANTINE
 
 log = logging.getLogger(__name__)
 
-FILE = "own-secret"
-COPY = "own-secret.copy"
+SECRET_FILE = "own-secret"
+COPY_FILE = "own-secret.copy"
 """A checksummed copy. FILE holds only the secret, which is what older versions read."""
 
 
@@ -26,29 +26,30 @@ def load_own_secret(data_dir: Path) -> str:
 
     Raises Refused if neither is usable, ConfigError if other users can read them, and NoSpace.
     """
-    plain, copy = _read(data_dir / FILE), _read(data_dir / COPY)
+    plain, copy = _read(data_dir / SECRET_FILE), _read(data_dir / COPY_FILE)
     if plain is None and copy is None:
         secret = new_secret()
-        write_atomically(data_dir / FILE, _plain(secret))
-        plain = _plain(secret)
+        write_atomically(data_dir / SECRET_FILE, _encode(secret))
+        plain = _encode(secret)
     elif copy is not None and has_valid_checksum(copy):
         secret = str(json.loads(copy)["secret"])
     elif plain is not None and plain.isascii() and plain.strip():
         secret = plain.decode("ascii").strip()
     else:
         raise errors.Refused(
-            f"{data_dir / FILE} and {COPY} are damaged; restore them, or remove both and make new S3 access keys"
+            f"{data_dir / SECRET_FILE} and {COPY_FILE} are damaged; restore them, or remove both and make new S3 "
+            "access keys"
         )
-    if plain is not None and plain.strip() and plain != _plain(secret):
-        _set_aside(data_dir / FILE, plain)
-    checked = add_checksum(json.dumps({"secret": secret}).encode("ascii")) + b"\n"
-    for name, found, wanted in ((FILE, plain, _plain(secret)), (COPY, copy, checked)):
-        if found != wanted:
-            _restore(data_dir / name, wanted, is_damaged=found is not None or name == FILE)
+    if plain is not None and plain.strip() and plain != _encode(secret):
+        _quarantine(data_dir / SECRET_FILE, plain)
+    checksummed = add_checksum(json.dumps({"secret": secret}).encode("ascii")) + b"\n"
+    for name, actual, expected in ((SECRET_FILE, plain, _encode(secret)), (COPY_FILE, copy, checksummed)):
+        if actual != expected:
+            _restore(data_dir / name, expected, is_damaged=actual is not None or name == SECRET_FILE)
     return secret
 
 
-def _plain(secret: str) -> bytes:
+def _encode(secret: str) -> bytes:
     return secret.encode("ascii") + b"\n"
 
 
@@ -59,12 +60,18 @@ def _read(path: Path) -> bytes | None:
     return path.read_bytes()
 
 
-def _set_aside(path: Path, content: bytes) -> None:
+def _quarantine(path: Path, content: bytes) -> None:
     """Quarantine a differing file: it may not be damaged, but hold the right secret, restored by an operator."""
-    kept = path.parent / QUARANTINE / f"{path.name}.{int(time.time())}"
-    kept.parent.mkdir(mode=0o700, exist_ok=True)
-    write_atomically(kept, content)
-    log.warning("%s differs from %s, and is kept as %s; to use it, put it back and remove %s", path, COPY, kept, COPY)
+    target = path.parent / QUARANTINE / f"{path.name}.{int(time.time())}"
+    target.parent.mkdir(mode=0o700, exist_ok=True)
+    write_atomically(target, content)
+    log.warning(
+        "%s differs from %s, and is kept as %s; to use it, put it back and remove %s",
+        path,
+        COPY_FILE,
+        target,
+        COPY_FILE,
+    )
 
 
 def _restore(path: Path, content: bytes, is_damaged: bool) -> None:

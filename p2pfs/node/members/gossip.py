@@ -15,25 +15,25 @@ from p2pfs.core import placement
 from p2pfs.core.meta import hlc
 from p2pfs.core.protocol import wire
 from p2pfs.core.swim import revocation
-from p2pfs.core.swim.member import MAX_NEWS, MAX_ROWS, Member, news_from_wire, news_to_wire
+from p2pfs.core.swim.member import MAX_BROADCASTS, MAX_ROWS, Member, gossip_from_wire, gossip_to_wire
 from p2pfs.core.swim.membership import TICK_S, MemberChange
 from p2pfs.net.connection import Connection
 from p2pfs.node.members.change_log import MemberChangeLog
 from p2pfs.node.members.cluster import Cluster
 from p2pfs.node.members.duplicate_id import DuplicateIdCheck
-from p2pfs.node.members.peer import CONNECT_S, HANDSHAKE_S, Peer
+from p2pfs.node.members.peer import CONNECT_S, HANDSHAKE_S, PeerClient
 from p2pfs.node.members.seeds import SeedDiscovery
 
 log = logging.getLogger(__name__)
 
-ROWS_A_PING = 24
-MESSAGE_S = 5.0
-MEETINGS = 8
+ROWS_PER_PING = 24
+MESSAGE_TIMEOUT_S = 5.0
+MAX_CONFIRMATIONS = 8
 """Maximum number of unconfirmed members that are probed concurrently."""
-MEET_S = 0.1
-SLICE = 64
+CONFIRM_INTERVAL_S = 0.1
+MERGE_BATCH = 64
 """Number of rows merged before yielding to other greenlets; about a millisecond of work."""
-AHEAD_LOG_S = 60.0
+SKEW_LOG_INTERVAL_S = 60.0
 
 
 class Gossip:
@@ -48,18 +48,18 @@ class Gossip:
         cluster: Cluster,
         seeds: tuple[str, ...],
         on_change: Callable[[list[MemberChange]], None],
-        on_clash: Callable[[errors.IdentityRefused], None],
+        on_duplicate: Callable[[errors.IdentityRefused], None],
         on_revoke: Callable[[], None],
     ) -> None:
         self.cluster = cluster
         self._on_change = on_change
         self._on_revoke = on_revoke
         self._group = green.Group("gossip")
-        self._duplicate_check = DuplicateIdCheck(cluster, self._group, on_clash)
-        self._seed_discovery = SeedDiscovery(cluster, seeds, self.say_all, self.hear_all)
-        self._meetings = green.Group("meetings")
-        self._exchanging = green.Semaphore(1)
-        self._ahead_logged = -math.inf
+        self._duplicate_check = DuplicateIdCheck(cluster, self._group, on_duplicate)
+        self._seed_discovery = SeedDiscovery(cluster, seeds, self.encode_table, self.receive_table)
+        self._confirmations = green.Group("meetings")
+        self._merge_lock = green.Semaphore(1)
+        self._skew_logged_at = -math.inf
         self._change_log = MemberChangeLog()
         self._due = math.inf
         """When the next tick is due."""
@@ -68,120 +68,120 @@ class Gossip:
         """Start probing members, and contacting seeds while members are missing."""
         self._group.loop("tick", self._tick)
         self._group.loop("probe", self._probe_next)
-        self._group.loop("meet", self._meet)
-        self._group.loop("seeds", self._seed_discovery.seek)
+        self._group.loop("meet", self._confirm_next)
+        self._group.loop("seeds", self._seed_discovery.discover)
 
-    def renew_seeds(self, seeds: tuple[str, ...]) -> None:
+    def set_seeds(self, seeds: tuple[str, ...]) -> None:
         """Replace the configured seeds, and contact them immediately."""
-        self.cluster.seeks_others = bool(seeds)
-        self._seed_discovery.renew(seeds)
-        self._group.spawn("new-seeds", self._seed_discovery.seek)
+        self.cluster.has_seeds = bool(seeds)
+        self._seed_discovery.set_seeds(seeds)
+        self._group.spawn("new-seeds", self._seed_discovery.discover)
 
     def stop(self) -> None:
         """Stop without announcing it, because a restarting node has not left. The others notice by probing."""
         self._group.close()
-        self._meetings.close()
+        self._confirmations.close()
 
     # --- membership messages -------------------------------------------------------------------------
 
-    def hear(self, body: bytes, sender_id: str, most: int = MAX_NEWS) -> Member:
+    def receive(self, body: bytes, sender_id: str, max_rows: int = MAX_BROADCASTS) -> Member:
         """Merge the rows of a PING or MEMBERS request or response, and return the sender's own row.
 
         `sender_id` is the ID that TLS authenticated. Raises ProtocolError, IdentityRefused.
         """
         message = wire.parse_json(body, dict)
-        sender, rows = news_from_wire(message, most)
+        sender, rows = gossip_from_wire(message, max_rows)
         if sender.id != sender_id:
-            raise errors.IdentityRefused(f"{sender_id} speaks as {sender.id}")
-        self._hear_revoked(revocation.from_wire(message))
+            raise errors.IdentityRefused(f"{sender_id} claims to be {sender.id}")
+        self._receive_revoked(revocation.from_wire(message))
         self._merge([sender], sender_id)
-        for start in range(0, len(rows), SLICE):
-            self._merge(rows[start : start + SLICE], sender_id)
+        for start in range(0, len(rows), MERGE_BATCH):
+            self._merge(rows[start : start + MERGE_BATCH], sender_id)
             green.sleep(0)
-        self.cluster.has_met = True
+        self.cluster.has_gossiped = True
         if (is_unreached := message.get("unreached")) is not None:
-            self.cluster.note_unreached_by(sender.id, is_unreached is True, message.get("borrows") is True)
+            self.cluster.record_reachability(sender.id, is_unreached is True, message.get("borrows") is True)
         return sender
 
-    def hear_all(self, body: bytes, sender_id: str) -> Member:
-        """Like `hear`, for a full table. Only one table is merged at a time, regardless of its sender."""
-        with self._exchanging:
-            return self.hear(body, sender_id, MAX_ROWS)
+    def receive_table(self, body: bytes, sender_id: str) -> Member:
+        """Like `receive`, for a full table. Only one table is merged at a time, regardless of its sender."""
+        with self._merge_lock:
+            return self.receive(body, sender_id, MAX_ROWS)
 
     def _merge(self, rows: list[Member], sender_id: str) -> None:
-        rows = self._of_our_time(rows, sender_id)
-        self._duplicate_check.watch(rows)
+        rows = self._drop_future_rows(rows, sender_id)
+        self._duplicate_check.check_rows(rows)
         for row in rows:
             if row.id == sender_id and self.cluster.membership.get(sender_id) is None:
-                placement.prepare(sender_id)  # one by one, so that many new members do not stall the event loop
-        self._report(self.cluster.membership.merge(time.monotonic(), rows, sender_id))
+                placement.precompute(sender_id)  # one by one, so that many new members do not stall the event loop
+        self._apply_changes(self.cluster.membership.merge(time.monotonic(), rows, sender_id))
 
-    def _of_our_time(self, rows: list[Member], sender_id: str) -> list[Member]:
+    def _drop_future_rows(self, rows: list[Member], sender_id: str) -> list[Member]:
         """Drop rows whose incarnation, which begins at a start time, is so far ahead that it would win for a day."""
         latest = int(time.time() * 1000) + hlc.MAX_AHEAD_MS
-        good = [row for row in rows if row.incarnation <= latest]
-        if len(good) < len(rows) and time.monotonic() - self._ahead_logged > AHEAD_LOG_S:
-            self._ahead_logged = time.monotonic()
+        valid = [row for row in rows if row.incarnation <= latest]
+        if len(valid) < len(rows) and time.monotonic() - self._skew_logged_at > SKEW_LOG_INTERVAL_S:
+            self._skew_logged_at = time.monotonic()
             log.warning("membership rows from %s refused: over a day in the future; check its clock", sender_id)
-        return good
+        return valid
 
-    def say_news(self, to: Member) -> bytes:
+    def encode_updates(self, to: Member) -> bytes:
         """Return a membership message with the updates that the member may not know yet."""
         membership = self.cluster.membership
-        rows = membership.updates(ROWS_A_PING, to.id)
+        rows = membership.updates(ROWS_PER_PING, to.id)
         known = membership.get(to.id)
         if known is not None and known.addresses != to.addresses:
             # Another node has the same ID and outranks it. Send that row, so it can check which one started first.
             rows.append(known)
         revoked = revocation.to_wire(membership.revoked_updates())
         is_unreached = to.id in self.cluster.unreached
-        ways = {"unreached": is_unreached, "borrows": is_unreached or self.cluster.borrows_of(to.id)}
-        return wire.dump_json(news_to_wire(membership.me, rows) | revoked | ways)
+        reachability = {"unreached": is_unreached, "borrows": is_unreached or self.cluster.uses_reverse_dial(to.id)}
+        return wire.dump_json(gossip_to_wire(membership.me, rows) | revoked | reachability)
 
-    def say_all(self) -> bytes:
+    def encode_table(self) -> bytes:
         """Return a membership message with the full table."""
         membership = self.cluster.membership
         revoked = revocation.to_wire(membership.revoked.all())
-        return wire.dump_json(news_to_wire(membership.me, membership.snapshot()[1:]) | revoked)
+        return wire.dump_json(gossip_to_wire(membership.me, membership.snapshot()[1:]) | revoked)
 
     def forget(self, id: str) -> None:
         """Forget a dead member. The others learn of it through the next probes. Raises NotFound, Refused."""
-        self._report([self.cluster.membership.forget(time.monotonic(), id)])
+        self._apply_changes([self.cluster.membership.forget(time.monotonic(), id)])
 
     def revoke(self, id: str) -> list[Member]:
         """Revoke an ID permanently on all nodes, and return the members that have not confirmed it yet.
 
         Raises NoSpace, Busy or Refused if the revocation is in force but cannot be persisted here.
         """
-        self._take_revoked([id])
-        asked = {
-            peer.member.id: self._group.spawn("revoke", self._tell_revoked, peer, id)
+        self._apply_revoked([id])
+        pushes = {
+            peer.member.id: self._group.spawn("revoke", self._push_revocation, peer, id)
             for peer in self.cluster.live_peers()
         }
-        green.wait(list(asked.values()), timeout=MESSAGE_S)
-        told = {self.cluster.id, *(of for of, greenlet in asked.items() if greenlet.value)}
-        return [member for member in self.cluster.members() if member.id not in told]
+        green.wait(list(pushes.values()), timeout=MESSAGE_TIMEOUT_S)
+        confirmed = {self.cluster.id, *(member_id for member_id, greenlet in pushes.items() if greenlet.value)}
+        return [member for member in self.cluster.members() if member.id not in confirmed]
 
-    def _tell_revoked(self, peer: Peer, id: str) -> bool:
+    def _push_revocation(self, peer: PeerClient, id: str) -> bool:
         """Push the revocation and report whether the peer confirms it. Older versions respond without a list."""
         try:
-            answer = self._push(peer)
-            self.hear_all(answer, peer.member.id)
-            return id in revocation.from_wire(wire.parse_json(answer, dict))
+            response = self._push(peer)
+            self.receive_table(response, peer.member.id)
+            return id in revocation.from_wire(wire.parse_json(response, dict))
         except errors.P2pfsError as error:
             log.warning("%s does not know yet what was revoked: %s", peer.member.name, error)
             return False
 
-    def _hear_revoked(self, ids: list[str]) -> None:
+    def _receive_revoked(self, ids: list[str]) -> None:
         try:
-            self._take_revoked(ids)
+            self._apply_revoked(ids)
         except (errors.NoSpace, errors.Busy, errors.Refused) as error:
             log.error("cannot save the revoked ids, so they apply only until a restart: %s", error)
 
-    def _take_revoked(self, ids: list[str]) -> None:
+    def _apply_revoked(self, ids: list[str]) -> None:
         membership = self.cluster.membership
         before = len(membership.revoked)
-        self._report(membership.revoke(time.monotonic(), ids))
+        self._apply_changes(membership.revoke(time.monotonic(), ids))
         if len(membership.revoked) > before:
             self._on_revoke()
 
@@ -190,11 +190,11 @@ class Gossip:
         self.cluster.membership.leave()
         group = green.Group("leave")
         for peer in self.cluster.live_peers():
-            group.spawn(peer.member.name, self._exchange, peer.member)
-        group.join(MESSAGE_S)
+            group.spawn(peer.member.name, self._push_pull, peer.member)
+        group.join(MESSAGE_TIMEOUT_S)
         group.close()
 
-    def _report(self, changes: list[MemberChange]) -> None:
+    def _apply_changes(self, changes: list[MemberChange]) -> None:
         if not changes:
             return
         self.cluster.changed()
@@ -202,7 +202,7 @@ class Gossip:
             self.cluster.on_change()  # Placement may be the same, but its replicas are no longer counted as missing.
         self._on_change(changes)
         for change in changes:
-            self._change_log.tell(change)
+            self._change_log.record(change)
             if not change.member.is_reachable:
                 self.cluster.peers.drop(change.member.id)
 
@@ -210,10 +210,10 @@ class Gossip:
 
     def _tick(self) -> float:
         membership, now = self.cluster.membership, time.monotonic()
-        self._report(membership.tick(now, max(0.0, now - self._due)))
+        self._apply_changes(membership.tick(now, max(0.0, now - self._due)))
         partner = membership.next_sync(now)
         if partner is not None:
-            self._group.spawn(f"exchange-{partner.name}", self._exchange, partner)
+            self._group.spawn(f"exchange-{partner.name}", self._push_pull, partner)
         self._due = time.monotonic() + TICK_S
         return TICK_S
 
@@ -223,15 +223,15 @@ class Gossip:
             self._group.spawn(f"probe-{target.name}", self._probe, target)
         return self.cluster.membership.probe_interval_s()
 
-    def _meet(self) -> float:
-        while len(self._meetings) < MEETINGS:
-            target = self.cluster.membership.next_unauthenticated(time.monotonic())
+    def _confirm_next(self) -> float:
+        while len(self._confirmations) < MAX_CONFIRMATIONS:
+            target = self.cluster.membership.next_unconfirmed(time.monotonic())
             if target is None:
                 break
-            self._meetings.spawn(target.name, self._meet_one, target)
-        return MEET_S
+            self._confirmations.spawn(target.name, self._confirm, target)
+        return CONFIRM_INTERVAL_S
 
-    def _meet_one(self, target: Member) -> None:
+    def _confirm(self, target: Member) -> None:
         self._probe(target)
         if self.cluster.membership.get(target.id) is None:
             self.cluster.peers.forget(target.id)
@@ -249,15 +249,19 @@ class Gossip:
             membership.probe_ok(time.monotonic(), target.id, round_trip_s)
             return
         helpers = membership.probe_failed(time.monotonic(), target.id)
-        asks = [self._group.spawn(f"pingreq-{helper.name}", self._ask_helper, helper, target.id) for helper in helpers]
-        green.wait(asks, timeout=2 * membership.probe_timeout_s)
-        answers = [ask.value for ask in asks]
-        if True in answers:
-            self._report(membership.indirect_ok(time.monotonic(), target.id))
+        probes = [
+            self._group.spawn(f"pingreq-{helper.name}", self._probe_indirectly, helper, target.id) for helper in helpers
+        ]
+        green.wait(probes, timeout=2 * membership.probe_timeout_s)
+        results = [probe.value for probe in probes]
+        if True in results:
+            self._apply_changes(membership.indirect_ok(time.monotonic(), target.id))
         else:
-            self._report(membership.indirect_failed(time.monotonic(), target.id, answers.count(None), is_refused))
+            self._apply_changes(
+                membership.indirect_failed(time.monotonic(), target.id, results.count(None), is_refused)
+            )
 
-    def ping(self, peer: Peer, timeout_s: float, busy_s: float = 0.0) -> float:
+    def ping(self, peer: PeerClient, timeout_s: float, busy_s: float = 0.0) -> float:
         """Probe a peer, exchanging broadcasts, and return the round-trip time in seconds. Raises P2pfsError.
 
         `busy_s` is the longer timeout that applies once the peer's host has received the request, or while connecting.
@@ -267,19 +271,19 @@ class Gossip:
 
         def use(connection: Connection) -> tuple[bytes, float]:
             begin = time.monotonic()  # start timing only now, because connecting takes several round trips
-            answer = connection.request(
-                "PING", body=self.say_news(peer.member), first_byte_s=longest_s, taken_s=timeout_s
+            response = connection.request(
+                "PING", body=self.encode_updates(peer.member), first_byte_s=longest_s, ack_s=timeout_s
             )
-            return answer, time.monotonic() - begin
+            return response, time.monotonic() - begin
 
-        open_s = 0.0 if peer.is_connected("probe") else CONNECT_S + HANDSHAKE_S
-        with green.deadline(longest_s + open_s, f"PING of {peer.member.name}"):
-            answer, round_trip_s = peer.call("probe", use, longest_s)
-        peer.window.note(round_trip_s)
-        self.hear(answer, peer.member.id)
+        connect_s = 0.0 if peer.is_connected("probe") else CONNECT_S + HANDSHAKE_S
+        with green.deadline(longest_s + connect_s, f"PING of {peer.member.name}"):
+            response, round_trip_s = peer.call("probe", use, longest_s)
+        peer.window.record_rtt(round_trip_s)
+        self.receive(response, peer.member.id)
         return round_trip_s
 
-    def _ask_helper(self, helper: Member, target_id: str) -> bool | None:
+    def _probe_indirectly(self, helper: Member, target_id: str) -> bool | None:
         """Report whether the helper reached the target. None means no response, so this node may be the slow one."""
         timeout_s = 2 * self.cluster.membership.probe_timeout_s
         try:
@@ -297,16 +301,16 @@ class Gossip:
             return False if _is_refused(error) else None
         return True
 
-    def _exchange(self, partner: Member) -> None:
+    def _push_pull(self, partner: Member) -> None:
         """Full push/pull of the table with one member."""
         try:
-            self.hear_all(self._push(self.cluster.peers.get(partner)), partner.id)
+            self.receive_table(self._push(self.cluster.peers.get(partner)), partner.id)
         except errors.P2pfsError as error:
             log.warning("exchange with %s: %s", partner.name, error)
 
-    def _push(self, peer: Peer) -> bytes:
-        body = self.say_all()
-        return peer.call("probe", lambda connection: connection.request("MEMBERS", body=body), MESSAGE_S)
+    def _push(self, peer: PeerClient) -> bytes:
+        body = self.encode_table()
+        return peer.call("probe", lambda connection: connection.request("MEMBERS", body=body), MESSAGE_TIMEOUT_S)
 
 
 def _is_refused(error: errors.P2pfsError) -> bool:

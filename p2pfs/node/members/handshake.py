@@ -51,10 +51,10 @@ def hello(connection: Connection, caller: Caller) -> Hello:
 
 def parse_hello(body: bytes) -> Hello:
     """Parse and validate a HELLO response. Raises ProtocolError."""
-    answer = wire.parse_json(body, dict)
-    if answer.get("version") != wire.VERSION:
-        raise errors.ProtocolError(f"it speaks {str(answer.get('version'))[:40]!r}, this node {wire.VERSION}")
-    id, instance, time_ms, name = (answer.get(field) for field in ("id", "instance", "time_ms", "name"))
+    response = wire.parse_json(body, dict)
+    if response.get("version") != wire.VERSION:
+        raise errors.ProtocolError(f"it speaks {str(response.get('version'))[:40]!r}, this node {wire.VERSION}")
+    id, instance, time_ms, name = (response.get(field) for field in ("id", "instance", "time_ms", "name"))
     if not isinstance(id, str) or not ID.fullmatch(id):
         raise errors.ProtocolError("its HELLO answer has no id")
     if not isinstance(instance, str) or not _INSTANCE.fullmatch(instance):

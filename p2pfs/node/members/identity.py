@@ -25,15 +25,15 @@ from p2pfs.store.datadir import is_data_dir, write_atomically
 
 log = logging.getLogger(__name__)
 
-KEY = "identity.pem"
-CLUSTER = "cluster"
+KEY_FILE = "identity.pem"
+CLUSTER_FILE = "cluster"
 """The file that records which cluster a data directory belongs to."""
-SEALING = b"p2pfs secrets of the ledger, version 1"
+ENCRYPTION_CONTEXT = b"p2pfs secrets of the ledger, version 1"
 _KEY_ID = re.compile(rb"^id: (\w+)$", re.MULTILINE)
 """Follows a key's PEM block. Any 32 bytes are a valid key, so without it a damaged key would be another node's."""
 
 
-def look_for_data(config: Config) -> None:
+def check_data_dir(config: Config) -> None:
     """Before writing to the data directory, raise Unready if it should hold this node's data but does not."""
     node = config.node
     service_dir = os.environ.get("STATE_DIRECTORY", node.data_dir)  # systemd.exec(5)
@@ -51,7 +51,7 @@ def look_for_data(config: Config) -> None:
     log.info("%s holds no data: a new node begins there", node.data_dir)
 
 
-def remind_of_id(config: Config, id: str) -> None:
+def warn_if_id_unset(config: Config, id: str) -> None:
     """Warn if `[node] id` is unset, as in older configurations: an unmounted disk would look like a new node."""
     folder = config.node.data_dir
     if not config.node.id and os.stat(folder).st_dev != os.stat("/").st_dev:
@@ -64,19 +64,19 @@ def remind_of_id(config: Config, id: str) -> None:
 class Identity:
     """The node's key, certificate and TLS contexts. Secrets are rotated by calling `prepare` with the new ones."""
 
-    def __init__(self, data_dir: Path, config: Config, invited: tls.ByInvitation | None = None) -> None:
-        """`invited` looks up the TLS context for an invited node.
+    def __init__(self, data_dir: Path, config: Config, guest_lookup: tls.GuestLookup | None = None) -> None:
+        """`guest_lookup` looks up the TLS context for an invited node.
 
         Raises ConfigError, or Refused if the directory belongs to another cluster.
         """
         self._data_dir = data_dir
-        self._invited = invited
+        self._guest_lookup = guest_lookup
         self.prepare(config)()
 
     def prepare(self, config: Config) -> Callable[[], None]:
         """Issue a new certificate and build new contexts, using disk I/O. Returns a function that activates them.
 
-        Open connections are not affected; see `refusal`.
+        Open connections are not affected; see `rejection_reason`.
         """
         cluster = config.cluster
         authorities: list[Authority] = []
@@ -90,43 +90,45 @@ class Identity:
             # because older members know no other.
             if len(secrets) > 1 and spellings(config.secrets[1]) == config.secrets[:2]:
                 authorities[:2] = sorted(authorities[:2], key=lambda one: one.fingerprint != self._known_cluster())
-            self._check_cluster(authorities, is_own=not config.secrets)
+            self._check_cluster(authorities, is_standalone=not config.secrets)
             files, id = self._issue(authorities)
         if config.node.id not in ("", id):
             raise errors.Refused(
-                f"{self._data_dir} is that of node {id}, and [node] id is {config.node.id}: is another disk mounted "
+                f"{self._data_dir} belongs to node {id}, but [node] id is {config.node.id}: is another disk mounted "
                 "there? If it is the right one, write its id there, or remove the line"
             )
-        ends = {"cluster": _end(files[1])} | ({"https": _end(https)} if (https := config.gateway.tls_cert) else {})
-        server, client = tls.server_context(*files, self._invited), tls.client_context(*files)
+        expiries = {"cluster": _read_expiry(files[1])} | (
+            {"https": _read_expiry(https)} if (https := config.gateway.tls_cert) else {}
+        )
+        server, client = tls.server_context(*files, self._guest_lookup), tls.client_context(*files)
         # With an operator's own CA the members share no secret, so a token is valid only on this node.
-        own = authorities or [certificates.derive_authority(load_own_secret(self._data_dir))]
-        token_keys = tuple(certificates.derive_key(authority, tokens.PURPOSE) for authority in own)
-        sealing_keys = tuple(certificates.derive_key(authority, SEALING) for authority in authorities)
+        token_cas = authorities or [certificates.derive_authority(load_own_secret(self._data_dir))]
+        token_keys = tuple(certificates.derive_key(authority, tokens.KEY_CONTEXT) for authority in token_cas)
+        encryption_keys = tuple(certificates.derive_key(authority, ENCRYPTION_CONTEXT) for authority in authorities)
         if config.secrets:
-            self._belong_to(authorities[0])
+            self._record_cluster(authorities[0])
 
-        def take_over() -> None:
+        def activate() -> None:
             self.id, self._server, self._client, self._authorities = id, server, client, authorities
             self.clusters = tuple(authority.fingerprint for authority in authorities) if config.secrets else ()
             """Fingerprints of the CAs derived from the configured secrets. The first one issues our certificate."""
-            self.ends = {of: end for of, end in ends.items() if end is not None}
+            self.expiries = {name: end for name, end in expiries.items() if end is not None}
             """Expiry of the certificates in use, as Unix time: `cluster`, and `https` if configured."""
             self.token_keys = token_keys
             """Keys that verify tokens (`core/auth/tokens.py`). The first one signs new tokens."""
-            self.sealing_keys = sealing_keys
+            self.encryption_keys = encryption_keys
             """Keys for data that only members may read. The first one encrypts. Empty with an operator's CA."""
             self._issuers = frozenset(authority.name for authority in authorities) if authorities else None
             """Names of the accepted CAs, or None for an operator's CA, which only TLS checks."""
 
-        return take_over
+        return activate
 
-    def refusal(self, party: tls.Party) -> str | None:
+    def rejection_reason(self, remote: tls.PeerIdentity) -> str | None:
         """Return a reason if the CA that signed the party's certificate is no longer accepted, otherwise None.
 
         Invited nodes are exempt, because their access is limited in time.
         """
-        if self._issuers is None or party.kind in ("local", "guest") or party.issuer in self._issuers:
+        if self._issuers is None or remote.kind in ("local", "guest") or remote.issuer in self._issuers:
             return None
         return "the secret behind its certificate is not accepted any more"
 
@@ -135,7 +137,7 @@ class Identity:
     ) -> tuple[bytes, bytes]:
         """Return a client certificate and the CAs it must trust. Raises Refused if the nodes do not hold the CA."""
         if not self._authorities:
-            subject = f"/OU={rights.ROLE}{role}/CN={rights.CLIENT}/UID={name}"
+            subject = f"/OU={rights.ROLE_PREFIX}{role}/CN={rights.CLIENT}/UID={name}"
             raise errors.Refused(
                 "this cluster uses your own certificate authority, which the nodes do not hold; issue the certificate "
                 f"there, with the role in its subject and extendedKeyUsage=clientAuth: openssl req -subj '{subject}'"
@@ -158,53 +160,53 @@ class Identity:
         except (OSError, ValueError) as error:
             raise errors.ConfigError(f"[cluster] tls_cert: {path} is no certificate: {error}") from None
         if bearer.rights is not None:
-            raise errors.ConfigError(f"[cluster] tls_cert: {path} is a client's certificate; {tls.A_NODES}")
+            raise errors.ConfigError(f"[cluster] tls_cert: {path} is a client's certificate; {tls.NODE_CERT_HINT}")
         return bearer.id
 
     def _issue(self, authorities: list[Authority]) -> tuple[tuple[str, str, str], str]:
         """Write the node's TLS files to `tls/` and a local client's to `client/`. Returns the node's paths and ID."""
         ca = _pem(authorities)
         now = datetime.datetime.now(datetime.UTC)
-        key_path = self._data_dir / KEY
-        key = self._key(key_path)
-        id = _id_of(key)
-        folder = self._folder("tls")
-        _renew(folder / "ca.pem", ca)
-        _renew(folder / "cert.pem", certificates.issue(authorities[0], key, id, now))
-        client = self._folder("client")
-        client_key = self._key(client / "key.pem")
-        _renew(client / "ca.pem", ca)
-        end = now + datetime.timedelta(days=certificates.DAYS)
-        _renew(client / "cert.pem", certificates.issue_client(
+        key_path = self._data_dir / KEY_FILE
+        key = self._load_or_create_key(key_path)
+        id = _node_id(key)
+        folder = self._make_dir("tls")
+        _rewrite(folder / "ca.pem", ca)
+        _rewrite(folder / "cert.pem", certificates.issue(authorities[0], key, id, now))
+        client = self._make_dir("client")
+        client_key = self._load_or_create_key(client / "key.pem")
+        _rewrite(client / "ca.pem", ca)
+        end = now + datetime.timedelta(days=certificates.LIFETIME_DAYS)
+        _rewrite(client / "cert.pem", certificates.issue_client(
             authorities[0], client_key.public_key(), "local", "admin", now, end
         ))
         return (str(folder / "ca.pem"), str(folder / "cert.pem"), str(key_path)), id
 
-    def _folder(self, name: str) -> Path:
+    def _make_dir(self, name: str) -> Path:
         folder = self._data_dir / name
         folder.mkdir(mode=0o700, exist_ok=True)
         return folder
 
     @staticmethod
-    def _key(path: Path) -> Key:
+    def _load_or_create_key(path: Path) -> Key:
         if not path.exists():
             pem = certificates.new_key()
-            write_atomically(path, pem + b"id: %s\n" % _id_of(certificates.load_key(pem)).encode("ascii"))
+            write_atomically(path, pem + b"id: %s\n" % _node_id(certificates.load_key(pem)).encode("ascii"))
         require_private(path, "a private key")
         pem = path.read_bytes()
         try:
             key = certificates.load_key(pem)
-            if (noted := _KEY_ID.search(pem)) and noted[1] != _id_of(key).encode("ascii"):
+            if (recorded := _KEY_ID.search(pem)) and recorded[1] != _node_id(key).encode("ascii"):
                 raise ValueError("it does not match the id in its last line")
         except ValueError as error:
-            remedy = "restore it, or remove it to become a new node" if path.name == KEY else "remove it"
+            remedy = "restore it, or remove it to become a new node" if path.name == KEY_FILE else "remove it"
             raise errors.Refused(f"{path} is not an Ed25519 private key ({error}); {remedy}") from None
         return key
 
-    def _check_cluster(self, authorities: list[Authority], is_own: bool) -> None:
+    def _check_cluster(self, authorities: list[Authority], is_standalone: bool) -> None:
         """Refuse a data directory that belongs to another cluster: its blocks and pins would be mixed into ours."""
         known = self._known_cluster()
-        if known and is_own:
+        if known and is_standalone:
             raise errors.Refused(
                 f"{self._data_dir} belongs to a cluster, and no secret is configured; set [cluster] secret_file"
             )
@@ -212,27 +214,27 @@ class Identity:
             raise errors.Refused(
                 f"{self._data_dir} belongs to another cluster: its secret is not among those configured. Set the right "
                 f"secret, or another [node] data_dir; to move the node to this cluster for good, or if that file is "
-                f"damaged, remove {self._data_dir / CLUSTER}"
+                f"damaged, remove {self._data_dir / CLUSTER_FILE}"
             )
 
     def _known_cluster(self) -> str:
-        path = self._data_dir / CLUSTER
+        path = self._data_dir / CLUSTER_FILE
         return path.read_text(encoding="ascii", errors="replace").strip() if path.exists() else ""
 
-    def _belong_to(self, authority: Authority) -> None:
+    def _record_cluster(self, authority: Authority) -> None:
         """Record the cluster in the data directory. A standalone node has no such record, so it may join any."""
         if self._known_cluster() != authority.fingerprint:
-            write_atomically(self._data_dir / CLUSTER, f"{authority.fingerprint}\n".encode("ascii"))
+            write_atomically(self._data_dir / CLUSTER_FILE, f"{authority.fingerprint}\n".encode("ascii"))
             log.info("this node belongs to the cluster %s", authority.fingerprint[:16])
 
 
-def _id_of(key: Key) -> str:
+def _node_id(key: Key) -> str:
     return certificates.node_id_of(certificates.public_bytes(key))
 
 
-def _end(path: str | Path) -> float | None:
+def _read_expiry(path: str | Path) -> float | None:
     try:
-        return certificates.read_pem(Path(path).read_bytes()).ends
+        return certificates.read_pem(Path(path).read_bytes()).expires
     except (OSError, ValueError):
         return None  # the code that uses the certificate reports the error
 
@@ -241,7 +243,7 @@ def _pem(authorities: list[Authority]) -> bytes:
     return b"".join(authority.pem for authority in authorities)
 
 
-def _renew(path: Path, pem: bytes) -> None:
+def _rewrite(path: Path, pem: bytes) -> None:
     """Write a file that can be regenerated at any time. If the disk is full, keep the existing one."""
     try:
         write_atomically(path, pem)

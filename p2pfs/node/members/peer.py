@@ -15,96 +15,96 @@ from p2pfs import errors, green, metrics
 from p2pfs.batcher import Batcher
 from p2pfs.core import peer_window
 from p2pfs.core.ipld.cid import CID
-from p2pfs.core.peer_window import Window
+from p2pfs.core.peer_window import PeerWindow
 from p2pfs.core.protocol import block_batch
 from p2pfs.core.swim.membership import Member
 from p2pfs.net.connection import Connection
 from p2pfs.node.members.connection_pool import ConnectionPool
 from p2pfs.node.members.handshake import Caller, hello
 from p2pfs.node.members.reverse_dial import ReverseConnections
-from p2pfs.store.blocks.base import Outcome
+from p2pfs.store.blocks.base import PutResult
 
 T = TypeVar("T")
 SmallBlock = tuple[CID, bytes | memoryview]
 Connect = Callable[[str, str | None, float], Connection]
 """Opens a connection, given the address, the ID that the peer must have, and the TLS handshake timeout."""
 
-LANES = {"probe": 2, "catalog": 1, "ledger": 1, "learn": 1}
+POOL_SIZES = {"probe": 2, "catalog": 1, "ledger": 1, "learn": 1}
 """Connections per member in each pool. The size of `bulk` follows the latency (`core/peer_window.py`)."""
 CONNECT_S = 3.0
 HANDSHAKE_S = 10.0
 """TLS handshake timeout for first contacts and probes, equal to the time that the peer allows us. Handshakes are slow
 when many nodes start together, and giving up and retrying would keep all of them busy.
 """
-BULK_ANSWER_S = 15.0
+BULK_TIMEOUT_S = 15.0
 """Timeout for the first byte of a HAVE, PUT or GET response. The peer waits at most for a buffer and its disk."""
 AVOID_S = 5.0
 """How long bulk work prefers other members after a connection failure or timeout. The period doubles with each failure
 until a block transfer succeeds.
 """
-AVOID_MAX_S = 60.0
-TROUBLE_S = 60.0
+MAX_AVOID_S = 60.0
+ERROR_TTL_S = 60.0
 """How long a member's last error is shown to operators."""
 MAX_LOST_HEDGES = 3
 """A member that loses this many hedged reads in a row is considered hung."""
 HAVE_BATCH = 1024
 MAX_PUTS_IN_FLIGHT = 3
 """Batches of small blocks in flight to one member: one is checked with HAVE, one is sent, and one is synced."""
-ASK_S = 300.0
+BATCH_TIMEOUT_S = 300.0
 """How long a queued request waits while no other one is answered; enough for one batch on a slow link."""
 
 
-class Peer:
+class PeerClient:
     """Another member: its connection pools, its response time, and whether to avoid it for a while."""
 
     def __init__(self, member: Member, caller: Caller, connect: Connect, group: green.Group) -> None:
         self.member = member
         self._caller = caller
         self._connect = connect
-        self.borrowing = ReverseConnections()
-        self.window = Window()
+        self.reverse = ReverseConnections()
+        self.window = PeerWindow()
         """The number of blocks in flight, sized from the round-trip time of the probes."""
         self._pools = {
-            "probe": ConnectionPool(lambda: self._open(HANDSHAKE_S), LANES["probe"]),
-            "catalog": ConnectionPool(self._open, LANES["catalog"]),
-            "ledger": ConnectionPool(self._open, LANES["ledger"]),
-            "learn": ConnectionPool(self._open, LANES["learn"]),
+            "probe": ConnectionPool(lambda: self._open(HANDSHAKE_S), POOL_SIZES["probe"]),
+            "catalog": ConnectionPool(self._open, POOL_SIZES["catalog"]),
+            "ledger": ConnectionPool(self._open, POOL_SIZES["ledger"]),
+            "learn": ConnectionPool(self._open, POOL_SIZES["learn"]),
             "bulk": ConnectionPool(self._open, peer_window.MAX_WINDOW, lambda: self.window.size),
         }
         self._renewals: Batcher[CID, bool] = Batcher(
             group, f"have-{member.name}", lambda cids: self.have("renew", cids), HAVE_BATCH
         )
         self._small_puts: Batcher[SmallBlock, int | None] = Batcher(
-            group, f"puts-{member.name}", self.put_lacking, block_batch.BYTES, MAX_PUTS_IN_FLIGHT,
+            group, f"puts-{member.name}", self.put_missing, block_batch.BATCH_BYTES, MAX_PUTS_IN_FLIGHT,
             weigh=lambda block: block_batch.weight(len(block[1])),
         )
-        self.answer_s = 0.01
+        self.mean_transfer_s = 0.01
         """Moving average of the time to transfer one block or one batch of small blocks."""
-        self._knows_take = True
+        self._supports_take = True
         self.in_flight = 0
         self.avoid_until = 0.0
         self._avoid_s = AVOID_S
-        self._lost = 0
+        self._lost_hedges = 0
         self.last_error = ""
-        self._trouble_at = -math.inf
+        self._error_at = -math.inf
         self.clock_ahead_s = 0.0
         """Its wall clock minus ours, as of the last HELLO."""
 
     def _open(self, handshake_s: float = CONNECT_S) -> Connection:
-        if not self.borrowing.has_to_dial():
-            return self._borrow()
+        if not self.reverse.should_dial():
+            return self._take_reverse()
         try:
             connection = self.dial(handshake_s)
         except errors.P2pfsError:
-            if not self.borrowing.is_usual:
+            if not self.reverse.is_active:
                 raise
-            return self._borrow()
-        self.borrowing.dialled()
+            return self._take_reverse()
+        self.reverse.record_dial()
         return connection
 
-    def _borrow(self) -> Connection:
-        connection = self.borrowing.take(CONNECT_S)
-        self._introduce(connection)
+    def _take_reverse(self) -> Connection:
+        connection = self.reverse.take(CONNECT_S)
+        self._handshake(connection)
         return connection
 
     def dial(self, handshake_s: float = CONNECT_S) -> Connection:
@@ -116,33 +116,33 @@ class Peer:
             except errors.P2pfsError as error:
                 failure = error
                 continue
-            self._introduce(connection)
+            self._handshake(connection)
             return connection
         raise failure
 
-    def _introduce(self, connection: Connection) -> None:
-        answer = hello(connection, self._caller)
-        self.clock_ahead_s = answer.time_ms / 1000 - time.time()
+    def _handshake(self, connection: Connection) -> None:
+        response = hello(connection, self._caller)
+        self.clock_ahead_s = response.time_ms / 1000 - time.time()
 
-    def is_connected(self, lane: str) -> bool:
+    def is_connected(self, pool: str) -> bool:
         """Report whether the named pool has an open connection."""
-        return self._pools[lane].is_open
+        return self._pools[pool].is_open
 
-    def read_clock(self, lane: str = "catalog", wait_s: float = 10.0) -> None:
+    def read_clock(self, pool: str = "catalog", wait_s: float = 10.0) -> None:
         """Refresh `clock_ahead_s`, which gets stale because connections stay open for days. Raises like `call`."""
-        self.call(lane, self._introduce, wait_s)
+        self.call(pool, self._handshake, wait_s)
 
-    def ask_time_ms(self) -> int:
+    def fetch_time_ms(self) -> int:
         """Return the peer's wall-clock time. Raises P2pfsError, but unlike `call` does not then avoid the peer."""
-        def ask(connection: Connection) -> int:
+        def query(connection: Connection) -> int:
             return hello(connection, self._caller).time_ms
 
         try:
-            return self._call("probe", ask, CONNECT_S)
-        except _Stale:
-            return self._call("probe", ask, CONNECT_S, is_fresh=True)
+            return self._call("probe", query, CONNECT_S)
+        except _StaleConnection:
+            return self._call("probe", query, CONNECT_S, is_fresh=True)
 
-    def call(self, lane: str, use: Callable[[Connection], T], wait_s: float = 10.0) -> T:
+    def call(self, pool: str, use: Callable[[Connection], T], wait_s: float = 10.0) -> T:
         """Run `use` with a connection from the named pool.
 
         All requests between members are idempotent, so if an idle connection turns out to be dead, the call is retried
@@ -150,25 +150,25 @@ class Peer:
         """
         try:
             try:
-                return self._call(lane, use, wait_s)
-            except _Stale:
-                return self._call(lane, use, wait_s, is_fresh=True)
+                return self._call(pool, use, wait_s)
+            except _StaleConnection:
+                return self._call(pool, use, wait_s, is_fresh=True)
         except errors.UnknownVerb:
             raise  # an older version, not a failure
         except (errors.Unreachable, errors.DeadlinePassed, errors.IdentityRefused, errors.ProtocolError) as error:
             self.avoid(str(error))
             raise
 
-    def _call(self, lane: str, use: Callable[[Connection], T], wait_s: float, is_fresh: bool = False) -> T:
-        def use_it(connection: Connection, is_reused: bool) -> T:
+    def _call(self, pool: str, use: Callable[[Connection], T], wait_s: float, is_fresh: bool = False) -> T:
+        def attempt(connection: Connection, is_reused: bool) -> T:
             try:
                 return use(connection)
             except errors.Unreachable as error:
                 if is_reused:
-                    raise _Stale(str(error)) from None
+                    raise _StaleConnection(str(error)) from None
                 raise
 
-        return self._pools[lane].use(use_it, wait_s, is_fresh)
+        return self._pools[pool].use(attempt, wait_s, is_fresh)
 
     @property
     def is_avoided(self) -> bool:
@@ -178,136 +178,136 @@ class Peer:
     @property
     def cost(self) -> float:
         """The estimated seconds to get a block from this peer: its average time multiplied by the queue length."""
-        return self.answer_s * (self.in_flight + 1) + (60.0 if self.is_avoided else 0.0)
+        return self.mean_transfer_s * (self.in_flight + 1) + (60.0 if self.is_avoided else 0.0)
 
-    def get_block(self, cid: CID, into: memoryview, is_doubted: bool = False) -> int:
+    def get_block(self, cid: CID, into: memoryview, verify: bool = False) -> int:
         """Read a block into the buffer without verifying it, and return its length. Raises NotFound, among others.
 
-        Set `is_doubted` after receiving bad data: the peer then verifies its replica, and the call may raise Corrupt.
+        Set `verify` after receiving bad data: the peer then verifies its replica, and the call may raise Corrupt.
         """
         def get(connection: Connection) -> int:
-            if self._knows_take and not is_doubted:
+            if self._supports_take and not verify:
                 try:
-                    return connection.request_into(into, "TAKE", cid, first_byte_s=BULK_ANSWER_S)
+                    return connection.request_into(into, "TAKE", cid, first_byte_s=BULK_TIMEOUT_S)
                 except errors.UnknownVerb:
-                    self._knows_take = False
-            return connection.request_into(into, "GET", cid, first_byte_s=BULK_ANSWER_S)
+                    self._supports_take = False
+            return connection.request_into(into, "GET", cid, first_byte_s=BULK_TIMEOUT_S)
 
-        return self._move(metrics.BLOCKS_FETCHED, 1, get)
+        return self._transfer(metrics.BLOCKS_FETCHED, 1, get)
 
     def put_block(self, cid: CID, data: memoryview) -> int | None:
         """Store a block durably on the peer. Returns its age token, or None if it already existed. Raises NoSpace."""
         def put(connection: Connection) -> int | None:
-            answer = connection.request("PUT", cid, body=data, first_byte_s=BULK_ANSWER_S)
-            outcome = block_batch.parse_outcome(answer)
+            response = connection.request("PUT", cid, body=data, first_byte_s=BULK_TIMEOUT_S)
+            outcome = block_batch.parse_outcome(response)
             if isinstance(outcome, errors.P2pfsError):
                 raise outcome
             return outcome
 
-        return self._move(metrics.BLOCKS_SENT, 1, put)
+        return self._transfer(metrics.BLOCKS_SENT, 1, put)
 
-    def put_blocks(self, blocks: Sequence[SmallBlock]) -> list[Outcome]:
+    def put_blocks(self, blocks: Sequence[SmallBlock]) -> list[PutResult]:
         """Store small blocks durably in one request, and return their outcomes as `BlockStore.put_many` does."""
         body = block_batch.pack(blocks)
-        answer = self._move(
-            metrics.BLOCKS_SENT, len(blocks), lambda it: it.request("PUTS", body=body, first_byte_s=BULK_ANSWER_S)
+        response = self._transfer(
+            metrics.BLOCKS_SENT, len(blocks), lambda it: it.request("PUTS", body=body, first_byte_s=BULK_TIMEOUT_S)
         )
-        return block_batch.parse_outcomes(answer, len(blocks))
+        return block_batch.parse_outcomes(response, len(blocks))
 
     def put_small(self, cid: CID, data: bytes) -> int | None:
         """Renew a small block's lease, or store it like `put_block` if it is missing. Concurrent calls are batched."""
-        return self._small_puts.ask((cid, data), ASK_S)
+        return self._small_puts.submit((cid, data), BATCH_TIMEOUT_S)
 
-    def put_lacking(self, blocks: Sequence[SmallBlock]) -> list[Outcome]:
+    def put_missing(self, blocks: Sequence[SmallBlock]) -> list[PutResult]:
         """Like `put_blocks`, but sends only the blocks that the peer is missing and renews the others' leases."""
-        outcomes: list[Outcome] = [None] * len(blocks)
-        lacking = [number for number, has in enumerate(self.have("renew", [cid for cid, _ in blocks])) if not has]
-        if lacking:
-            put = self.put_blocks([blocks[number] for number in lacking])
-            for number, outcome in zip(lacking, put, strict=True):
-                outcomes[number] = outcome
+        outcomes: list[PutResult] = [None] * len(blocks)
+        missing = [index for index, has in enumerate(self.have("renew", [cid for cid, _ in blocks])) if not has]
+        if missing:
+            put = self.put_blocks([blocks[index] for index in missing])
+            for index, outcome in zip(missing, put, strict=True):
+                outcomes[index] = outcome
         return outcomes
 
     def get_blocks(self, cids: list[CID]) -> dict[CID, memoryview]:
         """Fetch up to `block_batch.MAX_BLOCKS_PER_BATCH` small blocks, unverified. Missing ones are omitted."""
         body = block_batch.pack_cids(cids)
-        answer = self._move(
-            metrics.BLOCKS_FETCHED, len(cids), lambda it: it.request("GETS", body=body, first_byte_s=BULK_ANSWER_S)
+        response = self._transfer(
+            metrics.BLOCKS_FETCHED, len(cids), lambda it: it.request("GETS", body=body, first_byte_s=BULK_TIMEOUT_S)
         )
-        return dict(block_batch.unpack(memoryview(answer)))
+        return dict(block_batch.unpack(memoryview(response)))
 
-    def avoid(self, why: str) -> None:
-        """Prefer other peers for a while, longer each time until a transfer succeeds. `peers` reports `why`."""
+    def avoid(self, reason: str) -> None:
+        """Prefer other peers for a while, longer each time until a transfer succeeds. `peers` reports `reason`."""
         if not self.is_avoided:
             self.avoid_until = time.monotonic() + self._avoid_s
-            self._avoid_s = min(AVOID_MAX_S, 2 * self._avoid_s)
-        self._note(why)
+            self._avoid_s = min(MAX_AVOID_S, 2 * self._avoid_s)
+        self._record_error(reason)
 
-    def lost_to_a_hedge(self) -> None:
+    def record_lost_hedge(self) -> None:
         """Record that the peer was tried first but lost a hedged read. Only repeated losses make it avoided."""
-        self._lost += 1
-        if self._lost >= MAX_LOST_HEDGES:
-            self.avoid(f"sent none of the last {self._lost} blocks in time")
+        self._lost_hedges += 1
+        if self._lost_hedges >= MAX_LOST_HEDGES:
+            self.avoid(f"sent none of the last {self._lost_hedges} blocks in time")
 
-    def accuse(self, what: str) -> None:
+    def penalize(self, reason: str) -> None:
         """Avoid the peer for the maximum period, because it misbehaved rather than being slow."""
-        self.avoid_until = time.monotonic() + AVOID_MAX_S
-        self._note(what)
+        self.avoid_until = time.monotonic() + MAX_AVOID_S
+        self._record_error(reason)
 
-    def _note(self, what: str) -> None:
-        self.last_error, self._trouble_at = what, time.monotonic()
+    def _record_error(self, reason: str) -> None:
+        self.last_error, self._error_at = reason, time.monotonic()
 
     @property
-    def trouble(self) -> str:
+    def recent_error(self) -> str:
         """The peer's last error within the past minute, for display; empty if there was none."""
-        return self.last_error if time.monotonic() - self._trouble_at < TROUBLE_S else ""
+        return self.last_error if time.monotonic() - self._error_at < ERROR_TTL_S else ""
 
-    def _move(self, counter: metrics.Metric, blocks: int, use: Callable[[Connection], T]) -> T:
-        """Run a block transfer, and update the metrics, `answer_s` and the window."""
-        def travel(connection: Connection) -> T:
+    def _transfer(self, counter: metrics.Metric, blocks: int, use: Callable[[Connection], T]) -> T:
+        """Run a block transfer, and update the metrics, `mean_transfer_s` and the window."""
+        def timed(connection: Connection) -> T:
             sent = time.monotonic()
             try:
                 return use(connection)
             finally:
-                self.window.note_block(time.monotonic() - sent)
+                self.window.record_block(time.monotonic() - sent)
 
         self.in_flight += 1
         begin = time.monotonic()
         try:
-            moved = self.call("bulk", travel)
+            result = self.call("bulk", timed)
         except errors.P2pfsError as error:
             counter.labels(error.token).inc(blocks)
             raise
         finally:
             self.in_flight -= 1
-        self.answer_s += (time.monotonic() - begin - self.answer_s) / 8
+        self.mean_transfer_s += (time.monotonic() - begin - self.mean_transfer_s) / 8
         self._avoid_s = AVOID_S
-        self._lost = 0
+        self._lost_hedges = 0
         counter.labels("OK").inc(blocks)
-        return moved
+        return result
 
     def have(self, mode: str, cids: list[CID]) -> list[bool]:
         """Return whether the peer has each of up to HAVE_BATCH blocks."""
         body = block_batch.pack_cids(cids)
-        answer = self.call("bulk", lambda it: it.request("HAVE", mode, body=body, first_byte_s=BULK_ANSWER_S))
-        if len(answer) != len(cids):
-            raise errors.ProtocolError(f"{self.member.name} answered HAVE of {len(cids)} with {len(answer)}")
-        return [flag == ord("1") for flag in answer]
+        response = self.call("bulk", lambda it: it.request("HAVE", mode, body=body, first_byte_s=BULK_TIMEOUT_S))
+        if len(response) != len(cids):
+            raise errors.ProtocolError(f"{self.member.name} answered HAVE of {len(cids)} with {len(response)}")
+        return [flag == ord("1") for flag in response]
 
-    def has_renewed(self, cid: CID) -> bool:
+    def renew_if_present(self, cid: CID) -> bool:
         """Report whether the peer has the block, and if so renew its lease. Concurrent calls are batched."""
-        return self._renewals.ask(cid, ASK_S)
+        return self._renewals.submit(cid, BATCH_TIMEOUT_S)
 
     def retire(self) -> None:
         """Force re-authentication: no connection that is open now is used for another call."""
-        for lane in self._pools.values():
-            lane.retire()
+        for pool in self._pools.values():
+            pool.retire()
 
-    def sever(self) -> None:
+    def abort(self) -> None:
         """Close every connection, which fails the calls in progress."""
-        for lane in self._pools.values():
-            lane.sever()
+        for pool in self._pools.values():
+            pool.abort()
 
 
-class _Stale(Exception):
+class _StaleConnection(Exception):
     """An idle connection turned out to have been closed by the peer."""

@@ -8,60 +8,60 @@ from collections.abc import Callable
 from p2pfs import errors, green
 from p2pfs.core.swim.membership import Member
 from p2pfs.net.connection import Connection, connect
-from p2pfs.net.tls import Refusal
+from p2pfs.net.tls import PeerFilter
 from p2pfs.node.members.handshake import Caller, Hello, hello
-from p2pfs.node.members.peer import CONNECT_S, HANDSHAKE_S, Peer
+from p2pfs.node.members.peer import CONNECT_S, HANDSHAKE_S, PeerClient
 
 
 class Peers:
     """All peers by node ID, kept in step with the membership table."""
 
     def __init__(
-        self, caller: Caller, context: Callable[[], ssl.SSLContext], refusal: Refusal = lambda party: None
+        self, caller: Caller, context: Callable[[], ssl.SSLContext], check_peer: PeerFilter = lambda remote: None
     ) -> None:
         self.caller = caller
         self._context = context
-        self._refusal = refusal
-        self._peers: dict[str, Peer] = {}
+        self._check_peer = check_peer
+        self._peers: dict[str, PeerClient] = {}
         self._group = green.Group("peers")
 
-    def get(self, member: Member) -> Peer:
+    def get(self, member: Member) -> PeerClient:
         """Return the peer for a member's row. If its address has changed, the old connections are closed."""
         peer = self._peers.get(member.id)
         if peer is None or peer.member.addresses != member.addresses:
             if peer:
-                peer.sever()
-            peer = self._peers[member.id] = Peer(member, self.caller, self._connect, self._group)
+                peer.abort()
+            peer = self._peers[member.id] = PeerClient(member, self.caller, self._connect, self._group)
         peer.member = member
         return peer
 
-    def known(self, id: str) -> Peer | None:
+    def known(self, id: str) -> PeerClient | None:
         """Return the peer with this ID, or None if none has been needed yet."""
         return self._peers.get(id)
 
     def dial(self, address: str) -> tuple[Connection, Hello]:
         """Connect to whichever node is at this address. The caller closes the connection. Raises P2pfsError."""
         connection = self._connect(address, None, HANDSHAKE_S)
-        answer = hello(connection, self.caller)
-        if (proven := connection.peer_id()) != answer.id:
+        response = hello(connection, self.caller)
+        if (cert_id := connection.peer_id()) != response.id:
             connection.close()
-            raise errors.IdentityRefused(f"{address} claims to be {answer.id}, but its certificate says {proven}")
-        return connection, answer
+            raise errors.IdentityRefused(f"{address} claims to be {response.id}, but its certificate says {cert_id}")
+        return connection, response
 
     def _connect(self, address: str, id: str | None, handshake_s: float) -> Connection:
-        return connect(address, self._context(), CONNECT_S, id, refusal=self._refusal, handshake_s=handshake_s)
+        return connect(address, self._context(), CONNECT_S, id, peer_filter=self._check_peer, handshake_s=handshake_s)
 
-    def meet(self, address: str) -> Hello:
+    def identify(self, address: str) -> Hello:
         """Return the identity of the node at this address. Raises P2pfsError."""
-        connection, answer = self.dial(address)
+        connection, response = self.dial(address)
         connection.close()
-        return answer
+        return response
 
     def drop(self, id: str) -> None:
         """Close the connections to a member that is gone."""
         peer = self._peers.get(id)
         if peer:
-            peer.sever()
+            peer.abort()
 
     def forget(self, id: str) -> None:
         """Like `drop`, but also discards the peer's state."""
@@ -77,4 +77,4 @@ class Peers:
         """Stop the background work and close all connections."""
         self._group.close()
         for peer in self._peers.values():
-            peer.sever()
+            peer.abort()

@@ -20,13 +20,13 @@ from p2pfs.net.stream import Stream
 
 log = logging.getLogger(__name__)
 
-OFFER_S = 30.0
+OFFER_TIMEOUT_S = 30.0
 """How long an offered connection waits to be taken before the offer is repeated."""
 MAX_REVERSE = 32
 """Maximum number of reverse connections to one member; enough to fill its connection pools."""
-DIAL_S = 600.0
+REDIAL_S = 600.0
 """How often a node that uses reverse connections retries dialing directly."""
-LOOK_S = 1.0
+POLL_S = 1.0
 RETRY_S = 30.0
 """Delay after a failed connection, or after a member did not know LEND."""
 
@@ -35,20 +35,20 @@ class _Offer:
     def __init__(self) -> None:
         self.is_taken = green.Event()
         self.is_ready = green.Event()
-        self.connection: _Borrowed | None = None
+        self.connection: _ReverseConnection | None = None
 
 
-class _Borrowed(Connection):
+class _ReverseConnection(Connection):
     """A reverse connection that signals when it is closed, which the LEND handler waits for."""
 
     def __init__(self, stream: Stream) -> None:
         super().__init__(stream)
-        self.is_over = green.Event()
+        self.closed_event = green.Event()
 
     def close(self) -> None:
         """Close the connection and wake the LEND handler."""
         super().close()
-        self.is_over.set()
+        self.closed_event.set()
 
 
 class ReverseConnections:
@@ -56,100 +56,102 @@ class ReverseConnections:
 
     def __init__(self) -> None:
         self._offers: collections.deque[_Offer] = collections.deque()
-        self._more = green.Event()
+        self._new_offer = green.Event()
         self._offered_at = -math.inf
-        self._dialled_at = 0.0
+        self._dialed_at = 0.0
 
     @property
-    def is_usual(self) -> bool:
+    def is_active(self) -> bool:
         """Whether the member has offered connections recently, so that this is the usual way to reach it."""
-        return time.monotonic() < self._offered_at + 2 * OFFER_S
+        return time.monotonic() < self._offered_at + 2 * OFFER_TIMEOUT_S
 
-    def has_to_dial(self) -> bool:
+    def should_dial(self) -> bool:
         """Report whether to dial directly. With reverse connections that is rare, because a failure takes seconds."""
         now = time.monotonic()
-        if self.is_usual and now < self._dialled_at + DIAL_S:
+        if self.is_active and now < self._dialed_at + REDIAL_S:
             return False
-        self._dialled_at = now
+        self._dialed_at = now
         return True
 
-    def dialled(self) -> None:
+    def record_dial(self) -> None:
         """Record that a direct dial succeeded, so that reverse connections are no longer needed."""
         self._offered_at = -math.inf
 
-    def offer(self, turn: Callable[[], Stream], wait_s: float = OFFER_S) -> bool:
+    def offer(self, swap_roles: Callable[[], Stream], wait_s: float = OFFER_TIMEOUT_S) -> bool:
         """Offer a connection and block until it is closed. Returns False if it was not taken within `wait_s`.
 
-        `turn` swaps the roles, so that this node can send requests on it.
+        `swap_roles` swaps the roles, so that this node can send requests on it.
         """
-        mine = _Offer()
-        self._offers.append(mine)
+        entry = _Offer()
+        self._offers.append(entry)
         self._offered_at = time.monotonic()
-        self._more.set()
-        mine.is_taken.wait(wait_s)
-        if mine in self._offers:
-            self._offers.remove(mine)
+        self._new_offer.set()
+        entry.is_taken.wait(wait_s)
+        if entry in self._offers:
+            self._offers.remove(entry)
             return False
         try:
-            mine.connection = _Borrowed(turn())
+            entry.connection = _ReverseConnection(swap_roles())
         finally:
-            mine.is_ready.set()
-        mine.connection.is_over.wait()
+            entry.is_ready.set()
+        entry.connection.closed_event.wait()
         return True
 
     def take(self, wait_s: float) -> Connection:
         """Take an offered connection for sending requests. Raises Unreachable."""
         end = time.monotonic() + wait_s
         while not self._offers:
-            self._more.clear()
-            if not self._more.wait(max(0.0, end - time.monotonic())):
+            self._new_offer.clear()
+            if not self._new_offer.wait(max(0.0, end - time.monotonic())):
                 raise errors.Unreachable(f"it cannot be dialled, and opened no reverse connection within {wait_s:g} s")
-        mine = self._offers.popleft()
-        mine.is_taken.set()
-        mine.is_ready.wait()
-        if mine.connection is None:
+        entry = self._offers.popleft()
+        entry.is_taken.set()
+        entry.is_ready.wait()
+        if entry.connection is None:
             raise errors.Unreachable("its reverse connection was closed")
-        return mine.connection
+        return entry.connection
 
 
 class ReverseDialer:
     """Offers connections to the members that cannot dial this node."""
 
     def __init__(
-        self, wanted: Callable[[], list[Member]], dial: Callable[[Member], Connection],
+        self, targets: Callable[[], list[Member]], dial: Callable[[Member], Connection],
         serve: Callable[[Connection], None],
     ) -> None:
-        """`wanted` returns the members that need connections. `serve` handles requests on one until it is closed."""
-        self._wanted = wanted
+        """`targets` returns the members that need connections. `serve` handles requests on one until it is closed."""
+        self._targets = targets
         self._dial = dial
         self._serve = serve
         self._group = green.Group("lending")
-        self._lent: collections.Counter[str] = collections.Counter()
+        self._serving: collections.Counter[str] = collections.Counter()
         self._offering: set[str] = set()
         self._not_before: dict[str, float] = {}
 
     def start(self) -> None:
         """Start polling for members that need connections."""
-        self._group.loop("look", self._look)
+        self._group.loop("look", self._poll)
 
     def stop(self) -> None:
         """Stop, and withdraw all offered connections."""
         self._group.close()
 
-    def _look(self) -> float:
-        for member in self._wanted():
+    def _poll(self) -> float:
+        for member in self._targets():
             is_due = time.monotonic() >= self._not_before.get(member.id, 0.0)
-            if member.id not in self._offering and self._lent[member.id] < MAX_REVERSE and is_due:
+            if member.id not in self._offering and self._serving[member.id] < MAX_REVERSE and is_due:
                 self._offering.add(member.id)
-                self._group.spawn(f"lend-{member.name}", self._lend, member)
-        return LOOK_S
+                self._group.spawn(f"lend-{member.name}", self._offer_to, member)
+        return POLL_S
 
-    def _lend(self, member: Member) -> None:
+    def _offer_to(self, member: Member) -> None:
         try:
             connection = self._dial(member)
             try:
-                while not wire.parse_json(connection.request("LEND", first_byte_s=2 * OFFER_S), dict).get("is_taken"):
-                    if member.id not in {it.id for it in self._wanted()}:
+                while not wire.parse_json(connection.request("LEND", first_byte_s=2 * OFFER_TIMEOUT_S), dict).get(
+                    "is_taken"
+                ):
+                    if member.id not in {it.id for it in self._targets()}:
                         connection.close()
                         return
             except BaseException:
@@ -161,9 +163,9 @@ class ReverseDialer:
             return
         finally:
             self._offering.discard(member.id)
-        self._lent[member.id] += 1
-        self._look()  # the next spare connection must be ready before it is needed
+        self._serving[member.id] += 1
+        self._poll()  # the next spare connection must be ready before it is needed
         try:
             self._serve(connection)
         finally:
-            self._lent[member.id] -= 1
+            self._serving[member.id] -= 1

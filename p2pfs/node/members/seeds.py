@@ -17,10 +17,10 @@ from p2pfs.node.members.cluster import Cluster
 log = logging.getLogger(__name__)
 
 RETRY_S = 1.0
-RETRY_MAX_S = 30.0
-NEXT_S = 0.5
+MAX_RETRY_S = 30.0
+STAGGER_S = 0.5
 """Delay before the next address is tried in parallel, since a DNS lookup may hang or a machine may be off."""
-SEEK_S = 60.0
+ROUND_TIMEOUT_S = 60.0
 """Timeout of one round over all addresses."""
 
 
@@ -28,65 +28,68 @@ class SeedDiscovery:
     """Finds members that this node does not learn of through gossip."""
 
     def __init__(
-        self, cluster: Cluster, seeds: tuple[str, ...], say: Callable[[], bytes], hear: Callable[[bytes, str], Member]
+        self, cluster: Cluster, seeds: tuple[str, ...], encode_table: Callable[[], bytes],
+        receive_table: Callable[[bytes, str], Member]
     ) -> None:
-        """`say` builds a message with the full table. `hear` merges the response, given the sender's ID."""
+        """`encode_table` builds a message with the full table. `receive_table` merges the response, given the sender's
+        ID.
+        """
         self._cluster = cluster
         self._seeds: tuple[str, ...] = seeds
-        self._say = say
-        self._hear = hear
-        self._pause_s = RETRY_S
+        self._encode_table = encode_table
+        self._receive_table = receive_table
+        self._backoff_s = RETRY_S
         self._group = green.Group("seeking")
-        self._found: dict[str, str] = {}
+        self._id_by_address: dict[str, str] = {}
         """Maps each address to the ID of the node last found there."""
 
-    def renew(self, seeds: tuple[str, ...]) -> None:
+    def set_seeds(self, seeds: tuple[str, ...]) -> None:
         """Replace the seeds and reset the backoff."""
-        self._seeds, self._pause_s = seeds, RETRY_S
+        self._seeds, self._backoff_s = seeds, RETRY_S
 
-    def seek(self) -> float:
+    def discover(self) -> float:
         """Contact the seeds if this node is alone or a member is dead. Returns the seconds until the next try."""
-        absent, is_alone = self._cluster.absent(), not self._cluster.live_peers()
-        if not is_alone and not absent:
-            self._pause_s = RETRY_S
+        dead, is_alone = self._cluster.dead_members(), not self._cluster.live_peers()
+        if not is_alone and not dead:
+            self._backoff_s = RETRY_S
             return RETRY_S
-        known = [address for member in absent for address in member.addresses] if is_alone else []
-        asked = [
-            functools.partial(self._try, address, is_alone)
+        known = [address for member in dead for address in member.addresses] if is_alone else []
+        attempts = [
+            functools.partial(self._try_address, address, is_alone)
             for address in dict.fromkeys([*self._seeds, *known]) if not self._is_known_at(address)
         ]
         try:
-            self._exchange(green.race(self._group, "seeds", iter(asked), lambda: NEXT_S, SEEK_S))
-            self._pause_s = RETRY_S
+            self._push_pull(green.race(self._group, "seeds", iter(attempts), lambda: STAGGER_S, ROUND_TIMEOUT_S))
+            self._backoff_s = RETRY_S
             return RETRY_S
         except errors.P2pfsError as error:
             log.debug("no seed: %s", error)
-        if asked:
-            self._pause_s = min(2 * self._pause_s, RETRY_MAX_S)
-        return self._pause_s
+        if attempts:
+            self._backoff_s = min(2 * self._backoff_s, MAX_RETRY_S)
+        return self._backoff_s
 
     def _is_known_at(self, address: str) -> bool:
         """Report whether this node or a reachable member is at the address, possibly under another name."""
         members = self._cluster.members()
         return any(
-            it.is_reachable and (address in it.addresses or self._found.get(address) == it.id) for it in members
+            it.is_reachable and (address in it.addresses or self._id_by_address.get(address) == it.id) for it in members
         )
 
-    def _try(self, address: str, is_alone: bool) -> str:
+    def _try_address(self, address: str, is_alone: bool) -> str:
         """Return the address if another member responds there; otherwise raise."""
         try:
-            if self._cluster.peers.meet(address).id == self._cluster.id:
+            if self._cluster.peers.identify(address).id == self._cluster.id:
                 raise errors.IdentityRefused(f"{address} is this node itself")
         except errors.P2pfsError as error:
             log.log(logging.WARNING if is_alone else logging.DEBUG, "seed %s: %s", address, error)
             raise
         return address
 
-    def _exchange(self, address: str) -> None:
-        body = self._say()
-        connection, answer = self._cluster.peers.dial(address)
+    def _push_pull(self, address: str) -> None:
+        body = self._encode_table()
+        connection, response = self._cluster.peers.dial(address)
         try:
-            self._hear(connection.request("MEMBERS", body=body), answer.id)
-            self._found[address] = answer.id
+            self._receive_table(connection.request("MEMBERS", body=body), response.id)
+            self._id_by_address[address] = response.id
         finally:
             connection.close()

@@ -15,7 +15,7 @@ from p2pfs.core.meta import hlc, pins
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.protocol import wire
 from p2pfs.node.members.cluster import Cluster
-from p2pfs.node.members.peer import Peer
+from p2pfs.node.members.peer import PeerClient
 from p2pfs.node.meta.cluster_clock import ClusterClock
 from p2pfs.store.meta.catalog import Catalog
 
@@ -42,24 +42,24 @@ CHECK_S = 3600.0
 """How often the catalog and its journal are verified."""
 
 
-def not_taken(answer: bytes) -> errors.P2pfsError | None:
+def rejection_error(response: bytes) -> errors.P2pfsError | None:
     """Return the error if a PIN response says that the member rejected some records. Raises ProtocolError."""
-    told = wire.parse_json(answer, dict)
-    if told.get("refused"):
+    fields = wire.parse_json(response, dict)
+    if fields.get("refused"):
         return errors.Refused("it rejects a timestamp so far in the future; check the clocks of both nodes")
-    if told.get("full"):
+    if fields.get("full"):
         return errors.NoSpace("its catalog is full; see [storage] max_pins there")
     return None
 
 
-def outranked_by(answer: bytes) -> int:
+def parse_outranked_by(response: bytes) -> int:
     """Return the stamp of the remote tombstone that supersedes a sent record, from a PIN response; 0 if none does.
 
     Raises ProtocolError.
     """
-    stamp = wire.parse_json(answer, dict).get("outranked_by", 0)
+    stamp = wire.parse_json(response, dict).get("outranked_by", 0)
     if type(stamp) is not int or not 0 <= stamp < hlc.MAX_STAMP:
-        raise errors.ProtocolError(f"a record is outranked by {ascii(stamp)[:60]}")
+        raise errors.ProtocolError(f"invalid stamp in a PIN response: outranked by {ascii(stamp)[:60]}")
     return stamp
 
 
@@ -83,21 +83,21 @@ class ReplicatedCatalog:
         self.now_ms = clock.now_ms
         self._cluster = cluster
         self._thread = green.NativePool("catalog", 1)
-        catalog.keep_journal(journal)
+        catalog.attach_journal(journal)
         self._clock = hlc.HybridClock(0, catalog.newest_stamp())  # not the wall clock, which is not confirmed yet
         self._group = green.Group("catalog")
         self._full_logged = -math.inf
-        self._turns: weakref.WeakValueDictionary[str, green.Semaphore] = weakref.WeakValueDictionary()
+        self._merge_locks: weakref.WeakValueDictionary[str, green.Semaphore] = weakref.WeakValueDictionary()
         self.on_change: Callable[[list[Pin]], None] | None = None
         """Called on the hub with the records that a merge changed. Must not block."""
-        self.on_begin_anew: Callable[[], None] | None = None
+        self.on_rebuilt: Callable[[], None] | None = None
         """Called on the hub after a damaged database was rebuilt from the journal. Must not block."""
 
     def start(self) -> None:
         """Start the workers for pin expiry, journal compaction and verification."""
         self._group.loop("expire", self.expire)
-        self._group.loop("journal", self._tend_journal)
-        self._group.loop("check", self._check_regularly, first_s=CHECK_S)
+        self._group.loop("journal", self._compact_journal)
+        self._group.loop("check", self._check_regularly, delay_s=CHECK_S)
 
     def stop(self) -> None:
         """Stop the workers and close the catalog. Raises NoSpace, after closing, if the journal cannot be written."""
@@ -113,8 +113,8 @@ class ReplicatedCatalog:
         try:
             return self._thread.run(self._run, job, args, kwargs)
         finally:
-            if self.catalog.quarantined != before and self.on_begin_anew:
-                self.on_begin_anew()
+            if self.catalog.quarantined != before and self.on_rebuilt:
+                self.on_rebuilt()
 
     def _run(self, job: Callable[..., T], args: tuple[Any, ...], kwargs: dict[str, Any]) -> T:
         catalog = self.catalog
@@ -125,7 +125,7 @@ class ReplicatedCatalog:
                 if not catalog.is_damaged:
                     raise
                 log.error("%s", error)
-        catalog.begin_anew()
+        catalog.rebuild()
         return job(*args, **kwargs)
 
     # --- records -------------------------------------------------------------------------------------
@@ -142,8 +142,8 @@ class ReplicatedCatalog:
     def expire(self) -> float:
         """Remove expired pins. Every node does this on its own, so the removal needs no replication."""
         try:
-            while (now_ms := self.clock.confirmed_ms()) and (changed := self.run(self.catalog.settle, now_ms)):
-                self._tell(changed)
+            while (now_ms := self.clock.confirmed_ms()) and (changed := self.run(self.catalog.expire, now_ms)):
+                self._notify(changed)
         except errors.NoSpace as error:
             log.warning("expired pins are not removed yet: %s", error)
             return JOURNAL_RETRY_S
@@ -151,38 +151,38 @@ class ReplicatedCatalog:
 
     def merge(self, records: Iterable[Pin]) -> list[Pin]:
         """Merge records durably, and return those that changed the catalog. Skips stamps too far in the future."""
-        good = []
+        accepted = []
         for pin in records:
             try:
                 self._clock.observe(pin.stamp, self.now_ms())
-                good.append(pin)
+                accepted.append(pin)
             except errors.Refused as error:
                 log.warning("catalog record %r of node %s refused: %s", pin.name, pin.origin, error)
-        left_out = self.catalog.left_out
-        changed = self.run(self.catalog.merge, good)
-        if self.catalog.left_out != left_out and time.monotonic() - self._full_logged > FULL_LOG_S:
+        rejected = self.catalog.dropped_records
+        changed = self.run(self.catalog.merge, accepted)
+        if self.catalog.dropped_records != rejected and time.monotonic() - self._full_logged > FULL_LOG_S:
             self._full_logged = time.monotonic()
-            log.warning("%s; %d records were left out so far", self.full_text(), self.catalog.left_out)
+            log.warning("%s; %d records were left out so far", self.full_message(), self.catalog.dropped_records)
         if changed:
-            self._tell(changed)
+            self._notify(changed)
         return changed
 
-    def _tell(self, changed: list[Pin]) -> None:
+    def _notify(self, changed: list[Pin]) -> None:
         counts = self.run(self.catalog.counts)
         metrics.PINS.set(counts.live)
         metrics.TOMBSTONES.set(counts.removed)
         if self.on_change:
             self.on_change(changed)
 
-    def take_in(self, records: list[Pin], whose: str) -> int:
+    def merge_remote(self, records: list[Pin], member_id: str) -> int:
         """Merge a member's records in slices, one message per member at a time. Returns the number of changes."""
-        turn = self._turns.get(whose)
-        if turn is None:
-            turn = self._turns[whose] = green.Semaphore(1)
-        with turn:
-            return sum(len(self.merge(records[at : at + SLICE])) for at in range(0, len(records), SLICE))
+        lock = self._merge_locks.get(member_id)
+        if lock is None:
+            lock = self._merge_locks[member_id] = green.Semaphore(1)
+        with lock:
+            return sum(len(self.merge(records[start : start + SLICE])) for start in range(0, len(records), SLICE))
 
-    def full_text(self) -> str:
+    def full_message(self) -> str:
         """Return the error message for a full catalog."""
         return f"the catalog is full with {self.catalog.max_records} records; see [storage] max_pins"
 
@@ -193,72 +193,73 @@ class ReplicatedCatalog:
                 f"the disk of this node accepts no writes: {fault}; use another node until it is repaired"
             )
         if self.catalog.is_full:
-            raise errors.NoSpace(self.full_text())
+            raise errors.NoSpace(self.full_message())
 
-    def over(self, records: Iterable[Pin], lowers: bool = True) -> list[Pin]:
+    def superseding(self, records: Iterable[Pin], may_lower: bool = True) -> list[Pin]:
         """Return the records with stamps that supersede the existing ones, which may be ahead of this node's clock.
 
-        Unless `lowers` is set, an existing pin's replica count and lifetime are not reduced. A known SHA-256 is kept.
+        Unless `may_lower` is set, an existing pin's replica count and lifetime are not reduced. A known SHA-256 is
+        kept.
         """
         records = list(records)
         return [
-            pin if known is None else pin._replace(
-                stamp=max(pin.stamp, known.stamp + 1), sha256=pin.sha256 or known.sha256,
-                replicas=pin.replicas if lowers or known.removed else max(pin.replicas, known.replicas),
-                expires=pin.expires if lowers or known.removed else _later(pin.expires, known.expires),
+            pin if existing is None else pin._replace(
+                stamp=max(pin.stamp, existing.stamp + 1), sha256=pin.sha256 or existing.sha256,
+                replicas=pin.replicas if may_lower or existing.removed else max(pin.replicas, existing.replicas),
+                expires=pin.expires if may_lower or existing.removed else _later(pin.expires, existing.expires),
             )
-            for pin, known in zip(records, self._known(records), strict=True)
+            for pin, existing in zip(records, self._lookup(records), strict=True)
         ]
 
-    def _known(self, records: list[Pin]) -> list[Pin | None]:
+    def _lookup(self, records: list[Pin]) -> list[Pin | None]:
         """Return the local record, or None, for the key of each record."""
-        found: list[Pin | None] = []
-        for at in range(0, len(records), SLICE):
-            keys = [pin.key for pin in records[at : at + SLICE]]
-            found += self.run(list, map(self.catalog.record, keys))
-        return found
+        existing: list[Pin | None] = []
+        for start in range(0, len(records), SLICE):
+            keys = [pin.key for pin in records[start : start + SLICE]]
+            existing += self.run(list, map(self.catalog.record, keys))
+        return existing
 
-    def without_room(self, records: list[Pin], past_ms: int = 0) -> int:
+    def count_rejected(self, records: list[Pin], cutoff_ms: int = 0) -> int:
         """After a merge, return how many of these records are missing because the catalog is full.
 
-        Tombstones that were already purged here, or are older than `past_ms`, do not count.
+        Tombstones that were already purged here, or are older than `cutoff_ms`, do not count.
         """
-        taken = [pin for pin in records if not self.is_refused(pin)]
-        missing = [pin for pin, found in zip(taken, self._known(taken), strict=True) if found is None]
+        accepted = [pin for pin in records if not self.is_too_far_ahead(pin)]
+        missing = [pin for pin, existing in zip(accepted, self._lookup(accepted), strict=True) if existing is None]
         if not missing:  # the common case: avoid a second job in the catalog's thread
             return 0
-        past_ms = max(past_ms, self.run(self.catalog.digests).purged_ms)
-        return sum(not pins.is_past(pin, past_ms) for pin in missing)
+        cutoff_ms = max(cutoff_ms, self.run(self.catalog.digests).purged_ms)
+        return sum(not pins.is_purgeable(pin, cutoff_ms) for pin in missing)
 
-    def outranked(self, records: list[Pin]) -> int:
+    def outranking_stamp(self, records: list[Pin]) -> int:
         """Return the latest stamp among the local tombstones that supersede any of these live records; 0 if none do."""
         live = [pin for pin in records if not pin.removed]
         return max((
-            known.stamp for pin, known in zip(live, self._known(live), strict=True)
-            if known is not None and known.removed and pins.newer(known, pin)
+            existing.stamp for pin, existing in zip(live, self._lookup(live), strict=True)
+            if existing is not None and existing.removed and pins.supersedes(existing, pin)
         ), default=0)
 
-    def read(self, body: bytes) -> list[Pin]:
+    def parse_records(self, body: bytes) -> list[Pin]:
         """Parse the records of a message. Raises ProtocolError."""
         rows = wire.parse_json(body, list)
         records: list[Pin] = []
         now_ms = self.clock.confirmed_ms() or 0  # nothing expires without a confirmed time
         for start in range(0, len(rows), SLICE):
-            records += (Pin.from_wire(row).at(now_ms) for row in rows[start : start + SLICE])
+            records += (Pin.from_wire(row).as_of(now_ms) for row in rows[start : start + SLICE])
             green.sleep(0)
         return records
 
-    def is_refused(self, pin: Pin) -> bool:
+    def is_too_far_ahead(self, pin: Pin) -> bool:
         """Return whether the stamp is so far in the future that `merge` skips the record."""
         return hlc.ms_of(pin.stamp) - self.now_ms() > hlc.MAX_AHEAD_MS
 
-    def publish(self, records: list[Pin], quorum: int | None = None, insists: bool = True) -> list[str]:
+    def publish(self, records: list[Pin], quorum: int | None = None, retries: bool = True) -> list[str]:
         """Push records to every live member and merge them locally. Returns the ids of the nodes that stored them.
 
         The result includes this node and excludes draining nodes, whose records leave with them. With a `quorum`, the
         local merge happens once that many nodes, counting this one, have the records durably. The others get
         STRAGGLER_S more, and otherwise catch up by anti-entropy. If the quorum is not reached there is no local merge,
-        so a failed write is visible only where it was accepted. With `insists`, a pin is sent again with a later stamp
+        so a failed write is visible only where it was accepted. With `retries`, a pin is sent again with a later stamp
         if an unknown tombstone, written by a clock ahead of ours, supersedes it.
 
         Raises Refused if the stamps are too far ahead of this node's clock to be accepted, NoSpace if the catalog is
@@ -266,12 +267,12 @@ class ReplicatedCatalog:
         """
         for row in map(Pin.to_wire, records):
             Pin.from_wire(row)  # once merged, an invalid record would break every future sync with this node
-        if self.catalog.is_full and None in self._known(records):
-            raise errors.NoSpace(self.full_text())
-        for left in reversed(range(ATTEMPTS if insists else 1)):
+        if self.catalog.is_full and None in self._lookup(records):
+            raise errors.NoSpace(self.full_message())
+        for attempts_left in reversed(range(ATTEMPTS if retries else 1)):
             for pin in records:
                 self._clock.observe(pin.stamp, self.now_ms())
-            holders, tombstone = self._push(records, quorum, is_last=not left)
+            holders, tombstone = self._push(records, quorum, is_last=not attempts_left)
             if not tombstone:
                 break
             records = [it if it.removed else it._replace(stamp=max(it.stamp, tombstone + 1)) for it in records]
@@ -287,16 +288,19 @@ class ReplicatedCatalog:
         rows = [pin.to_wire() for pin in records]
         bodies = [wire.dump_json(rows[start : start + BATCH]) for start in range(0, len(rows), BATCH)]
 
-        def push(peer: Peer) -> None:
-            heard, wrong = 0, None
+        def push(peer: PeerClient) -> None:
+            remote_stamp, rejection = 0, None
             try:
                 for body in bodies:
-                    answer = peer.call("catalog", lambda it, body=body: it.request("PIN", body=body), PUSH_S)  # type: ignore[misc]
+                    response = peer.call("catalog", lambda it, body=body: it.request("PIN", body=body), PUSH_S)  # type: ignore[misc]
                     # Send all batches: a member with no space for one record may have a tombstone for another.
-                    heard, wrong = max(heard, outranked_by(answer)), not_taken(answer) or wrong
-                if wrong is not None:
-                    raise wrong
-                if not heard and not peer.member.drains:
+                    remote_stamp, rejection = (
+                        max(remote_stamp, parse_outranked_by(response)),
+                        rejection_error(response) or rejection,
+                    )
+                if rejection is not None:
+                    raise rejection
+                if not remote_stamp and not peer.member.drains:
                     holders.append(peer.member.id)
             except errors.P2pfsError as error:
                 log.warning(
@@ -304,9 +308,9 @@ class ReplicatedCatalog:
                     peer.member.name, error,
                 )
             finally:
-                if heard:
+                if remote_stamp:
                     log.info("%s has a newer removal of a pin that was made here", peer.member.name)
-                    tombstones.append(heard)
+                    tombstones.append(remote_stamp)
 
         pushes = [self._group.spawn(f"push-{peer.member.name}", push, peer) for peer in self._cluster.live_peers()]
         ours = [] if self._cluster.is_draining else [self._cluster.id]
@@ -315,9 +319,9 @@ class ReplicatedCatalog:
         if len(holders) < others:
             return list(holders), max(tombstones)
         if len(self.merge(records)) < len(records):
-            tombstones.append(self.outranked(records))  # a sync may have brought a tombstone in the meantime
-        if self.without_room(records):
-            raise errors.NoSpace(self.full_text())
+            tombstones.append(self.outranking_stamp(records))  # a sync may have brought a tombstone in the meantime
+        if self.count_rejected(records):
+            raise errors.NoSpace(self.full_message())
         _wait(pushes, PUSH_S if quorum is None else STRAGGLER_S)
         return ours + holders, max(tombstones)
 
@@ -325,21 +329,21 @@ class ReplicatedCatalog:
 
     def check(self) -> None:
         """Verify that queries find every record, and rebuild the catalog if they do not."""
-        self._take(self.catalog.check())
+        self._run_steps(self.catalog.check())
 
     def _check_regularly(self) -> float:
         self.check()
         return CHECK_S
 
-    def _take(self, steps: Iterator[int]) -> None:
+    def _run_steps(self, steps: Iterator[int]) -> None:
         begin = time.monotonic()
         while self.run(lambda: next(steps, 0)):
             green.sleep(time.monotonic() - begin)  # leave time for new pins and other work
             begin = time.monotonic()
 
-    def _tend_journal(self) -> float:
+    def _compact_journal(self) -> float:
         try:
-            self._take(self.catalog.journal_steps())
+            self._run_steps(self.catalog.compaction_steps())
         except errors.NoSpace as error:
             log.warning("%s; retrying in %g s", error, JOURNAL_RETRY_S)
             return JOURNAL_RETRY_S

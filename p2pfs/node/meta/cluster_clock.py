@@ -14,7 +14,7 @@ from p2pfs import errors, green
 from p2pfs.core.health import Problem
 from p2pfs.core.meta.cluster_time import PRECISION_MS, Checkpoint, ClusterTime
 from p2pfs.node.members.cluster import Cluster
-from p2pfs.node.members.peer import Peer
+from p2pfs.node.members.peer import PeerClient
 from p2pfs.store import age_clock
 
 log = logging.getLogger(__name__)
@@ -28,7 +28,7 @@ RETRY_S_PER_MEMBER = 0.25
 """Polling interval per member while the time is unconfirmed, or after a membership change."""
 SPACING_S = 0.005
 """Delay between the requests of one round, since each may need a TLS handshake."""
-ANSWER_S = PRECISION_MS / 1000
+RESPONSE_TIMEOUT_S = PRECISION_MS / 1000
 SAVE_S = 1800.0
 """Checkpoint interval: half the jump that a single node accepts, so that a crash and reboot do not count as a jump."""
 
@@ -71,7 +71,7 @@ class ClusterClock:
         self.refresh()
         confirmed_ms = self.confirmed_ms()
         if confirmed_ms is None:
-            raise errors.Unready(self._time.why_unconfirmed())
+            raise errors.Unready(self._time.unconfirmed_reason())
         return confirmed_ms
 
     def stamp_ms(self) -> int:
@@ -82,7 +82,7 @@ class ClusterClock:
         """Like `stamp_ms`, for buckets. Raises Unready while the time may be wrong by over a year."""
         self.refresh()
         if self._time.is_far_off:
-            raise errors.Unready(self._time.why_unconfirmed())
+            raise errors.Unready(self._time.unconfirmed_reason())
         return self.stamp_ms()
 
     def now_ms(self) -> int:
@@ -117,7 +117,7 @@ class ClusterClock:
     def _members(self) -> tuple[int, set[str]]:
         cluster = self._cluster
         # A node whose seeds have not answered yet is not alone.
-        return 2 if cluster.knows_nobody else cluster.size, {peer.member.id for peer in cluster.live_peers()}
+        return 2 if cluster.is_undiscovered else cluster.size, {peer.member.id for peer in cluster.live_peers()}
 
     def _tick(self) -> float:
         members = self._members()
@@ -129,23 +129,23 @@ class ClusterClock:
         return TICK_S
 
     def _poll(self) -> None:
-        members, before = self._members(), self._time.is_confirmed
+        members, was_confirmed = self._members(), self._time.is_confirmed
         offsets = self._read_peers()
         uptime_ms, wall_ms = self._uptime_ms(), _wall_ms()
         self._time.observe(uptime_ms, wall_ms, offsets, max(members[0], self._cluster.size))
         self._polled_at, self._polled, self._own_offset = time.monotonic(), members, wall_ms - uptime_ms
         confirmed_ms = self.confirmed_ms()
-        age_clock.follow(None if confirmed_ms is None else confirmed_ms * 1_000_000, is_alone=members[0] == 1)
-        if confirmed_ms is None and before:
-            log.warning("the time is not confirmed any more: %s", self._time.why_unconfirmed())
+        age_clock.set_cluster_time(None if confirmed_ms is None else confirmed_ms * 1_000_000, is_alone=members[0] == 1)
+        if confirmed_ms is None and was_confirmed:
+            log.warning("the time is not confirmed any more: %s", self._time.unconfirmed_reason())
 
     def _read_peers(self) -> dict[str, int]:
         """Return the clock offsets of the peers that respond in time, by name. Skips peers with a pending request."""
         offsets: dict[str, int] = {}
 
-        def read(peer: Peer) -> None:
+        def read(peer: PeerClient) -> None:
             try:
-                offset = peer.ask_time_ms() - self._uptime_ms()
+                offset = peer.fetch_time_ms() - self._uptime_ms()
             except errors.P2pfsError as error:
                 log.debug("cannot read the clock of %s: %s", peer.member.name, error)
                 return
@@ -153,14 +153,14 @@ class ClusterClock:
             offsets[f"{name} ({peer.member.id})" if name in offsets else name] = offset
 
         self._requests = {id: request for id, request in self._requests.items() if not request.dead}
-        asked = []
+        tasks = []
         for peer in self._cluster.live_peers():
             if peer.member.id not in self._requests:
-                asked.append(self._group.spawn(f"read-{peer.member.name}", read, peer))
-                self._requests[peer.member.id] = asked[-1]
+                tasks.append(self._group.spawn(f"read-{peer.member.name}", read, peer))
+                self._requests[peer.member.id] = tasks[-1]
                 green.sleep(SPACING_S)
-        if asked:
-            green.wait(asked, ANSWER_S)
+        if tasks:
+            green.wait(tasks, RESPONSE_TIMEOUT_S)
         return dict(offsets)
 
     def _checkpoint(self) -> float:

@@ -13,16 +13,16 @@ from typing import NamedTuple
 from p2pfs import errors
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.meta.hlc import stamp_of
-from p2pfs.core.meta.ledger import LAST, Row
+from p2pfs.core.meta.ledger import MAX_SEQ, Row
 from p2pfs.core.meta.pins import Pin
 from p2pfs.node.meta.catalog import ReplicatedCatalog
 from p2pfs.node.meta.raft_node import RaftNode
-from p2pfs.store.meta.ledger_reader import Dropped
+from p2pfs.store.meta.ledger_reader import DroppedContent
 
 ORIGIN = "ledger"
 
 
-class Written(NamedTuple):
+class RootsPage(NamedTuple):
     """A page of ledger rows. A change is never split across pages."""
 
     pins: list[Pin]
@@ -43,7 +43,7 @@ class GcRoots:
         replicas: Callable[[], int],
         check_complete: Callable[[], None] = lambda: None,
     ) -> None:
-        """`refresh` brings the local ledger up to date with all members. `check_complete` verifies that `written`
+        """`refresh` brings the local ledger up to date with all members. `check_complete` verifies that `ledger_pages`
         visits every row. Both raise P2pfsError.
 
         `replicas` returns the cluster's setting. Objects follow it, however few members existed when they were written.
@@ -54,11 +54,11 @@ class GcRoots:
         self._raft_node = raft_node
         self._replicas = replicas
 
-    def on_change(self, tell: Callable[[list[Pin]], None]) -> None:
+    def on_change(self, callback: Callable[[list[Pin]], None]) -> None:
         """Register a callback for added and removed roots. It is called on the hub and must not block."""
-        self.replicated_catalog.on_change = tell
-        self._raft_node.on_change = lambda changed: tell([
-            *pins_of(changed.rows, self._replicas()), *map(dropped_pin, changed.dropped),
+        self.replicated_catalog.on_change = callback
+        self._raft_node.on_change = lambda changed: callback([
+            *rows_as_pins(changed.rows, self._replicas()), *map(dropped_pin, changed.dropped),
         ])
 
     @property
@@ -66,59 +66,61 @@ class GcRoots:
         """The approximate number of roots."""
         return (
             self.replicated_catalog.run(self.replicated_catalog.catalog.counts).live
-            + self._raft_node.read_any(lambda it: it.kept()).rows
+            + self._raft_node.read_any(lambda it: it.total_usage()).rows
         )
 
-    def live(self, most: int) -> Iterator[list[Pin]]:
-        """Yield all live roots, in pages of about `most`."""
-        yield from self.pinned(most)
-        yield from (page.pins for page in self.written(0, LAST, most))
+    def live(self, limit: int) -> Iterator[list[Pin]]:
+        """Yield all live roots, in pages of about `limit`."""
+        yield from self.pinned(limit)
+        yield from (page.pins for page in self.ledger_pages(0, MAX_SEQ, limit))
 
-    def pinned(self, most: int) -> Iterator[list[Pin]]:
+    def pinned(self, limit: int) -> Iterator[list[Pin]]:
         """Yield the catalog's live pins, in pages."""
         after = None
-        while page := self.replicated_catalog.run(self.replicated_catalog.catalog.pins, after, most):
+        while page := self.replicated_catalog.run(self.replicated_catalog.catalog.pins, after, limit):
             yield page
             after = page[-1]
 
-    def written(self, after: int, up_to: int, most: int) -> Iterator[Written]:
+    def ledger_pages(self, after: int, up_to: int, limit: int) -> Iterator[RootsPage]:
         """Yield the ledger rows that remain from the changes in this range, oldest first."""
-        while rows := self._raft_node.read_any(methodcaller("written", after, up_to, most)):
+        while rows := self._raft_node.read_any(methodcaller("written", after, up_to, limit)):
             after = rows[-1].seq
-            yield Written(list(pins_of(rows, self._replicas())), len(rows), after)
+            yield RootsPage(list(rows_as_pins(rows, self._replicas())), len(rows), after)
 
-    def count_written(self, after: int, up_to: int) -> int:
-        """Return the number of rows that `written` would read."""
+    def count_ledger_rows(self, after: int, up_to: int) -> int:
+        """Return the number of rows that `ledger_pages` would read."""
         return self._raft_node.read_any(lambda it: it.count_written(after, up_to))
 
     @property
-    def whole_up_to(self) -> int:
-        """Up to this change, the rows from `written` can only shrink, as long as `basis` stays the same."""
-        return self._raft_node.whole_up_to
+    def complete_up_to(self) -> int:
+        """Up to this change, the rows from `ledger_pages` can only shrink, as long as `basis` stays the same."""
+        return self._raft_node.complete_up_to
 
     @property
     def basis(self) -> object:
         """A value that changes whenever the same sequence numbers may stand for different roots or replica counts."""
-        return self._raft_node.beginnings, self._replicas()
+        return self._raft_node.generation, self._replicas()
 
-    def removed(self, since_ms: int, most: int) -> Iterator[list[Pin]]:
+    def removed(self, since_ms: int, limit: int) -> Iterator[list[Pin]]:
         """Yield the roots that were removed since `since_ms`, as tombstones."""
         after = None
-        while page := self.replicated_catalog.run(self.replicated_catalog.catalog.removed_since, since_ms, after, most):
+        while page := self.replicated_catalog.run(
+            self.replicated_catalog.catalog.removed_since, since_ms, after, limit
+        ):
             yield page
             after = page[-1]
         last = ""
-        while some := self._raft_node.read_any(methodcaller("dropped", since_ms, last, most)):
-            yield list(map(dropped_pin, some))
-            last = some[-1].cid
+        while dropped := self._raft_node.read_any(methodcaller("dropped", since_ms, last, limit)):
+            yield list(map(dropped_pin, dropped))
+            last = dropped[-1].cid
 
 
-def pins_of(rows: Iterable[Row], replicas: int) -> Iterator[Pin]:
+def rows_as_pins(rows: Iterable[Row], replicas: int) -> Iterator[Pin]:
     """Yield a pin with at least `replicas` replicas for each row that has content."""
-    with_content = [(row.place, row.value) for row in rows if row.value is not None and '"cid"' in row.value]
+    with_content = [(row.row_key, row.value) for row in rows if row.value is not None and '"cid"' in row.value]
     values = json.loads(f"[{','.join(value for _, value in with_content)}]")  # parsing a page at once is twice as fast
-    for (place, _), value in zip(with_content, values, strict=True):
-        name = f"{place.bucket}/{place.key}"
+    for (row_key, _), value in zip(with_content, values, strict=True):
+        name = f"{row_key.bucket}/{row_key.key}"
         try:
             yield Pin(
                 CID.parse(value["cid"]), name, value.get("size", 0), None,
@@ -128,7 +130,7 @@ def pins_of(rows: Iterable[Row], replicas: int) -> Iterator[Pin]:
             raise errors.Corrupt(f"the ledger row of {name!r} has no valid content reference: {error}") from None
 
 
-def dropped_pin(dropped: Dropped) -> Pin:
+def dropped_pin(dropped: DroppedContent) -> Pin:
     """Return a tombstone for content that no row references any more."""
     stamp = stamp_of(dropped.at_ms)
     return Pin(CID.parse(dropped.cid), "", 0, None, 1, 1, dropped.at_ms // 1000, stamp, ORIGIN, removed=True)

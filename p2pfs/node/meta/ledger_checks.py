@@ -11,8 +11,8 @@ from typing import Any, TypeVar
 
 from p2pfs import errors, green
 from p2pfs.core.protocol import wire
-from p2pfs.core.raft.messages import level_from_wire
-from p2pfs.node.members.peer import Peer
+from p2pfs.core.raft.messages import applied_from_wire
+from p2pfs.node.members.peer import PeerClient
 from p2pfs.node.meta.raft_node import RaftNode, now_s
 from p2pfs.node.meta.raft_transport import member_of
 from p2pfs.store.meta.ledger_reader import LedgerReader
@@ -27,7 +27,7 @@ Fields = dict[str, Any]
 MAINTAIN_S = 1.0
 VERIFY_S = 24 * 3600.0
 COMPARE_S = 15.0
-ASK_S = 2.0
+QUERY_TIMEOUT_S = 2.0
 WITNESSES = 3
 """The number of members that the leader asks, in each round, which leader they follow."""
 
@@ -36,7 +36,7 @@ class LedgerChecks:
     """Verifies the file daily, maintains its backup journal and disk reserve, and compares digests with voters."""
 
     def __init__(self, raft_node: RaftNode) -> None:
-        self.copy_error = ""
+        self.journal_error = ""
         """The reason why the journal is not up to date, if any."""
         self._raft_node = raft_node
         self._thread = green.NativePool("ledger-checks", 1)
@@ -48,7 +48,7 @@ class LedgerChecks:
     def start(self) -> None:
         """Start the periodic checks in the Raft node's greenlet group."""
         self._raft_node.group.loop("maintain", self._maintain)
-        self._raft_node.group.loop("compare", self._compare, first_s=COMPARE_S)
+        self._raft_node.group.loop("compare", self._compare, delay_s=COMPARE_S)
 
     def abort(self) -> None:
         """Abort long reads. Call it before stopping the greenlets that wait for them."""
@@ -68,7 +68,7 @@ class LedgerChecks:
         """Verify the whole file and rewrite its journal. If it is damaged, starts a rebuild and raises Unready."""
         self._read_from_disk(LedgerReader.verify)
         self._verified_at, self._raft_node.is_verification_due = time.monotonic(), False
-        self._rewrite_copy()
+        self._rewrite_journal()
 
     def check_complete(self) -> None:
         """Raise Unready unless an index scan visits every row."""
@@ -89,95 +89,97 @@ class LedgerChecks:
 
     def _maintain(self) -> float:
         raft_node, ledger = self._raft_node, self._raft_node.ledger
-        if not raft_node.level.voters or raft_node.cluster.takes_nothing:
+        if not raft_node.applied.voters or raft_node.cluster.has_disk_fault:
             return MAINTAIN_S
         with contextlib.suppress(errors.Unready, errors.Interrupted):  # ledger being replaced, or node stopping
             raft_node.run(ledger.reserve.refill)
             raft_node.is_disk_full = raft_node.run(ledger.reserve.is_needed)
             if raft_node.is_verification_due or time.monotonic() > self._verified_at + VERIFY_S:
                 self.verify()
-            elif raft_node.run(lambda: ledger.journal.is_due):
-                self._rewrite_copy()
+            elif raft_node.run(lambda: ledger.journal.needs_rewrite):
+                self._rewrite_journal()
         return MAINTAIN_S
 
-    def _rewrite_copy(self) -> None:
+    def _rewrite_journal(self) -> None:
         with self._lock:
-            raft_node, ledger, clearings = self._raft_node, self._raft_node.ledger, self._raft_node.ledger.clearings
-            if not raft_node.level.voters or not raft_node.is_whole:
+            raft_node, ledger, clearings = self._raft_node, self._raft_node.ledger, self._raft_node.ledger.clear_count
+            if not raft_node.applied.voters or not raft_node.is_complete:
                 return
             if raft_node.run(lambda: ledger.reserve.free_bytes() < 2 * ledger.path.stat().st_size):
-                self.copy_error = "" if ledger.journal.is_open else "the disk has no free space for it"
+                self.journal_error = "" if ledger.journal.is_open else "the disk has no free space for it"
                 return
             draft = self._read_from_disk(ledger.journal.draft)
             with draft.file:
                 if ledger is raft_node.ledger:
                     raft_node.run(ledger.install_journal, draft, clearings)
-            self.copy_error = ""
+            self.journal_error = ""
 
     # --- the other replicas --------------------------------------------------------------------------
 
     def _compare(self) -> float:
         self.compare_digests()
-        self._look_for_other_leaders()
+        self._detect_rival_leaders()
         return COMPARE_S
 
     def compare_digests(self) -> None:
         """Refetch the ledger if it differs from the majority of voters or, without a majority, from the leader."""
-        raft_node, keeper, level = self._raft_node, self._raft_node.keeper, self._raft_node.level
-        mine = raft_node.digest_at(level.seq)
-        if mine is None or not keeper.leader:
+        raft_node, raft, applied = self._raft_node, self._raft_node.raft, self._raft_node.applied
+        mine = raft_node.digest_at(applied.seq)
+        if mine is None or not raft.leader:
             return
-        voters = keeper.voters
-        answers = self.ask_all(map(member_of, voters), {"seq": level.seq})
+        voters = raft.voters
+        responses = self.query_all(map(member_of, voters), {"seq": applied.seq})
         digests = {
-            voter: digest for voter in voters if (answer := answers.get(member_of(voter)))
-            and answer.get("voter") == voter and type(digest := answer.get("digest")) is int
-        } | ({keeper.id: mine} if keeper.id in voters else {})
-        found = list(digests.values())
-        agreed = next((it for it in found if 2 * found.count(it) > len(voters)), digests.get(keeper.leader, mine))
-        if agreed != mine and keeper is raft_node.keeper:
-            log.error("this node's ledger differs from that of the other nodes after change %d", level.seq)
+            voter: digest for voter in voters if (response := responses.get(member_of(voter)))
+            and response.get("voter") == voter and type(digest := response.get("digest")) is int
+        } | ({raft.id: mine} if raft.id in voters else {})
+        values = list(digests.values())
+        agreed = next((it for it in values if 2 * values.count(it) > len(voters)), digests.get(raft.leader, mine))
+        if agreed != mine and raft is raft_node.raft:
+            log.error("this node's ledger differs from that of the other nodes after change %d", applied.seq)
             raft_node.refetch()
 
-    def _look_for_other_leaders(self) -> None:
+    def _detect_rival_leaders(self) -> None:
         """Detect a second leader: after a restore, two disjoint groups of voters may never exchange a Raft message."""
-        raft_node, keeper = self._raft_node, self._raft_node.keeper
-        if keeper.reading(now_s()) is None:
+        raft_node, raft = self._raft_node, self._raft_node.raft
+        if raft.read_index(now_s()) is None:
             return
         members = [peer.member.id for peer in raft_node.cluster.live_peers()]
-        answers = self.ask_all(random.sample(members, min(len(members), WITNESSES)), {})
-        leaders = {member_of(str(answer.get("leader"))) for answer in answers.values()}
-        for answer in self.ask_all(leaders, {}).values():
-            if answer.get("level") is not None:
-                raft_node.note(keeper.meet(now_s(), level_from_wire(answer["level"])))
+        responses = self.query_all(random.sample(members, min(len(members), WITNESSES)), {})
+        leaders = {member_of(str(response.get("leader"))) for response in responses.values()}
+        for response in self.query_all(leaders, {}).values():
+            if response.get("level") is not None:
+                raft_node.enqueue(raft.compare_history(now_s(), applied_from_wire(response["level"])))
 
-    def ask_all(self, members: Iterable[str], request: Fields, wait_s: float = ASK_S) -> dict[str, Fields]:
+    def query_all(
+        self, members: Iterable[str], request: Fields, timeout_s: float = QUERY_TIMEOUT_S
+    ) -> dict[str, Fields]:
         """Send RAFT to the live `members`. Returns the timely responses by member, with `{}` for an older version."""
-        answers: dict[str, Fields] = {}
+        responses: dict[str, Fields] = {}
 
-        def ask(peer: Peer) -> None:
+        def query(peer: PeerClient) -> None:
             with contextlib.suppress(errors.P2pfsError):
                 try:
-                    answers[peer.member.id] = ask_raft(peer, request, wait_s)
+                    responses[peer.member.id] = query_raft(peer, request, timeout_s)
                 except errors.UnknownVerb:
-                    answers[peer.member.id] = {}
+                    responses[peer.member.id] = {}
 
-        wanted, group = set(members), green.Group("ledger-questions")
+        targets, group = set(members), green.Group("ledger-questions")
         try:
             for peer in self._raft_node.cluster.live_peers():
-                if peer.member.id in wanted:
-                    group.spawn(peer.member.name, ask, peer)
-            group.join(wait_s)
+                if peer.member.id in targets:
+                    group.spawn(peer.member.name, query, peer)
+            group.join(timeout_s)
         finally:
             group.close()
-        return answers
+        return responses
 
 
-def ask_raft(peer: Peer, request: Fields, wait_s: float) -> Fields:
+def query_raft(peer: PeerClient, request: Fields, timeout_s: float) -> Fields:
     """Send a RAFT request to a peer and return the parsed response. Raises P2pfsError."""
     body = wire.dump_json(request)
-    lane = "probe" if wait_s <= ASK_S else "bulk"  # a long wait must not hold up the failure detector
-    answer: Fields = wire.parse_json(
-        peer.call(lane, lambda it: it.request("RAFT", body=body, first_byte_s=2 * wait_s), 2 * wait_s), dict
+    pool = "probe" if timeout_s <= QUERY_TIMEOUT_S else "bulk"  # a long wait must not hold up the failure detector
+    response: Fields = wire.parse_json(
+        peer.call(pool, lambda it: it.request("RAFT", body=body, first_byte_s=2 * timeout_s), 2 * timeout_s), dict
     )
-    return answer
+    return response

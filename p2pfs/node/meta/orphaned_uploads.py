@@ -7,7 +7,7 @@ from operator import methodcaller
 
 from p2pfs import errors
 from p2pfs.core.meta.buckets import BUCKET, OBJECT, PART, VERSION
-from p2pfs.core.meta.ledger import ABSENT, Change, RowKey
+from p2pfs.core.meta.ledger import ABSENT, RowKey, Txn
 from p2pfs.node.meta.proposer import Outcome, Proposer
 from p2pfs.node.meta.raft_node import RaftNode
 
@@ -18,37 +18,37 @@ KINDS = (UPLOAD, PART)
 PAGE = 500
 
 
-def apply(raft_node: RaftNode, proposer: Proposer, change: Change) -> Outcome:
+def apply(raft_node: RaftNode, proposer: Proposer, change: Txn) -> Outcome:
     """Like `Proposer.change`, but creating or deleting a bucket also removes the uploads left under its name."""
-    place, value = change.rows[0] if len(change.rows) == 1 else (RowKey(""), None)
-    if place.kind != BUCKET:
-        return proposer.change(change)
-    if (place, ABSENT) in change.seen:
-        return _create(raft_node, proposer, change, place.key)
-    outcome = proposer.change(change)
+    row_key, value = change.rows[0] if len(change.rows) == 1 else (RowKey(""), None)
+    if row_key.kind != BUCKET:
+        return proposer.commit(change)
+    if (row_key, ABSENT) in change.seen:
+        return _create(raft_node, proposer, change, row_key.key)
+    outcome = proposer.commit(change)
     if value is None and not isinstance(outcome, RowKey):
         try:
-            remove_orphans(raft_node, proposer, place.key)
+            remove_orphans(raft_node, proposer, row_key.key)
         except errors.P2pfsError as error:
-            log.info("the uploads of the deleted bucket %s are removed later: %s", place.key, error)
+            log.info("the uploads of the deleted bucket %s are removed later: %s", row_key.key, error)
     return outcome
 
 
-def _create(raft_node: RaftNode, proposer: Proposer, change: Change, bucket: str) -> Outcome:
+def _create(raft_node: RaftNode, proposer: Proposer, change: Txn, bucket: str) -> Outcome:
     guarded = change._replace(empty=(*change.empty, *((kind, bucket) for kind in KINDS)))
-    outcome = proposer.change(guarded)
+    outcome = proposer.commit(guarded)
     while isinstance(outcome, RowKey) and outcome.kind in KINDS:
         if not remove_orphans(raft_node, proposer, bucket):
-            return proposer.change(change)  # another writer was first, or a lost bucket row is being restored
-        outcome = proposer.change(guarded)
+            return proposer.commit(change)  # another writer was first, or a lost bucket row is being restored
+        outcome = proposer.commit(guarded)
     return outcome
 
 
 def remove_all_orphans(raft_node: RaftNode, proposer: Proposer) -> int:
     """Remove the uploads of all deleted buckets, left by a crash or an older version. Returns the number of rows."""
-    names = {bucket for kind, bucket in raft_node.read(lambda it: it.groups()) if kind in KINDS}
-    gone = [name for name in sorted(names) if raft_node.read(methodcaller("row", RowKey(BUCKET, "", name))) is None]
-    return sum(remove_orphans(raft_node, proposer, name) for name in gone)
+    names = {bucket for kind, bucket in raft_node.read(lambda it: it.usage_by_bucket()) if kind in KINDS}
+    deleted = [name for name in sorted(names) if raft_node.read(methodcaller("row", RowKey(BUCKET, "", name))) is None]
+    return sum(remove_orphans(raft_node, proposer, name) for name in deleted)
 
 
 def remove_orphans(raft_node: RaftNode, proposer: Proposer, bucket: str) -> int:
@@ -62,7 +62,7 @@ def remove_orphans(raft_node: RaftNode, proposer: Proposer, bucket: str) -> int:
     for kind in KINDS:
         after = RowKey(kind, bucket, "", -(2**63))
         while page := raft_node.read(methodcaller("after", after, PAGE)):
-            if isinstance(proposer.change(Change(tuple((row.place, None) for row in page), absent, empty)), RowKey):
+            if isinstance(proposer.commit(Txn(tuple((row.row_key, None) for row in page), absent, empty)), RowKey):
                 return count
-            count, after = count + len(page), page[-1].place
+            count, after = count + len(page), page[-1].row_key
     return count

@@ -13,32 +13,32 @@ from typing import Any
 from p2pfs import errors, green
 from p2pfs.core.meta.ledger import Row
 from p2pfs.core.protocol import wire
-from p2pfs.core.raft.bootstrap import Bootstrap, BootstrapReply, founded
-from p2pfs.core.raft.log import era_of
-from p2pfs.core.raft.messages import AppendEntries, from_wire, level_from_wire, to_wire
+from p2pfs.core.raft.bootstrap import Bootstrap, BootstrapReply, initial_state
+from p2pfs.core.raft.log import epoch_of
+from p2pfs.core.raft.messages import AppendEntries, applied_from_wire, from_wire, to_wire
 from p2pfs.core.raft.state_machine import AppliedState, SnapshotChunk
 from p2pfs.core.raft.voter_selection import VoterCandidate, next_voters
-from p2pfs.node.members.peer import Peer
-from p2pfs.node.meta.raft_node import RaftEvent, RaftNode, now_s
+from p2pfs.node.members.peer import PeerClient
+from p2pfs.node.meta.raft_node import LedgerUpdate, RaftNode, now_s
 from p2pfs.node.meta.raft_transport import call_while, member_of
 from p2pfs.store.meta.ledger_recovery import UNKNOWN_VOTER
 
 log = logging.getLogger(__name__)
 
-NEWS_WAIT_S = 10.0
+LONG_POLL_S = 10.0
 """Long-poll timeout of a LEARN request when there are no new changes."""
-LOOK_S = 5.0
+POLL_S = 5.0
 """How often a node without a ledger asks whether one exists, and how often the leader reviews the voters."""
 SEARCH_S = 0.3
 """How often a node with a ledger polls another node while it knows of no leader."""
-ANSWER_S = 2.0
+ABANDON_AFTER_S = 2.0
 """After this time a request is abandoned if the leader has changed, because the peer may be frozen."""
-FOUND_S = 10.0
-_LEARNED = "learn"
+BOOTSTRAP_TIMEOUT_S = 10.0
+_LEARN_POOL = "learn"
 
 
 class RaftCluster:
-    """Runs the learner and voter selection loops in the background. `need` bootstraps a ledger on demand."""
+    """Runs the learner and voter selection loops in the background. `ensure_ledger` bootstraps a ledger on demand."""
 
     def __init__(self, raft_node: RaftNode, out_after_s: float) -> None:
         self.may_start_over = False
@@ -48,18 +48,18 @@ class RaftCluster:
         self._bootstrap = Bootstrap(raft_node.cluster.id)
         self._lock = green.Semaphore(1)
         self._wake = green.Event()
-        self._copies: dict[str, str] = {}
-        """The Raft id that each member last reported. Voters need not report it: see `_copy_of`."""
-        self._copies_changed = green.Event()
-        self._voters = raft_node.keeper.voters
+        self._raft_ids: dict[str, str] = {}
+        """The Raft id that each member last reported. Voters need not report it: see `_raft_id_of`."""
+        self._raft_ids_changed = green.Event()
+        self._voters = raft_node.raft.voters
         """The voters at the last review."""
-        self._last = RaftEvent()
+        self._last_response = LedgerUpdate()
         """The last response to LEARN."""
 
     def start(self) -> None:
         """Start catching up from other nodes, and selecting voters while this node is the leader."""
         self._raft_node.group.loop("learn", self._learn)
-        self._raft_node.group.loop("seat", self._seat)
+        self._raft_node.group.loop("seat", self._review_voters)
 
     # --- catching up ---------------------------------------------------------------------------------
 
@@ -72,182 +72,193 @@ class RaftCluster:
 
     def _learn_now(self) -> float:
         """Fetch changes from a peer if necessary. Returns the seconds until the next attempt."""
-        raft_node, keeper = self._raft_node, self._raft_node.keeper
-        if keeper.voters and not keeper.has_to_learn and not raft_node.lags:
+        raft_node, raft = self._raft_node, self._raft_node.raft
+        if raft.voters and not raft.needs_catch_up and not raft_node.catch_up_from:
             return 1.0
-        pause_s = SEARCH_S if keeper.voters else LOOK_S
-        peer = self._teacher()
+        pause_s = SEARCH_S if raft.voters else POLL_S
+        peer = self._pick_source()
         if peer is None:
             return pause_s
-        had = keeper.level
+        before = raft.applied
         # Long-poll only the leader, and only after it has checked this node's history.
-        waits = bool(self._last.leader_term) and member_of(self._last.sender) == peer.member.id and raft_node.is_whole
+        long_poll = (
+            bool(self._last_response.leader_term)
+            and member_of(self._last_response.sender) == peer.member.id
+            and raft_node.is_complete
+        )
         try:
-            self.learn_from(peer, waits)
+            self.learn_from(peer, long_poll)
         except errors.P2pfsError as error:  # the peer runs an older version or is stopping; another one will do
             log.debug("cannot catch up from %s: %s", peer.member.name, error)
-            self._last = RaftEvent()
+            self._last_response = LedgerUpdate()
             return pause_s
-        return 0.0 if raft_node.keeper.level != had else pause_s
+        return 0.0 if raft_node.raft.applied != before else pause_s
 
-    def _teacher(self) -> Peer | None:
+    def _pick_source(self) -> PeerClient | None:
         """Pick a peer to learn from: the leader, which has changes first, or else a random one."""
         peers = {peer.member.id: peer for peer in self._raft_node.cluster.live_peers()}
-        leader = member_of(self._raft_node.lags or self._raft_node.keeper.leader or self._last.leader)
+        leader = member_of(self._raft_node.catch_up_from or self._raft_node.raft.leader or self._last_response.leader)
         if leader in peers:
             return peers[leader]
         return random.choice(list(peers.values())) if peers else None
 
-    def learn_from(self, peer: Peer, waits: bool = False) -> None:
+    def learn_from(self, peer: PeerClient, long_poll: bool = False) -> None:
         """Fetch and apply the log entries or snapshot chunk that this node is missing. Raises P2pfsError."""
-        raft_node, keeper = self._raft_node, self._raft_node.keeper
-        level = keeper.level
-        is_from_nothing = level.patched > 0 and raft_node.run(lambda: raft_node.ledger.is_from_nothing)
+        raft_node, raft = self._raft_node, self._raft_node.raft
+        applied = raft.applied
+        is_full_fetch = applied.snapshot_seq > 0 and raft_node.run(lambda: raft_node.ledger.is_full_transfer)
         request = wire.dump_json({
-            "after": level.has, "term": level.term, "keeper": raft_node.id, "is_from_nothing": is_from_nothing,
-            "waits": waits, "level": level._replace(terms=()) if waits or keeper.is_partial else level,
+            "after": applied.resume_after, "term": applied.term, "keeper": raft_node.id,
+            "is_from_nothing": is_full_fetch,
+            "waits": long_poll, "level": applied._replace(terms=()) if long_poll or raft.is_partial else applied,
         })
-        leader, earliest = keeper.leader, math.inf if level.patched else time.monotonic() + ANSWER_S
-        news = parse_news(call_while(
-            raft_node.group, lambda: time.monotonic() < earliest or (keeper.leader == leader and not keeper.is_halted),
-            lambda: peer.call(_LEARNED, lambda it: it.request("LEARN", body=request, first_byte_s=2 * NEWS_WAIT_S)),
+        leader, earliest = raft.leader, math.inf if applied.snapshot_seq else time.monotonic() + ABANDON_AFTER_S
+        update = parse_update(call_while(
+            raft_node.group, lambda: time.monotonic() < earliest or (raft.leader == leader and not raft.is_halted),
+            lambda: peer.call(_LEARN_POOL, lambda it: it.request("LEARN", body=request, first_byte_s=2 * LONG_POLL_S)),
         ))
-        if keeper is not raft_node.keeper:
+        if raft is not raft_node.raft:
             return  # the ledger was replaced during the request
-        if member_of(news.sender) == peer.member.id:
-            self._note_copy(news.sender)
-        self._last, raft_node.lags = news._replace(rows=()), ""
-        raft_node.learn(news)
-        self.note_leader(news.leader)
+        if member_of(update.sender) == peer.member.id:
+            self._note_raft_id(update.sender)
+        self._last_response, raft_node.catch_up_from = update._replace(rows=()), ""
+        raft_node.learn(update)
+        self.note_leader(update.leader)
 
     def note_leader(self, leader: str) -> None:
         """Adopt the leader that another node reports. A voter ignores this and relies on the leader's own messages."""
-        keeper = self._raft_node.keeper
-        is_told = keeper.id in keeper.voters and not keeper.level.patched
-        if not (is_told or keeper.is_leader or keeper.is_halted):
-            keeper.leader = "" if member_of(leader) == self._raft_node.cluster.id else leader
+        raft = self._raft_node.raft
+        is_follower = raft.id in raft.voters and not raft.applied.snapshot_seq
+        if not (is_follower or raft.is_leader or raft.is_halted):
+            raft.leader = "" if member_of(leader) == self._raft_node.cluster.id else leader
 
-    def teach(self, member: str, request: dict[str, Any]) -> bytes:
+    def handle_learn(self, member: str, request: dict[str, Any]) -> bytes:
         """Return the response to LEARN, by which a member requests the changes that it is missing."""
         raft_node = self._raft_node
-        after, keeper, term = map(request.get, ("after", "keeper", "term"))
-        if type(after) is not int or not isinstance(keeper, str) or member_of(keeper) != member:
-            raise errors.ProtocolError("LEARN requires the change to start after, and the holder of the replica")
-        self._note_copy(keeper)
-        level = level_from_wire(request["level"]) if "level" in request else AppliedState()
-        raft_node.note(raft_node.keeper.hear_of(now_s(), level.position))
-        raft_node.note(raft_node.keeper.meet(now_s(), level, is_leader=False))
-        is_older = type(term) is int and era_of(term) < era_of(
-            raft_node.level.term
+        after, raft_id, term = map(request.get, ("after", "keeper", "term"))
+        if type(after) is not int or not isinstance(raft_id, str) or member_of(raft_id) != member:
+            raise errors.ProtocolError("LEARN requires a start index and the sender's Raft id")
+        self._note_raft_id(raft_id)
+        applied = applied_from_wire(request["level"]) if "level" in request else AppliedState()
+        raft_node.enqueue(raft_node.raft.observe_applied(now_s(), applied.position))
+        raft_node.enqueue(raft_node.raft.compare_history(now_s(), applied, is_leader=False))
+        is_older = type(term) is int and epoch_of(term) < epoch_of(
+            raft_node.applied.term
         )  # respond at once to an older epoch
-        waits = raft_node.keeper.voters and not is_older and request.get("waits") is not False
-        is_from_nothing = request.get("is_from_nothing") is True
-        return format_news(raft_node.news(after, NEWS_WAIT_S if waits else 0.0, is_from_nothing, bool(level.patched)))
+        long_poll = raft_node.raft.voters and not is_older and request.get("waits") is not False
+        is_full_fetch = request.get("is_from_nothing") is True
+        return format_update(
+            raft_node.update_after(after, LONG_POLL_S if long_poll else 0.0, is_full_fetch, bool(applied.snapshot_seq))
+        )
 
-    def _note_copy(self, voter: str) -> None:
-        if self._copy_of(member_of(voter)) != voter:
-            self._copies_changed.set()
-        self._copies[member_of(voter)] = voter
+    def _note_raft_id(self, voter: str) -> None:
+        if self._raft_id_of(member_of(voter)) != voter:
+            self._raft_ids_changed.set()
+        self._raft_ids[member_of(voter)] = voter
 
     # --- selecting voters ----------------------------------------------------------------------------
 
-    def _seat(self) -> float:
+    def _review_voters(self) -> float:
         """On the leader, change the voters if necessary, one change at a time."""
         raft_node = self._raft_node
-        self._copies_changed.clear()
+        self._raft_ids_changed.clear()
         self._note_voters()
         self._note_losses()
-        if raft_node.keeper.is_leader:
-            voters = next_voters(raft_node.keeper.voters, self._candidates(), self._out_after_s)
-            if voters != raft_node.keeper.voters:
-                raft_node.note(raft_node.keeper.seat(now_s(), voters))
-        is_settled = len(raft_node.keeper.voters) > 2 and raft_node.keeper.leader and not raft_node.keeper.lost
-        self._copies_changed.wait(LOOK_S if is_settled else 1.0)
+        if raft_node.raft.is_leader:
+            voters = next_voters(raft_node.raft.voters, self._candidates(), self._out_after_s)
+            if voters != raft_node.raft.voters:
+                raft_node.enqueue(raft_node.raft.change_voters(now_s(), voters))
+        is_settled = len(raft_node.raft.voters) > 2 and raft_node.raft.leader and not raft_node.raft.lost
+        self._raft_ids_changed.wait(POLL_S if is_settled else 1.0)
         return 0.0
 
     def _note_voters(self) -> None:
         """Forget the ledger ids that new voters reported earlier. Their voter ids are authoritative."""
         raft_node = self._raft_node
-        for keeper in set(raft_node.keeper.voters).difference(self._voters):
-            self._copies.pop(member_of(keeper), None)
-        self._voters = raft_node.keeper.voters
+        for voter in set(raft_node.raft.voters).difference(self._voters):
+            self._raft_ids.pop(member_of(voter), None)
+        self._voters = raft_node.raft.voters
 
     def _note_losses(self) -> None:
         """Inform Raft which voters are permanently lost. They may be a majority."""
-        keeper, cluster = self._raft_node.keeper, self._raft_node.cluster
+        raft, cluster = self._raft_node.raft, self._raft_node.cluster
 
         def is_lost(voter: str) -> bool:
             member = member_of(voter)
             row = cluster.membership.get(member)
-            return (row is not None and row.state == "left") or self._copy_of(member) != voter
+            return (row is not None and row.state == "left") or self._raft_id_of(member) != voter
 
-        keeper.lost = frozenset(filter(is_lost, keeper.voters))
+        raft.lost = frozenset(filter(is_lost, raft.voters))
         others = (it.id for it in cluster.members() if it.id != cluster.id)
-        keeper.others = frozenset(self._copy_of(id) or f"{id}/" for id in others)
+        raft.others = frozenset(self._raft_id_of(id) or f"{id}/" for id in others)
         # A node that lost everything may have lost its member list too, and would override a healthy cluster.
-        keeper.is_complete = not self._away() and (self.may_start_over or not self.is_all_lost)
+        raft.all_reachable = not self._unreachable() and (self.may_start_over or not self.is_all_lost)
 
     @property
     def is_all_lost(self) -> bool:
         """Whether this node lost its ledger together with the list of voters."""
-        return any(voter.endswith(f"/{UNKNOWN_VOTER}") for voter in self._raft_node.keeper.voters)
+        return any(voter.endswith(f"/{UNKNOWN_VOTER}") for voter in self._raft_node.raft.voters)
 
-    def _away(self) -> list[str]:
+    def _unreachable(self) -> list[str]:
         """Return the names of unreachable members that were not forgotten, and the ids of unknown voters."""
         membership = self._raft_node.cluster.membership
-        voters = {member_of(it) for it in self._raft_node.keeper.voters}
+        voters = {member_of(it) for it in self._raft_node.raft.voters}
         return [
             *(it.name for it in self._raft_node.cluster.members() if not it.is_reachable),
             *sorted(id for id in voters if membership.get(id) is None),
         ]
 
-    def _copy_of(self, member: str) -> str:
+    def _raft_id_of(self, member: str) -> str:
         """Return a member's Raft id, or an empty string if none is known."""
         if member == self._raft_node.cluster.id:
             return self._raft_node.id
-        votes = (keeper for keeper in self._raft_node.keeper.voters if member_of(keeper) == member)
-        return self._copies.get(member) or next(votes, "")
+        matches = (voter for voter in self._raft_node.raft.voters if member_of(voter) == member)
+        return self._raft_ids.get(member) or next(matches, "")
 
     def _candidates(self) -> list[VoterCandidate]:
         now = time.monotonic()
         return [
             VoterCandidate(
-                copy, known.member.zone, now - known.state_since if known.member.state == "dead" else 0.0,
+                raft_id, known.member.zone, now - known.state_since if known.member.state == "dead" else 0.0,
                 known.member.drains,
             )
-            for known in self._raft_node.cluster.membership.known() if (copy := self._copy_of(known.member.id))
+            for known in self._raft_node.cluster.membership.known() if (raft_id := self._raft_id_of(known.member.id))
         ]
 
     @property
-    def trouble(self) -> str:
+    def outage_reason(self) -> str:
         """Why buckets can be neither read nor written, as far as this node knows. Empty if nothing is wrong."""
-        keeper, cluster = self._raft_node.keeper, self._raft_node.cluster
-        leader = cluster.membership.get(member_of(keeper.leader))
-        if not keeper.voters or (leader is not None and leader.is_reachable):
+        raft, cluster = self._raft_node.raft, self._raft_node.cluster
+        leader = cluster.membership.get(member_of(raft.leader))
+        if not raft.voters or (leader is not None and leader.is_reachable):
             return ""
-        if keeper.is_stuck:
-            away = self._away()
-            why = (
-                f"most voters were lost or restored, and the others wait for {', '.join(away)}, which may have newer "
-                f"changes; start {' and '.join(away)}"
+        if raft.needs_recovery:
+            unreachable = self._unreachable()
+            reason = (
+                f"most voters were lost or restored, and the others wait for {', '.join(unreachable)}, which may have "
+                "newer "
+                f"changes; start {' and '.join(unreachable)}"
             )
         else:
-            voters = [member_of(it) for it in keeper.voters if it not in keeper.lost]
-            away = [
+            voters = [member_of(it) for it in raft.voters if it not in raft.lost]
+            unreachable = [
                 cluster.name_of(id) for id in voters
                 if (member := cluster.membership.get(id)) is None or not member.is_reachable
             ]
-            there = len(voters) - len(away)
-            if (needed := len(keeper.voters) // 2 + 1 - there) <= 0:
+            reachable = len(voters) - len(unreachable)
+            if (needed := len(raft.voters) // 2 + 1 - reachable) <= 0:
                 return ""  # an election is in progress
-            whom = " and ".join(away) if needed >= len(away) else f"{needed} of {', '.join(away)}"
-            why = f"{there} of {len(keeper.voters)} voters {'is' if there == 1 else 'are'} reachable; start {whom}"
+            to_start = (
+                " and ".join(unreachable) if needed >= len(unreachable) else f"{needed} of {', '.join(unreachable)}"
+            )
+            verb = "is" if reachable == 1 else "are"
+            reason = f"{reachable} of {len(raft.voters)} voters {verb} reachable; start {to_start}"
         advice = "or `p2pfs-cli forget` each node that is gone for good"
-        return f"buckets can be neither changed nor read: no Raft leader, {why}, {advice}" if away else ""
+        return f"buckets can be neither changed nor read: no Raft leader, {reason}, {advice}" if unreachable else ""
 
     # --- bootstrap -----------------------------------------------------------------------------------
 
-    def find(self) -> bool:
+    def find_ledger(self) -> bool:
         """Ask the members whether a ledger exists. Raises Unready if none is found and a member does not respond."""
         cluster = self._raft_node.cluster
         silent = [it.name for it in cluster.members() if it.id != cluster.id]
@@ -255,7 +266,7 @@ class RaftCluster:
             with contextlib.suppress(errors.P2pfsError):
                 self.learn_from(peer)
                 silent.remove(peer.member.name)
-            if self._raft_node.keeper.voters:
+            if self._raft_node.raft.voters:
                 self._wake.set()
                 return True
         if silent:
@@ -265,101 +276,104 @@ class RaftCluster:
             )
         return False
 
-    def need(self) -> None:
+    def ensure_ledger(self) -> None:
         """Ensure that a ledger exists. Raises Unready or Refused if a member that might have one is unreachable."""
-        if not self._raft_node.keeper.voters and not self.find():
-            self._begin()
+        if not self._raft_node.raft.voters and not self.find_ledger():
+            self._create_ledger()
 
-    def _begin(self) -> None:
+    def _create_ledger(self) -> None:
         with self._lock:
-            if self._raft_node.keeper.voters:
+            if self._raft_node.raft.voters:
                 return
             cluster = self._raft_node.cluster
             if not self._bootstrap.begin(now_s(), (it.id for it in cluster.members())):
                 raise errors.Unready("another node is creating the ledger; try again in a moment")
             try:
-                while to_ask := self._bootstrap.to_ask:
-                    for id in sorted(to_ask):
-                        if self._ask(id):
+                while pending := self._bootstrap.pending:
+                    for id in sorted(pending):
+                        if self._request_promise(id):
                             return
-                self._raft_node.begin(founded(self._raft_node.id))
+                self._raft_node.bootstrap(initial_state(self._raft_node.id))
                 log.info("this node is creating the ledger for buckets and objects")
             finally:
                 self._bootstrap.end()
 
-    def _ask(self, id: str) -> bool:
+    def _request_promise(self, id: str) -> bool:
         """Ask a member to promise not to bootstrap. Returns True if a ledger exists, after starting to fetch it."""
         try:
             peer = self._raft_node.cluster.peer(id)
-            answer = peer.call("ledger", lambda it: it.request("FOUND"), FOUND_S)
+            response = peer.call("ledger", lambda it: it.request("FOUND"), BOOTSTRAP_TIMEOUT_S)
         except errors.P2pfsError as error:
             name = self._raft_node.cluster.name_of(id)
             raise errors.Refused(
-                f"the first bucket or key needs every member once, and {name} does not answer ({error}): bring it "
+                f"creating the first bucket or access key needs every member, and {name} does not answer ({error}): "
+                "bring it "
                 "back, upgrade it, or `p2pfs-cli forget` it"
             ) from None
-        reply = _parse_reply(answer)
+        reply = _parse_reply(response)
         if reply.voters:
             self.learn_from(peer)
             return True
         if not reply.is_promised:
             raise errors.Unready("another node is creating the ledger; try again in a moment")
-        self._bootstrap.answered(id, reply)
+        self._bootstrap.handle_reply(id, reply)
         return False
 
-    def promise(self, founder: str) -> bytes:
+    def handle_found(self, founder: str) -> bytes:
         """Return the response to FOUND, by which `founder` announces that it wants to bootstrap the ledger."""
         members = [it.id for it in self._raft_node.cluster.members()]
-        reply = self._bootstrap.be_asked(now_s(), founder, self._raft_node.keeper.voters, members)
+        reply = self._bootstrap.handle_request(now_s(), founder, self._raft_node.raft.voters, members)
         self._wake.set()
         return wire.dump_json(reply._asdict())
 
 
 def _parse_reply(body: bytes) -> BootstrapReply:
-    told = wire.parse_json(body, dict)
-    lists = [told.get(field) for field in ("voters", "members")]
-    if type(told.get("is_promised")) is not bool or not all(
-        isinstance(them, list) and all(isinstance(it, str) for it in them) for them in lists
+    fields = wire.parse_json(body, dict)
+    lists = [fields.get(field) for field in ("voters", "members")]
+    if type(fields.get("is_promised")) is not bool or not all(
+        isinstance(ids, list) and all(isinstance(it, str) for it in ids) for ids in lists
     ):
         raise errors.ProtocolError("a FOUND response must have a promise, voters and members")
-    return BootstrapReply(told["is_promised"], tuple(told["voters"]), tuple(told["members"]))
+    return BootstrapReply(fields["is_promised"], tuple(fields["voters"]), tuple(fields["members"]))
 
 
 # --- wire format of LEARN responses ------------------------------------------------------------------
 
-def format_news(news: RaftEvent) -> bytes:
+def format_update(update: LedgerUpdate) -> bytes:
     """Encode the response to LEARN: a line of JSON, followed by log entries or the rows of a snapshot chunk."""
-    page = news.page
-    head = {"clerk": news.leader, "page": page and (page.after, page.up_to, page.of[:5])}
-    later = {
-        "history": page and page.of.hash and page.of[5:], "sender": news.sender, "leader_term": news.leader_term,
-        "digest": news.digest,
+    chunk = update.chunk
+    head = {"clerk": update.leader, "page": chunk and (chunk.after, chunk.up_to, chunk.source[:5])}
+    optional = {
+        "history": chunk and chunk.source.hash and chunk.source[5:], "sender": update.sender,
+        "leader_term": update.leader_term, "digest": update.digest,
     }
-    line = json.dumps(head | {name: value for name, value in later.items() if value}).encode("ascii") + b"\n"
-    return line + (to_wire(news.recent) if news.recent else wire.dump_json([row.to_wire() for row in news.rows]))
+    line = json.dumps(head | {name: value for name, value in optional.items() if value}).encode("ascii") + b"\n"
+    return line + (to_wire(update.append) if update.append else wire.dump_json([row.to_wire() for row in update.rows]))
 
 
-def parse_news(body: bytes) -> RaftEvent:
+def parse_update(body: bytes) -> LedgerUpdate:
     """Parse the response to LEARN. Raises ProtocolError."""
     line, _, rest = body.partition(b"\n")
     head = wire.parse_json(line, dict)
-    news = RaftEvent(
+    update = LedgerUpdate(
         leader=head.get("clerk", ""), sender=head.get("sender", ""), leader_term=head.get("leader_term", 0)
     )
-    if list(map(type, news[3:6])) != [str, str, int]:
+    if list(map(type, update[3:6])) != [str, str, int]:
         raise errors.ProtocolError("a LEARN response must name the leader, its sender and a term")
     if head.get("page") is not None:
         rows = [Row.from_wire(row) for row in wire.parse_json(rest, list)]
-        return news._replace(page=_page(head["page"], head.get("history", [])), rows=rows, digest=head.get("digest"))
+        return update._replace(
+            chunk=_parse_chunk(head["page"], head.get("history", [])), rows=rows, digest=head.get("digest")
+        )
     message = from_wire(rest) if rest else None
     if not isinstance(message, AppendEntries | None):
         raise errors.ProtocolError("a LEARN response must have commands")
-    return news._replace(recent=message)
+    return update._replace(append=message)
 
 
-def _page(page: Any, history: Any) -> SnapshotChunk:
+def _parse_chunk(chunk: Any, history: Any) -> SnapshotChunk:
     with contextlib.suppress(TypeError, ValueError):
-        after, up_to, level = page
+        after, up_to, applied = chunk
         if all(type(number) is int and number >= 0 for number in (after, up_to)):
-            return SnapshotChunk(after, up_to, level_from_wire([*level, *history]))
-    raise errors.ProtocolError("a LEARN response must say what its page belongs to")
+            return SnapshotChunk(after, up_to, applied_from_wire([*applied, *history]))
+    raise errors.ProtocolError("a LEARN response has an invalid snapshot chunk header")

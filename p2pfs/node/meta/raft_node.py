@@ -20,24 +20,24 @@ from typing import NamedTuple, ParamSpec, TypeVar
 
 from p2pfs import errors, green
 from p2pfs.core.meta.ledger import INCIDENT, Row, RowKey
-from p2pfs.core.raft.bootstrap import restarted
+from p2pfs.core.raft.bootstrap import refetch_state
 from p2pfs.core.raft.messages import AppendEntries, Message
 from p2pfs.core.raft.state_machine import (
     TICK_S,
     AppliedState,
     LogEntry,
+    LogWrite,
+    PersistentState,
     Raft,
+    RaftStep,
     RaftTiming,
-    Saved,
     SnapshotChunk,
-    Step,
-    Write,
 )
 from p2pfs.node.members.cluster import Cluster
-from p2pfs.node.meta.raft_transport import SEND_S, Transport, member_of
+from p2pfs.node.meta.raft_transport import SEND_S, RaftTransport, member_of
 from p2pfs.store.meta import ledger_recovery
-from p2pfs.store.meta.ledger_reader import Changed, LedgerReader
-from p2pfs.store.meta.raft_log import RaftStorage, command
+from p2pfs.store.meta.ledger_reader import LedgerReader, WriteResult
+from p2pfs.store.meta.raft_log import RaftStorage, encode_command
 
 log = logging.getLogger(__name__)
 
@@ -46,7 +46,7 @@ T = TypeVar("T")
 
 RETRY_S = 1.0
 READERS = 2
-DIGESTS = 4096
+MAX_DIGESTS = 4096
 """The number of recent changes for which the table's digest is kept, for comparison with other nodes."""
 FULL_DISK_MS = 10**6
 """The write latency that a node with a full disk reports, so that another node becomes the leader."""
@@ -57,11 +57,11 @@ def now_s() -> float:
     return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
-class RaftEvent(NamedTuple):
-    """Catch-up data from another node: log entries, or a snapshot chunk (`page`) with its rows."""
+class LedgerUpdate(NamedTuple):
+    """Catch-up data from another node: log entries, or a snapshot chunk (`chunk`) with its rows."""
 
-    recent: AppendEntries | None = None
-    page: SnapshotChunk | None = None
+    append: AppendEntries | None = None
+    chunk: SnapshotChunk | None = None
     rows: Sequence[Row] = ()
     leader: str = ""
     """The leader according to the sender."""
@@ -80,13 +80,13 @@ class RaftNode:
         """Open the ledger at `path`. Raises Refused, NoSpace."""
         self.path = path
         self.cluster = cluster
-        self.on_change: Callable[[Changed], None] = lambda changed: None
-        self.on_apply: Callable[[Sequence[LogEntry], AppliedState], None] = lambda entries, level: None
+        self.on_change: Callable[[WriteResult], None] = lambda changed: None
+        self.on_apply: Callable[[Sequence[LogEntry], AppliedState], None] = lambda entries, applied: None
         """Called on the hub after log entries were applied, with the entries and the new applied state."""
         self.group = green.Group("ledger")
-        self.beginnings = 0
+        self.generation = 0
         """The table's generation. After it changes, the same sequence numbers may denote different changes."""
-        self.lags = ""
+        self.catch_up_from = ""
         """The voter to fetch a snapshot from, if this node is too far behind to catch up from the log."""
         self.write_error = ""
         """The error of the failing disk write that blocks all further steps, if any."""
@@ -96,64 +96,64 @@ class RaftNode:
         """Read by `LedgerChecks`."""
         self._timing = timing or RaftTiming()
         self._thread = green.NativePool("ledger", 1)
-        self._reading = green.NativePool("ledger-reads", READERS)
+        self._read_pool = green.NativePool("ledger-reads", READERS)
         self._reads = 0
         self._flushes_ms = collections.deque([1] * 3, maxlen=3)
-        self._next: Step | None = None
-        self._pages: collections.deque[tuple[RaftEvent, green.Event]] = collections.deque()
+        self._pending: RaftStep | None = None
+        self._chunks: collections.deque[tuple[LedgerUpdate, green.Event]] = collections.deque()
         self._damage = ""
         self._supersede: Callable[[], None] | None = None
         self._wake = green.Event()
-        self._moved = green.Event()
+        self._advanced = green.Event()
         self._adopt(*self._open())
 
-    def _open(self) -> tuple[RaftStorage, list[LedgerReader], Saved, int]:
+    def _open(self) -> tuple[RaftStorage, list[LedgerReader], PersistentState, int]:
         ledger = ledger_recovery.open_ledger(self.path, self.cluster.id, self._damage)
         self._damage = ""
         return ledger, [LedgerReader(self.path) for _ in range(READERS)], ledger.saved(), ledger.digest
 
-    def _adopt(self, ledger: RaftStorage, readers: list[LedgerReader], saved: Saved, digest: int) -> None:
+    def _adopt(self, ledger: RaftStorage, readers: list[LedgerReader], saved: PersistentState, digest: int) -> None:
         self.ledger, self._readers = ledger, readers
         self.id = f"{self.cluster.id}/{ledger.id}"
-        self.level = saved.level
-        """The table's current applied state. `keeper.level` is the state after all pending steps."""
-        self.beginnings += 1
-        self._next = None  # drop the pending step of the previous Raft instance
-        self._digests = [(saved.level.seq, digest)]
-        keeper = self.keeper = Raft(self.id, saved, self._timing, random.Random(), now_s(), self._incident)
+        self.applied = saved.applied
+        """The table's current applied state. `raft.applied` is the state after all pending steps."""
+        self.generation += 1
+        self._pending = None  # drop the pending step of the previous Raft instance
+        self._digests = [(saved.applied.seq, digest)]
+        raft = self.raft = Raft(self.id, saved, self._timing, random.Random(), now_s(), self._incident_command)
         self._is_same_history = False
 
         def deliver(sender: str, message: Message) -> None:
-            self.note(keeper.receive(now_s(), sender, message))
+            self.enqueue(raft.receive(now_s(), sender, message))
 
-        self._transport = Transport(self.id, self.cluster, self.group, deliver)
+        self._transport = RaftTransport(self.id, self.cluster, self.group, deliver)
 
-    def _incident(self, voters: set[str]) -> bytes:
+    def _incident_command(self, voters: set[str]) -> bytes:
         """Return the command that closes the buckets because these voters may have lost acknowledged changes."""
-        return command(
+        return encode_command(
             Row(RowKey(INCIDENT, "", id), 0, json.dumps({"node": self.cluster.name_of(id)}))
             for id in sorted(map(member_of, voters))
         )
 
     def start(self) -> None:
         """Start executing steps and ticking the Raft timers."""
-        self._hold_back()
+        self._delay_campaign()
         self.group.supervise("steps", self._work)
         self.group.loop("tick", self._tick)
 
-    def _hold_back(self) -> None:
+    def _delay_campaign(self) -> None:
         if len(self.cluster.members()) > 1:
-            self.keeper.hold_back(now_s())
+            self.raft.delay_campaign(now_s())
 
     def stop(self) -> None:
         """Give up leadership, and close the file."""
-        self.note(self.keeper.resign(now_s()))
+        self.enqueue(self.raft.step_down(now_s()))
         end = time.monotonic() + SEND_S
-        while (self._next or not self._transport.is_idle) and time.monotonic() < end:
+        while (self._pending or not self._transport.is_idle) and time.monotonic() < end:
             green.sleep(0.01)
         self.group.close()
         self._thread.close()
-        self._reading.close()
+        self._read_pool.close()
         self._close()
 
     def _close(self) -> None:
@@ -161,9 +161,9 @@ class RaftNode:
             reader.close()
         self.ledger.close()
 
-    def begin(self, saved: Saved) -> None:
+    def bootstrap(self, saved: PersistentState) -> None:
         """Bootstrap a ledger with this node as its only voter."""
-        self.run(self.ledger.begin, saved)
+        self.run(self.ledger.initialize, saved)
         self._adopt(self.ledger, self._readers, saved, 0)
 
     def run(self, job: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
@@ -172,22 +172,22 @@ class RaftNode:
 
     def read(self, query: Callable[[LedgerReader], T]) -> T:
         """Query the local table without waiting for writes. Raises Unready unless the table is complete."""
-        beginnings = self.beginnings
-        self.check_whole(beginnings)
-        answer = self.read_any(query)
-        self.check_whole(beginnings)
-        return answer
+        generation = self.generation
+        self.check_complete(generation)
+        result = self.read_any(query)
+        self.check_complete(generation)
+        return result
 
-    def check_whole(self, beginnings: int) -> None:
-        """Raise Unready unless the table is complete and still in the generation `beginnings`."""
-        if not self.is_whole or beginnings != self.beginnings:
+    def check_complete(self, generation: int) -> None:
+        """Raise Unready unless the table is complete and still in the generation `generation`."""
+        if not self.is_complete or generation != self.generation:
             raise errors.Unready(
                 f"{self.name} has no complete replica of the ledger now; try again, or ask another node"
             )
 
     def read_any(self, query: Callable[[LedgerReader], T]) -> T:
         """Like `read`, but also works on an incomplete table. Raises Unready while the ledger is being replaced."""
-        def ask() -> T:
+        def run_query() -> T:
             reader = self._readers.pop()
             try:
                 return query(reader)
@@ -196,7 +196,7 @@ class RaftNode:
 
         self._reads += 1
         try:
-            return self.guarded(lambda: self._reading.run(ask))
+            return self.guarded(lambda: self._read_pool.run(run_query))
         except errors.NoSpace as error:  # a read needs no space, so the disk is failing; another node may respond
             raise errors.Unready(str(error)) from error
         finally:
@@ -204,12 +204,12 @@ class RaftNode:
 
     def guarded(self, use: Callable[[], T]) -> T:
         """Call `use` on the ledger's file. If it finds damage, start a rebuild and raise Unready."""
-        keeper = self.keeper
+        raft = self.raft
         try:
-            if not keeper.is_halted:
+            if not raft.is_halted:
                 return use()
         except errors.Corrupt as damage:
-            if not keeper.is_halted:
+            if not raft.is_halted:
                 self.reopen(str(damage))
         raise errors.Unready(f"{self.name} is rebuilding its replica of the ledger; try again, or ask another node")
 
@@ -221,26 +221,26 @@ class RaftNode:
     # --- steps ---------------------------------------------------------------------------------------
 
     def _tick(self) -> float:
-        self.keeper.flush_ms = FULL_DISK_MS if self.is_disk_full else min(self._flushes_ms)
-        self.note(self.keeper.tick(now_s()))
+        self.raft.flush_ms = FULL_DISK_MS if self.is_disk_full else min(self._flushes_ms)
+        self.enqueue(self.raft.tick(now_s()))
         return TICK_S
 
-    def note(self, step: Step) -> None:
+    def enqueue(self, step: RaftStep) -> None:
         """Queue a step after the pending ones. Call it immediately with each step that Raft returns."""
-        if step != Step():
-            self._next = step if self._next is None else self._next.then(step)
+        if step != RaftStep():
+            self._pending = step if self._pending is None else self._pending.merge(step)
             self._wake.set()
 
     def _work(self) -> None:
         while True:
             try:
-                if self._next is not None:
-                    step, self._next = self._next, None
-                    self._do(step)
-                elif self.keeper.is_halted:
+                if self._pending is not None:
+                    step, self._pending = self._pending, None
+                    self._execute(step)
+                elif self.raft.is_halted:
                     self._replace()
-                elif self._pages:
-                    self._take_page(*self._pages.popleft())
+                elif self._chunks:
+                    self._install_chunk(*self._chunks.popleft())
                 else:
                     self._wake.wait()
                     self._wake.clear()
@@ -251,53 +251,53 @@ class RaftNode:
                 self.reopen(self._damage)  # memory is now ahead of the disk: recover as after a crash
                 raise
 
-    def _do(self, step: Step) -> None:
-        self.lags = step.lags or self.lags
+    def _execute(self, step: RaftStep) -> None:
+        self.catch_up_from = step.catch_up_from or self.catch_up_from
         if (write := step.write) is not None:
-            hasty, step = step.hasty()
-            self._send(hasty)
+            appends, step = step.split_appends()
+            self._send(appends)
             self._write(write)
         self._send(step)
-        if step.level is not None:  # apply at once: batching would save little CPU time and no latency
-            self._became(step.level, self._insist(self.ledger.apply, step.apply, step.level), step.apply)
+        if step.applied is not None:  # apply at once: batching would save little CPU time and no latency
+            self._after_apply(step.applied, self._retry_write(self.ledger.apply, step.apply, step.applied), step.apply)
         if step.superseded_by:
             log.warning(
                 "this node's ledger has diverged from the leader's: fetching it again, and keeping the changes that "
                 "differ"
             )
-            saved = restarted(self.keeper.voters, step.superseded_by)
+            saved = refetch_state(self.raft.voters, step.superseded_by)
             self._supersede = functools.partial(ledger_recovery.supersede, self.path, saved, self._is_same_history)
 
-    def _write(self, write: Write) -> None:
-        begin = time.monotonic()
-        self._insist(self.ledger.write, write)
-        self._flushes_ms.append(math.ceil(1000 * (time.monotonic() - begin)))
-        self.note(self.keeper.synced(now_s(), write))
+    def _write(self, write: LogWrite) -> None:
+        bootstrap = time.monotonic()
+        self._retry_write(self.ledger.write, write)
+        self._flushes_ms.append(math.ceil(1000 * (time.monotonic() - bootstrap)))
+        self.enqueue(self.raft.synced(now_s(), write))
 
-    def _send(self, step: Step) -> None:
+    def _send(self, step: RaftStep) -> None:
         for receiver, message in step.messages:
             self._transport.send(receiver, message)
 
-    def _take_page(self, news: RaftEvent, done: green.Event) -> None:
-        assert news.page is not None
+    def _install_chunk(self, update: LedgerUpdate, done: green.Event) -> None:
+        assert update.chunk is not None
         try:
-            step = self.keeper.take_page(now_s(), news.page, news.leader_term)
-            if step.takes_page:
-                assert step.write is not None and step.level is not None, "the core promises both"
-                is_first = not news.page.after
-                changed = self._insist(self.ledger.take_page, news.rows, step.write, step.level, is_first)
-                self.beginnings += is_first
+            step = self.raft.install_chunk(now_s(), update.chunk, update.leader_term)
+            if step.installs_chunk:
+                assert step.write is not None and step.applied is not None, "the core promises both"
+                is_first = not update.chunk.after
+                changed = self._retry_write(self.ledger.install_chunk, update.rows, step.write, step.applied, is_first)
+                self.generation += is_first
                 digest = self._thread.run(lambda: self.ledger.digest)
-                self._digests = [(step.level.seq, digest)]
-                if not step.level.patched and news.digest not in (None, digest):
+                self._digests = [(step.applied.seq, digest)]
+                if not step.applied.snapshot_seq and update.digest not in (None, digest):
                     self.refetch()
-                self._became(step.level, changed._replace(digests=()), ())
-                step = step._replace(write=None, level=None)
-            self._do(step)
+                self._after_apply(step.applied, changed._replace(digests=()), ())
+                step = step._replace(write=None, applied=None)
+            self._execute(step)
         finally:
             done.set()
 
-    def _insist(self, job: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+    def _retry_write(self, job: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Retry a write until it succeeds. A failing disk blocks all later steps, and another node takes over."""
         try:
             while True:
@@ -311,39 +311,39 @@ class RaftNode:
         finally:
             self.write_error = ""
 
-    def _became(self, level: AppliedState, changed: Changed, entries: Sequence[LogEntry]) -> None:
-        if level.voters != self.level.voters:
-            names = (self.cluster.name_of(member_of(id)) for id in level.voters)
+    def _after_apply(self, applied: AppliedState, changed: WriteResult, entries: Sequence[LogEntry]) -> None:
+        if applied.voters != self.applied.voters:
+            names = (self.cluster.name_of(member_of(id)) for id in applied.voters)
             log.info("the ledger's voters changed", extra={"keepers": ", ".join(sorted(names))})
-        self.level = level
+        self.applied = applied
         self._digests += changed.digests
-        if len(self._digests) > 2 * DIGESTS:
-            del self._digests[:-DIGESTS]
-        self.on_apply(entries, level)
+        if len(self._digests) > 2 * MAX_DIGESTS:
+            del self._digests[:-MAX_DIGESTS]
+        self.on_apply(entries, applied)
         if changed.rows:
             self.on_change(changed)
-        self._tell_waiters()
+        self._wake_waiters()
 
-    def _tell_waiters(self) -> None:
-        moved, self._moved = self._moved, green.Event()
-        moved.set()
+    def _wake_waiters(self) -> None:
+        advanced, self._advanced = self._advanced, green.Event()
+        advanced.set()
 
     # --- replacing the ledger --------------------------------------------------------------------------
 
     def reopen(self, damage: str) -> None:
         """Close and reopen the file, rebuilding it first if `damage` is not empty. Does not block."""
-        self.keeper.halt()
-        self._damage, self._next = damage, None
+        self.raft.halt()
+        self._damage, self._pending = damage, None
         self._wake.set()
 
     def refetch(self) -> None:
         """Refetch the ledger, because its rows differ from other nodes' after the same entries. Does not block."""
         self._is_same_history = True
-        self.note(self.keeper.give_up(self.keeper.level.term))
+        self.enqueue(self.raft.discard_history(self.raft.applied.term))
 
     def make_partial(self) -> None:
         """Stop waiting for chunks that no node may have. The table can then win an election if none is complete."""
-        self.run(self.ledger.make_partial)
+        self.run(self.ledger.mark_partial)
         self.reopen("")
 
     def _replace(self) -> None:
@@ -352,68 +352,74 @@ class RaftNode:
         self._thread.run(self._close)
         supersede, self._supersede = self._supersede, None
         if supersede is not None:
-            self._insist(supersede)
-        self._adopt(*self._insist(self._open))
-        self._hold_back()
-        self._tell_waiters()
+            self._retry_write(supersede)
+        self._adopt(*self._retry_write(self._open))
+        self._delay_campaign()
+        self._wake_waiters()
 
     # --- the table -------------------------------------------------------------------------------------
 
     @property
-    def is_whole(self) -> bool:
+    def is_complete(self) -> bool:
         """Whether the table holds the complete ledger as of some change."""
-        return not (self.level.patched or self.keeper.level.patched or self.ledger.is_partial or self.keeper.is_halted)
+        return not (
+            self.applied.snapshot_seq or self.raft.applied.snapshot_seq or self.ledger.is_partial or self.raft.is_halted
+        )
 
     @property
-    def whole_up_to(self) -> int:
+    def complete_up_to(self) -> int:
         """The sequence number up to which the table has all rows, or 0 if it is incomplete."""
-        return self.level.seq if self.is_whole else 0
+        return self.applied.seq if self.is_complete else 0
 
     def digest_at(self, seq: int) -> int | None:
         """Return the table's digest after change `seq`, or None if that change is not applied yet or is too old."""
         index = bisect.bisect(self._digests, (seq, math.inf))
-        return self._digests[index - 1][1] if index and self.is_at(seq) else None
+        return self._digests[index - 1][1] if index and self.has_applied(seq) else None
 
-    def is_at(self, seq: int) -> bool:
+    def has_applied(self, seq: int) -> bool:
         """Return whether the table is complete and has applied all changes up to `seq`."""
-        return self.level.seq >= seq and self.is_whole
+        return self.applied.seq >= seq and self.is_complete
 
-    def wait_for(self, seq: int, seconds: float) -> bool:
-        """Wait until `is_at(seq)` holds. Returns False on timeout."""
-        end = time.monotonic() + seconds
-        while not self.is_at(seq):
+    def wait_for(self, seq: int, timeout_s: float) -> bool:
+        """Wait until `has_applied(seq)` holds. Returns False on timeout."""
+        end = time.monotonic() + timeout_s
+        while not self.has_applied(seq):
             left_s = end - time.monotonic()
-            if left_s <= 0 or not self._moved.wait(left_s):
+            if left_s <= 0 or not self._advanced.wait(left_s):
                 return False
         return True
 
     # --- other nodes -----------------------------------------------------------------------------------
 
-    def hear(self, sender: str, receiver: str, body: bytes) -> bytes:
+    def receive(self, sender: str, receiver: str, body: bytes) -> bytes:
         """Handle a KEEP request, which carries a Raft message, and return the response."""
         return self._transport.receive(sender, receiver, body)
 
-    def news(self, after: int, wait_s: float, is_from_nothing: bool = False, needs_page: bool = False) -> RaftEvent:
+    def update_after(
+        self, after: int, wait_s: float, is_full_fetch: bool = False, needs_chunk: bool = False
+    ) -> LedgerUpdate:
         """Return the log entries after `after`, or else a snapshot chunk. Waits up to `wait_s` if nothing is new."""
-        if self.level.seq == after:
+        if self.applied.seq == after:
             self.wait_for(after + 1, wait_s)
-        keeper = self.keeper
-        if not keeper.is_leader:  # a leader elected with a partial table needs followers to commit its first entry
-            self.check_whole(self.beginnings)
-        recent = None if needs_page or is_from_nothing else keeper.recent(after)
-        page, rows = (None, []) if recent else self.read_any(lambda reader: reader.news(after, is_from_nothing))
+        raft = self.raft
+        if not raft.is_leader:  # a leader elected with a partial table needs followers to commit its first entry
+            self.check_complete(self.generation)
+        append = None if needs_chunk or is_full_fetch else raft.committed_after(after)
+        chunk, rows = (None, []) if append else self.read_any(
+            lambda reader: reader.snapshot_chunk(after, is_full_fetch)
+        )
         self.is_verification_due |= after < 0  # the last snapshot from this node may have been missing rows
-        if page is not None and page.of.patched:
+        if chunk is not None and chunk.source.snapshot_seq:
             raise errors.Unready(f"{self.name} has begun to fetch the ledger itself")
-        digest = self.digest_at(page.of.seq) if page else None
-        return RaftEvent(recent, page, rows, keeper.leader, self.id, keeper.term if keeper.is_leader else 0, digest)
+        digest = self.digest_at(chunk.source.seq) if chunk else None
+        return LedgerUpdate(append, chunk, rows, raft.leader, self.id, raft.term if raft.is_leader else 0, digest)
 
-    def learn(self, news: RaftEvent) -> None:
+    def learn(self, update: LedgerUpdate) -> None:
         """Apply the result of another node's `news`."""
-        if news.recent is not None:
-            self.note(self.keeper.learn(now_s(), news.recent))
-        if news.page is not None:
+        if update.append is not None:
+            self.enqueue(self.raft.learn(now_s(), update.append))
+        if update.chunk is not None:
             done = green.Event()
-            self._pages.append((news, done))
+            self._chunks.append((update, done))
             self._wake.set()
             done.wait()

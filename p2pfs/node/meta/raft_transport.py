@@ -22,7 +22,7 @@ MAX_QUEUED = 32
 POLL_S = 0.1
 
 
-class Transport:
+class RaftTransport:
     """The transport of one voter id. A new id gets a new transport, so that it receives no responses to the old one."""
 
     def __init__(self, id: str, cluster: Cluster, group: green.Group, deliver: Callable[[str, Message], None]) -> None:
@@ -74,13 +74,13 @@ class Transport:
         message = from_wire(body)
         if receiver not in (self._id, f"{self._cluster.id}/"):
             return b""  # addressed to a previous ledger of this node
-        is_there, replies = self._replies[sender] = green.Event(), []
+        has_reply, replies = self._replies[sender] = green.Event(), []
         try:
             self._deliver(sender, message)
             if isinstance(message, (AppendEntries, RequestVote)):
-                is_there.wait(SEND_S / 2)
+                has_reply.wait(SEND_S / 2)
         finally:
-            if self._replies.get(sender) == (is_there, replies):
+            if self._replies.get(sender) == (has_reply, replies):
                 del self._replies[sender]
         return to_wire(replies[0]) if replies else b""
 
@@ -94,8 +94,8 @@ class Abandoned(errors.Unreachable):
     """A call was abandoned before its response arrived."""
 
 
-def call_while(group: green.Group, is_wanted: Callable[[], bool], call: Callable[[], T]) -> T:
-    """Run `call`, but raise Abandoned once `is_wanted` returns false, because a frozen node never sends an error."""
+def call_while(group: green.Group, keep_waiting: Callable[[], bool], call: Callable[[], T]) -> T:
+    """Run `call`, but raise Abandoned once `keep_waiting` returns false, because a frozen node never sends an error."""
     results: list[T] = []
     failures: list[Exception] = []
 
@@ -108,10 +108,10 @@ def call_while(group: green.Group, is_wanted: Callable[[], bool], call: Callable
     task = group.spawn("call", run)
     try:
         while not green.wait([task], POLL_S):
-            if not is_wanted():
+            if not keep_waiting():
                 raise Abandoned("the leader changed before it answered")
     finally:
-        green.end_all([task])
+        green.kill_all([task])
     if not results:
         raise failures[0] if failures else errors.Interrupted("the node is stopping")
     return results[0]

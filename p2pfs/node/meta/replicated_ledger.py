@@ -10,20 +10,20 @@ from typing import Any
 
 from p2pfs import errors, green
 from p2pfs.core.health import Problem
-from p2pfs.core.meta.ledger import Change
+from p2pfs.core.meta.ledger import Txn
 from p2pfs.core.raft.status import RaftStatus
 from p2pfs.node.members.cluster import Cluster
-from p2pfs.node.members.peer import Peer
-from p2pfs.node.meta.conflict_reports import LedgerReports
-from p2pfs.node.meta.ledger_checks import ASK_S, LedgerChecks, ask_raft
-from p2pfs.node.meta.proposer import FRESH_S, LEADER_S, Proposer, check_quota, loss_text
+from p2pfs.node.members.peer import PeerClient
+from p2pfs.node.meta.conflict_reports import ConflictReporter
+from p2pfs.node.meta.ledger_checks import QUERY_TIMEOUT_S, LedgerChecks, query_raft
+from p2pfs.node.meta.proposer import CATCH_UP_TIMEOUT_S, LEADER_TIMEOUT_S, Proposer, check_quota, loss_message
 from p2pfs.node.meta.raft_cluster import RaftCluster
 from p2pfs.node.meta.raft_node import RaftNode, now_s
 from p2pfs.node.meta.raft_transport import member_of
 
 LOCATE_S = 0.3
 TRANSFER_S = 8.0
-SYNC_S = LEADER_S + FRESH_S + ASK_S
+SYNC_S = LEADER_TIMEOUT_S + CATCH_UP_TIMEOUT_S + QUERY_TIMEOUT_S
 POLL_S = 0.05
 
 
@@ -34,13 +34,13 @@ class ReplicatedLedger:
         self._cluster = cluster
         self.raft_node = RaftNode(data_dir / "ledger.sqlite", cluster)
         self.raft_cluster = RaftCluster(self.raft_node, out_after_s)
-        self.proposer = Proposer(self.raft_node, self.raft_cluster.find, self._why_no_leader)
+        self.proposer = Proposer(self.raft_node, self.raft_cluster.find_ledger, self._no_leader_reason)
         self.checks = LedgerChecks(self.raft_node)
-        self._reports = LedgerReports(self.raft_node, self.proposer, self.checks)
+        self._reporter = ConflictReporter(self.raft_node, self.proposer, self.checks)
 
     def start(self) -> None:
         """Join the Raft group."""
-        for part in (self.raft_node, self.raft_cluster, self.checks, self._reports):
+        for part in (self.raft_node, self.raft_cluster, self.checks, self._reporter):
             part.start()
         self.raft_node.group.loop("locate", self._locate_leader)
 
@@ -56,36 +56,36 @@ class ReplicatedLedger:
         """Find the leader for a learner, which has no election timeout and gets no error from a frozen leader."""
         self.proposer.leader_is_silent.wait()
         self.proposer.leader_is_silent.clear()
-        if self.raft_node.id not in (voters := self.raft_node.keeper.voters):
-            for answer in self.checks.ask_all(map(member_of, voters), {}, LOCATE_S).values():
-                if answer.get("level") is not None:
-                    self.raft_cluster.note_leader(str(answer.get("voter")))
+        if self.raft_node.id not in (voters := self.raft_node.raft.voters):
+            for response in self.checks.query_all(map(member_of, voters), {}, LOCATE_S).values():
+                if response.get("level") is not None:
+                    self.raft_cluster.note_leader(str(response.get("voter")))
         return POLL_S
 
     # --- status --------------------------------------------------------------------------------------
 
     def status(self) -> RaftStatus:
         """Return this node's view of the Raft group. Does not block."""
-        raft_node, keeper = self.raft_node, self.raft_node.keeper
-        can_vote = raft_node.id in keeper.voters and raft_node.is_whole and not raft_node.write_error
-        voters, term = tuple(map(member_of, keeper.voters)), max(keeper.term, keeper.level.term)
-        return RaftStatus(member_of(keeper.leader), voters, term, raft_node.whole_up_to, can_vote)
+        raft_node, raft = self.raft_node, self.raft_node.raft
+        can_vote = raft_node.id in raft.voters and raft_node.is_complete and not raft_node.write_error
+        voters, term = tuple(map(member_of, raft.voters)), max(raft.term, raft.applied.term)
+        return RaftStatus(member_of(raft.leader), voters, term, raft_node.complete_up_to, can_vote)
 
     def problems(self) -> list[Problem]:
         """Return the ledger's health problems. Does not block."""
-        return list(self._problems()) if self.raft_node.keeper.voters else []
+        return list(self._problems()) if self.raft_node.raft.voters else []
 
     def _problems(self) -> Iterator[Problem]:
-        raft_node, keeper, name = self.raft_node, self.raft_node.keeper, self.raft_node.name
-        if trouble := self.proposer.loss or self._why_no_leader():
-            yield Problem("at-risk", trouble)
-        elif not raft_node.is_whole or self._reports.is_pending:
+        raft_node, raft, name = self.raft_node, self.raft_node.raft, self.raft_node.name
+        if reason := self.proposer.loss_reason or self._no_leader_reason():
+            yield Problem("at-risk", reason)
+        elif not raft_node.is_complete or self._reporter.is_pending:
             yield Problem("degraded", (
                 f"{name} is rebuilding its replica of the ledger; garbage collection waits for it"
             ))
-        elif not keeper.leader:
+        elif not raft.leader:
             yield Problem("degraded", f"{name} knows of no Raft leader; requests to buckets wait for an election")
-        elif raft_node.id not in keeper.voters and self._cluster.id in map(member_of, keeper.voters):
+        elif raft_node.id not in raft.voters and self._cluster.id in map(member_of, raft.voters):
             yield Problem("degraded", f"{name} was restored or repaired, and does not vote until it has caught up")
         if count := raft_node.ledger.alerts.conflicts:
             yield Problem("degraded", (
@@ -98,45 +98,45 @@ class ReplicatedLedger:
             yield Problem("degraded", (
                 f"the disk of {name} is full, and its ledger is using reserved space; free some space"
             ))
-        elif self.checks.copy_error:
-            yield Problem("degraded", f"{name} has no second copy of its ledger: {self.checks.copy_error}")
+        elif self.checks.journal_error:
+            yield Problem("degraded", f"{name} has no second copy of its ledger: {self.checks.journal_error}")
 
-    def _why_no_leader(self) -> str:
-        if self.raft_cluster.is_all_lost and self.raft_node.keeper.is_partial and not self.raft_node.keeper.leader:
-            return self.raft_cluster.trouble or loss_text([self.raft_node.name])
-        return self.raft_cluster.trouble
+    def _no_leader_reason(self) -> str:
+        if self.raft_cluster.is_all_lost and self.raft_node.raft.is_partial and not self.raft_node.raft.leader:
+            return self.raft_cluster.outage_reason or loss_message([self.raft_node.name])
+        return self.raft_cluster.outage_reason
 
     # --- other members -------------------------------------------------------------------------------
 
-    def describe(self, request: dict[str, Any]) -> dict[str, object]:
+    def handle_query(self, request: dict[str, Any]) -> dict[str, object]:
         """Return the response to a RAFT request, after the leader transfer or sync that it asks for."""
-        raft_node, answer = self.raft_node, dict[str, object]()
+        raft_node, response = self.raft_node, dict[str, object]()
         if isinstance(member := request.get("transfer_to"), str):
             self._transfer(member)
         if type(seq := request.get("seq")) is int:
-            raft_node.wait_for(seq, ASK_S / 2)
-            answer["digest"] = raft_node.digest_at(seq)
+            raft_node.wait_for(seq, QUERY_TIMEOUT_S / 2)
+            response["digest"] = raft_node.digest_at(seq)
         if request.get("sync"):
             self.proposer.sync()
-        keeper = raft_node.keeper
-        return answer | {
-            "voter": raft_node.id, "leader": keeper.leader, "is_pending": self._reports.is_pending,
-            "level": None if keeper.reading(now_s()) is None else keeper.level,
+        raft = raft_node.raft
+        return response | {
+            "voter": raft_node.id, "leader": raft.leader, "is_pending": self._reporter.is_pending,
+            "level": None if raft.read_index(now_s()) is None else raft.applied,
         }
 
     def _pending_members(self) -> list[str]:
         """Return the names of the members that may have changes missing from the ledger, or that do not respond."""
         others = [member.id for member in self._cluster.members() if member.id != self._cluster.id]
-        answers = self.checks.ask_all(others, {"sync": True}, SYNC_S)
-        pending = [id for id in others if id not in answers or answers[id].get("is_pending")]
-        return [self._cluster.name_of(id) for id in pending + [self._cluster.id] * self._reports.is_pending]
+        responses = self.checks.query_all(others, {"sync": True}, SYNC_S)
+        pending = [id for id in others if id not in responses or responses[id].get("is_pending")]
+        return [self._cluster.name_of(id) for id in pending + [self._cluster.id] * self._reporter.is_pending]
 
     def check_collectable(self) -> None:
         """Raise P2pfsError unless the local table references all content that any member's ledger references."""
-        if trouble := self.proposer.loss or self._why_no_leader():
-            raise errors.Unready(trouble)
+        if reason := self.proposer.loss_reason or self._no_leader_reason():
+            raise errors.Unready(reason)
         self.proposer.refresh()
-        if self.raft_node.keeper.voters:
+        if self.raft_node.raft.voters:
             if pending := self._pending_members():
                 raise errors.Unready(f"{', '.join(pending)}: the ledger there is being rebuilt, or did not answer")
             self.proposer.refresh()  # pick up the conflicts that they have just reported
@@ -151,9 +151,9 @@ class ReplicatedLedger:
 
     def prepare_import(self) -> None:
         """Make sure that there is a ledger to import into, even if the previous one was lost."""
-        self.raft_cluster.need()
+        self.raft_cluster.ensure_ledger()
         raft_node = self.raft_node
-        if raft_node.level.patched and not raft_node.keeper.leader:
+        if raft_node.applied.snapshot_seq and not raft_node.raft.leader:
             raft_node.make_partial()
         self.raft_cluster.may_start_over = True
         try:
@@ -163,7 +163,7 @@ class ReplicatedLedger:
 
     def accept_loss(self) -> bool:
         """Reopen the buckets with the surviving rows and unblock garbage collection. Returns False without a loss."""
-        if not self.raft_node.keeper.voters:
+        if not self.raft_node.raft.voters:
             return False
         self.prepare_import()
         end = time.monotonic() + SYNC_S
@@ -174,36 +174,36 @@ class ReplicatedLedger:
         self.proposer.sync()
         incidents = self.raft_node.ledger.alerts.incidents
         if incidents:
-            check_quota(self.proposer.submit([Change(tuple((row.place, None) for row in incidents))])[0])
+            check_quota(self.proposer.submit([Txn(tuple((row.row_key, None) for row in incidents))])[0])
             self.proposer.sync()
         return bool(incidents)
 
     def transfer_leadership(self, member: str = "") -> str:
         """Transfer leadership to `member`, or to the best other voter. Returns the leader. Raises Refused, Unready."""
-        if not self.raft_node.keeper.voters:
+        if not self.raft_node.raft.voters:
             raise errors.Refused("there is no Raft leader: no bucket or access key was ever created")
 
-        def ask(leader: Peer) -> str:
+        def forward(leader: PeerClient) -> str:
             try:
-                return member_of(str(ask_raft(leader, {"transfer_to": member}, 2 * TRANSFER_S).get("leader")))
+                return member_of(str(query_raft(leader, {"transfer_to": member}, 2 * TRANSFER_S).get("leader")))
             except errors.UnknownVerb:
                 raise errors.Refused(f"the leader, {leader.member.name}, runs an older version: restart it") from None
 
-        return self.proposer.with_leader(lambda: self._transfer(member), ask)
+        return self.proposer.with_leader(lambda: self._transfer(member), forward)
 
     def _transfer(self, member: str) -> str:
-        raft_node, keeper = self.raft_node, self.raft_node.keeper
-        self.proposer.newest()  # raises unless this node leads
+        raft_node, raft = self.raft_node, self.raft_node.raft
+        self.proposer.read_index()  # raises unless this node leads
         if member == self._cluster.id:
             return member
-        voters = keeper.responsive_voters(now_s())
+        voters = raft.responsive_voters(now_s())
         target = next((voter for voter in voters if member in ("", member_of(voter))), None)
         if target is None:
             names = self._cluster.names(map(member_of, voters)) or "none"
             raise errors.Refused(f"only another reachable voter can become the leader; these are: {names}")
-        raft_node.note(keeper.transfer(now_s(), target))
+        raft_node.enqueue(raft.transfer(now_s(), target))
         end = time.monotonic() + TRANSFER_S
-        while keeper.leader != target:
+        while raft.leader != target:
             if time.monotonic() > end:
                 raise errors.Refused(f"{self._cluster.name_of(member_of(target))} did not take over; try again")
             green.sleep(POLL_S)

@@ -10,7 +10,7 @@ from typing import NamedTuple
 from p2pfs import errors
 from p2pfs.core.ipld import dag
 from p2pfs.core.ipld.cid import CID, begins_with_cid
-from p2pfs.core.meta.buckets import SCHEME, may_be_bucket, split_name, value_of
+from p2pfs.core.meta.buckets import SCHEME, is_bucket_name, split_name, value_of
 from p2pfs.core.meta.ledger import Row, RowKey
 from p2pfs.core.meta.pins import Pin
 from p2pfs.node.meta import versions
@@ -20,7 +20,7 @@ from p2pfs.node.meta.objects import Objects
 from p2pfs.node.transfer.fetch import Fetcher
 
 
-class Found(NamedTuple):
+class ResolvedRef(NamedTuple):
     """A resolved REF."""
 
     cid: CID
@@ -30,7 +30,7 @@ class Found(NamedTuple):
     """The path that was followed below the root."""
     trail: tuple[CID, ...] = ()
     """The root, followed by the CID of each path component."""
-    place: RowKey | None = None
+    row_key: RowKey | None = None
     """The key of the ledger row, if the REF names an object."""
 
 
@@ -52,7 +52,7 @@ class Resolver:
         self._objects = objects
         self._grace_s = grace_s
 
-    def find(self, ref: str) -> Found:
+    def find(self, ref: str) -> ResolvedRef:
         """Like `resolve`, but falls back to the object `BUCKET/KEY`. For `s3://BUCKET/KEY` the object comes first.
 
         Syncs with the other members before reporting that a name does not exist.
@@ -62,25 +62,25 @@ class Resolver:
                 row = self._objects.find(*split_name(ref))
             except (errors.NotFound, errors.Unready) as error:
                 return self.pin_without_bucket(ref, error)
-            return _found(ref, row)
+            return _from_object(ref, row)
         try:
             return resolve(ref, self._replicated_catalog, self._fetcher, self._grace_s)
         except errors.NotFound:
             if begins_with_cid(ref):
                 raise
-        found = self._perhaps_object(ref)
-        if found is not None:
-            return _found(ref, found)
+        object_row = self._try_object(ref)
+        if object_row is not None:
+            return _from_object(ref, object_row)
         self._anti_entropy.catch_up()
         try:
             return resolve(ref, self._replicated_catalog, self._fetcher, self._grace_s)
         except errors.NotFound:
             was_pin = versions.restorable_until(self._replicated_catalog, ref, self._grace_s) is not None
             if not was_pin and self._objects.has_bucket(split_name(ref)[0]):
-                return _found(ref, None)
+                return _from_object(ref, None)
             raise
 
-    def pin_without_bucket(self, ref: str, error: errors.P2pfsError) -> Found:
+    def pin_without_bucket(self, ref: str, error: errors.P2pfsError) -> ResolvedRef:
         """Resolve `s3://BUCKET/...` as a pin name, which versions without buckets allowed.
 
         `error` came from the bucket lookup. It is raised if this node knows the bucket, or knows no such pin.
@@ -93,16 +93,16 @@ class Resolver:
         try:
             return resolve(ref, self._replicated_catalog, self._fetcher, self._grace_s)
         except errors.NotFound:
-            if isinstance(error, errors.NotFound) and _way_back(
+            if isinstance(error, errors.NotFound) and _restore_hint(
                 ref.split("/"), self._replicated_catalog, self._grace_s
             ):
                 raise
         raise error
 
-    def _perhaps_object(self, ref: str) -> Row | None:
+    def _try_object(self, ref: str) -> Row | None:
         """Return the object or None. An unavailable ledger is an error only if this node knows the bucket."""
         bucket, key = split_name(ref)
-        if not may_be_bucket(bucket):
+        if not is_bucket_name(bucket):
             return None
         try:
             return self._objects.find(bucket, key)
@@ -114,15 +114,15 @@ class Resolver:
             return None
 
 
-def _found(ref: str, row: Row | None) -> Found:
+def _from_object(ref: str, row: Row | None) -> ResolvedRef:
     if row is None:
         bucket = SCHEME + split_name(ref)[0]
         raise errors.NotFound(f"{ref!r}: there is no such object; p2pfs-cli ls {bucket} lists those of the bucket")
     cid = CID.parse(value_of(row)["cid"])
-    return Found(cid, None, (), (cid,), row.place)
+    return ResolvedRef(cid, None, (), (cid,), row.row_key)
 
 
-def resolve(ref: str, replicated_catalog: ReplicatedCatalog, fetcher: Fetcher, grace_s: float) -> Found:
+def resolve(ref: str, replicated_catalog: ReplicatedCatalog, fetcher: Fetcher, grace_s: float) -> ResolvedRef:
     """Resolve `CID[/path]`, `ipfs://CID[/path]`, `sha256:HEX`, or `name[/path]` (the newest pin of that name).
 
     Raises NotFound, which explains how to undo a removal within the last `grace_s`. Also raises UsageError, and any
@@ -139,11 +139,11 @@ def resolve(ref: str, replicated_catalog: ReplicatedCatalog, fetcher: Fetcher, g
     except errors.BadCid as error:
         named = replicated_catalog.run(replicated_catalog.catalog.find_name, ref)
         if named:
-            return Found(named.cid, named, (), (named.cid,))
+            return ResolvedRef(named.cid, named, (), (named.cid,))
         cid, rest = _by_name_and_path(ref, replicated_catalog, grace_s, error)
     path = tuple(part.encode("utf-8", "surrogateescape") for part in rest if part)
-    trail = tuple(dag.trail(fetcher.branch, cid, path))
-    return Found(trail[-1], None, path, trail)
+    trail = tuple(dag.resolve_all(fetcher.branch, cid, path))
+    return ResolvedRef(trail[-1], None, path, trail)
 
 
 def _by_name_and_path(
@@ -155,12 +155,12 @@ def _by_name_and_path(
         pin = replicated_catalog.run(replicated_catalog.catalog.find_name, "/".join(parts[:count]))
         if pin:
             return pin.cid, parts[count:]
-    if way_back := _way_back(parts, replicated_catalog, grace_s):
-        raise errors.NotFound(f"{ref!r}: no pin has this name any more; {way_back}")
+    if hint := _restore_hint(parts, replicated_catalog, grace_s):
+        raise errors.NotFound(f"{ref!r}: no pin has this name any more; {hint}")
     raise errors.NotFound(f"{ref!r}: no pin has this name, and it is no CID ({error})")
 
 
-def _way_back(parts: list[str], replicated_catalog: ReplicatedCatalog, grace_s: float) -> str | None:
+def _restore_hint(parts: list[str], replicated_catalog: ReplicatedCatalog, grace_s: float) -> str | None:
     """Return a hint on how to restore the removed pin that had this name or a prefix of this path, if any."""
     for count in range(len(parts), 0, -1):
         name = "/".join(parts[:count])
@@ -172,10 +172,10 @@ def _way_back(parts: list[str], replicated_catalog: ReplicatedCatalog, grace_s: 
     return None
 
 
-def _by_sha256(digest: str, replicated_catalog: ReplicatedCatalog) -> Found:
+def _by_sha256(digest: str, replicated_catalog: ReplicatedCatalog) -> ResolvedRef:
     if len(digest) != 64 or set(digest) - set("0123456789abcdef"):
         raise errors.UsageError(f"sha256:{digest[:80]}: expected 64 hex digits, as sha256sum prints them")
     pin = replicated_catalog.run(replicated_catalog.catalog.find_sha256, digest)
     if pin is None:
         raise errors.NotFound(f"no pinned file has the SHA-256 {digest}")
-    return Found(pin.cid, pin, (), (pin.cid,))
+    return ResolvedRef(pin.cid, pin, (), (pin.cid,))

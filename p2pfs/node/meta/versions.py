@@ -26,20 +26,20 @@ def check_pattern(pattern: str) -> str:
     return pattern
 
 
-def names_like(replicated_catalog: ReplicatedCatalog, pattern: str) -> Iterator[str]:
+def matching_names(replicated_catalog: ReplicatedCatalog, pattern: str) -> Iterator[str]:
     """Yield the names that match a shell pattern, in which a slash is an ordinary character. Raises UsageError."""
     check_pattern(pattern)
-    found, after = replicated_catalog.run(replicated_catalog.catalog.look, None, PAGE, pattern)
+    page, after = replicated_catalog.run(replicated_catalog.catalog.list_names, None, PAGE, pattern)
     while True:
-        yield from (pin.name for pin, _ in found if pin.name)
+        yield from (pin.name for pin, _ in page if pin.name)
         if after is None:
             return
-        found, after = replicated_catalog.run(replicated_catalog.catalog.look, after, PAGE, pattern)
+        page, after = replicated_catalog.run(replicated_catalog.catalog.list_names, after, PAGE, pattern)
 
 
-def newest_kept(removed: Iterable[Pin], since_s: float) -> Pin | None:
+def newest_restorable(removed: Iterable[Pin], since_s: float) -> Pin | None:
     """Among the tombstones written at or after `since_s`, return the one for the most recently stored version."""
-    return max((pin for pin in removed if pin.removed_ms >= since_s * 1000), key=_age, default=None)
+    return max((pin for pin in removed if pin.removed_ms >= since_s * 1000), key=_creation_order, default=None)
 
 
 def restorable_until(replicated_catalog: ReplicatedCatalog, name: str, grace_s: float) -> float | None:
@@ -50,31 +50,35 @@ def restorable_until(replicated_catalog: ReplicatedCatalog, name: str, grace_s: 
     return last[0].removed_ms / 1000 + grace_s if name and last else None
 
 
-def bury(replicated_catalog: ReplicatedCatalog, pins: Sequence[Pin], origin: str) -> None:
+def remove_versions(replicated_catalog: ReplicatedCatalog, pins: Sequence[Pin], origin: str) -> None:
     """Publish tombstones for `pins`, which are given newest first. `origin` is this node's id.
 
     The oldest is removed first, so that the name resolves to its newest version until the end, and `restore` brings
     that version back first.
     """
     for end in range(len(pins), 0, -PAGE):
-        replicated_catalog.publish(replicated_catalog.over(
+        replicated_catalog.publish(replicated_catalog.superseding(
             pin._replace(removed=True, stamp=replicated_catalog.stamp(), origin=origin, expires=None)
             for pin in reversed(pins[max(0, end - PAGE) : end])
         ))
 
 
-def in_old_order(replicated_catalog: ReplicatedCatalog, restored: Iterable[Pin]) -> list[Pin]:
+def in_original_order(replicated_catalog: ReplicatedCatalog, restored: Iterable[Pin]) -> list[Pin]:
     """Return the versions to restore, plus the later live versions of the same names, oldest first.
 
     If they are stamped in this order, each name still resolves to the version that was stored last.
     """
-    wanted: dict[Key, Pin] = {pin.key: pin for pin in restored}
-    for pin in list(wanted.values()):
+    versions: dict[Key, Pin] = {pin.key: pin for pin in restored}
+    for pin in list(versions.values()):
         if pin.name:
-            wanted |= {later.key: later for later in live(replicated_catalog, pin.name) if _age(later) > _age(pin)}
-    return sorted(wanted.values(), key=_age)
+            versions |= {
+                later.key: later
+                for later in live(replicated_catalog, pin.name)
+                if _creation_order(later) > _creation_order(pin)
+            }
+    return sorted(versions.values(), key=_creation_order)
 
 
-def _age(pin: Pin) -> tuple[int, int]:
+def _creation_order(pin: Pin) -> tuple[int, int]:
     """Sort by creation time. Within the same second, the stamp decides."""
     return pin.created, pin.stamp

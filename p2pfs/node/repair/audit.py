@@ -15,12 +15,12 @@ from typing import Any
 
 from p2pfs import errors, green, metrics
 from p2pfs.config import Config
-from p2pfs.core.health import Figures
+from p2pfs.core.health import AuditCounts
 from p2pfs.core.ipld.multihash import Multihash
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.protocol import wire
-from p2pfs.core.repair.audit import Live
-from p2pfs.core.repair.audit_schedule import SETTLE_S, UNSETTLED_S, AuditSchedule, AuditWork
+from p2pfs.core.repair.audit import LiveBlock
+from p2pfs.core.repair.audit_schedule import DEBOUNCE_S, RECHECK_S, AuditSchedule, AuditWork
 from p2pfs.node.members.cluster import Cluster
 from p2pfs.node.meta.anti_entropy import AntiEntropy
 from p2pfs.node.meta.gc_roots import GcRoots
@@ -28,8 +28,8 @@ from p2pfs.node.repair.audit_report import AuditReport, AuditRequest
 from p2pfs.node.repair.diff import DiskDiff
 from p2pfs.node.repair.garbage_collection import GarbageCollector, GcResult
 from p2pfs.node.repair.live_set import LiveSet, LiveSetUpdate
-from p2pfs.node.repair.lost_pins import Losses, LostPin
-from p2pfs.node.repair.resync import Repair
+from p2pfs.node.repair.lost_pins import DamagedPin, LostPinFinder
+from p2pfs.node.repair.resync import Resync
 from p2pfs.node.repair.resync_queue import PARTS, Amount
 from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.node.transfer.fetch import Fetcher
@@ -39,14 +39,14 @@ from p2pfs.store.layout import TEMP
 
 BUFFERS = 5
 """The audit's own 2 MiB buffers: one for walks, one for finding damaged pins, and the rest for resync."""
-INTRODUCTION_S = 5.0
+MEMBERS_TIMEOUT_S = 5.0
 """How long the first pass waits for a current member list. The list saved before the restart may be stale, and would
 cause needless fetches and drops.
 """
-MEET_S = 0.5
-SOUGHT = 1000
+MEMBERS_POLL_S = 0.5
+MAX_SEARCH_BLOCKS = 1000
 """The approximate limit on blocks held only by this node for which the affected pins are looked up."""
-LISTED = 100
+MAX_LISTED_ROOTS = 100
 """The maximum number of unreadable roots that STATUS lists."""
 
 
@@ -55,52 +55,52 @@ class Audit:
 
     def __init__(
         self, local: LocalStore, cluster: Cluster, fetcher: Fetcher, replicator: Replicator, anti_entropy: AntiEntropy,
-        contents: GcRoots, config: Callable[[], Config],
+        gc_roots: GcRoots, config: Callable[[], Config],
     ) -> None:
         self._local = local
         self._cluster = cluster
         self._fetcher = fetcher
         self._anti_entropy = anti_entropy
-        self._contents = contents
+        self._gc_roots = gc_roots
         self._replicated_catalog = anti_entropy.replicated_catalog
         self._config = config
         self._buffers = BufferPool("audit", BUFFERS * wire.MAX_BLOCK)
-        self.repair = Repair(
+        self.resync = Resync(
             local, fetcher, replicator, self._buffers, lambda: config().repair.rate,
-            lambda live: cluster.limited(live.copies), lambda id: not cluster.member(id).drains,
+            lambda live: cluster.cap_replicas(live.replicas), lambda id: not cluster.member(id).drains,
         )
         temp = config().node.data_dir / TEMP
-        self._live_set = LiveSet(local, fetcher, contents, self._buffers, temp, lambda: config().cluster.replicas)
-        self._diff = DiskDiff(local, cluster, self.repair.backlog)
-        self._collection = GarbageCollector(local, cluster, anti_entropy, contents.refresh)
+        self._live_set = LiveSet(local, fetcher, gc_roots, self._buffers, temp, lambda: config().cluster.replicas)
+        self._diff = DiskDiff(local, cluster, self.resync.queue)
+        self._gc = GarbageCollector(local, cluster, anti_entropy, gc_roots.refresh)
         self._group = green.Group("audit")
-        self._losses = Losses(local, fetcher, contents, self._buffers)
+        self._lost_pin_finder = LostPinFinder(local, fetcher, gc_roots, self._buffers)
         self.report = AuditReport()
         """The report of the running walk, or else of the last one."""
         self.phase, self.done, self.total = "", 0, 0
         self._requests: list[AuditRequest] = []
         self._wake = green.Event()
         self._schedule = AuditSchedule(time.monotonic())
-        self._introduced_by = 0.0
+        self._members_deadline = 0.0
         self._last_end: float | None = None
 
     def start(self) -> None:
         """Start the worker. Its first pass is a walk."""
         if self._cluster.size > 1 or self._config().cluster.seeds:
-            self._introduced_by = time.monotonic() + INTRODUCTION_S
+            self._members_deadline = time.monotonic() + MEMBERS_TIMEOUT_S
         self._cluster.on_change = self.members_changed
-        self._contents.on_change(self.pins_changed)
-        self._local.on_corrupt = self.repair.heal
-        self.repair.on_unhealed = self._compare_soon
-        self.repair.start()
-        self._losses.start()
+        self._gc_roots.on_change(self.pins_changed)
+        self._local.on_corrupt = self.resync.heal
+        self.resync.on_unhealed = self._compare_soon
+        self.resync.start()
+        self._lost_pin_finder.start()
         self._group.loop("worker", self._step)
 
     def stop(self) -> None:
         """Interrupt the current pass. The next start begins a new one, which finds the work already done."""
         self._group.close()
-        self.repair.stop()
-        self._losses.stop()
+        self.resync.stop()
+        self._lost_pin_finder.stop()
         for request in self._requests:
             request.fail(errors.Interrupted("the node is stopping"))
         self._live_set.close()
@@ -109,47 +109,47 @@ class Audit:
 
     def members_changed(self) -> None:
         """Schedule work after a change in shard ownership or in the reachability of members."""
-        self.repair.forget_failures()
-        self._schedule.members_changed(time.monotonic(), bool(self.report.held_up))
+        self.resync.reset_backoff()
+        self._schedule.members_changed(time.monotonic(), bool(self.report.gc_blocker))
         self._wake.set()
 
-    def room_made(self) -> None:
+    def space_freed(self) -> None:
         """Retry the blocks that other nodes hold because this one was full, since there may be free space now."""
-        self.repair.forget_failures()
-        if self.figures.displaced_blocks:
-            self._schedule.want(AuditWork.COMPARE, time.monotonic() + SETTLE_S)
+        self.resync.reset_backoff()
+        if self.counts.displaced_blocks:
+            self._schedule.schedule(AuditWork.COMPARE, time.monotonic() + DEBOUNCE_S)
             self._wake.set()
 
     def replicas_changed(self) -> None:
         """Schedule a walk after the replica setting changed, to find the pins that have fewer replicas than it."""
-        self._schedule.want(AuditWork.WALK, time.monotonic())
+        self._schedule.schedule(AuditWork.WALK, time.monotonic())
         self._wake.set()
 
     def _compare_soon(self) -> None:
         """Schedule a comparison, so that corrupt replicas that could not be replaced are counted as missing."""
-        self._schedule.want(AuditWork.COMPARE, time.monotonic() + UNSETTLED_S)
+        self._schedule.schedule(AuditWork.COMPARE, time.monotonic() + RECHECK_S)
         self._wake.set()
 
     def pins_changed(self, pins: list[Pin]) -> None:
         """Schedule work for new or changed records."""
         now = time.monotonic()
-        are_noted = self._live_set.note(pins)
+        are_queued = self._live_set.queue_pins(pins)
         if any(pin.removed for pin in pins):
-            self._schedule.pins_went(now)
+            self._schedule.pins_removed(now)
         if not all(pin.removed for pin in pins):
-            self._schedule.pins_came(now, are_noted)
+            self._schedule.pins_added(now, are_queued)
         self._wake.set()
 
     def run(self, is_dry: bool = False, is_walk: bool = True) -> AuditRequest:
         """Request a pass now; the caller waits for the request's `done`. A dry pass collects no garbage."""
-        self.repair.forget_failures()
-        return self._ask_for(AuditRequest(is_dry, is_walk))
+        self.resync.reset_backoff()
+        return self._submit(AuditRequest(is_dry, is_walk))
 
-    def look_for_only_copies(self) -> AuditRequest:
+    def find_sole_replicas(self) -> AuditRequest:
         """Request a search for blocks that no other member has; the caller waits for the request's `done`."""
-        return self._ask_for(AuditRequest(is_dry=True, is_walk=False, is_about_stopping=True))
+        return self._submit(AuditRequest(is_dry=True, is_walk=False, is_stop_check=True))
 
-    def _ask_for(self, request: AuditRequest) -> AuditRequest:
+    def _submit(self, request: AuditRequest) -> AuditRequest:
         self._requests.append(request)
         self._wake.set()
         return request
@@ -159,17 +159,17 @@ class Audit:
     @property
     def is_current(self) -> bool:
         """Whether the figures reflect every change that this node knows of."""
-        return self._schedule.is_current and self._losses.is_known
+        return self._schedule.is_current and self._lost_pin_finder.is_current
 
     @property
-    def is_done_once(self) -> bool:
+    def has_compared(self) -> bool:
         """Whether a comparison has finished since the start. Until then the figures are meaningless."""
         return self._last_end is not None
 
     @property
-    def figures(self) -> Figures:
+    def counts(self) -> AuditCounts:
         """Statistics of the blocks that this node is responsible for, and of those it still has to fetch."""
-        return self._diff.figures
+        return self._diff.counts
 
     @property
     def shards(self) -> str:
@@ -182,56 +182,58 @@ class Audit:
         return self._diff.surplus
 
     @property
-    def lacking(self) -> Counter[str]:
+    def missing_by_owner(self) -> Counter[str]:
         """The number of surplus blocks that each owner is missing, by member id."""
-        return self._diff.lacking
+        return self._diff.missing_by_owner
 
     @property
-    def scarce_pins(self) -> int:
+    def low_replica_pins(self) -> int:
         """The number of pins with fewer replicas than the cluster's setting."""
-        return self._live_set.scarce.count
+        return self._live_set.low_replica_pins.count
 
     @property
-    def lost_pins(self) -> list[LostPin]:
+    def lost_pins(self) -> list[DamagedPin]:
         """The pins that reference lost blocks for which this node is responsible."""
-        return self._losses.pins
+        return self._lost_pin_finder.pins
 
     @property
     def is_drained(self) -> bool:
         """Whether this node is draining and all its blocks have reached their new owners."""
         if not self._cluster.membership.me.drains:  # the common case needs no placement, which may not exist yet
             return False
-        is_looked_at = self._schedule.has_seen_the_members
+        is_compared = self._schedule.covers_membership
         # If all other members are dead or draining, there is no owner: nothing counts as surplus, yet nothing has
         # moved.
         is_owned = bool(self._cluster.order(0))
-        return is_owned and is_looked_at and not self.surplus.blocks
+        return is_owned and is_compared and not self.surplus.blocks
 
     def state(self) -> dict[str, Any]:
         """Return the audit's progress for STATUS."""
         return {
             "is_running": bool(self.phase), "phase": self.phase, "done": self.done, "total": self.total,
             "last_end": self._last_end, "last_s": round(self.report.seconds, 3), "is_current": self.is_current,
-            "held_up": self.report.held_up, "unreadable": [str(cid) for cid in self.report.unreadable[:LISTED]],
+            "held_up": self.report.gc_blocker, "unreadable": [
+                str(cid) for cid in self.report.unreadable[:MAX_LISTED_ROOTS]
+            ],
         }
 
     # --- the worker ----------------------------------------------------------------------------------
 
     def _step(self) -> float:
         try:
-            self._do_next(time.monotonic())
+            self._run_next(time.monotonic())
         finally:
             self.phase = ""
         return 0.0
 
-    def _do_next(self, now: float) -> None:
+    def _run_next(self, now: float) -> None:
         work = self._schedule.next(now)
-        if not self.is_done_once and now < self._introduced_by and not self._cluster.has_met:
-            self._wait(MEET_S)
+        if not self.has_compared and now < self._members_deadline and not self._cluster.has_gossiped:
+            self._wait(MEMBERS_POLL_S)
         elif self._requests:
-            self._answer(self._requests[0])
+            self._serve(self._requests[0])
         elif work is not None:
-            self._do(work, is_dry=False)
+            self._run_pass(work, is_dry=False)
         else:
             self._wait(self._schedule.wait_s(now))
 
@@ -239,14 +241,14 @@ class Audit:
         self._wake.wait(seconds)
         self._wake.clear()
 
-    def _answer(self, first: AuditRequest) -> None:
+    def _serve(self, first: AuditRequest) -> None:
         """Run one pass for all pending requests of the same kind as `first`."""
-        requests = [request for request in self._requests if request.is_like(first)]
+        requests = [request for request in self._requests if request.is_same_kind(first)]
         try:
-            if first.is_about_stopping:
-                report = self._look_for_only_copies()
+            if first.is_stop_check:
+                report = self._find_sole_replicas()
             else:
-                report = self._do(AuditWork.WALK if first.is_walk else AuditWork.COMPARE, first.is_dry)
+                report = self._run_pass(AuditWork.WALK if first.is_walk else AuditWork.COMPARE, first.is_dry)
         except BaseException as error:
             reason = errors.InternalError(f"the audit failed: {error!r}; see the node's log")
             for request in requests:
@@ -257,21 +259,21 @@ class Audit:
         for request in requests:
             request.succeed(report)
 
-    def _do(self, work: AuditWork, is_dry: bool) -> AuditReport:
+    def _run_pass(self, work: AuditWork, is_dry: bool) -> AuditReport:
         """Run one pass and update the schedule."""
         begin, report = time.monotonic(), AuditReport()
-        if self._live_set.inventory is None:
+        if self._live_set.table is None:
             work = AuditWork.WALK
         self._schedule.begin(work, begin)
         try:
             if work is AuditWork.RECENT:
-                if not self._look_at_recent():
+                if not self._check_new_pins():
                     self._schedule.fail(work)
                     return report
             elif work is AuditWork.SETTLE:
                 self._compare(self._diff.unsettled, report, self._new_gc_result())
             else:
-                self._look_at_all(work is AuditWork.WALK, is_dry, report)
+                self._run_full_pass(work is AuditWork.WALK, is_dry, report)
         except BaseException:
             self._schedule.fail(work)
             raise
@@ -280,7 +282,7 @@ class Audit:
         self._schedule.end(work, now, bool(self._diff.unsettled), self._config().repair.audit_interval)
         return report
 
-    def _look_at_all(self, is_walk: bool, is_dry: bool, report: AuditReport) -> None:
+    def _run_full_pass(self, is_walk: bool, is_dry: bool, report: AuditReport) -> None:
         if is_walk:
             self.report = report
             self._walk(report)
@@ -291,45 +293,45 @@ class Audit:
         self._publish()
 
     def _walk(self, report: AuditReport) -> None:
-        self._enter("walk", self._contents.count)
-        since_ms = self._collection.begin_walk(self._config().storage.gc_grace)
+        self._begin_phase("walk", self._gc_roots.count)
+        since_ms = self._gc.begin_walk(self._config().storage.gc_grace)
         self._live_set.walk(since_ms, report, self._progress)
 
     def _compare(self, parts: Sequence[int], report: AuditReport, gc_result: GcResult) -> None:
-        assert self._live_set.inventory is not None
-        self._enter("compare", len(parts))
-        self._diff.compare(self._live_set.inventory, parts, report, gc_result, self._progress)
-        self.repair.wake()
-        self._losses.note(self._diff.lost)
+        assert self._live_set.table is not None
+        self._begin_phase("compare", len(parts))
+        self._diff.compare(self._live_set.table, parts, report, gc_result, self._progress)
+        self.resync.wake()
+        self._lost_pin_finder.set_lost(self._diff.lost)
 
-    def _look_for_only_copies(self) -> AuditReport:
-        if self._live_set.inventory is None or not self._look_at_recent():
-            self._do(AuditWork.WALK, is_dry=True)
-        assert self._live_set.inventory is not None
+    def _find_sole_replicas(self) -> AuditReport:
+        if self._live_set.table is None or not self._check_new_pins():
+            self._run_pass(AuditWork.WALK, is_dry=True)
+        assert self._live_set.table is not None
         report = AuditReport(unreadable=self.report.unreadable)
-        sought: dict[Multihash, Live] = {}
-        self._enter("ask", PARTS)
-        for lives in self._diff.only_here(self._live_set.inventory, self._progress):
-            report.only_here = report.only_here.plus(len(lives), sum(live.size for live in lives))
-            if len(sought) < SOUGHT:
-                sought.update((live.block, live) for live in lives)
-        if sought:
+        sole_replicas: dict[Multihash, LiveBlock] = {}
+        self._begin_phase("ask", PARTS)
+        for live_blocks in self._diff.sole_replicas(self._live_set.table, self._progress):
+            report.sole_replicas = report.sole_replicas.plus(len(live_blocks), sum(live.size for live in live_blocks))
+            if len(sole_replicas) < MAX_SEARCH_BLOCKS:
+                sole_replicas.update((live.block, live) for live in live_blocks)
+        if sole_replicas:
             with self._buffers.buffer() as view:
-                report.hurt = self._losses.search(view, sought)
+                report.affected_pins = self._lost_pin_finder.search(view, sole_replicas)
         return report
 
-    def _look_at_recent(self) -> bool:
+    def _check_new_pins(self) -> bool:
         """Check only the blocks of pins added since the last walk. Returns False if a full walk is needed."""
-        is_known = self._live_set.enter_recent(self._count_news)
-        self.repair.wake()
-        return is_known
+        is_complete = self._live_set.add_new_pins(self._apply_update)
+        self.resync.wake()
+        return is_complete
 
-    def _count_news(self, news: LiveSetUpdate) -> None:
-        self._diff.add(news.new)
-        if news.is_raised:
-            self._schedule.want(AuditWork.COMPARE, time.monotonic() + SETTLE_S)
+    def _apply_update(self, update: LiveSetUpdate) -> None:
+        self._diff.add(update.new)
+        if update.needs_more_replicas:
+            self._schedule.schedule(AuditWork.COMPARE, time.monotonic() + DEBOUNCE_S)
 
-    def _enter(self, phase: str, total: int) -> None:
+    def _begin_phase(self, phase: str, total: int) -> None:
         self.phase, self.done, self.total = phase, 0, total
 
     def _progress(self, done: int) -> None:
@@ -343,29 +345,29 @@ class Audit:
     # --- garbage collection --------------------------------------------------------------------------
 
     def _new_gc_result(self) -> GcResult:
-        return self._collection.gc_result(self._config().storage.gc_grace)
+        return self._gc.new_result(self._config().storage.gc_grace)
 
     def _collect(self, gc_result: GcResult, report: AuditReport, is_dry: bool) -> None:
         """Delete the garbage that is old enough, unless something blocks garbage collection."""
-        assert self._live_set.inventory is not None
-        self._enter("collect", len(gc_result.rows))
-        report.held_up = self._obstacle(gc_result, report)
-        waiting = [gc_result.young, gc_result.left]
-        if report.held_up:
-            waiting.append(Amount(len(gc_result.rows), sum(seen.size for _, seen in gc_result.rows)))
+        assert self._live_set.table is not None
+        self._begin_phase("collect", len(gc_result.candidates))
+        report.gc_blocker = self._gc_blocker(gc_result, report)
+        waiting = [gc_result.too_recent, gc_result.deferred]
+        if report.gc_blocker:
+            waiting.append(Amount(len(gc_result.candidates), sum(info.size for _, info in gc_result.candidates)))
         else:
-            report.collected = self._collection.drop(gc_result.rows, self._live_set.inventory, is_dry)
-            report.is_cut = gc_result.left.blocks > 0
+            report.collected = self._gc.drop(gc_result.candidates, self._live_set.table, is_dry)
+            report.has_more_garbage = gc_result.deferred.blocks > 0
             if report.collected.blocks and not is_dry:
-                self.room_made()
+                self.space_freed()
         for amount in waiting:
             report.waiting = report.waiting.plus(amount.blocks, amount.bytes)
-        if not report.held_up and not is_dry:
+        if not report.gc_blocker and not is_dry:
             self._anti_entropy.purge(self._config().cluster.tombstone_life)
-        if report.is_cut and not is_dry:
-            self._schedule.want(AuditWork.WALK, time.monotonic())
+        if report.has_more_garbage and not is_dry:
+            self._schedule.schedule(AuditWork.WALK, time.monotonic())
 
-    def _obstacle(self, gc_result: GcResult, report: AuditReport) -> str:
+    def _gc_blocker(self, gc_result: GcResult, report: AuditReport) -> str:
         """Return why collection is blocked. If it is not, all catalogs are synced and the live set is current."""
         if report.unreadable:
             return (
@@ -373,17 +375,17 @@ class Audit:
                 "unknown; bring back the nodes that hold them, or remove their pins"
             )
         # This check costs more than the walk. With nothing to collect, once after startup is enough.
-        if (gc_result.rows or not self.is_done_once) and not self._live_set.saw_all():
+        if (gc_result.candidates or not self.has_compared) and not self._live_set.walked_all_pins():
             self._schedule.fail(AuditWork.WALK)
             return "the catalog was damaged, and is rebuilt from its journal: its pins are walked again in a moment"
         # Check again after the sync, because a member may have gone down during it.
-        collection = self._collection
-        if obstacle := collection.obstacle() or collection.meet_all() or collection.obstacle():
-            return obstacle
-        if gc_result.rows and not self._live_set.saw_all_rows():
+        collector = self._gc
+        if reason := collector.blocker() or collector.sync_with_all() or collector.blocker():
+            return reason
+        if gc_result.candidates and not self._live_set.walked_all_rows():
             self._schedule.fail(AuditWork.WALK)
             return "the ledger was rebuilt during the walk: buckets are walked again in a moment"
-        if not self._live_set.enter_recent(self._count_news):
+        if not self._live_set.add_new_pins(self._apply_update):
             self._schedule.fail(AuditWork.RECENT)
             return "new pins could not be walked yet"
         return ""

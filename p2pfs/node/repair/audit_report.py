@@ -7,8 +7,8 @@ from typing import Any
 
 from p2pfs import errors, green
 from p2pfs.core.ipld.cid import CID
-from p2pfs.node.repair.lost_pins import LostPin
-from p2pfs.node.repair.resync_queue import NOTHING, Amount
+from p2pfs.node.repair.lost_pins import DamagedPin
+from p2pfs.node.repair.resync_queue import ZERO_AMOUNT, Amount
 
 
 @dataclass
@@ -19,31 +19,31 @@ class AuditReport:
     blocks: int = 0
     """The number of distinct live blocks."""
     bytes: int = 0
-    fetched: Amount = NOTHING
-    given_up: Amount = NOTHING
-    collected: Amount = NOTHING
-    waiting: Amount = NOTHING
+    fetched: Amount = ZERO_AMOUNT
+    given_up: Amount = ZERO_AMOUNT
+    collected: Amount = ZERO_AMOUNT
+    waiting: Amount = ZERO_AMOUNT
     """Garbage that is not collected yet: too recent, blocked, or retained for `restore`."""
     unreadable: list[CID] = field(default_factory=list)
-    held_up: str = ""
+    gc_blocker: str = ""
     """Why garbage collection was blocked."""
-    is_cut: bool = False
+    has_more_garbage: bool = False
     """Whether there is more garbage than one pass collects."""
     seconds: float = 0.0
-    only_here: Amount = NOTHING
+    sole_replicas: Amount = ZERO_AMOUNT
     """Live blocks that no other member reports having. Set only if the request asked for it."""
-    hurt: list[LostPin] = field(default_factory=list)
+    affected_pins: list[DamagedPin] = field(default_factory=list)
     """The pins that reference those blocks, as far as they were looked up."""
 
     def to_wire(self) -> dict[str, Any]:
         """Return the report as a JSON-compatible dict."""
         amounts = {
-            f"{name}_{what}": getattr(getattr(self, name), what)
-            for name in ("fetched", "given_up", "collected", "waiting") for what in ("blocks", "bytes")
+            f"{name}_{unit}": getattr(getattr(self, name), unit)
+            for name in ("fetched", "given_up", "collected", "waiting") for unit in ("blocks", "bytes")
         }
         return {
             "pins": self.pins, "blocks": self.blocks, "bytes": self.bytes, **amounts,
-            "unreadable": [str(cid) for cid in self.unreadable], "held_up": self.held_up,
+            "unreadable": [str(cid) for cid in self.unreadable], "held_up": self.gc_blocker,
             "seconds": round(self.seconds, 3),
         }
 
@@ -51,18 +51,18 @@ class AuditReport:
 class AuditRequest:
     """A request for an audit pass. `done` is set when the pass has finished or failed."""
 
-    def __init__(self, is_dry: bool, is_walk: bool, is_about_stopping: bool = False) -> None:
+    def __init__(self, is_dry: bool, is_walk: bool, is_stop_check: bool = False) -> None:
         self.is_dry = is_dry
         self.is_walk = is_walk
-        self.is_about_stopping = is_about_stopping
+        self.is_stop_check = is_stop_check
         self.done = green.Event()
         self._report: AuditReport | None = None
         self._error: errors.P2pfsError | None = None
 
-    def is_like(self, other: AuditRequest) -> bool:
+    def is_same_kind(self, other: AuditRequest) -> bool:
         """Return whether one pass can serve both requests."""
-        return (self.is_dry, self.is_walk, self.is_about_stopping) == (
-            other.is_dry, other.is_walk, other.is_about_stopping
+        return (self.is_dry, self.is_walk, self.is_stop_check) == (
+            other.is_dry, other.is_walk, other.is_stop_check
         )
 
     def succeed(self, report: AuditReport) -> None:

@@ -9,46 +9,46 @@ import functools
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 
-from p2pfs.core.health import Figures, total
+from p2pfs.core.health import AuditCounts, total
 from p2pfs.core.ipld.multihash import Multihash
 from p2pfs.core.placement import SHARDS
-from p2pfs.core.repair.audit import Live, Stand, is_in_charge
+from p2pfs.core.repair.audit import LiveBlock, ShardView, is_counter
 from p2pfs.core.stats import EMPTY, UNKNOWN
 from p2pfs.node.members.cluster import Cluster
 from p2pfs.node.repair.audit_report import AuditReport
 from p2pfs.node.repair.garbage_collection import GcResult
-from p2pfs.node.repair.replica_count import count, give_up, only_here
-from p2pfs.node.repair.resync_queue import NOTHING, PARTS, Amount, ResyncQueue, part_of
+from p2pfs.node.repair.replica_count import count_replicas, drop_surplus, sole_replicas
+from p2pfs.node.repair.resync_queue import PARTS, ZERO_AMOUNT, Amount, ResyncQueue, part_of
 from p2pfs.node.transfer.local_store import LocalStore
-from p2pfs.store.blocks.diff import Comparison, compare, compare_some
-from p2pfs.store.blocks.live_set import Inventory
+from p2pfs.store.blocks.diff import Comparison, compare, compare_blocks
+from p2pfs.store.blocks.live_set import LiveTable
 
 BATCH_SIZE = 1024
 """The number of blocks to gather before querying the other members."""
 MAX_LOST = 200
 """Lost blocks remembered per part, to find the affected pins. All lost blocks are counted."""
-SHARDS_A_PART = SHARDS // PARTS
+SHARDS_PER_PART = SHARDS // PARTS
 
 
 class DiskDiff:
     """The results of the latest comparison of each part. Missing blocks go to the resync queue."""
 
-    def __init__(self, local: LocalStore, cluster: Cluster, backlog: ResyncQueue) -> None:
+    def __init__(self, local: LocalStore, cluster: Cluster, queue: ResyncQueue) -> None:
         self._local = local
         self._cluster = cluster
-        self._backlog = backlog
-        self._figures = [Figures()] * PARTS
+        self._queue = queue
+        self._counts = [AuditCounts()] * PARTS
         self._repairable: set[int] = set()
-        self._surplus = [NOTHING] * PARTS
-        self._lacking: list[Counter[str]] = [Counter()] * PARTS
-        self._lost: list[list[Live]] = [[]] * PARTS
+        self._surplus = [ZERO_AMOUNT] * PARTS
+        self._missing_by_owner: list[Counter[str]] = [Counter()] * PARTS
+        self._lost: list[list[LiveBlock]] = [[]] * PARTS
         self._shards = [UNKNOWN] * SHARDS
 
     @property
-    def figures(self) -> Figures:
+    def counts(self) -> AuditCounts:
         """Statistics of the blocks that this node is responsible for, and of those it still has to fetch."""
-        missing, displaced = self._backlog.missing, self._backlog.displaced
-        return total(self._figures)._replace(
+        missing, displaced = self._queue.missing, self._queue.displaced
+        return total(self._counts)._replace(
             missing_blocks=missing.blocks - displaced.blocks, missing_bytes=missing.bytes - displaced.bytes,
             displaced_blocks=displaced.blocks, displaced_bytes=displaced.bytes,
         )
@@ -64,122 +64,132 @@ class DiskDiff:
         return Amount(sum(it.blocks for it in self._surplus), sum(it.bytes for it in self._surplus))
 
     @property
-    def lacking(self) -> Counter[str]:
+    def missing_by_owner(self) -> Counter[str]:
         """The number of surplus blocks that each owner is missing, by member id."""
-        return sum(self._lacking, Counter())
+        return sum(self._missing_by_owner, Counter())
 
     @property
-    def lost(self) -> dict[Multihash, Live]:
+    def lost(self) -> dict[Multihash, LiveBlock]:
         """The blocks that this node is responsible for and that no member has."""
-        return {live.block: live for lives in self._lost for live in lives}
+        return {live.block: live for live_blocks in self._lost for live in live_blocks}
 
     @property
     def unsettled(self) -> list[int]:
         """The parts with missing, surplus or repairable blocks."""
         return [
             part for part in range(PARTS)
-            if part in self._repairable or self._surplus[part].blocks or self._backlog.is_missing_in(part)
+            if part in self._repairable or self._surplus[part].blocks or self._queue.is_missing_in(part)
         ]
 
-    def stand(self) -> Callable[[int], Stand]:
+    def placement_lookup(self) -> Callable[[int], ShardView]:
         """Return a function that gives this node's current placement for a shard. Native threads may call it."""
         cluster = self._cluster
         reachable = frozenset(member.id for member in cluster.members() if member.is_reachable)
-        possible = cluster.limited(1 << 16)
+        max_replicas = cluster.cap_replicas(1 << 16)
         members = sum(not member.drains for member in cluster.members())
-        return functools.cache(lambda shard: Stand(cluster.id, cluster.order(shard), reachable, possible, members))
+        return functools.cache(
+            lambda shard: ShardView(cluster.id, cluster.order(shard), reachable, max_replicas, members)
+        )
 
     def compare(
-        self, inventory: Inventory, parts: Sequence[int], report: AuditReport, gc_result: GcResult,
+        self, live_set: LiveTable, parts: Sequence[int], report: AuditReport, gc_result: GcResult,
         progress: Callable[[int], None],
     ) -> None:
         """Compare these parts, adding garbage to `gc_result`. `progress` is called with the number of parts done."""
-        gathered: dict[int, Comparison] = {}
+        batch: dict[int, Comparison] = {}
         size = 0
-        for done, part in enumerate(self._backlog.in_turn(parts), 1):
-            live, found = self._local.run(_look_at, self._local, inventory, part, self.stand())
+        for done, part in enumerate(self._queue.rotate(parts), 1):
+            live, comparison = self._local.run(_compare_part, self._local, live_set, part, self.placement_lookup())
             report.blocks += live.blocks
             report.bytes += live.bytes
-            kept = _amount(it.size for it in found.kept)
-            report.waiting = report.waiting.plus(kept.blocks, kept.bytes)
-            self._backlog.replace(part, self._to_fetch(found))
-            gc_result.add(found.unwanted)
+            retained = _amount(it.size for it in comparison.retained)
+            report.waiting = report.waiting.plus(retained.blocks, retained.bytes)
+            self._queue.replace(part, self._to_fetch(comparison))
+            gc_result.add(comparison.garbage)
             # Keep only what the queries need. After a large `rm` few queries are due, and the rest would pile up in
             # memory.
-            gathered[part] = found._replace(missing=[], unwanted=[], kept=[])
-            size += sum(len(alike.lives) for alike in found.counted) + len(found.surplus)
+            batch[part] = comparison._replace(missing=[], garbage=[], retained=[])
+            size += sum(len(group.blocks) for group in comparison.counted) + len(comparison.surplus)
             if size >= BATCH_SIZE or done == len(parts):
-                self._ask_about(gathered, report)
-                gathered, size = {}, 0
+                self._query_members(batch, report)
+                batch, size = {}, 0
             progress(done)
 
-    def _to_fetch(self, found: Comparison) -> list[Live]:
+    def _to_fetch(self, comparison: Comparison) -> list[LiveBlock]:
         # Fetch nothing onto a failed disk. As with a dead node, others take over its shards after `out_after`.
-        return [] if self._cluster.takes_nothing else found.missing
+        return [] if self._cluster.has_disk_fault else comparison.missing
 
-    def _ask_about(self, gathered: dict[int, Comparison], report: AuditReport) -> None:
+    def _query_members(self, batch: dict[int, Comparison], report: AuditReport) -> None:
         """Count the replicas on other members, and drop the surplus blocks that they hold."""
-        stand_in = self.stand()
-        counted = count(self._cluster, stand_in, (row for found in gathered.values() for row in found.counted))
-        done, lacking = give_up(
-            self._local, self._cluster, stand_in, [row for it in gathered.values() for row in it.surplus]
+        placement = self.placement_lookup()
+        counted = count_replicas(
+            self._cluster, placement, (row for comparison in batch.values() for row in comparison.counted)
         )
-        self._repairable = self._repairable - gathered.keys() | counted.repairable
-        for part, found in gathered.items():
-            self._figures[part] = counted.figures.get(part, Figures())
-            for shard in range(part * SHARDS_A_PART, (part + 1) * SHARDS_A_PART):
-                nothing = EMPTY if is_in_charge(stand_in(shard)) else UNKNOWN
-                self._shards[shard] = counted.shards.get(shard, nothing)
+        done, missing_by_owner = drop_surplus(
+            self._local, self._cluster, placement, [row for it in batch.values() for row in it.surplus]
+        )
+        self._repairable = self._repairable - batch.keys() | counted.repairable
+        for part, comparison in batch.items():
+            self._counts[part] = counted.counts.get(part, AuditCounts())
+            for shard in range(part * SHARDS_PER_PART, (part + 1) * SHARDS_PER_PART):
+                default_state = EMPTY if is_counter(placement(shard)) else UNKNOWN
+                self._shards[shard] = counted.shards.get(shard, default_state)
             self._lost[part] = [live for live in counted.lost if part_of(live.block) == part][:MAX_LOST]
-            self._surplus[part] = _amount(seen.size for live, seen in found.surplus if live.block not in done)
-            self._lacking[part] = Counter(id for live, _ in found.surplus for id in lacking.get(live.block, ()))
-            went = _amount(seen.size for live, seen in found.surplus if live.block in done and not live.is_branch)
-            report.given_up = report.given_up.plus(went.blocks, went.bytes)
+            self._surplus[part] = _amount(info.size for live, info in comparison.surplus if live.block not in done)
+            self._missing_by_owner[part] = Counter(
+                id for live, _ in comparison.surplus for id in missing_by_owner.get(live.block, ())
+            )
+            dropped = _amount(
+                info.size for live, info in comparison.surplus if live.block in done and not live.is_branch
+            )
+            report.given_up = report.given_up.plus(dropped.blocks, dropped.bytes)
 
-    def only_here(self, inventory: Inventory, progress: Callable[[int], None]) -> Iterator[list[Live]]:
+    def sole_replicas(self, live_set: LiveTable, progress: Callable[[int], None]) -> Iterator[list[LiveBlock]]:
         """Yield batches of local live blocks that no other member reports having."""
-        here: list[Live] = []
+        batch: list[LiveBlock] = []
         for part in range(PARTS):
-            here += self._local.run(_wanted_here, self._local, inventory, part)
-            if len(here) >= BATCH_SIZE or part == PARTS - 1:
-                yield only_here(self._cluster, here)
-                here = []
+            batch += self._local.run(_local_live_blocks, self._local, live_set, part)
+            if len(batch) >= BATCH_SIZE or part == PARTS - 1:
+                yield sole_replicas(self._cluster, batch)
+                batch = []
             progress(part + 1)
 
-    def add(self, lives: dict[Multihash, Live]) -> None:
+    def add(self, live_blocks: dict[Multihash, LiveBlock]) -> None:
         """Compare blocks that became live after the last comparison."""
-        found = self._local.run(compare_some, self._local.store, lives, self.stand())
-        self._backlog.add(self._to_fetch(found))
+        comparison = self._local.run(compare_blocks, self._local.store, live_blocks, self.placement_lookup())
+        self._queue.add(self._to_fetch(comparison))
         # Drop surplus right away, or each new branch would keep a draining node undrained until the next comparison.
-        done, lacking = give_up(self._local, self._cluster, self.stand(), found.surplus)
-        for live, seen in found.surplus:
+        done, missing_by_owner = drop_surplus(self._local, self._cluster, self.placement_lookup(), comparison.surplus)
+        for live, info in comparison.surplus:
             if live.block not in done:
                 part = part_of(live.block)
-                self._surplus[part] = self._surplus[part].plus(1, seen.size)
-                self._lacking[part] = self._lacking[part] + Counter(lacking.get(live.block, ()))
-        counted = count(self._cluster, self.stand(), found.counted)
+                self._surplus[part] = self._surplus[part].plus(1, info.size)
+                self._missing_by_owner[part] = self._missing_by_owner[part] + Counter(
+                    missing_by_owner.get(live.block, ())
+                )
+        counted = count_replicas(self._cluster, self.placement_lookup(), comparison.counted)
         self._repairable |= counted.repairable
-        for part, figures in counted.figures.items():
-            self._figures[part] = total([self._figures[part], figures])
+        for part, counts in counted.counts.items():
+            self._counts[part] = total([self._counts[part], counts])
         for shard, state in counted.shards.items():
             self._shards[shard] = max(self._shards[shard], state)
 
 
-def _look_at(
-    local: LocalStore, inventory: Inventory, part: int, stand_in: Callable[[int], Stand]
+def _compare_part(
+    local: LocalStore, live_set: LiveTable, part: int, placement: Callable[[int], ShardView]
 ) -> tuple[Amount, Comparison]:
     """Return the amount of live data in one part, and its comparison with the disk. Runs in a native thread."""
-    live = inventory.bucket(part)
-    shards = range(part * SHARDS_A_PART, (part + 1) * SHARDS_A_PART)
-    return _amount(it.size for it in live.values() if it.copies), compare(local.store, live, shards, stand_in)
+    live = live_set.partition(part)
+    shards = range(part * SHARDS_PER_PART, (part + 1) * SHARDS_PER_PART)
+    return _amount(it.size for it in live.values() if it.replicas), compare(local.store, live, shards, placement)
 
 
-def _wanted_here(local: LocalStore, inventory: Inventory, part: int) -> list[Live]:
+def _local_live_blocks(local: LocalStore, live_set: LiveTable, part: int) -> list[LiveBlock]:
     """Return the live blocks of one part that are on this disk. Runs in a native thread."""
-    here = set().union(*map(local.store.iterate, range(part * SHARDS_A_PART, (part + 1) * SHARDS_A_PART)))
-    return [live for live in inventory.bucket(part).values() if live.copies and live.block in here]
+    on_disk = set().union(*map(local.store.iterate, range(part * SHARDS_PER_PART, (part + 1) * SHARDS_PER_PART)))
+    return [live for live in live_set.partition(part).values() if live.replicas and live.block in on_disk]
 
 
 def _amount(sizes: Iterable[int]) -> Amount:
-    known = list(sizes)
-    return Amount(len(known), sum(known))
+    values = list(sizes)
+    return Amount(len(values), sum(values))

@@ -13,8 +13,8 @@ from p2pfs.node.transfer.local_store import LocalStore
 
 log = logging.getLogger(__name__)
 
-LOOK_S = 5.0
-HANG_S = 50.0
+CHECK_INTERVAL_S = 5.0
+HANG_TIMEOUT_S = 50.0
 """A disk that does not respond for this long counts as failed until it responds."""
 
 
@@ -27,15 +27,15 @@ class DiskMonitor:
 
     def __init__(
         self, local: LocalStore, membership: Membership, config: Callable[[], Config],
-        on_other_disk: Callable[[errors.P2pfsError], None],
+        on_disk_replaced: Callable[[errors.P2pfsError], None],
     ) -> None:
-        """`on_other_disk` is called if a different data directory has replaced the one that the node opened."""
+        """`on_disk_replaced` is called if a different data directory has replaced the one that the node opened."""
         self._local = local
         self._membership = membership
         self._config = config
-        self._on_other_disk = on_other_disk
+        self._on_disk_replaced = on_disk_replaced
         self._group = green.Group("watch")
-        self._look: green.Greenlet | None = None
+        self._checker: green.Greenlet | None = None
         self._fault = ""
         self._free_bytes = 0
         self._failed_at: float | None = None
@@ -49,24 +49,24 @@ class DiskMonitor:
         self._group.close()
 
     def _step(self) -> float:
-        if self._look is None or self._look.dead:
-            self._look = self._group.spawn("look", self._look_at_disk)
-        green.wait([self._look], HANG_S)
-        self._tell(self._fault if self._look.dead else "it does not answer", time.monotonic())
-        return LOOK_S
+        if self._checker is None or self._checker.dead:
+            self._checker = self._group.spawn("look", self._check_disk)
+        green.wait([self._checker], HANG_TIMEOUT_S)
+        self._publish(self._fault if self._checker.dead else "it does not answer", time.monotonic())
+        return CHECK_INTERVAL_S
 
-    def _look_at_disk(self) -> None:
+    def _check_disk(self) -> None:
         store = self._local.store
         try:
             self._fault = self._local.run(store.fault)
             if not self._fault:
                 self._free_bytes = self._local.run(store.free_bytes)
         except errors.Unready as error:
-            self._on_other_disk(error)
+            self._on_disk_replaced(error)
         except errors.P2pfsError as error:
             self._fault = str(error)
 
-    def _tell(self, fault: str, now: float) -> None:
+    def _publish(self, fault: str, now: float) -> None:
         config, me = self._config(), self._membership.me
         if fault and not me.fault:
             self._failed_at = now

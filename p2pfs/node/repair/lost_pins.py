@@ -12,8 +12,8 @@ from typing import NamedTuple
 from p2pfs import green
 from p2pfs.core.ipld.multihash import Multihash
 from p2pfs.core.meta.pins import Pin
-from p2pfs.core.repair.audit import Live
-from p2pfs.core.repair.audit_schedule import REST, REST_MAX_S
+from p2pfs.core.repair.audit import LiveBlock
+from p2pfs.core.repair.audit_schedule import MAX_PAUSE_S, PAUSE_FACTOR
 from p2pfs.node.meta.gc_roots import GcRoots
 from p2pfs.node.repair.mark import Marker
 from p2pfs.node.transfer.buffers import BufferPool
@@ -26,7 +26,7 @@ PAGE = 1000
 IDLE_S = 60.0
 
 
-class LostPin(NamedTuple):
+class DamagedPin(NamedTuple):
     """A pin, with the number and size of its lost blocks."""
 
     pin: Pin
@@ -34,19 +34,19 @@ class LostPin(NamedTuple):
     bytes: int
 
 
-class Losses:
+class LostPinFinder:
     """Runs the search in its own greenlet, and repeats it whenever the set of lost blocks changes."""
 
-    def __init__(self, local: LocalStore, fetcher: Fetcher, contents: GcRoots, buffers: BufferPool) -> None:
+    def __init__(self, local: LocalStore, fetcher: Fetcher, gc_roots: GcRoots, buffers: BufferPool) -> None:
         self._local = local
         self._fetcher = fetcher
-        self._contents = contents
+        self._gc_roots = gc_roots
         self._buffers = buffers
-        self._lost: Mapping[Multihash, Live] = {}
-        self._sought: Mapping[Multihash, Live] = self._lost
+        self._lost: Mapping[Multihash, LiveBlock] = {}
+        self._searched: Mapping[Multihash, LiveBlock] = self._lost
         self._wake = green.Event()
         self._group = green.Group("losses")
-        self.pins: list[LostPin] = []
+        self.pins: list[DamagedPin] = []
         """The result of the last search, newest first."""
 
     def start(self) -> None:
@@ -57,22 +57,22 @@ class Losses:
         """Stop the worker, interrupting any running search."""
         self._group.close()
 
-    def note(self, lost: Mapping[Multihash, Live]) -> None:
+    def set_lost(self, lost: Mapping[Multihash, LiveBlock]) -> None:
         """Replace the set of lost blocks."""
         if lost.keys() == self._lost.keys():
             return
         self._lost = lost
         if not lost:
-            self._sought, self.pins = lost, []
+            self._searched, self.pins = lost, []
         self._wake.set()
 
     @property
-    def is_known(self) -> bool:
+    def is_current(self) -> bool:
         """Whether `pins` corresponds to the current set of lost blocks."""
-        return self._sought is self._lost
+        return self._searched is self._lost
 
     def _step(self) -> float:
-        if self.is_known:
+        if self.is_current:
             self._wake.wait(IDLE_S)
             self._wake.clear()
             return 0.0
@@ -80,22 +80,22 @@ class Losses:
         with self._buffers.buffer() as view:
             pins = self.search(view, lost)
         if self._lost:  # unless all blocks were recovered in the meantime
-            self._sought, self.pins = lost, pins
-        return min(REST * (time.monotonic() - begin), REST_MAX_S)
+            self._searched, self.pins = lost, pins
+        return min(PAUSE_FACTOR * (time.monotonic() - begin), MAX_PAUSE_S)
 
-    def search(self, view: memoryview, lost: Mapping[Multihash, Live]) -> list[LostPin]:
+    def search(self, view: memoryview, lost: Mapping[Multihash, LiveBlock]) -> list[DamagedPin]:
         """Return the pins that reference any of these blocks. `view` is a 2 MiB buffer for reading branches."""
-        found: list[LostPin] = []
-        for page in self._contents.live(PAGE):
-            if len(found) >= MAX_REPORTED_PINS:
+        damaged: list[DamagedPin] = []
+        for page in self._gc_roots.live(PAGE):
+            if len(damaged) >= MAX_REPORTED_PINS:
                 break
             for pin in page:
-                hurt: dict[Multihash, int] = {}
+                lost_sizes: dict[Multihash, int] = {}
 
-                def add(lives: list[Live], hurt: dict[Multihash, int] = hurt) -> None:
-                    hurt.update((live.block, live.size) for live in lives if live.block in lost)
+                def add(live_blocks: list[LiveBlock], lost_sizes: dict[Multihash, int] = lost_sizes) -> None:
+                    lost_sizes.update((live.block, live.size) for live in live_blocks if live.block in lost)
 
                 Marker(self._local, self._fetcher, view, add).mark([pin])
-                if hurt:
-                    found.append(LostPin(pin, len(hurt), sum(hurt.values())))
-        return found[:MAX_REPORTED_PINS]
+                if lost_sizes:
+                    damaged.append(DamagedPin(pin, len(lost_sizes), sum(lost_sizes.values())))
+        return damaged[:MAX_REPORTED_PINS]

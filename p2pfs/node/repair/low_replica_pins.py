@@ -16,19 +16,19 @@ class LowReplicaPins:
     def __init__(self, replicas: int) -> None:
         self._replicas = replicas
         self._keys: set[Key] = set()
-        self._beyond = 0
+        self._untracked = 0
 
-    def note(self, pins: Iterable[Pin]) -> None:
+    def update(self, pins: Iterable[Pin]) -> None:
         """Update the count for records that were added to the catalog or replaced others."""
         for pin in pins:
             if pin.removed or pin.replicas >= self._replicas:
                 self._keys.discard(pin.key)
             elif pin.key not in self._keys and len(self._keys) >= MAX_TRACKED_PINS:
-                self._beyond += 1
+                self._untracked += 1
             else:
                 self._keys.add(pin.key)
 
     @property
     def count(self) -> int:
         """The number of live pins below the cluster's setting."""
-        return len(self._keys) + self._beyond
+        return len(self._keys) + self._untracked

@@ -10,11 +10,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
-from p2pfs.core.meta.ledger import LAST
+from p2pfs.core.meta.ledger import MAX_SEQ
 from p2pfs.node.meta.gc_roots import GcRoots
 from p2pfs.node.repair.mark import PAGE, Marker
 from p2pfs.node.transfer.local_store import LocalStore
-from p2pfs.store.blocks.live_set import Excerpt, Inventory
+from p2pfs.store.blocks.live_set import Excerpt, LiveTable
 
 SEGMENT_BLOCKS = 20_000
 """Approximate blocks per segment, all of which are walked again if one row changes. A segment takes 4 KiB of memory."""
@@ -27,50 +27,50 @@ class MarkSegment(NamedTuple):
     up_to: int
     rows: int
     pins: int
-    wanted: Excerpt
+    excerpt: Excerpt
 
 
 class MarkCache:
     """The segments of one walk, which refer to that walk's live set."""
 
-    def __init__(self, local: LocalStore, contents: GcRoots, inventory: Inventory) -> None:
+    def __init__(self, local: LocalStore, gc_roots: GcRoots, live_set: LiveTable) -> None:
         self._local = local
-        self._contents = contents
-        self._inventory = inventory
-        self._basis = contents.basis
-        self._whole_up_to = contents.whole_up_to
-        self._known: list[MarkSegment] = []
+        self._gc_roots = gc_roots
+        self._live_set = live_set
+        self._basis = gc_roots.basis
+        self._complete_up_to = gc_roots.complete_up_to
+        self._segments: list[MarkSegment] = []
 
-    def walk(self, last: MarkCache | None, marking: Marker, count: Callable[[int], None]) -> None:
-        """Mark the blocks of all rows. The live set of `last` must be open. `count` gets each batch's pin count."""
+    def walk(self, previous: MarkCache | None, marker: Marker, count: Callable[[int], None]) -> None:
+        """Mark the blocks of all rows. The live set of `previous` must be open. `count` gets each batch's pin count."""
         after = 0
-        if last is not None and last._basis == self._basis:
-            for segment in last._known:
-                if (copied := self._copy(segment, last._inventory)) is not None:
-                    self._read(after, segment.after, marking, count)
-                    self._known.append(copied)
+        if previous is not None and previous._basis == self._basis:
+            for segment in previous._segments:
+                if (copied := self._copy(segment, previous._live_set)) is not None:
+                    self._mark_range(after, segment.after, marker, count)
+                    self._segments.append(copied)
                     count(copied.pins)
                     after = copied.up_to
-        self._read(after, LAST, marking, count)
+        self._mark_range(after, MAX_SEQ, marker, count)
 
-    def _copy(self, segment: MarkSegment, source: Inventory) -> MarkSegment | None:
+    def _copy(self, segment: MarkSegment, source: LiveTable) -> MarkSegment | None:
         """Copy an unchanged segment from the previous live set. Returns None if it must be read again."""
-        if self._contents.count_written(segment.after, segment.up_to) != segment.rows:
+        if self._gc_roots.count_ledger_rows(segment.after, segment.up_to) != segment.rows:
             return None
-        wanted = self._local.run(self._inventory.copy, source, segment.wanted)
-        return None if wanted is None else segment._replace(wanted=wanted)
+        excerpt = self._local.run(self._live_set.copy, source, segment.excerpt)
+        return None if excerpt is None else segment._replace(excerpt=excerpt)
 
-    def _read(self, after: int, up_to: int, marking: Marker, count: Callable[[int], None]) -> None:
+    def _mark_range(self, after: int, up_to: int, marker: Marker, count: Callable[[int], None]) -> None:
         while after < up_to:
-            after = self._read_one(after, up_to, marking, count)
+            after = self._mark_segment(after, up_to, marker, count)
 
-    def _read_one(self, after: int, up_to: int, marking: Marker, count: Callable[[int], None]) -> int:
+    def _mark_segment(self, after: int, up_to: int, marker: Marker, count: Callable[[int], None]) -> int:
         """Mark the first segment of a range, and return the sequence number at which it ends."""
-        marking.forget()  # blocks shared with another segment must stay live when that one is gone
-        begin, unreadable = self._inventory.position(), len(marking.unreadable)
+        marker.clear_visited()  # blocks shared with another segment must stay live when that one is gone
+        begin, unreadable = self._live_set.position(), len(marker.unreadable)
         rows = pins = blocks = 0
-        for page in self._contents.written(after, up_to, PAGE):
-            marking.mark(page.pins)
+        for page in self._gc_roots.ledger_pages(after, up_to, PAGE):
+            marker.mark(page.pins)
             count(len(page.pins))
             rows += page.rows
             pins += len(page.pins)
@@ -78,6 +78,6 @@ class MarkCache:
             if blocks >= SEGMENT_BLOCKS:
                 up_to = page.up_to
                 break
-        if rows and up_to <= self._whole_up_to and len(marking.unreadable) == unreadable:
-            self._known.append(MarkSegment(after, up_to, rows, pins, self._local.run(self._inventory.since, begin)))
+        if rows and up_to <= self._complete_up_to and len(marker.unreadable) == unreadable:
+            self._segments.append(MarkSegment(after, up_to, rows, pins, self._local.run(self._live_set.since, begin)))
         return up_to

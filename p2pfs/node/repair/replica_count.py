@@ -8,151 +8,158 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import NamedTuple
 
 from p2pfs import metrics
-from p2pfs.core.health import Figures, total
+from p2pfs.core.health import AuditCounts, total
 from p2pfs.core.ipld.multihash import Multihash, shard_of
-from p2pfs.core.repair.audit import Live, Stand, count_state, may_give_up, owners, wanted
-from p2pfs.core.stats import UNKNOWN, state_of
+from p2pfs.core.repair.audit import LiveBlock, ShardView, count_group, may_drop, owners, target_replicas
+from p2pfs.core.stats import UNKNOWN, shard_state
 from p2pfs.node.members.cluster import Cluster
 from p2pfs.node.repair.resync_queue import part_of
-from p2pfs.node.transfer.have import ask
+from p2pfs.node.transfer.have import query_have
 from p2pfs.node.transfer.local_store import LocalStore
-from p2pfs.store.blocks.base import Seen
-from p2pfs.store.blocks.diff import Alike
+from p2pfs.store.blocks.base import BlockStat
+from p2pfs.store.blocks.diff import BlockGroup
 
-StandIn = Callable[[int], Stand]
+PlacementLookup = Callable[[int], ShardView]
 
 
-class GivenUp(NamedTuple):
+class DropResult(NamedTuple):
     """The result of trying to drop surplus blocks."""
 
     done: set[Multihash]
     """The blocks that were dropped, and the branches that qualified. Branches are never dropped as surplus."""
-    lacking: dict[Multihash, set[str]]
+    missing_on: dict[Multihash, set[str]]
     """For each remaining block, the ids of the owners that are not known to have it."""
 
 
-def give_up(
-    local: LocalStore, cluster: Cluster, stand_in: StandIn, surplus: list[tuple[Live, Seen]]
-) -> GivenUp:
+def drop_surplus(
+    local: LocalStore, cluster: Cluster, placement_for: PlacementLookup, surplus: list[tuple[LiveBlock, BlockStat]]
+) -> DropResult:
     """Drop the surplus blocks that enough other members hold.
 
     The query renews the remote replicas, and the local one is deleted only if it has not been renewed since it was
     listed. So if two nodes rely on each other, at most one drops its replica.
     """
-    questions: dict[str, list[Multihash]] = collections.defaultdict(list)
+    queries: dict[str, list[Multihash]] = collections.defaultdict(list)
     for live, _ in surplus:
-        for id in owners(stand_in(shard_of(live.block)), live):
-            questions[id].append(live.block)
+        for id in owners(placement_for(shard_of(live.block)), live):
+            queries[id].append(live.block)
     holders: dict[Multihash, set[str]] = collections.defaultdict(set)
-    _ask_who_holds(cluster, questions, holders)
+    _query_holders(cluster, queries, holders)
     full: dict[Multihash, set[str]] = {}
-    lacking: dict[Multihash, set[str]] = {}
+    missing_on: dict[Multihash, set[str]] = {}
     next_ranks: dict[str, list[Multihash]] = collections.defaultdict(list)
     for live, _ in surplus:
-        asked = owners(stand_in(shard_of(live.block)), live)
-        lacking[live.block] = set(asked) - holders[live.block]
-        full[live.block] = {id for id in lacking[live.block] if not cluster.member(id).has_room(live.size)}
-        if lacking[live.block] and lacking[live.block] == full[live.block]:
+        owner_ids = owners(placement_for(shard_of(live.block)), live)
+        missing_on[live.block] = set(owner_ids) - holders[live.block]
+        full[live.block] = {id for id in missing_on[live.block] if not cluster.member(id).has_space(live.size)}
+        if missing_on[live.block] and missing_on[live.block] == full[live.block]:
             for id in cluster.ranks(shard_of(live.block)):
-                if id != cluster.id and id not in asked:
+                if id != cluster.id and id not in owner_ids:
                     next_ranks[id].append(live.block)
-    _ask_who_holds(cluster, next_ranks, holders)
-    certain, branches = [], set()
-    for live, seen in surplus:
-        if may_give_up(stand_in(shard_of(live.block)), live, holders[live.block], full[live.block]):
+    _query_holders(cluster, next_ranks, holders)
+    droppable, branches = [], set()
+    for live, info in surplus:
+        if may_drop(placement_for(shard_of(live.block)), live, holders[live.block], full[live.block]):
             if live.is_branch:
                 branches.add(live.block)
             else:
-                certain.append((live.block, seen.token))
-    gone = local.run(lambda: {block for block, token in certain if local.store.discard(block, token)})
-    metrics.BLOCKS_GIVEN_UP.inc(len(gone))
-    done = gone | branches
-    return GivenUp(done, {block: ids for block, ids in lacking.items() if block not in done})
+                droppable.append((live.block, info.token))
+    dropped = local.run(lambda: {block for block, token in droppable if local.store.discard(block, token)})
+    metrics.BLOCKS_RELEASED.inc(len(dropped))
+    done = dropped | branches
+    return DropResult(done, {block: ids for block, ids in missing_on.items() if block not in done})
 
 
-def _ask_who_holds(
-    cluster: Cluster, questions: dict[str, list[Multihash]], holders: dict[Multihash, set[str]]
+def _query_holders(
+    cluster: Cluster, queries: dict[str, list[Multihash]], holders: dict[Multihash, set[str]]
 ) -> None:
-    for id, blocks in ask(cluster, "renew", questions).having.items():
+    for id, blocks in query_have(cluster, "renew", queries).present.items():
         for block in blocks:
             holders[block].add(id)
 
 
-class Counted(NamedTuple):
+class ReplicaCounts(NamedTuple):
     """Replica statistics of the blocks that this node is responsible for, by part of the digest space."""
 
-    figures: dict[int, Figures]
-    lost: list[Live]
+    counts: dict[int, AuditCounts]
+    lost: list[LiveBlock]
     shards: dict[int, str]
     """The replication state of each shard that has such blocks (`core/stats.py`)."""
     repairable: set[int]
     """The parts with under-replicated blocks for which another node is available."""
 
 
-def count(cluster: Cluster, stand_in: StandIn, counted: Iterable[Alike]) -> Counted:
+def count_replicas(
+    cluster: Cluster, placement_for: PlacementLookup, block_groups: Iterable[BlockGroup]
+) -> ReplicaCounts:
     """Count each block's reachable replicas. Asks the owners first, and all members about blocks with too few."""
-    groups = [(stand_in(shard_of(lives[0].block)), lives, is_here) for lives, is_here in counted]
-    questions: dict[str, list[Multihash]] = collections.defaultdict(list)
-    for stand, lives, _ in groups:
-        for id in stand.order[: wanted(stand, lives[0])]:
-            if id != stand.me and id in stand.reachable:
-                questions[id].extend(live.block for live in lives)
-    elsewhere: Counter[Multihash] = Counter()
-    silent = _add_up(cluster, questions, elsewhere)
-    short = [
-        live.block for stand, lives, is_here in groups if (least := wanted(stand, lives[0]) - is_here) > 0
-        for live in lives if elsewhere.get(live.block, 0) < least
+    groups = [
+        (placement_for(shard_of(live_blocks[0].block)), live_blocks, is_local) for live_blocks, is_local in block_groups
     ]
-    if short:
-        asked = {id: set(blocks) for id, blocks in questions.items()}
+    queries: dict[str, list[Multihash]] = collections.defaultdict(list)
+    for placement, live_blocks, _ in groups:
+        for id in placement.order[: target_replicas(placement, live_blocks[0])]:
+            if id != placement.me and id in placement.reachable:
+                queries[id].extend(live.block for live in live_blocks)
+    remote_replicas: Counter[Multihash] = Counter()
+    unresponsive = _count_remote(cluster, queries, remote_replicas)
+    under_replicated = [
+        live.block for placement, live_blocks, is_local in groups
+        if (needed := target_replicas(placement, live_blocks[0]) - is_local) > 0
+        for live in live_blocks if remote_replicas.get(live.block, 0) < needed
+    ]
+    if under_replicated:
+        queried = {id: set(blocks) for id, blocks in queries.items()}
         others = [peer.member.id for peer in cluster.live_peers()]
-        silent |= _add_up(
-            cluster, {id: [block for block in short if block not in asked.get(id, ())] for id in others}, elsewhere
+        unresponsive |= _count_remote(
+            cluster,
+            {id: [block for block in under_replicated if block not in queried.get(id, ())] for id in others},
+            remote_replicas,
         )
-    return _figures(groups, elsewhere, is_certain=not silent and not cluster.absent())
+    return _summarize(groups, remote_replicas, is_certain=not unresponsive and not cluster.dead_members())
 
 
-def only_here(cluster: Cluster, lives: Iterable[Live]) -> list[Live]:
+def sole_replicas(cluster: Cluster, live_blocks: Iterable[LiveBlock]) -> list[LiveBlock]:
     """Return the local blocks that no other member reports having. Asks likely holders first, then all members."""
-    left = {live.block: live for live in lives}
-    questions: dict[str, list[Multihash]] = collections.defaultdict(list)
-    for block, live in left.items():
+    by_block = {live.block: live for live in live_blocks}
+    queries: dict[str, list[Multihash]] = collections.defaultdict(list)
+    for block, live in by_block.items():
         others = [id for id in cluster.ranks(shard_of(block)) if id != cluster.id]
-        for id in others[: live.copies]:
-            questions[id].append(block)
-    copies: Counter[Multihash] = Counter()
-    _add_up(cluster, questions, copies)
-    if rest := [block for block in left if not copies[block]]:
-        _add_up(cluster, {peer.member.id: rest for peer in cluster.live_peers()}, copies)
-    return [live for block, live in left.items() if not copies[block]]
+        for id in others[: live.replicas]:
+            queries[id].append(block)
+    replicas: Counter[Multihash] = Counter()
+    _count_remote(cluster, queries, replicas)
+    if rest := [block for block in by_block if not replicas[block]]:
+        _count_remote(cluster, {peer.member.id: rest for peer in cluster.live_peers()}, replicas)
+    return [live for block, live in by_block.items() if not replicas[block]]
 
 
-def _add_up(cluster: Cluster, questions: dict[str, list[Multihash]], copies: Counter[Multihash]) -> set[str]:
-    """Query members and add their replicas to `copies`. Returns the ids of those that did not respond."""
-    answers = ask(cluster, "check", {id: blocks for id, blocks in questions.items() if blocks})
-    for having in answers.having.values():
-        copies.update(having)
-    return set(answers.silent)
+def _count_remote(cluster: Cluster, queries: dict[str, list[Multihash]], replicas: Counter[Multihash]) -> set[str]:
+    """Query members and add their replicas to `replicas`. Returns the ids of those that did not respond."""
+    responses = query_have(cluster, "check", {id: blocks for id, blocks in queries.items() if blocks})
+    for held in responses.present.values():
+        replicas.update(held)
+    return set(responses.failures)
 
 
-def _figures(
-    groups: list[tuple[Stand, list[Live], bool]], elsewhere: Mapping[Multihash, int], is_certain: bool
-) -> Counted:
-    states: dict[int, list[Figures]] = collections.defaultdict(list)
-    lost: list[Live] = []
+def _summarize(
+    groups: list[tuple[ShardView, list[LiveBlock], bool]], remote_replicas: Mapping[Multihash, int], is_certain: bool
+) -> ReplicaCounts:
+    states: dict[int, list[AuditCounts]] = collections.defaultdict(list)
+    lost: list[LiveBlock] = []
     shards: dict[int, str] = {}
     repairable: set[int] = set()
-    for stand, lives, is_here in groups:
-        by_copies: dict[int, list[Live]] = collections.defaultdict(list)
-        for live in lives:
-            by_copies[elsewhere.get(live.block, 0) + is_here].append(live)
-        for copies, found in by_copies.items():
-            state = count_state(stand, found, copies, is_certain)
-            states[part_of(found[0].block)].append(state)
-            shard = shard_of(found[0].block)
-            shards[shard] = max(shards.get(shard, UNKNOWN), state_of(state))
-            if copies < wanted(stand, found[0]):
-                repairable.add(part_of(found[0].block))
+    for placement, live_blocks, is_local in groups:
+        by_replicas: dict[int, list[LiveBlock]] = collections.defaultdict(list)
+        for live in live_blocks:
+            by_replicas[remote_replicas.get(live.block, 0) + is_local].append(live)
+        for replicas, group in by_replicas.items():
+            state = count_group(placement, group, replicas, is_certain)
+            states[part_of(group[0].block)].append(state)
+            shard = shard_of(group[0].block)
+            shards[shard] = max(shards.get(shard, UNKNOWN), shard_state(state))
+            if replicas < target_replicas(placement, group[0]):
+                repairable.add(part_of(group[0].block))
             if state.lost_blocks:
-                lost += found
-    return Counted({part: total(found) for part, found in states.items()}, lost, shards, repairable)
+                lost += group
+    return ReplicaCounts({part: total(group) for part, group in states.items()}, lost, shards, repairable)

@@ -9,14 +9,14 @@ from collections.abc import Callable
 from p2pfs import errors, green, metrics
 from p2pfs.core.ipld.cid import CID, DAG_PB, RAW
 from p2pfs.core.ipld.multihash import Multihash
-from p2pfs.core.repair.audit import Live
+from p2pfs.core.repair.audit import LiveBlock
 from p2pfs.core.repair.rate_limit import RateLimit
 from p2pfs.node.repair.resync_queue import MAX_TRACKED_BLOCKS, ResyncQueue
 from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.node.transfer.fetch import Fetcher
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.node.transfer.replicate import Replicator
-from p2pfs.store.blocks.jobs import Taken
+from p2pfs.store.blocks.jobs import IngestedLeaf
 
 log = logging.getLogger(__name__)
 
@@ -30,18 +30,18 @@ RETRY_MAX_S = 300.0
 """Limit of the exponential backoff, starting at RETRY_S, for a block that could not be fetched or stored."""
 
 
-class Repair:
+class Resync:
     """Drains the resync queue at up to `rate` bytes per second, plus at most a burst and CONCURRENT_FETCHES blocks."""
 
     def __init__(
         self, local: LocalStore, fetcher: Fetcher, replicator: Replicator, buffers: BufferPool, rate: Callable[[], int],
-        wanted: Callable[[Live], int], stays: Callable[[str], bool] = lambda id: True,
+        target_replicas: Callable[[LiveBlock], int], is_staying: Callable[[str], bool] = lambda id: True,
     ) -> None:
-        """`wanted` returns a block's target replica count, given the current members.
+        """`target_replicas` returns a block's target replica count, given the current members.
 
-        `stays` returns whether a member id is not draining. Replicas on draining members do not count.
+        `is_staying` returns whether a member id is not draining. Replicas on draining members do not count.
         """
-        self.backlog = ResyncQueue()
+        self.queue = ResyncQueue()
         self.fetched_blocks = 0
         self.fetched_bytes = 0
         self._local = local
@@ -49,9 +49,9 @@ class Repair:
         self._replicator = replicator
         self._buffers = buffers
         self._rate = rate
-        self._wanted = wanted
-        self._stays = stays
-        self._pace = RateLimit(rate(), int(rate() * BURST_S))
+        self._target_replicas = target_replicas
+        self._is_staying = is_staying
+        self._rate_limit = RateLimit(rate(), int(rate() * BURST_S))
         self._retries: dict[Multihash, tuple[float, float]] = {}
         """For each failed block, the earliest time to retry and the current backoff."""
         self._work = green.Event()
@@ -73,7 +73,7 @@ class Repair:
         """Notify the workers that the queue has new blocks."""
         self._work.set()
 
-    def forget_failures(self) -> None:
+    def reset_backoff(self) -> None:
         """Reset all backoffs, because members joined, space was freed, or an audit was requested."""
         self._retries.clear()
 
@@ -83,16 +83,16 @@ class Repair:
             self._healing[block] = None
             self._work.set()
         else:
-            self._leave_to_comparison()
+            self._report_unhealed()
 
-    def _leave_to_comparison(self) -> None:
+    def _report_unhealed(self) -> None:
         if self.on_unhealed is not None:
             self.on_unhealed()
 
     @property
     def is_idle(self) -> bool:
         """Whether nothing is left that can be fetched now."""
-        return self.backlog.is_idle and not self._healing
+        return self.queue.is_idle and not self._healing
 
     def _step(self) -> float:
         if self._healing:
@@ -100,7 +100,7 @@ class Repair:
             del self._healing[block]
             self._heal(block)
             return 0.0
-        live = self.backlog.take()
+        live = self.queue.take()
         if live is None:
             self._work.clear()
             self._work.wait(IDLE_S)
@@ -108,92 +108,92 @@ class Repair:
         try:
             self._fetch(live)
         except BaseException:
-            self.backlog.set_aside(live, "failed")
+            self.queue.set_aside(live, "failed")
             raise
         return 0.0
 
-    def _fetch(self, live: Live) -> None:
+    def _fetch(self, live: LiveBlock) -> None:
         cid = CID(DAG_PB if live.is_branch else RAW, live.block)
         if self._local.have([live.block], renew=True)[0]:
-            self.backlog.done(live)
+            self.queue.done(live)
             return
         if time.monotonic() < self._retries.get(live.block, (0.0, 0.0))[0]:
-            self.backlog.set_aside(live, "failed")
+            self.queue.set_aside(live, "failed")
             return
         try:
             if self._is_displaced(live, cid):
-                self.backlog.set_aside(live, "displaced")
+                self.queue.set_aside(live, "displaced")
                 return
-            self._rest()
+            self._throttle()
             with self._buffers.buffer() as view:
-                length = self._fetcher.from_others(cid, view)
-                self._pace.reserve(time.monotonic(), length)
+                length = self._fetcher.remote_block(cid, view)
+                self._rate_limit.reserve(time.monotonic(), length)
                 with view[:length] as data:
-                    self._keep(live, cid, data)
+                    self._store(live, cid, data)
         except errors.P2pfsError as error:
             log.info("not repaired yet: %s", error)
             if isinstance(error, errors.Corrupt):  # the bytes were transferred, so they count against the rate
-                self._pace.reserve(time.monotonic(), live.size)
-            self.backlog.set_aside(live, "failed")
-            self._postpone(live.block)
+                self._rate_limit.reserve(time.monotonic(), live.size)
+            self.queue.set_aside(live, "failed")
+            self._back_off(live.block)
         else:
             self._retries.pop(live.block, None)
 
-    def _postpone(self, block: Multihash) -> None:
+    def _back_off(self, block: Multihash) -> None:
         if len(self._retries) >= MAX_TRACKED_BLOCKS:
             self._retries.clear()
-        pause_s = min(RETRY_MAX_S, max(RETRY_S, 2 * self._retries.get(block, (0.0, 0.0))[1]))
-        self._retries[block] = (time.monotonic() + pause_s, pause_s)
+        backoff_s = min(RETRY_MAX_S, max(RETRY_S, 2 * self._retries.get(block, (0.0, 0.0))[1]))
+        self._retries[block] = (time.monotonic() + backoff_s, backoff_s)
 
-    def _is_displaced(self, live: Live, cid: CID) -> bool:
+    def _is_displaced(self, live: LiveBlock, cid: CID) -> bool:
         """Return whether this disk is full and other nodes hold enough replicas, so that no fetch is needed."""
         if self._local.run(self._local.store.free_bytes) >= live.size:
             return False
         (holders,), _ = self._fetcher.holders([cid])
-        return sum(map(self._stays, holders)) >= self._wanted(live)
+        return sum(map(self._is_staying, holders)) >= self._target_replicas(live)
 
-    def _keep(self, live: Live, cid: CID, data: memoryview) -> None:
+    def _store(self, live: LiveBlock, cid: CID, data: memoryview) -> None:
         """Store a fetched block. Raises NoSpace if it fits neither here nor on enough other nodes."""
         try:
-            self._local.put(cid.multihash, data, is_verified=True)
-        except errors.NoSpace as refusal:
-            if not self._displace(live, cid, data, refusal):
+            self._local.download(cid.multihash, data, is_verified=True)
+        except errors.NoSpace as error:
+            if not self._displace(live, cid, data, error):
                 raise
-            self.backlog.set_aside(live, "displaced")
+            self.queue.set_aside(live, "displaced")
             return
-        self.backlog.done(live)
-        self._count(len(data))
+        self.queue.done(live)
+        self._record_fetch(len(data))
 
-    def _count(self, length: int) -> None:
+    def _record_fetch(self, length: int) -> None:
         self.fetched_blocks += 1
         self.fetched_bytes += length
         metrics.BLOCKS_REPAIRED.inc()
         metrics.BYTES_REPAIRED.inc(length)
 
-    def _displace(self, live: Live, cid: CID, data: memoryview, refusal: errors.NoSpace) -> bool:
+    def _displace(self, live: LiveBlock, cid: CID, data: memoryview, error: errors.NoSpace) -> bool:
         """Replicate a block that does not fit here to the next-ranked nodes. Returns whether it has enough replicas."""
-        wanted = self._wanted(live)
-        taken = Taken(cid.multihash, False, None, refusal)
-        copies = self._replicator.put(cid, data, wanted, 1, lambda *_: None, taken)
-        return len(copies.holders) >= wanted
+        target_replicas = self._target_replicas(live)
+        leaf = IngestedLeaf(cid.multihash, False, None, error)
+        replicas = self._replicator.download(cid, data, target_replicas, 1, lambda *_: None, leaf)
+        return len(replicas.holders) >= target_replicas
 
     def _heal(self, block: Multihash) -> None:
         cid = CID(RAW, block)
         try:
             with self._buffers.buffer() as view:
-                length = self._fetcher.from_others(cid, view)
+                length = self._fetcher.remote_block(cid, view)
                 with view[:length] as data:
-                    is_new = self._local.put(block, data, is_verified=True) is not None
+                    is_new = self._local.download(block, data, is_verified=True) is not None
                 if not is_new:  # a reader was faster, or the corrupt file could not be moved: verify it
                     self._local.run(self._local.store.read, block, view)
-            self._count(length)
+            self._record_fetch(length)
             log.info("the local replica of %s is repaired", cid)
         except errors.P2pfsError as error:
             log.warning("there is no good replica of %s here: %s", cid, error)
-            self._leave_to_comparison()
+            self._report_unhealed()
 
-    def _rest(self) -> None:
+    def _throttle(self) -> None:
         """Wait for the rate limit, which gives clients priority. Only bytes that were received count against it."""
-        self._pace.set_rate(self._rate())
-        while (wait_s := self._pace.reserve(time.monotonic(), 0)) > 0:
+        self._rate_limit.set_rate(self._rate())
+        while (wait_s := self._rate_limit.reserve(time.monotonic(), 0)) > 0:
             green.sleep(wait_s)

@@ -1,7 +1,7 @@
 """Scrub: rereads and verifies every block on this disk once per `scrub_period`, or immediately on a SCRUB request.
 
-One worker does both. It verifies the shard that `core.repair.scrub_schedule` says is due, with one native job per
-block, and interrupts that when a full run is requested. `store.read` quarantines a corrupt replica, and
+One worker does both. It verifies the shard that `precedences.repair.scrub_schedule` says is due, with one native job
+per block, and interrupts that when a full run is requested. `store.read` quarantines a corrupt replica, and
 `LocalStore.on_corrupt` triggers its repair.
 """
 
@@ -27,27 +27,27 @@ from p2pfs.store.layout import SHARD_FOLDERS
 
 log = logging.getLogger(__name__)
 
-SAVE_S = 30.0
-NAP_S = 60.0
+SAVE_INTERVAL_S = 30.0
+MAX_SLEEP_S = 60.0
 """The longest sleep, and so the longest delay until a reloaded configuration takes effect."""
-HEAL_S = 30.0
-HEAL_STEP_S = 0.5
-MAX_REMEMBERED = 65536
+HEAL_TIMEOUT_S = 30.0
+HEAL_POLL_S = 0.5
+MAX_TRACKED_CORRUPT = 65536
 """The most corrupt blocks that a run checks again at its end. With more, `healed_blocks` is too low."""
 
 
-class Run:
+class ScrubRun:
     """One pass over all shards, requested by SCRUB."""
 
     def __init__(self) -> None:
-        self.over = green.Event()
+        self.finished = green.Event()
         self.done = 0
         self.blocks = 0
         self.bytes = 0
         self.bad_blocks = 0
         self.healed_blocks = 0
         """The number of corrupt blocks that have been replaced."""
-        self.bad: list[Multihash] = []
+        self.corrupt: list[Multihash] = []
         self.failed_shards = 0
         self.error: errors.P2pfsError | None = None
         self._started = time.monotonic()
@@ -62,15 +62,15 @@ class Run:
 
     def result(self) -> dict[str, Any]:
         """Return the results so far, with `is_done` if they are final. Raises the error of a run that failed."""
-        if self.error is not None and self.over.is_set():
+        if self.error is not None and self.finished.is_set():
             raise self.error
         seconds = time.monotonic() - self._started if self._seconds is None else self._seconds
         return {
             "blocks": self.blocks, "bytes": self.bytes, "bad_blocks": self.bad_blocks,
-            "healed_blocks": self.healed_blocks, "seconds": round(seconds, 3), "is_done": self.over.is_set(),
+            "healed_blocks": self.healed_blocks, "seconds": round(seconds, 3), "is_done": self.finished.is_set(),
         }
 
-    def note_failure(self, error: errors.P2pfsError) -> None:
+    def record_failure(self, error: errors.P2pfsError) -> None:
         """Record that a shard could not be verified."""
         self.failed_shards += 1
         self.error = type(error)(f"{self.failed_shards} of {SHARDS} shards could not be verified; the last: {error}")
@@ -79,7 +79,7 @@ class Run:
         """Finish the run and wake its waiters."""
         self.error = error or self.error
         self._seconds = time.monotonic() - self._started
-        self.over.set()
+        self.finished.set()
 
 
 class Scrub:
@@ -97,16 +97,16 @@ class Scrub:
         self._local = local
         self._data_dir = data_dir
         self._config = config
-        found = scrub_state.load(data_dir)
-        if found.problem:
-            log.warning("%s; blocks count as not verified since the data directory was made", found.problem)
-        begun = scrub_schedule.from_unix(found.begun, found.saved_at, time.time(), _now())
-        self._schedule = scrub_schedule.ScrubSchedule(begun, config().storage.scrub_period)
+        state = scrub_state.load(data_dir)
+        if state.problem:
+            log.warning("%s; blocks count as not verified since the data directory was made", state.problem)
+        verified_at = scrub_schedule.from_unix(state.verified_at, state.saved_at, time.time(), _now())
+        self._schedule = scrub_schedule.ScrubSchedule(verified_at, config().storage.scrub_period)
         self._group = green.Group("scrub")
         self._buffers = BufferPool("scrub", wire.MAX_BLOCK)
         self._wake = green.Event()
-        self._pace = RateLimit(scrub_schedule.MIN_RATE, wire.MAX_BLOCK)
-        self._run: Run | None = None
+        self._rate_limit = RateLimit(scrub_schedule.MIN_RATE, wire.MAX_BLOCK)
+        self._run: ScrubRun | None = None
         self._saved_at = _now()
         self._is_unsaved = False
         self._save_failed = False
@@ -123,10 +123,10 @@ class Scrub:
             self._run.end(errors.Interrupted("the node is stopping; scrub progress is kept"))
         self._save()
 
-    def run_now(self) -> Run:
+    def run_now(self) -> ScrubRun:
         """Start verifying all shards, or return the run that is already in progress."""
         if self._run is None:
-            self._run = Run()
+            self._run = ScrubRun()
             self._wake.set()
         return self._run
 
@@ -151,20 +151,20 @@ class Scrub:
         config = self._config()
         self._schedule.period_s = config.storage.scrub_period
         if self._run is not None:
-            self._do(self._run)
+            self._do_run(self._run)
             return 0.0
         now = _now()
-        shard, at = self._schedule.next(now)
-        if at > now:
-            self._wake.wait(min(at - now, NAP_S))
+        shard, due = self._schedule.next(now)
+        if due > now:
+            self._wake.wait(min(due - now, MAX_SLEEP_S))
             return 0.0
         usage = self._local.usage()
-        rate = self._schedule.rate(scrub_schedule.cost(usage.blocks, usage.bytes), now - at, config.repair.rate)
+        rate = self._schedule.rate(scrub_schedule.cost(usage.blocks, usage.bytes), now - due, config.repair.rate)
         self._verify(shard, rate, None)
-        self._save_at_times()
+        self._save_if_due()
         return 0.0
 
-    def _do(self, run: Run) -> None:
+    def _do_run(self, run: ScrubRun) -> None:
         self._wake.clear()
         try:
             for check in self._metadata_checks:
@@ -175,22 +175,22 @@ class Scrub:
             for shard in range(SHARDS):
                 self._verify(shard, self._config().repair.rate, run)
                 run.done += 1
-                self._save_at_times()
+                self._save_if_due()
             self._save()
-            run.healed_blocks = self._await_healing(run.bad)
+            run.healed_blocks = self._await_healing(run.corrupt)
             run.end()
         except Exception as error:
             run.end(errors.InternalError(f"the scrub failed: {error!r}; see the node's log"))
             raise
         finally:
-            if run.over.is_set():
+            if run.finished.is_set():
                 self._run = None
 
-    def _verify(self, shard: int, rate: int, run: Run | None) -> None:
+    def _verify(self, shard: int, rate: int, run: ScrubRun | None) -> None:
         """Read every block of a shard. It counts as verified if the only errors were blocks that got quarantined."""
-        began = _now()
-        self._schedule.begin(shard, began)
-        self._pace.set_rate(rate)
+        started = _now()
+        self._schedule.begin(shard, started)
+        self._rate_limit.set_rate(rate)
         failure: errors.P2pfsError | None = None
         try:
             blocks = self._local.run(lambda: list(self._local.store.iterate(shard)))
@@ -202,19 +202,19 @@ class Scrub:
                     length = self._read(block, view, run)
                 except errors.P2pfsError as error:
                     length, failure = 0, error
-                self._wake.wait(self._pace.reserve(_now(), scrub_schedule.cost(1, length)))
+                self._wake.wait(self._rate_limit.reserve(_now(), scrub_schedule.cost(1, length)))
                 if self._run is not run:
                     return
         if failure is None:
-            self._schedule.verified(shard, began)
+            self._schedule.verified(shard, started)
             self._is_unsaved = True
             return
         metrics.GREENLET_FAILURES.inc()
         log.warning("scrub: shard %s could not be verified: %s", SHARD_FOLDERS[shard], failure)
         if run is not None:
-            run.note_failure(failure)
+            run.record_failure(failure)
 
-    def _read(self, block: Multihash, view: memoryview, run: Run | None) -> int:
+    def _read(self, block: Multihash, view: memoryview, run: ScrubRun | None) -> int:
         """Verify a block and return its length, or 0 if it is corrupt or gone.
 
         Errors that say nothing about the block propagate. Raises Corrupt if a corrupt file could not be quarantined: it
@@ -229,8 +229,8 @@ class Scrub:
             self._bad_blocks += 1
             if run is not None:
                 run.bad_blocks += 1
-                if len(run.bad) < MAX_REMEMBERED and not error.is_in_place:
-                    run.bad.append(block)
+                if len(run.corrupt) < MAX_TRACKED_CORRUPT and not error.is_in_place:
+                    run.corrupt.append(block)
             if error.is_in_place:
                 raise
             return 0
@@ -243,32 +243,32 @@ class Scrub:
             run.bytes += length
         return length
 
-    def _await_healing(self, bad: list[Multihash]) -> int:
+    def _await_healing(self, corrupt: list[Multihash]) -> int:
         """Wait up to HEAL_S for these blocks to be replaced, and return how many were."""
-        missing = bad
-        end = time.monotonic() + HEAL_S
+        missing = corrupt
+        deadline = time.monotonic() + HEAL_TIMEOUT_S
         while missing:
-            found = self._local.have(missing)
-            missing = [block for block, is_here in zip(missing, found, strict=True) if not is_here]
-            if self._local.on_corrupt is None or time.monotonic() >= end:
+            present = self._local.have(missing)
+            missing = [block for block, is_present in zip(missing, present, strict=True) if not is_present]
+            if self._local.on_corrupt is None or time.monotonic() >= deadline:
                 break
-            green.sleep(HEAL_STEP_S)
-        return len(bad) - len(missing)
+            green.sleep(HEAL_POLL_S)
+        return len(corrupt) - len(missing)
 
     # --- saved progress ------------------------------------------------------------------------------
 
-    def _save_at_times(self) -> None:
-        if _now() - self._saved_at >= SAVE_S:
+    def _save_if_due(self) -> None:
+        if _now() - self._saved_at >= SAVE_INTERVAL_S:
             self._save()
 
     def _save(self) -> None:
         if not self._is_unsaved:
             return
         wall, now = time.time(), _now()
-        begun = scrub_schedule.to_unix(self._schedule.begun, wall, now)
+        verified_at = scrub_schedule.to_unix(self._schedule.start_times, wall, now)
         self._saved_at, self._is_unsaved = now, False
         try:
-            self._local.run(scrub_state.save, self._data_dir, begun, int(wall))
+            self._local.run(scrub_state.save, self._data_dir, verified_at, int(wall))
             self._save_failed = False
         except errors.P2pfsError as error:
             # Losing the state only causes repeated work, so a full disk does not stop the worker.

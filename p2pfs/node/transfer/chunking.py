@@ -7,14 +7,14 @@ import stat
 from collections.abc import Callable
 
 from p2pfs import errors, metrics
-from p2pfs.core.ipld.balanced import Link
-from p2pfs.core.ipld.chunker import Cutter
-from p2pfs.core.ipld.directory import show
+from p2pfs.core.ipld.balanced import DagLink
+from p2pfs.core.ipld.chunker import Chunker
+from p2pfs.core.ipld.directory import quote_name
 from p2pfs.node.transfer.buffers import Buffers
 from p2pfs.node.transfer.leaves import FileIngest
 from p2pfs.sparse import hole_bytes
-from p2pfs.store.blocks.jobs import cuts_from
-from p2pfs.tree import Unread, hides_bytes, is_same, read_steadily
+from p2pfs.store.blocks.jobs import read_cuts
+from p2pfs.tree import ReadFailed, has_unsized_content, is_unchanged, read_stable
 
 
 def add_descriptor(file: FileIngest, fd: int, path: bytes) -> None:
@@ -25,13 +25,13 @@ def add_descriptor(file: FileIngest, fd: int, path: bytes) -> None:
     """
     before = os.fstat(fd)
     _add_bytes(file, fd, path, before.st_size)
-    if not is_same(before, os.fstat(fd)):
-        raise errors.Refused(f"{show(path)} was changed while it was read; store it again")
+    if not is_unchanged(before, os.fstat(fd)):
+        raise errors.Refused(f"{quote_name(path)} was changed while it was read; store it again")
 
 
 def add_live_descriptor(
     new_file: Callable[[os.stat_result], FileIngest], fd: int, path: bytes
-) -> tuple[Link, str | None, bool]:
+) -> tuple[DagLink, str | None, bool]:
     """Like `add_descriptor`, for a file that others may be writing.
 
     Returns its link, its SHA-256, and whether the stored bytes were all in the file at the same time.
@@ -40,55 +40,55 @@ def add_live_descriptor(
     because it may have been truncated during the read. Then Unread is raised.
     """
     file: FileIngest | None = None
-    found = os.fstat(fd)
+    file_stat = os.fstat(fd)
 
-    def read(size: int) -> tuple[Link, str | None]:
-        nonlocal found
-        found = os.fstat(fd)
-        return again(size)
+    def read(size: int) -> tuple[DagLink, str | None]:
+        nonlocal file_stat
+        file_stat = os.fstat(fd)
+        return reread(size)
 
-    def again(size: int) -> tuple[Link, str | None]:
+    def reread(size: int) -> tuple[DagLink, str | None]:
         nonlocal file
         if file is not None:
             file.drop()
-        file = new_file(found)
+        file = new_file(file_stat)
         try:
             _add_bytes(file, fd, path, size)
-        except Unread:
+        except ReadFailed:
             file.drop()
             file = None
             raise
         return file.finish()
 
     try:
-        (link, sha256), is_steady = read_steadily(fd, read, again)
-    except Unread:
-        (link, sha256), is_steady = read_steadily(fd, read, again)
-    return link, sha256, is_steady
+        (link, sha256), is_stable = read_stable(fd, read, reread)
+    except ReadFailed:
+        (link, sha256), is_stable = read_stable(fd, read, reread)
+    return link, sha256, is_stable
 
 
 def _add_bytes(file: FileIngest, fd: int, path: bytes, size: int) -> None:
     """Add `size` bytes of a regular file, and wait until they are stored."""
     profile = file.ingest.profile
-    file.read_here = metrics.traffic("local", "STORE")
-    found = os.fstat(fd)
-    if not stat.S_ISREG(found.st_mode):
-        raise errors.Refused(f"{show(path)} is not a regular file; send its content as a stream")
+    file.read_counter = metrics.traffic("local", "STORE")
+    file_stat = os.fstat(fd)
+    if not stat.S_ISREG(file_stat.st_mode):
+        raise errors.Refused(f"{quote_name(path)} is not a regular file; send its content as a stream")
     # Use a native thread: a network file system may block even on an empty file, which would stall the hub.
-    if not size and file.ingest.local.run(_hides_bytes, fd, path):
-        raise Unread(f"the system says that {show(path)} is empty, and it is not; send it as a stream")
+    if not size and file.ingest.local.run(_has_unreported_data, fd, path):
+        raise ReadFailed(f"the system says that {quote_name(path)} is empty, and it is not; send it as a stream")
     if profile.is_fixed or size <= profile.min_leaf_bytes:
-        _add_fixed(file, fd, size, found.st_blocks * 512 < size)
+        _add_fixed(file, fd, size, file_stat.st_blocks * 512 < size)
     else:
         _add_by_content(file, fd, size)
     file.wait()
 
 
-def _hides_bytes(fd: int, path: bytes) -> bool:
+def _has_unreported_data(fd: int, path: bytes) -> bool:
     try:
-        return hides_bytes(fd, 0)
+        return has_unsized_content(fd, 0)
     except OSError as error:
-        raise Unread(f"{show(path)} cannot be read: {error.strerror}") from error
+        raise ReadFailed(f"{quote_name(path)} cannot be read: {error.strerror}") from error
 
 
 def _add_fixed(file: FileIngest, fd: int, size: int, is_sparse: bool) -> None:
@@ -111,19 +111,19 @@ def _add_by_content(file: FileIngest, fd: int, size: int) -> None:
     the page cache, but lets them be hashed and written in parallel while the next window is scanned.
     """
     ingest = file.ingest
-    cutter = Cutter(ingest.profile)
+    chunker = Chunker(ingest.profile)
     offset = 0
     while offset < size:
         window = ingest.buffer()
         count = min(len(window), size - offset)
         try:
-            first, *others = ingest.local.run(cuts_from, fd, offset, window[:count], cutter, offset + count == size)
+            first, *others = ingest.local.run(read_cuts, fd, offset, window[:count], chunker, offset + count == size)
         except errors.Refused as error:
-            ingest.buffers.give(window)
+            ingest.buffers.release(window)
             file.wait()
-            raise Unread(str(error)) from error
+            raise ReadFailed(str(error)) from error
         except BaseException:
-            ingest.buffers.give(window)
+            ingest.buffers.release(window)
             raise
         file.add(window, first)
         offset += first
@@ -138,17 +138,21 @@ def add_stream(file: FileIngest, read: Callable[[memoryview], int], paced: Buffe
     Incoming data accumulates in a buffer from `paced`. Only a complete leaf takes one of the ingest's buffers.
     """
     ingest = file.ingest
-    cutter = Cutter(ingest.profile)
+    chunker = Chunker(ingest.profile)
 
     def cuts(window: memoryview, is_end: bool) -> list[int]:
-        return cutter.cuts(window, is_end) if ingest.profile.is_fixed else ingest.local.run(cutter.cuts, window, is_end)
+        return (
+            chunker.split(window, is_end)
+            if ingest.profile.is_fixed
+            else ingest.local.run(chunker.split, window, is_end)
+        )
 
-    view = paced.take()
+    view = paced.acquire()
     try:
         filled, is_end = 0, False
         while not is_end or filled:
-            while not is_end and filled < cutter.window_bytes:
-                count = read(view[filled : cutter.window_bytes])
+            while not is_end and filled < chunker.window_bytes:
+                count = read(view[filled : chunker.window_bytes])
                 filled += count
                 is_end = count == 0
             done = 0
@@ -163,6 +167,6 @@ def add_stream(file: FileIngest, read: Callable[[memoryview], int], paced: Buffe
             view[: filled - done] = view[done:filled]
             filled -= done
     finally:
-        paced.give(view)
+        paced.release(view)
     if not file.size:
         file.add(ingest.buffer(), 0)

@@ -11,7 +11,7 @@ from p2pfs.core.ipld import multihash
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.protocol import wire
 from p2pfs.node.members.cluster import Cluster
-from p2pfs.node.members.peer import Peer
+from p2pfs.node.members.peer import PeerClient
 from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.node.transfer.hedged_read import SEARCH_FANOUT, HedgedRead
 from p2pfs.node.transfer.local_store import LocalStore
@@ -29,8 +29,8 @@ class Fetcher:
     Branches have their own buffers, because a reader needs them while it already holds buffers for leaves.
     """
 
-    def __init__(self, local: LocalStore, cluster: Cluster, buffers: BufferPool, copies: Callable[[], int]) -> None:
-        self._copies = copies
+    def __init__(self, local: LocalStore, cluster: Cluster, buffers: BufferPool, replicas: Callable[[], int]) -> None:
+        self._replicas = replicas
         self._local = local
         self._cluster = cluster
         self._buffers = buffers
@@ -51,16 +51,16 @@ class Fetcher:
         try:
             return self._local.read(cid.multihash, view)
         except errors.NotFound:
-            return self._from_peers(cid, view, was_here=False)
+            return self._from_peers(cid, view, local_corrupt=False)
         except errors.Corrupt as error:
             log.warning("%s", error)
-            length = self._from_peers(cid, view, was_here=True)
-            self._keep(cid, view[:length])
+            length = self._from_peers(cid, view, local_corrupt=True)
+            self._store_locally(cid, view[:length])
             return length
 
-    def from_others(self, cid: CID, view: memoryview) -> int:
+    def remote_block(self, cid: CID, view: memoryview) -> int:
         """Like `block`, but skips the local disk."""
-        return self._from_peers(cid, view, was_here=False)
+        return self._from_peers(cid, view, local_corrupt=False)
 
     def branch(self, cid: CID) -> bytes:
         """Return a branch from the cache, or read it like `block`. A branch fetched from a peer is stored locally."""
@@ -74,13 +74,13 @@ class Fetcher:
             try:
                 data = bytes(view[: self._local.read(cid.multihash, view)])
             except (errors.NotFound, errors.Corrupt) as error:
-                length = self._from_peers(cid, view, was_here=isinstance(error, errors.Corrupt))
-                self._keep(cid, view[:length])
+                length = self._from_peers(cid, view, local_corrupt=isinstance(error, errors.Corrupt))
+                self._store_locally(cid, view[:length])
                 data = bytes(view[:length])
-        self._remember(cid.multihash, data)
+        self._cache_branch(cid.multihash, data)
         return data
 
-    def _remember(self, block: bytes, data: bytes) -> None:
+    def _cache_branch(self, block: bytes, data: bytes) -> None:
         if block in self._branches:
             return
         self._branches[block] = data
@@ -89,17 +89,17 @@ class Fetcher:
             _, old = self._branches.popitem(last=False)
             self._cached_bytes -= len(old)
 
-    def _keep(self, cid: CID, data: memoryview) -> None:
-        if self._local.store.needs_count:
+    def _store_locally(self, cid: CID, data: memoryview) -> None:
+        if self._local.store.needs_recount:
             return  # do not make a reader wait for the recount; the audit creates this replica
         try:
-            self._local.put(cid.multihash, data, is_verified=True)
+            self._local.download(cid.multihash, data, is_verified=True)
         except errors.NoSpace as error:
             log.info("a fetched block was not stored locally: %s", error)
 
-    def _from_peers(self, cid: CID, view: memoryview, was_here: bool) -> int:
-        return HedgedRead(self._local, self._cluster, self._buffers, self._copies(), cid).run(
-            self._group, view, was_here
+    def _from_peers(self, cid: CID, view: memoryview, local_corrupt: bool) -> int:
+        return HedgedRead(self._local, self._cluster, self._buffers, self._replicas(), cid).run(
+            self._group, view, local_corrupt
         )
 
     def holders(self, cids: list[CID], mode: str = "check") -> tuple[list[set[str]], dict[str, errors.P2pfsError]]:
@@ -107,26 +107,28 @@ class Fetcher:
 
         With `mode` "renew", the lease of every replica is renewed.
         """
-        found: list[set[str]] = [set() for _ in cids]
-        silent: dict[str, errors.P2pfsError] = {}
+        holder_sets: list[set[str]] = [set() for _ in cids]
+        failures: dict[str, errors.P2pfsError] = {}
 
-        def note(id: str, flags: list[bool]) -> None:
-            for holders, flag in zip(found, flags, strict=True):
+        def record(id: str, flags: list[bool]) -> None:
+            for holders, flag in zip(holder_sets, flags, strict=True):
                 if flag:
                     holders.add(id)
 
-        def ask(peer: Peer) -> None:
+        def query(peer: PeerClient) -> None:
             try:
-                note(peer.member.id, peer.have(mode, cids))
+                record(peer.member.id, peer.have(mode, cids))
             except errors.P2pfsError as error:
-                silent[peer.member.id] = error
+                failures[peer.member.id] = error
 
-        note(self._cluster.id, self._local.have([cid.multihash for cid in cids], mode == "renew"))
+        record(self._cluster.id, self._local.have([cid.multihash for cid in cids], mode == "renew"))
         peers = self._cluster.live_peers()
         for start in range(0, len(peers), SEARCH_FANOUT):
-            wave = [self._group.spawn(f"have-{peer.member.name}", ask, peer) for peer in peers[start:][:SEARCH_FANOUT]]
+            wave = [
+                self._group.spawn(f"have-{peer.member.name}", query, peer) for peer in peers[start:][:SEARCH_FANOUT]
+            ]
             green.wait(wave)
-        return found, silent
+        return holder_sets, failures
 
     def close(self) -> None:
         """Cancel all running requests."""

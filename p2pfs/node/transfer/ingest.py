@@ -12,22 +12,22 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 from p2pfs import errors, green
-from p2pfs.core.ipld.balanced import INLINE_BYTES, BalancedLayout, Block, Link, small_file
+from p2pfs.core.ipld.balanced import INLINE_BYTES, BalancedLayout, Block, DagLink, small_file
 from p2pfs.core.ipld.cid import CID, RAW
-from p2pfs.core.ipld.directory import Entry, build_directory, build_symlink
+from p2pfs.core.ipld.directory import DirEntry, build_directory, build_symlink
 from p2pfs.core.ipld.multihash import multihash
 from p2pfs.core.ipld.profile import Profile
 from p2pfs.node.transfer.buffers import SMALL, BufferPool
-from p2pfs.node.transfer.leases import MAX_S
+from p2pfs.node.transfer.leases import MAX_INTERVAL_S
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.node.transfer.progress import Work
-from p2pfs.node.transfer.replicate import Copies, Expectation, Replicator
+from p2pfs.node.transfer.replicate import DedupPredictor, Replicas, Replicator
 from p2pfs.node.transfer.small_writes import SmallBlock, SmallWriteBatcher
-from p2pfs.store.blocks.jobs import Taken
+from p2pfs.store.blocks.jobs import IngestedLeaf
 
-REMEMBERED = 65536
+MAX_ROLLBACK_BLOCKS = 65536
 """New blocks that a store remembers per node, to roll them back if it runs out of space (64 GiB of leaves)."""
-TAKE_BACK_WAIT_S = 60.0
+ROLLBACK_WAIT_S = 60.0
 
 
 class Ingest(Work):
@@ -35,8 +35,8 @@ class Ingest(Work):
 
     def __init__(
         self, local: LocalStore, replicator: Replicator, buffers: BufferPool, profile: Profile,
-        wanted: int, quorum: Callable[[], int], is_dry: bool = False, renew_s: Callable[[], float] = lambda: MAX_S,
-        expected: Expectation | None = None,
+        replicas: int, quorum: Callable[[], int], dry_run: bool = False,
+        renew_s: Callable[[], float] = lambda: MAX_INTERVAL_S, predictor: DedupPredictor | None = None,
     ) -> None:
         """`quorum` returns the current write quorum. `renew_s` returns the interval for renewing the blocks' leases."""
         super().__init__()
@@ -47,33 +47,33 @@ class Ingest(Work):
         self.blocks = 0
         self.new_blocks = 0
         self.new_bytes = 0
-        self.fewest_copies = 0
+        self.min_replicas = 0
         self.nodes: set[str] = set()
         self._replicator = replicator
         self.quorum = quorum()
         self._quorum_now = quorum
-        self._is_dry = is_dry
-        self._is_mine: Callable[[bytes], bool] = (lambda _: False) if is_dry else replicator.is_mine(wanted)
+        self._dry_run = dry_run
+        self._is_owned: Callable[[bytes], bool] = (lambda _: False) if dry_run else replicator.ownership_test(replicas)
         """Returns whether this node should hold a block."""
         self._group = green.Group("ingest", self.fail)
-        self._small = SmallWriteBatcher(self.spawn, self._place_together)
+        self._small = SmallWriteBatcher(self.spawn, self._replicate_batch)
         self._written: dict[str, list[tuple[CID, int]]] = {}
-        self._is_kept = False
+        self._is_committed = False
         self._sources: list[int] = []
-        self.left_out: list[dict[str, str]] = []
+        self.skipped: list[dict[str, str]] = []
         """Files that were not stored as requested, for the client. Each has the fields of
-        `core.file_selection.LeftOut`.
+        `precedences.file_selection.SkippedEntry`.
         """
-        self._expected = expected or Expectation()
-        self._renewal = replicator.renewal(wanted, renew_s, self.fail)
+        self._predictor = predictor or DedupPredictor()
+        self._renewal = replicator.renewal(replicas, renew_s, self.fail)
 
     # --- greenlets -----------------------------------------------------------------------------------
 
     def spawn(self, name: str, fn: Callable[..., Any], *args: Any) -> None:
         """Run part of the work in a greenlet. Its P2pfsError fails the whole ingest without being logged."""
-        self._group.spawn(name, self._quietly, fn, args)
+        self._group.spawn(name, self._run_guarded, fn, args)
 
-    def _quietly(self, fn: Callable[..., Any], args: tuple[Any, ...]) -> None:
+    def _run_guarded(self, fn: Callable[..., Any], args: tuple[Any, ...]) -> None:
         try:
             fn(*args)
         except errors.P2pfsError as error:
@@ -82,16 +82,16 @@ class Ingest(Work):
     def fail(self, name: str, error: BaseException) -> None:
         """Record the error as `Work.fail` does, and wake the greenlets that wait for capacity."""
         super().fail(name, error)
-        self._small.room.open()
+        self._small.budget.lift_limits()
 
     def buffer(self) -> memoryview:
         """Wait for a block buffer, which the caller returns to `buffers`. Raises the ingest's first error."""
         self.check()
-        return self.buffers.take(check=self.check)
+        return self.buffers.acquire(check=self.check)
 
-    def await_turn(self, turn: green.Event) -> None:
+    def wait_for(self, event: green.Event) -> None:
         """Wait for another part of the work, which has its own deadlines. Raises the ingest's first error."""
-        while not turn.wait(1.0):
+        while not event.wait(1.0):
             self.check()
         self.check()
 
@@ -104,177 +104,179 @@ class Ingest(Work):
 
     # --- blocks --------------------------------------------------------------------------------------
 
-    def take(self, data: memoryview, source: tuple[int, int] | None = None) -> Taken:
+    def hash_leaf(self, data: memoryview, source: tuple[int, int] | None = None) -> IngestedLeaf:
         """Hash a leaf, and store it if it belongs here. With `source` = (descriptor, offset), read it first."""
         hash_code = self.profile.hash_code
         if source:
-            return self.local.take_from(*source, data, hash_code, self._is_mine)
-        return self.local.take(data, hash_code, self._is_mine)
+            return self.local.hash_leaf_from(*source, data, hash_code, self._is_owned)
+        return self.local.hash_leaf(data, hash_code, self._is_owned)
 
-    def place_leaf(self, data: memoryview, taken: Taken) -> CID:
-        """Replicate a leaf to the other members after `take`, and return its CID."""
-        cid = CID(RAW, taken.block)
-        self.place(cid, data, taken)
+    def replicate_leaf(self, data: memoryview, hashed: IngestedLeaf) -> CID:
+        """Replicate a leaf to the other members after `hash_leaf`, and return its CID."""
+        cid = CID(RAW, hashed.block)
+        self.add_block(cid, data, hashed)
         return cid
 
-    def place(self, cid: CID, data: memoryview, taken: Taken | None = None) -> None:
+    def add_block(self, cid: CID, data: memoryview, hashed: IngestedLeaf | None = None) -> None:
         """Replicate one block to its owners, and count it."""
         self.blocks += 1
-        self.copy(cid, data, taken)
+        self.replicate(cid, data, hashed)
 
-    def copy(self, cid: CID, data: memoryview, taken: Taken | None = None) -> None:
-        """Like `place`, for a block that is already counted."""
-        if self._is_dry:
-            if not self._replicator.held([cid], self._renewal.wanted):
+    def replicate(self, cid: CID, data: memoryview, hashed: IngestedLeaf | None = None) -> None:
+        """Like `add_block`, for a block that is already counted."""
+        if self._dry_run:
+            if not self._replicator.held([cid], self._renewal.replicas):
                 self._count_new(len(data))
             return
         if not cid.is_leaf:
-            copies = self._replicator.put_everywhere(cid, data, self.quorum, self._remember, self._expected)
+            replicas = self._replicator.put_everywhere(cid, data, self.quorum, self._record_write, self._predictor)
         else:
-            copies = self._replicator.put(
-                cid, data, self._renewal.wanted, self.quorum, self._remember, taken, self._expected
+            replicas = self._replicator.download(
+                cid, data, self._renewal.replicas, self.quorum, self._record_write, hashed, self._predictor
             )
-        self._renewal.note(cid)
-        self._count(len(data), copies)
+        self._renewal.add(cid)
+        self._count(len(data), replicas)
 
     def _count_new(self, length: int) -> None:
         self.new_blocks += 1
         self.new_bytes += length
 
-    def _count(self, length: int, copies: Copies) -> None:
-        if copies.is_new:
+    def _count(self, length: int, replicas: Replicas) -> None:
+        if replicas.is_new:
             self._count_new(length)
-        self.nodes.update(copies.holders)
-        self._count_copies(len(copies.holders))
+        self.nodes.update(replicas.holders)
+        self._count_replicas(len(replicas.holders))
 
-    def _count_copies(self, copies: int) -> None:
-        self.fewest_copies = min(self.fewest_copies, copies) if self.fewest_copies else copies
+    def _count_replicas(self, replicas: int) -> None:
+        self.min_replicas = min(self.min_replicas, replicas) if self.min_replicas else replicas
 
-    def found(self, cid: CID, copies: int) -> None:
-        """Include an existing block, which already has `copies` replicas, in this ingest."""
-        self._renewal.note(cid)
-        self._count_copies(copies)
+    def add_existing(self, cid: CID, replicas: int) -> None:
+        """Include an existing block, which already has `replicas` replicas, in this ingest."""
+        self._renewal.add(cid)
+        self._count_replicas(replicas)
 
-    def _remember(self, cid: CID, id: str, token: int) -> None:
+    def _record_write(self, cid: CID, id: str, token: int) -> None:
         written = self._written.setdefault(id, [])
-        if len(written) < REMEMBERED:
+        if len(written) < MAX_ROLLBACK_BLOCKS:
             written.append((cid, token))
 
     # --- small blocks --------------------------------------------------------------------------------
 
-    def _place_together(self, bundle: Sequence[SmallBlock]) -> list[CID]:
-        """Like `place`, for a batch of small blocks. Returns their CIDs."""
+    def _replicate_batch(self, batch: Sequence[SmallBlock]) -> list[CID]:
+        """Like `add_block`, for a batch of small blocks. Returns their CIDs."""
         self.check()
-        cids = self.local.run(_names, bundle, self.profile.hash_code)
+        cids = self.local.run(_compute_cids, batch, self.profile.hash_code)
         self.blocks += len(cids)
-        if self._is_dry:
-            held = self._replicator.held(cids, self._renewal.wanted)
-            for cid, small in zip(cids, bundle, strict=True):
+        if self._dry_run:
+            held = self._replicator.held(cids, self._renewal.replicas)
+            for cid, small in zip(cids, batch, strict=True):
                 if cid.multihash not in held:
                     self._count_new(len(small.data))
             return cids
-        blocks = [(cid, memoryview(small.data)) for cid, small in zip(cids, bundle, strict=True)]
-        outcomes = self._replicator.put_small(blocks, self._renewal.wanted, self.quorum, self._remember, self._expected)
-        for (cid, data), copies in zip(blocks, outcomes, strict=True):
-            if isinstance(copies, errors.P2pfsError):
-                raise copies
-            self._renewal.note(cid)
-            self._count(len(data), copies)
+        blocks = [(cid, memoryview(small.data)) for cid, small in zip(cids, batch, strict=True)]
+        outcomes = self._replicator.put_small(
+            blocks, self._renewal.replicas, self.quorum, self._record_write, self._predictor
+        )
+        for (cid, data), replicas in zip(blocks, outcomes, strict=True):
+            if isinstance(replicas, errors.P2pfsError):
+                raise replicas
+            self._renewal.add(cid)
+            self._count(len(data), replicas)
         return cids
 
-    def _add(self, data: bytes, cid: CID | None, then: Callable[[CID], None]) -> None:
-        self._small.add(SmallBlock(data, cid, then))
+    def _add(self, data: bytes, cid: CID | None, on_done: Callable[[CID], None]) -> None:
+        self._small.add(SmallBlock(data, cid, on_done))
         self.check()
 
-    def place_branches(self, blocks: list[Block]) -> None:
+    def add_branches(self, blocks: list[Block]) -> None:
         """Start replicating branches in the background. Small ones are batched."""
         for block in blocks:
             if len(block.data) <= SMALL:
                 self._add(block.data, block.cid, lambda _: None)
             else:
-                self._begin("branch", len(block.data), functools.partial(self._place_branch, block))
+                self._spawn_budgeted("branch", len(block.data), functools.partial(self._add_branch, block))
 
-    def _place_branch(self, block: Block) -> None:
+    def _add_branch(self, block: Block) -> None:
         try:
-            self.place(block.cid, memoryview(block.data))
+            self.add_block(block.cid, memoryview(block.data))
         finally:
-            self._small.room.leave(len(block.data))
+            self._small.budget.release(len(block.data))
 
-    def _begin(self, name: str, size: int, work: Callable[[], None]) -> None:
+    def _spawn_budgeted(self, name: str, size: int, work: Callable[[], None]) -> None:
         """Run `work` in a greenlet once the small-block budget has `size` bytes free. `work` must release them."""
-        self._small.room.enter(size)
+        self._small.budget.acquire(size)
         self.check()
         self.spawn(name, work)
 
-    def small_file(self, data: bytes, done: Callable[[Link], None], attributes: bytes = b"") -> None:
-        """Store a single-leaf file of at most SMALL bytes. `done` is called later with its link."""
+    def small_file(self, data: bytes, on_done: Callable[[DagLink], None], attributes: bytes = b"") -> None:
+        """Store a single-leaf file of at most SMALL bytes. `on_done` is called later with its link."""
         size = len(data)
         assert size <= min(SMALL, self.profile.min_leaf_bytes)
         self.bytes += size
         if attributes and size <= INLINE_BYTES:
             link, block = small_file(data, attributes, self.profile.hash_code)
-            self._add(block.data, block.cid, lambda _: done(link))
+            self._add(block.data, block.cid, lambda _: on_done(link))
         elif attributes:
-            self._add(data, None, lambda leaf: self._describe(Link(leaf, size, size), attributes, done))
+            self._add(data, None, lambda leaf: self._wrap_leaf(DagLink(leaf, size, size), attributes, on_done))
         else:
-            self._add(data, None, lambda leaf: done(Link(leaf, size, size)))
+            self._add(data, None, lambda leaf: on_done(DagLink(leaf, size, size)))
 
-    def _describe(self, leaf: Link, attributes: bytes, done: Callable[[Link], None]) -> None:
+    def _wrap_leaf(self, leaf: DagLink, attributes: bytes, on_done: Callable[[DagLink], None]) -> None:
         """Wrap a single leaf in a root that holds the file's attributes."""
         layout = BalancedLayout(self.profile, attributes)
         layout.add(leaf)
         link, (root,) = layout.finish()
-        self._add(root.data, root.cid, lambda _: done(link))
+        self._add(root.data, root.cid, lambda _: on_done(link))
 
-    def directory(self, entries: list[Entry], done: Callable[[Link], None], attributes: bytes = b"") -> None:
-        """Store a directory whose entries are complete. `done` is called later with its link."""
-        self._begin("directory", 0, lambda: self._build(entries, done, attributes))
+    def directory(self, entries: list[DirEntry], on_done: Callable[[DagLink], None], attributes: bytes = b"") -> None:
+        """Store a directory whose entries are complete. `on_done` is called later with its link."""
+        self._spawn_budgeted("directory", 0, lambda: self._build(entries, on_done, attributes))
 
-    def _build(self, entries: list[Entry], done: Callable[[Link], None], attributes: bytes) -> None:
+    def _build(self, entries: list[DirEntry], on_done: Callable[[DagLink], None], attributes: bytes) -> None:
         try:
             # Encoding a large directory is slow, so keep it off the hub.
-            link, blocks = self.local.run(_built, entries, self.profile, attributes)
+            link, blocks = self.local.run(_encode_directory, entries, self.profile, attributes)
         finally:
-            self._small.room.leave(0)
-        self.place_branches(blocks)  # after the release above, because the branches need budget too
-        done(link)
+            self._small.budget.release(0)
+        self.add_branches(blocks)  # after the release above, because the branches need budget too
+        on_done(link)
 
-    def symlink(self, target: bytes, attributes: bytes = b"") -> Link:
+    def symlink(self, target: bytes, attributes: bytes = b"") -> DagLink:
         """Store a symbolic link, and return the link to its block."""
         link, block = build_symlink(target, self.profile, attributes)
-        self.place_branches([block])
+        self.add_branches([block])
         return link
 
     # --- finishing -----------------------------------------------------------------------------------
 
-    def renew(self, mend: Callable[[CID], None]) -> None:
+    def renew(self, repair: Callable[[CID], None]) -> None:
         """Before pinning, check that every block of a long-running ingest still exists, and renew its lease.
 
-        Blocks with too few replicas are passed to `mend`. This includes the case that members joined in the meantime: a
-        store that asks for two replicas and began on a single node must not end with one. Raises TooFewNodes if a block
-        has no replica.
+        Blocks with too few replicas are passed to `repair`. This includes the case that members joined in the meantime:
+        a store that asks for two replicas and began on a single node must not end with one. Raises TooFewNodes if a
+        block has no replica.
         """
         quorum = self._quorum_now()
-        is_raised = quorum > self.quorum and not self._is_dry
+        is_raised = quorum > self.quorum and not self._dry_run
         if is_raised:
             self.quorum = quorum
-            self._renewal.wanted = max(self._renewal.wanted, quorum)
-            self.fewest_copies = 0  # all blocks are counted again
-        held = self._renewal.finish(self.quorum, mend, is_raised)
+            self._renewal.replicas = max(self._renewal.replicas, quorum)
+            self.min_replicas = 0  # all blocks are counted again
+        held = self._renewal.finish(self.quorum, repair, is_raised)
         if held is not None:
-            self._count_copies(held)
+            self._count_replicas(held)
 
-    def keep(self) -> None:
+    def commit(self) -> None:
         """Disable rollback, because a pin may reference the blocks from now on."""
-        self._is_kept = True
+        self._is_committed = True
 
-    def take_back(self) -> None:
+    def roll_back(self) -> None:
         """Roll back after running out of space: remove the written blocks, so that the space is usable again."""
-        if self._is_kept:
+        if self._is_committed:
             return
         # Wait instead of cancelling: an interrupted native job would leave a block that is not recorded.
-        self._group.join(TAKE_BACK_WAIT_S)
-        self._replicator.take_back(self._written)
+        self._group.join(ROLLBACK_WAIT_S)
+        self._replicator.roll_back(self._written)
         self._written.clear()
 
     @contextlib.contextmanager
@@ -295,37 +297,37 @@ class Ingest(Work):
             os.close(self._sources.pop())
 
 
-def _names(bundle: Sequence[SmallBlock], hash_code: int) -> list[CID]:
-    return [small.cid or CID(RAW, multihash(hash_code, small.data)) for small in bundle]
+def _compute_cids(batch: Sequence[SmallBlock], hash_code: int) -> list[CID]:
+    return [small.cid or CID(RAW, multihash(hash_code, small.data)) for small in batch]
 
 
-def _built(entries: list[Entry], profile: Profile, attributes: bytes) -> tuple[Link, list[Block]]:
+def _encode_directory(entries: list[DirEntry], profile: Profile, attributes: bytes) -> tuple[DagLink, list[Block]]:
     link, blocks = build_directory(entries, profile, attributes)
     return link, list(blocks)
 
 
-class Folder:
+class PendingDirectory:
     """A directory whose entries are still arriving. It is stored when the last entry is done."""
 
-    def __init__(self, ingest: Ingest, done: Callable[[Link], None], attributes: bytes = b"") -> None:
+    def __init__(self, ingest: Ingest, on_done: Callable[[DagLink], None], attributes: bytes = b"") -> None:
         self._ingest = ingest
         self._attributes = attributes
-        self._done = done
-        self._entries: list[Entry] = []
+        self._on_done = on_done
+        self._entries: list[DirEntry] = []
         self._pending = 1
 
-    def expect(self, name: bytes) -> Callable[[Link], None]:
+    def expect(self, name: bytes) -> Callable[[DagLink], None]:
         """Announce an entry. Returns the callback to call with its link."""
         self._pending += 1
 
-        def done(link: Link) -> None:
-            self._entries.append(Entry(name, link.cid, link.tsize))
+        def on_done(link: DagLink) -> None:
+            self._entries.append(DirEntry(name, link.cid, link.tsize))
             self.close()
 
-        return done
+        return on_done
 
     def close(self) -> None:
         """Call once after announcing all entries. Each finished entry also calls it."""
         self._pending -= 1
         if not self._pending:
-            self._ingest.directory(self._entries, self._done, self._attributes)
+            self._ingest.directory(self._entries, self._on_done, self._attributes)

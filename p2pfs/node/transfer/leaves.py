@@ -10,13 +10,13 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from p2pfs import errors, green, metrics
-from p2pfs.core.ipld.balanced import INLINE_BYTES, BalancedLayout, Block, Link, small_file
+from p2pfs.core.ipld.balanced import INLINE_BYTES, BalancedLayout, Block, DagLink, small_file
 from p2pfs.core.ipld.cid import CID, RAW
-from p2pfs.core.ipld.multihash import of_zeros
+from p2pfs.core.ipld.multihash import hash_zeros
 from p2pfs.core.ipld.sha256 import sha256
 from p2pfs.node.transfer.ingest import Ingest
-from p2pfs.store.blocks.jobs import ZEROS, Taken, read_range
-from p2pfs.tree import Unread
+from p2pfs.store.blocks.jobs import ZEROS, IngestedLeaf, read_range
+from p2pfs.tree import ReadFailed
 
 ZEROS_PER_YIELD = 256
 """The number of leaves of a hole to process before yielding to other greenlets."""
@@ -24,12 +24,12 @@ HASH_BATCH_SIZE = 6
 """The most waiting leaves that one job adds to the file's SHA-256. Hashing is idle between jobs."""
 
 
-class _Turn:
+class _ChainLink:
     """One leaf's position in the chain."""
 
     def __init__(self) -> None:
-        self.over = green.Event()
-        self.next: _Turn | None = None
+        self.done = green.Event()
+        self.next: _ChainLink | None = None
         self.unhashed: memoryview | None = None
         """The data of a stored leaf, until it is added to the file's SHA-256."""
 
@@ -38,12 +38,12 @@ class _Turn:
 
         A leaf returns its buffer before being hashed only if it has failed, which also fails the file.
         """
-        found: list[memoryview] = []
-        turn: _Turn | None = self
-        while turn is not None and turn.unhashed is not None and len(found) < HASH_BATCH_SIZE:
-            found.append(turn.unhashed)
-            turn.unhashed, turn = None, turn.next
-        return found
+        leaves: list[memoryview] = []
+        link: _ChainLink | None = self
+        while link is not None and link.unhashed is not None and len(leaves) < HASH_BATCH_SIZE:
+            leaves.append(link.unhashed)
+            link.unhashed, link = None, link.next
+        return leaves
 
 
 class FileIngest:
@@ -61,15 +61,15 @@ class FileIngest:
         self._inline: bytes | None = None
         """The whole content of a file that is inlined in its root."""
         self._may_fail = may_fail
-        self._unread: errors.Refused | None = None
+        self._read_error: errors.Refused | None = None
         self._bytes = 0
         self._blocks = 0
         self._layout = BalancedLayout(ingest.profile, attributes)
         self._sha256 = sha256() if wants_sha256 else None
-        self._last = _Turn()
-        self._last.over.set()
+        self._last = _ChainLink()
+        self._last.done.set()
         self.size = 0
-        self.read_here: metrics.Traffic | None = None
+        self.read_counter: metrics.RequestStats | None = None
         """The counter for bytes that the node reads from the file itself, which no connection counts."""
 
     def add(self, view: memoryview, length: int, source: tuple[int, int] | None = None) -> None:
@@ -81,58 +81,59 @@ class FileIngest:
             self._keep_inline(view, length, source)
             return
         self.size += length
-        self.ingest.spawn("leaf", self._leaf, view, length, source, *self._line_up())
+        self.ingest.spawn("leaf", self._leaf, view, length, source, *self._extend_chain())
 
-    def _line_up(self) -> tuple[green.Event, _Turn]:
+    def _extend_chain(self) -> tuple[green.Event, _ChainLink]:
         """Extend the chain. Returns the event that the new position waits for, and that position."""
         before = self._last
-        self._last = before.next = _Turn()
-        return before.over, self._last
+        self._last = before.next = _ChainLink()
+        return before.done, self._last
 
     def _keep_inline(self, view: memoryview, length: int, source: tuple[int, int] | None) -> None:
         with view[:length] as data:
             if source is not None:
                 self._read(source, data)
             self._inline = bytes(data)
-        self.ingest.buffers.give(view)
+        self.ingest.buffers.release(view)
         self.size = length
-        if self._unread is None:
+        if self._read_error is None:
             self._count(length)
             if self._sha256 is not None:
                 self._sha256.update(self._inline)
 
     def _leaf(
-        self, view: memoryview, length: int, source: tuple[int, int] | None, turn: green.Event, mine: _Turn
+        self, view: memoryview, length: int, source: tuple[int, int] | None, previous_done: green.Event,
+        position: _ChainLink
     ) -> None:
         ingest = self.ingest
         try:
             ingest.check()
             with view[:length] as data:
-                taken = self._take(data, source)
-                if taken is not None:
-                    cid = ingest.place_leaf(data, taken)
+                hashed = self._hash_leaf(data, source)
+                if hashed is not None:
+                    cid = ingest.replicate_leaf(data, hashed)
                     self._blocks += 1
-                    mine.unhashed = data[:]
-                ingest.await_turn(turn)
-                if self._unread is not None:
+                    position.unhashed = data[:]
+                ingest.wait_for(previous_done)
+                if self._read_error is not None:
                     return
-                if self._sha256 is not None and (leaves := mine.take_unhashed()):
+                if self._sha256 is not None and (leaves := position.take_unhashed()):
                     ingest.local.run(_hash_all, self._sha256.update, leaves)
-            self._add(Link(cid, length, length))
+            self._add(DagLink(cid, length, length))
         finally:
-            mine.over.set()
-            ingest.buffers.give(view)
+            position.done.set()
+            ingest.buffers.release(view)
 
     def repeat_zeros(self, count: int) -> None:
         """Repeat the preceding all-zero leaf of a hole `count` times, without replicating it again."""
         self.size += count * self.ingest.profile.chunk_bytes
-        self.ingest.spawn("zeros", self._zeros, count, *self._line_up())
+        self.ingest.spawn("zeros", self._zeros, count, *self._extend_chain())
 
-    def _zeros(self, count: int, turn: green.Event, mine: _Turn) -> None:
+    def _zeros(self, count: int, previous_done: green.Event, position: _ChainLink) -> None:
         ingest, length = self.ingest, self.ingest.profile.chunk_bytes
-        cid = CID(RAW, of_zeros(ingest.profile.hash_code, length))
+        cid = CID(RAW, hash_zeros(ingest.profile.hash_code, length))
         try:
-            ingest.await_turn(turn)
+            ingest.wait_for(previous_done)
             for number in range(count):
                 if self._sha256 is not None:
                     ingest.local.run(self._sha256.update, ZEROS[:length])
@@ -141,18 +142,18 @@ class FileIngest:
                 ingest.check()
                 ingest.blocks += 1
                 self._blocks += 1
-                self._add(Link(cid, length, length))
+                self._add(DagLink(cid, length, length))
         finally:
-            mine.over.set()
+            position.done.set()
 
-    def _take(self, data: memoryview, source: tuple[int, int] | None) -> Taken | None:
+    def _hash_leaf(self, data: memoryview, source: tuple[int, int] | None) -> IngestedLeaf | None:
         """Read and hash a leaf. Returns None on a tolerated read error; later replication errors fail the ingest."""
         try:
-            return None if self._unread else self.ingest.take(data, source)
+            return None if self._read_error else self.ingest.hash_leaf(data, source)
         except errors.Refused as error:
             if source is None or not self._may_fail or isinstance(error, errors.Busy):
                 raise
-            self._unread = self._unread or error
+            self._read_error = self._read_error or error
             return None
 
     def _read(self, source: tuple[int, int], data: memoryview) -> None:
@@ -160,29 +161,29 @@ class FileIngest:
         try:
             self.ingest.local.run(read_range, *source, data)
         except errors.Refused as error:
-            self._unread = self._unread or error
+            self._read_error = self._read_error or error
 
-    def _add(self, leaf: Link) -> None:
+    def _add(self, leaf: DagLink) -> None:
         self._count(leaf.size)
-        self._place(self._layout.add(leaf))
+        self._add_branches(self._layout.add(leaf))
 
     def _count(self, length: int) -> None:
         self.ingest.bytes += length
         self._bytes += length
-        if self.read_here is not None:
-            self.read_here.received_bytes += length
+        if self.read_counter is not None:
+            self.read_counter.received_bytes += length
 
-    def _place(self, branches: list[Block]) -> None:
+    def _add_branches(self, branches: list[Block]) -> None:
         self._blocks += len(branches)
-        self.ingest.place_branches(branches)
+        self.ingest.add_branches(branches)
 
     def wait(self) -> None:
         """Wait until all leaves so far are stored. Raises the first error, or Unread if only this file failed."""
-        self.ingest.await_turn(self._last.over)
-        if self._unread is not None:
-            raise Unread(str(self._unread)) from self._unread
+        self.ingest.wait_for(self._last.done)
+        if self._read_error is not None:
+            raise ReadFailed(str(self._read_error)) from self._read_error
 
-    def finish(self) -> tuple[Link, str | None]:
+    def finish(self) -> tuple[DagLink, str | None]:
         """Return the file's link, and its plain SHA-256 in hex if that was requested."""
         self.wait()
         if self._inline is None:
@@ -190,7 +191,7 @@ class FileIngest:
         else:
             link, block = small_file(self._inline, self._attributes, self.ingest.profile.hash_code)
             blocks = [block]
-        self._place(blocks)
+        self._add_branches(blocks)
         return link, self._sha256.digest().hex() if self._sha256 else None
 
     def drop(self) -> None:

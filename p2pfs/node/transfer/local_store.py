@@ -9,8 +9,8 @@ from p2pfs import errors, green, metrics
 from p2pfs.batcher import Batcher
 from p2pfs.core.ipld.multihash import Multihash
 from p2pfs.node.transfer.buffers import SMALL
-from p2pfs.store.blocks.base import BlockStore, Outcome, Usage
-from p2pfs.store.blocks.jobs import Taken, read_small, take_leaf, take_leaf_from
+from p2pfs.store.blocks.base import BlockStore, PutResult, Usage
+from p2pfs.store.blocks.jobs import IngestedLeaf, ingest_file_leaf, ingest_leaf, read_small
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -20,9 +20,9 @@ SMALL_BATCH = 64
 """Small local blocks per write job; a peer may send up to `block_batch.MAX_BLOCKS_PER_BATCH`. Each block needs an open
 file.
 """
-BATCHES = 4
+MAX_WRITE_JOBS = 4
 """Concurrent write jobs. While some wait for the disk, others hash, and more blocks gather for the next one."""
-DISK_S = 300.0
+DISK_TIMEOUT_S = 300.0
 """The timeout for a hung disk."""
 
 
@@ -36,25 +36,25 @@ class LocalStore:
         self._disk = green.NativePool("disk", threads)
         self._group = green.Group("local")
         self._small_puts: Batcher[Block, int | None] = Batcher(
-            self._group, "put", self.put_many, SMALL_BATCH, BATCHES
+            self._group, "put", self.put_many, SMALL_BATCH, MAX_WRITE_JOBS
         )
-        self._batches = green.Semaphore(BATCHES)
-        self._counting = green.Semaphore(1)
+        self._batches = green.Semaphore(MAX_WRITE_JOBS)
+        self._recount_lock = green.Semaphore(1)
 
     def run(self, job: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Run an arbitrary job in the disk's thread pool."""
         return self._disk.run(job, *args, **kwargs)
 
-    def read(self, block: Multihash, into: memoryview, is_checked_there: bool = False) -> int:
+    def read(self, block: Multihash, into: memoryview, skip_verify: bool = False) -> int:
         """Read a verified block into the buffer and return its length. Raises NotFound, Corrupt.
 
-        `is_checked_there` skips verification, for a receiver that hashes the block and asks again without it on a
+        `skip_verify` skips verification, for a receiver that hashes the block and asks again without it on a
         mismatch.
         """
         try:
-            return self._disk.run(self.store.read_unchecked if is_checked_there else self.store.read, block, into)
+            return self._disk.run(self.store.read_unchecked if skip_verify else self.store.read, block, into)
         except errors.Corrupt:
-            self._found_corrupt(block)
+            self._report_corrupt(block)
             raise
 
     def read_small(self, blocks: Sequence[Multihash], scratch: memoryview) -> list[bytes | errors.P2pfsError]:
@@ -62,82 +62,84 @@ class LocalStore:
 
         `scratch` is a pool buffer.
         """
-        found = self._disk.run(read_small, self.store, blocks, scratch)
-        for block, outcome in zip(blocks, found, strict=True):
+        outcomes = self._disk.run(read_small, self.store, blocks, scratch)
+        for block, outcome in zip(blocks, outcomes, strict=True):
             if isinstance(outcome, errors.Corrupt):
-                self._found_corrupt(block)
-        return found
+                self._report_corrupt(block)
+        return outcomes
 
-    def _found_corrupt(self, block: Multihash) -> None:
+    def _report_corrupt(self, block: Multihash) -> None:
         metrics.BLOCKS_CORRUPT.inc()
         if self.on_corrupt is not None:
             self.on_corrupt(block)
 
-    def count(self) -> None:
+    def recount(self) -> None:
         """Recount the disk usage in a native thread. Raises Busy, and any error from scanning the disk."""
-        self._count_in_turn(lambda: True, DISK_S)
+        self._recount_locked(lambda: True, DISK_TIMEOUT_S)
 
-    def await_count(self, wait_s: float = DISK_S) -> None:
+    def await_recount(self, wait_s: float = DISK_TIMEOUT_S) -> None:
         """Wait until the disk usage is known. Call it before writing a block, preferably before taking its buffer.
 
         The wait happens in greenlets. Otherwise all threads would block on the recount, for minutes on a large disk,
-        and no reads could run. Raises as `count` does.
+        and no reads could run. Raises as `recount` does.
         """
-        if self.store.needs_count:
-            self._count_in_turn(lambda: self.store.needs_count, wait_s)
+        if self.store.needs_recount:
+            self._recount_locked(lambda: self.store.needs_recount, wait_s)
 
-    def _count_in_turn(self, is_needed: Callable[[], bool], wait_s: float) -> None:
-        if not self._counting.acquire(timeout=wait_s):
+    def _recount_locked(self, is_needed: Callable[[], bool], wait_s: float) -> None:
+        if not self._recount_lock.acquire(timeout=wait_s):
             raise errors.Busy("local storage is being counted after an unclean stop; try again in a moment")
         try:
             if is_needed():
                 self._disk.run(self.store.recount)
         finally:
-            self._counting.release()
+            self._recount_lock.release()
 
-    def put(self, block: Multihash, data: memoryview, is_verified: bool = False) -> int | None:
+    def download(self, block: Multihash, data: memoryview, is_verified: bool = False) -> int | None:
         """Store a block durably. Returns its age token if it is new, or None if it already existed.
 
         Raises NoSpace, Corrupt, Busy.
         """
-        self.await_count()
+        self.await_recount()
         if len(data) <= SMALL:
-            return self._small_puts.ask((block, memoryview(bytes(data))), DISK_S)
-        token = self._disk.run(self.store.put, block, data, is_verified)
-        _count(token, len(data))
+            return self._small_puts.submit((block, memoryview(bytes(data))), DISK_TIMEOUT_S)
+        token = self._disk.run(self.store.download, block, data, is_verified)
+        _count_write(token, len(data))
         return token
 
-    def put_many(self, blocks: Sequence[Block], is_verified: bool = False) -> list[Outcome]:
-        """Like `put`, for several small blocks in one job. Returns the outcome of each. Raises Busy."""
-        self.await_count()
-        if not self._batches.acquire(timeout=DISK_S):
-            raise errors.Busy(f"{BATCHES} batches of small blocks have been waiting for the disk for {DISK_S:g} s")
+    def put_many(self, blocks: Sequence[Block], is_verified: bool = False) -> list[PutResult]:
+        """Like `download`, for several small blocks in one job. Returns the outcome of each. Raises Busy."""
+        self.await_recount()
+        if not self._batches.acquire(timeout=DISK_TIMEOUT_S):
+            raise errors.Busy(
+                f"{MAX_WRITE_JOBS} batches of small blocks have been waiting for the disk for {DISK_TIMEOUT_S:g} s"
+            )
         try:
             outcomes = self._disk.run(self.store.put_many, blocks, is_verified)
         finally:
             self._batches.release()
         for (_, data), outcome in zip(blocks, outcomes, strict=True):
             if isinstance(outcome, int):
-                _count(outcome, len(data))
+                _count_write(outcome, len(data))
         return outcomes
 
-    def take(self, view: memoryview, hash_code: int, is_mine: Callable[[Multihash], bool]) -> Taken:
+    def hash_leaf(self, view: memoryview, hash_code: int, is_owned: Callable[[Multihash], bool]) -> IngestedLeaf:
         """Hash an in-memory leaf, and store it if it belongs on this node. Takes at most one job."""
-        self.await_count()
+        self.await_recount()
         if len(view) <= SMALL:
-            return take_leaf(self, view, hash_code, is_mine)  # hashing takes microseconds, less than starting a job
-        taken = self._disk.run(take_leaf, self.store, view, hash_code, is_mine)
-        _count(taken.token, len(view))
-        return taken
+            return ingest_leaf(self, view, hash_code, is_owned)  # hashing takes microseconds, less than starting a job
+        hashed = self._disk.run(ingest_leaf, self.store, view, hash_code, is_owned)
+        _count_write(hashed.token, len(view))
+        return hashed
 
-    def take_from(
-        self, fd: int, offset: int, view: memoryview, hash_code: int, is_mine: Callable[[Multihash], bool]
-    ) -> Taken:
+    def hash_leaf_from(
+        self, fd: int, offset: int, view: memoryview, hash_code: int, is_owned: Callable[[Multihash], bool]
+    ) -> IngestedLeaf:
         """Read a leaf from a file, hash it, and store it if it belongs on this node, all in one job."""
-        self.await_count()
-        taken = self._disk.run(take_leaf_from, fd, offset, self.store, view, hash_code, is_mine)
-        _count(taken.token, len(view))
-        return taken
+        self.await_recount()
+        hashed = self._disk.run(ingest_file_leaf, fd, offset, self.store, view, hash_code, is_owned)
+        _count_write(hashed.token, len(view))
+        return hashed
 
     def have(self, blocks: Sequence[Multihash], renew: bool = False) -> list[bool]:
         """Return which of these blocks are on this disk, in one job."""
@@ -157,7 +159,7 @@ class LocalStore:
         self._disk.close()
 
 
-def _count(token: int | None, length: int) -> None:
+def _count_write(token: int | None, length: int) -> None:
     if token is not None:
         metrics.BLOCKS_WRITTEN.inc()
         metrics.BYTES_WRITTEN.inc(length)

@@ -14,7 +14,7 @@ from p2pfs.core.protocol import wire
 from p2pfs.net.server import Session
 
 PROGRESS_S = 0.5
-LAST_PART_S = 10.0
+FINAL_PART_TIMEOUT_S = 10.0
 
 
 class Work:
@@ -34,28 +34,28 @@ class Work:
 
 
 @contextlib.contextmanager
-def reporting(
-    session: Session, snapshot: Callable[[], dict[str, Any]], on_gone: Callable[[str, BaseException], None]
+def report_progress(
+    session: Session, snapshot: Callable[[], dict[str, Any]], on_disconnect: Callable[[str, BaseException], None]
 ) -> Iterator[None]:
     """Send the result of `snapshot` periodically during a `with` block, which must not send anything itself.
 
-    `on_gone` is called once if sending to the client fails.
+    `on_disconnect` is called once if sending to the client fails.
     """
-    is_over = green.Event()
+    stop = green.Event()
     session.progress = snapshot
 
     def report() -> None:
         try:
-            while not is_over.wait(PROGRESS_S):
+            while not stop.wait(PROGRESS_S):
                 session.part(wire.dump_json(snapshot()))
         except errors.P2pfsError as error:
-            on_gone("progress", error)
+            on_disconnect("progress", error)
 
-    group = green.Group("progress", on_gone)
+    group = green.Group("progress", on_disconnect)
     reporter = group.spawn("progress", report)
     try:
         yield
     finally:
-        is_over.set()
-        reporter.join(LAST_PART_S)
+        stop.set()
+        reporter.join(FINAL_PART_TIMEOUT_S)
         group.close()

@@ -15,7 +15,7 @@ PAUSE_S = 1.0
 """A reader that pauses for this long releases its prefetched blocks, if others are waiting for buffers."""
 
 
-class Fetched(NamedTuple):
+class Prefetch(NamedTuple):
     """A block being fetched. Wait for `done`; `outcome` then holds its length or an error."""
 
     view: memoryview
@@ -29,22 +29,22 @@ class ReadAhead:
     def __init__(self, cids: Iterable[CID], buffers: Buffers) -> None:
         self.buffers = buffers
         self._source = iter(cids)
-        self._again: list[CID] = []
-        self.waiting: collections.deque[tuple[CID, Fetched]] = collections.deque()
+        self._refetch: list[CID] = []
+        self.window: collections.deque[tuple[CID, Prefetch]] = collections.deque()
         self.paused_at = math.inf
         """When the reader was given the block that it is still processing."""
 
     def next(self) -> CID | None:
         """Return the next CID to fetch, or None at the end."""
-        return self._again.pop() if self._again else next(self._source, None)
+        return self._refetch.pop() if self._refetch else next(self._source, None)
 
-    def shed(self, now: float) -> list[Fetched]:
+    def shed(self, now: float) -> list[Prefetch]:
         """If the reader is paused, remove and return all blocks but its current one. They are fetched again later."""
         if now - self.paused_at < PAUSE_S:
             return []
         shed = []
-        while len(self.waiting) > 1:
-            cid, fetched = self.waiting.pop()
-            self._again.append(cid)
-            shed.append(fetched)
+        while len(self.window) > 1:
+            cid, prefetch = self.window.pop()
+            self._refetch.append(cid)
+            shed.append(prefetch)
         return shed

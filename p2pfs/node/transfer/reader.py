@@ -16,19 +16,19 @@ from typing import Any
 from p2pfs import errors, green, metrics
 from p2pfs.core.ipld import car, dag
 from p2pfs.core.ipld.cid import CID, RAW
-from p2pfs.core.ipld.multihash import of_zeros
+from p2pfs.core.ipld.multihash import hash_zeros
 from p2pfs.node.transfer.buffers import BufferPool, Buffers
 from p2pfs.node.transfer.fetch import Fetcher
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.node.transfer.progress import Work
-from p2pfs.node.transfer.read_ahead import Fetched, ReadAhead
+from p2pfs.node.transfer.read_ahead import Prefetch, ReadAhead
 from p2pfs.node.transfer.write_behind import WriteBehind
-from p2pfs.store.blocks.jobs import deliver, is_there, write_range
-from p2pfs.store.blocks.reflink import may_share
+from p2pfs.store.blocks.jobs import export_block, file_has_leaf, write_range
+from p2pfs.store.blocks.reflink import can_reflink
 
-AHEAD = 8
+READ_AHEAD = 8
 """The read-ahead window of an in-order reader, in blocks."""
-TOGETHER = 2
+PREFETCH_GROUP = 2
 """Prefetches start in groups of this size, because two threads hash two blocks in the time of one."""
 CONCURRENT_FETCHES = 12
 """Concurrent block fetches when writing to a file."""
@@ -36,7 +36,7 @@ HOLES_PER_YIELD = 1024
 """The number of zero blocks to skip before yielding to other greenlets."""
 
 
-class Transfer(Work):
+class FileDownload(Work):
     """The progress of fetching one file. A failure ends the transfer early."""
 
     def __init__(self) -> None:
@@ -45,7 +45,7 @@ class Transfer(Work):
         self.bytes = 0
         self.kept_bytes = 0
         """Bytes that the destination already had with the correct content."""
-        self.can_share = False
+        self.can_reflink = False
         """Whether a block was reflinked into the file, which shows that the file system supports it."""
 
 
@@ -59,88 +59,88 @@ class Reader:
         self._paced = paced
         self._group = green.Group("read")
         self._readers: set[ReadAhead] = set()
-        paced.on_want = self._shed
+        paced.on_pressure = self._shed
 
     def block(self, cid: CID, view: memoryview) -> int:
         """Like `Fetcher.block`, and counted as a client read in the metrics."""
-        begin = time.monotonic()
+        start = time.monotonic()
         length = self._fetcher.block(cid, view)
-        _count_read(begin)
+        _count_read(start)
         return length
 
     # --- in order ------------------------------------------------------------------------------------
 
-    def in_order(self, cids: Iterable[CID], whose: str | None = None) -> Iterator[tuple[CID, memoryview]]:
+    def in_order(self, cids: Iterable[CID], client_key: str | None = None) -> Iterator[tuple[CID, memoryview]]:
         """Yield the verified blocks of these CIDs in order. Each view is valid until the next one is requested.
 
-        `whose` is passed to `BufferPool.of`.
+        `client_key` is passed to `BufferPool.of`.
         """
-        ahead = ReadAhead(cids, self._paced.of(whose))
+        ahead = ReadAhead(cids, self._paced.share_for(client_key))
         self._readers.add(ahead)
         try:
             while True:
                 self._fill(ahead)
-                if not ahead.waiting:
+                if not ahead.window:
                     return
-                cid, fetched = ahead.waiting[0]
-                fetched.done.wait()
-                outcome = fetched.outcome[0]
+                cid, prefetch = ahead.window[0]
+                prefetch.done.wait()
+                outcome = prefetch.outcome[0]
                 if isinstance(outcome, BaseException):
                     raise outcome
-                with fetched.view[:outcome] as data:
+                with prefetch.view[:outcome] as data:
                     ahead.paused_at = time.monotonic()
                     yield cid, data
                     ahead.paused_at = math.inf
-                ahead.waiting.popleft()
-                ahead.buffers.give(fetched.view)
+                ahead.window.popleft()
+                ahead.buffers.release(prefetch.view)
         finally:
             self._readers.discard(ahead)
-            self._give_back(ahead.buffers, [fetched for _, fetched in ahead.waiting])
+            self._release(ahead.buffers, [prefetch for _, prefetch in ahead.window])
 
     def _fill(self, ahead: ReadAhead) -> None:
-        if len(ahead.waiting) > AHEAD - TOGETHER:
+        if len(ahead.window) > READ_AHEAD - PREFETCH_GROUP:
             return
-        while len(ahead.waiting) < AHEAD:
-            view = ahead.buffers.try_take() if ahead.waiting else ahead.buffers.take()
+        while len(ahead.window) < READ_AHEAD:
+            view = ahead.buffers.try_acquire() if ahead.window else ahead.buffers.acquire()
             if view is None:
                 return
             try:
                 cid = ahead.next()
             except BaseException:
-                ahead.buffers.give(view)
+                ahead.buffers.release(view)
                 raise
             if cid is None:
-                ahead.buffers.give(view)
+                ahead.buffers.release(view)
                 return
-            fetched = Fetched(view, green.Event(), [])
-            self._group.spawn("ahead", self._fetch, cid, fetched)
-            ahead.waiting.append((cid, fetched))
+            prefetch = Prefetch(view, green.Event(), [])
+            self._group.spawn("ahead", self._fetch, cid, prefetch)
+            ahead.window.append((cid, prefetch))
 
-    def _shed(self, wanted: Buffers) -> None:
-        """Free buffers for a waiter: paused readers that hold buffers of `wanted` keep only one each."""
+    def _shed(self, contended: Buffers) -> None:
+        """Free buffers for a waiter: paused readers that hold buffers of `contended` keep only one each."""
         for ahead in self._readers:
-            if wanted is ahead.buffers or wanted is self._paced:
-                self._give_back(ahead.buffers, ahead.shed(time.monotonic()))
+            if contended is ahead.buffers or contended is self._paced:
+                self._release(ahead.buffers, ahead.shed(time.monotonic()))
 
-    def _give_back(self, buffers: Buffers, blocks: list[Fetched]) -> None:
-        for fetched in blocks:
+    def _release(self, buffers: Buffers, blocks: list[Prefetch]) -> None:
+        for prefetch in blocks:
             # The fetch may still be writing into the buffer, so it can be reused only after the fetch is done.
-            self._group.spawn("give-back", self._give_one_back, buffers, fetched)
+            self._group.spawn("give-back", self._release_when_done, buffers, prefetch)
 
-    def _fetch(self, cid: CID, fetched: Fetched) -> None:
+    def _fetch(self, cid: CID, prefetch: Prefetch) -> None:
         try:
-            fetched.outcome.append(self.block(cid, fetched.view))
+            prefetch.outcome.append(self.block(cid, prefetch.view))
         except errors.P2pfsError as error:
-            fetched.outcome.append(error)
+            prefetch.outcome.append(error)
         finally:
-            if not fetched.outcome:
-                fetched.outcome.append(errors.Interrupted(f"{cid}: reading was ended"))
-            fetched.done.set()
+            if not prefetch.outcome:
+                prefetch.outcome.append(errors.Interrupted(f"{cid}: the read was cancelled"))
+            prefetch.done.set()
 
     @staticmethod
-    def _give_one_back(buffers: Buffers, fetched: Fetched) -> None:
-        fetched.done.wait()
-        buffers.give(fetched.view)
+    def _release_when_done(buffers: Buffers, prefetch: Prefetch) -> None:
+        prefetch.done.wait()
+        buffers.release(prefetch.view)
 
     # --- files ---------------------------------------------------------------------------------------
 
@@ -154,7 +154,7 @@ class Reader:
             raise errors.UsageError(f"{cid} is a directory; name a file inside it, or get the whole directory")
         return dag.file_size(cid, block)
 
-    def stream(self, cid: CID, start: int, stop: int, whose: str | None = None) -> Iterator[memoryview]:
+    def stream(self, cid: CID, start: int, stop: int, client_key: str | None = None) -> Iterator[memoryview]:
         """Yield the bytes of a file in the range [`start`, `stop`), reading only the blocks that overlap it."""
         spans: collections.deque[dag.Span] = collections.deque()
 
@@ -163,10 +163,10 @@ class Reader:
                 spans.append(span)
                 yield span.cid
 
-        for _, block in self.in_order(leaves(), whose):
+        for _, block in self.in_order(leaves(), client_key):
             yield dag.span_payload(spans.popleft(), block)
 
-    def fetch_into(self, cid: CID, fd: int, transfer: Transfer) -> None:
+    def fetch_into(self, cid: CID, fd: int, transfer: FileDownload) -> None:
         """Make the file open at `fd` identical to a stored file.
 
         After a read error the file is incomplete, and calling this again resumes it.
@@ -175,22 +175,22 @@ class Reader:
             self._fetch_leaf_into(cid, fd, transfer)
             return
         transfer.size = self.file_size(cid)
-        was = os.fstat(fd).st_size
+        old_size = os.fstat(fd).st_size
         self._local.run(os.ftruncate, fd, transfer.size)
         slots = green.Semaphore(CONCURRENT_FETCHES)
         group = green.Group("fetch-into", transfer.fail)
-        behind = WriteBehind(self._local, fd, transfer.size)
+        flusher = WriteBehind(self._local, fd, transfer.size)
         holes = 0
 
         def write(span: dag.Span, view: memoryview) -> int:
             try:
-                return self._fetch_span_into(span, fd, span.offset + span.length <= was, view, transfer)
+                return self._fetch_span_into(span, fd, span.offset + span.length <= old_size, view, transfer)
             finally:
-                self._buffers.give(view)  # release it before the flush, which may be slow
+                self._buffers.release(view)  # release it before the flush, which may be slow
 
         def leaf(span: dag.Span, view: memoryview) -> None:
             try:
-                behind.wrote(write(span, view))
+                flusher.wrote(write(span, view))
             except errors.P2pfsError as error:
                 transfer.fail("leaf", error)
             finally:
@@ -198,7 +198,7 @@ class Reader:
 
         try:
             for span in dag.spans(self._fetcher.branch, cid, 0, transfer.size):
-                if span.offset >= was and _is_zero_leaf(span):
+                if span.offset >= old_size and _is_zero_leaf(span):
                     # ftruncate(2) has just extended the file, so this range is already a hole.
                     transfer.bytes += span.length
                     holes += 1
@@ -208,7 +208,7 @@ class Reader:
                 while not slots.acquire(timeout=1.0):
                     transfer.check()
                 transfer.check()
-                group.spawn("leaf", leaf, span, self._buffers.take(check=transfer.check))
+                group.spawn("leaf", leaf, span, self._buffers.acquire(check=transfer.check))
             while len(group):
                 group.join(1.0)
                 transfer.check()
@@ -217,50 +217,50 @@ class Reader:
         transfer.check()
 
     def _fetch_span_into(
-        self, span: dag.Span, fd: int, may_be_there: bool, view: memoryview, transfer: Transfer
+        self, span: dag.Span, fd: int, may_exist: bool, view: memoryview, transfer: FileDownload
     ) -> int:
         """Fetch one span into the file. Returns the bytes written, which is 0 if it was present or reflinked."""
         # The kernel serializes writes to a file. Serializing them here too saves little and slows the download. Only
         # whole raw leaves can be verified in place; anything else is fetched again.
-        if may_be_there and span.cid.codec == RAW and not span.cid.is_identity:
+        if may_exist and span.cid.codec == RAW and not span.cid.is_identity:
             with view[: span.length] as scratch:
-                if self._local.run(is_there, fd, span.offset, scratch, span.cid.multihash):
+                if self._local.run(file_has_leaf, fd, span.offset, scratch, span.cid.multihash):
                     transfer.kept_bytes += span.length
                     transfer.bytes += span.length
                     return 0
-        is_shared = transfer.can_share and self._share(span, fd, view)
-        if not is_shared:
+        is_reflinked = transfer.can_reflink and self._reflink(span, fd, view)
+        if not is_reflinked:
             length = self.block(span.cid, view)
             with view[:length] as block, dag.span_payload(span, block) as data:
                 if len(data) != length or span.cid.is_identity:
                     self._local.run(write_range, fd, span.offset, data)
-                elif self._local.run(deliver, self._local.store, span.cid.multihash, data, fd, span.offset):
-                    is_shared = transfer.can_share = True
+                elif self._local.run(export_block, self._local.store, span.cid.multihash, data, fd, span.offset):
+                    is_reflinked = transfer.can_reflink = True
         transfer.bytes += span.length
         metrics.traffic("local", "FETCH").sent_bytes += span.length
-        return 0 if is_shared else span.length
+        return 0 if is_reflinked else span.length
 
-    def _share(self, span: dag.Span, fd: int, view: memoryview) -> bool:
+    def _reflink(self, span: dag.Span, fd: int, view: memoryview) -> bool:
         """Verify a local leaf and reflink it into the file, in one job. Returns False if it must be copied instead."""
-        if span.cid.codec != RAW or span.cid.is_identity or not may_share(span.offset, span.length):
+        if span.cid.codec != RAW or span.cid.is_identity or not can_reflink(span.offset, span.length):
             return False
-        begin = time.monotonic()
+        start = time.monotonic()
         with view[: span.length] as scratch:
-            is_shared = len(scratch) == span.length and self._local.run(
-                self._local.store.lend, span.cid.multihash, fd, span.offset, scratch
+            is_reflinked = len(scratch) == span.length and self._local.run(
+                self._local.store.reflink_into, span.cid.multihash, fd, span.offset, scratch
             )
-        if is_shared:
-            _count_read(begin)
-        return is_shared
+        if is_reflinked:
+            _count_read(start)
+        return is_reflinked
 
-    def _fetch_leaf_into(self, cid: CID, fd: int, transfer: Transfer) -> None:
+    def _fetch_leaf_into(self, cid: CID, fd: int, transfer: FileDownload) -> None:
         with self._buffers.buffer() as view:
             length = self.block(cid, view)
             with view[:length] as data:
                 if cid.is_identity:
                     self._local.run(write_range, fd, 0, data)
                 else:
-                    self._local.run(deliver, self._local.store, cid.multihash, data, fd, 0)
+                    self._local.run(export_block, self._local.store, cid.multihash, data, fd, 0)
         self._local.run(os.ftruncate, fd, length)
         transfer.size = transfer.bytes = length
         metrics.traffic("local", "FETCH").sent_bytes += length
@@ -283,27 +283,27 @@ class Reader:
             else:
                 yield {**row, **self.entry(entry.cid)}
 
-    def figures(self, root: CID) -> tuple[int, int]:
+    def totals(self, root: CID) -> tuple[int, int]:
         """Return the number and total bytes of the distinct blocks below a root. Leaf sizes come from their links."""
         blocks = total = 0
-        for visit in self.walk(root):
+        for node in self.walk(root):
             blocks += 1
-            total += visit.size
+            total += node.size
         return blocks, total
 
     def leaf_bytes(self, root: CID) -> int:
         """Return the total bytes of the distinct leaves below a root, roughly the size of a directory's files."""
-        return sum(visit.size for visit in self.walk(root) if not visit.is_branch)
+        return sum(node.size for node in self.walk(root) if not node.is_branch)
 
-    def walk(self, root: CID) -> Iterator[dag.Visit]:
+    def walk(self, root: CID) -> Iterator[dag.WalkedBlock]:
         """Yield every block below a root once, depth first."""
         return dag.walk(self._fetcher.branch, root, self.file_size(root) if root.is_leaf else 0)
 
-    def export(self, root: CID, whose: str | None = None) -> Iterator[bytes | memoryview]:
+    def export(self, root: CID, client_key: str | None = None) -> Iterator[bytes | memoryview]:
         """Yield a CARv1 of every block below a root, each once, depth first."""
         yield car.header([root])
-        cids = (visit.cid for visit in dag.walk(self._fetcher.branch, root))
-        for cid, block in self.in_order(cids, whose):
+        cids = (node.cid for node in dag.walk(self._fetcher.branch, root))
+        for cid, block in self.in_order(cids, client_key):
             yield car.frame(cid, block)
             yield block
 
@@ -312,12 +312,12 @@ class Reader:
         self._group.close()
 
 
-def _count_read(begin: float) -> None:
-    metrics.READ_SECONDS.inc(time.monotonic() - begin)
+def _count_read(start: float) -> None:
+    metrics.READ_SECONDS.inc(time.monotonic() - start)
     metrics.BLOCKS_READ.inc()
 
 
 def _is_zero_leaf(span: dag.Span) -> bool:
     # All but the last leaf of a hole have the profile's maximum length, a power of two, so few hashes are needed.
     is_full = not span.length & (span.length - 1)
-    return is_full and span.cid.codec == RAW and span.cid.multihash == of_zeros(span.cid.multihash[0], span.length)
+    return is_full and span.cid.codec == RAW and span.cid.multihash == hash_zeros(span.cid.multihash[0], span.length)

@@ -15,119 +15,119 @@ from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.multihash import digest_of, matches
 from p2pfs.core.protocol import block_batch, wire
 from p2pfs.node.members.cluster import Cluster
-from p2pfs.node.members.peer import Peer
+from p2pfs.node.members.peer import PeerClient
 from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.node.transfer.fetch import Fetcher
 from p2pfs.node.transfer.local_store import LocalStore
 
 log = logging.getLogger(__name__)
 
-LATE_S = 1.5
+BATCH_TIMEOUT_S = 1.5
 """Timeout for a batch request to an owner. After it, each block is fetched by a hedged read."""
 READ_TIMEOUT_S = 10.0
 """Blocks not found within this time are omitted, because the client is waiting. It then reads them individually."""
 CONCURRENT_READS = 8
 """Concurrent hedged reads for one request."""
-FEW = 32
+MAX_UNSPREAD_BLOCKS = 32
 """Up to this many blocks, as few owners as possible are asked, to save messages. Larger batches are spread."""
 
-Found = dict[CID, bytes]
+BlockMap = dict[CID, bytes]
 
 
 class SmallReader:
     """Reads files that consist of one small leaf."""
 
     def __init__(
-        self, local: LocalStore, cluster: Cluster, fetcher: Fetcher, buffers: BufferPool, copies: Callable[[], int]
+        self, local: LocalStore, cluster: Cluster, fetcher: Fetcher, buffers: BufferPool, replicas: Callable[[], int]
     ) -> None:
         self._local = local
         self._cluster = cluster
         self._fetcher = fetcher
         self._buffers = buffers
-        self._copies = copies
+        self._replicas = replicas
         self._group = green.Group("small")
 
-    def read(self, cids: list[CID], scratch: memoryview, is_patient: bool = True) -> list[tuple[CID, bytes]]:
+    def read(self, cids: list[CID], scratch: memoryview, search: bool = True) -> list[tuple[CID, bytes]]:
         """Return the verified content of up to `block_batch.MAX_BLOCKS_PER_BATCH` files, in order. `scratch` is a read
         buffer.
 
         Omits files that are not small leaves, no longer fit in the message, or take too long to find. Unless
-        `is_patient`, it also omits those that the first owner asked does not have. Raises NotFound, Corrupt,
+        `search`, it also omits those that the first owner asked does not have. Raises NotFound, Corrupt,
         DeadlinePassed.
         """
-        wanted = [cid for cid in dict.fromkeys(cids) if cid.codec == RAW]
-        found: Found = {cid: digest_of(cid.multihash) for cid in wanted if cid.is_identity}
-        missing = self._read_here([cid for cid in wanted if not cid.is_identity], found, scratch)
-        self._ask_owners(missing, found)
-        if is_patient:
-            self._hedged_read([cid for cid in missing if cid not in found], found)
-        return _fitting((cid, found[cid]) for cid in wanted if cid in found)
+        leaves = [cid for cid in dict.fromkeys(cids) if cid.codec == RAW]
+        results: BlockMap = {cid: digest_of(cid.multihash) for cid in leaves if cid.is_identity}
+        missing = self._read_local([cid for cid in leaves if not cid.is_identity], results, scratch)
+        self._query_owners(missing, results)
+        if search:
+            self._hedged_read([cid for cid in missing if cid not in results], results)
+        return _fit_message((cid, results[cid]) for cid in leaves if cid in results)
 
-    def _read_here(self, cids: list[CID], found: Found, scratch: memoryview) -> list[CID]:
-        """Read local blocks into `found`, and return the CIDs that must be fetched from peers."""
+    def _read_local(self, cids: list[CID], results: BlockMap, scratch: memoryview) -> list[CID]:
+        """Read local blocks into `results`, and return the CIDs that must be fetched from peers."""
         missing: list[CID] = []
         for cid, outcome in zip(cids, self._local.read_small([cid.multihash for cid in cids], scratch), strict=True):
             if isinstance(outcome, bytes):
-                found[cid] = outcome
+                results[cid] = outcome
             elif not isinstance(outcome, errors.TooBig):
                 missing.append(cid)
         return missing
 
     # --- owners --------------------------------------------------------------------------------------
 
-    def _ask_owners(self, cids: list[CID], found: Found) -> None:
-        questions: dict[Peer, list[CID]] = collections.defaultdict(list)
+    def _query_owners(self, cids: list[CID], results: BlockMap) -> None:
+        queries: dict[PeerClient, list[CID]] = collections.defaultdict(list)
 
-        def cost(peer: Peer) -> tuple[bool, float]:
-            asked = len(questions[peer])
-            return len(cids) <= FEW and not asked, peer.cost * (1 + asked)
+        def cost(peer: PeerClient) -> tuple[bool, float]:
+            requested = len(queries[peer])
+            return len(cids) <= MAX_UNSPREAD_BLOCKS and not requested, peer.cost * (1 + requested)
 
         for cid in cids:
-            owners = self._cluster.owner_peers(cid.shard, self._copies())
-            if willing := [peer for peer in owners if not peer.is_avoided]:
-                questions[min(willing, key=cost)].append(cid)
+            owners = self._cluster.owner_peers(cid.shard, self._replicas())
+            if candidates := [peer for peer in owners if not peer.is_avoided]:
+                queries[min(candidates, key=cost)].append(cid)
         green.wait([
-            self._group.spawn(f"gets-{peer.member.name}", self._ask, peer, asked, found)
-            for peer, asked in questions.items() if asked
+            self._group.spawn(f"gets-{peer.member.name}", self._query, peer, requested, results)
+            for peer, requested in queries.items() if requested
         ])
 
-    def _ask(self, peer: Peer, cids: list[CID], found: Found) -> None:
+    def _query(self, peer: PeerClient, cids: list[CID], results: BlockMap) -> None:
         try:
-            with green.deadline(LATE_S, f"small blocks of {peer.member.name}"):
+            with green.deadline(BATCH_TIMEOUT_S, f"small blocks of {peer.member.name}"):
                 blocks = peer.get_blocks(cids)
         except errors.DeadlinePassed:
-            peer.avoid(f"did not send small blocks in time ({LATE_S} s)")
+            peer.avoid(f"did not send small blocks in time ({BATCH_TIMEOUT_S} s)")
             return
         except errors.P2pfsError as error:
             log.info("no small blocks from %s: %s", peer.member.name, error)
             return
-        is_little = sum(map(len, blocks.values())) <= wire.MAX_SMALL  # hashing this is faster than starting a job
-        right = _verified(cids, blocks) if is_little else self._local.run(_verified, cids, blocks)
-        if len(right) < len(blocks):
+        is_small = sum(map(len, blocks.values())) <= wire.MAX_SMALL  # hashing this is faster than starting a job
+        verified = _verified(cids, blocks) if is_small else self._local.run(_verified, cids, blocks)
+        if len(verified) < len(blocks):
             metrics.BLOCKS_CORRUPT.inc()
-            peer.accuse("sent wrong bytes for a small block, or blocks that were not requested")
-        found.update(right)
+            peer.penalize("sent wrong bytes for a small block, or blocks that were not requested")
+        results.update(verified)
 
     # --- hedged reads --------------------------------------------------------------------------------
 
-    def _hedged_read(self, cids: list[CID], found: Found) -> None:
+    def _hedged_read(self, cids: list[CID], results: BlockMap) -> None:
         failures: list[errors.P2pfsError] = []
 
-        def hunt(cid: CID) -> None:
+        def read_one(cid: CID) -> None:
             try:
                 with self._buffers.buffer() as view:
                     length = self._fetcher.block(cid, view)
                     if length <= wire.MAX_SMALL:
-                        found[cid] = bytes(view[:length])
+                        results[cid] = bytes(view[:length])
             except errors.P2pfsError as error:
                 failures.append(error)
 
-        end, group = time.monotonic() + READ_TIMEOUT_S, green.Group("hunts")
+        deadline, group = time.monotonic() + READ_TIMEOUT_S, green.Group("hunts")
         try:
             for start in range(0, len(cids), CONCURRENT_READS):
                 for cid in cids[start : start + CONCURRENT_READS]:
-                    group.spawn("hunt", hunt, cid)
-                is_done = group.join(max(0.0, end - time.monotonic()))
+                    group.spawn("hunt", read_one, cid)
+                is_done = group.join(max(0.0, deadline - time.monotonic()))
                 if failures:
                     raise failures[0]
                 if not is_done:
@@ -140,19 +140,19 @@ class SmallReader:
         self._group.close()
 
 
-def _verified(cids: list[CID], blocks: dict[CID, memoryview]) -> Found:
+def _verified(cids: list[CID], blocks: dict[CID, memoryview]) -> BlockMap:
     """Return the blocks that were requested and match their hashes."""
-    asked = set(cids)
-    return {cid: bytes(data) for cid, data in blocks.items() if cid in asked and matches(cid.multihash, data)}
+    requested = set(cids)
+    return {cid: bytes(data) for cid, data in blocks.items() if cid in requested and matches(cid.multihash, data)}
 
 
-def _fitting(files: Iterable[tuple[CID, bytes]]) -> list[tuple[CID, bytes]]:
+def _fit_message(files: Iterable[tuple[CID, bytes]]) -> list[tuple[CID, bytes]]:
     """Return the leading files that fit into one message."""
     left = wire.MAX_MESSAGE
-    fitting: list[tuple[CID, bytes]] = []
+    selected: list[tuple[CID, bytes]] = []
     for cid, data in files:
         left -= block_batch.weight(len(data))
         if left < 0:
             break
-        fitting.append((cid, data))
-    return fitting
+        selected.append((cid, data))
+    return selected

@@ -16,9 +16,9 @@ from p2pfs.node.transfer.buffers import BufferBudget
 MAX_SMALL_IN_FLIGHT = 512
 MAX_SMALL_IN_FLIGHT_BYTES = 4 * 1024 * 1024
 """Limits on the count and bytes of small files, directories and branches in flight. A single item may be larger."""
-BUNDLES = 3
+MAX_BATCHES = 3
 """Batches in flight at once: one being hashed, one being sent, and one being synced."""
-WORTH = 32
+MIN_BATCH_SIZE = 32
 """The number of waiting blocks needed to start another batch while one is in flight."""
 
 
@@ -28,7 +28,7 @@ class SmallBlock(NamedTuple):
     data: bytes
     cid: CID | None
     """None for a leaf, whose CID is computed with the batch."""
-    then: Callable[[CID], None]
+    on_done: Callable[[CID], None]
     """Called with the CID once the block is replicated."""
 
 
@@ -36,42 +36,43 @@ class SmallWriteBatcher:
     """Batches the small blocks of one store. `add` applies backpressure, so any number of blocks may be added."""
 
     def __init__(
-        self, spawn: Callable[[str, Callable[[], None]], None], place: Callable[[Sequence[SmallBlock]], Sequence[CID]]
+        self, spawn: Callable[[str, Callable[[], None]], None],
+        replicate: Callable[[Sequence[SmallBlock]], Sequence[CID]]
     ) -> None:
-        """`place` replicates a batch or raises. It is still called for later batches after an error."""
-        self.room = BufferBudget(MAX_SMALL_IN_FLIGHT, MAX_SMALL_IN_FLIGHT_BYTES)
+        """`replicate` replicates a batch or raises. It is still called for later batches after an error."""
+        self.budget = BufferBudget(MAX_SMALL_IN_FLIGHT, MAX_SMALL_IN_FLIGHT_BYTES)
         self._spawn = spawn
-        self._place = place
+        self._replicate = replicate
         self._waiting: collections.deque[SmallBlock] = collections.deque()
         self._running = 0
 
     def add(self, small: SmallBlock) -> None:
         """Queue a block, waiting until the budget has capacity for it."""
-        self.room.enter(len(small.data))
+        self.budget.acquire(len(small.data))
         self._waiting.append(small)
-        self._begin()
+        self._maybe_start()
 
-    def _begin(self) -> None:
-        if len(self._waiting) >= (WORTH if self._running else 1) and self._running < BUNDLES:
+    def _maybe_start(self) -> None:
+        if len(self._waiting) >= (MIN_BATCH_SIZE if self._running else 1) and self._running < MAX_BATCHES:
             self._running += 1
-            self._spawn("bundle", self._work)
+            self._spawn("bundle", self._run_batch)
 
-    def _work(self) -> None:
-        bundle = self._next()
+    def _run_batch(self) -> None:
+        batch = self._next_batch()
         try:
-            cids = self._place(bundle) if bundle else ()
+            cids = self._replicate(batch) if batch else ()
         finally:
-            for small in bundle:
-                self.room.leave(len(small.data))
+            for small in batch:
+                self.budget.release(len(small.data))
             self._running -= 1
-            self._begin()
-        for small, cid in zip(bundle, cids, strict=True):
-            small.then(cid)  # after the release above, because the callback may need budget too
+            self._maybe_start()
+        for small, cid in zip(batch, cids, strict=True):
+            small.on_done(cid)  # after the release above, because the callback may need budget too
 
-    def _next(self) -> list[SmallBlock]:
+    def _next_batch(self) -> list[SmallBlock]:
         """Take as many waiting blocks as fit into one message."""
-        bundle: list[SmallBlock] = []
-        left = block_batch.BYTES
+        batch: list[SmallBlock] = []
+        left = block_batch.BATCH_BYTES
         while self._waiting and (left := left - block_batch.weight(len(self._waiting[0].data))) >= 0:
-            bundle.append(self._waiting.popleft())
-        return bundle
+            batch.append(self._waiting.popleft())
+        return batch

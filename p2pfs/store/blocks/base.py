@@ -27,18 +27,18 @@ class Usage(NamedTuple):
     """False from an unclean shutdown until `recount` ends. The figures are then from the last clean shutdown."""
 
 
-class Seen(NamedTuple):
+class BlockStat(NamedTuple):
     """The size and age token of a stored block."""
 
     size: int
     token: int
-    """When the block was last put or renewed, in nanoseconds since 1970 by `age_clock`. `put` returns this token and
-    `discard` takes it: while it is unchanged, the block has not been renewed.
+    """When the block was last put or renewed, in nanoseconds since 1970 by `age_clock`. `download` returns this token
+    and `discard` takes it: while it is unchanged, the block has not been renewed.
     """
 
 
-Outcome = int | errors.P2pfsError | None
-"""The value that `put` would return, or the error that it would raise."""
+PutResult = int | errors.P2pfsError | None
+"""The value that `download` would return, or the error that it would raise."""
 
 
 class BlockStore(Protocol):
@@ -52,10 +52,10 @@ class BlockStore(Protocol):
 
         With `renew`, a True result also resets the block's age, so that neither garbage collection nor `discard`
         removes it while an upload depends on it. False may also mean that the block is being written or removed. In
-        that case `put` it, which is cheap if it exists after all.
+        that case `download` it, which is cheap if it exists after all.
         """
 
-    def seen(self, block: Multihash) -> Seen | None:
+    def stat_block(self, block: Multihash) -> BlockStat | None:
         """Return the size and age token of a block without renewing it, or None if `has` would return False."""
 
     def size(self, block: Multihash) -> int:
@@ -73,20 +73,20 @@ class BlockStore(Protocol):
     def read_unchecked(self, block: Multihash, into: memoryview) -> int:
         """Like `read`, but may return wrong bytes. The receiver must verify them and use `read` on a mismatch."""
 
-    def lend(self, block: Multihash, fd: int, offset: int, scratch: memoryview | None = None) -> bool:
+    def reflink_into(self, block: Multihash, fd: int, offset: int, scratch: memoryview | None = None) -> bool:
         """Reflink the block into an open file at `offset`. If this returns False, the caller must write the bytes.
 
         With a `scratch` buffer of the block's length, the block is verified first and any problem gives False. Omit
         `scratch` only if the block has just been read.
         """
 
-    def part_of(self, fd: int, offset: int, size: int) -> Clone | None:
-        """Reflink a range of an open file into a new file of the store, so that `put` need not write the bytes.
+    def clone_range(self, fd: int, offset: int, size: int) -> Clone | None:
+        """Reflink a range of an open file into a new file of the store, so that `download` need not write the bytes.
 
         The caller must `drop` the clone. Returns None if reflinking is not possible; copy the range in that case.
         """
 
-    def put(
+    def download(
         self, block: Multihash, data: memoryview, is_verified: bool = False, clone: Clone | None = None
     ) -> int | None:
         """Store a block. Once this returns, the block survives a power loss.
@@ -95,23 +95,25 @@ class BlockStore(Protocol):
         is renewed as by `has`. An existing replica of the wrong length is quarantined and counts as absent. If several
         threads put the same block, one writes it, the others wait, and all may rely on it.
 
-        `clone`, from `part_of`, is the file that `data` was read from. Set `is_verified` only if `block` was computed
-        from this same buffer in the same job; otherwise the store hashes the data. A failure leaves nothing behind.
-        Raises TooBig above 2 MiB, Corrupt if `data` does not match the hash, and NoSpace if a limit is reached or the
-        disk is full or rejects writes.
+        `clone`, from `clone_range`, is the file that `data` was read from. Set `is_verified` only if `block` was
+        computed from this same buffer in the same job; otherwise the store hashes the data. A failure leaves nothing
+        behind. Raises TooBig above 2 MiB, Corrupt if `data` does not match the hash, and NoSpace if a limit is reached
+        or the disk is full or rejects writes.
         """
 
-    def put_many(self, blocks: Sequence[tuple[Multihash, memoryview]], is_verified: bool = False) -> list[Outcome]:
+    def put_many(self, blocks: Sequence[tuple[Multihash, memoryview]], is_verified: bool = False) -> list[PutResult]:
         """Put several small blocks with shared disk syncs, and return the outcome for each.
 
         If one fails, the others are still durable on return. A block that is listed twice is reported as new once.
         """
 
     def discard(self, block: Multihash, token: int) -> bool:
-        """Remove a block unless it was renewed since `put` or `seen` returned `token`. Return True if it was removed.
+        """Remove a block unless it was renewed since `download` or `stat_block` returned `token`. Return True if it was
+        removed.
 
         On a file system with whole-second timestamps, a renewal in the same second would be invisible. There a token
-        from `put` never removes the block, and one from `seen` does only if the block was then at least 2 s old.
+        from `download` never removes the block, and one from `stat_block` does only if the block was then at least 2 s
+        old.
         """
 
     def delete(self, block: Multihash) -> bool:
@@ -124,8 +126,8 @@ class BlockStore(Protocol):
         """
 
     @property
-    def needs_count(self) -> bool:
-        """Whether the next `put` must count all blocks to check the size limit, while other puts wait for it."""
+    def needs_recount(self) -> bool:
+        """Whether the next `download` must count all blocks to check the size limit, while other puts wait for it."""
 
     def usage(self) -> Usage:
         """Return the number and total size of the stored blocks, without disk I/O."""
@@ -133,10 +135,10 @@ class BlockStore(Protocol):
     def recount(self) -> Usage:
         """Count all blocks from scratch, concurrently with puts and removals, and make `usage` exact.
 
-        Raises Interrupted after `stop_counting`.
+        Raises Interrupted after `stop_recount`.
         """
 
-    def stop_counting(self) -> None:
+    def stop_recount(self) -> None:
         """Interrupt a `recount` in another thread, and any call that waits for it, in preparation for `close`."""
 
     def free_bytes(self) -> int:
@@ -159,7 +161,7 @@ class BlockStore(Protocol):
 
 
 def check_block(block: Multihash, data: memoryview, is_verified: bool) -> None:
-    """Validate the arguments of `put`. Raises TooBig, Corrupt."""
+    """Validate the arguments of `download`. Raises TooBig, Corrupt."""
     if len(data) > MAX_BLOCK:
         raise errors.TooBig(f"a block of {len(data)} bytes; at most {MAX_BLOCK} are allowed")
     if not is_verified and not matches(block, data):

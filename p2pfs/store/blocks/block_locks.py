@@ -13,54 +13,54 @@ from p2pfs.core.placement import SHARDS
 class BlockLocks:
     """Per-block locks. There is no global lock: thread safety relies on atomic dict and list operations.
 
-    Reads are optimistic, as with a sequence lock: take a `mark`, read, and trust the result only if the mark is
+    Reads are optimistic, as with a sequence lock: take a `version`, read, and trust the result only if the mark is
     unchanged.
     """
 
     def __init__(self) -> None:
-        self._in_work: dict[Multihash, threading.Lock] = {}
-        self._marks: list[object] = [None] * SHARDS
+        self._locks: dict[Multihash, threading.Lock] = {}
+        self._versions: list[object] = [None] * SHARDS
 
     @contextlib.contextmanager
-    def of(self, block: Multihash) -> Iterator[int]:
+    def lock_block(self, block: Multihash) -> Iterator[int]:
         """Lock one block and yield its shard."""
-        with self.of_all([block]):
+        with self.lock_blocks([block]):
             yield shard_of(block)
 
     @contextlib.contextmanager
-    def of_all(self, blocks: Iterable[Multihash]) -> Iterator[None]:
+    def lock_blocks(self, blocks: Iterable[Multihash]) -> Iterator[None]:
         """Lock all of these blocks."""
-        mine, taken = threading.Lock(), []
-        with mine:
+        own_lock, locked = threading.Lock(), []
+        with own_lock:
             try:
                 # Locking in sorted order prevents deadlocks.
                 for block in sorted(set(blocks)):
-                    while (other := self._in_work.setdefault(block, mine)) is not mine:
+                    while (other := self._locks.setdefault(block, own_lock)) is not own_lock:
                         with other:  # held until the other change is complete
                             pass
-                    taken.append(block)
-                    self._marks[shard_of(block)] = object()
+                    locked.append(block)
+                    self._versions[shard_of(block)] = object()
                 yield
             finally:
-                for block in taken:
-                    self._marks[shard_of(block)] = object()
-                    del self._in_work[block]
+                for block in locked:
+                    self._versions[shard_of(block)] = object()
+                    del self._locks[block]
 
-    def mark(self, shard: int) -> object:
+    def version(self, shard: int) -> object:
         """Return a token that is replaced whenever a change in the shard begins or ends."""
-        return self._marks[shard]
+        return self._versions[shard]
 
-    def is_changing(self, block: Multihash) -> bool:
+    def is_locked(self, block: Multihash) -> bool:
         """Return whether a thread holds the block's lock."""
-        return block in self._in_work
+        return block in self._locks
 
-    def settle(self, shard: int) -> None:
+    def wait_for_shard(self, shard: int) -> None:
         """Wait for the changes in progress in the shard to complete."""
-        for block, lock in list(self._in_work.items()):
+        for block, lock in list(self._locks.items()):
             if shard_of(block) == shard:
                 with lock:
                     pass
 
-    def is_quiet_since(self, mark: object, shard: int) -> bool:
-        """Return whether no change in the shard is in progress or has happened since `mark` was taken."""
-        return self._marks[shard] is mark and all(shard_of(block) != shard for block in list(self._in_work))
+    def is_unchanged_since(self, version: object, shard: int) -> bool:
+        """Return whether no change in the shard is in progress or has happened since `version` was taken."""
+        return self._versions[shard] is version and all(shard_of(block) != shard for block in list(self._locks))

@@ -19,18 +19,18 @@ T = TypeVar("T")
 _SECOND_NS = 1_000_000_000
 _ROUNDED_NS = 2 * _SECOND_NS
 
-SHARE = 32
+FD_LIMIT_DIVISOR = 32
 """One call may use 1/SHARE of the process's open-file limit, since about eight threads call concurrently."""
 
-ABSENT = (FileNotFoundError, NotADirectoryError)
+NOT_FOUND_ERRORS = (FileNotFoundError, NotADirectoryError)
 """The errors which mean that a path does not exist."""
 
 
-def look(path: str) -> os.stat_result | None:
+def stat_or_none(path: str) -> os.stat_result | None:
     """Stat a path, or return None if it does not exist."""
     try:
         return os.stat(path)
-    except ABSENT:
+    except NOT_FOUND_ERRORS:
         return None
 
 
@@ -42,14 +42,14 @@ def renew(path: str) -> int:
     return now
 
 
-def token(changed_ns: int) -> int:
+def token(mtime_ns: int) -> int:
     """Return the age token for an mtime that was just read: the mtime itself, or a value that no file ever has.
 
     On a file system with whole-second timestamps (two seconds on FAT), a renewal within the same tick leaves the mtime
     unchanged. So only a file that is already older than that gets a token that can match.
     """
-    is_rounded = changed_ns % _SECOND_NS == 0
-    return changed_ns + 1 if is_rounded and time.time_ns() - changed_ns < _ROUNDED_NS else changed_ns
+    is_rounded = mtime_ns % _SECOND_NS == 0
+    return mtime_ns + 1 if is_rounded and time.time_ns() - mtime_ns < _ROUNDED_NS else mtime_ns
 
 
 def read(fd: int, into: memoryview, length: int = 0) -> int | None:
@@ -74,7 +74,7 @@ class NewFile:
         self.error: OSError | None = None
         self.token = 0
         """The age token, set by `finish`."""
-        self._where = temp
+        self._current_path = temp
         self._data = data
         self._clone = clone
         self._is_direct = is_direct
@@ -83,16 +83,16 @@ class NewFile:
     def write(self) -> None:
         """Write the data under the temporary name."""
         if self._clone is None:
-            self._fd = os.open(self._where, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o440)
+            self._fd = os.open(self._current_path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o440)
             done = direct_io.write(self._fd, self._data) if self._is_direct else 0
             if done < self.size:
                 write_all(self._fd, self._data[done:])
         else:
-            self._where, self._fd = self._clone.path, self._clone.take_over()
+            self._current_path, self._fd = self._clone.path, self._clone.detach()
         now = stamp_ns()
         os.utime(self._fd, ns=(now, now))
 
-    def hurry(self) -> None:
+    def start_writeback(self) -> None:
         """Start writeback, so that the file's metadata becomes part of the next journal commit."""
         with contextlib.suppress(OSError):  # only a hint
             os.posix_fadvise(self._fd, 0, 0, os.POSIX_FADV_DONTNEED)
@@ -110,11 +110,11 @@ class NewFile:
     def rename(self, shards: ShardFolders) -> None:
         """Move the file to its final name, which is not yet durable."""
         try:
-            os.rename(self._where, self.path)
+            os.rename(self._current_path, self.path)
         except FileNotFoundError:  # the shard directory was removed
             shards.make(self.folder)
-            os.rename(self._where, self.path)
-        self._where = self.path
+            os.rename(self._current_path, self.path)
+        self._current_path = self.path
 
     def fail(self, error: OSError) -> None:
         """Record the error and remove the file."""
@@ -126,7 +126,7 @@ class NewFile:
         with contextlib.suppress(OSError):
             self._close()
         with contextlib.suppress(OSError):
-            os.unlink(self._where)
+            os.unlink(self._current_path)
 
     def _close(self) -> None:
         fd, self._fd = self._fd, -1
@@ -143,25 +143,25 @@ def write_files(files: Sequence[NewFile], shards: ShardFolders, is_durable: bool
     the others, and each directory is synced once. Under a low open-file limit the files are written in batches, to
     leave descriptors for other threads and for connections.
     """
-    at_once = max(1, resource.getrlimit(resource.RLIMIT_NOFILE)[0] // SHARE)
+    batch_size = max(1, resource.getrlimit(resource.RLIMIT_NOFILE)[0] // FD_LIMIT_DIVISOR)
     try:
-        for first in range(0, len(files), at_once):
-            _write_together(files[first : first + at_once], shards, is_durable)
+        for first in range(0, len(files), batch_size):
+            _write_batch(files[first : first + batch_size], shards, is_durable)
     except BaseException:
         for file in files:
             file.undo()
         raise
 
 
-def _write_together(files: Sequence[NewFile], shards: ShardFolders, is_durable: bool) -> None:
+def _write_batch(files: Sequence[NewFile], shards: ShardFolders, is_durable: bool) -> None:
     _step(files, NewFile.write)
-    _step(files, lambda file: shards.expect(file.folder))
+    _step(files, lambda file: shards.ensure(file.folder))
     if is_durable:
         _step(files, NewFile.finish)
         _step(files, lambda file: file.rename(shards))
         return
     if len(files) > 1:
-        _step(files, NewFile.hurry)
+        _step(files, NewFile.start_writeback)
     _step(files, NewFile.sync)
     _step(files, lambda file: file.rename(shards))
     if not shards.has_full_sync:
@@ -170,10 +170,10 @@ def _write_together(files: Sequence[NewFile], shards: ShardFolders, is_durable: 
     for file in files:
         if file.error is None:
             folders.setdefault(file.folder, []).append(file)
-    for folder, named in folders.items():
-        _sync_names(sync_folder, folder, named)
+    for folder, folder_files in folders.items():
+        _sync_or_fail(sync_folder, folder, folder_files)
     # This comes last: on a journaling file system, the commits above already cover new directories.
-    _sync_names(shards.sync, folders, files)
+    _sync_or_fail(shards.sync, folders, files)
 
 
 def _step(files: Sequence[NewFile], step: Callable[[NewFile], None]) -> None:
@@ -185,9 +185,9 @@ def _step(files: Sequence[NewFile], step: Callable[[NewFile], None]) -> None:
                 file.fail(error)
 
 
-def _sync_names(sync: Callable[[T], None], what: T, files: Sequence[NewFile]) -> None:
+def _sync_or_fail(sync: Callable[[T], None], target: T, files: Sequence[NewFile]) -> None:
     try:
-        sync(what)
+        sync(target)
     except OSError as error:
         for file in files:
             if file.error is None:

@@ -11,72 +11,73 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import NamedTuple
 
 from p2pfs.core.ipld.multihash import Multihash, shard_of
-from p2pfs.core.repair.audit import Live, Stand, Task, decide
-from p2pfs.store.blocks.base import BlockStore, Seen
+from p2pfs.core.repair.audit import AuditAction, LiveBlock, ShardView, decide
+from p2pfs.store.blocks.base import BlockStat, BlockStore
 
 
-class Alike(NamedTuple):
+class BlockGroup(NamedTuple):
     """Live blocks of one shard that need the same action. They differ only in hash and size."""
 
-    lives: list[Live]
-    is_here: bool
+    blocks: list[LiveBlock]
+    is_local: bool
 
 
 class Comparison(NamedTuple):
     """The blocks of a comparison, by category. A block may be in several categories."""
 
-    missing: list[Live]
+    missing: list[LiveBlock]
     """Blocks that belong on this node but are absent."""
-    surplus: list[tuple[Live, Seen]]
+    surplus: list[tuple[LiveBlock, BlockStat]]
     """Blocks that are stored here but belong on other nodes."""
-    counted: list[Alike]
+    counted: list[BlockGroup]
     """Blocks whose replicas this node is responsible for counting."""
-    unwanted: list[tuple[Multihash, Seen]]
+    garbage: list[tuple[Multihash, BlockStat]]
     """Blocks that are stored here but that no pin references."""
-    kept: list[Live]
+    retained: list[LiveBlock]
     """Blocks that are stored here and referenced only by recently removed pins."""
 
 
 def compare(
-    store: BlockStore, live: Mapping[Multihash, Live], shards: Iterable[int], stand_in: Callable[[int], Stand]
+    store: BlockStore, live: Mapping[Multihash, LiveBlock], shards: Iterable[int], placement: Callable[[int], ShardView]
 ) -> Comparison:
     """Compare the live blocks with all blocks on disk in these shards. Propagates the store's errors."""
-    here = set().union(*map(store.iterate, shards))
-    return _compare(store, live, here, stand_in)
+    on_disk = set().union(*map(store.iterate, shards))
+    return _compare(store, live, on_disk, placement)
 
 
-def compare_some(
-    store: BlockStore, live: Mapping[Multihash, Live], stand_in: Callable[[int], Stand]
+def compare_blocks(
+    store: BlockStore, live: Mapping[Multihash, LiveBlock], placement: Callable[[int], ShardView]
 ) -> Comparison:
     """Compare only these live blocks with the disk."""
-    here = {block for block in live if store.has(block)}
-    return _compare(store, live, here, stand_in)
+    on_disk = {block for block in live if store.has(block)}
+    return _compare(store, live, on_disk, placement)
 
 
 def _compare(
-    store: BlockStore, live: Mapping[Multihash, Live], here: set[Multihash], stand_in: Callable[[int], Stand]
+    store: BlockStore, live: Mapping[Multihash, LiveBlock], on_disk: set[Multihash],
+    placement: Callable[[int], ShardView]
 ) -> Comparison:
-    found = Comparison([], [], [], [], [])
-    for lives, is_here in _alike(live.values(), here):
-        task = decide(stand_in(shard_of(lives[0].block)), lives[0], is_here)
-        if is_here and not lives[0].copies:
-            found.kept.extend(lives)
-        if Task.FETCH in task:
-            found.missing.extend(lives)
-        if Task.GIVE_UP in task:
-            found.surplus.extend((it, seen) for it in lives if (seen := store.seen(it.block)))
-        if Task.COUNT in task:
-            found.counted.append(Alike(lives, is_here))
-    for block in here - live.keys():
-        task = decide(stand_in(shard_of(block)), None, is_here=True)
-        if Task.COLLECT in task and (seen := store.seen(block)):
-            found.unwanted.append((block, seen))
-    return found
+    result = Comparison([], [], [], [], [])
+    for live_blocks, is_local in _group(live.values(), on_disk):
+        task = decide(placement(shard_of(live_blocks[0].block)), live_blocks[0], is_local)
+        if is_local and not live_blocks[0].replicas:
+            result.retained.extend(live_blocks)
+        if AuditAction.FETCH in task:
+            result.missing.extend(live_blocks)
+        if AuditAction.DROP in task:
+            result.surplus.extend((it, info) for it in live_blocks if (info := store.stat_block(it.block)))
+        if AuditAction.COUNT in task:
+            result.counted.append(BlockGroup(live_blocks, is_local))
+    for block in on_disk - live.keys():
+        task = decide(placement(shard_of(block)), None, is_local=True)
+        if AuditAction.COLLECT in task and (info := store.stat_block(block)):
+            result.garbage.append((block, info))
+    return result
 
 
-def _alike(lives: Iterable[Live], here: set[Multihash]) -> Iterator[Alike]:
-    groups: dict[tuple[int, int, bool, bool], list[Live]] = collections.defaultdict(list)
-    for live in lives:
-        block, copies, _, is_branch = live
-        groups[shard_of(block), copies, is_branch, block in here].append(live)
-    return (Alike(found, is_here) for (_, _, _, is_here), found in groups.items())
+def _group(live_blocks: Iterable[LiveBlock], on_disk: set[Multihash]) -> Iterator[BlockGroup]:
+    groups: dict[tuple[int, int, bool, bool], list[LiveBlock]] = collections.defaultdict(list)
+    for live in live_blocks:
+        block, replicas, _, is_branch = live
+        groups[shard_of(block), replicas, is_branch, block in on_disk].append(live)
+    return (BlockGroup(group, is_local) for (_, _, _, is_local), group in groups.items())

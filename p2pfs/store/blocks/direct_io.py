@@ -21,7 +21,7 @@ from p2pfs.core.protocol.wire import MAX_BLOCK
 MIN_BYTES = 256 * 1024
 SECTOR_BYTES = 4096
 HUGE_PAGE_BYTES = 2 * 1024 * 1024
-REMEMBERED = 4096
+HISTORY_SIZE = 4096
 """The number of recently read blocks to remember: at least this many, and at most twice as many."""
 
 
@@ -45,15 +45,15 @@ def write(fd: int, data: memoryview) -> int:
 
     The caller writes the rest and syncs.
     """
-    return _move(os.writev, fd, data)
+    return _transfer(os.writev, fd, data)
 
 
 def read(fd: int, into: memoryview) -> int:
     """Read the start of a file with direct I/O and return the byte count, which may be 0. Raises OSError."""
-    return _move(os.readv, fd, into)
+    return _transfer(os.readv, fd, into)
 
 
-def _move(call: Callable[[int, list[memoryview]], int], fd: int, view: memoryview) -> int:
+def _transfer(call: Callable[[int, list[memoryview]], int], fd: int, view: memoryview) -> int:
     if len(view) < MIN_BYTES or len(view) % SECTOR_BYTES:
         return 0
     try:
@@ -67,18 +67,18 @@ def _move(call: Callable[[int, list[memoryview]], int], fd: int, view: memoryvie
         fcntl.fcntl(fd, fcntl.F_SETFL, 0)
 
 
-class Rereads:
+class RecentReads:
     """Tracks recently read blocks. Threads share it without a lock: a race costs only one more disk read."""
 
     def __init__(self) -> None:
         self._newer: set[int] = set()
         self._older: set[int] = set()
 
-    def is_again(self, block: Multihash) -> bool:
+    def is_reread(self, block: Multihash) -> bool:
         """Record a read of the block, and return whether it was read recently."""
         key = hash(block)
-        is_known = key in self._newer or key in self._older
-        if len(self._newer) >= REMEMBERED:
+        was_read = key in self._newer or key in self._older
+        if len(self._newer) >= HISTORY_SIZE:
             self._older, self._newer = self._newer, set()
         self._newer.add(key)
-        return is_known
+        return was_read

@@ -23,19 +23,19 @@ from p2pfs.core.ipld.multihash import Multihash, matches, shard_of
 from p2pfs.core.protocol.wire import MAX_BLOCK, MAX_SMALL
 from p2pfs.store import layout
 from p2pfs.store.blocks import blockfile, direct_io, folders
-from p2pfs.store.blocks.base import Outcome, Seen, Usage, check_block, check_buffer
+from p2pfs.store.blocks.base import BlockStat, PutResult, Usage, check_block, check_buffer
 from p2pfs.store.blocks.block_locks import BlockLocks
-from p2pfs.store.blocks.blockfile import ABSENT, NewFile
+from p2pfs.store.blocks.blockfile import NOT_FOUND_ERRORS, NewFile
 from p2pfs.store.blocks.mount_check import MountCheck
 from p2pfs.store.blocks.quarantine import Quarantine
 from p2pfs.store.blocks.recount import Recount
-from p2pfs.store.blocks.reflink import Clone, Reflinks, may_share, share
+from p2pfs.store.blocks.reflink import Clone, Reflinks, can_reflink, reflink_range
 from p2pfs.store.blocks.space import Space
 from p2pfs.store.blocks.wal import MIN_BLOCKS, WriteAheadLog
 from p2pfs.store.datadir import LIMIT_ADVICE, disk_error, sync_file
 
 T = TypeVar("T")
-_NOT_THE_FILES_FAULT = {errno.EMFILE, errno.ENFILE, errno.ENOMEM}
+_RESOURCE_ERRNOS = {errno.EMFILE, errno.ENFILE, errno.ENOMEM}
 
 
 class DiskStore:
@@ -52,36 +52,36 @@ class DiskStore:
         self._data_dir = os.path.abspath(data_dir)
         self._blocks = os.path.join(self._data_dir, layout.BLOCKS)
         self._temp = os.path.join(self._data_dir, layout.TEMP)
-        self._numbers = itertools.count()
-        self._changes = BlockLocks()
+        self._temp_ids = itertools.count()
+        self._locks = BlockLocks()
         self._is_direct = is_direct
-        self._rereads = direct_io.Rereads()
+        self._recent_reads = direct_io.RecentReads()
         try:
             is_new = not os.path.exists(self._blocks)
             folders.prepare(self._data_dir)
-            self._mounted = MountCheck(self._data_dir)
+            self._mount_check = MountCheck(self._data_dir)
             self._shards = folders.ShardFolders(self._blocks)
             self._space = Space(self._data_dir, max_size, reserve_free, is_new)
-            self._quarantine = Quarantine(self._data_dir, self._space, self._changes)
-            self._recount = Recount(self._space, self._changes, self._sizes, self._filled)
-            self._sharing = Reflinks()
-            self._recent = WriteAheadLog(os.path.join(self._data_dir, layout.RECENT), self._blocks)
-            if self._recent.is_left or (not is_new and not self._space.usage().is_exact):
-                is_whole = self._put_again()
+            self._quarantine = Quarantine(self._data_dir, self._space, self._locks)
+            self._recount = Recount(self._space, self._locks, self._sizes, self._existing_shards)
+            self._reflinks = Reflinks()
+            self._wal = WriteAheadLog(os.path.join(self._data_dir, layout.WAL), self._blocks)
+            if self._wal.needs_replay or (not is_new and not self._space.usage().is_exact):
+                is_replayed = self._replay_wal()
                 # After an unclean shutdown, a block may have been renamed without its directory being synced. `has`
                 # will report it from now on, so it must be made durable.
                 self._shards.sync_all()
-                if is_whole:
-                    self._recent.clear()
+                if is_replayed:
+                    self._wal.clear()
         except OSError as error:
             raise disk_error(f"cannot open the block store {self._data_dir}", error) from error
 
-    def _put_again(self) -> bool:
+    def _replay_wal(self) -> bool:
         """Replay the write-ahead log. Return False if some of its blocks could not be written."""
-        is_whole, scratch = True, memoryview(bytearray(MAX_SMALL))
-        for block, data in self._recent.left():
-            found = blockfile.look(path := self._path(block))
-            if found is not None and stat.S_ISREG(found.st_mode):
+        is_replayed, scratch = True, memoryview(bytearray(MAX_SMALL))
+        for block, data in self._wal.replay():
+            info = blockfile.stat_or_none(path := self._path(block))
+            if info is not None and stat.S_ISREG(info.st_mode):
                 with open(path, "rb", buffering=0) as file:
                     length = blockfile.read(file.fileno(), scratch)
                 if length == len(data) and scratch[:length] == data:
@@ -89,10 +89,10 @@ class DiskStore:
                         sync_file(path)
                     continue
                 os.unlink(path)
-            new = NewFile(path, f"{self._temp}/0/{next(self._numbers)}", data)
+            new = NewFile(path, f"{self._temp}/0/{next(self._temp_ids)}", data)
             blockfile.write_files([new], self._shards, is_durable=self._shards.has_full_sync)  # `sync_all` follows
-            is_whole &= new.error is None
-        return is_whole
+            is_replayed &= new.error is None
+        return is_replayed
 
     def _path(self, block: Multihash) -> str:
         name = layout.block_name(block)
@@ -102,38 +102,38 @@ class DiskStore:
 
     def has(self, block: Multihash, renew: bool = False) -> bool:
         """See `BlockStore.has`. One system call."""
-        return self._look_at(block, blockfile.renew if renew else os.stat) is not None
+        return self._probe(block, blockfile.renew if renew else os.stat) is not None
 
-    def seen(self, block: Multihash) -> Seen | None:
-        """See `BlockStore.seen`. One system call. Only a regular file counts as a block."""
-        found = self._look_at(block, os.stat)
-        if found is None or not stat.S_ISREG(found.st_mode):
+    def stat_block(self, block: Multihash) -> BlockStat | None:
+        """See `BlockStore.stat_block`. One system call. Only a regular file counts as a block."""
+        info = self._probe(block, os.stat)
+        if info is None or not stat.S_ISREG(info.st_mode):
             return None
-        return Seen(found.st_size, blockfile.token(found.st_mtime_ns))
+        return BlockStat(info.st_size, blockfile.token(info.st_mtime_ns))
 
-    def _look_at(self, block: Multihash, look: Callable[[str], T]) -> T | None:
+    def _probe(self, block: Multihash, probe: Callable[[str], T]) -> T | None:
         path, shard = self._path(block), shard_of(block)
         while True:
-            mark = self._changes.mark(shard)
+            version = self._locks.version(shard)
             try:
-                found = look(path)
-            except ABSENT:
+                result = probe(path)
+            except NOT_FOUND_ERRORS:
                 return None
             except OSError as error:
                 raise disk_error(f"cannot stat {path}", error) from error
             # A file whose directory is not yet synced is not durable, and a file that a removal checked before this
             # renewal is about to be deleted. In both cases the block is still locked, or the mark has changed.
-            if self._changes.is_changing(block):
+            if self._locks.is_locked(block):
                 return None
-            if self._changes.mark(shard) is mark:
-                return found
+            if self._locks.version(shard) is version:
+                return result
 
     def size(self, block: Multihash) -> int:
         """See `BlockStore.size`."""
-        found = _look(self._path(block))
-        if found is None:
+        info = _stat_or_none(self._path(block))
+        if info is None:
             raise _not_found(block)
-        return found.st_size
+        return info.st_size
 
     def read(self, block: Multihash, into: memoryview) -> int:
         """See `BlockStore.read`."""
@@ -144,21 +144,21 @@ class DiskStore:
             # O_NONBLOCK keeps a FIFO in place of a block from hanging the thread.
             fd = os.open(path, os.O_RDONLY | os.O_NONBLOCK)
             try:
-                found = os.fstat(fd)
-                length = self._read_file(block, fd, found.st_size, into[:MAX_BLOCK])
+                info = os.fstat(fd)
+                length = self._read_file(block, fd, info.st_size, into[:MAX_BLOCK])
                 # A FIFO yields no bytes, so it would pass for the empty block.
-                if length is not None and stat.S_ISREG(found.st_mode) and matches(block, into[:length]):
+                if length is not None and stat.S_ISREG(info.st_mode) and matches(block, into[:length]):
                     return length
-                inode, why = found.st_ino, "its content does not match its hash"
+                inode, reason = info.st_ino, "its content does not match its hash"
             finally:
                 os.close(fd)
-        except ABSENT:
+        except NOT_FOUND_ERRORS:
             raise _not_found(block) from None
         except OSError as error:
-            if error.errno in _NOT_THE_FILES_FAULT:
+            if error.errno in _RESOURCE_ERRNOS:
                 raise disk_error(f"cannot read {path}", error) from error
-            why = f"it cannot be read: {error.strerror}"
-        raise self._quarantine.condemn(block, path, inode, why)
+            reason = f"it cannot be read: {error.strerror}"
+        raise self._quarantine.add_corrupt(block, path, inode, reason)
 
     def read_unchecked(self, block: Multihash, into: memoryview) -> int:
         """See `BlockStore.read_unchecked`."""
@@ -174,7 +174,7 @@ class DiskStore:
         return self.read(block, into)  # `read` diagnoses the problem, if there is one
 
     def _read_file(self, block: Multihash, fd: int, size: int, into: memoryview) -> int | None:
-        is_direct = self._is_direct and size >= direct_io.MIN_BYTES and not self._rereads.is_again(block)
+        is_direct = self._is_direct and size >= direct_io.MIN_BYTES and not self._recent_reads.is_reread(block)
         return blockfile.read(fd, into, direct_io.read(fd, into[:size]) if is_direct else 0)
 
     def iterate(self, shard: int) -> Iterator[Multihash]:
@@ -187,23 +187,23 @@ class DiskStore:
         path = os.path.join(self._blocks, folder)
         try:
             return [name for name in os.listdir(path) if name.startswith(folder)]
-        except ABSENT:
+        except NOT_FOUND_ERRORS:
             return []
         except OSError as error:
             raise disk_error(f"cannot list {path}", error) from error
 
-    def lend(self, block: Multihash, fd: int, offset: int, scratch: memoryview | None = None) -> bool:
-        """See `BlockStore.lend`."""
+    def reflink_into(self, block: Multihash, fd: int, offset: int, scratch: memoryview | None = None) -> bool:
+        """See `BlockStore.reflink_into`."""
         try:
             source = os.open(self._path(block), os.O_RDONLY | os.O_NONBLOCK)
         except OSError:
             return False
         try:
             size = os.fstat(source).st_size
-            is_right = scratch is None or (
+            is_valid = scratch is None or (
                 size == len(scratch) == self._read_file(block, source, size, scratch) and matches(block, scratch)
             )
-            return is_right and may_share(offset, size) and share(source, 0, size, fd, offset)
+            return is_valid and can_reflink(offset, size) and reflink_range(source, 0, size, fd, offset)
         except OSError:  # `read` will report the problem
             return False
         finally:
@@ -211,18 +211,20 @@ class DiskStore:
 
     # --- writes --------------------------------------------------------------------------------------
 
-    def part_of(self, fd: int, offset: int, size: int) -> Clone | None:
-        """See `BlockStore.part_of`."""
-        number = next(self._numbers)
+    def clone_range(self, fd: int, offset: int, size: int) -> Clone | None:
+        """See `BlockStore.clone_range`."""
+        number = next(self._temp_ids)
         try:
-            return self._sharing.clone(fd, offset, size, f"{self._temp}/{number % len(layout.TEMP_FOLDERS):x}/{number}")
-        except OSError:  # `put` will report the problem
+            return self._reflinks.clone(
+                fd, offset, size, f"{self._temp}/{number % len(layout.TEMP_FOLDERS):x}/{number}"
+            )
+        except OSError:  # `download` will report the problem
             return None
 
-    def put(
+    def download(
         self, block: Multihash, data: memoryview, is_verified: bool = False, clone: Clone | None = None
     ) -> int | None:
-        """See `BlockStore.put`."""
+        """See `BlockStore.download`."""
         (outcome,) = self.put_many([(block, data)], is_verified, clone)
         if isinstance(outcome, errors.P2pfsError):
             raise outcome
@@ -230,28 +232,30 @@ class DiskStore:
 
     def put_many(
         self, blocks: Sequence[tuple[Multihash, memoryview]], is_verified: bool = False, clone: Clone | None = None
-    ) -> list[Outcome]:
+    ) -> list[PutResult]:
         """See `BlockStore.put_many`. `clone` is only valid with a single block."""
-        if self._space.needs_count:
-            self._recount.run_first()
+        if self._space.needs_recount:
+            self._recount.run_if_needed()
         # Writing to an unmounted data directory could fill the disk that holds the mount point.
-        gone = None if self._mounted.is_there else errors.NoSpace(f"{self._data_dir} is not mounted any more")
-        outcomes: list[Outcome] = [_refusal(block, data, is_verified) or gone for block, data in blocks]
-        left = [number for number, refusal in enumerate(outcomes) if refusal is None]
-        while left:
+        mount_error = None if self._mount_check.is_mounted else errors.NoSpace(
+            f"{self._data_dir} is not mounted any more"
+        )
+        outcomes: list[PutResult] = [_validate(block, data, is_verified) or mount_error for block, data in blocks]
+        pending = [index for index, failure in enumerate(outcomes) if failure is None]
+        while pending:
             # A block that is listed twice has two writers. The second put finds and renews it, so that neither writer
             # can discard it while the other depends on it.
-            now = {blocks[number][0]: number for number in reversed(left)}
-            with self._changes.of_all(now):
-                written = self._write_absent({block: blocks[number][1] for block, number in now.items()}, clone)
-            for block, number in now.items():
-                outcomes[number] = written[block]
-            left = [number for number in left if now[blocks[number][0]] != number]
+            batch = {blocks[index][0]: index for index in reversed(pending)}
+            with self._locks.lock_blocks(batch):
+                written = self._write_absent({block: blocks[index][1] for block, index in batch.items()}, clone)
+            for block, index in batch.items():
+                outcomes[index] = written[block]
+            pending = [index for index in pending if batch[blocks[index][0]] != index]
         return outcomes
 
-    def _write_absent(self, blocks: dict[Multihash, memoryview], clone: Clone | None) -> dict[Multihash, Outcome]:
+    def _write_absent(self, blocks: dict[Multihash, memoryview], clone: Clone | None) -> dict[Multihash, PutResult]:
         """Write those blocks that are not stored yet. The caller must hold the locks of all of them."""
-        outcomes: dict[Multihash, Outcome] = {}
+        outcomes: dict[Multihash, PutResult] = {}
         files: dict[Multihash, NewFile] = {}
         try:
             for block, data in blocks.items():
@@ -260,20 +264,20 @@ class DiskStore:
                     files[block] = outcome
                 else:
                     outcomes[block] = outcome
-            with self._hold({block: blocks[block] for block in files}) as is_durable:
+            with self._log_ahead({block: blocks[block] for block in files}) as is_durable:
                 blockfile.write_files(list(files.values()), self._shards, is_durable)
             for block in list(files):
-                outcomes[block] = self._settle(block, files.pop(block))
+                outcomes[block] = self._finish_write(block, files.pop(block))
             return outcomes
         finally:
             for file in files.values():
                 self._space.release(file.size)
 
-    def _hold(self, blocks: dict[Multihash, memoryview]) -> contextlib.AbstractContextManager[bool]:
+    def _log_ahead(self, blocks: dict[Multihash, memoryview]) -> contextlib.AbstractContextManager[bool]:
         """Log a batch of small blocks ahead. The context yields False if each block needs its own sync instead."""
-        is_worth_it = len(blocks) >= MIN_BLOCKS and max(map(len, blocks.values())) <= MAX_SMALL
-        if is_worth_it and self._shards.has_full_sync:  # only syncfs can make their files durable later
-            return self._recent.holding(blocks.items())
+        should_log = len(blocks) >= MIN_BLOCKS and max(map(len, blocks.values())) <= MAX_SMALL
+        if should_log and self._shards.has_full_sync:  # only syncfs can make their files durable later
+            return self._wal.logged(blocks.items())
         return contextlib.nullcontext(False)
 
     def _new_file(
@@ -282,40 +286,40 @@ class DiskStore:
         """Reserve space and return the file to write, None if the block exists (it is renewed), or the error."""
         path = self._path(block)
         try:
-            if self._is_whole(path, shard_of(block), len(data)):
+            if self._renew_if_present(path, shard_of(block), len(data)):
                 return None
             self._space.reserve(len(data))
-        except errors.NoSpace as refusal:
-            return refusal
+        except errors.NoSpace as failure:
+            return failure
         except OSError as error:
-            return self._cannot_write(path, error)
-        temp = f"{self._temp}/{shard_of(block) >> 8:x}/{next(self._numbers)}"
+            return self._write_error(path, error)
+        temp = f"{self._temp}/{shard_of(block) >> 8:x}/{next(self._temp_ids)}"
         return NewFile(path, temp, data, clone, self._is_direct)
 
-    def _settle(self, block: Multihash, file: NewFile) -> int | errors.NoSpace:
+    def _finish_write(self, block: Multihash, file: NewFile) -> int | errors.NoSpace:
         if file.error is None:
-            self._space.keep(shard_of(block), file.size)
+            self._space.commit(shard_of(block), file.size)
             return file.token
         self._space.release(file.size)
-        return self._cannot_write(file.path, file.error)
+        return self._write_error(file.path, file.error)
 
-    def _cannot_write(self, path: str, error: OSError) -> errors.NoSpace:
+    def _write_error(self, path: str, error: OSError) -> errors.NoSpace:
         # Whatever the cause, this disk cannot take blocks now, and the writer must find another.
-        self._mounted.is_in_doubt = True
+        self._mount_check.needs_probe = True
         is_limit = error.errno in (errno.EMFILE, errno.ENFILE)
         advice = LIMIT_ADVICE if is_limit else "check the disk, its permissions and the kernel's log"
         return errors.NoSpace(f"cannot write block {path}: {error.strerror}; {advice}")
 
-    def _is_whole(self, path: str, shard: int, size: int) -> bool:
+    def _renew_if_present(self, path: str, shard: int, size: int) -> bool:
         """Renew the block and return True if it exists. A file of the wrong type or size is quarantined."""
         try:
             blockfile.renew(path)
-            found = os.stat(path)
-        except ABSENT:
+            info = os.stat(path)
+        except NOT_FOUND_ERRORS:
             return False
-        if stat.S_ISREG(found.st_mode) and found.st_size == size:
+        if stat.S_ISREG(info.st_mode) and info.st_size == size:
             return True
-        self._quarantine.take(path, shard)
+        self._quarantine.add(path, shard)
         return False
 
     def discard(self, block: Multihash, token: int) -> bool:
@@ -329,17 +333,17 @@ class DiskStore:
     def _remove(self, block: Multihash, token: int | None) -> bool:
         path = self._path(block)
         try:
-            with self._changes.of(block) as shard:
-                found = os.stat(path)
-                if token is not None and found.st_mtime_ns != token:
+            with self._locks.lock_block(block) as shard:
+                info = os.stat(path)
+                if token is not None and info.st_mtime_ns != token:
                     return False
-                if not stat.S_ISREG(found.st_mode):
-                    self._quarantine.take(path, shard)
+                if not stat.S_ISREG(info.st_mode):
+                    self._quarantine.add(path, shard)
                     return True
                 os.unlink(path)
-                self._space.remove(shard, found.st_size)
+                self._space.remove(shard, info.st_size)
                 return True
-        except ABSENT:
+        except NOT_FOUND_ERRORS:
             return False
         except OSError as error:
             raise disk_error(f"cannot remove {path}", error) from error
@@ -347,9 +351,9 @@ class DiskStore:
     # --- usage ---------------------------------------------------------------------------------------
 
     @property
-    def needs_count(self) -> bool:
-        """See `BlockStore.needs_count`. True after an unclean shutdown if `max_size` is set."""
-        return self._space.needs_count
+    def needs_recount(self) -> bool:
+        """See `BlockStore.needs_recount`. True after an unclean shutdown if `max_size` is set."""
+        return self._space.needs_recount
 
     def usage(self) -> Usage:
         """See `BlockStore.usage`."""
@@ -364,7 +368,7 @@ class DiskStore:
 
     def fault(self) -> str:
         """See `BlockStore.fault`."""
-        return self._mounted.fault()
+        return self._mount_check.fault()
 
     def set_limits(self, max_size: int | None, reserve_free: int) -> None:
         """See `BlockStore.set_limits`."""
@@ -375,11 +379,11 @@ class DiskStore:
         self._recount.run()
         return self._space.usage()
 
-    def stop_counting(self) -> None:
-        """See `BlockStore.stop_counting`."""
+    def stop_recount(self) -> None:
+        """See `BlockStore.stop_recount`."""
         self._recount.stop()
 
-    def _filled(self) -> set[int]:
+    def _existing_shards(self) -> set[int]:
         """Return the shards that have a directory."""
         try:
             names = set(os.listdir(self._blocks))
@@ -390,9 +394,9 @@ class DiskStore:
     def _sizes(self, shard: int) -> Iterator[int]:
         """Yield the size in bytes of each block in a shard."""
         for block in self.iterate(shard):
-            found = _look(self._path(block))
-            if found and stat.S_ISREG(found.st_mode):
-                yield found.st_size
+            info = _stat_or_none(self._path(block))
+            if info and stat.S_ISREG(info.st_mode):
+                yield info.st_size
 
     def quarantined(self) -> int:
         """See `BlockStore.quarantined`."""
@@ -400,12 +404,12 @@ class DiskStore:
 
     def close(self) -> None:
         """See `BlockStore.close`. Saves the usage counters for the next start."""
-        if self._mounted.is_there:
-            self._recent.close()
+        if self._mount_check.is_mounted:
+            self._wal.close()
             self._space.save()
 
 
-def _refusal(block: Multihash, data: memoryview, is_verified: bool) -> errors.P2pfsError | None:
+def _validate(block: Multihash, data: memoryview, is_verified: bool) -> errors.P2pfsError | None:
     try:
         layout.block_name(block)
         check_block(block, data, is_verified)
@@ -414,9 +418,9 @@ def _refusal(block: Multihash, data: memoryview, is_verified: bool) -> errors.P2
     return None
 
 
-def _look(path: str) -> os.stat_result | None:
+def _stat_or_none(path: str) -> os.stat_result | None:
     try:
-        return blockfile.look(path)
+        return blockfile.stat_or_none(path)
     except OSError as error:
         raise disk_error(f"cannot stat {path}", error) from error
 

@@ -40,19 +40,19 @@ class ShardFolders:
         self.has_full_sync = has_full_sync(blocks)
         sync_folder(blocks)  # a killed process may have left unsynced directories
         self._durable = {os.path.join(blocks, name) for name in os.listdir(blocks)}
-        self._made: set[str] = set()
+        self._unsynced: set[str] = set()
         """Directories that were created but not yet synced."""
 
-    def expect(self, folder: str) -> None:
+    def ensure(self, folder: str) -> None:
         """Create the directory for an incoming block if needed. Doing so early lets another thread's sync cover it."""
-        if folder not in self._durable and folder not in self._made:
+        if folder not in self._durable and folder not in self._unsynced:
             self.make(folder)
 
     def make(self, folder: str) -> None:
         """Create a directory that is new or was removed. Raises OSError."""
         self._durable.discard(folder)
         make_folder(folder)
-        self._made.add(folder)
+        self._unsynced.add(folder)
 
     def sync_all(self) -> None:
         """Make all directory entries durable, and with `has_full_sync` all file contents too. Raises OSError."""
@@ -66,7 +66,7 @@ class ShardFolders:
         """Make sure that these directories survive a crash. Raises OSError."""
         new = set(folders) - self._durable
         if new:
-            new |= self._made
+            new |= self._unsynced
             sync_folder(self._blocks)
             self._durable.update(new)
-            self._made.difference_update(new)
+            self._unsynced.difference_update(new)

@@ -12,9 +12,9 @@ from collections.abc import Callable, Sequence
 from typing import NamedTuple, Protocol
 
 from p2pfs import errors
-from p2pfs.core.ipld.chunker import Cutter
-from p2pfs.core.ipld.directory import show
-from p2pfs.core.ipld.multihash import Multihash, multihash, of_zeros
+from p2pfs.core.ipld.chunker import Chunker
+from p2pfs.core.ipld.directory import quote_name
+from p2pfs.core.ipld.multihash import Multihash, hash_zeros, multihash
 from p2pfs.core.protocol.block_batch import weight
 from p2pfs.core.protocol.wire import MAX_BLOCK, MAX_MESSAGE, MAX_SMALL
 from p2pfs.sparse import is_hole
@@ -23,7 +23,7 @@ from p2pfs.store.blocks.base import BlockStore
 ZEROS = memoryview(bytes(MAX_BLOCK))
 
 
-class Taken(NamedTuple):
+class IngestedLeaf(NamedTuple):
     """The hash of an ingested leaf, and whether it was stored on this disk."""
 
     block: Multihash
@@ -31,7 +31,7 @@ class Taken(NamedTuple):
     """Whether the leaf is durable on this disk."""
     token: int | None
     """The age token, if the leaf is new here (see `BlockStore.put`)."""
-    refusal: errors.NoSpace | None
+    error: errors.NoSpace | None
     """The error, if the leaf belongs on this disk but could not be stored."""
 
 
@@ -45,7 +45,7 @@ class Put(Protocol):
 class BlockSink(Protocol):
     """A destination for leaves: a `BlockStore`, or a node's wrapper around one."""
 
-    def put(self, block: Multihash, data: memoryview, is_verified: bool = False) -> int | None:
+    def download(self, block: Multihash, data: memoryview, is_verified: bool = False) -> int | None:
         """See `BlockStore.put`."""
 
 
@@ -56,17 +56,17 @@ def read_range(fd: int, offset: int, view: memoryview) -> None:
         try:
             count = os.preadv(fd, [view[done:]], offset + done)
         except OSError as error:
-            raise errors.Refused(f"{_name_of(fd)} cannot be read at byte {offset + done}: {error.strerror}") from error
+            raise errors.Refused(f"{_fd_path(fd)} cannot be read at byte {offset + done}: {error.strerror}") from error
         if not count:
             raise errors.Refused(
-                f"{_name_of(fd)} became shorter while it was read: nothing at byte {offset + done}; store it again"
+                f"{_fd_path(fd)} became shorter while it was read: nothing at byte {offset + done}; store it again"
             )
         done += count
 
 
-def _name_of(fd: int) -> str:
+def _fd_path(fd: int) -> str:
     """Return the path of an open file for error messages, since a client may have passed thousands of files."""
-    return show(os.readlink(b"/proc/self/fd/%d" % fd))
+    return quote_name(os.readlink(b"/proc/self/fd/%d" % fd))
 
 
 def write_range(fd: int, offset: int, view: memoryview) -> None:
@@ -89,50 +89,52 @@ def flush(fd: int, stays_cached: bool) -> None:
         raise errors.NoSpace(f"cannot write the output file: {error.strerror}") from error
 
 
-def deliver(store: BlockStore, block: Multihash, data: memoryview, fd: int, offset: int) -> bool:
+def export_block(store: BlockStore, block: Multihash, data: memoryview, fd: int, offset: int) -> bool:
     """Put a block that was just verified into a file. Return True if it was reflinked, not copied. Raises NoSpace."""
-    is_shared = store.lend(block, fd, offset)
-    if not is_shared:
+    is_reflinked = store.reflink_into(block, fd, offset)
+    if not is_reflinked:
         write_range(fd, offset, data)
-    return is_shared
+    return is_reflinked
 
 
-def take_leaf(store: BlockSink, view: memoryview, hash_code: int, is_mine: Callable[[Multihash], bool]) -> Taken:
+def ingest_leaf(
+    store: BlockSink, view: memoryview, hash_code: int, is_owned: Callable[[Multihash], bool]
+) -> IngestedLeaf:
     """Hash a leaf, and store it durably if it belongs on this disk."""
-    return _take(store.put, multihash(hash_code, view), view, is_mine)
+    return _ingest(store.download, multihash(hash_code, view), view, is_owned)
 
 
-def _take(put: Put, block: Multihash, view: memoryview, is_mine: Callable[[Multihash], bool]) -> Taken:
-    if not is_mine(block):
-        return Taken(block, False, None, None)
+def _ingest(put: Put, block: Multihash, view: memoryview, is_owned: Callable[[Multihash], bool]) -> IngestedLeaf:
+    if not is_owned(block):
+        return IngestedLeaf(block, False, None, None)
     try:
-        return Taken(block, True, put(block, view, is_verified=True), None)
-    except errors.NoSpace as refusal:
-        return Taken(block, False, None, refusal)
+        return IngestedLeaf(block, True, put(block, view, is_verified=True), None)
+    except errors.NoSpace as error:
+        return IngestedLeaf(block, False, None, error)
 
 
-def take_leaf_from(
-    fd: int, offset: int, store: BlockStore, view: memoryview, hash_code: int, is_mine: Callable[[Multihash], bool]
-) -> Taken:
-    """Read a leaf from a file and handle it like `take_leaf`. A leaf in a hole is neither read nor hashed."""
+def ingest_file_leaf(
+    fd: int, offset: int, store: BlockStore, view: memoryview, hash_code: int, is_owned: Callable[[Multihash], bool]
+) -> IngestedLeaf:
+    """Read a leaf from a file and handle it like `ingest_leaf`. A leaf in a hole is neither read nor hashed."""
     if is_hole(fd, offset, len(view)):
         view[:] = ZEROS[: len(view)]
-        return _take(store.put, of_zeros(hash_code, len(view)), view, is_mine)
-    clone = store.part_of(fd, offset, len(view))
+        return _ingest(store.download, hash_zeros(hash_code, len(view)), view, is_owned)
+    clone = store.clone_range(fd, offset, len(view))
     if clone is None:
         read_range(fd, offset, view)
-        return take_leaf(store, view, hash_code, is_mine)
+        return ingest_leaf(store, view, hash_code, is_owned)
     try:
         clone.read(view, read_range)
-        return _take(functools.partial(store.put, clone=clone), multihash(hash_code, view), view, is_mine)
+        return _ingest(functools.partial(store.download, clone=clone), multihash(hash_code, view), view, is_owned)
     finally:
         clone.drop()
 
 
-def cuts_from(fd: int, offset: int, view: memoryview, cutter: Cutter, is_end: bool) -> list[int]:
-    """Fill the view from a file and return the lengths of the leaves that start in it (see `Cutter.cuts`)."""
+def read_cuts(fd: int, offset: int, view: memoryview, cutter: Chunker, is_end: bool) -> list[int]:
+    """Fill the view from a file and return the lengths of the leaves that start in it (see `Chunker.cuts`)."""
     read_range(fd, offset, view)
-    return cutter.cuts(view, is_end)
+    return cutter.split(view, is_end)
 
 
 def read_small(
@@ -142,24 +144,24 @@ def read_small(
 
     The errors are NotFound, Corrupt, and TooBig for a block that is not small or no longer fits into one message.
     """
-    found: list[bytes | errors.P2pfsError] = []
-    left = MAX_MESSAGE
+    results: list[bytes | errors.P2pfsError] = []
+    remaining = MAX_MESSAGE
     for block in blocks:
         try:
-            length = store.read(block, scratch) if left > 0 else 0
-            left -= weight(length)
-            if left < 0 or length > MAX_SMALL:
-                raise errors.TooBig("not small, or no space for it in this message")
-            found.append(bytes(scratch[:length]))
+            length = store.read(block, scratch) if remaining > 0 else 0
+            remaining -= weight(length)
+            if remaining < 0 or length > MAX_SMALL:
+                raise errors.TooBig("the block is too large for a batch, or the message is full")
+            results.append(bytes(scratch[:length]))
         except errors.P2pfsError as error:
-            found.append(error)
-    return found
+            results.append(error)
+    return results
 
 
-def is_there(fd: int, offset: int, view: memoryview, block: Multihash) -> bool:
+def file_has_leaf(fd: int, offset: int, view: memoryview, block: Multihash) -> bool:
     """Return whether the file already holds this leaf at `offset`. Uses the view as scratch space."""
     if is_hole(fd, offset, len(view)):
-        return of_zeros(block[0], len(view)) == block
+        return hash_zeros(block[0], len(view)) == block
     try:
         read_range(fd, offset, view)
     except errors.Refused:

@@ -23,18 +23,18 @@ from typing import Any, NamedTuple
 import xxhash
 
 from p2pfs.core.ipld.multihash import Multihash
-from p2pfs.core.repair.audit import Live
+from p2pfs.core.repair.audit import LiveBlock
 from p2pfs.store.datadir import write_all
 
-BUCKETS = 256
+PARTITIONS = 256
 _RECORDS = {34: struct.Struct(">34sHI?"), 66: struct.Struct(">66sHI?")}
-"""The packed form of a `Live`, by the length of its multihash."""
-_SHAPES = tuple(_RECORDS.values())
-_PILES = BUCKETS * len(_SHAPES)
+"""The packed form of a `LiveBlock`, by the length of its multihash."""
+_FORMATS = tuple(_RECORDS.values())
+_BUFFERS = PARTITIONS * len(_FORMATS)
 """The number of record buffers and files: one per bucket for the first record format, then for the second."""
 _MAX_SIZE = 2**32 - 1
-_MAX_COPIES = 2**16 - 1
-_FEW = 32
+_MAX_REPLICAS = 2**16 - 1
+_MAX_SEARCHED = 32
 """For up to this many blocks, searching a bucket's bytes is faster than unpacking all its records."""
 
 
@@ -47,58 +47,58 @@ class Excerpt(NamedTuple):
     """A checksum of the records. They may be copied for months, and a flipped bit would get a live block collected."""
 
 
-class Inventory:
+class LiveTable:
     """The live blocks found by one catalog walk. Calls block, and only one thread may use it at a time."""
 
     def __init__(self, folder: str | os.PathLike[str], memory_bytes: int = 32 * 1024 * 1024) -> None:
         """`folder` is used exclusively and created on demand. Old bucket files in it are deleted. Raises OSError."""
         self._folder = os.fspath(folder)
         self._limit_bytes: float = memory_bytes
-        self._waiting = [bytearray() for _ in range(_PILES)]
-        self._waiting_bytes = 0
-        self._written = [0] * _PILES
+        self._buffers = [bytearray() for _ in range(_BUFFERS)]
+        self._buffered_bytes = 0
+        self._written = [0] * _BUFFERS
         self._remove_files()
 
-    def add(self, lives: Iterable[Live]) -> None:
+    def add(self, live_blocks: Iterable[LiveBlock]) -> None:
         """Add blocks, which may repeat. A disk error only increases memory use.
 
         Sizes above 4 GiB, which only an incorrect catalog record can claim, are clamped. Raises ValueError for an
         identity hash, which no store can hold.
         """
-        for live in lives:
+        for live in live_blocks:
             block = live.block
-            shape = _RECORDS.get(len(block))
-            if shape is None or not block[0]:
+            fmt = _RECORDS.get(len(block))
+            if fmt is None or not block[0]:
                 raise ValueError(f"{block.hex()} names no stored block")
             try:
-                record = shape.pack(*live)
+                record = fmt.pack(*live)
             except struct.error:
-                _, copies, size, is_branch = live
-                record = shape.pack(block, min(copies, _MAX_COPIES), min(size, _MAX_SIZE), is_branch)
-            self._waiting[block[2] + (BUCKETS if shape is _SHAPES[1] else 0)] += record
-            self._waiting_bytes += shape.size
-            if self._waiting_bytes > self._limit_bytes:
+                _, replicas, size, is_branch = live
+                record = fmt.pack(block, min(replicas, _MAX_REPLICAS), min(size, _MAX_SIZE), is_branch)
+            self._buffers[block[2] + (PARTITIONS if fmt is _FORMATS[1] else 0)] += record
+            self._buffered_bytes += fmt.size
+            if self._buffered_bytes > self._limit_bytes:
                 self._spill()
 
     def position(self) -> Sequence[int]:
         """Return the current end position, for use with `since`."""
-        return array("I", (self._written[pile] + len(self._waiting[pile]) for pile in range(_PILES)))
+        return array("I", (self._written[index] + len(self._buffers[index]) for index in range(_BUFFERS)))
 
     def since(self, begin: Sequence[int]) -> Excerpt:
         """Return the excerpt that was added since a position. Raises OSError."""
         end = self.position()
         return Excerpt(begin, end, self._digest(begin, end))
 
-    def copy(self, source: Inventory, excerpt: Excerpt) -> Excerpt | None:
+    def copy(self, source: LiveTable, excerpt: Excerpt) -> Excerpt | None:
         """Append an excerpt of another inventory and return its location here, or None if the source is damaged."""
         begin = self.position()
         try:
             if source._digest(excerpt.begin, excerpt.end) != excerpt.digest:
                 return None
-            for pile, records in source._between(excerpt.begin, excerpt.end):
-                self._waiting[pile] += records
-                self._waiting_bytes += len(records)
-                if self._waiting_bytes > self._limit_bytes:
+            for index, records in source._between(excerpt.begin, excerpt.end):
+                self._buffers[index] += records
+                self._buffered_bytes += len(records)
+                if self._buffered_bytes > self._limit_bytes:
                     self._spill()
         except OSError:
             return None
@@ -111,125 +111,127 @@ class Inventory:
         return digest.intdigest()
 
     def _between(self, begin: Sequence[int], end: Sequence[int]) -> Iterator[tuple[int, bytes]]:
-        for pile, (start, stop, written) in enumerate(zip(begin, end, self._written, strict=True)):
+        for index, (start, stop, written) in enumerate(zip(begin, end, self._written, strict=True)):
             if start < stop:
-                waiting = self._waiting[pile][max(0, start - written) : max(0, stop - written)]
-                yield pile, self._read(pile, start, min(stop, written)) + waiting
+                buffered = self._buffers[index][max(0, start - written) : max(0, stop - written)]
+                yield index, self._read(index, start, min(stop, written)) + buffered
 
     def _spill(self) -> None:
         try:
             os.makedirs(self._folder, 0o700, exist_ok=True)
-            for pile in range(_PILES):
-                self._append(pile)
+            for index in range(_BUFFERS):
+                self._append(index)
         except OSError:
             # Stop spilling: retrying for every block would take longer than the walk itself.
             self._limit_bytes = math.inf
 
-    def _append(self, pile: int) -> None:
-        waiting = self._waiting[pile]
-        if not waiting:
+    def _append(self, index: int) -> None:
+        buffered = self._buffers[index]
+        if not buffered:
             return
-        begin = 0 if self._written[pile] else os.O_TRUNC  # an earlier inventory may have left the file
-        fd = os.open(self._path(pile), os.O_WRONLY | os.O_CREAT | os.O_APPEND | begin, 0o600)
+        truncate = 0 if self._written[index] else os.O_TRUNC  # an earlier inventory may have left the file
+        fd = os.open(self._path(index), os.O_WRONLY | os.O_CREAT | os.O_APPEND | truncate, 0o600)
         try:
-            with memoryview(waiting) as view:
+            with memoryview(buffered) as view:
                 write_all(fd, view)
         finally:
             os.close(fd)
         # Update the length last, so that a partial write is never read and its records stay in memory.
-        self._written[pile] += len(waiting)
-        self._waiting_bytes -= len(waiting)
-        self._waiting[pile] = bytearray()
+        self._written[index] += len(buffered)
+        self._buffered_bytes -= len(buffered)
+        self._buffers[index] = bytearray()
 
-    def bucket(self, number: int) -> dict[Multihash, Live]:
+    def partition(self, number: int) -> dict[Multihash, LiveBlock]:
         """Return a bucket's blocks without duplicates, each with its highest requested replica count.
 
         A block is a branch if any of its records says so. Raises OSError if spilled records cannot be read.
         """
-        lives = list(map(Live._make, dict.fromkeys(self._records(number))))
-        found = {live.block: live for live in lives}
-        if len(found) < len(lives):
-            for live in lives:
-                found[live.block] = _merged(live, found[live.block])
-        return found
+        live_blocks = list(map(LiveBlock._make, dict.fromkeys(self._records(number))))
+        by_block = {live.block: live for live in live_blocks}
+        if len(by_block) < len(live_blocks):
+            for live in live_blocks:
+                by_block[live.block] = _merged(live, by_block[live.block])
+        return by_block
 
-    def find(self, number: int, blocks: Collection[Multihash]) -> dict[Multihash, Live]:
-        """Like `bucket`, but only for the given blocks, and much faster. Raises OSError."""
-        found: dict[Multihash, Live] = {}
-        for record in self._records(number) if len(blocks) > _FEW else self._search(number, blocks):
+    def find(self, number: int, blocks: Collection[Multihash]) -> dict[Multihash, LiveBlock]:
+        """Like `partition`, but only for the given blocks, and much faster. Raises OSError."""
+        by_block: dict[Multihash, LiveBlock] = {}
+        for record in self._records(number) if len(blocks) > _MAX_SEARCHED else self._search(number, blocks):
             if record[0] in blocks:
-                live = Live._make(record)
-                found[live.block] = _merged(live, found.get(live.block, live))
-        return found
+                live = LiveBlock._make(record)
+                by_block[live.block] = _merged(live, by_block.get(live.block, live))
+        return by_block
 
-    def slices(self, most: int) -> Iterator[list[int]]:
-        """Yield the non-empty buckets in groups of at most `most` records. A larger bucket forms its own group."""
-        gathered: list[int] = []
+    def batches(self, max_records: int) -> Iterator[list[int]]:
+        """Yield the non-empty buckets in groups of at most `max_records` records. A larger bucket forms its own group.
+        """
+        batch: list[int] = []
         records = 0
-        for number in range(BUCKETS):
+        for number in range(PARTITIONS):
             size = sum(
-                (self._written[pile] + len(self._waiting[pile])) // shape.size for pile, shape in self._piles(number)
+                (self._written[index] + len(self._buffers[index])) // fmt.size
+                for index, fmt in self._buffer_formats(number)
             )
-            if gathered and size and records + size > most:
-                yield gathered
-                gathered, records = [], 0
+            if batch and size and records + size > max_records:
+                yield batch
+                batch, records = [], 0
             if size:
-                gathered.append(number)
+                batch.append(number)
                 records += size
-        if gathered:
-            yield gathered
+        if batch:
+            yield batch
 
     def _records(self, number: int) -> Iterator[tuple[Any, ...]]:
-        return itertools.chain.from_iterable(shape.iter_unpack(records) for shape, records in self._packed(number))
+        return itertools.chain.from_iterable(fmt.iter_unpack(records) for fmt, records in self._packed(number))
 
     def _search(self, number: int, blocks: Iterable[Multihash]) -> Iterator[tuple[Any, ...]]:
-        for (shape, records), block in itertools.product(self._packed(number), blocks):
-            at = -1
-            while (at := records.find(block, at + 1)) >= 0:
-                if not at % shape.size:
-                    yield shape.unpack_from(records, at)
+        for (fmt, records), block in itertools.product(self._packed(number), blocks):
+            offset = -1
+            while (offset := records.find(block, offset + 1)) >= 0:
+                if not offset % fmt.size:
+                    yield fmt.unpack_from(records, offset)
 
     def _packed(self, number: int) -> Iterator[tuple[struct.Struct, bytes | bytearray]]:
-        for pile, shape in self._piles(number):
-            if self._written[pile]:
-                yield shape, self._read(pile, 0, self._written[pile])
-            if self._waiting[pile]:
-                yield shape, self._waiting[pile]
+        for index, fmt in self._buffer_formats(number):
+            if self._written[index]:
+                yield fmt, self._read(index, 0, self._written[index])
+            if self._buffers[index]:
+                yield fmt, self._buffers[index]
 
     @staticmethod
-    def _piles(number: int) -> Iterator[tuple[int, struct.Struct]]:
-        return zip(range(number, _PILES, BUCKETS), _SHAPES, strict=True)
+    def _buffer_formats(number: int) -> Iterator[tuple[int, struct.Struct]]:
+        return zip(range(number, _BUFFERS, PARTITIONS), _FORMATS, strict=True)
 
-    def _read(self, pile: int, start: int, stop: int) -> bytes:
+    def _read(self, index: int, start: int, stop: int) -> bytes:
         if start >= stop:
             return b""
-        with open(self._path(pile), "rb", buffering=0) as file:
+        with open(self._path(index), "rb", buffering=0) as file:
             data = os.pread(file.fileno(), stop - start, start)
         if len(data) != stop - start:
-            raise OSError(f"{self._path(pile)} has {start + len(data)} bytes, and {self._written[pile]} were written")
+            raise OSError(f"{self._path(index)} has {start + len(data)} bytes, and {self._written[index]} were written")
         return data
 
-    def _path(self, pile: int) -> str:
-        return os.path.join(self._folder, f"bucket-{pile:02x}")
+    def _path(self, index: int) -> str:
+        return os.path.join(self._folder, f"bucket-{index:02x}")
 
     def close(self) -> None:
         """Drop all records and remove the files, ignoring disk errors."""
-        self._waiting = [bytearray() for _ in range(_PILES)]
-        self._waiting_bytes = 0
-        self._written = [0] * _PILES
+        self._buffers = [bytearray() for _ in range(_BUFFERS)]
+        self._buffered_bytes = 0
+        self._written = [0] * _BUFFERS
         self._remove_files()
 
     def _remove_files(self) -> None:
         if not os.path.isdir(self._folder):
             return
-        for pile in range(_PILES):
+        for index in range(_BUFFERS):
             with contextlib.suppress(OSError):
-                os.unlink(self._path(pile))
+                os.unlink(self._path(index))
         with contextlib.suppress(OSError):  # the directory may contain unrelated files
             os.rmdir(self._folder)
 
 
-def _merged(live: Live, other: Live) -> Live:
+def _merged(live: LiveBlock, other: LiveBlock) -> LiveBlock:
     """Merge two records of the same block."""
-    block, copies, size, is_branch = live
-    return Live(block, max(copies, other.copies), max(size, other.size), is_branch or other.is_branch)
+    block, replicas, size, is_branch = live
+    return LiveBlock(block, max(replicas, other.replicas), max(size, other.size), is_branch or other.is_branch)

@@ -7,11 +7,11 @@ import os
 import time
 
 from p2pfs import errors
-from p2pfs.store.datadir import TEMP_ENDING, is_data_dir
+from p2pfs.store.datadir import TEMP_SUFFIX, is_data_dir
 
 PROBE_S = 30.0
 """The interval of write probes when no write has failed, since a disk can also fail while idle."""
-_NOT_ITS_FAULT = {errno.ENOSPC, errno.EDQUOT, errno.EMFILE, errno.ENFILE, errno.ENOMEM}
+_RESOURCE_ERRNOS = {errno.ENOSPC, errno.EDQUOT, errno.EMFILE, errno.ENFILE, errno.ENOMEM}
 
 
 class MountCheck:
@@ -20,15 +20,15 @@ class MountCheck:
     def __init__(self, path: str) -> None:
         """Record the identity of the directory that is at `path` now. Raises OSError."""
         self._path = path
-        self._probe = os.path.join(path, f"probe{TEMP_ENDING}")
+        self._probe_path = os.path.join(path, f"probe{TEMP_SUFFIX}")
         self._device_and_inode = _identify(path)
         self._probed_at = time.monotonic()
         self._fault = ""
-        self.is_in_doubt = False
+        self.needs_probe = False
         """Set by a caller whose write failed, to trigger a probe."""
 
     @property
-    def is_there(self) -> bool:
+    def is_mounted(self) -> bool:
         """Whether the original directory is still at its path. Costs one system call."""
         try:
             return _identify(self._path) == self._device_and_inode
@@ -40,31 +40,31 @@ class MountCheck:
 
         Raises Unready if another data directory has taken the path, because open files still refer to the old one.
         """
-        if not self.is_there:
+        if not self.is_mounted:
             if is_data_dir(self._path):
                 raise errors.Unready(f"{self._path} is on a different disk than at startup: restart the node")
-            self.is_in_doubt = True
+            self.needs_probe = True
             return "it is not mounted any more"
-        if self.is_in_doubt or self._fault or time.monotonic() - self._probed_at > PROBE_S:
-            self.is_in_doubt = False
-            self._fault = self._try()
+        if self.needs_probe or self._fault or time.monotonic() - self._probed_at > PROBE_S:
+            self.needs_probe = False
+            self._fault = self._probe_write()
             self._probed_at = time.monotonic()
         return self._fault
 
-    def _try(self) -> str:
+    def _probe_write(self) -> str:
         try:
-            fd = os.open(self._probe, os.O_WRONLY | os.O_CREAT, 0o600)
+            fd = os.open(self._probe_path, os.O_WRONLY | os.O_CREAT, 0o600)
             try:
                 os.write(fd, b"x")
                 os.fsync(fd)
             finally:
                 os.close(fd)
-                os.unlink(self._probe)
+                os.unlink(self._probe_path)
         except OSError as error:
-            return "" if error.errno in _NOT_ITS_FAULT else (error.strerror or str(error)).lower()
+            return "" if error.errno in _RESOURCE_ERRNOS else (error.strerror or str(error)).lower()
         return ""
 
 
 def _identify(path: str) -> tuple[int, int]:
-    found = os.stat(path)
-    return found.st_dev, found.st_ino
+    info = os.stat(path)
+    return info.st_dev, info.st_ino

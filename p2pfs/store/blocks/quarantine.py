@@ -11,7 +11,7 @@ from p2pfs import errors
 from p2pfs.core.ipld.multihash import Multihash
 from p2pfs.store import layout
 from p2pfs.store.blocks.block_locks import BlockLocks
-from p2pfs.store.blocks.blockfile import ABSENT
+from p2pfs.store.blocks.blockfile import NOT_FOUND_ERRORS
 from p2pfs.store.blocks.space import Space
 from p2pfs.store.datadir import disk_error, make_folder
 
@@ -19,41 +19,41 @@ from p2pfs.store.datadir import disk_error, make_folder
 class Quarantine:
     """The quarantine directory. Blocks that are moved here are subtracted from the store's usage."""
 
-    def __init__(self, data_dir: str, space: Space, changes: BlockLocks) -> None:
+    def __init__(self, data_dir: str, space: Space, locks: BlockLocks) -> None:
         self._folder = os.path.join(data_dir, layout.QUARANTINE)
         self._space = space
-        self._changes = changes
+        self._locks = locks
 
-    def take(self, path: str, shard: int) -> str:
+    def add(self, path: str, shard: int) -> str:
         """Quarantine whatever is at a block's path and return its new path. Raises OSError.
 
         The caller must hold the block's lock.
         """
-        found = os.lstat(path)
+        info = os.lstat(path)
         target = move(path, self._folder)
-        if stat.S_ISREG(found.st_mode):
-            self._space.remove(shard, found.st_size)
+        if stat.S_ISREG(info.st_mode):
+            self._space.remove(shard, info.st_size)
         return target
 
-    def condemn(self, block: Multihash, path: str, inode: int | None, why: str) -> errors.Corrupt:
+    def add_corrupt(self, block: Multihash, path: str, inode: int | None, reason: str) -> errors.Corrupt:
         """Quarantine the file that was read, unless it has been replaced, and return the error to raise."""
         is_in_place = False
         try:
-            with self._changes.of(block) as shard:
+            with self._locks.lock_block(block) as shard:
                 if inode is not None and os.stat(path).st_ino != inode:
-                    done = "it was replaced meanwhile"
+                    outcome = "it was replaced meanwhile"
                 else:
-                    done = f"moved to {self.take(path, shard)}"
+                    outcome = f"moved to {self.add(path, shard)}"
         except OSError as error:
             # The missing path may be the destination rather than the block.
-            if isinstance(error, ABSENT) and not os.path.lexists(path):
-                done = "it was removed meanwhile"
+            if isinstance(error, NOT_FOUND_ERRORS) and not os.path.lexists(path):
+                outcome = "it was removed meanwhile"
             else:
                 is_in_place = True
-                done = f"it could not be moved to quarantine ({error.strerror}), move it out of the way by hand"
-        found = errors.Corrupt(f"block {path}: {why}; {done}")
-        found.is_in_place = is_in_place
-        return found
+                outcome = f"it could not be moved to quarantine ({error.strerror}), move it out of the way by hand"
+        corrupt = errors.Corrupt(f"block {path}: {reason}; {outcome}")
+        corrupt.is_in_place = is_in_place
+        return corrupt
 
     def count(self) -> int:
         """Return the number of quarantined replicas. Raises NoSpace, Busy, Refused."""

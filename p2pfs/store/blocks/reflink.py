@@ -16,21 +16,21 @@ from p2pfs.core.protocol.wire import MAX_SMALL
 
 _FICLONERANGE = 0x4020940D  # ioctl_ficlonerange(2)
 _RANGE = struct.Struct("=qQQQ")
-ALIGNED = 4096
+ALIGNMENT = 4096
 """The required alignment of a shared range. Ranges up to MAX_SMALL are not shared, since copying is as fast."""
 SETTLED_NS = 10**9
 """Two writes within this interval may leave a file with the same timestamps."""
 
 
-def may_share(offset: int, size: int) -> bool:
+def can_reflink(offset: int, size: int) -> bool:
     """Return whether a range is aligned and large enough to try a reflink."""
-    return size > MAX_SMALL and offset % ALIGNED == 0
+    return size > MAX_SMALL and offset % ALIGNMENT == 0
 
 
-def share(source: int, offset: int, size: int, target: int, at: int) -> bool:
+def reflink_range(source: int, offset: int, size: int, target: int, target_offset: int) -> bool:
     """Reflink a range of one open file into another. Return False, with nothing changed, if that is not possible."""
     try:
-        fcntl.ioctl(target, _FICLONERANGE, _RANGE.pack(source, offset, size, at))
+        fcntl.ioctl(target, _FICLONERANGE, _RANGE.pack(source, offset, size, target_offset))
     except OSError:  # different file systems, no reflink support, or an unsuitable range
         return False
     return True
@@ -61,13 +61,13 @@ class Clone:
         read(self.fd, 0, view)
 
     def drop(self) -> None:
-        """Close and delete the clone, unless `take_over` was called."""
+        """Close and delete the clone, unless `detach` was called."""
         if self.fd >= 0:
             os.close(self.fd)
             with contextlib.suppress(OSError):
                 os.unlink(self.path)
 
-    def take_over(self) -> int:
+    def detach(self) -> int:
         """Return the descriptor and pass ownership of the file to the caller."""
         fd, self.fd = self.fd, -1
         return fd
@@ -77,17 +77,17 @@ class Reflinks:
     """Creates clones, and remembers the devices from which the store cannot reflink. Thread-safe."""
 
     def __init__(self) -> None:
-        self._apart: set[int] = set()
+        self._unsupported_devices: set[int] = set()
 
     def clone(self, source: int, offset: int, size: int, path: str) -> Clone | None:
         """Clone a range of an open file into a new read-only file, or return None if not possible. Raises OSError."""
-        if not may_share(offset, size) or (disk := os.fstat(source).st_dev) in self._apart:
+        if not can_reflink(offset, size) or (device := os.fstat(source).st_dev) in self._unsupported_devices:
             return None
         fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o440)
         clone = Clone(path, fd, source, offset)
-        if share(source, offset, size, clone.fd, 0):
+        if reflink_range(source, offset, size, clone.fd, 0):
             return clone
         clone.drop()
         if offset == 0:  # a file's last range may be rejected only because of its length
-            self._apart.add(disk)
+            self._unsupported_devices.add(device)
         return None

@@ -24,14 +24,14 @@ from p2pfs.store import layout
 from p2pfs.store.datadir import FORMAT_FILE, write_atomically
 
 FILE = "scrub"
-_HEAD = b"p2pfs scrub 1"
+_HEADER = b"p2pfs scrub 1"
 _MAX_BYTES = 256 * 1024
 
 
 class ScrubTimes(NamedTuple):
     """The scrub state of a disk's shards. Times are whole Unix seconds."""
 
-    begun: tuple[int, ...]
+    verified_at: tuple[int, ...]
     """For each shard, the start of its last complete verification, or 0 if unknown."""
     saved_at: int
     problem: str = ""
@@ -52,16 +52,16 @@ def load(data_dir: str | os.PathLike[str]) -> ScrubTimes:
         pass
     except (OSError, ValueError) as error:
         problem = f"{path} cannot be used: {error}"
-    born = 0
+    created = 0
     with contextlib.suppress(OSError):
-        born = max(0, int(os.stat(os.path.join(data_dir, FORMAT_FILE)).st_mtime))
-    return ScrubTimes((born,) * SHARDS, born, problem)
+        created = max(0, int(os.stat(os.path.join(data_dir, FORMAT_FILE)).st_mtime))
+    return ScrubTimes((created,) * SHARDS, created, problem)
 
 
-def save(data_dir: str | os.PathLike[str], begun: Sequence[int], saved_at: int) -> None:
+def save(data_dir: str | os.PathLike[str], verified_at: Sequence[int], saved_at: int) -> None:
     """Replace the file durably. Raises NoSpace, Busy or Refused, in which case the old file remains."""
-    rows = [b"%s %d\n" % (name.encode(), time) for name, time in zip(layout.SHARD_FOLDERS, begun, strict=True)]
-    text = b"%s\nsaved %d\n" % (_HEAD, saved_at) + b"".join(rows)
+    rows = [b"%s %d\n" % (name.encode(), time) for name, time in zip(layout.SHARD_FOLDERS, verified_at, strict=True)]
+    text = b"%s\nsaved %d\n" % (_HEADER, saved_at) + b"".join(rows)
     write_atomically(os.path.join(data_dir, FILE), text + _checksum(text))
 
 
@@ -75,6 +75,6 @@ def _parse(data: bytes) -> ScrubTimes:
     if not mark or text + _checksum(text) != data:
         raise ValueError("its checksum does not match")
     head, saved, *rows = text.splitlines()
-    if head != _HEAD or len(rows) != SHARDS:
+    if head != _HEADER or len(rows) != SHARDS:
         raise ValueError(f"it begins with {head[:40]!r} and has {len(rows)} shards")
     return ScrubTimes(tuple(int(row.split()[1]) for row in rows), int(saved.split()[1]))

@@ -48,7 +48,7 @@ class Space:
             self._max_size, self._reserve_free = max_size, reserve_free
 
     @property
-    def needs_count(self) -> bool:
+    def needs_recount(self) -> bool:
         """Whether a count must precede the next reservation, because `max_size` is set and the usage is not exact."""
         return self._max_size is not None and not self._is_exact
 
@@ -56,13 +56,13 @@ class Space:
         """Return how many bytes can still be reserved. Raises OSError."""
         free = os.statvfs(self._data_dir)
         with self._lock:
-            left = free.f_bavail * free.f_frsize - self._reserved_disk_bytes - self._reserve_free
+            available = free.f_bavail * free.f_frsize - self._reserved_disk_bytes - self._reserve_free
             if self._max_size is not None:
-                left = min(left, self._max_size - self._bytes - self._reserved_bytes)
-        return max(0, left)
+                available = min(available, self._max_size - self._bytes - self._reserved_bytes)
+        return max(0, available)
 
     def reserve(self, size: int) -> None:
-        """Reserve space for one block. The caller must then call `keep` or `release`. Raises NoSpace."""
+        """Reserve space for one block. The caller must then call `commit` or `release`. Raises NoSpace."""
         disk_bytes = _on_disk(size)
         with self._lock:
             used = self._bytes + self._reserved_bytes
@@ -89,20 +89,20 @@ class Space:
     ) -> None:
         free_bytes = free.f_bavail * free.f_frsize
         if free_bytes - reserved_bytes < self._reserve_free:
-            _refuse(
+            _raise_no_space(
                 f"no space for {size} bytes: {free_bytes} bytes are free on the disk of {self._data_dir}, "
                 f"{reserved_bytes} of them for pending writes, and reserve_free keeps {self._reserve_free}"
             )
         # f_files is 0 where inodes are not limited (btrfs).
         if free.f_files and free.f_favail < reserved_files:
-            _refuse(f"no space for a file: {free.f_favail} inodes are free on the disk of {self._data_dir}")
+            _raise_no_space(f"no space for a file: {free.f_favail} inodes are free on the disk of {self._data_dir}")
 
     def release(self, size: int) -> None:
         """Cancel the reservation of a block that was not written."""
         with self._lock:
             self._unreserve(size)
 
-    def keep(self, shard: int, size: int) -> None:
+    def commit(self, shard: int, size: int) -> None:
         """Turn the reservation of a written block into usage."""
         with self._lock:
             self._unreserve(size)
@@ -160,7 +160,7 @@ class Space:
             write_atomically(os.path.join(self._data_dir, USAGE_FILE), text)
 
 
-def _refuse(text: str) -> NoReturn:
+def _raise_no_space(text: str) -> NoReturn:
     raise errors.NoSpace(f"{text}; remove something, or free space on the disk")
 
 
@@ -173,16 +173,16 @@ def _load(path: str, is_new: bool) -> tuple[int, int, bool]:
     if is_new:
         return 0, 0, True
     with contextlib.suppress(FileNotFoundError):
-        figures = _parse(path)
+        totals = _parse(path)
         # A rename needs no free space, so a full disk cannot prevent startup.
         os.rename(path, f"{path}.old")
         sync_folder(os.path.dirname(path))
-        if figures:
-            return *figures, True
+        if totals:
+            return *totals, True
     with contextlib.suppress(FileNotFoundError):
-        figures = _parse(f"{path}.old")
-        if figures:
-            return *figures, False
+        totals = _parse(f"{path}.old")
+        if totals:
+            return *totals, False
     return 0, 0, False
 
 

@@ -14,7 +14,7 @@ import struct
 import threading
 from collections.abc import Iterable, Iterator
 
-from p2pfs.core.ipld.multihash import SIZES, Multihash, matches
+from p2pfs.core.ipld.multihash import DIGEST_SIZES, Multihash, matches
 from p2pfs.store.datadir import make_folder, sync_file_system, sync_folder
 
 log = logging.getLogger(__name__)
@@ -23,7 +23,7 @@ MIN_BLOCKS = 2
 """Logging a single block gains too little to justify writing its bytes twice."""
 MAX_BYTES = 16 * 1024 * 1024
 """The size limit of a log. At most two exist: the active one, and the previous one until it is deleted."""
-_HEAD = struct.Struct(">BI")
+_HEADER = struct.Struct(">BI")
 """The record header: the lengths of the multihash and the data that follow it."""
 Block = tuple[Multihash, memoryview]
 
@@ -36,17 +36,17 @@ class WriteAheadLog:
         self._folder = folder
         self._blocks = blocks
         self._lock = threading.Lock()
-        self._log: _Log | None = None
-        self._ending: threading.Thread | None = None
+        self._log: _WalFile | None = None
+        self._retiring: threading.Thread | None = None
         make_folder(folder)
         self._number = max(self._numbers(), default=0)
-        self.is_left = self._number > 0
+        self.needs_replay = self._number > 0
         """Whether an earlier process left logs to replay."""
 
     def _numbers(self) -> list[int]:
         return sorted(int(name) for name in os.listdir(self._folder) if name.isdigit())
 
-    def left(self) -> Iterator[Block]:
+    def replay(self) -> Iterator[Block]:
         """Yield the intact blocks from the logs that a crash left."""
         for number in self._numbers():
             with open(self._path(number), "rb") as file:
@@ -58,28 +58,28 @@ class WriteAheadLog:
             os.unlink(self._path(number))
 
     @contextlib.contextmanager
-    def holding(self, blocks: Iterable[Block]) -> Iterator[bool]:
+    def logged(self, blocks: Iterable[Block]) -> Iterator[bool]:
         """Make blocks durable in the log. The caller must write their files before leaving the `with` block.
 
         Yields False if the log cannot take them now, in which case each block needs its own sync.
         """
         pieces: list[bytes | memoryview] = []
         for block, data in blocks:
-            pieces += (_HEAD.pack(len(block), len(data)), block, data)
-        held = self._add(b"".join(pieces))
+            pieces += (_HEADER.pack(len(block), len(data)), block, data)
+        wal_file = self._add(b"".join(pieces))
         try:
-            yield held is not None
+            yield wal_file is not None
         finally:
-            if held is not None:
-                held.leave()
+            if wal_file is not None:
+                wal_file.release()
 
-    def _add(self, body: bytes) -> _Log | None:
+    def _add(self, body: bytes) -> _WalFile | None:
         with self._lock:
             try:
                 if self._log is None or self._log.size + len(body) > MAX_BYTES:
-                    if self._ending is not None and self._ending.is_alive():
+                    if self._retiring is not None and self._retiring.is_alive():
                         return None
-                    self._begin()
+                    self._rotate()
                 assert self._log is not None
                 self._log.add(body)
             except OSError as error:
@@ -89,23 +89,23 @@ class WriteAheadLog:
                 return None
             return self._log
 
-    def _begin(self) -> None:
+    def _rotate(self) -> None:
         """Start a new log and retire the previous one in the background."""
-        before, self._log = self._log, None
-        if before is not None:
-            self._ending = threading.Thread(target=self._end, args=(before,), name="recent", daemon=True)
-            self._ending.start()
+        previous, self._log = self._log, None
+        if previous is not None:
+            self._retiring = threading.Thread(target=self._retire, args=(previous,), name="recent", daemon=True)
+            self._retiring.start()
         self._number += 1
-        self._log = _Log(self._path(self._number))
+        self._log = _WalFile(self._path(self._number))
         sync_folder(self._folder)
 
-    def _end(self, ending: _Log) -> None:
-        ending.close()
+    def _retire(self, wal_file: _WalFile) -> None:
+        wal_file.close()
         try:
             sync_file_system(self._blocks)
-            os.unlink(ending.path)
+            os.unlink(wal_file.path)
         except OSError as error:
-            log.warning("%s is kept for the next start: %s", ending.path, error)
+            log.warning("%s is kept for the next start: %s", wal_file.path, error)
 
     def _path(self, number: int) -> str:
         return os.path.join(self._folder, str(number))
@@ -113,14 +113,14 @@ class WriteAheadLog:
     def close(self) -> None:
         """Sync the block files and delete the logs."""
         with self._lock:
-            if self._ending is not None:
-                self._ending.join()
+            if self._retiring is not None:
+                self._retiring.join()
             if self._log is not None:
-                self._end(self._log)
+                self._retire(self._log)
                 self._log = None
 
 
-class _Log:
+class _WalFile:
     """An append-only log file. It must be kept until the files of all its blocks have been written."""
 
     def __init__(self, path: str) -> None:
@@ -129,38 +129,40 @@ class _Log:
         self.size = 0
         self._fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_APPEND, 0o600)
         self._writers = 0
-        self._left = threading.Condition()
+        self._writer_done = threading.Condition()
 
     def add(self, body: bytes) -> None:
-        """Append records durably. The caller must call `leave` afterwards. Raises OSError."""
+        """Append records durably. The caller must call `release` afterwards. Raises OSError."""
         self.size += len(body)
         if os.write(self._fd, body) < len(body):
             raise OSError("short write")
         os.fdatasync(self._fd)
-        with self._left:
+        with self._writer_done:
             self._writers += 1
 
-    def leave(self) -> None:
+    def release(self) -> None:
         """Signal that the block files for one `add` have been written."""
-        with self._left:
+        with self._writer_done:
             self._writers -= 1
-            self._left.notify_all()
+            self._writer_done.notify_all()
 
     def close(self) -> None:
-        """Wait for all writers to `leave`, then close the file."""
-        with self._left:
-            self._left.wait_for(lambda: not self._writers)
+        """Wait for all writers to `release`, then close the file."""
+        with self._writer_done:
+            self._writer_done.wait_for(lambda: not self._writers)
         os.close(self._fd)
 
 
 def _records(view: memoryview) -> Iterator[Block]:
     """Yield records up to the first incomplete one, where a power loss may have left zeros or garbage."""
-    at = 0
-    while at + _HEAD.size <= len(view):
-        name_bytes, data_bytes = _HEAD.unpack_from(view, at)
-        at += _HEAD.size
-        block, data = bytes(view[at : at + name_bytes]), view[at + name_bytes : at + name_bytes + data_bytes]
-        at += name_bytes + data_bytes
-        if at > len(view) or not block or block[0] not in SIZES or not matches(block, data):
+    offset = 0
+    while offset + _HEADER.size <= len(view):
+        hash_bytes, data_bytes = _HEADER.unpack_from(view, offset)
+        offset += _HEADER.size
+        block, data = bytes(view[offset : offset + hash_bytes]), view[
+            offset + hash_bytes : offset + hash_bytes + data_bytes
+        ]
+        offset += hash_bytes + data_bytes
+        if offset > len(view) or not block or block[0] not in DIGEST_SIZES or not matches(block, data):
             return
         yield block, data

@@ -19,11 +19,11 @@ from typing import NamedTuple
 
 from p2pfs import errors
 from p2pfs.core.meta.hlc import ms_of, stamp_of
-from p2pfs.core.meta.pins import BUCKETS, Pin, bucket_of, is_past, newer, record_digest
+from p2pfs.core.meta.pins import PARTITIONS, Pin, is_purgeable, partition_of, record_digest, supersedes
 from p2pfs.store.datadir import disk_error
 from p2pfs.store.meta.catalog_dump import CatalogJournal, current_state, read_snapshot
 from p2pfs.store.meta.catalog_reader import COLUMNS, CatalogReader, salvage
-from p2pfs.store.meta.catalog_schema import has_begun, open_database, quarantine
+from p2pfs.store.meta.catalog_schema import mark_loaded, open_database, quarantine
 
 log = logging.getLogger(__name__)
 
@@ -33,11 +33,11 @@ MAX_RECORDS = 2_000_000
 """The default limit on the number of records."""
 PAGE = 1000
 """Records per step of a journal rewrite."""
-ANEW = "anew"
+INCOMPLETE_KEY = "anew"
 """The metadata key that is `yes` if the catalog has lost records. Read it through `lacks_records`."""
-COMPARED = "compared."
+SYNCED_PREFIX = "compared."
 """A metadata key prefix, followed by a member id: when the catalog was last in sync with that member's."""
-_PURGED = "purged_until"
+_PURGED_KEY = "purged_until"
 ACCEPT_LOSS = "catalog.accept-loss"
 """A file that the operator creates next to the catalog, so that the next start gives up on lost records."""
 MAX_CHECKED_AT_START = 50_000
@@ -46,7 +46,7 @@ _MIN_LINES = 1000
 """A journal is not compacted to save fewer lines than this."""
 
 
-class Counts(NamedTuple):
+class RecordCounts(NamedTuple):
     """The number of records in the catalog."""
 
     live: int
@@ -75,14 +75,14 @@ class Catalog(CatalogReader):
         self.quarantined: Path | None = None
         """Where a damaged database was moved. If set, the node should run anti-entropy and alert the operator."""
         self.is_new = False
-        """The database was missing or damaged, and `keep_journal` has not yet marked it as refilled."""
+        """The database was missing or damaged, and `attach_journal` has not yet marked it as refilled."""
         self.max_records = MAX_RECORDS
         """At this size, records with new keys are dropped. Existing ones can still change, so `rm` works."""
-        self.left_out = 0
+        self.dropped_records = 0
         """The number of records dropped because of `max_records` since startup."""
         self._journal: CatalogJournal | None = None
         self._is_filling = False
-        """`begin_anew` has replaced the damaged file but has not yet been able to fill the new one."""
+        """`rebuild` has replaced the damaged file but has not yet been able to fill the new one."""
         self._damaged_fingerprint = 0
         """The fingerprint of the catalog before it was replaced."""
         self._open()
@@ -105,21 +105,21 @@ class Catalog(CatalogReader):
             self._digests, self._counts = self._scan()
             # Read these now, because a node needs them before it is able to handle damage.
             self.newest_stamp()
-            self.recall_all("")
+            self.get_meta_prefix("")
             if sum(self._counts) <= MAX_CHECKED_AT_START:
                 for _ in super().check():
                     pass
-            self._purged_ms = int(self.recall(_PURGED) or 0)
-            self._is_incomplete = self.recall(ANEW) == "yes"
+            self._purged_ms = int(self.get_meta(_PURGED_KEY) or 0)
+            self._is_incomplete = self.get_meta(INCOMPLETE_KEY) == "yes"
         except BaseException:
             self._db.close()
             raise
 
     def _scan(self) -> tuple[list[int], list[int]]:
-        digests, records = [0] * BUCKETS, 0
+        digests, records = [0] * PARTITIONS, 0
         with self._errors():
             for bucket, digest in self._db.execute("SELECT bucket, digest FROM pins"):
-                if type(bucket) is not int or not 0 <= bucket < BUCKETS or type(digest) is not bytes:
+                if type(bucket) is not int or not 0 <= bucket < PARTITIONS or type(digest) is not bytes:
                     raise self._damage("a record has no valid bucket or digest")
                 digests[bucket] ^= int.from_bytes(digest[:16], "big")
                 records += 1
@@ -130,14 +130,14 @@ class Catalog(CatalogReader):
         """Update the journal, checkpoint the WAL and close both files. Raises NoSpace, but closes regardless."""
         try:
             if self._journal is not None and not self.is_damaged:
-                self.tend_journal()
+                self.compact_journal()
                 self._journal.sync()
         finally:
             if self._journal is not None:
                 self._journal.close()
             self._db.close()
 
-    def begin_anew(self) -> None:
+    def rebuild(self) -> None:
         """Quarantine a database that a query found damaged, and rebuild it from the journal. Raises NoSpace.
 
         Records missing from the journal must come from other nodes, as after a restart. After a failure the catalog
@@ -165,43 +165,45 @@ class Catalog(CatalogReader):
 
     def _fill(self, journal: CatalogJournal | None) -> None:
         # Mark the catalog as incomplete first. If the node is killed midway, live blocks would look unreferenced.
-        self.remember(ANEW, "yes")
+        self.set_meta(INCOMPLETE_KEY, "yes")
         if journal is None:
             return
         journal.close()
-        is_whole = False
+        is_complete = False
         if journal.path.exists():
             was_current = current_state(journal.path, self._damaged_fingerprint) is not None
-            restored, is_whole = self.read_snapshot(journal.path)
+            restored, is_complete = self.read_snapshot(journal.path)
             log.warning("the catalog was rebuilt from %s: %d records", journal.path, restored)
-            is_whole = is_whole and (was_current or self._digest_of_all() == self._damaged_fingerprint)
-        is_whole = not self._salvage() and is_whole
-        self.keep_journal(journal.path)
-        if is_whole:
-            self.remember(ANEW, "no")
+            is_complete = is_complete and (was_current or self._total_digest() == self._damaged_fingerprint)
+        is_complete = not self._salvage() and is_complete
+        self.attach_journal(journal.path)
+        if is_complete:
+            self.set_meta(INCOMPLETE_KEY, "no")
 
     def _salvage(self) -> int:
         """Merge the intact records of the damaged file, after the journal. Return how many the journal missed."""
-        found = len(self.merge(salvage(self.quarantined))) if self.quarantined else 0
-        if found:
-            log.warning("%d records missing from the catalog's journal were salvaged from %s", found, self.quarantined)
-            self._note_loss()  # the journal may be missing the damaged records too
-        return found
+        salvaged = len(self.merge(salvage(self.quarantined))) if self.quarantined else 0
+        if salvaged:
+            log.warning(
+                "%d records missing from the catalog's journal were salvaged from %s", salvaged, self.quarantined
+            )
+            self._record_loss()  # the journal may be missing the damaged records too
+        return salvaged
 
     def lacks_records(self) -> bool:
         """Return whether records were lost or a new file is still unfilled, so unreferenced blocks may be live."""
         return self.is_new or self._is_incomplete
 
-    def remember(self, key: str, value: str) -> None:
+    def set_meta(self, key: str, value: str) -> None:
         """Durably set a metadata value. Raises NoSpace."""
-        super().remember(key, value)
-        if key == ANEW and self._is_incomplete != (value == "yes"):
+        super().set_meta(key, value)
+        if key == INCOMPLETE_KEY and self._is_incomplete != (value == "yes"):
             self._is_incomplete = value == "yes"
             if self._journal is not None:
-                self._journal.spoil()  # the journal's header stores this value too
+                self._journal.invalidate()  # the journal's header stores this value too
 
     def check(self) -> Iterator[int]:
-        """Verify the database as `CatalogReader.check` does, and then the journal, which `tend_journal` repairs."""
+        """Verify the database as `CatalogReader.check` does, and then the journal, which `compact_journal` repairs."""
         yield from super().check()
         if self._journal is not None:
             yield from self._journal.check()
@@ -225,21 +227,21 @@ class Catalog(CatalogReader):
     def _merge(self, pins: list[Pin]) -> list[Pin]:
         digests, counts = list(self._digests), list(self._counts)
         with self._transaction():
-            changed = [pin for pin in pins if self._take(pin, digests, counts)]
+            changed = [pin for pin in pins if self._merge_one(pin, digests, counts)]
         self._digests, self._counts = digests, counts
         if changed and self._journal is not None:
             self._journal.append(changed)
         return changed
 
-    def _take(self, pin: Pin, digests: list[int], counts: list[int]) -> bool:
+    def _merge_one(self, pin: Pin, digests: list[int], counts: list[int]) -> bool:
         key = (pin.cid.encode(), pin.name)
         old = self.record(pin.key)
-        if is_past(pin, self._purged_ms) if old is None else not newer(pin, old):
+        if is_purgeable(pin, self._purged_ms) if old is None else not supersedes(pin, old):
             return False
         if old is None and sum(counts) >= self.max_records:
-            self.left_out += 1
+            self.dropped_records += 1
             return False
-        bucket, digest = bucket_of(pin.key), record_digest(pin)
+        bucket, digest = partition_of(pin.key), record_digest(pin)
         digests[bucket] ^= digest ^ (record_digest(old) if old else 0)
         if old:
             counts[old.removed] -= 1
@@ -250,14 +252,14 @@ class Catalog(CatalogReader):
         )
         return True
 
-    def settle(self, now_ms: int) -> list[Pin]:
+    def expire(self, now_ms: int) -> list[Pin]:
         """Turn a batch of expired pins into tombstones. Return the changed pins, or an empty list when done.
 
         Pins that expired only because the clock was ahead become live again. The anti-entropy digests do not change.
         """
         due = self._select("removed = 0 AND expires IS NOT NULL AND expires <= ? LIMIT ?", now_ms, PAGE)
         not_due = self._select("removed = 1 AND expires IS NOT NULL AND expires > ? LIMIT ?", now_ms, PAGE)
-        changed = [pin.at(now_ms) for pin in due + not_due]
+        changed = [pin.as_of(now_ms) for pin in due + not_due]
         if changed:
             with self._transaction():
                 self._db.executemany(
@@ -271,28 +273,28 @@ class Catalog(CatalogReader):
 
     def purge(self, until_ms: int) -> int:
         """Durably delete the tombstones older than `until_ms`, reject them in future, and return the count deleted."""
-        digests, gone = list(self._digests), 0
+        digests, purged = list(self._digests), 0
         purged_ms = max(until_ms, self._purged_ms)  # a larger previous value came from a clock that was ahead
         with self._transaction():
             where, args = "removed AND stamp < ? AND (expires IS NULL OR expires < ?)", (stamp_of(until_ms), until_ms)
-            for pin in self._each(where, *args):
-                digests[bucket_of(pin.key)] ^= record_digest(pin)
-                gone += 1
+            for pin in self._iterate(where, *args):
+                digests[partition_of(pin.key)] ^= record_digest(pin)
+                purged += 1
             self._db.execute(f"DELETE FROM pins WHERE {where}", args)
-            self._db.execute("INSERT OR REPLACE INTO meta VALUES (?, ?)", (_PURGED, str(purged_ms)))
+            self._db.execute("INSERT OR REPLACE INTO meta VALUES (?, ?)", (_PURGED_KEY, str(purged_ms)))
         self._digests, self._purged_ms = digests, purged_ms
-        self._counts[True] -= gone
-        if gone and self._journal is not None:
-            self._journal.spoil()
-        return gone
+        self._counts[True] -= purged
+        if purged and self._journal is not None:
+            self._journal.invalidate()
+        return purged
 
     def digests(self) -> Digests:
         """Return the digests for anti-entropy, from memory."""
         return Digests(list(self._digests), self._purged_ms)
 
-    def counts(self) -> Counts:
+    def counts(self) -> RecordCounts:
         """Return the record counts, from memory."""
-        return Counts(*self._counts)
+        return RecordCounts(*self._counts)
 
     @property
     def is_full(self) -> bool:
@@ -301,31 +303,31 @@ class Catalog(CatalogReader):
 
     # --- the journal --------------------------------------------------------------------------------
 
-    def keep_journal(self, path: Path) -> None:
+    def attach_journal(self, path: Path) -> None:
         """Append all future merges to the journal at `path`, which must have been replayed already. Raises NoSpace.
 
-        The file is reused if its header has the catalog's fingerprint. Otherwise `tend_journal` rewrites it.
+        The file is reused if its header has the catalog's fingerprint. Otherwise `compact_journal` rewrites it.
         """
         if self.is_new:
             with self._errors():
-                has_begun(self._db)
+                mark_loaded(self._db)
             self.is_new = False
         self._journal = CatalogJournal(path, self._fingerprint)
 
-    def _digest_of_all(self) -> int:
+    def _total_digest(self) -> int:
         return functools.reduce(operator.xor, self._digests)
 
     def _fingerprint(self) -> int:
         """Return a value that changes with every record, and when records are found to be lost."""
-        return self._digest_of_all() ^ self._is_incomplete
+        return self._total_digest() ^ self._is_incomplete
 
-    def tend_journal(self) -> None:
+    def compact_journal(self) -> None:
         """Rewrite the journal if it is out of date or consists mostly of obsolete lines. Raises NoSpace."""
-        for _ in self.journal_steps():
+        for _ in self.compaction_steps():
             pass
 
-    def journal_steps(self) -> Iterator[int]:
-        """Run `tend_journal` in steps of about 15 ms, each yielding a positive number. Other calls may interleave.
+    def compaction_steps(self) -> Iterator[int]:
+        """Run `compact_journal` in steps of about 15 ms, each yielding a positive number. Other calls may interleave.
 
         A rewrite takes 1.5 s for 100,000 records, but is due only after as many appended lines, so the amortized cost
         per record is constant.
@@ -335,8 +337,10 @@ class Catalog(CatalogReader):
             return
         records = sum(self._counts)
         if not journal.is_current or journal.lines > 2 * records + _MIN_LINES:
-            notes = self._notes("key IN (?, ?) OR key GLOB ?", ANEW, _PURGED, f"{COMPARED}*")
-            yield from journal.rewrite(self._pages(), records, notes)
+            meta_items = self._select_meta(
+                "key IN (?, ?) OR key GLOB ?", INCOMPLETE_KEY, _PURGED_KEY, f"{SYNCED_PREFIX}*"
+            )
+            yield from journal.rewrite(self._pages(), records, meta_items)
 
     def _pages(self) -> Iterator[list[Pin]]:
         """Yield all records in pages. A record that changes meanwhile may appear in its old state."""
@@ -351,32 +355,34 @@ class Catalog(CatalogReader):
         Returns the number of records that changed the catalog, and whether the file is complete. If it is incomplete
         and the database needed it, the catalog is marked as missing records, and a file with lost lines is quarantined.
         """
-        bad: list[str] = []
+        problems: list[str] = []
         meta: dict[str, str] = {}
-        is_needed, left_out = self.lacks_records(), self.left_out
+        is_needed, dropped_records = self.lacks_records(), self.dropped_records
         try:
-            changed = len(self.merge(self._not_purged(read_snapshot(path, bad.append, meta.update), meta)))
+            changed = len(self.merge(self._not_purged(read_snapshot(path, problems.append, meta.update), meta)))
         except errors.Malformed as error:
-            bad.append(str(error))
+            problems.append(str(error))
             changed = 0
-        bad += [f"the catalog is full with {self.max_records} records"] * (self.left_out - left_out)
-        is_whole = not bad and meta.get(ANEW) != "yes"
-        if is_whole:
+        problems += [f"the catalog is full with {self.max_records} records"] * (self.dropped_records - dropped_records)
+        is_complete = not problems and meta.get(INCOMPLETE_KEY) != "yes"
+        if is_complete:
             if is_needed:
-                self._take_meta(meta)
-        elif is_needed or changed or self.left_out != left_out:
-            self._note_loss()
-            if bad:
-                kept = quarantine(path)
-                log.error("%d lines of the catalog's journal are lost, it is now %s: %s", len(bad), kept, bad[0])
-        elif bad:
-            log.warning("the catalog's journal is rewritten from the database: %s", bad[0])
-        return changed, is_whole
+                self._import_meta(meta)
+        elif is_needed or changed or self.dropped_records != dropped_records:
+            self._record_loss()
+            if problems:
+                moved = quarantine(path)
+                log.error(
+                    "%d lines of the catalog's journal are lost, it is now %s: %s", len(problems), moved, problems[0]
+                )
+        elif problems:
+            log.warning("the catalog's journal is rewritten from the database: %s", problems[0])
+        return changed, is_complete
 
     def _not_purged(self, pins: Iterable[Pin], meta: Mapping[str, str]) -> Iterator[Pin]:
         """Skip pins from a journal that predates the last purge if their tombstones may have been purged."""
         for pin in pins:
-            is_older = _number(meta.get(_PURGED, "")) < self._purged_ms
+            is_older = _parse_ms(meta.get(_PURGED_KEY, "")) < self._purged_ms
             if not (is_older and ms_of(pin.stamp) < self._purged_ms) or self.lacks_records():
                 yield pin
 
@@ -388,57 +394,61 @@ class Catalog(CatalogReader):
         the catalog counts as complete again. Raises NoSpace.
         """
         try:
-            restored = self._catch_up(path)
+            restored = self._replay_journal(path)
         except errors.Corrupt as damage:
             self._db.close()
             self._replace(damage)
-            restored = self._catch_up(path)
+            restored = self._replay_journal(path)
         self._salvage()
         self._accept_loss()
         return restored
 
-    def _catch_up(self, path: Path) -> int | None:
+    def _replay_journal(self, path: Path) -> int | None:
         if not path.exists() or (not self.is_new and current_state(path, self._fingerprint())):
             return None
-        changed, is_whole = self.read_snapshot(path)
-        if changed and is_whole and self._is_incomplete:
-            self.remember(ANEW, "no")
+        changed, is_complete = self.read_snapshot(path)
+        if changed and is_complete and self._is_incomplete:
+            self.set_meta(INCOMPLETE_KEY, "no")
         return changed if changed or self.lacks_records() else None
 
     def _accept_loss(self) -> None:
-        signal = self.path.with_name(ACCEPT_LOSS)
-        if not signal.exists():
+        marker = self.path.with_name(ACCEPT_LOSS)
+        if not marker.exists():
             return
         try:
-            signal.unlink()  # first, so that it cannot apply to a later loss
+            marker.unlink()  # first, so that it cannot apply to a later loss
         except OSError as error:
-            raise disk_error(f"cannot remove {signal}", error) from error
+            raise disk_error(f"cannot remove {marker}", error) from error
         if self._is_incomplete and not self.is_new:
-            log.warning("%s was found: pins that the catalog has lost are given up, and their blocks collected", signal)
-            self.remember(ANEW, "no")
+            log.warning("%s was found: pins that the catalog has lost are given up, and their blocks collected", marker)
+            self.set_meta(INCOMPLETE_KEY, "no")
 
-    def keep_sights(self, until_ms: Mapping[str, int], of: Path | None) -> None:
+    def save_sync_times(self, until_ms: Mapping[str, int], quarantined: Path | None) -> None:
         """Save the times of the last sync with other members, by COMPARED key, unless the catalog was since rebuilt.
 
-        `of` is the value that `quarantined` had when the times were observed.
+        `quarantined` is the value that `quarantined` had when the times were observed.
         """
-        if self.quarantined == of:
-            self.remember_all({key: str(ms) for key, ms in until_ms.items()})
+        if self.quarantined == quarantined:
+            self.update_meta({key: str(ms) for key, ms in until_ms.items()})
 
-    def _note_loss(self) -> None:
+    def _record_loss(self) -> None:
         """Record a loss and reset the sync and purge times, because an absent record no longer implies a removal."""
-        self.remember(ANEW, "yes")
+        self.set_meta(INCOMPLETE_KEY, "yes")
         with self._transaction():
-            self._db.execute("DELETE FROM meta WHERE key = ? OR key GLOB ?", (_PURGED, f"{COMPARED}*"))
+            self._db.execute("DELETE FROM meta WHERE key = ? OR key GLOB ?", (_PURGED_KEY, f"{SYNCED_PREFIX}*"))
         self._purged_ms = 0
 
-    def _take_meta(self, meta: dict[str, str]) -> None:
-        notes = [(key, ms) for key, ms in meta.items() if (key == _PURGED or key.startswith(COMPARED)) and _number(ms)]
+    def _import_meta(self, meta: dict[str, str]) -> None:
+        meta_items = [
+            (key, ms)
+            for key, ms in meta.items()
+            if (key == _PURGED_KEY or key.startswith(SYNCED_PREFIX)) and _parse_ms(ms)
+        ]
         with self._transaction():
-            self._db.executemany("INSERT OR IGNORE INTO meta VALUES (?, ?)", notes)
-        self._purged_ms = int(self.recall(_PURGED) or 0)
+            self._db.executemany("INSERT OR IGNORE INTO meta VALUES (?, ?)", meta_items)
+        self._purged_ms = int(self.get_meta(_PURGED_KEY) or 0)
 
 
-def _number(text: str) -> int:
+def _parse_ms(text: str) -> int:
     """Parse a millisecond value from the journal's header. Return 0 if it is invalid."""
     return int(text) if text.isdigit() and len(text) < 16 else 0

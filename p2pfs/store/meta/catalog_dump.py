@@ -2,7 +2,7 @@
 
 The file has one JSON object per line. The first is a header, `{"format": "p2pfs-catalog", "meta": {...}, "records": N,
 "version": 2, ..., "whole": 1}`. The snapshot follows: N records, including tombstones, in the format of
-`core.meta.pins` and each with a checksum. Then comes the journal: every record merged since. If an append fails,
+`precedences.meta.pins` and each with a checksum. Then comes the journal: every record merged since. If an append fails,
 `whole` is 0 until the file is rewritten. A reader may merge the records in any order, since the newest for each key
 wins.
 
@@ -29,7 +29,7 @@ import xxhash
 
 from p2pfs import errors
 from p2pfs.core.meta.pins import Pin
-from p2pfs.store.datadir import TEMP_ENDING, sync_folder
+from p2pfs.store.datadir import TEMP_SUFFIX, sync_folder
 from p2pfs.store.json_checksum import add_checksum, has_valid_checksum, parse_checked
 
 log = logging.getLogger(__name__)
@@ -37,7 +37,7 @@ log = logging.getLogger(__name__)
 FORMAT = "p2pfs-catalog"
 VERSION = 2
 """Version 1, which had no journal and no `meta`, can still be read."""
-_WHOLE, _NOT_WHOLE = b'"whole": 1}\n', b'"whole": 0}\n'
+_COMPLETE, _INCOMPLETE = b'"whole": 1}\n', b'"whole": 0}\n'
 """The two endings of a header. The digit is overwritten in place, which works even on a full disk."""
 MAX_LINE = 1024 * 1024
 """The longest line that is read, in bytes. A record takes at most about 8 KiB."""
@@ -46,7 +46,7 @@ MAX_HEADER = 16 * 1024 * 1024
 up to 170 for each of the thousands that other nodes may report.
 """
 _STATE = re.compile(rb'"state": "([0-9a-f]{16}) ([0-9a-f]{16}) ([0-9a-f]{32})", "whole": [01]}\n\Z')
-CHECKED_BYTES = 1024 * 1024
+CHECK_STEP_BYTES = 1024 * 1024
 """Bytes verified per step of `CatalogJournal.check`."""
 SYNC_BYTES = 8 * 1024 * 1024
 """A snapshot is synced after this many bytes, so that the final sync is short."""
@@ -67,11 +67,11 @@ class DumpState(NamedTuple):
         return b"%016x %016x %032x" % self
 
 
-class Header(NamedTuple):
+class DumpHeader(NamedTuple):
     """The parsed first line of the file."""
 
     meta: dict[str, str]
-    is_whole: bool
+    is_complete: bool
     state: DumpState | None
     """None in a file written by an older version."""
     state_offset: int
@@ -83,7 +83,7 @@ class CatalogDump:
     def __init__(self, path: Path, count: int, meta: Mapping[str, str]) -> None:
         """`count` is the current number of records. Records that are merged meanwhile may be added as well."""
         self._path = path
-        self._temporary = path.with_name(path.name + TEMP_ENDING)
+        self._temporary = path.with_name(path.name + TEMP_SUFFIX)
         self.lines = 0
         """The number of records added."""
         self._unsynced = 0
@@ -144,21 +144,21 @@ def _line(pin: Pin) -> bytes:
     return add_checksum(pin.to_bytes()) + b"\n"
 
 
-def _header(count: int, meta: Mapping[str, str], ending: bytes = _WHOLE) -> bytes:
+def _header(count: int, meta: Mapping[str, str], ending: bytes = _COMPLETE) -> bytes:
     fields = {"format": FORMAT, "version": VERSION, "records": count, "meta": dict(meta)}
     fixed = json.dumps(fields | {"meta_xxh3": _checksum(fields["meta"])}, sort_keys=True).encode("ascii")
     return b'%s, "state": "%s", %s' % (fixed.removesuffix(b"}"), DumpState(0, 0, 0).encode(), ending)
 
 
 def _state_offset(header_bytes: int) -> int:
-    return header_bytes - len(DumpState(0, 0, 0).encode() + b'", ' + _WHOLE)
+    return header_bytes - len(DumpState(0, 0, 0).encode() + b'", ' + _COMPLETE)
 
 
 def _checksum(meta: object) -> str:
     return xxhash.xxh3_64_hexdigest(json.dumps(meta, sort_keys=True).encode("ascii"))
 
 
-def read_header(path: Path) -> Header | None:
+def read_header(path: Path) -> DumpHeader | None:
     """Return the header, or None if the file is missing or its first line is unusable."""
     try:
         with path.open("rb") as file:
@@ -174,56 +174,56 @@ def _reject(problem: str) -> None:
 def current_state(path: Path, fingerprint: int) -> DumpState | None:
     """Return the file's state if it is complete, matches this fingerprint and has its recorded size, or else None."""
     header = read_header(path)
-    if header is None or header.state is None or not header.is_whole:
+    if header is None or header.state is None or not header.is_complete:
         return None
     return header.state if (header.state.size, header.state.fingerprint) == (path.stat().st_size, fingerprint) else None
 
 
 def read_snapshot(
-    path: Path, on_bad: Callable[[str], None], on_meta: Callable[[dict[str, str]], None] = lambda meta: None
+    path: Path, on_error: Callable[[str], None], on_meta: Callable[[dict[str, str]], None] = lambda meta: None
 ) -> Iterator[Pin]:
     """Yield the records in file order, after passing the header's `meta` to `on_meta`.
 
-    `on_bad` is called for each damaged line and if records are missing or truncated. The other records are still
+    `on_error` is called for each damaged line and if records are missing or truncated. The other records are still
     yielded. An unterminated last line beyond the size in the header is an interrupted write and is ignored. A disk
-    error is passed to `on_bad` and ends the iteration. Raises NotFound if there is no file, and Malformed if it is not
-    a snapshot or has a newer version.
+    error is passed to `on_error` and ends the iteration. Raises NotFound if there is no file, and Malformed if it is
+    not a snapshot or has a newer version.
     """
     try:
         fd = os.open(path, os.O_RDONLY)
     except OSError as error:
         raise errors.NotFound(f"no snapshot of the catalog: {path}: {error.strerror}") from error
     with open(fd, "rb") as file:
-        lines = _lines(path, file, on_bad)
+        lines = _lines(path, file, on_error)
         first = next(lines, b"")
-        header, size = _parse_header(path, first, on_bad), len(first)
+        header, size = _parse_header(path, first, on_error), len(first)
         on_meta(header.meta)
-        if not header.is_whole:
-            on_bad(f"{path}: some records could not be added to it")
+        if not header.is_complete:
+            on_error(f"{path}: some records could not be added to it")
         for number, line in enumerate(lines, 2):
             size += len(line)
             try:
                 yield Pin.from_wire(parse_checked(line))
             except (ValueError, RecursionError, errors.ProtocolError) as error:
                 if line.endswith(b"\n") or len(line) == MAX_LINE:
-                    on_bad(f"{path}, line {number}: {error}")
+                    on_error(f"{path}, line {number}: {error}")
                 elif header.state is not None and size <= header.state.size:
                     size -= len(line)
         if header.state is not None and size < header.state.size:
-            on_bad(f"{path} is truncated: {size} of {header.state.size} bytes can be read")
+            on_error(f"{path} is truncated: {size} of {header.state.size} bytes can be read")
 
 
-def _lines(path: Path, file: BinaryIO, on_bad: Callable[[str], None]) -> Iterator[bytes]:
-    most = MAX_HEADER
+def _lines(path: Path, file: BinaryIO, on_error: Callable[[str], None]) -> Iterator[bytes]:
+    limit = MAX_HEADER
     try:
-        while line := file.readline(most):
+        while line := file.readline(limit):
             yield line
-            most = MAX_LINE
+            limit = MAX_LINE
     except OSError as error:
-        on_bad(f"{path} cannot be read to its end: {error.strerror}")
+        on_error(f"{path} cannot be read to its end: {error.strerror}")
 
 
-def _parse_header(path: Path, line: bytes, on_bad: Callable[[str], None]) -> Header:
+def _parse_header(path: Path, line: bytes, on_error: Callable[[str], None]) -> DumpHeader:
     try:
         header = json.loads(line)
     except (ValueError, RecursionError):
@@ -234,13 +234,13 @@ def _parse_header(path: Path, line: bytes, on_bad: Callable[[str], None]) -> Hea
         raise errors.Malformed(f"{path} has version {header.get('version')!a}; this p2pfs reads {VERSION}")
     meta = header.get("meta", {})
     texts = meta.items() if isinstance(meta, dict) else ()
-    notes = {key: value for key, value in texts if isinstance(value, str) and (key + value).isascii()}
-    if "meta_xxh3" in header and header["meta_xxh3"] != _checksum(notes):
-        on_bad(f"{path}, line 1: its checksum does not match")
-        notes = {}
-    found = _STATE.search(line)
-    state = DumpState(*(int(number, 16) for number in found.groups())) if found else None
-    return Header(notes, not line.endswith(_NOT_WHOLE), state, _state_offset(len(line)))
+    valid_meta = {key: value for key, value in texts if isinstance(value, str) and (key + value).isascii()}
+    if "meta_xxh3" in header and header["meta_xxh3"] != _checksum(valid_meta):
+        on_error(f"{path}, line 1: its checksum does not match")
+        valid_meta = {}
+    state_match = _STATE.search(line)
+    state = DumpState(*(int(number, 16) for number in state_match.groups())) if state_match else None
+    return DumpHeader(valid_meta, not line.endswith(_INCOMPLETE), state, _state_offset(len(line)))
 
 
 class CatalogJournal:
@@ -257,25 +257,25 @@ class CatalogJournal:
         self.is_current = state is not None
         """Whether the file has everything in the catalog. If not, it needs a rewrite."""
         self._fd: int | None = None
-        self._header: Header | None = None
+        self._header: DumpHeader | None = None
         """The header of the open file."""
-        self._next: CatalogDump | None = None
+        self._replacement: CatalogDump | None = None
         """The replacement snapshot, while a rewrite is in progress."""
 
     def append(self, pins: Collection[Pin]) -> None:
         """Append records in one write. A failure is logged and marks the journal as out of date and incomplete."""
-        if self._next is not None:
+        if self._replacement is not None:
             try:
-                self._next.add(pins)
+                self._replacement.add(pins)
             except errors.NoSpace as error:
                 log.warning("the catalog's journal was not rewritten: %s", error)
-                self._abandon()
+                self._cancel_rewrite()
         data = b"".join(map(_line, pins))
         try:
             fd = self._open()
             before = os.fstat(fd)
             if not before.st_nlink:
-                self._let_go()  # any file now or later at this path is missing these records
+                self._close_fd()  # any file now or later at this path is missing these records
                 raise OSError(errno.ENOENT, "it was removed")
             if os.pwrite(fd, data, before.st_size) != len(data):
                 os.ftruncate(fd, before.st_size)
@@ -286,14 +286,14 @@ class CatalogJournal:
             if self.is_current:
                 log.error("the catalog's journal %s is not current: %s; rewriting it", self.path, error.strerror)
             self.is_current = False
-            self._mark()
+            self._mark_incomplete()
 
     def _write_state(self, fd: int, size: int, appended: int) -> None:
         """Update the header after an append to a file of `size` bytes. Raises OSError."""
         if not self.is_current:
             return
         if self._header is None or size != self._size:
-            raise OSError(errno.EIO, "something else has changed it")
+            raise OSError(errno.EIO, "another process has modified it")
         self._size += appended
         os.pwrite(fd, DumpState(self._size, self.lines, self._fingerprint()).encode(), self._header.state_offset)
 
@@ -306,21 +306,21 @@ class CatalogJournal:
                 raise OSError(errno.EIO, "its header or size is not as it was written")
             with self.path.open("rb") as file:
                 file.readline(MAX_HEADER)
-                while lines := file.readlines(CHECKED_BYTES):
+                while lines := file.readlines(CHECK_STEP_BYTES):
                     if not all(map(has_valid_checksum, lines)):
                         raise OSError(errno.EIO, "the checksum of a line does not match")
                     yield len(lines)
         except OSError as error:
             log.error("the catalog's journal %s is damaged: %s; rewriting it", self.path, error.strerror)
-            self.spoil()
+            self.invalidate()
 
-    def _mark(self) -> None:
+    def _mark_incomplete(self) -> None:
         """Mark the file as incomplete in its header, in case it is read before the next rewrite."""
         try:
             fd = self._open()
             header = os.pread(fd, MAX_HEADER, 0).partition(b"\n")[0] + b"\n"
-            if header.endswith(_WHOLE):
-                os.pwrite(fd, _NOT_WHOLE, len(header) - len(_NOT_WHOLE))
+            if header.endswith(_COMPLETE):
+                os.pwrite(fd, _INCOMPLETE, len(header) - len(_INCOMPLETE))
                 os.fdatasync(fd)
         except OSError as error:
             log.error("the catalog's journal %s cannot be marked as incomplete: %s", self.path, error.strerror)
@@ -330,7 +330,7 @@ class CatalogJournal:
             self._fd = os.open(self.path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o666)
             size = os.fstat(self._fd).st_size
             if not size:
-                os.pwrite(self._fd, _header(0, {}, _NOT_WHOLE), 0)  # its previous content is unknown
+                os.pwrite(self._fd, _header(0, {}, _INCOMPLETE), 0)  # its previous content is unknown
             elif os.pread(self._fd, 1, size - 1) != b"\n":
                 os.pwrite(self._fd, b"\n", size)
             self._header = read_header(self.path)
@@ -340,33 +340,33 @@ class CatalogJournal:
         """Replace the file with a snapshot of these records, one page per step, including concurrent appends.
 
         Yields the number of records written so far, and replaces the file durably at the end. Raises NoSpace, leaving
-        the file unchanged. Another `rewrite` or `spoil` cancels this one.
+        the file unchanged. Another `rewrite` or `invalidate` cancels this one.
         """
-        self._abandon()
-        mine = self._next = CatalogDump(self.path, count, meta)
+        self._cancel_rewrite()
+        snapshot = self._replacement = CatalogDump(self.path, count, meta)
         try:
             for page in pages:
-                if self._next is not mine:
+                if self._replacement is not snapshot:
                     return
-                mine.add(page)
-                yield mine.lines
-            if self._next is mine:
-                self._size = mine.finish(self._fingerprint()).size
-                self._let_go()
-                self.lines, self.is_current = mine.lines, True
+                snapshot.add(page)
+                yield snapshot.lines
+            if self._replacement is snapshot:
+                self._size = snapshot.finish(self._fingerprint()).size
+                self._close_fd()
+                self.lines, self.is_current = snapshot.lines, True
         finally:
-            if self._next is mine:
-                self._abandon()
+            if self._replacement is snapshot:
+                self._cancel_rewrite()
 
-    def spoil(self) -> None:
+    def invalidate(self) -> None:
         """Mark the file as out of date and cancel any rewrite, so that it is rewritten from the start."""
         self.is_current = False
-        self._abandon()
+        self._cancel_rewrite()
 
-    def _abandon(self) -> None:
-        if self._next is not None:
-            self._next.close()
-            self._next = None
+    def _cancel_rewrite(self) -> None:
+        if self._replacement is not None:
+            self._replacement.close()
+            self._replacement = None
 
     def sync(self) -> None:
         """Make what was appended durable. Raises NoSpace."""
@@ -377,10 +377,10 @@ class CatalogJournal:
 
     def close(self) -> None:
         """Close the file and cancel any rewrite."""
-        self._abandon()
-        self._let_go()
+        self._cancel_rewrite()
+        self._close_fd()
 
-    def _let_go(self) -> None:
+    def _close_fd(self) -> None:
         if self._fd is not None:
             os.close(self._fd)
             self._fd = None

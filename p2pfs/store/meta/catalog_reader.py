@@ -17,33 +17,33 @@ from typing import Any
 from p2pfs import errors
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.meta.hlc import stamp_of
-from p2pfs.core.meta.pins import DIGEST_BYTES, Key, Pin, bucket_of, record_digest
-from p2pfs.store.meta.catalog_schema import FAILURES, IS_HIDDEN, IS_HIDDEN_BY_EXPIRY, catalog_error
+from p2pfs.core.meta.pins import DIGEST_BYTES, Key, Pin, partition_of, record_digest
+from p2pfs.store.meta.catalog_schema import IS_HIDDEN, IS_HIDDEN_BY_EXPIRY, SQLITE_ERRORS, catalog_error
 
 log = logging.getLogger(__name__)
 
-_PARTS = ("NOT removed", "removed")
+_LIVE_AND_REMOVED = ("NOT removed", "removed")
 """Conditions for live pins and tombstones. Each has its own index by stamp."""
-CHECKED = 250
+CHECK_BATCH = 250
 """Records per step of `check`."""
 COLUMNS = "cid, name, size, sha256, replicas, blocks, created, stamp, origin, removed, expires"
 _ROW = f"{COLUMNS}, digest, {IS_HIDDEN_BY_EXPIRY}"
 """The columns that `_verified` expects, for a record aliased as `row`."""
 _NEWEST_FIRST = "ORDER BY stamp DESC, cid, name LIMIT ?"
-_OF_NAME = "FROM pins AS other WHERE other.name = row.name AND NOT other.removed"
+_SAME_NAME = "FROM pins AS other WHERE other.name = row.name AND NOT other.removed"
 _VERSIONS = f"""CASE
     WHEN row.name NOT GLOB ? THEN 0
     WHEN row.name = '' OR ? THEN 1
-    WHEN row.cid = (SELECT cid {_OF_NAME} ORDER BY stamp DESC LIMIT 1) THEN (SELECT count(*) {_OF_NAME})
+    WHEN row.cid = (SELECT cid {_SAME_NAME} ORDER BY stamp DESC LIMIT 1) THEN (SELECT count(*) {_SAME_NAME})
     ELSE 0 END"""
 """SQL for the number of versions of a name if `row` is its newest pin, or 0 if `row` is not to be listed."""
-_KEPT = "FROM pins WHERE name = :name AND removed AND (stamp >= :since OR expires >= :ms)"
-_GONE_VERSIONS = f"""SELECT CASE
+_RETAINED = "FROM pins WHERE name = :name AND removed AND (stamp >= :since OR expires >= :ms)"
+_REMOVED_VERSIONS = f"""SELECT CASE
     WHEN :name != :pattern AND :name NOT GLOB :pattern THEN 0
     WHEN :name = '' THEN 1
     WHEN EXISTS (SELECT 1 FROM pins WHERE name = :name AND NOT removed) THEN 0
-    WHEN EXISTS (SELECT 1 {_KEPT} AND (created, stamp) > (:created, :stamp)) THEN 0
-    ELSE (SELECT count(*) {_KEPT}) END"""
+    WHEN EXISTS (SELECT 1 {_RETAINED} AND (created, stamp) > (:created, :stamp)) THEN 0
+    ELSE (SELECT count(*) {_RETAINED}) END"""
 """Like _VERSIONS, for a name without live pins and the tombstone of its last stored version."""
 
 
@@ -55,7 +55,7 @@ class CatalogReader:
     def __init__(self, path: Path) -> None:
         self.path = path
         self.is_damaged = False
-        """A query found the file damaged. Only `begin_anew` recovers from that."""
+        """A query found the file damaged. Only `rebuild` recovers from that."""
 
     def oldest_removed(self) -> Pin | None:
         """Return the oldest tombstone, preferring explicit removals to expired pins."""
@@ -73,36 +73,38 @@ class CatalogReader:
         """Return a page of the live pins with a name, newest first. `after` is as for `pins`."""
         return self._page("name = ? AND NOT removed", (name,), after, limit) if _is_text(name) else []
 
-    def look(
-        self, after: Pin | None, count: int, pattern: str = "*", is_each: bool = False
+    def list_names(
+        self, after: Pin | None, count: int, pattern: str = "*", all_versions: bool = False
     ) -> tuple[list[tuple[Pin, int]], Pin | None]:
         """Scan the next `count` live pins, newest first, for the newest pin of each name that matches the pattern.
 
         Returns the matches, each with its name's number of versions, and the cursor for `after` (None at the end). An
-        unnamed pin is listed on its own, as is every pin with `is_each`. Bounding the scan keeps each call short,
+        unnamed pin is listed on its own, as is every pin with `all_versions`. Bounding the scan keeps each call short,
         however few pins match.
         """
         pattern = pattern.replace("[!", "[^")  # convert the shell's negation to SQLite's
         where, args = _after("NOT removed", (), after)
         query = f"SELECT {_ROW}, {_VERSIONS} FROM (SELECT * FROM pins WHERE {where} {_NEWEST_FIRST}) AS row"
         with self._errors():
-            rows = self._db.execute(query, (pattern, is_each, *args, count)).fetchall() if _is_text(pattern) else []
-            found = [(self._verified(row), row[-1]) for row in rows if row[-1]]
-            return found, self._verified(rows[-1]) if len(rows) == count else None
+            rows = (
+                self._db.execute(query, (pattern, all_versions, *args, count)).fetchall() if _is_text(pattern) else []
+            )
+            matches = [(self._verified(row), row[-1]) for row in rows if row[-1]]
+            return matches, self._verified(rows[-1]) if len(rows) == count else None
 
-    def names_from(self, start: str, limit: int) -> list[str]:
+    def names_with_prefix(self, prefix: str, limit: int) -> list[str]:
         """Return the first `limit` live pin names with this prefix, plus the last, which gives their common prefix."""
-        if not _is_text(start):
+        if not _is_text(prefix):
             return []
-        fitting = "FROM pins WHERE NOT removed AND name > '' AND name >= ? AND name < ? ORDER BY name"
-        names = start, f"{start}\U0010ffff"
+        matching = "FROM pins WHERE NOT removed AND name > '' AND name >= ? AND name < ? ORDER BY name"
+        bounds = prefix, f"{prefix}\U0010ffff"
         with self._errors():
-            first = self._db.execute(f"SELECT DISTINCT name {fitting} LIMIT ?", (*names, limit)).fetchall()
-            last = self._db.execute(f"SELECT name {fitting} DESC LIMIT 1", names).fetchall()
-        found = [name for name, in dict.fromkeys(first + last)]
-        if not all(isinstance(name, str) and self.find_name(name) for name in found):
+            first = self._db.execute(f"SELECT DISTINCT name {matching} LIMIT ?", (*bounds, limit)).fetchall()
+            last = self._db.execute(f"SELECT name {matching} DESC LIMIT 1", bounds).fetchall()
+        result = [name for name, in dict.fromkeys(first + last)]
+        if not all(isinstance(name, str) and self.find_name(name) for name in result):
             raise self._damage("an index has a name that no record has")
-        return found
+        return result
 
     def removed_since(
         self, ms: int, after: Pin | None = None, limit: int = 1000, name: str | None = None
@@ -113,31 +115,31 @@ class CatalogReader:
         """
         if name is not None and not _is_text(name):
             return []
-        which, args = ("removed", ()) if name is None else ("removed AND name = ?", (name,))
+        condition, args = ("removed", ()) if name is None else ("removed AND name = ?", (name,))
         since = stamp_of(ms)
         if after is None or after.stamp >= since:
-            if page := self._page(f"{which} AND stamp >= ?", (*args, since), after, limit):
+            if page := self._page(f"{condition} AND stamp >= ?", (*args, since), after, limit):
                 return page
             after = None
-        return self._page(f"{which} AND stamp < ? AND expires >= ?", (*args, since, ms), after, limit)
+        return self._page(f"{condition} AND stamp < ? AND expires >= ?", (*args, since, ms), after, limit)
 
-    def look_removed(
+    def list_removed_names(
         self, ms: int, after: Pin | None, count: int, pattern: str = "*"
     ) -> tuple[list[tuple[Pin, int]], Pin | None]:
-        """Like `look`, for names without live pins. Counts the versions that were removed at `ms` or later.
+        """Like `list_names`, for names without live pins. Counts the versions that were removed at `ms` or later.
 
         The order is that of `removed_since`. A name also matches itself literally, whatever it means as a pattern.
         """
         page = self.removed_since(ms, after, count) if _is_text(pattern) else []
-        wish = {"pattern": pattern.replace("[!", "[^"), "ms": ms, "since": stamp_of(ms)}
+        params = {"pattern": pattern.replace("[!", "[^"), "ms": ms, "since": stamp_of(ms)}
         with self._errors():
-            found = [
+            matches = [
                 (pin, self._db.execute(
-                    _GONE_VERSIONS, {**wish, "name": pin.name, "created": pin.created, "stamp": pin.stamp}
+                    _REMOVED_VERSIONS, {**params, "name": pin.name, "created": pin.created, "stamp": pin.stamp}
                 ).fetchone()[0])
                 for pin in page
             ]
-        return [(pin, versions) for pin, versions in found if versions], page[-1] if page else None
+        return [(pin, versions) for pin, versions in matches if versions], page[-1] if page else None
 
     def _page(self, where: str, args: tuple[Any, ...], after: Pin | None, limit: int) -> list[Pin]:
         where, args = _after(where, args, after)
@@ -183,19 +185,19 @@ class CatalogReader:
         with self._errors():
             return {digest for (digest,) in self._db.execute("SELECT digest FROM pins WHERE bucket = ?", (number,))}
 
-    def pick(self, number: int, digests: Iterable[bytes]) -> list[Pin]:
+    def find_digests(self, number: int, digests: Iterable[bytes]) -> list[Pin]:
         """Return the records of a partition that have these digests, skipping unknown digests."""
         return [pin for digest in digests for pin in self._select("bucket = ? AND digest = ?", number, digest)]
 
     def differences(self, number: int, theirs: set[bytes]) -> tuple[list[Pin], set[bytes]]:
         """Diff a partition against a peer's digests. Return the records only we have, and the digests only it has."""
         ours = self.bucket_digests(number)
-        return self.pick(number, ours - theirs), theirs - ours
+        return self.find_digests(number, ours - theirs), theirs - ours
 
     def newest_stamp(self) -> int:
         """Return the largest stamp of any record, or 0 if there is none. The node's clock resumes from it."""
-        newest = (self._select(f"{which} ORDER BY stamp DESC LIMIT 1") for which in _PARTS)
-        return max((pin.stamp for found in newest for pin in found), default=0)
+        newest = (self._select(f"{condition} ORDER BY stamp DESC LIMIT 1") for condition in _LIVE_AND_REMOVED)
+        return max((pin.stamp for page in newest for pin in page), default=0)
 
     def check(self) -> Iterator[int]:
         """Verify all metadata, records and index entries in steps of about 10 ms, each yielding a positive number.
@@ -204,18 +206,18 @@ class CatalogReader:
         """
         with self._errors():
             self._db.execute("PRAGMA shrink_memory")  # cached pages would hide damage in the file
-        self._notes("TRUE")
+        self._select_meta("TRUE")
         last: tuple[Any, ...] = ()
         while True:
             page = f"SELECT * FROM pins WHERE {'(cid, name) > (?, ?)' if last else 'TRUE'} ORDER BY cid, name LIMIT ?"
             with self._errors():
                 query = f"SELECT {_ROW}, bucket, {IS_HIDDEN} FROM ({page}) AS row"
-                rows = self._db.execute(query, (*last, CHECKED)).fetchall()
+                rows = self._db.execute(query, (*last, CHECK_BATCH)).fetchall()
             if not rows:
                 return self._check_count()
             for row in rows:
                 pin = self._verified(row)
-                if row[-1] or row[-2] != bucket_of(pin.key) or row[:2] <= last:
+                if row[-1] or row[-2] != partition_of(pin.key) or row[:2] <= last:
                     raise self._damage(f"an index lacks the record {pin.name!r}")
                 last = row[:2]
             yield len(rows)
@@ -231,9 +233,9 @@ class CatalogReader:
             raise self._damage(f"the table has {in_table} records and an index {in_index}")
 
     def _select(self, where: str, *args: Any) -> list[Pin]:
-        return list(self._each(where, *args))
+        return list(self._iterate(where, *args))
 
-    def _each(self, where: str, *args: Any) -> Iterator[Pin]:
+    def _iterate(self, where: str, *args: Any) -> Iterator[Pin]:
         with self._errors():
             yield from map(self._verified, self._db.execute(f"SELECT {_ROW} FROM pins AS row WHERE {where}", args))
 
@@ -244,32 +246,32 @@ class CatalogReader:
             raise self._damage(f"the record {ascii(row[1])[:80]} is corrupt")
         return pin
 
-    def recall(self, key: str) -> str | None:
+    def get_meta(self, key: str) -> str | None:
         """Return the metadata value for a key, or None."""
-        return self._notes("key = ?", key).get(key)
+        return self._select_meta("key = ?", key).get(key)
 
-    def recall_all(self, prefix: str) -> dict[str, str]:
+    def get_meta_prefix(self, prefix: str) -> dict[str, str]:
         """Return all metadata whose keys have this prefix."""
-        return self._notes("substr(key, 1, ?) = ?", len(prefix), prefix)
+        return self._select_meta("substr(key, 1, ?) = ?", len(prefix), prefix)
 
-    def _notes(self, where: str, *args: Any) -> dict[str, str]:
+    def _select_meta(self, where: str, *args: Any) -> dict[str, str]:
         with self._errors():
-            notes, copies = (
+            meta, copies = (
                 dict(self._db.execute(f"SELECT key, value FROM meta INDEXED BY {index} WHERE {where}", args))
                 for index in ("sqlite_autoindex_meta_1", "meta_copy")
             )
-        if notes != copies:
-            raise self._damage("a note differs from its copy")
-        return notes
+        if meta != copies:
+            raise self._damage("a metadata value differs from its copy in the index")
+        return meta
 
-    def remember(self, key: str, value: str) -> None:
+    def set_meta(self, key: str, value: str) -> None:
         """Durably set a metadata value. Raises NoSpace."""
-        self.remember_all({key: value})
+        self.update_meta({key: value})
 
-    def remember_all(self, notes: Mapping[str, str]) -> None:
-        """Like `remember`, for several values in one transaction."""
+    def update_meta(self, meta: Mapping[str, str]) -> None:
+        """Like `set_meta`, for several values in one transaction."""
         with self._transaction():
-            self._db.executemany("INSERT OR REPLACE INTO meta VALUES (?, ?)", notes.items())
+            self._db.executemany("INSERT OR REPLACE INTO meta VALUES (?, ?)", meta.items())
 
     # --- SQLite -------------------------------------------------------------------------------------
 
@@ -289,14 +291,14 @@ class CatalogReader:
     def _errors(self) -> Iterator[None]:
         try:
             yield
-        except FAILURES as error:
-            ours = catalog_error(self.path, error)
-            self.is_damaged |= isinstance(ours, errors.Corrupt)
-            raise ours from error
+        except SQLITE_ERRORS as error:
+            translated = catalog_error(self.path, error)
+            self.is_damaged |= isinstance(translated, errors.Corrupt)
+            raise translated from error
 
-    def _damage(self, what: str) -> errors.Corrupt:
+    def _damage(self, reason: str) -> errors.Corrupt:
         self.is_damaged = True
-        return errors.Corrupt(f"{self.path}: {what}")
+        return errors.Corrupt(f"{self.path}: {reason}")
 
 
 def _intact(row: tuple[Any, ...]) -> Pin | None:
@@ -319,7 +321,7 @@ def salvage(path: Path) -> Iterator[Pin]:
                 rows = db.execute(f"SELECT {COLUMNS}, digest FROM pins ORDER BY {order}")
                 yield from filter(None, map(_intact, rows))
             return
-        except FAILURES as error:
+        except SQLITE_ERRORS as error:
             log.info("%s can be read only in part: %s", path, error)
 
 

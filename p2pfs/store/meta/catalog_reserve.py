@@ -11,7 +11,7 @@ import os
 import sqlite3
 from pathlib import Path
 
-ROOM_PAGES = 128
+RESERVE_PAGES = 128
 """The number of free pages to keep in the database, and of WAL pages to fill before the WAL is reused."""
 RESERVE_BYTES = 2 * 1024 * 1024
 _PAGE_BYTES = 4096
@@ -24,10 +24,10 @@ _MIN_PAGES = 16
 def reserve_space(db: sqlite3.Connection, path: Path) -> None:
     """Preallocate space in the database and its WAL, then for the reserve file, as far as the disk allows."""
     reserve = reserve_of(path)
-    db.execute(f"PRAGMA wal_autocheckpoint = {ROOM_PAGES}")
+    db.execute(f"PRAGMA wal_autocheckpoint = {RESERVE_PAGES}")
     with contextlib.suppress(sqlite3.OperationalError):  # the disk is already full
-        db.execute("DROP TABLE IF EXISTS room")  # left over if a node was killed in `_take_space`
-        if _has_space(db, path) or _take_space(db, _affordable(db, path)):
+        db.execute("DROP TABLE IF EXISTS room")  # left over if a node was killed in `_preallocate`
+        if _has_space(db, path) or _preallocate(db, _affordable_pages(db, path)):
             with contextlib.suppress(OSError), reserve.open("wb") as file:
                 os.posix_fallocate(file.fileno(), 0, RESERVE_BYTES)
 
@@ -44,17 +44,17 @@ def _free_pages(db: sqlite3.Connection) -> int:
 
 def _has_space(db: sqlite3.Connection, path: Path) -> bool:
     wal = path.with_name(path.name + "-wal")
-    return _free_pages(db) >= ROOM_PAGES and wal.exists() and wal.stat().st_size >= 2 * ROOM_PAGES * _PAGE_BYTES
+    return _free_pages(db) >= RESERVE_PAGES and wal.exists() and wal.stat().st_size >= 2 * RESERVE_PAGES * _PAGE_BYTES
 
 
-def _affordable(db: sqlite3.Connection, path: Path) -> int:
+def _affordable_pages(db: sqlite3.Connection, path: Path) -> int:
     """Return how many pages can be preallocated. Each needs a WAL page, and a database page unless one is free."""
     disk = os.statvfs(path.parent)
-    left = disk.f_bavail * disk.f_frsize // _PAGE_BYTES - _SPARE_PAGES
-    return min(2 * ROOM_PAGES, left, (left + _free_pages(db)) // 2)
+    available = disk.f_bavail * disk.f_frsize // _PAGE_BYTES - _SPARE_PAGES
+    return min(2 * RESERVE_PAGES, available, (available + _free_pages(db)) // 2)
 
 
-def _take_space(db: sqlite3.Connection, pages: int) -> bool:
+def _preallocate(db: sqlite3.Connection, pages: int) -> bool:
     """Fill and then free pages of the WAL and the database. Return False if `pages` is too few to be useful.
 
     This takes two transactions, because SQLite does not write pages that are allocated and freed in the same one.

@@ -28,7 +28,7 @@ CREATE INDEX pins_by_name ON pins (name, stamp DESC) WHERE NOT removed;
 CREATE INDEX pins_by_sha256 ON pins (sha256, stamp DESC) WHERE NOT removed AND sha256 IS NOT NULL;
 CREATE INDEX pins_by_bucket ON pins (bucket, digest);
 """
-FRESH = "fresh"
+FRESH_KEY = "fresh"
 """A `meta` key that is present from the creation of the tables until their initial load is confirmed."""
 _LATER = """
 CREATE TABLE IF NOT EXISTS meta (key TEXT PRIMARY KEY, value TEXT NOT NULL) WITHOUT ROWID;
@@ -46,7 +46,7 @@ ALTER TABLE pins ADD COLUMN expires INTEGER;
 CREATE INDEX pins_by_expiry ON pins (removed, expires) WHERE expires IS NOT NULL
 """
 """Added later still. An older version keeps expiring pins forever, and writes its own pins without an expiry."""
-_ENTRIES = {
+_INDEXES = {
     "pins_by_expiry": (("removed", "expires"), "{0}.expires IS NOT NULL"),
     "pins_by_age": (("stamp",), "NOT {0}.removed"),
     "tombstones_by_age": (("stamp",), "{0}.removed"),
@@ -58,23 +58,23 @@ _ENTRIES = {
 """For each index, the columns that it holds besides the key, and the condition for the records that it covers."""
 
 
-_NO_TEXT = "Could not decode to UTF-8"
+_BAD_UTF8 = "Could not decode to UTF-8"
 """The message, without an SQLite error code, that Python's sqlite3 gives for invalid UTF-8. It indicates damage."""
 _WRONG_SCHEMA = re.compile(
     r"no such (table|column|index)|no query solution|has no column|columns but|already exists|duplicate column"
     r"|unsupported file format"
 )
 """Our statements are constant and match the schema, so these errors mean that the file's schema has changed."""
-_OF_THE_DISK = (
+_DISK_ERROR_CODES = (
     sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR, sqlite3.SQLITE_CANTOPEN, sqlite3.SQLITE_READONLY, sqlite3.SQLITE_PERM,
     sqlite3.SQLITE_NOLFS,
 )
-FAILURES = (sqlite3.Error, UnicodeDecodeError)
+SQLITE_ERRORS = (sqlite3.Error, UnicodeDecodeError)
 """The errors that an SQLite call can raise. UnicodeDecodeError occurs when a message quotes a damaged schema."""
 
 
 def open_database(path: Path) -> tuple[sqlite3.Connection, bool]:
-    """Open, lock and check the database. Return it, and whether it still awaits its initial load (see `has_begun`).
+    """Open, lock and check the database. Return it, and whether it still awaits its initial load (see `mark_loaded`).
 
     Raises the errors of `catalog_error`, and Refused if another program or a newer version wrote the file.
     """
@@ -85,28 +85,28 @@ def open_database(path: Path) -> tuple[sqlite3.Connection, bool]:
         raise errors.NoSpace(f"cannot open the catalog {path}: {error}") from error
     try:
         db.execute("PRAGMA locking_mode = EXCLUSIVE")
-        is_made = _is_empty(db)
-        if not is_made:
-            _refuse_foreign(db, path)
+        is_new = _is_empty(db)
+        if not is_new:
+            _check_identity(db, path)
         db.execute("PRAGMA journal_mode = WAL")
         db.execute("PRAGMA synchronous = FULL")
         db.execute("PRAGMA temp_store = MEMORY")  # never write outside the data directory
         # In this locking mode, the first write takes the lock and only closing releases it.
         db.execute("BEGIN IMMEDIATE")
-        if is_made:
+        if is_new:
             _make_tables(db)
         _run(db, _LATER)
         if "expires" not in {row[1] for row in db.execute("PRAGMA table_info(pins)")}:
             _run(db, _EXPIRY)
-        if is_made:
-            db.execute("INSERT INTO meta VALUES (?, 'yes')", (FRESH,))
+        if is_new:
+            db.execute("INSERT INTO meta VALUES (?, 'yes')", (FRESH_KEY,))
         db.execute("COMMIT")
         verdict = db.execute("PRAGMA quick_check(1)").fetchone()[0]
         if verdict != "ok":
             raise errors.Corrupt(f"{path}: {verdict}")
         reserve_space(db, path)
-        return db, db.execute("SELECT 1 FROM meta WHERE key = ?", (FRESH,)).fetchone() is not None
-    except FAILURES as error:
+        return db, db.execute("SELECT 1 FROM meta WHERE key = ?", (FRESH_KEY,)).fetchone() is not None
+    except SQLITE_ERRORS as error:
         db.close()
         raise catalog_error(path, error) from error
     except BaseException:
@@ -114,16 +114,16 @@ def open_database(path: Path) -> tuple[sqlite3.Connection, bool]:
         raise
 
 
-def has_begun(db: sqlite3.Connection) -> None:
+def mark_loaded(db: sqlite3.Connection) -> None:
     """Mark the initial load of a new database as complete."""
-    db.execute("DELETE FROM meta WHERE key = ?", (FRESH,))
+    db.execute("DELETE FROM meta WHERE key = ?", (FRESH_KEY,))
 
 
 def _is_empty(db: sqlite3.Connection) -> bool:
     return not db.execute("SELECT count(*) FROM sqlite_master").fetchone()[0]
 
 
-def _refuse_foreign(db: sqlite3.Connection, path: Path) -> None:
+def _check_identity(db: sqlite3.Connection, path: Path) -> None:
     """Raise Refused unless the file is a catalog with our schema. Call this before any write."""
     if db.execute("PRAGMA application_id").fetchone()[0] != APPLICATION_ID:
         raise errors.Refused(f"{path} is a database of another program; set another data_dir")
@@ -145,15 +145,15 @@ def _run(db: sqlite3.Connection, script: str) -> None:
 
 
 def _hidden_by(index: str) -> str:
-    columns, which = _ENTRIES[index]
+    columns, condition = _INDEXES[index]
     same = " AND ".join(f"entry.{column} = row.{column}" for column in ("cid", "name", *columns))
     return (
-        f"({which.format('row')} AND NOT EXISTS (SELECT 1 FROM pins AS entry INDEXED BY {index} "
-        f"WHERE {same} AND {which.format('entry')}))"
+        f"({condition.format('row')} AND NOT EXISTS (SELECT 1 FROM pins AS entry INDEXED BY {index} "
+        f"WHERE {same} AND {condition.format('entry')}))"
     )
 
 
-IS_HIDDEN = " OR ".join(map(_hidden_by, _ENTRIES))
+IS_HIDDEN = " OR ".join(map(_hidden_by, _INDEXES))
 """SQL that is true if some index has no entry for the record aliased as `row`, so that queries would miss it.
 
 `quick_check` does not detect this, and `integrity_check` blocks the catalog throughout: 15 s for 500,000 records.
@@ -192,7 +192,7 @@ def catalog_error(path: Path, error: Exception) -> errors.P2pfsError:
     code = getattr(error, "sqlite_errorcode", 0) & 0xFF
     if not isinstance(error, sqlite3.Error) or is_damage(error) or _WRONG_SCHEMA.search(str(error)):
         return errors.Corrupt(f"{path}: {error}")
-    if code in _OF_THE_DISK:
+    if code in _DISK_ERROR_CODES:
         return errors.NoSpace(f"{path}: {error}")
     if code in (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED):
         return errors.Refused(f"another process has {path} open; is a node running here?")
@@ -201,7 +201,7 @@ def catalog_error(path: Path, error: Exception) -> errors.P2pfsError:
 
 def is_damage(error: sqlite3.Error) -> bool:
     """Return whether the error means a damaged file, as opposed to a full disk or a held lock."""
-    if _NO_TEXT in str(error):
+    if _BAD_UTF8 in str(error):
         return True
     code = getattr(error, "sqlite_errorcode", 0) & 0xFF
     return code in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)

@@ -32,8 +32,8 @@ def format_checkpoint(checkpoint: Checkpoint) -> bytes:
 def parse_checkpoint(data: bytes) -> Checkpoint | None:
     """Decode the content of the file, or return None if it is damaged."""
     match = _LINE.fullmatch(data)
-    found = Checkpoint(int(match[1]), int(match[2])) if match else None
-    return found if found and format_checkpoint(found) == data else None
+    checkpoint = Checkpoint(int(match[1]), int(match[2])) if match else None
+    return checkpoint if checkpoint and format_checkpoint(checkpoint) == data else None
 
 
 def save_checkpoint(data_dir: Path, checkpoint: Checkpoint) -> None:
@@ -49,8 +49,8 @@ def load_checkpoint(data_dir: Path) -> Checkpoint | None:
     path, fallback = data_dir / FILE, data_dir / FALLBACK
     try:
         with path.open("rb") as file:
-            if found := parse_checkpoint(file.read(MAX_BYTES)):
-                return found
+            if checkpoint := parse_checkpoint(file.read(MAX_BYTES)):
+                return checkpoint
         log.warning("%s is damaged; using the modification time of %s", path, fallback.name)
     except FileNotFoundError:
         pass

@@ -19,8 +19,8 @@ from p2pfs import errors
 from p2pfs.core.meta import ledger_dump as dump
 from p2pfs.core.meta.ledger import Row
 from p2pfs.core.raft.log import AppliedState
-from p2pfs.core.raft.messages import level_from_wire
-from p2pfs.store.datadir import TEMP_ENDING, disk_error, sync_folder, write_all
+from p2pfs.core.raft.messages import applied_from_wire
+from p2pfs.store.datadir import TEMP_SUFFIX, disk_error, sync_folder, write_all
 from p2pfs.store.meta.ledger_reader import LedgerReader
 
 log = logging.getLogger(__name__)
@@ -32,26 +32,26 @@ SLACK_BYTES = 4 * 1024**2
 _STATE_WIDTH = 36
 
 
-class State(NamedTuple):
+class JournalState(NamedTuple):
     """The applied state and row digest that a copy of the ledger claims to have."""
 
-    level: AppliedState
+    applied: AppliedState
     digest: int
 
 
-class Draft(NamedTuple):
-    """A new snapshot file, which `Journal.install` brings up to date and moves into place."""
+class JournalDraft(NamedTuple):
+    """A new snapshot file, which `LedgerJournal.install` brings up to date and moves into place."""
 
     file: BinaryIO
-    level: AppliedState
+    applied: AppliedState
 
 
-class Journal:
+class LedgerJournal:
     """The journal file. Only the ledger's writer thread may use it, unless a method says otherwise."""
 
     def __init__(self, ledger: Path) -> None:
         self.path = ledger.with_suffix(".jsonl")
-        self._temp = self.path.with_name(self.path.name + TEMP_ENDING)
+        self._temp = self.path.with_name(self.path.name + TEMP_SUFFIX)
         self._fd: int | None = None
         self._rewrite_at_bytes = 0
 
@@ -66,12 +66,12 @@ class Journal:
             return False
         return state in (CLOSED.ljust(_STATE_WIDTH), _boot_id())
 
-    def last_state(self) -> State | None:
+    def last_state(self) -> JournalState | None:
         """Return the state at the last checkpoint, without the terms. Reads only the end of the file."""
-        states = [found for found in self.records(last_bytes=4 * 1024**2) if isinstance(found, State)]
+        states = [record for record in self.records(last_bytes=4 * 1024**2) if isinstance(record, JournalState)]
         return states[-1] if states else None
 
-    def records(self, last_bytes: int | None = None) -> Iterator[Row | State]:
+    def records(self, last_bytes: int | None = None) -> Iterator[Row | JournalState]:
         """Yield all readable rows and checkpoints. Damaged lines are skipped, which shows as a digest mismatch."""
         terms: list[object] = []
         with contextlib.suppress(OSError), self.path.open("rb") as file:
@@ -81,12 +81,12 @@ class Journal:
                 if last_bytes is not None and not line.startswith(b"{"):
                     continue
                 with contextlib.suppress(errors.Corrupt, errors.ProtocolError, TypeError):
-                    found = dump.parse_line(line)
-                    if isinstance(found, dump.DumpCheckpoint):
-                        terms = found.raft[6] if len(found.raft) > 6 else terms
-                        yield State(level_from_wire([*found.raft[:6], terms]), found.digest)
+                    record = dump.parse_line(line)
+                    if isinstance(record, dump.DumpCheckpoint):
+                        terms = record.raft[6] if len(record.raft) > 6 else terms
+                        yield JournalState(applied_from_wire([*record.raft[:6], terms]), record.digest)
                     else:
-                        yield found
+                        yield record
 
     # --- appending -------------------------------------------------------------------------------------
 
@@ -96,11 +96,11 @@ class Journal:
         return self._fd is not None
 
     @property
-    def is_due(self) -> bool:
+    def needs_rewrite(self) -> bool:
         """Whether the file needs a rewrite, because it is behind, deleted or too large."""
         return self._fd is None or not (file := os.fstat(self._fd)).st_nlink or file.st_size > self._rewrite_at_bytes
 
-    def resume(self, table: State) -> None:
+    def resume(self, table: JournalState) -> None:
         """Open the file for appending if it ends with the database's state. Otherwise mark it as behind."""
         try:
             self._fd = os.open(self.path, os.O_RDWR)
@@ -111,18 +111,18 @@ class Journal:
             self._rewrite_at_bytes = 2 * size + SLACK_BYTES
             self._set_state(_boot_id())
         except OSError:
-            self.fall_behind()
+            self.mark_behind()
 
-    def append(self, rows: Iterable[Row], state: State, with_terms: bool) -> None:
+    def append(self, rows: Iterable[Row], state: JournalState, with_terms: bool) -> None:
         """Append a change. Never raises: the database has it, and the file is rewritten once the disk allows."""
         if self._fd is not None:
             try:
                 write_all(self._fd, b"".join([*map(dump.row_line, rows), _checkpoint(state, with_terms)]))
             except OSError as error:
                 log.warning("%s cannot be written, and falls behind the ledger: %s", self.path, error.strerror)
-                self.fall_behind()
+                self.mark_behind()
 
-    def fall_behind(self) -> None:
+    def mark_behind(self) -> None:
         """Stop appending and mark the file as behind, or delete it if that fails."""
         if self._fd is not None:
             try:
@@ -149,23 +149,23 @@ class Journal:
 
     # --- rewriting -------------------------------------------------------------------------------------
 
-    def draft(self, reader: LedgerReader) -> Draft:
+    def draft(self, reader: LedgerReader) -> JournalDraft:
         """Snapshot all rows. Any one thread may do this concurrently with writes. Raises NoSpace, Corrupt."""
-        with self._writing(), contextlib.ExitStack() as on_failure, reader.frozen():
+        with self._writing(), contextlib.ExitStack() as on_failure, reader.read_transaction():
             self._temp.unlink(missing_ok=True)
             file = on_failure.enter_context(open(os.open(self._temp, os.O_RDWR | os.O_CREAT, 0o600), "r+b"))
-            state = State(reader.level, reader.digest)
+            state = JournalState(reader.applied, reader.digest)
             file.writelines(chain([_header(_boot_id())], map(dump.row_line, reader.all_rows()), [_checkpoint(state)]))
             file.flush()
             os.fdatasync(file.fileno())
             on_failure.pop_all()
-            return Draft(file, state.level)
+            return JournalDraft(file, state.applied)
 
-    def install(self, draft: Draft, table: LedgerReader) -> None:
+    def install(self, draft: JournalDraft, table: LedgerReader) -> None:
         """Append the changes made since the draft, and make it the journal. Raises NoSpace, Corrupt."""
         with self._writing(), draft.file as file:
-            file.writelines(map(dump.row_line, table.changes(draft.level.has)))
-            file.write(_checkpoint(State(table.level, table.digest)))
+            file.writelines(map(dump.row_line, table.changes(draft.applied.resume_after)))
+            file.write(_checkpoint(JournalState(table.applied, table.digest)))
             file.flush()
             self._temp.replace(self.path)
             if self._fd is not None:
@@ -173,7 +173,7 @@ class Journal:
             self._fd, self._rewrite_at_bytes = os.dup(file.fileno()), 2 * file.tell() + SLACK_BYTES
             sync_folder(str(self.path.parent))
 
-    def discard(self, draft: Draft) -> None:
+    def discard(self, draft: JournalDraft) -> None:
         """Delete a draft whose table has been replaced."""
         draft.file.close()
         with contextlib.suppress(OSError):
@@ -195,9 +195,9 @@ def _header(state: str) -> bytes:
     return dump.header_line(state=state.ljust(_STATE_WIDTH))
 
 
-def _checkpoint(state: State, with_terms: bool = True) -> bytes:
+def _checkpoint(state: JournalState, with_terms: bool = True) -> bytes:
     return dump.checkpoint_line(
-        dump.DumpCheckpoint(state.level.seq, state.digest, state.level[: 7 if with_terms else 6])
+        dump.DumpCheckpoint(state.applied.seq, state.digest, state.applied[: 7 if with_terms else 6])
     )
 
 

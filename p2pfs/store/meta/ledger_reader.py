@@ -17,22 +17,22 @@ from p2pfs import errors
 from p2pfs.core.meta.ledger import Row, RowKey, weight
 from p2pfs.core.meta.ledger_dump import checksum
 from p2pfs.core.raft.log import AppliedState, LogEntry, SnapshotChunk
-from p2pfs.core.raft.messages import level_from_wire
+from p2pfs.core.raft.messages import applied_from_wire
 from p2pfs.store.meta import ledger_schema as schema
-from p2pfs.store.meta.ledger_schema import PLACE
+from p2pfs.store.meta.ledger_schema import KEY_COLUMNS
 
-PAGE_BYTES = 512 * 1024
-"""The approximate size of one snapshot chunk (see `LedgerReader.news`)."""
-FORGOTTEN = "forgotten"
+CHUNK_BYTES = 512 * 1024
+"""The approximate size of one snapshot chunk (see `LedgerReader.snapshot_chunk`)."""
+PURGED_KEY = "forgotten"
 """A `meta` key: the seq up to which tombstones have been purged."""
 STATEMENT_ROWS = 32
 """The most rows per SQL statement. Each row count needs its own statement, and a connection caches 128."""
 _ROW = schema.columns("rows")
 _BEFORE = (
-    f"SELECT {_ROW} FROM rows WHERE ({PLACE}) <= (?, ?, ?, ?) "
+    f"SELECT {_ROW} FROM rows WHERE ({KEY_COLUMNS}) <= (?, ?, ?, ?) "
     "ORDER BY kind DESC, bucket DESC, key DESC, version DESC LIMIT 1"
 )
-_AFTER = f"SELECT {_ROW} FROM rows WHERE ({PLACE}) > (?, ?, ?, ?) ORDER BY {PLACE} LIMIT ?"
+_AFTER = f"SELECT {_ROW} FROM rows WHERE ({KEY_COLUMNS}) > (?, ?, ?, ?) ORDER BY {KEY_COLUMNS} LIMIT ?"
 
 
 class LedgerUsage(NamedTuple):
@@ -42,19 +42,19 @@ class LedgerUsage(NamedTuple):
     bytes: int
 
 
-class Dropped(NamedTuple):
+class DroppedContent(NamedTuple):
     """Content that a row referenced until `at_ms`. It is retained for reads in progress and for restores."""
 
     cid: str
     at_ms: int
 
 
-class Changed(NamedTuple):
+class WriteResult(NamedTuple):
     """The result of writing rows."""
 
     rows: list[Row]
     """The rows that were written, excluding stale ones."""
-    dropped: list[Dropped]
+    dropped: list[DroppedContent]
     digests: Sequence[tuple[int, int]] = ()
     """The seq of each change, with the table's digest after it."""
 
@@ -74,72 +74,74 @@ class LedgerReader:
         """Close the connection."""
         self._db.close()
 
-    def abort_when(self, is_due: Callable[[], bool]) -> None:
-        """Make long queries poll `is_due`, and raise Interrupted when it returns True."""
-        self._db.set_progress_handler(is_due, 100_000)
+    def abort_when(self, should_abort: Callable[[], bool]) -> None:
+        """Make long queries poll `should_abort`, and raise Interrupted when it returns True."""
+        self._db.set_progress_handler(should_abort, 100_000)
 
     # --- rows ----------------------------------------------------------------------------------------
 
-    def row(self, place: RowKey) -> Row | None:
+    def row(self, row_key: RowKey) -> Row | None:
         """Return the row with this key, or None."""
-        for found in self._select(_BEFORE, *place):
-            if found[:4] == place:
-                return _row(found)
-        self._select(_AFTER, *place, 1)
+        for record in self._select(_BEFORE, *row_key):
+            if record[:4] == row_key:
+                return _row(record)
+        self._select(_AFTER, *row_key, 1)
         return None
 
-    def rows_at(self, places: Iterable[RowKey]) -> dict[RowKey, Row]:
+    def rows_at(self, row_keys: Iterable[RowKey]) -> dict[RowKey, Row]:
         """Return the existing rows with these keys, using batched queries."""
-        places = set(places)
-        found = self._present(places)
-        found.update((place, row) for place in places - found.keys() if (row := self.row(place)))
-        return found
+        row_keys = set(row_keys)
+        rows = self._select_rows(row_keys)
+        rows.update((row_key, row) for row_key in row_keys - rows.keys() if (row := self.row(row_key)))
+        return rows
 
-    def _present(self, places: Iterable[RowKey]) -> dict[RowKey, Row]:
-        found: dict[RowKey, Row] = {}
-        left = iter(places)
-        while some := list(islice(left, STATEMENT_ROWS)):
-            wanted = f"WITH wanted ({PLACE}) AS ({values(some)})"
-            query = f"{wanted} SELECT {_ROW} FROM wanted CROSS JOIN rows USING ({PLACE})"
-            found.update((row.place, row) for row in map(_row, self._select(query, *chain(*some))))
-        return found
+    def _select_rows(self, row_keys: Iterable[RowKey]) -> dict[RowKey, Row]:
+        rows: dict[RowKey, Row] = {}
+        remaining = iter(row_keys)
+        while batch := list(islice(remaining, STATEMENT_ROWS)):
+            keys_cte = f"WITH wanted ({KEY_COLUMNS}) AS ({values(batch)})"
+            query = f"{keys_cte} SELECT {_ROW} FROM wanted CROSS JOIN rows USING ({KEY_COLUMNS})"
+            rows.update((row.row_key, row) for row in map(_row, self._select(query, *chain(*batch))))
+        return rows
 
-    def after(self, place: RowKey, limit: int, until: str | None = None) -> list[Row]:
+    def after(self, row_key: RowKey, limit: int, until: str | None = None) -> list[Row]:
         """Return the next rows of the same kind and bucket, by key and version. `until` is an exclusive key bound."""
-        return list(map(_row, self.wire_after(place, limit, until)))
+        return list(map(_row, self.wire_after(row_key, limit, until)))
 
-    def wire_after(self, place: RowKey, limit: int, until: str | None = None) -> list[tuple[Any, ...]]:
+    def wire_after(self, row_key: RowKey, limit: int, until: str | None = None) -> list[tuple[Any, ...]]:
         """Like `after`, in the form of `Row.to_wire`. A listing reads a thousand rows and only forwards them."""
-        self._select(_BEFORE, *place)
+        self._select(_BEFORE, *row_key)
         rows = []
-        with self._errors(), closing(self._db.execute(_AFTER, (*place, limit))) as records:
+        with self._errors(), closing(self._db.execute(_AFTER, (*row_key, limit))) as records:
             for record in records:
                 row = record[:6]
                 if checksum(*row) != record[6]:
                     raise self._damaged(record)
-                if row[1] != place.bucket or row[0] != place.kind or (until is not None and row[2] >= until):
+                if row[1] != row_key.bucket or row[0] != row_key.kind or (until is not None and row[2] >= until):
                     break
                 rows.append(row)
         return rows
 
-    def written(self, after: int, up_to: int, least: int) -> list[Row]:
-        """Return the oldest rows with `after < seq <= up_to`, in whole changes, until there are `least` rows."""
+    def written(self, after: int, up_to: int, min_rows: int) -> list[Row]:
+        """Return the oldest rows with `after < seq <= up_to`, in whole changes, until there are `min_rows` rows."""
         last = "SELECT seq FROM rows WHERE seq > ? AND seq <= ? ORDER BY seq LIMIT 1 OFFSET ?"
         query = f"SELECT {_ROW} FROM rows WHERE seq > ? AND seq <= coalesce(({last}), ?) ORDER BY seq"
-        return list(map(_row, self._select(query, after, after, up_to, least - 1, up_to)))
+        return list(map(_row, self._select(query, after, after, up_to, min_rows - 1, up_to)))
 
     def count_written(self, after: int, up_to: int) -> int:
         """Count the rows with `after < seq <= up_to`, without reading them."""
         with self._errors():
-            found = self._db.execute("SELECT count(*) FROM rows WHERE seq > ? AND seq <= ?", (after, up_to))
-            return int(found.fetchone()[0])
+            cursor = self._db.execute("SELECT count(*) FROM rows WHERE seq > ? AND seq <= ?", (after, up_to))
+            return int(cursor.fetchone()[0])
 
-    def last_change(self, place: RowKey) -> int:
+    def last_change(self, row_key: RowKey) -> int:
         """Return the seq of the row with this key, or else of its tombstone, or else 0."""
-        if (row := self.row(place)) is not None:
+        if (row := self.row(row_key)) is not None:
             return row.seq
-        gone = self._select(f"SELECT {schema.columns('gone')} FROM gone WHERE ({PLACE}) = (?, ?, ?, ?)", *place)
-        return gone[0][4] if gone else 0
+        tombstones = self._select(
+            f"SELECT {schema.columns('gone')} FROM gone WHERE ({KEY_COLUMNS}) = (?, ?, ?, ?)", *row_key
+        )
+        return tombstones[0][4] if tombstones else 0
 
     def last_written(self) -> int:
         """Return the highest seq of any existing row."""
@@ -148,7 +150,7 @@ class LedgerReader:
 
     def all_rows(self) -> Iterator[Row]:
         """Yield all rows in key order."""
-        return map(_row, self._scan(f"SELECT {_ROW} FROM rows ORDER BY {PLACE}"))
+        return map(_row, self._scan(f"SELECT {_ROW} FROM rows ORDER BY {KEY_COLUMNS}"))
 
     def changes(self, since: int) -> Iterator[Row]:
         """Yield the rows and tombstones with a seq above `since`, oldest first."""
@@ -157,46 +159,48 @@ class LedgerReader:
             f"UNION ALL SELECT {schema.columns('gone')} FROM gone WHERE seq > ? ORDER BY seq", since, since,
         ))
 
-    def news(self, since: int, is_from_nothing: bool = False) -> tuple[SnapshotChunk, list[Row]]:
+    def snapshot_chunk(self, since: int, is_full_transfer: bool = False) -> tuple[SnapshotChunk, list[Row]]:
         """Return a snapshot chunk: the oldest whole changes after `since`, as many as fit into one message.
 
-        Restarts from the beginning if tombstones after `since` may have been purged. With `is_from_nothing`, the
+        Restarts from the beginning if tombstones after `since` may have been purged. With `is_full_transfer`, the
         receiver holds only earlier chunks and has nothing to remove, so there is no restart.
         """
         rows: list[Row] = []
         size = 0
-        with self.frozen():
-            if since < int(self.recall(FORGOTTEN) or 0) and not is_from_nothing:
+        with self.read_transaction():
+            if since < int(self.get_meta(PURGED_KEY) or 0) and not is_full_transfer:
                 since = 0
-            level, up_to = self.level, since
+            applied, up_to = self.applied, since
             for row in self.changes(since):
-                if row.seq > up_to and size > PAGE_BYTES:
-                    return SnapshotChunk(since, up_to, level), rows
+                if row.seq > up_to and size > CHUNK_BYTES:
+                    return SnapshotChunk(since, up_to, applied), rows
                 rows.append(row)
                 up_to = row.seq
-                size += weight(row.place, row.value)
-            return SnapshotChunk(since, level.seq, level), rows
+                size += weight(row.row_key, row.value)
+            return SnapshotChunk(since, applied.seq, applied), rows
 
     # --- the other tables ----------------------------------------------------------------------------
 
     def usage(self, kind: str, bucket: str) -> LedgerUsage:
         """Return the number and total size of a bucket's rows of one kind."""
-        found = self._select(f"SELECT {schema.columns('usage')} FROM usage WHERE (kind, bucket) = (?, ?)", kind, bucket)
-        return LedgerUsage(*found[0][2:4]) if found else LedgerUsage(0, 0)
+        records = self._select(
+            f"SELECT {schema.columns('usage')} FROM usage WHERE (kind, bucket) = (?, ?)", kind, bucket
+        )
+        return LedgerUsage(*records[0][2:4]) if records else LedgerUsage(0, 0)
 
-    def groups(self) -> dict[tuple[str, str], LedgerUsage]:
+    def usage_by_bucket(self) -> dict[tuple[str, str], LedgerUsage]:
         """Return the usage of every kind and bucket that has rows, in table order."""
-        found = self._select(f"SELECT {schema.columns('usage')} FROM usage ORDER BY kind, bucket")
-        return {(kind, bucket): LedgerUsage(rows, size) for kind, bucket, rows, size, _ in found if rows}
+        records = self._select(f"SELECT {schema.columns('usage')} FROM usage ORDER BY kind, bucket")
+        return {(kind, bucket): LedgerUsage(rows, size) for kind, bucket, rows, size, _ in records if rows}
 
-    def kept(self) -> LedgerUsage:
+    def total_usage(self) -> LedgerUsage:
         """Return the total usage of all buckets and kinds."""
-        return LedgerUsage(*map(sum, zip(LedgerUsage(0, 0), *self.groups().values(), strict=True)))
+        return LedgerUsage(*map(sum, zip(LedgerUsage(0, 0), *self.usage_by_bucket().values(), strict=True)))
 
-    def dropped(self, since_ms: int, after: str, limit: int) -> list[Dropped]:
+    def dropped(self, since_ms: int, after: str, limit: int) -> list[DroppedContent]:
         """Return a page of the content that was dropped at `since_ms` or later, by CID, starting after `after`."""
         query = f"SELECT {schema.columns('dropped')} FROM dropped WHERE cid > ? AND at_ms >= ? ORDER BY cid LIMIT ?"
-        return [Dropped(cid, at_ms) for cid, at_ms, _ in self._select(query, after, since_ms, limit)]
+        return [DroppedContent(cid, at_ms) for cid, at_ms, _ in self._select(query, after, since_ms, limit)]
 
     def entries(self) -> tuple[LogEntry, ...]:
         """Return the Raft log entries that have not been applied yet."""
@@ -206,21 +210,21 @@ class LedgerReader:
             for seq, term, body, voters, hash, _ in records
         )
 
-    def recall(self, key: str) -> str | None:
+    def get_meta(self, key: str) -> str | None:
         """Return the metadata value for a key, or None."""
-        found = self._select(f"SELECT {schema.columns('meta')} FROM meta WHERE key = ?", key)
-        return found[0][1] if found else None
+        records = self._select(f"SELECT {schema.columns('meta')} FROM meta WHERE key = ?", key)
+        return records[0][1] if records else None
 
     @property
-    def level(self) -> AppliedState:
+    def applied(self) -> AppliedState:
         """The Raft state up to which the rows have been applied."""
-        level = json.loads(self.recall("level") or "[0,0,[],0,0]")
-        return level_from_wire([*level[:5], *(level[5:] or [0]), json.loads(self.recall("terms") or "[]")])
+        applied = json.loads(self.get_meta("level") or "[0,0,[],0,0]")
+        return applied_from_wire([*applied[:5], *(applied[5:] or [0]), json.loads(self.get_meta("terms") or "[]")])
 
     @property
     def digest(self) -> int:
         """The stored sum of all row checksums, which is updated with the rows."""
-        digest = self.recall(schema.DIGEST)
+        digest = self.get_meta(schema.DIGEST)
         if digest is None:
             raise errors.Corrupt(f"{self.path}: the digest of its rows is missing")
         return int(digest)
@@ -236,27 +240,27 @@ class LedgerReader:
 
     def check_complete(self) -> None:
         """Raises Corrupt unless the table and its index each have exactly the rows that were written."""
-        with self.frozen(), self._errors():
-            found = schema.sums(self._db, "rows")
-            if found[0] != self.digest or schema.sums(self._db, "rows", by_index=True) != found:
-                raise errors.Corrupt(f"{self.path}: its rows do not add up to their digest")
+        with self.read_transaction(), self._errors():
+            sums = schema.sums(self._db, "rows")
+            if sums[0] != self.digest or schema.sums(self._db, "rows", by_index=True) != sums:
+                raise errors.Corrupt(f"{self.path}: its rows do not match the stored digest")
 
     def verify(self) -> None:
         """Read and verify the whole file. Raises Corrupt."""
         self.check_structure()
         self.check_complete()
-        with self.frozen(), self._errors():
+        with self.read_transaction(), self._errors():
             for table in schema.CHECKSUMMED:
                 for _ in self._scan(f"SELECT {schema.columns(table)} FROM {table}"):
                     pass
             counted = self._db.execute("SELECT kind, bucket, count(*), sum(size) FROM rows GROUP BY kind, bucket")
-            if {found[:2]: found[2:] for found in counted} != self.groups():
-                raise errors.Corrupt(f"{self.path}: its rows do not add up to the usage of their buckets")
+            if {group[:2]: group[2:] for group in counted} != self.usage_by_bucket():
+                raise errors.Corrupt(f"{self.path}: its rows do not match the stored bucket usage")
             if schema.sums(self._db, "gone") != schema.sums(self._db, "gone", by_index=True):
                 raise errors.Corrupt(f"{self.path}: the index of removed rows is damaged")
 
     @contextmanager
-    def frozen(self) -> Iterator[None]:
+    def read_transaction(self) -> Iterator[None]:
         """Make all reads in the `with` block see one snapshot, taken at the first query."""
         self._db.execute("BEGIN")
         try:
@@ -286,5 +290,5 @@ def values(records: Sequence[Sequence[Any]]) -> str:
     return "VALUES " + ", ".join([f"({', '.join('?' * len(records[0]))})"] * len(records))
 
 
-def _row(found: Sequence[Any]) -> Row:
-    return Row(RowKey(*found[:4]), *found[4:6])
+def _row(record: Sequence[Any]) -> Row:
+    return Row(RowKey(*record[:4]), *record[4:6])

@@ -9,25 +9,25 @@ from pathlib import Path
 RESERVE_BYTES = 16 * 1024**2
 SLICE_BYTES = 256 * 1024
 """The amount released at a time. Whatever filled the disk may take any space that is not used immediately."""
-LAST_BYTES = 1024**2
+TERM_RESERVE_BYTES = 1024**2
 """Never used for changes, because a node must write a new term before it can serve reads."""
 WAL_BYTES = 4 * 1024**2
 
 
-class Reserve:
+class LedgerReserve:
     """A preallocated file next to the ledger. It holds no data, and `refill` recreates it."""
 
     def __init__(self, ledger: Path) -> None:
         self._path = ledger.with_name(f"{ledger.name}.reserve")
         self._wal = ledger.with_name(f"{ledger.name}-wal")
 
-    def room_bytes(self) -> int:
+    def writable_bytes(self) -> int:
         """Return how much the ledger can still write: the reserve plus the disk's free space."""
         return _size(self._path) + self.free_bytes()
 
     def is_needed(self) -> bool:
         """Return whether the disk is so full that the ledger is using the reserve, or is about to."""
-        return self.free_bytes() < SLICE_BYTES or self.room_bytes() < RESERVE_BYTES
+        return self.free_bytes() < SLICE_BYTES or self.writable_bytes() < RESERVE_BYTES
 
     def free_bytes(self) -> int:
         """Return the disk's free space, or 0 if it cannot be determined."""
@@ -51,10 +51,10 @@ class Reserve:
 
         SQLite's WAL is preallocated too, because on a disk that root has filled, other users cannot use freed blocks.
         """
-        for path, wanted, flags in ((self._path, RESERVE_BYTES, os.O_CREAT), (self._wal, WAL_BYTES, 0)):
-            if 0 < 2 * (wanted - _size(path)) <= self.free_bytes():
+        for path, target_bytes, flags in ((self._path, RESERVE_BYTES, os.O_CREAT), (self._wal, WAL_BYTES, 0)):
+            if 0 < 2 * (target_bytes - _size(path)) <= self.free_bytes():
                 with contextlib.suppress(OSError), open(os.open(path, os.O_WRONLY | flags, 0o600), "wb") as file:
-                    os.posix_fallocate(file.fileno(), 0, wanted)
+                    os.posix_fallocate(file.fileno(), 0, target_bytes)
 
 
 def _size(path: Path) -> int:

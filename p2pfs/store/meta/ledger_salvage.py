@@ -15,14 +15,14 @@ from p2pfs.core.meta.ledger import Row
 from p2pfs.core.meta.ledger_dump import DIGEST_MASK, row_checksum
 from p2pfs.core.raft.log import LogEntry
 from p2pfs.store.meta import ledger_schema as schema
-from p2pfs.store.meta.ledger_journal import State
-from p2pfs.store.meta.ledger_reader import Dropped, LedgerReader
-from p2pfs.store.meta.ledger_schema import PLACE
+from p2pfs.store.meta.ledger_journal import JournalState
+from p2pfs.store.meta.ledger_reader import DroppedContent, LedgerReader
+from p2pfs.store.meta.ledger_schema import KEY_COLUMNS
 
 _UNREADABLE = (errors.Corrupt, errors.InternalError, errors.ProtocolError, ValueError)
 
 
-class Salvage(LedgerReader):
+class SalvageReader(LedgerReader):
     """A reader that tolerates damage. Raises NoSpace if the file cannot be opened."""
 
     def __init__(self, path: Path) -> None:
@@ -31,12 +31,12 @@ class Salvage(LedgerReader):
         self._failures = 0
         self._has_checksums = list(self._until_damage("PRAGMA user_version")) != [(1,)]
 
-    def state(self) -> State | None:
+    def state(self) -> JournalState | None:
         """Return the recorded applied state and digest, or None if they are damaged or the ledger was never used."""
         with contextlib.suppress(*_UNREADABLE):
             self._select(f"SELECT {schema.columns('meta')} FROM meta")
-            if (level := self.level).voters:
-                return State(level, self.digest)
+            if (applied := self.applied).voters:
+                return JournalState(applied, self.digest)
         return None
 
     def log(self) -> tuple[LogEntry, ...] | None:
@@ -48,7 +48,7 @@ class Salvage(LedgerReader):
     def meta(self, key: str) -> str:
         """Return a metadata value, or "" if it is missing or damaged."""
         with contextlib.suppress(*_UNREADABLE):
-            return self.recall(key) or ""
+            return self.get_meta(key) or ""
         return ""
 
     def has_all_rows(self) -> bool:
@@ -57,9 +57,9 @@ class Salvage(LedgerReader):
             return sum(map(row_checksum, self.all_rows())) & DIGEST_MASK == self.digest
         return False
 
-    def intact_dropped(self) -> Iterator[Dropped]:
+    def intact_dropped(self) -> Iterator[DroppedContent]:
         """Yield the intact records of dropped content, by CID."""
-        return (Dropped(*record[:2]) for record in self._intact("dropped", "ORDER BY cid"))
+        return (DroppedContent(*record[:2]) for record in self._intact("dropped", "ORDER BY cid"))
 
     def intact_rows(self) -> Iterator[Row]:
         """Yield the intact tombstones, then the intact rows. Some may repeat."""
@@ -73,12 +73,12 @@ class Salvage(LedgerReader):
     def _around_damage(self, table: str) -> Iterator[tuple[Any, ...]]:
         """Scan a table. If a damaged page ends the scan, also scan from the other end and through the index."""
         failures = self._failures
-        yield from self._intact(table, f"ORDER BY {PLACE}")
+        yield from self._intact(table, f"ORDER BY {KEY_COLUMNS}")
         if self._failures == failures:
             return
         yield from self._intact(table, "ORDER BY kind DESC, bucket DESC, key DESC, version DESC")
-        for place in self._until_damage(f"SELECT {PLACE} FROM {table} INDEXED BY {table}_by_seq ORDER BY seq"):
-            yield from self._intact(table, f"WHERE ({PLACE}) = (?, ?, ?, ?)", *place)
+        for row_key in self._until_damage(f"SELECT {KEY_COLUMNS} FROM {table} INDEXED BY {table}_by_seq ORDER BY seq"):
+            yield from self._intact(table, f"WHERE ({KEY_COLUMNS}) = (?, ?, ?, ?)", *row_key)
 
     def _intact(self, table: str, clause: str, *args: Any) -> Iterator[tuple[Any, ...]]:
         columns = schema.columns(table) if self._has_checksums else schema.CHECKSUMMED[table]

@@ -20,9 +20,9 @@ from p2pfs.store.meta.catalog_schema import is_damage
 SCHEMA = 2
 APPLICATION_ID = 0x7032706C
 """`p2pl` in ASCII, as shown by `file`."""
-PLACE = "kind, bucket, key, version"
+KEY_COLUMNS = "kind, bucket, key, version"
 CHECKSUMMED = {
-    "rows": f"{PLACE}, seq, value", "gone": f"{PLACE}, seq, NULL", "usage": "kind, bucket, rows, bytes",
+    "rows": f"{KEY_COLUMNS}, seq, value", "gone": f"{KEY_COLUMNS}, seq, NULL", "usage": "kind, bucket, rows, bytes",
     "dropped": "cid, at_ms", "meta": "key, value", "log": "seq, term, body, voters, hash",
 }
 """The columns that a record's `checksum` covers, by table. Row sizes are covered by their sums in `usage`."""
@@ -32,12 +32,12 @@ DIGEST = "digest"
 _FORMAT_1 = f"""
 CREATE TABLE rows (
     kind TEXT NOT NULL, bucket TEXT NOT NULL, key TEXT NOT NULL, version INTEGER NOT NULL,
-    seq INTEGER NOT NULL, size INTEGER NOT NULL, value TEXT NOT NULL, PRIMARY KEY ({PLACE})
+    seq INTEGER NOT NULL, size INTEGER NOT NULL, value TEXT NOT NULL, PRIMARY KEY ({KEY_COLUMNS})
 ) WITHOUT ROWID;
 CREATE INDEX rows_by_seq ON rows (seq);
 CREATE TABLE gone (
     kind TEXT NOT NULL, bucket TEXT NOT NULL, key TEXT NOT NULL, version INTEGER NOT NULL, seq INTEGER NOT NULL,
-    PRIMARY KEY ({PLACE})
+    PRIMARY KEY ({KEY_COLUMNS})
 ) WITHOUT ROWID;
 CREATE INDEX gone_by_seq ON gone (seq);
 CREATE TABLE usage (
@@ -103,7 +103,7 @@ def translated_errors(path: Path) -> Iterator[None]:
         raise kind(f"{path}: {error}") from error
 
 
-def format_of(db: sqlite3.Connection, path: Path) -> int:
+def format_version(db: sqlite3.Connection, path: Path) -> int:
     """Return the format version, or 0 for an empty file. Raises Corrupt, or Refused for a newer or foreign file."""
     tables = {name for (name,) in db.execute("SELECT name FROM sqlite_master")}
     application, version = (db.execute(f"PRAGMA {name}").fetchone()[0] for name in ("application_id", "user_version"))
@@ -116,9 +116,9 @@ def format_of(db: sqlite3.Connection, path: Path) -> int:
     raise errors.Refused(f"{path} is not a ledger of this version of p2pfs; upgrade p2pfs")
 
 
-def upgrade(db: sqlite3.Connection, found: int) -> None:
+def upgrade(db: sqlite3.Connection, version: int) -> None:
     """Migrate an empty file or format 1 to the current format, in the caller's transaction."""
-    if not found:
+    if not version:
         for statement in _FORMAT_1.split(";"):
             db.execute(statement)
         db.execute("INSERT INTO meta VALUES ('id', ?)", (new_id(),))

@@ -11,16 +11,16 @@ from itertools import chain
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from p2pfs.core.meta.ledger import FIRST_VERSION, Change, Overlay, Row, RowKey
+from p2pfs.core.meta.ledger import MIN_VERSION, Overlay, Row, RowKey, Txn
 from p2pfs.core.meta.ledger_dump import DIGEST_MASK, row_checksum
 from p2pfs.core.raft.log import AppliedState
 from p2pfs.store import age_clock
 from p2pfs.store.meta import ledger_schema as schema
-from p2pfs.store.meta.ledger_reader import FORGOTTEN, STATEMENT_ROWS, Changed, Dropped, LedgerReader, values
-from p2pfs.store.meta.ledger_schema import PLACE, with_checksum
+from p2pfs.store.meta.ledger_reader import PURGED_KEY, STATEMENT_ROWS, DroppedContent, LedgerReader, WriteResult, values
+from p2pfs.store.meta.ledger_schema import KEY_COLUMNS, with_checksum
 from p2pfs.store.meta.quotas import Quotas
 
-MARKS = "marks"
+DAY_MARKS_KEY = "marks"
 """A `meta` key: for each day, the applied seq at its start."""
 
 
@@ -34,7 +34,7 @@ class Ledger(LedgerReader):
         super().__init__(path, may_create=True)
         try:
             with self._errors():
-                self.found_format = schema.format_of(self._db, path)
+                self.found_format = schema.format_version(self._db, path)
                 """The format on opening, or 0 if the file was missing or empty."""
                 self._db.execute("PRAGMA journal_mode = WAL")
             if 0 < self.found_format < schema.SCHEMA:
@@ -60,68 +60,73 @@ class Ledger(LedgerReader):
                     self._db.execute("ROLLBACK")
                 raise
 
-    def remember(self, notes: dict[str, str]) -> None:
+    def set_meta(self, meta: dict[str, str]) -> None:
         """Set metadata values. Call this inside `writing`."""
-        self._insert("meta", [with_checksum(*note) for note in notes.items()])
+        self._insert("meta", [with_checksum(*item) for item in meta.items()])
 
-    def note_level(self, level: AppliedState, with_terms: bool = True) -> None:
+    def save_applied(self, applied: AppliedState, with_terms: bool = True) -> None:
         """Record the applied state, inside `writing`. The terms can be left out: they may be many and rarely change."""
-        self.remember({"level": json.dumps(level[:-1])} | ({"terms": json.dumps(level.terms)} if with_terms else {}))
+        self.set_meta(
+            {"level": json.dumps(applied[:-1])} | ({"terms": json.dumps(applied.terms)} if with_terms else {})
+        )
 
-    def decide(self, changes: Sequence[Change], seq: int) -> tuple[list[Row], list[RowKey | None]]:
+    def decide(self, changes: Sequence[Txn], seq: int) -> tuple[list[Row], list[RowKey | None]]:
         """Evaluate changes in order as entry `seq`. Return the resulting rows, and why each was rejected, or None."""
-        places = {place for change in changes for place, _ in change.seen}
-        before = {place: row.seq for place, row in self.rows_at(places).items()}
-        overlay, quotas = Overlay(before, seq), Quotas(self.row, lambda *them: self.usage(*them).bytes)
+        row_keys = {row_key for change in changes for row_key, _ in change.seen}
+        before = {row_key: row.seq for row_key, row in self.rows_at(row_keys).items()}
+        overlay, quotas = Overlay(before, seq), Quotas(self.row, lambda *group: self.usage(*group).bytes)
 
-        def take(change: Change) -> RowKey | None:
-            return overlay.take(change, [it for it in change.empty if self.after(RowKey(*it, "", FIRST_VERSION), 1)])
+        def evaluate(change: Txn) -> RowKey | None:
+            return overlay.try_apply(change, [it for it in change.empty if self.after(RowKey(*it, "", MIN_VERSION), 1)])
 
-        refused = [quotas.decide(change, take) for change in changes]
-        return overlay.rows, refused
+        rejections = [quotas.decide(change, evaluate) for change in changes]
+        return overlay.rows, rejections
 
-    def take(self, rows: Iterable[Row]) -> Changed:
+    def write_rows(self, rows: Iterable[Row]) -> WriteResult:
         """Write rows, which must be ordered oldest first. Call this inside `writing`."""
         rows = list(rows)
-        before = self._present({row.place for row in rows})
-        now: dict[RowKey, Row] = {}
+        before = self._select_rows({row.row_key for row in rows})
+        latest: dict[RowKey, Row] = {}
         usage: dict[tuple[str, str], list[int]] = collections.defaultdict(lambda: [0, 0])
         records: dict[RowKey, tuple[object, ...]] = {}
-        taken, dropped, digests = [], [], {}
+        written, dropped, digests = [], [], {}
         digest, now_ms = self.digest, age_clock.stamp_ns() // 1_000_000
         for row in rows:
-            old, content = now.get(row.place) or before.get(row.place), _content(row.value)
-            counted = usage[row.place[:2]]
+            old, content = latest.get(row.row_key) or before.get(row.row_key), _content(row.value)
+            usage_delta = usage[row.row_key[:2]]
             if old is not None and old.value is not None:
                 if old.seq >= row.seq:
                     continue
-                was = _content(old.value)
-                counted[0] -= 1
-                counted[1] -= was.size
+                old_content = _content(old.value)
+                usage_delta[0] -= 1
+                usage_delta[1] -= old_content.size
                 digest -= row_checksum(old)
-                if was.cid not in ("", content.cid):
-                    dropped.append(Dropped(was.cid, now_ms))
+                if old_content.cid not in ("", content.cid):
+                    dropped.append(DroppedContent(old_content.cid, now_ms))
             if row.value is None:
-                records.pop(row.place, None)
+                records.pop(row.row_key, None)
             else:
-                records[row.place] = (*row.place, row.seq, content.size, row.value, checksum := row_checksum(row))
-                counted[0] += 1
-                counted[1] += content.size
+                records[row.row_key] = (*row.row_key, row.seq, content.size, row.value, checksum := row_checksum(row))
+                usage_delta[0] += 1
+                usage_delta[1] += content.size
                 digest += checksum
-            now[row.place], digests[row.seq] = row, digest & DIGEST_MASK
-            taken.append(row)
-        gone = [row for row in taken if row.value is None]
-        self._db.executemany(f"DELETE FROM rows WHERE ({PLACE}) = (?, ?, ?, ?)", [row.place for row in gone])
-        self._insert("gone", [(*row.place, row.seq, row_checksum(row)) for row in gone])
+            latest[row.row_key], digests[row.seq] = row, digest & DIGEST_MASK
+            written.append(row)
+        tombstones = [row for row in written if row.value is None]
+        self._db.executemany(
+            f"DELETE FROM rows WHERE ({KEY_COLUMNS}) = (?, ?, ?, ?)", [row.row_key for row in tombstones]
+        )
+        self._insert("gone", [(*row.row_key, row.seq, row_checksum(row)) for row in tombstones])
         self._insert("rows", list(records.values()))
-        self.keep_dropped(dropped)
+        self.record_dropped(dropped)
         self._insert("usage", [
-            with_checksum(*of, *map(sum, zip(self.usage(*of), more, strict=True))) for of, more in usage.items()
+            with_checksum(*group, *map(sum, zip(self.usage(*group), delta, strict=True)))
+            for group, delta in usage.items()
         ])
-        self.remember({schema.DIGEST: str(digest & DIGEST_MASK)})
-        return Changed(taken, dropped, list(digests.items()))
+        self.set_meta({schema.DIGEST: str(digest & DIGEST_MASK)})
+        return WriteResult(written, dropped, list(digests.items()))
 
-    def keep_dropped(self, dropped: Iterable[Dropped]) -> None:
+    def record_dropped(self, dropped: Iterable[DroppedContent]) -> None:
         """Record dropped content. Call this inside `writing`."""
         self._insert("dropped", [with_checksum(*it) for it in dropped])
 
@@ -129,26 +134,32 @@ class Ledger(LedgerReader):
         """Remove all rows. Call this inside `writing`."""
         for table in ("rows", "gone", "usage"):
             self._db.execute(f"DELETE FROM {table}")
-        self.remember({schema.DIGEST: "0"})
+        self.set_meta({schema.DIGEST: "0"})
 
     def _insert(self, table: str, rows: Sequence[tuple[Any, ...]]) -> None:
         """Insert many rows per statement, because this thread must reacquire the GIL after each statement."""
         for first in range(0, len(rows), STATEMENT_ROWS):
-            some = rows[first : first + STATEMENT_ROWS]
-            self._db.execute(f"INSERT OR REPLACE INTO {table} {values(some)}", [*chain(*some)])
+            batch = rows[first : first + STATEMENT_ROWS]
+            self._db.execute(f"INSERT OR REPLACE INTO {table} {values(batch)}", [*chain(*batch)])
 
-    def forget(self, now_ms: int, grace_ms: int, days: int) -> None:
+    def purge(self, now_ms: int, grace_ms: int, days: int) -> None:
         """Purge records of dropped content after `grace_ms`, and tombstones after `days` days."""
         day = now_ms // (24 * 3600 * 1000)
-        marks: dict[str, int] = json.loads(self.recall(MARKS) or "{}")
-        marks.setdefault(str(day), self.level.seq)
-        past = [seq for of, seq in marks.items() if int(of) <= day - days]
+        marks: dict[str, int] = json.loads(self.get_meta(DAY_MARKS_KEY) or "{}")
+        marks.setdefault(str(day), self.applied.seq)
+        expired = [seq for mark_day, seq in marks.items() if int(mark_day) <= day - days]
         with self.writing(is_synced=False):
             self._db.execute("DELETE FROM dropped WHERE at_ms < ?", (now_ms - grace_ms,))
-            if past:
-                self._db.execute("DELETE FROM gone WHERE seq <= ?", (max(past),))
-                self.remember({FORGOTTEN: str(max(*past, int(self.recall(FORGOTTEN) or 0)))})
-            self.remember({MARKS: json.dumps({of: seq for of, seq in marks.items() if int(of) > day - days})})
+            if expired:
+                self._db.execute("DELETE FROM gone WHERE seq <= ?", (max(expired),))
+                self.set_meta({PURGED_KEY: str(max(*expired, int(self.get_meta(PURGED_KEY) or 0)))})
+            self.set_meta(
+                {
+                    DAY_MARKS_KEY: json.dumps(
+                        {mark_day: seq for mark_day, seq in marks.items() if int(mark_day) > day - days}
+                    )
+                }
+            )
 
 
 class _Content(NamedTuple):
@@ -157,6 +168,6 @@ class _Content(NamedTuple):
 
 
 def _content(value: str | None) -> _Content:
-    found = {} if value is None else json.loads(value)
-    cid, size = found.get("cid", ""), found.get("size", 0)
+    fields = {} if value is None else json.loads(value)
+    cid, size = fields.get("cid", ""), fields.get("size", 0)
     return _Content(cid if isinstance(cid, str) else "", size if type(size) is int else 0)

@@ -7,7 +7,7 @@ import json
 from collections.abc import Callable
 
 from p2pfs.core.meta.buckets import BUCKET, OBJECT, PART, VERSION
-from p2pfs.core.meta.ledger import FULL, Change, Row, RowKey
+from p2pfs.core.meta.ledger import FULL, Row, RowKey, Txn
 
 
 class Quotas:
@@ -20,20 +20,20 @@ class Quotas:
         self._limits: dict[str, int] = {}
         self._used: collections.Counter[str] = collections.Counter()
 
-    def decide(self, change: Change, take: Callable[[Change], RowKey | None]) -> RowKey | None:
-        """Return the result of `take`, or `RowKey(FULL, bucket)` if the change would exceed a bucket's quota."""
+    def decide(self, change: Txn, evaluate: Callable[[Txn], RowKey | None]) -> RowKey | None:
+        """Return the result of `evaluate`, or `RowKey(FULL, bucket)` if the change would exceed a bucket's quota."""
         growth: dict[str, int] = collections.defaultdict(int)
-        for place, value in change.rows:
-            if place.kind in (OBJECT, VERSION, PART) and self._limit(place.bucket):
-                old = self._row(place)
-                growth[place.bucket] += _size(value) - _size(None if old is None else old.value)
+        for row_key, value in change.rows:
+            if row_key.kind in (OBJECT, VERSION, PART) and self._limit(row_key.bucket):
+                old = self._row(row_key)
+                growth[row_key.bucket] += _size(value) - _size(None if old is None else old.value)
         for bucket, size in growth.items():
             if size > 0 and self._used[bucket] + size > self._limit(bucket):
                 return RowKey(FULL, bucket)
-        refused = take(change)
-        if growth and refused is None:
+        rejection = evaluate(change)
+        if growth and rejection is None:
             self._used.update(growth)
-        return refused
+        return rejection
 
     def _limit(self, bucket: str) -> int:
         """Return the bucket's quota in bytes, or 0 if it has none."""

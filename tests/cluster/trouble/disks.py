@@ -8,7 +8,7 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 from devtools.harness.cluster import Node
-from devtools.harness.disk_census import Disk, Truth, count_root
+from devtools.harness.disk_census import Disk, DiskCensus, count_root
 from p2pfs import Client, errors
 from p2pfs.client.answers import Peer
 from p2pfs.core.ipld.cid import CID
@@ -36,46 +36,46 @@ def content(node: Node, cid: CID) -> bytes:
         return b"".join(client.read(cid))
 
 
-def disks(nodes: Iterable[Node], truth: Truth | None = None) -> list[Disk]:
+def disks(nodes: Iterable[Node], truth: DiskCensus | None = None) -> list[Disk]:
     """Return a census of the blocks on these nodes' disks."""
-    look = truth or Truth()
-    return [look.disk(node.data_dir) for node in nodes]
+    scanner = truth or DiskCensus()
+    return [scanner.disk(node.data_dir) for node in nodes]
 
 
-def below(found: Sequence[Disk], roots: Iterable[CID], copies: int) -> int:
-    """Count the under-replicated blocks. A leaf needs `copies` replicas, and a branch one on every disk."""
+def under_replicated(census: Sequence[Disk], roots: Iterable[CID], replicas: int) -> int:
+    """Count the under-replicated blocks. A leaf needs `replicas` replicas, and a branch one on every disk."""
     try:
-        return sum(count_root(found, root).below(copies, len(found)) for root in roots)
+        return sum(count_root(census, root).below(replicas, len(census)) for root in roots)
     except errors.Malformed:  # the root itself is on no disk
         return 1
 
 
-def above(found: Sequence[Disk], roots: Iterable[CID], copies: int) -> int:
-    """Count the leaves that have more than `copies` replicas on these disks."""
-    return sum(count > copies for root in roots for count in count_root(found, root).leaves.values())
+def over_replicated(census: Sequence[Disk], roots: Iterable[CID], replicas: int) -> int:
+    """Count the leaves that have more than `replicas` replicas on these disks."""
+    return sum(count > replicas for root in roots for count in count_root(census, root).leaves.values())
 
 
-def leaves(found: Sequence[Disk], roots: Iterable[CID]) -> dict[Multihash, int]:
+def leaves(census: Sequence[Disk], roots: Iterable[CID]) -> dict[Multihash, int]:
     """Return the size of every leaf below the roots."""
     sizes: dict[Multihash, int] = {}
     for root in roots:
-        for leaf in count_root(found, root).leaves:
-            sizes[leaf] = _size(leaf, found)
+        for leaf in count_root(census, root).leaves:
+            sizes[leaf] = _size(leaf, census)
     return sizes
 
 
-def _size(block: Multihash, found: Sequence[Disk]) -> int:
+def _size(block: Multihash, census: Sequence[Disk]) -> int:
     """Return a block's size from any remaining replica: a surplus one may have been dropped since the census."""
-    for disk in found:
+    for disk in census:
         if block in disk.blocks:
             with contextlib.suppress(FileNotFoundError):
                 return disk.blocks[block].stat().st_size
     raise AssertionError(f"{block.hex()} was seen, and is nowhere any more")
 
 
-def branches(found: Sequence[Disk], roots: Iterable[CID]) -> set[Multihash]:
+def branches(census: Sequence[Disk], roots: Iterable[CID]) -> set[Multihash]:
     """Return every branch below the roots."""
-    return {branch for root in roots for branch in count_root(found, root).branches}
+    return {branch for root in roots for branch in count_root(census, root).branches}
 
 
 def peers(node: Node) -> list[Peer]:
@@ -99,9 +99,9 @@ def placement(rows: Iterable[Peer]) -> Placement:
     return Placement(Candidate(row.id, row.capacity, row.zone) for row in rows)
 
 
-def share(blocks: Iterable[Multihash], owners: Placement, id: str, copies: int) -> set[Multihash]:
+def owned_blocks(blocks: Iterable[Multihash], owners: Placement, id: str, replicas: int) -> set[Multihash]:
     """Return the leaves that this member should hold."""
-    return {block for block in blocks if id in owners.owners(shard_of(block), copies)}
+    return {block for block in blocks if id in owners.owners(shard_of(block), replicas)}
 
 
 def requests(node: Node, verb: str) -> int:
@@ -119,7 +119,7 @@ def total(nodes: Iterable[Node], metric: str) -> int:
     return int(sum(node.metric(metric) for node in nodes))
 
 
-def is_at_rest(node: Node) -> bool:
+def is_settled(node: Node) -> bool:
     """Report whether the node's audit is current and idle, and finds no missing or under-replicated block."""
     with Client(str(node.control)) as client:
         status = client.status()

@@ -12,13 +12,13 @@ from types import TracebackType
 from typing import Any
 
 from devtools.harness.cluster import Cluster, wait_until
-from p2pfs.core.health import Figures
+from p2pfs.core.health import AuditCounts
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.multihash import Multihash
-from p2pfs.core.meta.pins import BUCKETS
+from p2pfs.core.meta.pins import PARTITIONS
 from p2pfs.core.protocol import block_batch, wire
 from p2pfs.core.protocol.wire import Line
-from p2pfs.core.swim.member import Member, news_from_wire, news_to_wire
+from p2pfs.core.swim.member import Member, gossip_from_wire, gossip_to_wire
 from p2pfs.net import tls
 from p2pfs.net.connection import connect
 from p2pfs.net.server import Session
@@ -29,25 +29,25 @@ Behaviour = Callable[["FakeMember", Session, Line], None]
 
 
 class FakeMember:
-    """A member that keeps its blocks in memory, and behaves correctly unless `does` overrides a verb."""
+    """A member that keeps its blocks in memory, and behaves correctly unless `overrides` overrides a verb."""
 
     def __init__(self, folder: Path, cluster: Cluster) -> None:
         self._cluster = cluster
         self._secret = cluster[0].options["cluster.secret"]
         self._folder = folder / "fake"
         self._stack = contextlib.ExitStack()
-        self.does: dict[str, Behaviour] = {}
-        self.asked: collections.Counter[str] = collections.Counter()
+        self.overrides: dict[str, Behaviour] = {}
+        self.requests: collections.Counter[str] = collections.Counter()
         """Requests so far, by verb."""
         self.blocks: dict[Multihash, bytes] = {}
-        self.over = threading.Event()
+        self.closed = threading.Event()
         """Set on exit; stalling handlers wait for it."""
 
     def __enter__(self) -> FakeMember:
-        material = sockets.material(self._folder, self._secret)
+        material = sockets.issue_tls_files(self._folder, self._secret)
         handlers = {name: self._handler(name) for name in _HONEST}
         server = self._stack.enter_context(sockets.running(self._folder, handlers, node=material))
-        self._stack.callback(self.over.set)
+        self._stack.callback(self.closed.set)
         self.member = Member(
             id=material.id, name="fake", addresses=(server.address,), incarnation=int(time.time() * 1000)
         )
@@ -55,7 +55,7 @@ class FakeMember:
         connection = connect(address, tls.client_context(*material.files), 10.0, None)
         with contextlib.closing(connection):
             connection.request("HELLO", wire.VERSION, self.member.id, "0" * 16, int(time.time() * 1000))
-            connection.request("MEMBERS", body=self.news())
+            connection.request("MEMBERS", body=self.broadcasts())
         for node in self._cluster:
             wait_until(lambda node=node: node.states().get("fake") == "alive", 60, f"{node.name} takes it for alive")
         return self
@@ -63,26 +63,26 @@ class FakeMember:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        self.over.set()
+        self.closed.set()
         self._stack.close()
 
     def _handler(self, verb: str) -> Callable[[Session, Line], None]:
         def handle(session: Session, line: Line) -> None:
-            asked = "GET" if verb == "TAKE" else verb  # TAKE shares the behaviour and the counter of GET
-            self.asked[asked] += 1
-            self.does.get(asked, _HONEST[asked])(self, session, line)
+            name = "GET" if verb == "TAKE" else verb  # TAKE shares the behaviour and the counter of GET
+            self.requests[name] += 1
+            self.overrides.get(name, _HONEST[name])(self, session, line)
 
         return handle
 
-    def hear(self, body: bytes) -> None:
+    def refute_suspicion(self, body: bytes) -> None:
         """Refute reports that it is suspect or dead, since it sometimes responds late on a busy machine."""
-        for row in news_from_wire(wire.parse_json(body, dict))[1]:
+        for row in gossip_from_wire(wire.parse_json(body, dict))[1]:
             if row.id == self.member.id and row.state != "alive" and row.incarnation >= self.member.incarnation:
                 self.member = self.member._replace(incarnation=row.incarnation + 1)
 
-    def news(self) -> bytes:
+    def broadcasts(self) -> bytes:
         """Return its gossip message, which only says that it is alive."""
-        return wire.dump_json(news_to_wire(self.member, []))
+        return wire.dump_json(gossip_to_wire(self.member, []))
 
 
 def stream_of(session: Session) -> Stream:
@@ -99,9 +99,9 @@ def _hello(fake: FakeMember, session: Session, line: Line) -> None:
     }))
 
 
-def _news(fake: FakeMember, session: Session, line: Line) -> None:
-    fake.hear(session.body())
-    session.reply(fake.news())
+def _gossip(fake: FakeMember, session: Session, line: Line) -> None:
+    fake.refute_suspicion(session.body())
+    session.reply(fake.broadcasts())
 
 
 def _have(fake: FakeMember, session: Session, line: Line) -> None:
@@ -120,7 +120,7 @@ def _put(fake: FakeMember, session: Session, line: Line) -> None:
 def _get(fake: FakeMember, session: Session, line: Line) -> None:
     data = fake.blocks.get(line.args[0].multihash)
     if data is None:
-        refuse(fake, session, line)
+        not_found(fake, session, line)
     else:
         session.reply(data)
 
@@ -160,18 +160,18 @@ def _bucket(fake: FakeMember, session: Session, line: Line) -> None:
 
 
 _HONEST: dict[str, Behaviour] = {
-    "HELLO": _hello, "PING": _news, "MEMBERS": _news, "PINGREQ": _text(b""), "HAVE": _have, "PUT": _put, "GET": _get,
-    "TAKE": _get,
+    "HELLO": _hello, "PING": _gossip, "MEMBERS": _gossip, "PINGREQ": _text(b""), "HAVE": _have, "PUT": _put,
+    "GET": _get, "TAKE": _get,
     "PUTS": _puts, "GETS": _gets,
-    "DISCARD": _text(b"0"), "PIN": _json({"changed": 0}), "DIGESTS": _text(b"\n".join([b"0" * 32] * BUCKETS)),
-    "BUCKET": _bucket, "HEALTH": _json({**Figures().to_wire(), "is_current": True, "is_running": False,
+    "DISCARD": _text(b"0"), "PIN": _json({"changed": 0}), "DIGESTS": _text(b"\n".join([b"0" * 32] * PARTITIONS)),
+    "BUCKET": _bucket, "HEALTH": _json({**AuditCounts().to_wire(), "is_current": True, "is_running": False,
                                           "oldest_scrub_s": None}),
 }
 
 
 # --- faulty behaviour ----------------------------------------------------------------------------------
 
-def refuse(fake: FakeMember, session: Session, line: Line) -> None:
+def not_found(fake: FakeMember, session: Session, line: Line) -> None:
     """Respond with NOT_FOUND."""
     session.has_replied = True
     stream_of(session).send(b"ERR NOT_FOUND it is not here\r\n")
@@ -180,22 +180,22 @@ def refuse(fake: FakeMember, session: Session, line: Line) -> None:
 def stall(fake: FakeMember, session: Session, line: Line) -> None:
     """Read the request, and never respond."""
     session.body()
-    fake.over.wait()
+    fake.closed.wait()
 
 
 def stall_in_body(fake: FakeMember, session: Session, line: Line) -> None:
     """Send half of the response to GET, then stall."""
-    _begin(fake, session, line)
-    fake.over.wait()
+    _send_half(fake, session, line)
+    fake.closed.wait()
 
 
 def close_in_body(fake: FakeMember, session: Session, line: Line) -> None:
     """Send half of the response to GET, then close the connection."""
-    _begin(fake, session, line)
+    _send_half(fake, session, line)
     stream_of(session).close()
 
 
-def _begin(fake: FakeMember, session: Session, line: Line) -> None:
+def _send_half(fake: FakeMember, session: Session, line: Line) -> None:
     data = fake.blocks[line.args[0].multihash]
     session.has_replied = True
     stream_of(session).send(wire.format_ok(len(data)), data[: len(data) // 2])
@@ -225,17 +225,17 @@ def garbage(fake: FakeMember, session: Session, line: Line) -> None:
     stream_of(session).send(b"\xff\x00 HTTP/1.1 418 teapot\r\n" * 40)
 
 
-def claim(fake: FakeMember, session: Session, line: Line) -> None:
+def claim_all(fake: FakeMember, session: Session, line: Line) -> None:
     """Respond to HAVE that it has every block."""
     session.reply(b"1" * len(session.body().split(b"\n")))
 
 
-def pretend_small(fake: FakeMember, session: Session, line: Line) -> None:
+def fake_puts(fake: FakeMember, session: Session, line: Line) -> None:
     """Respond to PUTS that it already had all blocks, and store none."""
     session.reply(b"\n".join(b"old" for _ in block_batch.unpack(memoryview(session.body()))))
 
 
-def pretend(fake: FakeMember, session: Session, line: Line) -> None:
+def fake_put(fake: FakeMember, session: Session, line: Line) -> None:
     """Respond to PUT that it already had the block, and do not store it."""
     data = bytearray(line.length)
     session.body_into(memoryview(data))

@@ -25,7 +25,7 @@ from p2pfs.net.server import Session
 from tests.cluster.trouble.fake_member import FakeMember
 
 MIB = 1024 * 1024
-MEMORY = 200 * MIB
+MAX_MEMORY = 200 * MIB
 """No node may exceed this, whatever it is sent."""
 
 
@@ -51,14 +51,14 @@ def greenlets(node: Node) -> int:
     return node.log()[known:].count('<Greenlet "')
 
 
-def refused(node: Node, why: str) -> float:
+def refused(node: Node, reason: str) -> float:
     with Client(str(node.control)) as client:
         lines = client.metrics().splitlines()
-    label = f'p2pfs_refused_connections_total{{why="{why}"}} '
+    label = f'p2pfs_refused_connections_total{{why="{reason}"}} '
     return sum(float(line.removeprefix(label)) for line in lines if line.startswith(label))
 
 
-def work(cluster: Cluster, folder: Path, turn: int) -> None:
+def store_and_get(cluster: Cluster, folder: Path, turn: int) -> None:
     """Store a file at the attacked node, and read it back there and at another node."""
     path, back = folder / f"f{turn}", folder / f"back{turn}"
     path.write_bytes(random.randbytes(2 * MIB))
@@ -80,7 +80,7 @@ def no_ghosts(cluster: Cluster) -> None:
             client.status()
 
 
-def no_garbage(cluster: Cluster) -> None:
+def no_future_values(cluster: Cluster) -> None:
     for node in cluster:
         for row in node.json("peers"):
             assert row["incarnation"] < 2**50
@@ -88,7 +88,7 @@ def no_garbage(cluster: Cluster) -> None:
     wait_until(lambda: "hours in the future" in cluster[0].log(), 60, "stamps of the far future are named")
 
 
-def silent_ones_went(cluster: Cluster) -> None:
+def idle_were_evicted(cluster: Cluster) -> None:
     wait_until(lambda: refused(cluster[0], "crowd") > 0, 60, "the silent ones go when others come")
 
 
@@ -101,38 +101,39 @@ def too_fast_were_refused(cluster: Cluster) -> None:
     wait_until(lambda: refused(cluster[0], "rate") > 0, 60, "those that come too fast are refused")
 
 
-def nothing_more(cluster: Cluster) -> None:
+def no_check(cluster: Cluster) -> None:
     pass
 
 
 CHECKS: dict[str, Callable[[Cluster], None]] = {
-    "trickle": silent_ones_went, "handshakes": too_fast_were_refused, "knocks": too_fast_were_refused,
-    "connections": too_many_were_refused, "crawl": too_many_were_refused, "ghosts": no_ghosts, "clocks": no_garbage,
+    "trickle": idle_were_evicted, "handshakes": too_fast_were_refused, "knocks": too_fast_were_refused,
+    "connections": too_many_were_refused, "crawl": too_many_were_refused, "ghosts": no_ghosts,
+    "clocks": no_future_values,
 }
 
 
 @pytest.mark.parametrize("attack", [name for name in ATTACKS if name != "pins"])
-def test_others_are_served_under_attack_and_nothing_stays(cluster: Cluster, tmp_path: Path, attack: str) -> None:
+def test_node_serves_under_attack_and_leaks_nothing(cluster: Cluster, tmp_path: Path, attack: str) -> None:
     victim = cluster[0]
-    work(cluster, tmp_path, 0)
+    store_and_get(cluster, tmp_path, 0)
     before, open_before = descriptors(victim), victim.metric("p2pfs_connections")
     running_before = greenlets(victim)
     with under_attack(attack, victim.address, victim.options["cluster.secret"]):
-        work(cluster, tmp_path, 1)
+        store_and_get(cluster, tmp_path, 1)
         states = [node.states() for node in cluster]
         assert all(found[node.name] == "alive" for found in states for node in cluster), states
-        CHECKS.get(attack, nothing_more)(cluster)
+        CHECKS.get(attack, no_check)(cluster)
     for node in cluster:
-        assert node.memory("VmHWM") < MEMORY
+        assert node.memory("VmHWM") < MAX_MEMORY
         assert node.metric("p2pfs_greenlet_failures_total") == 0, node.log()[-3000:]
-    few = MAX_UNAUTHENTICATED_PER_HOST // 4
-    wait_until(lambda: victim.metric("p2pfs_connections") <= open_before + few, 60, "the connections are over")
-    wait_until(lambda: descriptors(victim) <= before + few, 60, "the descriptors are closed")
-    wait_until(lambda: greenlets(victim) <= running_before + few, 60, "the greenlets are over")
+    slack = MAX_UNAUTHENTICATED_PER_HOST // 4
+    wait_until(lambda: victim.metric("p2pfs_connections") <= open_before + slack, 60, "the connections are over")
+    wait_until(lambda: descriptors(victim) <= before + slack, 60, "the descriptors are closed")
+    wait_until(lambda: greenlets(victim) <= running_before + slack, 60, "the greenlets are over")
     wait_until(lambda: victim.json("status", check=False)[0]["buffers_in_use"] == 0, 60, "the buffers are free")
 
 
-def test_a_million_pins_fill_the_catalog_and_no_more(tmp_path: Path) -> None:
+def test_pin_flood_stops_at_max_pins(tmp_path: Path) -> None:
     with Cluster(tmp_path, 2, cluster__replicas="2", cluster__write_quorum="2", storage__max_pins="1500") as cluster:
         victim, other = cluster
         path = tmp_path / "mine"
@@ -150,7 +151,7 @@ def test_a_million_pins_fill_the_catalog_and_no_more(tmp_path: Path) -> None:
         for node in cluster:
             status = node.json("status", check=False)[0]
             assert status["pins"] + status["tombstones"] <= 1500
-            assert node.memory("VmHWM") < MEMORY
+            assert node.memory("VmHWM") < MAX_MEMORY
             assert node.metric("p2pfs_greenlet_failures_total") == 0
         assert any("nearly full" in reason for reason in victim.json("status", check=False)[0]["reasons"])
 
@@ -168,19 +169,19 @@ GARBAGE: dict[str, dict[str, Any]] = {
 def test_garbage_in_hello_is_refused_and_others_are_served(tmp_path: Path) -> None:
     options = {"cluster__replicas": "2", "cluster__write_quorum": "2", "repair__sync_interval": "1s"}
     with Cluster(tmp_path, 2, **options) as cluster, FakeMember(tmp_path, cluster) as fake:
-        told: dict[str, Any] = {}
+        overrides: dict[str, Any] = {}
 
         def hello(member: FakeMember, session: Session, line: Line) -> None:
             answer = {"version": wire.VERSION, "id": member.member.id, "instance": "0" * 16, "time_ms": 0}
-            session.reply(wire.dump_json(answer | {"name": "fake"} | told))
+            session.reply(wire.dump_json(answer | {"name": "fake"} | overrides))
 
-        fake.does["HELLO"] = hello
+        fake.overrides["HELLO"] = hello
         for garbage in GARBAGE.values():
-            told.clear()
-            told.update(garbage)
-            asked = fake.asked["HELLO"]
-            wait_until(lambda asked=asked: fake.asked["HELLO"] > asked, 60, f"somebody says HELLO for {garbage}")
-        work(cluster, tmp_path, 0)
+            overrides.clear()
+            overrides.update(garbage)
+            count = fake.requests["HELLO"]
+            wait_until(lambda count=count: fake.requests["HELLO"] > count, 60, f"somebody says HELLO for {garbage}")
+        store_and_get(cluster, tmp_path, 0)
         for node in cluster:
             assert node.metric("p2pfs_greenlet_failures_total") == 0, node.log()[-3000:]
             assert abs(max(row["clock_ahead_s"] for row in node.json("peers"))) < 2**44

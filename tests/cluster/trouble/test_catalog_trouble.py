@@ -28,7 +28,7 @@ def remove(database: Path) -> None:
         part.unlink()
 
 
-def spoil(database: Path) -> None:
+def corrupt(database: Path) -> None:
     """Overwrite all pages but the first and last with garbage, and delete the log that could repair them."""
     for log in database.parent.glob(database.name + "-*"):
         log.unlink()
@@ -38,7 +38,7 @@ def spoil(database: Path) -> None:
         file.write(random.Random(1).randbytes(size - 2 * 4096))
 
 
-@pytest.mark.parametrize("harm", [remove, spoil])
+@pytest.mark.parametrize("harm", [remove, corrupt])
 def test_one_of_three_nodes_loses_its_catalog(cluster: Cluster, tmp_path: Path, harm: Callable[[Path], None]) -> None:
     a, b, c = cluster
     path = store(a, tmp_path, f"{harm.__name__}.bin")
@@ -56,7 +56,7 @@ def test_one_of_three_nodes_loses_its_catalog(cluster: Cluster, tmp_path: Path, 
     cluster.wait_alive()
 
 
-@pytest.mark.parametrize("harm", [remove, spoil])
+@pytest.mark.parametrize("harm", [remove, corrupt])
 def test_a_cluster_of_one_loses_its_catalog_right_after_a_store(tmp_path: Path, harm: Callable[[Path], None]) -> None:
     with Cluster(tmp_path, 1) as alone:
         (node,) = alone
@@ -76,7 +76,7 @@ def test_a_cluster_of_one_loses_its_catalog_right_after_a_store(tmp_path: Path, 
         assert (tmp_path / "back").read_bytes() == gone.read_bytes()
 
 
-def test_what_one_node_removed_another_one_restores(cluster: Cluster, tmp_path: Path) -> None:
+def test_restore_on_another_node(cluster: Cluster, tmp_path: Path) -> None:
     a, b, c = cluster
     path = store(a, tmp_path, "wanted.bin")
     (row,) = [row for row in a.json("ls") if row["name"] == "wanted.bin"]

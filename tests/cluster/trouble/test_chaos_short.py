@@ -9,42 +9,42 @@ from pathlib import Path
 import pytest
 
 from devtools.chaos.__main__ import Chaos, parse
-from devtools.chaos.faults import ALL, DAMAGE, damage, lanes
+from devtools.chaos.faults import ALL, DAMAGE, damage, tracks
 from devtools.chaos.fork import OBJECTS
-from p2pfs.core.raft.voter_selection import wanted_voters
+from p2pfs.core.raft.voter_selection import target_voter_count
 
 SEED = 4
 
 
 def test_the_seed_alone_makes_the_plan() -> None:
     def first(seed: int, size: int) -> list[str]:
-        return [str(step) for lane in lanes(seed, ALL, size).values() for step in itertools.islice(lane, 50)]
+        return [str(step) for plan in tracks(seed, ALL, size).values() for step in itertools.islice(plan, 50)]
 
     assert first(1, 5) == first(1, 5)
     assert first(1, 5) != first(2, 5)
     assert first(1, 5) != first(1, 3)
 
 
-def test_damage_hurts_one_disk_at_a_time_and_every_fault_comes() -> None:
+def test_plan_damages_one_disk_at_a_time_and_covers_all_faults() -> None:
     for seed in range(20):
-        plans = lanes(seed, ALL, 5)
+        plans = tracks(seed, ALL, 5)
         assert all(len(step.nodes) == 1 for step in itertools.islice(plans["damage"], 200))
         assert all(len(set(step.nodes)) == len(step.nodes) <= 5 for step in itertools.islice(plans["trouble"], 200))
-    plans = lanes(1, ALL, 5)
-    assert {step.kind for lane in plans.values() for step in itertools.islice(lane, 10)} == set(ALL)
+    plans = tracks(1, ALL, 5)
+    assert {step.kind for plan in plans.values() for step in itertools.islice(plan, 10)} == set(ALL)
 
 
 def test_by_default_five_nodes_vote_and_at_most_two_are_restored_at_once() -> None:
     size = parse([]).nodes
-    assert wanted_voters(size) == 5
-    steps = list(itertools.islice(lanes(1, ["restore"], size)["damage"], 100))
+    assert target_voter_count(size) == 5
+    steps = list(itertools.islice(tracks(1, ["restore"], size)["damage"], 100))
     assert {(len(step.nodes), step.is_exclusive) for step in steps} == {(1, False), (2, True)}
 
 
-def test_only_the_wanted_faults_are_played() -> None:
-    plans = lanes(1, ["kill", *DAMAGE], 3)
+def test_plan_has_only_the_selected_faults() -> None:
+    plans = tracks(1, ["kill", *DAMAGE], 3)
     assert {step.kind for step in itertools.islice(plans["trouble"], 50)} == {"kill"}
-    assert list(lanes(1, ["kill"], 3)["damage"]) == []
+    assert list(tracks(1, ["kill"], 3)["damage"]) == []
 
 
 @pytest.mark.parametrize(("kind", "is_as_long"), [("flip", True), ("truncate", False)])
@@ -67,10 +67,10 @@ def test_an_unknown_fault_is_refused(capsys: pytest.CaptureFixture[str]) -> None
 
 
 @pytest.mark.timeout(600)
-def test_no_promise_breaks_under_kills_pauses_and_flips(tmp_path: Path) -> None:
+def test_invariants_hold_under_kills_pauses_and_flips(tmp_path: Path) -> None:
     chaos = Chaos(tmp_path, SEED, 3, ["kill", "pause", "flip"], use_netns=False)
     chaos.run(8)
-    assert chaos.broken == []
+    assert chaos.violations == []
     assert len(chaos.report["faults"]) >= 2
     assert chaos.report["operations"]["store"]["OK"] >= 5
     assert chaos.report["disks"]["kept_roots"] >= 3
@@ -82,5 +82,5 @@ def test_no_promise_breaks_under_kills_pauses_and_flips(tmp_path: Path) -> None:
 def test_a_fork_leaves_conflicts_that_can_be_restored(tmp_path: Path) -> None:
     chaos = Chaos(tmp_path, SEED, 3, ["fork"], use_netns=False)
     chaos.run(8)
-    assert chaos.broken == []
+    assert chaos.violations == []
     assert chaos.report["conflicts_restored"] == OBJECTS

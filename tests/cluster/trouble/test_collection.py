@@ -46,10 +46,10 @@ def store(node: Node, folder: Path, name: str, size: int = 700 * KIB) -> Path:
 
 
 def disk(node: Node) -> dict[Multihash, Path]:
-    return disk_census.Truth().disk(node.data_dir).blocks
+    return disk_census.DiskCensus().disk(node.data_dir).blocks
 
 
-def plant(node: Node, count: int) -> dict[str, int]:
+def plant_garbage(node: Node, count: int) -> dict[str, int]:
     """Add unpinned blocks twice as old as the grace period, as failed stores leave. Returns their sizes by name."""
     planted = {}
     for number in range(count):
@@ -70,15 +70,15 @@ def make_old(*paths: Path) -> None:
         os.utime(path, (then, then))
 
 
-def planted_here(node: Node, planted: dict[str, int]) -> set[str]:
+def remaining_garbage(node: Node, planted: dict[str, int]) -> set[str]:
     return {path.name for path in disk(node).values()} & planted.keys()
 
 
 def gc(node: Node, *options: str) -> tuple[int, dict[str, Any]]:
     """Run `gc`, and return its exit code and report."""
     done = node.cli("--json", "gc", *options, check=False)
-    said: dict[str, Any] = json.loads(done.stdout)
-    return done.returncode, said
+    report: dict[str, Any] = json.loads(done.stdout)
+    return done.returncode, report
 
 
 def wait_first_audit(cluster: Cluster) -> None:
@@ -94,7 +94,7 @@ def assert_equal(node: Node, path: Path) -> None:
     assert back.read_bytes() == path.read_bytes()
 
 
-def test_what_was_removed_is_kept_for_the_grace_and_restored_by_another_node(cluster: Cluster, tmp_path: Path) -> None:
+def test_removed_pin_is_restorable_during_grace(cluster: Cluster, tmp_path: Path) -> None:
     a, b, c = cluster
     path = store(a, tmp_path, "kept")
     before = [disk(node) for node in cluster]
@@ -102,33 +102,33 @@ def test_what_was_removed_is_kept_for_the_grace_and_restored_by_another_node(clu
         make_old(*blocks.values())  # so that only the tombstone protects the blocks, and not their age
     a.cli("rm", "kept")
     for node in cluster:
-        code, said = gc(node)
-        assert (code, said["collected_blocks"], said["held_up"]) == (0, 0, "")
-        assert said["waiting_blocks"] >= 1
+        code, report = gc(node)
+        assert (code, report["collected_blocks"], report["held_up"]) == (0, 0, "")
+        assert report["waiting_blocks"] >= 1
     assert [disk(node).keys() for node in cluster] == [blocks.keys() for blocks in before]
     b.cli("restore", "kept")
     assert_equal(c, path)
 
 
-def test_a_dry_run_removes_nothing_and_tells_what_the_next_one_collects(cluster: Cluster, tmp_path: Path) -> None:
+def test_dry_run_predicts_the_next_gc(cluster: Cluster, tmp_path: Path) -> None:
     a = cluster[0]
     path = store(a, tmp_path, "beside")
     wait_first_audit(cluster)
-    planted = plant(a, 5)
+    planted = plant_garbage(a, 5)
     before = disk(a).keys()
     dry = gc(a, "--dry-run")
     assert dry == gc(a, "--dry-run")
     assert disk(a).keys() == before
-    code, said = gc(a)
-    assert (code, said) == (0, {**dry[1], "dry_run": False})
-    assert (said["collected_blocks"], said["collected_bytes"], said["held_up"]) == (5, sum(planted.values()), "")
-    assert not planted_here(a, planted)
+    code, report = gc(a)
+    assert (code, report) == (0, {**dry[1], "dry_run": False})
+    assert (report["collected_blocks"], report["collected_bytes"], report["held_up"]) == (5, sum(planted.values()), "")
+    assert not remaining_garbage(a, planted)
     assert len(disk(a)) == len(before) - 5
     assert gc(a)[1]["collected_blocks"] == 0
     assert_equal(a, path)
 
 
-def test_a_branch_that_nobody_has_holds_it_up_everywhere_until_it_is_back(cluster: Cluster, tmp_path: Path) -> None:
+def test_lost_branch_pauses_gc_everywhere(cluster: Cluster, tmp_path: Path) -> None:
     a, b, c = cluster
     broken, whole = store(a, tmp_path, "broken"), store(b, tmp_path, "whole")
     cid = CID.parse(a.json("stat", "broken")[0]["cid"])
@@ -141,12 +141,12 @@ def test_a_branch_that_nobody_has_holds_it_up_everywhere_until_it_is_back(cluste
         node.start()
     cluster.wait_alive()
     wait_first_audit(cluster)
-    planted = plant(a, 2)
+    planted = plant_garbage(a, 2)
     before = [disk(node).keys() for node in cluster]
     for node in cluster:
-        code, said = gc(node)
-        assert (code, said["collected_blocks"]) == (1, 0)
-        assert str(cid) in said["held_up"]
+        code, report = gc(node)
+        assert (code, report["collected_blocks"]) == (1, 0)
+        assert str(cid) in report["held_up"]
         assert gc(node, "--dry-run")[0] == 0
     # nothing was deleted, not even the leaves below the lost branch
     assert [disk(node).keys() for node in cluster] == before
@@ -155,33 +155,33 @@ def test_a_branch_that_nobody_has_holds_it_up_everywhere_until_it_is_back(cluste
     receipt = c.json("store", str(broken))[0]
     assert receipt["new_blocks"] == 1
     assert gc(a)[0] == 0
-    assert not planted_here(a, planted)
+    assert not remaining_garbage(a, planted)
     assert_equal(b, broken)
 
 
-def test_a_member_that_is_away_holds_it_up_until_it_is_forgotten(tmp_path: Path) -> None:
+def test_dead_member_pauses_gc_until_forgotten(tmp_path: Path) -> None:
     with Cluster(tmp_path, 3, **OPTIONS) as cluster:
         a, b, c = cluster
         path = store(a, tmp_path, "held")
         wait_first_audit(cluster)
-        planted = plant(a, 3)
+        planted = plant_garbage(a, 3)
         c.kill()
-        code, said = gc(a)  # the failure has not been detected yet
-        assert (code, said["collected_blocks"]) == (1, 0)
-        assert "node-c" in said["held_up"]
+        code, report = gc(a)  # the failure has not been detected yet
+        assert (code, report["collected_blocks"]) == (1, 0)
+        assert "node-c" in report["held_up"]
         wait_until(lambda: a.states()["node-c"] == "dead", 60, "it counts as dead")
         done = a.cli("gc", check=False)
         assert done.returncode == 1
         assert "node-c" in done.stderr and "forget" in done.stderr
-        assert planted_here(a, planted) == planted.keys()
+        assert remaining_garbage(a, planted) == planted.keys()
         assert any("node-c" in reason for reason in a.json("status", check=False)[0]["reasons"])
         b.cli("forget", "node-c")
         wait_until(lambda: gc(a)[0] == 0, 60, "nothing holds it up")
-        assert not planted_here(a, planted)
+        assert not remaining_garbage(a, planted)
         assert_equal(b, path)
 
 
-def test_a_node_without_room_for_a_pin_keeps_its_blocks_and_says_so_everywhere(tmp_path: Path) -> None:
+def test_full_catalog_pauses_gc_everywhere(tmp_path: Path) -> None:
     options = {**OPTIONS, "cluster__replicas": "3", "storage__gc_grace": "1s"}
     nodes = Cluster(tmp_path, 3, **options)
     nodes.nodes[2].options["storage.max_pins"] = "1"
@@ -191,54 +191,54 @@ def test_a_node_without_room_for_a_pin_keeps_its_blocks_and_says_so_everywhere(t
         store(a, tmp_path, "first")
         wait_until(lambda: len(c.json("ls")) == 1, 60, "the pin is everywhere")
         path = store(a, tmp_path, "second")
-        blocks = wanted_of([disk_census.Truth().disk(a.data_dir)], a.json("stat", "second")[0])
+        blocks = live_blocks([disk_census.DiskCensus().disk(a.data_dir)], a.json("stat", "second")[0])
         wait_until(lambda: disk(c).keys() >= blocks, 60, "the third copy is there")
         assert len(c.json("ls")) == 1
-        planted = plant(a, 1)
+        planted = plant_garbage(a, 1)
         make_old(*disk(c).values())
-        code, said = gc(c)
-        assert (code, said["collected_blocks"]) == (1, 0)
-        assert "full with 1 records; see [storage] max_pins on this node" in said["held_up"]
+        code, report = gc(c)
+        assert (code, report["collected_blocks"]) == (1, 0)
+        assert "full with 1 records; see [storage] max_pins on this node" in report["held_up"]
         assert disk(c).keys() >= blocks
-        code, said = gc(a)
-        assert (code, said["collected_blocks"]) == (1, 0)
-        assert "node-c (its catalog is full; see [storage] max_pins there)" in said["held_up"]
+        code, report = gc(a)
+        assert (code, report["collected_blocks"]) == (1, 0)
+        assert "node-c (its catalog is full; see [storage] max_pins there)" in report["held_up"]
         assert any("max_pins" in reason for reason in c.json("status", check=False)[0]["reasons"])
         assert c.stop() == 0
         del c.options["storage.max_pins"]
         c.start()
         wait_until(lambda: gc(c)[0] == gc(a)[0] == 0, 60, "nothing holds it up")
         assert disk(c).keys() >= blocks
-        assert not planted_here(a, planted)
+        assert not remaining_garbage(a, planted)
         assert_equal(c, path)
 
 
-def test_what_a_restore_or_a_partial_car_finds_in_one_copy_has_two_when_it_is_acknowledged(tmp_path: Path) -> None:
+def test_restore_and_import_rereplicate_before_acknowledging(tmp_path: Path) -> None:
     with Cluster(tmp_path, 2, **OPTIONS, repair__rate="64KiB") as cluster:  # repair would take 4 s for each leaf
         a, b = cluster
         path = store(a, tmp_path, "thin", 4 * 256 * KIB)
         root = CID.parse(a.json("stat", "thin")[0]["cid"])
-        blocks = wanted_of([disk_census.Truth().disk(a.data_dir)], a.json("stat", "thin")[0])
+        blocks = live_blocks([disk_census.DiskCensus().disk(a.data_dir)], a.json("stat", "thin")[0])
         a.cli("export", "thin", "-o", str(tmp_path / "whole.car"))
         leave_branches_only(tmp_path / "whole.car", tmp_path / "part.car")
 
-        def take_away_one_copy_each() -> None:
+        def drop_one_replica_each() -> None:
             a.cli("rm", str(root))
-            leaves = sorted(disk_census.count_root([disk_census.Truth().disk(a.data_dir)], root).leaves)
+            leaves = sorted(disk_census.count_root([disk_census.DiskCensus().disk(a.data_dir)], root).leaves)
             for node, gone in ((a, leaves[:2]), (b, leaves[2:])):
                 for block in gone:
                     disk(node)[block].unlink()
 
-        take_away_one_copy_each()
+        drop_one_replica_each()
         b.cli("restore", "thin")
         assert disk(a).keys() == disk(b).keys() == blocks
-        take_away_one_copy_each()
+        drop_one_replica_each()
         receipt = b.json("import", "--name=thin", str(tmp_path / "part.car"))[0]
         assert disk(a).keys() == disk(b).keys() == blocks
         assert (receipt["blocks"], receipt["replicas"]) == (1, 2)
         assert a.json("ls")[0]["blocks"] == len(blocks)
         assert_equal(a, path)
-        take_away_one_copy_each()
+        drop_one_replica_each()
         b.kill()
         done = a.cli("restore", "thin", check=False)
         assert done.returncode == 3  # half of the leaves were only on the killed node
@@ -255,7 +255,7 @@ def leave_branches_only(whole: Path, part: Path) -> None:
                 target.write(car.frame(cid, data) + data)
 
 
-def test_what_was_collected_cannot_be_restored_and_that_is_said(tmp_path: Path) -> None:
+def test_restore_of_collected_pin_fails(tmp_path: Path) -> None:
     with Cluster(tmp_path, 3, **OPTIONS, storage__gc_grace="1s") as cluster:
         a, b, c = cluster
         other = store(c, tmp_path, "other")
@@ -266,8 +266,10 @@ def test_what_was_collected_cannot_be_restored_and_that_is_said(tmp_path: Path) 
         def is_gone() -> bool:
             for node in cluster:
                 gc(node)
-            disks = [disk_census.Truth().disk(node.data_dir) for node in cluster]
-            return {block for found in disks for block in found.blocks} == wanted_of(disks, b.json("stat", "other")[0])
+            disks = [disk_census.DiskCensus().disk(node.data_dir) for node in cluster]
+            return {block for found in disks for block in found.blocks} == live_blocks(
+                disks, b.json("stat", "other")[0]
+            )
 
         wait_until(is_gone, 60, "the blocks of the other file are all there is")
         done = b.cli("restore", "gone", check=False)
@@ -277,12 +279,12 @@ def test_what_was_collected_cannot_be_restored_and_that_is_said(tmp_path: Path) 
         assert_equal(b, other)
 
 
-def wanted_of(disks: list[disk_census.Disk], row: dict[str, Any]) -> set[Multihash]:
+def live_blocks(disks: list[disk_census.Disk], row: dict[str, Any]) -> set[Multihash]:
     root = disk_census.count_root(disks, CID.parse(row["cid"]))
     return {*root.leaves, *root.branches}
 
 
-def test_a_catalog_begun_anew_on_a_cluster_of_one_collects_nothing_until_it_is_put_back(tmp_path: Path) -> None:
+def test_lost_catalog_pauses_gc_on_a_lone_node(tmp_path: Path) -> None:
     with Cluster(tmp_path, 1) as cluster:
         (a,) = cluster
         path = store(a, tmp_path, "only")
@@ -290,14 +292,14 @@ def test_a_catalog_begun_anew_on_a_cluster_of_one_collects_nothing_until_it_is_p
         journal = (a.data_dir / "catalog.jsonl").read_bytes()
         for part in a.data_dir.glob("catalog.*"):
             part.unlink()
-        planted = plant(a, 2)
+        planted = plant_garbage(a, 2)
         before = disk(a)
         make_old(*before.values())
         a.start()
         assert a.json("ls") == []
-        code, said = gc(a)
-        assert (code, said["collected_blocks"]) == (1, 0)
-        assert "catalog" in said["held_up"]
+        code, report = gc(a)
+        assert (code, report["collected_blocks"]) == (1, 0)
+        assert "catalog" in report["held_up"]
         a.kill()
         a.start()  # the loss must be remembered across a restart
         assert gc(a)[0] == 1
@@ -308,11 +310,11 @@ def test_a_catalog_begun_anew_on_a_cluster_of_one_collects_nothing_until_it_is_p
         (a.data_dir / "catalog.jsonl").write_bytes(journal)
         a.start()
         wait_until(lambda: gc(a)[0] == 0, 60, "nothing holds it up")
-        assert not planted_here(a, planted)
+        assert not remaining_garbage(a, planted)
         assert_equal(a, path)
 
 
-def test_a_full_node_collects_and_takes_again(tmp_path: Path) -> None:
+def test_full_node_accepts_writes_after_gc(tmp_path: Path) -> None:
     with Cluster(tmp_path, 1, storage__max_size="2MiB", storage__gc_grace="1s") as cluster:
         (a,) = cluster
         store(a, tmp_path, "large", 2048 * KIB - 1000)

@@ -10,11 +10,11 @@ from pathlib import Path
 import pytest
 
 from devtools.bench.__main__ import main
-from devtools.bench.delay import PORT, distances, far
+from devtools.bench.delay import PORT, delayed_network, namespaced_cluster
 from devtools.harness.cluster import Node, wait_until
 from devtools.harness.processes import MIB
-from p2pfs.core.peer_window import LEAST
-from p2pfs.node.members.peer import LANES
+from p2pfs.core.peer_window import MIN_WINDOW
+from p2pfs.node.members.peer import POOL_SIZES
 
 ROUND_TRIP_S = 0.06
 FILE_MIB = 48
@@ -42,18 +42,18 @@ def round_trips_ms(node: Node) -> list[float]:
     return [] if None in others else others
 
 
-def test_a_far_member_gets_more_blocks_at_once(tmp_path: Path) -> None:
+def test_high_latency_peer_gets_more_connections(tmp_path: Path) -> None:
     file = tmp_path / "data.bin"
     file.write_bytes(random.randbytes(FILE_MIB * MIB))
-    with distances(ROUND_TRIP_S) as links, far(tmp_path, links) as cluster:
+    with delayed_network(ROUND_TRIP_S) as links, namespaced_cluster(tmp_path, links) as cluster:
         delays_ms = wait_until(lambda: round_trips_ms(cluster[0]), 30, "each other member has answered a probe")
         assert min(delays_ms) >= 1000 * ROUND_TRIP_S
         cluster[0].cli("store", str(file))
-        assert connections(cluster[0], f"{links.ip(1)}:{PORT}") > LEAST + sum(LANES.values())
+        assert connections(cluster[0], f"{links.ip(1)}:{PORT}") > MIN_WINDOW + sum(POOL_SIZES.values())
         cluster[2].cli("get", file.name, "-o", str(tmp_path / "back"))
     assert (tmp_path / "back").read_bytes() == file.read_bytes()
 
 
 @pytest.mark.slow
-def test_the_bench_measures_it(tmp_path: Path) -> None:
+def test_delay_benchmark_runs(tmp_path: Path) -> None:
     assert main(["--runs=1", "--size=32", "delay"]) == 0

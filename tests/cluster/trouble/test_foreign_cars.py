@@ -20,7 +20,7 @@ from tests.unit.core.dags import node as dag_node
 
 VECTORS = Path(__file__).resolve().parents[2] / "vectors"
 CARS = {Path(car["file"]).name: car for car in json.loads((VECTORS / "public.json").read_text())["cars"]}
-SECONDS = 60.0
+TIMEOUT_S = 60.0
 
 
 @pytest.fixture(scope="module")
@@ -30,19 +30,21 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
         yield cluster[0]
 
 
-def named(*expectations: str) -> list[str]:
+def cases(*expectations: str) -> list[str]:
     """Return the names of the cases that have one of these expected results."""
     return [name for name, car in CARS.items() if car["expect"] in expectations]
 
 
-def take(node: Node, name: str) -> subprocess.CompletedProcess[str]:
+def import_case(node: Node, name: str) -> subprocess.CompletedProcess[str]:
     """Import the CAR file of a case."""
-    return node.cli("--json", "import", f"--name={name}", str(VECTORS / "public" / name), check=False, timeout=SECONDS)
+    return node.cli(
+        "--json", "import", f"--name={name}", str(VECTORS / "public" / name), check=False, timeout=TIMEOUT_S
+    )
 
 
 def cat(node: Node, ref: str, *options: str) -> bytes:
     """Return the bytes of a stored file."""
-    done = forkserver.run(CLI.name, f"--node={node.control}", "cat", *options, ref, env=os.environ, timeout=SECONDS)
+    done = forkserver.run(CLI.name, f"--node={node.control}", "cat", *options, ref, env=os.environ, timeout=TIMEOUT_S)
     done.check_returncode()
     return done.stdout
 
@@ -52,10 +54,10 @@ def is_alive(node: Node) -> bool:
     return node.cli("status", check=False).returncode == 0
 
 
-@pytest.mark.parametrize("name", named("accept"))
-def test_what_is_right_is_taken_and_comes_out_as_it_went_in(node: Node, name: str, tmp_path: Path) -> None:
+@pytest.mark.parametrize("name", cases("accept"))
+def test_valid_car_round_trips(node: Node, name: str, tmp_path: Path) -> None:
     car = CARS[name]
-    done = take(node, name)
+    done = import_case(node, name)
     assert done.returncode == 0, done.stderr
     roots = [root["cid"] for root in json.loads(done.stdout)["roots"]]
     assert roots == car.get("roots", [car["root"]])
@@ -73,23 +75,23 @@ def test_what_is_right_is_taken_and_comes_out_as_it_went_in(node: Node, name: st
 
 def check_entry(node: Node, ref: str, entry: dict[str, Any]) -> None:
     """Check that a path matches its expected entry."""
-    found = node.json("stat", ref)[0]
+    actual = node.json("stat", ref)[0]
     if entry.get("type"):
-        assert found["type"] == entry["type"]
+        assert actual["type"] == entry["type"]
     if "cid" in entry:
-        assert found["cid"] == entry["cid"]
+        assert actual["cid"] == entry["cid"]
     if entry.get("sha256"):
         content = cat(node, ref)
         assert len(content) == entry["size"]
         assert hashlib.sha256(content).hexdigest() == entry["sha256"]
     if "entries" in entry:
-        assert found["entries"] == entry["entries"]
+        assert actual["entries"] == entry["entries"]
 
 
-@pytest.mark.parametrize("name", named("reject"))
-def test_what_is_wrong_is_refused_and_nothing_is_pinned(node: Node, name: str) -> None:
+@pytest.mark.parametrize("name", cases("reject"))
+def test_invalid_car_is_rejected(node: Node, name: str) -> None:
     before = node.json("ls")
-    done = take(node, name)
+    done = import_case(node, name)
     assert done.returncode == 5, done.stderr
     assert len(done.stderr.splitlines()) <= 2
     assert node.json("ls") == before
@@ -97,7 +99,7 @@ def test_what_is_wrong_is_refused_and_nothing_is_pinned(node: Node, name: str) -
 
 
 @pytest.mark.parametrize(("is_file", "size"), [(True, 2**53), (False, 2**53), (False, 2**63)])
-def test_a_root_of_more_bytes_than_a_pin_can_tell_of_is_refused(
+def test_oversized_root_is_rejected(
     node: Node, is_file: bool, size: int, tmp_path: Path
 ) -> None:
     leaf = raw(b"x")
@@ -107,59 +109,59 @@ def test_a_root_of_more_bytes_than_a_pin_can_tell_of_is_refused(
         car.frame(block.cid, block.data) + block.data for block in (leaf, root)
     ))
     before = node.json("ls")
-    done = node.cli("import", str(path), check=False, timeout=SECONDS)
+    done = node.cli("import", str(path), check=False, timeout=TIMEOUT_S)
     assert done.returncode == 5, done.stderr
     assert f"claims to hold {size} bytes" in done.stderr
     assert node.json("ls") == before
     assert is_alive(node)
 
 
-def test_what_is_incomplete_is_not_called_whole(tmp_path: Path) -> None:
+def test_incomplete_car_is_not_pinned(tmp_path: Path) -> None:
     # Use a separate node, because other cases import the leaf that must be missing here.
     with Cluster(tmp_path, 1) as cluster:
-        done = take(cluster[0], "leaf-missing.car")
+        done = import_case(cluster[0], "leaf-missing.car")
         assert done.returncode == 3
         assert "missing" in done.stderr
         assert cluster[0].json("ls") == []
 
 
-@pytest.mark.parametrize("name", named("blocks-ok-file-bad", "blocks-ok-dir-bad"))
-def test_a_lying_dag_gives_an_error_and_no_wrong_bytes(node: Node, name: str, tmp_path: Path) -> None:
-    take(node, name)
+@pytest.mark.parametrize("name", cases("blocks-ok-file-bad", "blocks-ok-dir-bad"))
+def test_inconsistent_dag_fails_without_output(node: Node, name: str, tmp_path: Path) -> None:
+    import_case(node, name)
     root = CARS[name]["root"]
-    done = node.cli("get", root, "-o", str(tmp_path / "out"), check=False, timeout=SECONDS)
+    done = node.cli("get", root, "-o", str(tmp_path / "out"), check=False, timeout=TIMEOUT_S)
     assert done.returncode == 5, done.stderr
     assert not (tmp_path / "out").exists()
     assert node.cli("ls", root, check=False).returncode != 0
     assert is_alive(node)
 
 
-@pytest.mark.parametrize("name", named("no-crash", "first-or-error", "accept-or-error", "reject-or-accept",
+@pytest.mark.parametrize("name", cases("no-crash", "first-or-error", "accept-or-error", "reject-or-accept",
                                        "blocks-ok-entry-bad", "blocks-ok-export-guarded"))
-def test_whatever_it_is_it_ends_soon_and_the_node_lives(node: Node, name: str, tmp_path: Path) -> None:
-    take(node, name)
+def test_pathological_car_does_not_hang_or_crash(node: Node, name: str, tmp_path: Path) -> None:
+    import_case(node, name)
     root = CARS[name]["root"]
     target = tmp_path / "in" / "here"
     target.parent.mkdir()
     if name != "doubling-file.car":  # that file has 330 TB; doubling-directory has 2^40 paths, and must hit a limit
-        node.cli("--timeout=5s", "get", root, "-o", str(target), check=False, timeout=SECONDS)
+        node.cli("--timeout=5s", "get", root, "-o", str(target), check=False, timeout=TIMEOUT_S)
     for verb in ("stat", "ls", "explain"):
-        node.cli("--timeout=20s", verb, root, check=False, timeout=SECONDS)
-    node.cli("--timeout=20s", "export", root, "-o", str(tmp_path / "in" / "out.car"), check=False, timeout=SECONDS)
+        node.cli("--timeout=20s", verb, root, check=False, timeout=TIMEOUT_S)
+    node.cli("--timeout=20s", "export", root, "-o", str(tmp_path / "in" / "out.car"), check=False, timeout=TIMEOUT_S)
     assert {path.name for path in tmp_path.iterdir()} == {"in"}
     assert is_alive(node)
     assert node.memory() < 200 * 1024 * 1024
 
 
 def test_a_range_of_a_file_that_is_larger_than_any_disk(node: Node) -> None:
-    take(node, "doubling-file.car")
+    import_case(node, "doubling-file.car")
     car = CARS["doubling-file.car"]
     assert node.json("stat", car["root"])[0]["size"] == car["size"]
     assert len(cat(node, car["root"], f"--offset={car['size'] // 2 + 1}", "--length=1000")) == 1000
 
 
 def test_evil_names_write_nothing_outside_and_ok_stays_readable(node: Node, tmp_path: Path) -> None:
-    take(node, "evil-names.car")
+    import_case(node, "evil-names.car")
     root = CARS["evil-names.car"]["root"]
     inner = tmp_path / "a" / "b" / "c"
     inner.mkdir(parents=True)

@@ -85,7 +85,7 @@ def get(node: Node, name: str, path: Path, folder: Path) -> None:
     assert target.read_bytes() == path.read_bytes()
 
 
-def test_a_full_disk_refuses_with_a_reason_and_goes_on_with_all_else(tmp_path: Path) -> None:
+def test_full_disk_rejects_only_stores(tmp_path: Path) -> None:
     with cluster_with(tmp_path, 1, 0, "size=16m") as cluster:
         a = cluster[0]
         kept = new_file(tmp_path, "kept", 5 * MIB)
@@ -110,7 +110,7 @@ def test_a_full_disk_refuses_with_a_reason_and_goes_on_with_all_else(tmp_path: P
         get(a, "again", again, tmp_path)
 
 
-def test_the_next_rank_takes_what_a_full_disk_refuses(tmp_path: Path) -> None:
+def test_writes_fall_back_from_a_full_disk(tmp_path: Path) -> None:
     with cluster_with(tmp_path, 3, 2, "size=12m") as cluster:
         a, b, c = cluster
         first, second = new_file(tmp_path, "first", 30 * MIB), new_file(tmp_path, "second", 10 * MIB)

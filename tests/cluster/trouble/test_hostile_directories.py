@@ -60,7 +60,7 @@ def sharded(*shards: tuple[tuple[bytes, Dag], ...]) -> Dag:
     """Build a HAMT directory with these child shards, regardless of where their entries belong."""
     children = []
     for number, entries in enumerate(shards):
-        named = [(b"%02X" % place + name, child) for place, (name, child) in enumerate(entries)]
+        named = [(b"%02X" % index + name, child) for index, (name, child) in enumerate(entries)]
         children.append((b"%02X" % number, folder(*named, data=unixfs.encode_shard((1 << len(named)) - 1))))
     return folder(*children, data=unixfs.encode_shard((1 << len(children)) - 1))
 
@@ -101,7 +101,7 @@ REFUSED: dict[str, Callable[[bytes], Dag]] = {
     "a path upwards in a shard": lambda out: sharded(((b"../../evil", file()),)),
     "too deep": lambda out: nested(300),
 }
-MADE: dict[str, Callable[[bytes], Dag]] = {
+ACCEPTED: dict[str, Callable[[bytes], Dag]] = {
     "links that lead out": lambda out: folder((b"a", link(out)), (b"b", link(b"../..")), (b"c", link(b"/dev/sda"))),
     "names of devices elsewhere": lambda out: folder((b"CON", file()), (b"NUL.txt", file()), (b"COM1", file())),
     "two cases of a name": lambda out: folder((b"README", file()), (b"readme", file(b"other"))),
@@ -129,21 +129,21 @@ class Sandbox:
         self.inside.mkdir(parents=True)
         self.outside.mkdir()
         (self.outside / "precious").write_bytes(b"do not touch")
-        self._before = self._seen()
+        self._before = self._snapshot()
 
-    def _seen(self) -> dict[str, tuple[object, ...]]:
+    def _snapshot(self) -> dict[str, tuple[object, ...]]:
         seen: dict[str, tuple[object, ...]] = {}
         for top, folders, files in os.walk(self.path):
             folders[:] = [name for name in folders if os.path.join(top, name) != str(self.inside)]
             for name in (*folders, *files):
                 path = os.path.join(top, name)
-                found = os.lstat(path)
-                content = Path(path).read_bytes() if stat.S_ISREG(found.st_mode) else b""
-                seen[path] = (found.st_mode, found.st_ino, found.st_mtime_ns, found.st_nlink, content)
+                info = os.lstat(path)
+                content = Path(path).read_bytes() if stat.S_ISREG(info.st_mode) else b""
+                seen[path] = (info.st_mode, info.st_ino, info.st_mtime_ns, info.st_nlink, content)
         return seen
 
     def check(self) -> None:
-        assert self._seen() == self._before
+        assert self._snapshot() == self._before
 
 
 @pytest.fixture
@@ -153,14 +153,14 @@ def sandbox(tmp_path: Path) -> Iterator[Sandbox]:
     made.check()
 
 
-def take_in(node: Node, dag: Dag, sandbox: Sandbox) -> str:
+def import_dag(node: Node, dag: Dag, sandbox: Sandbox) -> str:
     node.cli("import", str(pack(dag, sandbox.path.parent / "hostile.car")))
     return str(dag.cid)
 
 
 @pytest.mark.parametrize("case", REFUSED)
-def test_what_would_write_elsewhere_is_refused_and_nothing_is_there(node: Node, sandbox: Sandbox, case: str) -> None:
-    ref = take_in(node, REFUSED[case](os.fsencode(sandbox.outside)), sandbox)
+def test_escaping_entries_are_rejected(node: Node, sandbox: Sandbox, case: str) -> None:
+    ref = import_dag(node, REFUSED[case](os.fsencode(sandbox.outside)), sandbox)
     done = node.cli("get", ref, "-o", str(sandbox.inside / "target"), check=False, cwd=sandbox.inside)
     assert done.returncode in (5, 9), done.stderr
     assert "Traceback" not in done.stderr
@@ -174,17 +174,17 @@ def test_what_would_write_elsewhere_is_refused_and_nothing_is_there(node: Node, 
     assert {path.name for path in sandbox.inside.iterdir() if not path.name.startswith(".target")} == {"again.car"}
 
 
-@pytest.mark.parametrize("case", MADE)
-def test_what_only_looks_bad_is_made_inside(node: Node, sandbox: Sandbox, case: str) -> None:
-    dag = MADE[case](os.fsencode(sandbox.outside))
-    ref = take_in(node, dag, sandbox)
+@pytest.mark.parametrize("case", ACCEPTED)
+def test_harmless_entries_stay_inside_the_target(node: Node, sandbox: Sandbox, case: str) -> None:
+    dag = ACCEPTED[case](os.fsencode(sandbox.outside))
+    ref = import_dag(node, dag, sandbox)
     target = sandbox.inside / "target"
     for turn in range(2):  # the second get finds the links and files of the first
         node.cli("get", ref, "-o", str(target))
         sandbox.check()
         for path in target.iterdir():
-            found = path.lstat()
-            assert stat.S_ISLNK(found.st_mode) or stat.S_IMODE(found.st_mode) & 0o7000 == 0
+            info = path.lstat()
+            assert stat.S_ISLNK(info.st_mode) or stat.S_IMODE(info.st_mode) & 0o7000 == 0
             assert path.is_symlink() or path.read_bytes() in (b"evil\n", b"other", b"x")
         if not turn:
             # Recreate the state that an interrupted get leaves.
@@ -193,7 +193,7 @@ def test_what_only_looks_bad_is_made_inside(node: Node, sandbox: Sandbox, case: 
             target.rename(part / "tree")
 
 
-def seen_on_a_terminal(node: Node, *words: str) -> str:
+def terminal_output(node: Node, *words: str) -> str:
     """Run a command with stdout and stderr on a terminal, and return its output."""
     ours, theirs = pty.openpty()
     done = subprocess.Popen([sys.executable, str(CLI), f"--node={node.control}", *words], stdout=theirs, stderr=theirs)
@@ -213,11 +213,11 @@ def seen_on_a_terminal(node: Node, *words: str) -> str:
     ("ls", "{ref}"), ("stat", "{ref}/link"), ("cat", "{ref}/" + "a" + os.fsdecode(b"\x1b[2J")), ("get", "{ref}/twice"),
     ("explain", "{ref}"),
 ])
-def test_names_do_not_command_a_terminal(node: Node, sandbox: Sandbox, words: tuple[str, ...]) -> None:
+def test_names_are_escaped_on_a_terminal(node: Node, sandbox: Sandbox, words: tuple[str, ...]) -> None:
     twice = folder((ESCAPES, file()), (ESCAPES, file()))
-    ref = take_in(node, folder((ESCAPES, file()), (b"link", link(ESCAPES)), (b"twice", twice)), sandbox)
+    ref = import_dag(node, folder((ESCAPES, file()), (b"link", link(ESCAPES)), (b"twice", twice)), sandbox)
     target = ("-o", str(sandbox.inside / "out")) if words[0] == "get" else ()
-    seen = seen_on_a_terminal(node, *(word.format(ref=ref) for word in words), *target)
+    seen = terminal_output(node, *(word.format(ref=ref) for word in words), *target)
     assert seen
     assert all(char.isprintable() or char == "\n" for char in seen), seen
     assert not any(line.startswith("bafkforged") for line in seen.splitlines()), seen
@@ -225,9 +225,9 @@ def test_names_do_not_command_a_terminal(node: Node, sandbox: Sandbox, words: tu
     assert not any(line.startswith("bafkforged") for line in (piped.stdout + piped.stderr).splitlines())
 
 
-def test_the_log_of_the_node_is_lines_of_its_own(node: Node) -> None:
+def test_log_has_no_control_characters(node: Node) -> None:
     assert all(char.isprintable() or char == "\n" for char in node.log())
 
 
-def test_the_fanout_of_the_test_is_one_that_is_read() -> None:
+def test_fixture_fanout_is_supported() -> None:
     assert hamt.MIN_FANOUT <= unixfs.FANOUT <= hamt.MAX_FANOUT

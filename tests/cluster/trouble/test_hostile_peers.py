@@ -63,12 +63,12 @@ def timed_store(node: Node, path: Path) -> tuple[dict[str, Any], float]:
     return receipt, time.monotonic() - begin
 
 
-class Watch:
+class PeerErrorWatcher:
     """Polls `peers` on a node and collects the fake member's errors, which may show for only a few seconds."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
-        self._is_over = threading.Event()
+        self._stop = threading.Event()
         self._thread = threading.Thread(target=self._run)
         self.errors: set[str] = set()
 
@@ -77,12 +77,12 @@ class Watch:
         return self.errors
 
     def __exit__(self, *_: object) -> None:
-        self._is_over.set()
+        self._stop.set()
         self._thread.join()
 
     def _run(self) -> None:
         with Client(str(self._node.control)) as client:
-            while not self._is_over.wait(0.1):
+            while not self._stop.wait(0.1):
                 self.errors |= {peer.error for peer in client.peers() if peer.name == "fake"}
 
 
@@ -97,14 +97,14 @@ def settle(cluster: Cluster) -> None:
             )
 
 
-def test_the_fake_member_comes_back_when_it_was_late(cluster: Cluster, fake: FakeMember) -> None:
-    fake.does["PING"] = fakes.stall
+def test_fake_member_refutes_suspicion(cluster: Cluster, fake: FakeMember) -> None:
+    fake.overrides["PING"] = fakes.stall
     wait_until(lambda: cluster[0].states()["fake"] != "alive", 60, "it is suspected")
-    del fake.does["PING"]
+    del fake.overrides["PING"]
     wait_until(lambda: cluster[0].states()["fake"] == "alive", 60, "it said that it lives")
 
 
-def is_named(errors: set[str], words: str) -> bool:
+def is_reported(errors: set[str], words: str) -> bool:
     return any(words in error for error in errors)
 
 
@@ -118,37 +118,37 @@ GETS = [
 
 
 @pytest.mark.parametrize(("verb", "behaviour", "named"), [row[1:] for row in GETS], ids=[row[0] for row in GETS])
-def test_a_get_is_right_and_hardly_later(
+def test_get_survives_a_faulty_peer(
     cluster: Cluster, fake: FakeMember, tmp_path: Path, verb: str, behaviour: fakes.Behaviour, named: str
 ) -> None:
     path = new_file(tmp_path, "f", 40)
     cluster[0].cli("store", str(path))
     assert fake.blocks, "it took none of the blocks"
-    usual_s = timed_get(cluster[1], "f", tmp_path / "usual")
+    baseline_s = timed_get(cluster[1], "f", tmp_path / "usual")
     settle(cluster)
-    fake.does[verb] = behaviour
-    fake.asked.clear()
-    with Watch(cluster[1]) as errors:
-        took_s = timed_get(cluster[1], "f", tmp_path / "back")
+    fake.overrides[verb] = behaviour
+    fake.requests.clear()
+    with PeerErrorWatcher(cluster[1]) as errors:
+        elapsed_s = timed_get(cluster[1], "f", tmp_path / "back")
         for number in range(8):  # being late for one or two blocks does not count as a fault
-            if not is_named(errors, named):
+            if not is_reported(errors, named):
                 cluster[1].cli("get", "f", "-o", str(tmp_path / f"back{number}"))
     assert (tmp_path / "back").read_bytes() == path.read_bytes()
-    assert fake.asked["GET"], "nothing was tried"
-    assert is_named(errors, named), errors
-    assert took_s < NOISE * usual_s + DELAY_S
+    assert fake.requests["GET"], "nothing was tried"
+    assert is_reported(errors, named), errors
+    assert elapsed_s < NOISE * baseline_s + DELAY_S
 
 
-def test_a_block_that_is_claimed_and_not_sent_comes_from_who_has_it(
+def test_get_survives_a_false_have(
     cluster: Cluster, fake: FakeMember, tmp_path: Path
 ) -> None:
     path = new_file(tmp_path, "f", 20)
     cluster[0].cli("store", str(path))
-    usual_s = timed_get(cluster[1], "f", tmp_path / "usual")
-    fake.does["HAVE"], fake.does["GET"] = fakes.claim, fakes.refuse
-    took_s = timed_get(cluster[1], "f", tmp_path / "back")
+    baseline_s = timed_get(cluster[1], "f", tmp_path / "usual")
+    fake.overrides["HAVE"], fake.overrides["GET"] = fakes.claim_all, fakes.not_found
+    elapsed_s = timed_get(cluster[1], "f", tmp_path / "back")
     assert (tmp_path / "back").read_bytes() == path.read_bytes()
-    assert took_s < NOISE * usual_s + DELAY_S
+    assert elapsed_s < NOISE * baseline_s + DELAY_S
 
 
 STORES = [
@@ -160,23 +160,23 @@ STORES = [
 
 
 @pytest.mark.parametrize(("verb", "behaviour", "named"), [row[1:] for row in STORES], ids=[row[0] for row in STORES])
-def test_a_store_goes_to_others_in_seconds_and_its_copies_are_real(
+def test_store_survives_a_faulty_peer(
     cluster: Cluster, fake: FakeMember, tmp_path: Path, verb: str, behaviour: fakes.Behaviour, named: str
 ) -> None:
     path = new_file(tmp_path, "f", 40)
-    _, usual_s = timed_store(cluster[0], new_file(tmp_path, "usual", 40))
+    _, baseline_s = timed_store(cluster[0], new_file(tmp_path, "usual", 40))
     settle(cluster)
-    fake.does[verb] = behaviour
+    fake.overrides[verb] = behaviour
     if verb == "PUT":  # the branch is a small block, and may be sent after the peer is no longer avoided
-        fake.does["PUTS"] = behaviour
-    with Watch(cluster[0]) as errors:
-        receipt, took_s = timed_store(cluster[0], path)
-    assert is_named(errors, named), errors
-    assert fake.asked[verb]
+        fake.overrides["PUTS"] = behaviour
+    with PeerErrorWatcher(cluster[0]) as errors:
+        receipt, elapsed_s = timed_store(cluster[0], path)
+    assert is_reported(errors, named), errors
+    assert fake.requests[verb]
     assert receipt["replicas"] == 2
     assert receipt["nodes"] == ["node-a", "node-b"]
-    assert took_s < NOISE * usual_s + STORE_DELAY_S
-    fake.does["GET"] = fake.does["HAVE"] = fakes.garbage
+    assert elapsed_s < NOISE * baseline_s + STORE_DELAY_S
+    fake.overrides["GET"] = fake.overrides["HAVE"] = fakes.garbage
     for node in cluster:
         node.cli("get", "f", "-o", str(tmp_path / node.name / "back"))
         assert (tmp_path / node.name / "back").read_bytes() == path.read_bytes()
@@ -194,50 +194,50 @@ def new_tree(folder: Path, name: str) -> Path:
     ("PUTS", fakes.stall, "small blocks within"), ("PUTS", fakes.garbage, "printable ASCII"),
     ("HAVE", fakes.stall, "small blocks within"),
 ])
-def test_small_files_go_to_others_in_seconds(
+def test_small_writes_survive_a_faulty_peer(
     cluster: Cluster, fake: FakeMember, tmp_path: Path, verb: str, behaviour: fakes.Behaviour, named: str
 ) -> None:
-    _, usual_s = timed_store(cluster[0], new_tree(tmp_path, "usual"))
+    _, baseline_s = timed_store(cluster[0], new_tree(tmp_path, "usual"))
     settle(cluster)
-    fake.does[verb] = behaviour
-    with Watch(cluster[0]) as errors:
-        receipt, took_s = timed_store(cluster[0], new_tree(tmp_path, "tree"))
-    assert is_named(errors, named), errors
-    assert fake.asked[verb]
+    fake.overrides[verb] = behaviour
+    with PeerErrorWatcher(cluster[0]) as errors:
+        receipt, elapsed_s = timed_store(cluster[0], new_tree(tmp_path, "tree"))
+    assert is_reported(errors, named), errors
+    assert fake.requests[verb]
     assert receipt["replicas"] == 2 and receipt["nodes"] == ["node-a", "node-b"]
-    assert took_s < NOISE * usual_s + STORE_DELAY_S
+    assert elapsed_s < NOISE * baseline_s + STORE_DELAY_S
 
 
 @pytest.mark.parametrize(("behaviour", "named"), [
     (fakes.stall, "in time"), (fakes.garbage, "printable ASCII"), (fakes.wrong_small_bytes, "wrong bytes"),
 ])
-def test_small_files_come_from_others_in_seconds(
+def test_small_reads_survive_a_faulty_peer(
     cluster: Cluster, fake: FakeMember, tmp_path: Path, behaviour: fakes.Behaviour, named: str
 ) -> None:
     tree = new_tree(tmp_path, "tree")
     cluster[0].cli("store", str(tree))
     assert fake.blocks, "it took none of the blocks"
-    usual_s = timed_get(cluster[1], "tree", tmp_path / "usual")
+    baseline_s = timed_get(cluster[1], "tree", tmp_path / "usual")
     settle(cluster)
-    fake.does["GETS"] = behaviour
-    with Watch(cluster[1]) as errors:
-        took_s = timed_get(cluster[1], "tree", tmp_path / "back")
+    fake.overrides["GETS"] = behaviour
+    with PeerErrorWatcher(cluster[1]) as errors:
+        elapsed_s = timed_get(cluster[1], "tree", tmp_path / "back")
         for number in range(8):
-            if not is_named(errors, named):
+            if not is_reported(errors, named):
                 cluster[1].cli("get", "tree", "-o", str(tmp_path / f"back{number}"))
     for path in tree.iterdir():
         assert (tmp_path / "back" / path.name).read_bytes() == path.read_bytes()
-    assert fake.asked["GETS"], "nothing was tried"
-    assert is_named(errors, named), errors
-    assert took_s < NOISE * usual_s + DELAY_S
+    assert fake.requests["GETS"], "nothing was tried"
+    assert is_reported(errors, named), errors
+    assert elapsed_s < NOISE * baseline_s + DELAY_S
 
 
-def test_a_copy_that_a_member_only_pretends_to_keep_is_not_the_last_one(
+def test_data_survives_a_falsely_acknowledged_put(
     cluster: Cluster, fake: FakeMember, tmp_path: Path
 ) -> None:
     # Members with the secret are trusted (docs/COPIES.md), so the data survives on the quorum's other replicas.
     path = new_file(tmp_path, "f", 20)
-    fake.does["PUT"], fake.does["PUTS"] = fakes.pretend, fakes.pretend_small
+    fake.overrides["PUT"], fake.overrides["PUTS"] = fakes.fake_put, fakes.fake_puts
     receipt = cluster[0].json("store", str(path))[0]
     assert "fake" in receipt["nodes"]
     assert not fake.blocks
@@ -252,17 +252,17 @@ def test_a_stopped_node_delays_neither_gets_nor_stores_for_long(tmp_path: Path) 
     with Cluster(tmp_path, 3, cluster__replicas="2", cluster__write_quorum="2") as cluster:
         a, b, c = cluster
         _, usual_store_s = timed_store(a, path)
-        usual_s = timed_get(b, "f", tmp_path / "usual")
+        baseline_s = timed_get(b, "f", tmp_path / "usual")
         c.signal(signal.SIGSTOP)
-        took_s = timed_get(b, "f", tmp_path / "back")
+        elapsed_s = timed_get(b, "f", tmp_path / "back")
         assert (tmp_path / "back").read_bytes() == path.read_bytes()
-        assert took_s < NOISE * usual_s + DELAY_S
+        assert elapsed_s < NOISE * baseline_s + DELAY_S
         c.signal(signal.SIGCONT)
         wait_until(lambda: a.states()["node-c"] == b.states()["node-c"] == "alive", 60, "it is back")
         c.signal(signal.SIGSTOP)
-        receipt, took_s = timed_store(a, other)
+        receipt, elapsed_s = timed_store(a, other)
         assert receipt["replicas"] == 2
         # The pin is also pushed to the stopped node, until the failure detector declares it dead.
-        assert took_s < NOISE * usual_store_s + STORE_DELAY_S + 5
+        assert elapsed_s < NOISE * usual_store_s + STORE_DELAY_S + 5
         for node in (a, b):
             wait_until(lambda node=node: node.json("status", check=False)[0]["buffers_in_use"] == 0, 60, "buffers")

@@ -16,7 +16,7 @@ import pytest
 from devtools.harness.cluster import Cluster, Node, free_port, wait_until
 from p2pfs.core.auth.invitation import PREFIX, format_token, parse_token
 from p2pfs.net import certificates
-from tests.sockets import material
+from tests.sockets import issue_tls_files
 
 OPTIONS = {"storage.reserve_free": "0"}
 
@@ -30,13 +30,13 @@ def first(tmp_path: Path) -> Iterator[Node]:
     """The running first node of a cluster."""
     node = new_node(tmp_path, "a")
     node.options |= {"cluster.replicas": "2", "storage.chunker": "fixed-256KiB", "repair.audit_interval": "1s"}
-    assert made(node.make("init"))
+    assert succeeded(node.make("init"))
     node.start()
     yield node
     node.kill()
 
 
-def made(done: subprocess.CompletedProcess[str]) -> str:
+def succeeded(done: subprocess.CompletedProcess[str]) -> str:
     assert (done.returncode, done.stderr) == (0, "")
     return done.stdout
 
@@ -46,8 +46,8 @@ def refused(done: subprocess.CompletedProcess[str]) -> str:
     return done.stderr
 
 
-def invite(node: Node, *words: str) -> str:
-    return str(node.json("invite", *words)[0]["token"])
+def invite(node: Node, *args: str) -> str:
+    return str(node.json("invite", *args)[0]["token"])
 
 
 def altered(token: str) -> str:
@@ -60,15 +60,15 @@ def test_a_cluster_from_nothing(tmp_path: Path) -> None:
     a.options |= {"cluster.replicas": "2", "storage.chunker": "fixed-256KiB"}
     file = tmp_path / "f.bin"
     file.write_bytes(random.randbytes(12 * 1024 * 1024))
-    (token,) = re.findall(rf"^  p2pfs-node join ({PREFIX}\w+)$", made(a.make("init")), re.MULTILINE)
+    (token,) = re.findall(rf"^  p2pfs-node join ({PREFIX}\w+)$", succeeded(a.make("init")), re.MULTILINE)
     try:
         a.start()
         cid = a.json("store", "--replicas=1", str(file))[0]["cid"]
         # This is the token that init printed, before the node was running.
-        assert f"p2pfs-node -c {b.folder}" in made(b.make("join", token))
+        assert f"p2pfs-node -c {b.folder}" in succeeded(b.make("join", token))
         b.start()
         wait_until(lambda: b.states() == {"a": "alive", "b": "alive"}, 60, "b is a member")
-        assert made(c.make("join", "-", input=a.cli("invite", "--once").stdout))
+        assert succeeded(c.make("join", "-", input=a.cli("invite", "--once").stdout))
         c.start()
         wait_until(lambda: b.states() == dict.fromkeys("abc", "alive"), 60, "everybody knows c")
         b.cli("get", cid, "-o", str(tmp_path / "back.bin"))
@@ -89,15 +89,15 @@ def test_a_cluster_from_nothing(tmp_path: Path) -> None:
             node.kill()
 
 
-def test_tokens_that_are_not_good_any_more(first: Node, tmp_path: Path) -> None:
+def test_invalid_invitations_are_rejected(first: Node, tmp_path: Path) -> None:
     joining = new_node(tmp_path, "b")
-    once, often, withdrawn, expired = invite(first, "--once"), invite(first), invite(first), invite(first)
-    assert made(new_node(tmp_path, "c").make("join", once))
+    once, reusable, withdrawn, expired = invite(first, "--once"), invite(first), invite(first), invite(first)
+    assert succeeded(new_node(tmp_path, "c").make("join", once))
     assert "was for one use, and was used: by c at 127.0.0.1" in refused(joining.make("join", once))
-    assert "copy it again" in refused(joining.make("join", altered(often)))
-    longer = format_token(parse_token(often)._replace(expires=parse_token(often).expires + 86400))
+    assert "copy it again" in refused(joining.make("join", altered(reusable)))
+    longer = format_token(parse_token(reusable)._replace(expires=parse_token(reusable).expires + 86400))
     assert "does not know this invitation" in refused(joining.make("join", longer))
-    old = format_token(parse_token(often)._replace(expires=1_700_000_000))
+    old = format_token(parse_token(reusable)._replace(expires=1_700_000_000))
     assert "the invitation has expired" in refused(joining.make("join", old))
 
     # The node's own record decides: expire an invitation whose token still claims to be valid for an hour.
@@ -117,8 +117,8 @@ def test_tokens_that_are_not_good_any_more(first: Node, tmp_path: Path) -> None:
     assert "was used" in refused(joining.make("join", once))
     assert not (tmp_path / "b.conf" / "secret").exists()
     assert not (tmp_path / "b.conf" / "node.ini").exists()
-    assert made(joining.make("join", often))
-    assert made(new_node(tmp_path, "d").make("join", often))
+    assert succeeded(joining.make("join", reusable))
+    assert succeeded(new_node(tmp_path, "d").make("join", reusable))
 
 
 def reload(node: Node) -> None:
@@ -127,7 +127,7 @@ def reload(node: Node) -> None:
     wait_until(lambda: node.log().count("configuration reloaded") > before, 60, "SIGHUP was heard")
 
 
-def test_what_is_there_is_not_overwritten_and_no_token_is_used_up_for_it(first: Node, tmp_path: Path) -> None:
+def test_existing_files_are_kept_and_the_token_stays_unused(first: Node, tmp_path: Path) -> None:
     token = invite(first, "--once")
     again = new_node(tmp_path, "a")
     files = [tmp_path / "a.conf" / name for name in ("node.ini", "secret")]
@@ -143,10 +143,10 @@ def test_what_is_there_is_not_overwritten_and_no_token_is_used_up_for_it(first: 
     for file, name, content in zip(files, ("elsewhere", "elsewhere too"), before, strict=True):
         (tmp_path / name).rename(file)
         assert file.read_bytes() == content
-    assert made(new_node(tmp_path, "b").make("join", token))
+    assert succeeded(new_node(tmp_path, "b").make("join", token))
 
 
-def test_what_is_wrong_with_the_options_is_said_before_a_token_is_used_up(first: Node, tmp_path: Path) -> None:
+def test_options_are_checked_before_the_token_is_used(first: Node, tmp_path: Path) -> None:
     token = invite(first, "--once")
     for option, value in (("node.listen", "nowhere"), ("cluster.secret_file", "x"), ("node.nme", "b"),
                           ("cluster.secret", "s" * 40)):
@@ -155,10 +155,10 @@ def test_what_is_wrong_with_the_options_is_said_before_a_token_is_used_up(first:
         done = joining.make("join", token)
         assert (done.returncode, done.stdout) == (2, "")
         assert "s" * 40 not in done.stderr
-    assert made(new_node(tmp_path, "b").make("join", token))
+    assert succeeded(new_node(tmp_path, "b").make("join", token))
 
 
-def test_without_a_way_to_the_node_it_is_7(tmp_path: Path) -> None:
+def test_unreachable_inviter_exits_with_7(tmp_path: Path) -> None:
     token = format_token(parse_token(_any_token())._replace(address=f"127.0.0.1:{free_port()}"))
     done = new_node(tmp_path, "b").make("join", token)
     assert (done.returncode, done.stdout) == (7, ""), done.stderr
@@ -181,7 +181,7 @@ def test_a_node_alone_becomes_the_first_of_a_cluster(tmp_path: Path) -> None:
         assert (done.returncode, done.stdout) == (9, "")
         assert "p2pfs-node init" in done.stderr
         node.stop()
-        assert made(node.make("init"))
+        assert succeeded(node.make("init"))
         node.start()
         assert node.cli("cat", cid).stdout == "kept"
         assert invite(node)
@@ -189,8 +189,8 @@ def test_a_node_alone_becomes_the_first_of_a_cluster(tmp_path: Path) -> None:
         node.kill()
 
 
-def test_a_cluster_with_an_authority_of_its_own_says_how_a_node_is_added(tmp_path: Path) -> None:
-    files = material(tmp_path / "pki")
+def test_invite_is_refused_with_an_external_ca(tmp_path: Path) -> None:
+    files = issue_tls_files(tmp_path / "pki")
     Path(files.key).chmod(0o600)
     options = dict(zip(("tls_ca", "tls_cert", "tls_key"), files.files, strict=True))
     with Cluster(tmp_path, 1) as cluster:

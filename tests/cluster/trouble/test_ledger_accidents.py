@@ -16,7 +16,7 @@ import pytest
 from devtools.harness.cluster import Cluster, Node, wait_until
 from devtools.harness.raft import await_voters, copy_data, is_healthy, leader, reasons, s3, slow_syncs, with_s3
 from devtools.harness.s3 import make_key
-from p2pfs.core.meta.ledger import Change, RowKey
+from p2pfs.core.meta.ledger import RowKey, Txn
 from p2pfs.core.meta.ledger_dump import DIGEST_MASK, checksum
 from p2pfs.gateway.common.node_client import NodeClient as Gateway
 from p2pfs.store.meta.ledger_schema import with_checksum
@@ -41,17 +41,17 @@ def body(number: int) -> bytes:
 
 def put(node: Node, objects: dict[str, bytes]) -> None:
     for key, content in objects.items():
-        answer = s3(node)("PUT", f"/bkt/{key}", content)
-        assert answer.status == 200, answer.body
+        response = s3(node)("PUT", f"/bkt/{key}", content)
+        assert response.status == 200, response.body
 
 
 def get(node: Node, key: str) -> bytes | int:
     """Return the object's content or the error status, retrying after 503 as a client would."""
-    def ask() -> bytes | int | None:
-        answer = s3(node)("GET", f"/bkt/{key}")
-        return answer.body if answer.status == 200 else None if answer.status == 503 else answer.status
+    def attempt() -> bytes | int | None:
+        response = s3(node)("GET", f"/bkt/{key}")
+        return response.body if response.status == 200 else None if response.status == 503 else response.status
 
-    return wait_until(ask, 60, f"{node.name} answers for {key}")
+    return wait_until(attempt, 60, f"{node.name} answers for {key}")
 
 
 def assert_readable(node: Node, objects: int = 20) -> None:
@@ -88,7 +88,7 @@ def stop_all(cluster: Cluster) -> None:
 
 # --- damage ------------------------------------------------------------------------------------------
 
-def test_a_lone_node_that_lost_its_ledger_deletes_nothing_until_the_operator_gives_it_up(tmp_path: Path) -> None:
+def test_lost_ledger_pauses_gc_until_accept_loss(tmp_path: Path) -> None:
     with bucket(with_s3(tmp_path, 1)) as (node,):
         stored = blocks(node)
         node.kill()
@@ -120,8 +120,8 @@ def test_a_partly_salvaged_ledger_answers_nothing_until_the_loss_is_accepted(tmp
         path = node.data_dir / "ledger.sqlite"
         path.write_bytes(path.read_bytes().replace(b"key13", b"key1#"))
         restart_without_grace(node)
-        answer = s3(node)("GET", "/bkt/key13")
-        assert answer.status == 503 and b"accept-loss" in answer.body
+        response = s3(node)("GET", "/bkt/key13")
+        assert response.status == 503 and b"accept-loss" in response.body
         assert node.json("gc", check=False)[0]["held_up"] and blocks(node) == stored
         node.cli("s3", "import", str(backup))
         node.cli("ledger", "accept-loss")
@@ -214,7 +214,7 @@ def test_all_nodes_can_be_moved_to_other_disks_at_once(tmp_path: Path) -> None:
         await_voters(cluster, 3)
 
 
-def test_what_only_a_discarded_history_had_is_kept_until_the_operator_decides(tmp_path: Path) -> None:
+def test_discarded_history_is_kept_as_conflicts(tmp_path: Path) -> None:
     with bucket(with_s3(tmp_path, 3), 3) as cluster:
         a, b, c = cluster
         stop_all(cluster)
@@ -248,7 +248,7 @@ def test_what_only_a_discarded_history_had_is_kept_until_the_operator_decides(tm
             assert [get(node, key) for key in ("key0", "only", "key1")] == [b"overwritten 7", b"only here", 404]
 
 
-def test_a_node_that_is_restored_from_when_it_was_alone_gives_way(tmp_path: Path) -> None:
+def test_node_restored_from_before_the_cluster_follows_it(tmp_path: Path) -> None:
     a, b, c = cluster = with_s3(tmp_path, 3)
     with contextlib.closing(cluster):
         a.start()
@@ -266,7 +266,7 @@ def test_a_node_that_is_restored_from_when_it_was_alone_gives_way(tmp_path: Path
         assert get(a, "key0") == get(c, "key0") == body(0)
 
 
-def test_a_new_node_answers_nothing_from_the_first_pages_of_the_ledger(tmp_path: Path) -> None:
+def test_new_node_does_not_read_from_a_partial_snapshot(tmp_path: Path) -> None:
     cluster = with_s3(tmp_path, 2)
     late = cluster.nodes.pop()
     with bucket(cluster, 0) as (node,), contextlib.closing(Cluster(tmp_path, 0)) as later:
@@ -274,7 +274,7 @@ def test_a_new_node_answers_nothing_from_the_first_pages_of_the_ledger(tmp_path:
             # more entries than the Raft log keeps, and enough rows for several snapshot chunks
             for number in range(50):
                 rows = [(RowKey("filler", "", f"{number}.{it}"), json.dumps({"x": "x" * 10_000})) for it in range(20)]
-                gateway.change(Change(tuple(rows)))
+                gateway.change(Txn(tuple(rows)))
         put(node, {"key0": body(0)})
         later.nodes.append(late.start())
         assert get(late, "key0") == body(0)
@@ -303,7 +303,7 @@ def test_a_full_disk_can_be_read_and_emptied(tmp_path: Path) -> None:
         put(node, {"more": os.urandom(100_000)})
 
 
-def test_voters_and_learners_go_on_without_a_frozen_leader_and_a_command_moves_it(tmp_path: Path) -> None:
+def test_frozen_leader_is_replaced_and_leadership_transfers(tmp_path: Path) -> None:
     with bucket(with_s3(tmp_path, 4), 1) as cluster:
         frozen = leader(cluster)
         frozen.signal(signal.SIGSTOP)

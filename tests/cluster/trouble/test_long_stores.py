@@ -35,7 +35,7 @@ def begin_store(node: Node, name: str) -> subprocess.Popen[bytes]:
     )
 
 
-def test_a_slow_source_finds_its_first_blocks_young_at_the_end(tmp_path: Path) -> None:
+def test_slow_store_renews_its_leases(tmp_path: Path) -> None:
     data = random.randbytes(3 * MIB + 1)
     options = {"cluster__replicas": "2", "cluster__write_quorum": "2", "storage__gc_grace": f"{GRACE_S:g}s"}
     with Cluster(tmp_path, 3, **options) as cluster:
@@ -47,11 +47,11 @@ def test_a_slow_source_finds_its_first_blocks_young_at_the_end(tmp_path: Path) -
         first = [path for node in cluster for path in blocks(node)]
         end = time.monotonic() + 1.5 * GRACE_S
 
-        def is_over() -> bool:
+        def has_grace_passed() -> bool:
             assert max(map(age_s, first)) < GRACE_S / 2  # far from being eligible for garbage collection
             return time.monotonic() > end
 
-        wait_until(is_over, 60, "the grace is over")
+        wait_until(has_grace_passed, 60, "the grace is over")
         process.stdin.write(data[2 * MIB :])
         at_the_end = time.time() - TICK_S
         process.stdin.close()
@@ -61,7 +61,7 @@ def test_a_slow_source_finds_its_first_blocks_young_at_the_end(tmp_path: Path) -
         assert (tmp_path / "back").read_bytes() == data
 
 
-def test_a_store_whose_block_was_lost_meanwhile_fails_and_a_second_one_sends_that_only(tmp_path: Path) -> None:
+def test_store_fails_on_a_lost_block_and_resumes(tmp_path: Path) -> None:
     data = random.randbytes(4 * MIB)
     with Cluster(tmp_path, 2, storage__gc_grace="4s") as cluster:
         process = begin_store(cluster[0], "lost")

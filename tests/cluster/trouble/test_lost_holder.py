@@ -28,7 +28,7 @@ def begin_get(node: Node, target: Path) -> tuple[subprocess.Popen[bytes], float]
 
 @pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGSTOP], ids=["killed", "stopped"])
-def test_a_get_that_loses_a_holder_in_the_middle_ends_soon_after_one_that_does_not(
+def test_losing_a_holder_barely_delays_a_get(
     tmp_path: Path, number: signal.Signals
 ) -> None:
     path, target = tmp_path / "f", tmp_path / "back"
@@ -40,15 +40,17 @@ def test_a_get_that_loses_a_holder_in_the_middle_ends_soon_after_one_that_does_n
         a.cli("store", str(path))
         process, begin = begin_get(b, tmp_path / "usual")
         assert process.wait(120) == 0
-        usual_s = time.monotonic() - begin
+        baseline_s = time.monotonic() - begin
         fetched = b.metric("p2pfs_blocks_fetched_total")
         process, begin = begin_get(b, target)
         wait_until(lambda: b.metric("p2pfs_blocks_fetched_total") > 1.2 * fetched, 60, "it fetches")
         c.signal(number)
         is_early = process.poll() is None
         assert process.wait(120) == 0
-        took_s = time.monotonic() - begin
+        elapsed_s = time.monotonic() - begin
         assert target.read_bytes() == path.read_bytes()
-        print(f"\nget of {SIZE_MIB} MiB: {usual_s:.2f} s; {number.name} of a holder in the middle: {took_s:.2f} s")
+        print(
+            f"\nget of {SIZE_MIB} MiB: {baseline_s:.2f} s; {number.name} of a holder in the middle: {elapsed_s:.2f} s"
+        )
         assert is_early, "it was over before the holder was lost"
-        assert took_s < NOISE * usual_s + DELAY_S
+        assert elapsed_s < NOISE * baseline_s + DELAY_S

@@ -17,10 +17,10 @@ from pathlib import Path
 
 import pytest
 
-from devtools.chaos.faults import Faults, Step
-from devtools.chaos.world import World
+from devtools.chaos.faults import Faults, FaultStep
+from devtools.chaos.world import ChaosCluster
 from devtools.harness.cluster import wait_until
-from devtools.harness.disk_census import Truth
+from devtools.harness.disk_census import DiskCensus
 from devtools.harness.network import Network
 
 CLONE_NEWNET = 0x40000000
@@ -58,9 +58,9 @@ def socket_in(netns: str, kind: socket.SocketKind) -> socket.socket:
         with open(descriptor, "rb"):
             if ctypes.CDLL(None, use_errno=True).setns(descriptor, CLONE_NEWNET):
                 raise OSError(ctypes.get_errno(), "setns")
-            made = socket.socket(socket.AF_INET, kind)
-            made.settimeout(60)
-            return made
+            sock = socket.socket(socket.AF_INET, kind)
+            sock.settimeout(60)
+            return sock
 
     with ThreadPoolExecutor(1) as pool:
         return pool.submit(make).result()
@@ -70,28 +70,28 @@ def socket_in(netns: str, kind: socket.SocketKind) -> socket.socket:
 def connection(network: Network) -> Iterator[tuple[socket.socket, socket.socket]]:
     """Yield both ends of a TCP connection between the first and the second namespace."""
     with socket_in(network.names[0], socket.SOCK_STREAM) as listener, \
-            socket_in(network.names[1], socket.SOCK_STREAM) as there:
+            socket_in(network.names[1], socket.SOCK_STREAM) as far:
         listener.bind((network.ip(0), 0))
         listener.listen()
-        there.connect(listener.getsockname())
-        here, _ = listener.accept()
-        with here:
-            yield here, there
+        far.connect(listener.getsockname())
+        near, _ = listener.accept()
+        with near:
+            yield near, far
 
 
-def round_trip_s(here: socket.socket, there: socket.socket) -> float:
+def round_trip_s(near: socket.socket, far: socket.socket) -> float:
     """Return the fastest of five round trips."""
     times = []
     for _ in range(5):
         begin = time.monotonic()
-        for sender, receiver in ((here, there), (there, here)):
+        for sender, receiver in ((near, far), (far, near)):
             sender.sendall(b"?")
             assert receiver.recv(1) == b"?"
         times.append(time.monotonic() - begin)
     return min(times)
 
 
-def arriving(network: Network, sender: int, receiver: int) -> int:
+def delivered(network: Network, sender: int, receiver: int) -> int:
     """Send PACKETS datagrams, and return how many arrive."""
     with socket_in(network.names[receiver], socket.SOCK_DGRAM) as into, \
             socket_in(network.names[sender], socket.SOCK_DGRAM) as out:
@@ -106,57 +106,57 @@ def arriving(network: Network, sender: int, receiver: int) -> int:
         return count
 
 
-def test_a_connection_lives_on_while_its_way_gets_longer_and_shorter(network: Network) -> None:
-    with connection(network) as (here, there):
-        assert round_trip_s(here, there) < DELAY_S
+def test_connection_survives_latency_changes(network: Network) -> None:
+    with connection(network) as (near, far):
+        assert round_trip_s(near, far) < DELAY_S
         with network.slow(0, DELAY_S):
-            assert DELAY_S <= round_trip_s(here, there) < 2 * DELAY_S
+            assert DELAY_S <= round_trip_s(near, far) < 2 * DELAY_S
             with network.slow(1, DELAY_S):
-                assert round_trip_s(here, there) >= 2 * DELAY_S
-            assert round_trip_s(here, there) < 2 * DELAY_S
-        assert round_trip_s(here, there) < DELAY_S
+                assert round_trip_s(near, far) >= 2 * DELAY_S
+            assert round_trip_s(near, far) < 2 * DELAY_S
+        assert round_trip_s(near, far) < DELAY_S
 
 
-def test_some_of_what_a_slow_node_sends_is_lost(network: Network) -> None:
-    assert arriving(network, 0, 1) == PACKETS
+def test_packet_loss_is_one_way(network: Network) -> None:
+    assert delivered(network, 0, 1) == PACKETS
     with network.slow(0, 0.01, loss=0.25):
-        assert PACKETS // 2 < arriving(network, 0, 1) < PACKETS
-        assert arriving(network, 1, 0) == PACKETS
-    assert arriving(network, 0, 1) == PACKETS
+        assert PACKETS // 2 < delivered(network, 0, 1) < PACKETS
+        assert delivered(network, 1, 0) == PACKETS
+    assert delivered(network, 0, 1) == PACKETS
 
 
-def test_what_comes_over_a_lossy_way_is_what_was_sent(network: Network) -> None:
+def test_tcp_is_intact_over_a_lossy_link(network: Network) -> None:
     sent = os.urandom(4 << 20)
-    with connection(network) as (here, there), network.slow(0, 0.005, loss=0.05), network.slow(1, 0.005, loss=0.05):
-        sender = threading.Thread(target=here.sendall, args=(sent,))
+    with connection(network) as (near, far), network.slow(0, 0.005, loss=0.05), network.slow(1, 0.005, loss=0.05):
+        sender = threading.Thread(target=near.sendall, args=(sent,))
         sender.start()
-        came = bytearray()
-        while len(came) < len(sent):
-            came += there.recv(1 << 20)
+        received = bytearray()
+        while len(received) < len(sent):
+            received += far.recv(1 << 20)
         sender.join()
-    assert came == sent
+    assert received == sent
 
 
-def test_a_slow_way_can_be_cut_too(network: Network) -> None:
+def test_slow_link_can_be_cut(network: Network) -> None:
     with network.slow(0, 0.001), network.cut(0, 1):
-        assert arriving(network, 0, 1) == 0
-        assert arriving(network, 1, 0) == PACKETS
-    assert arriving(network, 0, 1) == PACKETS
+        assert delivered(network, 0, 1) == 0
+        assert delivered(network, 1, 0) == PACKETS
+    assert delivered(network, 0, 1) == PACKETS
 
 
-def test_chaos_makes_a_node_slow_for_as_long_as_it_says(tmp_path: Path) -> None:
-    with World(tmp_path, 3, use_netns=True) as world:
+def test_chaos_slow_fault_starts_and_ends(tmp_path: Path) -> None:
+    with ChaosCluster(tmp_path, 3, use_netns=True) as world:
         slow, other = world.nodes[:2]
-        truth, leave = Truth(), threading.Event()
+        truth, leave = DiskCensus(), threading.Event()
         faults = Faults(world, leave, lambda node: truth.disk(node.data_dir, node.name))
-        assert "slow" in faults.possible(["slow"])
+        assert "slow" in faults.supported(["slow"])
 
         def connect_s() -> float:
             command = [*other.prefix, sys.executable, "-c", CONNECT, *slow.address.split(":")]
             return float(subprocess.run(command, capture_output=True, check=True, text=True, timeout=120).stdout)
 
         assert connect_s() < DELAY_S
-        fault = threading.Thread(target=faults.play, args=(Step("slow", (0,), 60.0, 0.0, 1.0),))
+        fault = threading.Thread(target=faults.inject, args=(FaultStep("slow", (0,), 60.0, 0.0, 1.0),))
         fault.start()
         try:
             wait_until(lambda: connect_s() >= DELAY_S, 30, "the way to the node is slow")

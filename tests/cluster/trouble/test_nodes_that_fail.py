@@ -17,10 +17,10 @@ from collections import Counter
 from pathlib import Path
 
 from devtools.harness.cluster import CLI, Cluster, Node, wait_until
-from p2pfs.daemon import DESCRIPTORS
+from p2pfs.daemon import TARGET_OPEN_FILES
 
 MIB = 1024 * 1024
-HALFWAY = 100 * MIB
+LARGE_BYTES = 100 * MIB
 """Large enough that a command can be interrupted midway."""
 
 
@@ -32,7 +32,7 @@ def make_file(path: Path, size: int) -> Path:
     return path
 
 
-def said_at(node: Node, words: str) -> float:
+def logged_at(node: Node, words: str) -> float:
     """Return the Unix time at which the node first logged this text."""
     line = next(line for line in node.log().splitlines() if words in line)
     return datetime.datetime.fromisoformat(line.split()[0]).timestamp()
@@ -68,7 +68,7 @@ def test_a_killed_node_is_dead_for_all_within_five_seconds_and_files_survive(tmp
         a.kill()
         for node in (b, c):
             wait_until(lambda node=node: node.states()["node-a"] == "dead", 60, f"{node.name} notices")
-            assert said_at(node, "member node-a is dead") - killed_at < 5
+            assert logged_at(node, "member node-a is dead") - killed_at < 5
         status = b.cli("--json", "status", check=False)
         assert status.returncode == 1
         assert "node-a" in status.stdout
@@ -87,7 +87,9 @@ def test_a_paused_node_refutes_and_comes_back(tmp_path: Path) -> None:
         stopped_at = time.time()
         c.signal(signal.SIGSTOP)
         wait_until(lambda: b.states()["node-c"] in ("suspect", "dead"), 60, "it is suspected")
-        assert said_at(b, "member node-c is suspect") - stopped_at > 4, "its host is there: it may only be short of CPU"
+        assert logged_at(b, "member node-c is suspect") - stopped_at > 4, (
+            "its host is there: it may only be short of CPU"
+        )
         c.signal(signal.SIGCONT)
         for node in (a, b):
             wait_until(lambda node=node: node.states()["node-c"] == "alive", 60, "it is alive again")
@@ -106,7 +108,7 @@ def test_members_are_remembered_and_the_seed_may_be_gone(tmp_path: Path) -> None
         assert c.states()["node-a"] in ("alive", "suspect", "dead")
 
 
-def test_too_few_nodes_for_the_wanted_durability(tmp_path: Path) -> None:
+def test_store_fails_without_a_write_quorum(tmp_path: Path) -> None:
     path = make_file(tmp_path / "f", 3 * MIB)
     with three(tmp_path) as cluster:
         a, b, c = cluster
@@ -121,7 +123,7 @@ def test_too_few_nodes_for_the_wanted_durability(tmp_path: Path) -> None:
 
 
 def test_a_store_goes_on_when_an_owner_dies_and_the_next_rank_takes_over(tmp_path: Path) -> None:
-    path = make_file(tmp_path / "f", HALFWAY)
+    path = make_file(tmp_path / "f", LARGE_BYTES)
     with three(tmp_path) as cluster:
         a, b, c = cluster
         before = written(c)
@@ -149,7 +151,7 @@ def get_halfway(cluster: Cluster, path: Path, target: Path) -> subprocess.Popen[
 
 
 def test_a_get_goes_on_when_a_holder_dies_and_nothing_partial_is_seen(tmp_path: Path) -> None:
-    path = make_file(tmp_path / "f", HALFWAY)
+    path = make_file(tmp_path / "f", LARGE_BYTES)
     target = tmp_path / "back"
     with three(tmp_path) as cluster:
         a, _, c = cluster
@@ -179,7 +181,7 @@ def test_a_get_and_a_store_go_on_when_a_node_hangs(tmp_path: Path) -> None:
 
 
 def test_an_interrupted_get_leaves_nothing_under_the_name_and_continues(tmp_path: Path) -> None:
-    path = make_file(tmp_path / "f", HALFWAY)
+    path = make_file(tmp_path / "f", LARGE_BYTES)
     target = tmp_path / "back"
     with three(tmp_path) as cluster:
         a, b, c = cluster
@@ -192,13 +194,13 @@ def test_an_interrupted_get_leaves_nothing_under_the_name_and_continues(tmp_path
         for node in (a, c):
             node.signal(signal.SIGCONT)
         cluster.wait_alive()
-        with part.open("rb") as came, path.open("rb") as whole:
-            lacking = sum(came.read(MIB) != whole.read(MIB) for _ in range(HALFWAY // MIB))
-        assert 0 < lacking < HALFWAY // MIB
+        with part.open("rb") as partial, path.open("rb") as whole:
+            missing = sum(partial.read(MIB) != whole.read(MIB) for _ in range(LARGE_BYTES // MIB))
+        assert 0 < missing < LARGE_BYTES // MIB
         before = b.metric("p2pfs_blocks_read_total")
         b.cli("get", "f", "-o", str(target))
         assert target.read_bytes() == path.read_bytes()
-        assert b.metric("p2pfs_blocks_read_total") - before == lacking, "it went on where it was"
+        assert b.metric("p2pfs_blocks_read_total") - before == missing, "it went on where it was"
 
 
 def test_an_interrupted_store_is_invisible_and_continues(tmp_path: Path) -> None:
@@ -207,12 +209,12 @@ def test_an_interrupted_store_is_invisible_and_continues(tmp_path: Path) -> None
     with three(tmp_path) as cluster:
         a = cluster[0]
 
-        def whole_blocks() -> int:
+        def replicated_blocks() -> int:
             copies = Counter(block.name for node in cluster for block in node.data_dir.glob("blocks/???/*"))
             return sum(count >= 2 for count in copies.values())
 
         process = subprocess.Popen([sys.executable, str(CLI), f"--node={a.control}", "store", str(path)])
-        wait_until(lambda: whole_blocks() > 15, 60, "it stores")
+        wait_until(lambda: replicated_blocks() > 15, 60, "it stores")
         process.send_signal(signal.SIGINT)
         assert process.wait(60) == 130
         assert a.json("ls") == []
@@ -221,7 +223,7 @@ def test_an_interrupted_store_is_invisible_and_continues(tmp_path: Path) -> None
         assert receipt["new_blocks"] < receipt["blocks"] - 10
 
 
-def test_a_full_disk_refuses_shows_nothing_and_is_usable_again(tmp_path: Path) -> None:
+def test_store_beyond_max_size_is_rolled_back(tmp_path: Path) -> None:
     with Cluster(tmp_path, 1, storage__max_size="20MiB") as cluster:
         a = cluster[0]
         done = a.cli("store", str(make_file(tmp_path / "large", 40 * MIB)), check=False)
@@ -247,31 +249,31 @@ def test_a_full_owner_makes_the_next_rank_take_the_block(tmp_path: Path) -> None
         assert (tmp_path / "back").read_bytes() == path.read_bytes()
 
 
-def test_a_node_with_another_secret_gets_nothing(tmp_path: Path) -> None:
+def test_node_with_another_secret_cannot_join(tmp_path: Path) -> None:
     with three(tmp_path) as cluster:
-        stranger = Node(tmp_path, "stranger", {
+        outsider = Node(tmp_path, "stranger", {
             "cluster.secret": secrets.token_hex(32), "cluster.seeds": cluster[0].address,
         })
-        stranger.start()
+        outsider.start()
         try:
-            wait_until(lambda: cluster[0].address in stranger.log(), 60, "it tries")
-            assert set(stranger.states()) == {"stranger"}
+            wait_until(lambda: cluster[0].address in outsider.log(), 60, "it tries")
+            assert set(outsider.states()) == {"stranger"}
             assert "stranger" not in cluster[0].states()
-            assert "secret" in stranger.log()
+            assert "secret" in outsider.log()
         finally:
-            stranger.kill()
+            outsider.kill()
 
 
-def test_two_nodes_with_one_identity_the_later_one_gives_way(tmp_path: Path) -> None:
+def test_second_node_with_the_same_identity_exits(tmp_path: Path) -> None:
     with three(tmp_path) as cluster:
         a, b, _ = cluster
-        double = Node(tmp_path, "double", {**b.options, "node.name": "double"})
-        double.options["node.data_dir"], double.options["node.listen"] = str(double.data_dir), double.address
-        shutil.copytree(b.data_dir, double.data_dir, ignore=shutil.ignore_patterns("*.sock", "lock", "catalog*"))
-        double.start(wait=False)
-        assert double.process is not None
-        assert double.process.wait(60) == 9, double.log()
-        assert "identity" in double.log()
+        clone = Node(tmp_path, "double", {**b.options, "node.name": "double"})
+        clone.options["node.data_dir"], clone.options["node.listen"] = str(clone.data_dir), clone.address
+        shutil.copytree(b.data_dir, clone.data_dir, ignore=shutil.ignore_patterns("*.sock", "lock", "catalog*"))
+        clone.start(wait=False)
+        assert clone.process is not None
+        assert clone.process.wait(60) == 9, clone.log()
+        assert "identity" in clone.log()
         wait_until(lambda: a.states().get("node-b") == "alive", 60, "the first one is a member under its name again")
 
 
@@ -322,7 +324,7 @@ def test_a_clock_that_is_set_wrong_while_a_node_runs_is_noticed_before_anything_
         wait_until(lambda: a.cli("gc", check=False).returncode == 0, 60, "nothing speaks against it any more")
 
 
-def test_what_a_start_can_stumble_over(tmp_path: Path) -> None:
+def test_startup_conflicts_are_reported(tmp_path: Path) -> None:
     first = Node(tmp_path, "first", {}).start()
     try:
         same_port = Node(tmp_path, "port", {"node.listen": first.address})
@@ -357,7 +359,7 @@ def test_a_data_directory_that_cannot_be_written(tmp_path: Path) -> None:
     assert str(tmp_path / "file") in node.log()
 
 
-def test_seeds_that_are_silent_or_something_else(tmp_path: Path) -> None:
+def test_unresponsive_seeds_do_not_block_startup(tmp_path: Path) -> None:
     import socket
 
     with socket.create_server(("127.0.0.1", 0)) as silent:
@@ -401,7 +403,7 @@ def test_a_damaged_block_is_never_returned_and_comes_back(tmp_path: Path) -> Non
         assert (tmp_path / "back").read_bytes() == path.read_bytes()
 
 
-def test_a_node_takes_the_descriptors_that_it_may_have(tmp_path: Path) -> None:
+def test_node_raises_its_open_file_limit(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path, 1)
     node = cluster[0]
     node.prefix = ["sh", "-c", 'ulimit -Sn 256 && exec "$@"', "sh"]
@@ -414,4 +416,4 @@ def test_a_node_takes_the_descriptors_that_it_may_have(tmp_path: Path) -> None:
         assert node.process is not None
         limits = Path(f"/proc/{node.process.pid}/limits").read_text()
     row = next(line for line in limits.splitlines() if line.startswith("Max open files")).split()
-    assert int(row[3]) == min(int(row[4]), DESCRIPTORS)
+    assert int(row[3]) == min(int(row[4]), TARGET_OPEN_FILES)

@@ -17,9 +17,9 @@ import pytest
 from devtools.harness.cluster import Cluster, wait_until
 
 MIB = 1024 * 1024
-SPACE = f"p2pfs-{secrets.token_hex(3)}"
-OUTSIDE, INSIDE = f"o{SPACE[-6:]}", f"i{SPACE[-6:]}"
-HERE, THERE = "10.213.77.1", "10.213.77.2"
+NETNS = f"p2pfs-{secrets.token_hex(3)}"
+OUTSIDE, INSIDE = f"o{NETNS[-6:]}", f"i{NETNS[-6:]}"
+HOST_IP, NETNS_IP = "10.213.77.1", "10.213.77.2"
 
 pytestmark = [
     pytest.mark.slow,
@@ -35,40 +35,40 @@ def run(command: str) -> None:
 def namespace() -> Iterator[None]:
     """Create a network namespace, connected to this one by a veth pair."""
     try:
-        run(f"ip netns add {SPACE}")
+        run(f"ip netns add {NETNS}")
     except subprocess.CalledProcessError as error:
         pytest.skip(f"no network namespaces here: {error.stderr.decode()}")
     try:
-        run(f"ip link add {OUTSIDE} type veth peer name {INSIDE} netns {SPACE}")
-        run(f"ip addr add {HERE}/24 dev {OUTSIDE}")
+        run(f"ip link add {OUTSIDE} type veth peer name {INSIDE} netns {NETNS}")
+        run(f"ip addr add {HOST_IP}/24 dev {OUTSIDE}")
         run(f"ip link set {OUTSIDE} up")
-        run(f"ip -n {SPACE} addr add {THERE}/24 dev {INSIDE}")
-        run(f"ip -n {SPACE} link set {INSIDE} up")
-        run(f"ip -n {SPACE} link set lo up")
+        run(f"ip -n {NETNS} addr add {NETNS_IP}/24 dev {INSIDE}")
+        run(f"ip -n {NETNS} link set {INSIDE} up")
+        run(f"ip -n {NETNS} link set lo up")
         yield
     finally:
         # the veth pair outlives its namespace for a while
-        for command in (["link", "del", OUTSIDE], ["netns", "del", SPACE]):
+        for command in (["link", "del", OUTSIDE], ["netns", "del", NETNS]):
             subprocess.run(["ip", *command], check=False, capture_output=True)
 
 
 def drop(direction: str) -> None:
     """Drop all packets `to` or `from` the node in the namespace."""
     # A neighbour entry with an unused MAC address drops packets silently, and needs no packet filter.
-    where, whom = (f"dev {OUTSIDE}", THERE) if direction == "to" else (f"dev {INSIDE}", HERE)
-    ip = "ip" if direction == "to" else f"ip -n {SPACE}"
-    run(f"{ip} neigh replace {whom} lladdr 02:00:00:00:00:99 nud permanent {where}")
+    device, neighbour = (f"dev {OUTSIDE}", NETNS_IP) if direction == "to" else (f"dev {INSIDE}", HOST_IP)
+    ip = "ip" if direction == "to" else f"ip -n {NETNS}"
+    run(f"{ip} neigh replace {neighbour} lladdr 02:00:00:00:00:99 nud permanent {device}")
 
 
 @pytest.mark.parametrize("direction", ["to", "from"])
 def test_gets_and_stores_go_on(tmp_path: Path, direction: str) -> None:
     cluster = Cluster(tmp_path, 3, cluster__replicas="2", cluster__write_quorum="2")
-    for node, host in zip(cluster, (HERE, HERE, THERE), strict=True):
+    for node, host in zip(cluster, (HOST_IP, HOST_IP, NETNS_IP), strict=True):
         node.address = f"{host}:{node.port}"
         node.options["node.listen"] = node.address
     for node in cluster.nodes[1:]:
         node.options["cluster.seeds"] = cluster[0].address
-    cluster[2].prefix = ["ip", "netns", "exec", SPACE]
+    cluster[2].prefix = ["ip", "netns", "exec", NETNS]
     path, other = tmp_path / "f", tmp_path / "g"
     for file in (path, other):
         file.write_bytes(random.randbytes(40 * MIB))
@@ -77,7 +77,7 @@ def test_gets_and_stores_go_on(tmp_path: Path, direction: str) -> None:
         a.cli("store", str(path))
         begin = time.monotonic()
         b.cli("get", "f", "-o", str(tmp_path / "usual"))
-        usual_s = time.monotonic() - begin
+        baseline_s = time.monotonic() - begin
         drop(direction)
         begin = time.monotonic()
         b.cli("get", "f", "-o", str(tmp_path / "back"))
@@ -85,9 +85,9 @@ def test_gets_and_stores_go_on(tmp_path: Path, direction: str) -> None:
         begin = time.monotonic()
         assert a.json("store", str(other))[0]["replicas"] == 2
         store_s = time.monotonic() - begin
-        print(f"\nnothing {direction} it: get {usual_s:.2f} s before, {get_s:.2f} s; store {store_s:.2f} s")
+        print(f"\nnothing {direction} it: get {baseline_s:.2f} s before, {get_s:.2f} s; store {store_s:.2f} s")
         assert (tmp_path / "back").read_bytes() == path.read_bytes()
-        assert get_s < 2 * usual_s + 2
+        assert get_s < 2 * baseline_s + 2
         assert store_s < 15
         for node in (a, b):
             wait_until(lambda node=node: node.states()["node-c"] == "dead", 60, f"{node.name} finds it dead")

@@ -7,7 +7,7 @@ from pathlib import Path
 from devtools.harness.cluster import Cluster, wait_until
 
 
-def test_a_node_with_an_only_copy_is_needed_until_the_pin_is_raised(cluster: Cluster, tmp_path: Path) -> None:
+def test_only_replica_blocks_can_stop_until_raised(cluster: Cluster, tmp_path: Path) -> None:
     path = tmp_path / "precious"
     path.write_bytes(b"one copy of this")
     a = cluster[0]

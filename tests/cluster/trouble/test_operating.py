@@ -22,24 +22,24 @@ def doctor(cluster: Cluster, number: int = 0) -> tuple[int, dict[str, Any]]:
     return done.returncode, json.loads(done.stdout)
 
 
-def faults(told: dict[str, Any]) -> list[str]:
+def faults(report: dict[str, Any]) -> list[str]:
     """Return the faults in a report, except those that are caused by load on the test machine."""
     return [
-        f"{one['node']}: {one['what']}" for one in told["findings"]
-        if one["is_wrong"] and " late" not in one["what"] and "4 KiB" not in one["what"]
+        f"{finding['node']}: {finding['what']}" for finding in report["findings"]
+        if finding["is_wrong"] and " late" not in finding["what"] and "4 KiB" not in finding["what"]
     ]
 
 
-def test_all_members_say_how_they_are(cluster: Cluster) -> None:
+def test_doctor_reports_all_members(cluster: Cluster) -> None:
     wait_until(lambda: cluster[0].status()["verdict"] == "healthy", 60, "all is well")
-    _, told = doctor(cluster)
-    assert faults(told) == []
-    assert [node["name"] for node in told["nodes"]] == ["node-a", "node-b", "node-c"]
-    for node in told["nodes"]:
+    _, report = doctor(cluster)
+    assert faults(report) == []
+    assert [node["name"] for node in report["nodes"]] == ["node-a", "node-b", "node-c"]
+    for node in report["nodes"]:
         assert node["error"] is None and node["settings"]["cluster.replicas"] == "2"
-        assert [way["error"] for way in node["reach"]] == ["", ""]
+        assert [link["error"] for link in node["reach"]] == ["", ""]
         assert node["max_open_files"] and node["free_bytes"] and abs(node["clock_ahead_s"]) < 10
-    assert "secret" not in json.dumps(told)
+    assert "secret" not in json.dumps(report)
 
 
 def test_a_member_that_hangs_is_named_in_bounded_time(cluster: Cluster) -> None:
@@ -47,9 +47,9 @@ def test_a_member_that_hangs_is_named_in_bounded_time(cluster: Cluster) -> None:
     hangs.signal(signal.SIGSTOP)
     try:
         began = time.monotonic()
-        code, told = doctor(cluster)
+        code, report = doctor(cluster)
         assert time.monotonic() - began < 30
-        assert code == 1 and any(fault.startswith("node-b: ") for fault in faults(told))
+        assert code == 1 and any(fault.startswith("node-b: ") for fault in faults(report))
         done = hangs.cli("--timeout=1s", "doctor", check=False)
         assert done.returncode == 1 and "kill -CONT" in done.stdout
     finally:
@@ -57,7 +57,7 @@ def test_a_member_that_hangs_is_named_in_bounded_time(cluster: Cluster) -> None:
         cluster.wait_alive()
 
 
-def test_a_node_that_died_is_told_from_one_that_never_was(cluster: Cluster) -> None:
+def test_doctor_tells_a_crashed_node_from_none(cluster: Cluster) -> None:
     died = cluster[2]
     died.kill()
     try:
@@ -84,14 +84,14 @@ def top(node: Node) -> Iterator[tuple[subprocess.Popen[bytes], int, Callable[[by
     )
     os.close(theirs)
 
-    def shows(text: bytes) -> None:
+    def wait_for(text: bytes) -> None:
         seen, end = b"", time.monotonic() + 60
         while text not in seen:
             assert select.select([ours], [], [], max(0.0, end - time.monotonic()))[0], seen[-2000:]
             seen += os.read(ours, 65536)
 
     try:
-        yield process, ours, shows
+        yield process, ours, wait_for
     finally:
         process.kill()
         process.wait(30)
@@ -100,21 +100,21 @@ def top(node: Node) -> Iterator[tuple[subprocess.Popen[bytes], int, Callable[[by
 
 def test_top_goes_on_when_the_node_comes_back_and_ends_with_q(cluster: Cluster) -> None:
     node = cluster[2]
-    with top(node) as (process, terminal, shows):
-        shows(b"node-b")
+    with top(node) as (process, terminal, wait_for):
+        wait_for(b"node-b")
         node.kill()
-        shows(b"node-c does not answer")
+        wait_for(b"node-c does not answer")
         node.start()
-        shows(b"as node-c sees it")
+        wait_for(b"as node-c sees it")
         os.write(terminal, b"q")
-        shows(b"\x1b[?1049l")  # it leaves the alternate screen
+        wait_for(b"\x1b[?1049l")  # it leaves the alternate screen
         assert process.wait(30) == 0
     cluster.wait_alive()
 
 
-def test_top_is_one_picture_where_nobody_watches(cluster: Cluster) -> None:
+def test_top_prints_one_frame_into_a_pipe(cluster: Cluster) -> None:
     shown = cluster[0].cli("top").stdout
     assert "\x1b" not in shown and shown.count("alive") == 3 and "requests" in shown
-    [told] = cluster[0].json("top")
-    assert told["status"]["node"] == "node-a" and len(told["peers"]) == 3
-    assert all(peer["free"] for peer in told["peers"]) and set(told["rates"]) >= {"received", "sent", "answer_s"}
+    [report] = cluster[0].json("top")
+    assert report["status"]["node"] == "node-a" and len(report["peers"]) == 3
+    assert all(peer["free"] for peer in report["peers"]) and set(report["rates"]) >= {"received", "sent", "answer_s"}

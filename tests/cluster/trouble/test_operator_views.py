@@ -36,14 +36,14 @@ def warnings(node: Node, text: str) -> int:
     return len(re.findall(rf"Z warning \S+ {text}", node.log()))
 
 
-def check_every_view_tells_of_the_shortage(node: Node) -> None:
+def assert_shortage_reported(node: Node) -> None:
     status = node.status()
     assert (status["verdict"], status["reasons"][0], status["replicas_possible"]) == ("degraded", SHORTAGE, 2)
     assert (status["left_bytes"], status["time_to_go_s"]) == (0, None)
     with GatewayClient(str(node.control)) as client:
-        room = client.room()
-        assert room.copies == 2 and room.fits > 1_000_000
-        assert stats.WHOLE not in client.shards()
+        capacity = client.room()
+        assert capacity.copies == 2 and capacity.fits > 1_000_000
+        assert stats.HEALTHY not in client.shards()
     for words in ["status"], ["top"], ["df"], ["explain", "file"]:
         text = node.cli(*words, check=False).stdout
         assert SHORTAGE in text and not re.search("to go|taken over|all fully replicated|nothing to do", text), text
@@ -55,14 +55,14 @@ def test_three_replicas_on_two_nodes(tmp_path: Path) -> None:
         store(a, "file")
         wait_healthy(a)
         c.kill()
-        check_every_view_tells_of_the_shortage(a)
+        assert_shortage_reported(a)
 
         def is_out() -> bool:
             rows = a.json("explain", "file", check=False)
             return "node-c" not in rows[0]["owners"] and "not caught up" not in str(a.status()["reasons"])
 
         wait_until(is_out, WAIT_S, "out_after has passed, and the audits have counted again")
-        check_every_view_tells_of_the_shortage(a)
+        assert_shortage_reported(a)
         assert sum(node.metric("p2pfs_below_blocks") for node in cluster.running()) == 1
         assert (a.metric("p2pfs_replicas_possible"), a.metric("p2pfs_replicas_wanted")) == (2, 3)
         wait_until(lambda: warnings(a, f"unhealthy: {SHORTAGE}") == 1, WAIT_S, "the log tells of it")
@@ -92,9 +92,9 @@ def test_voters_are_shown_counted_and_drained(tmp_path: Path) -> None:
         leader, learner, voter, _ = sorted(cluster, key=lambda node: roles[node.name])
         for verb in "status", "top":
             assert f"leader {leader.name}; voters {', '.join(ledger['voters'])}" in voter.cli(verb, check=False).stdout
-        for node, wanted in (leader, [1, 1, 3, 0]), (voter, [0, 1, 3, 0]), (learner, [0, 0, 3, 0]):
+        for node, expected in (leader, [1, 1, 3, 0]), (voter, [0, 1, 3, 0]), (learner, [0, 0, 3, 0]):
             names = ("is_leader", "is_voter", "voters", "lag_entries")
-            assert [node.metric(f"p2pfs_raft_{name}") for name in names] == wanted
+            assert [node.metric(f"p2pfs_raft_{name}") for name in names] == expected
 
         leader.cli("can-stop")
         voter.kill()

@@ -9,33 +9,33 @@ from pathlib import Path
 import pytest
 
 from devtools.harness.cluster import Cluster, wait_until
-from devtools.harness.disk_census import Truth
+from devtools.harness.disk_census import DiskCensus
 from tests.cluster.trouble.disks import (
     MIB,
-    above,
-    below,
     branches,
     content,
     disks,
     id_of,
-    is_at_rest,
+    is_settled,
     leaves,
     make_file,
+    over_replicated,
+    owned_blocks,
     peers,
     placement,
     requests,
-    share,
     state,
     store,
     total,
+    under_replicated,
 )
 
 DETECTION_S = 5.0
 """The longest time until all nodes declare a killed node dead (see test_nodes_that_fail.py)."""
-COMING_S = 60.0
+TIMEOUT_S = 60.0
 FLAPS = 4
-LOOK_AGAIN_S = 2.0
-"""An audit that found a problem rechecks the affected shards after this time (`UNSETTLED_S`)."""
+RECHECK_S = 2.0
+"""An audit that found a problem rechecks the affected shards after this time (`RECHECK_S`)."""
 
 
 def four(folder: Path, out_after: str, **options: str) -> Cluster:
@@ -46,64 +46,64 @@ def four(folder: Path, out_after: str, **options: str) -> Cluster:
     })
 
 
-def test_what_a_lost_node_held_is_back_within_the_time_that_the_formula_gives(tmp_path: Path) -> None:
+def test_repair_finishes_within_the_predicted_time(tmp_path: Path) -> None:
     rate, out_after_s = 4 * MIB, 2.0
     with four(tmp_path, "2s", repair__rate="4MiB") as cluster:
         living, lost = list(cluster)[:3], cluster[3]
         roots = [store(cluster[number % 4], make_file(tmp_path / f"f{number}", 12 * MIB)) for number in range(4)]
-        wait_until(lambda: not below(disks(cluster), roots, 2), COMING_S, "all copies are there at first")
+        wait_until(lambda: not under_replicated(disks(cluster), roots, 2), TIMEOUT_S, "all copies are there at first")
         sizes = leaves(disks(cluster), roots)
         rows = peers(living[0])
         before, after = placement(rows), placement([row for row in rows if row.name != lost.name])
         to_fetch = [
-            sum(sizes[leaf] for leaf in share(sizes, after, row.id, 2) - share(sizes, before, row.id, 2))
+            sum(sizes[leaf] for leaf in owned_blocks(sizes, after, row.id, 2) - owned_blocks(sizes, before, row.id, 2))
             for row in rows if row.name != lost.name
         ]
-        truth = Truth()
+        truth = DiskCensus()
         disks(living, truth)  # warm the cache, so that the checks below hash only new blocks
         begin = time.monotonic()
         lost.kill()
-        wait_until(lambda: not below(disks(living, truth), roots, 2), 60, "all is back")
-        took_s = time.monotonic() - begin
+        wait_until(lambda: not under_replicated(disks(living, truth), roots, 2), 60, "all is back")
+        elapsed_s = time.monotonic() - begin
         # The allowance beyond the formula covers half a second for changes to settle, one audit pass, and a retry after
         # 2 s if a block could not be fetched at first.
-        assert took_s <= 1.25 * (DETECTION_S + out_after_s + max(to_fetch) / rate) + 3.0
+        assert elapsed_s <= 1.25 * (DETECTION_S + out_after_s + max(to_fetch) / rate) + 3.0
         assert sum(to_fetch) > 8 * MIB
-        wait_until(lambda: all(is_at_rest(node) for node in living), 60, "they know that all is well")
+        wait_until(lambda: all(is_settled(node) for node in living), 60, "they know that all is well")
         # Each node fetched exactly the blocks that it newly owns.
         assert [int(node.metric("p2pfs_bytes_repaired_total")) for node in living] == [
             to_fetch[[row.name for row in rows if row.name != lost.name].index(node.name)] for node in living
         ]
 
 
-def test_a_node_that_comes_back_in_time_fetches_what_it_missed_and_nothing_else_is_copied(tmp_path: Path) -> None:
+def test_returning_node_fetches_only_missed_blocks(tmp_path: Path) -> None:
     with four(tmp_path, "10m") as cluster:
-        others, away = list(cluster)[:3], cluster[3]
+        others, absent = list(cluster)[:3], cluster[3]
         old = store(cluster[0], make_file(tmp_path / "old", 8 * MIB))
-        wait_until(lambda: not below(disks(cluster), [old], 2), COMING_S, "all copies are there at first")
-        wait_until(lambda: all(is_at_rest(node) for node in cluster), COMING_S, "the audits are at rest")
+        wait_until(lambda: not under_replicated(disks(cluster), [old], 2), TIMEOUT_S, "all copies are there at first")
+        wait_until(lambda: all(is_settled(node) for node in cluster), TIMEOUT_S, "the audits are at rest")
         was_repaired = total(others, "p2pfs_blocks_repaired_total")
-        away.kill()
+        absent.kill()
         for node in others:
-            wait_until(lambda node=node: state(node, away) == "dead", 60, f"{node.name} notices")
+            wait_until(lambda node=node: state(node, absent) == "dead", 60, f"{node.name} notices")
         data = make_file(tmp_path / "new", 8 * MIB).read_bytes()
         new = store(cluster[1], tmp_path / "new")
         audits = [node.metric("p2pfs_audits_total") for node in others]
         for node in others:
             node.cli("audit", "--wait")  # even an audit repairs nothing, because the dead node still owns its shards
-        assert all(node.metric("p2pfs_audits_total") > was for node, was in zip(others, audits, strict=True))
+        assert all(node.metric("p2pfs_audits_total") > previous for node, previous in zip(others, audits, strict=True))
 
-        away.start()
-        found = disks(cluster)
-        missed = share(leaves(found, [new]), placement(peers(cluster[0])), id_of(cluster[0], away), 2)
+        absent.start()
+        census = disks(cluster)
+        missed = owned_blocks(leaves(census, [new]), placement(peers(cluster[0])), id_of(cluster[0], absent), 2)
         assert missed
-        wait_until(lambda: missed <= disks([away])[0].blocks.keys(), COMING_S, "it has the leaves that it missed")
-        wait_until(lambda: branches(found, [new]) <= disks([away])[0].blocks.keys(), 60, "and the branches")
-        wait_until(lambda: all(is_at_rest(node) for node in cluster), COMING_S, "the audits are at rest again")
+        wait_until(lambda: missed <= disks([absent])[0].blocks.keys(), TIMEOUT_S, "it has the leaves that it missed")
+        wait_until(lambda: branches(census, [new]) <= disks([absent])[0].blocks.keys(), 60, "and the branches")
+        wait_until(lambda: all(is_settled(node) for node in cluster), TIMEOUT_S, "the audits are at rest again")
         assert total(others, "p2pfs_blocks_repaired_total") == was_repaired
-        assert away.metric("p2pfs_blocks_repaired_total") <= len(missed) + len(branches(found, [new]))
-        wait_until(lambda: above(disks(cluster), [new], 2) == 0, 60, "who stood in for it gave that up")
-        assert content(away, new) == data
+        assert absent.metric("p2pfs_blocks_repaired_total") <= len(missed) + len(branches(census, [new]))
+        wait_until(lambda: over_replicated(disks(cluster), [new], 2) == 0, 60, "who stood in for it gave that up")
+        assert content(absent, new) == data
 
 
 @pytest.mark.parametrize("fault", [pytest.param("kill", marks=pytest.mark.slow), "pause"])
@@ -112,10 +112,10 @@ def test_a_node_that_flaps_causes_no_storm(tmp_path: Path, fault: str) -> None:
     with four(tmp_path, "60s", **quick) as cluster:
         others, flapping = list(cluster)[:3], cluster[3]
         root = store(cluster[0], make_file(tmp_path / "f", 16 * MIB))
-        wait_until(lambda: not below(disks(cluster), [root], 2), COMING_S, "all copies are there at first")
-        wait_until(lambda: all(is_at_rest(node) for node in cluster), COMING_S, "the audits are at rest")
+        wait_until(lambda: not under_replicated(disks(cluster), [root], 2), TIMEOUT_S, "all copies are there at first")
+        wait_until(lambda: all(is_settled(node) for node in cluster), TIMEOUT_S, "the audits are at rest")
         repaired = total(others, "p2pfs_bytes_repaired_total")
-        asked, begin = [requests(node, "HAVE") for node in others], time.monotonic()
+        baseline, begin = [requests(node, "HAVE") for node in others], time.monotonic()
         for _ in range(FLAPS):
             if fault == "kill":
                 flapping.kill()
@@ -127,13 +127,13 @@ def test_a_node_that_flaps_causes_no_storm(tmp_path: Path, fault: str) -> None:
             else:
                 flapping.signal(signal.SIGCONT)
             wait_until(lambda: state(cluster[1], flapping) == "alive", 60, "it is back")
-        wait_until(lambda: all(is_at_rest(node) for node in cluster), COMING_S, "the audits are at rest again")
-        took_s = time.monotonic() - begin
+        wait_until(lambda: all(is_settled(node) for node in cluster), TIMEOUT_S, "the audits are at rest again")
+        elapsed_s = time.monotonic() - begin
         assert total(others, "p2pfs_bytes_repaired_total") == repaired
-        assert below(disks(cluster), [root], 2) == 0
+        assert under_replicated(disks(cluster), [root], 2) == 0
         # Each of the three other nodes audits after every change, and every 2 s while replicas are unreachable. An
         # audit sends at most two rounds of HAVE: to the owners, then to all. A storm would be a request per block or
         # replica.
-        most = 3 * 2 * (took_s / LOOK_AGAIN_S + 2 * (FLAPS + 1))
-        for node, was in zip(others, asked, strict=True):
-            assert requests(node, "HAVE") - was <= most
+        limit = 3 * 2 * (elapsed_s / RECHECK_S + 2 * (FLAPS + 1))
+        for node, previous in zip(others, baseline, strict=True):
+            assert requests(node, "HAVE") - previous <= limit

@@ -15,7 +15,7 @@ from devtools.harness.cluster import Cluster, Node, wait_until
 from p2pfs import Client, errors
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.protocol import wire
-from p2pfs.core.swim.member import Member, news_to_wire
+from p2pfs.core.swim.member import Member, gossip_to_wire
 from p2pfs.net import tls
 from p2pfs.net.connection import Connection, connect
 
@@ -39,36 +39,36 @@ def is_refused(thief: Node, target: Node) -> bool:
     return False
 
 
-class Load:
+class StoreLoad:
     """Continuously stores small files through a node."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
         self.stored = 0
         self.failures: list[str] = []
-        self._is_over = threading.Event()
+        self._stop = threading.Event()
         self._thread = threading.Thread(target=self._run)
 
     def _run(self) -> None:
         with Client(str(self._node.control), timeout_s=60) as client:
-            while not self._is_over.is_set():
+            while not self._stop.is_set():
                 try:
                     client.store(_Bytes(os.urandom(300_000)), name=f"load {self.stored}")
                     self.stored += 1
                 except errors.P2pfsError as error:
                     self.failures.append(str(error))
 
-    def more(self, count: int) -> None:
+    def wait_for_stores(self, count: int) -> None:
         """Wait until `count` more files are stored, or a store has failed."""
-        wanted = self.stored + count
-        wait_until(lambda: self.stored >= wanted or self.failures, 60, f"{count} more stores")
+        target = self.stored + count
+        wait_until(lambda: self.stored >= target or self.failures, 60, f"{count} more stores")
 
-    def __enter__(self) -> Load:
+    def __enter__(self) -> StoreLoad:
         self._thread.start()
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._is_over.set()
+        self._stop.set()
         self._thread.join()
 
 
@@ -87,8 +87,8 @@ def test_a_revoked_node_gets_nothing_and_the_others_go_on(tmp_path: Path) -> Non
     with Cluster(tmp_path, 3, cluster__replicas="2", cluster__write_quorum="2", repair__audit_interval="2s") as cluster:
         a, b, c = cluster
         row = next(peer for peer in a.json("peers") if peer["name"] == "node-c")
-        with Load(a) as load, contextlib.closing(as_node(c, a)) as old:
-            load.more(5)
+        with StoreLoad(a) as load, contextlib.closing(as_node(c, a)) as old:
+            load.wait_for_stores(5)
             old.request("DIGESTS")
             done = a.cli("forget", "--revoke", "node-c")
             assert row["id"] in done.stdout
@@ -98,22 +98,22 @@ def test_a_revoked_node_gets_nothing_and_the_others_go_on(tmp_path: Path) -> Non
             with pytest.raises(errors.Unreachable):
                 old.request("DIGESTS")
             mine = Member(row["id"], "node-c", (c.address,), incarnation=int(time.time() * 1000) + 10**6)
-            asked: list[tuple[str, tuple[object, ...], bytes | None]] = [
+            requests: list[tuple[str, tuple[object, ...], bytes | None]] = [
                 ("HELLO", (wire.VERSION, row["id"], "0" * 16, 0), None),
-                ("PING", (), wire.dump_json(news_to_wire(mine, []))),
-                ("MEMBERS", (), wire.dump_json(news_to_wire(mine, []))),
+                ("PING", (), wire.dump_json(gossip_to_wire(mine, []))),
+                ("MEMBERS", (), wire.dump_json(gossip_to_wire(mine, []))),
                 ("GET", (BLOCK,), None), ("PUT", (BLOCK,), b"hi"), ("STATUS", (), None),
             ]
             for node in (a, b):
                 assert is_refused(c, node)
-                for verb, args, body in asked:
+                for verb, args, body in requests:
                     with contextlib.closing(as_node(c, node)) as connection, \
                             pytest.raises(errors.IdentityRefused, match="was revoked"):
                         connection.request(verb, *args, body=body)
-            load.more(5)
+            load.wait_for_stores(5)
             # The revoked node keeps gossiping, but is not readmitted, and eventually sees the others as dead.
             wait_until(lambda: set(c.states().values()) == {"alive", "dead"}, 60, "node-c is alone")
-            load.more(5)
+            load.wait_for_stores(5)
         assert load.failures == []
         for node in (a, b):
             wait_until(lambda node=node: node.states() == {"node-a": "alive", "node-b": "alive"}, 60, "the two others")
@@ -134,7 +134,7 @@ def pair(tmp_path: Path) -> Iterator[Cluster]:
         yield cluster
 
 
-def test_who_was_away_learns_of_it_when_it_is_back(pair: Cluster) -> None:
+def test_absent_member_learns_of_a_revocation(pair: Cluster) -> None:
     a, b, c = pair
     b.kill()
     wait_until(lambda: a.states().get("node-b") == "dead", 60, "node-b is dead")
@@ -164,14 +164,14 @@ def test_a_clients_certificate_is_revoked_by_its_id(pair: Cluster, tmp_path: Pat
     assert len(a.states()) == 3
 
 
-def test_what_cannot_be_revoked_is_said(pair: Cluster) -> None:
+def test_invalid_revocations_are_rejected(pair: Cluster) -> None:
     a = pair[0]
     assert a.cli("forget", "--revoke", "node-x", check=False).returncode == 3
     done = a.cli("forget", "--revoke", "node-a", check=False)
     assert (done.returncode, "this node itself" in done.stderr) == (9, True)
 
 
-def test_a_revoked_seed_is_not_talked_to_and_does_not_start_where_it_knows(pair: Cluster) -> None:
+def test_revoked_seed_is_refused_and_does_not_start(pair: Cluster) -> None:
     a, b, c = pair
     c.kill()
     id = b.json("forget", "--revoke", "node-a")[0]["id"]

@@ -19,7 +19,7 @@ from p2pfs import Client, errors
 from p2pfs.client.rpc import pool
 from p2pfs.net import tls
 from p2pfs.net.connection import Connection, connect
-from tests.sockets import material
+from tests.sockets import issue_tls_files
 
 OLD, NEW = "1" * 64, "2" * 64
 ROUNDS = 2
@@ -34,12 +34,12 @@ class Worker:
         self.begun = self.done = 0
         self.failures: list[str] = []
         self._step = step
-        self._is_over = threading.Event()
+        self._stop = threading.Event()
         self._thread = threading.Thread(target=self._run)
         self._thread.start()
 
     def _run(self) -> None:
-        while not self._is_over.is_set():
+        while not self._stop.is_set():
             self.begun += 1
             try:
                 self._step()
@@ -48,12 +48,12 @@ class Worker:
             self.done += 1
 
     def stop(self) -> None:
-        self._is_over.set()
+        self._stop.set()
         self._thread.join(WAIT_S)
         assert not self._thread.is_alive()
 
 
-class Load:
+class RotationLoad:
     """A local client on each of three nodes, which stores there and reads at the next, plus two remote clients."""
 
     def __init__(self, nodes: Cluster, folder: Path) -> None:
@@ -63,7 +63,7 @@ class Load:
         self.copy_client()
         self.remote = Client(nodes[1].address, tls_dir=self.certificates)
         self.workers = [Worker(self._user(number)) for number in range(3)]
-        self.workers += [Worker(self._remote), Worker(self._newcomer)]
+        self.workers += [Worker(self._remote), Worker(self._fresh_client)]
 
     def _user(self, number: int) -> Callable[[], None]:
         ours, other = (Client(str(self._nodes[one % 3].control)) for one in (number, number + 1))
@@ -82,7 +82,7 @@ class Load:
         content = random.randbytes(100_000)
         assert b"".join(self.remote.read(self.remote.store(_Pipe(content), name="remote").cid)) == content
 
-    def _newcomer(self) -> None:
+    def _fresh_client(self) -> None:
         with Client(self._nodes[2].address, tls_dir=self.certificates) as client:
             assert len(client.peers()) == 3
 
@@ -95,11 +95,11 @@ class Load:
         link.symlink_to(fresh)
         os.replace(link, self.certificates)
 
-    def go_on(self) -> None:
+    def wait_for_progress(self) -> None:
         """Wait until each worker has completed ROUNDS more rounds, and check that none has failed."""
-        wanted = [worker.done + ROUNDS for worker in self.workers]
+        targets = [worker.done + ROUNDS for worker in self.workers]
         wait_until(
-            lambda: all(worker.done >= count for worker, count in zip(self.workers, wanted, strict=True)), WAIT_S,
+            lambda: all(worker.done >= count for worker, count in zip(self.workers, targets, strict=True)), WAIT_S,
             "everybody goes on",
         )
         assert not self.failures()
@@ -144,7 +144,7 @@ def write(node: Node, *secrets: str) -> None:
     path.write_text("".join(f"{secret}\n" for secret in secrets))
 
 
-def hand_round(cluster: Cluster, *secrets: str, each: Callable[[], object] = lambda: None) -> None:
+def roll_out(cluster: Cluster, *secrets: str, each: Callable[[], object] = lambda: None) -> None:
     """Install these secrets and reload, one node at a time."""
     for node in cluster:
         write(node, *secrets)
@@ -154,44 +154,44 @@ def hand_round(cluster: Cluster, *secrets: str, each: Callable[[], object] = lam
         each()
 
 
-def knock(node: Node, folder: Path, secret: str, *, role: str) -> Connection:
+def connect_with(node: Node, folder: Path, secret: str, *, role: str) -> Connection:
     """Connect with a certificate derived from `secret`, trusting nodes with either the old or the new secret."""
-    files = material(folder, secret, accepts=(OLD, NEW), role=role)
+    files = issue_tls_files(folder, secret, accepts=(OLD, NEW), role=role)
     return connect(node.address, tls.client_context(*files.files), 10.0, None)
 
 
-def test_no_request_fails_and_the_old_secret_is_worth_nothing_afterwards(
+def test_rotation_drops_no_request_and_retires_the_old_secret(
     nodes: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(pool, "AGE_S", 0.5)
-    load = Load(nodes, tmp_path)
+    monkeypatch.setattr(pool, "MAX_TLS_AGE_S", 0.5)
+    load = RotationLoad(nodes, tmp_path)
     try:
-        load.go_on()
-        intruders = [knock(node, tmp_path / f"{node.name}-{role}", OLD, role=role)
+        load.wait_for_progress()
+        intruders = [connect_with(node, tmp_path / f"{node.name}-{role}", OLD, role=role)
                      for node in nodes for role in ("", "admin")]
         for intruder in intruders:
             intruder.request("STATUS")
-        hand_round(nodes, OLD, NEW, each=load.go_on)
+        roll_out(nodes, OLD, NEW, each=load.wait_for_progress)
         load.copy_client()  # trusts both CAs
-        hand_round(nodes, NEW, OLD, each=load.go_on)
+        roll_out(nodes, NEW, OLD, each=load.wait_for_progress)
         load.copy_client()  # has a certificate from the new secret
         copied = time.monotonic()
         # Clients pick up the new certificate on their own, within AGE_S.
-        wait_until(lambda: time.monotonic() > copied + 2 * pool.AGE_S, 60, "connections are renewed")
-        load.go_on()
+        wait_until(lambda: time.monotonic() > copied + 2 * pool.MAX_TLS_AGE_S, 60, "connections are renewed")
+        load.wait_for_progress()
         for intruder in intruders:
             intruder.request("STATUS")  # the old secret is accepted until the last step
-        hand_round(nodes, NEW, each=load.go_on)
+        roll_out(nodes, NEW, each=load.wait_for_progress)
         for intruder in intruders:
             with pytest.raises(errors.Unreachable), contextlib.closing(intruder):
                 intruder.request("STATUS")
-        load.go_on()
+        load.wait_for_progress()
     finally:
         load.stop()
     assert not load.failures()
     for number, node in enumerate(nodes):
         for role in ("", "admin"):
-            with contextlib.closing(knock(node, tmp_path / f"late-{number}", OLD, role=role)) as connection, \
+            with contextlib.closing(connect_with(node, tmp_path / f"late-{number}", OLD, role=role)) as connection, \
                     pytest.raises(errors.IdentityRefused):
                 connection.request("STATUS")
         assert set(node.states().values()) == {"alive"}

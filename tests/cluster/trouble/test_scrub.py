@@ -72,14 +72,14 @@ DAMAGES: dict[str, Callable[[Path], None]] = {
 @contextmanager
 def reading(node: Node, contents: dict[str, bytes]) -> Iterator[None]:
     """Read all files through a node repeatedly while the body runs, and check every result."""
-    is_over = threading.Event()
+    stop = threading.Event()
     problems: list[str] = []
     reads = 0
 
     def read_all() -> None:
         nonlocal reads
         with Client(str(node.control)) as client:
-            while not is_over.is_set():
+            while not stop.is_set():
                 for name, content in contents.items():
                     try:
                         if b"".join(client.read(name)) != content:
@@ -95,7 +95,7 @@ def reading(node: Node, contents: dict[str, bytes]) -> Iterator[None]:
         before = reads
         wait_until(lambda: reads > before + 1 or not thread.is_alive(), 60, "all was read once more afterwards")
     finally:
-        is_over.set()
+        stop.set()
         thread.join(60)
     assert problems == []
 
@@ -104,15 +104,15 @@ def reading(node: Node, contents: dict[str, bytes]) -> Iterator[None]:
 def contents(cluster: Cluster, tmp_path_factory: pytest.TempPathFactory) -> dict[str, bytes]:
     """Store some small files and one of several MiB, and return their contents by name."""
     folder = tmp_path_factory.mktemp("files")
-    found = {f"small-{number}": random.randbytes(300 + number) for number in range(30)}
-    found["large"] = random.randbytes(7 * 1024 * 1024 + 5)
-    for name, data in found.items():
+    files = {f"small-{number}": random.randbytes(300 + number) for number in range(30)}
+    files["large"] = random.randbytes(7 * 1024 * 1024 + 5)
+    for name, data in files.items():
         (folder / name).write_bytes(data)
-    cluster[0].cli("store", *(str(folder / name) for name in found))
-    return found
+    cluster[0].cli("store", *(str(folder / name) for name in files))
+    return files
 
 
-def test_what_rotted_is_put_aside_and_comes_back_and_readers_never_notice(
+def test_corrupt_blocks_are_quarantined_and_repaired_under_reads(
     cluster: Cluster, contents: dict[str, bytes]
 ) -> None:
     a, b, _ = cluster
@@ -141,7 +141,7 @@ def test_what_rotted_is_put_aside_and_comes_back_and_readers_never_notice(
     assert b.json("status", check=False)[0]["quarantined"] == len(quarantined(b)) >= len(victims)
 
 
-def test_all_found_by_the_scrub_when_nobody_reads(cluster: Cluster, contents: dict[str, bytes]) -> None:
+def test_scrub_finds_all_corruption(cluster: Cluster, contents: dict[str, bytes]) -> None:
     b = cluster[1]
     victims = random.sample(block_files(b), len(DAMAGES))
     for damage, path in zip(DAMAGES.values(), victims, strict=True):
@@ -176,7 +176,7 @@ def test_a_second_scrub_joins_the_first(tmp_path: Path) -> None:
         assert node.metric("p2pfs_scrubbed_blocks_total") == len(block_files(node)) == 5
 
 
-def test_what_was_verified_survives_a_kill(cluster: Cluster, contents: dict[str, bytes]) -> None:
+def test_scrub_state_survives_a_kill(cluster: Cluster, contents: dict[str, bytes]) -> None:
     node = cluster[2]
 
     def restart(end: Callable[[], object]) -> float:
@@ -187,13 +187,13 @@ def test_what_was_verified_survives_a_kill(cluster: Cluster, contents: dict[str,
     def forget() -> None:
         node.stop()
         (node.data_dir / "scrub").unlink(missing_ok=True)
-        born = node.data_dir / "format"
-        os.utime(born, (born.stat().st_mtime - 9 * DAY_S, born.stat().st_mtime - 9 * DAY_S))
+        format_file = node.data_dir / "format"
+        os.utime(format_file, (format_file.stat().st_mtime - 9 * DAY_S, format_file.stat().st_mtime - 9 * DAY_S))
 
     def damage() -> None:
         node.kill()
-        proof = node.data_dir / "scrub"
-        proof.write_bytes(proof.read_bytes()[:-100])
+        state_file = node.data_dir / "scrub"
+        state_file.write_bytes(state_file.read_bytes()[:-100])
 
     assert restart(forget) > 8 * DAY_S
     scrub(node)

@@ -20,7 +20,7 @@ from devtools.harness.cluster import NODE, Cluster, Node, run, wait_until
 from p2pfs import Client, errors
 from p2pfs.net import tls
 from p2pfs.net.connection import split_address
-from tests.sockets import material
+from tests.sockets import issue_tls_files
 
 OURS, NEXT, THEIRS = (secrets.token_hex(32) for _ in range(3))
 BAD = "too-short-for-a-secret-" + secrets.token_hex(2)
@@ -40,25 +40,25 @@ runpy.run_path(sys.argv[0], run_name="__main__")
 """
 
 
-class Seen:
+class Transcript:
     """All externally visible output, each piece with its source."""
 
     def __init__(self) -> None:
         self.texts: list[tuple[str, bytes]] = []
 
-    def add(self, where: str, text: str | bytes) -> None:
-        self.texts.append((where, text if isinstance(text, bytes) else text.encode()))
+    def add(self, source: str, text: str | bytes) -> None:
+        self.texts.append((source, text if isinstance(text, bytes) else text.encode()))
 
-    def run(self, *words: str, typed: str = "", **environment: str) -> int:
+    def run(self, *args: str, typed: str = "", **environment: str) -> int:
         """Run a `p2pfs-node` command that exits on its own, record its output, and return its exit code."""
-        done = run(NODE, *words, timeout=60, input=typed, env={**os.environ, **environment})
+        done = run(NODE, *args, timeout=60, input=typed, env={**os.environ, **environment})
         # --print-config must show the secret as `(set)`.
-        self.add(" ".join(words), done.stdout + done.stderr)
+        self.add(" ".join(args), done.stdout + done.stderr)
         return done.returncode
 
     def leaks(self, hidden: dict[str, bytes]) -> list[tuple[str, str]]:
         """Return (label, source) for each secret that appears in the output."""
-        return [(what, where) for where, text in self.texts for what, secret in hidden.items() if secret in text]
+        return [(label, source) for source, text in self.texts for label, secret in hidden.items() if secret in text]
 
 
 def key_of(path: Path) -> bytes:
@@ -88,25 +88,25 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
         cluster.close()
 
 
-def work(seen: Seen, node: Node, folder: Path) -> None:
+def work(transcript: Transcript, node: Node, folder: Path) -> None:
     """Run common user commands, including some that fail."""
     (folder / "file").write_bytes(b"hello")
-    for words in (
+    for args in (
         ["store", "--name=kept", f"{folder / 'file'}"], ["ls"], ["cat", "kept"], ["stat", "kept"], ["explain", "kept"],
         ["peers"], ["--json", "status"], ["cat", "nothing"], ["rm", "nothing"], ["audit", "--wait"], ["gc"], ["drain"],
         ["forget", "nobody"], ["forget", "--revoke", "a" * 32], ["grant", "--role=root", "-o", f"{folder / 'x'}", "x"],
         ["grant", "--role=store", "-o", f"{folder / 'eve'}", "eve"],
     ):
-        done = node.cli(*words, check=False)
-        seen.add(f"p2pfs-cli {' '.join(words)}", done.stdout + done.stderr)
+        done = node.cli(*args, check=False)
+        transcript.add(f"p2pfs-cli {' '.join(args)}", done.stdout + done.stderr)
     with Client(str(node.control)) as client:
-        seen.add("metrics", client.metrics())
+        transcript.add("metrics", client.metrics())
         with pytest.raises(errors.InternalError) as crash:
             client.stat("kept")
-        seen.add("the answer of a verb that crashed", str(crash.value))
+        transcript.add("the answer of a verb that crashed", str(crash.value))
 
 
-def garbage(seen: Seen, node: Node, folder: Path) -> None:
+def garbage(transcript: Transcript, node: Node, folder: Path) -> None:
     """Send malformed requests over TLS, and plain text that fails the handshake."""
     context = tls.client_context_from_dir(str(folder / "eve"))
     with socket.create_connection(split_address(node.address), timeout=60) as plain, \
@@ -114,47 +114,48 @@ def garbage(seen: Seen, node: Node, folder: Path) -> None:
         secure.sendall(b"GET x\r\nUNPIN x\r\nGRANT 2\r\n{}\xff\xfe\r\n")
         with contextlib.suppress(OSError):
             while piece := secure.recv(65536):
-                seen.add("answers over TLS", piece)
+                transcript.add("answers over TLS", piece)
     with socket.create_connection(split_address(node.address), timeout=60) as plain:
         plain.sendall(b"STATUS\r\n" * 100)
         with contextlib.suppress(OSError):
-            seen.add("the answer to a stranger", plain.recv(65536))
+            transcript.add("the answer to a stranger", plain.recv(65536))
 
 
-def tokens(seen: Seen, node: Node, folder: Path) -> list[str]:
+def tokens(transcript: Transcript, node: Node, folder: Path) -> list[str]:
     """Join with valid, altered, reused and mistyped invitations, recording output and files. Returns the tokens."""
-    often, once = (str(node.json("invite", *words)[0]["token"]) for words in ([], ["--once"]))
-    altered = often[:60] + ("a" if often[60] != "a" else "b") + often[61:]
+    reusable, once = (str(node.json("invite", *args)[0]["token"]) for args in ([], ["--once"]))
+    altered = reusable[:60] + ("a" if reusable[60] != "a" else "b") + reusable[61:]
     for number, (token, code) in enumerate((
-        (once, 0), (once, 9), (altered, 9), (often, 0), (often[:-1], 9), (f"{often}{once}", 9), (f"{often} {once}", 9),
+        (once, 0), (once, 9), (altered, 9), (reusable, 0), (reusable[:-1], 9), (f"{reusable}{once}", 9),
+        (f"{reusable} {once}", 9),
     )):
         config = folder / f"joining-{number}" / "node.ini"
         data_dir = config.parent / "data"
-        assert seen.run("join", "-c", str(config), "-o", f"node.data_dir={data_dir}", "-", typed=token) == code
+        assert transcript.run("join", "-c", str(config), "-o", f"node.data_dir={data_dir}", "-", typed=token) == code
         if code == 0:
-            seen.add(f"{config}", config.read_bytes())
-            seen.run("-c", str(config), "--print-config")
-    assert seen.run("join", often, once) == 2
-    assert seen.run("--token", often) == 2
-    return [often, once, altered]
+            transcript.add(f"{config}", config.read_bytes())
+            transcript.run("-c", str(config), "--print-config")
+    assert transcript.run("join", reusable, once) == 2
+    assert transcript.run("--token", reusable) == 2
+    return [reusable, once, altered]
 
 
 def reloads(node: Node) -> None:
     """Reload with a second secret, an invalid one, and a world-readable file. Then dump all greenlets."""
     path = Path(node.options["cluster.secret_file"])
-    for text, mode, says in (
+    for text, mode, message in (
         (f"{OURS}\n{NEXT}\n", 0o600, "configuration reloaded"), (f"{OURS}\n{BAD}\n", 0o600, "invalid secret"),
         (f"{OURS}\n", 0o644, f"chmod 600 {path}"),
     ):
         path.write_text(text)
         path.chmod(mode)
         node.signal(signal.SIGHUP)
-        wait_until(lambda says=says: says in node.log(), 20, says)
+        wait_until(lambda message=message: message in node.log(), 20, message)
     node.signal(signal.SIGUSR1)
     wait_until(lambda: "greenlet" in node.log().rpartition("chmod")[2], 60, "a dump")
 
 
-def commands(seen: Seen, folder: Path) -> None:
+def commands(transcript: Transcript, folder: Path) -> None:
     """Make `p2pfs-node` print and check valid and invalid configurations."""
     config = folder / "node.ini"
     for section in (
@@ -164,54 +165,54 @@ def commands(seen: Seen, folder: Path) -> None:
         f"secret = {OURS}\nreplicas = 0",
     ):
         config.write_text(f"[cluster]\n{section}\n")
-        for mode, wanted in ((0o600, "--print-config"), (0o644, "--check-config")):
+        for mode, flag in ((0o600, "--print-config"), (0o644, "--check-config")):
             config.chmod(mode)
-            seen.run("-c", str(config), wanted)
+            transcript.run("-c", str(config), flag)
     config.write_text("")
     for override in (
         f"cluster.secret={OURS}", f"cluster.secret={BAD}", f"cluster.secrte={OURS}", f"cluster.secret:{OURS}",
         f"cluster.secret_file={OURS}",
         f"cluster.secret {OURS}", f"cluster-secret={OURS}", f"claster.secret={OURS}", f"secret={OURS}",
     ):
-        seen.run("-c", str(config), "-o", override, "--print-config")
+        transcript.run("-c", str(config), "-o", override, "--print-config")
     for variable, value in (
         ("P2PFS_CLUSTER_SECRET", OURS), ("P2PFS_CLUSTER_SECRET", BAD), ("P2PFS_CLUSTER_SECERT", OURS),
         ("P2PFS_CLUSTER_SECRET_FILE", OURS),
     ):
-        seen.run("-c", str(config), "--print-config", **{variable: value})
-    seen.run("--secret", OURS)
+        transcript.run("-c", str(config), "--print-config", **{variable: value})
+    transcript.run("--secret", OURS)
     for override in (f"cluster.secret={OURS}", f"cluster.secret:{OURS}", f"cluster.secret_file={OURS}"):
-        seen.run("init", "-c", str(folder / "new" / "node.ini"), "-o", override)
-    assert seen.run("init", "-c", str(folder / "new" / "node.ini"), "-o", f"node.data_dir={folder / 'new'}") == 0
+        transcript.run("init", "-c", str(folder / "new" / "node.ini"), "-o", override)
+    assert transcript.run("init", "-c", str(folder / "new" / "node.ini"), "-o", f"node.data_dir={folder / 'new'}") == 0
 
 
 def test_no_command_shows_a_secret(tmp_path: Path) -> None:
-    seen = Seen()
-    commands(seen, tmp_path)
+    transcript = Transcript()
+    commands(transcript, tmp_path)
     made = (tmp_path / "new" / "secret").read_bytes().strip()
-    assert seen.leaks({"ours": OURS.encode(), "next": NEXT.encode(), "bad": BAD.encode(), "init's": made}) == []
-    assert any(b"(set)" in text for _, text in seen.texts)
+    assert transcript.leaks({"ours": OURS.encode(), "next": NEXT.encode(), "bad": BAD.encode(), "init's": made}) == []
+    assert any(b"(set)" in text for _, text in transcript.texts)
 
 
 def test_a_secret_is_never_shown(cluster: Cluster, tmp_path: Path) -> None:
-    seen, (node, other, stranger) = Seen(), cluster
-    wait_until(lambda: "another cluster" in stranger.log() or "certificate" in stranger.log(), 60, "strangers met")
-    work(seen, node, tmp_path)
-    garbage(seen, node, tmp_path)
-    given = tokens(seen, node, tmp_path)
+    transcript, (node, other, outsider) = Transcript(), cluster
+    wait_until(lambda: "another cluster" in outsider.log() or "certificate" in outsider.log(), 60, "strangers met")
+    work(transcript, node, tmp_path)
+    garbage(transcript, node, tmp_path)
+    given = tokens(transcript, node, tmp_path)
     reloads(node)
     other.cli("cat", "nothing", check=False)
     for one in cluster:
         assert one.process is not None
-        seen.add(f"arguments of {one.name}", Path(f"/proc/{one.process.pid}/cmdline").read_bytes())
+        transcript.add(f"arguments of {one.name}", Path(f"/proc/{one.process.pid}/cmdline").read_bytes())
         one.stop()
-        seen.add(f"log of {one.name}", one.log())
+        transcript.add(f"log of {one.name}", one.log())
     hidden = {"ours": OURS.encode(), "next": NEXT.encode(), "theirs": THEIRS.encode(), "bad": BAD.encode()}
     for one in cluster:
         hidden |= {f"{one.name} {name}": key_of(one.data_dir / name) for name in ("identity.pem", "client/key.pem")}
     hidden |= {f"a token from {token[50:]}": token[-60:].encode() for token in given}
     hidden["the client's key"] = key_of(tmp_path / "eve" / "key.pem")
-    assert seen.leaks(hidden) == []
+    assert transcript.leaks(hidden) == []
     # Confirm that the test exercised what it should: the crash was logged with its state, and debug logging is on.
     assert "ZeroDivisionError" in node.log()
     assert "(set)" in node.log()
@@ -219,7 +220,7 @@ def test_a_secret_is_never_shown(cluster: Cluster, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ["identity.pem", "client/key.pem", "own-secret"])
-def test_loose_keys_stop_the_start_with_the_command_that_mends_them(tmp_path: Path, name: str) -> None:
+def test_readable_key_file_prevents_startup(tmp_path: Path, name: str) -> None:
     node = Node(tmp_path, "node-a", {})
     node.start()
     node.stop()
@@ -239,7 +240,7 @@ def test_loose_keys_stop_the_start_with_the_command_that_mends_them(tmp_path: Pa
 
 def with_own_authority(node: Node, folder: Path) -> Path:
     """Configure the node with files from an external CA, and return the path of its key."""
-    files = material(folder)
+    files = issue_tls_files(folder)
     Path(files.key).chmod(0o600)
     del node.options["cluster.secret"]
     node.options |= dict(zip(("cluster.tls_ca", "cluster.tls_cert", "cluster.tls_key"), files.files, strict=True))
@@ -247,7 +248,7 @@ def with_own_authority(node: Node, folder: Path) -> Path:
 
 
 @pytest.mark.parametrize("name", ["secret_file", "identity.pem", "tls_key"])
-def test_a_reload_with_a_loose_file_is_refused_and_the_node_goes_on_as_it_was(tmp_path: Path, name: str) -> None:
+def test_reload_with_a_readable_secret_is_refused(tmp_path: Path, name: str) -> None:
     """The old secret, connections and settings stay in force, and the command in the error fixes the problem."""
     cluster = Cluster(tmp_path, 1, cluster__replicas="1", cluster__write_quorum="1")
     with contextlib.closing(cluster):
@@ -257,7 +258,7 @@ def test_a_reload_with_a_loose_file_is_refused_and_the_node_goes_on_as_it_was(tm
         node.config = config
         if name == "tls_key":
             path = with_own_authority(node, tmp_path / "pki")
-            folder = Path(material(tmp_path / "client", role="admin").key).parent
+            folder = Path(issue_tls_files(tmp_path / "client", role="admin").key).parent
         else:
             secret = tmp_path / "secret"
             secret.write_text(OURS + "\n")

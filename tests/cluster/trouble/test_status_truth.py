@@ -17,7 +17,7 @@ from p2pfs.client.reports import Status
 from p2pfs.core.ipld.cid import CID
 
 KIB = 1024
-PATIENCE_S = 60.0
+TIMEOUT_S = 60.0
 OPTIONS = {
     "cluster__replicas": "2", "cluster__write_quorum": "2", "storage__chunker": "fixed-256KiB",
     "repair__sync_interval": "200ms", "repair__out_after": "1h",
@@ -31,7 +31,7 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
         yield nodes
 
 
-class Kept(NamedTuple):
+class StoredFile(NamedTuple):
     """A file that was stored."""
 
     path: Path
@@ -39,12 +39,12 @@ class Kept(NamedTuple):
     copies: int
 
 
-def store(node: Node, folder: Path, name: str, copies: int = 2, size: int = 3000 * KIB) -> Kept:
+def store(node: Node, folder: Path, name: str, copies: int = 2, size: int = 3000 * KIB) -> StoredFile:
     path = folder / name
     path.write_bytes(random.randbytes(size))
     receipt = node.json("store", f"--replicas={copies}", str(path))[0]
     assert receipt["replicas"] == copies
-    return Kept(path, CID.parse(receipt["cid"]), copies)
+    return StoredFile(path, CID.parse(receipt["cid"]), copies)
 
 
 class Census(NamedTuple):
@@ -56,24 +56,24 @@ class Census(NamedTuple):
     none: tuple[int, int]
 
 
-def census(cluster: Cluster, kept: Sequence[Kept]) -> Census:
+def census(cluster: Cluster, stored: Sequence[StoredFile]) -> Census:
     """Count the replicas of these files on the running nodes' disks. The files must not share blocks."""
-    everywhere = [disk_census.Truth().disk(node.data_dir) for node in cluster]
-    reached = [disk_census.Truth().disk(node.data_dir) for node in cluster.running()]
+    everywhere = [disk_census.DiskCensus().disk(node.data_dir) for node in cluster]
+    reached = [disk_census.DiskCensus().disk(node.data_dir) for node in cluster.running()]
     rows: list[tuple[int, int, int]] = []
-    for file in kept:
+    for file in stored:
         root = disk_census.count_root(everywhere, file.cid)
         for block in (*root.branches, *root.leaves):
             sizes = [disk.blocks[block].stat().st_size for disk in everywhere if block in disk.blocks]
             rows.append((sizes[0], sum(block in disk.blocks for disk in reached), file.copies))
 
-    def amount(found: list[int]) -> tuple[int, int]:
-        return len(found), sum(found)
+    def amount(values: list[int]) -> tuple[int, int]:
+        return len(values), sum(values)
 
     return Census(
         amount([size for size, _, _ in rows]),
-        amount([size for size, copies, wanted in rows if copies < wanted]),
-        amount([size for size, copies, wanted in rows if copies == 1 < wanted]),
+        amount([size for size, copies, target in rows if copies < target]),
+        amount([size for size, copies, target in rows if copies == 1 < target]),
         amount([size for size, copies, _ in rows if not copies]),
     )
 
@@ -83,9 +83,9 @@ def status(node: Node) -> Status:
         return client.status()
 
 
-def told(found: Status) -> Census:
+def reported(report: Status) -> Census:
     """Return the census that a STATUS response reports."""
-    health = found.health
+    health = report.health
     assert health is not None
     return Census(
         (health.live_blocks, health.live_bytes), (health.below_blocks, health.below_bytes),
@@ -94,97 +94,97 @@ def told(found: Status) -> Census:
     )
 
 
-def wait_told(nodes: Sequence[Node], expected: Census, verdict: str) -> None:
+def wait_reported(nodes: Sequence[Node], expected: Census, verdict: str) -> None:
     """Wait until all these nodes report this census and verdict, and check the exit code of `status`."""
     for node in nodes:
         def agrees(node: Node = node) -> bool:
-            found = status(node)
-            return (told(found), found.verdict) == (expected, verdict)
+            report = status(node)
+            return (reported(report), report.verdict) == (expected, verdict)
 
         try:
-            wait_until(agrees, PATIENCE_S, f"{node.name} says so")
+            wait_until(agrees, TIMEOUT_S, f"{node.name} says so")
         except TimeoutError:
-            found = status(node)
-            assert (told(found), found.verdict) == (expected, verdict), f"{node.name}: {found}"
+            report = status(node)
+            assert (reported(report), report.verdict) == (expected, verdict), f"{node.name}: {report}"
         done = node.cli("--json", "status", check=False)
         assert done.returncode == (0 if verdict == "healthy" else 1)
 
 
-def explained(node: Node, kept: Kept) -> tuple[dict[str, set[str]], dict[str, Any]]:
+def explained(node: Node, stored: StoredFile) -> tuple[dict[str, set[str]], dict[str, Any]]:
     """Return the names of each block's holders according to `explain`, and its summary."""
-    done = node.cli("--json", "explain", str(kept.cid), check=False)
+    done = node.cli("--json", "explain", str(stored.cid), check=False)
     *rows, end = map(json.loads, done.stdout.splitlines())
     assert done.returncode == (1 if end["below_wanted"] else 0)
     return {row["cid"]: set(row["holders"]) for row in rows}, end
 
 
 def on_disks(nodes: Sequence[Node], cids: Sequence[str]) -> dict[str, set[str]]:
-    disks = [disk_census.Truth().disk(node.data_dir) for node in nodes]
+    disks = [disk_census.DiskCensus().disk(node.data_dir) for node in nodes]
     return {cid: {disk.name for disk in disks if CID.parse(cid).multihash in disk.blocks} for cid in cids}
 
 
-def assert_explained(cluster: Cluster, kept: Kept) -> dict[str, Any]:
+def assert_explained(cluster: Cluster, stored: StoredFile) -> dict[str, Any]:
     """Check that every running node lists exactly the holders that the disks show. Returns one node's summary."""
     for node in cluster.running():
-        holders, end = explained(node, kept)
+        holders, end = explained(node, stored)
         assert holders == on_disks(cluster.running(), list(holders))
-        below = [names for names in holders.values() if len(names) < kept.copies]
+        below = [names for names in holders.values() if len(names) < stored.copies]
         assert (end["below_wanted"], end["lost"]) == (len(below), sum(not names for names in below))
         assert end["fewest"] == min(map(len, holders.values()))
-        assert (end["blocks"], end["wanted"]) == (len(holders), kept.copies)
+        assert (end["blocks"], end["wanted"]) == (len(holders), stored.copies)
     return end
 
 
-def test_healthy_then_copies_of_a_killed_node_are_missed_then_healthy_again(cluster: Cluster, tmp_path: Path) -> None:
+def test_status_follows_a_kill_and_restart(cluster: Cluster, tmp_path: Path) -> None:
     a, b, c = cluster
-    kept = [store(a, tmp_path, "two"), store(b, tmp_path, "three", copies=3)]
-    whole = census(cluster, kept)
-    assert whole.below == (0, 0)
-    wait_told([a, b, c], whole, "healthy")
-    wait_until(lambda: not status(a).reasons, PATIENCE_S, "the audit is through with the last change")
-    found = status(a)
-    assert (found.left_bytes, found.time_to_go_s, found.lost_pins) == (0, 0.0, [])
-    for file in kept:
+    stored = [store(a, tmp_path, "two"), store(b, tmp_path, "three", copies=3)]
+    intact = census(cluster, stored)
+    assert intact.below == (0, 0)
+    wait_reported([a, b, c], intact, "healthy")
+    wait_until(lambda: not status(a).reasons, TIMEOUT_S, "the audit is through with the last change")
+    report = status(a)
+    assert (report.left_bytes, report.time_to_go_s, report.lost_pins) == (0, 0.0, [])
+    for file in stored:
         assert assert_explained(cluster, file)["unreachable"] == []
     c.kill()
-    hurt = census(cluster, kept)
-    assert 0 < hurt.single[0] < hurt.below[0]  # the file with three replicas still has two
-    wait_told([a, b], hurt, "at-risk")
-    found = status(b)
-    assert found.left_bytes == hurt.below[1]
-    assert found.time_to_go_s is not None and 0 < found.time_to_go_s <= 3600 + 60
-    assert any("node-c" in reason for reason in found.reasons)
-    for file in kept:
+    damaged = census(cluster, stored)
+    assert 0 < damaged.single[0] < damaged.below[0]  # the file with three replicas still has two
+    wait_reported([a, b], damaged, "at-risk")
+    report = status(b)
+    assert report.left_bytes == damaged.below[1]
+    assert report.time_to_go_s is not None and 0 < report.time_to_go_s <= 3600 + 60
+    assert any("node-c" in reason for reason in report.reasons)
+    for file in stored:
         assert assert_explained(cluster, file)["unreachable"] == ["node-c"]
     c.start()
-    wait_told([a, b, c], whole, "healthy")
+    wait_reported([a, b, c], intact, "healthy")
     assert status(a).left_bytes == 0
 
 
 def test_degraded_when_copies_are_missing_and_none_is_the_last_one(cluster: Cluster, tmp_path: Path) -> None:
     a, b, c = cluster
-    kept = [store(a, tmp_path, "three", copies=3)]
-    wait_told([a], census(cluster, kept), "healthy")
+    stored = [store(a, tmp_path, "three", copies=3)]
+    wait_reported([a], census(cluster, stored), "healthy")
     c.kill()
-    hurt = census(cluster, kept)
-    assert hurt.single == (0, 0)
-    wait_told([a, b], hurt, "degraded")
-    assert status(a).left_bytes == hurt.below[1]
+    damaged = census(cluster, stored)
+    assert damaged.single == (0, 0)
+    wait_reported([a, b], damaged, "degraded")
+    assert status(a).left_bytes == damaged.below[1]
     b.kill()
-    wait_told([a], census(cluster, kept), "at-risk")
+    wait_reported([a], census(cluster, stored), "at-risk")
     b.start()
     c.start()
-    wait_told([a, b, c], census(cluster, kept), "healthy")
+    wait_reported([a, b, c], census(cluster, stored), "healthy")
 
 
 def test_lost_names_the_pin_and_the_bytes_until_it_is_stored_again(cluster: Cluster, tmp_path: Path) -> None:
     a, b, c = cluster
-    hurt, whole = store(a, tmp_path, "hurt"), store(b, tmp_path, "whole")
-    wait_told([a, b, c], census(cluster, [hurt, whole]), "healthy")
-    live = census(cluster, [hurt, whole]).live
-    holders, _ = explained(a, hurt)
+    damaged, intact = store(a, tmp_path, "hurt"), store(b, tmp_path, "whole")
+    wait_reported([a, b, c], census(cluster, [damaged, intact]), "healthy")
+    live = census(cluster, [damaged, intact]).live
+    holders, _ = explained(a, damaged)
     victim = next(cid for cid, names in holders.items() if len(names) == 2)
-    files = [disk_census.Truth().disk(node.data_dir).blocks.get(CID.parse(victim).multihash) for node in cluster]
+    files = [disk_census.DiskCensus().disk(node.data_dir).blocks.get(CID.parse(victim).multihash) for node in cluster]
     size = next(path.stat().st_size for path in files if path)
     for path in files:
         if path:
@@ -192,82 +192,82 @@ def test_lost_names_the_pin_and_the_bytes_until_it_is_stored_again(cluster: Clus
     codes = [node.cli("audit", "--wait", check=False).returncode for node in cluster]
     assert codes.count(1) == 2  # both owners report that they cannot fetch the block
     lost = (1, size)
-    wait_told([a, b, c], Census(live, lost, (0, 0), lost), "lost")
+    wait_reported([a, b, c], Census(live, lost, (0, 0), lost), "lost")
     for node in cluster:
-        found = status(node)
-        assert found.health is not None and (found.health.lost_blocks, found.health.silent_blocks) == (1, 0)
-        assert found.lost_pins is not None
-        assert [tuple(pin) for pin in found.lost_pins] == [(hurt.cid, "hurt", *lost)]
-        assert found.time_to_go_s is None  # repair cannot recover it
+        report = status(node)
+        assert report.health is not None and (report.health.lost_blocks, report.health.silent_blocks) == (1, 0)
+        assert report.lost_pins is not None
+        assert [tuple(pin) for pin in report.lost_pins] == [(damaged.cid, "hurt", *lost)]
+        assert report.time_to_go_s is None  # repair cannot recover it
         shown = node.cli("status", check=False).stdout
-        assert shown.startswith("lost") and str(hurt.cid) in shown
-    end = assert_explained(cluster, hurt)
+        assert shown.startswith("lost") and str(damaged.cid) in shown
+    end = assert_explained(cluster, damaged)
     assert (end["lost"], end["below_wanted"]) == (1, 1)
-    assert assert_explained(cluster, whole)["lost"] == 0
-    assert c.json("store", str(hurt.path))[0]["new_blocks"] == 1
-    wait_told([a, b, c], census(cluster, [hurt, whole]), "healthy")
+    assert assert_explained(cluster, intact)["lost"] == 0
+    assert c.json("store", str(damaged.path))[0]["new_blocks"] == 1
+    wait_reported([a, b, c], census(cluster, [damaged, intact]), "healthy")
     assert status(b).lost_pins == []
 
 
-def test_what_is_stored_again_or_shared_counts_once_and_gets_the_most_copies(cluster: Cluster, tmp_path: Path) -> None:
+def test_shared_blocks_count_once_with_the_highest_replica_count(cluster: Cluster, tmp_path: Path) -> None:
     a, b, c = cluster
-    kept = store(a, tmp_path, "kept", size=1000 * KIB)
-    wait_told([a, b, c], census(cluster, [kept]), "healthy")
-    live = census(cluster, [kept]).live
-    b.cli("store", str(kept.path))
-    c.cli("store", "--name=another", str(kept.path))
-    wait_told([a, b, c], Census(live, (0, 0), (0, 0), (0, 0)), "healthy")
-    b.cli("store", "--name=more", "--replicas=3", str(kept.path))
-    more = kept._replace(copies=3)
-    wait_until(lambda: census(cluster, [more]).below == (0, 0), PATIENCE_S, "three copies of each block")
-    wait_told([a, b, c], Census(live, (0, 0), (0, 0), (0, 0)), "healthy")
+    stored = store(a, tmp_path, "kept", size=1000 * KIB)
+    wait_reported([a, b, c], census(cluster, [stored]), "healthy")
+    live = census(cluster, [stored]).live
+    b.cli("store", str(stored.path))
+    c.cli("store", "--name=another", str(stored.path))
+    wait_reported([a, b, c], Census(live, (0, 0), (0, 0), (0, 0)), "healthy")
+    b.cli("store", "--name=more", "--replicas=3", str(stored.path))
+    more = stored._replace(copies=3)
+    wait_until(lambda: census(cluster, [more]).below == (0, 0), TIMEOUT_S, "three copies of each block")
+    wait_reported([a, b, c], Census(live, (0, 0), (0, 0), (0, 0)), "healthy")
     assert_explained(cluster, more)
 
 
-def test_what_only_a_stopped_node_holds_is_out_of_reach_and_not_lost(cluster: Cluster, tmp_path: Path) -> None:
+def test_blocks_on_a_stopped_node_are_unreachable_not_lost(cluster: Cluster, tmp_path: Path) -> None:
     a, b, c = cluster
-    kept = [store(a, tmp_path, "one", copies=1)]
-    whole = census(cluster, kept)
-    wait_told([a], whole, "healthy")
+    stored = [store(a, tmp_path, "one", copies=1)]
+    intact = census(cluster, stored)
+    wait_reported([a], intact, "healthy")
     assert c.stop() == 0
-    hurt = census(cluster, kept)
-    assert hurt.none[0] > 0
-    wait_told([a, b], hurt, "at-risk")
-    found = status(a)
-    assert found.health is not None
-    assert (found.health.silent_blocks, found.health.silent_bytes) == hurt.none
-    assert found.health.lost_blocks == 0 and found.lost_pins == []
-    assert found.time_to_go_s is None  # unknown, because it depends on the node's return
-    assert any("bring back node-c" in reason for reason in found.reasons)
-    assert "node-c" in assert_explained(cluster, kept[0])["advice"]
+    damaged = census(cluster, stored)
+    assert damaged.none[0] > 0
+    wait_reported([a, b], damaged, "at-risk")
+    report = status(a)
+    assert report.health is not None
+    assert (report.health.silent_blocks, report.health.silent_bytes) == damaged.none
+    assert report.health.lost_blocks == 0 and report.lost_pins == []
+    assert report.time_to_go_s is None  # unknown, because it depends on the node's return
+    assert any("bring back node-c" in reason for reason in report.reasons)
+    assert "node-c" in assert_explained(cluster, stored[0])["advice"]
     c.start()
-    wait_told([a, b, c], whole, "healthy")
+    wait_reported([a, b, c], intact, "healthy")
 
 
-def test_bytes_left_and_time_to_go_fall_to_nothing_while_it_is_repaired(tmp_path: Path) -> None:
+def test_repair_estimates_fall_to_zero(tmp_path: Path) -> None:
     options = {**OPTIONS, "repair__out_after": "1s", "repair__rate": "512KiB"}
     with Cluster(tmp_path, 3, **options) as cluster:
         a, b, c = cluster
-        kept = [store(a, tmp_path, "two", size=6000 * KIB)]
-        wait_told([a], census(cluster, kept), "healthy")
+        stored = [store(a, tmp_path, "two", size=6000 * KIB)]
+        wait_reported([a], census(cluster, stored), "healthy")
         c.kill()
-        hurt = census(cluster, kept)
+        damaged = census(cluster, stored)
         seen: list[tuple[int, float]] = []
 
         def is_repaired() -> bool:
-            found = status(b)
-            assert found.health is not None and found.left_bytes is not None
-            assert found.left_bytes <= hurt.below[1] + 256 * KIB * 3  # allow for blocks in flight
-            if found.left_bytes and found.time_to_go_s is not None:
-                seen.append((found.left_bytes, found.time_to_go_s))
-            return bool(seen) and not found.left_bytes
+            report = status(b)
+            assert report.health is not None and report.left_bytes is not None
+            assert report.left_bytes <= damaged.below[1] + 256 * KIB * 3  # allow for blocks in flight
+            if report.left_bytes and report.time_to_go_s is not None:
+                seen.append((report.left_bytes, report.time_to_go_s))
+            return bool(seen) and not report.left_bytes
 
-        wait_until(is_repaired, PATIENCE_S, "no bytes are left to copy")
+        wait_until(is_repaired, TIMEOUT_S, "no bytes are left to copy")
         assert max(seen)[0] > min(seen)[0], "it was seen to fall"
         assert seen[-1][1] < max(time_to_go_s for _, time_to_go_s in seen)
-        again = census(cluster, kept)
-        assert (again.live, again.below) == (hurt.live, (0, 0))
-        wait_told([a, b], again, "degraded")  # node-c is still dead
+        again = census(cluster, stored)
+        assert (again.live, again.below) == (damaged.live, (0, 0))
+        wait_reported([a, b], again, "degraded")  # node-c is still dead
         a.cli("forget", "node-c")
-        wait_told([a, b], again, "healthy")
+        wait_reported([a, b], again, "healthy")
         assert status(a).time_to_go_s == 0.0

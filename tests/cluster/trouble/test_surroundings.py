@@ -25,7 +25,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
         yield node
 
 
-def test_a_node_without_standard_streams_keeps_its_files_off_their_numbers(node: Node, big_file: Path) -> None:
+def test_closed_standard_streams_become_devnull(node: Node, big_file: Path) -> None:
     node.cli("store", str(big_file))
     assert node.process is not None
     streams = [os.readlink(f"/proc/{node.process.pid}/fd/{number}") for number in range(3)]
@@ -56,14 +56,14 @@ def test_a_configuration_is_utf_8_whatever_the_locale_is(tmp_path: Path) -> None
     assert f"\ndata_dir = {tmp_path}/dätä\n" in made.config.read_text("utf-8")
 
 
-def test_a_long_folder_for_temporary_files_has_room_for_sockets(tmp_path: Path) -> None:
+def test_long_temp_path_allows_sockets(tmp_path: Path) -> None:
     folder = tmp_path / ("long" * 20)
     with Cluster(folder, 1) as cluster:
         assert cluster[0].states() == {"node-a": "alive"}
     assert (folder / "node-a" / "identity.pem").exists()
 
 
-def test_where_few_files_may_be_open_small_ones_are_stored_all_the_same(tmp_path: Path) -> None:
+def test_small_files_are_stored_with_a_low_fd_limit(tmp_path: Path) -> None:
     tree = tmp_path / "tree"
     tree.mkdir()
     for number in range(600):

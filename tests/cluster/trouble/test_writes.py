@@ -36,7 +36,7 @@ def may_trace() -> bool:
 traced = pytest.mark.skipif(not may_trace(), reason="strace is not installed, or may not trace here")
 
 
-def unfinished_joined(text: str) -> str:
+def join_unfinished(text: str) -> str:
     """Rejoin the calls that strace split over two lines because another thread interrupted them."""
     begun: dict[tuple[str, str], str] = {}
     lines = []
@@ -55,16 +55,16 @@ def written(trace: Path, cwd: Path) -> set[Path]:
     process = trace.read_text().split(maxsplit=1)[0]
     wait_until(lambda: re.search(EXIT.format(process), trace.read_text()), 60, "the trace is complete")
     paths = set()
-    for name, arguments in CALL.findall(unfinished_joined(trace.read_text())):
+    for name, arguments in CALL.findall(join_unfinished(trace.read_text())):
         if name in OPENS.split(",") and name != "creat" and not WRITING.search(arguments):
             continue
         if name == "bind" and "AF_UNIX" not in arguments:
             continue
-        found = PATH.findall(arguments)
-        for folder, path in found[-1:] if name.startswith("symlink") else found:
-            place = os.path.normpath(os.path.join(folder or cwd, path))
-            if not NOT_FILES.fullmatch(place):
-                paths.add(Path(place))
+        matches = PATH.findall(arguments)
+        for folder, path in matches[-1:] if name.startswith("symlink") else matches:
+            resolved = os.path.normpath(os.path.join(folder or cwd, path))
+            if not NOT_FILES.fullmatch(resolved):
+                paths.add(Path(resolved))
     return paths
 
 
@@ -100,7 +100,7 @@ def test_a_node_writes_below_its_data_directory_only(node: Node, tmp_path: Path)
 
 
 @traced
-def test_a_client_writes_what_it_was_asked_to_only(node: Node, tmp_path: Path) -> None:
+def test_client_writes_only_its_output(node: Node, tmp_path: Path) -> None:
     node.start()
     home, here = tmp_path / "home", tmp_path / "here"
     home.mkdir()
@@ -125,7 +125,7 @@ def test_a_client_writes_what_it_was_asked_to_only(node: Node, tmp_path: Path) -
     assert list(home.iterdir()) == []
 
 
-def test_what_a_node_makes_is_for_nobody_else(node: Node, tmp_path: Path) -> None:
+def test_node_files_are_private(node: Node, tmp_path: Path) -> None:
     (tmp_path / "file").write_bytes(b"content")
     before = os.umask(0)
     try:
@@ -134,6 +134,6 @@ def test_what_a_node_makes_is_for_nobody_else(node: Node, tmp_path: Path) -> Non
         os.umask(before)
     node.cli("store", str(tmp_path / "file"))
     node.cli("audit", "--wait")
-    made = {path: path.lstat().st_mode & 0o077 for path in node.data_dir.rglob("*")}
-    assert len(made) > 10
-    assert {path: mode for path, mode in made.items() if mode} == {}
+    modes = {path: path.lstat().st_mode & 0o077 for path in node.data_dir.rglob("*")}
+    assert len(modes) > 10
+    assert {path: mode for path, mode in modes.items() if mode} == {}

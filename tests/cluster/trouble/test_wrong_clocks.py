@@ -13,7 +13,7 @@ import pytest
 from devtools.harness import clocks
 from devtools.harness.clocks import DAY_S, ShiftedClock
 from devtools.harness.cluster import Cluster, Node, free_port, wait_until
-from devtools.harness.s3 import Answer, S3Client, make_key
+from devtools.harness.s3 import S3Client, S3Response, make_key
 
 pytestmark = pytest.mark.skipif(clocks.LIBRARY is None, reason="libfaketime is not installed")
 
@@ -27,7 +27,7 @@ DEFAULT_LOCK = (
 )
 
 
-class Member:
+class ShiftedNode:
     """A node with its clock, and an S3 client on the same machine."""
 
     def __init__(self, node: Node) -> None:
@@ -35,7 +35,9 @@ class Member:
         node.options["s3.listen"] = f"127.0.0.1:{port}"
         self._client = S3Client([port])
 
-    def s3(self, method: str, path: str, body: bytes = b"", headers: Mapping[str, str] = {}, **query: str) -> Answer:
+    def s3(
+        self, method: str, path: str, body: bytes = b"", headers: Mapping[str, str] = {}, **query: str
+    ) -> S3Response:
         with mock.patch("time.gmtime", return_value=time.gmtime(time.time() + self.clock.ahead_s)):
             return self._client(method, path, body, {k.replace("_", "-"): v for k, v in query.items()}, headers)
 
@@ -50,40 +52,40 @@ class Member:
         wait_until(lambda: self.node.status()["verdict"] == "healthy", 60, f"{self.node.name} is healthy")
 
 
-class Data:
+class ExpiringData:
     """An object, a locked version, a multipart upload and a pin, all of which expire within 31 days."""
 
-    def __init__(self, member: Member, name: str) -> None:
+    def __init__(self, member: ShiftedNode, name: str) -> None:
         self.name = name
         assert member.s3("PUT", f"/expiring/{name}", b"x").status == 200
         self.version = member.s3("PUT", f"/locked/{name}", b"y").headers["x-amz-version-id"]
         (self.upload,) = member.s3("POST", f"/expiring/{name}", uploads="").texts("UploadId")
         member.node.cli("store", f"--name={name}", "--expires=30d", "-", input=name)
 
-    def assert_kept(self, member: Member) -> None:
+    def assert_kept(self, member: ShiftedNode) -> None:
         path = f"/locked/{self.name}"
         assert member.s3("DELETE", path, versionId=self.version).outcome == (403, "AccessDenied")
         shortened = member.s3("PUT", path, b"<Retention/>", retention="", versionId=self.version)
         assert shortened.outcome == (403, "AccessDenied")
         member.node.cli("rm", "--older-than=30d", self.name, check=False)
-        assert self.found(member) == [True] * 3
+        assert self.presence(member) == [True] * 3
 
-    def found(self, member: Member) -> list[bool]:
+    def presence(self, member: ShiftedNode) -> list[bool]:
         return [
             member.s3("GET", f"/expiring/{self.name}").status == 200,
             member.s3("GET", f"/expiring/{self.name}", uploadId=self.upload).status == 200,
             member.node.cli("cat", self.name, check=False).returncode == 0,
         ]
 
-    def await_gone(self, member: Member) -> None:
-        wait_until(lambda: not any(self.found(member)), 60, f"{self.name} expires")
+    def await_gone(self, member: ShiftedNode) -> None:
+        wait_until(lambda: not any(self.presence(member)), 60, f"{self.name} expires")
         assert member.s3("DELETE", f"/locked/{self.name}", versionId=self.version).status == 204
 
 
 @contextlib.contextmanager
-def running(folder: Path, size: int) -> Iterator[list[Member]]:
+def running(folder: Path, size: int) -> Iterator[list[ShiftedNode]]:
     cluster = Cluster(folder, size, cluster__replicas=str(size), cluster__write_quorum="1")
-    members = [Member(node) for node in cluster]
+    members = [ShiftedNode(node) for node in cluster]
     with cluster:
         make_key(cluster[0].control)
         s3 = members[0].s3
@@ -98,7 +100,7 @@ def running(folder: Path, size: int) -> Iterator[list[Member]]:
 @pytest.mark.slow
 def test_each_of_three_clocks_jumps_in_turn_and_then_all_agree(tmp_path: Path) -> None:
     with running(tmp_path, 3) as members:
-        written = [Data(member, member.node.name) for member in members]
+        written = [ExpiringData(member, member.node.name) for member in members]
         for wrong in members:  # this includes the leader
             wrong.clock.shift(40 * DAY_S)
             written[0].assert_kept(wrong)
@@ -110,14 +112,14 @@ def test_each_of_three_clocks_jumps_in_turn_and_then_all_agree(tmp_path: Path) -
         # Certificates are not yet valid by this node's clock, so it relies on its open connections.
         members[2].clock.shift(-40 * DAY_S)
         members[2].await_problem("the clock of node-c is 40 d behind the majority")
-        written.append(Data(members[2], "behind"))
+        written.append(ExpiringData(members[2], "behind"))
         for days in (29, 32):
             for member in members:
                 member.clock.shift(days * DAY_S)
             if days == 29:
                 members[0].await_healthy()
-                wait_until(lambda: not written[-1].found(members[0])[1], 60, "uploads expire after a week")
-                assert written[-1].found(members[0]) == [True, False, True]
+                wait_until(lambda: not written[-1].presence(members[0])[1], 60, "uploads expire after a week")
+                assert written[-1].presence(members[0]) == [True, False, True]
                 assert members[0].s3("DELETE", "/locked/behind", versionId=written[-1].version).status == 403
         for data in written:
             data.await_gone(members[0])
@@ -126,7 +128,7 @@ def test_each_of_three_clocks_jumps_in_turn_and_then_all_agree(tmp_path: Path) -
 @pytest.mark.slow
 def test_two_nodes_that_disagree_delete_nothing(tmp_path: Path) -> None:
     with running(tmp_path, 2) as (a, b):
-        data = Data(a, "data")
+        data = ExpiringData(a, "data")
         for wrong, right in ((a, b), (b, a)):
             wrong.clock.shift(40 * DAY_S)
             wrong.await_problem("no majority agrees on the time")
@@ -150,7 +152,7 @@ def test_a_node_that_starts_with_a_wrong_clock_stamps_with_the_time_of_the_other
 
 def test_a_lone_node_distrusts_a_jump_while_it_runs_and_across_a_restart(tmp_path: Path) -> None:
     with running(tmp_path, 1) as (lone,):
-        data = Data(lone, "data")
+        data = ExpiringData(lone, "data")
         lone.clock.shift(40 * DAY_S)
         data.assert_kept(lone)
         lone.await_problem("40 d ahead of the last time it trusted")

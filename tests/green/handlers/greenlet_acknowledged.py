@@ -15,78 +15,78 @@ from hypothesis import settings
 from p2pfs.core.auth import rights
 from p2pfs.core.meta.pins import Pin
 from p2pfs.node.handlers import admin
-from p2pfs.node.handlers.commit import make_pins
+from p2pfs.node.handlers.commit import publish_pins
 from p2pfs.node.meta import catalog as meta_catalog
 from tests.green.handlers.history import DAY_S, NAMES, ROOTS, History
 
-SEEKS = not settings.default.derandomize
+IS_RANDOMIZED = not settings.default.derandomize
 """True under `make properties`, which runs more histories than `make test`, with random seeds."""
-FIRST = random.SystemRandom().randrange(10**9) if SEEKS else 0
-COUNT = 100 if SEEKS else 20
+FIRST_SEED = random.SystemRandom().randrange(10**9) if IS_RANDOMIZED else 0
+COUNT = 100 if IS_RANDOMIZED else 20
 
 WEIGHTS = {
     "store": 8, "remove": 5, "restore": 2, "compare": 6, "cut": 5, "deaf": 2, "lose_answers": 2, "restart": 4,
     "leap": 4, "wait": 5, "level": 3, "heal": 4, "slow": 2, "strike": 2, "purge": 4, "leap_all": 2, "drain": 2,
     "full": 2, "meanwhile": 6,
 }
-PLAIN = {"store", "remove", "restore", "compare", "cut", "deaf", "lose_answers", "restart", "leap", "wait"}
+INJECTABLE = {"store", "remove", "restore", "compare", "cut", "deaf", "lose_answers", "restart", "leap", "wait"}
 """The steps that may also be injected in the middle of another operation."""
-SPANS = [1.0, 5.0, 100.0, 3600.0, DAY_S, 40 * DAY_S, 100 * DAY_S]
-LEAPS = [0.0, 2.0, 30.0, 600.0, 3600.0, 20 * 3600.0, 2 * DAY_S, 100 * DAY_S, 400 * DAY_S]
-WAYS = ["clean", "kill", "catalog", "journal", "both", "broken"]
-STRUCK = [("strike", number) for number in range(5)]
+WAITS_S = [1.0, 5.0, 100.0, 3600.0, DAY_S, 40 * DAY_S, 100 * DAY_S]
+CLOCK_JUMPS_S = [0.0, 2.0, 30.0, 600.0, 3600.0, 20 * 3600.0, 2 * DAY_S, 100 * DAY_S, 400 * DAY_S]
+RESTART_MODES = ["clean", "kill", "catalog", "journal", "both", "broken"]
+FORGET_STEPS = [("strike", number) for number in range(5)]
 
 Step = tuple[Any, ...]
 
 
-class Chance:
+class HistoryGenerator:
     """Generates histories. Each uses a random subset of steps and values, since with all of them any one would be too
     rare.
     """
 
-    def __init__(self, seed: int, kinds: dict[str, int], chance_of_kind: float = 0.45) -> None:
-        self._random = chance = random.Random(seed)
+    def __init__(self, seed: int, kinds: dict[str, int], kind_probability: float = 0.45) -> None:
+        self._random = rng = random.Random(seed)
         self._weights = {
             kind: weight for kind, weight in kinds.items()
-            if kind in ("store", "remove", "compare") or chance.random() < chance_of_kind
+            if kind in ("store", "remove", "compare") or rng.random() < kind_probability
         }
-        self._spans = chance.sample(SPANS, 3)
-        self._leaps = chance.choice([[0.0, 2.0, 30.0], [0.0, 30.0, 3600.0], [0.0, 5.0, 20 * 3600.0], LEAPS])
-        self._ways = chance.sample(WAYS, chance.choice([1, 2, 6]))
-        self._roots, self._names = chance.choice([1, 1, 2]), chance.choice([["a"], ["a"], NAMES])
-        self.size, self.quorum = chance.choice([3, 3, 4, 5]), chance.choice([1, 2, 2, 3])
+        self._waits = rng.sample(WAITS_S, 3)
+        self._jumps = rng.choice([[0.0, 2.0, 30.0], [0.0, 30.0, 3600.0], [0.0, 5.0, 20 * 3600.0], CLOCK_JUMPS_S])
+        self._restart_modes = rng.sample(RESTART_MODES, rng.choice([1, 2, 6]))
+        self._roots, self._names = rng.choice([1, 1, 2]), rng.choice([["a"], ["a"], NAMES])
+        self.size, self.quorum = rng.choice([3, 3, 4, 5]), rng.choice([1, 2, 2, 3])
 
-    def steps(self, most: int) -> list[Step]:
-        """Return a random number of steps, fewer than `most`."""
-        return [self._step(self._weights) for _ in range(self._random.randrange(most))]
+    def steps(self, limit: int) -> list[Step]:
+        """Return a random number of steps, fewer than `limit`."""
+        return [self._step(self._weights) for _ in range(self._random.randrange(limit))]
 
     def _step(self, weights: dict[str, int]) -> Step:
-        chance = self._random
-        (kind,) = chance.choices(list(weights), list(weights.values()))
-        node, other, root = chance.randrange(5), chance.randrange(5), chance.randrange(self._roots)
+        rng = self._random
+        (kind,) = rng.choices(list(weights), list(weights.values()))
+        node, other, root = rng.randrange(5), rng.randrange(5), rng.randrange(self._roots)
         args: dict[str, Step] = {
-            "store": (node, root, chance.choice(self._names), chance.choice([None, None, None, 3600.0, 40 * DAY_S])),
-            "remove": (node, chance.choice([str(ROOTS[root]), "a"])),
-            "restore": (node, chance.choice([str(ROOTS[root]), "a"])),
+            "store": (node, root, rng.choice(self._names), rng.choice([None, None, None, 3600.0, 40 * DAY_S])),
+            "remove": (node, rng.choice([str(ROOTS[root]), "a"])),
+            "restore": (node, rng.choice([str(ROOTS[root]), "a"])),
             "compare": (node, other), "deaf": (node, other), "lose_answers": (node, other),
-            "cut": ({node, other},), "restart": (node, chance.choice(self._ways)),
-            "leap": (node, chance.choice(self._leaps)), "leap_all": (chance.choice(self._leaps),),
-            "wait": (chance.choice(self._spans),), "level": (), "heal": (),
+            "cut": ({node, other},), "restart": (node, rng.choice(self._restart_modes)),
+            "leap": (node, rng.choice(self._jumps)), "leap_all": (rng.choice(self._jumps),),
+            "wait": (rng.choice(self._waits),), "level": (), "heal": (),
         }
         if kind == "meanwhile":
-            plain = {kind: weight for kind, weight in weights.items() if kind in PLAIN}
-            return (kind, chance.randrange(12), self._step(plain))
+            plain = {kind: weight for kind, weight in weights.items() if kind in INJECTABLE}
+            return (kind, rng.randrange(12), self._step(plain))
         return (kind, *args.get(kind, (node,)))
 
-    def absence(self) -> list[Step]:
+    def long_partition(self) -> list[Step]:
         """Return a history in which both sides of a partition forget each other and purge tombstones before it heals.
         """
-        gone = [("purge", number) for number in self._random.sample(range(5), 5)]
+        purges = [("purge", number) for number in self._random.sample(range(5), 5)]
         cut = [("cut", {self._random.randrange(5)}) for _ in range(2)]
         return [
             *self.steps(4), cut[0], *self.steps(4), ("heal",), *self.steps(4), ("store", 0, 0, "t"), ("remove", 0, "t"),
             ("wait", DAY_S), *self._random.choice([[("level",)], self.steps(3)]), cut[1], *self.steps(4),
-            *STRUCK, *self.steps(4), ("wait", 100 * DAY_S), *gone, *self.steps(3), ("heal",), *self.steps(6),
+            *FORGET_STEPS, *self.steps(4), ("wait", 100 * DAY_S), *purges, *self.steps(3), ("heal",), *self.steps(6),
         ]
 
 
@@ -107,14 +107,14 @@ def play(history: History, step: Step) -> None:
     elif verb == "compare":
         history.compare(node(0), node(1))
     elif verb == "cut":
-        history.cut({ids[number % len(ids)] for number in args[0]})
+        history.partition({ids[number % len(ids)] for number in args[0]})
     elif verb == "heal":
-        history.cut(set())
-        history.deaf, history.answers_lost, history.slow = set(), set(), set()
+        history.partition(set())
+        history.blocked, history.responses_lost, history.slow = set(), set(), set()
     elif verb == "deaf":
-        history.deaf ^= {(node(0), node(1))}
+        history.blocked ^= {(node(0), node(1))}
     elif verb == "lose_answers":
-        history.answers_lost ^= {(node(0), node(1))}
+        history.responses_lost ^= {(node(0), node(1))}
     elif verb == "slow":
         history.slow ^= {node(0)}
     elif verb == "restart":
@@ -124,11 +124,11 @@ def play(history: History, step: Step) -> None:
     elif verb == "leap_all":
         history.ahead_ms = dict.fromkeys(ids, int(args[0] * 1000))
     elif verb == "wait":
-        history.pass_s(args[0])
+        history.advance(args[0])
     elif verb == "level":
-        history.level()
+        history.sync_all()
     elif verb == "strike":
-        history.strike(node(0))
+        history.forget_other_side(node(0))
     elif verb == "purge":
         history.purge(node(0))
     elif verb == "drain":
@@ -137,7 +137,7 @@ def play(history: History, step: Step) -> None:
         catalog = history.nodes[node(0)].catalog
         catalog.max_records = sum(catalog._counts)
     elif verb == "meanwhile":
-        history.meanwhile = [(args[0], lambda: play(history, args[1]))]
+        history.injected = [(args[0], lambda: play(history, args[1]))]
 
 
 @pytest.fixture
@@ -147,51 +147,53 @@ def history(tmp_path: Path) -> Iterator[History]:
     history.close()
 
 
-def has_been_removed_ahead(history: History) -> None:
+def remove_with_clock_ahead(history: History) -> None:
     """Let n1, whose clock is ahead, remove the name `a` without the other nodes learning of it."""
-    history.cut({"n1"})
+    history.partition({"n1"})
     history.ahead_ms["n1"] = 60_000
     history.remove("n1", "a")
-    history.cut(set())
+    history.partition(set())
     history.ahead_ms["n1"] = 0
 
 
-def test_who_comes_back_late_brings_back_nothing_that_expired_and_ends_nothing_renewed(history: History) -> None:
+def test_late_rejoin_respects_expiry_and_renewal(history: History) -> None:
     for name in ("", "a"):
         history.store("n0", 0, name, 10 * DAY_S)
     history.heal()
-    history.cut({"n2"})
-    history.pass_s(5 * DAY_S)
+    history.partition({"n2"})
+    history.advance(5 * DAY_S)
     history.store("n0", 0, "a", 300 * DAY_S)
     for _ in range(2):
-        history.pass_s(100 * DAY_S)
-        history.strike("n0")
+        history.advance(100 * DAY_S)
+        history.forget_other_side("n0")
         history.purge("n0")
     history.restart("n2", "clean")
     history.heal()
     assert [[name for _, name in history.live(id)] for id in history.ids] == [["a"]] * 3
-    history.pass_s(100 * DAY_S)
+    history.advance(100 * DAY_S)
     history.heal()
     assert [history.live(id) for id in history.ids] == [{}] * 3
 
 
-def test_a_tombstone_that_comes_by_a_comparison_during_a_store_is_outranked(history: History) -> None:
+def test_store_outranks_tombstone_synced_meanwhile(history: History) -> None:
     history.store("n0", 0, "a")
-    has_been_removed_ahead(history)
-    history.deaf = {("n0", "n1")}
-    history.meanwhile = [(2, lambda: history.level())]  # n1 was not reached; n2 has accepted the pin
+    remove_with_clock_ahead(history)
+    history.blocked = {("n0", "n1")}
+    history.injected = [(2, lambda: history.sync_all())]  # n1 was not reached; n2 has accepted the pin
     history.store("n0", 0, "a")
     history.heal()
     assert [len(history.live(id)) for id in history.ids] == [1] * 3
 
 
-def test_who_has_no_room_for_one_record_says_that_it_removed_another_one(history: History) -> None:
+def test_full_catalog_still_reports_tombstones(history: History) -> None:
     history.store("n0", 0, "a")
-    has_been_removed_ahead(history)
+    remove_with_clock_ahead(history)
     history.nodes["n1"].catalog.max_records = 1
     node = history.nodes["n0"]
     pins = [Pin(ROOTS[number], "a", 1, None, 1, 1, 1, 1, "n0") for number in range(2)]
-    make_pins(history.services["n0"], cast(Any, SimpleNamespace(keep=lambda: None, quorum=2)), pins, rights.OF_MEMBER)
+    publish_pins(
+        history.services["n0"], cast(Any, SimpleNamespace(keep=lambda: None, quorum=2)), pins, rights.MEMBER_RIGHTS
+    )
     assert node.catalog.counts() == (2, 0)
     history.heal()
     assert [len(history.live(id)) for id in history.ids] == [2] * 3
@@ -203,19 +205,21 @@ def test_each_of_many_pins_outranks_its_tombstone(history: History, monkeypatch:
     names = [f"a{number}" for number in range(meta_catalog.ATTEMPTS + 1)]
     for name in names:
         history.store("n0", 0, name)
-    history.cut({"n1"})
+    history.partition({"n1"})
     history.ahead_ms["n1"] = 60_000
     for name in names:
         history.remove("n1", name)
-    history.cut(set())
+    history.partition(set())
     history.ahead_ms["n1"] = 0
     pins = [Pin(ROOTS[0], name, 1, None, 1, 1, 1, 1, "n0") for name in names]
-    make_pins(history.services["n0"], cast(Any, SimpleNamespace(keep=lambda: None, quorum=2)), pins, rights.OF_MEMBER)
+    publish_pins(
+        history.services["n0"], cast(Any, SimpleNamespace(keep=lambda: None, quorum=2)), pins, rights.MEMBER_RIGHTS
+    )
     history.heal()
     assert [len(history.live(id)) for id in history.ids] == [len(names)] * 3
 
 
-def test_a_node_is_drained_when_those_that_stay_know_its_pins(history: History) -> None:
+def test_drain_waits_until_pins_are_replicated(history: History) -> None:
     """n1 and n2 have no space for the pins at first, so they would be lost if n0 left."""
     for id in ("n1", "n2"):
         history.nodes[id].catalog.max_records = 0
@@ -224,20 +228,20 @@ def test_a_node_is_drained_when_those_that_stay_know_its_pins(history: History) 
     history.draining = {"n0"}
     services = history.services["n0"]
     services.audit = SimpleNamespace(is_drained=True)
-    services.cluster.limited = lambda copies: min(copies, 2)
+    services.cluster.cap_replicas = lambda copies: min(copies, 2)
     services.config.cluster.write_quorum = 2
     assert not admin.is_drained(services)
     history.nodes["n1"].catalog.max_records = 1
     assert not admin.is_drained(services)
     history.nodes["n2"].catalog.max_records = 1
-    history.deaf = {("n0", "n2")}
+    history.blocked = {("n0", "n2")}
     assert not admin.is_drained(services)
-    history.deaf = set()
+    history.blocked = set()
     assert admin.is_drained(services)
     assert [len(history.live(id)) for id in history.ids] == [1] * 3
 
 
-def wrong_with(folder: Path, size: int, quorum: int, steps: list[Step]) -> str:
+def find_failure(folder: Path, size: int, quorum: int, steps: list[Step]) -> str:
     """Run the steps, heal and check; check again after purging tombstones and restarting all nodes.
 
     Return the first failure's message, or an empty string.
@@ -248,7 +252,7 @@ def wrong_with(folder: Path, size: int, quorum: int, steps: list[Step]) -> str:
             play(history, step)
         history.heal()
         history.check()
-        history.pass_s(200 * DAY_S)
+        history.advance(200 * DAY_S)
         for id in history.ids:
             history.purge(id)
         for id in history.ids:
@@ -263,33 +267,33 @@ def wrong_with(folder: Path, size: int, quorum: int, steps: list[Step]) -> str:
     return ""
 
 
-def judge(factory: pytest.TempPathFactory, chance: Chance, steps: list[Step]) -> None:
+def check_history(factory: pytest.TempPathFactory, generator: HistoryGenerator, steps: list[Step]) -> None:
     """If the steps break an invariant, shrink them and fail with the shorter history."""
-    def wrong(steps: list[Step]) -> str:
-        return wrong_with(factory.mktemp("history"), chance.size, chance.quorum, steps)
+    def failure(steps: list[Step]) -> str:
+        return find_failure(factory.mktemp("history"), generator.size, generator.quorum, steps)
 
-    if not wrong(steps):
+    if not failure(steps):
         return
     at = len(steps) - 1
     while at >= 0:
         fewer = steps[:at] + steps[at + 1 :]
-        steps, at = (fewer if wrong(fewer) else steps), at - 1
-    pytest.fail(f"{wrong(steps)}: {chance.size} nodes, write_quorum {chance.quorum}, {steps}")
+        steps, at = (fewer if failure(fewer) else steps), at - 1
+    pytest.fail(f"{failure(steps)}: {generator.size} nodes, write_quorum {generator.quorum}, {steps}")
 
 
-def test_whatever_befalls_a_cluster_what_was_acknowledged_holds_and_all_agree(
+def test_random_histories_keep_acknowledged_writes_and_converge(
     tmp_path_factory: pytest.TempPathFactory
 ) -> None:
-    for seed in range(FIRST, FIRST + 2 * COUNT):
-        chance = Chance(seed, WEIGHTS)
-        judge(tmp_path_factory, chance, chance.steps(30))
+    for seed in range(FIRST_SEED, FIRST_SEED + 2 * COUNT):
+        generator = HistoryGenerator(seed, WEIGHTS)
+        check_history(tmp_path_factory, generator, generator.steps(30))
 
 
-def test_whoever_was_away_for_longer_than_tombstones_live_loses_nothing_that_was_acknowledged(
+def test_partition_beyond_tombstone_ttl_loses_no_writes(
     tmp_path_factory: pytest.TempPathFactory
 ) -> None:
     kinds = {"store": 5, "remove": 3, "compare": 8, "wait": 3, "restart": 1, "restore": 1, "leap": 1, "level": 1,
              "drain": 1, "deaf": 1, "lose_answers": 1, "meanwhile": 2}
-    for seed in range(FIRST, FIRST + COUNT):
-        chance = Chance(seed, kinds)
-        judge(tmp_path_factory, chance, chance.absence())
+    for seed in range(FIRST_SEED, FIRST_SEED + COUNT):
+        generator = HistoryGenerator(seed, kinds)
+        check_history(tmp_path_factory, generator, generator.long_partition())

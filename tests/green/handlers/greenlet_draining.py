@@ -10,18 +10,18 @@ from unittest.mock import Mock
 from p2pfs import green
 from p2pfs.core.raft.status import RaftStatus
 from p2pfs.node.handlers import admin
-from p2pfs.node.repair.resync_queue import NOTHING, Amount
+from p2pfs.node.repair.resync_queue import ZERO_AMOUNT, Amount
 
 
 def draining() -> Mock:
     """Return mock services of a draining node whose blocks are all replicated elsewhere."""
-    services = Mock(audit=SimpleNamespace(is_drained=True, surplus=NOTHING, lacking=Counter()))
+    services = Mock(audit=SimpleNamespace(is_drained=True, surplus=ZERO_AMOUNT, lacking=Counter()))
     services.cluster.membership.me.drains = True
     services.ledger.status.return_value = RaftStatus()
     return services
 
 
-def answer_of(services: Mock) -> dict:
+def drain_response(services: Mock) -> dict:
     """Return the response to `drain --wait`."""
     session = Mock(body=lambda: b'{"wait": true}')
     with green.deadline(20, "the drain"):
@@ -29,15 +29,15 @@ def answer_of(services: Mock) -> dict:
     return json.loads(session.reply.call_args.args[0])
 
 
-def test_a_store_that_comes_after_the_last_look_does_not_fail_the_drain() -> None:
+def test_store_after_last_check_does_not_fail_drain() -> None:
     services = draining()
 
-    def while_others_are_asked(copies: int) -> bool:
+    def store_during_check(copies: int) -> bool:
         services.audit.is_drained, services.audit.surplus = False, Amount(1, 100)
         return True
 
-    services.anti_entropy.is_known_elsewhere = while_others_are_asked
-    assert answer_of(services) == {
+    services.anti_entropy.is_known_elsewhere = store_during_check
+    assert drain_response(services) == {
         "is_draining": True, "is_drained": True, "left_blocks": 0, "left_bytes": 0, "waits_for": "",
     }
 
@@ -46,11 +46,11 @@ def test_the_wait_ends_when_somebody_else_cancels_the_drain() -> None:
     services = draining()
     services.audit.is_drained = False
     green.Group("test").spawn("cancel", setattr, services.cluster.membership.me, "drains", False)
-    answer = answer_of(services)
-    assert (answer["is_draining"], answer["is_drained"]) == (False, False)
+    response = drain_response(services)
+    assert (response["is_draining"], response["is_drained"]) == (False, False)
 
 
-def test_a_node_that_stops_looks_again_when_it_meets_a_store_on_its_way() -> None:
+def test_await_drained_retries_after_concurrent_store() -> None:
     services = draining()
     services.anti_entropy.is_known_elsewhere.side_effect = [False, True]
     assert admin.await_drained(services, 60)
@@ -61,5 +61,5 @@ def test_a_node_that_stops_looks_again_when_it_meets_a_store_on_its_way() -> Non
 def test_a_voter_is_not_drained() -> None:
     services = draining()
     services.ledger.status.return_value = RaftStatus(voters=("other", services.cluster.id))
-    answer = admin._look(services)
-    assert not answer["is_drained"] and "voters" in answer["waits_for"]
+    response = admin._drain_status(services)
+    assert not response["is_drained"] and "voters" in response["waits_for"]

@@ -11,14 +11,14 @@ import pytest
 from p2pfs import errors, green
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.meta.pins import Pin
-from p2pfs.node.handlers.raise_replicas import raise_copies
+from p2pfs.node.handlers.raise_replicas import raise_replicas
 from p2pfs.node.transfer import progress
 
 ROOT = CID.parse("bafkreihdwdcefgh4dqkjv67uzcmw7ojee6xedzdetojuzjevtenxquvyku")
 PINS = [Pin(ROOT, str(number), 1, None, 1, 1, 1, stamp, "n0") for number, stamp in enumerate((30, 20, 10))]
 
 
-class Site:
+class RaiseHarness:
     """A node with three pins and a replication factor of two, which publishes slowly."""
 
     def __init__(self) -> None:
@@ -44,23 +44,23 @@ class Site:
 
     def raise_all(self) -> None:
         session = SimpleNamespace(body=lambda: b"{}", part=self.part, reply=lambda body: setattr(self, "reply", body))
-        raise_copies(cast(Any, self.services), cast(Any, session), cast(Any, None))
+        raise_replicas(cast(Any, self.services), cast(Any, session), cast(Any, None))
 
 
 @pytest.fixture
-def site(monkeypatch: pytest.MonkeyPatch) -> Site:
+def site(monkeypatch: pytest.MonkeyPatch) -> RaiseHarness:
     monkeypatch.setattr(progress, "PROGRESS_S", 0.01)
-    return Site()
+    return RaiseHarness()
 
 
-def test_it_says_how_far_it_is(site: Site) -> None:
+def test_reports_progress(site: RaiseHarness) -> None:
     site.raise_all()
     assert json.loads(site.reply) == {"pins": 3, "replicas": 2}
     assert {part["phase"] for part in site.parts} == {"raise"}
     assert {0, 1, 2} <= {part["done"] for part in site.parts}
 
 
-def test_a_client_that_goes_away_ends_it(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_stops_when_client_disconnects(site: RaiseHarness, monkeypatch: pytest.MonkeyPatch) -> None:
     def part(body: bytes) -> None:
         raise errors.Unreachable("gone")
 

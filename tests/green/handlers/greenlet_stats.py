@@ -12,40 +12,40 @@ from p2pfs import errors, green
 from p2pfs.core import stats
 from p2pfs.core.placement import SHARDS
 from p2pfs.core.protocol import wire
-from p2pfs.core.stats import UNKNOWN, WHOLE, Traffic
+from p2pfs.core.stats import HEALTHY, UNKNOWN, TrafficSample
 from p2pfs.node.handlers import stats as handlers_stats
-from tests.green.world import World
+from tests.green.world import ScriptedCluster
 
-MINE = (WHOLE * 2000).ljust(SHARDS, UNKNOWN)
-THEIRS = (WHOLE * 1000).rjust(SHARDS, UNKNOWN)
+LOCAL_MAP = (HEALTHY * 2000).ljust(SHARDS, UNKNOWN)
+PEER_MAP = (HEALTHY * 1000).rjust(SHARDS, UNKNOWN)
 
 
-class Site:
+class StatsHarness:
     """A node that counts half of the shards, and two scripted peers."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        monkeypatch.setattr(handlers_stats, "ASK_S", 0.1)
-        self.world = World(3)
+        monkeypatch.setattr(handlers_stats, "PEER_TIMEOUT_S", 0.1)
+        self.world = ScriptedCluster(3)
         self.monkeypatch = monkeypatch
 
-    def answer(self, id: str, how: Callable[[], bytes]) -> None:
-        self.monkeypatch.setattr(self.world.peers[id], "call", lambda lane, use, wait_s: how())
+    def script(self, id: str, respond: Callable[[], bytes]) -> None:
+        self.monkeypatch.setattr(self.world.peers[id], "call", lambda lane, use, wait_s: respond())
 
-    def ask(self, verb: str, scope: str) -> bytes:
-        said: list[bytes] = []
+    def request(self, verb: str, scope: str) -> bytes:
+        replies: list[bytes] = []
         services = cast(Any, SimpleNamespace(
-            cluster=self.world.cluster, audit=SimpleNamespace(shards=MINE),
+            cluster=self.world.cluster, audit=SimpleNamespace(shards=LOCAL_MAP),
             config=SimpleNamespace(cluster=SimpleNamespace(replicas=2)),
-            traffic=SimpleNamespace(hour=lambda: [Traffic(1, 1, 1, 1, 1)]),
+            traffic=SimpleNamespace(samples=lambda: [TrafficSample(1, 1, 1, 1, 1)]),
         ))
         line = wire.parse_request(f"{verb} {scope}".encode())
-        getattr(handlers_stats, verb.lower())(services, cast(Any, SimpleNamespace(reply=said.append)), line)
-        return said[0]
+        getattr(handlers_stats, verb.lower())(services, cast(Any, SimpleNamespace(reply=replies.append)), line)
+        return replies[0]
 
 
 @pytest.fixture
-def site(monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
-    site = Site(monkeypatch)
+def site(monkeypatch: pytest.MonkeyPatch) -> Iterator[StatsHarness]:
+    site = StatsHarness(monkeypatch)
     yield site
     site.world.close()
 
@@ -60,16 +60,19 @@ def refuse() -> bytes:
 
 
 @pytest.mark.parametrize("how", [hang, refuse, lambda: b"no map"])
-def test_what_a_silent_member_counts_is_unknown(site: Site, how: Callable[[], bytes]) -> None:
-    site.answer("n0", how)
-    site.answer("n1", lambda: THEIRS.encode())
-    assert site.ask("SHARDS", "cluster").decode() == WHOLE * 2000 + UNKNOWN * (SHARDS - 3000) + WHOLE * 1000
-    assert site.ask("SHARDS", "node").decode() == MINE
+def test_shards_of_unresponsive_member_are_unknown(site: StatsHarness, how: Callable[[], bytes]) -> None:
+    site.script("n0", how)
+    site.script("n1", lambda: PEER_MAP.encode())
+    assert site.request("SHARDS", "cluster").decode() == HEALTHY * 2000 + UNKNOWN * (SHARDS - 3000) + HEALTHY * 1000
+    assert site.request("SHARDS", "node").decode() == LOCAL_MAP
 
 
-def test_traffic_of_all_is_added_up(site: Site) -> None:
-    site.answer("n0", lambda: stats.traffic_to_wire([Traffic(5, 5, 5, 5, 5), Traffic(2, 2, 2, 2, 2)]))
-    site.answer("n1", refuse)
-    assert stats.parse_traffic(site.ask("TRAFFIC", "cluster")) == [Traffic(5, 5, 5, 5, 5), Traffic(3, 3, 3, 3, 3)]
+def test_traffic_of_all_is_added_up(site: StatsHarness) -> None:
+    site.script("n0", lambda: stats.traffic_to_wire([TrafficSample(5, 5, 5, 5, 5), TrafficSample(2, 2, 2, 2, 2)]))
+    site.script("n1", refuse)
+    assert stats.parse_traffic(site.request("TRAFFIC", "cluster")) == [
+        TrafficSample(5, 5, 5, 5, 5),
+        TrafficSample(3, 3, 3, 3, 3),
+    ]
     with pytest.raises(errors.UsageError):
-        site.ask("TRAFFIC", "planet")
+        site.request("TRAFFIC", "planet")

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from p2pfs import errors
 from p2pfs.node.handlers import capacity, list_pins, remove, store, store_expiry
 
-WORDS = [
+FIELDS = [
     *list_pins.PageRequest._fields,
     *remove.RemoveRequest._fields,
     *capacity.NodeCapacity._fields,
@@ -28,12 +28,12 @@ PARSERS: list[Callable[[bytes], Any]] = [
 
 
 @pytest.mark.parametrize("parse", PARSERS)
-@given(wish=st.dictionaries(st.sampled_from(WORDS), VALUES | st.lists(VALUES, max_size=2), max_size=5))
-def test_any_options_are_taken_or_refused(parse: Callable[[bytes], Any], wish: dict[str, Any]) -> None:
+@given(wish=st.dictionaries(st.sampled_from(FIELDS), VALUES | st.lists(VALUES, max_size=2), max_size=5))
+def test_any_options_parse_or_are_rejected(parse: Callable[[bytes], Any], wish: dict[str, Any]) -> None:
     with contextlib.suppress(errors.UsageError, errors.ProtocolError):
         parse(json.dumps(wish).encode())
 
 
-def test_a_pattern_is_as_long_as_a_name_at_most() -> None:
+def test_pattern_length_limit() -> None:
     with pytest.raises(errors.UsageError, match="1024"):
         list_pins.PageRequest.parse(json.dumps({"limit": 1, "pattern": "*" * 1025}).encode())

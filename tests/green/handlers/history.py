@@ -23,23 +23,23 @@ from p2pfs.core.raft.status import RaftStatus
 from p2pfs.core.swim.member import Member
 from p2pfs.node.handlers import peer_requests
 from p2pfs.node.handlers import remove as handlers_remove
-from p2pfs.node.handlers.commit import make_pins
+from p2pfs.node.handlers.commit import publish_pins
 from p2pfs.node.meta import versions
 from p2pfs.node.meta.anti_entropy import AntiEntropy
 from p2pfs.node.meta.catalog import ReplicatedCatalog
 from p2pfs.node.node import Node
 from p2pfs.node.repair.garbage_collection import GarbageCollector
 from p2pfs.store.meta.catalog import MAX_RECORDS
-from tests.green.world import clock_of
+from tests.green.world import fake_clock
 
 DAY_S = 24 * 3600
-LIFE_S = 90 * DAY_S
+TOMBSTONE_TTL_S = 90 * DAY_S
 START_MS = 1_800_000_000_000
 ROOTS = [CID(RAW, multihash(SHA2_256, b"%d" % number)) for number in range(2)]
 NAMES = ["", "a"]
 
 
-class Inline:
+class InlinePool:
     """Replaces a native thread pool."""
 
     def run(self, fn: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
@@ -50,7 +50,7 @@ class Inline:
         """Do nothing, since there is no thread to stop."""
 
 
-class Session:
+class FakeSession:
     """A fake session that gives a handler its request and records the response."""
 
     party = SimpleNamespace(id="caller")
@@ -76,34 +76,34 @@ class Session:
         return iter(self.parts)
 
 
-VERBS = {"PIN": peer_requests.pin, "DIGESTS": peer_requests.digests, "BUCKET": peer_requests.bucket}
+VERBS = {"PIN": peer_requests.pin, "DIGESTS": peer_requests.digests, "BUCKET": peer_requests.partition}
 
 
-class Wires:
+class SimConnection:
     """A simulated connection from one node to another."""
 
     def __init__(self, history: History, one: str, other: str) -> None:
-        self._history, self._one, self._other = history, one, other
+        self._history, self._source, self._target = history, one, other
 
-    def stream(self, verb: str, *args: int, body: bytes = b"") -> Session:
+    def stream(self, verb: str, *args: int, body: bytes = b"") -> FakeSession:
         """Mimic `Connection.stream`."""
-        history, pair = self._history, (self._one, self._other)
+        history, pair = self._history, (self._source, self._target)
         history.interrupt()
-        if not history.hears(*pair):
-            raise errors.Unreachable(f"{self._other} does not answer")
-        session = Session(body)
+        if not history.can_reach(*pair):
+            raise errors.Unreachable(f"{self._target} does not answer")
+        session = FakeSession(body)
         if verb == "HEALTH":
-            lacks = history.nodes[self._other].catalog.lacks_records()
+            lacks = history.nodes[self._target].catalog.lacks_records()
             session.reply(json.dumps({"lacks_records": lacks}).encode())
         else:
-            VERBS[verb](history.services[self._other], cast(Any, session), cast(Any, SimpleNamespace(args=args)))
+            VERBS[verb](history.services[self._target], cast(Any, session), cast(Any, SimpleNamespace(args=args)))
         history.interrupt()
-        if pair in history.answers_lost:
-            raise errors.Unreachable(f"the answer of {self._other} was lost")
+        if pair in history.responses_lost:
+            raise errors.Unreachable(f"the answer of {self._target} was lost")
         if verb == "PIN" and body != b"[]":
-            for wish in history.under_way:
-                if wish.node == self._one:
-                    wish.answered.add(self._other)
+            for op in history.in_flight:
+                if op.node == self._source:
+                    op.responders.add(self._target)
         return session
 
     def request(self, verb: str, *args: int, body: bytes = b"") -> bytes:
@@ -111,32 +111,32 @@ class Wires:
         return self.stream(verb, *args, body=body).result
 
 
-class Link:
+class SimPeer:
     """A simulated peer of one node."""
 
     def __init__(self, history: History, one: str, member: Member) -> None:
-        self._history, self._one, self.member = history, one, member
+        self._history, self._source, self.member = history, one, member
 
     @property
     def clock_ahead_s(self) -> float:
         """Its clock minus ours."""
         ahead = self._history.ahead_ms
-        return (ahead[self.member.id] - ahead[self._one]) / 1000
+        return (ahead[self.member.id] - ahead[self._source]) / 1000
 
     def read_clock(self) -> None:
         """Do nothing, since the offset is always current."""
 
-    def call(self, lane: str, use: Callable[[Any], Any], wait_s: float = 10.0) -> Any:
+    def call(self, pool: str, use: Callable[[Any], Any], wait_s: float = 10.0) -> Any:
         """Mimic `Peer.call`."""
         if self.member.id in self._history.slow:
             green.sleep(0.001)
-        return use(Wires(self._history, self._one, self.member.id))
+        return use(SimConnection(self._history, self._source, self.member.id))
 
 
-class View:
+class SimCluster:
     """The cluster as one node sees it."""
 
-    has_met, knows_nobody = True, False
+    has_gossiped, is_undiscovered = True, False
     membership = SimpleNamespace(unmet=list, left_out=0, me=SimpleNamespace(fault=""))
 
     def __init__(self, history: History, id: str) -> None:
@@ -153,16 +153,18 @@ class View:
         alive = {id: history.side[id] == history.side[self.id] for id in history.ids}
         return [
             Member(id, id, (), "alive" if alive[id] else "dead", drains=id in history.draining)
-            for id in history.ids if alive[id] or id not in history.struck[self.id]
+            for id in history.ids if alive[id] or id not in history.forgotten[self.id]
         ]
 
-    def absent(self) -> list[Member]:
+    def dead_members(self) -> list[Member]:
         """Return the dead members."""
         return [member for member in self.members() if member.state == "dead"]
 
     def live_peers(self) -> list[Any]:
         """Return the other live members."""
-        return [Link(self._history, self.id, it) for it in self.members() if it.state == "alive" and it.id != self.id]
+        return [
+            SimPeer(self._history, self.id, it) for it in self.members() if it.state == "alive" and it.id != self.id
+        ]
 
     def quorum(self, copies: int) -> int:
         """Mimic `Cluster.quorum`."""
@@ -173,7 +175,7 @@ class View:
         return ", ".join(ids)
 
 
-class Wish:
+class Operation:
     """A store or a removal of some keys."""
 
     def __init__(self, node: str, begin: int) -> None:
@@ -181,18 +183,18 @@ class Wish:
         self.end = begin
         self.keys: set[Key] = set()
         self.expires: dict[Key, int | None] = {}
-        self.is_done = False
+        self.is_acked = False
         """Whether it was acknowledged."""
-        self.answered: set[str] = {node}
+        self.responders: set[str] = {node}
         """The nodes that responded to its records."""
         self.quorum = 1
         self.lost: set[str] = set()
         """The nodes that have lost their whole catalog since, before the records reached every node."""
-        self.unsure: set[Key] = set()
+        self.ambiguous: set[Key] = set()
         """The keys for which clock skew leaves the order of this and a conflicting operation undefined."""
 
 
-class Damage(NamedTuple):
+class CorruptDb(NamedTuple):
     """Replaces the connection to a corrupt database."""
 
     close: Callable[[], None]
@@ -213,27 +215,27 @@ class History:
         self.ids = [f"n{number}" for number in range(size)]
         self.side = dict.fromkeys(self.ids, 0)
         self.ahead_ms = dict.fromkeys(self.ids, 0)
-        self.deaf: set[tuple[str, str]] = set()
-        self.answers_lost: set[tuple[str, str]] = set()
+        self.blocked: set[tuple[str, str]] = set()
+        self.responses_lost: set[tuple[str, str]] = set()
         self.slow: set[str] = set()
         self.draining: set[str] = set()
-        self.struck: dict[str, set[str]] = {id: set() for id in self.ids}
+        self.forgotten: dict[str, set[str]] = {id: set() for id in self.ids}
         self.nodes: dict[str, ReplicatedCatalog] = {}
         self.anti_entropy: dict[str, AntiEntropy] = {}
         self.services: dict[str, Any] = {}
-        self.under_way: list[Wish] = []
-        self.stores: list[Wish] = []
-        self.removals: list[Wish] = []
-        self.meanwhile: list[tuple[int, Callable[[], None]]] = []
-        self.may_return = False
+        self.in_flight: list[Operation] = []
+        self.stores: list[Operation] = []
+        self.removals: list[Operation] = []
+        self.injected: list[tuple[int, Callable[[], None]]] = []
+        self.may_resurrect = False
         """Whether a fault occurred after which removed pins may legitimately reappear."""
         self._ticks = 0
         for id in self.ids:
-            self._begin(id)
+            self._start_node(id)
 
     # --- nodes ---------------------------------------------------------------------------------------
 
-    def _begin(self, id: str) -> None:
+    def _start_node(self, id: str) -> None:
         folder = self.folder / id
         folder.mkdir(exist_ok=True)
         config = SimpleNamespace(
@@ -242,12 +244,12 @@ class History:
         )
         catalog = Node._open_catalog(cast(Any, SimpleNamespace(_data_dir=folder, config=config)), self._ticks > 0)
         catalog._db.execute("PRAGMA synchronous = OFF")
-        view = cast(Any, View(self, id))
+        view = cast(Any, SimCluster(self, id))
         node = ReplicatedCatalog(
-            catalog, view, folder / "catalog.jsonl", clock_of(lambda: self.now_ms + self.ahead_ms[id])
+            catalog, view, folder / "catalog.jsonl", fake_clock(lambda: self.now_ms + self.ahead_ms[id])
         )
         node._thread.close()
-        node._thread = cast(Any, Inline())
+        node._thread = cast(Any, InlinePool())
         self.nodes[id] = node
         self.anti_entropy[id] = AntiEntropy(node, view, folder, 30.0)
         self.services[id] = SimpleNamespace(
@@ -261,14 +263,14 @@ class History:
             proposer=SimpleNamespace(refresh=lambda: None, loss=""),
             ledger=SimpleNamespace(status=RaftStatus),
         )
-        self.tend(id)
+        self.compact_journal(id)
 
-    def tend(self, id: str) -> None:
+    def compact_journal(self, id: str) -> None:
         """Rewrite the node's journal if that is due."""
         node = self.nodes[id]
-        node.run(node.catalog.tend_journal)
+        node.run(node.catalog.compact_journal)
 
-    def end(self, id: str, *, is_clean: bool = True) -> None:
+    def stop_node(self, id: str, *, is_clean: bool = True) -> None:
         """Stop a node, or kill it."""
         self.anti_entropy[id].stop()
         if not is_clean:
@@ -283,61 +285,61 @@ class History:
 
         With `broken`, its database becomes corrupt while it runs.
         """
-        if any(wish.node == id for wish in self.under_way):
+        if any(op.node == id for op in self.in_flight):
             return
         folder, catalog = self.folder / id, self.nodes[id].catalog
         was_current = catalog._journal is not None and catalog._journal.is_current
         if how == "broken":
-            catalog._db = cast(Any, Damage(catalog._db.close))
+            catalog._db = cast(Any, CorruptDb(catalog._db.close))
             self.nodes[id].run(catalog.pins)
         else:
-            self.end(id, is_clean=how in ("clean", "journal"))
+            self.stop_node(id, is_clean=how in ("clean", "journal"))
             if how in ("catalog", "both"):
                 for path in folder.glob("catalog.sqlite*"):
                     path.unlink()
             if how in ("journal", "both"):
                 (folder / "catalog.jsonl").unlink(missing_ok=True)
-            self._begin(id)
+            self._start_node(id)
         if how == "both" or (how in ("broken", "catalog") and not was_current):
-            self.may_return = True
-            for wish in self.stores:
-                wish.lost.add(id)
+            self.may_resurrect = True
+            for op in self.stores:
+                op.lost.add(id)
 
     def close(self) -> None:
         """Stop all nodes."""
         for id in self.ids:
-            self.end(id)
+            self.stop_node(id)
 
     # --- the network, and time -----------------------------------------------------------------------
 
-    def hears(self, one: str, other: str) -> bool:
+    def can_reach(self, one: str, other: str) -> bool:
         """Return whether messages from `one` reach `other`."""
-        return self.side[one] == self.side[other] and (one, other) not in self.deaf
+        return self.side[one] == self.side[other] and (one, other) not in self.blocked
 
     def interrupt(self) -> None:
         """Count down to the injected step, if any, and run it in the middle of the current operation."""
-        if self.meanwhile:
-            left, action = self.meanwhile.pop()
+        if self.injected:
+            left, action = self.injected.pop()
             if left:
-                self.meanwhile.append((left - 1, action))
+                self.injected.append((left - 1, action))
             else:
                 action()
 
-    def cut(self, ids: set[str]) -> None:
+    def partition(self, ids: set[str]) -> None:
         """Partition these nodes from the others. An empty set heals the partition."""
         self.side = {id: int(id in ids) for id in self.ids}
         for id in self.ids:
-            self.struck[id] -= {other for other in self.ids if self.side[other] == self.side[id]}
+            self.forgotten[id] -= {other for other in self.ids if self.side[other] == self.side[id]}
 
-    def strike(self, one: str) -> None:
+    def forget_other_side(self, one: str) -> None:
         """Make all nodes on this node's side of the partition forget those on the other side."""
         others = {id for id in self.ids if self.side[id] != self.side[one]}
-        self.may_return |= bool(others)
+        self.may_resurrect |= bool(others)
         for id in self.ids:
             if id not in others:
-                self.struck[id] |= others
+                self.forgotten[id] |= others
 
-    def pass_s(self, seconds: float) -> None:
+    def advance(self, seconds: float) -> None:
         """Advance the virtual clock."""
         self.now_ms += int(seconds * 1000)
 
@@ -349,40 +351,40 @@ class History:
         self.expire()
         return self._ticks
 
-    def _play(self, wish: Wish, act: Callable[[], None]) -> None:
-        self.under_way.append(wish)
+    def _play(self, op: Operation, act: Callable[[], None]) -> None:
+        self.in_flight.append(op)
         try:
             act()
-            wish.is_done = True
+            op.is_acked = True
         except (errors.TooFewNodes, errors.NoSpace, errors.Refused, errors.NotFound):
             pass
         finally:
-            self.under_way.remove(wish)
-            wish.end = self._tick()
+            self.in_flight.remove(op)
+            op.end = self._tick()
 
     def _make(self, id: str, pins: Callable[[], list[Pin]], is_new: bool) -> None:
-        wish = Wish(id, self._tick())
+        op = Operation(id, self._tick())
         node = self.nodes[id]
 
         def act() -> None:
             if is_new:
                 node.check_space()
             made = pins()
-            wish.keys = {pin.key for pin in made}
-            wish.expires = {pin.key: pin.expires for pin in made}
-            wish.quorum = View(self, id).quorum(self.write_quorum)
-            ingest = SimpleNamespace(keep=lambda: None, quorum=wish.quorum)
-            make_pins(self.services[id], cast(Any, ingest), made, rights.OF_MEMBER)
+            op.keys = {pin.key for pin in made}
+            op.expires = {pin.key: pin.expires for pin in made}
+            op.quorum = SimCluster(self, id).quorum(self.write_quorum)
+            ingest = SimpleNamespace(keep=lambda: None, quorum=op.quorum)
+            publish_pins(self.services[id], cast(Any, ingest), made, rights.MEMBER_RIGHTS)
 
-        self.stores.append(wish)
-        self._play(wish, act)
-        for key in wish.keys:
-            stamp = max((it.stamp for it in self.known(key) if not it.removed), default=0)
+        self.stores.append(op)
+        self._play(op, act)
+        for key in op.keys:
+            stamp = max((it.stamp for it in self.records(key) if not it.removed), default=0)
             # An unreached node whose clock is ahead may have removed the key. Then either operation may win.
-            rivals = self.known(key, set(self.ids) - wish.answered)
-            ours = self.known(key, {id})
-            if any(it.removed and it.stamp > stamp for it in rivals) and not any(it.removed for it in ours):
-                wish.unsure.add(key)
+            unreached = self.records(key, set(self.ids) - op.responders)
+            ours = self.records(key, {id})
+            if any(it.removed and it.stamp > stamp for it in unreached) and not any(it.removed for it in ours):
+                op.ambiguous.add(key)
 
     def store(self, id: str, root: int, name: str, expires_s: float | None = None) -> None:
         """Run STORE, assuming that all blocks are present."""
@@ -397,37 +399,37 @@ class History:
         """Run RESTORE, assuming that all blocks are present."""
         self._make(id, lambda: [
             pin._replace(removed=False, origin=id, expires=None if pin.removed else pin.expires)
-            for pin in versions.in_old_order(self.nodes[id], handlers_remove.to_restore(self.services[id], ref))
+            for pin in versions.in_original_order(self.nodes[id], handlers_remove.to_restore(self.services[id], ref))
         ], False)
 
     def remove(self, id: str, ref: str) -> None:
         """Run UNPIN."""
-        wish = Wish(id, self._tick())
-        session = Session()
+        op = Operation(id, self._tick())
+        session = FakeSession()
         # If it fails midway, any of these may be gone, since a node that does not know the name asks the others.
-        known = (pin for node in self.nodes.values() for pin in node.catalog.pins())
-        wish.keys = {pin.key for pin in known if ref in (str(pin.cid), pin.name)}
+        records = (pin for node in self.nodes.values() for pin in node.catalog.pins())
+        op.keys = {pin.key for pin in records if ref in (str(pin.cid), pin.name)}
 
         def act() -> None:
             handlers_remove.unpin(self.services[id], cast(Any, session), cast(Any, SimpleNamespace(args=(ref,))))
 
-        self.removals.append(wish)
-        self._play(wish, act)
-        if wish.is_done:
-            wish.keys = {(CID.parse(it["cid"]), it["name"]) for it in json.loads(session.result)["removed"]}
-        for key in wish.keys:
-            stamp = max((it.stamp for it in self.known(key) if it.removed), default=0)
-            if any(not it.removed and it.stamp > stamp for it in self.known(key)):
-                wish.unsure.add(key)
+        self.removals.append(op)
+        self._play(op, act)
+        if op.is_acked:
+            op.keys = {(CID.parse(it["cid"]), it["name"]) for it in json.loads(session.result)["removed"]}
+        for key in op.keys:
+            stamp = max((it.stamp for it in self.records(key) if it.removed), default=0)
+            if any(not it.removed and it.stamp > stamp for it in self.records(key)):
+                op.ambiguous.add(key)
 
     # --- what nodes do -------------------------------------------------------------------------------
 
     def compare(self, one: str, other: str) -> None:
         """Run anti-entropy from `one` with `other`, unless they are partitioned."""
         if one != other and self.side[one] == self.side[other]:
-            self.anti_entropy[one]._try_compare(cast(Any, Link(self, one, Member(other, other, ()))))
+            self.anti_entropy[one]._try_sync(cast(Any, SimPeer(self, one, Member(other, other, ()))))
 
-    def level(self) -> None:
+    def sync_all(self) -> None:
         """Run anti-entropy between all pairs of nodes."""
         for one in self.ids:
             for other in self.ids:
@@ -440,34 +442,34 @@ class History:
 
     def purge(self, id: str) -> None:
         """Purge old tombstones as an audit does, unless garbage collection is blocked."""
-        collection = GarbageCollector(cast(Any, None), cast(Any, View(self, id)), self.anti_entropy[id])
-        collection._past_ms = max(0, self.nodes[id].now_ms() - DAY_S * 1000)
-        if not (collection.obstacle() or collection.meet_all()):
-            self.anti_entropy[id].purge(LIFE_S)
+        collection = GarbageCollector(cast(Any, None), cast(Any, SimCluster(self, id)), self.anti_entropy[id])
+        collection._cutoff_ms = max(0, self.nodes[id].now_ms() - DAY_S * 1000)
+        if not (collection.blocker() or collection.sync_with_all()):
+            self.anti_entropy[id].purge(TOMBSTONE_TTL_S)
 
     # --- invariants ----------------------------------------------------------------------------------
 
-    def known(self, key: Key, ids: set[str] | None = None) -> list[Pin]:
+    def records(self, key: Key, ids: set[str] | None = None) -> list[Pin]:
         """Return the key's records on these nodes, or on all."""
         found = (self.nodes[id].run(self.nodes[id].catalog.record, key) for id in (self.ids if ids is None else ids))
         return [pin for pin in found if pin is not None]
 
     def heal(self) -> None:
         """End all faults, correct the clocks, advance time past every stamp, and run anti-entropy."""
-        self.meanwhile, self.deaf, self.answers_lost, self.slow = [], set(), set(), set()
+        self.injected, self.blocked, self.responses_lost, self.slow = [], set(), set(), set()
         self.ahead_ms = dict.fromkeys(self.ids, 0)
-        self.cut(set())
+        self.partition(set())
         for node in self.nodes.values():
             node.catalog.max_records = MAX_RECORDS
         newest = max(hlc.ms_of(node._clock.last) for node in self.nodes.values())
         self.now_ms = max(self.now_ms, newest)
         for _ in range(3):
-            self.level()
-            self.pass_s(1)
+            self.sync_all()
+            self.advance(1)
         self.expire()
-        for wish in self.stores:
-            if len(wish.lost) < wish.quorum:
-                wish.lost, wish.quorum = set(), len(self.ids)
+        for op in self.stores:
+            if len(op.lost) < op.quorum:
+                op.lost, op.quorum = set(), len(self.ids)
 
     def live(self, id: str) -> dict[Key, Pin]:
         """Return a node's live pins."""
@@ -478,7 +480,7 @@ class History:
         lives = {id: self.live(id) for id in self.ids}
         first = lives[self.ids[0]]
         assert all(live == first for live in lives.values()), lives
-        assert all(anti_entropy.compare_all() == {} for anti_entropy in self.anti_entropy.values())
+        assert all(anti_entropy.sync_all() == {} for anti_entropy in self.anti_entropy.values())
         for root in ROOTS:
             for name in NAMES:
                 key = (root, name)
@@ -486,28 +488,28 @@ class History:
                     assert key in first, f"an acknowledged store of {key} is lost"
                 if self._must_not_live(key):
                     assert key not in first, f"a removed pin of {key} is back"
-                if all(self._is_over(wish, key) for wish in self.stores if key in wish.keys):
+                if all(self._has_expired(op, key) for op in self.stores if key in op.keys):
                     assert key not in first, f"{key} has expired, and is there"
 
-    def _is_over(self, wish: Wish, key: Key) -> bool:
-        expires = wish.expires.get(key)
+    def _has_expired(self, op: Operation, key: Key) -> bool:
+        expires = op.expires.get(key)
         return expires is not None and expires <= self.now_ms
 
     def _must_live(self, key: Key) -> bool:
-        removals = [wish for wish in self.removals if key in wish.keys]
+        removals = [op for op in self.removals if key in op.keys]
         return any(
-            key in wish.keys and wish.is_done and key not in wish.unsure and len(wish.lost) < wish.quorum
-            and all(other.end < wish.begin for other in removals)
-            and not any(other.end >= wish.begin and self._is_over(other, key) for other in self.stores)
-            for wish in self.stores
+            key in op.keys and op.is_acked and key not in op.ambiguous and len(op.lost) < op.quorum
+            and all(other.end < op.begin for other in removals)
+            and not any(other.end >= op.begin and self._has_expired(other, key) for other in self.stores)
+            for op in self.stores
         )
 
     def _must_not_live(self, key: Key) -> bool:
-        if self.may_return:
+        if self.may_resurrect:
             return False
-        stores = [wish for wish in self.stores if key in wish.keys]
+        stores = [op for op in self.stores if key in op.keys]
         return any(
-            key in wish.keys and wish.is_done and key not in wish.unsure
-            and all(other.end < wish.begin for other in stores)
-            for wish in self.removals
+            key in op.keys and op.is_acked and key not in op.ambiguous
+            and all(other.end < op.begin for other in stores)
+            for op in self.removals
         )

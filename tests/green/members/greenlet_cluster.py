@@ -18,7 +18,7 @@ from p2pfs.node.members.peers import Peers
 from p2pfs.node.repair.garbage_collection import GarbageCollector
 
 
-class NoCatalog:
+class EmptyCatalog:
     """An empty catalog."""
 
     def __init__(self) -> None:
@@ -35,57 +35,57 @@ def no_connection() -> ssl.SSLContext:
     raise AssertionError("no connection is made")
 
 
-def cluster_of_one(seeks_others: bool) -> Cluster:
+def cluster_of_one(has_seeds: bool) -> Cluster:
     membership = Membership(Member("me", "me", ("127.0.0.1:1",)), SwimTiming(), random.Random(1))
-    return Cluster(membership, Peers(Caller("me", "me", "0"), no_connection), 600.0, seeks_others)
+    return Cluster(membership, Peers(Caller("me", "me", "0"), no_connection), 600.0, has_seeds)
 
 
-def obstacle(cluster: Cluster) -> str:
+def gc_blocker(cluster: Cluster) -> str:
     return GarbageCollector(
-        cast(Any, None), cluster, cast(Any, SimpleNamespace(replicated_catalog=NoCatalog()))
-    ).obstacle()
+        cast(Any, None), cluster, cast(Any, SimpleNamespace(replicated_catalog=EmptyCatalog()))
+    ).blocker()
 
 
-def test_a_node_without_seeds_is_alone_and_may_do_everything() -> None:
-    cluster = cluster_of_one(seeks_others=False)
+def test_standalone_node_can_write_and_collect() -> None:
+    cluster = cluster_of_one(has_seeds=False)
     assert cluster.quorum(2) == 1
-    assert obstacle(cluster) == ""
+    assert gc_blocker(cluster) == ""
 
 
-def test_a_node_that_knows_none_of_those_it_seeks_acknowledges_and_collects_nothing_alone() -> None:
-    cluster = cluster_of_one(seeks_others=True)
+def test_undiscovered_cluster_blocks_quorum_and_gc() -> None:
+    cluster = cluster_of_one(has_seeds=True)
     assert cluster.quorum(2) == 2
-    assert "seeds" in obstacle(cluster)
+    assert "seeds" in gc_blocker(cluster)
 
 
-def test_the_last_one_is_alone_once_the_other_was_struck() -> None:
-    cluster = cluster_of_one(seeks_others=True)
+def test_forgetting_last_peer_lowers_quorum() -> None:
+    cluster = cluster_of_one(has_seeds=True)
     now = time.monotonic()
     cluster.membership.merge(now, [Member("other", "other", ("127.0.0.1:2",), state="dead")], "")
     assert cluster.quorum(2) == 2
-    assert "dead" in obstacle(cluster)
+    assert "dead" in gc_blocker(cluster)
     cluster.membership.forget(now, "other")
     assert cluster.quorum(2) == 1
-    assert obstacle(cluster) == ""
+    assert gc_blocker(cluster) == ""
 
 
-def test_ranks_that_a_native_thread_looked_up_while_members_changed_are_not_kept(
+def test_ranks_computed_during_change_are_not_cached(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Otherwise one shard would keep its stale placement until the next change, which may be days away."""
-    cluster = cluster_of_one(seeks_others=False)
+    cluster = cluster_of_one(has_seeds=False)
     other = Member("other", "other", ("127.0.0.1:2",), incarnation=1)
     cluster.membership.merge(time.monotonic(), [other], "other")
     cluster.changed()
     member = cluster.member
 
-    def change_beside(id: str) -> Member:
-        found = member(id)
-        if not found.drains and id == "other":
+    def change_concurrently(id: str) -> Member:
+        row = member(id)
+        if not row.drains and id == "other":
             cluster.membership.merge(time.monotonic(), [other._replace(drains=True, incarnation=2)], "other")
             cluster.changed()
-        return found
+        return row
 
-    monkeypatch.setattr(cluster, "member", change_beside)
+    monkeypatch.setattr(cluster, "member", change_concurrently)
     assert sorted(cluster.ranks(7)) == ["me", "other"], "as it was when it began"
     assert cluster.ranks(7) == ("me",)

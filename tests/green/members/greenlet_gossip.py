@@ -15,13 +15,13 @@ import pytest
 from p2pfs import errors, green
 from p2pfs.core.meta import hlc
 from p2pfs.core.protocol import wire
-from p2pfs.core.swim.member import MAX_INCARNATION, MAX_NEWS, MAX_ROWS, Member, news_to_wire
+from p2pfs.core.swim.member import MAX_BROADCASTS, MAX_INCARNATION, MAX_ROWS, Member, gossip_to_wire
 from p2pfs.core.swim.membership import Membership, SwimTiming
 from p2pfs.node.handlers import peer_requests
 from p2pfs.node.members import duplicate_id
 from p2pfs.node.members import seeds as members_seeds
 from p2pfs.node.members.cluster import Cluster
-from p2pfs.node.members.gossip import SLICE, Gossip
+from p2pfs.node.members.gossip import MERGE_BATCH, Gossip
 from p2pfs.node.members.handshake import Caller
 from p2pfs.node.members.peers import Peers
 
@@ -45,11 +45,11 @@ def gossip() -> Iterator[Gossip]:
     made.stop()
 
 
-def news(sender: Member, *rows: Member) -> bytes:
-    return wire.dump_json(news_to_wire(sender, rows))
+def message(sender: Member, *rows: Member) -> bytes:
+    return wire.dump_json(gossip_to_wire(sender, rows))
 
 
-def test_the_hub_goes_on_while_a_whole_table_is_heard(gossip: Gossip) -> None:
+def test_merging_full_table_yields_to_event_loop(gossip: Gossip) -> None:
     others = [member(number) for number in range(1, MAX_ROWS + 1)]
     turns, group = [0], green.Group("turns")
 
@@ -60,49 +60,49 @@ def test_the_hub_goes_on_while_a_whole_table_is_heard(gossip: Gossip) -> None:
 
     group.spawn("turns", take_turns)
     try:
-        gossip.hear_all(news(others[0], *others[1:]), others[0].id)
+        gossip.receive_table(message(others[0], *others[1:]), others[0].id)
     finally:
         group.close()
-    assert turns[0] >= MAX_ROWS // SLICE, "once for each slice"
+    assert turns[0] >= MAX_ROWS // MERGE_BATCH, "once for each slice"
     assert [row.id for row in gossip.cluster.membership.members()] == ["gossip-0", "gossip-1"]
 
 
-def test_who_speaks_as_somebody_else_is_not_heard(gossip: Gossip) -> None:
+def test_forged_sender_is_rejected(gossip: Gossip) -> None:
     with pytest.raises(errors.IdentityRefused, match="gossip-1 speaks as gossip-2"):
-        gossip.hear(news(member(2)), "gossip-1")
+        gossip.receive(message(member(2)), "gossip-1")
     assert gossip.cluster.size == 1
 
 
-def test_a_ping_has_few_rows(gossip: Gossip) -> None:
-    rows = [member(number) for number in range(2, MAX_NEWS + 3)]
-    with pytest.raises(errors.ProtocolError, match=f"at most {MAX_NEWS} rows"):
-        gossip.hear(news(member(1), *rows), "gossip-1")
-    gossip.hear(news(member(1), *rows[:-1]), "gossip-1")
+def test_ping_row_limit(gossip: Gossip) -> None:
+    rows = [member(number) for number in range(2, MAX_BROADCASTS + 3)]
+    with pytest.raises(errors.ProtocolError, match=f"at most {MAX_BROADCASTS} rows"):
+        gossip.receive(message(member(1), *rows), "gossip-1")
+    gossip.receive(message(member(1), *rows[:-1]), "gossip-1")
 
 
-def test_an_incarnation_of_the_far_future_outranks_nobody(gossip: Gossip, caplog: pytest.LogCaptureFixture) -> None:
+def test_future_incarnation_is_ignored(gossip: Gossip, caplog: pytest.LogCaptureFixture) -> None:
     now_ms = int(time.time() * 1000)
     good = member(1)._replace(incarnation=now_ms)
-    gossip.hear(news(good), good.id)
+    gossip.receive(message(good), good.id)
     for incarnation in (now_ms + 2 * hlc.MAX_AHEAD_MS, MAX_INCARNATION):
         bad = good._replace(state="dead", incarnation=incarnation)
         me = member(0)._replace(state="dead", incarnation=incarnation)
-        gossip.hear(news(member(2), bad, me), "gossip-2")
+        gossip.receive(message(member(2), bad, me), "gossip-2")
     assert gossip.cluster.membership.get(good.id) == good
     assert gossip.cluster.membership.me == member(0)
     assert caplog.text.count("over a day in the future") == 1
 
 
-def test_an_identity_at_thousands_of_addresses_is_looked_for_at_few_at_once(gossip: Gossip) -> None:
-    twins = [member(0)._replace(addresses=(f"127.0.0.1:{port}",)) for port in range(2000, 2000 + MAX_ROWS)]
-    gossip.hear_all(news(member(1), *twins), "gossip-1")
+def test_duplicate_id_checks_are_bounded(gossip: Gossip) -> None:
+    duplicates = [member(0)._replace(addresses=(f"127.0.0.1:{port}",)) for port in range(2000, 2000 + MAX_ROWS)]
+    gossip.receive_table(message(member(1), *duplicates), "gossip-1")
     assert len(gossip._group) <= duplicate_id.CONCURRENT_CHECKS
 
 
 @pytest.mark.parametrize("fault", [
     errors.DeadlinePassed, errors.Unreachable, errors.IdentityRefused, errors.ProtocolError, errors.Busy,
 ])
-def test_what_is_wrong_with_a_member_that_is_probed_for_another_one_is_not_the_helpers_fault(
+def test_pingreq_reports_target_errors_as_not_found(
     fault: type[errors.P2pfsError]
 ) -> None:
     """Any error other than NOT_FOUND closes the connection, and the helper would be avoided because of it."""
@@ -117,7 +117,7 @@ def test_what_is_wrong_with_a_member_that_is_probed_for_another_one_is_not_the_h
         peer_requests.pingreq(cast(Any, services), cast(Any, None), cast(Any, SimpleNamespace(args=("n1",))))
 
 
-def test_a_helper_whose_node_is_gone_says_nothing_of_our_own_health_and_one_that_hangs_does(
+def test_only_hung_helper_counts_against_local_health(
     gossip: Gossip, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     context = ssl.create_default_context()
@@ -130,13 +130,13 @@ def test_a_helper_whose_node_is_gone_says_nothing_of_our_own_health_and_one_that
         for number, (sock, fault) in enumerate(((taken, 0), (hangs, 1)), 1):
             helper = member(number)._replace(addresses=(f"127.0.0.1:{sock.getsockname()[1]}",))
             gossip.cluster.membership.merge(float(number), [helper], helper.id)
-            assert gossip._ask_helper(helper, "gossip-9") is (None if fault else False)
+            assert gossip._probe_indirectly(helper, "gossip-9") is (None if fault else False)
 
 
 def test_a_seed_that_answers_is_found_behind_many_that_are_silent(
     gossip: Gossip, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    heard: list[str] = []
+    received: list[str] = []
 
     def dial(address: str) -> Any:
         if address.startswith("silent"):
@@ -146,18 +146,18 @@ def test_a_seed_that_answers_is_found_behind_many_that_are_silent(
         return connection, SimpleNamespace(id="other")
 
     monkeypatch.setattr(gossip.cluster.peers, "dial", dial)
-    monkeypatch.setattr(members_seeds, "NEXT_S", 0.01, raising=False)
+    monkeypatch.setattr(members_seeds, "STAGGER_S", 0.01, raising=False)
     seeds = (*(f"silent-{number}:1" for number in range(10)), "127.0.0.1:99")
-    seeker = members_seeds.SeedDiscovery(gossip.cluster, seeds, lambda: b"", lambda body, id: heard.append(id))  # type: ignore[arg-type, return-value]
-    begun = time.monotonic()
-    assert seeker.seek() == members_seeds.RETRY_S
-    assert heard == ["other"] and time.monotonic() - begun < 2
+    discovery = members_seeds.SeedDiscovery(gossip.cluster, seeds, lambda: b"", lambda body, id: received.append(id))  # type: ignore[arg-type, return-value]
+    started = time.monotonic()
+    assert discovery.discover() == members_seeds.RETRY_S
+    assert received == ["other"] and time.monotonic() - started < 2
 
 
-def test_who_is_told_of_seeds_by_a_reload_does_not_store_as_if_it_was_alone(
+def test_seeds_added_by_reload_raise_quorum(
     gossip: Gossip, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(gossip._seed_discovery, "seek", lambda: 0.0)
+    monkeypatch.setattr(gossip._seed_discovery, "discover", lambda: 0.0)
     assert gossip.cluster.quorum(2) == 1
-    gossip.renew_seeds(("127.0.0.1:99",))
+    gossip.set_seeds(("127.0.0.1:99",))
     assert gossip.cluster.quorum(2) == 2

@@ -10,12 +10,12 @@ import pytest
 from p2pfs import errors, green
 from p2pfs.net.connection import Connection
 from p2pfs.node.members import connection_pool
-from p2pfs.node.members.connection_pool import IDLE_S, ConnectionPool
+from p2pfs.node.members.connection_pool import MAX_IDLE_S, ConnectionPool
 
-MOST = 6
+MAX_SIZE = 6
 
 
-class Opened:
+class FakeConnection:
     """A fake connection that only records whether it is closed."""
 
     def __init__(self) -> None:
@@ -31,88 +31,88 @@ def settle() -> None:
         green.sleep(0)
 
 
-class World:
+class PoolHarness:
     """A pool whose users hold their connections until the test releases them."""
 
     def __init__(self, group: green.Group) -> None:
-        self.width = MOST
-        self.opened: list[Opened] = []
-        self.lane = ConnectionPool(self._open, MOST, lambda: self.width)
-        self.inside: list[green.Event] = []
+        self.size = MAX_SIZE
+        self.opened: list[FakeConnection] = []
+        self.pool = ConnectionPool(self._open, MAX_SIZE, lambda: self.size)
+        self.holders: list[green.Event] = []
         self._group = group
 
     def _open(self) -> Connection:
-        self.opened.append(Opened())
+        self.opened.append(FakeConnection())
         return cast(Connection, self.opened[-1])
 
-    def _stay(self, connection: Connection, is_reused: bool) -> None:
+    def _hold(self, connection: Connection, is_reused: bool) -> None:
         leave = green.Event()
-        self.inside.append(leave)
+        self.holders.append(leave)
         assert leave.wait(30)
-        self.inside.remove(leave)
+        self.holders.remove(leave)
 
-    def come(self, count: int) -> int:
+    def add_users(self, count: int) -> int:
         """Add `count` users; return how many now hold a connection."""
         for _ in range(count):
-            self._group.spawn("user", self.lane.use, self._stay, 10.0)
+            self._group.spawn("user", self.pool.use, self._hold, 10.0)
         settle()
-        return len(self.inside)
+        return len(self.holders)
 
     def leave(self, count: int) -> int:
         """Release `count` users, which admits waiting ones; return how many now hold a connection."""
-        for leave in self.inside[:count]:
+        for leave in self.holders[:count]:
             leave.set()
         settle()
-        return len(self.inside)
+        return len(self.holders)
 
 
 @pytest.fixture
-def world() -> Iterator[World]:
+def world() -> Iterator[PoolHarness]:
     group = green.Group("test")
-    yield World(group)
+    yield PoolHarness(group)
     group.close()
 
 
-def test_it_becomes_wider_with_the_next_who_comes(world: World) -> None:
-    world.width = 2
-    assert world.come(4) == 2
-    world.width = 5
-    assert world.come(0) == 2
-    assert world.come(1) == 5
+def test_pool_grows_on_next_use(world: PoolHarness) -> None:
+    world.size = 2
+    assert world.add_users(4) == 2
+    world.size = 5
+    assert world.add_users(0) == 2
+    assert world.add_users(1) == 5
 
 
-def test_it_becomes_narrower_though_it_is_never_idle(world: World) -> None:
-    assert world.come(3 * MOST) == MOST
-    world.width = 2
-    assert world.leave(MOST) == 2
-    world.width = MOST
-    assert world.come(1) == MOST
+def test_busy_pool_shrinks(world: PoolHarness) -> None:
+    assert world.add_users(3 * MAX_SIZE) == MAX_SIZE
+    world.size = 2
+    assert world.leave(MAX_SIZE) == 2
+    world.size = MAX_SIZE
+    assert world.add_users(1) == MAX_SIZE
 
 
-def test_a_slot_is_never_lost(world: World) -> None:
-    for width in (1, 6, 2, 5, 3, 1, 6):
-        world.width = width
-        assert world.come(2 * MOST) == width
-        while world.inside:
-            world.leave(MOST)
+def test_a_slot_is_never_lost(world: PoolHarness) -> None:
+    for size in (1, 6, 2, 5, 3, 1, 6):
+        world.size = size
+        assert world.add_users(2 * MAX_SIZE) == size
+        while world.holders:
+            world.leave(MAX_SIZE)
 
 
-def test_who_waits_too_long_hears_it(world: World) -> None:
-    world.width = 1
-    world.come(1)
+def test_wait_for_slot_times_out(world: PoolHarness) -> None:
+    world.size = 1
+    world.add_users(1)
     with pytest.raises(errors.DeadlinePassed):
-        world.lane.use(lambda connection, is_reused: None, 0.001)
+        world.pool.use(lambda connection, is_reused: None, 0.001)
 
 
-def test_what_was_idle_for_long_is_closed_as_others_come_and_go(
-    world: World, monkeypatch: pytest.MonkeyPatch
+def test_idle_connections_are_closed_during_use(
+    world: PoolHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     now = 0.0
     monkeypatch.setattr(connection_pool.time, "monotonic", lambda: now)
-    world.come(3)
+    world.add_users(3)
     world.leave(3)
-    now = IDLE_S / 2
-    world.lane.use(lambda connection, is_reused: None, 10.0)
-    now = IDLE_S
-    world.lane.use(lambda connection, is_reused: None, 10.0)
+    now = MAX_IDLE_S / 2
+    world.pool.use(lambda connection, is_reused: None, 10.0)
+    now = MAX_IDLE_S
+    world.pool.use(lambda connection, is_reused: None, 10.0)
     assert [each.is_closed for each in world.opened].count(True) == 2

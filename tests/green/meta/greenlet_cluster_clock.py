@@ -17,12 +17,12 @@ from p2pfs.node.meta.catalog import ReplicatedCatalog
 from p2pfs.node.meta.cluster_clock import ClusterClock
 from p2pfs.store import age_clock
 from p2pfs.store.meta.catalog import Catalog
-from tests.green.world import World
+from tests.green.world import ScriptedCluster
 
 DAY_S = 24 * 3600
 
 
-class Machine:
+class FakeTime:
     """Replaces the module `time`."""
 
     def __init__(self) -> None:
@@ -36,8 +36,8 @@ class Machine:
 
 
 @pytest.fixture
-def machine(monkeypatch: pytest.MonkeyPatch) -> Machine:
-    machine = Machine()
+def machine(monkeypatch: pytest.MonkeyPatch) -> FakeTime:
+    machine = FakeTime()
     monkeypatch.setattr(clock_module, "time", machine)
     monkeypatch.setattr(age_clock, "_earliest_boot_ns", 0)
     monkeypatch.setattr(age_clock, "_latest_boot_ns", None)
@@ -48,15 +48,15 @@ def no_space(checkpoint: Checkpoint) -> None:
     raise errors.NoSpace("the disk is full")
 
 
-def test_a_full_disk_stops_nothing(machine: Machine) -> None:
-    clock = ClusterClock(World(1).cluster, None, no_space)
+def test_a_full_disk_stops_nothing(machine: FakeTime) -> None:
+    clock = ClusterClock(ScriptedCluster(1).cluster, None, no_space)
     clock.start()
     assert clock.require_ms() == machine.wall_s * 1000
     clock.stop()
 
 
-def test_a_jump_is_one_even_if_the_monotonic_clock_jumps_along(machine: Machine) -> None:
-    clock = ClusterClock(World(1).cluster, None, no_space)
+def test_jump_is_detected_when_both_clocks_jump(machine: FakeTime) -> None:
+    clock = ClusterClock(ScriptedCluster(1).cluster, None, no_space)
     before_ms = clock.require_ms()
     machine.wall_s += 40 * DAY_S
     machine.monotonic_s += 40 * DAY_S
@@ -65,25 +65,25 @@ def test_a_jump_is_one_even_if_the_monotonic_clock_jumps_along(machine: Machine)
         clock.require_ms()
 
 
-def test_a_node_that_has_not_met_its_seeds_is_not_alone(machine: Machine) -> None:
-    cluster = World(1).cluster
-    cluster.seeks_others = True
+def test_a_node_that_has_not_met_its_seeds_is_not_alone(machine: FakeTime) -> None:
+    cluster = ScriptedCluster(1).cluster
+    cluster.has_seeds = True
     with pytest.raises(errors.Unready, match="too few members"):
         ClusterClock(cluster, None, no_space).require_ms()
 
 
 def test_blocks_are_not_stamped_earlier_than_the_majority_says(
-    machine: Machine, monkeypatch: pytest.MonkeyPatch
+    machine: FakeTime, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    world, true_ms = World(3), int(machine.wall_s + DAY_S) * 1000
+    world, true_ms = ScriptedCluster(3), int(machine.wall_s + DAY_S) * 1000
     for peer in world.peers.values():
-        monkeypatch.setattr(peer, "ask_time_ms", lambda: true_ms)
+        monkeypatch.setattr(peer, "fetch_time_ms", lambda: true_ms)
     assert ClusterClock(world.cluster, None, no_space).require_ms() == true_ms
     assert age_clock.stamp_ns() >= true_ms * 1_000_000
 
 
-def test_pins_and_tombstones_wait_for_a_confirmed_time(machine: Machine, tmp_path: Path) -> None:
-    cluster = World(1).cluster
+def test_pins_and_tombstones_wait_for_a_confirmed_time(machine: FakeTime, tmp_path: Path) -> None:
+    cluster = ScriptedCluster(1).cluster
     clock = ClusterClock(cluster, None, no_space)
     replicated_catalog = ReplicatedCatalog(
         Catalog(tmp_path / "catalog.sqlite"), cluster, tmp_path / "catalog.jsonl", clock

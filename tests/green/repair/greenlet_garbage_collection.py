@@ -15,48 +15,48 @@ from p2pfs.node.members.handshake import Caller
 from p2pfs.node.members.peers import Peers
 from p2pfs.node.repair import garbage_collection
 from p2pfs.node.repair.garbage_collection import GarbageCollector, GcResult
-from p2pfs.node.repair.resync_queue import NOTHING, Amount
-from p2pfs.store.blocks.base import Seen
+from p2pfs.node.repair.resync_queue import ZERO_AMOUNT, Amount
+from p2pfs.store.blocks.base import BlockStat
 
 
 def block(number: int) -> Multihash:
     return multihash(SHA2_256, b"%d" % number)
 
 
-def test_what_is_younger_than_the_grace_waits() -> None:
-    gc_result = GcResult(oldest_ns=1000)
-    gc_result.add([(block(1), Seen(10, 1000)), (block(2), Seen(20, 1001)), (block(3), Seen(30, 5))])
-    assert [row[0] for row in gc_result.rows] == [block(1), block(3)]
-    assert gc_result.young == Amount(1, 20)
-    assert gc_result.left == NOTHING
+def test_blocks_within_grace_are_kept() -> None:
+    gc_result = GcResult(cutoff_ns=1000)
+    gc_result.add([(block(1), BlockStat(10, 1000)), (block(2), BlockStat(20, 1001)), (block(3), BlockStat(30, 5))])
+    assert [row[0] for row in gc_result.candidates] == [block(1), block(3)]
+    assert gc_result.too_recent == Amount(1, 20)
+    assert gc_result.deferred == ZERO_AMOUNT
 
 
-def test_more_than_one_pass_collects_is_left_for_the_next(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_excess_garbage_is_deferred(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(garbage_collection, "MAX_BLOCKS_PER_PASS", 3)
-    gc_result = GcResult(oldest_ns=1000)
+    gc_result = GcResult(cutoff_ns=1000)
     for number in range(5):
-        gc_result.add([(block(number), Seen(10, number))])
-    assert len(gc_result.rows) == 3
-    assert gc_result.left == Amount(2, 20)
+        gc_result.add([(block(number), BlockStat(10, number))])
+    assert len(gc_result.candidates) == 3
+    assert gc_result.deferred == Amount(2, 20)
 
 
 def member(id: str, state: str = "alive") -> Member:
     return Member(id, f"node-{id}", ("127.0.0.1:9",), state, 1)
 
 
-def test_nothing_is_collected_as_long_as_somebody_may_exist_who_was_not_met() -> None:
+def test_unconfirmed_member_blocks_gc() -> None:
     timing = SwimTiming(max_members=3)
     membership = Membership(member("me"), timing, random.Random(1))
     cluster = Cluster(membership, Peers(Caller("me", "me", "0" * 16), cast(Any, None)), 600.0)
     replicated_catalog = SimpleNamespace(run=lambda *_: False, catalog=SimpleNamespace(lacks_records=None))
-    collection = GarbageCollector(
+    collector = GarbageCollector(
         cast(Any, None), cluster, cast(Any, SimpleNamespace(replicated_catalog=replicated_catalog))
     )
     membership.merge(0.0, [member("a")], "a")
-    assert collection.obstacle() == ""
+    assert collector.blocker() == ""
     membership.merge(0.0, [member("b")], "a")
-    assert "node-b at 127.0.0.1:9: node-a says that it is a member" in collection.obstacle()
+    assert "node-b at 127.0.0.1:9: node-a says that it is a member" in collector.blocker()
     membership.merge(0.0, [member("b")], "b")
-    assert collection.obstacle() == ""
+    assert collector.blocker() == ""
     membership.merge(0.0, [member("c")], "c")
-    assert "more members than the list has room for" in collection.obstacle()
+    assert "more members than the list has room for" in collector.blocker()

@@ -21,23 +21,23 @@ from p2pfs.node.repair.audit_report import AuditReport
 from p2pfs.node.repair.live_set import LiveSet
 from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.store.meta.ledger_writer import Ledger
-from tests.green.repair.greenlet_live_set import Here, Lacking
+from tests.green.repair.greenlet_live_set import EmptyStore, FakeCatalog
 
 NEVER_MS = 2**62
 
 
-class Buckets(Lacking):
+class LedgerHarness(EmptyStore):
     """A real ledger, with a model of the blocks that its objects reference."""
 
     def __init__(self, folder: Path) -> None:
         super().__init__()
-        self.store = Lacking()
+        self.store = EmptyStore()
         self.ledger = Ledger(folder / "ledger")
-        self.beginnings = self.whole_up_to = self.rows_read = 0
+        self.generation = self.complete_up_to = self.rows_read = 0
         self.replicas = 2
         self.branches: dict[CID, bytes] = {}
         self.objects: dict[int, set[bytes]] = {}
-        contents = GcRoots(Here(), self, lambda: None, lambda: self.replicas)
+        contents = GcRoots(FakeCatalog(), self, lambda: None, lambda: self.replicas)
         self.live_set = LiveSet(self, self, contents, BufferPool("test", wire.MAX_BLOCK), folder)
 
     def read_any(self, query: Callable[[Ledger], Any]) -> Any:
@@ -52,10 +52,10 @@ class Buckets(Lacking):
 
     def change(self, contents: dict[int, int | None]) -> None:
         """Write objects, given as a content number per key. Odd contents have a branch, and None removes the key."""
-        self.whole_up_to += 1
+        self.complete_up_to += 1
         with self.ledger.writing(is_synced=False):
-            self.ledger.take([
-                Row(RowKey("object", "b", str(key)), self.whole_up_to, self._value(key, content))
+            self.ledger.write_rows([
+                Row(RowKey("object", "b", str(key)), self.complete_up_to, self._value(key, content))
                 for key, content in contents.items()
             ])
 
@@ -75,27 +75,27 @@ class Buckets(Lacking):
         """Walk, check the live set against the model, and return the number of rows read."""
         self.rows_read, report = 0, AuditReport()
         self.live_set.walk(NEVER_MS, report, lambda done: None)
-        found = {it.block: it.copies for part in range(256) for it in self.live_set.inventory.bucket(part).values()}
+        found = {it.block: it.replicas for part in range(256) for it in self.live_set.table.partition(part).values()}
         assert found == {block: self.replicas for blocks in self.objects.values() for block in blocks}
         assert report.pins == len(self.objects)
         return self.rows_read
 
 
 @pytest.fixture
-def buckets(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Buckets]:
+def buckets(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[LedgerHarness]:
     """Forty objects in four segments, with a live set that partly spills to disk."""
     monkeypatch.setattr(mark_cache, "SEGMENT_BLOCKS", 10)
     monkeypatch.setattr(mark_cache, "PAGE", 5)
-    monkeypatch.setattr(mark, "REST", 0)
-    monkeypatch.setattr(live_set, "INVENTORY_BYTES", 1500)
-    made = Buckets(tmp_path)
+    monkeypatch.setattr(mark, "SLEEP_RATIO", 0)
+    monkeypatch.setattr(live_set, "MAX_MEMORY_BYTES", 1500)
+    harness = LedgerHarness(tmp_path)
     for key in range(40):
-        made.change({key: key})
-    yield made
-    made.ledger.close()
+        harness.change({key: key})
+    yield harness
+    harness.ledger.close()
 
 
-def test_only_mark_cache_that_lost_a_row_are_read_again(buckets: Buckets) -> None:
+def test_only_changed_segments_are_reread(buckets: LedgerHarness) -> None:
     assert [buckets.walk(), buckets.walk(), buckets.walk()] == [40, 0, 0]
     buckets.change({13: None})
     assert [buckets.walk(), buckets.walk()] == [9, 0]
@@ -104,28 +104,28 @@ def test_only_mark_cache_that_lost_a_row_are_read_again(buckets: Buckets) -> Non
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_any_history_with_shared_contents(buckets: Buckets, seed: int) -> None:
-    chance = random.Random(seed)
+def test_any_history_with_shared_contents(buckets: LedgerHarness, seed: int) -> None:
+    rng = random.Random(seed)
     for _ in range(15):
-        for _ in range(chance.randrange(3)):
-            keys = chance.sample(range(60), chance.choice([1, 2, 12]))
-            buckets.change({key: chance.choice([None, chance.randrange(40), chance.randrange(40)]) for key in keys})
+        for _ in range(rng.randrange(3)):
+            keys = rng.sample(range(60), rng.choice([1, 2, 12]))
+            buckets.change({key: rng.choice([None, rng.randrange(40), rng.randrange(40)]) for key in keys})
         buckets.walk()
 
 
 @pytest.mark.parametrize("what", ["replicas", "beginnings"])
-def test_all_is_read_when_the_same_changes_may_want_something_else(buckets: Buckets, what: str) -> None:
+def test_changed_basis_invalidates_cache(buckets: LedgerHarness, what: str) -> None:
     buckets.walk()
     setattr(buckets, what, 3)
     assert buckets.walk() == 40
 
 
-def test_nothing_is_remembered_of_changes_that_are_not_all_here(buckets: Buckets) -> None:
-    buckets.whole_up_to = 15
+def test_incomplete_range_is_not_cached(buckets: LedgerHarness) -> None:
+    buckets.complete_up_to = 15
     assert [buckets.walk(), buckets.walk()] == [40, 30]
 
 
-def test_what_could_not_be_read_is_tried_again(buckets: Buckets) -> None:
+def test_unreadable_segment_is_retried(buckets: LedgerHarness) -> None:
     cid, block = buckets.branches.popitem()
     for _ in range(2):
         buckets.live_set.walk(NEVER_MS, report := AuditReport(), lambda done: None)
@@ -135,7 +135,7 @@ def test_what_could_not_be_read_is_tried_again(buckets: Buckets) -> None:
 
 
 @pytest.mark.parametrize("harm", [lambda data: data[:9] + bytes([data[9] ^ 1]) + data[10:], lambda data: data[:-1]])
-def test_a_damaged_inventory_is_not_copied(buckets: Buckets, tmp_path: Path, harm: Callable[[bytes], bytes]) -> None:
+def test_damaged_live_set_is_not_copied(buckets: LedgerHarness, tmp_path: Path, harm: Callable[[bytes], bytes]) -> None:
     buckets.walk()
     file = min(tmp_path.glob("inventory-*/bucket-*"))
     file.write_bytes(harm(file.read_bytes()))

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from p2pfs import errors, green
-from p2pfs.config.options import Config, Repair, Storage
+from p2pfs.config.options import Config, RepairSection, StorageSection
 from p2pfs.core.ipld.multihash import SHA2_256, Multihash, multihash
 from p2pfs.node.repair import scrub
 from p2pfs.node.repair.scrub import Scrub
@@ -32,18 +32,18 @@ def local(tmp_path: Path) -> Iterator[LocalStore]:
     prepare_data_dir(tmp_path)
     local = LocalStore(DiskStore(tmp_path), 2)
     for name, data in zip(NAMES, BLOCKS, strict=True):
-        local.put(name, memoryview(data))
+        local.download(name, memoryview(data))
     yield local
     local.close()
 
 
-class World:
+class ScrubHarness:
     """A scrub that can be restarted, with a configuration that can be changed."""
 
     def __init__(self, local: LocalStore, folder: Path) -> None:
         self.local = local
         self.folder = folder
-        self.config = Config(storage=Storage(scrub_period=30 * DAY_S), repair=Repair(rate=2**30))
+        self.config = Config(storage=StorageSection(scrub_period=30 * DAY_S), repair=RepairSection(rate=2**30))
         self.scrub = self.new()
 
     def new(self) -> Scrub:
@@ -51,7 +51,7 @@ class World:
         return self.scrub
 
     def set_rate(self, rate: int) -> None:
-        self.config = dataclasses.replace(self.config, repair=Repair(rate=rate))
+        self.config = dataclasses.replace(self.config, repair=RepairSection(rate=rate))
 
     def path(self, block: Multihash) -> Path:
         digest = block[2:].hex()
@@ -63,13 +63,13 @@ class World:
 
     def make_old(self) -> None:
         """Backdate the data directory's creation by ten days."""
-        born = (self.folder / "format").stat().st_mtime - 10 * DAY_S
-        os.utime(self.folder / "format", (born, born))
+        created = (self.folder / "format").stat().st_mtime - 10 * DAY_S
+        os.utime(self.folder / "format", (created, created))
 
 
 @pytest.fixture
-def world(local: LocalStore, tmp_path: Path) -> Iterator[World]:
-    world = World(local, tmp_path)
+def world(local: LocalStore, tmp_path: Path) -> Iterator[ScrubHarness]:
+    world = ScrubHarness(local, tmp_path)
     yield world
     world.scrub.stop()
 
@@ -85,7 +85,7 @@ def fail_with(number: int, when: Callable[[str], bool]) -> Callable[[str], list[
     return fail
 
 
-def test_a_run_reads_everything_and_proves_it(world: World) -> None:
+def test_run_verifies_all_blocks(world: ScrubHarness) -> None:
     world.make_old()
     scrub = world.new()
     assert (scrub.oldest_s() or 0) > 9 * DAY_S
@@ -94,40 +94,40 @@ def test_a_run_reads_everything_and_proves_it(world: World) -> None:
     assert scrub.run_now() is run, "a second one joins"
     assert scrub.progress()["is_running"]
     assert run.result()["is_done"] is False
-    assert run.over.wait(30)
-    found = run.result()
-    assert (found["blocks"], found["bytes"], found["bad_blocks"]) == (40, sum(map(len, BLOCKS)), 0)
-    assert found["is_done"] and run.progress()["done"] == 4096
+    assert run.finished.wait(30)
+    result = run.result()
+    assert (result["blocks"], result["bytes"], result["bad_blocks"]) == (40, sum(map(len, BLOCKS)), 0)
+    assert result["is_done"] and run.progress()["done"] == 4096
     assert (scrub.oldest_s() or 0) < DAY_S
     assert not scrub.progress()["is_running"]
     assert (world.new().oldest_s() or 0) < DAY_S, "it was saved before the run was over"
 
 
-def test_what_came_back_counts_as_healed(world: World) -> None:
+def test_replaced_blocks_count_as_healed(world: ScrubHarness) -> None:
     bad = NAMES[:3]
-    told: list[Multihash] = []
+    reported: list[Multihash] = []
 
     def heal(block: Multihash) -> None:
-        told.append(block)
+        reported.append(block)
         if block != bad[2]:
-            world.local.store.put(block, memoryview(BLOCKS[NAMES.index(block)]))
+            world.local.store.download(block, memoryview(BLOCKS[NAMES.index(block)]))
 
     world.local.on_corrupt = heal
     for block in bad:
         world.damage(block)
     world.scrub.start()
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(scrub, "HEAL_S", 0.2)
-        patch.setattr(scrub, "HEAL_STEP_S", 0.01)
+        patch.setattr(scrub, "HEAL_TIMEOUT_S", 0.2)
+        patch.setattr(scrub, "HEAL_POLL_S", 0.01)
         run = world.scrub.run_now()
-        assert run.over.wait(30)
-    assert sorted(told) == sorted(bad)
+        assert run.finished.wait(30)
+    assert sorted(reported) == sorted(bad)
     assert (run.bad_blocks, run.healed_blocks) == (3, 2)
     assert world.local.have(bad) == [True, True, False]
 
 
-def test_a_shard_that_cannot_be_read_fails_the_run_and_is_not_proven(
-    world: World, monkeypatch: pytest.MonkeyPatch
+def test_unreadable_shard_fails_run(
+    world: ScrubHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     world.make_old()
     scrub = world.new()
@@ -135,15 +135,15 @@ def test_a_shard_that_cannot_be_read_fails_the_run_and_is_not_proven(
     monkeypatch.setattr(os, "listdir", fail_with(errno.EIO, lambda path: path == str(shard)))
     scrub.start()
     run = scrub.run_now()
-    assert run.over.wait(30)
+    assert run.finished.wait(30)
     with pytest.raises(errors.NoSpace, match="1 of 4096 shards could not be verified"):
         run.result()
     assert run.done == 4096 and run.blocks == 39
     assert (scrub.oldest_s() or 0) > 9 * DAY_S
 
 
-def test_a_bad_copy_that_stays_in_its_place_is_neither_healed_nor_proven(
-    world: World, monkeypatch: pytest.MonkeyPatch
+def test_unmovable_corrupt_replica_fails_run(
+    world: ScrubHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     rename = os.rename
 
@@ -160,14 +160,14 @@ def test_a_bad_copy_that_stays_in_its_place_is_neither_healed_nor_proven(
     with monkeypatch.context() as patch:
         patch.setattr(os, "rename", refuse)
         run = scrub.run_now()
-        assert run.over.wait(30)
+        assert run.finished.wait(30)
     with pytest.raises(errors.Corrupt, match=r"1 of 4096 shards could not be verified.*could not be moved"):
         run.result()
     assert (run.blocks, run.bad_blocks, run.healed_blocks) == (39, 1, 0)
     assert (scrub.oldest_s() or 0) > 9 * DAY_S
 
 
-def test_a_stop_ends_a_run_and_keeps_what_it_proved(world: World) -> None:
+def test_stop_ends_run_and_saves_progress(world: ScrubHarness) -> None:
     world.make_old()
     world.set_rate(64 * 1024)  # one block per second
     scrub = world.new()
@@ -175,20 +175,20 @@ def test_a_stop_ends_a_run_and_keeps_what_it_proved(world: World) -> None:
     run = scrub.run_now()
     with green.deadline(30, "the first shard"):
         while not run.done:
-            assert not run.over.wait(0.05)
+            assert not run.finished.wait(0.05)
     scrub.stop()
-    assert run.over.is_set()
+    assert run.finished.is_set()
     with pytest.raises(errors.Interrupted):
         run.result()
-    begun = scrub_state.load(world.folder).begun
-    proven = [began for began in begun if began > min(begun) + DAY_S]
-    assert 0 < len(proven) < 4096
-    assert begun[run.done - 1] in proven
+    verified_at = scrub_state.load(world.folder).verified_at
+    verified = [timestamp for timestamp in verified_at if timestamp > min(verified_at) + DAY_S]
+    assert 0 < len(verified) < 4096
+    assert verified_at[run.done - 1] in verified
 
 
-def test_in_the_background_everything_is_verified_within_the_period(world: World) -> None:
+def test_in_the_background_everything_is_verified_within_the_period(world: ScrubHarness) -> None:
     """A scrub that is far overdue reads at its maximum rate, without a request."""
-    world.config = dataclasses.replace(world.config, storage=Storage(scrub_period=60.0))
+    world.config = dataclasses.replace(world.config, storage=StorageSection(scrub_period=60.0))
     world.make_old()
     scrub = world.new()
     world.damage(NAMES[7])
@@ -196,17 +196,17 @@ def test_in_the_background_everything_is_verified_within_the_period(world: World
     end = time.monotonic() + 120
     while (scrub.oldest_s() or 0) >= 60 and time.monotonic() < end:
         assert not scrub._group.join(0.05), "the worker lives"
-    found = scrub.progress()
-    assert (found["oldest_s"] or 0) < 60
-    assert found["blocks"] >= 39 and found["bad_blocks"] == 1
+    result = scrub.progress()
+    assert (result["oldest_s"] or 0) < 60
+    assert result["blocks"] >= 39 and result["bad_blocks"] == 1
 
 
-def test_a_run_takes_over_from_the_background_at_once(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_run_takes_over_from_the_background_at_once(world: ScrubHarness, monkeypatch: pytest.MonkeyPatch) -> None:
     """The run interrupts a shard, which stays unverified, and does not wait for the next background block."""
     monkeypatch.setattr(world.local.store, "iterate", lambda shard: iter(NAMES if shard == 0 else ()))
     world.make_old()
     world.set_rate(64 * 1024)  # one block per second, after the first 30
-    world.config = dataclasses.replace(world.config, storage=Storage(scrub_period=DAY_S))
+    world.config = dataclasses.replace(world.config, storage=StorageSection(scrub_period=DAY_S))
     scrub = world.new()
     scrub.start()
     in_background = 0
@@ -217,13 +217,13 @@ def test_a_run_takes_over_from_the_background_at_once(world: World, monkeypatch:
     assert 0 < in_background < len(NAMES)
     world.set_rate(2**30)
     run = scrub.run_now()
-    assert run.over.wait(30)
+    assert run.finished.wait(30)
     assert run.blocks == len(NAMES)
     assert scrub.progress()["blocks"] - run.blocks <= in_background + 1
 
 
-def test_on_a_full_disk_it_goes_on_in_memory_and_says_so_once(
-    world: World, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+def test_full_disk_keeps_progress_in_memory_and_logs_once(
+    world: ScrubHarness, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     def full(fd: int, data: bytes) -> None:
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
@@ -235,7 +235,7 @@ def test_on_a_full_disk_it_goes_on_in_memory_and_says_so_once(
         patch.setattr(datadir, "write_all", full)
         for _ in range(2):
             run = scrub.run_now()
-            assert run.over.wait(30) and run.result()["is_done"]
+            assert run.finished.wait(30) and run.result()["is_done"]
         assert (scrub.oldest_s() or 0) < DAY_S
         assert not (world.folder / scrub_state.FILE).exists()
     assert caplog.text.count("cannot save the scrub progress") == 1

@@ -12,32 +12,32 @@ from p2pfs import errors, green
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
 from p2pfs.core.protocol.wire import MAX_BLOCK
-from p2pfs.net.stream import Limits
+from p2pfs.net.stream import TimeLimits
 from p2pfs.node.transfer import hedged_read
 from p2pfs.node.transfer.buffers import BufferPool
-from tests.green.world import ScriptedPeer, World, block_owned_by_others
+from tests.green.world import ScriptedCluster, ScriptedPeer, block_owned_by_others
 
 SOON_S = 1.5
 
 
-def strangers(world: World, cid: CID) -> list[ScriptedPeer]:
+def non_owners(world: ScriptedCluster, cid: CID) -> list[ScriptedPeer]:
     """Return the members that do not own the block."""
     return [peer for id, peer in world.peers.items() if id not in world.owners(cid)]
 
 
-def timed_fetch(world: World, cid: CID) -> tuple[bytes, float]:
+def timed_fetch(world: ScriptedCluster, cid: CID) -> tuple[bytes, float]:
     begin = time.monotonic()
     data = world.fetch(cid)
     return data, time.monotonic() - begin
 
 
-def test_one_that_says_to_have_what_it_has_not_is_got_past_and_named() -> None:
-    world = World(6)
+def test_false_have_is_bypassed_and_reported() -> None:
+    world = ScriptedCluster(6)
     cid, data = block_owned_by_others(world)
-    liar, honest, _ = strangers(world, cid)
+    liar, honest, _ = non_owners(world, cid)
     honest.blocks[cid.multihash] = data
     liar.have = lambda mode, cids: [True] * len(cids)  # type: ignore[method-assign]
-    liar.answer_s = 0.0001  # it would be the first choice
+    liar.mean_transfer_s = 0.0001  # it would be the first choice
     assert world.fetch(cid) == data
     assert liar.is_avoided
     assert f"said that it has {cid}" in liar.last_error
@@ -45,14 +45,14 @@ def test_one_that_says_to_have_what_it_has_not_is_got_past_and_named() -> None:
     world.close()
 
 
-def test_a_block_has_all_the_time_that_its_body_may_take_on_a_slow_link() -> None:
-    assert Limits().whole_body_s(MAX_BLOCK) <= hedged_read.BLOCK_S
+def test_block_timeout_covers_slow_body() -> None:
+    assert TimeLimits().whole_body_s(MAX_BLOCK) <= hedged_read.BLOCK_TIMEOUT_S
 
 
-def test_a_hanging_stranger_does_not_hold_up_the_search() -> None:
-    world = World(6)
+def test_hung_non_owner_does_not_delay_search() -> None:
+    world = ScriptedCluster(6)
     cid, data = block_owned_by_others(world)
-    first, second, third = strangers(world, cid)
+    first, second, third = non_owners(world, cid)
     first.hangs = second.hangs = True
     third.blocks[cid.multihash] = data
     fetched, took_s = timed_fetch(world, cid)
@@ -61,8 +61,8 @@ def test_a_hanging_stranger_does_not_hold_up_the_search() -> None:
     world.close()
 
 
-def test_an_owner_that_hangs_is_avoided_after_a_few_blocks_and_costs_nothing_then() -> None:
-    world = World(6)
+def test_hung_owner_is_avoided_after_lost_hedges() -> None:
+    world = ScriptedCluster(6)
     blocks = []
     while len(blocks) < 8:
         data = random.randbytes(1000)
@@ -73,36 +73,36 @@ def test_an_owner_that_hangs_is_avoided_after_a_few_blocks_and_costs_nothing_the
             for id in owners:
                 world.peers[id].blocks[cid.multihash] = data
     hanging = world.peers["n0"]
-    hanging.hangs, hanging.answer_s = True, 0.0001
+    hanging.hangs, hanging.mean_transfer_s = True, 0.0001
     spent_s = []
     for number, (cid, data) in enumerate(blocks):
         if number == 3:
-            hanging.is_asked.clear()
+            hanging.was_called.clear()
         fetched, took_s = timed_fetch(world, cid)
         assert fetched == data
         spent_s.append(took_s)
     assert all(took_s >= 0.2 for took_s in spent_s[:3])
-    assert not hanging.is_asked.is_set()
+    assert not hanging.was_called.is_set()
     assert statistics.median(spent_s[3:]) < 0.2
     assert "sent none of the last 3 blocks in time" in hanging.last_error
     world.close()
 
 
-def test_a_damaged_block_is_called_damaged_where_nobody_can_be_asked() -> None:
-    world = World(1)
+def test_corrupt_block_is_reported_on_single_node() -> None:
+    world = ScriptedCluster(1)
     data = random.randbytes(1000)
     cid = CID(RAW, multihash(SHA2_256, data))
-    world.local.put(cid.multihash, memoryview(data))
+    world.local.download(cid.multihash, memoryview(data))
     world.local.store._blocks[cid.multihash] = b"other bytes", 1  # type: ignore[attr-defined]
     with pytest.raises(errors.Corrupt, match="damaged replicas on: me"):
         world.fetch(cid)
     world.close()
 
 
-def test_the_last_of_many_is_found_and_when_nobody_has_it_all_were_asked() -> None:
-    world = World(60)
+def test_search_covers_all_members() -> None:
+    world = ScriptedCluster(60)
     cid, data = block_owned_by_others(world)
-    holder = strangers(world, cid)[-1]
+    holder = non_owners(world, cid)[-1]
     holder.blocks[cid.multihash] = data
     assert world.fetch(cid) == data
     holder.blocks.clear()
@@ -113,7 +113,7 @@ def test_the_last_of_many_is_found_and_when_nobody_has_it_all_were_asked() -> No
 
 def test_a_member_may_be_asked_twice_at_once() -> None:
     """This happens when it is chosen by its rank and also found by the search."""
-    world = World(3)
+    world = ScriptedCluster(3)
     cid, data = block_owned_by_others(world)
     peer = next(iter(world.peers.values()))
     peer.blocks[cid.multihash] = data
@@ -124,9 +124,9 @@ def test_a_member_may_be_asked_twice_at_once() -> None:
         return give(cid, into)
 
     peer.get_block = later  # type: ignore[method-assign]
-    sought = hedged_read.HedgedRead(world.local, world.cluster, BufferPool("test", MAX_BLOCK), 1, cid)
+    hedged = hedged_read.HedgedRead(world.local, world.cluster, BufferPool("test", MAX_BLOCK), 1, cid)
     group = green.Group("test")
-    both = [group.spawn("get", sought._get, peer, memoryview(bytearray(MAX_BLOCK))) for _ in range(2)]
+    both = [group.spawn("get", hedged._get, peer, memoryview(bytearray(MAX_BLOCK))) for _ in range(2)]
     assert group.join(30)
     assert [one.value for one in both] == [len(data)] * 2
     world.close()

@@ -16,12 +16,12 @@ from p2pfs.core.ipld.unixfs import encode_attributes
 from p2pfs.node.transfer.chunking import add_live_descriptor
 from p2pfs.node.transfer.ingest import Ingest
 from p2pfs.node.transfer.leaves import FileIngest
-from p2pfs.tree import Unread
-from tests.green.world import World
-from tests.unit.core.dags import Blocks, add_file
+from p2pfs.tree import ReadFailed
+from tests.green.world import ScriptedCluster
+from tests.unit.core.dags import BlockDict, add_file
 
 MIB = 1024 * 1024
-FIRST = os.urandom(2 * MIB + 7)
+ORIGINAL = os.urandom(2 * MIB + 7)
 
 
 class Writer:
@@ -42,7 +42,7 @@ class Writer:
 
 @pytest.fixture(params=["fixed-1MiB", "fastcdc-1MiB"])
 def work(request: pytest.FixtureRequest) -> Iterator[Ingest]:
-    world = World(3)
+    world = ScriptedCluster(3)
     chosen = named(request.param)
     with contextlib.closing(Ingest(world.local, world.replicator, world.buffers, chosen, 2, lambda: 2)) as work:
         yield work
@@ -50,47 +50,53 @@ def work(request: pytest.FixtureRequest) -> Iterator[Ingest]:
 
 
 def store(
-    work: Ingest, path: Path, monkeypatch: pytest.MonkeyPatch, act: Callable[[int], None], keeps: bool = False
+    work: Ingest, path: Path, monkeypatch: pytest.MonkeyPatch, act: Callable[[int], None],
+    keeps_attributes: bool = False
 ) -> tuple[object, bool]:
     """Store the file while `act` modifies it; return its link, and whether it is reported as consistent."""
     before = work.bytes
     monkeypatch.setattr(os, "preadv", Writer(path, act).preadv)
     with path.open("rb") as opened:
-        link, _, is_steady = add_live_descriptor(
-            lambda found: FileIngest(work, True, True, attributes(found) if keeps else b""), opened.fileno(), b"log"
+        link, _, is_stable = add_live_descriptor(
+            lambda stat: FileIngest(work, True, True, attributes(stat) if keeps_attributes else b""), opened.fileno(),
+            b"log"
         )
     work.join()
     assert work.bytes - before == link.size
-    return link, is_steady
+    return link, is_stable
 
 
-def attributes(found: os.stat_result) -> bytes:
-    return encode_attributes(found.st_mode, (found.st_mtime_ns // 10**9, found.st_mtime_ns % 10**9))
+def attributes(stat: os.stat_result) -> bytes:
+    return encode_attributes(stat.st_mode, (stat.st_mtime_ns // 10**9, stat.st_mtime_ns % 10**9))
 
 
 def link_of(data: bytes, profile: Profile) -> object:
-    return add_file([data], profile, Blocks(), keeps=False)
+    return add_file([data], profile, BlockDict(), keeps=False)
 
 
-def test_a_log_that_grows_is_as_long_as_it_was(work: Ingest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_growing_file_is_stored_at_initial_length(
+    work: Ingest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     path = tmp_path / "log"
-    path.write_bytes(FIRST)
+    path.write_bytes(ORIGINAL)
 
     def append(reading: int) -> None:
         with path.open("ab") as log:
             log.write(b"one line more\n")
 
-    assert store(work, path, monkeypatch, append) == (link_of(FIRST, work.profile), True)
-    _, is_steady = store(work, path, monkeypatch, append, keeps=True)
-    assert is_steady, "that its time changes is no other content"
+    assert store(work, path, monkeypatch, append) == (link_of(ORIGINAL, work.profile), True)
+    _, is_stable = store(work, path, monkeypatch, append, keeps_attributes=True)
+    assert is_stable, "that its time changes is no other content"
 
 
-@pytest.mark.parametrize("later", [FIRST[::-1], FIRST[:1000], FIRST[::-1] * 2], ids=["other", "shorter", "longer"])
-def test_what_changed_once_is_read_again(
+@pytest.mark.parametrize(
+    "later", [ORIGINAL[::-1], ORIGINAL[:1000], ORIGINAL[::-1] * 2], ids=["other", "shorter", "longer"]
+)
+def test_file_changed_once_is_reread(
     work: Ingest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, later: bytes
 ) -> None:
     path = tmp_path / "database"
-    path.write_bytes(FIRST)
+    path.write_bytes(ORIGINAL)
     monkeypatch.setattr(os, "utime", lambda *_, **__: None)
 
     def write_once(reading: int) -> None:
@@ -100,23 +106,23 @@ def test_what_changed_once_is_read_again(
     assert store(work, path, monkeypatch, write_once) == (link_of(later, work.profile), True)
 
 
-def test_what_changes_all_the_time_is_named(work: Ingest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_constantly_changing_file_is_reported(work: Ingest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     path = tmp_path / "database"
-    path.write_bytes(FIRST)
-    _, is_steady = store(work, path, monkeypatch, lambda reading: None)
-    assert not is_steady
+    path.write_bytes(ORIGINAL)
+    _, is_stable = store(work, path, monkeypatch, lambda reading: None)
+    assert not is_stable
 
 
-def test_what_cannot_be_read_is_left_out_and_nothing_else(
+def test_unreadable_file_stores_nothing(
     work: Ingest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     path = tmp_path / "file"
-    path.write_bytes(FIRST)
+    path.write_bytes(ORIGINAL)
 
     def fail(reading: int) -> None:
         raise OSError(errno.EIO, "Input/output error")
 
-    with pytest.raises(Unread, match="cannot be read at byte 0: Input/output error"):
+    with pytest.raises(ReadFailed, match="cannot be read at byte 0: Input/output error"):
         store(work, path, monkeypatch, fail)
     work.join()
     assert (work.bytes, work.blocks) == (0, 0)

@@ -22,11 +22,11 @@ BLOCK = multihash(SHA2_256, DATA)
 THREADS = 2
 
 
-class Site:
+class RecountHarness:
     """A store whose recount blocks in its thread until the test releases it."""
 
     def __init__(self, folder: Path) -> None:
-        DiskStore(folder).put(BLOCK, DATA)  # never closed, as after a crash
+        DiskStore(folder).download(BLOCK, DATA)  # never closed, as after a crash
         store = DiskStore(folder, max_size=10 * len(DATA))
         sizes, self.may_count = store._recount._sizes, threading.Event()
         self.counts, self.counting = 0, threading.Event()
@@ -40,12 +40,12 @@ class Site:
         store._recount._sizes = wait_for
         self.local = LocalStore(store, THREADS)
         self.group = green.Group("puts")
-        self.kept = 0
+        self.stored = 0
 
-    def put(self, size: int) -> None:
+    def download(self, size: int) -> None:
         data = memoryview(bytes(size))
-        is_new = self.local.put(multihash(SHA2_256, data), data) is not None
-        self.kept += is_new
+        is_new = self.local.download(multihash(SHA2_256, data), data) is not None
+        self.stored += is_new
 
     def await_counting(self) -> None:
         """Wait until the recount has started. All spawned greenlets have run by then."""
@@ -60,45 +60,46 @@ class Site:
 
 
 @pytest.fixture
-def site(tmp_path: Path) -> Iterator[Site]:
-    site = Site(tmp_path)
+def site(tmp_path: Path) -> Iterator[RecountHarness]:
+    site = RecountHarness(tmp_path)
     yield site
     site.close()
 
 
-def test_many_that_write_while_the_disk_is_counted_keep_nobody_from_reading(site: Site) -> None:
+def test_writers_waiting_for_recount_do_not_block_reads(site: RecountHarness) -> None:
     for number in range(4 * THREADS):
-        site.group.spawn("put", site.put, 100 + 70_000 * (number % 2) + number)  # small blocks take another code path
+        # small blocks take another code path
+        site.group.spawn("put", site.download, 100 + 70_000 * (number % 2) + number)
     site.await_counting()
     with green.deadline(10.0, "reading"):
         assert site.local.read(BLOCK, memoryview(bytearray(wire.MAX_BLOCK))) == len(DATA)
         assert site.local.have([BLOCK], renew=True) == [True]
     with pytest.raises(errors.Busy, match="is being counted"):
-        site.local.await_count(0.01)
-    assert site.kept == 0
+        site.local.await_recount(0.01)
+    assert site.stored == 0
     site.may_count.set()
     assert site.group.join(30)
-    assert (site.kept, site.counts) == (4 * THREADS, 1)
+    assert (site.stored, site.counts) == (4 * THREADS, 1)
     assert site.local.usage() == site.local.store.recount()
 
 
-def test_a_node_that_stops_does_not_wait_for_the_count(site: Site, caplog: pytest.LogCaptureFixture) -> None:
-    put = site.group.spawn("put", site.put, 1)
+def test_a_node_that_stops_does_not_wait_for_the_count(site: RecountHarness, caplog: pytest.LogCaptureFixture) -> None:
+    put = site.group.spawn("put", site.download, 1)
     site.await_counting()
-    site.local.store.stop_counting()
+    site.local.store.stop_recount()
     site.may_count.set()
     put.join(30)
-    assert put.dead and (site.kept, site.counts) == (0, 1)
-    assert site.local.store.needs_count, "and the next start counts again"
+    assert put.dead and (site.stored, site.counts) == (0, 1)
+    assert site.local.store.needs_recount, "and the next start counts again"
     caplog.clear()
-    services = SimpleNamespace(local=site.local, cluster=SimpleNamespace(takes_nothing=False))
+    services = SimpleNamespace(local=site.local, cluster=SimpleNamespace(has_disk_fault=False))
     node = SimpleNamespace(services=services)
     assert Node._recount(cast(Any, node)) > 0
     assert caplog.text == "", "nothing is wrong"
 
 
-def test_a_count_that_fails_fails_those_that_write_and_the_next_one_may_succeed(
-    site: Site, monkeypatch: pytest.MonkeyPatch
+def test_failed_recount_fails_writes_and_is_retried(
+    site: RecountHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fail() -> None:
         raise errors.Refused("a folder cannot be listed")
@@ -107,6 +108,6 @@ def test_a_count_that_fails_fails_those_that_write_and_the_next_one_may_succeed(
     with monkeypatch.context() as patch:
         patch.setattr(site.local.store, "recount", fail)
         with pytest.raises(errors.Refused, match="cannot be listed"):
-            site.put(1)
-    site.put(1)
-    assert site.kept == 1
+            site.download(1)
+    site.download(1)
+    assert site.stored == 1

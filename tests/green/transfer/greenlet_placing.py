@@ -13,28 +13,28 @@ from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
 from p2pfs.node.transfer import replicate
 from p2pfs.node.transfer.buffers import SMALL
-from tests.green.world import ScriptedPeer, World, block_owned_by_others, remember_nothing
+from tests.green.world import ScriptedCluster, ScriptedPeer, block_owned_by_others, ignore_token
 
 
 @pytest.fixture(autouse=True)
 def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
     """Shorten the timeouts from seconds to tenths of a second."""
     monkeypatch.setattr(replicate, "GRACE_S", 0.2)
-    monkeypatch.setattr(replicate, "SLOW_S", 0.3)
+    monkeypatch.setattr(replicate, "HEDGE_AFTER_S", 0.3)
 
 
 @pytest.fixture
-def world() -> Iterator[World]:
-    world = World(5)
+def world() -> Iterator[ScriptedCluster]:
+    world = ScriptedCluster(5)
     yield world
     world.close()
 
 
-def put(world: World, wanted: int, quorum: int, cid: CID, data: bytes) -> tuple[set[str], float]:
+def put(world: ScriptedCluster, replicas: int, quorum: int, cid: CID, data: bytes) -> tuple[set[str], float]:
     """Replicate a block; return its holders and the elapsed seconds. Checks that the buffer is no longer in use."""
     view = memoryview(bytearray(data))
     begin = time.monotonic()
-    copies = world.replicator.put(cid, view, wanted, quorum, remember_nothing)
+    copies = world.replicator.download(cid, view, replicas, quorum, ignore_token)
     took_s = time.monotonic() - begin
     view.release()  # raises if the buffer is still exported
     return set(copies.holders), took_s
@@ -46,7 +46,7 @@ def new_block(size: int = 1000) -> tuple[CID, bytes]:
     return CID(RAW, multihash(SHA2_256, data)), data
 
 
-def hang(world: World, *ids: str) -> list[ScriptedPeer]:
+def hang(world: ScriptedCluster, *ids: str) -> list[ScriptedPeer]:
     """Make these peers stop responding."""
     peers = [world.peers[id] for id in ids]
     for peer in peers:
@@ -54,7 +54,7 @@ def hang(world: World, *ids: str) -> list[ScriptedPeer]:
     return peers
 
 
-def test_the_next_rank_replaces_one_that_hangs_beyond_the_quorum(world: World) -> None:
+def test_next_rank_replaces_hung_owner(world: ScriptedCluster) -> None:
     cid, data = block_owned_by_others(world)
     first, second, third = world.owners(cid, 3)
     [hanging] = hang(world, second)
@@ -65,8 +65,8 @@ def test_the_next_rank_replaces_one_that_hangs_beyond_the_quorum(world: World) -
     assert "did not take a block within" in hanging.last_error
 
 
-def test_one_that_hangs_costs_once_and_the_rest_is_left_to_the_audit() -> None:
-    world = World(3)
+def test_hung_peer_delays_only_first_block() -> None:
+    world = ScriptedCluster(3)
     hang(world, "n0")
     spent_s = []
     for _ in range(10):
@@ -79,7 +79,7 @@ def test_one_that_hangs_costs_once_and_the_rest_is_left_to_the_audit() -> None:
     world.close()
 
 
-def test_below_the_quorum_the_next_rank_is_tried_beside_a_slow_one(world: World) -> None:
+def test_write_is_hedged_below_quorum(world: ScriptedCluster) -> None:
     cid, data = block_owned_by_others(world)
     owners = world.owners(cid, 4)
     hanging = hang(world, *owners[:2])
@@ -89,9 +89,9 @@ def test_below_the_quorum_the_next_rank_is_tried_beside_a_slow_one(world: World)
     assert all(peer.is_avoided for peer in hanging)
 
 
-def test_a_slow_one_is_still_welcome_when_nobody_else_takes_the_block(monkeypatch: pytest.MonkeyPatch) -> None:
-    world = World(3)
-    monkeypatch.setattr(world.peers["n0"], "_answer", lambda: green.sleep(0.3))  # HAVE and PUT: 0.6 s
+def test_slow_peer_is_used_as_last_resort(monkeypatch: pytest.MonkeyPatch) -> None:
+    world = ScriptedCluster(3)
+    monkeypatch.setattr(world.peers["n0"], "_respond", lambda: green.sleep(0.3))  # HAVE and PUT: 0.6 s
     world.peers["n1"].refuses = errors.NoSpace("full")
     cid, data = new_block()
     holders, took_s = put(world, 2, 2, cid, data)
@@ -100,18 +100,18 @@ def test_a_slow_one_is_still_welcome_when_nobody_else_takes_the_block(monkeypatc
     world.close()
 
 
-def test_a_node_that_usually_takes_its_time_is_given_it(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_timeout_scales_with_peer_latency(world: ScriptedCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     cid, data = block_owned_by_others(world)
     first, second = world.owners(cid)
     slow = world.peers[second]
-    slow.answer_s = 0.1
-    monkeypatch.setattr(slow, "_answer", lambda: green.sleep(0.2))  # HAVE and PUT: 0.4 s
+    slow.mean_transfer_s = 0.1
+    monkeypatch.setattr(slow, "_respond", lambda: green.sleep(0.2))  # HAVE and PUT: 0.4 s
     holders, _ = put(world, 2, 1, cid, data)
     assert holders == {first, second}
 
 
 def test_an_avoided_node_is_asked_when_the_quorum_needs_it() -> None:
-    world = World(2)
+    world = ScriptedCluster(2)
     world.peers["n0"].avoid("it was late")
     cid, data = new_block()
     holders, _ = put(world, 2, 2, cid, data)
@@ -119,7 +119,7 @@ def test_an_avoided_node_is_asked_when_the_quorum_needs_it() -> None:
     world.close()
 
 
-def test_one_that_is_late_again_is_avoided_for_longer_and_a_block_that_comes_through_ends_that(world: World) -> None:
+def test_avoidance_backs_off_and_resets_on_success(world: ScriptedCluster) -> None:
     peer = world.peers["n0"]
     spans_s = []
     for _ in range(6):
@@ -136,7 +136,7 @@ def test_one_that_is_late_again_is_avoided_for_longer_and_a_block_that_comes_thr
     assert round(peer.avoid_until - time.monotonic()) == 5
 
 
-def test_when_everybody_hangs_the_error_names_them(world: World) -> None:
+def test_when_everybody_hangs_the_error_names_them(world: ScriptedCluster) -> None:
     cid, data = block_owned_by_others(world)
     for peer in world.peers.values():
         peer.refuses = errors.DeadlinePassed("no answer")
@@ -144,60 +144,62 @@ def test_when_everybody_hangs_the_error_names_them(world: World) -> None:
         put(world, 3, 2, cid, data)
 
 
-def place_all(world: World, blocks: list[tuple[CID, bytes]]) -> tuple[int, int]:
+def place_all(world: ScriptedCluster, blocks: list[tuple[CID, bytes]]) -> tuple[int, int]:
     """Replicate the blocks as one store; return the number of HAVE queries and of blocks sent."""
-    expected = replicate.Expectation()
+    expected = replicate.DedupPredictor()
     for peer in world.peers.values():
-        peer.questions = peer.puts = 0
+        peer.have_queries = peer.puts = 0
     for cid, data in blocks:
-        world.replicator.put(cid, memoryview(data), 1, 1, remember_nothing, expected=expected)
-    return sum(peer.questions for peer in world.peers.values()), sum(peer.puts for peer in world.peers.values())
+        world.replicator.download(cid, memoryview(data), 1, 1, ignore_token, predictor=expected)
+    return sum(peer.have_queries for peer in world.peers.values()), sum(peer.puts for peer in world.peers.values())
 
 
-def test_a_store_stops_asking_who_lacks_everything_and_sends_nothing_that_is_there() -> None:
-    world = World(2)
+def test_have_queries_adapt_to_hit_rate() -> None:
+    world = ScriptedCluster(2)
     blocks = []
     while len(blocks) < 40:
         cid, data = new_block(SMALL + 1)
         if world.owners(cid, 1) == ["n0"]:
             blocks.append((cid, data))
     old, new = blocks[:20], blocks[20:]
-    assert place_all(world, old) == (replicate.ASK_FIRST, 20), "new: asked about the first few only"
+    assert place_all(world, old) == (replicate.MAX_HAVE_MISSES, 20), "new: asked about the first few only"
     assert place_all(world, old) == (20, 0), "the same again: asked about each, nothing is sent"
-    assert place_all(world, old[:10] + new + old[10:]) == (10 + replicate.ASK_FIRST + 9, 20 + 1), (
+    assert place_all(world, old[:10] + new + old[10:]) == (10 + replicate.MAX_HAVE_MISSES + 9, 20 + 1), (
         "resumed, then known again: the first block that was there brings the questions back"
     )
     world.close()
 
 
-def put_together(world: World, count: int = 40) -> tuple[list[replicate.Copies | errors.P2pfsError], float]:
+def put_batch(world: ScriptedCluster, count: int = 40) -> tuple[list[replicate.Replicas | errors.P2pfsError], float]:
     """Store small blocks with two replicas each; return their outcomes and the elapsed seconds."""
     blocks = [(cid, memoryview(data)) for cid, data in (new_block() for _ in range(count))]
     begin = time.monotonic()
     return world.replicator.put_small(blocks, 2, 2), time.monotonic() - begin
 
 
-def test_small_blocks_take_one_message_to_each_member(world: World) -> None:
-    kept, _ = put_together(world)
-    assert all(isinstance(it, replicate.Copies) and len(it.holders) == 2 and it.is_new for it in kept)
+def test_small_blocks_take_one_message_to_each_member(world: ScriptedCluster) -> None:
+    outcomes, _ = put_batch(world)
+    assert all(isinstance(it, replicate.Replicas) and len(it.holders) == 2 and it.is_new for it in outcomes)
     assert all(peer.messages <= 1 for peer in world.peers.values())
 
 
 @pytest.mark.parametrize("trouble", ["hangs", "is full"])
-def test_small_blocks_go_elsewhere_past_one_that_does_not_take_them(world: World, trouble: str) -> None:
+def test_small_blocks_bypass_failing_peer(world: ScriptedCluster, trouble: str) -> None:
     peer = world.peers["n0"]
     if trouble == "hangs":
         peer.hangs = True
     else:
         peer.refuses = errors.NoSpace("full")
-    kept, took_s = put_together(world)
-    assert all(isinstance(it, replicate.Copies) and len(it.holders) == 2 and "n0" not in it.holders for it in kept)
+    outcomes, took_s = put_batch(world)
+    assert all(
+        isinstance(it, replicate.Replicas) and len(it.holders) == 2 and "n0" not in it.holders for it in outcomes
+    )
     assert took_s < 1.5
 
 
-def test_small_blocks_without_enough_copies_are_taken_back(world: World) -> None:
+def test_small_blocks_roll_back_without_quorum(world: ScriptedCluster) -> None:
     for peer in world.peers.values():
         peer.refuses = errors.NoSpace("full")
-    kept, _ = put_together(world)
-    assert all(isinstance(it, errors.NoSpace) for it in kept)
+    outcomes, _ = put_batch(world)
+    assert all(isinstance(it, errors.NoSpace) for it in outcomes)
     assert world.local.usage().blocks == 0

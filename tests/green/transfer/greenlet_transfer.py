@@ -27,44 +27,44 @@ from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.node.transfer.chunking import add_descriptor, add_stream
 from p2pfs.node.transfer.ingest import Ingest
 from p2pfs.node.transfer.leaves import FileIngest
-from p2pfs.node.transfer.reader import Reader, Transfer
-from p2pfs.node.transfer.replicate import ASK_FIRST
-from tests.green.world import World, block_owned_by_others, remember_nothing
-from tests.unit.core.dags import Blocks, add_file
+from p2pfs.node.transfer.reader import FileDownload, Reader
+from p2pfs.node.transfer.replicate import MAX_HAVE_MISSES
+from tests.green.world import ScriptedCluster, block_owned_by_others, ignore_token
+from tests.unit.core.dags import BlockDict, add_file
 
 T = TypeVar("T")
 MIB = 1024 * 1024
 
 
 @pytest.fixture
-def world() -> Iterator[World]:
-    world = World(5)
+def world() -> Iterator[ScriptedCluster]:
+    world = ScriptedCluster(5)
     yield world
     world.close()
 
 
-def test_a_block_comes_from_an_owner(world: World) -> None:
+def test_a_block_comes_from_an_owner(world: ScriptedCluster) -> None:
     cid, data = block_owned_by_others(world)
     world.peers[world.owners(cid)[1]].blocks[cid.multihash] = data
     assert world.fetch(cid) == data
 
 
-def test_a_hanging_owner_is_hedged_and_no_buffer_is_lost(world: World) -> None:
+def test_a_hanging_owner_is_hedged_and_no_buffer_is_lost(world: ScriptedCluster) -> None:
     cid, data = block_owned_by_others(world)
     for id in world.owners(cid):
         world.peers[id].blocks[cid.multihash] = data
     world.peers[world.owners(cid)[0]].hangs = True
-    world.peers[world.owners(cid)[0]].answer_s = 0.001  # it would be the first choice
+    world.peers[world.owners(cid)[0]].mean_transfer_s = 0.001  # it would be the first choice
     begin = time.monotonic()
     assert world.fetch(cid) == data
     assert time.monotonic() - begin < 5
 
 
-def test_wrong_bytes_are_not_returned_and_the_liar_is_named(world: World) -> None:
+def test_wrong_bytes_are_not_returned_and_the_liar_is_named(world: ScriptedCluster) -> None:
     cid, data = block_owned_by_others(world)
     liar, honest = (world.peers[id] for id in world.owners(cid))
     liar.blocks[cid.multihash] = honest.blocks[cid.multihash] = data
-    liar.lies, liar.answer_s = True, 0.0001
+    liar.lies, liar.mean_transfer_s = True, 0.0001
     assert world.fetch(cid) == data
     assert "wrong bytes" in liar.last_error
     assert liar.is_avoided
@@ -73,51 +73,51 @@ def test_wrong_bytes_are_not_returned_and_the_liar_is_named(world: World) -> Non
         world.fetch(cid)
 
 
-def test_a_block_that_only_a_stranger_to_its_shard_has_is_found(world: World) -> None:
+def test_block_on_non_owner_is_found(world: ScriptedCluster) -> None:
     cid, data = block_owned_by_others(world)
-    stranger = next(id for id in world.peers if id not in world.owners(cid))
-    world.peers[stranger].blocks[cid.multihash] = data
+    other = next(id for id in world.peers if id not in world.owners(cid))
+    world.peers[other].blocks[cid.multihash] = data
     assert world.fetch(cid) == data
 
 
-def test_what_nobody_has_names_who_was_asked_and_who_was_silent(world: World) -> None:
+def test_not_found_names_unresponsive_members(world: ScriptedCluster) -> None:
     cid, _ = block_owned_by_others(world)
     world.peers["n0"].refuses = errors.Unreachable("gone")
     with pytest.raises(errors.NotFound, match="3 of 4 other members do not have it; no answer from n0"):
         world.fetch(cid)
 
 
-def test_a_put_goes_to_the_owners_and_past_those_that_fail(world: World) -> None:
+def test_a_put_goes_to_the_owners_and_past_those_that_fail(world: ScriptedCluster) -> None:
     cid, data = block_owned_by_others(world)
     first, second = world.owners(cid)
-    copies = world.replicator.put(cid, memoryview(data), 2, 2, remember_nothing)
+    copies = world.replicator.download(cid, memoryview(data), 2, 2, ignore_token)
     assert set(copies.holders) == {first, second}
     assert copies.is_new
-    assert not world.replicator.put(cid, memoryview(data), 2, 2, remember_nothing).is_new
+    assert not world.replicator.download(cid, memoryview(data), 2, 2, ignore_token).is_new
     cid, data = block_owned_by_others(world)
     first, second, third = world.owners(cid, 3)
     world.peers[first].refuses = errors.NoSpace("full")
-    copies = world.replicator.put(cid, memoryview(data), 2, 2, remember_nothing)
+    copies = world.replicator.download(cid, memoryview(data), 2, 2, ignore_token)
     assert set(copies.holders) == {second, third}
 
 
-def test_a_put_without_quorum_says_why(world: World) -> None:
+def test_a_put_without_quorum_says_why(world: ScriptedCluster) -> None:
     cid, data = block_owned_by_others(world)
     for peer in world.peers.values():
         peer.refuses = errors.Unreachable("gone")
     with pytest.raises(errors.TooFewNodes, match="1 of the 2 nodes needed"):
-        world.replicator.put(cid, memoryview(data), 2, 2, remember_nothing)
+        world.replicator.download(cid, memoryview(data), 2, 2, ignore_token)
     for peer in world.peers.values():
         peer.refuses = errors.NoSpace("full")
     with pytest.raises(errors.NoSpace):
-        world.replicator.put(cid, memoryview(data), 2, 2, remember_nothing)
+        world.replicator.download(cid, memoryview(data), 2, 2, ignore_token)
 
 
 FIXED = Profile().with_chunk(1024)
-BY_CONTENT = Profile("fastcdc", 16 * 1024, 4096, 64 * 1024, max_links=8, is_fixed=False)
+FASTCDC = Profile("fastcdc", 16 * 1024, 4096, 64 * 1024, max_links=8, is_fixed=False)
 
 
-def ingest(world: World, profile: Profile = FIXED) -> Ingest:
+def ingest(world: ScriptedCluster, profile: Profile = FIXED) -> Ingest:
     """Return an `Ingest`, by default with small leaves."""
     return Ingest(world.local, world.replicator, world.buffers, profile, 2, lambda: 2)
 
@@ -137,7 +137,7 @@ def feed(data: bytes) -> Any:
 
 
 @pytest.mark.parametrize("size", [0, 1, 1023, 1024, 1025, 10_000, 300_000])
-def test_a_stream_becomes_leaves_in_order_on_two_nodes_each(world: World, size: int) -> None:
+def test_a_stream_becomes_leaves_in_order_on_two_nodes_each(world: ScriptedCluster, size: int) -> None:
     data = random.randbytes(size)
     work = ingest(world)
     file = FileIngest(work, wants_sha256=True)
@@ -145,19 +145,19 @@ def test_a_stream_becomes_leaves_in_order_on_two_nodes_each(world: World, size: 
     link, _ = file.finish()
     work.join()
     assert link.size == size
-    assert work.fewest_copies == 2
+    assert work.min_replicas == 2
     work.close()
 
 
 @pytest.mark.parametrize("size", [0, 1, 4096, 4097, 300_000, 2 * MIB, 5 * MIB + 1])
-def test_a_file_cut_by_content_is_the_same_one_by_one_by_descriptor_and_as_a_stream(
-    world: World, tmp_path: Path, size: int
+def test_fastcdc_cid_is_same_for_descriptor_and_stream(
+    world: ScriptedCluster, tmp_path: Path, size: int
 ) -> None:
     data = random.randbytes(size)
     path = tmp_path / "file"
     path.write_bytes(data)
-    expected = add_file([data], BY_CONTENT, Blocks(), keeps=False)
-    work = ingest(world, BY_CONTENT)
+    expected = add_file([data], FASTCDC, BlockDict(), keeps=False)
+    work = ingest(world, FASTCDC)
     file, stream = FileIngest(work, wants_sha256=True), FileIngest(work, wants_sha256=True)
     with path.open("rb") as opened:
         add_descriptor(file, opened.fileno(), b"file")
@@ -170,19 +170,19 @@ def test_a_file_cut_by_content_is_the_same_one_by_one_by_descriptor_and_as_a_str
 
 
 def test_holes_are_neither_read_nor_fetched_and_stay_holes(
-    world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    world: ScriptedCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     sparse, back = tmp_path / "sparse", tmp_path / "back"
     with sparse.open("wb") as opened:
         opened.truncate(20 * MIB)
         opened.seek(7 * MIB + 5)
         opened.write(b"data")
-    dense = add_file([sparse.read_bytes()], Profile(), Blocks(), keeps=False)
+    dense = add_file([sparse.read_bytes()], Profile(), BlockDict(), keeps=False)
     read: list[int] = []
-    preadv, take = os.preadv, Ingest.take
+    preadv, take = os.preadv, Ingest.hash_leaf
     monkeypatch.setattr(os, "preadv", lambda fd, views, at: read.append(at) or preadv(fd, views, at))
     placed: list[int] = []
-    monkeypatch.setattr(Ingest, "take", lambda self, data, at: placed.append(at[1]) or take(self, data, at))
+    monkeypatch.setattr(Ingest, "hash_leaf", lambda self, data, at: placed.append(at[1]) or take(self, data, at))
     work = ingest(world, Profile())
     file = FileIngest(work, wants_sha256=True)
     with sparse.open("rb") as opened:
@@ -196,7 +196,7 @@ def test_holes_are_neither_read_nor_fetched_and_stay_holes(
     assert sorted(placed) == [0, 7 * MIB, 8 * MIB], "one leaf of a hole stands for all"
     reader = Reader(world.local, world.fetcher, world.buffers, world.paced)
     for is_again in (False, True):
-        transfer = Transfer()
+        transfer = FileDownload()
         with back.open("r+b" if is_again else "w+b") as opened:
             reader.fetch_into(link.cid, opened.fileno(), transfer)
         assert transfer.bytes == 20 * MIB
@@ -205,31 +205,32 @@ def test_holes_are_neither_read_nor_fetched_and_stay_holes(
     with back.open("r+b") as opened:  # an earlier download left other bytes where the hole is
         opened.write(b"x" * 2 * MIB)
         opened.flush()
-        reader.fetch_into(link.cid, opened.fileno(), Transfer())
+        reader.fetch_into(link.cid, opened.fileno(), FileDownload())
     assert back.read_bytes() == sparse.read_bytes()
     reader.close()
 
 
 @pytest.mark.parametrize(("options", "is_shared"), [({}, False), ({"pinned": False}, True)])
-def test_stores_for_buckets_learn_together_whom_not_to_ask(
-    world: World, options: dict[str, bool], is_shared: bool
+def test_bucket_stores_share_have_statistics(
+    world: ScriptedCluster, options: dict[str, bool], is_shared: bool
 ) -> None:
     settings = SimpleNamespace(replicas=2, write_quorum=2, chunker="fixed-1MiB", hash="sha2-256", gc_grace=3600)
     services = SimpleNamespace(
-        config=SimpleNamespace(cluster=settings, storage=settings), cluster=SimpleNamespace(quorum=int, limited=int),
+        config=SimpleNamespace(cluster=settings, storage=settings),
+        cluster=SimpleNamespace(quorum=int, cap_replicas=int),
         local=world.local, replicator=world.replicator, own_buffers=world.buffers,
     )
-    for _ in range(ASK_FIRST * len(world.peers)):  # each block goes to at least one peer
+    for _ in range(MAX_HAVE_MISSES * len(world.peers)):  # each block goes to at least one peer
         with closing(new_ingest(services, options)) as work:
             file = FileIngest(work, wants_sha256=False)
             add_stream(file, io.BytesIO(random.randbytes(100_000)).readinto, world.paced)
             file.finish()
             work.join()
-    assert all(map(world.replicator.of_buckets.asks, world.peers)) != is_shared
+    assert all(map(world.replicator.bucket_predictor.should_query, world.peers)) != is_shared
     assert (world.buffers.in_use, world.paced.in_use) == (0, 0)
 
 
-def fetched(world: World, data: bytes, path: Path) -> bytes:
+def fetched(world: ScriptedCluster, data: bytes, path: Path) -> bytes:
     work = ingest(world, Profile())
     file = FileIngest(work, wants_sha256=False)
     (source := path.with_suffix(".source")).write_bytes(data)
@@ -239,13 +240,13 @@ def fetched(world: World, data: bytes, path: Path) -> bytes:
     work.join()
     work.close()
     with closing(Reader(world.local, world.fetcher, world.buffers, world.paced)) as reader, path.open("w+b") as opened:
-        reader.fetch_into(link.cid, opened.fileno(), Transfer())
+        reader.fetch_into(link.cid, opened.fileno(), FileDownload())
     return path.read_bytes()
 
 
 @pytest.mark.parametrize(("mib", "steps"), [(3, []), (4, ["sync"]), (5, ["sync", os.POSIX_FADV_DONTNEED])])
-def test_a_file_is_flushed_as_it_comes_and_only_a_large_one_leaves_the_cache(
-    world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, mib: int, steps: list[object]
+def test_download_is_flushed_and_large_one_evicted(
+    world: ScriptedCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, mib: int, steps: list[object]
 ) -> None:
     monkeypatch.setattr(write_behind, "FLUSH_BYTES", 4 * MIB)
     monkeypatch.setattr(write_behind, "CACHED_BYTES", 4 * MIB)
@@ -257,7 +258,7 @@ def test_a_file_is_flushed_as_it_comes_and_only_a_large_one_leaves_the_cache(
     assert taken == steps
 
 
-def test_a_flush_holds_no_buffer(world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_flush_holds_no_buffer(world: ScriptedCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     held: list[int] = []
     monkeypatch.setattr(write_behind, "FLUSH_BYTES", 2 * MIB)
     monkeypatch.setattr(os, "fdatasync", lambda fd: held.append(world.buffers.in_use))
@@ -265,7 +266,9 @@ def test_a_flush_holds_no_buffer(world: World, tmp_path: Path, monkeypatch: pyte
     assert held == [0]
 
 
-def test_a_flush_that_fails_ends_the_fetch(world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_flush_that_fails_ends_the_fetch(
+    world: ScriptedCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def fail(fd: int) -> None:
         raise OSError(errno.EIO, "Input/output error")
 
@@ -275,10 +278,12 @@ def test_a_flush_that_fails_ends_the_fetch(world: World, tmp_path: Path, monkeyp
         fetched(world, random.randbytes(2 * MIB), tmp_path / "back")
 
 
-def test_a_file_that_became_shorter_is_refused_and_its_buffers_are_given_back(world: World, tmp_path: Path) -> None:
+def test_a_file_that_became_shorter_is_refused_and_its_buffers_are_given_back(
+    world: ScriptedCluster, tmp_path: Path
+) -> None:
     path = tmp_path / "file"
     path.write_bytes(bytes(5 * MIB))
-    work = ingest(world, BY_CONTENT)
+    work = ingest(world, FASTCDC)
     file = FileIngest(work, wants_sha256=False)
     fd = os.open(path, os.O_RDONLY)
     shorten = green.Group("shorten")
@@ -292,7 +297,7 @@ def test_a_file_that_became_shorter_is_refused_and_its_buffers_are_given_back(wo
         os.fstat(fd)
 
 
-def test_a_store_that_fails_ends_soon_gives_every_buffer_back_and_takes_back_what_it_wrote(world: World) -> None:
+def test_failed_store_frees_buffers_and_rolls_back(world: ScriptedCluster) -> None:
     work = ingest(world)
     for peer in world.peers.values():
         peer.refuses = errors.NoSpace("full")
@@ -304,44 +309,44 @@ def test_a_store_that_fails_ends_soon_gives_every_buffer_back_and_takes_back_wha
 
     with pytest.raises(errors.NoSpace):
         run()
-    work.take_back()
+    work.roll_back()
     work.close()
     assert world.local.usage().blocks == 0
 
 
-def test_buffers_go_to_who_waits_longest_and_not_back_to_who_gave_them() -> None:
+def test_buffers_are_granted_fifo() -> None:
     pool = BufferPool("test", 4 * MIB)
-    mine = [pool.take(), pool.take()]
+    mine = [pool.acquire(), pool.acquire()]
     got: list[memoryview] = []
     group = green.Group("waiters")
-    group.spawn("waiter", lambda: got.append(pool.take(5)))
+    group.spawn("waiter", lambda: got.append(pool.acquire(5)))
     green.sleep(0)
-    pool.give(mine.pop())
-    assert pool.try_take() is None
+    pool.release(mine.pop())
+    assert pool.try_acquire() is None
     assert group.join(30)
     assert len(got) == 1
     with pytest.raises(errors.Busy):
-        pool.take(0.01)
-    pool.give(got.pop())
-    pool.give(mine.pop())
+        pool.acquire(0.01)
+    pool.release(got.pop())
+    pool.release(mine.pop())
     assert pool.in_use == 0
 
 
-def test_a_waiter_that_is_ended_keeps_nothing() -> None:
+def test_killed_waiter_does_not_block_pool() -> None:
     pool = BufferPool("test", 4 * MIB)
-    mine = [pool.take(), pool.take()]
+    mine = [pool.acquire(), pool.acquire()]
     group = green.Group("waiters")
-    group.spawn("waiter", pool.take, 5)
+    group.spawn("waiter", pool.acquire, 5)
     green.sleep(0)
-    pool.give(mine.pop())  # handed over, but its greenlet has not run yet
+    pool.release(mine.pop())  # handed over, but its greenlet has not run yet
     group._group.kill()
-    pool.give(mine.pop())
+    pool.release(mine.pop())
     assert pool.in_use in (0, 1)
     with pool.buffer(1):
         pass
 
 
-def test_a_buffer_for_which_there_was_no_memory_may_be_had_later(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_allocation_failure_leaks_no_slot(monkeypatch: pytest.MonkeyPatch) -> None:
     pool = BufferPool("test", 4 * MIB)
 
     def refuse(*_: int) -> None:
@@ -351,34 +356,34 @@ def test_a_buffer_for_which_there_was_no_memory_may_be_had_later(monkeypatch: py
         patch.setattr(mmap, "mmap", refuse)
         for _ in range(2 * pool.count):
             with pytest.raises(errors.Busy, match="no memory"):
-                pool.take(0.01)
-    views = [pool.take(0.01) for _ in range(pool.count)]
+                pool.acquire(0.01)
+    views = [pool.acquire(0.01) for _ in range(pool.count)]
     for view in views:
-        pool.give(view)
+        pool.release(view)
     assert pool.in_use == 0
 
 
-def test_one_party_has_a_half_of_a_pool_and_another_one_gets_the_rest() -> None:
+def test_client_gets_at_most_half_of_pool() -> None:
     pool = BufferPool("test", 8 * MIB)
-    mine, yours = pool.of("mine"), pool.of("yours")
-    taken = [mine.take() for _ in range(2)]
-    assert pool.of("mine").try_take() is None, "on another connection, too"
+    mine, yours = pool.share_for("mine"), pool.share_for("yours")
+    taken = [mine.acquire() for _ in range(2)]
+    assert pool.share_for("mine").try_acquire() is None, "on another connection, too"
     with pytest.raises(errors.Busy, match="one party"):
-        mine.take(0.01)
-    theirs, local = yours.take(), pool.of(None).take()
+        mine.acquire(0.01)
+    theirs, local = yours.acquire(), pool.share_for(None).acquire()
     with pytest.raises(errors.Busy):
-        yours.take(0.01)
-    pool.give(local)
-    mine.give(taken.pop())
+        yours.acquire(0.01)
+    pool.release(local)
+    mine.release(taken.pop())
     with mine.buffer(), yours.buffer(1):
         pass
-    mine.give(taken.pop())
-    yours.give(theirs)
+    mine.release(taken.pop())
+    yours.release(theirs)
     assert pool.in_use == 0
 
 
-def test_readers_that_pause_let_go_of_what_they_fetched_ahead_and_go_on_where_they_were(
-    world: World, monkeypatch: pytest.MonkeyPatch
+def test_paused_reader_releases_read_ahead_and_resumes(
+    world: ScriptedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(read_ahead, "PAUSE_S", 0.0)
     paced = BufferPool("paced", 8 * MIB)
@@ -386,7 +391,7 @@ def test_readers_that_pause_let_go_of_what_they_fetched_ahead_and_go_on_where_th
     blocks = [random.randbytes(1000) for _ in range(20)]
     cids = [CID(RAW, multihash(SHA2_256, data)) for data in blocks]
     for cid, data in zip(cids, blocks, strict=True):
-        world.local.put(cid.multihash, memoryview(data))
+        world.local.download(cid.multihash, memoryview(data))
     paused = reader.in_order(cids)
     first = next(paused)
     assert paced.in_use == 4
@@ -398,25 +403,25 @@ def test_readers_that_pause_let_go_of_what_they_fetched_ahead_and_go_on_where_th
 
 
 @pytest.fixture
-def shared(world: World) -> Iterator[tuple[Reader, list[CID]]]:
+def shared(world: ScriptedCluster) -> Iterator[tuple[Reader, list[CID]]]:
     """A reader with four buffers, at most two per client, and twenty local blocks."""
     reader = Reader(world.local, world.fetcher, world.buffers, BufferPool("paced", 8 * MIB))
     blocks = [random.randbytes(1000) for _ in range(20)]
     cids = [CID(RAW, multihash(SHA2_256, data)) for data in blocks]
     for cid, data in zip(cids, blocks, strict=True):
-        world.local.put(cid.multihash, memoryview(data))
+        world.local.download(cid.multihash, memoryview(data))
     yield reader, cids
     assert reader._paced.in_use == 0
     reader.close()
 
 
-def test_readers_of_one_party_take_turns_with_its_buffers(shared: tuple[Reader, list[CID]]) -> None:
+def test_readers_of_one_client_share_buffers(shared: tuple[Reader, list[CID]]) -> None:
     reader, cids = shared
-    came: list[str] = []
+    order: list[str] = []
 
-    def read(who: str) -> None:
+    def read(name: str) -> None:
         for _ in reader.in_order(cids, "x"):
-            came.append(who)
+            order.append(name)
             green.sleep(0)
 
     readers = green.Group("readers")
@@ -424,29 +429,29 @@ def test_readers_of_one_party_take_turns_with_its_buffers(shared: tuple[Reader, 
     green.sleep(0)
     readers.spawn("second", read, "second")
     assert readers.join(30)
-    assert len(came) == 2 * len(cids)
-    assert came.index("second") < len(cids)
+    assert len(order) == 2 * len(cids)
+    assert order.index("second") < len(cids)
 
 
-def test_a_reader_that_pauses_lets_another_one_of_its_party_go_on(
+def test_paused_reader_yields_to_same_client(
     shared: tuple[Reader, list[CID]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(read_ahead, "PAUSE_S", 0.0)
     reader, cids = shared
-    paused, stranger = reader.in_order(cids, "x"), reader.in_order(cids, "y")
-    next(paused), next(stranger)
+    paused, other = reader.in_order(cids, "x"), reader.in_order(cids, "y")
+    next(paused), next(other)
     with green.deadline(5, "reading beside one that pauses"):
         assert [cid for cid, _ in reader.in_order(cids, "x")] == cids
         assert reader._paced.in_use == 3, "another party has what it had"
         assert [cid for cid, _ in paused] == cids[1:]
-    assert len(list(stranger)) == len(cids) - 1
+    assert len(list(other)) == len(cids) - 1
 
 
-def test_a_source_that_fails_in_the_middle_of_reading_costs_no_buffer(world: World) -> None:
+def test_failing_source_leaks_no_buffer(world: ScriptedCluster) -> None:
     reader = Reader(world.local, world.fetcher, world.buffers, world.paced)
     data = random.randbytes(1000)
     cid = CID(RAW, multihash(SHA2_256, data))
-    world.local.put(cid.multihash, memoryview(data))
+    world.local.download(cid.multihash, memoryview(data))
 
     def source() -> Iterator[CID]:
         yield cid
@@ -460,26 +465,26 @@ def test_a_source_that_fails_in_the_middle_of_reading_costs_no_buffer(world: Wor
     reader.close()
 
 
-def test_a_hanging_owner_is_got_past_even_when_no_buffer_is_left_for_a_hedge(world: World) -> None:
+def test_failover_works_without_spare_buffer(world: ScriptedCluster) -> None:
     cid, data = block_owned_by_others(world)
     for id in world.owners(cid):
         world.peers[id].blocks[cid.multihash] = data
     hanging = world.peers[world.owners(cid)[0]]
-    hanging.answer_s = 0.0001
+    hanging.mean_transfer_s = 0.0001
     hanging.refuses = errors.DeadlinePassed("it hangs")
-    taken = [world.buffers.take() for _ in range(world.buffers.count - 1)]
+    taken = [world.buffers.acquire() for _ in range(world.buffers.count - 1)]
     assert world.fetch(cid) == data
     for view in taken:
-        world.buffers.give(view)
+        world.buffers.release(view)
 
 
-def test_no_copy_reads_the_buffer_after_a_put_was_cut_off(world: World) -> None:
+def test_cancelled_put_releases_buffer(world: ScriptedCluster) -> None:
     cid, data = block_owned_by_others(world)
     for id in world.owners(cid):
         world.peers[id].hangs = True
     group = green.Group("putter")
     view = memoryview(bytearray(data))
-    group.spawn("put", world.replicator.put, cid, view, 2, 2, remember_nothing)
-    assert any(world.peers[id].is_asked.wait(30) for id in world.owners(cid))
+    group.spawn("put", world.replicator.download, cid, view, 2, 2, ignore_token)
+    assert any(world.peers[id].was_called.wait(30) for id in world.owners(cid))
     group.close()
     view.release()  # raises if the buffer is still exported

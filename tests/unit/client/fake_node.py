@@ -25,16 +25,16 @@ from tests.unit.client import fake_upkeep
 WAIT_S = 60.0
 
 
-class Link(NamedTuple):
+class Symlink(NamedTuple):
     """A symbolic link in a stored tree."""
 
     target: bytes
 
 
-Tree = bytes | Link | dict[bytes, Any]
+FakeTree = bytes | Symlink | dict[bytes, Any]
 
 
-def cid_of(tree: Tree) -> str:
+def fake_cid(tree: FakeTree) -> str:
     """Return a well-formed CID derived from the tree's content. It need not be the CID that a real node would compute.
     """
     if isinstance(tree, bytes):
@@ -49,25 +49,25 @@ def text(name: bytes) -> str:
     return name.decode("utf-8", "surrogateescape")
 
 
-def size_of(tree: Tree) -> int | None:
+def size_of(tree: FakeTree) -> int | None:
     """Return the size that LIST and STAT report."""
     return None if isinstance(tree, dict) else len(tree if isinstance(tree, bytes) else tree.target)
 
 
-def type_of(tree: Tree) -> str:
+def type_of(tree: FakeTree) -> str:
     """Return the type that LIST and STAT report."""
-    return "directory" if isinstance(tree, dict) else "symlink" if isinstance(tree, Link) else "file"
+    return "directory" if isinstance(tree, dict) else "symlink" if isinstance(tree, Symlink) else "file"
 
 
-class Gone(Exception):
+class ClientClosed(Exception):
     """The client closed the connection."""
 
 
-class Dropped(Gone):
+class FileDropped(ClientClosed):
     """The client abandoned a file that it had started to send."""
 
 
-class Talk:
+class FakeConnection:
     """The node's side of one connection."""
 
     def __init__(self, node: FakeNode, sock: socket.socket) -> None:
@@ -76,7 +76,7 @@ class Talk:
         self._buffer = b""
         self._fds: list[int] = []
 
-    def _more(self) -> None:
+    def _fill_buffer(self) -> None:
         if isinstance(self.sock, ssl.SSLSocket):
             data, ancillary = self.sock.recv(65536), []
         else:
@@ -87,18 +87,18 @@ class Talk:
             fds.frombytes(payload)
             self._fds += fds
         if not data:
-            raise Gone
+            raise ClientClosed
         self._buffer += data
 
     def line(self) -> bytes:
         while b"\n" not in self._buffer:
-            self._more()
+            self._fill_buffer()
         line, _, self._buffer = self._buffer.partition(b"\n")
         return line + b"\n"
 
     def body(self, length: int) -> bytes:
         while len(self._buffer) < length:
-            self._more()
+            self._fill_buffer()
         body, self._buffer = self._buffer[:length], self._buffer[length:]
         return body
 
@@ -137,7 +137,7 @@ class FakeNode:
     def __init__(self, folder: Path, context: ssl.SSLContext | None = None) -> None:
         self.address = str(folder / "control.sock")
         self._context = context
-        self.trees: dict[str, Tree] = {}
+        self.trees: dict[str, FakeTree] = {}
         """Stored trees by CID."""
         self.pinned: dict[str, str] = {}
         """Name to CID, oldest first."""
@@ -146,13 +146,13 @@ class FakeNode:
         self.options: dict[str, Any] = {}
         self.removed: list[tuple[str, str]] = []
         """The (name, CID) of removed pins, oldest first."""
-        self.status: dict[str, Any] = copy.deepcopy(fake_upkeep.STATUS | fake_upkeep.AUDITED)
-        self.ends = copy.deepcopy(fake_upkeep.ENDS)
+        self.status: dict[str, Any] = copy.deepcopy(fake_upkeep.STATUS | fake_upkeep.AUDIT_STATUS)
+        self.responses = copy.deepcopy(fake_upkeep.RESPONSES)
         """The final responses of the maintenance and access verbs."""
-        self.hooks: dict[str, Callable[[Talk, wire.Line], None]] = {}
+        self.hooks: dict[str, Callable[[FakeConnection, wire.Line], None]] = {}
         """Handlers that replace the default ones, by verb."""
         self.alive = threading.Event()
-        self.is_over = threading.Event()
+        self.release = threading.Event()
         """Set by a test to release a hook that simulates a hang."""
         self.connections = 0
         self.refuse_store_after: int | None = None
@@ -160,9 +160,9 @@ class FakeNode:
         self.fetch_limit: int | None = None
         """Bytes that one FETCH writes before it fails."""
         self.kept_bytes = 0
-        self.held_bytes = 100
+        self.total_bytes = 100
         """The total block size that STAT reports for any REF."""
-        self._talks: list[Talk] = []
+        self._conns: list[FakeConnection] = []
         self._threads: list[threading.Thread] = []
 
     def __enter__(self) -> FakeNode:
@@ -190,17 +190,17 @@ class FakeNode:
 
     def hang_up(self) -> None:
         """Close every connection, as a stopping node does."""
-        for talk in self._talks:
+        for conn in self._conns:
             with contextlib.suppress(OSError):
-                talk.sock.shutdown(socket.SHUT_RDWR)
+                conn.sock.shutdown(socket.SHUT_RDWR)
 
-    def keep(self, tree: Tree, name: str | None = None) -> str:
+    def put(self, tree: FakeTree, name: str | None = None) -> str:
         """Add a tree, pin it if `name` is given, and return its CID."""
-        cid = cid_of(tree)
+        cid = fake_cid(tree)
         self.trees[cid] = tree
         if isinstance(tree, dict):
             for child in tree.values():
-                self.keep(child)
+                self.put(child)
         if name is not None:
             self.pinned[name] = cid
         return cid
@@ -219,30 +219,30 @@ class FakeNode:
             if self._context is not None:
                 sock = self._context.wrap_socket(sock, server_side=True)
             self.connections += 1
-            talk = Talk(self, sock)
-            self._talks.append(talk)
-            self._thread(self._serve, talk)
+            conn = FakeConnection(self, sock)
+            self._conns.append(conn)
+            self._thread(self._serve, conn)
 
-    def _serve(self, talk: Talk) -> None:
+    def _serve(self, conn: FakeConnection) -> None:
         try:
             while True:
-                line = wire.parse_request(talk.line())
+                line = wire.parse_request(conn.line())
                 self.requests.append((line.verb.name, *map(str, line.args)))
                 handler = self.hooks.get(line.verb.name) or getattr(self, "_" + line.verb.name.lower())
                 try:
-                    handler(talk, line)
+                    handler(conn, line)
                 except errors.P2pfsError as error:
-                    talk.sock.sendall(wire.format_error(error))
+                    conn.sock.sendall(wire.format_error(error))
                     if error.is_fatal or line.verb.streams_in:
                         return
-        except (Gone, OSError):
+        except (ClientClosed, OSError):
             pass
         finally:
-            talk.close()
+            conn.close()
 
     # --- verbs ---------------------------------------------------------------------------------------
 
-    def resolve(self, ref: str) -> tuple[str, Tree]:
+    def resolve(self, ref: str) -> tuple[str, FakeTree]:
         head, *rest = ref.removeprefix("ipfs://").split("/")
         cid = self.pinned.get(ref) or self.pinned.get(head, head)
         if ref in self.pinned:
@@ -252,7 +252,7 @@ class FakeNode:
             tree = tree.get(name.encode()) if isinstance(tree, dict) else None
         if tree is None:
             raise errors.NotFound(f"nobody of 3 members that were asked has {ref}")
-        return cid_of(tree), tree
+        return fake_cid(tree), tree
 
     def _file(self, ref: str) -> tuple[str, bytes]:
         cid, tree = self.resolve(ref)
@@ -260,117 +260,117 @@ class FakeNode:
             raise errors.UsageError(f"{ref} is a {type_of(tree)}")
         return cid, tree
 
-    def _block(self, talk: Talk, line: wire.Line) -> None:
+    def _block(self, conn: FakeConnection, line: wire.Line) -> None:
         raise errors.UnknownVerb("this node keeps trees, not blocks, and is as old as those that cannot give them")
 
-    def _hello(self, talk: Talk, line: wire.Line) -> None:
-        talk.ok({"version": wire.VERSION, "id": "n", "instance": "0" * 16, "time_ms": 0, "name": "fake"})
+    def _hello(self, conn: FakeConnection, line: wire.Line) -> None:
+        conn.ok({"version": wire.VERSION, "id": "n", "instance": "0" * 16, "time_ms": 0, "name": "fake"})
 
-    def _store(self, talk: Talk, line: wire.Line) -> None:
-        self.options = json.loads(talk.body(line.length))
+    def _store(self, conn: FakeConnection, line: wire.Line) -> None:
+        self.options = json.loads(conn.body(line.length))
         self._count = 0
-        tree = self._node(talk, talk.record())
-        cid = self.keep(tree) if self.options.get("dry_run") else self.keep(tree, self.options.get("name", ""))
-        talk.ok({
+        tree = self._node(conn, conn.record())
+        cid = self.put(tree) if self.options.get("dry_run") else self.put(tree, self.options.get("name", ""))
+        conn.ok({
             "cid": cid, "name": self.options.get("name", ""), "size": self._count,
             "sha256": hashlib.sha256(tree).hexdigest() if isinstance(tree, bytes) else None, "blocks": 3,
             "new_blocks": 2, "new_bytes": 100, "replicas": 2, "nodes": ["a", "b"], "of a later version": 1,
         })
 
-    def _node(self, talk: Talk, record: wire.Line) -> Tree:
+    def _node(self, conn: FakeConnection, record: wire.Line) -> FakeTree:
         kind = record.verb.name
         if kind == "LINK":
-            return Link(talk.body(record.length))
+            return Symlink(conn.body(record.length))
         if kind == "FD":
-            return self._descriptor(talk)
+            return self._descriptor(conn)
         if kind in ("FILE", "SMALL"):
-            data = talk.body(record.length) if kind == "SMALL" else b"".join(self._parts(talk))
+            data = conn.body(record.length) if kind == "SMALL" else b"".join(self._parts(conn))
             # A real node reports progress on a timer. One report per small file would fill a socket that nobody reads.
-            self._advance(talk, len(data), is_told=kind == "FILE")
+            self._advance(conn, len(data), report_progress=kind == "FILE")
             return data
         assert kind == "DIR", kind
-        found: dict[bytes, Any] = {}
-        while (record := talk.record()).verb.name != "END":
-            with contextlib.suppress(Dropped):
-                found[record.args[0]] = self._node(talk, record)
-        self._advance(talk, 0)
-        return found
+        entries: dict[bytes, Any] = {}
+        while (record := conn.record()).verb.name != "END":
+            with contextlib.suppress(FileDropped):
+                entries[record.args[0]] = self._node(conn, record)
+        self._advance(conn, 0)
+        return entries
 
-    def _descriptor(self, talk: Talk) -> bytes:
-        with open(talk.fd(), "rb") as file:
+    def _descriptor(self, conn: FakeConnection) -> bytes:
+        with open(conn.fd(), "rb") as file:
             size = os.fstat(file.fileno()).st_size
             data = os.pread(file.fileno(), size, 0)
-        self._advance(talk, len(data))
+        self._advance(conn, len(data))
         return data
 
-    def _parts(self, talk: Talk) -> Iterator[bytes]:
-        while (record := talk.record()).verb.name != "END":
+    def _parts(self, conn: FakeConnection) -> Iterator[bytes]:
+        while (record := conn.record()).verb.name != "END":
             if record.verb.name == "DROP":
-                raise Dropped
+                raise FileDropped
             assert record.verb.name == "PART"
-            yield talk.body(record.length)
+            yield conn.body(record.length)
             if self.refuse_store_after is not None:
-                self._advance(talk, record.length)
+                self._advance(conn, record.length)
 
-    def _advance(self, talk: Talk, count: int, is_told: bool = True) -> None:
+    def _advance(self, conn: FakeConnection, count: int, report_progress: bool = True) -> None:
         self._count += count
         if self.refuse_store_after is not None and self._count > self.refuse_store_after:
             raise errors.NoSpace("max_size leaves no room")
-        if is_told:
-            talk.part({"bytes": self._count, "new_bytes": self._count})
+        if report_progress:
+            conn.part({"bytes": self._count, "new_bytes": self._count})
 
-    def _read(self, talk: Talk, line: wire.Line) -> None:
+    def _read(self, conn: FakeConnection, line: wire.Line) -> None:
         ref, offset, length = line.args
         cid, data = self._file(ref)
-        wanted = data[offset:] if length is None else data[offset : offset + length]
-        for start in range(0, len(wanted), wire.MAX_PART):
-            talk.part(wanted[start : start + wire.MAX_PART])
-        talk.ok({"cid": cid, "size": len(data), "sent": len(wanted)})
+        selected = data[offset:] if length is None else data[offset : offset + length]
+        for start in range(0, len(selected), wire.MAX_PART):
+            conn.part(selected[start : start + wire.MAX_PART])
+        conn.ok({"cid": cid, "size": len(data), "sent": len(selected)})
 
-    def _reads(self, talk: Talk, line: wire.Line) -> None:
-        cids = block_batch.unpack_cids(talk.body(line.length), block_batch.MAX_BLOCKS_PER_BATCH)
+    def _reads(self, conn: FakeConnection, line: wire.Line) -> None:
+        cids = block_batch.unpack_cids(conn.body(line.length), block_batch.MAX_BLOCKS_PER_BATCH)
         files = {cid: self._file(str(cid))[1] for cid in cids}
-        talk.ok(block_batch.pack((cid, data) for cid, data in files.items() if len(data) <= wire.MAX_SMALL))
+        conn.ok(block_batch.pack((cid, data) for cid, data in files.items() if len(data) <= wire.MAX_SMALL))
 
-    def _fetch(self, talk: Talk, line: wire.Line) -> None:
-        fd = talk.fd()
+    def _fetch(self, conn: FakeConnection, line: wire.Line) -> None:
+        fd = conn.fd()
         try:
             cid, data = self._file(line.args[0])
-            there = os.pread(fd, len(data), 0)
-            self.kept_bytes = sum(1 for ours, theirs in zip(data, there, strict=False) if ours == theirs)
+            existing = os.pread(fd, len(data), 0)
+            self.kept_bytes = sum(1 for ours, theirs in zip(data, existing, strict=False) if ours == theirs)
             os.ftruncate(fd, len(data))
             os.pwrite(fd, data[: self.fetch_limit], 0)
-            talk.part({"bytes": len(data), "size": len(data)})
+            conn.part({"bytes": len(data), "size": len(data)})
             if self.fetch_limit is not None:
                 raise errors.Unreachable("the last holder went away")
         finally:
             os.close(fd)
-        talk.ok({"cid": cid, "size": len(data), "kept_bytes": self.kept_bytes})
+        conn.ok({"cid": cid, "size": len(data), "kept_bytes": self.kept_bytes})
 
-    def _list(self, talk: Talk, line: wire.Line) -> None:
+    def _list(self, conn: FakeConnection, line: wire.Line) -> None:
         _, tree = self.resolve(line.args[0])
         if not isinstance(tree, dict):
             raise errors.UsageError("no directory")
         for name, child in tree.items():
-            talk.part({"name": text(name), "cid": cid_of(child), "type": type_of(child), "size": size_of(child)})
-        talk.ok()
+            conn.part({"name": text(name), "cid": fake_cid(child), "type": type_of(child), "size": size_of(child)})
+        conn.ok()
 
-    def _pins(self, talk: Talk, line: wire.Line) -> None:
+    def _pins(self, conn: FakeConnection, line: wire.Line) -> None:
         for row in self._rows():
-            talk.part(row)
-        talk.ok()
+            conn.part(row)
+        conn.ok()
 
-    def _page(self, talk: Talk, line: wire.Line) -> None:
-        wish = json.loads(talk.body(line.length))
-        pattern, ref = wish.get("pattern") or "*", wish.get("ref")
-        more: dict[str, Any] = {"versions": 1, "until": 1700086400} if wish.get("removed") else {"versions": 1}
+    def _page(self, conn: FakeConnection, line: wire.Line) -> None:
+        request = json.loads(conn.body(line.length))
+        pattern, ref = request.get("pattern") or "*", request.get("ref")
+        more: dict[str, Any] = {"versions": 1, "until": 1700086400} if request.get("removed") else {"versions": 1}
         rows = [
-            {**row, **more} for row in self._rows(self.removed if wish.get("removed") else [*self.pinned.items()])
+            {**row, **more} for row in self._rows(self.removed if request.get("removed") else [*self.pinned.items()])
             if fnmatch.fnmatchcase(row["name"], pattern) and ref in (None, row["name"], row["cid"])
         ]
         if ref is not None and not rows:
             raise errors.NotFound(f"no pin was removed that {ref} means")
-        talk.ok({"pins": rows, "next": None})
+        conn.ok({"pins": rows, "next": None})
 
     def _rows(self, pins: list[tuple[str, str]] | None = None) -> Iterator[dict[str, Any]]:
         for name, cid in reversed([*self.pinned.items()] if pins is None else pins):
@@ -379,99 +379,99 @@ class FakeNode:
                 "blocks": 3, "created": 1700000000,
             }
 
-    def _stat(self, talk: Talk, line: wire.Line) -> None:
+    def _stat(self, conn: FakeConnection, line: wire.Line) -> None:
         cid, tree = self.resolve(line.args[0])
-        talk.ok({
-            "cid": cid, "type": type_of(tree), "size": size_of(tree), "blocks": 3, "bytes": self.held_bytes,
+        conn.ok({
+            "cid": cid, "type": type_of(tree), "size": size_of(tree), "blocks": 3, "bytes": self.total_bytes,
             "entries": len(tree) if isinstance(tree, dict) else None,
-            "target": text(tree.target) if isinstance(tree, Link) else None, "sha256": None,
+            "target": text(tree.target) if isinstance(tree, Symlink) else None, "sha256": None,
             "pins": [name for name, pinned in reversed(self.pinned.items()) if pinned == cid],
         })
 
-    def _explain(self, talk: Talk, line: wire.Line) -> None:
+    def _explain(self, conn: FakeConnection, line: wire.Line) -> None:
         cid, _ = self.resolve(line.args[0])
-        talk.part({"cid": cid, "kind": "leaf", "bytes": 5, "owners": ["a", "b"], "holders": ["a"], "missing": 1})
-        talk.ok({
+        conn.part({"cid": cid, "kind": "leaf", "bytes": 5, "owners": ["a", "b"], "holders": ["a"], "missing": 1})
+        conn.ok({
             "cid": cid, "blocks": 1, "bytes": 5, "wanted": 2, "fewest": 1, "below_wanted": 1, "lost": 0, "asked": 3,
             "unreachable": ["b"], "advice": "bring back b",
         })
 
-    def _unpin(self, talk: Talk, line: wire.Line) -> None:
+    def _unpin(self, conn: FakeConnection, line: wire.Line) -> None:
         cid, _ = self.resolve(line.args[0])
         names = [name for name, pinned in self.pinned.items() if line.args[0] == name or pinned == cid]
         for name in names:
             self.removed.append((name, self.pinned.pop(name)))
-        talk.ok({"removed": [{"cid": cid, "name": name} for name in names]})
+        conn.ok({"removed": [{"cid": cid, "name": name} for name in names]})
 
-    def _restore(self, talk: Talk, line: wire.Line) -> None:
-        found = [(name, cid) for name, cid in self.removed if line.args[0] in (name, cid)]
-        if not found:
+    def _restore(self, conn: FakeConnection, line: wire.Line) -> None:
+        matches = [(name, cid) for name, cid in self.removed if line.args[0] in (name, cid)]
+        if not matches:
             raise errors.NotFound(f"no pin was removed that {line.args[0]} means")
-        for name, cid in found:
+        for name, cid in matches:
             self.removed.remove((name, cid))
             self.pinned[name] = cid
-        talk.ok({"restored": [{"cid": cid, "name": name} for name, cid in found]})
+        conn.ok({"restored": [{"cid": cid, "name": name} for name, cid in matches]})
 
-    def _import(self, talk: Talk, line: wire.Line) -> None:
-        self.options = json.loads(talk.body(line.length))
-        data = b"".join(self._parts(talk))
-        cid = self.keep(data, "imported")
-        talk.ok({
+    def _import(self, conn: FakeConnection, line: wire.Line) -> None:
+        self.options = json.loads(conn.body(line.length))
+        data = b"".join(self._parts(conn))
+        cid = self.put(data, "imported")
+        conn.ok({
             "roots": [{"cid": cid, "name": "imported", "size": len(data), "type": "file", "pinned": True}],
             "blocks": 1, "new_blocks": 1, "new_bytes": len(data), "replicas": 1,
         })
 
-    def _export(self, talk: Talk, line: wire.Line) -> None:
+    def _export(self, conn: FakeConnection, line: wire.Line) -> None:
         cid, data = self._file(line.args[0])
-        talk.part(b"CAR of ")
+        conn.part(b"CAR of ")
         for start in range(0, len(data), wire.MAX_PART):
-            talk.part(data[start : start + wire.MAX_PART])
-        talk.ok({"cid": cid, "blocks": 1})
+            conn.part(data[start : start + wire.MAX_PART])
+        conn.ok({"cid": cid, "blocks": 1})
 
-    def _peers(self, talk: Talk, line: wire.Line) -> None:
+    def _peers(self, conn: FakeConnection, line: wire.Line) -> None:
         for name in ("a", "b"):
-            talk.part({
+            conn.part({
                 "name": name, "id": name * 32, "address": "127.0.0.1:4640", "state": "alive", "self": name == "a",
                 "zone": "", "capacity": 1, "used": 12345, "incarnation": 3, "version": "0.1.0",
                 "last_seen": 1700000000.5, "rtt_ms": None if name == "a" else 0.3, "clock_ahead_s": 0.0, "error": "",
             })
-        talk.ok()
+        conn.ok()
 
-    def _status(self, talk: Talk, line: wire.Line) -> None:
-        talk.ok(self.status)
+    def _status(self, conn: FakeConnection, line: wire.Line) -> None:
+        conn.ok(self.status)
 
-    def _upkeep(self, talk: Talk, line: wire.Line) -> None:
-        self.options = json.loads(talk.body(line.length))
+    def _maintenance(self, conn: FakeConnection, line: wire.Line) -> None:
+        self.options = json.loads(conn.body(line.length))
         verb = line.verb.name
         if not self.options.get("wait", True):
-            talk.ok(self.ends[verb] | ({"is_done": False} if "is_done" in self.ends[verb] else {}))
+            conn.ok(self.responses[verb] | ({"is_done": False} if "is_done" in self.responses[verb] else {}))
             return
         for step in fake_upkeep.STEPS[verb]:
-            talk.part(step)
-        talk.ok(self.ends[verb] | {name: value for name, value in self.options.items() if name == "dry_run"})
+            conn.part(step)
+        conn.ok(self.responses[verb] | {name: value for name, value in self.options.items() if name == "dry_run"})
 
-    _audit = _scrub = _gc = _drain = _canstop = _raise = _upkeep
+    _audit = _scrub = _gc = _drain = _canstop = _raise = _maintenance
 
-    def _revoke(self, talk: Talk, line: wire.Line) -> None:
-        talk.ok(self.ends["REVOKE"])
+    def _revoke(self, conn: FakeConnection, line: wire.Line) -> None:
+        conn.ok(self.responses["REVOKE"])
 
-    def _grant(self, talk: Talk, line: wire.Line) -> None:
-        self.options = json.loads(talk.body(line.length))
-        talk.ok(self.ends["GRANT"] | {name: self.options[name] for name in ("name", "role")})
+    def _grant(self, conn: FakeConnection, line: wire.Line) -> None:
+        self.options = json.loads(conn.body(line.length))
+        conn.ok(self.responses["GRANT"] | {name: self.options[name] for name in ("name", "role")})
 
-    def _invite(self, talk: Talk, line: wire.Line) -> None:
-        self.options = json.loads(talk.body(line.length))
-        talk.ok(self.ends["INVITE"])
+    def _invite(self, conn: FakeConnection, line: wire.Line) -> None:
+        self.options = json.loads(conn.body(line.length))
+        conn.ok(self.responses["INVITE"])
 
-    def _token(self, talk: Talk, line: wire.Line) -> None:
-        self.options = json.loads(talk.body(line.length))
-        talk.ok(self.ends["TOKEN"] | {"role": self.options["role"]})
+    def _token(self, conn: FakeConnection, line: wire.Line) -> None:
+        self.options = json.loads(conn.body(line.length))
+        conn.ok(self.responses["TOKEN"] | {"role": self.options["role"]})
 
-    def _forget(self, talk: Talk, line: wire.Line) -> None:
-        talk.ok(self.ends["FORGET"])
+    def _forget(self, conn: FakeConnection, line: wire.Line) -> None:
+        conn.ok(self.responses["FORGET"])
 
 
-def data_of(size: int) -> bytes:
+def random_bytes(size: int) -> bytes:
     """Return pseudo-random bytes that depend only on the size."""
     return random.Random(size).randbytes(size)
 
@@ -479,7 +479,7 @@ def data_of(size: int) -> bytes:
 def read_tree(path: bytes) -> Any:
     """Read a tree from disk into the representation that FakeNode uses."""
     if os.path.islink(path):
-        return Link(os.readlink(path))
+        return Symlink(os.readlink(path))
     if os.path.isdir(path):
         return {name: read_tree(os.path.join(path, name)) for name in os.listdir(path)}
     return Path(os.fsdecode(path)).read_bytes()

@@ -19,7 +19,7 @@ STEPS: dict[str, list[dict[str, Any]]] = {
 }
 """The progress reports sent for a request that waits, by verb."""
 
-ENDS: dict[str, dict[str, Any]] = {
+RESPONSES: dict[str, dict[str, Any]] = {
     "AUDIT": {
         "pins": 2, "blocks": 100, "bytes": 100 * MIB, "fetched_blocks": 12, "fetched_bytes": 12 * MIB,
         "given_up_blocks": 3, "given_up_bytes": 3 * MIB, "collected_blocks": 0, "collected_bytes": 0,
@@ -56,8 +56,8 @@ ENDS: dict[str, dict[str, Any]] = {
 """The final response of each verb."""
 
 FIGURES = {
-    f"{kind}_{what}": 0
-    for kind in ("live", "below", "single", "silent", "lost", "missing", "displaced") for what in ("blocks", "bytes")
+    f"{kind}_{unit}": 0
+    for kind in ("live", "below", "single", "silent", "lost", "missing", "displaced") for unit in ("blocks", "bytes")
 }
 
 STATUS: dict[str, Any] = {
@@ -68,7 +68,7 @@ STATUS: dict[str, Any] = {
 }
 """The status of a node that has no audit yet."""
 
-AUDITED: dict[str, Any] = {
+AUDIT_STATUS: dict[str, Any] = {
     "left_bytes": 0, "time_to_go_s": 0.0, "health": {**FIGURES, "live_blocks": 100, "live_bytes": 100 * MIB},
     "lost_pins": [],
     "audit": {

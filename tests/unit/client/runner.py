@@ -27,7 +27,7 @@ class Runner:
         self.environment = {**os.environ, "P2PFS_NODE": node.address}
 
     def __call__(self, *args: str, **kwargs: Any) -> subprocess.CompletedProcess[bytes]:
-        if forkserver.is_enough(self.environment):
+        if forkserver.can_fork(self.environment):
             return forkserver.run("p2pfs-cli", *args, cwd=self.folder, env=self.environment, timeout=WAIT_S, **kwargs)
         return subprocess.run(
             [*CLI, *args], cwd=self.folder, env=self.environment, capture_output=True, timeout=WAIT_S, **kwargs
@@ -37,24 +37,24 @@ class Runner:
         return subprocess.Popen([*CLI, *args], cwd=self.folder, env=self.environment, **kwargs)
 
     def json(self, *args: str, code: int = 0) -> list[dict[str, Any]]:
-        done = self("--json", *args)
-        assert done.returncode == code, done.stderr
-        return [json.loads(line) for line in done.stdout.splitlines()]
+        result = self("--json", *args)
+        assert result.returncode == code, result.stderr
+        return [json.loads(line) for line in result.stdout.splitlines()]
 
 
 def on_terminal(run: Runner, *args: str) -> tuple[int, str, bytes]:
     """Run with standard error on a terminal. Return (exit code, terminal output, standard output)."""
-    ours, theirs = pty.openpty()
-    with run.start(*args, stdout=subprocess.PIPE, stderr=theirs) as process:
-        os.close(theirs)
+    master, slave = pty.openpty()
+    with run.start(*args, stdout=subprocess.PIPE, stderr=slave) as process:
+        os.close(slave)
         seen = b""
-        while select.select([ours], [], [], WAIT_S)[0]:
+        while select.select([master], [], [], WAIT_S)[0]:
             try:
-                seen += os.read(ours, 65536)
+                seen += os.read(master, 65536)
             except OSError:
                 break
         assert process.stdout is not None
         output = process.stdout.read()
         code = process.wait(WAIT_S)
-    os.close(ours)
+    os.close(master)
     return code, seen.decode(), output

@@ -14,7 +14,7 @@ import pytest
 from p2pfs import CID, Client, errors
 from tests.unit.client.fake_node import FakeNode
 
-GOOD: dict[str, Any] = {"role": "read", "expires_s": 60.0, "timeout_s": 5.0}
+VALID_ARGS: dict[str, Any] = {"role": "read", "expires_s": 60.0, "timeout_s": 5.0}
 """Valid values for required arguments. All others get a string."""
 
 
@@ -27,11 +27,12 @@ def arguments() -> Iterator[tuple[str, str, str]]:
 
 
 @pytest.mark.parametrize(("method", "name", "hint"), list(arguments()))
-def test_an_argument_of_another_type_is_refused_by_its_name(method: str, name: str, hint: str) -> None:
+def test_wrong_type_error_names_the_argument(method: str, name: str, hint: str) -> None:
     function = getattr(Client, method)
     needed = {
-        one.name: GOOD.get(one.name, "x")
-        for one in inspect.signature(function).parameters.values() if one.default is one.empty and one.name != "self"
+        param.name: VALID_ARGS.get(param.name, "x")
+        for param in inspect.signature(function).parameters.values()
+        if param.default is param.empty and param.name != "self"
     }
     client = Client("/none.sock")
     for wrong in (object(), io, *([] if "Sequence" in hint else [["x"]])):
@@ -39,7 +40,7 @@ def test_an_argument_of_another_type_is_refused_by_its_name(method: str, name: s
             function(client, **needed | {name: wrong})
 
 
-def test_bytes_are_no_source_and_the_message_says_what_is() -> None:
+def test_bytes_source_suggests_bytesio() -> None:
     with pytest.raises(errors.UsageError) as caught:
         Client("/none.sock").store(b"x")  # type: ignore[arg-type]
     assert str(caught.value) == (
@@ -47,17 +48,17 @@ def test_bytes_are_no_source_and_the_message_says_what_is() -> None:
     )
 
 
-def test_no_number_and_half_a_character_are_usage_errors(node: FakeNode) -> None:
+def test_nan_and_lone_surrogates_are_usage_errors(node: FakeNode) -> None:
     with pytest.raises(errors.UsageError, match="NaN"):
         Client(node.address, timeout_s=float("nan")).status()
     with pytest.raises(errors.UsageError, match="half of a character"):
         Client(node.address, passphrase="\ud800").store(io.BytesIO(b"x"), encrypt="passphrase")
-    with pytest.raises(errors.UsageError, match="is no path"):
+    with pytest.raises(errors.UsageError, match="is not a valid path"):
         Client("\ud800.sock")
 
 
-def test_what_does_as_well_is_taken(node: FakeNode, here: Path) -> None:
-    cid = node.keep(b"content", "f")
+def test_compatible_types_are_accepted(node: FakeNode, here: Path) -> None:
+    cid = node.put(b"content", "f")
     with Client(Path(node.address), timeout_s=Fraction(60)) as client:  # type: ignore[arg-type]
         assert client.stat(Path("f")).cid == client.stat(CID.parse(cid)).cid == CID.parse(cid)
         client.get("f", Path("out"), force=1)  # type: ignore[arg-type]

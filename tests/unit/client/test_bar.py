@@ -25,30 +25,30 @@ Draw = Callable[[Bar, int, int | None], str]
 @pytest.fixture
 def draw(monkeypatch: pytest.MonkeyPatch) -> Iterator[Draw]:
     """A function that draws a bar at a given width and returns the line that the terminal shows."""
-    ours, theirs = pty.openpty()
+    master, slave = pty.openpty()
     monkeypatch.setattr(progress_bar, "PROGRESS_AFTER_S", 0)
-    monkeypatch.setattr(progress_bar, "EACH_S", 0)
+    monkeypatch.setattr(progress_bar, "REDRAW_INTERVAL_S", 0)
 
-    def draw(one: Bar, width: int, total: int | None) -> str:
+    def draw(bar: Bar, width: int, total: int | None) -> str:
         monkeypatch.setattr(sys, "stderr", terminal)
-        fcntl.ioctl(theirs, termios.TIOCSWINSZ, struct.pack("HHHH", 24, width, 0, 0))
-        one.draw(GIB, total)
-        os.write(theirs, END)
+        fcntl.ioctl(slave, termios.TIOCSWINSZ, struct.pack("HHHH", 24, width, 0, 0))
+        bar.draw(GIB, total)
+        os.write(slave, END)
         seen = b""
         while not seen.endswith(END):
-            seen += os.read(ours, 65536)
+            seen += os.read(master, 65536)
         return seen.removesuffix(END).decode().rpartition("\r")[2]
 
-    with open(theirs, "w", encoding="utf-8") as terminal:
+    with open(slave, "w", encoding="utf-8") as terminal:
         yield draw
-    os.close(ours)
+    os.close(master)
 
 
 @pytest.mark.parametrize("total", [None, 3 * GIB, 3000 * GIB])
 def test_rate_and_time_left_show_at_any_width(draw: Draw, total: int | None) -> None:
-    one = Bar(NAME)
+    bar = Bar(NAME)
     for width in (200, 40, 80, 30, 60, 0):
-        line = draw(one, width, total)
+        line = draw(bar, width, total)
         assert disp_len(line) < (width or 80)
         assert "B/s" in line
         assert total is None or ":" in line.partition("%")[2]

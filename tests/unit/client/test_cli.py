@@ -19,10 +19,10 @@ import pytest
 
 from p2pfs import errors
 from p2pfs.cli import main, usage, usage_errors
-from p2pfs.cli.commands import VERBS
+from p2pfs.cli.commands import COMMANDS
 from p2pfs.client import local_files
 from p2pfs.core.protocol import wire
-from tests.unit.client.fake_node import FakeNode, Link, Talk
+from tests.unit.client.fake_node import FakeConnection, FakeNode, Symlink
 from tests.unit.client.runner import CLI, ROOT, WAIT_S, Runner, on_terminal
 
 DIGEST = "0123456789abcdef" * 4
@@ -31,10 +31,10 @@ DIGEST = "0123456789abcdef" * 4
 
 
 def test_help_names_every_verb_and_exit_code(run: Runner) -> None:
-    done = run("--help")
-    assert done.returncode == 0
-    text = done.stdout.decode()
-    for verb in VERBS:
+    result = run("--help")
+    assert result.returncode == 0
+    text = result.stdout.decode()
+    for verb in COMMANDS:
         assert f"] {verb} " in text or f"] {verb}\n" in text
         assert f"\n  {verb} " in text
     for error in errors.BY_TOKEN.values():
@@ -44,17 +44,17 @@ def test_help_names_every_verb_and_exit_code(run: Runner) -> None:
 
 def test_every_verb_of_the_usage_is_in_the_table() -> None:
     lines = [line for line in usage.USAGE.splitlines() if line.startswith("  p2pfs-cli [options]")]
-    assert {line.split()[2] for line in lines} == set(VERBS)
+    assert {line.split()[2] for line in lines} == set(COMMANDS)
 
 
-def test_words_of_other_programs_lead_to_verbs() -> None:
-    assert not set(usage_errors.OTHER_WORDS) & set(VERBS)
-    meant = {word.split()[0].strip(",") for word in usage_errors.OTHER_WORDS.values()}
-    assert meant <= {*VERBS, "p2pfs-node", "--version"}
+def test_synonyms_map_to_commands() -> None:
+    assert not set(usage_errors.SYNONYMS) & set(COMMANDS)
+    suggested = {word.split()[0].strip(",") for word in usage_errors.SYNONYMS.values()}
+    assert suggested <= {*COMMANDS, "p2pfs-node", "--version"}
 
 
-def test_the_home_that_a_shell_left_in_an_option_is_the_home(run: Runner, node: FakeNode, tmp_path: Path) -> None:
-    node.keep(b"content", "f")
+def test_tilde_in_options_is_expanded(run: Runner, node: FakeNode, tmp_path: Path) -> None:
+    node.put(b"content", "f")
     run.environment["HOME"] = str(tmp_path)
     assert run("get", "f", "--output=~/back").stdout.decode() == f"{tmp_path}/back\n"
     assert (tmp_path / "back").read_bytes() == b"content"
@@ -66,25 +66,25 @@ def test_the_home_that_a_shell_left_in_an_option_is_the_home(run: Runner, node: 
 
 @pytest.mark.parametrize(("mode", "before"), [("wb", b""), ("ab", b"old ")])
 @pytest.mark.parametrize("verb", ["get", "export"])
-def test_what_stands_for_standard_output_is_written_to_and_not_replaced(
+def test_symlink_to_stdout_is_written_not_replaced(
     run: Runner, node: FakeNode, mode: str, before: bytes, verb: str
 ) -> None:
-    node.keep(b"content", "f")
-    wanted = run(verb, "f", "-o", "-").stdout
+    node.put(b"content", "f")
+    expected = run(verb, "f", "-o", "-").stdout
     (run.folder / "x").write_bytes(b"old ")
     os.symlink("/proc/self/fd/1", run.folder / "out")
     with open(run.folder / "x", mode) as x, run.start(verb, "f", "--force", "-o", "out", stdout=x) as process:
         assert process.wait(WAIT_S) == 0
-    assert (run.folder / "x").read_bytes() == before + wanted
+    assert (run.folder / "x").read_bytes() == before + expected
     assert os.readlink(run.folder / "out") == "/proc/self/fd/1"
     assert sorted(os.listdir(run.folder)) == ["out", "x"]
 
 
 @pytest.mark.parametrize("words", ["store a", "store --encrypt a", "id a", "get f -o a", "export f -o a"])
-def test_a_removed_current_folder_is_what_the_message_is_about(
+def test_removed_cwd_is_reported(
     node: FakeNode, here: Path, capfd: pytest.CaptureFixture[str], words: str
 ) -> None:
-    node.keep(b"x", "f")
+    node.put(b"x", "f")
     here.rmdir()
     assert main([f"--node={node.address}", *words.split()]) == 3
     message = capfd.readouterr().err
@@ -92,23 +92,23 @@ def test_a_removed_current_folder_is_what_the_message_is_about(
 
 
 def test_a_line_of_sha256sum_is_a_ref(run: Runner, node: FakeNode) -> None:
-    node.keep(b"content", f"sha256:{DIGEST}")
+    node.put(b"content", f"sha256:{DIGEST}")
     for line in (f"{DIGEST}  my file", f"{DIGEST.upper()} *f", f"\\{DIGEST}  a\\nb", f"SHA256 (f) = {DIGEST}",
                  f"SHA2-256(f)= {DIGEST}"):
         assert run("stat", line).returncode == 0, line
     assert run("stat", "-", input=f"\ufeff{DIGEST}  f\r\n".encode()).returncode == 0
-    node.keep(b"other", DIGEST)
+    node.put(b"other", DIGEST)
     assert run("cat", DIGEST).stdout == b"other"  # a bare digest may be a pin's name
 
 
-def test_get_takes_its_target_as_a_word(run: Runner, node: FakeNode) -> None:
-    node.keep(b"content", "f")
+def test_get_accepts_positional_target(run: Runner, node: FakeNode) -> None:
+    node.put(b"content", "f")
     assert run("get", "f", "copy").stdout == b"copy\n"
     assert run("get", "f", "-").stdout == b"content"
     digest = hashlib.sha256(b"content").hexdigest()
-    node.keep(b"content", f"sha256:{digest}")
+    node.put(b"content", f"sha256:{digest}")
     assert run("get", digest.upper(), "a.iso").stdout == b"a.iso\n", "as sha256sum prints it"
-    node.keep(b"other", digest)
+    node.put(b"other", digest)
     run("get", digest, "b.iso")
     assert (run.folder / "b.iso").read_bytes() == b"other", "the digits may be a name"
 
@@ -155,11 +155,11 @@ def test_misuse_is_explained(args: list[str], says: str, capfd: pytest.CaptureFi
 # --- results -------------------------------------------------------------------------------------------
 
 
-def test_store_get_cat_round(run: Runner, node: FakeNode) -> None:
+def test_store_get_cat_round_trip(run: Runner, node: FakeNode) -> None:
     (run.folder / "f").write_bytes(b"0123456789")
-    done = run("store", "f")
-    assert (done.returncode, done.stderr) == (0, b"")
-    cid, path = done.stdout.decode().split()
+    result = run("store", "f")
+    assert (result.returncode, result.stderr) == (0, b"")
+    cid, path = result.stdout.decode().split()
     assert path == "f"
     assert node.trees[cid] == b"0123456789"
     assert run("cat", cid, "--offset=2", "--length=3").stdout == b"234"
@@ -171,19 +171,19 @@ def test_store_get_cat_round(run: Runner, node: FakeNode) -> None:
 
 
 def test_standard_output_takes_files_only(run: Runner, node: FakeNode) -> None:
-    node.keep({b"a.txt": b"a", b"link": Link(b"a.txt")}, "folder")
+    node.put({b"a.txt": b"a", b"link": Symlink(b"a.txt")}, "folder")
     for args in (["cat", "folder"], ["get", "folder", "-o", "-"], ["cat", "folder", "--offset=1"]):
-        done = run(*args)
-        assert (done.returncode, done.stdout) == (2, b"")
-        assert b"is a directory; cat and -o - take files only; get it with -o PATH" in done.stderr
-        assert b"name a file inside it: folder/NAME" in done.stderr
+        result = run(*args)
+        assert (result.returncode, result.stdout) == (2, b"")
+        assert b"is a directory; cat and -o - take files only; get it with -o PATH" in result.stderr
+        assert b"name a file inside it: folder/NAME" in result.stderr
     assert b"is a symlink; cat and -o - take files only" in run("cat", "folder/link").stderr
     assert run("cat", "folder/a.txt").stdout == b"a"
 
 
 def test_store_of_standard_input(run: Runner, node: FakeNode) -> None:
-    done = run("store", "--name=in", "-", input=b"from a pipe")
-    assert done.stdout.decode().split()[1] == "-"
+    result = run("store", "--name=in", "-", input=b"from a pipe")
+    assert result.stdout.decode().split()[1] == "-"
     assert node.trees[node.pinned["in"]] == b"from a pipe"
     (run.folder / "f").write_bytes(b"x" * 100_000)
     with open(run.folder / "f", "rb") as file:
@@ -191,22 +191,22 @@ def test_store_of_standard_input(run: Runner, node: FakeNode) -> None:
     assert node.records[-1] == "FD"
 
 
-def test_the_others_go_on_and_the_worst_counts(run: Runner, node: FakeNode) -> None:
+def test_store_continues_after_errors_with_highest_exit_code(run: Runner, node: FakeNode) -> None:
     (run.folder / "a").write_bytes(b"a")
     (run.folder / "b").write_bytes(b"b")
     os.mkfifo(run.folder / "fifo")
-    done = run("--json", "store", "a", "missing", "fifo", "b")
-    assert done.returncode == 9
-    rows = [json.loads(line) for line in done.stdout.splitlines()]
+    result = run("--json", "store", "a", "missing", "fifo", "b")
+    assert result.returncode == 9
+    rows = [json.loads(line) for line in result.stdout.splitlines()]
     assert [row["path"] for row in rows] == ["a", "b"]
     assert {"cid", "name", "size", "sha256", "blocks", "new_blocks", "new_bytes", "replicas", "nodes"} < set(rows[0])
-    reports = [json.loads(line) for line in done.stderr.splitlines() if line.startswith(b"{")]
+    reports = [json.loads(line) for line in result.stderr.splitlines() if line.startswith(b"{")]
     assert [report["error"] for report in reports] == ["NOT_FOUND", "REFUSED"]
     assert "missing" in reports[0]["message"]
 
 
 def test_tables_and_json(run: Runner, node: FakeNode) -> None:
-    cid = node.keep({b"d": {}, b"file name": b"12345"}, "tree")
+    cid = node.put({b"d": {}, b"file name": b"12345"}, "tree")
     line = run("ls").stdout.decode().splitlines()[0]
     assert line.split() == [cid, "0", "tree"]
     entries = [line.split(maxsplit=2) for line in run("ls", "tree").stdout.decode().splitlines()]
@@ -227,17 +227,17 @@ def test_tables_and_json(run: Runner, node: FakeNode) -> None:
 
 def test_stat_shows_pins_without_a_name(run: Runner, node: FakeNode) -> None:
     for name in ("d", ""):
-        node.keep(b"x", name)
+        node.put(b"x", name)
     assert "pins     (no name), d" in run("stat", "d").stdout.decode().splitlines()
     assert run.json("stat", "d")[0]["pins"] == ["", "d"]
 
 
-def test_status_is_a_check(run: Runner, node: FakeNode) -> None:
+def test_status_exit_code_reflects_health(run: Runner, node: FakeNode) -> None:
     assert run("status").returncode == 0
     node.status |= {"verdict": "at-risk", "reasons": ["away: b"]}
-    done = run("status")
-    assert done.returncode == 1
-    assert done.stdout.decode().splitlines()[:2] == ["at-risk", "  away: b"]
+    result = run("status")
+    assert result.returncode == 1
+    assert result.stdout.decode().splitlines()[:2] == ["at-risk", "  away: b"]
     assert json.loads(run("--json", "status").stdout) == node.status
 
 
@@ -250,11 +250,11 @@ def test_car_in_and_out(run: Runner, node: FakeNode) -> None:
 
 
 def test_export_overwrites_only_with_force(run: Runner, node: FakeNode) -> None:
-    node.keep(b"new", "new")
+    node.put(b"new", "new")
     (run.folder / "out.car").write_bytes(b"precious")
-    done = run("export", "new", "-o", "out.car")
-    assert done.returncode == 9
-    assert b"out.car exists; --force overwrites it" in done.stderr
+    result = run("export", "new", "-o", "out.car")
+    assert result.returncode == 9
+    assert b"out.car exists; --force overwrites it" in result.stderr
     assert not node.requests, "refused before anything is asked"
     assert (run.folder / "out.car").read_bytes() == b"precious"
     assert run("export", "new", "-o", "out.car", "--force").returncode == 0
@@ -265,31 +265,31 @@ def test_export_overwrites_only_with_force(run: Runner, node: FakeNode) -> None:
 def test_id_needs_no_node(run: Runner, tmp_path: Path) -> None:
     run.environment["P2PFS_NODE"] = str(tmp_path / "none")
     (run.folder / "empty").write_bytes(b"")
-    done = run("id", "empty", "-", input=b"")
+    result = run("id", "empty", "-", input=b"")
     cid = "bafkreihdwdcefgh4dqkjv67uzcmw7ojee6xedzdetojuzjevtenxquvyku"
-    assert done.stdout.decode() == f"{cid}  empty\n{cid}  -\n"
+    assert result.stdout.decode() == f"{cid}  empty\n{cid}  -\n"
     assert run.json("id", "empty")[0]["cid"] == cid
 
 
 def test_a_read_error_names_the_file_and_the_others_are_tried(run: Runner) -> None:
     (run.folder / "f").write_bytes(b"f")
-    done = run("id", "/proc/self/mem", "f")
-    assert done.returncode == 9 and done.stdout.endswith(b"  f\n")
-    assert re.search(rb"cannot read '/proc/[0-9]+/mem': Input/output error", done.stderr)
+    result = run("id", "/proc/self/mem", "f")
+    assert result.returncode == 9 and result.stdout.endswith(b"  f\n")
+    assert re.search(rb"cannot read '/proc/[0-9]+/mem': Input/output error", result.stderr)
 
 
 @pytest.mark.parametrize("verb", ["id", "store", "import"])
 def test_a_read_error_of_standard_input_names_it(run: Runner, verb: str) -> None:
     with open("/proc/self/mem", "rb") as broken:
-        done = run(verb, "-", stdin=broken)
-    assert (done.returncode, done.stderr) == (9, b"p2pfs-cli: error: standard input: input/output error\n")
+        result = run(verb, "-", stdin=broken)
+    assert (result.returncode, result.stderr) == (9, b"p2pfs-cli: error: standard input: input/output error\n")
 
 
 @pytest.mark.parametrize("cls", [errors.NotFound, errors.Corrupt, errors.NoSpace, errors.TooFewNodes, errors.Refused])
-def test_exit_codes_are_the_errors(
+def test_exit_code_matches_error_class(
     node: FakeNode, cls: type[errors.P2pfsError], capfd: pytest.CaptureFixture[str]
 ) -> None:
-    def fail(talk: Talk, line: wire.Line) -> None:
+    def fail(conn: FakeConnection, line: wire.Line) -> None:
         raise cls("it is so")
 
     node.hooks["STAT"] = fail
@@ -299,19 +299,19 @@ def test_exit_codes_are_the_errors(
     assert json.loads(machine) == {"error": cls.token, "message": "it is so"}
 
 
-def test_no_node_is_exit_7_with_a_way_out(run: Runner, tmp_path: Path) -> None:
-    done = run(f"--node={tmp_path}/none.sock", "peers")
-    assert done.returncode == 7
-    assert b"p2pfs-node -c FILE" in done.stderr
+def test_no_node_exits_7_with_advice(run: Runner, tmp_path: Path) -> None:
+    result = run(f"--node={tmp_path}/none.sock", "peers")
+    assert result.returncode == 7
+    assert b"p2pfs-node -c FILE" in result.stderr
 
 
 def test_the_deadline_is_exit_4(run: Runner, node: FakeNode) -> None:
-    is_over = threading.Event()
-    node.hooks["HELLO"] = lambda talk, line: is_over.wait(WAIT_S) and None
+    release = threading.Event()
+    node.hooks["HELLO"] = lambda conn, line: release.wait(WAIT_S) and None
     for name in "ab":
         (run.folder / name).write_bytes(b"x")
     one, several = run("--timeout=300ms", "status"), run("--timeout=300ms", "store", "a", "b")
-    is_over.set()
+    release.set()
     assert (one.returncode, several.returncode) == (4, 4)
     late = "not done within 0.3 s; increase --timeout\n"
     assert one.stderr.decode() == f"p2pfs-cli: error: {late}"
@@ -319,7 +319,7 @@ def test_the_deadline_is_exit_4(run: Runner, node: FakeNode) -> None:
 
 
 @pytest.mark.parametrize("broken", ["full disk", "pipe"])
-def test_a_standard_error_that_takes_nothing_changes_no_exit_code(run: Runner, node: FakeNode, broken: str) -> None:
+def test_unwritable_stderr_does_not_change_exit_code(run: Runner, node: FakeNode, broken: str) -> None:
     (run.folder / "there").write_bytes(b"x")
     if broken == "pipe":
         ours, theirs = os.pipe()
@@ -336,20 +336,20 @@ def test_a_standard_error_that_takes_nothing_changes_no_exit_code(run: Runner, n
     os.close(theirs)
 
 
-def test_a_terminal_that_goes_away_ends_no_transfer(run: Runner, node: FakeNode) -> None:
+def test_transfer_survives_closed_terminal(run: Runner, node: FakeNode) -> None:
     (run.folder / "f").write_bytes(b"x")
     ours, theirs = pty.openpty()
-    usual = node._store
+    original = node._store
 
-    def slowly(talk: Talk, line: wire.Line) -> None:
+    def slowly(conn: FakeConnection, line: wire.Line) -> None:
         deadline = time.monotonic() + WAIT_S
         while not select.select([ours], [], [], 0.05)[0]:  # until the bar appears
-            talk.part({"bytes": 0, "new_bytes": 0})
+            conn.part({"bytes": 0, "new_bytes": 0})
             assert time.monotonic() < deadline
         os.read(ours, 1)
         os.close(ours)
-        talk.part({"bytes": 1, "new_bytes": 1})
-        usual(talk, line)
+        conn.part({"bytes": 1, "new_bytes": 1})
+        original(conn, line)
 
     node.hooks["STORE"] = slowly
     with run.start("store", "f", stdout=subprocess.PIPE, stderr=theirs) as process:
@@ -361,10 +361,10 @@ def test_a_terminal_that_goes_away_ends_no_transfer(run: Runner, node: FakeNode)
 # --- pipes, terminals, interrupts ----------------------------------------------------------------------
 
 
-def test_a_reader_that_leaves_is_no_error(run: Runner, node: FakeNode) -> None:
+def test_closed_pipe_exits_quietly(run: Runner, node: FakeNode) -> None:
     for index in range(3000):
-        node.pinned[f"pin {index}"] = node.keep(b"x")
-    node.keep(os.urandom(4 << 20), "big")
+        node.pinned[f"pin {index}"] = node.put(b"x")
+    node.put(os.urandom(4 << 20), "big")
     for verb in (["ls"], ["cat", "big"]):
         with run.start(*verb, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
             assert process.stdout is not None
@@ -376,7 +376,7 @@ def test_a_reader_that_leaves_is_no_error(run: Runner, node: FakeNode) -> None:
 
 
 def test_output_that_cannot_be_written_is_an_error(run: Runner, node: FakeNode) -> None:
-    node.keep(b"123456789", "f")
+    node.put(b"123456789", "f")
     for verb in (["ls"], ["cat", "f"], ["--help"], ["--version"]):
         with open("/dev/full", "wb") as full, run.start(*verb, stdout=full, stderr=subprocess.PIPE) as process:
             assert process.stderr is not None
@@ -399,28 +399,28 @@ def test_output_that_cannot_be_written_is_an_error(run: Runner, node: FakeNode) 
 )
 def test_streams_that_are_closed(run: Runner, node: FakeNode, command: str, code: int, says: str) -> None:
     script = f'exec "$0" "$1" {command}'
-    done = subprocess.run(
+    result = subprocess.run(
         ["sh", "-c", script, *CLI], cwd=run.folder, env=run.environment, capture_output=True, timeout=WAIT_S
     )
-    messages = done.stderr.decode()
-    assert (done.returncode, done.stdout) == (code, b""), messages
+    messages = result.stderr.decode()
+    assert (result.returncode, result.stdout) == (code, b""), messages
     assert messages.startswith(f"p2pfs-cli: error: {says}") if says else messages == ""
 
 
 def slow_fetch(node: FakeNode) -> None:
-    usual = node._fetch
+    original = node._fetch
 
-    def fetch(talk: Talk, line: wire.Line) -> None:
-        for done in range(7):
-            talk.part({"bytes": done, "size": 9})
+    def fetch(conn: FakeConnection, line: wire.Line) -> None:
+        for count in range(7):
+            conn.part({"bytes": count, "size": 9})
             threading.Event().wait(0.1)
-        usual(talk, line)
+        original(conn, line)
 
     node.hooks["FETCH"] = fetch
 
 
 def test_progress_on_a_terminal_only(run: Runner, node: FakeNode) -> None:
-    node.keep(b"123456789", "f")
+    node.put(b"123456789", "f")
     slow_fetch(node)
     code, seen, output = on_terminal(run, "get", "f")
     assert (code, output) == (0, b"f\n")
@@ -431,8 +431,8 @@ def test_progress_on_a_terminal_only(run: Runner, node: FakeNode) -> None:
     assert run("get", "f", "--force").stderr == b""
 
 
-def test_a_stored_name_cannot_command_the_terminal(run: Runner, node: FakeNode) -> None:
-    def fail(talk: Talk, line: wire.Line) -> None:
+def test_control_characters_in_errors_are_escaped(run: Runner, node: FakeNode) -> None:
+    def fail(conn: FakeConnection, line: wire.Line) -> None:
         raise errors.NotFound("no \x1b[31mred\x07")
 
     node.hooks["STAT"] = fail
@@ -443,14 +443,14 @@ def test_a_stored_name_cannot_command_the_terminal(run: Runner, node: FakeNode) 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_interrupted_in_mid_get(run: Runner, node: FakeNode, number: signal.Signals) -> None:
-    node.keep(b"123456789", "f")
+    node.put(b"123456789", "f")
     is_begun = threading.Event()
-    usual = node._fetch
+    original = node._fetch
 
-    def fetch(talk: Talk, line: wire.Line) -> None:
-        os.pwrite(talk._fds[0], b"12345", 0)
+    def fetch(conn: FakeConnection, line: wire.Line) -> None:
+        os.pwrite(conn._fds[0], b"12345", 0)
         is_begun.set()
-        talk.line()
+        conn.line()
 
     node.hooks["FETCH"] = fetch
     with run.start("get", "f", stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
@@ -459,12 +459,12 @@ def test_interrupted_in_mid_get(run: Runner, node: FakeNode, number: signal.Sign
         output, messages = process.communicate(timeout=WAIT_S)
     assert process.returncode == 130
     (part,) = os.listdir(run.folder)
-    assert part.endswith(local_files.SUFFIX)
+    assert part.endswith(local_files.PART_SUFFIX)
     assert (output, messages.decode().splitlines()) == (b"", [
         "p2pfs-cli: error: interrupted",
         f"p2pfs-cli: the partial download is in {part}: rerun the same get to resume, or remove it",
     ])
-    node.hooks["FETCH"] = usual
+    node.hooks["FETCH"] = original
     assert run("get", "f").returncode == 0
     assert os.listdir(run.folder) == ["f"]
 
@@ -483,20 +483,22 @@ def test_interrupted_in_mid_store_nothing_is_visible(run: Runner, node: FakeNode
     assert not node.pinned
 
 
-def test_interrupted_before_there_is_anything_to_interrupt(run: Runner, tmp_path: Path) -> None:
+def test_interrupt_during_imports(run: Runner, tmp_path: Path) -> None:
     (tmp_path / "docopt.py").write_text("raise KeyboardInterrupt\n")
-    done = subprocess.run(
+    result = subprocess.run(
         [sys.executable, str(ROOT / "bin/p2pfs-cli"), "ls"],
         env=run.environment | {"PYTHONPATH": str(tmp_path)}, capture_output=True, timeout=WAIT_S, check=False,
     )
-    assert (done.returncode, done.stderr) == (130, b"p2pfs-cli: error: interrupted\n")
+    assert (result.returncode, result.stderr) == (130, b"p2pfs-cli: error: interrupted\n")
 
 
-def test_a_short_command_loads_little(run: Runner) -> None:
+def test_status_imports_no_heavy_modules(run: Runner) -> None:
     code = (
         "import sys; before = set(sys.modules); from p2pfs.cli import main; code = main(['status'])\n"
         "heavy = {'gevent', 'ssl', 'cryptography', 'tqdm', 'pathlib', 'asyncio', 'configparser'}\n"
         "print(sorted(heavy & (set(sys.modules) - before)))"
     )
-    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, env=run.environment, check=True)
-    assert done.stdout.splitlines()[-1] == "[]"
+    result = subprocess.run(
+        [sys.executable, "-c", code], capture_output=True, text=True, env=run.environment, check=True
+    )
+    assert result.stdout.splitlines()[-1] == "[]"

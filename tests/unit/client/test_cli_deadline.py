@@ -13,38 +13,38 @@ import pytest
 
 from p2pfs import Client, errors
 from p2pfs.core.protocol import wire
-from tests.unit.client.fake_node import FakeNode, Gone, Talk, data_of
+from tests.unit.client.fake_node import ClientClosed, FakeConnection, FakeNode, random_bytes
 from tests.unit.client.runner import WAIT_S, Runner
 
-LATE = b"p2pfs-cli: error: not done within 0.5 s; increase --timeout\n"
+TIMEOUT_MESSAGE = b"p2pfs-cli: error: not done within 0.5 s; increase --timeout\n"
 
 
 @pytest.mark.parametrize("words", [("id", "-"), ("store", "-"), ("stat", "-"), ("import", "fifo"), ("id", "-", "-")])
-def test_a_pipe_that_gives_nothing(run: Runner, words: tuple[str, ...]) -> None:
+def test_timeout_on_stalled_input(run: Runner, words: tuple[str, ...]) -> None:
     os.mkfifo(run.folder / "fifo")
     ours, theirs = os.pipe()
     with open(ours) as pipe:
         done = run("--timeout=500ms", *words, stdin=pipe)
     os.close(theirs)
     assert done.returncode == 4
-    assert done.stderr.replace(b"-: not", b"not") == LATE * (len(words) - 1)
+    assert done.stderr.replace(b"-: not", b"not") == TIMEOUT_MESSAGE * (len(words) - 1)
 
 
 @pytest.mark.parametrize("words", [("cat", "f"), ("ls",), ("export", "f", "-o", "-")])
-def test_an_output_that_nobody_takes(run: Runner, node: FakeNode, words: tuple[str, ...]) -> None:
-    node.keep(data_of(3_000_000), "f")
+def test_timeout_on_blocked_output(run: Runner, node: FakeNode, words: tuple[str, ...]) -> None:
+    node.put(random_bytes(3_000_000), "f")
     for number in range(3000):
-        node.keep(b"x", f"pin {number}")
+        node.put(b"x", f"pin {number}")
     with run.start("--timeout=500ms", *words, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
         try:
             assert process.wait(WAIT_S) == 4
             assert process.stderr is not None
-            assert process.stderr.read() == LATE
+            assert process.stderr.read() == TIMEOUT_MESSAGE
         finally:
             process.kill()
 
 
-def test_a_passphrase_that_nobody_enters(run: Runner) -> None:
+def test_timeout_at_passphrase_prompt(run: Runner) -> None:
     (run.folder / "f").write_bytes(b"x")
     ours, theirs = pty.openpty()
     with run.start("--timeout=500ms", "store", "--passphrase", "f", stdin=theirs, stdout=theirs, stderr=theirs,
@@ -55,7 +55,7 @@ def test_a_passphrase_that_nobody_enters(run: Runner) -> None:
     os.close(ours)
 
 
-def test_an_end_of_file_for_a_passphrase_is_none(run: Runner) -> None:
+def test_eof_at_passphrase_prompt(run: Runner) -> None:
     (run.folder / "f").write_bytes(b"x")
     ours, theirs = pty.openpty()
     with run.start("store", "--passphrase", "f", stdin=theirs, stdout=theirs, stderr=theirs, start_new_session=True,
@@ -71,15 +71,15 @@ def test_an_end_of_file_for_a_passphrase_is_none(run: Runner) -> None:
 
 
 @pytest.mark.parametrize("encrypt", [False, "link"])
-def test_a_node_that_takes_nothing(node: FakeNode, encrypt: bool | str) -> None:
-    is_over = threading.Event()
+def test_timeout_when_node_stops_reading(node: FakeNode, encrypt: bool | str) -> None:
+    release = threading.Event()
 
-    def hang(talk: Talk, line: wire.Line) -> None:
-        is_over.wait(WAIT_S)
-        raise Gone
+    def hang(conn: FakeConnection, line: wire.Line) -> None:
+        release.wait(WAIT_S)
+        raise ClientClosed
 
     node.hooks["STORE"] = hang
-    ended: list[type[BaseException]] = []
+    raised: list[type[BaseException]] = []
 
     def store() -> None:
         source, sink = os.pipe()
@@ -89,15 +89,15 @@ def test_a_node_that_takes_nothing(node: FakeNode, encrypt: bool | str) -> None:
             try:
                 client.store(file, encrypt=encrypt)
             except errors.DeadlinePassed as error:
-                ended.append(type(error))
+                raised.append(type(error))
         feeder.join(WAIT_S)
 
     thread = threading.Thread(target=store)
     thread.start()
     thread.join(5)
-    is_over.set()
+    release.set()
     thread.join(WAIT_S)
-    assert ended == [errors.DeadlinePassed], "it waited for as long as the protocol lets a node take nothing"
+    assert raised == [errors.DeadlinePassed], "it waited for as long as the protocol lets a node take nothing"
 
 
 def _feed(sink: int) -> None:

@@ -12,19 +12,19 @@ from p2pfs import errors
 from p2pfs.cli import health, main
 from p2pfs.cli.ls_command import date
 from p2pfs.cli.maintenance import audit_steps
-from p2pfs.cli.names import _what_went
-from p2pfs.cli.output import Output, Step
+from p2pfs.cli.names import _removal_summary
+from p2pfs.cli.output import Output, ProgressStep
 from p2pfs.client import Client
 from p2pfs.client.answers import Listed, Removed
 from p2pfs.client.reports import AuditStep
 from p2pfs.core.ipld import cid as core_cid
 from p2pfs.core.protocol import wire
 from tests.unit.client import fake_upkeep
-from tests.unit.client.fake_node import FakeNode, Talk, cid_of
+from tests.unit.client.fake_node import FakeConnection, FakeNode, fake_cid
 from tests.unit.client.runner import Runner, on_terminal
 
 MIB = 1024 * 1024
-CID = cid_of(b"x")
+CID = fake_cid(b"x")
 
 
 @pytest.fixture
@@ -60,12 +60,12 @@ def cli(node: FakeNode, capfd: pytest.CaptureFixture[str]) -> Any:
         ("web", "http://127.0.0.1:4880/login?token=p2pfs-token-abc\n"),
     ],
 )
-def test_a_line_tells_what_was_done(cli: Any, args: str, text: str) -> None:
+def test_command_prints_summary(cli: Any, args: str, text: str) -> None:
     assert cli(*args.split()) == (0, text, "")
 
 
-def test_what_was_removed_is_restored(node: FakeNode, cli: Any) -> None:
-    cid = node.keep(b"x", "name")
+def test_restore_undoes_rm(node: FakeNode, cli: Any) -> None:
+    cid = node.put(b"x", "name")
     assert cli("rm", "name")[0] == 0
     assert cli("restore", "name") == (0, f"{cid}  name\n", "")
     assert node.pinned == {"name": cid}
@@ -77,7 +77,7 @@ def test_removed_names_are_listed_for_people_pipes_and_scripts(
     node: FakeNode, cli: Any, run: Runner, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     assert cli("ls", "--removed") == (0, "", "")
-    cids = {name: node.keep(name.encode(), name) for name in ("b", "a", "c")}
+    cids = {name: node.put(name.encode(), name) for name in ("b", "a", "c")}
     for name in ("b", "a"):
         assert cli("rm", name)[0] == 0
     lines = {name: f"{cids[name]}  {1:>14}  2023-11-15T22:13:20Z  {name}\n" for name in "ab"}
@@ -93,8 +93,8 @@ def test_removed_names_are_listed_for_people_pipes_and_scripts(
     assert [row.split()[:5] for row in rows] == [[name, "1", "B", *date(1700086400).split()] for name in "ab"]
 
 
-def test_patterns_are_restored_and_tried(node: FakeNode, cli: Any, run: Runner) -> None:
-    cids = {name: node.keep(name.encode(), name) for name in ("x/1", "x/2")}
+def test_restore_pattern_and_dry_run(node: FakeNode, cli: Any, run: Runner) -> None:
+    cids = {name: node.put(name.encode(), name) for name in ("x/1", "x/2")}
     for name in cids:
         cli("rm", name)
     code, seen, output = on_terminal(run, "restore", "--dry-run", "x/*")
@@ -112,9 +112,9 @@ def test_patterns_are_restored_and_tried(node: FakeNode, cli: Any, run: Runner) 
         ("aab", "?", "back, the newest of each name: p2pfs-cli restore '?'"),
     ],
 )
-def test_who_removes_is_told_what_undoes_it(names: str, pattern: str | None, says: str) -> None:
+def test_rm_prints_restore_command(names: str, pattern: str | None, says: str) -> None:
     removed = [Removed(core_cid.CID.parse(CID), name, until=1700000000) for name in names]
-    assert _what_went(removed, False, pattern).endswith(says)
+    assert _removal_summary(removed, False, pattern).endswith(says)
 
 
 @pytest.mark.parametrize(
@@ -137,34 +137,34 @@ def test_who_removes_is_told_what_undoes_it(names: str, pattern: str | None, say
         ("DRAIN", "drain --cancel", {"is_drained": False, "is_draining": False}, 0, ""),
     ],
 )
-def test_what_is_wrong_is_the_exit_code_and_said_where_pipes_do_not_lose_it(
+def test_problems_set_exit_code_and_go_to_stderr(
     node: FakeNode, cli: Any, verb: str, args: str, answer: dict[str, Any], code: int, says: str
 ) -> None:
-    node.ends[verb] |= answer
-    found, _, messages = cli(*args.split())
-    assert found == code
+    node.responses[verb] |= answer
+    exit_code, _, messages = cli(*args.split())
+    assert exit_code == code
     assert says in messages if says else messages == ""
     assert cli("-q", *args.split())[2] == messages, "an exit code has its reason, however quiet"
-    found, output, _ = cli("--json", *args.split())
-    assert found == code
+    exit_code, output, _ = cli("--json", *args.split())
+    assert exit_code == code
     row = json.loads(output)
     assert row.items() >= answer.items()
     assert "of a later version" not in row
 
 
-def test_the_state_of_a_drain_is_told(node: FakeNode, cli: Any) -> None:
-    node.ends["DRAIN"] |= {"is_drained": False, "left_blocks": 2, "left_bytes": 2 * MIB}
+def test_drain_prints_its_state(node: FakeNode, cli: Any) -> None:
+    node.responses["DRAIN"] |= {"is_drained": False, "left_blocks": 2, "left_bytes": 2 * MIB}
     assert cli("drain")[1].startswith("draining: 2 blocks (2.00 MiB) left; ")
     assert node.options == {"wait": False, "cancel": False}
-    node.ends["DRAIN"] |= {"is_draining": False}
+    node.responses["DRAIN"] |= {"is_draining": False}
     assert cli("drain", "--cancel")[1] == "not draining: this node keeps its shards\n"
     assert node.options == {"wait": False, "cancel": True}
 
 
 @pytest.mark.parametrize("cls", [errors.TooFewNodes, errors.Refused, errors.NotFound])
-def test_a_refusal_is_its_exit_code(node: FakeNode, cli: Any, cls: type[errors.P2pfsError]) -> None:
-    def refuse(talk: Talk, line: wire.Line) -> None:
-        talk.body(line.length)
+def test_node_error_sets_exit_code(node: FakeNode, cli: Any, cls: type[errors.P2pfsError]) -> None:
+    def refuse(conn: FakeConnection, line: wire.Line) -> None:
+        conn.body(line.length)
         raise cls("it would become too small")
 
     node.hooks["DRAIN"] = node.hooks["FORGET"] = refuse
@@ -184,7 +184,7 @@ def test_misuse_is_explained(cli: Any, args: list[str]) -> None:
 # --- status ----------------------------------------------------------------------------------------------
 
 
-def test_a_healthy_cluster_is_told_in_few_lines(node: FakeNode, cli: Any) -> None:
+def test_status_of_healthy_cluster(node: FakeNode, cli: Any) -> None:
     code, output, messages = cli("status")
     assert (code, messages) == (0, "")
     lines = output.splitlines()
@@ -195,12 +195,12 @@ def test_a_healthy_cluster_is_told_in_few_lines(node: FakeNode, cli: Any) -> Non
     assert lines[1] == "blocks      100 blocks (100 MiB) live, all fully replicated"
 
 
-def lines_of(node: FakeNode, now: float = 1700000060.0) -> list[str]:
+def status_lines(node: FakeNode, now: float = 1700000060.0) -> list[str]:
     with Client(node.address) as client:
-        return list(health.lines(client.status(), now))
+        return list(health.status_lines(client.status(), now))
 
 
-def test_what_is_lost_at_risk_and_under_way_is_told(node: FakeNode) -> None:
+def test_status_shows_losses_and_repair(node: FakeNode) -> None:
     node.status |= {
         "verdict": "lost", "reasons": ["a", "b"], "left_bytes": 3 * MIB, "time_to_go_s": 125.0, "quarantined": 2,
         "lost_pins": [{"cid": CID, "name": name, "blocks": 1, "bytes": MIB} for name in ("photos", "")],
@@ -215,7 +215,7 @@ def test_what_is_lost_at_risk_and_under_way_is_told(node: FakeNode) -> None:
         "unreadable": [CID],
     }
     node.status["scrub"] |= {"bad_blocks": 1}
-    lines = lines_of(node)
+    lines = status_lines(node)
     assert lines[:3] == ["lost", "  a", "  b"]
     for line in (
         "blocks      100 blocks (100 MiB) live: 1 block (1.00 MiB) lost, 2 blocks (2.00 MiB) with a single replica, "
@@ -236,30 +236,30 @@ def test_what_is_lost_at_risk_and_under_way_is_told(node: FakeNode) -> None:
     assert any(line.startswith("drain ") for line in lines)
 
 
-def test_what_nobody_knows_is_not_made_up(node: FakeNode) -> None:
+def test_status_with_unknown_values(node: FakeNode) -> None:
     node.status |= {"left_bytes": MIB, "time_to_go_s": None}
     node.status["audit"] |= {"last_end": None, "last_s": None}
     node.status["scrub"] |= {"oldest_s": None, "is_running": False}
-    lines = lines_of(node)
+    lines = status_lines(node)
     assert "left        1.00 MiB to copy or move, time remaining unknown" in lines
     assert "audit       idle; no pass has finished yet" in lines
     assert any(line.startswith("scrub       not every block has been verified yet") for line in lines)
     node.status = dict(fake_upkeep.STATUS)
-    assert not {line.split()[0] for line in lines_of(node)} & {"blocks", "left", "audit", "scrub"}
+    assert not {line.split()[0] for line in status_lines(node)} & {"blocks", "left", "audit", "scrub"}
 
 
 def test_many_lost_pins_are_counted(node: FakeNode, cli: Any) -> None:
     node.status["lost_pins"] = [{"cid": CID, "name": str(i), "blocks": 1, "bytes": 1} for i in range(50)]
-    lines = lines_of(node)
+    lines = status_lines(node)
     assert sum(line.startswith("lost ") for line in lines) == health.MAX_LOST + 1
     assert "lost        and 30 more pins; --json lists them" in lines
     assert len(json.loads(cli("--json", "status")[1])["lost_pins"]) == 50
 
 
-def test_repair_is_shown_from_where_it_was_when_the_request_came() -> None:
-    step_of = audit_steps()
-    assert step_of(AuditStep("walk", 1, 2, 900, 0)) == Step("walk", 1, 2, "")
-    assert step_of(AuditStep("repair", 0, 0, 920, 80)) == Step("repair", 20, 100)
+def test_repair_progress_starts_at_zero() -> None:
+    to_step = audit_steps()
+    assert to_step(AuditStep("walk", 1, 2, 900, 0)) == ProgressStep("walk", 1, 2, "")
+    assert to_step(AuditStep("repair", 0, 0, 920, 80)) == ProgressStep("repair", 20, 100)
 
 
 # --- progress --------------------------------------------------------------------------------------------
@@ -271,7 +271,11 @@ def test_each_phase_has_its_bar(monkeypatch: pytest.MonkeyPatch, capfd: pytest.C
     monkeypatch.setattr("os.get_terminal_size", lambda fd: (0, 0))
     with Output(is_json=False, is_quiet=False).steps(lambda step: step) as show:
         assert show is not None
-        for step in (Step("walk", 1, 2, ""), Step("repair", MIB, 4 * MIB), Step("repair", 2 * MIB, 4 * MIB)):
+        for step in (
+            ProgressStep("walk", 1, 2, ""),
+            ProgressStep("repair", MIB, 4 * MIB),
+            ProgressStep("repair", 2 * MIB, 4 * MIB),
+        ):
             show(step)
     seen = capfd.readouterr().err
     assert "| 1/2 [" in seen.partition("repair")[0]
@@ -279,12 +283,12 @@ def test_each_phase_has_its_bar(monkeypatch: pytest.MonkeyPatch, capfd: pytest.C
 
 
 def test_progress_on_a_terminal_only(run: Runner, node: FakeNode) -> None:
-    def slow(talk: Talk, line: wire.Line) -> None:
-        talk.body(line.length)
+    def slow(conn: FakeConnection, line: wire.Line) -> None:
+        conn.body(line.length)
         for done in range(1, 8):
-            talk.part({"done": 512 * done, "total": 4096, "blocks": done, "bytes": done * MIB, "bad_blocks": 0})
+            conn.part({"done": 512 * done, "total": 4096, "blocks": done, "bytes": done * MIB, "bad_blocks": 0})
             threading.Event().wait(0.1)
-        talk.ok(node.ends["SCRUB"])
+        conn.ok(node.responses["SCRUB"])
 
     node.hooks["SCRUB"] = slow
     code, seen, output = on_terminal(run, "scrub", "--wait")
@@ -299,12 +303,12 @@ def test_progress_on_a_terminal_only(run: Runner, node: FakeNode) -> None:
     ("", {"lasts_s": 3600.0, "once": False}), ("--once", {"lasts_s": 3600.0, "once": True}),
     ("--expires=10m", {"lasts_s": 600.0, "once": False}), ("--expires 2d --once", {"lasts_s": 172800.0, "once": True}),
 ])
-def test_what_an_invitation_is_asked_for(node: FakeNode, cli: Any, words: str, options: dict[str, Any]) -> None:
+def test_invite_options(node: FakeNode, cli: Any, words: str, options: dict[str, Any]) -> None:
     assert cli("invite", *words.split())[0] == 0
     assert node.options == options
 
 
-def test_a_person_is_told_whom_the_token_lets_in_and_standard_output_has_the_token_alone(run: Runner) -> None:
+def test_invite_prints_token_to_stdout_and_hints_to_stderr(run: Runner) -> None:
     code, seen, output = on_terminal(run, "invite")
     assert (code, output) == (0, b"p2pfs-join-abc\n")
     assert "lets one machine join for" in seen
@@ -316,14 +320,14 @@ def test_a_person_is_told_whom_the_token_lets_in_and_standard_output_has_the_tok
     ("token --role=store --expires=10m", {"role": "store", "seconds": 600}),
     ("web", {"role": "admin", "seconds": 86400}), ("web --role=read --expires=1h", {"role": "read", "seconds": 3600}),
 ])
-def test_what_a_token_is_asked_for(node: FakeNode, cli: Any, words: str, options: dict[str, Any]) -> None:
+def test_token_options(node: FakeNode, cli: Any, words: str, options: dict[str, Any]) -> None:
     assert cli(*words.split())[0] == 0
     assert node.options == options
 
 
-def test_who_may_less_gets_a_link_with_what_he_may(node: FakeNode, cli: Any) -> None:
-    def refuse(talk: Talk, line: wire.Line) -> None:
-        talk.body(line.length)
+def test_web_falls_back_to_lower_role(node: FakeNode, cli: Any) -> None:
+    def refuse(conn: FakeConnection, line: wire.Line) -> None:
+        conn.body(line.length)
         node.hooks.clear()
         raise errors.Forbidden("you have fewer rights than the role admin")
 
@@ -332,14 +336,14 @@ def test_who_may_less_gets_a_link_with_what_he_may(node: FakeNode, cli: Any) -> 
     assert node.options["role"] == "store"
 
 
-def test_a_time_that_is_none_is_a_misuse(cli: Any) -> None:
-    code, output, said = cli("invite", "--expires=soon")
+def test_invalid_duration_is_usage_error(cli: Any) -> None:
+    code, output, messages = cli("invite", "--expires=soon")
     assert (code, output) == (2, "")
-    assert "--expires" in said
+    assert "--expires" in messages
 
 
 @pytest.mark.parametrize(("verb", "command"), [("RAISE", "raise"), ("CANSTOP", "can-stop")])
-def test_a_node_that_is_not_upgraded_yet_is_what_the_message_is_about(
+def test_unknown_verb_reports_older_node(
     node: FakeNode, cli: Any, verb: str, command: str
 ) -> None:
     def answer(*_: object) -> None:

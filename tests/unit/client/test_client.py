@@ -20,7 +20,7 @@ from p2pfs import Client, config, errors
 from p2pfs.client import local_files
 from p2pfs.client.rpc import pool
 from p2pfs.core.protocol import wire
-from tests.unit.client.fake_node import FakeNode, Gone, Link, Talk, data_of, read_tree
+from tests.unit.client.fake_node import ClientClosed, FakeConnection, FakeNode, Symlink, random_bytes, read_tree
 
 MIB = 1024 * 1024
 WAIT_S = 60.0
@@ -33,7 +33,7 @@ def test_no_node_says_where_and_how_to_start_one(tmp_path: Path) -> None:
     assert str(tmp_path / "none.sock") in str(caught.value)
 
 
-def test_a_socket_of_others_and_a_host_without_a_port_have_their_own_advice(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_advice_for_forbidden_socket_and_missing_port(monkeypatch: pytest.MonkeyPatch) -> None:
     with Client("nas") as client, pytest.raises(errors.Unreachable, match="another machine is HOST:PORT"):
         client.status()
 
@@ -72,11 +72,11 @@ def in_child(work: Callable[[], bool]) -> int:
 
 
 def test_a_forked_process_shares_no_connection_with_its_parent(node: FakeNode, client: Client) -> None:
-    longer, shorter = data_of(3 * MIB), data_of(100_000)
-    rest = client.read(node.keep(longer))
+    longer, shorter = random_bytes(3 * MIB), random_bytes(100_000)
+    rest = client.read(node.put(longer))
     begin = next(rest)  # a connection that is in use at the fork
     client.status()  # and one that is idle
-    cid = node.keep(shorter)
+    cid = node.put(shorter)
 
     def read() -> bool:
         warnings.simplefilter("error")
@@ -92,19 +92,19 @@ def test_a_forked_process_shares_no_connection_with_its_parent(node: FakeNode, c
 
 
 @pytest.mark.parametrize("path", ["a\0b", "half \ud800"])
-def test_what_can_be_a_path_nowhere_is_an_error_of_ours(node: FakeNode, client: Client, path: str) -> None:
-    cid = node.keep(b"x")
+def test_invalid_path_is_usage_error(node: FakeNode, client: Client, path: str) -> None:
+    cid = node.put(b"x")
     for call in (
         lambda: client.store(path), lambda: client.store(path, encrypt="link"), lambda: client.import_car(path),
         lambda: client.get(cid, path), lambda: client.export_car(cid, path),
         lambda: client.grant("n", path, role="read", expires_s=60.0), lambda: Client(tls_dir=path),
         lambda: Client(node.address, key_file=path).store(io.BytesIO(b"x"), encrypt="key-file"),
     ):
-        with pytest.raises(errors.UsageError, match="is no path"):
+        with pytest.raises(errors.UsageError, match="is not a valid path"):
             call()
 
 
-def test_a_time_that_never_ends_is_refused(client: Client, tmp_path: Path) -> None:
+def test_non_finite_duration_is_rejected(client: Client, tmp_path: Path) -> None:
     for seconds in (float("nan"), float("inf")):
         for call in (
             lambda seconds=seconds: client.grant("n", tmp_path / "g", role="read", expires_s=seconds),
@@ -115,11 +115,11 @@ def test_a_time_that_never_ends_is_refused(client: Client, tmp_path: Path) -> No
 
 
 def test_threads_share_a_client(node: FakeNode, client: Client) -> None:
-    cids = [node.keep(data_of(100_000 + i)) for i in range(8)]
+    cids = [node.put(random_bytes(100_000 + i)) for i in range(8)]
     right: list[bool] = []
 
     def read(index: int) -> None:
-        right.extend(b"".join(client.read(cids[index])) == data_of(100_000 + index) for _ in range(5))
+        right.extend(b"".join(client.read(cids[index])) == random_bytes(100_000 + index) for _ in range(5))
 
     threads = [threading.Thread(target=read, args=(index,)) for index in range(8)]
     for thread in threads:
@@ -130,18 +130,18 @@ def test_threads_share_a_client(node: FakeNode, client: Client) -> None:
     assert node.connections <= 8
 
 
-def test_the_deadline_ends_a_silent_answer(node: FakeNode) -> None:
-    is_over = threading.Event()
-    node.hooks["STATUS"] = lambda talk, line: is_over.wait(WAIT_S) and None
+def test_timeout_without_response(node: FakeNode) -> None:
+    release = threading.Event()
+    node.hooks["STATUS"] = lambda conn, line: release.wait(WAIT_S) and None
     with Client(node.address, timeout_s=0.05) as client, pytest.raises(errors.DeadlinePassed):
         client.status()
-    is_over.set()
+    release.set()
 
 
-def test_the_deadline_is_the_whole_operations(node: FakeNode) -> None:
-    def drip(talk: Talk, line: wire.Line) -> None:
+def test_timeout_covers_whole_operation(node: FakeNode) -> None:
+    def drip(conn: FakeConnection, line: wire.Line) -> None:
         while True:
-            talk.part(b"x")
+            conn.part(b"x")
 
     node.hooks["READ"] = drip
     with Client(node.address, timeout_s=0.1) as client, pytest.raises(errors.DeadlinePassed):
@@ -149,22 +149,22 @@ def test_the_deadline_is_the_whole_operations(node: FakeNode) -> None:
             pass
 
 
-def test_the_deadline_ends_a_body_that_began(node: FakeNode) -> None:
-    is_over = threading.Event()
+def test_timeout_in_mid_body(node: FakeNode) -> None:
+    release = threading.Event()
 
-    def stop_in_the_middle(talk: Talk, line: wire.Line) -> None:
-        talk.sock.sendall(b"PART 1000\n" + bytes(500))
-        is_over.wait(1.5)
-        talk.sock.sendall(bytes(100))
-        is_over.wait(WAIT_S)
-        raise Gone
+    def stop_in_the_middle(conn: FakeConnection, line: wire.Line) -> None:
+        conn.sock.sendall(b"PART 1000\n" + bytes(500))
+        release.wait(1.5)
+        conn.sock.sendall(bytes(100))
+        release.wait(WAIT_S)
+        raise ClientClosed
 
     node.hooks["READ"] = stop_in_the_middle
     begin = time.monotonic()
     with Client(node.address, timeout_s=2.0) as client, pytest.raises(errors.DeadlinePassed):
         list(client.read("anything"))
     took_s = time.monotonic() - begin
-    is_over.set()
+    release.set()
     assert took_s < 3.0, "what came late in the middle of a body gave the node as much time again"
 
 
@@ -180,30 +180,30 @@ def test_a_remote_address_needs_certificates() -> None:
         Client("nas:4640")
 
 
-def test_a_remote_node_gets_and_gives_everything_in_line(remote: tuple[FakeNode, Client], here: Path) -> None:
+def test_remote_transfers_are_inline(remote: tuple[FakeNode, Client], here: Path) -> None:
     node, client = remote
-    Path("f").write_bytes(data_of(3 * MIB + 1))
+    Path("f").write_bytes(random_bytes(3 * MIB + 1))
     stored = client.store("f")
-    assert node.trees[str(stored.cid)] == data_of(3 * MIB + 1)
+    assert node.trees[str(stored.cid)] == random_bytes(3 * MIB + 1)
     assert "FD" not in node.records
     Path(local_files.part_path("g", str(stored.cid))).write_bytes(b"of an earlier try" * MIB)
     client.get(stored.cid, "g")
     assert Path("g").read_bytes() == Path("f").read_bytes()
-    tree = {b"a": data_of(70_000), b"b": {b"c": b"1", b"l": Link(b"c")}}
-    client.get(node.keep(tree), "t")
+    tree = {b"a": random_bytes(70_000), b"b": {b"c": b"1", b"l": Symlink(b"c")}}
+    client.get(node.put(tree), "t")
     assert read_tree(b"t") == tree
     client.store("t")
     assert node.trees[node.pinned["t"]] == tree
 
 
-def test_a_remote_client_goes_on_with_a_certificate_that_was_replaced(
+def test_remote_client_reloads_certificate(
     remote: tuple[FakeNode, Client], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node, client = remote
     client.status()
     client.status()
     assert node.connections == 1
-    monkeypatch.setattr(pool, "AGE_S", 0.0)
+    monkeypatch.setattr(pool, "MAX_TLS_AGE_S", 0.0)
     client.status()
     assert node.connections == 2
     # The TLS directory is read again for each connection.
@@ -212,20 +212,20 @@ def test_a_remote_client_goes_on_with_a_certificate_that_was_replaced(
         client.status()
 
 
-def test_a_local_connection_may_be_as_old_as_it_likes(
+def test_local_connections_do_not_expire(
     node: FakeNode, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(pool, "AGE_S", 0.0)
+    monkeypatch.setattr(pool, "MAX_TLS_AGE_S", 0.0)
     client.status()
     client.status()
     assert node.connections == 1
 
 
-def test_a_remote_refusal_in_mid_stream_is_told(remote: tuple[FakeNode, Client]) -> None:
+def test_remote_error_in_mid_stream_is_raised(remote: tuple[FakeNode, Client]) -> None:
     node, client = remote
     node.refuse_store_after = 0
     with pytest.raises(errors.NoSpace, match="max_size"):
-        client.store(io.BytesIO(data_of(30 * MIB)))
+        client.store(io.BytesIO(random_bytes(30 * MIB)))
 
 
 def test_the_default_address(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -251,7 +251,7 @@ def test_the_default_address(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
     ("address", "is_path"),
     [("nas:4640", False), ("[::1]:4640", False), ("/run/x.sock", True), ("./a:1", True), ("s", True)],
 )
-def test_what_is_a_socket_path(address: str, is_path: bool) -> None:
+def test_is_socket_path(address: str, is_path: bool) -> None:
     assert pool.is_socket_path(address) is is_path
 
 

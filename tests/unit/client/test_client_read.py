@@ -14,17 +14,17 @@ from hypothesis import strategies as st
 
 from p2pfs import CID, Client, errors
 from p2pfs.client import answers, parsing
-from p2pfs.client.download.remote_file import MAX_BYTES, RemoteFile
+from p2pfs.client.download.remote_file import MAX_WINDOW_BYTES, RemoteFile
 from p2pfs.core.protocol import wire
-from tests.unit.client.fake_node import FakeNode, Talk, cid_of, data_of
+from tests.unit.client.fake_node import FakeConnection, FakeNode, fake_cid, random_bytes
 
 MIB = 1024 * 1024
 WAIT_S = 60.0
 
 
 def test_open_is_a_seekable_binary_file(node: FakeNode, client: Client) -> None:
-    data = data_of(5 * MIB + 3)
-    node.keep(data, "big")
+    data = random_bytes(5 * MIB + 3)
+    node.put(data, "big")
     with client.open("big") as file:
         assert file.seekable()
         assert file.read(10) == data[:10]
@@ -32,7 +32,7 @@ def test_open_is_a_seekable_binary_file(node: FakeNode, client: Client) -> None:
         assert file.read() == data[-5:]
         assert file.read() == b""
         file.seek(MIB)
-        node.keep(b"another", "big")
+        node.put(b"another", "big")
         assert file.read(3 * MIB) == data[MIB : 4 * MIB]
         assert file.seek(len(data) + 100) and file.read(1) == b""
         with pytest.raises(ValueError, match="before the start"):
@@ -44,11 +44,11 @@ def test_open_is_a_seekable_binary_file(node: FakeNode, client: Client) -> None:
 @given(st.binary(max_size=400_000), st.lists(st.tuples(st.integers(0, 450_000), st.integers(0, 300_000)), max_size=8))
 def test_a_remote_file_reads_what_a_file_in_memory_does(data: bytes, reads: list[tuple[int, int]]) -> None:
     def read_range(offset: int, length: int) -> Iterator[bytes]:
-        assert 0 < length <= MAX_BYTES
+        assert 0 < length <= MAX_WINDOW_BYTES
         assert offset + length <= len(data)
         yield from (data[at : min(at + 1000, offset + length)] for at in range(offset, offset + length, 1000))
 
-    ours = io.BufferedReader(RemoteFile(CID.parse(cid_of(data)), len(data), read_range), 4096)
+    ours = io.BufferedReader(RemoteFile(CID.parse(fake_cid(data)), len(data), read_range), 4096)
     model = io.BytesIO(data)
     for offset, length in reads:
         assert ours.seek(offset) == model.seek(offset)
@@ -58,19 +58,19 @@ def test_a_remote_file_reads_what_a_file_in_memory_does(data: bytes, reads: list
     assert ours.read() == data
 
 
-def test_reading_on_asks_for_more_at_once(node: FakeNode, client: Client) -> None:
-    node.keep(data_of(20 * MIB), "big")
+def test_sequential_reads_grow_read_ahead(node: FakeNode, client: Client) -> None:
+    node.put(random_bytes(20 * MIB), "big")
     with client.open("big") as file:
         while file.read(64 * 1024):
             pass
     lengths = [int(request[3]) for request in node.requests if request[0] == "READ"]
-    assert max(lengths) == MAX_BYTES
+    assert max(lengths) == MAX_WINDOW_BYTES
     assert len(lengths) < 15
 
 
-def test_read_gives_a_range_and_may_be_left(node: FakeNode, client: Client) -> None:
-    data = data_of(3 * MIB)
-    cid = node.keep(data)
+def test_read_range_and_early_close(node: FakeNode, client: Client) -> None:
+    data = random_bytes(3 * MIB)
+    cid = node.put(data)
     assert b"".join(client.read(cid, 100, 50)) == data[100:150]
     assert b"".join(client.read(cid)) == data
     pieces = client.read(cid)
@@ -81,7 +81,7 @@ def test_read_gives_a_range_and_may_be_left(node: FakeNode, client: Client) -> N
 
 
 def test_answers_are_typed(node: FakeNode, client: Client) -> None:
-    cid = node.keep({b"d": {}, b"f": b"12345"}, "tree")
+    cid = node.put({b"d": {}, b"f": b"12345"}, "tree")
     assert [(entry.name, entry.type, entry.size) for entry in client.ls("tree")] == [
         ("d", "directory", None), ("f", "file", 5),
     ]
@@ -99,13 +99,13 @@ def test_answers_are_typed(node: FakeNode, client: Client) -> None:
 
 
 def test_car_in_and_out(node: FakeNode, client: Client, here: Path) -> None:
-    Path("in.car").write_bytes(data_of(2 * MIB))
+    Path("in.car").write_bytes(random_bytes(2 * MIB))
     imported = client.import_car("in.car", replicas=2)
     root = imported.roots[0]
-    assert (node.trees[str(root.cid)], root.pinned) == (data_of(2 * MIB), True)
+    assert (node.trees[str(root.cid)], root.pinned) == (random_bytes(2 * MIB), True)
     assert node.options == {"replicas": 2}
     assert client.export_car("imported", "out.car") == 1
-    assert Path("out.car").read_bytes() == b"CAR of " + data_of(2 * MIB)
+    assert Path("out.car").read_bytes() == b"CAR of " + random_bytes(2 * MIB)
     out = io.BytesIO()
     client.export_car(root.cid, out)
     assert out.getvalue() == Path("out.car").read_bytes()
@@ -114,13 +114,13 @@ def test_car_in_and_out(node: FakeNode, client: Client, here: Path) -> None:
     assert sorted(os.listdir()) == ["in.car", "out.car"]
 
 
-def test_an_export_never_replaces_what_came_meanwhile(node: FakeNode, client: Client, here: Path) -> None:
-    node.keep(b"data", "name")
-    usual = node._export
+def test_export_does_not_replace_file_created_meanwhile(node: FakeNode, client: Client, here: Path) -> None:
+    node.put(b"data", "name")
+    original = node._export
 
-    def export(talk: Talk, line: wire.Line) -> None:
+    def export(conn: FakeConnection, line: wire.Line) -> None:
         Path("out.car").write_bytes(b"of somebody else")
-        usual(talk, line)
+        original(conn, line)
 
     node.hooks["EXPORT"] = export
     with pytest.raises(errors.Refused, match=r"is kept in (\S+)") as refused:
@@ -130,7 +130,7 @@ def test_an_export_never_replaces_what_came_meanwhile(node: FakeNode, client: Cl
 
 
 @given(st.recursive(
-    st.none() | st.booleans() | st.integers() | st.text(max_size=5) | st.just(cid_of(b"")),
+    st.none() | st.booleans() | st.integers() | st.text(max_size=5) | st.just(fake_cid(b"")),
     lambda inner: st.lists(inner, max_size=3) | st.dictionaries(
         st.sampled_from(["cid", "name", "size", "roots", "blocks", "new_blocks", "new_bytes", "type", "pinned"]), inner
     ),
@@ -141,33 +141,33 @@ def test_any_json_is_an_answer_or_a_protocol_error(value: Any) -> None:
             parsed = parsing.parse(shape, value)
         except errors.ProtocolError:
             continue
-        assert parsing.parse(shape, parsing.plain(parsed)) == parsed
+        assert parsing.parse(shape, parsing.to_plain(parsed)) == parsed
 
 
 @pytest.mark.parametrize(("offset", "length"), [(-5, 10), (0, -1), (5, -5), (-(2**21), None)])
-def test_a_range_that_is_none_is_refused(
+def test_negative_range_is_rejected(
     node: FakeNode, client: Client, tmp_path: Path, offset: int, length: int | None
 ) -> None:
-    (tmp_path / "f").write_bytes(data_of(100_000))
-    for ref in (node.keep(data_of(100_000)), client.store(tmp_path / "f", encrypt=True).link):
+    (tmp_path / "f").write_bytes(random_bytes(100_000))
+    for ref in (node.put(random_bytes(100_000)), client.store(tmp_path / "f", encrypt=True).link):
         assert ref is not None
         with pytest.raises(errors.UsageError, match="0 or more"):
             list(client.read(ref, offset, length))
 
 
-def test_an_answer_that_failed_or_was_closed_has_no_end(node: FakeNode, client: Client) -> None:
-    node.keep(data_of(100_000), "f")
+def test_failed_or_closed_stream_has_no_summary(node: FakeNode, client: Client) -> None:
+    node.put(random_bytes(100_000), "f")
 
-    def break_off(talk: Talk, line: wire.Line) -> None:
+    def disconnect(conn: FakeConnection, line: wire.Line) -> None:
         raise errors.Unreachable("it broke off")
 
-    left = client.explain("f")
-    next(left)
-    left.close()
+    abandoned = client.explain("f")
+    next(abandoned)
+    abandoned.close()
     with pytest.raises(errors.UsageError, match="closed before its end"):
-        left.end.asked  # noqa: B018 - it raises
-    assert list(left) == []
-    node.hooks["EXPLAIN"] = break_off
+        abandoned.end.asked  # noqa: B018 - it raises
+    assert list(abandoned) == []
+    node.hooks["EXPLAIN"] = disconnect
     failed = client.explain("f")
     for _ in range(2):
         with pytest.raises(errors.Unreachable):

@@ -17,18 +17,18 @@ from hypothesis import strategies as st
 from p2pfs import Client, errors
 from p2pfs.client.download import decrypt, encrypted_dir
 from p2pfs.client.secrets import Settings, read_key_file, read_settings
-from p2pfs.client.thread_map import in_order
+from p2pfs.client.thread_map import map_ordered
 from p2pfs.client.upload import encrypt as upload_encrypt
 from p2pfs.client.upload.encrypt_file import FileEncryptor
 from p2pfs.core.protocol import wire
 from p2pfs.crypt import index, keys, segments
-from p2pfs.crypt.index import Row
-from p2pfs.crypt.links import Link
+from p2pfs.crypt.index import IndexRow
+from p2pfs.crypt.links import EncryptedLink
 from p2pfs.crypt.segments import SEGMENT_BYTES, Cipher
-from tests.unit.client.fake_node import FakeNode, Talk
+from tests.unit.client.fake_node import FakeConnection, FakeNode
 from tests.unit.client.runner import Runner
 
-FIRST, OTHER = segments.capacity(0), segments.capacity(1)
+FIRST_CAPACITY, CAPACITY = segments.capacity(0), segments.capacity(1)
 SECRET = "correct horse battery staple"
 
 
@@ -42,7 +42,7 @@ def no_settings(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 @pytest.fixture(autouse=True)
 def quick_passphrases(monkeypatch: pytest.MonkeyPatch) -> None:
     """Use the minimum scrypt cost. CLI commands run in their own processes and keep the default."""
-    monkeypatch.setattr(keys, "SCRYPT_LOG_N", keys.SCRYPT_LOG_N_LEAST)
+    monkeypatch.setattr(keys, "SCRYPT_LOG_N", keys.MIN_SCRYPT_LOG_N)
 
 
 @pytest.fixture
@@ -50,56 +50,68 @@ def keyed(node: FakeNode, key_file: Path) -> Client:
     return Client(node.address, key_file=key_file, passphrase=SECRET)
 
 
-def make(path: Path, size: int) -> bytes:
+def write_random(path: Path, size: int) -> bytes:
     data = random.Random(size).randbytes(size)
     path.write_bytes(data)
     return data
 
 
-def link_of(client: Client, source: Path | io.BytesIO, **options: object) -> str:
+def store_link(client: Client, source: Path | io.BytesIO, **options: object) -> str:
     link = client.store(source, **{"encrypt": True, **options}).link  # type: ignore[arg-type]
     assert link is not None
     return link
 
 
-def inside(link: str, path: str) -> str:
+def sublink(link: str, path: str) -> str:
     named, _, fragment = link.partition("#")
     return f"{named}/{path}#{fragment}"
 
 
-def held(node: FakeNode) -> bytes:
+def seen_by_node(node: FakeNode) -> bytes:
     """Return all content and names that the node holds, and all requests that it received."""
-    def all_of(tree: object) -> bytes:
+    def flatten(tree: object) -> bytes:
         if isinstance(tree, dict):
-            return b"".join(name + all_of(child) for name, child in tree.items())
+            return b"".join(name + flatten(child) for name, child in tree.items())
         return tree if isinstance(tree, bytes) else repr(tree).encode()
 
-    return b"".join(map(all_of, node.trees.values())) + repr((node.requests, node.pinned, node.options)).encode()
+    return b"".join(map(flatten, node.trees.values())) + repr((node.requests, node.pinned, node.options)).encode()
 
 
-def replace(node: FakeNode, link: str, change: Callable[[bytes], bytes]) -> None:
+def tamper(node: FakeNode, link: str, change: Callable[[bytes], bytes]) -> None:
     """Make the node return modified ciphertext for a link."""
-    cid = str(Link.parse(link).cid)
+    cid = str(EncryptedLink.parse(link).cid)
     old = node.trees[cid]
     assert isinstance(old, bytes)
-    node.trees[cid] = node.trees[node.keep(change(old))]
+    node.trees[cid] = node.trees[node.put(change(old))]
 
 
 # --- round trips -------------------------------------------------------------------------------------
 
-@pytest.mark.parametrize("size", [0, 1, FIRST - 1, FIRST, FIRST + 1, FIRST + OTHER, FIRST + OTHER + 1, 5 * OTHER])
-def test_files_come_back_at_every_edge(node: FakeNode, client: Client, here: Path, size: int) -> None:
-    data = make(here / "f", size)
+@pytest.mark.parametrize(
+    "size",
+    [
+        0,
+        1,
+        FIRST_CAPACITY - 1,
+        FIRST_CAPACITY,
+        FIRST_CAPACITY + 1,
+        FIRST_CAPACITY + CAPACITY,
+        FIRST_CAPACITY + CAPACITY + 1,
+        5 * CAPACITY,
+    ],
+)
+def test_round_trip_at_segment_boundaries(node: FakeNode, client: Client, here: Path, size: int) -> None:
+    data = write_random(here / "f", size)
     for source in (here / "f", io.BytesIO(data)):
-        link = link_of(client, source)
+        link = store_link(client, source)
         assert node.options["chunker"] == "fixed-1MiB"
         assert b"".join(client.read(link)) == data
         assert client.get(link, "back", force=True).read_bytes() == data
         assert client.stat(link).size == size
-        assert node.trees[str(Link.parse(link).cid)] not in (data, b"")
+        assert node.trees[str(EncryptedLink.parse(link).cid)] not in (data, b"")
 
 
-@given(st.integers(0, FIRST + 2 * OTHER), st.integers(0, FIRST + 2 * OTHER))
+@given(st.integers(0, FIRST_CAPACITY + 2 * CAPACITY), st.integers(0, FIRST_CAPACITY + 2 * CAPACITY))
 @settings(max_examples=30, deadline=None)
 def test_ranges_equal_slices(one: int, other: int) -> None:
     _, client, link, data = SHARED
@@ -118,28 +130,28 @@ def shared(tmp_path_factory: pytest.TempPathFactory) -> object:
     """One stored file, shared by all Hypothesis examples."""
     global SHARED
     folder = tmp_path_factory.mktemp("shared")
-    data = make(folder / "f", FIRST + 2 * OTHER - 5)
+    data = write_random(folder / "f", FIRST_CAPACITY + 2 * CAPACITY - 5)
     with FakeNode(folder) as node, Client(node.address) as client:
-        SHARED = node, client, link_of(client, folder / "f", encrypt="link"), data
+        SHARED = node, client, store_link(client, folder / "f", encrypt="link"), data
         yield
 
 
 def test_a_range_asks_for_its_segments_only(node: FakeNode, client: Client, here: Path) -> None:
-    data = make(here / "f", 5 * OTHER)
-    link = link_of(client, here / "f")
+    data = write_random(here / "f", 5 * CAPACITY)
+    link = store_link(client, here / "f")
     node.requests.clear()
-    assert b"".join(client.read(link, 3 * OTHER, 1)) == data[3 * OTHER : 3 * OTHER + 1]
+    assert b"".join(client.read(link, 3 * CAPACITY, 1)) == data[3 * CAPACITY : 3 * CAPACITY + 1]
     reads = [(int(offset), int(length)) for verb, _, offset, length in
              (request for request in node.requests if request[0] == "READ")]
     assert reads == [(0, 40), (3 * SEGMENT_BYTES, SEGMENT_BYTES)]
 
 
-def tree_in(here: Path, count: int = 5) -> Path:
+def make_tree(here: Path, count: int = 5) -> Path:
     tree = here / "tree"
     (tree / "docs" / "old").mkdir(parents=True)
     (tree / "empty").mkdir()
     (tree / "docs" / "größe.txt").write_bytes(b"marker of a small file")
-    make(tree / "docs" / "old" / "big", 2 * OTHER)
+    write_random(tree / "docs" / "old" / "big", 2 * CAPACITY)
     (tree / "docs" / "nothing").write_bytes(b"")
     (tree / "link").symlink_to("docs/old")
     os.symlink(b"\xff\xfe", bytes(tree / "odd"))
@@ -156,42 +168,42 @@ def read_tree(path: Path) -> dict[str, object]:
     return {"": path.read_bytes()}
 
 
-def test_directories_come_back(
+def test_directory_round_trip(
     node: FakeNode, client: Client, here: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    assert index.place(1023) == "0/1023" and index.place(1024) == "1/0", "what is stored stays where it is"
+    assert index.stream_path(1023) == "0/1023" and index.stream_path(1024) == "1/0", "what is stored stays where it is"
     for module in (index, encrypted_dir):
         monkeypatch.setattr(module, "GROUP", 32)
-    tree = tree_in(here, 65)
-    link = link_of(client, tree)
-    root = node.trees[str(Link.parse(link).cid)]
+    tree = make_tree(here, 65)
+    link = store_link(client, tree)
+    root = node.trees[str(EncryptedLink.parse(link).cid)]
     assert isinstance(root, dict) and set(root) == {b"0", b"1", b"2", b"index"}
     assert read_tree(client.get(link, "back")) == read_tree(tree)
-    assert read_tree(client.get(inside(link, "docs/old"))) == read_tree(tree / "docs" / "old")
+    assert read_tree(client.get(sublink(link, "docs/old"))) == read_tree(tree / "docs" / "old")
     assert sorted(entry.name for entry in client.ls(link)) == sorted(os.listdir(tree))
-    assert {entry.name: entry.size for entry in client.ls(inside(link, "docs/old"))} == {"big": 2 * OTHER}
-    for entry in client.ls(inside(link, "docs")):
+    assert {entry.name: entry.size for entry in client.ls(sublink(link, "docs/old"))} == {"big": 2 * CAPACITY}
+    for entry in client.ls(sublink(link, "docs")):
         if entry.type == "file" and entry.name.startswith("n2"):
             assert entry.link is not None
             assert b"".join(client.read(entry.link)) == (tree / "docs" / entry.name).read_bytes()
-    assert client.stat(inside(link, "link")).target == "docs/old"
-    assert os.readlink(client.get(inside(link, "link"))) == "docs/old"
+    assert client.stat(sublink(link, "link")).target == "docs/old"
+    assert os.readlink(client.get(sublink(link, "link"))) == "docs/old"
     assert client.stat(link).entries == 4 and client.stat(link).type == "directory"
-    assert client.get(inside(link, "docs/größe.txt")).read_bytes() == b"marker of a small file"
+    assert client.get(sublink(link, "docs/größe.txt")).read_bytes() == b"marker of a small file"
 
 
-def test_what_is_not_there_is_not_found(client: Client, here: Path) -> None:
-    link = link_of(client, tree_in(here))
+def test_missing_path_is_not_found(client: Client, here: Path) -> None:
+    link = store_link(client, make_tree(here))
     for path in ("missing", "docs/old/big/x", "index", "0", "0/0"):
         with pytest.raises(errors.NotFound):
-            client.stat(inside(link, path))
+            client.stat(sublink(link, path))
     for call in (client.read, client.open):
         with pytest.raises(errors.UsageError):
             list(call(link))
     with pytest.raises(errors.UsageError):
-        list(client.ls(inside(link, "docs/n0")))
+        list(client.ls(sublink(link, "docs/n0")))
     with pytest.raises(errors.UsageError):
-        client.explain(inside(link, "docs"))
+        client.explain(sublink(link, "docs"))
 
 
 # --- no plaintext reaches a node ---------------------------------------------------------------------
@@ -200,34 +212,34 @@ def test_what_is_not_there_is_not_found(client: Client, here: Path) -> None:
 def test_a_node_gets_neither_names_nor_content_nor_keys(
     node: FakeNode, keyed: Client, key_file: Path, here: Path, encrypt: str
 ) -> None:
-    tree = tree_in(here)
-    link = link_of(keyed, tree, encrypt=encrypt)
-    single = link_of(keyed, tree / "docs" / "größe.txt", encrypt=encrypt)
+    tree = make_tree(here)
+    link = store_link(keyed, tree, encrypt=encrypt)
+    single = store_link(keyed, tree / "docs" / "größe.txt", encrypt=encrypt)
     keyed.get(link, "back")
-    list(keyed.ls(inside(link, "docs")))
+    list(keyed.ls(sublink(link, "docs")))
     assert b"".join(keyed.read(single)) == b"marker of a small file"
-    keyed.explain(inside(link, "docs/n1")).close()
-    keyed.export_car(inside(link, "docs/n1"), io.BytesIO())
+    keyed.explain(sublink(link, "docs/n1")).close()
+    keyed.export_car(sublink(link, "docs/n1"), io.BytesIO())
     keyed.remove(single)
-    seen = held(node)
+    seen = seen_by_node(node)
     big = (tree / "docs" / "old" / "big").read_bytes()
     names = (b"marker", "größe".encode(), b"nothing")  # shorter names occur by chance in megabytes of ciphertext
     key = (key_file.read_bytes(), key_file.read_bytes().hex().encode(), SECRET.encode())
-    for secret in (*names, *key, big[:32], big[-32:], link.partition("#")[2].encode(), Link.parse(link).value):
+    for secret in (*names, *key, big[:32], big[-32:], link.partition("#")[2].encode(), EncryptedLink.parse(link).value):
         assert secret not in seen, secret
     assert node.options["name"] == ""
 
 
-def test_a_name_is_given_only_where_it_is_wanted(node: FakeNode, client: Client, here: Path) -> None:
-    make(here / "f", 5)
-    link = link_of(client, here / "f", name="diary")
+def test_encrypted_pin_takes_explicit_name(node: FakeNode, client: Client, here: Path) -> None:
+    write_random(here / "f", 5)
+    link = store_link(client, here / "f", name="diary")
     assert node.options["name"] == "diary" and client.stat(link).pins == ["diary"]
 
 
 def test_rm_and_restore_take_links(client: Client, here: Path) -> None:
-    make(here / "f", 5)
-    link = link_of(client, here / "f")
-    assert client.remove(link)[0].cid == client.restore(link)[0].cid == Link.parse(link).cid
+    write_random(here / "f", 5)
+    link = store_link(client, here / "f")
+    assert client.remove(link)[0].cid == client.restore(link)[0].cid == EncryptedLink.parse(link).cid
 
 
 # --- keys --------------------------------------------------------------------------------------------
@@ -239,8 +251,8 @@ def test_rm_and_restore_take_links(client: Client, here: Path) -> None:
 def test_keys_outside_of_the_link(
     node: FakeNode, keyed: Client, here: Path, tmp_path: Path, encrypt: str, wrong: dict[str, str]
 ) -> None:
-    data = make(here / "f", 500)
-    link = link_of(keyed, here / "f", encrypt=encrypt)
+    data = write_random(here / "f", 500)
+    link = store_link(keyed, here / "f", encrypt=encrypt)
     assert b"".join(keyed.read(link)) == data
     other_key = tmp_path / "other"
     other_key.write_text("00" * 32 + "\n")
@@ -254,47 +266,50 @@ def test_keys_outside_of_the_link(
     assert os.listdir() == ["f"]
 
 
-def test_equal_files_of_one_secret_are_equal_and_of_others_not(node: FakeNode, keyed: Client, here: Path) -> None:
-    for size in (0, 100, 2 * OTHER):
-        make(here / "f", size)
-        make(here / "g", size)
-        one, same = (link_of(keyed, here / name, encrypt="convergent") for name in "fg")
+def test_convergent_dedup_is_per_secret(node: FakeNode, keyed: Client, here: Path) -> None:
+    for size in (0, 100, 2 * CAPACITY):
+        write_random(here / "f", size)
+        write_random(here / "g", size)
+        one, same = (store_link(keyed, here / name, encrypt="convergent") for name in "fg")
         assert one == same
         assert b"".join(keyed.read(one)) == (here / "f").read_bytes()
         (here / "key").write_bytes(bytes(32))
         (here / "key").chmod(0o600)
         with Client(node.address, key_file=here / "key") as other:
-            assert Link.parse(link_of(other, here / "f", encrypt="convergent")).cid != Link.parse(one).cid
-        assert link_of(keyed, here / "f") != link_of(keyed, here / "f")
+            assert (
+                EncryptedLink.parse(store_link(other, here / "f", encrypt="convergent")).cid
+                != EncryptedLink.parse(one).cid
+            )
+        assert store_link(keyed, here / "f") != store_link(keyed, here / "f")
         (here / "f").write_bytes((here / "f").read_bytes() + b"!")
-        changed = Link.parse(link_of(keyed, here / "f", encrypt="convergent"))
-        sealed = node.trees[str(changed.cid)]
-        assert isinstance(sealed, bytes) and sealed[:40] != node.trees[str(Link.parse(one).cid)][:40]  # type: ignore[index]
+        changed = EncryptedLink.parse(store_link(keyed, here / "f", encrypt="convergent"))
+        ciphertext = node.trees[str(changed.cid)]
+        assert isinstance(ciphertext, bytes) and ciphertext[:40] != node.trees[str(EncryptedLink.parse(one).cid)][:40]  # type: ignore[index]
 
 
 def test_equal_files_in_directories_are_stored_once(node: FakeNode, keyed: Client, here: Path) -> None:
-    tree = tree_in(here)
-    make(tree / "again", 2 * OTHER)
-    link = link_of(keyed, tree, encrypt="convergent")
+    tree = make_tree(here)
+    write_random(tree / "again", 2 * CAPACITY)
+    link = store_link(keyed, tree, encrypt="convergent")
     assert read_tree(keyed.get(link, "back")) == read_tree(tree)
     before = set(node.trees)
     keyed.store(tree, encrypt="convergent")
     assert sum(isinstance(node.trees[cid], bytes) for cid in set(node.trees) - before) == 1, "only the index is new"
 
 
-def test_a_convergent_store_never_seals_other_bytes_under_the_same_key(
+def test_convergent_store_detects_change_between_passes(
     node: FakeNode, keyed: Client, here: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    make(here / "f", 3 * OTHER)
-    sealed = FileEncryptor._seal
+    write_random(here / "f", 3 * CAPACITY)
+    original = FileEncryptor._encrypt
 
-    def change_then_seal(*args: object) -> memoryview:
+    def change_then_encrypt(*args: object) -> memoryview:
         with open(here / "f", "r+b") as file:
-            file.seek(OTHER + 5)
+            file.seek(CAPACITY + 5)
             file.write(b"changed")
-        return sealed(*args)  # type: ignore[arg-type]
+        return original(*args)  # type: ignore[arg-type]
 
-    monkeypatch.setattr(FileEncryptor, "_seal", change_then_seal)
+    monkeypatch.setattr(FileEncryptor, "_encrypt", change_then_encrypt)
     # The final check would also detect the change, but only after the bytes were sent.
     with pytest.raises(errors.Refused, match="between the two read passes"):
         keyed.store(here / "f", encrypt="convergent")
@@ -309,14 +324,14 @@ def test_a_stream_has_no_convergent_key(keyed: Client) -> None:
 def test_a_file_that_changes_meanwhile_is_refused(
     node: FakeNode, client: Client, here: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    make(here / "f", 2 * OTHER)
-    sealed = FileEncryptor._seal
+    write_random(here / "f", 2 * CAPACITY)
+    original = FileEncryptor._encrypt
 
-    def cut_then_seal(*args: object) -> memoryview:
+    def truncate_then_encrypt(*args: object) -> memoryview:
         os.truncate(here / "f", 10)
-        return sealed(*args)  # type: ignore[arg-type]
+        return original(*args)  # type: ignore[arg-type]
 
-    monkeypatch.setattr(FileEncryptor, "_seal", cut_then_seal)
+    monkeypatch.setattr(FileEncryptor, "_encrypt", truncate_then_encrypt)
     with pytest.raises(errors.Refused, match="shorter"):
         client.store(here / "f", encrypt=True)
     assert node.pinned == {}
@@ -332,18 +347,18 @@ def test_a_key_that_others_can_read_is_refused_with_the_remedy(key_file: Path, m
 
 
 @pytest.mark.parametrize("up", [0, 1, 2])
-def test_a_client_ini_that_is_out_of_reach_is_not_taken_for_none(
+def test_dangling_client_ini_is_an_error(
     client: Client, no_settings: Path, tmp_path: Path, up: int
 ) -> None:
-    way = [no_settings, *no_settings.parents][up]
-    way.parent.mkdir(parents=True, exist_ok=True)
-    way.symlink_to(tmp_path / "not mounted")
+    link_path = [no_settings, *no_settings.parents][up]
+    link_path.parent.mkdir(parents=True, exist_ok=True)
+    link_path.symlink_to(tmp_path / "not mounted")
     (tmp_path / "f").write_bytes(b"to be encrypted always")
     with pytest.raises(errors.ConfigError, match="dangling symbolic link"):
         client.store(tmp_path / "f")
 
 
-def test_a_home_that_is_no_folder_holds_no_client_ini(node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_home_that_is_not_a_directory(node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("XDG_CONFIG_HOME")
     monkeypatch.setenv("HOME", "/dev/null")
     with Client(node.address) as client:
@@ -351,7 +366,7 @@ def test_a_home_that_is_no_folder_holds_no_client_ini(node: FakeNode, monkeypatc
 
 
 def test_client_ini(node: FakeNode, here: Path, no_settings: Path, key_file: Path) -> None:
-    make(here / "f", 5)
+    write_random(here / "f", 5)
     no_settings.parent.mkdir(parents=True)
     no_settings.write_text(f"[store]\nencrypt = always\nkey = key-file\nkey_file = {key_file}\n")
     assert read_settings() == Settings("always", "key-file", str(key_file))
@@ -360,7 +375,7 @@ def test_client_ini(node: FakeNode, here: Path, no_settings: Path, key_file: Pat
         assert link is not None and "#f=" in link
         assert b"".join(client.read(link)) == (here / "f").read_bytes()
         assert client.store(here / "f", encrypt=False).link is None
-        assert "#k=" in link_of(client, here / "f", encrypt="link")
+        assert "#k=" in store_link(client, here / "f", encrypt="link")
         with pytest.raises(errors.UsageError, match="encrypt = 'yes'"):
             client.store(here / "f", encrypt="yes")
     for wrong in ("encrypt = always\n", "[store]\nencrypt = yes\n", "[store]\nencript = always\n", "[other]\n",
@@ -370,12 +385,12 @@ def test_client_ini(node: FakeNode, here: Path, no_settings: Path, key_file: Pat
         no_settings.write_text(wrong)
         with Client(node.address) as client, pytest.raises(errors.ConfigError, match=r"client\.ini"):
             client.store(here / "f")
-    for wrong, says in (
+    for wrong, message in (
         ("[store]\nencrypt = always\nhunter2\n", "line 3: neither a"),
         ("hunter2\n[store]\n", "line 1: this line comes before"),
     ):
         no_settings.write_text(wrong)
-        with pytest.raises(errors.ConfigError, match=rf"client\.ini {says}") as caught:
+        with pytest.raises(errors.ConfigError, match=rf"client\.ini {message}") as caught:
             read_settings()
         assert "hunter2" not in str(caught.value)
 
@@ -391,17 +406,17 @@ def test_a_client_ini_as_any_editor_saves_it(no_settings: Path, encoding: str, e
 
 # --- tampering ---------------------------------------------------------------------------------------
 
-def test_no_flipped_byte_of_a_file_passes(node: FakeNode, client: Client, here: Path) -> None:
+def test_flipped_byte_is_detected(node: FakeNode, client: Client, here: Path) -> None:
     (here / "f").write_bytes(b"small")
-    link = link_of(client, here / "f")
-    cid = str(Link.parse(link).cid)
+    link = store_link(client, here / "f")
+    cid = str(EncryptedLink.parse(link).cid)
     good = node.trees[cid]
     assert isinstance(good, bytes)
     os.unlink("f")
     for at in range(len(good)):
         changed = good[:at] + bytes([good[at] ^ 0x80]) + good[at + 1 :]
         node.trees[cid] = changed
-        node.keep(changed)
+        node.put(changed)
         for call in (client.read, client.get, client.open):
             with pytest.raises(errors.Corrupt):
                 list(call(link))
@@ -421,12 +436,12 @@ SEGMENT_CHANGES = {
 
 
 @pytest.mark.parametrize("change", SEGMENT_CHANGES.values(), ids=SEGMENT_CHANGES)
-def test_no_change_of_segments_passes(
+def test_segment_tampering_is_detected(
     node: FakeNode, client: Client, here: Path, change: Callable[[bytes], bytes]
 ) -> None:
-    data = make(here / "f", FIRST + 2 * OTHER + 100)
-    link = link_of(client, here / "f")
-    replace(node, link, change)
+    data = write_random(here / "f", FIRST_CAPACITY + 2 * CAPACITY + 100)
+    link = store_link(client, here / "f")
+    tamper(node, link, change)
     got: list[bytes] = []
     with pytest.raises(errors.Corrupt):
         got.extend(client.read(link))
@@ -436,33 +451,33 @@ def test_no_change_of_segments_passes(
     assert os.listdir() == ["f"]
 
 
-def test_nobody_makes_a_file_look_shorter(node: FakeNode, client: Client, here: Path) -> None:
-    make(here / "f", FIRST + 2 * OTHER)
-    link = link_of(client, here / "f")
-    replace(node, link, lambda data: data[:SEGMENT_BYTES])
-    for look in (client.stat, client.open, lambda link: list(client.read(link, FIRST + OTHER, 10))):
+def test_truncation_is_detected(node: FakeNode, client: Client, here: Path) -> None:
+    write_random(here / "f", FIRST_CAPACITY + 2 * CAPACITY)
+    link = store_link(client, here / "f")
+    tamper(node, link, lambda data: data[:SEGMENT_BYTES])
+    for operation in (client.stat, client.open, lambda link: list(client.read(link, FIRST_CAPACITY + CAPACITY, 10))):
         with pytest.raises(errors.Corrupt):
-            look(link)
+            operation(link)
 
 
-def test_files_of_one_key_do_not_pass_for_each_other(node: FakeNode, keyed: Client, here: Path) -> None:
-    make(here / "f", 100)
-    make(here / "g", 100)
+def test_substituted_file_is_detected(node: FakeNode, keyed: Client, here: Path) -> None:
+    write_random(here / "f", 100)
+    write_random(here / "g", 100)
     for encrypt in ("key-file", "passphrase", "link"):
-        one, other = (link_of(keyed, here / name, encrypt=encrypt) for name in "fg")
-        node.trees[str(Link.parse(one).cid)] = node.trees[str(Link.parse(other).cid)]
+        one, other = (store_link(keyed, here / name, encrypt=encrypt) for name in "fg")
+        node.trees[str(EncryptedLink.parse(one).cid)] = node.trees[str(EncryptedLink.parse(other).cid)]
         with pytest.raises(errors.Corrupt):
             list(keyed.read(one))
 
 
-def test_files_of_a_directory_do_not_pass_for_each_other(node: FakeNode, client: Client, here: Path) -> None:
-    link = link_of(client, tree_in(here))
-    root = node.trees[str(Link.parse(link).cid)]
+def test_swapped_directory_files_are_detected(node: FakeNode, client: Client, here: Path) -> None:
+    link = store_link(client, make_tree(here))
+    root = node.trees[str(EncryptedLink.parse(link).cid)]
     assert isinstance(root, dict)
     group = root[b"0"]
     names = [name for name, data in group.items() if len(data) == 57]
     group[names[0]], group[names[1]] = group[names[1]], group[names[0]]
-    node.keep(root)
+    node.put(root)
     with pytest.raises(errors.Corrupt):
         client.get(link, "back")
     root[b"index"], group[names[0]] = group[names[0]], root[b"index"]
@@ -471,29 +486,41 @@ def test_files_of_a_directory_do_not_pass_for_each_other(node: FakeNode, client:
     assert "back" not in os.listdir()
 
 
-def hostile_index(node: FakeNode, rows: list[Row]) -> str:
+def hostile_index(node: FakeNode, rows: list[IndexRow]) -> str:
     """Store a directory with an index crafted by someone who has the key, and return the link that they would share."""
     key = os.urandom(32)
     cipher = index.IndexCipher(key, segments.new_header(os.urandom(39)))
-    plain = index.head_line() + b"".join(map(index.row_line, rows))
+    plain = index.header_line() + b"".join(map(index.row_line, rows))
     out = memoryview(bytearray(SEGMENT_BYTES))
-    sealed = bytes(cipher.seal(next(segments.segments(len(plain))), plain, out))
+    ciphertext = bytes(cipher.encrypt(next(segments.segments(len(plain))), plain, out))
     file = Cipher(bytes(32), segments.new_header(bytes(39)))
-    data = bytes(file.seal(next(segments.segments(2)), b"hi", out))
-    cid = node.keep({b"index": sealed, b"0": {b"0": data, b"1": data}})
-    return str(Link(Link.parse(f"p2pfs:{cid}#k=" + "A" * 43).cid, (), "link", key))
+    data = bytes(file.encrypt(next(segments.segments(2)), b"hi", out))
+    cid = node.put({b"index": ciphertext, b"0": {b"0": data, b"1": data}})
+    return str(EncryptedLink(EncryptedLink.parse(f"p2pfs:{cid}#k=" + "A" * 43).cid, (), "link", key))
 
 
-@pytest.mark.parametrize("rows", [
-    [Row("enter", ".."), Row("file", "evil", 2, bytes(32)), Row("leave")],
-    [Row("file", "../evil", 2, bytes(32))], [Row("file", "/evil", 2, bytes(32))], [Row("file", "", 2, bytes(32))],
-    [Row("symlink", "s", target=".."), Row("enter", "s"), Row("file", "evil", 2, bytes(32)), Row("leave")],
-    [Row("file", "a", 2, bytes(32)), Row("file", "a", 2, bytes(32))], [Row("leave"), Row("file", "evil", 2, bytes(32))],
-    [Row("file", "a", 3, bytes(32))], [Row("file", f"f{number}", 2, bytes(32)) for number in range(3)],
-    [Row("file", "a", 2, bytes(31) + b"\1")],
-])
+@pytest.mark.parametrize(
+    "rows",
+    [
+        [IndexRow("enter", ".."), IndexRow("file", "evil", 2, bytes(32)), IndexRow("leave")],
+        [IndexRow("file", "../evil", 2, bytes(32))],
+        [IndexRow("file", "/evil", 2, bytes(32))],
+        [IndexRow("file", "", 2, bytes(32))],
+        [
+            IndexRow("symlink", "s", target=".."),
+            IndexRow("enter", "s"),
+            IndexRow("file", "evil", 2, bytes(32)),
+            IndexRow("leave"),
+        ],
+        [IndexRow("file", "a", 2, bytes(32)), IndexRow("file", "a", 2, bytes(32))],
+        [IndexRow("leave"), IndexRow("file", "evil", 2, bytes(32))],
+        [IndexRow("file", "a", 3, bytes(32))],
+        [IndexRow("file", f"f{number}", 2, bytes(32)) for number in range(3)],
+        [IndexRow("file", "a", 2, bytes(31) + b"\1")],
+    ],
+)
 def test_a_hostile_index_writes_nothing_elsewhere(
-    node: FakeNode, client: Client, here: Path, rows: list[Row]
+    node: FakeNode, client: Client, here: Path, rows: list[IndexRow]
 ) -> None:
     (here / "in").mkdir()
     with pytest.raises((errors.Malformed, errors.Refused, errors.Corrupt)):
@@ -502,10 +529,10 @@ def test_a_hostile_index_writes_nothing_elsewhere(
 
 
 def test_a_node_that_sends_too_little_or_too_much(node: FakeNode, client: Client, here: Path) -> None:
-    make(here / "f", 2 * OTHER)
-    link = link_of(client, here / "f")
+    write_random(here / "f", 2 * CAPACITY)
+    link = store_link(client, here / "f")
     for change in (lambda data: data[:-1], lambda data: data + b"\0", lambda data: b""):
-        def read(talk: Talk, line: wire.Line, change: Callable[[bytes], bytes] = change) -> None:
+        def read(conn: FakeConnection, line: wire.Line, change: Callable[[bytes], bytes] = change) -> None:
             ref, offset, length = line.args
             data = node.trees[str(ref)]
             assert isinstance(data, bytes)
@@ -513,8 +540,8 @@ def test_a_node_that_sends_too_little_or_too_much(node: FakeNode, client: Client
             if length > 40:
                 part = change(part)
             for start in range(0, len(part), wire.MAX_PART):
-                talk.part(part[start : start + wire.MAX_PART])
-            talk.ok({"cid": str(ref), "size": len(data), "sent": len(part)})
+                conn.part(part[start : start + wire.MAX_PART])
+            conn.ok({"cid": str(ref), "size": len(data), "sent": len(part)})
 
         node.hooks["READ"] = read
         with pytest.raises(errors.ProtocolError):
@@ -525,13 +552,13 @@ def test_a_node_that_sends_too_little_or_too_much(node: FakeNode, client: Client
 def test_a_disk_that_fails_meanwhile_ends_a_get(
     client: Client, here: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    make(here / "f", 5 * OTHER)
-    link = link_of(client, here / "f")
+    write_random(here / "f", 5 * CAPACITY)
+    link = store_link(client, here / "f")
 
     def fail(fd: int) -> None:
         raise OSError(errno.EIO, "Input/output error")
 
-    monkeypatch.setattr(decrypt, "FLUSH_BYTES", OTHER)
+    monkeypatch.setattr(decrypt, "FLUSH_BYTES", CAPACITY)
     monkeypatch.setattr(os, "fdatasync", fail)
     with pytest.raises(errors.P2pfsError, match="input/output error"):
         client.get(link, "back")
@@ -548,33 +575,33 @@ def test_jobs_come_in_order(count: int, threads: int) -> None:
             return out[:4]
         return work
 
-    assert [int.from_bytes(done, "big") for done in in_order(map(job, range(count)), threads)] == list(range(count))
+    assert [int.from_bytes(done, "big") for done in map_ordered(map(job, range(count)), threads)] == list(range(count))
 
 
-def test_jobs_that_are_left_end_their_threads() -> None:
+def test_abandoned_jobs_stop_their_threads() -> None:
     before = threading.active_count()
 
     def fail(out: memoryview) -> memoryview:
         raise errors.Corrupt("x")
 
-    running = in_order([lambda out: out[:1], lambda out: out[:1], *[fail] * 20], 2)
+    running = map_ordered([lambda out: out[:1], lambda out: out[:1], *[fail] * 20], 2)
     next(running)
     running.close()
     with pytest.raises(errors.Corrupt):
-        list(in_order([fail] * 20, 2))
+        list(map_ordered([fail] * 20, 2))
     assert threading.active_count() == before
 
 
 def test_an_index_longer_than_a_segment_comes_back(tmp_path: Path) -> None:
     cipher = index.IndexCipher(bytes(32), segments.new_header(bytes(39)))
-    rows = [Row("file", f"{number}-" + "x" * 200, number, bytes(32), number=number) for number in range(9000)]
+    rows = [IndexRow("file", f"{number}-" + "x" * 200, number, bytes(32), number=number) for number in range(9000)]
     spool = io.BytesIO()
     writer = upload_encrypt.IndexWriter(cipher, spool)
     for row in rows:
         writer.add(row)
     writer.close()
     with FakeNode(tmp_path) as node, Client(node.address) as client:
-        cid = Link.parse(f"p2pfs:{node.keep({b'index': spool.getvalue()})}#k=" + "A" * 43).cid
+        cid = EncryptedLink.parse(f"p2pfs:{node.put({b'index': spool.getvalue()})}#k=" + "A" * 43).cid
         assert len(spool.getvalue()) > 2 * SEGMENT_BYTES
         assert list(decrypt.read_index(client._calls, cid, bytes(32), client._deadline())) == rows
 
@@ -582,17 +609,17 @@ def test_an_index_longer_than_a_segment_comes_back(tmp_path: Path) -> None:
 # --- the command line --------------------------------------------------------------------------------
 
 def test_cat_writes_the_segments_before_a_bad_one_and_exits_5(node: FakeNode, run: Runner) -> None:
-    data = make(run.folder / "f", FIRST + 2 * OTHER)
+    data = write_random(run.folder / "f", FIRST_CAPACITY + 2 * CAPACITY)
     link = run.json("store", "--encrypt", "f")[0]["link"]
-    replace(node, link, lambda sealed: sealed[:-1] + bytes([sealed[-1] ^ 1]))
+    tamper(node, link, lambda ciphertext: ciphertext[:-1] + bytes([ciphertext[-1] ^ 1]))
     done = run("cat", link)
-    assert (done.returncode, done.stdout) == (5, data[: FIRST + OTHER])
+    assert (done.returncode, done.stdout) == (5, data[: FIRST_CAPACITY + CAPACITY])
     assert run("get", link, "-o", "back").returncode == 5
     assert os.listdir(run.folder) == ["f"]
 
 
 def test_links_on_the_command_line_and_on_standard_input(node: FakeNode, run: Runner) -> None:
-    data = make(run.folder / "f", 100)
+    data = write_random(run.folder / "f", 100)
     line = run("store", "--encrypt", "f").stdout.decode()
     link, path = line.split()
     assert path == "f" and run("cat", link).stdout == data
@@ -604,7 +631,7 @@ def test_links_on_the_command_line_and_on_standard_input(node: FakeNode, run: Ru
 
 
 def test_passphrases_come_from_a_file_or_the_environment(node: FakeNode, run: Runner) -> None:
-    data = make(run.folder / "f", 100)
+    data = write_random(run.folder / "f", 100)
     (run.folder / "words").write_text(SECRET + "\n")
     (run.folder / "words").chmod(0o600)
     link = run.json("--passphrase-file=words", "store", "--passphrase", "f")[0]["link"]
@@ -619,20 +646,20 @@ def test_passphrases_come_from_a_file_or_the_environment(node: FakeNode, run: Ru
     assert run("--passphrase-file=words", "cat", link).returncode == 9
 
 
-def test_a_passphrase_file_is_a_wish_to_encrypt(run: Runner, key_file: Path) -> None:
-    make(run.folder / "f", 100)
+def test_passphrase_file_implies_encrypt(run: Runner, key_file: Path) -> None:
+    write_random(run.folder / "f", 100)
     (run.folder / "words").write_text(SECRET)
     (run.folder / "words").chmod(0o600)
-    for wish in ((), ("--encrypt",), ("--passphrase",)):
-        assert "#p=" in run.json("--passphrase-file=words", "store", *wish, "f")[0]["link"]
+    for flags in ((), ("--encrypt",), ("--passphrase",)):
+        assert "#p=" in run.json("--passphrase-file=words", "store", *flags, "f")[0]["link"]
     assert run.json("--passphrase-file=words", "store", "--plain", "f")[0]["link"] is None
     for other in (("--convergent",), (f"--key-file={key_file}",)):
         assert run("--passphrase-file=words", "store", *other, "f").returncode == 2
 
 
 @pytest.mark.parametrize("lost", ["p2pfs:", "p2p", "p2pfs"])
-def test_a_link_that_lost_its_beginning_is_asked_nobody_about(node: FakeNode, run: Runner, lost: str) -> None:
-    make(run.folder / "f", 100)
+def test_link_without_scheme_is_never_sent_to_node(node: FakeNode, run: Runner, lost: str) -> None:
+    write_random(run.folder / "f", 100)
     link = run.json("store", "--encrypt", "f")[0]["link"]
     key = link.partition("=")[2][:40].encode()
     node.requests.clear()
@@ -646,16 +673,16 @@ def test_a_link_that_lost_its_beginning_is_asked_nobody_about(node: FakeNode, ru
     assert node.requests == []
 
 
-def test_what_hides_its_bytes_is_not_encrypted_as_nothing(node: FakeNode, client: Client) -> None:
+def test_proc_file_is_not_encrypted_as_empty(node: FakeNode, client: Client) -> None:
     with pytest.raises(errors.Refused, match="'/proc/version': its size is not known, so give it through a pipe"):
         client.store("/proc/version", encrypt=True)
     with open("/proc/version", "rb") as file:
-        link = link_of(client, file)
+        link = store_link(client, file)
     assert b"".join(client.read(link)) == Path("/proc/version").read_bytes()
 
 
 def test_always_in_client_ini_and_plain_on_the_command_line(run: Runner, no_settings: Path) -> None:
-    make(run.folder / "f", 100)
+    write_random(run.folder / "f", 100)
     no_settings.parent.mkdir(parents=True)
     no_settings.write_text("[store]\nencrypt = always\n")
     run.environment["XDG_CONFIG_HOME"] = str(no_settings.parents[1])

@@ -22,7 +22,7 @@ from p2pfs.client.rpc import pool, request_stream
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.client.upload import send
 from p2pfs.core.protocol import wire
-from tests.unit.client.fake_node import FakeNode, Link, Talk, cid_of, data_of
+from tests.unit.client.fake_node import FakeConnection, FakeNode, Symlink, fake_cid, random_bytes
 
 MIB = 1024 * 1024
 WAIT_S = 60.0
@@ -30,7 +30,7 @@ WAIT_S = 60.0
 
 def test_a_regular_file_goes_by_descriptor(node: FakeNode, client: Client, tmp_path: Path) -> None:
     path = tmp_path / "model.bin"
-    path.write_bytes(data_of(3 * MIB))
+    path.write_bytes(random_bytes(3 * MIB))
     stored = client.store(path, replicas=3, chunker="fixed-256KiB")
     assert node.trees[str(stored.cid)] == path.read_bytes()
     assert node.records == ["FD"]
@@ -38,15 +38,15 @@ def test_a_regular_file_goes_by_descriptor(node: FakeNode, client: Client, tmp_p
     assert (stored.size, stored.replicas, stored.nodes) == (3 * MIB, 2, ["a", "b"])
 
 
-def test_what_hides_its_bytes_is_stored_to_its_end(node: FakeNode, client: Client, here: Path) -> None:
-    wanted = Path("/proc/version").read_bytes()
-    assert node.trees[str(client.store("/proc/version").cid)] == wanted
+def test_proc_file_is_stored_completely(node: FakeNode, client: Client, here: Path) -> None:
+    expected = Path("/proc/version").read_bytes()
+    assert node.trees[str(client.store("/proc/version").cid)] == expected
     with open("/proc/version", "rb") as file:
-        assert node.trees[str(client.store(file).cid)] == wanted
+        assert node.trees[str(client.store(file).cid)] == expected
     assert "FD" not in node.records
 
 
-def test_an_empty_file_that_is_written_to_meanwhile_hides_nothing_and_is_refused(
+def test_empty_file_written_during_store_is_refused(
     client: Client, here: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     Path("tree").mkdir()
@@ -80,25 +80,27 @@ def test_a_car_that_cannot_be_read_is_named(client: Client) -> None:
 
 
 @pytest.mark.parametrize("encrypt", [False, True])
-def test_what_fails_in_a_callback_is_not_blamed_on_the_file(
+def test_callback_error_is_not_a_read_error(
     node: FakeNode, client: Client, here: Path, monkeypatch: pytest.MonkeyPatch, encrypt: bool
 ) -> None:
-    Path("f").write_bytes(data_of(3 * MIB))
+    Path("f").write_bytes(random_bytes(3 * MIB))
 
-    def told(progress: answers.Progress) -> None:
+    def on_progress(progress: answers.Progress) -> None:
         raise BrokenPipeError(errno.EPIPE, os.strerror(errno.EPIPE))
 
     # Simulate a progress report from the node before each record.
-    monkeypatch.setattr(request_stream.RequestStream, "_hear", lambda out: told(answers.Progress(0, None)))
+    monkeypatch.setattr(
+        request_stream.RequestStream, "_poll_responses", lambda out: on_progress(answers.Progress(0, None))
+    )
     with pytest.raises(BrokenPipeError):
-        client.store("f", encrypt=encrypt, progress=told)
+        client.store("f", encrypt=encrypt, progress=on_progress)
 
 
 def raise_os_error(number: int) -> bytes:
     raise OSError(number, os.strerror(number))
 
 
-def test_an_open_file_goes_by_descriptor_from_its_start_and_else_in_line(
+def test_open_file_is_sent_by_descriptor_only_at_offset_0(
     node: FakeNode, client: Client, here: Path
 ) -> None:
     Path("f").write_bytes(b"0123456789")
@@ -111,14 +113,14 @@ def test_an_open_file_goes_by_descriptor_from_its_start_and_else_in_line(
     assert node.records == ["FD", "FILE", "PART", "END"]
 
 
-def test_a_file_object_whose_bytes_are_not_those_of_a_descriptor_is_read_as_it_reads(
+def test_wrapped_file_objects_are_read_through_read(
     node: FakeNode, client: Client, here: Path
 ) -> None:
-    data = data_of(2 * MIB + 1)
+    data = random_bytes(2 * MIB + 1)
     Path("f").write_bytes(data)
     with tarfile.open("t.tar", "w") as tar:
         tar.add("f")
-    cid = node.keep(data)
+    cid = node.put(data)
 
     class Backwards(io.FileIO):
         def read(self, size: int | None = -1) -> bytes:
@@ -133,7 +135,9 @@ def test_a_file_object_whose_bytes_are_not_those_of_a_descriptor_is_read_as_it_r
         assert str(client.store(member).cid) == cid, "a member of a tar"
         assert str(client.store(opened).cid) == cid, "what is stored already"
         pieces = [data[at : at + wire.MAX_PART][::-1] for at in range(0, len(data), wire.MAX_PART)]
-        assert str(client.store(backwards).cid) == cid_of(b"".join(pieces)), "what the object gives, not its descriptor"
+        assert str(client.store(backwards).cid) == fake_cid(b"".join(pieces)), (
+            "what the object gives, not its descriptor"
+        )
         assert client.store(again, encrypt=True).size == len(data), "and that encrypted"
     with open("w", "wb", buffering=0) as written, pytest.raises(errors.UsageError, match="a readable file"):
         client.store(written)
@@ -141,16 +145,16 @@ def test_a_file_object_whose_bytes_are_not_those_of_a_descriptor_is_read_as_it_r
 
 @pytest.mark.parametrize("size", [0, 1, MIB, 3 * MIB + 7])
 def test_a_file_object_is_streamed_in_parts(node: FakeNode, client: Client, size: int) -> None:
-    stored = client.store(io.BytesIO(data_of(size)), name="x", dry_run=True)
-    assert node.trees[str(stored.cid)] == data_of(size)
+    stored = client.store(io.BytesIO(random_bytes(size)), name="x", dry_run=True)
+    assert node.trees[str(stored.cid)] == random_bytes(size)
     assert node.options == {"name": "x", "dry_run": True}
     assert node.records.count("PART") == -(-size // MIB)
 
 
-def test_a_pipe_is_streamed_as_it_comes_with_signs_of_life(
+def test_pipe_is_streamed_with_keepalives(
     node: FakeNode, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(request_stream, "ALIVE_S", 0.01)
+    monkeypatch.setattr(request_stream, "KEEPALIVE_S", 0.01)
     read_end, write_end = os.pipe()
 
     def write() -> None:
@@ -168,7 +172,7 @@ def test_a_pipe_is_streamed_as_it_comes_with_signs_of_life(
     assert node.trees[str(stored.cid)] == b"first second"
 
 
-class TalkativeNode:
+class ChattyConnection:
     """A fake connection to a node that reports progress twice a second of simulated time. It also provides that clock.
     """
 
@@ -207,32 +211,32 @@ class TalkativeNode:
         self._theirs.close()
 
 
-def test_signs_of_life_go_out_however_much_the_node_says() -> None:
+def test_keepalives_are_sent_while_node_reports_progress() -> None:
     ours, theirs = socket.socketpair()
-    node = TalkativeNode(theirs)
+    node = ChattyConnection(theirs)
     with ours, theirs, contextlib.closing(node):
         out = request_stream.RequestStream(node, Deadline(None), "STORE", {}, None, True, node.clock)  # type: ignore[arg-type]
         out.wait_readable(ours.fileno())
         assert [sent[1:] for sent in node.sent] == [("PART", b""), ("PART", b"")]
         assert all(
-            sent[0] - begin_s < request_stream.ALIVE_S + 2 for sent, begin_s in zip(node.sent, (0, 15), strict=True)
+            sent[0] - begin_s < request_stream.KEEPALIVE_S + 2 for sent, begin_s in zip(node.sent, (0, 15), strict=True)
         )
 
 
-def test_small_files_that_come_slowly_are_signs_of_life() -> None:
+def test_slow_small_files_act_as_keepalives() -> None:
     ours, theirs = socket.socketpair()
-    node = TalkativeNode(theirs)
+    node = ChattyConnection(theirs)
     with ours, theirs, contextlib.closing(node):
         out = request_stream.RequestStream(node, Deadline(None), "STORE", {}, None, True, node.clock)  # type: ignore[arg-type]
         while len(node.sent) < 2:
             node.clock()
-            out.gather("SMALL", b"name", body=b"slow")
+            out.buffer_record("SMALL", b"name", body=b"slow")
         assert all(
-            sent[0] - begin_s < request_stream.ALIVE_S + 2 for sent, begin_s in zip(node.sent, (0, 15), strict=True)
+            sent[0] - begin_s < request_stream.KEEPALIVE_S + 2 for sent, begin_s in zip(node.sent, (0, 15), strict=True)
         )
 
 
-def test_a_refusal_in_mid_stream_is_heard_while_the_pipe_is_silent(node: FakeNode, client: Client) -> None:
+def test_node_error_is_raised_while_pipe_is_idle(node: FakeNode, client: Client) -> None:
     node.refuse_store_after = 3
     read_end, write_end = os.pipe()
     with open(read_end, "rb") as pipe, open(write_end, "wb", buffering=0) as source:
@@ -241,41 +245,41 @@ def test_a_refusal_in_mid_stream_is_heard_while_the_pipe_is_silent(node: FakeNod
             client.store(pipe)
 
 
-def test_a_node_that_reads_a_large_file_is_waited_for_while_it_tells_so(
+def test_node_progress_extends_send_timeout(
     node: FakeNode, client: Client, here: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(pool, "PROGRESS_S", 0.2)
+    monkeypatch.setattr(pool, "PROGRESS_TIMEOUT_S", 0.2)
     Path("tree").mkdir()
-    Path("tree/a").write_bytes(data_of(MIB))
+    Path("tree/a").write_bytes(random_bytes(MIB))
     for number in range(16):  # more than the socket buffer holds
-        Path(f"tree/b{number}").write_bytes(data_of(send.SMALL_BYTES))
+        Path(f"tree/b{number}").write_bytes(random_bytes(send.SMALL_BYTES))
     descriptor = node._descriptor
 
-    def read_slowly(talk: Talk) -> bytes:
+    def read_slowly(conn: FakeConnection) -> bytes:
         for _ in range(8):
             threading.Event().wait(0.1)
-            talk.part({"bytes": 0, "new_bytes": 0})
-        return descriptor(talk)
+            conn.part({"bytes": 0, "new_bytes": 0})
+        return descriptor(conn)
 
     monkeypatch.setattr(node, "_descriptor", read_slowly)
     seen: list[answers.Progress] = []
     assert client.store("tree", progress=seen.append).size == 2 * MIB
     assert len(seen) > 8
-    monkeypatch.setattr(node, "_descriptor", lambda talk: node.is_over.wait(WAIT_S))
+    monkeypatch.setattr(node, "_descriptor", lambda conn: node.release.wait(WAIT_S))
     with pytest.raises(errors.DeadlinePassed, match="did not read"):
         client.store("tree")
-    node.is_over.set()
+    node.release.set()
 
 
-def test_the_reason_is_found_when_sending_fails(node: FakeNode, client: Client) -> None:
+def test_send_failure_raises_node_error(node: FakeNode, client: Client) -> None:
     node.refuse_store_after = 0
     with pytest.raises(errors.NoSpace, match="max_size"):
-        client.store(io.BytesIO(data_of(30 * MIB)))
+        client.store(io.BytesIO(random_bytes(30 * MIB)))
     assert not node.pinned
-    assert client.stat(node.keep(b"x")).size == 1
+    assert client.stat(node.put(b"x")).size == 1
 
 
-def test_progress_tells_bytes_and_size(node: FakeNode, client: Client, here: Path) -> None:
+def test_progress_reports_bytes_and_size(node: FakeNode, client: Client, here: Path) -> None:
     Path("f").write_bytes(b"x" * 1000)
     seen: list[answers.Progress] = []
     client.store("f", progress=seen.append)
@@ -291,7 +295,7 @@ def test_a_text_file_object_is_refused(client: Client) -> None:
 
 
 @pytest.mark.parametrize("kind", ["missing", "socket", "fifo", "device", "unreadable"])
-def test_what_is_no_file_is_refused_by_name(
+def test_unstorable_path_is_named_in_error(
     node: FakeNode, client: Client, here: Path, kind: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     path = "/dev/null" if kind == "device" else "odd"
@@ -319,11 +323,12 @@ def test_a_tree_is_sent_with_small_files_in_line_and_large_ones_by_descriptor(
     node: FakeNode, client: Client, here: Path
 ) -> None:
     tree = {
-        b"big": data_of(send.SMALL_BYTES + 1), b"empty": b"", b"none": {}, b"small": data_of(send.SMALL_BYTES),
-        b"sub": {b"link": Link(b"../big"), **{b"%d" % i: b"%d" % i for i in range(500)}},
+        b"big": random_bytes(send.SMALL_BYTES + 1), b"empty": b"", b"none": {},
+        b"small": random_bytes(send.SMALL_BYTES),
+        b"sub": {b"link": Symlink(b"../big"), **{b"%d" % i: b"%d" % i for i in range(500)}},
     }
-    node.keep(tree)
-    client.get(cid_of(tree), "t")
+    node.put(tree)
+    client.get(fake_cid(tree), "t")
     node.records.clear()
     seen: list[answers.Progress] = []
     stored = client.store("t", progress=seen.append)
@@ -335,13 +340,13 @@ def test_a_tree_is_sent_with_small_files_in_line_and_large_ones_by_descriptor(
 def test_a_file_that_changes_while_it_is_sent_is_refused(node: FakeNode, client: Client, here: Path) -> None:
     Path("t").mkdir()
     Path("t/a").write_bytes(b"1")
-    Path("t/shrinking").write_bytes(data_of(1000))
+    Path("t/shrinking").write_bytes(random_bytes(1000))
 
     real = os.pread
 
     def read_and_shrink(fd: int, count: int, offset: int) -> bytes:
         data = real(fd, count, offset)
-        if data == data_of(1000):
+        if data == random_bytes(1000):
             os.truncate("t/shrinking", 500)
         return data
 

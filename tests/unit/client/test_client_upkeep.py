@@ -10,13 +10,13 @@ from p2pfs import CID, Client, errors
 from p2pfs.client import parsing, reports
 from p2pfs.core.protocol import wire
 from tests.unit.client import fake_upkeep
-from tests.unit.client.fake_node import FakeNode, Talk, cid_of
+from tests.unit.client.fake_node import FakeConnection, FakeNode, fake_cid
 
 MIB = 1024 * 1024
 
 
 def test_a_removed_pin_is_restored_once(node: FakeNode, client: Client) -> None:
-    cid = node.keep(b"precious", "name")
+    cid = node.put(b"precious", "name")
     client.remove("name")
     assert client.restore("name") == [(CID.parse(cid), "name")]
     assert node.pinned == {"name": cid}
@@ -24,17 +24,17 @@ def test_a_removed_pin_is_restored_once(node: FakeNode, client: Client) -> None:
         client.restore(CID.parse(cid))
 
 
-def test_one_name_that_is_lost_does_not_keep_the_others_from_coming_back(node: FakeNode, client: Client) -> None:
+def test_pattern_restore_continues_after_lost_name(node: FakeNode, client: Client) -> None:
     names = ["logs/1", "logs/2", "logs/3"]
     for name in names:
-        node.keep(name.encode(), name)
+        node.put(name.encode(), name)
         client.remove(name)
-    node.removed.append(("", node.keep(b"without a name")))
+    node.removed.append(("", node.put(b"without a name")))
 
-    def restore(talk: Talk, line: wire.Line) -> None:
+    def restore(conn: FakeConnection, line: wire.Line) -> None:
         if line.args[0] == "logs/2":
             raise errors.NotFound("its blocks are gone")
-        node._restore(talk, line)
+        node._restore(conn, line)
 
     node.hooks["RESTORE"] = restore
     assert sorted(one.name for one in client.restore("*", dry_run=True, patterns=True)) == names
@@ -43,31 +43,31 @@ def test_one_name_that_is_lost_does_not_keep_the_others_from_coming_back(node: F
     assert sorted(node.pinned) == ["logs/1", "logs/3"]
 
 
-def test_a_node_that_cannot_list_removed_names_is_not_taken_at_its_word(node: FakeNode, client: Client) -> None:
-    def page(talk: Talk, line: wire.Line) -> None:
-        talk.body(line.length)
-        talk.ok({"pins": [{**row, "versions": 1} for row in node._rows()], "next": None})
+def test_older_node_cannot_list_removed_names(node: FakeNode, client: Client) -> None:
+    def page(conn: FakeConnection, line: wire.Line) -> None:
+        conn.body(line.length)
+        conn.ok({"pins": [{**row, "versions": 1} for row in node._rows()], "next": None})
 
     node.hooks["PAGE"] = page
-    node.keep(b"live", "live")
-    for ask in (lambda: next(client.removed()), lambda: client.restore("live", dry_run=True)):
+    node.put(b"live", "live")
+    for call in (lambda: next(client.removed()), lambda: client.restore("live", dry_run=True)):
         with pytest.raises(errors.UnknownVerb, match=r"older version.*upgrade it"):
-            ask()
+            call()
 
 
-def test_an_audit_is_waited_for_or_not(node: FakeNode, client: Client) -> None:
-    node.ends["AUDIT"]["unreadable"] = [cid_of(b"x")]
+def test_audit_with_and_without_wait(node: FakeNode, client: Client) -> None:
+    node.responses["AUDIT"]["unreadable"] = [fake_cid(b"x")]
     begun = client.audit()
     assert (node.options, begun.is_done) == ({"wait": False}, False)
     steps: list[reports.AuditStep] = []
     audited = client.audit(wait=True, progress=steps.append)
     assert node.options == {"wait": True}
-    assert (audited.fetched_blocks, audited.unreadable, audited.is_done) == (12, [CID.parse(cid_of(b"x"))], True)
+    assert (audited.fetched_blocks, audited.unreadable, audited.is_done) == (12, [CID.parse(fake_cid(b"x"))], True)
     assert [step.phase for step in steps] == ["walk", "repair"]
     assert steps[1].left_bytes == 3 * MIB
 
 
-def test_a_scrub_a_collection_and_a_drain_tell_how_far_they_are(node: FakeNode, client: Client) -> None:
+def test_scrub_gc_and_drain_report_progress(node: FakeNode, client: Client) -> None:
     steps: list[Any] = []
     assert client.scrub(wait=True, progress=steps.append).healed_blocks == 2
     assert client.gc(dry_run=True, progress=steps.append).dry_run
@@ -83,10 +83,10 @@ def test_a_scrub_a_collection_and_a_drain_tell_how_far_they_are(node: FakeNode, 
     assert node.requests[-1] == ("FORGET", "b")
 
 
-def test_a_refusal_after_some_steps_leaves_the_connection_in_use(node: FakeNode, client: Client) -> None:
-    def refuse(talk: Talk, line: wire.Line) -> None:
-        talk.body(line.length)
-        talk.part(fake_upkeep.STEPS["DRAIN"][0])
+def test_error_after_progress_keeps_connection(node: FakeNode, client: Client) -> None:
+    def refuse(conn: FakeConnection, line: wire.Line) -> None:
+        conn.body(line.length)
+        conn.part(fake_upkeep.STEPS["DRAIN"][0])
         raise errors.TooFewNodes("the others could hold 1 copy of 2")
 
     node.hooks["DRAIN"] = refuse
@@ -97,13 +97,13 @@ def test_a_refusal_after_some_steps_leaves_the_connection_in_use(node: FakeNode,
 
 
 def test_the_status_of_nodes_with_and_without_an_audit(node: FakeNode, client: Client) -> None:
-    found = client.status()
-    assert found.health is not None
-    assert found.health.live_blocks == 100
-    assert found.audit is not None
-    assert found.audit.last_end == 1700000000
-    assert found.members == {"alive": 3}
-    assert parsing.plain(found) == node.status
+    status = client.status()
+    assert status.health is not None
+    assert status.health.live_blocks == 100
+    assert status.audit is not None
+    assert status.audit.last_end == 1700000000
+    assert status.members == {"alive": 3}
+    assert parsing.to_plain(status) == node.status
     node.status = dict(fake_upkeep.STATUS)
     assert (client.status().health, client.status().left_bytes) == (None, None)
 
@@ -116,7 +116,7 @@ def test_the_status_of_nodes_with_and_without_an_audit(node: FakeNode, client: C
         (("audit", "unreadable"), [1]), (("scrub", "bytes"), 1.5), (("scrub", "is_running"), 0),
     ],
 )
-def test_a_status_of_another_form_is_refused(
+def test_malformed_status_is_rejected(
     node: FakeNode, client: Client, where: tuple[str, ...], wrong: Any
 ) -> None:
     inner = node.status
@@ -128,19 +128,19 @@ def test_a_status_of_another_form_is_refused(
 
 
 ROWS: list[tuple[Any, dict[str, Any]]] = [
-    (reports.AuditStep, fake_upkeep.STEPS["AUDIT"][0]), (reports.Audited, fake_upkeep.ENDS["AUDIT"]),
-    (reports.ScrubStep, fake_upkeep.STEPS["SCRUB"][0]), (reports.Scrubbed, fake_upkeep.ENDS["SCRUB"]),
-    (reports.Collected, fake_upkeep.ENDS["GC"]), (reports.DrainStep, fake_upkeep.STEPS["DRAIN"][0]),
-    (reports.Drained, fake_upkeep.ENDS["DRAIN"]), (reports.Forgotten, fake_upkeep.ENDS["FORGET"]),
-    (reports.Invited, fake_upkeep.ENDS["INVITE"]), (reports.AccessToken, fake_upkeep.ENDS["TOKEN"]),
+    (reports.AuditStep, fake_upkeep.STEPS["AUDIT"][0]), (reports.Audited, fake_upkeep.RESPONSES["AUDIT"]),
+    (reports.ScrubStep, fake_upkeep.STEPS["SCRUB"][0]), (reports.Scrubbed, fake_upkeep.RESPONSES["SCRUB"]),
+    (reports.Collected, fake_upkeep.RESPONSES["GC"]), (reports.DrainStep, fake_upkeep.STEPS["DRAIN"][0]),
+    (reports.Drained, fake_upkeep.RESPONSES["DRAIN"]), (reports.Forgotten, fake_upkeep.RESPONSES["FORGET"]),
+    (reports.Invited, fake_upkeep.RESPONSES["INVITE"]), (reports.AccessToken, fake_upkeep.RESPONSES["TOKEN"]),
     (reports.Status, fake_upkeep.STATUS),
 ]
 
 
 @pytest.mark.parametrize(("shape", "row"), ROWS)
-def test_a_report_is_whole_and_of_the_right_types_or_refused(shape: Any, row: dict[str, Any]) -> None:
+def test_report_fields_are_required_and_type_checked(shape: Any, row: dict[str, Any]) -> None:
     parsed = parsing.parse(shape, row | {"later": 1})
-    assert parsing.plain(parsed).items() >= {key: row[key] for key in row if key in shape._fields}.items()
+    assert parsing.to_plain(parsed).items() >= {key: row[key] for key in row if key in shape._fields}.items()
     for key in set(shape._fields) - set(shape._field_defaults):
         with pytest.raises(errors.ProtocolError, match=key):
             parsing.parse(shape, {name: value for name, value in row.items() if name != key})

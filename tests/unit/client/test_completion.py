@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from p2pfs import daemon
 from p2pfs.cli import usage
-from p2pfs.cli.commands import VERBS
+from p2pfs.cli.commands import COMMANDS
 from p2pfs.cli.completion import bash_line, candidates, scripts
 from tests.unit.client.fake_node import FakeNode
 from tests.unit.client.runner import Runner
@@ -35,7 +35,7 @@ QUOTES = ["", "'", '"']
         ("completion ", ["bash", "zsh", "fish"], False), ("nonsense ", [], False),
     ],
 )
-def test_what_may_stand_there(line: str, words: list[str], are_files: bool) -> None:
+def test_candidates(line: str, words: list[str], are_files: bool) -> None:
     *before, current = line.split(" ")
     assert candidates.find(before, current, lambda kind, start: ["a", "-c", "b"]) == (words, are_files)
 
@@ -44,13 +44,13 @@ def test_what_may_stand_there(line: str, words: list[str], are_files: bool) -> N
     ("line", "kinds"),
     [("restore ", ["REMOVED"]), ("restore a ", ["REMOVED"]), ("ls --removed ", ["REMOVED"]), ("ls ", ["REF"])],
 )
-def test_names_that_are_gone_are_offered_where_they_mean_something(line: str, kinds: list[str]) -> None:
+def test_removed_names_are_offered_for_restore_and_ls(line: str, kinds: list[str]) -> None:
     assert candidates.find(line.split(" ")[:-1], "", lambda kind, start: [kind]).words == kinds
 
 
-def test_the_words_of_completion_are_those_of_the_usage_texts() -> None:
-    assert set(candidates.find([], "", lambda kind, start: []).words) == set(VERBS)
-    for name, values in candidates.VALUES.items():
+def test_completion_matches_usage_texts() -> None:
+    assert set(candidates.find([], "", lambda kind, start: []).words) == set(COMMANDS)
+    for name, values in candidates.FIXED_VALUES.items():
         assert name == "VERB" or all(value in usage.USAGE for value in values)
     for word in scripts.NODE_FLAGS.split():
         assert word in daemon.USAGE
@@ -60,7 +60,7 @@ def test_the_words_of_completion_are_those_of_the_usage_texts() -> None:
     st.sampled_from(NAMES) | st.text(st.characters(exclude_categories=["C", "Z"])), st.sampled_from(QUOTES),
     st.integers(0, 3),
 )
-def test_a_completed_line_has_the_word_in_it(word: str, quote: str, typed: int) -> None:
+def test_completed_line_parses_to_the_word(word: str, quote: str, typed: int) -> None:
     start = bash_line.completion(f"x get {quote}", "", word[:typed]).removesuffix(quote or "\0")
     if bash_line.parse(f"x get {quote}{start}").current != word[:typed]:
         return  # the trailing quote was part of the word
@@ -76,15 +76,15 @@ def test_bash_reads_what_was_completed_as_the_name() -> None:
     for name, quote in cases:
         done = quote + bash_line.completion(f"x get {quote}", "", name)
         lines.append(f"printf '%s\\n' {done}{'' if done[1:].endswith(quote) else quote}")
-    said = subprocess.run(
+    result = subprocess.run(
         ["bash", "--norc"], input="\n".join(lines), capture_output=True, text=True, timeout=20, check=True
     )
-    assert (said.stdout.splitlines(), said.stderr) == ([name for name, _ in cases], "")
+    assert (result.stdout.splitlines(), result.stderr) == ([name for name, _ in cases], "")
 
 
 def test_names_come_from_the_node(run: Runner, node: FakeNode) -> None:
-    node.keep({b"2024": {b"a b.jpg": b"x"}, b"x\x1b[2J": b""}, "photos")
-    node.keep(b"x", "my notes")
+    node.put({b"2024": {b"a b.jpg": b"x"}, b"x\x1b[2J": b""}, "photos")
+    node.put(b"x", "my notes")
 
     def complete(line: str, replaced: str) -> list[str]:
         done = run("__complete", "bash", f"p2pfs-cli {line}", replaced)

@@ -21,7 +21,7 @@ def healthy(name: str) -> Facts:
     )
 
 
-def found(**changes: object) -> list[tuple[str, str]]:
+def problems(**changes: object) -> list[tuple[str, str]]:
     """Return the problems that are found when node b has these facts."""
     nodes = [healthy(name) for name in NAMES]
     nodes[1] = nodes[1]._replace(**changes)
@@ -48,35 +48,35 @@ def test_nothing_is_wrong_with_a_healthy_cluster() -> None:
     ({"error": "no answer within 8 s"}, "no answer within 8 s"),
 ])
 def test_a_fault_is_found_at_the_node_that_has_it(changes: dict[str, object], said: str) -> None:
-    [(node, what)] = found(**changes)
-    assert node == "b" and said in what
+    [(node, text)] = problems(**changes)
+    assert node == "b" and said in text
 
 
-def test_the_clock_that_is_wrong_may_be_that_of_who_was_asked() -> None:
+def test_queried_node_may_have_the_wrong_clock() -> None:
     nodes = [healthy(name)._replace(clock_ahead_s=0.0 if name == "a" else 90.0) for name in NAMES]
     assert [(one.node, "behind" in one.what) for one in findings(nodes)] == [("a", True)]
 
 
-def test_a_way_that_is_closed_in_one_direction_is_told_of_who_cannot_be_reached() -> None:
-    assert found(reach=[Reach("a", "a" * 8, "timed out"), Reach("c", "c" * 8, "")]) == [
+def test_one_way_partition_is_reported_at_unreachable_node() -> None:
+    assert problems(reach=[Reach("a", "a" * 8, "timed out"), Reach("c", "c" * 8, "")]) == [
         ("a", "b cannot reach it: timed out")
     ]
 
 
-def test_settings_that_differ_are_named_with_who_has_which() -> None:
-    assert found(settings={"cluster.replicas": "2"}) == [("", "[cluster] replicas differs: 3 on a, c; 2 on b")]
+def test_differing_settings_are_listed_by_node() -> None:
+    assert problems(settings={"cluster.replicas": "2"}) == [("", "[cluster] replicas differs: 3 on a, c; 2 on b")]
 
 
-def test_an_older_version_is_nothing_wrong() -> None:
+def test_older_version_is_not_a_problem() -> None:
     nodes = [healthy("a"), Facts("b", "b" * 8, "0.9", state="alive", is_older=True, clock_ahead_s=0.0)]
-    told = findings(nodes)
-    assert [one.is_wrong for one in told] == [False, False]
-    assert "cannot be checked" in told[1].what and "0.9 on b" in told[0].what
+    results = findings(nodes)
+    assert [one.is_wrong for one in results] == [False, False]
+    assert "cannot be checked" in results[1].what and "0.9 on b" in results[0].what
 
 
-def test_nonsense_of_one_member_spoils_not_all() -> None:
-    said = b'{"name":"b","id":"bb","version":"1.0","state":"alive","settings":7}'
-    facts = read_facts(said)
+def test_malformed_facts_affect_only_their_member() -> None:
+    message = b'{"name":"b","id":"bb","version":"1.0","state":"alive","settings":7}'
+    facts = read_facts(message)
     assert (facts.name, facts.settings) == ("b", None) and "cannot be read" in (facts.error or "")
     with pytest.raises(errors.ProtocolError):
         read_facts(b'{"name":7}')

@@ -9,8 +9,8 @@ from typing import Any, NamedTuple
 import pytest
 
 from p2pfs.client import answers, reports
-from p2pfs.client.extra_fields import Grown
-from p2pfs.client.parsing import parse, plain
+from p2pfs.client.extra_fields import ExtraFields
+from p2pfs.client.parsing import parse, to_plain
 
 
 class _Row(NamedTuple):
@@ -18,14 +18,14 @@ class _Row(NamedTuple):
     size: int | None = None
 
 
-class GrownRow(Grown, _Row):
+class GrownRow(ExtraFields, _Row):
     """A response with fields that a later version added."""
 
     zone: str = "none"
     copies: int = 0
 
 
-def test_it_is_unpacked_compared_and_printed_as_before() -> None:
+def test_tuple_behavior_is_unchanged() -> None:
     row = GrownRow("a", 1, zone="here")
     name, size = row
     assert row == (name, size)
@@ -33,22 +33,22 @@ def test_it_is_unpacked_compared_and_printed_as_before() -> None:
     assert (row.zone, row.copies) == ("here", 0)
 
 
-def test_its_fields_go_to_json_and_come_from_it() -> None:
+def test_extra_fields_round_trip_through_json() -> None:
     row = GrownRow("a", 1, copies=2)
-    assert plain(row) == {"name": "a", "size": 1, "zone": "none", "copies": 2}
-    assert plain(parse(GrownRow, plain(row))) == plain(row)
+    assert to_plain(row) == {"name": "a", "size": 1, "zone": "none", "copies": 2}
+    assert to_plain(parse(GrownRow, to_plain(row))) == to_plain(row)
     assert parse(GrownRow, {"name": "a"}).zone == "none", "an older node does not say it"
 
 
 @pytest.mark.parametrize("again", [copy.copy, lambda row: pickle.loads(pickle.dumps(row)), GrownRow._replace])
-def test_a_copy_has_them(again: object) -> None:
+def test_copies_keep_extra_fields(again: object) -> None:
     row = GrownRow("a", 1, zone="here")
-    assert plain(again(row)) == plain(row)  # type: ignore[operator]
+    assert to_plain(again(row)) == to_plain(row)  # type: ignore[operator]
     assert "zone='here'" in repr(again(row))  # type: ignore[operator]
     assert row._replace(name="b", copies=3)._asdict() == {"name": "b", "size": 1, "zone": "here", "copies": 3}
 
 
-def test_an_unknown_one_is_an_error() -> None:
+def test_unknown_field_is_an_error() -> None:
     with pytest.raises(TypeError, match="colour"):
         GrownRow("a", colour="red")
 
@@ -58,13 +58,13 @@ def test_a_field_may_be_called_self_or_cls() -> None:
         self: bool
         cls: int
 
-    class Odd(Grown, _Odd):
+    class Odd(ExtraFields, _Odd):
         later: int = 0
 
     assert Odd(False, 1, later=3)._replace(self=True, cls=2)._asdict() == {"self": True, "cls": 2, "later": 3}
 
 
-SHAPES = [it for it in (vars(answers) | vars(reports)).values() if isinstance(it, type) and Grown in it.__bases__]
+SHAPES = [it for it in (vars(answers) | vars(reports)).values() if isinstance(it, type) and ExtraFields in it.__bases__]
 
 
 @pytest.mark.parametrize("shape", SHAPES)

@@ -13,8 +13,8 @@ from p2pfs import Client, errors
 from p2pfs.client.download.decrypt import read_index
 from p2pfs.client.download.encrypted_lines import read_attributes
 from p2pfs.core.protocol import wire
-from p2pfs.crypt.links import Link as SealedLink
-from tests.unit.client.fake_node import FakeNode, Talk, data_of
+from p2pfs.crypt.links import EncryptedLink as SealedLink
+from tests.unit.client.fake_node import FakeConnection, FakeNode, random_bytes
 from tests.unit.client.runner import Runner, on_terminal
 
 LARGE = wire.MAX_SMALL + 1000
@@ -48,7 +48,7 @@ def home(here: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
 
 
 @pytest.mark.parametrize("encrypt", [False, True])
-def test_a_home_is_stored_but_for_what_is_named(node: FakeNode, client: Client, home: Path, encrypt: bool) -> None:
+def test_unstorable_entries_are_skipped_and_reported(node: FakeNode, client: Client, home: Path, encrypt: bool) -> None:
     stored = client.store(home, strict=False, encrypt=encrypt)
     assert {(os.path.basename(one.path), one.kind) for one in stored.left_out} == {
         ("agent", "special"), ("fifo", "special"), ("gone", "unread"), ("secret", "unread"), ("locked", "unread"),
@@ -61,13 +61,13 @@ def test_a_home_is_stored_but_for_what_is_named(node: FakeNode, client: Client, 
         assert node.trees[str(stored.cid)] == {b"notes": b"notes"}
 
 
-def test_what_was_written_before_is_refused_as_it_was(node: FakeNode, client: Client, home: Path) -> None:
+def test_library_store_is_strict_by_default(node: FakeNode, client: Client, home: Path) -> None:
     with pytest.raises(errors.Refused, match="agent' is a socket"):
         client.store(home)
     assert not node.pinned
 
 
-def test_what_the_user_named_and_what_is_all_unreadable_is_an_error(node: FakeNode, client: Client, home: Path) -> None:
+def test_unreadable_root_or_all_entries_is_an_error(node: FakeNode, client: Client, home: Path) -> None:
     for path in (home / "secret", home / "locked", home / "fifo"):
         with pytest.raises(errors.Refused, match=path.name):
             client.store(path, strict=False)
@@ -77,7 +77,7 @@ def test_what_the_user_named_and_what_is_all_unreadable_is_an_error(node: FakeNo
     assert not node.pinned
 
 
-class Writer:
+class ConcurrentWriter:
     """Modifies a file whenever it is read from offset 0."""
 
     def __init__(self, path: Path, write: Callable[[int], None]) -> None:
@@ -101,12 +101,12 @@ def test_files_that_are_written_to(
     path = here / "d" / "file"
     path.parent.mkdir()
     (here / "d" / "other").write_text("other")
-    first, later = data_of(size), data_of(size + 1)[:size]
+    first, later = random_bytes(size), random_bytes(size + 1)[:size]
 
     def store(write: Callable[[int], None]) -> tuple[bytes, list[str]]:
         path.write_bytes(first)
         with monkeypatch.context() as patch:
-            patch.setattr(os, "pread", Writer(path, write).pread)
+            patch.setattr(os, "pread", ConcurrentWriter(path, write).pread)
             stored = client.store(here / "d", strict=False, encrypt=encrypt)
         cid, _, key = (stored.link or str(stored.cid)).partition("#")
         with client.open(f"{cid}/file" + (f"#{key}" if key else "")) as file:
@@ -126,10 +126,10 @@ def test_files_that_are_written_to(
     assert store(change) == (later, ["changed"])
 
 
-def test_an_older_node_gets_what_it_knows(node: FakeNode, client: Client, here: Path) -> None:
-    def store(talk: Talk, line: wire.Line) -> None:
-        talk.body(line.length)
-        assert wire.parse_record(talk.line()).verb.name == "LIVE"
+def test_store_falls_back_without_live_record(node: FakeNode, client: Client, here: Path) -> None:
+    def store(conn: FakeConnection, line: wire.Line) -> None:
+        conn.body(line.length)
+        assert wire.parse_record(conn.line()).verb.name == "LIVE"
         del node.hooks["STORE"]
         raise errors.UnknownVerb("'LIVE' is not one of FILE SMALL")
 
@@ -138,7 +138,7 @@ def test_an_older_node_gets_what_it_knows(node: FakeNode, client: Client, here: 
     assert client.store(here / "f", strict=False).left_out == []
 
 
-def test_the_command_names_what_is_missing_and_says_so_by_its_exit_code(run: Runner, node: FakeNode) -> None:
+def test_command_reports_skipped_entries_and_exits_10(run: Runner, node: FakeNode) -> None:
     folder = run.folder / "d"
     folder.mkdir()
     (folder / "notes").touch()
@@ -156,7 +156,7 @@ def test_the_command_names_what_is_missing_and_says_so_by_its_exit_code(run: Run
     assert (named.returncode, named.stdout.split()[1:]) == (10, [b"d"])
 
 
-def test_two_files_of_one_name_are_told_of(run: Runner, node: FakeNode) -> None:
+def test_name_clash_is_reported(run: Runner, node: FakeNode) -> None:
     for folder in ("a", "b"):
         (run.folder / folder).mkdir()
         (run.folder / folder / "x").write_text(folder)
@@ -168,20 +168,20 @@ def test_two_files_of_one_name_are_told_of(run: Runner, node: FakeNode) -> None:
     assert (done.returncode, done.stdout) == (2, b"")
 
 
-def test_a_terminal_is_told_once_what_will_be_lost(run: Runner, node: FakeNode) -> None:
+def test_lost_modes_warning_is_shown_once(run: Runner, node: FakeNode) -> None:
     for name, mode in (("tool", 0o755), ("diary", 0o600), ("notes", 0o644)):
         (run.folder / name).write_text(name)
         (run.folder / name).chmod(mode)
     assert "will not be" not in on_terminal(run, "store", "notes")[1]
-    said = on_terminal(run, "store", "tool", "notes", "diary")[1]
-    assert said.count("some files are executable or private, which they will not be when you get them back") == 1
+    messages = on_terminal(run, "store", "tool", "notes", "diary")[1]
+    assert messages.count("some files are executable or private, which they will not be when you get them back") == 1
     assert run("store", "tool").stderr == b""
 
 
-def test_an_older_node_that_keeps_no_modes_is_told_of(node: FakeNode, client: Client, here: Path) -> None:
-    def store(talk: Talk, line: wire.Line) -> None:
-        talk.body(line.length)
-        raise errors.UnknownVerb(f"{talk.line()!r} is not one of FILE SMALL")
+def test_preserve_on_older_node_is_unsupported(node: FakeNode, client: Client, here: Path) -> None:
+    def store(conn: FakeConnection, line: wire.Line) -> None:
+        conn.body(line.length)
+        raise errors.UnknownVerb(f"{conn.line()!r} is not one of FILE SMALL")
 
     node.hooks["STORE"] = store
     (here / "f").write_text("f")
@@ -206,14 +206,14 @@ def test_an_encrypted_directory_keeps_modes_and_times_where_no_node_sees_them(
     stored = client.store(here / "d", encrypt=True, preserve=True)
     assert "META" not in node.records
     key, deadline = SealedLink.parse(str(stored.link)).value, client._deadline()
-    found = read_attributes(client._calls, stored.cid, key, deadline)
-    assert found is not None and found[0] == (0o700, (0, 5))
-    rows = found.beside(read_index(client._calls, stored.cid, key, deadline))
+    table = read_attributes(client._calls, stored.cid, key, deadline)
+    assert table is not None and table[0] == (0o700, (0, 5))
+    rows = table.zip_rows(read_index(client._calls, stored.cid, key, deadline))
     assert {row.name: kept for row, kept in rows if kept is not None} == {
         "a": (0o700, (0, 5)), "x": (0o600, (0, 1)), "y": (0o601, (1, 1)), "b": (0o602, (2, 1)),
         "link": (None, (-1, 999_999_999)),
     }
-    assert len(found) == 6
+    assert len(table) == 6
     plain = client.store(here / "d", encrypt=True)
     assert read_attributes(client._calls, plain.cid, SealedLink.parse(str(plain.link)).value, deadline) is None
     assert client.store(here / "d/a/x", encrypt=True, preserve=True).lost == ["private"]

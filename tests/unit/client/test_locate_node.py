@@ -40,7 +40,7 @@ def settings(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return path
 
 
-def place(words: str = "", **environment: str) -> NodeLocation:
+def locate(words: str = "", **environment: str) -> NodeLocation:
     """Resolve the node for the options `node tls_dir cluster`, where - stands for an omitted one."""
     given = [None if word == "-" else word for word in (words.split() or "---")]
     with pytest.MonkeyPatch.context() as patch:
@@ -49,34 +49,34 @@ def place(words: str = "", **environment: str) -> NodeLocation:
         return find(NodeLocation(given[0] or "", given[1]), given[2], read_settings)
 
 
-def test_the_highest_rank_that_says_it_wins() -> None:
+def test_precedence() -> None:
     home, work = NodeLocation("nas:4801", "/tls/home"), NodeLocation("work:4801", "/tls/work")
-    assert place() == home
-    assert place(CLUSTER="work") == place("- - work") == place("- - work", NODE="x:1", TLS_DIR="/x") == work
-    assert place(NODE="x:1") == place("x:1 - -") == NodeLocation("x:1", "/tls/home")
-    assert place(NODE="x:1", TLS_DIR="/x") == place("x:1 - -", TLS_DIR="/x") == NodeLocation("x:1", "/x")
-    assert place("- /x work") == NodeLocation("work:4801", "/x")
-    assert place("- - here").node == place("/run/here.sock - -").node == "/run/here.sock"
+    assert locate() == home
+    assert locate(CLUSTER="work") == locate("- - work") == locate("- - work", NODE="x:1", TLS_DIR="/x") == work
+    assert locate(NODE="x:1") == locate("x:1 - -") == NodeLocation("x:1", "/tls/home")
+    assert locate(NODE="x:1", TLS_DIR="/x") == locate("x:1 - -", TLS_DIR="/x") == NodeLocation("x:1", "/x")
+    assert locate("- /x work") == NodeLocation("work:4801", "/x")
+    assert locate("- - here").node == locate("/run/here.sock - -").node == "/run/here.sock"
 
 
-def test_what_contradicts_itself_or_is_not_there_is_told() -> None:
+def test_conflicting_or_unknown_selection_is_reported() -> None:
     with pytest.raises(errors.UsageError, match="--node and --cluster both select a node"):
-        place("x:1 - work")
+        locate("x:1 - work")
     with pytest.raises(errors.UsageError, match=r"\$P2PFS_NODE and \$P2PFS_CLUSTER"):
-        place(NODE="x:1", CLUSTER="work")
+        locate(NODE="x:1", CLUSTER="work")
     with pytest.raises(errors.UsageError, match=r"no \[cluster wrok\]; did you mean work\?"):
-        place("- - wrok")
+        locate("- - wrok")
     with pytest.raises(errors.UsageError, match="there are work, here, half"):
-        place("- - x")
+        locate("- - x")
     with pytest.raises(errors.ConfigError, match=r"\[cluster half\] does not set node"):
-        place("- - half")
+        locate("- - half")
 
 
 def test_without_client_ini_it_is_the_default_node(settings: Path) -> None:
     settings.unlink()
-    assert place().node == "/data/p2pfs/control.sock"
+    assert locate().node == "/data/p2pfs/control.sock"
     with pytest.raises(errors.UsageError, match=r"no \[cluster work\], nor any other"):
-        place("- - work")
+        locate("- - work")
 
 
 @pytest.mark.parametrize(
@@ -87,19 +87,19 @@ def test_without_client_ini_it_is_the_default_node(settings: Path) -> None:
         ("[client]\nnode = $HOME/control.sock\n", "not expanded here"),
     ],
 )
-def test_a_slip_in_client_ini_is_told_with_its_line(settings: Path, text: str, says: str) -> None:
+def test_client_ini_error_names_its_line(settings: Path, text: str, says: str) -> None:
     settings.write_text(text)
     with pytest.raises(errors.ConfigError, match=rf"client\.ini line \d.*{says}"):
-        place()
+        locate()
 
 
 def test_the_example_of_the_usage_text_can_be_copied(settings: Path) -> None:
     settings.write_text(grammar.section("~/.config/p2pfs/client.ini"))
-    found = read_settings()
-    assert (found.client.node, [*found.clusters], found.encrypt) == ("nas:4801", ["work"], "never")
+    loaded = read_settings()
+    assert (loaded.client.node, [*loaded.clusters], loaded.encrypt) == ("nas:4801", ["work"], "never")
 
 
-def test_programs_name_a_cluster_as_well() -> None:
+def test_client_accepts_cluster_name() -> None:
     with Client(cluster="here") as client:
         assert client.address == "/run/here.sock"
     assert read_settings() == Settings(

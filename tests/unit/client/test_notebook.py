@@ -8,14 +8,14 @@ from collections.abc import Iterator
 from typing import Any
 
 from p2pfs.client.answers import Repinned, Restored
-from p2pfs.client.notebook import as_json, readable
+from p2pfs.client.notebook import add_notebook_repr, as_json
 from p2pfs.core.ipld.cid import CID
 
 TEXT = "bafkreibxtagdhfi542yoiugdoansdg7652jqkrdql5rxzuivrnrye65tsa"
 RESTORED = Restored(CID.parse(TEXT), "<b>")
 
 
-class Shown(Restored):
+class LocalResponse(Restored):
     """A subclass local to this module, so that patching it affects no other test."""
 
 
@@ -41,9 +41,9 @@ class Printer:
         self.seen += repr(value)
 
 
-def test_an_answer_shows_itself() -> None:
-    readable(globals())
-    shown: Any = Shown(*RESTORED)
+def test_html_and_pretty_repr() -> None:
+    add_notebook_repr(globals())
+    shown: Any = LocalResponse(*RESTORED)
     assert shown._repr_html_() == (
         f"<table><tr><th>cid</th><td>{TEXT}</td></tr><tr><th>name</th><td>&lt;b&gt;</td></tr></table>"
     )

@@ -15,12 +15,12 @@ from hypothesis import strategies as st
 
 from p2pfs import errors
 from p2pfs.cli import examples, help_pages, usage
-from p2pfs.cli.commands import VERBS
+from p2pfs.cli.commands import COMMANDS
 from p2pfs.cli.grammar import PROGRAM, grammar
 
 OPTIONS = sorted(set(re.findall(r"--?[a-z][a-z-]*(?:=[A-Z]+)?", usage.USAGE.partition("\n\nREF,")[0])))
 WORDS = st.one_of(
-    st.sampled_from([*VERBS, "x", "-", "--", "-qh", "-ox", "-photos"]), st.sampled_from(OPTIONS),
+    st.sampled_from([*COMMANDS, "x", "-", "--", "-qh", "-ox", "-photos"]), st.sampled_from(OPTIONS),
     st.sampled_from(OPTIONS).map(lambda option: option[:5]),
 )
 
@@ -30,31 +30,31 @@ def parsed(text: str, words: list[str]) -> dict[str, Any] | str:
     shown = io.StringIO()
     try:
         with contextlib.redirect_stdout(shown):
-            found = {name: value for name, value in docopt(text, words, version="v").items() if value}
+            options = {name: value for name, value in docopt(text, words, version="v").items() if value}
             # With the full text, REF is always a list, because some commands take several.
-            if isinstance(ref := found.get("REF"), str):
-                found["REF"] = [ref]
-            return found
+            if isinstance(ref := options.get("REF"), str):
+                options["REF"] = [ref]
+            return options
     except DocoptExit:
         return "misused"
     except SystemExit:
         return "the version" if shown.getvalue() == "v\n" else "help"  # `help_pages` selects the help text
 
 
-@given(st.sampled_from(list(VERBS)), st.lists(WORDS, max_size=4), st.randoms())
-def test_a_verbs_own_part_says_the_same(verb: str, others: list[str], random: Any) -> None:
+@given(st.sampled_from(list(COMMANDS)), st.lists(WORDS, max_size=4), st.randoms())
+def test_partial_grammar_parses_like_full_usage(verb: str, others: list[str], random: Any) -> None:
     words = [verb, *others]
     random.shuffle(words)
     assert parsed(grammar(words), words) == parsed(usage.USAGE, words)
 
 
-def test_each_verb_has_a_part_of_its_own() -> None:
-    for verb in VERBS:
+def test_partial_grammar_is_small() -> None:
+    for verb in COMMANDS:
         assert len(grammar([verb])) < len(usage.USAGE) / 2
 
 
-@pytest.mark.parametrize("verb", VERBS)
-def test_each_verb_has_a_page_with_its_options_and_examples_that_can_be_typed(verb: str) -> None:
+@pytest.mark.parametrize("verb", COMMANDS)
+def test_help_page_has_options_and_valid_examples(verb: str) -> None:
     page = help_pages.page(verb)
     assert re.match(rf"{PROGRAM} {verb}( [a-z]+)?: ", page)
     named = re.findall(r"--[a-z][a-z-]+", page.partition("\nUsage:\n")[2].partition("\n\n")[0])
@@ -68,10 +68,10 @@ def test_each_verb_has_a_page_with_its_options_and_examples_that_can_be_typed(ve
 
 
 def test_help_is_about_the_verb_that_was_named() -> None:
-    assert help_pages.asked_with(["--help"]) == help_pages.asked_with(["--timeout", "5s", "--help"]) == usage.USAGE
-    assert help_pages.asked_with(["--timeout", "5s", "rm", "-h"]) == help_pages.page("rm")
+    assert help_pages.help_for(["--help"]) == help_pages.help_for(["--timeout", "5s", "--help"]) == usage.USAGE
+    assert help_pages.help_for(["--timeout", "5s", "rm", "-h"]) == help_pages.page("rm")
     with pytest.raises(errors.UsageError, match="did you mean store"):
-        help_pages.asked_with(["add", "--help"])
+        help_pages.help_for(["add", "--help"])
 
 
 @pytest.mark.parametrize("words", [

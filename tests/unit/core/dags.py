@@ -7,14 +7,14 @@ from collections.abc import Iterable, Iterator
 
 from p2pfs import errors
 from p2pfs.core.ipld import dag, dagpb, unixfs
-from p2pfs.core.ipld.balanced import BalancedLayout, Block, Link
-from p2pfs.core.ipld.chunker import Cutter
+from p2pfs.core.ipld.balanced import BalancedLayout, Block, DagLink
+from p2pfs.core.ipld.chunker import Chunker
 from p2pfs.core.ipld.cid import CID, DAG_PB, RAW
 from p2pfs.core.ipld.multihash import SHA2_256, matches, multihash
 from p2pfs.core.ipld.profile import Profile
 
 
-class Blocks:
+class BlockDict:
     """Blocks by multihash. Pass `load` to the DAG functions; `loaded` records what they requested."""
 
     def __init__(self, blocks: Iterable[Block] = ()) -> None:
@@ -22,9 +22,9 @@ class Blocks:
         self.data: dict[bytes, bytes] = {}
         self.loaded: list[CID] = []
         for block in blocks:
-            self.put(block)
+            self.download(block)
 
-    def put(self, block: Block, keeps: bool = True) -> CID:
+    def download(self, block: Block, keeps: bool = True) -> CID:
         """Store a block, or without `keeps` only its size."""
         self.sizes[block.cid.multihash] = len(block.data)
         if keeps:
@@ -61,34 +61,34 @@ def file_node(children: Iterable[tuple[CID, int]]) -> Block:
     return node([(cid, b"", size) for cid, size in children], unixfs.encode_file([size for _, size in children]))
 
 
-def add_file(pieces: Iterable[bytes], profile: Profile, store: Blocks, keeps: bool = True) -> Link:
+def add_file(pieces: Iterable[bytes], profile: Profile, store: BlockDict, keeps: bool = True) -> DagLink:
     """Build a file from pieces of any length, buffering one chunker window at a time."""
-    cutter = Cutter(profile)
+    chunker = Chunker(profile)
     layout = BalancedLayout(profile)
     buffer = bytearray()
 
     def leaf(is_end: bool) -> None:
-        length = cutter.cuts(buffer[: cutter.window_bytes], is_end)[0]
+        length = chunker.split(buffer[: chunker.window_bytes], is_end)[0]
         data = bytes(buffer[:length])
         del buffer[:length]
         cid = CID(RAW, multihash(profile.hash_code, data))
-        store.put(Block(cid, data), keeps)
-        for block in layout.add(Link(cid, length, length)):
-            store.put(block)
+        store.download(Block(cid, data), keeps)
+        for block in layout.add(DagLink(cid, length, length)):
+            store.download(block)
 
     for piece in pieces:
         buffer += piece
-        while len(buffer) >= cutter.window_bytes:
+        while len(buffer) >= chunker.window_bytes:
             leaf(is_end=False)
     while buffer:
         leaf(is_end=True)
     link, blocks = layout.finish()
     for block in blocks:
-        store.put(block)
+        store.download(block)
     return link
 
 
-def content(store: Blocks, cid: CID, start: int = 0, stop: int = 1 << 62) -> Iterator[memoryview]:
+def content(store: BlockDict, cid: CID, start: int = 0, stop: int = 1 << 62) -> Iterator[memoryview]:
     """Yield a file's bytes through `dag.spans`."""
     if cid.codec == RAW:
         stop = min(stop, len(store.block(cid)))
@@ -96,7 +96,7 @@ def content(store: Blocks, cid: CID, start: int = 0, stop: int = 1 << 62) -> Ite
         yield dag.span_payload(span, store.block(span.cid))
 
 
-def sha256_of(store: Blocks, cid: CID) -> tuple[int, str]:
+def sha256_of(store: BlockDict, cid: CID) -> tuple[int, str]:
     """Return a file's size and SHA-256."""
     hasher, size = hashlib.sha256(), 0
     for piece in content(store, cid):

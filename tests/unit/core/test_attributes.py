@@ -7,12 +7,12 @@ from typing import Any
 import pytest
 
 from p2pfs.core.ipld import dag
-from p2pfs.core.ipld.balanced import BalancedLayout, Block, Link, small_file
-from p2pfs.core.ipld.directory import Entry, build_directory, build_symlink
+from p2pfs.core.ipld.balanced import BalancedLayout, Block, DagLink, small_file
+from p2pfs.core.ipld.directory import DirEntry, build_directory, build_symlink
 from p2pfs.core.ipld.multihash import SHA2_256
 from p2pfs.core.ipld.profile import Profile
 from p2pfs.core.ipld.unixfs import encode_attributes
-from tests.unit.core.dags import Blocks, raw
+from tests.unit.core.dags import BlockDict, raw
 
 BEGIN_S = 1655158632
 TREE = {
@@ -24,28 +24,28 @@ TREE = {
 }
 
 
-def named(link: Link) -> str:
+def cid_v0(link: DagLink) -> str:
     return str(link.cid._replace(version=0))
 
 
 def test_a_file_has_the_cid_that_kubo_gives() -> None:
     link, _ = small_file(b"", encode_attributes(0o100640, (1604320482, 0)), SHA2_256)
-    assert named(link) == "QmYkvboLsvLFcSYmqVJRxvBdYRQLroLv9kELf3LRiCqBri"
+    assert cid_v0(link) == "QmYkvboLsvLFcSYmqVJRxvBdYRQLroLv9kELf3LRiCqBri"
     link, _ = small_file(b"", encode_attributes(0o764, (1603539720, 54321)), SHA2_256)
-    assert named(link) == "QmUkxrtBA8tPjwCYz1HrsoRfDz6NgKut3asVeHVQNH4C8L"
+    assert cid_v0(link) == "QmUkxrtBA8tPjwCYz1HrsoRfDz6NgKut3asVeHVQNH4C8L"
 
 
 def test_a_tree_has_the_cids_that_kubo_gives() -> None:
     seen = set()
 
-    def entry(name: bytes, link: Link) -> Entry:
-        seen.add(named(link))
-        return Entry(name, link.cid._replace(version=0), link.tsize)
+    def entry(name: bytes, link: DagLink) -> DirEntry:
+        seen.add(cid_v0(link))
+        return DirEntry(name, link.cid._replace(version=0), link.tsize)
 
-    def file(name: bytes, later_s: int) -> Entry:
+    def file(name: bytes, later_s: int) -> DirEntry:
         return entry(name, small_file(b"", encode_attributes(0o644, (BEGIN_S + later_s, 0)), SHA2_256)[0])
 
-    def folder(name: bytes, later_s: int, *entries: Entry, mode: int = 0o755) -> Entry:
+    def folder(name: bytes, later_s: int, *entries: DirEntry, mode: int = 0o755) -> DirEntry:
         return entry(name, build_directory(entries, Profile(), encode_attributes(mode, (BEGIN_S + later_s, 0)))[0])
 
     link = entry(b"link1", build_symlink(b"../sub2/file3", Profile(), encode_attributes(None, (BEGIN_S + 20, 0)))[0])
@@ -58,7 +58,7 @@ def test_a_tree_has_the_cids_that_kubo_gives() -> None:
 
 
 @pytest.mark.parametrize(("mode", "mtime"), [(0, (0, 0)), (0o7777, (-1, 999_999_999)), (None, (1 << 40, 1))])
-def test_what_is_kept_is_read(mode: int | None, mtime: tuple[int, int]) -> None:
+def test_attributes_round_trip(mode: int | None, mtime: tuple[int, int]) -> None:
     for build in (build_directory, build_symlink):
         what: Any = [] if build is build_directory else b"target"
         link, made = build(what, Profile(), encode_attributes(mode, mtime))
@@ -67,22 +67,22 @@ def test_what_is_kept_is_read(mode: int | None, mtime: tuple[int, int]) -> None:
         assert (found.get("mode"), found["mtime"]) == (mode, [*mtime])
 
 
-def test_a_file_keeps_the_leaves_that_it_has_anyway() -> None:
-    profile, blocks = Profile(max_links=2).with_chunk(8), Blocks()
-    leaves = [blocks.put(raw(bytes([number]) * 8)) for number in range(5)]
+def test_attributes_do_not_change_leaves() -> None:
+    profile, blocks = Profile(max_links=2).with_chunk(8), BlockDict()
+    leaves = [blocks.download(raw(bytes([number]) * 8)) for number in range(5)]
     layout = BalancedLayout(profile, encode_attributes(0o600, (1, 2)))
-    done = [block for leaf in leaves for block in layout.add(Link(leaf, 8, 8))]
+    done = [block for leaf in leaves for block in layout.add(DagLink(leaf, 8, 8))]
     root, rest = layout.finish()
     for block in (*done, *rest):
-        blocks.put(block)
+        blocks.download(block)
     assert [span.cid for span in dag.spans(blocks.load, root.cid, 0, 40)] == leaves
     *others, found = [dag.describe(block.cid, block.data) for block in (*done, *rest)]
     assert found == {"type": "file", "size": 40, "mode": 0o600, "mtime": [1, 2]}
     assert not any("mode" in other for other in others)
 
 
-def test_a_sharded_directory_keeps_them_in_its_root() -> None:
-    entries = [Entry(b"%0200d" % number, raw(b"").cid, 0) for number in range(2000)]
+def test_hamt_keeps_attributes_in_root() -> None:
+    entries = [DirEntry(b"%0200d" % number, raw(b"").cid, 0) for number in range(2000)]
     plain, _ = build_directory(entries, Profile())
     link, made = build_directory(entries, Profile(), encode_attributes(0o755, (1, 2)))
     *others, found = [dag.describe(block.cid, block.data) for block in made]

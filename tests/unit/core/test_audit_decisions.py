@@ -6,155 +6,164 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from p2pfs.core.health import Figures, total
-from p2pfs.core.repair.audit import Live, Stand, Task, count_state, decide, is_in_charge, owners, wanted
+from p2pfs.core.health import AuditCounts, total
+from p2pfs.core.repair.audit import (
+    AuditAction,
+    LiveBlock,
+    ShardView,
+    count_group,
+    decide,
+    is_counter,
+    owners,
+    target_replicas,
+)
 
 BLOCK = b"\x12\x20" + bytes(32)
 ORDER = ("a", "b", "c", "d")
 
 
-def leaf(copies: int = 2) -> Live:
-    return Live(BLOCK, copies, 1000, False)
+def leaf(copies: int = 2) -> LiveBlock:
+    return LiveBlock(BLOCK, copies, 1000, False)
 
 
-def branch(copies: int = 2) -> Live:
-    return Live(BLOCK, copies, 1000, True)
+def branch(copies: int = 2) -> LiveBlock:
+    return LiveBlock(BLOCK, copies, 1000, True)
 
 
-def stand(me: str, order: tuple[str, ...] = ORDER, reachable: str = "abcd", possible: int | None = None) -> Stand:
-    return Stand(me, order, frozenset(reachable), len(order) if possible is None else possible)
+def view(me: str, order: tuple[str, ...] = ORDER, reachable: str = "abcd", eligible: int | None = None) -> ShardView:
+    return ShardView(me, order, frozenset(reachable), len(order) if eligible is None else eligible)
 
 
 IDS = st.sampled_from("abcdef")
-LIVES = st.builds(Live, st.just(BLOCK), st.integers(0, 8), st.integers(0, 2**21), st.booleans())
-STANDS = st.builds(
-    Stand, IDS, st.lists(IDS, unique=True).map(tuple), st.frozensets(IDS), st.integers(0, 8)
+LIVE_BLOCKS = st.builds(LiveBlock, st.just(BLOCK), st.integers(0, 8), st.integers(0, 2**21), st.booleans())
+VIEWS = st.builds(
+    ShardView, IDS, st.lists(IDS, unique=True).map(tuple), st.frozensets(IDS), st.integers(0, 8)
 )
 
 
 @pytest.mark.parametrize(("me", "live", "is_here", "task"), [
-    ("b", leaf(), False, Task.FETCH),
-    ("b", leaf(), True, Task.NONE),
-    ("a", leaf(), True, Task.COUNT),
-    ("a", leaf(), False, Task.COUNT | Task.FETCH),
-    ("c", leaf(), True, Task.GIVE_UP),
-    ("c", leaf(), False, Task.NONE),
-    ("d", branch(), False, Task.FETCH),
-    ("d", branch(), True, Task.NONE),
-    ("x", branch(), False, Task.FETCH),
-    ("x", branch(), True, Task.GIVE_UP),
-    ("x", leaf(), True, Task.GIVE_UP),
-    ("a", leaf(0), False, Task.NONE),
-    ("c", leaf(0), True, Task.NONE),
-    ("x", branch(0), False, Task.NONE),
-    ("a", None, True, Task.COLLECT),
-    ("c", None, True, Task.COLLECT),
-    ("a", None, False, Task.NONE),
+    ("b", leaf(), False, AuditAction.FETCH),
+    ("b", leaf(), True, AuditAction.NONE),
+    ("a", leaf(), True, AuditAction.COUNT),
+    ("a", leaf(), False, AuditAction.COUNT | AuditAction.FETCH),
+    ("c", leaf(), True, AuditAction.DROP),
+    ("c", leaf(), False, AuditAction.NONE),
+    ("d", branch(), False, AuditAction.FETCH),
+    ("d", branch(), True, AuditAction.NONE),
+    ("x", branch(), False, AuditAction.FETCH),
+    ("x", branch(), True, AuditAction.DROP),
+    ("x", leaf(), True, AuditAction.DROP),
+    ("a", leaf(0), False, AuditAction.NONE),
+    ("c", leaf(0), True, AuditAction.NONE),
+    ("x", branch(0), False, AuditAction.NONE),
+    ("a", None, True, AuditAction.COLLECT),
+    ("c", None, True, AuditAction.COLLECT),
+    ("a", None, False, AuditAction.NONE),
 ])
-def test_the_cases_of_the_design(me: str, live: Live | None, is_here: bool, task: Task) -> None:
-    assert decide(stand(me), live, is_here) == task
+def test_decision_table(me: str, live: LiveBlock | None, is_here: bool, task: AuditAction) -> None:
+    assert decide(view(me), live, is_here) == task
 
 
-def test_a_pin_that_wants_more_than_there_are_members_gets_them_all() -> None:
-    assert owners(stand("a"), leaf(9)) == ORDER and wanted(stand("a"), leaf(9)) == 4
+def test_replicas_are_capped_by_member_count() -> None:
+    assert owners(view("a"), leaf(9)) == ORDER and target_replicas(view("a"), leaf(9)) == 4
 
 
-def test_those_that_may_own_nothing_stand_last_and_own_nothing() -> None:
-    assert owners(stand("a", possible=1), leaf(3)) == ("a",)
-    assert owners(stand("a", possible=0), leaf(3)) == ("a",), "somebody has to"
+def test_ineligible_members_own_nothing() -> None:
+    assert owners(view("a", eligible=1), leaf(3)) == ("a",)
+    assert owners(view("a", eligible=0), leaf(3)) == ("a",), "somebody has to"
 
 
-def test_the_first_that_can_be_reached_is_in_charge() -> None:
-    assert [id for id in ORDER if is_in_charge(stand(id, reachable="cd"))] == ["a", "b", "c"]
-    assert [id for id in "cd" if is_in_charge(stand(id, reachable="cd"))] == ["c"]
-    assert not is_in_charge(stand("x"))
+def test_first_reachable_member_counts() -> None:
+    assert [id for id in ORDER if is_counter(view(id, reachable="cd"))] == ["a", "b", "c"]
+    assert [id for id in "cd" if is_counter(view(id, reachable="cd"))] == ["c"]
+    assert not is_counter(view("x"))
 
 
-def test_who_drains_alone_keeps_what_nobody_else_can_hold() -> None:
-    assert decide(stand("a", order=()), leaf(), True) == Task.NONE
-    assert decide(stand("a", order=()), branch(), True) == Task.NONE
+def test_last_draining_node_keeps_blocks() -> None:
+    assert decide(view("a", order=()), leaf(), True) == AuditAction.NONE
+    assert decide(view("a", order=()), branch(), True) == AuditAction.NONE
 
 
-@given(STANDS, LIVES, st.booleans())
-def test_fetch_and_giving_up_exclude_each_other(stand: Stand, live: Live, is_here: bool) -> None:
+@given(VIEWS, LIVE_BLOCKS, st.booleans())
+def test_fetch_and_drop_are_exclusive(stand: ShardView, live: LiveBlock, is_here: bool) -> None:
     task, holders = decide(stand, live, is_here), owners(stand, live)
-    is_mine = stand.me in holders or (live.is_branch and live.copies > 0)
-    assert (Task.FETCH in task) == (is_mine and not is_here)
-    assert (Task.GIVE_UP in task) == (is_here and bool(holders) and stand.me not in holders)
-    assert Task.COLLECT not in task, "a wanted block is never collected"
-    assert (Task.COUNT in task) == (live.copies > 0 and is_in_charge(stand))
+    is_mine = stand.me in holders or (live.is_branch and live.replicas > 0)
+    assert (AuditAction.FETCH in task) == (is_mine and not is_here)
+    assert (AuditAction.DROP in task) == (is_here and bool(holders) and stand.me not in holders)
+    assert AuditAction.COLLECT not in task, "a wanted block is never collected"
+    assert (AuditAction.COUNT in task) == (live.replicas > 0 and is_counter(stand))
 
 
-@given(STANDS, LIVES)
-def test_owners_are_the_first_of_the_order_and_as_many_as_wanted(stand: Stand, live: Live) -> None:
+@given(VIEWS, LIVE_BLOCKS)
+def test_owners_are_the_first_of_the_order_and_as_many_as_wanted(stand: ShardView, live: LiveBlock) -> None:
     holders = owners(stand, live)
     assert len(set(holders)) == len(holders)
-    if live.copies == 0:
+    if live.replicas == 0:
         assert holders == ()
     elif live.is_branch:
         assert holders == stand.order
     else:
         assert holders == stand.order[: len(holders)]
-        assert len(holders) == min(wanted(stand, live), len(stand.order))
+        assert len(holders) == min(target_replicas(stand, live), len(stand.order))
 
 
-@given(STANDS, LIVES)
-def test_exactly_one_is_in_charge_when_all_see_the_same(stand: Stand, live: Live) -> None:
-    there = [id for id in stand.order if id in stand.reachable]
-    in_charge = [id for id in there if is_in_charge(stand._replace(me=id))]
-    assert in_charge == there[:1]
+@given(VIEWS, LIVE_BLOCKS)
+def test_exactly_one_counter_with_equal_views(stand: ShardView, live: LiveBlock) -> None:
+    reachable = [id for id in stand.order if id in stand.reachable]
+    counters = [id for id in reachable if is_counter(stand._replace(me=id))]
+    assert counters == reachable[:1]
 
 
-@given(STANDS, LIVES, LIVES, st.booleans())
-def test_alike_blocks_are_treated_alike(stand: Stand, live: Live, other: Live, is_here: bool) -> None:
+@given(VIEWS, LIVE_BLOCKS, LIVE_BLOCKS, st.booleans())
+def test_alike_blocks_are_treated_alike(stand: ShardView, live: LiveBlock, other: LiveBlock, is_here: bool) -> None:
     alike = live._replace(block=b"\x12\x20" + bytes(31) + b"\1", size=other.size)
     assert decide(stand, alike, is_here) == decide(stand, live, is_here)
     assert owners(stand, alike) == owners(stand, live)
 
 
-class Counting(NamedTuple):
+class CountCase(NamedTuple):
     copies: int
     is_certain: bool
     kinds: set[str]
 
 
 @pytest.mark.parametrize("case", [
-    Counting(5, True, {"live"}),
-    Counting(3, False, {"live"}),
-    Counting(2, True, {"live", "below"}),
-    Counting(1, True, {"live", "below", "single"}),
-    Counting(0, True, {"live", "below", "lost"}),
-    Counting(0, False, {"live", "below", "silent"}),
+    CountCase(5, True, {"live"}),
+    CountCase(3, False, {"live"}),
+    CountCase(2, True, {"live", "below"}),
+    CountCase(1, True, {"live", "below", "single"}),
+    CountCase(0, True, {"live", "below", "lost"}),
+    CountCase(0, False, {"live", "below", "silent"}),
 ])
 @pytest.mark.parametrize("live", [leaf(3), branch(3)], ids=["leaf", "branch"])
-def test_what_a_block_adds_to_the_figures(case: Counting, live: Live) -> None:
-    expected = Figures(**{f"{kind}_{unit}": 1 if unit == "blocks" else 1000
+def test_counts_for_one_block(case: CountCase, live: LiveBlock) -> None:
+    expected = AuditCounts(**{f"{kind}_{unit}": 1 if unit == "blocks" else 1000
                           for kind in case.kinds for unit in ("blocks", "bytes")})
-    assert count_state(stand("a"), [live], case.copies, case.is_certain) == expected
+    assert count_group(view("a"), [live], case.copies, case.is_certain) == expected
 
 
 def test_one_copy_is_no_risk_where_no_more_are_wanted() -> None:
-    for live, stand_ in ((leaf(1), stand("a")), (leaf(3), stand("a", order=("a",)))):
-        assert count_state(stand_, [live], 1, True) == Figures(live_blocks=1, live_bytes=1000)
+    for live, shard_view in ((leaf(1), view("a")), (leaf(3), view("a", order=("a",)))):
+        assert count_group(shard_view, [live], 1, True) == AuditCounts(live_blocks=1, live_bytes=1000)
 
 
-def test_what_is_only_kept_is_not_counted() -> None:
-    assert count_state(stand("a"), [leaf(0)], 0, True) == Figures()
+def test_unpinned_block_is_not_counted() -> None:
+    assert count_group(view("a"), [leaf(0)], 0, True) == AuditCounts()
 
 
-@given(STANDS, LIVES, st.lists(st.integers(0, 2**21), max_size=5), st.integers(0, 9), st.booleans())
-def test_alike_blocks_count_together_as_one_by_one(
-    stand: Stand, live: Live, sizes: list[int], copies: int, is_certain: bool
+@given(VIEWS, LIVE_BLOCKS, st.lists(st.integers(0, 2**21), max_size=5), st.integers(0, 9), st.booleans())
+def test_group_count_equals_sum(
+    stand: ShardView, live: LiveBlock, sizes: list[int], copies: int, is_certain: bool
 ) -> None:
     lives = [live._replace(size=size) for size in sizes]
-    one_by_one = total(count_state(stand, [it], copies, is_certain) for it in lives)
-    assert count_state(stand, lives, copies, is_certain) == one_by_one
+    one_by_one = total(count_group(stand, [it], copies, is_certain) for it in lives)
+    assert count_group(stand, lives, copies, is_certain) == one_by_one
 
 
-@given(STANDS, LIVES, st.integers(0, 9), st.booleans())
-def test_the_kinds_are_among_those_below(stand: Stand, live: Live, copies: int, is_certain: bool) -> None:
-    state = count_state(stand, [live], copies, is_certain)
-    assert state.live_blocks == (live.copies > 0)
+@given(VIEWS, LIVE_BLOCKS, st.integers(0, 9), st.booleans())
+def test_counts_are_nested(stand: ShardView, live: LiveBlock, copies: int, is_certain: bool) -> None:
+    state = count_group(stand, [live], copies, is_certain)
+    assert state.live_blocks == (live.replicas > 0)
     # A replica counts as missing even if its member is dead, so that no repair is possible.
-    assert state.below_blocks == (copies < max(wanted(stand, live), min(live.copies, stand.members)))
+    assert state.below_blocks == (copies < max(target_replicas(stand, live), min(live.replicas, stand.members)))
     assert state.single_blocks + state.silent_blocks + state.lost_blocks <= state.below_blocks <= state.live_blocks

@@ -6,10 +6,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from p2pfs.core.capacity import fits
+from p2pfs.core.capacity import usable_bytes
 from p2pfs.core.ipld import unixfs
 from p2pfs.core.meta.tree_size import content_size
-from tests.unit.core.dags import Blocks, file_node, node, raw
+from tests.unit.core.dags import BlockDict, file_node, node, raw
 
 
 @given(st.lists(st.integers(0, 12), max_size=5), st.integers(1, 4))
@@ -19,17 +19,17 @@ def test_as_many_blocks_fit_as_can_be_placed(free: list[int], copies: int) -> No
         for index in sorted(range(len(left)), key=left.__getitem__)[-copies:]:
             left[index] -= 1
         placed += 1
-    assert fits(free, copies) == placed
+    assert usable_bytes(free, copies) == placed
 
 
 @pytest.mark.parametrize("repeats", [1, 30])
-def test_a_directory_holds_what_its_files_do_however_often_they_are_there(repeats: int) -> None:
+def test_content_size_counts_repeated_files(repeats: int) -> None:
     leaf = raw(b"12345")
     file = file_node([(leaf.cid, 5)] * 3)
     link = node([], unixfs.encode_symlink(b"target"))
     below = node([(leaf.cid, b"a", 5), (file.cid, b"b", 99), (link.cid, b"c", 9)], unixfs.DIRECTORY_DATA)
-    blocks = Blocks([leaf, file, link, below])
+    blocks = BlockDict([leaf, file, link, below])
     for _ in range(repeats):
         below = node([(below.cid, b"a", 1), (below.cid, b"b", 1)], unixfs.DIRECTORY_DATA)
-        blocks.put(below)
+        blocks.download(below)
     assert content_size(blocks.load, below.cid) == 20 * 2 ** repeats

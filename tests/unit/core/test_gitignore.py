@@ -12,44 +12,44 @@ import pytest
 
 from p2pfs import errors
 from p2pfs.core.gitignore import Patterns
-from p2pfs.tree import IGNORE, scan
+from p2pfs.tree import IGNORE_FILE, scan
 
 NAMES = ["a", "b", "ab", "a.c", "b.c", "build", "x y", "[z]", "é"]
 PARTS = ["a", "b", "*", "*.c", "**", "a*", "?.c", "build", "[ab]", "x y", "\\[z]", "é", "!a", "#x"]
 
 
-def drawn_patterns(draw: random.Random) -> list[str]:
+def random_patterns(rng: random.Random) -> list[str]:
     return [
-        draw.choice(["", "", "!"]) + draw.choice(["", "", "/"])
-        + "/".join(draw.choices(PARTS, k=draw.choice([1, 1, 1, 2, 3]))) + draw.choice(["", "", "/"])
-        for _ in range(draw.randint(1, 5))
+        rng.choice(["", "", "!"]) + rng.choice(["", "", "/"])
+        + "/".join(rng.choices(PARTS, k=rng.choice([1, 1, 1, 2, 3]))) + rng.choice(["", "", "/"])
+        for _ in range(rng.randint(1, 5))
     ]
 
 
-def draw_tree(draw: random.Random, folder: Path, depth: int = 0) -> None:
+def make_random_tree(rng: random.Random, folder: Path, depth: int = 0) -> None:
     """Create a random tree in which some directories have their own ignore file."""
-    if not depth or draw.random() < 0.3:
-        (folder / os.fsdecode(IGNORE)).write_text("\n".join(drawn_patterns(draw)))
-    for name in draw.sample(NAMES, 4):
-        if depth < 3 and draw.random() < 0.5:
+    if not depth or rng.random() < 0.3:
+        (folder / os.fsdecode(IGNORE_FILE)).write_text("\n".join(random_patterns(rng)))
+    for name in rng.sample(NAMES, 4):
+        if depth < 3 and rng.random() < 0.5:
             (folder / name).mkdir()
-            draw_tree(draw, folder / name, depth + 1)
+            make_random_tree(rng, folder / name, depth + 1)
         else:
             (folder / name).touch()
 
 
 @pytest.mark.skipif(shutil.which("git") is None, reason="git is what this is compared with")
-def test_it_is_what_git_leaves_out(tmp_path: Path) -> None:
-    draw = random.Random(17)
+def test_matches_git(tmp_path: Path) -> None:
+    rng = random.Random(17)
     trees = [tmp_path / str(number) for number in range(30)]
     for tree in trees:
         tree.mkdir()
-        draw_tree(draw, tree)
+        make_random_tree(rng, tree)
     # Each tree has its own directory, so one run of git covers them all.
     git = ["git", "-C", str(tmp_path)]
     subprocess.run([*git, "init", "-q"], check=True)
     listed = subprocess.run(
-        [*git, "ls-files", "-z", "--others", f"--exclude-per-directory={os.fsdecode(IGNORE)}"],
+        [*git, "ls-files", "-z", "--others", f"--exclude-per-directory={os.fsdecode(IGNORE_FILE)}"],
         check=True, capture_output=True,
     ).stdout.split(b"\0")
     kept = {os.path.relpath(event.path, os.fsencode(tmp_path)) for tree in trees for event in scan(tree)
@@ -59,10 +59,10 @@ def test_it_is_what_git_leaves_out(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("line", ["", "  ", "# a comment", "/"])
-def test_a_line_that_says_nothing_leaves_out_nothing(line: str) -> None:
-    assert Patterns([line], "f").leaves_out("a", True) is None
+def test_blank_and_comment_lines_match_nothing(line: str) -> None:
+    assert Patterns([line], "f").excludes("a", True) is None
 
 
-def test_what_can_mean_nothing_is_told_with_its_line() -> None:
+def test_invalid_pattern_names_its_line() -> None:
     with pytest.raises(errors.UsageError, match=r"^f, line 2: .* is not a valid pattern"):
         Patterns(["b", "a\\"], "f")

@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from p2pfs.core.capacity import copies_of_stores
-from p2pfs.core.health import Away, Figures, judge
+from p2pfs.core.capacity import write_replicas
+from p2pfs.core.health import AuditCounts, DownMember, evaluate
 from p2pfs.core.node_shortage import Shortage, find_shortage
 from p2pfs.core.swim.member import Member
 
 A, B, C, D = (Member(id=name, name=name, addresses=(), incarnation=1) for name in "abcd")
 
 
-def test_a_shortage_takes_a_member_that_is_missed() -> None:
+def test_shortage_needs_unavailable_member() -> None:
     for third, silent in (C._replace(state="dead"), ""), (C._replace(fault="I/O error"), ""), (C, "c"):
         assert find_shortage([A, B, third], silent, 3) == Shortage(2, 3, ("c",))
         assert find_shortage([A, B, third, D._replace(drains=True)], silent, 3) == Shortage(2, 3, ("c",))
@@ -18,17 +18,19 @@ def test_a_shortage_takes_a_member_that_is_missed() -> None:
     assert find_shortage([A, B], "", 3) is None
 
 
-def test_no_repair_is_counted_down_that_cannot_happen() -> None:
-    figures = {"a": Figures(live_blocks=1, live_bytes=9, below_blocks=1, below_bytes=9)}
-    found = judge(figures, [Away("c", 500)], [], 3, 3, 1, True, shortage=Shortage(2, 3, ("c",)))
-    assert (found.verdict, found.left_bytes, found.time_to_go_s) == ("degraded", 0, None)
-    assert found.reasons[0] == "2 of 3 replicas, and no node for a third: bring back c, or add a node"
-    assert found.reasons[-1] == "dead: c"
+def test_no_eta_during_shortage() -> None:
+    figures = {"a": AuditCounts(live_blocks=1, live_bytes=9, below_blocks=1, below_bytes=9)}
+    health = evaluate(figures, [DownMember("c", 500)], [], 3, 3, 1, True, shortage=Shortage(2, 3, ("c",)))
+    assert (health.verdict, health.left_bytes, health.time_to_go_s) == ("degraded", 0, None)
+    assert health.reasons[0] == "2 of 3 replicas, and no node for a third: bring back c, or add a node"
+    assert health.reasons[-1] == "dead: c"
     # With four members, the two survivors do take over shards.
-    found = judge(figures, [Away("c", 500), Away("d", 500)], [], 3, 3, 1, True, shortage=Shortage(2, 3, ("c", "d")))
-    assert "taken over in" in found.reasons[-1]
+    health = evaluate(
+        figures, [DownMember("c", 500), DownMember("d", 500)], [], 3, 3, 1, True, shortage=Shortage(2, 3, ("c", "d"))
+    )
+    assert "taken over in" in health.reasons[-1]
 
 
-def test_stores_do_with_fewer_replicas_down_to_the_quorum() -> None:
+def test_writes_degrade_down_to_quorum() -> None:
     much = 1 << 30
-    assert [copies_of_stores(free, 3, 2) for free in ([much] * 4, [much] * 2, [much, much, 9], [much])] == [3, 2, 2, 2]
+    assert [write_replicas(free, 3, 2) for free in ([much] * 4, [much] * 2, [much, much, 9], [much])] == [3, 2, 2, 2]

@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from p2pfs.core.placement import SHARDS, Candidate, Placement
-from p2pfs.core.swim.member import machine_of
+from p2pfs.core.swim.member import default_zone
 
 
 def ids(count: int, seed: int = 0) -> list[str]:
@@ -89,7 +89,7 @@ def test_a_leave_moves_only_what_the_leaver_had(n: int) -> None:
         assert lost == ({leaver} if leaver in before.owners(shard, n) else set())
 
 
-def test_a_weight_that_grows_takes_and_never_shuffles_others() -> None:
+def test_higher_weight_moves_only_own_shards() -> None:
     before = Placement(equal(6))
     grown = ids(6)[0]
     after = Placement([c._replace(weight=2.0) if c.id == grown else c for c in equal(6)])
@@ -125,7 +125,7 @@ def test_the_order_of_the_candidates_does_not_matter(permutation: list[int], sha
     assert permuted.order(shard) == Placement(candidates).order(shard)
 
 
-def test_nodes_of_one_machine_are_one_zone_and_all_others_stay_where_they_were() -> None:
+def test_default_zone_affects_only_shared_machines() -> None:
     """This also holds while some nodes run a version that reports no zone: each of those is its own zone."""
     at = [f"10.0.0.{number}:4801" for number in range(5)]
 
@@ -134,10 +134,12 @@ def test_nodes_of_one_machine_are_one_zone_and_all_others_stay_where_they_were()
         return [placement.order(shard) for shard in range(SHARDS)]
 
     without = placed([""] * 5)
-    assert placed([machine_of(address) for address in at]) == without
-    assert placed([machine_of(at[0]), "", machine_of(at[2]), "", ""]) == without
-    assert placed([machine_of(f"127.0.0.1:{port}") for port in range(4801, 4806)]) == without, "all are on one machine"
-    shared = placed([machine_of(address) for address in [at[0], "10.0.0.0:4802", *at[2:]]])
+    assert placed([default_zone(address) for address in at]) == without
+    assert placed([default_zone(at[0]), "", default_zone(at[2]), "", ""]) == without
+    assert placed([default_zone(f"127.0.0.1:{port}") for port in range(4801, 4806)]) == without, (
+        "all are on one machine"
+    )
+    shared = placed([default_zone(address) for address in [at[0], "10.0.0.0:4802", *at[2:]]])
     first, second, *_ = ids(5)
     assert any(set(order[:2]) == {first, second} for order in without)
     assert not any({first, second} <= set(order[:4]) for order in shared)
@@ -150,13 +152,13 @@ def test_weight_zero_stands_last_and_owns_nothing() -> None:
         assert set(placement.owners(shard, 5)) == set(ids(3))
 
 
-def test_nobody_and_one() -> None:
+def test_empty_and_single_member() -> None:
     assert Placement([]).owners(0, 3) == ()
     assert Placement(equal(1)).owners(4095, 3) == tuple(ids(1))
 
 
 @pytest.mark.parametrize("weight", [-1.0, float("nan"), float("inf")])
-def test_a_weight_that_is_none_is_refused(weight: float) -> None:
+def test_invalid_weight_is_rejected(weight: float) -> None:
     with pytest.raises(ValueError, match="weight"):
         Placement([Candidate("a", weight, "")])
 

@@ -13,7 +13,7 @@ from devtools.fuzz.backup import MemoryTable
 from p2pfs import errors
 from p2pfs.core import restore
 from p2pfs.core.meta import buckets, conflicts
-from p2pfs.core.meta.ledger import Change, Row, RowKey
+from p2pfs.core.meta.ledger import Row, RowKey, Txn
 from p2pfs.core.restore import MergePolicy, Scope
 
 CID = "bafkreiepinbumzepnoln7co5vea4kf3lcctnqolb3u6bvsellgznymt2uq"
@@ -24,7 +24,7 @@ LOCKED = {"versioning": "Enabled", "lock": {"is_on": True}}
 
 def table_with(**settings: Any) -> MemoryTable:
     table = MemoryTable()
-    table.apply(Change(((BUCKET, json.dumps({"at": 1, **settings})),)))
+    table.apply(Txn(((BUCKET, json.dumps({"at": 1, **settings})),)))
     return table
 
 
@@ -39,32 +39,32 @@ def merge(table: MemoryTable, row: Row, policy: MergePolicy = MergePolicy()) -> 
 
 
 def values(table: MemoryTable) -> dict[RowKey, str | None]:
-    return {place: row.value for place, row in table.rows.items() if place != BUCKET}
+    return {row_key: row.value for row_key, row in table.rows.items() if row_key != BUCKET}
 
 
-def request(table: MemoryTable, what: str, at: int) -> None:
+def request(table: MemoryTable, action: str, at: int) -> None:
     """PUT, DELETE, or another state of versioning."""
     def older() -> list[Row]:
-        return table.after(OBJECT._replace(kind="version", version=restore.FIRST), 1000)
+        return table.after(OBJECT._replace(kind="version", version=restore.MIN_VERSION), 1000)
 
     bucket, newest = table.rows[BUCKET], table.row(OBJECT)
-    if what == "put":
-        rows = buckets.written(bucket, "k", newest, older, {"at": at, "cid": CID})
-    elif what == "delete":
-        rows = buckets.removed(bucket, "k", newest, older, at)
+    if action == "put":
+        rows = buckets.put_rows(bucket, "k", newest, older, {"at": at, "cid": CID})
+    elif action == "delete":
+        rows = buckets.delete_rows(bucket, "k", newest, older, at)
     else:
-        rows = [(BUCKET, json.dumps({"at": 1, "versioning": what}))]
-    table.apply(Change(tuple(rows)))
+        rows = [(BUCKET, json.dumps({"at": 1, "versioning": action}))]
+    table.apply(Txn(tuple(rows)))
 
 
 @given(st.lists(st.sampled_from(["put", "put", "delete", "Enabled", "Suspended"]), max_size=12), st.data())
 def test_two_backups_merged_in_any_order_give_the_later_one(requests: list[str], data: st.DataObject) -> None:
     original, backups = table_with(versioning="Enabled"), []
     earlier = data.draw(st.integers(0, len(requests)))
-    for at, what in enumerate(requests, 1):
-        request(original, what, at)
+    for at, action in enumerate(requests, 1):
+        request(original, action, at)
         if at in (earlier, len(requests)):
-            backups += [row for place, row in original.rows.items() if place != BUCKET]
+            backups += [row for row_key, row in original.rows.items() if row_key != BUCKET]
     table = table_with(versioning="Enabled")
     for row in data.draw(st.permutations(backups)):
         restore.check(row)
@@ -78,21 +78,21 @@ def test_removals_promote_the_next_version(order: list[int], markers: set[int], 
         marker = Row(RowKey("version", "bkt", "k", -id), 0, json.dumps({"at": id, "id": id}))
         return marker if id in markers else version(id)
 
-    table, wanted = table_with(versioning="Enabled"), table_with(versioning="Enabled")
+    table, expected = table_with(versioning="Enabled"), table_with(versioning="Enabled")
     for id in order:
         merge(table, row(id))
     for id in order[count:]:
-        merge(wanted, row(id))
+        merge(expected, row(id))
     for id in order[:count]:
-        conflict = Row(conflicts.place_of("h", RowKey("version", "bkt", "k", -id)), 1, conflicts.removal(1))
+        conflict = Row(conflicts.conflict_key("h", RowKey("version", "bkt", "k", -id)), 1, conflicts.removal_value(1))
         table.apply(restore.plan_removal(table, conflict, 1).change)
-    assert values(table) == values(wanted)
+    assert values(table) == values(expected)
 
 
 def test_the_removal_of_an_object_that_was_written_again_is_obsolete() -> None:
     table = table_with()
     merge(table, version(1, is_null=True))
-    conflict, seq = Row(conflicts.place_of("h", OBJECT), 1, conflicts.removal(1)), table.rows[OBJECT].seq
+    conflict, seq = Row(conflicts.conflict_key("h", OBJECT), 1, conflicts.removal_value(1)), table.rows[OBJECT].seq
     assert [restore.plan_removal(table, conflict, it).outcome for it in (seq - 1, seq)] == ["unchanged", "removed"]
 
 
@@ -108,7 +108,7 @@ def test_no_force_replaces_a_locked_version_or_weakens_its_lock(lock: dict[str, 
     assert merge(table, version(2, is_null=True, lock=lock, tags={"a": "b"}), FORCE) == "replaced"
 
 
-def test_a_bucket_takes_only_what_it_can_protect() -> None:
+def test_rows_unsupported_by_bucket_are_skipped() -> None:
     assert merge(MemoryTable(), version(1, is_null=True), FORCE) == "skipped"
     assert merge(table_with(), version(1), FORCE) == "skipped"
     assert merge(table_with(versioning="Enabled"), version(1, lock={"hold": True}), FORCE) == "skipped"
@@ -125,7 +125,7 @@ def test_settings_of_a_bucket(settings: dict[str, Any], policy: MergePolicy, out
 
 @pytest.mark.parametrize("row", [
     version(0), version(1, size="3"), version(1, cid="x"), version(1, cid=None), version(1, lock={"until": 1}),
-    version(1)._replace(place=RowKey("version", "bkt", "k", -2)), version(1)._replace(value="{"),
+    version(1)._replace(row_key=RowKey("version", "bkt", "k", -2)), version(1)._replace(value="{"),
     Row(RowKey("bucket", "", "../x"), 0, '{"at":1}'), Row(RowKey("key", "", "name"), 0, '{"at":1}'),
 ])
 def test_invalid_rows(row: Row) -> None:

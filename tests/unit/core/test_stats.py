@@ -6,33 +6,33 @@ import pytest
 
 from p2pfs import errors
 from p2pfs.core import stats
-from p2pfs.core.health import Figures
+from p2pfs.core.health import AuditCounts
 from p2pfs.core.placement import SHARDS
-from p2pfs.core.stats import BELOW, EMPTY, LOST, SILENT, SINGLE, UNKNOWN, WHOLE, Traffic
+from p2pfs.core.stats import DEGRADED, EMPTY, HEALTHY, LOST, SINGLE, UNAVAILABLE, UNKNOWN, TrafficSample
 
 
 @pytest.mark.parametrize(("state", "figures"), [
-    (EMPTY, Figures()),
-    (WHOLE, Figures(live_blocks=3)),
-    (BELOW, Figures(live_blocks=3, below_blocks=1)),
-    (SINGLE, Figures(live_blocks=3, below_blocks=2, single_blocks=1)),
-    (SILENT, Figures(live_blocks=3, below_blocks=2, single_blocks=1, silent_blocks=1)),
-    (LOST, Figures(live_blocks=3, below_blocks=3, single_blocks=1, silent_blocks=1, lost_blocks=1)),
+    (EMPTY, AuditCounts()),
+    (HEALTHY, AuditCounts(live_blocks=3)),
+    (DEGRADED, AuditCounts(live_blocks=3, below_blocks=1)),
+    (SINGLE, AuditCounts(live_blocks=3, below_blocks=2, single_blocks=1)),
+    (UNAVAILABLE, AuditCounts(live_blocks=3, below_blocks=2, single_blocks=1, silent_blocks=1)),
+    (LOST, AuditCounts(live_blocks=3, below_blocks=3, single_blocks=1, silent_blocks=1, lost_blocks=1)),
 ])
-def test_a_shard_is_as_its_worst_blocks_are(state: str, figures: Figures) -> None:
-    assert stats.state_of(figures) == state
+def test_shard_state_is_worst_block_state(state: str, figures: AuditCounts) -> None:
+    assert stats.shard_state(figures) == state
 
 
-def test_who_counts_a_shard_says_how_it_is_and_of_two_the_one_who_sees_it_worse() -> None:
-    maps = [WHOLE + UNKNOWN + BELOW, UNKNOWN + UNKNOWN + SINGLE]
-    found = stats.worst([text.ljust(SHARDS, UNKNOWN) for text in maps])
-    assert found == (WHOLE + UNKNOWN + SINGLE).ljust(SHARDS, UNKNOWN)
-    assert stats.worst([]) == UNKNOWN * SHARDS  # no response must not look healthy
+def test_shard_maps_merge_by_worst_state() -> None:
+    maps = [HEALTHY + UNKNOWN + DEGRADED, UNKNOWN + UNKNOWN + SINGLE]
+    found = stats.merge_shard_maps([text.ljust(SHARDS, UNKNOWN) for text in maps])
+    assert found == (HEALTHY + UNKNOWN + SINGLE).ljust(SHARDS, UNKNOWN)
+    assert stats.merge_shard_maps([]) == UNKNOWN * SHARDS  # no response must not look healthy
 
 
-def test_hours_of_different_length_end_together() -> None:
-    one, two = Traffic(1, 1, 1, 1, 1), Traffic(2, 2, 2, 2, 2)
-    assert stats.add_up([[one, two], [two]]) == [one, Traffic(4, 4, 4, 4, 4)]
+def test_series_align_at_last_step() -> None:
+    one, two = TrafficSample(1, 1, 1, 1, 1), TrafficSample(2, 2, 2, 2, 2)
+    assert stats.sum_traffic([[one, two], [two]]) == [one, TrafficSample(4, 4, 4, 4, 4)]
     assert stats.parse_traffic(stats.traffic_to_wire([one, two])) == [one, two]
 
 
@@ -40,7 +40,7 @@ def test_hours_of_different_length_end_together() -> None:
     b"", b"[]", b'{"steps": 1}', b'{"steps": [[1, 2, 3, 4]]}', b'{"steps": [[1, 2, 3, 4, -1]]}',
     b'{"steps": [[1, 2, 3, 4, 1.5]]}', b'{"steps": [%s[0, 0, 0, 0, 0]]}' % (b"[0, 0, 0, 0, 0], " * stats.STEPS),
 ])
-def test_an_answer_that_is_none_is_refused(body: bytes) -> None:
+def test_invalid_response_is_rejected(body: bytes) -> None:
     with pytest.raises(errors.ProtocolError):
         stats.parse_traffic(body)
     with pytest.raises(errors.ProtocolError):

@@ -13,12 +13,12 @@ import pytest
 
 from p2pfs import errors
 from p2pfs.core.ipld import branch, car, dag, varint
-from p2pfs.core.ipld.balanced import BalancedLayout, Block, Link
-from p2pfs.core.ipld.chunker import fixed_cuts
+from p2pfs.core.ipld.balanced import BalancedLayout, Block, DagLink
+from p2pfs.core.ipld.chunker import fixed_chunks
 from p2pfs.core.ipld.cid import CID
-from p2pfs.core.ipld.directory import Entry, build_directory, build_symlink
+from p2pfs.core.ipld.directory import DirEntry, build_directory, build_symlink
 from p2pfs.core.ipld.profile import Profile, profile
-from tests.unit.core.dags import Blocks, add_file, content, node, sha256_of
+from tests.unit.core.dags import BlockDict, add_file, content, node, sha256_of
 from tests.vectors import recipes
 
 VECTORS = Path(__file__).parents[2] / "vectors"
@@ -35,20 +35,20 @@ def profile_of(case: dict[str, Any]) -> Profile:
     return made._replace(max_links=options.get("max_links", made.max_links))
 
 
-def build(recipe: dict[str, Any], made: Profile, store: Blocks, keeps: bool) -> Link:
+def build(recipe: dict[str, Any], made: Profile, store: BlockDict, keeps: bool) -> DagLink:
     if recipe["kind"] == "file":
         return add_file(recipes.iter_bytes(recipe["content"]), made, store, keeps)
     if recipe["kind"] == "symlink":
         link, block = build_symlink(recipe["target"].encode(), made)
-        store.put(block)
+        store.download(block)
         return link
     entries = []
     for name, child in recipes.entries(recipe):
         link = build(child, made, store, keeps)
-        entries.append(Entry(name.encode(), link.cid, link.tsize))
+        entries.append(DirEntry(name.encode(), link.cid, link.tsize))
     link, blocks = build_directory(entries, made)
     for block in blocks:
-        store.put(block)
+        store.download(block)
     return link
 
 
@@ -60,8 +60,8 @@ def build(recipe: dict[str, Any], made: Profile, store: Blocks, keeps: bool) -> 
         if case["profile"] in CHUNKERS
     ],
 )
-def test_builds_the_identifier_that_others_build(case: dict[str, Any]) -> None:
-    store = Blocks()
+def test_cid_matches_other_implementations(case: dict[str, Any]) -> None:
+    store = BlockDict()
     link = build(case["input"], profile_of(case), store, keeps=not case.get("heavy"))
     expect = case["expect"]
     assert str(link.cid) == expect["cid"]
@@ -76,7 +76,7 @@ def test_builds_the_identifier_that_others_build(case: dict[str, Any]) -> None:
 @pytest.mark.parametrize("case", [c for c in ALL["cases"] if c["profile"] in CHUNKERS and not c.get("heavy")],
                          ids=lambda case: case["id"])
 def test_a_walk_finds_every_block_of_what_was_built(case: dict[str, Any]) -> None:
-    store = Blocks()
+    store = BlockDict()
     link = build(case["input"], profile_of(case), store, keeps=True)
     visits = list(dag.walk(store.load, link.cid, len(store.data[link.cid.multihash])))
     assert visits[0].cid == link.cid
@@ -89,13 +89,13 @@ def test_a_walk_finds_every_block_of_what_was_built(case: dict[str, Any]) -> Non
 CARS = {entry["file"].removeprefix("public/").removesuffix(".car"): entry for entry in ALL["cars"]}
 
 
-def read_car(name: str) -> tuple[list[CID], Blocks, int]:
+def read_car(name: str) -> tuple[list[CID], BlockDict, int]:
     with (VECTORS / "public" / f"{name}.car").open("rb") as file:
         reader = car.CarReader(file.read)
-        store, frames = Blocks(), 0
+        store, frames = BlockDict(), 0
         for cid, block in reader:
             frames += 1
-            store.put(Block(cid, block))
+            store.download(Block(cid, block))
     return reader.roots, store, frames
 
 
@@ -103,7 +103,7 @@ def root_of(name: str) -> CID:
     return CID.parse(CARS[name]["root"])
 
 
-def everything(store: Blocks, root: CID) -> Iterator[tuple[bytes, CID]]:
+def all_entries(store: BlockDict, root: CID) -> Iterator[tuple[bytes, CID]]:
     """Yield the path and CID of every entry below a directory."""
     stack = [(b"", root)]
     while stack:
@@ -115,11 +115,11 @@ def everything(store: Blocks, root: CID) -> Iterator[tuple[bytes, CID]]:
                 stack.append((below + b"/", entry.cid))
 
 
-def kind_of(store: Blocks, cid: CID) -> str:
+def kind_of(store: BlockDict, cid: CID) -> str:
     return dag.kind(cid, store.block(cid))
 
 
-def is_whole(store: Blocks, root: CID) -> bool:
+def is_complete(store: BlockDict, root: CID) -> bool:
     return all(visit.cid.multihash in store.data for visit in dag.walk(store.load, root))
 
 
@@ -134,15 +134,15 @@ def test_an_accepted_car_is_read_whole(name: str) -> None:
         assert len(store.data) == expected["blocks"]
         assert sum(store.sizes.values()) == expected["bytes"]
     root = CID.parse(expected["root"])
-    assert is_whole(store, root)
+    assert is_complete(store, root)
     check_entry(store, root, expected.get("root_entry", {}))
     for path, entry in expected.get("tree", {}).items():
         cid = dag.resolve(store.load, root, [part.encode() for part in path.split("/")])
         check_entry(store, cid, entry)
     if "tree" in expected:
-        assert {path.decode() for path, _ in everything(store, root)} == set(expected["tree"])
+        assert {path.decode() for path, _ in all_entries(store, root)} == set(expected["tree"])
     if "listing_sha256" in expected:
-        found = sorted(everything(store, root))
+        found = sorted(all_entries(store, root))
         assert len(found) == expected["entries"]
         lines = b"".join(path + b"\t" + str(cid).encode() + b"\n" for path, cid in found)
         assert hashlib.sha256(lines).hexdigest() == expected["listing_sha256"]
@@ -153,7 +153,7 @@ def test_an_accepted_car_is_read_whole(name: str) -> None:
     assert exported(store, root) == {visit.cid.multihash for visit in dag.walk(store.load, root)}
 
 
-def check_entry(store: Blocks, cid: CID, entry: dict[str, Any]) -> None:
+def check_entry(store: BlockDict, cid: CID, entry: dict[str, Any]) -> None:
     if not entry:
         return
     assert str(cid) == entry["cid"]
@@ -165,7 +165,7 @@ def check_entry(store: Blocks, cid: CID, entry: dict[str, Any]) -> None:
         assert sum(1 for _ in dag.entries(store.load, cid)) == entry["entries"]
 
 
-def exported(store: Blocks, root: CID) -> set[bytes]:
+def exported(store: BlockDict, root: CID) -> set[bytes]:
     """Export a root as a CAR, read it back, and return its blocks' multihashes."""
     parts = [car.header([root])]
     for visit in dag.walk(store.load, root):
@@ -191,7 +191,7 @@ def test_a_carv2_is_refused_by_its_name() -> None:
 
 def test_an_incomplete_dag_is_not_called_whole() -> None:
     _, store, _ = read_car("leaf-missing")
-    assert not is_whole(store, root_of("leaf-missing"))
+    assert not is_complete(store, root_of("leaf-missing"))
 
 
 @pytest.mark.parametrize("name", [name for name in CARS if CARS[name]["expect"] == "blocks-ok-file-bad"])
@@ -249,7 +249,7 @@ def test_evil_names_are_listed_as_they_are_and_good_ones_resolve() -> None:
 
 
 @pytest.mark.parametrize("name", ["deep-file-chain", "deep-directories"])
-def test_what_is_nested_too_deep_is_refused(name: str) -> None:
+def test_excessive_nesting_is_rejected(name: str) -> None:
     _, store, _ = read_car(name)
     with pytest.raises(errors.Malformed, match="too deep"):
         list(dag.walk(store.load, root_of(name)))
@@ -290,28 +290,28 @@ def test_a_doubling_directory_is_walked_once() -> None:
 # --- CIDv0: read, not written ------------------------------------------------------------------------
 
 
-def as_v0(link: Link) -> Link:
+def as_v0(link: DagLink) -> DagLink:
     return link._replace(cid=link.cid._replace(version=0))
 
 
-def build_v0(recipe: dict[str, Any], store: Blocks) -> Link:
+def build_v0(recipe: dict[str, Any], store: BlockDict) -> DagLink:
     """Build what `ipfs add` used to by default, with dag-pb leaves. Supports files of up to 174 leaves."""
     made = profile("fixed-256KiB")
     if recipe["kind"] == "dir":
         links = [(name.encode(), build_v0(child, store)) for name, child in recipes.entries(recipe)]
-        link, blocks = build_directory([Entry(name, link.cid, link.tsize) for name, link in links], made)
+        link, blocks = build_directory([DirEntry(name, link.cid, link.tsize) for name, link in links], made)
     else:
         data = b"".join(recipes.iter_bytes(recipe["content"]))
         layout = BalancedLayout(made)
-        for offset, length in fixed_cuts(len(data), made.chunk_bytes):
+        for offset, length in fixed_chunks(len(data), made.chunk_bytes):
             size = varint.encode(length)
             inline = b"\x12%b%b" % (size, data[offset : offset + length]) if length else b""
             leaf = node([], b"\x08\x02%b\x18%b" % (inline, size))
-            layout.add(as_v0(Link(store.put(leaf), length, len(leaf.data))))
+            layout.add(as_v0(DagLink(store.download(leaf), length, len(leaf.data))))
         link, branches = layout.finish()
         blocks = iter(branches)
     for block in blocks:
-        store.put(block)
+        store.download(block)
     return as_v0(link)
 
 
@@ -323,8 +323,8 @@ def build_v0(recipe: dict[str, Any], store: Blocks) -> Link:
         if case["profile"] == "unixfs-v0-2015"
     ],
 )
-def test_what_the_old_default_makes_is_read(case: dict[str, Any]) -> None:
-    store = Blocks()
+def test_cidv0_dags_are_read(case: dict[str, Any]) -> None:
+    store = BlockDict()
     link = build_v0(case["input"], store)
     assert str(link.cid) == case["expect"]["cid"]
     assert CID.parse(case["expect"]["cid"]) == CID.decode(link.cid.encode()) == link.cid
@@ -336,4 +336,4 @@ def test_what_the_old_default_makes_is_read(case: dict[str, Any]) -> None:
         middle = slice(len(data) // 2, len(data) // 2 + 10)
         assert b"".join(content(store, link.cid, middle.start, middle.stop)) == data[middle]
     else:
-        assert {path.decode() for path, _ in everything(store, link.cid)} == {"a.txt", "b.txt", "empty"}
+        assert {path.decode() for path, _ in all_entries(store, link.cid)} == {"a.txt", "b.txt", "empty"}

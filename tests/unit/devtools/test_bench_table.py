@@ -8,10 +8,10 @@ import sys
 
 import pytest
 
-from devtools.bench.table import Row, Series, Wanted, bytes_of_work
+from devtools.bench.table import BenchRow, Goal, Series, bytes_of_work
 from devtools.harness.processes import MIB, Cost, measure, measure_call
 
-EAT = "import sys; data = b'x' * (64 << 20)"
+ALLOCATE = "import sys; data = b'x' * (64 << 20)"
 BURN = "import time\nwhile time.process_time() < 0.5: pass"
 BURN_IN_A_CHILD = f"import subprocess, sys; subprocess.run([sys.executable, '-c', {BURN!r}])"
 
@@ -19,24 +19,24 @@ BURN_IN_A_CHILD = f"import subprocess, sys; subprocess.run([sys.executable, '-c'
 @pytest.mark.parametrize(
     ("unit", "value", "reference", "ratio"), [("MB/s", 50.0, 100.0, 2.0), ("s", 50.0, 100.0, 0.5)],
 )
-def test_a_ratio_is_of_times_whatever_the_unit(unit: str, value: float, reference: float, ratio: float) -> None:
-    assert Row("", unit, [value], reference="it", reference_values=[reference]).time_ratio == ratio
+def test_ratio_compares_times_for_any_unit(unit: str, value: float, reference: float, ratio: float) -> None:
+    assert BenchRow("", unit, [value], reference="it", reference_values=[reference]).time_ratio == ratio
 
 
-def test_a_ratio_is_of_each_run_and_its_reference() -> None:
-    row = Row("", "s", [1.0, 20.0, 300.0], reference="it", reference_values=[1.0, 10.0, 100.0])
+def test_ratio_is_median_of_paired_runs() -> None:
+    row = BenchRow("", "s", [1.0, 20.0, 300.0], reference="it", reference_values=[1.0, 10.0, 100.0])
     assert row.time_ratio == 2.0
 
 
 @pytest.mark.parametrize(
     ("wanted", "value", "is_met"),
     [
-        (Wanted(">=", 250), 250, True), (Wanted(">=", 250), 249.9, False), (Wanted("<", 7), 7, False),
-        (Wanted("<=", 2.0, True), 50, True), (Wanted("<=", 2.0, True), 49, False), (None, 1, None),
+        (Goal(">=", 250), 250, True), (Goal(">=", 250), 249.9, False), (Goal("<", 7), 7, False),
+        (Goal("<=", 2.0, True), 50, True), (Goal("<=", 2.0, True), 49, False), (None, 1, None),
     ],
 )
-def test_a_figure_is_judged(wanted: Wanted | None, value: float, is_met: bool | None) -> None:
-    row = Row("", "MB/s", [value], wanted, "it", [100.0])
+def test_result_is_compared_with_target(wanted: Goal | None, value: float, is_met: bool | None) -> None:
+    row = BenchRow("", "MB/s", [value], wanted, "it", [100.0])
     assert row.is_met is is_met
     assert row.as_json()["is_met"] is is_met
 
@@ -52,7 +52,7 @@ def test_a_series_gives_rates_and_cpu_for_its_amount() -> None:
     assert (row.node_mib, row.client_mib) == (54.0, 20.0)
 
 
-def test_a_command_that_fails_is_no_figure() -> None:
+def test_failing_command_raises() -> None:
     with pytest.raises(RuntimeError, match="exited 3"):
         measure([sys.executable, "-c", "raise SystemExit(3)"])
 
@@ -60,7 +60,7 @@ def test_a_command_that_fails_is_no_figure() -> None:
 def test_the_memory_of_a_command_is_its_own() -> None:
     mine = bytearray(256 * MIB)
     small = measure([sys.executable, "-c", "import time; time.sleep(0.1)"]).client_mib
-    large = measure([sys.executable, "-c", EAT + "; import time; time.sleep(0.1)"]).client_mib
+    large = measure([sys.executable, "-c", ALLOCATE + "; import time; time.sleep(0.1)"]).client_mib
     assert len(mine) / MIB > 200 > large > 64 > small > 1
 
 

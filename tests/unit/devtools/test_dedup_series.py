@@ -13,22 +13,22 @@ import pytest
 from devtools.dedup import series
 
 SIZE = 5 * series.MIB
-MAKERS = {"machine": partial(series.machine, size=SIZE), "dump": partial(series.dump, rows=2000)}
+GENERATORS = {"machine": partial(series.machine, size=SIZE), "dump": partial(series.dump, rows=2000)}
 
 
 def versions(name: str, folder: Path, seed: int) -> Iterator[bytes]:
     folder.mkdir()
-    for path in MAKERS[name](folder, random.Random(seed)):
+    for path in GENERATORS[name](folder, random.Random(seed)):
         yield path.read_bytes()
         assert list(folder.iterdir()) == [path]  # only one exists at a time, since they are large
 
 
-@pytest.mark.parametrize("name", MAKERS)
+@pytest.mark.parametrize("name", GENERATORS)
 def test_a_seed_gives_the_same_versions_and_each_differs_from_the_one_before(name: str, tmp_path: Path) -> None:
-    made = list(versions(name, tmp_path / "a", 1))
-    assert made == list(versions(name, tmp_path / "b", 1))
-    assert made != list(versions(name, tmp_path / "c", 2))
-    assert len(made) == len(set(made)) == series.VERSIONS
+    generated = list(versions(name, tmp_path / "a", 1))
+    assert generated == list(versions(name, tmp_path / "b", 1))
+    assert generated != list(versions(name, tmp_path / "c", 2))
+    assert len(generated) == len(set(generated)) == series.VERSIONS
 
 
 def test_pages_of_a_machine_change_in_place_and_rows_of_a_dump_stay_whole(tmp_path: Path) -> None:

@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from devtools.fuzz import guided
-from devtools.fuzz.harness import CORPUS, Target, TooMuch, TooSlow, limits, try_input, try_measured
+from devtools.fuzz.harness import CORPUS, Target, TooMuchMemory, TooSlow, limits, try_input, try_measured
 from devtools.fuzz.mutate import mutations, stretched
 from devtools.fuzz.targets import TARGETS
 from p2pfs.errors import Malformed
@@ -24,7 +24,7 @@ from p2pfs.errors import Malformed
 # Only malformed certificates cause this warning. Ours do not (tests/cluster/trouble/test_warnings.py).
 pytestmark = pytest.mark.filterwarnings("ignore:Parsed a serial number")
 INPUTS = 500
-STRETCHED = 6
+LONG_INPUTS = 6
 """The number of each target's inputs that are extended to a large size."""
 LONG_BYTES = 100_000
 CORPUS_BYTES = 512 * 1024
@@ -61,10 +61,10 @@ def test_mutations(name: str) -> None:
 
 @pytest.mark.parametrize("name", TARGETS)
 def test_long_inputs_take_time_and_memory_in_proportion(name: str) -> None:
-    target, chance = TARGETS[name], random.Random(name)
+    target, rng = TARGETS[name], random.Random(name)
     seeds = target.seeds()
-    for data in chance.sample(seeds, min(STRETCHED, len(seeds))):
-        try_measured(target, stretched(data, min(LONG_BYTES, target.limit_bytes), chance))
+    for data in rng.sample(seeds, min(LONG_INPUTS, len(seeds))):
+        try_measured(target, stretched(data, min(LONG_BYTES, target.limit_bytes), rng))
 
 
 # --- the harness detects failures ---------------------------------------------------------------------
@@ -90,13 +90,13 @@ def test_the_allowed_error_is_allowed_while_parsing_only() -> None:
 
 
 def test_memory_and_time_out_of_proportion_are_found() -> None:
-    with pytest.raises(TooMuch):
+    with pytest.raises(TooMuchMemory):
         try_measured(Target("big", _take_memory, ()), b"x")
     with pytest.raises(TooSlow):
         try_input(Target("slow", _take_time, ()), bytes(1000))
 
 
-def test_an_input_that_breaks_a_promise_is_kept(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_crashing_input_is_saved(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def check(text: bytes) -> None:
         assert b"%" not in text
 

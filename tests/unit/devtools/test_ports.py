@@ -18,12 +18,12 @@ def test_no_port_is_given_twice() -> None:
     assert len(cluster._reserved) <= cluster.RESERVED
 
 
-def test_another_run_is_not_given_it_and_no_connection_has_it() -> None:
+def test_port_is_reserved_and_not_ephemeral() -> None:
     port = free_port()
     with socket.create_server(("127.0.0.1", 0)) as listener, socket.create_connection(listener.getsockname()) as one:
         # The port is below the ephemeral range, unless that range covers nearly all ports.
         given = min(listener.getsockname()[1], one.getsockname()[1])
-        assert port < given or cluster._first_of_the_system() == 65536
+        assert port < given or cluster._first_ephemeral_port() == 65536
     program = (
         "from devtools.harness import cluster; "
         f"cluster.FIRST_PORT, cluster._first_of_the_system = {port}, lambda: {port + 1}; cluster.free_port()"
@@ -34,10 +34,10 @@ def test_another_run_is_not_given_it_and_no_connection_has_it() -> None:
     assert "no port is free" in other.stderr
 
 
-def test_one_that_somebody_listens_on_is_not_given(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_port_in_use_is_skipped(monkeypatch: pytest.MonkeyPatch) -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         port = listener.getsockname()[1]
         monkeypatch.setattr(cluster, "FIRST_PORT", port)
-        monkeypatch.setattr(cluster, "_first_of_the_system", lambda: port + 1)
+        monkeypatch.setattr(cluster, "_first_ephemeral_port", lambda: port + 1)
         with pytest.raises(RuntimeError, match="no port is free"):
             free_port()

@@ -11,7 +11,7 @@ from devtools import man_pages, write_share
 from p2pfs.cli.completion import scripts
 
 
-def test_what_is_shared_is_what_the_programs_say() -> None:
+def test_generated_files_are_current() -> None:
     for name in man_pages.PAGES:
         assert write_share.is_current(name), f"{name}: run `make reference`"
     for name, shell in write_share.COMPLETION.items():
@@ -20,7 +20,7 @@ def test_what_is_shared_is_what_the_programs_say() -> None:
 
 @pytest.mark.skipif(shutil.which("mandoc") is None, reason="mandoc is not installed")
 @pytest.mark.parametrize("name", man_pages.PAGES)
-def test_a_man_page_has_no_fault(name: str) -> None:
+def test_man_page_passes_lint(name: str) -> None:
     done = subprocess.run(
         ["mandoc", "-T", "lint"], input=man_pages.head(name) + man_pages.body(name), capture_output=True, text=True,
         timeout=20, check=False,

@@ -17,7 +17,7 @@ CID = raw(b"secret").cid
 BUCKET = ["bucket", "", "closed", 0, 1, '{"at": 1, "block": {"IgnorePublicAcls": true}}']
 
 
-class Status(NamedTuple):
+class FakeStatus(NamedTuple):
     lost_pins: list[LostPin]
 
 
@@ -32,7 +32,7 @@ def rows(self: NodeClient, places: Any = (), after: Any = None, **_: Any) -> dic
 def test_names(monkeypatch: pytest.MonkeyPatch, is_anonymous: bool, lost: list[str], transfer: str) -> None:
     monkeypatch.setattr(NodeClient, "rows", rows)
     monkeypatch.setattr(
-        NodeClient, "status", lambda _: Status([LostPin(CID, it, 1, 1) for it in ("a-pin/k", "closed/k")])
+        NodeClient, "status", lambda _: FakeStatus([LostPin(CID, it, 1, 1) for it in ("a-pin/k", "closed/k")])
     )
     monkeypatch.setattr(NodeClient, "transfers", lambda _: [Transfer("get", str(CID), 0, None, 0, "")])
     node = GuardedNode(NodeClient.__new__(NodeClient), Request({}), lambda: is_anonymous)

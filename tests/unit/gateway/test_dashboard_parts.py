@@ -13,11 +13,11 @@ from p2pfs.gateway.web import dashboard, events
 CID = "bafkreihdwdcefgh4dqkjv67uzcmw7ojee6xedzdetojuzjevtenxquvyku"
 
 
-class Pin(NamedTuple):
+class FakePin(NamedTuple):
     name: str
 
 
-class Node:
+class FakeNode:
     """A fake node whose `peers` fails and whose list of pins never ends."""
 
     def peers(self) -> None:
@@ -26,7 +26,7 @@ class Node:
     def pins(self) -> Any:
         number = 0
         while True:
-            yield Pin(f"pin{number}")
+            yield FakePin(f"pin{number}")
             number += 1
 
     def rows(self, after: RowKey | None = None, **_: Any) -> dict[str, Any]:
@@ -39,9 +39,9 @@ class Node:
         return {"rows": [] if after.key else [["bucket", "", "b-1", 0, 1, "{}"]]}
 
 
-def test_so_many_may_look_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_listener_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(events, "MAX_LISTENERS", 1)
-    feed, node = events.Feed(), Node()
+    feed, node = events.Feed(), FakeNode()
     one: Any = feed.listen(node)  # type: ignore[arg-type]
     assert next(one).startswith(b"retry")
     with pytest.raises(errors.Busy):
@@ -50,8 +50,8 @@ def test_so_many_may_look_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
     feed.listen(node)  # type: ignore[arg-type]
 
 
-def test_so_many_pins_and_objects_are_searched(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_search_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(dashboard, "MAX_PINS", 3)
     monkeypatch.setattr(dashboard, "MAX_OBJECTS", 2)
-    found, _ = dashboard.PinList().look(Node())  # type: ignore[arg-type]
+    found, _ = dashboard.PinList().get(FakeNode())  # type: ignore[arg-type]
     assert [pin.name for pin in found] == ["pin0", "pin1", "pin2", "s3://b-1/a", "s3://b-1/aa"]

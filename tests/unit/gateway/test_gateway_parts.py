@@ -13,8 +13,8 @@ from p2pfs.core.ipld.balanced import Block
 from p2pfs.core.ipld.cid import CID
 from p2pfs.gateway.ipfs import dag_scope, file_names, formats, listing, ranges
 from p2pfs.gateway.ipfs.content_path import ContentPath
-from p2pfs.gateway.ipfs.ranges import EntityBytes, Stretch
-from tests.unit.core.dags import Blocks, file_node, node, raw
+from p2pfs.gateway.ipfs.ranges import ByteRange, EntityBytes
+from tests.unit.core.dags import BlockDict, file_node, node, raw
 
 
 @given(st.integers(0, 50), st.integers(0, 60), st.integers(0, 60) | st.none())
@@ -34,54 +34,56 @@ def test_a_range_is_what_slicing_gives(size: int, first: int, last: int | None) 
 @given(st.integers(1, 50), st.integers(-60, 60), st.integers(-60, 60) | st.none())
 def test_entity_bytes_mean_what_slicing_means(size: int, first: int, last: int | None) -> None:
     stop = None if last in (None, -1) else last + 1
-    start, end = EntityBytes(first, last).of(size)
+    start, end = EntityBytes(first, last).resolve(size)
     assert list(range(start, end)) == list(range(size))[first:stop]
 
 
-def test_who_asks_for_more_than_everything_gets_everything() -> None:
+def test_ranges_exceeding_size_return_whole_file() -> None:
     assert ranges.parse("bytes=0-9,0-9", 10) is None
-    assert ranges.parse("bytes=-3, 0-0", 10) == [Stretch(7, 10), Stretch(0, 1)]
+    assert ranges.parse("bytes=-3, 0-0", 10) == [ByteRange(7, 10), ByteRange(0, 1)]
 
 
 @given(st.data())
-def test_the_blocks_of_a_part_are_those_that_it_lies_in(data: st.DataObject) -> None:
+def test_entity_bytes_select_overlapping_blocks(data: st.DataObject) -> None:
     sizes = data.draw(st.lists(st.integers(1, 9), min_size=1, max_size=12))
     leaves = [raw(bytes([number]) * size) for number, size in enumerate(sizes)]
     groups: list[tuple[Block, int]] = []
-    above: dict[CID, Block] = {}
+    parents: dict[CID, Block] = {}
     for at in range(0, len(leaves), 3):
         group = file_node([(leaf.cid, len(leaf.data)) for leaf in leaves[at : at + 3]])
         groups.append((group, sum(sizes[at : at + 3])))
-        above |= dict.fromkeys((leaf.cid for leaf in leaves[at : at + 3]), group)
+        parents |= dict.fromkeys((leaf.cid for leaf in leaves[at : at + 3]), group)
     root = file_node([(group.cid, size) for group, size in groups])
-    store = Blocks([root, *(group for group, _ in groups)])
+    store = BlockDict([root, *(group for group, _ in groups)])
     first, last = sorted((data.draw(st.integers(0, sum(sizes) - 1)), data.draw(st.integers(0, sum(sizes) - 1))))
     wanted, offset = [root.cid], 0
     for leaf, size in zip(leaves, sizes, strict=True):
         if offset <= last and first < offset + size:
-            wanted += [cid for cid in (above[leaf.cid].cid, leaf.cid) if cid not in wanted]
+            wanted += [cid for cid in (parents[leaf.cid].cid, leaf.cid) if cid not in wanted]
         offset += size
-    found = dag_scope.stored(dag_scope.below(store.load, root.cid, "entity", EntityBytes(first, last), False), False)
+    found = dag_scope.filter_blocks(
+        dag_scope.scope_blocks(store.load, root.cid, "entity", EntityBytes(first, last), False), False
+    )
     assert [visit.cid for visit in found] == wanted
 
 
-def test_a_file_that_doubles_itself_is_walked_once() -> None:
-    store, size = Blocks(), 10
+def test_repeated_subtrees_are_walked_once() -> None:
+    store, size = BlockDict(), 10
     block = raw(b"0123456789")
     for _ in range(40):
         block, size = file_node([(block.cid, size)] * 2), 2 * size
-        store.put(block)
+        store.download(block)
     for part in (None, EntityBytes(15, -15)):
-        found = dag_scope.stored(dag_scope.below(store.load, block.cid, "entity", part, False), False)
+        found = dag_scope.filter_blocks(dag_scope.scope_blocks(store.load, block.cid, "entity", part, False), False)
         assert len(list(found)) == 41
 
 
-def test_a_huge_folder_is_shown_as_it_is_stored(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_huge_directory_is_listed_unsorted(monkeypatch: pytest.MonkeyPatch) -> None:
     leaf = raw(b"x")
     folder = node([(leaf.cid, name, 1) for name in (b"B", b"a", b"c")], b"\x08\x01")
-    store: Any = Blocks([folder, leaf])
-    for most, order in ((3, "aBc"), (2, "Bac")):
-        monkeypatch.setattr(listing, "MAX_SORTED_ENTRIES", most)
+    store: Any = BlockDict([folder, leaf])
+    for limit, order in ((3, "aBc"), (2, "Bac")):
+        monkeypatch.setattr(listing, "MAX_SORTED_ENTRIES", limit)
         page = listing.render(store, folder.cid, ContentPath("/ipfs/x", folder.cid), 1).decode()
         assert [page.index(f">{name}</a>") for name in order] == sorted(page.index(f">{name}</a>") for name in "aBc")
 
@@ -94,11 +96,11 @@ def test_a_huge_folder_is_shown_as_it_is_stored(monkeypatch: pytest.MonkeyPatch)
     ({"format": "raw"}, "application/vnd.ipld.car; dups=y", "raw", {}),
     ({"format": "car", "car-dups": "n"}, "application/vnd.ipld.car; dups=y", "car", {"dups": "n"}),
 ])
-def test_the_format_that_is_wanted(
+def test_format_negotiation(
     query: dict[str, str], accept: str, format: str | None, parameters: dict[str, str]
 ) -> None:
-    wish = formats.choose(query, accept)
-    assert (wish.format, wish.parameters) == (format, parameters)
+    choice = formats.negotiate(query, accept)
+    assert (choice.format, choice.parameters) == (format, parameters)
 
 
 @pytest.mark.parametrize(("name", "data", "wanted"), [
@@ -113,4 +115,4 @@ def test_the_format_that_is_wanted(
     ("", b"[1]", "application/json"),
 ])
 def test_types(name: str, data: bytes, wanted: str) -> None:
-    assert (file_names.type_by_name(name) or file_names.type_by_content(data, is_all=True)) == wanted
+    assert (file_names.type_by_name(name) or file_names.type_by_content(data, is_complete=True)) == wanted

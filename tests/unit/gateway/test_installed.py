@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from p2pfs.gateway.web.assets import FOLDER, KINDS
+from p2pfs.gateway.web.assets import CONTENT_TYPES, FOLDER
 
 ROOT = Path(__file__).parents[3]
 
@@ -17,5 +17,7 @@ def test_an_installed_copy_has_the_pages(tmp_path: Path) -> None:
     pytest.importorskip("setuptools")
     command = [sys.executable, "setup.py", "-q", "build_py", "--build-lib", str(tmp_path)]
     subprocess.run(command, cwd=ROOT, check=True, capture_output=True, timeout=120)
-    there = {path.name for path in (tmp_path / "p2pfs/gateway/web/pages").iterdir()}
-    assert there == {path.name for path in FOLDER.iterdir()} and {Path(name).suffix for name in there} == set(KINDS)
+    installed = {path.name for path in (tmp_path / "p2pfs/gateway/web/pages").iterdir()}
+    assert installed == {path.name for path in FOLDER.iterdir()} and {Path(name).suffix for name in installed} == set(
+        CONTENT_TYPES
+    )

@@ -20,31 +20,31 @@ WAIT_S = 60.0
 KNOWN = {"one": ["127.0.0.1"], "two": ["127.0.0.2", "127.0.0.1"]}
 
 
-class Resolver:
+class FakeResolver:
     """Knows some names, and hangs for all others until `release`."""
 
     def __init__(self) -> None:
-        self.asked: list[str] = []
-        self._ask: Callable[..., Any] = _socket.getaddrinfo
-        self._is_over = threading.Event()
+        self.queried: list[str] = []
+        self._getaddrinfo: Callable[..., Any] = _socket.getaddrinfo
+        self._released = threading.Event()
 
     def __call__(self, host: Any, port: Any, family: int = 0, kind: int = 0, proto: int = 0, flags: int = 0) -> Any:
         host = host if isinstance(host, str) else host.decode()
         if flags & socket.AI_NUMERICHOST or host[0].isdigit():
-            return self._ask(host, port, family, kind, proto, flags)
-        self.asked.append(host)
+            return self._getaddrinfo(host, port, family, kind, proto, flags)
+        self.queried.append(host)
         if host not in KNOWN:
-            self._is_over.wait(WAIT_S)
+            self._released.wait(WAIT_S)
             raise socket.gaierror(socket.EAI_AGAIN, "Temporary failure in name resolution")
-        return [row for known in KNOWN[host] for row in self._ask(known, port, family, kind, proto, flags)]
+        return [row for known in KNOWN[host] for row in self._getaddrinfo(known, port, family, kind, proto, flags)]
 
     def release(self) -> None:
-        self._is_over.set()
+        self._released.set()
 
 
 @pytest.fixture
-def resolver(monkeypatch: pytest.MonkeyPatch) -> Iterator[Resolver]:
-    resolver = Resolver()
+def resolver(monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeResolver]:
+    resolver = FakeResolver()
     monkeypatch.setattr(_socket, "getaddrinfo", resolver)
     yield resolver
     resolver.release()
@@ -57,7 +57,7 @@ def port() -> Iterator[int]:
         yield listener.getsockname()[1]
 
 
-def test_nobody_waits_for_another_ones_name(resolver: Resolver, port: int) -> None:
+def test_hanging_lookup_does_not_block_others(resolver: FakeResolver, port: int) -> None:
     hanging = [Task(_connect_tcp, f"hangs-{number}:{port}", WAIT_S) for number in range(20)]
     for host in ("127.0.0.1", "one", "two"):
         with _connect_tcp(f"{host}:{port}", 10.0) as sock:
@@ -68,18 +68,18 @@ def test_nobody_waits_for_another_ones_name(resolver: Resolver, port: int) -> No
             task.result()
 
 
-def test_a_name_is_waited_for_as_long_as_was_said_and_asked_for_once(resolver: Resolver) -> None:
+def test_lookup_times_out_and_is_shared(resolver: FakeResolver) -> None:
     for _ in range(3):
         with pytest.raises(errors.Unreachable, match=r"does not answer within 0\.01 s"):
             _connect_tcp("hangs:1", 0.01)
-    assert resolver.asked == ["hangs"]
+    assert resolver.queried == ["hangs"]
 
 
-def test_so_many_names_are_looked_up_at_once(resolver: Resolver, monkeypatch: pytest.MonkeyPatch, port: int) -> None:
+def test_concurrent_lookups_are_limited(resolver: FakeResolver, monkeypatch: pytest.MonkeyPatch, port: int) -> None:
     monkeypatch.setattr(dns, "MAX_LOOKUPS", 2)
     before = len(os.listdir("/proc/self/fd"))
-    for host, why in (("a", "does not answer"), ("b", "does not answer"), ("c", "2 other DNS lookups")):
-        with pytest.raises(errors.Unreachable, match=why):
+    for host, reason in (("a", "does not answer"), ("b", "does not answer"), ("c", "2 other DNS lookups")):
+        with pytest.raises(errors.Unreachable, match=reason):
             _connect_tcp(f"{host}:1", 0.01)
     resolver.release()
     _join()

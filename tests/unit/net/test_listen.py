@@ -12,7 +12,7 @@ from p2pfs.net.listen import listen_tcp
 
 
 @pytest.mark.parametrize("address", ["203.0.113.9:4801", "[2001:db8::9]:4801", "there-is-no-such-host.invalid:4801"])
-def test_an_address_that_may_still_come_is_not_refused_for_good(address: str) -> None:
+def test_unavailable_address_is_retryable(address: str) -> None:
     with pytest.raises(errors.Unready, match="start again in a moment") as caught:
         listen_tcp(address)
     assert str(caught.value).startswith(f"cannot listen on {address}: ")
@@ -26,7 +26,7 @@ def test_a_port_that_is_taken_is_refused() -> None:
 
 
 @pytest.mark.parametrize(("name", "is_said"), [("node1.lan", True), ("localhost", False)])
-def test_a_name_that_only_this_machine_reaches_is_said(
+def test_name_resolving_to_loopback_logs_warning(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, name: str, is_said: bool
 ) -> None:
     """Debian's /etc/hosts maps the machine's own name to 127.0.1.1."""

@@ -22,7 +22,7 @@ from p2pfs.core.auth import rights
 from p2pfs.core.auth.rights import Right
 from p2pfs.net import certificates, tls
 from p2pfs.node.members.identity import Identity
-from tests.sockets import material, running
+from tests.sockets import issue_tls_files, running
 
 SECRET = "a"
 NOW = datetime.datetime(2026, 1, 2, tzinfo=datetime.UTC)
@@ -36,8 +36,8 @@ def spki(key: certificates.Key | ec.EllipticCurvePrivateKey) -> bytes:
     return key.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
 
 
-class Secure:
-    """The part of a TLS socket that `party_of` uses."""
+class FakeTlsSocket:
+    """The part of a TLS socket that `identify_peer` uses."""
 
     context = None
 
@@ -72,8 +72,8 @@ def certificate(
     return builder.sign(authority.key, None).public_bytes(Encoding.DER)
 
 
-def peer(der: bytes | None) -> tls.Party:
-    return tls.party_of(cast("tls.ssl.SSLSocket", Secure(der)))._replace(issuer="", ends=math.inf)
+def peer(der: bytes | None) -> tls.PeerIdentity:
+    return tls.identify_peer(cast("tls.ssl.SSLSocket", FakeTlsSocket(der)))._replace(issuer="", expires=math.inf)
 
 
 def test_ids_are_fixed_for_ever() -> None:
@@ -83,12 +83,12 @@ def test_ids_are_fixed_for_ever() -> None:
 
 @pytest.mark.parametrize("names", [(ID,), (OTHER_ID,), ("node1.example.com",), ("local",), ("a", "b"), ()])
 def test_a_member_is_known_by_its_key_whatever_its_name(names: tuple[str, ...]) -> None:
-    assert peer(certificate(names)) == tls.Party(ID, "member", "127.0.0.1:4640", rights.OF_MEMBER)
+    assert peer(certificate(names)) == tls.PeerIdentity(ID, "member", "127.0.0.1:4640", rights.MEMBER_RIGHTS)
 
 
 def test_a_client_is_no_member_whatever_its_key() -> None:
     for key in (KEY, OTHER, ec.generate_private_key(ec.SECP256R1())):
-        assert peer(certificate(("client",), key)) == tls.Party(
+        assert peer(certificate(("client",), key)) == tls.PeerIdentity(
             certificates.node_id_of(spki(key)), "client", "127.0.0.1:4640", Right.READ
         )
 
@@ -96,7 +96,7 @@ def test_a_client_is_no_member_whatever_its_key() -> None:
 @pytest.mark.parametrize("names", [
     ("client", ID), (ID, "client"), ("client", "client"), ("CLIENT",), ("client ",), (" client",), ("client\0",),
 ])
-def test_nor_is_one_that_has_a_second_name_or_writes_it_otherwise(names: tuple[str, ...]) -> None:
+def test_client_name_variants_are_not_members(names: tuple[str, ...]) -> None:
     assert peer(certificate(names)).kind == "client"
 
 
@@ -117,14 +117,14 @@ def test_a_role_is_a_unit_of_the_subject(units: tuple[str, ...], rights: Right) 
 
 
 @given(st.lists(st.sampled_from(["read", "store", "admin", "other", ""]), min_size=1))
-def test_another_role_takes_rights_away_only(roles: list[str]) -> None:
-    found = rights.of_roles(roles)
-    assert all(found in rights.of_roles([role]) for role in roles)
+def test_extra_role_only_reduces_rights(roles: list[str]) -> None:
+    found = rights.for_roles(roles)
+    assert all(found in rights.for_roles([role]) for role in roles)
     assert not found & ~rights.ROLES["admin"]
 
 
 @pytest.mark.parametrize("names", [(ID,), ("alice",), ()])
-def test_whoever_has_a_role_is_no_member(names: tuple[str, ...]) -> None:
+def test_certificate_with_role_is_a_client(names: tuple[str, ...]) -> None:
     assert peer(certificate(names, units=("p2pfs-admin",))).kind == "client"
 
 
@@ -132,14 +132,14 @@ def test_whoever_has_a_role_is_no_member(names: tuple[str, ...]) -> None:
     ((), "member"), ((Use.SERVER_AUTH, Use.CLIENT_AUTH), "member"), ((Use.SERVER_AUTH,), "member"),
     ((Use.ANY_EXTENDED_KEY_USAGE,), "member"), ((Use.CLIENT_AUTH,), "client"), ((Use.CODE_SIGNING,), "client"),
 ])
-def test_who_may_not_listen_is_no_member(uses: tuple[x509.ObjectIdentifier, ...], kind: str) -> None:
+def test_certificate_without_server_auth_is_a_client(uses: tuple[x509.ObjectIdentifier, ...], kind: str) -> None:
     """A client certificate that was issued without a role must not make its holder a member."""
-    party = peer(certificate(("alice",), uses=uses))
-    assert (party.kind, party.rights) == (kind, rights.OF_MEMBER if kind == "member" else Right.READ)
+    identity = peer(certificate(("alice",), uses=uses))
+    assert (identity.kind, identity.rights) == (kind, rights.MEMBER_RIGHTS if kind == "member" else Right.READ)
 
 
 @pytest.mark.parametrize("der", [None, b"", b"no certificate", certificate((ID,))[:-100]])
-def test_what_is_no_certificate_is_refused(der: bytes | None) -> None:
+def test_invalid_certificate_is_refused(der: bytes | None) -> None:
     with pytest.raises(errors.IdentityRefused, match="no certificate"):
         peer(der)
 
@@ -149,31 +149,31 @@ def test_the_id_is_that_of_the_whole_public_key() -> None:
     assert peer(certificate((certificates.node_id_of(spki(key)),), key)).kind == "member"
 
 
-def test_what_p2pfs_issues_is_understood(tmp_path: Path) -> None:
+def test_own_certificates_are_parsed(tmp_path: Path) -> None:
     for role in ("", *rights.ROLES):
-        files = material(tmp_path / role, role=role)
+        files = issue_tls_files(tmp_path / role, role=role)
         der = x509.load_pem_x509_certificate(Path(files.cert).read_bytes()).public_bytes(Encoding.DER)
         assert peer(der)[:2] == (files.id, "client" if role else "member")
-        assert peer(der).rights == rights.ROLES.get(role, rights.OF_MEMBER)
+        assert peer(der).rights == rights.ROLES.get(role, rights.MEMBER_RIGHTS)
 
 
 @pytest.mark.parametrize(("names", "units", "is_node"), [
     (("node-a",), (), True), ((), (), True), (("a", "b"), ("Engineering",), True),
     (("client",), (), False), ((" CLIENT",), (), False), (("a", "client"), (), False), (("a",), ("P2PFS-Read",), False),
 ])
-def test_who_listens_with_a_clients_certificate_is_refused(
+def test_server_with_client_certificate_is_refused(
     tmp_path: Path, names: tuple[str, ...], units: tuple[str, ...], is_node: bool
 ) -> None:
     """The caller refuses it even though TLS accepts it, since the certificate has no extended key usage."""
-    listener = material(tmp_path / "listener", SECRET)
+    listener = issue_tls_files(tmp_path / "listener", SECRET)
     key = certificates.load_key(Path(listener.key).read_bytes())
     yesterday = datetime.datetime.now(datetime.UTC) - datetime.timedelta(hours=12)
-    made = x509.load_der_x509_certificate(certificate(names, key, units, yesterday))
-    Path(listener.cert).write_bytes(made.public_bytes(Encoding.PEM))
-    material(tmp_path / "alice", SECRET, role="read")
+    cert = x509.load_der_x509_certificate(certificate(names, key, units, yesterday))
+    Path(listener.cert).write_bytes(cert.public_bytes(Encoding.PEM))
+    issue_tls_files(tmp_path / "alice", SECRET, role="read")
     handlers = {"HELLO": lambda session, line: session.reply(), "METRICS": lambda session, line: session.reply(b"lies")}
-    with running(tmp_path, handlers, node=listener) as there, \
-            Client(there.address, tls_dir=tmp_path / "alice") as client:
+    with running(tmp_path, handlers, node=listener) as server, \
+            Client(server.address, tls_dir=tmp_path / "alice") as client:
         if is_node:
             assert client.metrics() == "lies"
         else:
@@ -183,7 +183,7 @@ def test_who_listens_with_a_clients_certificate_is_refused(
 
 def test_a_node_does_not_start_with_a_clients_certificate(tmp_path: Path) -> None:
     """No peer would accept it as a node. The message says what a node needs."""
-    files = material(tmp_path / "alice", SECRET, role="admin").files
-    words = [f"cluster.tls_{name}={file}" for name, file in zip(("ca", "cert", "key"), files, strict=True)]
+    files = issue_tls_files(tmp_path / "alice", SECRET, role="admin").files
+    options = [f"cluster.tls_{name}={file}" for name, file in zip(("ca", "cert", "key"), files, strict=True)]
     with pytest.raises(errors.ConfigError, match="is a client's certificate; a node needs one without"):
-        Identity(tmp_path, load(None, words, {}))
+        Identity(tmp_path, load(None, options, {}))

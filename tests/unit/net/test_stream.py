@@ -19,11 +19,11 @@ from hypothesis import strategies as st
 from p2pfs import errors
 from p2pfs.core.protocol import wire
 from p2pfs.net import stream as stream_module
-from p2pfs.net.stream import MAX_DESCRIPTORS, Limits, Stream
-from tests.sockets import IS_GREEN, SHORT, Script, Task, stream_pair
+from p2pfs.net.stream import MAX_DESCRIPTORS, Stream, TimeLimits
+from tests.sockets import IS_GREEN, SHORT, ScriptedSocket, Task, stream_pair
 
 KINDS = ["tcp", "unix", "tls"]
-SLOW = Limits(taking_s=0.2)
+SLOW = TimeLimits(send_stall_s=0.2)
 WAIT_S = 60.0
 
 
@@ -40,7 +40,7 @@ def short_pair(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple
 
 
 @contextlib.contextmanager
-def raw_pair(limits: Limits | None = None) -> Iterator[tuple[socket.socket, Stream]]:
+def raw_pair(limits: TimeLimits | None = None) -> Iterator[tuple[socket.socket, Stream]]:
     """Yield a raw socket and the stream at its other end."""
     with socket.create_server(("127.0.0.1", 0)) as listener:
         raw = socket.create_connection(listener.getsockname(), timeout=WAIT_S)
@@ -83,9 +83,9 @@ LINES = st.binary(max_size=40).map(lambda raw: raw.replace(b"\n", b""))
     messages=st.lists(st.tuples(LINES, st.binary(max_size=300)), max_size=8),
     cuts=st.lists(st.integers(1, 97), min_size=1, max_size=20),
 )
-def test_where_the_network_cuts_makes_no_difference(messages: list[tuple[bytes, bytes]], cuts: list[int]) -> None:
+def test_result_is_independent_of_read_boundaries(messages: list[tuple[bytes, bytes]], cuts: list[int]) -> None:
     data = b"".join(line + b"\n" + body for line, body in messages)
-    stream = Stream(Script(data, cuts), "script")  # type: ignore[arg-type]
+    stream = Stream(ScriptedSocket(data, cuts), "script")  # type: ignore[arg-type]
     for line, body in messages:
         assert stream.read_line(WAIT_S) == line + b"\n"
         assert stream.read_body(len(body)) == body
@@ -105,7 +105,7 @@ def test_both_directions_at_once_by_tls(tmp_path: Path) -> None:
 
 # --- errors ------------------------------------------------------------------------------------------
 
-def test_the_end_between_lines_is_no_error(pair: tuple[Stream, Stream]) -> None:
+def test_eof_between_lines_is_no_error(pair: tuple[Stream, Stream]) -> None:
     left, right = pair
     left.send(b"A\r\n")
     left.close()
@@ -118,7 +118,7 @@ def test_the_end_between_lines_is_no_error(pair: tuple[Stream, Stream]) -> None:
     (lambda stream: stream.read_line(WAIT_S), "in the middle of a line"),
     (lambda stream: stream.read_body(9), "6 bytes early"),
 ])
-def test_the_end_in_a_line_or_body_is_one(read: Callable[[Stream], bytes], what: str) -> None:
+def test_eof_within_line_or_body_is_an_error(read: Callable[[Stream], bytes], what: str) -> None:
     with raw_pair() as (raw, stream):
         raw.sendall(b"abc")
         raw.shutdown(socket.SHUT_WR)
@@ -146,7 +146,7 @@ def test_a_line_has_its_limit() -> None:
             stream.read_line(WAIT_S)
 
 
-def test_a_line_without_end_is_not_gathered_for_ever() -> None:
+def test_unterminated_line_is_bounded() -> None:
     with raw_pair() as (raw, stream):
         raw.sendall(b"x" * (wire.MAX_LINE + 1))
         with pytest.raises(errors.TooLong):
@@ -155,7 +155,7 @@ def test_a_line_without_end_is_not_gathered_for_ever() -> None:
 
 # --- deadlines ---------------------------------------------------------------------------------------
 
-def test_silence_ends_by_the_deadline(short_pair: tuple[Stream, Stream]) -> None:
+def test_silent_peer_times_out(short_pair: tuple[Stream, Stream]) -> None:
     left, right = short_pair
     with pytest.raises(errors.DeadlinePassed, match=r"right did not send a line within 0\.01 s"):
         Stream.read_line(_renamed(left), 0.01)
@@ -176,8 +176,8 @@ def _renamed(stream: Stream) -> Stream:
     return stream
 
 
-def test_a_body_that_trickles_ends_by_its_deadline_as_a_whole() -> None:
-    limits = Limits(progress_s=WAIT_S, body_s=0.2, bytes_per_s=1e12)
+def test_trickling_body_hits_total_deadline() -> None:
+    limits = TimeLimits(progress_s=WAIT_S, body_s=0.2, bytes_per_s=1e12)
     with raw_pair(limits) as (raw, stream):
         def trickle() -> None:
             with contextlib.suppress(OSError):
@@ -192,81 +192,81 @@ def test_a_body_that_trickles_ends_by_its_deadline_as_a_whole() -> None:
         task.result()
 
 
-def test_who_does_not_read_is_given_up(short_pair: tuple[Stream, Stream]) -> None:
+def test_send_times_out_if_peer_does_not_read(short_pair: tuple[Stream, Stream]) -> None:
     left, _ = short_pair
     with pytest.raises(errors.DeadlinePassed, match="did not read"):
         left.send(b"A\r\n", bytes(64 * 1024 * 1024))
     assert left.is_gone
 
 
-def test_who_takes_slowly_is_waited_for(pair: tuple[Stream, Stream]) -> None:
+def test_send_waits_for_slow_reader(pair: tuple[Stream, Stream]) -> None:
     left, right = pair
     left.limits = SLOW
     for stream, option in ((left, socket.SO_SNDBUF), (right, socket.SO_RCVBUF)):
         stream._sock.setsockopt(socket.SOL_SOCKET, option, 32 * 1024)
     body = random.Random(3).randbytes(wire.MAX_PART)
-    begun = time.monotonic()
+    started = time.monotonic()
     task = Task(left.send, b"PART\r\n", body)
     assert right.read_line(WAIT_S) == b"PART\r\n"
     pieces = []
     for _ in range(16):
-        time.sleep(SLOW.taking_s / 4)
+        time.sleep(SLOW.send_stall_s / 4)
         pieces.append(right.read_body(len(body) // 16))
     task.result()
     assert b"".join(pieces) == body
-    assert time.monotonic() - begun > 2 * SLOW.taking_s
+    assert time.monotonic() - started > 2 * SLOW.send_stall_s
 
 
-def test_who_takes_nothing_and_says_something_is_waited_for(pair: tuple[Stream, Stream]) -> None:
+def test_send_waits_while_peer_sends_messages(pair: tuple[Stream, Stream]) -> None:
     left, right = pair
-    left.limits = SLOW._replace(taking_s=1.0)
-    words, body = iter(range(5)), bytes(16 * 1024 * 1024)
+    left.limits = SLOW._replace(send_stall_s=1.0)
+    messages, body = iter(range(5)), bytes(16 * 1024 * 1024)
 
-    def hear() -> bool:
-        has_heard = next(words, None) is not None
-        if not has_heard:
+    def poll() -> bool:
+        has_message = next(messages, None) is not None
+        if not has_message:
             task.append(Task(right.skip, 3 + len(body)))
-        return has_heard
+        return has_message
 
     task: list[Task] = []
-    left.send(b"A\r\n", body, hear=hear)
+    left.send(b"A\r\n", body, poll_peer=poll)
     task[0].result()
 
 
-def test_an_answer_is_waited_for_from_when_the_question_was_taken(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(stream_module, "LOOK_S", 0.1)
-    with raw_pair(SHORT._replace(taking_s=WAIT_S)) as (raw, stream):
+def test_response_timeout_starts_after_ack(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(stream_module, "PROGRESS_CHECK_S", 0.1)
+    with raw_pair(SHORT._replace(send_stall_s=WAIT_S)) as (raw, stream):
         raw.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 16 * 1024)
         stream._sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1024 * 1024)
         stream.send(b"A\r\n", bytes(512 * 1024))  # stays in the kernel's send buffer
-        begun = time.monotonic()
+        started = time.monotonic()
 
-        def answer() -> None:
+        def respond() -> None:
             for _ in range(16):
                 time.sleep(0.05)
                 raw.recv(32 * 1024, socket.MSG_WAITALL)
             raw.sendall(b"OK\r\n")
 
-        task = Task(answer)
-        assert stream.read_line(0.3, is_answer=True) == b"OK\r\n"
-        assert time.monotonic() - begun > 0.6
+        task = Task(respond)
+        assert stream.read_line(0.3, is_response=True) == b"OK\r\n"
+        assert time.monotonic() - started > 0.6
         task.result()
 
 
-def test_a_host_that_took_the_question_is_told_from_one_that_is_silent() -> None:
+def test_await_ack_detects_unacknowledged_data() -> None:
     with raw_pair() as (raw, stream):
         raw.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
         stream.send(b"A\r\n")
-        stream.await_taken(0.01)  # unread, but acknowledged by TCP
+        stream.await_ack(0.01)  # unread, but acknowledged by TCP
         stream._sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1024 * 1024)
         stream.send(bytes(256 * 1024))  # exceeds the receive buffer, so the rest is unacknowledged
         with pytest.raises(errors.DeadlinePassed):
-            stream.await_taken(0.01)
+            stream.await_ack(0.01)
         raw.sendall(b"OK\r\n")
-        stream.await_taken(WAIT_S)
+        stream.await_ack(WAIT_S)
 
 
-def test_who_takes_what_we_say_and_says_nothing_is_given_up() -> None:
+def test_peer_that_reads_but_never_responds_times_out() -> None:
     with raw_pair() as (raw, stream):
         def talk() -> None:
             with contextlib.suppress(errors.P2pfsError):
@@ -276,20 +276,20 @@ def test_who_takes_what_we_say_and_says_nothing_is_given_up() -> None:
                     time.sleep(0.01)  # greenlets switch only when they wait
 
         task = Task(talk)
-        begun = time.monotonic()
+        started = time.monotonic()
         with pytest.raises(errors.DeadlinePassed):
             stream.read_line(1.2)
-        assert time.monotonic() - begun < 3
+        assert time.monotonic() - started < 3
         stream.close()
         task.result()
 
 
-def test_a_body_over_a_modem_has_its_time() -> None:
-    assert Limits().whole_body_s(0) == 10
-    assert Limits().whole_body_s(wire.MAX_PART) > wire.MAX_PART / 2000
+def test_body_timeout_allows_slow_links() -> None:
+    assert TimeLimits().whole_body_s(0) == 10
+    assert TimeLimits().whole_body_s(wire.MAX_PART) > wire.MAX_PART / 2000
 
 
-def test_closing_wakes_who_waits(pair: tuple[Stream, Stream]) -> None:
+def test_close_wakes_blocked_reader(pair: tuple[Stream, Stream]) -> None:
     left, right = pair
     task = Task(left.read_line, WAIT_S)
     right.send(b"half")
@@ -301,7 +301,7 @@ def test_closing_wakes_who_waits(pair: tuple[Stream, Stream]) -> None:
         task.result()
 
 
-def test_last_words_are_heard_in_spite_of_unread_bytes() -> None:
+def test_linger_delivers_error_despite_unread_bytes() -> None:
     with raw_pair(SHORT) as (raw, stream):
         raw.sendall(b"x" * 100_000)
         stream.send(b"ERR\r\n")
@@ -335,7 +335,7 @@ def test_descriptors_come_in_order_and_close_on_exec(tmp_path: Path) -> None:
             right.take_descriptor()
 
 
-def test_descriptors_that_nobody_takes_are_closed(tmp_path: Path) -> None:
+def test_unclaimed_descriptors_are_closed(tmp_path: Path) -> None:
     before = len(os.listdir("/proc/self/fd"))
     with stream_pair("unix", tmp_path) as (left, right), tempfile.TemporaryFile() as file:
         left.send_with_descriptors(b"A\r\n", [file.fileno()] * 100)

@@ -40,10 +40,10 @@ def data_dir(tmp_path: Path) -> Path:
     return tmp_path
 
 
-def opened(data_dir: Path, clock: Clock, *clusters: str) -> Invitations:
-    found = Invitations(data_dir, clock)
-    found.load(clusters or [CLUSTER])
-    return found
+def open_invitations(data_dir: Path, clock: Clock, *clusters: str) -> Invitations:
+    invitations = Invitations(data_dir, clock)
+    invitations.load(clusters or [CLUSTER])
+    return invitations
 
 
 def invite(node: Invitations, *, is_once: bool = False, lasts_s: float = HOUR) -> str:
@@ -54,16 +54,16 @@ def files(data_dir: Path) -> list[Path]:
     return sorted((data_dir / "invitations").iterdir())
 
 
-def test_a_token_says_what_the_node_keeps(data_dir: Path, clock: Clock) -> None:
-    text, kept = opened(data_dir, clock).invite("10.0.0.1:4801", CLUSTER, HOUR, False)
+def test_token_matches_saved_invitation(data_dir: Path, clock: Clock) -> None:
+    text, saved = open_invitations(data_dir, clock).invite("10.0.0.1:4801", CLUSTER, HOUR, False)
     token = parse_token(text)
     assert (token.address, token.expires) == ("10.0.0.1:4801", 1_800_003_600)
     assert CLUSTER.startswith(token.cluster)
-    assert kept.id == certificates.derive_authority(text, certificates.INVITATION).id
+    assert saved.id == certificates.derive_authority(text, certificates.INVITATION).id
 
 
 def test_the_secret_is_not_kept(data_dir: Path, clock: Clock) -> None:
-    text, kept = opened(data_dir, clock).invite("10.0.0.1:4801", CLUSTER, HOUR, True)
+    text, saved = open_invitations(data_dir, clock).invite("10.0.0.1:4801", CLUSTER, HOUR, True)
     key = certificates.derive_authority(text, certificates.INVITATION).key.private_bytes_raw()
     (path,) = files(data_dir)
     data = path.read_bytes()
@@ -72,48 +72,48 @@ def test_the_secret_is_not_kept(data_dir: Path, clock: Clock) -> None:
     assert b"PRIVATE" not in data
     assert stat.S_IMODE(path.stat().st_mode) == 0o600
     assert stat.S_IMODE(path.parent.stat().st_mode) == 0o700
-    assert Invitation.from_text(kept.id, data.decode()) == kept
+    assert Invitation.from_text(saved.id, data.decode()) == saved
 
 
-def test_one_that_others_can_write_to_invites_nobody_until_that_is_mended(
+def test_loose_file_permissions_disable_invitation(
     data_dir: Path, clock: Clock, caplog: pytest.LogCaptureFixture
 ) -> None:
-    loose, other = (invite(opened(data_dir, clock)) for _ in range(2))
+    loose, other = (invite(open_invitations(data_dir, clock)) for _ in range(2))
     path = data_dir / "invitations" / f"{loose}.pem"
     for mode in (0o620, 0o606, 0o640):
         path.chmod(mode)
         caplog.clear()
-        found = opened(data_dir, clock)
-        assert found.context(loose) is None
-        assert found.context(other) is not None
+        invitations = open_invitations(data_dir, clock)
+        assert invitations.context(loose) is None
+        assert invitations.context(other) is not None
         assert f"chmod 600 {path}" in caplog.text
     path.chmod(0o600)
-    assert opened(data_dir, clock).context(loose) is not None
+    assert open_invitations(data_dir, clock).context(loose) is not None
 
 
-def test_it_is_open_until_it_expires(data_dir: Path, clock: Clock) -> None:
-    node = opened(data_dir, clock)
+def test_invitation_is_valid_until_it_expires(data_dir: Path, clock: Clock) -> None:
+    node = open_invitations(data_dir, clock)
     id = invite(node)
     clock.time += HOUR - 1
     assert node.context(id) is not None
-    node.claim(id, "b")
-    node.claim(id, "c")
+    node.redeem(id, "b")
+    node.redeem(id, "c")
     clock.time += 1
     assert node.context(id) is None
     with pytest.raises(errors.Refused, match="expired"):
-        node.claim(id, "d")
+        node.redeem(id, "d")
 
 
-def test_one_for_a_single_use_says_who_had_it(data_dir: Path, clock: Clock) -> None:
-    node = opened(data_dir, clock)
+def test_used_invitation_names_its_user(data_dir: Path, clock: Clock) -> None:
+    node = open_invitations(data_dir, clock)
     id = invite(node, is_once=True)
-    node.claim(id, "b at 10.0.0.2:5")
+    node.redeem(id, "b at 10.0.0.2:5")
     with pytest.raises(errors.Refused, match=r"used: by b at 10\.0\.0\.2:5, 2027-01-15 08:00:00 UTC"):
-        node.claim(id, "c")
+        node.redeem(id, "c")
 
 
-def test_of_many_at_once_one_gets_it(data_dir: Path, clock: Clock) -> None:
-    node = opened(data_dir, clock)
+def test_only_one_concurrent_claim_succeeds(data_dir: Path, clock: Clock) -> None:
+    node = open_invitations(data_dir, clock)
     id = invite(node, is_once=True)
     outcomes: list[bool] = []
     begin = threading.Barrier(8)
@@ -121,7 +121,7 @@ def test_of_many_at_once_one_gets_it(data_dir: Path, clock: Clock) -> None:
     def claim() -> None:
         begin.wait(60)
         try:
-            node.claim(id, "b")
+            node.redeem(id, "b")
             outcomes.append(True)
         except errors.Refused:
             outcomes.append(False)
@@ -135,23 +135,23 @@ def test_of_many_at_once_one_gets_it(data_dir: Path, clock: Clock) -> None:
 
 
 @pytest.mark.parametrize("is_once", [False, True])
-def test_it_survives_a_restart_and_so_does_that_it_was_used(data_dir: Path, clock: Clock, is_once: bool) -> None:
-    id = invite(opened(data_dir, clock), is_once=is_once)
-    again = opened(data_dir, clock)
+def test_invitation_state_survives_restart(data_dir: Path, clock: Clock, is_once: bool) -> None:
+    id = invite(open_invitations(data_dir, clock), is_once=is_once)
+    again = open_invitations(data_dir, clock)
     assert again.context(id) is not None
-    again.claim(id, "b")
-    third = opened(data_dir, clock)
+    again.redeem(id, "b")
+    third = open_invitations(data_dir, clock)
     if is_once:
         with pytest.raises(errors.Refused, match="was used: by b"):
-            third.claim(id, "c")
+            third.redeem(id, "c")
     else:
-        third.claim(id, "c")
+        third.redeem(id, "c")
 
 
-def test_it_is_not_used_up_when_that_cannot_be_written(
+def test_failed_write_does_not_consume_invitation(
     data_dir: Path, clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    node = opened(data_dir, clock)
+    node = open_invitations(data_dir, clock)
     id = invite(node, is_once=True)
 
     def full(*_: object) -> None:
@@ -160,25 +160,25 @@ def test_it_is_not_used_up_when_that_cannot_be_written(
     with monkeypatch.context() as patch:
         patch.setattr(module, "write_atomically", full)
         with pytest.raises(errors.NoSpace):
-            node.claim(id, "b")
-    node.claim(id, "b")
+            node.redeem(id, "b")
+    node.redeem(id, "b")
 
 
-def test_what_expired_is_removed_from_the_disk(data_dir: Path, clock: Clock) -> None:
-    node = opened(data_dir, clock)
-    old, kept = invite(node, lasts_s=60), invite(node)
+def test_expired_invitations_are_deleted(data_dir: Path, clock: Clock) -> None:
+    node = open_invitations(data_dir, clock)
+    old, saved = invite(node, lasts_s=60), invite(node)
     clock.time += 61
     new = invite(node)
-    assert {path.stem for path in files(data_dir)} == {kept, new}
+    assert {path.stem for path in files(data_dir)} == {saved, new}
     assert node.context(old) is None
     clock.time += 2 * HOUR
-    opened(data_dir, clock)
+    open_invitations(data_dir, clock)
     assert not files(data_dir)
 
 
-def test_those_of_a_secret_that_was_replaced_are_closed(data_dir: Path, clock: Clock) -> None:
+def test_secret_rotation_revokes_invitations(data_dir: Path, clock: Clock) -> None:
     other = certificates.derive_authority("another secret").fingerprint
-    node = opened(data_dir, clock, CLUSTER)
+    node = open_invitations(data_dir, clock, CLUSTER)
     id = invite(node)
     node.load([other, CLUSTER])  # during a rotation both are accepted
     assert node.context(id) is not None
@@ -187,8 +187,8 @@ def test_those_of_a_secret_that_was_replaced_are_closed(data_dir: Path, clock: C
     assert not files(data_dir)
 
 
-def test_one_is_withdrawn_by_removing_its_file(data_dir: Path, clock: Clock) -> None:
-    node = opened(data_dir, clock)
+def test_deleting_the_file_revokes_invitation(data_dir: Path, clock: Clock) -> None:
+    node = open_invitations(data_dir, clock)
     withdrawn, other = invite(node), invite(node)
     (data_dir / "invitations" / f"{withdrawn}.pem").unlink()
     node.load([CLUSTER])
@@ -196,8 +196,8 @@ def test_one_is_withdrawn_by_removing_its_file(data_dir: Path, clock: Clock) -> 
     assert node.context(other) is not None
 
 
-def test_their_number_is_limited_until_one_expires(data_dir: Path, clock: Clock) -> None:
-    node = opened(data_dir, clock)
+def test_open_invitations_are_limited(data_dir: Path, clock: Clock) -> None:
+    node = open_invitations(data_dir, clock)
     invite(node, lasts_s=60)
     for _ in range(module.MAX_OPEN - 1):
         invite(node)
@@ -210,7 +210,7 @@ def test_their_number_is_limited_until_one_expires(data_dir: Path, clock: Clock)
 @pytest.mark.parametrize("lasts_s", [0, 59, 31 * 86400.0, float("inf"), -1, float("nan")])
 def test_times_out_of_range_are_refused(data_dir: Path, clock: Clock, lasts_s: float) -> None:
     with pytest.raises(errors.UsageError, match="30 days"):
-        invite(opened(data_dir, clock), lasts_s=lasts_s)
+        invite(open_invitations(data_dir, clock), lasts_s=lasts_s)
 
 
 @pytest.mark.parametrize("damage", [
@@ -221,7 +221,7 @@ def test_times_out_of_range_are_refused(data_dir: Path, clock: Clock, lasts_s: f
 def test_a_damaged_file_costs_its_invitation_only(
     data_dir: Path, clock: Clock, damage: object, caplog: pytest.LogCaptureFixture
 ) -> None:
-    node = opened(data_dir, clock)
+    node = open_invitations(data_dir, clock)
     bad, good = invite(node), invite(node)
     path = data_dir / "invitations" / f"{bad}.pem"
     assert callable(damage)
@@ -232,14 +232,14 @@ def test_a_damaged_file_costs_its_invitation_only(
     assert bad in caplog.text
 
 
-def test_with_another_identity_the_old_ones_are_of_no_use(data_dir: Path, clock: Clock) -> None:
-    id = invite(opened(data_dir, clock))
+def test_new_identity_invalidates_invitations(data_dir: Path, clock: Clock) -> None:
+    id = invite(open_invitations(data_dir, clock))
     (data_dir / "identity.pem").write_bytes(certificates.new_key())
-    assert opened(data_dir, clock).context(id) is None
+    assert open_invitations(data_dir, clock).context(id) is None
 
 
-def test_what_a_crash_left_is_removed(data_dir: Path, clock: Clock) -> None:
-    id = invite(opened(data_dir, clock))
+def test_temporary_files_are_removed(data_dir: Path, clock: Clock) -> None:
+    id = invite(open_invitations(data_dir, clock))
     (data_dir / "invitations" / "x.pem.temp").write_text("half")
-    assert opened(data_dir, clock).context(id) is not None
+    assert open_invitations(data_dir, clock).context(id) is not None
     assert len(files(data_dir)) == 1

@@ -10,26 +10,26 @@ import pytest
 from p2pfs import errors
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.multihash import SHA2_512, multihash
-from p2pfs.node.handlers.import_car import _check_members
+from p2pfs.node.handlers.import_car import _check_hash_support
 
 BLOCK = CID(RAW, multihash(SHA2_512, b"x"))
 
 
-def services(*answers: list[bool] | errors.P2pfsError) -> Any:
+def services(*responses: list[bool] | errors.P2pfsError) -> Any:
     """Return services for a cluster whose members give these responses to HAVE."""
-    def peer(answer: list[bool] | errors.P2pfsError) -> Any:
+    def peer(response: list[bool] | errors.P2pfsError) -> Any:
         def have(mode: str, cids: list[CID]) -> list[bool]:
             assert (mode, cids) == ("check", [BLOCK])
-            if isinstance(answer, errors.P2pfsError):
-                raise answer
-            return answer
+            if isinstance(response, errors.P2pfsError):
+                raise response
+            return response
 
         return SimpleNamespace(have=have, member=SimpleNamespace(name="old"))
 
-    return SimpleNamespace(cluster=SimpleNamespace(live_peers=lambda: [peer(answer) for answer in answers]))
+    return SimpleNamespace(cluster=SimpleNamespace(live_peers=lambda: [peer(response) for response in responses]))
 
 
-def test_blocks_of_a_hash_that_a_member_does_not_know_are_refused_and_it_is_named() -> None:
-    _check_members(services([False], [True]), BLOCK)
+def test_unsupported_hash_is_refused_naming_the_member() -> None:
+    _check_hash_support(services([False], [True]), BLOCK)
     with pytest.raises(errors.Refused, match="old is of an older version"):
-        _check_members(services([False], errors.ProtocolError("is no CID")), BLOCK)
+        _check_hash_support(services([False], errors.ProtocolError("is no CID")), BLOCK)

@@ -18,7 +18,7 @@ DAY = 24 * 3600 * SECOND
 STEPS = st.lists(st.tuples(st.integers(0, 2 * DAY), st.integers(-2 * DAY, 2 * DAY)), max_size=6)
 
 
-class Clocks:
+class FakeClocks:
     """Replaces the `time` module with a wall clock and a steady clock that advance only on request."""
 
     def __init__(self) -> None:
@@ -40,10 +40,10 @@ class Clocks:
 
 
 @given(STEPS, STEPS, st.integers(0, DAY))
-def test_an_age_is_never_more_than_what_passed(
+def test_age_never_exceeds_elapsed_time(
     before: list[tuple[int, int]], after: list[tuple[int, int]], last: int
 ) -> None:
-    clocks = Clocks()
+    clocks = FakeClocks()
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(age_clock, "time", clocks)
         for passed, step in before:
@@ -58,8 +58,8 @@ def test_an_age_is_never_more_than_what_passed(
 
 
 @given(st.integers(0, DAY))
-def test_with_a_clock_that_is_left_alone_it_is_just_what_passed(passed: int) -> None:
-    clocks = Clocks()
+def test_age_equals_elapsed_time_without_steps(passed: int) -> None:
+    clocks = FakeClocks()
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(age_clock, "time", clocks)
         stamp = age_clock.stamp_ns()
@@ -68,21 +68,21 @@ def test_with_a_clock_that_is_left_alone_it_is_just_what_passed(passed: int) -> 
 
 
 @pytest.mark.parametrize("how", ["put", "renewed"])
-def test_a_block_that_came_while_the_clock_was_behind_is_young_when_it_is_right_again(
+def test_block_written_under_slow_clock_stays_young(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, how: str
 ) -> None:
     store = DiskStore(tmp_path)
     data = memoryview(b"some bytes")
     block = multihash(SHA2_256, data)
-    clocks = Clocks()
+    clocks = FakeClocks()
     clocks.wall = clocks.steady + age_clock._BOOT_NS - DAY
     if how == "renewed":
-        store.put(block, data)
+        store.download(block, data)
     with monkeypatch.context() as patch:
         patch.setattr(age_clock, "time", clocks)
-        assert store.put(block, data) if how == "put" else store.has(block, renew=True)
+        assert store.download(block, data) if how == "put" else store.has(block, renew=True)
         clocks.wall += DAY
-        seen = store.seen(block)
+        seen = store.stat_block(block)
         assert seen and abs(age_clock.now_ns() - seen.token) <= 2 * SECOND  # some file systems round to two seconds
 
 
@@ -91,12 +91,12 @@ def test_the_clocks_are_those_of_the_machine() -> None:
     assert abs(age_clock.now_ns() - time.time_ns()) < 60 * SECOND
 
 
-def test_a_clock_that_a_majority_contradicts_makes_no_stamps_in_the_future(monkeypatch: pytest.MonkeyPatch) -> None:
-    clocks = Clocks()
+def test_cluster_time_bounds_stamps(monkeypatch: pytest.MonkeyPatch) -> None:
+    clocks = FakeClocks()
     for name, value in (("time", clocks), ("_earliest_boot_ns", 0), ("_latest_boot_ns", None)):
         monkeypatch.setattr(age_clock, name, value)
-    age_clock.follow(right := clocks.wall)
+    age_clock.set_cluster_time(right := clocks.wall)
     clocks.wall += 40 * DAY
     assert right <= age_clock.stamp_ns() <= right + 60 * SECOND
-    age_clock.follow(None)
+    age_clock.set_cluster_time(None)
     assert age_clock.stamp_ns() == clocks.wall, "in doubt, blocks stay longer"

@@ -12,7 +12,7 @@ from p2pfs.store.meta.clock_file import FALLBACK, FILE, load_checkpoint, save_ch
 SAVED = Checkpoint(1_800_000_000_000, 5000)
 
 
-def test_any_damage_falls_back_on_the_age_of_another_file(tmp_path: Path) -> None:
+def test_damaged_file_falls_back_to_catalog_mtime(tmp_path: Path) -> None:
     prepare_data_dir(tmp_path)
     other = tmp_path / FALLBACK
     assert load_checkpoint(tmp_path) is None

@@ -36,7 +36,7 @@ def test_a_new_data_directory_is_durable_before_anything_is_kept_in_it(
 
 
 @pytest.mark.parametrize(("number", "is_usable"), [(errno.EACCES, True), (errno.EINVAL, True), (errno.EIO, False)])
-def test_a_folder_above_that_cannot_be_synced_is_nothing_and_one_whose_disk_fails_is(
+def test_ancestor_sync_error_is_fatal_only_for_disk_failure(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, number: int, is_usable: bool
 ) -> None:
     usual = datadir.sync_folder
@@ -63,7 +63,7 @@ def test_write_atomically_replaces_and_sets_the_mode(tmp_path: Path) -> None:
     assert os.listdir(tmp_path) == ["file"]
 
 
-def test_write_atomically_goes_over_what_a_crash_left(tmp_path: Path) -> None:
+def test_write_atomically_replaces_leftover_temp_file(tmp_path: Path) -> None:
     (tmp_path / "file.temp").write_bytes(b"half")
     datadir.write_atomically(tmp_path / "file", b"whole")
     assert os.listdir(tmp_path) == ["file"]
@@ -87,7 +87,7 @@ def test_a_failed_write_leaves_the_old_file(
     assert path.read_bytes() == b"old" and os.listdir(tmp_path) == ["file"]
 
 
-def test_errors_of_the_system_become_ours() -> None:
+def test_os_errors_are_translated() -> None:
     assert isinstance(datadir.disk_error("x", OSError(errno.ENOSPC, "full")), errors.NoSpace)
     assert isinstance(datadir.disk_error("x", OSError(errno.EMFILE, "too many")), errors.Busy)
     refused = datadir.disk_error("cannot read y", OSError(errno.EACCES, "Permission denied"))
@@ -99,7 +99,7 @@ def test_prepare_makes_a_private_folder_of_this_format(tmp_path: Path) -> None:
     datadir.prepare_data_dir(folder)
     datadir.prepare_data_dir(folder)
     assert stat.S_IMODE(folder.stat().st_mode) == 0o700
-    assert (folder / "format").read_text().startswith(f"{datadir.PLAIN}\n")
+    assert (folder / "format").read_text().startswith(f"{datadir.FORMAT_WITHOUT_LEDGER}\n")
 
 
 def test_prepare_refuses_a_newer_format(tmp_path: Path) -> None:
@@ -110,7 +110,7 @@ def test_prepare_refuses_a_newer_format(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("text", [b"", b"one\n", b"-1\n", b"\xff\xfe", b"1 2\n", b"\xd9\xa1\n"])
-def test_prepare_refuses_what_is_no_format(tmp_path: Path, text: bytes) -> None:
+def test_prepare_rejects_invalid_format_file(tmp_path: Path, text: bytes) -> None:
     (tmp_path / "format").write_bytes(text)
     with pytest.raises(errors.Refused, match="not with a number"):
         datadir.prepare_data_dir(tmp_path)
@@ -122,7 +122,7 @@ def test_prepare_refuses_a_folder_with_blocks_of_something_else(tmp_path: Path) 
         datadir.prepare_data_dir(tmp_path)
 
 
-def test_prepare_says_what_to_do_where_it_may_not_write(tmp_path: Path) -> None:
+def test_prepare_gives_advice_for_unwritable_path(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
     for folder in (tmp_path / "file", tmp_path / "file" / "below", Path("/proc/p2pfs")):
         with pytest.raises(errors.ConfigError, match=r"cannot be used: .*\[node\] data_dir"):
@@ -138,7 +138,7 @@ input()
 """
 
 
-def test_one_process_at_a_time_and_the_other_is_named(tmp_path: Path) -> None:
+def test_lock_is_exclusive_and_names_holder(tmp_path: Path) -> None:
     with subprocess.Popen(
         [sys.executable, "-c", HOLD, str(tmp_path)],
         stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, env=CHILD_ENV,
@@ -154,7 +154,7 @@ def test_one_process_at_a_time_and_the_other_is_named(tmp_path: Path) -> None:
     datadir.lock_data_dir(tmp_path).close()
 
 
-def test_the_next_user_removes_what_a_crash_left_half_written(tmp_path: Path) -> None:
+def test_lock_removes_leftover_temp_files(tmp_path: Path) -> None:
     datadir.prepare_data_dir(tmp_path)
     (tmp_path / "members.jsonl").write_bytes(b"whole")
     (tmp_path / "members.jsonl.temp").write_bytes(b"half")

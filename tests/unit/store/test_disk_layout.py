@@ -35,7 +35,7 @@ def test_there_is_a_folder_of_three_digits_for_each_shard() -> None:
     "", "README", ".temp", "ab" * 31, "ab" * 33, "AB" * 32, "ab" * 32 + ".", "ab" * 32 + ".sha512",
     "ab" * 32 + "\n", "ab" * 32 + ".blake3~", "zz" * 32, "\u0661" * 64, "ab" * 32 + ".BLAKE3",
 ])
-def test_foreign_names_are_no_blocks(name: str) -> None:
+def test_unrelated_names_are_not_blocks(name: str) -> None:
     assert layout.parse_name(name) is None
 
 

@@ -22,16 +22,16 @@ def store(tmp_path: Path) -> DiskStore:
     return DiskStore(tmp_path)
 
 
-def test_a_renewal_between_the_look_and_the_removal_of_a_discard_is_no_promise(
+def test_renewal_racing_with_discard_reports_absent(
     store: DiskStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    token = store.put(BLOCK, DATA)
+    token = store.download(BLOCK, DATA)
     assert token
-    looked, renewed = threading.Event(), threading.Event()
+    checked, renewed = threading.Event(), threading.Event()
     real_renew, real_unlink = blockfile.renew, os.unlink
 
     def unlink(path: str) -> None:
-        looked.set()
+        checked.set()
         assert renewed.wait(30)
         real_unlink(path)
 
@@ -39,7 +39,7 @@ def test_a_renewal_between_the_look_and_the_removal_of_a_discard_is_no_promise(
         monkeypatch.setattr(blockfile, "renew", real_renew)
         discarding = threading.Thread(target=store.discard, args=(BLOCK, token))
         discarding.start()
-        assert looked.wait(30)
+        assert checked.wait(30)
         real_renew(path)
         renewed.set()
         discarding.join(30)
@@ -52,70 +52,70 @@ def test_a_renewal_between_the_look_and_the_removal_of_a_discard_is_no_promise(
 def test_a_block_that_is_put_while_its_shard_is_counted_is_counted_once(
     store: DiskStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    store.put(BLOCK, DATA)
+    store.download(BLOCK, DATA)
     candidates = (b"%d" % number for number in range(1_000_000))
     other = next(data for data in candidates if shard_of(multihash(SHA2_256, data)) == shard_of(BLOCK))
-    real = blockfile.look
+    real = blockfile.stat_or_none
 
-    def look(path: str) -> os.stat_result | None:
-        monkeypatch.setattr(blockfile, "look", real)
-        store.put(multihash(SHA2_256, other), memoryview(other))
+    def stat_and_put(path: str) -> os.stat_result | None:
+        monkeypatch.setattr(blockfile, "stat_or_none", real)
+        store.download(multihash(SHA2_256, other), memoryview(other))
         return real(path)
 
-    monkeypatch.setattr(blockfile, "look", look)
+    monkeypatch.setattr(blockfile, "stat_or_none", stat_and_put)
     assert store.recount() == (2, len(DATA) + len(other), True)
 
 
 def test_a_count_waits_for_a_change_that_is_under_way(
     store: DiskStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    is_named, may_sync = threading.Event(), threading.Event()
+    is_renamed, may_sync = threading.Event(), threading.Event()
     real = datadir.sync_folder
 
     def sync_later(path: str) -> None:
-        is_named.set()
+        is_renamed.set()
         assert may_sync.wait(30)
         real(path)
 
-    store.put(BLOCK, DATA)
+    store.download(BLOCK, DATA)
     store.delete(BLOCK)
     monkeypatch.setattr(blockfile, "sync_folder", sync_later)
-    settle = BlockLocks.settle
+    settle = BlockLocks.wait_for_shard
 
     def settle_and_let_go(changes: BlockLocks, shard: int) -> None:
         may_sync.set()
         settle(changes, shard)
 
-    monkeypatch.setattr(BlockLocks, "settle", settle_and_let_go)
-    putting = threading.Thread(target=store.put, args=(BLOCK, DATA))
+    monkeypatch.setattr(BlockLocks, "wait_for_shard", settle_and_let_go)
+    putting = threading.Thread(target=store.download, args=(BLOCK, DATA))
     putting.start()
-    assert is_named.wait(30)
+    assert is_renamed.wait(30)
     assert store.recount() == (1, len(DATA), True)
     may_sync.set()
     putting.join(30)
     assert store.usage() == (1, len(DATA), True)
 
 
-def test_a_block_in_a_folder_that_another_thread_has_just_made_waits_until_the_folder_is_durable(
+def test_put_syncs_directory_made_by_another_thread(
     store: DiskStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     blocks = tmp_path / "blocks"
     (blocks / DATA_FOLDER).mkdir()  # as if another thread had created it and stalled before the sync
     synced: list[str] = []
     monkeypatch.setattr(folders, "sync_folder", synced.append)
-    assert store.put(BLOCK, DATA)
+    assert store.download(BLOCK, DATA)
     assert synced == [str(blocks)]
-    assert store.delete(BLOCK) and store.put(BLOCK, DATA)
+    assert store.delete(BLOCK) and store.download(BLOCK, DATA)
     assert synced == [str(blocks)], "once is enough"
 
 
-def test_the_first_block_of_a_shard_is_counted_when_it_comes_after_the_look_for_folders(
+def test_recount_includes_shard_created_after_listing(
     store: DiskStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def filled_then_put() -> set[int]:
-        found = store._filled()
-        store.put(BLOCK, DATA)
+        found = store._existing_shards()
+        store.download(BLOCK, DATA)
         return found
 
-    monkeypatch.setattr(store._recount, "_filled", filled_then_put)
+    monkeypatch.setattr(store._recount, "_existing_shards", filled_then_put)
     assert store.recount() == (1, len(DATA), True)

@@ -26,11 +26,11 @@ FIRST = SEGMENT - 40 - 16
 OTHER = SEGMENT - 16
 SIZES = [0, 1, 40, 4096, FIRST - 1, FIRST, FIRST + 1, FIRST + OTHER, FIRST + OTHER + 1, FIRST + 3 * OTHER - 1]
 CONTEXTS = [b"", b"p2pfs 1 index"]
-WHOLE_BYTES = 256
+MAX_INLINE_BYTES = 256
 """Longer ciphertexts are recorded only as a hash."""
 
 
-class Kept(io.BytesIO):
+class UnclosableBuffer(io.BytesIO):
     """A buffer that stays readable after Tink closes it."""
 
     def close(self) -> None:
@@ -54,9 +54,9 @@ def primitive(key: bytes) -> streaming_aead.StreamingAead:
     return handle.primitive(streaming_aead.StreamingAead)
 
 
-def seal(aead: streaming_aead.StreamingAead, plain: bytes, context: bytes) -> bytes:
+def encrypt(aead: streaming_aead.StreamingAead, plain: bytes, context: bytes) -> bytes:
     """Encrypt with Tink."""
-    out = Kept()
+    out = UnclosableBuffer()
     with aead.new_encrypting_stream(out, context) as stream:
         stream.write(plain)
     return out.getvalue()
@@ -68,10 +68,10 @@ def check_ours(aead: streaming_aead.StreamingAead, key: bytes, plain: bytes, con
 
     cipher = segments.Cipher(key, segments.new_header(hashlib.sha256(key).digest() + b"prefix!"), context)
     out = memoryview(bytearray(SEGMENT))
-    sealed = b"".join(
-        bytes(cipher.seal(one, plain[one.start : one.start + one.length], out)) for one in segments.segments(len(plain))
+    ciphertext = b"".join(
+        bytes(cipher.encrypt(one, plain[one.start : one.start + one.length], out)) for one in segments.segments(len(plain))
     )
-    with aead.new_decrypting_stream(io.BytesIO(sealed), context) as stream:
+    with aead.new_decrypting_stream(io.BytesIO(ciphertext), context) as stream:
         assert stream.read() == plain, len(plain)
 
 
@@ -84,13 +84,13 @@ def main() -> None:
         plain = hashlib.shake_128(b"p2pfs vector").digest(size)
         aead = primitive(key)
         check_ours(aead, key, plain, context)
-        sealed = seal(aead, plain, context)
+        ciphertext = encrypt(aead, plain, context)
         case = {
             "key": base64.b16encode(key).decode().lower(), "context": context.decode(), "size": size,
-            "header": sealed[:40].hex(), "sealed_size": len(sealed), "sealed_sha256": hashlib.sha256(sealed).hexdigest(),
+            "header": ciphertext[:40].hex(), "sealed_size": len(ciphertext), "sealed_sha256": hashlib.sha256(ciphertext).hexdigest(),
         }
-        if len(sealed) <= WHOLE_BYTES:
-            case["sealed"] = sealed.hex()
+        if len(ciphertext) <= MAX_INLINE_BYTES:
+            case["sealed"] = ciphertext.hex()
         cases.append(case)
     made_by = f"Tink for Python {tink.__version__ if hasattr(tink, '__version__') else '1.16.1'}, AES256_GCM_HKDF_1MB"
     (HERE / "tink.json").write_text(json.dumps({"made_by": made_by, "cases": cases}, indent=1) + "\n")

@@ -46,8 +46,8 @@ def requests() -> Iterator[tuple[str, str, dict[str, str]]]:
 def by_botocore(kind: str, signer: Any, method: str, url: str, headers: dict[str, str]) -> dict[str, Any]:
     """Sign a request with one of botocore's signers."""
     path = urlsplit(url).path
-    of_client = f"{path}/" if path.count("/") == 1 else path  # the path that botocore's client signs in version 2
-    request = AWSRequest(method, url, dict(headers), b"", auth_path=of_client)
+    auth_path = f"{path}/" if path.count("/") == 1 else path  # the path that botocore's client signs in version 2
+    request = AWSRequest(method, url, dict(headers), b"", auth_path=auth_path)
     signer.add_auth(request)
     prepared = request.prepare()
     sent = {name.lower(): value if isinstance(value, str) else value.decode()
@@ -73,7 +73,7 @@ def by_minio_in_url(method: str, url: str) -> dict[str, Any]:
     return case("minio v4 url", method, signed.geturl(), {})
 
 
-def written_out(url: str) -> str:
+def with_empty_values(url: str) -> str:
     """Add `=` to parameters without a value, as MinIO's clients do: `?uploads=`."""
     path, mark, query = url.partition("?")
     return path + mark + "&".join(part if "=" in part else f"{part}=" for part in query.split("&") if part)
@@ -88,21 +88,21 @@ def case(by: str, method: str, url: str, headers: dict[str, str]) -> dict[str, A
 
 def main() -> None:
     """Write signed.json."""
-    who = Credentials(ACCESS, SECRET)
+    credentials = Credentials(ACCESS, SECRET)
     cases = []
     with (mock.patch.object(auth, "get_current_datetime", return_value=NOW),
           mock.patch("time.time", NOW.timestamp)):
         for method, url, headers in requests():
             cases += [
-                by_botocore("v4 header", auth.S3SigV4Auth(who, "s3", "p2pfs"), method, url, headers),
-                by_botocore("v4 url", auth.S3SigV4QueryAuth(who, "s3", "us-east-1", 600), method, url, headers),
-                by_botocore("v2 header", auth.HmacV1Auth(who), method, url, headers),
-                by_botocore("v2 url", auth.HmacV1QueryAuth(who, 600), method, url, headers),
-                by_minio(method, written_out(url), headers),
-                by_minio_in_url(method, written_out(url)),
+                by_botocore("v4 header", auth.S3SigV4Auth(credentials, "s3", "p2pfs"), method, url, headers),
+                by_botocore("v4 url", auth.S3SigV4QueryAuth(credentials, "s3", "us-east-1", 600), method, url, headers),
+                by_botocore("v2 header", auth.HmacV1Auth(credentials), method, url, headers),
+                by_botocore("v2 url", auth.HmacV1QueryAuth(credentials, 600), method, url, headers),
+                by_minio(method, with_empty_values(url), headers),
+                by_minio_in_url(method, with_empty_values(url)),
             ]
-    found = {"access_key": ACCESS, "secret": SECRET, "now": NOW.isoformat(), "cases": cases}
-    (HERE / "signed.json").write_text(json.dumps(found, indent=0, ensure_ascii=False) + "\n")
+    document = {"access_key": ACCESS, "secret": SECRET, "now": NOW.isoformat(), "cases": cases}
+    (HERE / "signed.json").write_text(json.dumps(document, indent=0, ensure_ascii=False) + "\n")
 
 
 if __name__ == "__main__":

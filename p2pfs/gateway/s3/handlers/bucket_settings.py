@@ -7,14 +7,14 @@ from typing import Any
 
 from p2pfs.core.auth.rights import Right
 from p2pfs.gateway.s3 import acls
-from p2pfs.gateway.s3.access import need, opening
+from p2pfs.gateway.s3.access import authorize, authorize_acl
 from p2pfs.gateway.s3.addressing import VIRTUAL_HOST_HINT, check_bucket
 from p2pfs.gateway.s3.error_codes import S3Error
 from p2pfs.gateway.s3.handlers.access_control import OWNERSHIP, read_ownership
-from p2pfs.gateway.s3.handlers.objects import MAX_OBJECT_TAGS, answer, require_content, version_header
+from p2pfs.gateway.s3.handlers.objects import MAX_OBJECT_TAGS, require_content, version_header, xml_response
 from p2pfs.gateway.s3.request import S3Request
-from p2pfs.gateway.s3.response import Response
-from p2pfs.gateway.s3.rows import Bucket
+from p2pfs.gateway.s3.response import S3Response
+from p2pfs.gateway.s3.rows import BucketInfo
 from p2pfs.gateway.s3.xml_documents import MAX_BUCKET_TAGS, read_bucket_configuration, read_tagging, read_versioning
 
 REGION = "p2pfs"
@@ -22,7 +22,7 @@ REGION = "p2pfs"
 LOCK_ENABLED, NAMESPACE = "x-amz-bucket-object-lock-enabled", "x-amz-bucket-namespace"
 
 
-def make(request: S3Request) -> Response:
+def create(request: S3Request) -> S3Response:
     """Handle CreateBucket."""
     tags = _initial_tags(request)
     check_bucket(request.bucket)
@@ -31,22 +31,22 @@ def make(request: S3Request) -> Response:
     is_locked = request.headers.get(LOCK_ENABLED, "false").lower()
     if is_locked not in ("true", "false"):
         raise S3Error("InvalidArgument", f"{LOCK_ENABLED} must be true or false", ArgumentName=LOCK_ENABLED)
-    wanted = Bucket(
+    bucket = BucketInfo(
         request.bucket,
         0,
         request.node.stamp_ms(),
         tags=tags,
         ownership=read_ownership(request.headers.get(OWNERSHIP, "")),
     )
-    wanted = replace(wanted, acl=opening(request, wanted, acls.of_headers(request.headers)))
+    bucket = replace(bucket, acl=authorize_acl(request, bucket, acls.from_headers(request.headers)))
     if is_locked == "true":
-        wanted = replace(wanted, versioning="Enabled", lock={"is_on": True})
+        bucket = replace(bucket, versioning="Enabled", lock={"is_on": True})
     try:
-        request.backend.make(wanted)
+        request.backend.create_bucket(bucket)
     except S3Error as error:
-        if error.code != "BucketAlreadyOwnedByYou" or not _is_repeated(request, wanted):
+        if error.code != "BucketAlreadyOwnedByYou" or not _is_idempotent(request, bucket):
             raise
-    return Response(status=200, headers={"Location": f"/{request.bucket}"})
+    return S3Response(status=200, headers={"Location": f"/{request.bucket}"})
 
 
 def _initial_tags(request: S3Request) -> dict[str, str]:
@@ -60,53 +60,54 @@ def _initial_tags(request: S3Request) -> dict[str, str]:
         raise S3Error(error.code, f"This path creates a bucket, but the body is not a CreateBucketConfiguration. "
                                   f"{VIRTUAL_HOST_HINT}") from None
     if tags:
-        need(request, Right.ADMINISTER, "PutBucketTagging", request.bucket)
+        authorize(request, Right.ADMINISTER, "PutBucketTagging", request.bucket)
     return tags
 
 
-def _is_repeated(request: S3Request, wanted: Bucket) -> bool:
+def _is_idempotent(request: S3Request, requested: BucketInfo) -> bool:
     """Return whether to respond 200 for an existing bucket, as Amazon does in us-east-1. Its settings must match."""
     if request.claim is None or request.claim.region != "us-east-1":
         return False
-    found = request.backend.bucket(request.bucket)
+    existing = request.backend.bucket(request.bucket)
     return (
-        found.acl == wanted.acl and bool(found.lock) >= bool(wanted.lock) and wanted.ownership in ("", found.ownership)
-        and wanted.tags in ({}, found.tags)
+        existing.acl == requested.acl
+        and bool(existing.lock) >= bool(requested.lock) and requested.ownership in ("", existing.ownership)
+        and requested.tags in ({}, existing.tags)
     )
 
 
-def head(request: S3Request) -> Response:
+def head(request: S3Request) -> S3Response:
     """Handle HeadBucket."""
     request.backend.bucket(request.bucket)
-    return Response(status=200, headers={"x-amz-bucket-region": REGION})
+    return S3Response(status=200, headers={"x-amz-bucket-region": REGION})
 
 
-def remove(request: S3Request) -> Response:
+def delete(request: S3Request) -> S3Response:
     """Handle DeleteBucket."""
-    request.backend.remove(request.bucket)
-    return Response(status=204)
+    request.backend.delete_bucket(request.bucket)
+    return S3Response(status=204)
 
 
-def location(request: S3Request) -> Response:
+def location(request: S3Request) -> S3Response:
     """Handle GetBucketLocation."""
     request.backend.bucket(request.bucket)
-    return answer("LocationConstraint", REGION)
+    return xml_response("LocationConstraint", REGION)
 
 
-def versioning(request: S3Request) -> Response:
+def versioning(request: S3Request) -> S3Response:
     """Handle GetBucketVersioning and PutBucketVersioning."""
     backend = request.backend
     bucket = backend.bucket(request.bucket)
     if request.method == "GET":
-        return answer("VersioningConfiguration", [("Status", bucket.versioning or None)])
-    wanted = read_versioning(request.document())
-    if bucket.lock and wanted != "Enabled":
+        return xml_response("VersioningConfiguration", [("Status", bucket.versioning or None)])
+    status = read_versioning(request.document())
+    if bucket.lock and status != "Enabled":
         raise S3Error("InvalidBucketState", "Versioning cannot be suspended with Object Lock")
-    backend.set(bucket, "lock", versioning=wanted)
-    return Response(status=200)
+    backend.update_bucket(bucket, "lock", versioning=status)
+    return S3Response(status=200)
 
 
-def tagging(request: S3Request) -> Response:
+def tagging(request: S3Request) -> S3Response:
     """Handle the Get, Put and Delete operations for bucket tags and object tags."""
     backend = request.backend
     if not request.key:
@@ -114,44 +115,44 @@ def tagging(request: S3Request) -> Response:
         if request.method == "GET":
             if not bucket.tags:
                 raise S3Error("NoSuchTagSet", BucketName=request.bucket)
-            return _tags(bucket.tags)
-        backend.set(bucket, tags=_read_tags(request, MAX_BUCKET_TAGS))
-        return Response(status=204)
-    found = require_content(request, backend.object(request.bucket, request.key, request.query.get("versionId", "")))
+            return _tags_response(bucket.tags)
+        backend.update_bucket(bucket, tags=_read_tags(request, MAX_BUCKET_TAGS))
+        return S3Response(status=204)
+    obj = require_content(request, backend.object(request.bucket, request.key, request.query.get("versionId", "")))
     if request.method == "GET":
-        return _tags(found.tags, version_header(found))
+        return _tags_response(obj.tags, version_header(obj))
     tags = _read_tags(request, MAX_OBJECT_TAGS)
-    backend.describe(request.bucket, found, lambda it: it.but(tags=tags))
-    return Response(status=200 if request.method == "PUT" else 204, headers=version_header(found))
+    backend.update_metadata(request.bucket, obj, lambda it: it.replace(tags=tags))
+    return S3Response(status=200 if request.method == "PUT" else 204, headers=version_header(obj))
 
 
-def _read_tags(request: S3Request, most: int) -> dict[str, str]:
+def _read_tags(request: S3Request, max_tags: int) -> dict[str, str]:
     if request.method == "DELETE":
         return {}
-    return read_tagging(request.document(), most)
+    return read_tagging(request.document(), max_tags)
 
 
-def _tags(tags: dict[str, str], headers: dict[str, str] | None = None) -> Response:
+def _tags_response(tags: dict[str, str], headers: dict[str, str] | None = None) -> S3Response:
     tag_set = [("Tag", [("Key", key), ("Value", tags[key])]) for key in sorted(tags)]
-    return answer("Tagging", [("TagSet", tag_set)], headers)
+    return xml_response("Tagging", [("TagSet", tag_set)], headers)
 
 
-LACKING = {
+UNSUPPORTED = {
     "website": "NoSuchWebsiteConfiguration", "replication": "ReplicationConfigurationNotFoundError",
     "encryption": "ServerSideEncryptionConfigurationNotFoundError",
 }
 """Unsupported settings, each with the error code that clients expect when it is not configured."""
 
 
-def lacking(request: S3Request) -> Response:
+def unsupported(request: S3Request) -> S3Response:
     """Handle an unsupported setting: Get finds none, Delete succeeds, and Put is rejected rather than ignored."""
     request.backend.bucket(request.bucket)
-    name = next(it for it in LACKING if it in request.query)
+    name = next(it for it in UNSUPPORTED if it in request.query)
     if request.method == "GET":
-        raise S3Error(LACKING[name], BucketName=request.bucket)
+        raise S3Error(UNSUPPORTED[name], BucketName=request.bucket)
     if request.method == "DELETE":
-        return Response(status=204)
-    raise S3Error("NotImplemented", f"Buckets have no {name}")
+        return S3Response(status=204)
+    raise S3Error("NotImplemented", f"Bucket {name} is not supported")
 
 
 FIXED: dict[str, tuple[str, list[tuple[str, Any]]]] = {
@@ -162,10 +163,10 @@ FIXED: dict[str, tuple[str, list[tuple[str, Any]]]] = {
 """Settings that are the same for every bucket, each with its response document."""
 
 
-def fixed(request: S3Request) -> Response:
+def fixed(request: S3Request) -> S3Response:
     """Handle a fixed setting: Get returns its value and Put is rejected."""
     request.backend.bucket(request.bucket)
     name = next(it for it in FIXED if it in request.query)
     if request.method == "GET":
-        return answer(*FIXED[name])
+        return xml_response(*FIXED[name])
     raise S3Error("NotImplemented", f"The {name} of a bucket cannot be changed")

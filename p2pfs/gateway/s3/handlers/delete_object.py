@@ -10,120 +10,128 @@ from p2pfs.core.auth.rights import Right
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.s3 import access
 from p2pfs.gateway.s3.addressing import check_key
-from p2pfs.gateway.s3.backend import Backend, named_version, places_of
-from p2pfs.gateway.s3.conditions import ANYTHING, DeleteConditions
+from p2pfs.gateway.s3.backend import Backend, requested_version, version_row_keys
+from p2pfs.gateway.s3.conditions import NO_CONDITIONS, DeleteConditions
 from p2pfs.gateway.s3.error_codes import S3Error
-from p2pfs.gateway.s3.handlers.objects import answer, version_header
+from p2pfs.gateway.s3.handlers.objects import version_header, xml_response
 from p2pfs.gateway.s3.request import S3Request
-from p2pfs.gateway.s3.response import Response
+from p2pfs.gateway.s3.response import S3Response
 from p2pfs.gateway.s3.rows import Object
-from p2pfs.gateway.s3.transaction import MAX_PLACES, Transaction
+from p2pfs.gateway.s3.transaction import MAX_KEYS_PER_READ, BatchTransaction
 from p2pfs.gateway.s3.xml_documents import ObjectIdentifier, read_delete
 
 Outcome = Object | S3Error | None
 """The deleted version or the new delete marker, if any, or the error that prevented the deletion."""
 
 
-class Removal(NamedTuple):
+class DeleteOp(NamedTuple):
     """An authorized deletion of a key, or of one version."""
 
     key: str
     version_id: str = ""
-    wanted: DeleteConditions = ANYTHING
+    conditions: DeleteConditions = NO_CONDITIONS
     may_bypass: bool = False
 
     def apply(self, backend: Backend, bucket: str) -> Object | None:
         """Perform the deletion. Raises S3Error."""
         if self.version_id:
-            return backend.delete_version(bucket, self.key, self.version_id, self.wanted, self.may_bypass)
-        return backend.delete(bucket, self.key, self.wanted)
+            return backend.delete_version(bucket, self.key, self.version_id, self.conditions, self.may_bypass)
+        return backend.delete(bucket, self.key, self.conditions)
 
 
-def delete(request: S3Request) -> Response:
+def delete(request: S3Request) -> S3Response:
     """Handle DeleteObject."""
     names = ("if-match", "x-amz-if-match-size", "x-amz-if-match-last-modified-time")
-    wanted = DeleteConditions(*(request.headers.get(name, "") for name in names))
-    found = _removal(request, request.key, named_version(request.query), wanted).apply(request.backend, request.bucket)
-    headers = {} if found is None else version_header(found)
-    if found is not None and not found.cid:
+    conditions = DeleteConditions(*(request.headers.get(name, "") for name in names))
+    deleted = _make_op(request, request.key, requested_version(request.query), conditions).apply(
+        request.backend, request.bucket
+    )
+    headers = {} if deleted is None else version_header(deleted)
+    if deleted is not None and not deleted.cid:
         headers["x-amz-delete-marker"] = "true"
-    return Response(status=204, headers=headers)
+    return S3Response(status=204, headers=headers)
 
 
-def _removal(request: S3Request, key: str, version_id: str, wanted: DeleteConditions) -> Removal:
-    return Removal(key, version_id, wanted, bool(version_id) and access.may_bypass_governance(request, key, version_id))
+def _make_op(request: S3Request, key: str, version_id: str, conditions: DeleteConditions) -> DeleteOp:
+    return DeleteOp(
+        key, version_id, conditions, bool(version_id) and access.may_bypass_governance(request, key, version_id)
+    )
 
 
-def delete_many(request: S3Request) -> Response:
+def delete_many(request: S3Request) -> S3Response:
     """Handle DeleteObjects. Each entry is authorized separately, and succeeds or fails on its own."""
-    access.need_some(request, Right.STORE)
+    access.precheck(request, Right.STORE)
     deletion = read_delete(request.document())
-    removals: dict[int, Removal] = {}
+    ops: dict[int, DeleteOp] = {}
     outcomes: dict[int, Outcome] = {}
-    for number, it in enumerate(deletion.objects):
+    for index, entry in enumerate(deletion.objects):
         try:
-            access.need(request, Right.STORE, "DeleteObject", request.bucket, check_key(it.key), it.version_id)
-            removals[number] = _removal(
-                request, it.key, it.version_id, DeleteConditions(it.etag, it.size, it.last_modified)
+            access.authorize(
+                request, Right.STORE, "DeleteObject", request.bucket, check_key(entry.key), entry.version_id
+            )
+            ops[index] = _make_op(
+                request, entry.key, entry.version_id, DeleteConditions(entry.etag, entry.size, entry.last_modified)
             )
         except S3Error as error:
-            outcomes[number] = error
+            outcomes[index] = error
     try:
-        done = remove_all(request.node, request.backend, request.bucket, list(removals.values()))
-        outcomes.update(zip(removals, done, strict=True))  # keeps what was committed before an error
+        results = delete_all(request.node, request.backend, request.bucket, list(ops.values()))
+        outcomes.update(zip(ops, results, strict=True))  # keeps what was committed before an error
     except errors.P2pfsError as error:
-        if outcomes.keys().isdisjoint(removals):
+        if outcomes.keys().isdisjoint(ops):
             raise  # so the client gets a status that it retries
-        outcomes = dict.fromkeys(removals, S3Error("InternalError", str(error))) | outcomes
-    return answer("DeleteResult", [
-        _result(it, outcomes[number]) for number, it in enumerate(deletion.objects)
-        if not deletion.is_quiet or isinstance(outcomes[number], S3Error)
+        outcomes = dict.fromkeys(ops, S3Error("InternalError", str(error))) | outcomes
+    return xml_response("DeleteResult", [
+        _result(entry, outcomes[index]) for index, entry in enumerate(deletion.objects)
+        if not deletion.is_quiet or isinstance(outcomes[index], S3Error)
     ])
 
 
 def _result(entry: ObjectIdentifier, outcome: Outcome) -> tuple[str, Any]:
-    named = [("Key", entry.key), ("VersionId", entry.version_id or None)]
+    identity = [("Key", entry.key), ("VersionId", entry.version_id or None)]
     if isinstance(outcome, S3Error):
-        return "Error", [*named, ("Code", outcome.code), ("Message", outcome.message)]
+        return "Error", [*identity, ("Code", outcome.code), ("Message", outcome.message)]
     if outcome is None or outcome.cid:
-        return "Deleted", named
-    return "Deleted", [*named, ("DeleteMarker", True), ("DeleteMarkerVersionId", outcome.version_id)]
+        return "Deleted", identity
+    return "Deleted", [*identity, ("DeleteMarker", True), ("DeleteMarkerVersionId", outcome.version_id)]
 
 
-def remove_all(node: NodeClient, backend: Backend, bucket: str, removals: Sequence[Removal]) -> Iterator[Outcome]:
+def delete_all(node: NodeClient, backend: Backend, bucket: str, ops: Sequence[DeleteOp]) -> Iterator[Outcome]:
     """Apply removals in order, in as few transactions as the ledger's limits allow. Yields only committed outcomes.
 
     A transaction that conflicts is repeated in halves, so a key that others keep writing delays only itself.
     """
-    while len(removals) > 1:
-        transaction = Transaction(node)
-        staged = _stage(transaction, backend, bucket, removals)
+    while len(ops) > 1:
+        transaction = BatchTransaction(node)
+        staged = _stage(transaction, backend, bucket, ops)
         if transaction.commit():
             yield from staged
         else:
-            for half in (removals[: len(staged) // 2], removals[len(staged) // 2 : len(staged)]):
-                yield from remove_all(node, backend, bucket, half)
-        removals = removals[len(staged) :]
-    for removal in removals:
-        yield _attempt(removal, backend, bucket)
+            for half in (ops[: len(staged) // 2], ops[len(staged) // 2 : len(staged)]):
+                yield from delete_all(node, backend, bucket, half)
+        ops = ops[len(staged) :]
+    for op in ops:
+        yield _try_delete(op, backend, bucket)
 
 
-def _stage(transaction: Transaction, backend: Backend, bucket: str, removals: Sequence[Removal]) -> list[Outcome]:
+def _stage(transaction: BatchTransaction, backend: Backend, bucket: str, ops: Sequence[DeleteOp]) -> list[Outcome]:
     """Stage as many of the leading removals as fit in the transaction, and return their outcomes."""
-    view, step = backend.within(transaction), MAX_PLACES // 2
+    view, step = backend.within(transaction), MAX_KEYS_PER_READ // 2
     staged: list[Outcome] = []
-    for at, removal in enumerate(removals):
+    for index, op in enumerate(ops):
         if transaction.is_full:
             break
-        if not at % step:
-            upcoming = removals[at : at + step]
-            transaction.prefetch(place for it in upcoming for place in places_of(bucket, it.key, it.version_id))
-        staged.append(_attempt(removal, view, bucket))
+        if not index % step:
+            upcoming = ops[index : index + step]
+            transaction.prefetch(
+                row_key for it in upcoming for row_key in version_row_keys(bucket, it.key, it.version_id)
+            )
+        staged.append(_try_delete(op, view, bucket))
     return staged
 
 
-def _attempt(removal: Removal, backend: Backend, bucket: str) -> Outcome:
+def _try_delete(op: DeleteOp, backend: Backend, bucket: str) -> Outcome:
     try:
-        return removal.apply(backend, bucket)
+        return op.apply(backend, bucket)
     except S3Error as error:
         return error

@@ -10,38 +10,40 @@ from typing import Any
 from xml.etree.ElementTree import Element
 
 from p2pfs.gateway.s3.error_codes import S3Error
-from p2pfs.gateway.s3.handlers.objects import answer, iso
+from p2pfs.gateway.s3.handlers.objects import iso_time, xml_response
 from p2pfs.gateway.s3.request import S3Request
-from p2pfs.gateway.s3.response import Response
+from p2pfs.gateway.s3.response import S3Response
 from p2pfs.gateway.s3.xml_documents import flag_at, number_at, read, value_at
 
 MAX_RULES = 1000
-NUMBERS = {
+INT_FIELDS = {
     "expire_days": "Expiration/Days",
     "old_days": "NoncurrentVersionExpiration/NoncurrentDays",
     "old_kept": "NoncurrentVersionExpiration/NewerNoncurrentVersions",
     "abort_days": "AbortIncompleteMultipartUpload/DaysAfterInitiation",
 }
 """The integer fields of a rule and their XML paths."""
-DATE, MARKS = "Expiration/Date", "Expiration/ExpiredObjectDeleteMarker"
+DATE, DELETE_MARKERS = "Expiration/Date", "Expiration/ExpiredObjectDeleteMarker"
 PREFIXES = ("Filter/Prefix", "Filter/And/Prefix", "Prefix")
 _ELEMENTS = "Rule* " + " ".join(f"Rule/{path}" for path in (
-    "ID", "Status", "Filter", "Filter/And", *PREFIXES, DATE, MARKS, *NUMBERS.values(),
-    *(path.partition("/")[0] for path in NUMBERS.values()),
+    "ID", "Status", "Filter", "Filter/And", *PREFIXES, DATE, DELETE_MARKERS, *INT_FIELDS.values(),
+    *(path.partition("/")[0] for path in INT_FIELDS.values()),
 ))
 _DATE = re.compile(r"(\d{4}-\d\d-\d\d)(T00:00:00(\.0+)?(Z|\+00:00)?)?")
 
 
-def configuration(request: S3Request) -> Response:
+def configuration(request: S3Request) -> S3Response:
     """Handle GetBucketLifecycleConfiguration, PutBucketLifecycleConfiguration and DeleteBucketLifecycle."""
     bucket = request.backend.bucket(request.bucket)
     if request.method == "GET":
         if not bucket.lifecycle:
             raise S3Error("NoSuchLifecycleConfiguration", BucketName=request.bucket)
-        return answer("LifecycleConfiguration", [("Rule", _told(rule)) for rule in bucket.lifecycle])
+        return xml_response("LifecycleConfiguration", [("Rule", _rule_elements(rule)) for rule in bucket.lifecycle])
     rules = read_rules(request.document()) if request.method == "PUT" else []
-    request.backend.set(bucket, lifecycle=[{**rule, "id": rule["id"] or os.urandom(16).hex()} for rule in rules])
-    return Response(status=200 if rules else 204)
+    request.backend.update_bucket(
+        bucket, lifecycle=[{**rule, "id": rule["id"] or os.urandom(16).hex()} for rule in rules]
+    )
+    return S3Response(status=200 if rules else 204)
 
 
 def read_rules(body: bytes) -> list[dict[str, Any]]:
@@ -49,7 +51,7 @@ def read_rules(body: bytes) -> list[dict[str, Any]]:
 
     Unsupported elements are rejected, because a rule whose filter was ignored would delete more than intended.
     """
-    rules = [_rule(item) for item in read(body, "LifecycleConfiguration", _ELEMENTS)]
+    rules = [_parse_rule(item) for item in read(body, "LifecycleConfiguration", _ELEMENTS)]
     names = [rule["id"] for rule in rules if rule["id"]]
     if not 0 < len(rules) <= MAX_RULES:
         raise S3Error("MalformedXML", f"{len(rules)} rules: expected 1 to {MAX_RULES}")
@@ -58,10 +60,10 @@ def read_rules(body: bytes) -> list[dict[str, Any]]:
     return rules
 
 
-def _rule(item: Element) -> dict[str, Any]:
+def _parse_rule(item: Element) -> dict[str, Any]:
     if len({text for path in PREFIXES if (text := item.findtext(path))}) > 1:
         raise S3Error("MalformedXML", "A rule can have only one Prefix")
-    if item.find(DATE) is not None and item.find(NUMBERS["expire_days"]) is not None:
+    if item.find(DATE) is not None and item.find(INT_FIELDS["expire_days"]) is not None:
         raise S3Error("MalformedXML", "An Expiration must have either Days or a Date")
     if value_at(item, "Status") not in ("Enabled", "Disabled"):
         raise S3Error("MalformedXML", "Status must be Enabled or Disabled")
@@ -69,36 +71,38 @@ def _rule(item: Element) -> dict[str, Any]:
         "id": value_at(item, "ID"), "prefix": next(filter(None, (item.findtext(path) for path in PREFIXES)), ""),
         "is_enabled": value_at(item, "Status") == "Enabled",
     }
-    for name, path in NUMBERS.items():
+    for name, path in INT_FIELDS.items():
         if item.find(path) is not None:
             rule[name] = number_at(item, path)
             if not rule[name]:
                 raise S3Error("InvalidArgument", f"{path} must be at least 1", ArgumentName=path)
     if item.find(DATE) is not None:
-        rule["expire_at"] = _midnight(value_at(item, DATE))
-    if flag_at(item, MARKS):
+        rule["expire_at"] = _parse_midnight(value_at(item, DATE))
+    if flag_at(item, DELETE_MARKERS):
         rule["expire_marks"] = True
     if item.find("Filter") is None:
         rule["is_older"] = True
     return rule
 
 
-def _midnight(text: str) -> int:
+def _parse_midnight(text: str) -> int:
     """Parse a date at midnight UTC into Unix milliseconds."""
     try:
-        if found := _DATE.fullmatch(text):
-            return int(datetime.fromisoformat(found[1]).replace(tzinfo=UTC).timestamp()) * 1000
+        if match := _DATE.fullmatch(text):
+            return int(datetime.fromisoformat(match[1]).replace(tzinfo=UTC).timestamp()) * 1000
     except ValueError:
         pass
     raise S3Error("InvalidArgument", "'Date' must be at midnight GMT, as 2030-01-31T00:00:00Z", ArgumentName="Date")
 
 
-def _told(rule: dict[str, Any]) -> list[tuple[str, Any]]:
+def _rule_elements(rule: dict[str, Any]) -> list[tuple[str, Any]]:
     prefix = ("Prefix", rule["prefix"])
     actions: dict[str, list[tuple[str, Any]]] = {}
-    said = {path: rule.get(name) for name, path in NUMBERS.items()}
-    said |= {DATE: iso(rule["expire_at"]) if "expire_at" in rule else None, MARKS: rule.get("expire_marks")}
-    for path, value in said.items():
+    values = {path: rule.get(name) for name, path in INT_FIELDS.items()}
+    values |= {
+        DATE: iso_time(rule["expire_at"]) if "expire_at" in rule else None, DELETE_MARKERS: rule.get("expire_marks")
+    }
+    for path, value in values.items():
         if value is not None:
             action, _, name = path.partition("/")
             actions.setdefault(action, []).append((name, value))

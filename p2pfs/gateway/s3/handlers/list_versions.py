@@ -9,53 +9,53 @@ from typing import Any
 from p2pfs.gateway.s3 import rows
 from p2pfs.gateway.s3.acls import OWNER
 from p2pfs.gateway.s3.backend import Backend
-from p2pfs.gateway.s3.handlers.list_objects import PAGE, Fields, checksum_fields, common_prefixes, head
-from p2pfs.gateway.s3.handlers.objects import answer, iso
-from p2pfs.gateway.s3.paging import ListRequest, is_folded, page, parse_list_versions
+from p2pfs.gateway.s3.handlers.list_objects import PAGE, Fields, checksum_fields, common_fields, common_prefixes
+from p2pfs.gateway.s3.handlers.objects import iso_time, xml_response
+from p2pfs.gateway.s3.paging import ListRequest, is_rolled_up, list_page, parse_list_versions
 from p2pfs.gateway.s3.request import S3Request
-from p2pfs.gateway.s3.response import Response
+from p2pfs.gateway.s3.response import S3Response
 from p2pfs.gateway.s3.rows import Object
-from p2pfs.gateway.s3.version_paging import KeyEntries, cut
-from p2pfs.gateway.s3.xml_documents import namer
+from p2pfs.gateway.s3.version_paging import KeyEntries, cut_page
+from p2pfs.gateway.s3.xml_documents import key_encoder
 
 
-def listing(request: S3Request) -> Response:
+def listing(request: S3Request) -> S3Response:
     """List one page of versions, starting after `key-marker` and `version-id-marker`."""
     backend, query = request.backend, request.query
     backend.bucket(request.bucket)
-    wish = parse_list_versions(query)
-    rest = _rest(backend, request.bucket, wish, query.get("version-id-marker", ""))
-    found = page(lambda key, limit: list(islice(_keys_after(backend, request.bucket, key, limit), limit)), wish)
-    shown, prefixes, last = cut(rest, found, wish.max_entries)
-    name = namer(query.get("encoding-type", ""))
-    fields = head(request, wish, last is not None)
+    params = parse_list_versions(query)
+    rest = _remaining_versions(backend, request.bucket, params, query.get("version-id-marker", ""))
+    result = list_page(lambda key, limit: list(islice(_keys_after(backend, request.bucket, key, limit), limit)), params)
+    listed, prefixes, last = cut_page(rest, result, params.max_entries)
+    encode = key_encoder(query.get("encoding-type", ""))
+    fields = common_fields(request, params, last is not None)
     fields += [
-        ("KeyMarker", name(wish.marker)), ("VersionIdMarker", query.get("version-id-marker", "")),
-        ("NextKeyMarker", name(last.key) if last else None),
+        ("KeyMarker", encode(params.marker)), ("VersionIdMarker", query.get("version-id-marker", "")),
+        ("NextKeyMarker", encode(last.key) if last else None),
         ("NextVersionIdMarker", f"{last.id:016x}" if last and last.id else None),
     ]
-    fields += [_version(it, name(it.key), is_latest) for it, is_latest in shown]
-    return answer("ListVersionsResult", fields + common_prefixes(prefixes, name))
+    fields += [_version_element(it, encode(it.key), is_latest) for it, is_latest in listed]
+    return xml_response("ListVersionsResult", fields + common_prefixes(prefixes, encode))
 
 
-def _rest(backend: Backend, bucket: str, wish: ListRequest, version_id: str) -> KeyEntries:
+def _remaining_versions(backend: Backend, bucket: str, params: ListRequest, version_id: str) -> KeyEntries:
     """Return the versions of the marker's key that follow the given version."""
-    key = wish.marker
-    if not version_id or not key.startswith(wish.prefix) or is_folded(key, wish):
+    key = params.marker
+    if not version_id or not key.startswith(params.prefix) or is_rolled_up(key, params):
         return KeyEntries(key, [], has_latest=False)
-    items, has_latest = backend.history(bucket, key, backend.id_of(bucket, key, version_id), PAGE + 1)
+    items, has_latest = backend.history(bucket, key, backend.marker_position(bucket, key, version_id), PAGE + 1)
     return KeyEntries(key, items, has_latest)
 
 
-def _keys_after(backend: Backend, bucket: str, key: str, at_once: int) -> Iterator[KeyEntries]:
+def _keys_after(backend: Backend, bucket: str, key: str, batch_size: int) -> Iterator[KeyEntries]:
     """Yield the keys after `key`, each with its versions, by merging `object` and `version` rows."""
-    newest, older = (backend.after(kind, bucket) for kind in (rows.OBJECT, rows.VERSION))
+    current, noncurrent = (backend.row_source(kind, bucket) for kind in (rows.OBJECT, rows.VERSION))
     while True:
-        found = [ask(key, at_once) for ask in (newest, older)]
-        ends = [some[-1].key for some in found if len(some) == at_once]
+        batches = [fetch(key, batch_size) for fetch in (current, noncurrent)]
+        ends = [batch[-1].key for batch in batches if len(batch) == batch_size]
         end = min(ends, default=None)
         by_key: dict[str, list[Object]] = {}
-        for it in (*found[0], *(it for it in found[1] if it.key != end)):
+        for it in (*batches[0], *(it for it in batches[1] if it.key != end)):
             if end is None or it.key <= end:
                 by_key.setdefault(it.key, []).append(it)
         if end is not None:  # the page of `version` rows may have ended partway through this key
@@ -66,13 +66,13 @@ def _keys_after(backend: Backend, bucket: str, key: str, at_once: int) -> Iterat
         key = end
 
 
-def _version(it: Object, key: str, is_latest: bool) -> tuple[str, Fields]:
+def _version_element(obj: Object, key: str, is_latest: bool) -> tuple[str, Fields]:
     fields: Iterable[tuple[str, Any]] = [
-        ("Key", key), ("VersionId", it.version_id), ("IsLatest", is_latest), ("LastModified", iso(it.at))
+        ("Key", key), ("VersionId", obj.version_id), ("IsLatest", is_latest), ("LastModified", iso_time(obj.at))
     ]
-    if not it.cid:
+    if not obj.cid:
         return "DeleteMarker", [*fields, ("Owner", OWNER)]
     return "Version", [
-        *fields, ("ETag", f'"{it.etag}"'), ("Size", it.length), ("Owner", OWNER), ("StorageClass", it.storage_class),
-        ("Checksum", checksum_fields(it)),
+        *fields, ("ETag", f'"{obj.etag}"'), ("Size", obj.length), ("Owner", OWNER), ("StorageClass", obj.storage_class),
+        ("Checksum", checksum_fields(obj)),
     ]

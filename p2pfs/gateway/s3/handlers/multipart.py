@@ -13,7 +13,7 @@ from urllib.parse import quote
 
 from werkzeug.http import parse_date
 
-from p2pfs.core.meta.ledger import ABSENT, THERE, Change, RowKey
+from p2pfs.core.meta.ledger import ABSENT, EXISTS, RowKey, Txn
 from p2pfs.gateway.s3 import lock_documents, rows, sse_c
 from p2pfs.gateway.s3.acls import OWNER
 from p2pfs.gateway.s3.checksums import (
@@ -21,102 +21,114 @@ from p2pfs.gateway.s3.checksums import (
     ALGORITHMS,
     PREFIX,
     TYPE,
-    algorithm_of,
     elements,
     elements_with_type,
     encode,
-    etag,
+    multipart_etag,
+    stored_algorithm,
 )
 from p2pfs.gateway.s3.conditions import write_check
 from p2pfs.gateway.s3.error_codes import S3Error
 from p2pfs.gateway.s3.handlers import part_checksums
-from p2pfs.gateway.s3.handlers.copy_object import SOURCE, checksums_of, source, source_headers, take
-from p2pfs.gateway.s3.handlers.objects import answer, check_length, describe, iso, keep, key_headers, version_header
+from p2pfs.gateway.s3.handlers.copy_object import SOURCE, copy_range, get_checksums, resolve_source, source_headers
+from p2pfs.gateway.s3.handlers.objects import (
+    check_length,
+    iso_time,
+    parse_metadata,
+    sse_c_headers,
+    store_body,
+    version_header,
+    xml_response,
+)
 from p2pfs.gateway.s3.request import S3Request
-from p2pfs.gateway.s3.response import Response
+from p2pfs.gateway.s3.response import S3Response
 from p2pfs.gateway.s3.rows import Object, to_objects
 from p2pfs.gateway.s3.sse_c import CustomerKey, check_key, read_key
-from p2pfs.gateway.s3.xml_documents import MAX_PARTS, ChosenPart, read_complete
+from p2pfs.gateway.s3.xml_documents import MAX_PARTS, CompletedPart, read_complete
 
 MIN_PART_BYTES = 5 * 1024 * 1024
 _RANGE = re.compile("bytes=([0-9]{1,15})-([0-9]{1,15})")
 _UPLOAD_ID = re.compile("[0-9a-f]{14}")
 SIZE = "x-amz-mp-object-size"
 INITIATED = "x-amz-if-match-initiated-time"
-REPEATED = {
+REPEATED_HEADERS = {
     "x-amz-meta-*": "meta", "x-amz-acl": "acl", "x-amz-storage-class": "storage", "x-amz-tagging": "tags",
     lock_documents.MODE: "lock", lock_documents.UNTIL: "lock", lock_documents.HOLD: "lock",
 }
 """CreateMultipartUpload headers that some clients repeat in later requests, and the `Object` fields that they set."""
 
 
-def begin(request: S3Request) -> Response:
+def create(request: S3Request) -> S3Response:
     """Handle CreateMultipartUpload."""
-    described = describe(request, request.headers)
-    lock_documents.check_bucket(request.backend.bucket(request.bucket), described.lock)
+    requested = parse_metadata(request, request.headers)
+    lock_documents.check_bucket(request.backend.bucket(request.bucket), requested.lock)
     sums = part_checksums.declared(request.headers)
     number, key = int.from_bytes(os.urandom(7), "big"), read_key(request.headers)
-    upload = described.but(
-        key=request.key, at=request.node.stamp_ms(), id=number, sums=sums, seal=key.mark() if key else {}
+    upload = requested.replace(
+        key=request.key, at=request.node.stamp_ms(), id=number, sums=sums, seal=key.new_verifier() if key else {}
     )
-    place = _upload_place(request, number)
-    bucket = rows.bucket_place(request.bucket)
-    if request.node.change(Change(((place, upload.value()),), ((bucket, THERE), (place, ABSENT)))) == bucket:
+    row_key = _upload_row_key(request, number)
+    bucket = rows.bucket_row_key(request.bucket)
+    if request.node.change(Txn(((row_key, upload.value()),), ((bucket, EXISTS), (row_key, ABSENT)))) == bucket:
         raise S3Error("NoSuchBucket", BucketName=request.bucket)
-    headers = {**({ALGORITHM: algorithm_of(sums), TYPE: sums["type"]} if sums else {}), **key_headers(key)}
-    return answer("InitiateMultipartUploadResult", [
+    headers = {**({ALGORITHM: stored_algorithm(sums), TYPE: sums["type"]} if sums else {}), **sse_c_headers(key)}
+    return xml_response("InitiateMultipartUploadResult", [
         ("Bucket", request.bucket), ("Key", request.key), ("UploadId", upload_id(number)),
     ], headers)
 
 
-def put_part(request: S3Request) -> Response:
+def put_part(request: S3Request) -> S3Response:
     """Handle UploadPart and UploadPartCopy."""
     part = Object("", 0, request.node.stamp_ms(), _part_number(request))
-    place, upload = _find(request)
+    row_key, upload = _find_upload(request)
     _check_repeated(request, upload)
-    key, declared = read_key(request.headers), algorithm_of(upload.sums)
+    key, declared = read_key(request.headers), stored_algorithm(upload.sums)
     check_key(upload.seal, key)
     if SOURCE in request.headers:
-        return _copy_part(request, place, part, key, declared)
+        return _copy_part(request, row_key, part, key, declared)
     payload = request.payload("MD5", declared or "MD5")
     part_checksums.check_declared(upload, request.headers, payload.sent, "InvalidRequest")
     check_length(request.headers, payload)
-    part = keep(request, payload, part, key)
+    part = store_body(request, payload, part, key)
     # Clients echo this checksum on completion, when they need not send the SSE-C key unless an algorithm was declared.
     name = declared or (payload.algorithm.name if payload.algorithm and key is None else "")
     sums = {name: encode(payload.digests[name])} if name else {}
-    _write_part(request, place, part_checksums.with_sums(part, sums, key))
+    _write_part(request, row_key, part_checksums.with_sums(part, sums, key))
     headers = {ALGORITHMS[name].header: value for name, value in sums.items()}
-    return Response(status=200, headers={"ETag": f'"{part.etag}"', **headers, **key_headers(key)})
+    return S3Response(status=200, headers={"ETag": f'"{part.etag}"', **headers, **sse_c_headers(key)})
 
 
 def _check_repeated(request: S3Request, upload: Object) -> None:
     """Raise S3Error InvalidRequest if a header in REPEATED would change the upload."""
-    names = {"x-amz-meta-*" if name.startswith("x-amz-meta-") else name for name in request.headers} & REPEATED.keys()
+    names = {
+        "x-amz-meta-*" if name.startswith("x-amz-meta-") else name for name in request.headers
+    } & REPEATED_HEADERS.keys()
     if not names:
         return
-    described = describe(request, request.headers)
+    requested = parse_metadata(request, request.headers)
     for name in sorted(names):
-        again, first = (getattr(it, REPEATED[name]) for it in (described, upload))
-        if not (again.items() <= first.items() if isinstance(again, dict) else again == first):
+        repeated, original = (getattr(it, REPEATED_HEADERS[name]) for it in (requested, upload))
+        if not (repeated.items() <= original.items() if isinstance(repeated, dict) else repeated == original):
             raise S3Error("InvalidRequest", f"{name} differs from what the upload was created with")
 
 
-def _copy_part(request: S3Request, place: RowKey, part: Object, key: CustomerKey | None, algorithm: str) -> Response:
-    _, found = source(request)
-    span = _source_range(request.headers, found.length)
-    if len(span) != found.length or "-" in found.etag or found.seal or key is not None:
+def _copy_part(
+    request: S3Request, row_key: RowKey, part: Object, key: CustomerKey | None, algorithm: str
+) -> S3Response:
+    _, origin = resolve_source(request)
+    span = _source_range(request.headers, origin.length)
+    if len(span) != origin.length or "-" in origin.etag or origin.seal or key is not None:
         # the MD5 or the encryption differs from the source's
-        part, sums = take(request, found, span, part, key, algorithm)
+        part, sums = copy_range(request, origin, span, part, key, algorithm)
     else:
-        part = part.but(
-            cid=found.cid, size=found.size, blocks=found.blocks, replicas=found.replicas, etag=found.etag
+        part = part.replace(
+            cid=origin.cid, size=origin.size, blocks=origin.blocks, replicas=origin.replicas, etag=origin.etag
         )
-        sums = checksums_of(request, found, None, [algorithm] if algorithm else [])
-    _write_part(request, place, part_checksums.with_sums(part, sums, key))
-    return answer("CopyPartResult", [
-        ("LastModified", iso(part.at)), ("ETag", f'"{part.etag}"'), *elements(sums),
-    ], {**key_headers(key), **source_headers(found)})
+        sums = get_checksums(request, origin, None, [algorithm] if algorithm else [])
+    _write_part(request, row_key, part_checksums.with_sums(part, sums, key))
+    return xml_response("CopyPartResult", [
+        ("LastModified", iso_time(part.at)), ("ETag", f'"{part.etag}"'), *elements(sums),
+    ], {**sse_c_headers(key), **source_headers(origin)})
 
 
 def _source_range(headers: Mapping[str, str], length: int) -> range:
@@ -133,52 +145,53 @@ def _source_range(headers: Mapping[str, str], length: int) -> range:
 
 def _write_part(request: S3Request, upload: RowKey, part: Object) -> None:
     """Write the part's row, replacing a part with the same number, provided that the upload still exists."""
-    place = RowKey(rows.PART, request.bucket, upload_id(upload.version), part.id)
-    if isinstance(request.node.change(Change(((place, part.value()),), ((upload, THERE),))), RowKey):
+    row_key = RowKey(rows.PART, request.bucket, upload_id(upload.version), part.id)
+    if isinstance(request.node.change(Txn(((row_key, part.value()),), ((upload, EXISTS),))), RowKey):
         raise S3Error("NoSuchUpload", UploadId=upload_id(upload.version))
 
 
-def complete(request: S3Request) -> Response:
+def complete(request: S3Request) -> S3Response:
     """Handle CompleteMultipartUpload."""
-    chosen = read_complete(request.document(without=PREFIX))  # checksum headers describe the object, not this body
+    # checksum headers describe the object, not this body
+    listed = read_complete(request.document(ignore_prefix=PREFIX))
     try:
-        place, upload = _find(request)
+        row_key, upload = _find_upload(request)
     except S3Error:
-        if (written := _completed(request)) is None:
+        if (written := _completed_object(request)) is None:
             raise
         _check_size(request.headers, written.length)
-        part_checksums.verify_again(request.headers, written)
+        part_checksums.verify_retry(request.headers, written)
         return _completed_response(request, written)
     _check_repeated(request, upload)
-    parts = _chosen(chosen, {it.id: it for it in _parts(request, place)})
+    parts = _resolve_parts(listed, {it.id: it for it in _read_parts(request, row_key)})
     backend, check = request.backend, write_check(request.headers, request.key)
     _check_size(request.headers, sum(it.length for it in parts))
-    sums, part_sums = part_checksums.verify(request, upload, chosen, parts, _optional_key(request, upload))
-    sizes = rows.packed([it.length for it in parts])
+    sums, part_sums = part_checksums.verify(request, upload, listed, parts, _optional_key(request, upload))
+    sizes = rows.pack_sizes([it.length for it in parts])
     if upload.seal and not sizes:
         raise S3Error("InvalidRequest", "With SSE-C, the parts must have fewer distinct sizes")
     composed = request.node.compose([(it.cid, it.size) for it in parts])
-    new = upload.but(
+    new = upload.replace(
         at=request.node.stamp_ms(), cid=composed["cid"], size=composed["size"], blocks=composed["blocks"],
-        replicas=composed["replicas"], etag=etag([bytes.fromhex(it.etag) for it in parts]),
-        parts=sizes, sums=sums, part_sums=part_sums, upload=place.version,
+        replicas=composed["replicas"], etag=multipart_etag([bytes.fromhex(it.etag) for it in parts]),
+        parts=sizes, sums=sums, part_sums=part_sums, upload=row_key.version,
         seal={**upload.seal, "size": sum(it.length for it in parts)} if upload.seal else {},
     )
-    written = backend.put(request.bucket, new, check)
-    _clear(request, place)
+    written = backend.download(request.bucket, new, check)
+    _delete_upload(request, row_key)
     return _completed_response(request, written)
 
 
-def _completed(request: S3Request) -> Object | None:
+def _completed_object(request: S3Request) -> Object | None:
     """Return the object that this upload produced, for a client that retries after losing the response."""
-    _, (newest,) = request.backend.bucket_and(request.bucket, RowKey(rows.OBJECT, request.bucket, request.key))
-    is_it = newest is not None and newest.upload and upload_id(newest.upload) == request.query["uploadId"]
-    return newest if is_it else None
+    _, (latest,) = request.backend.read_rows(request.bucket, RowKey(rows.OBJECT, request.bucket, request.key))
+    is_match = latest is not None and latest.upload and upload_id(latest.upload) == request.query["uploadId"]
+    return latest if is_match else None
 
 
-def _completed_response(request: S3Request, written: Object) -> Response:
-    path = quote(request.key if request.address.is_by_host else f"{request.bucket}/{request.key}")
-    return answer("CompleteMultipartUploadResult", [
+def _completed_response(request: S3Request, written: Object) -> S3Response:
+    path = quote(request.key if request.address.is_virtual_hosted else f"{request.bucket}/{request.key}")
+    return xml_response("CompleteMultipartUploadResult", [
         ("Location", f"{request.wsgi.scheme}://{request.headers.get('host', '')}/{path}"), ("Bucket", request.bucket),
         ("Key", request.key), ("ETag", f'"{written.etag}"'), *elements_with_type(written.sums),
     ], version_header(written))
@@ -189,26 +202,26 @@ def _optional_key(request: S3Request, upload: Object) -> CustomerKey | None:
 
     botocore encodes the key and adds its MD5 only for some operations, so a key without the MD5 counts as absent.
     """
-    if f"{sse_c.NAMES}key-md5" not in request.headers:
+    if f"{sse_c.HEADER_PREFIX}key-md5" not in request.headers:
         return None
     key = read_key(request.headers)
     check_key(upload.seal, key)
     return key
 
 
-def _chosen(chosen: list[ChosenPart], there: dict[int, Object]) -> list[Object]:
+def _resolve_parts(listed: list[CompletedPart], uploaded: dict[int, Object]) -> list[Object]:
     """Return the parts that the client lists. Raises S3Error InvalidPart or EntityTooSmall."""
-    found = []
-    for it in chosen:
-        part = there.get(it.number)
-        if part is None or it.etag not in ("", part.etag):
-            raise S3Error("InvalidPart", PartNumber=str(it.number), ETag=it.etag)
-        found.append(part)
-    for part in found[:-1]:
+    resolved = []
+    for entry in listed:
+        part = uploaded.get(entry.number)
+        if part is None or entry.etag not in ("", part.etag):
+            raise S3Error("InvalidPart", PartNumber=str(entry.number), ETag=entry.etag)
+        resolved.append(part)
+    for part in resolved[:-1]:
         if part.length < MIN_PART_BYTES:
             raise S3Error("EntityTooSmall", PartNumber=str(part.id), ProposedSize=str(part.length),
                           MinSizeAllowed=str(MIN_PART_BYTES))
-    return found
+    return resolved
 
 
 def _check_size(headers: Mapping[str, str], size: int) -> None:
@@ -216,84 +229,84 @@ def _check_size(headers: Mapping[str, str], size: int) -> None:
         raise S3Error("InvalidRequest", f"{SIZE} is not the sum of the parts, which is {size}")
 
 
-def abort(request: S3Request) -> Response:
+def abort(request: S3Request) -> S3Response:
     """Handle AbortMultipartUpload."""
     initiated = parse_date(request.headers.get(INITIATED))
     if initiated is None and INITIATED in request.headers:
         raise S3Error("InvalidArgument", f"{INITIATED} must be an HTTP date", ArgumentName=INITIATED)
     try:
-        place, upload = _find(request)
+        row_key, upload = _find_upload(request)
     except S3Error as error:
         if initiated is None or error.code != "NoSuchUpload":
             raise
-        return Response(status=204)
+        return S3Response(status=204)
     if initiated not in (None, upload.modified):
         raise S3Error("PreconditionFailed", Condition=INITIATED)
-    _clear(request, place)
-    return Response(status=204)
+    _delete_upload(request, row_key)
+    return S3Response(status=204)
 
 
-def _clear(request: S3Request, place: RowKey) -> None:
+def _delete_upload(request: S3Request, row_key: RowKey) -> None:
     """Delete the upload's row, which makes its parts unreachable, and then delete the parts in batches."""
-    request.node.change(Change(((place, None),)))
-    after = RowKey(rows.PART, request.bucket, upload_id(place.version))
-    while found := request.node.rows(after=after, limit=500, until=after.key + "\0", is_old_enough=True)["rows"]:
-        request.node.change(Change(tuple((RowKey(*row[:4]), None) for row in found)))
-        after = RowKey(*found[-1][:4])
+    request.node.change(Txn(((row_key, None),)))
+    after = RowKey(rows.PART, request.bucket, upload_id(row_key.version))
+    while page := request.node.rows(after=after, limit=500, until=after.key + "\0", is_old_enough=True)["rows"]:
+        request.node.change(Txn(tuple((RowKey(*row[:4]), None) for row in page)))
+        after = RowKey(*page[-1][:4])
 
 
 # --- listings ----------------------------------------------------------------------------------------
 
-def parts(request: S3Request) -> Response:
+def parts(request: S3Request) -> S3Response:
     """Handle ListParts."""
-    place, upload = _find(request)
+    row_key, upload = _find_upload(request)
     key = _optional_key(request, upload)
-    after = whole(request.query.get("part-number-marker") or "0", "part-number-marker")
-    most = min(whole(request.query.get("max-parts") or "1000", "max-parts"), 1000)
-    found = [it for it in _parts(request, place) if it.id > after]
-    shown = found[:most]
-    return answer("ListPartsResult", [
-        ("Bucket", request.bucket), ("Key", request.key), ("UploadId", upload_id(place.version)),
-        ("PartNumberMarker", after), ("NextPartNumberMarker", shown[-1].id if shown else 0), ("MaxParts", most),
-        ("IsTruncated", len(found) > most), ("Initiator", OWNER), ("Owner", OWNER), *upload_fields(upload),
+    after = parse_count(request.query.get("part-number-marker") or "0", "part-number-marker")
+    limit = min(parse_count(request.query.get("max-parts") or "1000", "max-parts"), 1000)
+    remaining = [it for it in _read_parts(request, row_key) if it.id > after]
+    listed = remaining[:limit]
+    return xml_response("ListPartsResult", [
+        ("Bucket", request.bucket), ("Key", request.key), ("UploadId", upload_id(row_key.version)),
+        ("PartNumberMarker", after), ("NextPartNumberMarker", listed[-1].id if listed else 0), ("MaxParts", limit),
+        ("IsTruncated", len(remaining) > limit), ("Initiator", OWNER), ("Owner", OWNER), *upload_fields(upload),
         *(("Part", [
-            ("PartNumber", it.id), ("LastModified", iso(it.at)), ("ETag", f'"{it.etag}"'), ("Size", it.length),
-            *elements(part_checksums.known_sums(it, key)),
-        ]) for it in shown),
+            ("PartNumber", it.id), ("LastModified", iso_time(it.at)), ("ETag", f'"{it.etag}"'), ("Size", it.length),
+            *elements(part_checksums.get_sums(it, key)),
+        ]) for it in listed),
     ])
 
 
 def upload_fields(upload: Object) -> list[tuple[str, str | None]]:
     """Return the upload's creation settings as ListParts and ListMultipartUploads report them."""
     return [
-        ("StorageClass", upload.storage_class), ("ChecksumAlgorithm", algorithm_of(upload.sums) or None),
+        ("StorageClass", upload.storage_class), ("ChecksumAlgorithm", stored_algorithm(upload.sums) or None),
         ("ChecksumType", upload.sums.get("type")),
     ]
 
 
 # --- lookups by query parameter ----------------------------------------------------------------------
 
-def _upload_place(request: S3Request, number: int) -> RowKey:
+def _upload_row_key(request: S3Request, number: int) -> RowKey:
     return RowKey(rows.UPLOAD, request.bucket, request.key, number)
 
 
-def _find(request: S3Request) -> tuple[RowKey, Object]:
+def _find_upload(request: S3Request) -> tuple[RowKey, Object]:
     """Look up the upload that the request names. Raises S3Error NoSuchUpload."""
     text = request.query.get("uploadId", "")
-    place = _upload_place(request, upload_number(text))
-    _, (found,) = request.backend.bucket_and(request.bucket, place)
-    if found is None:
+    row_key = _upload_row_key(request, upload_number(text))
+    _, (upload,) = request.backend.read_rows(request.bucket, row_key)
+    if upload is None:
         raise S3Error("NoSuchUpload", UploadId=text)
-    return place, found
+    return row_key, upload
 
 
-def _parts(request: S3Request, upload: RowKey) -> list[Object]:
-    found: list[Object] = []
+def _read_parts(request: S3Request, upload: RowKey) -> list[Object]:
+    result: list[Object] = []
     after = RowKey(rows.PART, request.bucket, upload_id(upload.version))
-    while some := request.node.rows(after=after, limit=1000, until=after.key + "\0", is_old_enough=True)["rows"]:
-        found += to_objects(some)
-        after = RowKey(*some[-1][:4])
-    return found
+    while page := request.node.rows(after=after, limit=1000, until=after.key + "\0", is_old_enough=True)["rows"]:
+        result += to_objects(page)
+        after = RowKey(*page[-1][:4])
+    return result
 
 
 def upload_id(number: int) -> str:
@@ -307,13 +320,13 @@ def upload_number(text: str) -> int:
 
 
 def _part_number(request: S3Request) -> int:
-    number = whole(request.query.get("partNumber", ""), "partNumber")
+    number = parse_count(request.query.get("partNumber", ""), "partNumber")
     if not 1 <= number <= MAX_PARTS:
         raise S3Error("InvalidArgument", f"Part numbers must be from 1 to {MAX_PARTS}", ArgumentName="partNumber")
     return number
 
 
-def whole(text: str, name: str) -> int:
+def parse_count(text: str, name: str) -> int:
     """Parse a non-negative integer parameter. Raises S3Error InvalidArgument."""
     if not (text.isascii() and text.isdigit() and len(text) <= 10):
         raise S3Error("InvalidArgument", f"{name} must be a whole number", ArgumentName=name, ArgumentValue=text)

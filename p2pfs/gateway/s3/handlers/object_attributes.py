@@ -5,13 +5,13 @@ from __future__ import annotations
 from itertools import islice
 from typing import Any
 
-from p2pfs.gateway.s3.backend import named_version
+from p2pfs.gateway.s3.backend import requested_version
 from p2pfs.gateway.s3.checksums import elements, elements_with_type
 from p2pfs.gateway.s3.error_codes import S3Error
-from p2pfs.gateway.s3.handlers.multipart import whole
-from p2pfs.gateway.s3.handlers.objects import answer, require_content, version_header
+from p2pfs.gateway.s3.handlers.multipart import parse_count
+from p2pfs.gateway.s3.handlers.objects import require_content, version_header, xml_response
 from p2pfs.gateway.s3.request import S3Request
-from p2pfs.gateway.s3.response import Response
+from p2pfs.gateway.s3.response import S3Response
 from p2pfs.gateway.s3.rows import Object
 from p2pfs.gateway.s3.sse_c import check_key, read_key
 
@@ -19,34 +19,36 @@ HEADER = "x-amz-object-attributes"
 MAX_PARTS = 1000
 
 
-def attributes(request: S3Request) -> Response:
+def attributes(request: S3Request) -> S3Response:
     """Return the attributes that the `x-amz-object-attributes` header selects."""
-    found = request.backend.object(request.bucket, request.key, named_version(request.query))
-    require_content(request, found)
-    check_key(found.seal, read_key(request.headers))
-    known: dict[str, Any] = {
-        "ETag": found.etag, "Checksum": elements_with_type(found.sums) or None, "ObjectParts": _parts(request, found),
-        "StorageClass": found.storage_class, "ObjectSize": found.length,
+    obj = request.backend.object(request.bucket, request.key, requested_version(request.query))
+    require_content(request, obj)
+    check_key(obj.seal, read_key(request.headers))
+    available: dict[str, Any] = {
+        "ETag": obj.etag, "Checksum": elements_with_type(obj.sums) or None,
+        "ObjectParts": _parts_elements(request, obj), "StorageClass": obj.storage_class, "ObjectSize": obj.length,
     }
-    wanted = {name.strip() for name in request.headers.get(HEADER, "").split(",")}
-    if not wanted <= known.keys():
-        raise S3Error("InvalidArgument", f"{HEADER} must name any of {', '.join(known)}", ArgumentName=HEADER)
-    headers = {"Last-Modified": found.validators["Last-Modified"], **version_header(found)}
-    return answer("GetObjectAttributesResponse", [(name, known[name]) for name in known if name in wanted], headers)
+    requested = {name.strip() for name in request.headers.get(HEADER, "").split(",")}
+    if not requested <= available.keys():
+        raise S3Error("InvalidArgument", f"{HEADER} must name any of {', '.join(available)}", ArgumentName=HEADER)
+    headers = {"Last-Modified": obj.validators["Last-Modified"], **version_header(obj)}
+    return xml_response(
+        "GetObjectAttributesResponse", [(name, available[name]) for name in available if name in requested], headers
+    )
 
 
-def _parts(request: S3Request, found: Object) -> list[tuple[str, Any]] | None:
-    after, most = (
-        whole(request.headers.get(name) or str(default), name)
+def _parts_elements(request: S3Request, obj: Object) -> list[tuple[str, Any]] | None:
+    after, limit = (
+        parse_count(request.headers.get(name) or str(default), name)
         for name, default in (("x-amz-part-number-marker", 0), ("x-amz-max-parts", MAX_PARTS))
     )
-    if not (sizes := found.part_sizes):
+    if not (sizes := obj.part_sizes):
         return None
-    shown = list(islice(enumerate(sizes, 1), after, after + min(most, MAX_PARTS)))
-    last = shown[-1][0] if shown else after
+    listed = list(islice(enumerate(sizes, 1), after, after + min(limit, MAX_PARTS)))
+    last = listed[-1][0] if listed else after
     return [
         ("PartsCount", len(sizes)), ("PartNumberMarker", after), ("NextPartNumberMarker", last),
-        ("MaxParts", most), ("IsTruncated", last < len(sizes)),
-        *(("Part", [("PartNumber", number), ("Size", size), *elements(found.sums_of_part(number))])
-          for number, size in shown),
+        ("MaxParts", limit), ("IsTruncated", last < len(sizes)),
+        *(("Part", [("PartNumber", number), ("Size", size), *elements(obj.part_checksums(number))])
+          for number, size in listed),
     ]

@@ -11,18 +11,18 @@ from urllib.parse import parse_qsl
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.meta.ledger import RowKey
 from p2pfs.core.protocol.wire import MAX_SMALL
-from p2pfs.gateway.common.node_client import Pieces
+from p2pfs.gateway.common.node_client import ChunkSource
 from p2pfs.gateway.common.request_body import Upload
-from p2pfs.gateway.http.streaming import Content, Read
+from p2pfs.gateway.http.streaming import RangeBody, Read
 from p2pfs.gateway.s3 import access, acls, lock_documents, rows, sse_c
 from p2pfs.gateway.s3.checksums import ALGORITHMS, encode
 from p2pfs.gateway.s3.conditions import check_read, write_check
 from p2pfs.gateway.s3.error_codes import S3Error
 from p2pfs.gateway.s3.header_text import META, check_value, encode_metadata, is_name
-from p2pfs.gateway.s3.payload import Payload, kept_encoding
+from p2pfs.gateway.s3.payload import Payload, stored_encoding
 from p2pfs.gateway.s3.ranges import select_range
 from p2pfs.gateway.s3.request import S3Request
-from p2pfs.gateway.s3.response import Response
+from p2pfs.gateway.s3.response import S3Response
 from p2pfs.gateway.s3.rows import Object
 from p2pfs.gateway.s3.sse_c import CustomerKey, check_key, read_key
 from p2pfs.gateway.s3.xml_documents import check_tags, document
@@ -39,7 +39,7 @@ STORAGE_CLASSES = frozenset((
     "DEEP_ARCHIVE", "OUTPOSTS", "SNOW", "EXPRESS_ONEZONE", "FSX_OPENZFS", "FSX_ONTAP", "AWS_BACKUP_WARM",
     "AWS_BACKUP_LOW_COST_WARM",
 ))
-KEPT_HEADERS = {
+STORED_HEADERS = {
     name.lower(): name for name in (
         "Content-Type", "Content-Encoding", "Content-Language", "Content-Disposition", "Cache-Control", "Expires",
     )
@@ -49,52 +49,52 @@ _BLANK = Object("", 0, 0, 0)
 
 # --- writing -----------------------------------------------------------------------------------------
 
-def put(request: S3Request) -> Response:
+def put(request: S3Request) -> S3Response:
     """Handle PutObject."""
     backend, check = request.backend, write_check(request.headers, request.key)
-    described, key = describe(request, request.headers), read_key(request.headers)
+    template, key = parse_metadata(request, request.headers), read_key(request.headers)
     payload = request.payload("MD5")
     check_length(request.headers, payload)
     if check is None:
-        backend.seen(request.bucket)  # fail on a missing bucket before reading a long body
+        backend.cached_bucket(request.bucket)  # fail on a missing bucket before reading a long body
     else:
-        check(backend.bucket_and(request.bucket, RowKey(rows.OBJECT, request.bucket, request.key))[1][0])
+        check(backend.read_rows(request.bucket, RowKey(rows.OBJECT, request.bucket, request.key))[1][0])
     content = None
     if key is None and 0 < (payload.size or 0) <= MAX_SMALL:
-        content = Upload(request.body, content=payload).whole()
-        kept = _checked(described.but(size=len(content)), payload)
+        content = Upload(request.body, content=payload).read_all()
+        obj = _with_checksums(template.replace(size=len(content)), payload)
     else:
-        kept = keep(request, payload, described, key)
-    written = backend.put(request.bucket, kept.but(key=request.key, at=request.node.stamp_ms()), check, content)
-    return Response(status=200, headers={
-        "ETag": f'"{written.etag}"', **checksum_headers(written.sums), **version_header(written), **key_headers(key),
+        obj = store_body(request, payload, template, key)
+    written = backend.download(request.bucket, obj.replace(key=request.key, at=request.node.stamp_ms()), check, content)
+    return S3Response(status=200, headers={
+        "ETag": f'"{written.etag}"', **checksum_headers(written.sums), **version_header(written), **sse_c_headers(key),
     })
 
 
-def keep(request: S3Request, payload: Payload, described: Object, key: CustomerKey | None) -> Object:
-    """Store the body durably, without a pin or a row yet. Return `described` with the content's fields filled in."""
+def store_body(request: S3Request, payload: Payload, template: Object, key: CustomerKey | None) -> Object:
+    """Store the body durably, without a pin or a row yet. Return `template` with the content's fields filled in."""
     upload = Upload(request.body, content=payload)
     if key is not None:
-        return sse_c.keep(request.node, upload.pieces, described, key)
-    return _checked(keep_plain(request, upload.pieces, described), payload)
+        return sse_c.store(request.node, upload.chunks, template, key)
+    return _with_checksums(store_plain(request, upload.chunks, template), payload)
 
 
-def keep_plain(request: S3Request, pieces: Pieces, described: Object) -> Object:
-    """Like `keep`, for unencrypted content from any source. The ETag and checksums are not set."""
-    stored = request.node.keep(pieces, {"pinned": False, "sha256": False})
-    return described.but(
+def store_plain(request: S3Request, chunks: ChunkSource, template: Object) -> Object:
+    """Like `store_body`, for unencrypted content from any source. The ETag and checksums are not set."""
+    stored = request.node.store_chunks(chunks, {"pinned": False, "sha256": False})
+    return template.replace(
         cid=str(stored.cid), size=stored.size, blocks=stored.blocks, replicas=stored.replicas, seal={}
     )
 
 
-def _checked(kept: Object, payload: Payload) -> Object:
+def _with_checksums(obj: Object, payload: Payload) -> Object:
     """Return the object with its ETag and the checksum that the client chose."""
     algorithm, digests = payload.algorithm, payload.digests
     sums = {} if algorithm is None else {algorithm.name: encode(digests[algorithm.name])}
-    return kept.but(etag=digests["MD5"].hex(), sums=sums)
+    return obj.replace(etag=digests["MD5"].hex(), sums=sums)
 
 
-def key_headers(key: CustomerKey | None) -> dict[str, str]:
+def sse_c_headers(key: CustomerKey | None) -> dict[str, str]:
     """Return the SSE-C response headers, if the request has a key."""
     return {} if key is None else key.headers()
 
@@ -107,21 +107,25 @@ def check_length(headers: Mapping[str, str], payload: Payload) -> None:
         raise S3Error("EntityTooLarge", MaxSizeAllowed=str(MAX_BYTES))
 
 
-def describe(request: S3Request, headers: Mapping[str, str]) -> Object:
+def parse_metadata(request: S3Request, headers: Mapping[str, str]) -> Object:
     """Build an object's metadata from the request headers. Raises S3Error."""
-    refuse_encryption(headers)
-    acl = acls.of_headers(headers)
+    reject_managed_sse(headers)
+    acl = acls.from_headers(headers)
     if acl:
-        access.opening(request, request.backend.bucket(request.bucket), acl)
-    kept = {name: check_value(name, headers.get(key, "")) for key, name in KEPT_HEADERS.items()}
-    kept["Content-Encoding"] = kept_encoding(headers)
-    return _BLANK.but(
-        headers={name: value for name, value in kept.items() if value}, meta=_metadata(headers), tags=_tags(headers),
-        lock=lock_documents.of_headers(headers, request.node.stamp_ms()), acl=acl, storage=_storage_class(headers),
+        access.authorize_acl(request, request.backend.bucket(request.bucket), acl)
+    stored = {name: check_value(name, headers.get(key, "")) for key, name in STORED_HEADERS.items()}
+    stored["Content-Encoding"] = stored_encoding(headers)
+    return _BLANK.replace(
+        headers={name: value for name, value in stored.items() if value},
+        meta=_user_metadata(headers),
+        tags=_tags(headers),
+        lock=lock_documents.from_headers(headers, request.node.stamp_ms()),
+        acl=acl,
+        storage=_storage_class(headers),
     )
 
 
-def _metadata(headers: Mapping[str, str]) -> dict[str, str]:
+def _user_metadata(headers: Mapping[str, str]) -> dict[str, str]:
     meta = {key.removeprefix(META): value for key, value in headers.items() if key.startswith(META)}
     if sum(len(key) + len(value) for key, value in meta.items()) > MAX_META_BYTES:
         raise S3Error("MetadataTooLarge", MaxSizeAllowed=str(MAX_META_BYTES))
@@ -149,14 +153,14 @@ def _storage_class(headers: Mapping[str, str]) -> str:
     return "" if name == "STANDARD" else name
 
 
-def refuse_encryption(headers: Mapping[str, str]) -> None:
+def reject_managed_sse(headers: Mapping[str, str]) -> None:
     """Raise S3Error for SSE-S3 and SSE-KMS, so that data the client believes encrypted is never stored in plaintext."""
-    said = {name: value for name, value in headers.items()
-            if name.startswith(ENCRYPTION) and not name.startswith(sse_c.NAMES)}
-    if not said:
+    sse_headers = {name: value for name, value in headers.items()
+            if name.startswith(ENCRYPTION) and not name.startswith(sse_c.HEADER_PREFIX)}
+    if not sse_headers:
         return
-    kind, has_key = said.pop(ENCRYPTION, ""), any(name.startswith(sse_c.NAMES) for name in headers)
-    if kind not in ENCRYPTIONS or has_key or (kind == "AES256" and said):
+    kind, has_key = sse_headers.pop(ENCRYPTION, ""), any(name.startswith(sse_c.HEADER_PREFIX) for name in headers)
+    if kind not in ENCRYPTIONS or has_key or (kind == "AES256" and sse_headers):
         raise S3Error("InvalidArgument", f"{ENCRYPTION} is one of {', '.join(ENCRYPTIONS)}, and comes with its own "
                                          "headers only", ArgumentName=ENCRYPTION, ArgumentValue=kind)
     raise S3Error("NotImplemented", "Only SSE-C encryption is supported; nothing was stored")
@@ -164,40 +168,40 @@ def refuse_encryption(headers: Mapping[str, str]) -> None:
 
 # --- reading -----------------------------------------------------------------------------------------
 
-def get(request: S3Request) -> Response:
+def get(request: S3Request) -> S3Response:
     """Handle GetObject and HeadObject."""
     query = request.query
     if ENCRYPTION in request.headers:
         raise S3Error("InvalidArgument", f"{ENCRYPTION} is only valid on writes", ArgumentName=ENCRYPTION)
     if version_id := query.get("versionId", ""):
-        found, data = request.backend.object(request.bucket, request.key, version_id), None
+        obj, data = request.backend.object(request.bucket, request.key, version_id), None
     else:
-        found, data = request.backend.read(request.bucket, request.key, request.method == "GET")
-    found = access.redact(request, require_content(request, found))
+        obj, data = request.backend.read(request.bucket, request.key, request.method == "GET")
+    obj = access.redact(request, require_content(request, obj))
     key = read_key(request.headers)
-    check_key(found.seal, key)
-    check_read(request.headers, found)
+    check_key(obj.seal, key)
+    check_read(request.headers, obj)
     headers = {
-        "Content-Type": "binary/octet-stream", **found.headers, **found.validators, "Accept-Ranges": "bytes",
-        **version_header(found), **lock_documents.to_headers(found.lock), **key_headers(key),
-        **_metadata_headers(found.meta),
+        "Content-Type": "binary/octet-stream", **obj.headers, **obj.validators, "Accept-Ranges": "bytes",
+        **version_header(obj), **lock_documents.to_headers(obj.lock), **sse_c_headers(key),
+        **_metadata_headers(obj.meta),
     }
-    if found.storage:
-        headers[STORAGE_CLASS] = found.storage
-    if found.tags:
-        headers["x-amz-tagging-count"] = str(len(found.tags))
-    start, stop, status = select_range(request, found, headers)
+    if obj.storage:
+        headers[STORAGE_CLASS] = obj.storage
+    if obj.tags:
+        headers["x-amz-tagging-count"] = str(len(obj.tags))
+    start, stop, status = select_range(request, obj, headers)
     if request.headers.get("x-amz-checksum-mode", "").upper() == "ENABLED":
         if "partNumber" in query:
-            headers |= checksum_headers(found.sums_of_part(int(query["partNumber"])))
+            headers |= checksum_headers(obj.part_checksums(int(query["partNumber"])))
         elif status == 200:
-            headers |= checksum_headers(found.sums)
+            headers |= checksum_headers(obj.sums)
     for name, value in query.items():
-        if name.startswith("response-") and name.removeprefix("response-") in KEPT_HEADERS:
-            headers[KEPT_HEADERS[name.removeprefix("response-")]] = check_value(name, value)
+        if name.startswith("response-") and name.removeprefix("response-") in STORED_HEADERS:
+            headers[STORED_HEADERS[name.removeprefix("response-")]] = check_value(name, value)
     if data is not None and key is None:
-        return Response(data[start:stop], status, headers)
-    return Response(Content(reader(request, found, key), start, stop - start), status, headers)
+        return S3Response(data[start:stop], status, headers)
+    return S3Response(RangeBody(reader(request, obj, key), start, stop - start), status, headers)
 
 
 def _metadata_headers(meta: Mapping[str, str]) -> dict[str, str]:
@@ -211,20 +215,20 @@ def _metadata_headers(meta: Mapping[str, str]) -> dict[str, str]:
     return headers
 
 
-def require_content(request: S3Request, found: Object) -> Object:
+def require_content(request: S3Request, obj: Object) -> Object:
     """Return a version. Raises S3Error MethodNotAllowed if it is a delete marker."""
-    if not found.cid:
+    if not obj.cid:
         raise S3Error(
-            "MethodNotAllowed", headers=found.mark_headers, Method=request.method, ResourceType="DeleteMarker"
+            "MethodNotAllowed", headers=obj.marker_headers, Method=request.method, ResourceType="DeleteMarker"
         )
-    return found
+    return obj
 
 
-def reader(request: S3Request, found: Object, key: CustomerKey | None) -> Read:
+def reader(request: S3Request, obj: Object, key: CustomerKey | None) -> Read:
     """Return a function that reads ranges of the object, decrypting them if there is an SSE-C key."""
     if key is None:
-        return functools.partial(request.node.read, CID.parse(found.cid))
-    return functools.partial(sse_c.read, request.node, found, key)
+        return functools.partial(request.node.read, CID.parse(obj.cid))
+    return functools.partial(sse_c.read, request.node, obj, key)
 
 
 def checksum_headers(sums: Mapping[str, str]) -> dict[str, str]:
@@ -233,23 +237,23 @@ def checksum_headers(sums: Mapping[str, str]) -> dict[str, str]:
     return {**headers, "x-amz-checksum-type": sums.get("type", "FULL_OBJECT")} if headers else {}
 
 
-def version_header(found: Object) -> dict[str, str]:
+def version_header(obj: Object) -> dict[str, str]:
     """Return the `x-amz-version-id` header, unless this is the null version."""
-    return {} if found.is_null else {"x-amz-version-id": found.version_id}
+    return {} if obj.is_null else {"x-amz-version-id": obj.version_id}
 
 
 # --- responses ---------------------------------------------------------------------------------------
 
-def answer(name: str, content: Any, headers: Mapping[str, str] | None = None, status: int = 200) -> Response:
+def xml_response(name: str, content: Any, headers: Mapping[str, str] | None = None, status: int = 200) -> S3Response:
     """Build a response whose body is an XML document with the root element `name`."""
-    return Response(document(name, content), status, headers, content_type="application/xml")
+    return S3Response(document(name, content), status, headers, content_type="application/xml")
 
 
-def iso(at_ms: int) -> str:
+def iso_time(at_ms: int) -> str:
     """Format Unix milliseconds as an ISO 8601 timestamp for XML, truncated to seconds."""
-    return _iso(at_ms // 1000)
+    return _iso_time(at_ms // 1000)
 
 
 @functools.lru_cache(1024)
-def _iso(at_s: int) -> str:
+def _iso_time(at_s: int) -> str:
     return datetime.fromtimestamp(at_s, UTC).strftime("%Y-%m-%dT%H:%M:%S.000Z")

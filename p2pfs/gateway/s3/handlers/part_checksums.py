@@ -10,13 +10,21 @@ import base64
 from collections.abc import Collection, Mapping, Sequence
 
 from p2pfs.gateway.s3 import rows
-from p2pfs.gateway.s3.checksums import ALGORITHM, ALGORITHMS, TYPE, Part, algorithm_of, combine, named_algorithm
+from p2pfs.gateway.s3.checksums import (
+    ALGORITHM,
+    ALGORITHMS,
+    TYPE,
+    PartDigest,
+    combine,
+    requested_algorithm,
+    stored_algorithm,
+)
 from p2pfs.gateway.s3.error_codes import S3Error
-from p2pfs.gateway.s3.handlers.copy_object import checksums_of
+from p2pfs.gateway.s3.handlers.copy_object import get_checksums
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.rows import Object
 from p2pfs.gateway.s3.sse_c import CustomerKey
-from p2pfs.gateway.s3.xml_documents import ChosenPart
+from p2pfs.gateway.s3.xml_documents import CompletedPart
 
 Sums = dict[str, str]
 """Checksums in the format of `Object.sums`."""
@@ -24,7 +32,7 @@ Sums = dict[str, str]
 
 def declared(headers: Mapping[str, str]) -> Sums:
     """Return the `sums` of a new upload. Raises S3Error InvalidRequest."""
-    name, kind = named_algorithm(headers), headers.get(TYPE, "").upper()
+    name, kind = requested_algorithm(headers), headers.get(TYPE, "").upper()
     if not name:
         if kind:
             raise S3Error("InvalidRequest", f"{TYPE} needs {ALGORITHM}")
@@ -34,62 +42,65 @@ def declared(headers: Mapping[str, str]) -> Sums:
 
 def check_declared(upload: Object, headers: Mapping[str, str], sent: Collection[str], code: str) -> None:
     """Raise S3Error `code` if the request names a different algorithm or type than the upload was created with."""
-    name, named, kind = algorithm_of(upload.sums), named_algorithm(headers), headers.get(TYPE, "").upper()
+    name, requested, kind = stored_algorithm(upload.sums), requested_algorithm(headers), headers.get(TYPE, "").upper()
     if kind:
         _types("CRC32", kind)  # validates the type, since CRC32 supports all of them
-    if name and (named not in ("", name) or (sent and name not in sent) or kind not in ("", upload.sums["type"])):
+    if name and (requested not in ("", name) or (sent and name not in sent) or kind not in ("", upload.sums["type"])):
         raise S3Error(code, f"The upload was created with a {upload.sums['type']} checksum of the algorithm {name}")
 
 
 def with_sums(part: Object, sums: Sums, key: CustomerKey | None) -> Object:
     """Return the part with these checksums of its plaintext, encrypted if there is an SSE-C key."""
     if key is None:
-        return part.but(sums=sums)
-    return part.but(sums={}, seal={**part.seal, "sums": key.mask(part.seal, sums)})
+        return part.replace(sums=sums)
+    return part.replace(sums={}, seal={**part.seal, "sums": key.mask(part.seal, sums)})
 
 
-def known_sums(part: Object, key: CustomerKey | None) -> Sums:
+def get_sums(part: Object, key: CustomerKey | None) -> Sums:
     """The inverse of `with_sums`. Without its key, an encrypted part has no checksums."""
     return part.sums if key is None else key.mask(part.seal, part.seal.get("sums", {}))
 
 
 def verify(
-    request: S3Request, upload: Object, chosen: Sequence[ChosenPart], parts: Sequence[Object], key: CustomerKey | None
+    request: S3Request, upload: Object, listed: Sequence[CompletedPart], parts: Sequence[Object],
+    key: CustomerKey | None
 ) -> tuple[Sums, list[str]]:
     """Check every checksum of a CompleteMultipartUpload; return the object's `sums` and `part_sums`.
 
     Raises S3Error InvalidPart, BadDigest, InvalidRequest.
     """
-    claims = _claims(request.headers)
-    check_declared(upload, request.headers, claims, "BadDigest")
-    name = algorithm_of(upload.sums) or named_algorithm(request.headers) or next(iter(claims), "")
-    needed = {*claims, name} - {""} if not upload.seal else set(claims)
-    of_parts = [_verify_part(request, it, part, needed, key) for it, part in zip(chosen, parts, strict=True)]
-    name = name or algorithm_of(of_parts[0])
+    expected = _header_checksums(request.headers)
+    check_declared(upload, request.headers, expected, "BadDigest")
+    name = stored_algorithm(upload.sums) or requested_algorithm(request.headers) or next(iter(expected), "")
+    needed = {*expected, name} - {""} if not upload.seal else set(expected)
+    per_part = [_verify_part(request, it, part, needed, key) for it, part in zip(listed, parts, strict=True)]
+    name = name or stored_algorithm(per_part[0])
     kind = upload.sums.get("type") or request.headers.get(TYPE, "").upper()
 
     def candidates(name: str) -> list[Sums]:
-        digests = [Part(base64.b64decode(it[name]), part.length) for it, part in zip(of_parts, parts, strict=True)]
+        digests = [
+            PartDigest(base64.b64decode(it[name]), part.length) for it, part in zip(per_part, parts, strict=True)
+        ]
         types = _types(name, kind if name in upload.sums or not upload.sums else "")
         return [{name: combine(ALGORITHMS[name], it, digests), "type": it} for it in types]
 
-    verified = {it: _matching(it, claim, candidates(it)) for it, claim in claims.items()}
-    if upload.seal or not all(name in it for it in of_parts):
+    verified = {it: _find_match(it, value, candidates(it)) for it, value in expected.items()}
+    if upload.seal or not all(name in it for it in per_part):
         return {}, []
-    part_sums = [it[name] for it in of_parts]
+    part_sums = [it[name] for it in per_part]
     fits = sum(map(len, part_sums)) <= rows.MAX_PART_SUMS
     return verified.get(name) or candidates(name)[0], part_sums if fits else []
 
 
-def verify_again(headers: Mapping[str, str], written: Object) -> None:
+def verify_retry(headers: Mapping[str, str], written: Object) -> None:
     """Verify a retried CompleteMultipartUpload against the object, as its parts are gone. Raises S3Error BadDigest."""
-    for name, claim in _claims(headers).items():
+    for name, value in _header_checksums(headers).items():
         if name in written.sums:
-            _matching(name, claim, [written.sums])
+            _find_match(name, value, [written.sums])
 
 
-def _claims(headers: Mapping[str, str]) -> Sums:
-    return {name: headers[row.header] for name, row in ALGORITHMS.items() if row.header in headers}
+def _header_checksums(headers: Mapping[str, str]) -> Sums:
+    return {name: headers[algorithm.header] for name, algorithm in ALGORITHMS.items() if algorithm.header in headers}
 
 
 def _types(name: str, kind: str) -> tuple[str, ...]:
@@ -100,25 +111,25 @@ def _types(name: str, kind: str) -> tuple[str, ...]:
     return (kind,) if kind else types
 
 
-def _matching(name: str, claim: str, candidates: list[Sums]) -> Sums:
+def _find_match(name: str, value: str, candidates: list[Sums]) -> Sums:
     for sums in candidates:
-        if claim in (sums[name], sums[name].partition("-")[0]):  # minio-go omits the number of parts
+        if value in (sums[name], sums[name].partition("-")[0]):  # minio-go omits the number of parts
             return sums
     raise S3Error("BadDigest", f"{ALGORITHMS[name].header} is not the checksum of the object")
 
 
 def _verify_part(
-    request: S3Request, chosen: ChosenPart, part: Object, needed: set[str], key: CustomerKey | None
+    request: S3Request, listed: CompletedPart, part: Object, needed: set[str], key: CustomerKey | None
 ) -> Sums:
     """Verify the client's checksums of a part. Return the part's checksums, including those in `needed`."""
-    claims = {name: value for name, value in chosen.checksums.items() if value}
-    sums = known_sums(part, key)
-    if missing := (needed | claims.keys()) - sums.keys():
+    expected = {name: value for name, value in listed.checksums.items() if value}
+    sums = get_sums(part, key)
+    if missing := (needed | expected.keys()) - sums.keys():
         if part.seal and key is None:
             raise S3Error("InvalidRequest", "Checksums of an encrypted upload cannot be verified without its key")
-        sums = sums | checksums_of(request, part, key, sorted(missing))
-    for name, value in claims.items():
+        sums = sums | get_checksums(request, part, key, sorted(missing))
+    for name, value in expected.items():
         if value != sums[name]:
             raise S3Error("InvalidPart", f"{ALGORITHMS[name].element} is not the checksum of the part",
-                          PartNumber=str(part.id), ETag=chosen.etag)
+                          PartNumber=str(part.id), ETag=listed.etag)
     return sums

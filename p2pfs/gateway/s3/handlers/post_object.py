@@ -17,42 +17,42 @@ from p2pfs.gateway.s3 import inputs, signing
 from p2pfs.gateway.s3.addressing import check_key
 from p2pfs.gateway.s3.error_codes import S3Error
 from p2pfs.gateway.s3.form_parser import Form
-from p2pfs.gateway.s3.handlers.objects import MAX_BYTES, describe, keep, version_header
+from p2pfs.gateway.s3.handlers.objects import MAX_BYTES, parse_metadata, store_body, version_header
 from p2pfs.gateway.s3.header_text import check_value
 from p2pfs.gateway.s3.payload import Payload
 from p2pfs.gateway.s3.request import S3Request
-from p2pfs.gateway.s3.response import Response
+from p2pfs.gateway.s3.response import S3Response
 from p2pfs.gateway.s3.rows import Object
 from p2pfs.gateway.s3.sse_c import read_key
 from p2pfs.gateway.s3.xml_documents import document
 
-FREE = frozenset(("awsaccesskeyid", "file", "policy", "signature", "x-amz-signature"))
+EXEMPT_FIELDS = frozenset(("awsaccesskeyid", "file", "policy", "signature", "x-amz-signature"))
 """Fields that a policy need not cover. The same goes for checksums and fields that start with `x-ignore-`."""
 CHECKSUM = "x-amz-checksum-"
-SIGNING = FREE - {"file"}
+SIGNATURE_FIELDS = EXEMPT_FIELDS - {"file"}
 """A form with none of these fields is anonymous, so the bucket must allow public writes."""
 
 
-class Limits(NamedTuple):
+class SizeLimits(NamedTuple):
     """The allowed size range of the file, in bytes."""
 
-    least: int = 0
-    most: int = MAX_BYTES
+    min_bytes: int = 0
+    max_bytes: int = MAX_BYTES
 
 
 def read_form(request: S3Request) -> None:
     """Read the fields before the file, verify their signature, and make them the request's inputs. Raises S3Error."""
     form = Form(request.body, request.headers.get("content-type", ""))
-    if not SIGNING.isdisjoint(form.fields):
-        request.sign(signing.read_form(form.fields))
-        _refuse_unsigned(request.headers, form)
+    if not SIGNATURE_FIELDS.isdisjoint(form.fields):
+        request.authenticate(signing.parse_form_signature(form.fields))
+        _reject_unsigned(request.headers, form)
     key = form.fields.get("key", "").replace("${filename}", form.filename)
     if not key:
         raise S3Error("InvalidArgument", "Bucket POST must contain a field named 'key'", ArgumentName="key")
     request.adopt_form(form, check_key(key))
 
 
-def _refuse_unsigned(headers: Mapping[str, str], form: Form) -> None:
+def _reject_unsigned(headers: Mapping[str, str], form: Form) -> None:
     """Reject inputs in headers or the query. The policy covers only fields, but they would get the signer's rights."""
     covered = {*inputs.from_form(form.fields), *inputs.SIGNATURE, "x-amz-user-agent"}
     if unsigned := [name for name in headers if name.startswith("x-amz-") and name not in covered]:
@@ -60,80 +60,80 @@ def _refuse_unsigned(headers: Mapping[str, str], form: Form) -> None:
                       HeadersNotSigned=", ".join(sorted(unsigned)))
 
 
-def post(request: S3Request) -> Response:
+def post(request: S3Request) -> S3Response:
     """Handle PostObject. `read_form` must have been called first."""
     assert request.form is not None
-    fields, limits = request.form.fields, Limits()
-    if not SIGNING.isdisjoint(fields):
+    fields, limits = request.form.fields, SizeLimits()
+    if not SIGNATURE_FIELDS.isdisjoint(fields):
         limits = check_policy(
             fields["policy"], {**fields, "bucket": request.bucket, "key": request.key}, datetime.now(UTC)
         )
     if fields.get("bucket", request.bucket) != request.bucket:
         raise S3Error("InvalidArgument", "The form names a different bucket than its URL", ArgumentName="bucket")
     redirect = check_value("redirect", fields.get("success_action_redirect") or fields.get("redirect", ""))
-    described, key = describe(request, request.headers), read_key(request.headers)
+    template, key = parse_metadata(request, request.headers), read_key(request.headers)
     request.backend.bucket(request.bucket)
     sums = {name: value for name, value in request.headers.items() if name.startswith((CHECKSUM, "content-md5"))}
-    kept = keep(request, Payload(_Limited(request.form, limits), sums, None, ("MD5",)), described, key)
-    written = request.backend.put(
-        request.bucket, kept.but(key=request.key, at=request.node.stamp_ms()), lambda newest: None
+    stored = store_body(request, Payload(_LimitedReader(request.form, limits), sums, None, ("MD5",)), template, key)
+    written = request.backend.download(
+        request.bucket, stored.replace(key=request.key, at=request.node.stamp_ms()), lambda latest: None
     )
     return _respond(request, written, redirect, fields.get("success_action_status", ""))
 
 
-class _Limited:
+class _LimitedReader:
     """Reads the form's file and enforces its size limits."""
 
-    def __init__(self, form: Form, limits: Limits) -> None:
+    def __init__(self, form: Form, limits: SizeLimits) -> None:
         self._form = form
         self._limits = limits
         self._size = 0
 
     def read(self, size: int) -> bytes:
-        piece = self._form.read(size)
-        self._size += len(piece)
-        if self._size > self._limits.most:
-            raise S3Error("EntityTooLarge", MaxSizeAllowed=str(self._limits.most))
-        if not piece and self._size < self._limits.least:
-            raise S3Error("EntityTooSmall", f"The file has {self._size} bytes; the minimum is {self._limits.least}",
-                          MinSizeAllowed=str(self._limits.least))
-        return piece
+        chunk = self._form.read(size)
+        self._size += len(chunk)
+        if self._size > self._limits.max_bytes:
+            raise S3Error("EntityTooLarge", MaxSizeAllowed=str(self._limits.max_bytes))
+        if not chunk and self._size < self._limits.min_bytes:
+            raise S3Error("EntityTooSmall", f"The file has {self._size} bytes; the minimum is {self._limits.min_bytes}",
+                          MinSizeAllowed=str(self._limits.min_bytes))
+        return chunk
 
 
-def check_policy(text: str, fields: Mapping[str, str], now: datetime) -> Limits:
+def check_policy(text: str, fields: Mapping[str, str], now: datetime) -> SizeLimits:
     """Check that the policy covers every field and that its conditions hold. Return the size limits. Raises S3Error."""
     try:
         policy = json.loads(base64.b64decode(text, validate=True))
         expires = datetime.strptime(policy["expiration"].partition(".")[0].rstrip("Z"), "%Y-%m-%dT%H:%M:%S")
-        conditions = [_condition(it) for it in policy["conditions"]]
+        conditions = [_parse_condition(it) for it in policy["conditions"]]
     except (ValueError, KeyError, TypeError, AttributeError, OverflowError, RecursionError):
-        raise S3Error("InvalidPolicyDocument", "The policy is JSON in base64, with an expiration such as "
+        raise S3Error("InvalidPolicyDocument", "The policy must be base64 JSON, with an expiration such as "
                       "2030-01-31T12:00:00Z and conditions: eq, starts-with, content-length-range") from None
     if now > expires.replace(tzinfo=UTC):
         raise S3Error("AccessDenied", "Invalid according to Policy: Policy expired.")
-    limits, named = Limits(), set(FREE)
+    limits, covered = SizeLimits(), set(EXEMPT_FIELDS)
     for kind, name, value in conditions:
         if kind == "content-length-range":
-            limits = Limits(max(limits.least, name), min(limits.most, value))
+            limits = SizeLimits(max(limits.min_bytes, name), min(limits.max_bytes, value))
             continue
-        named.add(name)
-        found = fields.get(name, "")
+        covered.add(name)
+        actual = fields.get(name, "")
         # Browsers use the last of several content types, so each has to match.
-        items = [it.strip() for it in found.split(",")] if name == "content-type" else [found]
-        if not (all(it.startswith(value) for it in items) if kind == "starts-with" else found == value):
+        items = [it.strip() for it in actual.split(",")] if name == "content-type" else [actual]
+        if not (all(it.startswith(value) for it in items) if kind == "starts-with" else actual == value):
             raise S3Error("AccessDenied", f"Invalid according to Policy: Policy Condition failed: {name}")
-    if extra := [name for name in fields if name not in named and not name.startswith(("x-ignore-", CHECKSUM))]:
+    if extra := [name for name in fields if name not in covered and not name.startswith(("x-ignore-", CHECKSUM))]:
         raise S3Error("AccessDenied", f"Invalid according to Policy: Extra input fields: {min(extra)}")
     return limits
 
 
-def _condition(it: Any) -> tuple[str, Any, Any]:
+def _parse_condition(item: Any) -> tuple[str, Any, Any]:
     """Return (operator, field, value) or ("content-length-range", min, max). Raises ValueError or TypeError."""
-    if isinstance(it, dict):
-        (name, value), = it.items()
+    if isinstance(item, dict):
+        (name, value), = item.items()
         kind, name = "eq", f"${name}"
     else:
-        kind, name, value = it
+        kind, name, value = item
         kind = kind.lower()
     if kind == "content-length-range":
         return kind, int(name), int(value)
@@ -142,7 +142,7 @@ def _condition(it: Any) -> tuple[str, Any, Any]:
     return kind, name[1:].lower(), value
 
 
-def _respond(request: S3Request, written: Object, redirect: str, status: str) -> Response:
+def _respond(request: S3Request, written: Object, redirect: str, status: str) -> S3Response:
     bucket_url = f"{request.wsgi.scheme}://{request.headers.get('host', '')}{request.path.rstrip('/')}"
     etag, location = written.validators["ETag"], f"{bucket_url}/{quote(request.key)}"
     headers = {"ETag": etag, "Location": location, **version_header(written)}
@@ -150,8 +150,8 @@ def _respond(request: S3Request, written: Object, redirect: str, status: str) ->
         url, hash, fragment = quote(redirect, safe=string.punctuation).partition("#")
         query = urlencode({"bucket": request.bucket, "key": request.key, "etag": etag})
         location = f"{url}{'&' if '?' in url else '?'}{query}{hash}{fragment}"
-        return Response(status=303, headers={**headers, "Location": location})
+        return S3Response(status=303, headers={**headers, "Location": location})
     if status == "201":
         result = [("Location", location), ("Bucket", request.bucket), ("Key", request.key), ("ETag", etag)]
-        return Response(document("PostResponse", result, namespace=""), 201, headers, content_type="application/xml")
-    return Response(status=200 if status == "200" else 204, headers=headers)
+        return S3Response(document("PostResponse", result, namespace=""), 201, headers, content_type="application/xml")
+    return S3Response(status=200 if status == "200" else 204, headers=headers)

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from devtools.harness.cluster import Node
-from devtools.harness.s3 import ACCESS, Answer, S3Client, make_key
+from devtools.harness.s3 import ACCESS, S3Client, S3Response, make_key
 from p2pfs import Client, errors
 
 VERSIONING = b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
@@ -21,7 +21,7 @@ class Unreadable(Exception):
     """A node responded with an error. A wrong response raises AssertionError instead."""
 
 
-def door_of(node: Node) -> S3Client:
+def s3_client(node: Node) -> S3Client:
     return S3Client([int(node.options["s3.listen"].rpartition(":")[2])])
 
 
@@ -30,58 +30,58 @@ class Content:
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
-        self._chance = random.Random(28)
+        self._rng = random.Random(28)
         self.pins: dict[str, bytes] = {}
         self.objects: dict[str, bytes] = {}
         """Keyed by BUCKET/KEY."""
         self.versions: dict[str, bytes] = {}
         """The versions of `history/stored-versioned`, by version ID."""
-        self.unwanted: set[str] = set()
+        self.garbage: set[str] = set()
         """File names of blocks that were removed or overwritten."""
         self.targets: list[str] = []
         """File names of some live blocks of each kind."""
 
     def write_first(self, node: Node) -> None:
         make_key(node.control)
-        door = door_of(node)
+        s3 = s3_client(node)
         for bucket in ("plain", "history"):
-            assert door("PUT", f"/{bucket}").status == 200
-        assert door("PUT", "/history", VERSIONING, {"versioning": ""}).status == 200
+            assert s3("PUT", f"/{bucket}").status == 200
+        assert s3("PUT", "/history", VERSIONING, {"versioning": ""}).status == 200
         # Fill pages that the second round does not touch: after kill -9, the write-ahead log supersedes the others.
         with Client(str(node.control)) as client:
             for name in (f"stored-bulk-{number}-{'x' * 700}" for number in range(10)):
-                self.pins[name] = self.objects[f"plain/{name}"] = data = self._chance.randbytes(100)
+                self.pins[name] = self.objects[f"plain/{name}"] = data = self._rng.randbytes(100)
                 client.store(io.BytesIO(data), name=name)
-                assert door("PUT", f"/plain/{name}", data).status == 200
+                assert s3("PUT", f"/plain/{name}", data).status == 200
         self._write(node, "first", "stored-removed")
         self._revoke(node, "first")
 
     def write_second(self, node: Node) -> None:
         gone = (self.pins.pop("stored-removed"), self.objects.pop("plain/stored-removed"))
-        self.unwanted = {_block_name(data) for data in (*gone, self.objects["plain/stored-changed"])}
+        self.garbage = {_block_name(data) for data in (*gone, self.objects["plain/stored-changed"])}
         with Client(str(node.control)) as client:
             client.remove("stored-removed")
-        assert door_of(node)("DELETE", "/plain/stored-removed").status == 204
+        assert s3_client(node)("DELETE", "/plain/stored-removed").status == 204
         self._write(node, "second", "stored-added")
         self._revoke(node, "second")
         self.targets += [_block_name(self.pins["stored-added"]), _block_name(self.objects["plain/stored-added"])]
         self.targets.append(_block_name(self.objects["plain/stored-second"][: 256 * 1024]))
 
     def _write(self, node: Node, round: str, small_name: str) -> None:
-        door = door_of(node)
+        s3 = s3_client(node)
         tree = self._folder / f"tree-{round}"
         tree.mkdir()
         for number in range(4):  # small files of a directory go through recent/
-            self.pins[f"stored-tree-{round}/{number}"] = data = self._chance.randbytes(SMALL)
+            self.pins[f"stored-tree-{round}/{number}"] = data = self._rng.randbytes(SMALL)
             (tree / str(number)).write_bytes(data)
         with Client(str(node.control)) as client:
             self.targets = [client.store(tree, name=f"stored-tree-{round}").cid.multihash[2:].hex()]
             for name, size in ((f"stored-{round}", LARGE), ("stored-changed", SMALL), (small_name, SMALL)):
-                self.pins[name], self.objects[f"plain/{name}"] = (self._chance.randbytes(size) for _ in range(2))
+                self.pins[name], self.objects[f"plain/{name}"] = (self._rng.randbytes(size) for _ in range(2))
                 client.store(io.BytesIO(self.pins[name]), name=name)
-                assert door("PUT", f"/plain/{name}", self.objects[f"plain/{name}"]).status == 200
-        self.objects["history/stored-versioned"] = data = self._chance.randbytes(SMALL)
-        self.versions[door("PUT", "/history/stored-versioned", data).headers["x-amz-version-id"]] = data
+                assert s3("PUT", f"/plain/{name}", self.objects[f"plain/{name}"]).status == 200
+        self.objects["history/stored-versioned"] = data = self._rng.randbytes(SMALL)
+        self.versions[s3("PUT", "/history/stored-versioned", data).headers["x-amz-version-id"]] = data
 
     def _revoke(self, node: Node, name: str) -> None:
         with Client(str(node.control)) as client:
@@ -121,14 +121,14 @@ class Content:
             assert [key.access_key for key in client.access_keys()] == [ACCESS], f"{node.name} has other access keys"
 
     def _read_by_s3(self, node: Node) -> None:
-        door = door_of(node)
-        listed = _ok(door("GET", "/plain", query={"list-type": "2"}))
+        s3 = s3_client(node)
+        listed = _ok(s3("GET", "/plain", query={"list-type": "2"}))
         names = (f"plain/{key}" for key in listed.texts("}Key"))
         sizes = dict(zip(names, map(int, listed.texts("Size")), strict=True))
         assert sizes == {name: len(data) for name, data in self.objects.items() if name.startswith("plain/")}
-        _compare(node, self.objects, lambda name: _ok(door("GET", f"/{name}")).body)
+        _compare(node, self.objects, lambda name: _ok(s3("GET", f"/{name}")).body)
         path = "/history/stored-versioned"
-        _compare(node, self.versions, lambda id: _ok(door("GET", path, query={"versionId": id})).body)
+        _compare(node, self.versions, lambda id: _ok(s3("GET", path, query={"versionId": id})).body)
 
 
 def _block_name(data: bytes) -> str:
@@ -144,20 +144,20 @@ def _read(client: Client, ref: str) -> bytes:
         raise Unreadable(str(error)) from None  # the name is known, and the message names the lost block
 
 
-def _ok(answer: Answer) -> Answer:
-    if answer.status >= 500:
-        raise Unreadable(f"{answer.outcome} {answer.texts('Message')}")
-    assert answer.status == 200, f"S3 answers {answer.status} {answer.body[:400]!r}"
-    return answer
+def _ok(response: S3Response) -> S3Response:
+    if response.status >= 500:
+        raise Unreadable(f"{response.outcome} {response.texts('Message')}")
+    assert response.status == 200, f"S3 answers {response.status} {response.body[:400]!r}"
+    return response
 
 
-def _compare(node: Node, wanted: dict[str, bytes], read: Callable[[str], bytes]) -> None:
+def _compare(node: Node, expected: dict[str, bytes], read: Callable[[str], bytes]) -> None:
     """Compare every item even after an error, so that a lost block cannot hide a wrong response."""
     failure = None
-    for name, data in wanted.items():
+    for name, data in expected.items():
         try:
-            is_right = read(name) == data
-            assert is_right, f"{node.name} returns other bytes for {name}"
+            is_equal = read(name) == data
+            assert is_equal, f"{node.name} returns other bytes for {name}"
         except (Unreadable, errors.Corrupt, http.client.IncompleteRead) as error:
             failure = error
     if failure:

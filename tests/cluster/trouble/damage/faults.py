@@ -17,29 +17,33 @@ _INTERIOR = (2, 5)
 _WAL_HEADER, _FRAME_HEADER = 32, 24
 
 
-def damage(path: Path, kind: str, older: bytes | None, chance: random.Random) -> str:
+def damage(path: Path, kind: str, older: bytes | None, rng: random.Random) -> str:
     """Damage the file in place, as a disk would. Returns a description, or "" if the file would not change."""
     data = path.read_bytes()
     if kind == "missing":
         path.unlink()
         return f"{path} removed"
-    at = chance.choice(chance.choice(_live_ranges(path, data))) if data else 0
-    page = at - at % PAGE
+    offset = rng.choice(rng.choice(_live_ranges(path, data))) if data else 0
+    page = offset - offset % PAGE
     if kind == "older":
         damaged = data if older is None else older
     elif kind == "zeroed":
         damaged = data[:page] + bytes(len(data[page : page + PAGE])) + data[page + PAGE :]
     elif kind == "flipped":
-        damaged = data[:at] + bytes(byte ^ 1 << chance.randrange(8) for byte in data[at : at + 1]) + data[at + 1 :]
+        damaged = (
+            data[:offset]
+            + bytes(byte ^ 1 << rng.randrange(8) for byte in data[offset : offset + 1])
+            + data[offset + 1 :]
+        )
     else:
-        damaged = data[: at if kind == "truncated" else 0]
+        damaged = data[: offset if kind == "truncated" else 0]
     if damaged == data:
         return ""
     mode = path.stat().st_mode
     path.chmod(0o600)
     path.write_bytes(damaged)
     path.chmod(mode)
-    return f"{path} {kind}" + ("" if kind in ("older", "empty") else f" at byte {at}")
+    return f"{path} {kind}" + ("" if kind in ("older", "empty") else f" at byte {offset}")
 
 
 def _live_ranges(path: Path, data: bytes) -> list[range]:
@@ -56,15 +60,16 @@ def _live_ranges(path: Path, data: bytes) -> list[range]:
     return [cell for cell in cells if MARK in data[cell.start : cell.stop]] or cells or [range(len(data))]
 
 
-def _number(data: bytes, at: int, length: int) -> int:
-    return int.from_bytes(data[at : at + length])
+def _number(data: bytes, offset: int, length: int) -> int:
+    return int.from_bytes(data[offset : offset + length])
 
 
 def _frames(wal: bytes) -> dict[int, int]:
     """Return the offset of each page's newest content. Frames with another salt are left from before a checkpoint."""
     return {
-        _number(wal, at, 4): at + _FRAME_HEADER for at in range(_WAL_HEADER, len(wal) - PAGE, _FRAME_HEADER + PAGE)
-        if wal[at + 8 : at + 16] == wal[16:24]
+        _number(wal, offset, 4): offset + _FRAME_HEADER
+        for offset in range(_WAL_HEADER, len(wal) - PAGE, _FRAME_HEADER + PAGE)
+        if wal[offset + 8 : offset + 16] == wal[16:24]
     }
 
 
@@ -84,9 +89,11 @@ def _cells(data: bytes, start: int) -> list[range]:
     if data[start] not in (*_INTERIOR, 10, 13):
         return []
     pointers = start + (12 if data[start] in _INTERIOR else 8)
-    begins = sorted(_number(data, pointers + 2 * cell, 2) for cell in range(_number(data, start + 3, 2)))
-    ends, free = [*begins, PAGE], _number(data, start + 1, 2)
-    while free > max(ends[len(begins) + 1 :], default=0):
+    cell_starts = sorted(_number(data, pointers + 2 * cell, 2) for cell in range(_number(data, start + 3, 2)))
+    ends, free = [*cell_starts, PAGE], _number(data, start + 1, 2)
+    while free > max(ends[len(cell_starts) + 1 :], default=0):
         ends.append(free)
         free = _number(data, start + free, 2)
-    return [range(start + begin, start + min(end for end in ends if end > begin)) for begin in begins if begin < PAGE]
+    return [
+        range(start + begin, start + min(end for end in ends if end > begin)) for begin in cell_starts if begin < PAGE
+    ]

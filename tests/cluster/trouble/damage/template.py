@@ -14,7 +14,7 @@ from devtools.harness.raft import await_voters
 from p2pfs import Client
 from p2pfs.store.meta.catalog_dump import write_snapshot
 from tests.cluster.trouble.damage.content import Content
-from tests.cluster.trouble.disks import is_at_rest
+from tests.cluster.trouble.disks import is_settled
 
 STOPS = ("stopped", "killed")
 WAIT_S = 90.0
@@ -23,7 +23,7 @@ _OLD_S = 2 * 24 * 3600
 """Twice the default of gc_grace."""
 
 
-class Saved(NamedTuple):
+class SavedFile(NamedTuple):
     """The content and metadata of one file."""
 
     data: bytes
@@ -55,7 +55,7 @@ class Template:
         for path, link in self._inodes.items():
             link.hardlink_to(path)
 
-    def _stop_both_ways(self) -> dict[str, dict[Path, Saved]]:
+    def _stop_both_ways(self) -> dict[str, dict[Path, SavedFile]]:
         """Return the files as they are after kill -9, and after a restart followed by a clean stop."""
         if self.replicas > 1:
             with Client(str(self.cluster[0].control)) as client:
@@ -73,39 +73,39 @@ class Template:
         return {"killed": killed, "stopped": self._save()}
 
     def _settle(self) -> None:
-        wait_until(lambda: all(map(is_at_rest, self.cluster)), WAIT_S, "all have their blocks")
+        wait_until(lambda: all(map(is_settled, self.cluster)), WAIT_S, "all have their blocks")
         await_voters(self.cluster, len(self.cluster.nodes), WAIT_S)
         for node in self.cluster:
             with Client(str(node.control)) as client:
                 client.access_keys()  # brings its ledger up to date
                 client.gc(dry_run=True)  # and its catalog
 
-    def _save(self) -> dict[Path, Saved]:
+    def _save(self) -> dict[Path, SavedFile]:
         for node in self.cluster:
-            _plant(node)
-        return {path: Saved(path.read_bytes(), path.stat()) for path in self.files()}
+            _plant_leftovers(node)
+        return {path: SavedFile(path.read_bytes(), path.stat()) for path in self.files()}
 
     def files(self) -> list[Path]:
         return sorted(path for node in self.cluster for path in node.data_dir.rglob("*") if path.is_file())
 
     @property
-    def is_taken_for_a_copy(self) -> bool:
+    def looks_copied(self) -> bool:
         """Whether a case has rewritten `format`, whose ctime cannot be restored."""
         formats = {path: saved for path, saved in self.current["stopped"].items() if path.name == "format"}
         return any(not it.exists() or it.stat().st_ctime_ns != saved.stat.st_ctime_ns for it, saved in formats.items())
 
     def restore(self, stop: str) -> None:
         """Restore every file to its state after this kind of stop, and add one garbage block."""
-        wanted = self.current[stop]
+        saved_files = self.current[stop]
         for path in self.files():
-            if path.name != "format" or path.read_bytes() != wanted[path].data:
+            if path.name != "format" or path.read_bytes() != saved_files[path].data:
                 path.unlink()
         for node in self.cluster:
             node.log_path.unlink(missing_ok=True)
-            _write(garbage_of(node), GARBAGE)
+            _write(garbage_path(node), GARBAGE)
         for path, link in self._inodes.items():
             path.hardlink_to(link)
-        for path, (data, stat) in wanted.items():
+        for path, (data, stat) in saved_files.items():
             if path.name != "format" or not path.exists():
                 _write(path, data)
                 path.chmod(stat.st_mode)
@@ -127,12 +127,12 @@ class Template:
 
     def count_replicas(self) -> Counter[str]:
         """Count the intact replicas of each live block, up to the configured replica count."""
-        found = Counter(it.name for it in self._blocks() if hashlib.sha256(it.read_bytes()).hexdigest() == it.name)
-        unwanted = {*self.content.unwanted, garbage_of(self.cluster[0]).name}
-        return Counter({name: min(count, self.replicas) for name, count in found.items() if name not in unwanted})
+        counts = Counter(it.name for it in self._blocks() if hashlib.sha256(it.read_bytes()).hexdigest() == it.name)
+        garbage = {*self.content.garbage, garbage_path(self.cluster[0]).name}
+        return Counter({name: min(count, self.replicas) for name, count in counts.items() if name not in garbage})
 
 
-def garbage_of(node: Node) -> Path:
+def garbage_path(node: Node) -> Path:
     name = hashlib.sha256(GARBAGE).hexdigest()
     return node.data_dir / "blocks" / name[:3] / name
 
@@ -142,7 +142,7 @@ def _write(path: Path, data: bytes) -> None:
     path.write_bytes(data)
 
 
-def _plant(node: Node) -> None:
+def _plant_leftovers(node: Node) -> None:
     """Create files that only rare events leave behind, and that no node reads."""
     _write(node.data_dir / "temp" / "3" / "17", os.urandom(100))
     _write(node.data_dir / "quarantine" / f"{'3fa9' * 16}.1750000000", os.urandom(100))

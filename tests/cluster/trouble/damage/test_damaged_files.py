@@ -20,40 +20,40 @@ import pytest
 from devtools.harness.cluster import ROOT, Node, wait_until
 from p2pfs import Client, errors
 from tests.cluster.trouble.damage.faults import KINDS, damage
-from tests.cluster.trouble.damage.template import STOPS, WAIT_S, Template, garbage_of
+from tests.cluster.trouble.damage.template import STOPS, WAIT_S, Template, garbage_path
 
-PLACES = ("lone", "one-of-three", "all-three")
+SCOPES = ("lone", "one-of-three", "all-three")
 
 
-class Row(NamedTuple):
+class FileGroup(NamedTuple):
     """Files that are damaged together. Grouped only where the nodes must recover, so that none masks another."""
 
     patterns: tuple[str, ...]
-    recovers: tuple[str, ...] = PLACES
+    recovers: tuple[str, ...] = SCOPES
     """The setups in which the nodes must become healthy, serve everything and collect garbage again without help."""
     stops: tuple[str, ...] = ()
     """The kinds of stop that each case runs after. If empty, the files are the same after both, and cases alternate."""
-    places: tuple[str, ...] = PLACES
+    places: tuple[str, ...] = SCOPES
 
 
-ROWS = {
-    "catalog": Row(("catalog.sqlite",), stops=STOPS),
-    "catalog-wal": Row(("catalog.sqlite-wal",), stops=("killed",)),
-    "ledger": Row(("ledger.sqlite",), stops=STOPS),
-    "ledger-wal": Row(("ledger.sqlite-wal",), stops=("killed",)),
-    "journals": Row(("catalog.jsonl", "ledger.jsonl"), stops=STOPS),
-    "blocks": Row(("blocks/*",), ("one-of-three",)),
-    "first-copies": Row(("members.jsonl", "revoked", "own-secret")),
-    "expendable": Row((
+FILE_GROUPS = {
+    "catalog": FileGroup(("catalog.sqlite",), stops=STOPS),
+    "catalog-wal": FileGroup(("catalog.sqlite-wal",), stops=("killed",)),
+    "ledger": FileGroup(("ledger.sqlite",), stops=STOPS),
+    "ledger-wal": FileGroup(("ledger.sqlite-wal",), stops=("killed",)),
+    "journals": FileGroup(("catalog.jsonl", "ledger.jsonl"), stops=STOPS),
+    "blocks": FileGroup(("blocks/*",), ("one-of-three",)),
+    "first-copies": FileGroup(("members.jsonl", "revoked", "own-secret")),
+    "expendable": FileGroup((
         "lock", "recent/*", "temp/*", "quarantine/*", "*.sqlite.reserve", "ledger.sqlite-shm", "catalog-dropped-*",
         "scrub", "clock", "tls/*", "client/ca.pem", "client/cert.pem", "invitations/*", "usage", "usage.old",
         "members.copy", "revoked.copy", "own-secret.copy",
     ), stops=STOPS),
-    "superseded": Row(("superseded/*",), ()),
-    "identity": Row(("identity.pem",), ()),
-    "client-key": Row(("client/key.pem",), ()),
-    "cluster": Row(("cluster",), (), places=PLACES[1:]),
-    "format": Row(("format",), ()),  # last, because the template must be rebuilt after it
+    "superseded": FileGroup(("superseded/*",), ()),
+    "identity": FileGroup(("identity.pem",), ()),
+    "client-key": FileGroup(("client/key.pem",), ()),
+    "cluster": FileGroup(("cluster",), (), places=SCOPES[1:]),
+    "format": FileGroup(("format",), ()),  # last, because the template must be rebuilt after it
 }
 WITHOUT_CONTENT = ("control.sock", "catalog.accept-loss")
 """A socket, and a file that only the operator creates and whose content is never read."""
@@ -72,9 +72,9 @@ class Case(NamedTuple):
 
 
 def all_cases() -> Iterator[Case]:
-    for name, row in ROWS.items():
+    for name, row in FILE_GROUPS.items():
         for place, kind in itertools.product(row.places, KINDS):
-            turn = STOPS[(PLACES.index(place) + KINDS.index(kind)) % 2]
+            turn = STOPS[(SCOPES.index(place) + KINDS.index(kind)) % 2]
             yield from (Case(name, kind, place, stop) for stop in row.stops or (turn,))
 
 
@@ -97,20 +97,20 @@ def templates(tmp_path_factory: pytest.TempPathFactory) -> Callable[[int, bool],
     built: dict[int, Template] = {}
 
     def get(size: int, may_be_a_copy: bool) -> Template:
-        if size not in built or (built[size].is_taken_for_a_copy and not may_be_a_copy):
+        if size not in built or (built[size].looks_copied and not may_be_a_copy):
             built[size] = Template(tmp_path_factory.mktemp("damage"), size)
         return built[size]
 
     return get
 
 
-def test_every_file_has_a_row_and_every_row_its_files(templates: Callable[[int, bool], Template]) -> None:
+def test_file_groups_cover_the_data_directory(templates: Callable[[int, bool], Template]) -> None:
     real = {
         str(path.relative_to(node.data_dir))
         for template in (templates(1, True), templates(3, True)) for node in template.cluster
         for files in template.current.values() for path in files if path.is_relative_to(node.data_dir)
     }
-    patterns = [pattern for row in ROWS.values() for pattern in row.patterns]
+    patterns = [pattern for row in FILE_GROUPS.values() for pattern in row.patterns]
     known = [*patterns, *WITHOUT_CONTENT, *DURING_A_REBUILD]
     assert [name for name in {*real, *documented_files()} if not any(fnmatch(name, it) for it in known)] == []
     assert [pattern for pattern in patterns if not any(fnmatch(name, pattern) for name in real)] == [
@@ -129,15 +129,15 @@ def documented_files() -> Iterator[str]:
 def test_damage(case: Case, templates: Callable[[int, bool], Template]) -> None:
     template = templates(1 if case.place == "lone" else 3, case.row == "format")
     template.restore(case.stop)
-    chance = random.Random(f"{case} {os.environ.get('DAMAGE_SEED', '')}")
+    rng = random.Random(f"{case} {os.environ.get('DAMAGE_SEED', '')}")
     # The first node has no seeds, so it depends most on its files.
     victims = template.cluster.nodes if case.place == "all-three" else template.cluster.nodes[:1]
-    if not apply_damage(template, case, victims, chance):
+    if not apply_damage(template, case, victims, rng):
         pytest.skip("no older copy differs")
     template.age_blocks()
     before = template.count_replicas()
     try:
-        observe(template, case, chance.choice(victims))
+        observe(template, case, rng.choice(victims))
     finally:
         template.cluster.close()
         for node in template.cluster:
@@ -146,7 +146,7 @@ def test_damage(case: Case, templates: Callable[[int, bool], Template]) -> None:
 
 
 @pytest.mark.parametrize("names", [["members.jsonl"], ["members.jsonl", "members.copy"]], ids=["one", "both"])
-def test_a_node_without_its_members_does_not_take_itself_for_a_lone_one(
+def test_lost_member_list_does_not_make_a_lone_node(
     names: list[str], templates: Callable[[int, bool], Template]
 ) -> None:
     """The first node has no seeds, and no other node is running that could contact it."""
@@ -164,16 +164,16 @@ def test_a_node_without_its_members_does_not_take_itself_for_a_lone_one(
         node.kill()
 
 
-def apply_damage(template: Template, case: Case, victims: list[Node], chance: random.Random) -> bool:
+def apply_damage(template: Template, case: Case, victims: list[Node], rng: random.Random) -> bool:
     done = []
     if case.row == "superseded":
         template.add_superseded(victims)
     for node, path in itertools.product(victims, template.files()):
-        if not any(fnmatch(str(path), f"{node.data_dir}/{pattern}") for pattern in ROWS[case.row].patterns):
+        if not any(fnmatch(str(path), f"{node.data_dir}/{pattern}") for pattern in FILE_GROUPS[case.row].patterns):
             continue
         if case.row != "blocks" or path.name in template.content.targets:
             older = template.older[case.stop].get(path)
-            done.append(damage(path, case.kind, older.data if older else None, chance))
+            done.append(damage(path, case.kind, older.data if older else None, rng))
     print(*filter(None, done), sep="\n")
     assert any(done) or case.kind == "older"
     return any(done)
@@ -181,7 +181,7 @@ def apply_damage(template: Template, case: Case, victims: list[Node], chance: ra
 
 def observe(template: Template, case: Case, gateway: Node) -> None:
     """Start the nodes and use them. Only one is read through S3, because each gateway is another process to start."""
-    must_recover = case.place in ROWS[case.row].recovers
+    must_recover = case.place in FILE_GROUPS[case.row].recovers
     nodes = start(template)
     assert len(nodes) == len(template.cluster.nodes) or not must_recover, "a node does not start"
 
@@ -193,7 +193,7 @@ def observe(template: Template, case: Case, gateway: Node) -> None:
             client.gc()
         return failures
 
-    def judge(node: Node, failures: list[str]) -> None:
+    def check_verdict(node: Node, failures: list[str]) -> None:
         """Check the verdict after every node's first audit; no node is healthy before that."""
         status = {}
 
@@ -203,7 +203,7 @@ def observe(template: Template, case: Case, gateway: Node) -> None:
                 return not must_recover and status["audit"]["is_current"]
             if failures:
                 failures[:] = template.content.read_all(node, node is gateway)
-            return not failures and (not must_recover or collects(node))
+            return not failures and (not must_recover or collects_garbage(node))
 
         try:
             wait_until(is_settled, WAIT_S, "recovery" if must_recover else "healthy only if everything can be read")
@@ -211,16 +211,16 @@ def observe(template: Template, case: Case, gateway: Node) -> None:
             print(f"{node.name} is {status.get('verdict')}: {status.get('reasons')}; errors: {failures}")
 
     with ThreadPoolExecutor(len(template.cluster.nodes)) as threads:
-        list(threads.map(judge, nodes, list(threads.map(use, nodes))))
+        list(threads.map(check_verdict, nodes, list(threads.map(use, nodes))))
     if must_recover:
         assert template.content.read_all(gateway, with_s3=True) == []
 
 
-def collects(node: Node) -> bool:
-    if garbage_of(node).exists():
+def collects_garbage(node: Node) -> bool:
+    if garbage_path(node).exists():
         with Client(str(node.control)) as client:
             client.gc()
-    return not garbage_of(node).exists()
+    return not garbage_path(node).exists()
 
 
 def start(template: Template) -> list[Node]:

@@ -12,7 +12,7 @@ from devtools.fuzz.harness import CORPUS
 from p2pfs import errors
 from p2pfs.client.backup.directory_layout import BackupFolder
 from p2pfs.core.ipld.cid import CID, RAW
-from p2pfs.core.ipld.multihash import SIZES, multihash
+from p2pfs.core.ipld.multihash import DIGEST_SIZES, multihash
 from p2pfs.store import layout
 
 EXPORT, SECOND_COPY = ((CORPUS / "ledger-dump" / name).read_bytes() for name in ("export", "second-copy"))
@@ -34,7 +34,7 @@ def test_a_missing_line_or_a_flipped_bit_is_refused() -> None:
             assert parse_dump(text) == parse_dump(EXPORT) and b'"raft"' not in text  # an optional field's name
 
 
-def test_a_second_copy_counts_up_to_its_last_checkpoint() -> None:
+def test_second_copy_is_read_to_last_checkpoint() -> None:
     whole, lines = parse_dump(EXPORT), SECOND_COPY.splitlines(keepends=True)
     assert parse_dump(SECOND_COPY) == parse_dump(SECOND_COPY + bytes(1_000_000)) == whole[:4]
     assert parse_dump(b"".join(lines[:-2])) == whole, "the removal has no checkpoint"
@@ -42,10 +42,10 @@ def test_a_second_copy_counts_up_to_its_last_checkpoint() -> None:
         parse_dump(SECOND_COPY.replace(b",null,", b",nul1,"))
 
 
-@pytest.mark.parametrize("code", SIZES)
-def test_a_backup_has_its_blocks_where_a_node_has_them(code: int, tmp_path: Path) -> None:
+@pytest.mark.parametrize("code", DIGEST_SIZES)
+def test_backup_uses_node_block_layout(code: int, tmp_path: Path) -> None:
     cid, folder = CID(RAW, multihash(code, b"block")), BackupFolder(str(tmp_path))
-    with folder.writing(with_blocks=True):
+    with folder.open_export(with_blocks=True):
         folder.write(cid, b"block")
     name = layout.block_name(cid.multihash)
     assert (tmp_path / "blocks" / name[:3] / name).read_bytes() == b"block"

@@ -14,77 +14,77 @@ import pytest
 
 from p2pfs import Client, errors
 from p2pfs.client import local_files
-from p2pfs.client.download.attributes import NOTHING, Preserved, preserved
-from tests.unit.client.fake_node import FakeNode, Link, Talk, data_of
+from p2pfs.client.download.attributes import NO_ATTRS, FileAttrs, parse_attrs
+from tests.unit.client.fake_node import FakeConnection, FakeNode, Symlink, random_bytes
 
 TIME = [1_000_000_000, 123_456_789]
 SECONDS = 1_000_000_000.123456789
-TREE = {b"sub": {b"tool": data_of(70_000), b"small": b"1"}, b"link": Link(b"sub"), b"usual": b"2"}
-KEPT = {
+TREE = {b"sub": {b"tool": random_bytes(70_000), b"small": b"1"}, b"link": Symlink(b"sub"), b"usual": b"2"}
+ATTRIBUTES = {
     "sub": {"mode": 0o555, "mtime": TIME}, "tool": {"mode": 0o6751, "mtime": [-5, 0]}, "small": {"mode": 0o400},
     "link": {"mode": 0o777, "mtime": TIME}, "top": {"mode": 0o500, "mtime": TIME}, "usual": {},
 }
 
 
-class Tells(Talk):
-    """Adds the mode and mtime from `KEPT` to each row that the fake node sends."""
+class PreservingConnection(FakeConnection):
+    """Adds the mode and mtime from `ATTRIBUTES` to each row that the fake node sends."""
 
     def part(self, value: Any) -> None:
-        super().part({**value, **KEPT[value["name"]]} if isinstance(value, dict) and "cid" in value else value)
+        super().part({**value, **ATTRIBUTES[value["name"]]} if isinstance(value, dict) and "cid" in value else value)
 
     def ok(self, value: Any = None) -> None:
-        super().ok({**value, **KEPT["top"]} if isinstance(value, dict) and "entries" in value else value)
+        super().ok({**value, **ATTRIBUTES["top"]} if isinstance(value, dict) and "entries" in value else value)
 
 
 @pytest.fixture
 def telling(node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeNode]:
-    monkeypatch.setattr("tests.unit.client.fake_node.Talk", Tells)
+    monkeypatch.setattr("tests.unit.client.fake_node.FakeConnection", PreservingConnection)
     before = os.umask(0o077)
     yield node
     os.umask(before)
 
 
-def look(path: str) -> tuple[int, float]:
-    found = os.lstat(path)
-    return stat.S_IMODE(found.st_mode), found.st_mtime_ns / 10**9
+def mode_and_mtime(path: str) -> tuple[int, float]:
+    info = os.lstat(path)
+    return stat.S_IMODE(info.st_mode), info.st_mtime_ns / 10**9
 
 
-def test_a_directory_has_them(telling: FakeNode, client: Client, here: Path) -> None:
-    client.get(telling.keep(TREE), "top")
-    assert look("top") == (0o500, SECONDS)
-    assert look("top/sub") == (0o555, SECONDS)
-    assert look("top/sub/tool") == (0o751, -5.0), "nobody gets a program that runs as another user"
-    assert look("top/sub/small")[0] == 0o400
-    assert look("top/link")[1] == SECONDS
-    assert look("top/usual")[0] == 0o600, "where none was stored, the umask says"
+def test_directory_attributes_are_restored(telling: FakeNode, client: Client, here: Path) -> None:
+    client.get(telling.put(TREE), "top")
+    assert mode_and_mtime("top") == (0o500, SECONDS)
+    assert mode_and_mtime("top/sub") == (0o555, SECONDS)
+    assert mode_and_mtime("top/sub/tool") == (0o751, -5.0), "nobody gets a program that runs as another user"
+    assert mode_and_mtime("top/sub/small")[0] == 0o400
+    assert mode_and_mtime("top/link")[1] == SECONDS
+    assert mode_and_mtime("top/usual")[0] == 0o600, "where none was stored, the umask says"
 
 
-def test_what_was_private_is_so_from_its_first_byte_on(telling: FakeNode, client: Client, here: Path) -> None:
+def test_private_file_is_private_while_downloading(telling: FakeNode, client: Client, here: Path) -> None:
     os.umask(0)
     seen = []
-    usual = telling._fetch
+    original = telling._fetch
 
-    def fetch(talk: Talk, line: Any) -> None:
-        seen.append(stat.S_IMODE(os.fstat(talk._fds[0]).st_mode))
-        usual(talk, line)
+    def fetch(conn: FakeConnection, line: Any) -> None:
+        seen.append(stat.S_IMODE(os.fstat(conn._fds[0]).st_mode))
+        original(conn, line)
 
     telling.hooks["FETCH"] = fetch
-    client.get(telling.keep(data_of(70_000)), "file")
-    client.get(telling.keep({b"tool": data_of(80_000)}), "folder")
+    client.get(telling.put(random_bytes(70_000)), "file")
+    client.get(telling.put({b"tool": random_bytes(80_000)}), "folder")
     assert seen == [0o600, 0o600]
-    assert look("file") == (0o500, SECONDS)
+    assert mode_and_mtime("file") == (0o500, SECONDS)
 
 
-def test_what_its_owner_may_not_open_is_gone_on_with(here: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_part_file_without_permissions_is_resumed(here: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """An earlier attempt may leave a part file whose mode lets only root open it."""
     Path("f").write_bytes(b"1")
     os.chmod("f", 0)
-    usual = os.open
+    original = os.open
 
     def refuse(path: Any, flags: int, *args: Any, **kwargs: Any) -> int:
         if not flags & os.O_PATH and not os.stat(path).st_mode & 0o200:
             raise PermissionError(errno.EACCES, os.strerror(errno.EACCES), path)
-        return usual(path, flags, *args, **kwargs)
+        return original(path, flags, *args, **kwargs)
 
     monkeypatch.setattr(os, "open", refuse)
     with local_files.part_file("f") as fd:
@@ -92,12 +92,12 @@ def test_what_its_owner_may_not_open_is_gone_on_with(here: Path, monkeypatch: py
 
 
 @pytest.mark.parametrize("row", [{"mode": "0644"}, {"mode": -1}, {"mtime": 5}, {"mtime": [0, 10**9]}, {"mtime": [1]}])
-def test_what_is_no_mode_or_time_is_refused(row: dict[str, Any]) -> None:
+def test_invalid_mode_or_mtime_is_rejected(row: dict[str, Any]) -> None:
     with pytest.raises(errors.Malformed):
-        preserved(row)
+        parse_attrs(row)
 
 
-def test_rows_of_an_index_and_of_json_say_the_same() -> None:
+def test_index_and_json_rows_agree() -> None:
     row = SimpleNamespace(mode=0o640, mtime=(1, 2))
-    assert preserved(row) == preserved({"mode": 0o640, "mtime": [1, 2]}) == Preserved(0o640, (1, 2))
-    assert preserved({"name": "x"}) == preserved(object()) == NOTHING
+    assert parse_attrs(row) == parse_attrs({"mode": 0o640, "mtime": [1, 2]}) == FileAttrs(0o640, (1, 2))
+    assert parse_attrs({"name": "x"}) == parse_attrs(object()) == NO_ATTRS

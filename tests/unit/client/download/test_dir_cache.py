@@ -9,7 +9,7 @@ import pytest
 
 from p2pfs.client.download import cache_dir
 from p2pfs.client.download.dir_cache import DirectoryCache
-from p2pfs.client.download.hash_cache import HashCache, clock_ns, tag_of
+from p2pfs.client.download.hash_cache import HashCache, clock_ns, content_tag
 from p2pfs.core.ipld import hamt
 from p2pfs.core.ipld.cid import CID, DAG_PB
 from p2pfs.core.ipld.dagpb import PBLink
@@ -24,69 +24,69 @@ def _cache(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
 
 
-def test_a_block_is_asked_for_once_unless_the_cache_is_damaged(here: Path) -> None:
-    asked: list[CID] = []
+def test_block_is_fetched_once_unless_cache_is_corrupt(here: Path) -> None:
+    requested: list[CID] = []
 
     def load(cid: CID, known: object) -> bytes:
-        asked.append(cid)
+        requested.append(cid)
         return BLOCKS[cid]
 
-    for damage, wanted in ((b"", [ONE, TWO]), (b"", []), (b"one", [ONE, TWO]), (b"cut", [ONE, TWO])):
-        asked.clear()
+    for damage, expected in ((b"", [ONE, TWO]), (b"", []), (b"one", [ONE, TWO]), (b"cut", [ONE, TWO])):
+        requested.clear()
         path = Path(cache_dir.path_for("copy", "directories"))
         if damage == b"cut":
             path.write_bytes(path.read_bytes()[:7])
         elif damage:
             path.write_bytes(path.read_bytes().replace(damage, b"eno"))
-        remembered = DirectoryCache(load, "copy")
-        assert [remembered(cid) for cid in (ONE, TWO, ONE)] == [b"one", b"two", b"one"]
-        assert asked == wanted
-        remembered.save()
+        cache = DirectoryCache(load, "copy")
+        assert [cache(cid) for cid in (ONE, TWO, ONE)] == [b"one", b"two", b"one"]
+        assert requested == expected
+        cache.save()
 
 
-def test_of_a_large_directory_only_shards_that_changed_are_asked_for(here: Path) -> None:
+def test_only_changed_hamt_shards_are_fetched(here: Path) -> None:
     def stored(changed: int) -> tuple[CID, dict[CID, bytes], list[PBLink]]:
         links = [(ONE.encode(), b"name %d" % number, number) for number in range(3000)]
         links[changed] = (TWO.encode(), b"name %d" % changed, 2**60)
         root, blocks = hamt.build(links, SHA2_256)
         return root.cid, {block.cid: block.data for block in blocks}, sorted(links)
 
-    for changed, least, most in ((7, 200, 3000), (7, 0, 0), (8, 2, 8), (8, 0, 0)):
+    for changed, min_loads, max_loads in ((7, 200, 3000), (7, 0, 0), (8, 2, 8), (8, 0, 0)):
         root, blocks, links = stored(changed)
-        asked: list[CID] = []
+        requested: list[CID] = []
 
-        def load(cid: CID, known: object, blocks: dict[CID, bytes] = blocks, asked: list[CID] = asked) -> bytes:
-            asked.append(cid)
+        def load(cid: CID, known: object, blocks: dict[CID, bytes] = blocks, requested: list[CID] = requested) -> bytes:
+            requested.append(cid)
             return blocks[cid]
 
-        remembered = DirectoryCache(load, "copy")
-        assert sorted(remembered.entries(root)) == links
-        assert len(asked) == len(set(asked))
-        assert least <= len(asked) <= most
-        remembered.save()
+        cache = DirectoryCache(load, "copy")
+        assert sorted(cache.entries(root)) == links
+        assert len(requested) == len(set(requested))
+        assert min_loads <= len(requested) <= max_loads
+        cache.save()
 
 
-def test_a_file_is_known_until_anything_about_it_changes(here: Path) -> None:
+def test_any_stat_change_invalidates_cached_hash(here: Path) -> None:
     Path("f").write_bytes(b"1")
     folder = os.open(".", os.O_RDONLY)
     first = HashCache(".")
-    first.add(os.stat("f"), tag_of(ONE))
+    first.add(os.stat("f"), content_tag(ONE))
     first.save()
     known = HashCache(".")
-    known.load(folder, may_learn=True)
-    assert known.has(os.stat("f"), tag_of(ONE))
-    assert not known.has(os.stat("f"), tag_of(TWO))
+    known.load(folder, may_record=True)
+    assert known.has(os.stat("f"), content_tag(ONE))
+    assert not known.has(os.stat("f"), content_tag(TWO))
     before = os.stat("f").st_ctime_ns
     while clock_ns(folder) <= before:  # file timestamps have coarse resolution
         pass
     os.utime("f", ns=(0, os.stat("f").st_mtime_ns))
-    assert not known.has(os.stat("f"), tag_of(ONE)), "only its ctime says that somebody was there"
-    known.learn(os.stat("f"), tag_of(ONE))
-    assert known._still.get(os.stat("f").st_ino, (0, 0, 0, b""))[2] != os.stat("f").st_ctime_ns, "too young"
+    assert not known.has(os.stat("f"), content_tag(ONE)), "only its ctime says that somebody was there"
+    known.add_if_stable(os.stat("f"), content_tag(ONE))
+    assert known._next_rows.get(os.stat("f").st_ino, (0, 0, 0, b""))[2] != os.stat("f").st_ctime_ns, "too young"
     os.close(folder)
 
 
-def test_who_has_no_home_remembers_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_no_cache_without_home_directory(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("XDG_CACHE_HOME", "relative")
     monkeypatch.setattr(os.path, "expanduser", lambda path: path)
     cache_dir.write(cache_dir.path_for("x", "files"), b"1")

@@ -10,13 +10,13 @@ import pytest
 
 from p2pfs import errors
 from p2pfs.client.download import atomic_replace, tree_updater
-from p2pfs.client.download.attributes import NOTHING
-from p2pfs.client.download.hash_cache import HashCache, tag_of
+from p2pfs.client.download.attributes import NO_ATTRS
+from p2pfs.client.download.hash_cache import HashCache, content_tag
 from p2pfs.client.download.tree_updater import TreeUpdater
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
 
-TAG = tag_of(CID(RAW, multihash(SHA2_256, b"1")))
+TAG = content_tag(CID(RAW, multihash(SHA2_256, b"1")))
 
 
 @pytest.fixture
@@ -29,25 +29,25 @@ def updater(here: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[TreeUpdater
 
 
 @pytest.mark.parametrize("name", [b"..", b".", b"", b"a/b", b"nul\0"])
-def test_no_name_leads_out(updater: TreeUpdater, name: bytes) -> None:
-    for come in (updater.claim, updater.enter, lambda name: updater.symlink(name, b"x")):
+def test_unsafe_names_are_rejected(updater: TreeUpdater, name: bytes) -> None:
+    for create in (updater.claim, updater.enter, lambda name: updater.symlink(name, b"x")):
         with pytest.raises(errors.Refused, match="cannot create an entry in"):
-            come(name)
+            create(name)
 
 
-def test_a_name_comes_once(updater: TreeUpdater) -> None:
-    updater.known.add(os.stat("copy/a"), TAG)
-    updater.known._rows = updater.known._still
-    assert not list(updater.unknown([(TAG, b"a", 0)]))
+def test_duplicate_name_is_rejected(updater: TreeUpdater) -> None:
+    updater.hash_cache.add(os.stat("copy/a"), TAG)
+    updater.hash_cache._rows = updater.hash_cache._next_rows
+    assert not list(updater.filter_stale([(TAG, b"a", 0)]))
     for name in (b"a", b"b"):
         if name == b"b":
             updater.claim(name)
-        assert list(updater.unknown([(TAG, name, 0)]))
+        assert list(updater.filter_stale([(TAG, name, 0)]))
         with pytest.raises(errors.Refused, match="appears twice"):
             updater.claim(name)
 
 
-def test_two_names_that_are_one_to_the_file_system(updater: TreeUpdater, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_case_collision_is_rejected(updater: TreeUpdater, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tree_updater, "exists", lambda name, folder: name.lower() == b"a")
     with pytest.raises(errors.Refused, match="ignores case"):
         updater.claim(b"A")
@@ -55,25 +55,25 @@ def test_two_names_that_are_one_to_the_file_system(updater: TreeUpdater, monkeyp
 
 def test_a_folder_that_became_a_link_meanwhile_is_not_followed(updater: TreeUpdater, here: Path) -> None:
     updater.enter(b"sub")
-    place = updater.claim(b"f")
-    assert place is not None
+    target = updater.claim(b"f")
+    assert target is not None
     (here / "outside").mkdir()
     (here / "copy" / "sub").rmdir()
     (here / "copy" / "sub").symlink_to(here / "outside")
     with pytest.raises(errors.P2pfsError):
-        updater.open_part(place, "key", NOTHING)
+        updater.open_part(target, "key", NO_ATTRS)
     assert os.listdir("outside") == []
 
 
-def test_what_lies_in_the_place_of_a_part_is_not_written_to(updater: TreeUpdater, here: Path) -> None:
-    place = updater.claim(b"a")
-    assert place is not None
+def test_hard_linked_part_file_is_not_written(updater: TreeUpdater, here: Path) -> None:
+    target = updater.claim(b"a")
+    assert target is not None
     (here / "other").write_bytes(b"has two names")
     os.link("other", Path("copy") / os.fsdecode(atomic_replace.part_name(b"a", "key")))
-    fd = updater.open_part(place, "key", NOTHING)
+    fd = updater.open_part(target, "key", NO_ATTRS)
     assert fd is not None
     os.write(fd, b"2")
-    updater.put_in_place(place, "key", fd, NOTHING)
+    updater.commit_part(target, "key", fd, NO_ATTRS)
     os.close(fd)
     assert (here / "copy" / "a").read_bytes() == b"2"
     assert (here / "other").read_bytes() == b"has two names"

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from p2pfs import Client, errors, tree
-from p2pfs.client.upload.exclude import choose
+from p2pfs.client.upload.exclude import build_selection
 from p2pfs.core.file_selection import FileSelection
 from tests.unit.client.fake_node import FakeNode
 from tests.unit.client.runner import Runner
@@ -26,10 +26,10 @@ def home(here: Path) -> Path:
 
 def stored(node: FakeNode, cid: object) -> set[str]:
     """Return the paths of all files in a stored tree."""
-    def walk(found: object, above: str) -> set[str]:
-        if not isinstance(found, dict):
-            return {above}
-        return {path for name, inner in found.items() for path in walk(inner, f"{above}/{os.fsdecode(name)}")}
+    def walk(subtree: object, prefix: str) -> set[str]:
+        if not isinstance(subtree, dict):
+            return {prefix}
+        return {path for name, inner in subtree.items() for path in walk(inner, f"{prefix}/{os.fsdecode(name)}")}
 
     return {path[1:] for path in walk(node.trees[str(cid)], "")}
 
@@ -49,18 +49,18 @@ def test_files_of_patterns_are_read_as_people_save_them(home: Path, encoding: st
     (home / "übrig").touch()
     lines = home.parent / "lines"
     lines.write_bytes(f"# mine{end}*.o{end}cache/{end}übrig{end}".encode(encoding))
-    names = [event.name for event in tree.scan(home, choose(home, exclude_from=lines)) if event.kind == "file"]
+    names = [event.name for event in tree.scan(home, build_selection(home, exclude_from=lines)) if event.kind == "file"]
     assert names == [b"notes.txt", b"main.c"]
 
 
-def test_what_would_leave_out_nothing_is_told(home: Path) -> None:
+def test_ineffective_patterns_are_errors(home: Path) -> None:
     with pytest.raises(errors.UsageError, match="patterns are relative to the stored directory; write /cache"):
-        choose("home", [f"{home}/cache"])
+        build_selection("home", [f"{home}/cache"])
     with pytest.raises(errors.NotFound, match="absent"):
-        choose("home", exclude_from="absent")
+        build_selection("home", exclude_from="absent")
     (home.parent / "lines").write_bytes("caf\xe9".encode("latin-1"))
     with pytest.raises(errors.ConfigError, match="lines is not UTF-8 text"):
-        choose("home", exclude_from="lines")
+        build_selection("home", exclude_from="lines")
 
 
 def test_patterns_that_cannot_be_read_store_nothing(client: Client, node: FakeNode, home: Path) -> None:
@@ -70,7 +70,7 @@ def test_patterns_that_cannot_be_read_store_nothing(client: Client, node: FakeNo
     assert not node.trees
 
 
-def test_the_command_leaves_out_the_same_when_it_only_names(run: Runner, node: FakeNode) -> None:
+def test_command_applies_exclude_options(run: Runner, node: FakeNode) -> None:
     (run.folder / "d").mkdir()
     for name in ("keep", "leave", "tmp"):
         (run.folder / "d" / name).write_text(name)
@@ -79,16 +79,16 @@ def test_the_command_leaves_out_the_same_when_it_only_names(run: Runner, node: F
     assert stored(node, row["cid"]) == {"keep"}
 
 
-def test_another_file_system_stays_out_and_its_place_stays(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_one_file_system_keeps_only_the_mount_point(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     lstat, fstat = os.lstat, os.fstat
     mounted = os.stat(home / "cache").st_ino
 
-    def elsewhere(found: os.stat_result) -> os.stat_result:
-        device = found.st_dev + (found.st_ino == mounted)
-        return os.stat_result((*found[:2], device, *found[3:]), {"st_mtime_ns": found.st_mtime_ns})
+    def on_other_device(info: os.stat_result) -> os.stat_result:
+        device = info.st_dev + (info.st_ino == mounted)
+        return os.stat_result((*info[:2], device, *info[3:]), {"st_mtime_ns": info.st_mtime_ns})
 
-    monkeypatch.setattr(os, "lstat", lambda path: elsewhere(lstat(path)))
-    monkeypatch.setattr(os, "fstat", lambda fd: elsewhere(fstat(fd)))
+    monkeypatch.setattr(os, "lstat", lambda path: on_other_device(lstat(path)))
+    monkeypatch.setattr(os, "fstat", lambda fd: on_other_device(fstat(fd)))
     events = tree.scan(home, FileSelection(one_file_system=True))
     paths = {os.path.relpath(event.path, os.fsencode(home)) for event in events}
     assert b"cache" in paths

@@ -35,7 +35,7 @@ TOKEN = InvitationToken("10.0.0.1:4801", "8dca759e7f10e3968dca759e7f10e396", 1_8
 TEXT = format_token(TOKEN)
 
 
-def by_hand(body: bytes) -> str:
+def encode_raw(body: bytes) -> str:
     """Encode arbitrary bytes as a token with a valid checksum."""
     checksum = hashlib.sha256(b"p2pfs invitation" + body).digest()[:4]
     return PREFIX + base64.b32encode(body + checksum).decode().rstrip("=").lower()
@@ -47,28 +47,28 @@ def body_of(text: str) -> bytes:
 
 
 @given(TOKENS)
-def test_a_token_is_read_as_it_was_written(token: InvitationToken) -> None:
+def test_round_trip(token: InvitationToken) -> None:
     text = format_token(token)
     assert len(text) <= MAX_TEXT
     assert set(text) <= set(string.ascii_lowercase + string.digits + "-")
     assert parse_token(text) == token
 
 
-def test_the_form_is_fixed() -> None:
+def test_format_is_stable() -> None:
     # Version, 5 bytes of expiry, half a fingerprint, the secret, the address, and 4 bytes of SHA-256.
     fields = [b"\x01", bytes.fromhex("006b49d200"), bytes.fromhex(TOKEN.cluster), bytes(range(16)), b"10.0.0.1:4801"]
-    assert by_hand(b"".join(fields)) == TEXT
+    assert encode_raw(b"".join(fields)) == TEXT
 
 
 @pytest.mark.parametrize("text", [TEXT.upper(), f"  {TEXT}\n", f"{TEXT[:40]}\n  {TEXT[40:]}"])
-def test_case_and_the_line_ends_of_a_mail_do_not_matter(text: str) -> None:
+def test_case_and_line_breaks_are_ignored(text: str) -> None:
     assert parse_token(text) == TOKEN
 
 
 @pytest.mark.parametrize(
     "form", ["\ufeff{}\r\n", '"{}"', "\u201c{}\u201d.", "`{}`", "p2pfs-node join {}", "p2pfs-node join {} --listen=a:1"]
 )
-def test_what_it_was_pasted_with_does_not_matter(form: str) -> None:
+def test_surrounding_text_is_ignored(form: str) -> None:
     assert parse_token(form.format(TEXT)) == TOKEN
 
 
@@ -99,45 +99,45 @@ def test_any_text_is_refused_and_not_quoted(text: str) -> None:
 @given(st.binary(max_size=400))
 def test_any_bytes_with_a_right_checksum_are_a_token_or_refused(body: bytes) -> None:
     with contextlib.suppress(errors.Refused):
-        assert format_token(parse_token(by_hand(body))) == by_hand(body)
+        assert format_token(parse_token(encode_raw(body))) == encode_raw(body)
 
 
 @pytest.mark.parametrize("address", [b"", b"here", b"here:0", b"here:65536", b"he re:1", b"\xff:1", b"a:1\n", b"[:1"])
-def test_an_address_that_is_none_is_refused(address: bytes) -> None:
+def test_invalid_address_is_rejected(address: bytes) -> None:
     with pytest.raises(errors.Refused):
-        parse_token(by_hand(body_of(TEXT)[: -len(TOKEN.address)] + address))
+        parse_token(encode_raw(body_of(TEXT)[: -len(TOKEN.address)] + address))
 
 
-def test_a_form_of_a_later_version_is_told() -> None:
+def test_later_version_is_reported() -> None:
     with pytest.raises(errors.Refused, match="has format 2"):
-        parse_token(by_hand(b"\x02" + body_of(TEXT)[1:]))
+        parse_token(encode_raw(b"\x02" + body_of(TEXT)[1:]))
 
 
-def test_a_token_shows_its_secret_to_nobody() -> None:
+def test_repr_hides_secret() -> None:
     assert TOKEN.secret.hex() not in repr(TOKEN)
     assert repr(TOKEN.secret) not in repr(TOKEN)
 
 
 @given(st.integers(0, len(body_of(TEXT)) - 1), st.integers(1, 255))
-def test_whoever_alters_a_token_and_its_checksum_has_another_invitation(at: int, bits: int) -> None:
+def test_altered_token_derives_another_authority(at: int, bits: int) -> None:
     body = bytearray(body_of(TEXT))
     body[at] ^= bits
-    altered = certificates.derive_authority(by_hand(bytes(body)), certificates.INVITATION)
+    altered = certificates.derive_authority(encode_raw(bytes(body)), certificates.INVITATION)
     assert altered.id != certificates.derive_authority(TEXT, certificates.INVITATION).id
 
 
-def test_an_invitation_and_a_cluster_of_the_same_text_have_nothing_in_common() -> None:
+def test_invitation_and_cluster_authorities_differ() -> None:
     invitation = certificates.derive_authority(TEXT, certificates.INVITATION)
     cluster = certificates.derive_authority(TEXT)
     assert invitation.id != cluster.id
 
 
 @given(st.text() | st.from_regex(r"[a-z2-7]{32}\.join\.p2pfs\.invalid"))
-def test_a_server_name_is_that_of_an_invitation_or_none(name: str) -> None:
+def test_any_server_name_parses_or_is_none(name: str) -> None:
     id = id_of_server_name(name)
     assert id is None or server_name(id) == name
 
 
-def test_the_server_name_of_an_invitation_names_it() -> None:
+def test_server_name_round_trip() -> None:
     id = certificates.derive_authority(TEXT, certificates.INVITATION).id
     assert id_of_server_name(server_name(id)) == id

@@ -6,16 +6,16 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from p2pfs.core.ipld import dagpb, unixfs
-from p2pfs.core.ipld.balanced import BalancedLayout, Block, Link
+from p2pfs.core.ipld.balanced import BalancedLayout, Block, DagLink
 from p2pfs.core.ipld.profile import Profile
 from tests.unit.core.dags import raw
 
 
-def leaf(index: int) -> Link:
-    return Link(raw(b"%d" % index).cid, index + 1, index + 1)
+def leaf(index: int) -> DagLink:
+    return DagLink(raw(b"%d" % index).cid, index + 1, index + 1)
 
 
-def lay_out(count: int, max_links: int) -> tuple[Link, list[Block]]:
+def lay_out(count: int, max_links: int) -> tuple[DagLink, list[Block]]:
     layout = BalancedLayout(Profile(max_links=max_links))
     blocks = []
     for index in range(count):
@@ -57,7 +57,7 @@ def test_one_leaf_is_the_file_and_none_is_the_empty_block() -> None:
     assert (root.size, root.tsize, blocks) == (0, 0, [Block(root.cid, b"")])
 
 
-def test_memory_is_a_list_of_links_a_level() -> None:
+def test_memory_is_bounded_per_level() -> None:
     layout = BalancedLayout(Profile(max_links=4))
     for index in range(4000):
         layout.add(leaf(index))

@@ -40,12 +40,12 @@ blocks = st.lists(
 
 
 @given(blocks, st.integers(0, 300))
-def test_what_is_written_is_read(blocks: list[tuple[CID, bytes]], more_roots: int) -> None:
+def test_round_trip(blocks: list[tuple[CID, bytes]], more_roots: int) -> None:
     roots = [cid for cid, _ in blocks] + [ONE] * more_roots
     assert read(write(roots, blocks)) == (roots, blocks)
 
 
-def test_a_header_is_what_others_write() -> None:
+def test_header_matches_other_implementations() -> None:
     root = CID.parse("bafkreidnsszuua6mrt6tmvvw2cbwgzutxzgkj7w3ukvecpcjenpmzwnpra")
     made = car.header([root])
     assert made.hex().startswith("3aa265726f6f747381d82a582500")
@@ -114,17 +114,17 @@ def test_a_block_over_the_limit_is_refused() -> None:
         read(write([], [(CID(RAW, multihash(SHA2_256, data)), data)]))
 
 
-def test_a_claimed_length_reserves_nothing_and_asks_for_nothing() -> None:
-    asked = []
+def test_oversized_length_is_not_read() -> None:
+    read_sizes = []
     source = io.BytesIO(HEADER + varint.encode(1 << 62))
 
     def read_some(count: int) -> bytes:
-        asked.append(count)
+        read_sizes.append(count)
         return source.read(count)
 
     with pytest.raises(errors.Malformed):
         list(car.CarReader(read_some))
-    assert max(asked) == len(HEADER) - 1
+    assert max(read_sizes) == len(HEADER) - 1
 
 
 @given(st.binary(max_size=100), st.integers(0, 200), st.integers(0, 255), st.booleans())

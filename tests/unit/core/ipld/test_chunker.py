@@ -10,9 +10,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from p2pfs import errors
-from p2pfs.core.ipld.chunker import Cutter, fixed_cuts
+from p2pfs.core.ipld.chunker import Chunker, fixed_chunks
 from p2pfs.core.ipld.profile import CHUNKERS, MIB, Profile, profile
-from tests.unit.core.dags import Blocks, add_file, content
+from tests.unit.core.dags import BlockDict, add_file, content
 
 SMALL_CDC = Profile("fastcdc", 4096, 1024, 8192, is_fixed=False)
 NOISE = random.Random(1).randbytes(200_000)
@@ -20,17 +20,17 @@ NOISE = random.Random(1).randbytes(200_000)
 
 def cuts(data: bytes, made: Profile) -> list[int]:
     """The reference chunker: return the leaf lengths, finding each one in its own minimal window."""
-    cutter, pos, lengths = Cutter(made), 0, []
+    chunker, pos, lengths = Chunker(made), 0, []
     while pos < len(data):
-        window = data[pos : pos + cutter.window_bytes]
-        lengths.append(cutter.cuts(window, pos + len(window) == len(data))[0])
+        window = data[pos : pos + chunker.window_bytes]
+        lengths.append(chunker.split(window, pos + len(window) == len(data))[0])
         pos += lengths[-1]
     return lengths
 
 
 @given(st.integers(0, 5000), st.integers(1, 700))
 def test_fixed_cuts_cover_the_file(size: int, chunk_bytes: int) -> None:
-    found = list(fixed_cuts(size, chunk_bytes))
+    found = list(fixed_chunks(size, chunk_bytes))
     assert sum(length for _, length in found) == size
     assert [offset for offset, _ in found] == list(range(0, max(size, 1), chunk_bytes))
     assert all(length == chunk_bytes for _, length in found[:-1])
@@ -40,13 +40,13 @@ def test_fixed_cuts_cover_the_file(size: int, chunk_bytes: int) -> None:
 @given(st.integers(0, len(NOISE)), st.lists(st.integers(1, 20_000), min_size=1, max_size=10))
 def test_cuts_do_not_depend_on_how_the_bytes_arrive(size: int, steps: list[int]) -> None:
     data = NOISE[:size]
-    cutter, buffer, lengths, pos, step = Cutter(SMALL_CDC), bytearray(), [], 0, 0
+    chunker, buffer, lengths, pos, step = Chunker(SMALL_CDC), bytearray(), [], 0, 0
     while pos < size or buffer:
-        while len(buffer) < cutter.window_bytes and pos < size:
+        while len(buffer) < chunker.window_bytes and pos < size:
             piece = data[pos : pos + steps[step % len(steps)]]
             buffer += piece
             pos, step = pos + len(piece), step + 1
-        found = cutter.cuts(buffer, pos == size)
+        found = chunker.split(buffer, pos == size)
         assert found
         lengths += found
         del buffer[: sum(found)]
@@ -63,10 +63,10 @@ FIXED = SMALL_CDC._replace(is_fixed=True).with_chunk(4096)
 @given(st.data(), st.sampled_from([NOISE, bytes(len(NOISE)), NOISE[:3000] * 60]))
 def test_windows_of_any_length_give_the_same_cuts(made: Profile, data: st.DataObject, content: bytes) -> None:
     content = content[: data.draw(st.integers(0, len(content)))]
-    cutter, lengths = Cutter(made), []
+    chunker, lengths = Chunker(made), []
     while (done := sum(lengths)) < len(content):
-        end = min(len(content), done + data.draw(st.integers(cutter.window_bytes, 60_000)))
-        lengths += cutter.cuts(memoryview(content)[done:end], end == len(content))
+        end = min(len(content), done + data.draw(st.integers(chunker.window_bytes, 60_000)))
+        lengths += chunker.split(memoryview(content)[done:end], end == len(content))
     assert lengths == cuts(content, made)
 
 
@@ -95,13 +95,13 @@ def test_the_parameters_behind_the_chunker_names_are_pinned(chunker: str, cid: s
     # These determine the CIDs of everything stored with these chunkers, so they must never change.
     data = b"".join(hashlib.shake_128(b"p2pfs-cdc-%d" % block).digest(65536) for block in range(96))
     assert cuts(data, profile(chunker)) == lengths
-    assert str(add_file([data], profile(chunker), Blocks()).cid) == cid
+    assert str(add_file([data], profile(chunker), BlockDict()).cid) == cid
 
 
-def test_a_short_window_before_the_end_is_a_mistake() -> None:
+def test_short_window_before_end_is_rejected() -> None:
     with pytest.raises(ValueError, match="are needed"):
-        Cutter(SMALL_CDC).cuts(b"x" * 100, False)
-    assert Cutter(SMALL_CDC).cuts(b"", True) == []
+        Chunker(SMALL_CDC).split(b"x" * 100, False)
+    assert Chunker(SMALL_CDC).split(b"", True) == []
 
 
 @pytest.mark.parametrize("chunker", CHUNKERS)
@@ -109,11 +109,11 @@ def test_no_leaf_is_over_two_mebibytes(chunker: str) -> None:
     made = profile(chunker)
     data = bytes(5 * MIB)
     assert max(cuts(data, made)) == made.max_leaf_bytes <= 2 * MIB
-    store = Blocks()
+    store = BlockDict()
     assert b"".join(content(store, add_file([data], made, store).cid)) == data
 
 
-def test_unknown_options_are_refused_with_what_there_is() -> None:
+def test_unknown_options_list_valid_values() -> None:
     with pytest.raises(errors.UsageError, match="fixed-1MiB"):
         profile("rabin")
     with pytest.raises(errors.UsageError, match="blake3"):

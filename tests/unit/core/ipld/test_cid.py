@@ -81,7 +81,7 @@ def test_the_empty_identity_cid() -> None:
     "f0055122000", "f0255" + "1220" + "00" * 32, "f0155" + "1320" + "00" * 32, "f0155" + "121f" + "00" * 31,
     "f015500" + "8101" + "00" * 129, "f8100551200", "f1220" + "00" * 32, " " + HELLO,
 ])
-def test_what_is_no_cid_is_refused_by_name(text: str) -> None:
+def test_invalid_text_is_rejected(text: str) -> None:
     with pytest.raises(errors.BadCid) as caught:
         CID.parse(text)
     assert len(str(caught.value)) < 600
@@ -111,7 +111,7 @@ def test_any_text_is_a_cid_or_bad(text: str) -> None:
     ("sha2-256", lambda data: hashlib.sha256(data).digest()), ("blake3", lambda data: blake3.blake3(data).digest()),
 ])
 @given(data=st.binary(max_size=300))
-def test_multihashes_are_the_digest_with_a_head(name: str, digest, data: bytes) -> None:  # type: ignore[no-untyped-def]
+def test_multihash_is_prefixed_digest(name: str, digest, data: bytes) -> None:  # type: ignore[no-untyped-def]
     code = mh.HASHES[name]
     made = mh.multihash(code, memoryview(data))
     assert made == bytes([code, 32]) + digest(data)
@@ -138,7 +138,7 @@ def test_unknown_hashes_are_refused_by_name() -> None:
         mh.multihash(mh.IDENTITY, b"x" * 129)
 
 
-def test_what_was_pasted_wrongly_is_told_from_what_is_no_cid() -> None:
+def test_paste_errors_get_specific_messages() -> None:
     with pytest.raises(errors.BadCid, match="has 46 characters, not 45"):
         CID.parse(HELLO_V0[:-1])
     with pytest.raises(errors.BadCid, match="characters are missing"):

@@ -12,10 +12,10 @@ from p2pfs import errors
 from p2pfs.core.ipld import dag, dagpb, unixfs
 from p2pfs.core.ipld.balanced import Block
 from p2pfs.core.ipld.cid import CID, DAG_PB, RAW
-from p2pfs.core.ipld.directory import Entry, build_directory, build_symlink
+from p2pfs.core.ipld.directory import DirEntry, build_directory, build_symlink
 from p2pfs.core.ipld.multihash import IDENTITY, SHA2_256, multihash
 from p2pfs.core.ipld.profile import Profile
-from tests.unit.core.dags import Blocks, add_file, content, file_node, node, raw
+from tests.unit.core.dags import BlockDict, add_file, content, file_node, node, raw
 
 SMALL = Profile(max_links=3).with_chunk(10)
 CONTENT = bytes(range(256)) * 4
@@ -46,7 +46,7 @@ def size_message(sizes: list[int], filesize: int) -> bytes:
 @settings(max_examples=60)
 @given(st.integers(0, len(CONTENT)), st.integers(0, 1100), st.integers(0, 1100))
 def test_any_range_of_a_file(size: int, start: int, stop: int) -> None:
-    store = Blocks()
+    store = BlockDict()
     root = add_file([CONTENT[:size]], SMALL, store).cid
     if root.codec == RAW:
         start, stop = min(start, size), min(stop, size)
@@ -63,7 +63,7 @@ def test_any_range_of_a_file(size: int, start: int, stop: int) -> None:
 
 
 def test_a_short_range_loads_one_branch_a_level() -> None:
-    store = Blocks()
+    store = BlockDict()
     root = add_file([CONTENT], SMALL, store).cid
     store.loaded.clear()
     assert len(list(dag.spans(store.load, root, 505, 506))) == 1
@@ -74,7 +74,7 @@ def test_inline_data_comes_before_the_links() -> None:
     leaf, deeper_leaf = raw(b"-leaf"), inline_file(b"-old leaf")
     branch = inline_file(b"-inner", [(deeper_leaf.cid, 9)])
     root = inline_file(b"first", [(leaf.cid, 5), (branch.cid, 15)])
-    store = Blocks([leaf, deeper_leaf, branch, root])
+    store = BlockDict([leaf, deeper_leaf, branch, root])
     whole = b"first-leaf-inner-old leaf"
     assert dag.file_size(root.cid, root.data) == len(whole)
     for start in range(len(whole)):
@@ -87,7 +87,7 @@ def test_identity_leaves_and_branches_need_no_block() -> None:
     small = inline_file(b"inner")
     branch = CID(DAG_PB, multihash(IDENTITY, small.data))
     root = file_node([(leaf, 4), (branch, 5)])
-    store = Blocks([root])
+    store = BlockDict([root])
     assert b"".join(content(store, root.cid)) == b"datainner"
     assert [visit.cid for visit in dag.walk(store.load, root.cid)] == [root.cid]
 
@@ -113,45 +113,45 @@ LEAF = raw(b"0123456789")
     Block(CID(DAG_PB, multihash(SHA2_256, b"")), b""),
     Block(CID(0x72, multihash(SHA2_256, b"x")), b"x"),
 ])
-def test_files_that_lie_are_malformed_never_wrong(root: Block) -> None:
-    store = Blocks([root, LEAF, inline_file(b"0123456789"), node([], unixfs.DIRECTORY_DATA)])
+def test_inconsistent_files_are_malformed(root: Block) -> None:
+    store = BlockDict([root, LEAF, inline_file(b"0123456789"), node([], unixfs.DIRECTORY_DATA)])
     with pytest.raises(errors.Malformed):
         list(content(store, root.cid))
 
 
 def test_a_raw_root_that_is_shorter_than_the_range_is_malformed() -> None:
-    (span,) = dag.spans(Blocks().load, LEAF.cid, 0, 11)
+    (span,) = dag.spans(BlockDict().load, LEAF.cid, 0, 11)
     with pytest.raises(errors.Malformed):
         dag.span_payload(span, LEAF.data)
 
 
-def test_what_is_no_file_is_not_read_as_one() -> None:
+def test_wrong_kind_is_usage_error() -> None:
     _, link = build_symlink(b"target", Profile())
     folder = node([], unixfs.DIRECTORY_DATA)
     for block in (link, folder):
         with pytest.raises(errors.UsageError):
-            list(dag.spans(Blocks([block]).load, block.cid, 0, 1))
+            list(dag.spans(BlockDict([block]).load, block.cid, 0, 1))
         with pytest.raises(errors.UsageError):
             dag.file_size(block.cid, block.data)
     with pytest.raises(errors.UsageError):
         dag.symlink_target(folder.cid, folder.data)
     with pytest.raises(errors.UsageError):
-        list(dag.entries(Blocks([link]).load, link.cid))
+        list(dag.entries(BlockDict([link]).load, link.cid))
     with pytest.raises(errors.UsageError):
-        list(dag.entries(Blocks().load, LEAF.cid))
+        list(dag.entries(BlockDict().load, LEAF.cid))
 
 
 # --- paths -------------------------------------------------------------------------------------------
 
 
 def test_paths() -> None:
-    store = Blocks([LEAF])
-    inner, blocks = build_directory([Entry(b"file", LEAF.cid, 10)], Profile())
+    store = BlockDict([LEAF])
+    inner, blocks = build_directory([DirEntry(b"file", LEAF.cid, 10)], Profile())
     for block in blocks:
-        store.put(block)
-    outer, blocks = build_directory([Entry(b"sub", inner.cid, inner.tsize)], Profile())
+        store.download(block)
+    outer, blocks = build_directory([DirEntry(b"sub", inner.cid, inner.tsize)], Profile())
     for block in blocks:
-        store.put(block)
+        store.download(block)
     assert dag.resolve(store.load, outer.cid, []) == outer.cid
     assert dag.resolve(store.load, outer.cid, [b"sub"]) == inner.cid
     assert dag.resolve(store.load, outer.cid, [b"sub", b"file"]) == LEAF.cid
@@ -166,7 +166,7 @@ def test_paths() -> None:
 def test_one_bad_link_does_not_hide_the_other_entries() -> None:
     data = dagpb.encode([(b"\x01\x55\x20\x30" + bytes(48), b"bad", 1), (LEAF.cid.encode(), b"good", 10)], b"\x08\x01")
     root = Block(CID(DAG_PB, multihash(SHA2_256, data)), data)
-    store = Blocks([root])
+    store = BlockDict([root])
     assert dag.resolve(store.load, root.cid, [b"good"]) == LEAF.cid
     with pytest.raises(errors.Malformed, match="sha2-384"):
         dag.resolve(store.load, root.cid, [b"bad"])
@@ -179,7 +179,7 @@ def test_a_walk_is_depth_first_in_link_order_and_each_block_once() -> None:
     a, b, c = raw(b"a"), raw(b"b"), raw(b"c")
     left, right = file_node([(a.cid, 1), (b.cid, 1)]), file_node([(b.cid, 1), (c.cid, 1)])
     root = file_node([(left.cid, 2), (right.cid, 2), (left.cid, 2), (a.cid, 1)])
-    store = Blocks([left, right, root])
+    store = BlockDict([left, right, root])
     assert list(dag.walk(store.load, root.cid)) == [
         (root.cid, True, len(root.data)), (left.cid, True, len(left.data)), (a.cid, False, 1), (b.cid, False, 1),
         (right.cid, True, len(right.data)), (c.cid, False, 1),
@@ -188,19 +188,19 @@ def test_a_walk_is_depth_first_in_link_order_and_each_block_once() -> None:
 
 
 def test_a_walk_of_a_raw_root_loads_nothing() -> None:
-    store = Blocks()
+    store = BlockDict()
     assert list(dag.walk(store.load, LEAF.cid, 10)) == [(LEAF.cid, False, 10)]
     assert not store.loaded
 
 
-def test_bytes_that_are_linked_as_raw_first_do_not_hide_what_they_link_to() -> None:
+def test_raw_link_does_not_hide_branch_children() -> None:
     leaf = raw(b"precious")
     branch = file_node([(leaf.cid, 8)])
     as_raw = CID(RAW, branch.cid.multihash)
     above = file_node([(branch.cid, 8)])
     for order in ([as_raw, branch.cid], [branch.cid, as_raw], [as_raw, above.cid], [above.cid, as_raw]):
         root = file_node([(cid, 8) for cid in order])
-        found = [visit.cid for visit in dag.walk(Blocks([branch, above, root]).load, root.cid)]
+        found = [visit.cid for visit in dag.walk(BlockDict([branch, above, root]).load, root.cid)]
         assert leaf.cid in found
         assert branch.cid in found
 
@@ -209,24 +209,24 @@ def test_cidv0_and_cidv1_of_one_block_are_one_block() -> None:
     folder = node([], unixfs.DIRECTORY_DATA)
     old = CID(DAG_PB, folder.cid.multihash, 0)
     root = node([(folder.cid, b"new", 4), (old, b"old", 4)], unixfs.DIRECTORY_DATA)
-    assert len(list(dag.walk(Blocks([folder, root]).load, root.cid))) == 2
+    assert len(list(dag.walk(BlockDict([folder, root]).load, root.cid))) == 2
 
 
 def test_an_absent_branch_ends_a_walk_an_absent_leaf_does_not() -> None:
     branch = file_node([(LEAF.cid, 10)])
     root = file_node([(branch.cid, 10)])
     with pytest.raises(errors.NotFound):
-        list(dag.walk(Blocks([root]).load, root.cid))
-    assert len(list(dag.walk(Blocks([root, branch]).load, root.cid))) == 3
+        list(dag.walk(BlockDict([root]).load, root.cid))
+    assert len(list(dag.walk(BlockDict([root, branch]).load, root.cid))) == 3
 
 
-def nested(depth: int, name: bytes) -> tuple[CID, Blocks]:
+def nested(depth: int, name: bytes) -> tuple[CID, BlockDict]:
     block = node([], unixfs.DIRECTORY_DATA) if name else inline_file(b"x")
-    store = Blocks([block])
+    store = BlockDict([block])
     for _ in range(depth):
         message = unixfs.DIRECTORY_DATA if name else unixfs.encode_file([1])
         block = node([(block.cid, name, 1)], message)
-        store.put(block)
+        store.download(block)
     return block.cid, store
 
 
@@ -247,20 +247,20 @@ def test_depth_has_a_limit(name: bytes, limit: int) -> None:
 def test_a_wide_and_deep_dag_is_refused_before_it_fills_the_memory(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(dag, "MAX_PENDING", 500)
     block = inline_file(b"x")
-    store = Blocks([block])
+    store = BlockDict([block])
     for level in range(10):
         wide = [(raw(b"%d.%d" % (level, index)).cid, 1) for index in range(100)]
         block = file_node([(block.cid, 1 + 100 * level), *wide])
-        store.put(block)
+        store.download(block)
     with pytest.raises(errors.Malformed, match="wide and deep"):
         list(dag.walk(store.load, block.cid))
     with pytest.raises(errors.Malformed, match="wide and deep"):
         list(dag.spans(store.load, block.cid, 0, 2000))
 
 
-def test_a_walk_visits_so_many_blocks_and_no_more(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_walk_block_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(dag, "MAX_BLOCKS", 20)
-    store = Blocks()
+    store = BlockDict()
     root = add_file([CONTENT], SMALL, store).cid
     with pytest.raises(errors.Malformed, match="more than 20"):
         list(dag.walk(store.load, root))
@@ -286,7 +286,7 @@ def test_any_dag_is_read_or_refused(
     blocks = [LEAF]
     for message, links in nodes:
         blocks.append(node([(blocks[at % len(blocks)].cid, name, 10) for at, name in links], message))
-    store = Blocks(blocks)
+    store = BlockDict(blocks)
     root = blocks[-1].cid
     walked = list(dag.walk(store.load, root))
     assert len({visit.cid.multihash for visit in walked}) == len(walked)

@@ -12,7 +12,7 @@ from p2pfs.core.ipld import dag, dag_codecs
 from p2pfs.core.ipld.balanced import Block
 from p2pfs.core.ipld.cid import CBOR, CID, DAG_CBOR, DAG_JSON, JSON
 from p2pfs.core.ipld.multihash import SHA2_256, SHA2_512, multihash
-from tests.unit.core.dags import Blocks, node, raw
+from tests.unit.core.dags import BlockDict, node, raw
 
 LEAF = raw(b"leaf")
 
@@ -33,16 +33,23 @@ def dag_json(value: object) -> Block:
     return block(DAG_JSON, json.dumps(value).encode())
 
 
-def test_documents_are_walked_and_their_paths_lead_on() -> None:
+def test_walk_and_resolve_through_documents() -> None:
     plain = block(JSON, b'{"/": "no link"}', SHA2_512)
     inner = dag_json({"leaf": {"/": str(LEAF.cid)}, "bytes": {"/": {"bytes": "AAAA"}}, "plain": {"/": str(plain.cid)}})
     outer = dag_cbor({"list": [1, {"inner": link(inner.cid)}], "text": "x"})
     root = node([(outer.cid, b"document", 9)], b"\x08\x01")
-    store = Blocks((LEAF, plain, inner, outer, root))
-    wanted = [root.cid, outer.cid, inner.cid, LEAF.cid, plain.cid]
-    assert [visit.cid for visit in dag.walk(store.block, root.cid)] == wanted
+    store = BlockDict((LEAF, plain, inner, outer, root))
+    expected = [root.cid, outer.cid, inner.cid, LEAF.cid, plain.cid]
+    assert [visit.cid for visit in dag.walk(store.block, root.cid)] == expected
     path = [b"document", b"list", b"1", b"inner", b"leaf"]
-    assert dag.trail(store.block, root.cid, path) == [root.cid, outer.cid, outer.cid, outer.cid, inner.cid, LEAF.cid]
+    assert dag.resolve_all(store.block, root.cid, path) == [
+        root.cid,
+        outer.cid,
+        outer.cid,
+        outer.cid,
+        inner.cid,
+        LEAF.cid,
+    ]
     with pytest.raises(errors.Unsupported, match="ends at a value"):
         dag.resolve(store.block, root.cid, [b"document", b"text"])
     with pytest.raises(errors.NotFound):
@@ -54,7 +61,7 @@ def test_documents_are_walked_and_their_paths_lead_on() -> None:
 def test_json_and_cbor_have_no_links() -> None:
     for codec in (JSON, CBOR):
         data = dag_json({"/": str(LEAF.cid)}).data
-        assert [visit.cid for visit in dag.walk(Blocks().load, block(codec, data).cid)] == [block(codec, data).cid]
+        assert [visit.cid for visit in dag.walk(BlockDict().load, block(codec, data).cid)] == [block(codec, data).cid]
 
 
 @pytest.mark.parametrize(("codec", "data"), [
@@ -64,6 +71,6 @@ def test_json_and_cbor_have_no_links() -> None:
     (DAG_JSON, b""), (DAG_JSON, b"\xff"), (DAG_JSON, b"[" * 100_000), (DAG_JSON, b'{"/": "none"}'),
     (DAG_JSON, b"1" * 100_000),
 ])
-def test_what_is_no_document_is_refused(codec: int, data: bytes) -> None:
+def test_malformed_documents_are_rejected(codec: int, data: bytes) -> None:
     with pytest.raises(errors.Malformed):
         dag_codecs.parse(block(codec, data).cid, data)

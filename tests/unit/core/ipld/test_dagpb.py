@@ -15,7 +15,7 @@ links = st.tuples(st.binary(min_size=1, max_size=40), st.binary(max_size=300), s
 
 
 @given(st.lists(links, max_size=20), st.binary(max_size=300))
-def test_what_is_encoded_is_decoded(links: list[dagpb.PBLink], data: bytes) -> None:
+def test_round_trip(links: list[dagpb.PBLink], data: bytes) -> None:
     block = dagpb.encode(links, data)
     assert dagpb.decode(block) == (links, data)
     assert dagpb.decode(memoryview(bytearray(block))) == (links, data)

@@ -18,7 +18,7 @@ LEAF = raw(b"x").cid
     ([(LEAF, b"", 1)] * 2, unixfs.encode_file([1, 1])), ([], unixfs.encode_symlink(b"target")),
     ([], unixfs.encode_shard(0)),
 ])
-def test_it_is_what_decoding_says(links: list[tuple[object, bytes, int]], data: bytes) -> None:
+def test_matches_full_decode(links: list[tuple[object, bytes, int]], data: bytes) -> None:
     block = node(links, data)  # type: ignore[arg-type]
     assert kind_of(block.data) == dag.kind(block.cid, block.data)
 

@@ -28,38 +28,38 @@ def test_parts_of_any_length(parts):
 
 
 @pytest.mark.parametrize("length", [0, 1, 55, 56, 63, 64, 65, 119, 120, 16_383, 16_384, 65_535, 65_536, 300_001])
-def test_lengths_about_every_limit(length):
+def test_boundary_lengths(length):
     data = random.Random(length).randbytes(length)
     assert sha256(data).digest() == sha256(memoryview(data)).digest() == hashlib.sha256(data).digest()
 
 
-def test_what_is_no_bytes():
+def test_non_bytes_are_rejected():
     with pytest.raises(TypeError):
         sha256("text")
     with pytest.raises(TypeError):
         sha256().update(None)
 
 
-def test_threads_that_meet():
+def test_concurrent_one_shot_hashes():
     """Threads may hash blocks for each other, but each must get the digests of its own input."""
-    draw = random.Random(7)
-    blocks = [draw.randbytes(draw.choice([70_000, 200_001, 1_048_576])) for _ in range(12)]
-    wanted = [hashlib.sha256(block).digest() for block in blocks]
-    found: list[list[bytes]] = [[] for _ in range(8)]
+    rng = random.Random(7)
+    blocks = [rng.randbytes(rng.choice([70_000, 200_001, 1_048_576])) for _ in range(12)]
+    expected = [hashlib.sha256(block).digest() for block in blocks]
+    results: list[list[bytes]] = [[] for _ in range(8)]
 
     def work(mine: list[bytes]) -> None:
         for _ in range(4):
             mine += [sha256(block).digest() for block in blocks]
 
-    threads = [threading.Thread(target=work, args=(mine,)) for mine in found]
+    threads = [threading.Thread(target=work, args=(mine,)) for mine in results]
     for thread in threads:
         thread.start()
     for thread in threads:
         thread.join(60)
-    assert found == [wanted * 4] * 8
+    assert results == [expected * 4] * 8
 
 
-def test_hashes_that_go_on_meet_others_and_each_other():
+def test_concurrent_incremental_hashes():
     block = random.Random(8).randbytes(300_001)
 
     def work(times: int) -> bytes:
@@ -76,7 +76,7 @@ def test_hashes_that_go_on_meet_others_and_each_other():
 def test_a_child_that_was_forked_while_a_thread_hashed_can_hash():
     """The child does not inherit that thread, so it must not wait for it."""
     block, is_over = bytes(4 * 1024 * 1024), threading.Event()
-    wanted = hashlib.sha256(block).digest()
+    expected = hashlib.sha256(block).digest()
 
     def work() -> None:
         while not is_over.is_set():
@@ -89,7 +89,7 @@ def test_a_child_that_was_forked_while_a_thread_hashed_can_hash():
                 if not (child := os.fork()):
                     signal.signal(signal.SIGALRM, signal.SIG_DFL)
                     signal.alarm(20)
-                    os._exit(sha256(block).digest() != wanted)
+                    os._exit(sha256(block).digest() != expected)
                 assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 0
         finally:
             is_over.set()
@@ -110,7 +110,7 @@ def test_other_arguments_are_refused(given, named):
         sha256(*given, **named)
 
 
-def test_it_has_all_that_hashlib_has():
+def test_api_matches_hashlib():
     ours, theirs = sha256(b"abc" * 30), hashlib.sha256(b"abc" * 30)
     assert {name for name in dir(theirs) if not name.startswith("_")} <= set(dir(ours))
     assert (ours.name, ours.digest_size, ours.block_size) == (theirs.name, theirs.digest_size, theirs.block_size)

@@ -13,7 +13,7 @@ from p2pfs.core.ipld import unixfs, varint
 
 
 @given(st.lists(st.integers(0, 2**60), max_size=8))
-def test_a_file_branch_says_its_sizes(sizes: list[int]) -> None:
+def test_file_branch_round_trip(sizes: list[int]) -> None:
     node = unixfs.decode(unixfs.encode_file(sizes))
     assert (node.type, node.filesize, list(node.blocksizes), node.data) == (2, sum(sizes), sizes, b"")
 
@@ -25,14 +25,14 @@ def test_known_messages() -> None:
 
 
 @given(st.sets(st.integers(0, 255), min_size=1))
-def test_a_shard_cuts_its_bitfield(buckets: set[int]) -> None:
+def test_shard_bitfield_is_trimmed(buckets: set[int]) -> None:
     node = unixfs.decode(unixfs.encode_shard(sum(1 << bucket for bucket in buckets)))
     assert (node.type, node.hash_type, node.fanout) == (unixfs.TYPE_SHARD, 0x22, 256)
     assert len(node.data) == max(buckets) // 8 + 1
     assert {i for i in range(256) if int.from_bytes(node.data, "big") >> i & 1} == buckets
 
 
-def test_a_shard_in_another_form_is_read_and_one_that_only_looks_usual_is_no_shard() -> None:
+def test_shard_fast_path_matches_general_decoder() -> None:
     usual = unixfs.encode_shard(0b1011)
     node = unixfs.decode(usual)
     assert node == (unixfs.TYPE_SHARD, b"\x0b", None, [], unixfs.HASH_MURMUR3, unixfs.FANOUT, None, None)

@@ -13,7 +13,7 @@ from p2pfs.core.ipld import varint
 
 
 @given(st.integers(0, 2**63 - 1), st.binary(max_size=3), st.binary(max_size=3))
-def test_what_is_encoded_is_decoded_where_it_stands(value: int, before: bytes, after: bytes) -> None:
+def test_round_trip_at_offset(value: int, before: bytes, after: bytes) -> None:
     data = before + varint.encode(value) + after
     end = len(data) - len(after)
     assert varint.decode(data, len(before)) == (value, end)

@@ -6,14 +6,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from p2pfs.core.meta.cluster_time import MAX_SKEW_MS, Checkpoint, ClusterTime, majority_of
+from p2pfs.core.meta.cluster_time import MAX_SKEW_MS, Checkpoint, ClusterTime, majority_time
 
 HOUR = 3_600_000
 DAY = 24 * HOUR
 START = 20_000 * DAY
 
 
-class Member:
+class FakeNode:
     """Node a. Each clock is given as its offset from the true time."""
 
     def __init__(self, members: int) -> None:
@@ -45,17 +45,17 @@ class Member:
 def test_a_minority_cannot_move_the_time(right: list[int], data: st.DataObject) -> None:
     wrong = data.draw(st.lists(st.integers(-99 * DAY, 99 * DAY), max_size=len(right) - 1))
     members = len(right) + len(wrong)
-    found = majority_of(right + wrong, members)
-    assert found is not None
-    assert min(right) <= found <= max(right)
+    agreed = majority_time(right + wrong, members)
+    assert agreed is not None
+    assert min(right) <= agreed <= max(right)
     answering = data.draw(st.permutations(right + wrong))[: data.draw(st.integers(0, members))]
-    found = majority_of(answering, members)
-    assert found is None or min(right) - MAX_SKEW_MS <= found <= max(right)
+    agreed = majority_time(answering, members)
+    assert agreed is None or min(right) - MAX_SKEW_MS <= agreed <= max(right)
 
 
 @pytest.mark.parametrize(("ahead", "words"), [(40 * DAY, "40 d ahead of"), (-40 * DAY, "40 d behind")])
 def test_a_node_with_a_wrong_clock_uses_the_time_of_the_others(ahead: int, words: str) -> None:
-    node = Member(3)
+    node = FakeNode(3)
     assert node.poll(ahead) is None
     assert node.poll(ahead, b=0, c=0) == node.stamp == 0
     assert node.problems == f"the clock of a is {words} the majority; set up NTP"
@@ -64,19 +64,19 @@ def test_a_node_with_a_wrong_clock_uses_the_time_of_the_others(ahead: int, words
 
 
 def test_a_jump_between_two_rounds_does_not_count() -> None:
-    node = Member(1)
+    node = FakeNode(1)
     node.poll()
     assert node.time.confirmed_ms(node.uptime + 5, node.true + 40 * DAY) == node.true + 5
 
 
 def test_clocks_that_are_wrong_one_after_the_other_are_no_majority() -> None:
-    node = Member(3)
+    node = FakeNode(3)
     node.poll(b=40 * DAY, c=0)
     assert node.poll(c=40 * DAY) is None
 
 
 def test_two_nodes_that_disagree_have_no_time_and_never_stamp_early() -> None:
-    node = Member(2)
+    node = FakeNode(2)
     assert node.poll(b=9999 * DAY) is None
     assert node.stamp == 0, "no clock is followed that far"
     assert node.poll(-40 * DAY, b=0, after=9 * DAY) is None
@@ -90,16 +90,16 @@ def test_two_nodes_that_disagree_have_no_time_and_never_stamp_early() -> None:
 
 
 def test_a_confirmed_time_runs_on_while_members_are_down_but_not_across_a_restart() -> None:
-    node = Member(3)
+    node = FakeNode(3)
     node.poll(b=0)
     assert node.poll(after=DAY) == 0
     node.restart()
     assert node.poll() is None
-    assert "too few members answer" in node.time.why_unconfirmed()
+    assert "too few members answer" in node.time.unconfirmed_reason()
 
 
 def test_a_majority_is_believed_after_any_pause() -> None:
-    node = Member(3)
+    node = FakeNode(3)
     node.restart(off=30 * DAY)
     assert node.poll(after=2 * DAY) is node.poll(after=2 * DAY) is None, "waiting is for lone nodes"
     assert "until a majority confirms" in node.problems
@@ -109,7 +109,7 @@ def test_a_majority_is_believed_after_any_pause() -> None:
 @pytest.mark.parametrize("is_restarted", [False, True])
 @pytest.mark.parametrize("ahead", [40 * DAY, -40 * DAY])
 def test_a_lone_node_distrusts_a_jump_until_it_is_undone(ahead: int, is_restarted: bool) -> None:
-    node = Member(1)
+    node = FakeNode(1)
     assert node.poll() == 0
     for _ in range(3):
         if is_restarted:
@@ -123,7 +123,7 @@ def test_a_lone_node_distrusts_a_jump_until_it_is_undone(ahead: int, is_restarte
 
 @pytest.mark.parametrize(("off", "wait"), [(3 * DAY, 3 * HOUR), (30 * DAY, DAY), (999 * DAY, DAY)])
 def test_a_lone_node_that_was_off_trusts_its_clock_again_by_itself(off: int, wait: int) -> None:
-    node = Member(1)
+    node = FakeNode(1)
     node.restart(off)
     assert node.poll() is None
     assert node.poll(after=wait // 2) is None
@@ -137,13 +137,13 @@ def test_a_lone_node_that_was_off_trusts_its_clock_again_by_itself(off: int, wai
 
 @pytest.mark.parametrize("jump", [40 * DAY, 3650 * DAY, -3650 * DAY])
 def test_no_retention_counts_from_a_date_that_may_be_wrong_by_years(jump: int) -> None:
-    node = Member(1)
+    node = FakeNode(1)
     node.poll()
     node.poll(jump)
     assert node.time.is_far_off == (abs(jump) > 366 * DAY)
 
 
 def test_a_reboot_is_no_jump() -> None:
-    node = Member(1)
+    node = FakeNode(1)
     node.restart(off=HOUR // 2)
     assert node.poll() == 0

@@ -28,7 +28,7 @@ def test_a_stamp_follows_the_wall_clock_when_nothing_is_ahead() -> None:
     assert clock.tick(NOW + 5) == stamp_of(NOW + 5)
 
 
-def test_what_was_observed_is_overtaken() -> None:
+def test_tick_exceeds_observed_stamp() -> None:
     clock = HybridClock(NOW)
     an_hour_ahead = stamp_of(NOW + 3_600_000) + 7
     clock.observe(an_hour_ahead, NOW)
@@ -58,7 +58,7 @@ def test_more_than_a_day_ahead_is_refused_and_forgotten() -> None:
 
 
 @given(st.lists(st.integers(0, MAX_STAMP), max_size=20), st.integers(0, MAX_AHEAD_MS - MAX_FOLLOW_MS - 1000))
-def test_whatever_others_stamp_ours_is_taken_by_a_node_that_is_behind(stamps: list[int], behind_ms: int) -> None:
+def test_stamps_stay_acceptable_to_a_slower_clock(stamps: list[int], behind_ms: int) -> None:
     clock, other = HybridClock(NOW), HybridClock(NOW - behind_ms)
     for stamp in [*stamps, stamp_of(NOW + MAX_AHEAD_MS)]:
         with contextlib.suppress(errors.Refused):
@@ -66,5 +66,5 @@ def test_whatever_others_stamp_ours_is_taken_by_a_node_that_is_behind(stamps: li
     other.observe(clock.tick(NOW), NOW - behind_ms)
 
 
-def test_the_newest_stamp_of_an_earlier_life_holds_although_the_wall_clock_went_back() -> None:
+def test_restart_keeps_last_stamp_despite_clock_rollback() -> None:
     assert HybridClock(NOW, last=stamp_of(NOW + 10**12)).tick(NOW) == stamp_of(NOW + 10**12) + 1

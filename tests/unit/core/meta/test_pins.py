@@ -16,17 +16,17 @@ from p2pfs.core.ipld.cid import CID, DAG_PB, RAW
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
 from p2pfs.core.meta.hlc import stamp_of
 from p2pfs.core.meta.pins import (
-    BUCKETS,
     CLOCK_SLACK_MS,
+    PARTITIONS,
+    PeerWatermarks,
     Pin,
-    Sight,
-    bucket_of,
     check_name,
     horizon_ms,
-    newer,
-    outlived,
+    partition_of,
     record_digest,
+    removed_elsewhere,
     split_digests,
+    supersedes,
 )
 
 NAMES = st.text(st.characters(exclude_categories=["Cc", "Cs", "Zl", "Zp"]), max_size=40)
@@ -57,11 +57,11 @@ GOOD = Pin(cid(1), "backup/today.tar", 10, "ab" * 32, 3, 1, 1_790_000_000, 7 << 
 
 
 def merged(a: Pin, b: Pin) -> Pin:
-    return a if newer(a, b) else b
+    return a if supersedes(a, b) else b
 
 
 @given(PINS)
-def test_wire_form_and_back(pin: Pin) -> None:
+def test_wire_round_trip(pin: Pin) -> None:
     assert Pin.from_wire(json.loads(json.dumps(pin.to_wire()))) == pin
     assert Pin.from_wire(json.loads(pin.to_bytes())) == pin
     assert b"\n" not in pin.to_bytes()
@@ -74,14 +74,14 @@ def test_merging_is_commutative_associative_and_idempotent(pins: list[Pin]) -> N
     a, b, c = pins
     assert merged(merged(a, b), c) == merged(a, merged(b, c))
     assert merged(a, a) == a
-    assert not newer(a, a)
-    assert newer(a, b) != newer(b, a) or a == b
+    assert not supersedes(a, a)
+    assert supersedes(a, b) != supersedes(b, a) or a == b
 
 
 def test_the_stamp_decides_before_the_origin_and_the_origin_before_the_bytes() -> None:
-    assert newer(GOOD._replace(stamp=GOOD.stamp + 1, origin="a"), GOOD._replace(origin="z"))
-    assert newer(GOOD._replace(origin="z", size=0), GOOD._replace(origin="a", size=9))
-    assert newer(GOOD._replace(size=2), GOOD._replace(size=1))
+    assert supersedes(GOOD._replace(stamp=GOOD.stamp + 1, origin="a"), GOOD._replace(origin="z"))
+    assert supersedes(GOOD._replace(origin="z", size=0), GOOD._replace(origin="a", size=9))
+    assert supersedes(GOOD._replace(size=2), GOOD._replace(size=1))
 
 
 BAD: dict[str, list[Any]] = {
@@ -134,21 +134,21 @@ def test_anything_parses_or_is_refused(value: object, fields: dict[str, object])
         assert Pin.from_wire(pin.to_wire()) == pin
 
 
-def test_what_expires_is_a_tombstone_from_then_on_and_the_same_record() -> None:
+def test_expired_pin_is_a_tombstone_with_the_same_encoding() -> None:
     pin = GOOD._replace(expires=5000)
-    assert [pin.at(ms).removed for ms in (4999, 5000)] == [False, True]
-    gone = pin.at(5000)
+    assert [pin.as_of(ms).removed for ms in (4999, 5000)] == [False, True]
+    gone = pin.as_of(5000)
     assert gone.to_bytes() == pin.to_bytes() != GOOD.to_bytes()
-    assert not newer(gone, pin) and not newer(pin, gone)
-    assert gone.at(4999) == pin and gone.removed_ms == 5000
-    assert GOOD.at(10**15) == GOOD
+    assert not supersedes(gone, pin) and not supersedes(pin, gone)
+    assert gone.as_of(4999) == pin and gone.removed_ms == 5000
+    assert GOOD.as_of(10**15) == GOOD
 
 
-def test_an_older_version_that_hands_it_on_does_not_make_it_last() -> None:
+def test_forwarding_by_older_version_keeps_expiry() -> None:
     pin = GOOD._replace(expires=1)
-    handed_on = pin._replace(expires=None)
-    assert newer(pin, handed_on) and not newer(handed_on, pin)
-    assert newer(handed_on._replace(stamp=pin.stamp + 1), pin), "who stores it anew means it"
+    forwarded = pin._replace(expires=None)
+    assert supersedes(pin, forwarded) and not supersedes(forwarded, pin)
+    assert supersedes(forwarded._replace(stamp=pin.stamp + 1), pin), "who stores it anew means it"
 
 
 def test_names_of_many_scripts_are_names() -> None:
@@ -164,8 +164,8 @@ def test_digests_and_buckets_never_change_silently() -> None:
         b'"sha256":"' + b"ab" * 32 + b'","size":10,"stamp":458752}'
     )
     assert record_digest(GOOD) == GOLDEN_DIGEST
-    assert bucket_of(GOOD.key) == GOLDEN_BUCKET
-    assert {bucket_of((cid(n), "")) for n in range(4000)} == set(range(BUCKETS))
+    assert partition_of(GOOD.key) == GOLDEN_BUCKET
+    assert {partition_of((cid(n), "")) for n in range(4000)} == set(range(PARTITIONS))
 
 
 GOLDEN_DIGEST = 0x120e2f91bad6aed716ac9e361490f74d
@@ -186,34 +186,40 @@ NOW_MS = 20_000 * DAY_MS + 12_345
 
 
 @pytest.mark.parametrize(("life_s", "step_ms"), [(90 * 86400.0, DAY_MS), (86400.0, DAY_MS // 10), (60.0, 6000)])
-def test_tombstones_go_on_all_nodes_together(life_s: float, step_ms: int) -> None:
+def test_purge_horizon_is_rounded(life_s: float, step_ms: int) -> None:
     horizon = horizon_ms(NOW_MS, life_s)
     assert horizon % step_ms == 0
     assert 0 <= NOW_MS - life_s * 1000 - horizon < step_ms
     assert horizon_ms(5, life_s) == 0
 
 
-def test_only_what_both_had_and_one_has_lost_was_removed() -> None:
+def test_removal_is_inferred_only_for_seen_records() -> None:
     old = GOOD._replace(stamp=stamp_of(NOW_MS))
     young = GOOD._replace(name="young", stamp=stamp_of(NOW_MS + DAY_MS))
     gone = GOOD._replace(name="gone", stamp=stamp_of(NOW_MS), removed=True)
     compared = NOW_MS + CLOCK_SLACK_MS + 1
-    sight = Sight(compared, compared, None)
-    assert outlived([old, young, gone], [], sight, compared) == [old]
-    assert outlived([old, young], [old._replace(stamp=1)], sight, compared) == []
-    assert outlived([old], [], Sight(compared - 1, compared - 1, None), compared) == []
-    assert outlived([old], [], sight, NOW_MS + 1) == []
-    assert outlived([old], [], Sight(0, 0, None), compared) == []
+    marks = PeerWatermarks(compared, compared, None)
+    assert removed_elsewhere([old, young, gone], [], marks, compared) == [old]
+    assert removed_elsewhere([old, young], [old._replace(stamp=1)], marks, compared) == []
+    assert removed_elsewhere([old], [], PeerWatermarks(compared - 1, compared - 1, None), compared) == []
+    assert removed_elsewhere([old], [], marks, NOW_MS + 1) == []
+    assert removed_elsewhere([old], [], PeerWatermarks(0, 0, None), compared) == []
 
 
-def test_what_was_seen_through_others_counts_when_holder_and_writer_were_seen() -> None:
+def test_indirect_watermarks_need_holder_and_writer() -> None:
     old = GOOD._replace(stamp=stamp_of(NOW_MS))
     seen, purged = NOW_MS + CLOCK_SLACK_MS + 1, NOW_MS + DAY_MS
-    assert outlived([old], [], Sight(0, seen, {old.origin: seen}), purged) == [old]
-    assert outlived([old], [], Sight(0, seen, {old.origin: seen + 10 * DAY_MS}), purged) == [old]
-    assert outlived([old], [], Sight(0, seen + 10 * DAY_MS, {old.origin: seen}), purged) == [old]
-    assert outlived([old], [], Sight(0, seen - 1, {old.origin: seen}), purged) == [], "the writer may have lost it"
-    assert outlived([old], [], Sight(0, seen, {old.origin: seen - 1}), purged) == [], "the holder may have got it later"
-    assert outlived([old], [], Sight(0, seen, {}), purged) == []
-    assert outlived([old], [], Sight(0, seen, {old.origin: seen}), NOW_MS) == [], "no such tombstone is gone"
-    assert outlived([old], [], Sight(2 * purged, 2 * purged, {old.origin: 2 * purged}), purged) == []
+    assert removed_elsewhere([old], [], PeerWatermarks(0, seen, {old.origin: seen}), purged) == [old]
+    assert removed_elsewhere([old], [], PeerWatermarks(0, seen, {old.origin: seen + 10 * DAY_MS}), purged) == [old]
+    assert removed_elsewhere([old], [], PeerWatermarks(0, seen + 10 * DAY_MS, {old.origin: seen}), purged) == [old]
+    assert removed_elsewhere([old], [], PeerWatermarks(0, seen - 1, {old.origin: seen}), purged) == [], (
+        "the writer may have lost it"
+    )
+    assert removed_elsewhere([old], [], PeerWatermarks(0, seen, {old.origin: seen - 1}), purged) == [], (
+        "the holder may have got it later"
+    )
+    assert removed_elsewhere([old], [], PeerWatermarks(0, seen, {}), purged) == []
+    assert removed_elsewhere([old], [], PeerWatermarks(0, seen, {old.origin: seen}), NOW_MS) == [], (
+        "no such tombstone is gone"
+    )
+    assert removed_elsewhere([old], [], PeerWatermarks(2 * purged, 2 * purged, {old.origin: 2 * purged}), purged) == []

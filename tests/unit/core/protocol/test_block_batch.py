@@ -24,25 +24,25 @@ OUTCOMES = st.lists(
 
 
 @given(BLOCKS)
-def test_blocks_come_back(blocks: list[tuple[CID, bytes]]) -> None:
+def test_blocks_round_trip(blocks: list[tuple[CID, bytes]]) -> None:
     assert block_batch.unpack(memoryview(block_batch.pack(blocks))) == blocks
 
 
-def test_what_weighs_no_more_than_a_batch_may_fits_into_a_message_and_is_taken() -> None:
+def test_full_batch_fits_in_message() -> None:
     for size in (0, 1, 4096, 10_000, wire.MAX_SMALL):
-        count = block_batch.BYTES // block_batch.weight(size)
+        count = block_batch.BATCH_BYTES // block_batch.weight(size)
         cid = CID(RAW, multihash(SHA2_256, bytes(size)))
         body = block_batch.pack([(cid, bytes(size))] * count)
-        assert len(body) <= block_batch.BYTES < wire.MAX_MESSAGE
+        assert len(body) <= block_batch.BATCH_BYTES < wire.MAX_MESSAGE
         assert len(block_batch.unpack(memoryview(body))) == count <= block_batch.MAX_BLOCKS_PER_BATCH
 
 
 @given(st.lists(st.tuples(CIDS, st.integers(0, 10**20 - 1)), min_size=1, max_size=20))
-def test_age_tokens_come_back(tokens: list[tuple[CID, int]]) -> None:
+def test_age_tokens_round_trip(tokens: list[tuple[CID, int]]) -> None:
     assert block_batch.unpack_tokens(block_batch.pack_tokens(tokens)) == tokens
 
 
-def test_a_discard_has_no_more_lines_than_the_protocol_says() -> None:
+def test_discard_line_limit() -> None:
     row = CID_TEXT + b" 1"
     assert len(block_batch.unpack_tokens(b"\n".join([row] * 4096))) == 4096
     with pytest.raises(errors.TooBig):
@@ -50,12 +50,12 @@ def test_a_discard_has_no_more_lines_than_the_protocol_says() -> None:
 
 
 @given(st.lists(CIDS, min_size=1, max_size=20))
-def test_cids_come_back(cids: list[CID]) -> None:
+def test_cids_round_trip(cids: list[CID]) -> None:
     assert block_batch.unpack_cids(block_batch.pack_cids(cids), 20) == cids
 
 
 @given(OUTCOMES)
-def test_outcomes_come_back(outcomes: list[Any]) -> None:
+def test_outcomes_round_trip(outcomes: list[Any]) -> None:
     back = block_batch.parse_outcomes(block_batch.format_outcomes(outcomes), len(outcomes))
     assert [(type(outcome), str(outcome)) for outcome in back] == [
         (type(outcome), str(outcome)) for outcome in outcomes
@@ -65,7 +65,7 @@ def test_outcomes_come_back(outcomes: list[Any]) -> None:
 @given(st.binary(max_size=300) | st.lists(st.sampled_from([
     CID_TEXT, b" ", b"\n", b"3", b"abc", b"0", b"99999999999", b"-1", b"new", b"old", b"ERR", b"NO_SPACE", b"OK 3",
 ]), max_size=12).map(b"".join))
-def test_any_bytes_are_taken_or_refused(body: bytes) -> None:
+def test_any_bytes_parse_or_are_rejected(body: bytes) -> None:
     for parse in (
         lambda: block_batch.unpack(memoryview(body)), lambda: block_batch.unpack_cids(body, 5),
         lambda: block_batch.parse_outcomes(body, 2), lambda: block_batch.parse_outcome(body),
@@ -82,11 +82,11 @@ def test_any_bytes_are_taken_or_refused(body: bytes) -> None:
     (b"nonsense 3\nabc", "is not a CID"),
     (b"x" * 1000, "is not CID and length"),
 ])
-def test_what_breaks_a_limit_is_refused(body: bytes, what: str) -> None:
+def test_invalid_batches_are_rejected(body: bytes, what: str) -> None:
     with pytest.raises(errors.ProtocolError, match=what):
         block_batch.unpack(memoryview(body))
 
 
-def test_a_long_reason_is_cut_so_that_the_answer_stays_a_message() -> None:
+def test_long_errors_are_truncated() -> None:
     outcomes = [errors.NoSpace("ü" * 10_000)] * block_batch.MAX_BLOCKS_PER_BATCH
     assert len(block_batch.format_outcomes(outcomes)) < wire.MAX_MESSAGE

@@ -36,7 +36,7 @@ def lines(draw: st.DrawFn) -> tuple[wire.Verb, list[Any], int]:
 
 
 @given(lines())
-def test_lines_come_back(line: tuple[wire.Verb, list[Any], int]) -> None:
+def test_lines_round_trip(line: tuple[wire.Verb, list[Any], int]) -> None:
     verb, args, length = line
     data = wire.format_line(verb, *args, length=None if verb.max_body is None else length)
     parse = wire.parse_record if verb in wire.RECORDS.values() else wire.parse_request
@@ -45,7 +45,7 @@ def test_lines_come_back(line: tuple[wire.Verb, list[Any], int]) -> None:
     assert data[:-2].isascii() and data[:-2].decode().isprintable()
 
 
-def refusal(parse: Callable[..., Any], *args: Any) -> errors.P2pfsError | None:
+def parse_error(parse: Callable[..., Any], *args: Any) -> errors.P2pfsError | None:
     """Return the P2pfsError that parsing raised, or None. Any other exception fails the test."""
     try:
         parse(*args)
@@ -54,7 +54,7 @@ def refusal(parse: Callable[..., Any], *args: Any) -> errors.P2pfsError | None:
     return None
 
 
-SHAPED = st.builds(
+LINE_LIKE = st.builds(
     lambda name, words, end: b" ".join([name, *words]) + end,
     st.sampled_from([verb.name.encode() for verb in ROWS]),
     st.lists(st.binary(max_size=12) | st.sampled_from([b"-1", b"0", b"9" * 11, b"-", b"%", b"%zz"]), max_size=4),
@@ -62,10 +62,10 @@ SHAPED = st.builds(
 )
 
 
-@given(st.binary(max_size=200) | SHAPED)
+@given(st.binary(max_size=200) | LINE_LIKE)
 def test_any_bytes_are_a_line_or_a_protocol_error(data: bytes) -> None:
     for parse in (wire.parse_request, wire.parse_record):
-        error = refusal(parse, data)
+        error = parse_error(parse, data)
         if error is None:
             line = parse(data)
             assert 0 <= line.length <= (line.verb.max_body or 0)
@@ -73,9 +73,9 @@ def test_any_bytes_are_a_line_or_a_protocol_error(data: bytes) -> None:
             assert isinstance(error, errors.ProtocolError) and str(error) and error.is_fatal
 
 
-@given(st.binary(max_size=200) | SHAPED | st.binary(max_size=40).map(lambda tail: b"ERR " + tail))
+@given(st.binary(max_size=200) | LINE_LIKE | st.binary(max_size=40).map(lambda tail: b"ERR " + tail))
 def test_any_bytes_are_a_reply_or_an_error_of_ours(data: bytes) -> None:
-    error = refusal(wire.parse_reply, data)
+    error = parse_error(wire.parse_reply, data)
     if error is None:
         assert wire.parse_reply(data).length <= wire.MAX_BLOCK
     else:
@@ -85,7 +85,7 @@ def test_any_bytes_are_a_reply_or_an_error_of_ours(data: bytes) -> None:
 @given(st.binary(max_size=100) | st.sampled_from([b"[" * 100_000, b'{"a":' * 50_000, b"9" * 5000, b'"\\ud800"']))
 def test_any_bytes_are_json_or_a_protocol_error(data: bytes) -> None:
     for shape in (dict, list):
-        error = refusal(wire.parse_json, data, shape)
+        error = parse_error(wire.parse_json, data, shape)
         if error is None:
             assert isinstance(wire.parse_json(data, shape), shape)
         else:
@@ -95,13 +95,13 @@ def test_any_bytes_are_json_or_a_protocol_error(data: bytes) -> None:
 @pytest.mark.parametrize("body", [
     b"[NaN]", b"[Infinity]", b"[1e999]", b"[-Infinity]", "[1]".encode("utf-16"), b"\xef\xbb\xbf[1]", b"[1]x", b"",
 ])
-def test_what_only_python_takes_is_no_json(body: bytes) -> None:
+def test_nonstandard_json_is_rejected(body: bytes) -> None:
     with pytest.raises(errors.ProtocolError, match="not JSON"):
         wire.parse_json(body, list)
 
 
 @given(st.sampled_from(sorted(errors.BY_TOKEN)), st.text(max_size=300))
-def test_errors_come_back(token: str, message: str) -> None:
+def test_errors_round_trip(token: str, message: str) -> None:
     line = wire.format_error(errors.BY_TOKEN[token](message))
     assert len(line) <= wire.MAX_LINE
     assert line.count(b"\n") == 1
@@ -138,7 +138,7 @@ def test_an_argument_that_is_too_long_is_a_usage_error() -> None:
         wire.format_line(wire.VERBS["STAT"], "x" * wire.MAX_LINE)
 
 
-def test_half_a_character_is_a_usage_error() -> None:
+def test_lone_surrogate_is_usage_error() -> None:
     with pytest.raises(errors.UsageError, match="half of a character"):
         wire.format_line(wire.VERBS["STAT"], "\ud800")
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from p2pfs import errors
-from p2pfs.core.raft.group_view import LedgerReport, LedgerView, against_stopping_voter, ledger_view, raft_from_wire
+from p2pfs.core.raft.group_view import LedgerReport, LedgerView, check_voter_stop, ledger_view, raft_from_wire
 from p2pfs.core.raft.status import RaftStatus
 
 
@@ -16,23 +16,23 @@ def view(members: str, voters: str, **differing: LedgerReport | None) -> LedgerV
     return ledger_view({id: id.upper() for id in members}, {id: it for id, it in reports.items() if it is not None})
 
 
-def test_the_newest_term_says_who_leads_and_lag_is_behind_the_leader() -> None:
-    found = view("abcde", "abc", d=LedgerReport(RaftStatus("b", ("b", "d"), 1, 4)), c=None, e=LedgerReport())
-    assert found is not None and (found.leader, found.voters, found.term) == ("A", ["A", "B", "C"], 2)
-    assert [(it.role, it.state, it.lag) for it in found.nodes] == [
+def test_leader_comes_from_newest_term_and_sets_lag() -> None:
+    group = view("abcde", "abc", d=LedgerReport(RaftStatus("b", ("b", "d"), 1, 4)), c=None, e=LedgerReport())
+    assert group is not None and (group.leader, group.voters, group.term) == ("A", ["A", "B", "C"], 2)
+    assert [(it.role, it.state, it.lag) for it in group.nodes] == [
         ("leader", "ok", 0), ("voter", "ok", 0), ("voter", "away", None), ("learner", "ok", 6),
         ("learner", "unknown", None),
     ]
 
 
 def test_a_leader_that_does_not_answer_is_none() -> None:
-    found = view("abc", "abc", a=None)
-    assert found is not None and found.leader is None
+    group = view("abc", "abc", a=None)
+    assert group is not None and group.leader is None
 
 
-def test_without_a_ledger_there_is_nothing_to_say() -> None:
+def test_no_view_without_a_ledger() -> None:
     assert view("ab", "") is None
-    assert against_stopping_voter(None, "a") == ([], [])
+    assert check_voter_stop(None, "a") == ([], [])
 
 
 RESTORED = LedgerReport(RaftStatus("a", tuple("abc"), 2, 10, can_vote=False))
@@ -55,8 +55,8 @@ FAILING = LedgerReport(RaftStatus("a", tuple("abc"), 2, 10, can_vote=True), is_f
     (view("ab", "ab"), "a", "", True),
     (view("ab", "ab", b=None), "a", "bring back B first", False),
 ])
-def test_who_may_stop(found: LedgerView, me: str, reason: str, is_remark: bool) -> None:
-    reasons, remarks = against_stopping_voter(found, me)
+def test_check_voter_stop(found: LedgerView, me: str, reason: str, is_remark: bool) -> None:
+    reasons, remarks = check_voter_stop(found, me)
     assert (bool(reasons), bool(remarks)) == (bool(reason), is_remark)
     assert reason in "\n".join(reasons)
 

@@ -10,20 +10,20 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from p2pfs import errors
-from p2pfs.core.swim.member import MAX_INCARNATION, MAX_ROWS, Member, news_from_wire, news_to_wire
+from p2pfs.core.swim.member import MAX_INCARNATION, MAX_ROWS, Member, gossip_from_wire, gossip_to_wire
 from tests.strategies import MEMBERS
 
 GOOD = Member("abc", "node", ("10.0.0.1:4001", "[fe80::1%eth0]:4001"), "alive", 7, "east", 2.0, "0.1", True, 5, 6)
 
 
 @given(MEMBERS)
-def test_wire_form_and_back(row: Member) -> None:
+def test_row_round_trip(row: Member) -> None:
     assert Member.from_wire(json.loads(json.dumps(row.to_wire()))) == row
 
 
 @given(MEMBERS, st.lists(MEMBERS, max_size=3))
-def test_news_and_back(me: Member, rows: list[Member]) -> None:
-    assert news_from_wire(json.loads(json.dumps(news_to_wire(me, rows)))) == (me, rows)
+def test_gossip_round_trip(me: Member, rows: list[Member]) -> None:
+    assert gossip_from_wire(json.loads(json.dumps(gossip_to_wire(me, rows)))) == (me, rows)
 
 
 def test_a_row_is_small() -> None:
@@ -40,7 +40,7 @@ def test_space_accuser_and_age_have_no_part_in_the_order() -> None:
     assert other.precedence == GOOD.precedence
 
 
-def test_what_peers_show() -> None:
+def test_shown_state() -> None:
     assert GOOD.shown_state == "draining"
     assert GOOD._replace(drains=False).shown_state == "alive"
     assert GOOD._replace(state="dead").shown_state == "dead"
@@ -92,8 +92,8 @@ JSON = st.recursive(
 @given(JSON, st.dictionaries(st.sampled_from(Member._fields), JSON, max_size=3))
 def test_anything_parses_or_is_refused(value: object, fields: dict[str, object]) -> None:
     for parse, candidate in (
-        (Member.from_wire, value), (Member.from_wire, GOOD.to_wire() | fields), (news_from_wire, value),
-        (news_from_wire, {"from": GOOD.to_wire(), "rows": [value]}),
+        (Member.from_wire, value), (Member.from_wire, GOOD.to_wire() | fields), (gossip_from_wire, value),
+        (gossip_from_wire, {"from": GOOD.to_wire(), "rows": [value]}),
     ):
         try:
             parse(candidate)
@@ -103,4 +103,4 @@ def test_anything_parses_or_is_refused(value: object, fields: dict[str, object])
 
 def test_too_many_rows_are_refused_before_they_are_read() -> None:
     with pytest.raises(errors.ProtocolError, match="at most"):
-        news_from_wire({"from": GOOD.to_wire(), "rows": [None] * (MAX_ROWS + 1)})
+        gossip_from_wire({"from": GOOD.to_wire(), "rows": [None] * (MAX_ROWS + 1)})

@@ -48,7 +48,7 @@ def fail(membership: Membership, now: float, id: str, silent: int = 0) -> list[s
     raise AssertionError(f"{id} is never probed")
 
 
-def core(membership: Membership) -> dict[str, Any]:
+def precedences(membership: Membership) -> dict[str, Any]:
     return {one.id: one.precedence for one in membership.snapshot() if one.id != "me"}
 
 
@@ -60,20 +60,20 @@ def test_merging_is_commutative_and_idempotent(rows: list[Member]) -> None:
         membership = table()
         for one in order:
             membership.merge(0.0, [one], "")
-        results.append(core(membership))
+        results.append(precedences(membership))
         membership.merge(0.0, rows, "")
-        assert core(membership) == results[-1]
+        assert precedences(membership) == results[-1]
     assert all(result == results[0] for result in results)
 
 
 @given(st.lists(MEMBERS, min_size=1, max_size=8))
 @settings(max_examples=60)
-def test_merging_only_moves_up_and_reports_what_moved(rows: list[Member]) -> None:
+def test_merge_is_monotonic_and_reports_changes(rows: list[Member]) -> None:
     membership = table()
     for one in rows:
-        before = core(membership)
+        before = precedences(membership)
         changes = membership.merge(0.0, [one], "b")
-        after = core(membership)
+        after = precedences(membership)
         assert all(after[id] >= before[id] for id in before)
         assert bool(changes) == (after != before)
 
@@ -81,7 +81,7 @@ def test_merging_only_moves_up_and_reports_what_moved(rows: list[Member]) -> Non
 @given(st.lists(st.builds(row, st.just("me"), st.sampled_from(["alive", "suspect", "dead", "left"]),
                           st.integers(0, 300)), max_size=5))
 @settings(max_examples=60)
-def test_nobody_else_decides_about_this_node(rows: list[Member]) -> None:
+def test_rows_about_self_are_refuted(rows: list[Member]) -> None:
     membership = table()
     assert membership.merge(0.0, rows, "b") == []
     assert membership.me.state == "alive"
@@ -89,19 +89,19 @@ def test_nobody_else_decides_about_this_node(rows: list[Member]) -> None:
     assert all(membership.me.precedence >= one.precedence for one in rows)
 
 
-def test_a_refutation_goes_out_fast_then_slower_than_before() -> None:
+def test_refutation_bursts_then_slows_probing() -> None:
     membership = table(row("a"), row("b"))
-    calm = membership.probe_interval_s()
+    base_interval = membership.probe_interval_s()
     membership.merge(1.0, [row("me", "suspect", 100)], "a")
     assert membership.me.incarnation == 101
     assert membership.refutations == 1
     assert membership.probe_interval_s() == SwimTiming().burst_interval_s
     for _ in range(20):
         membership.next_probe(1.0)
-    assert membership.probe_interval_s() == 2 * calm, "Lifeguard: who was suspected trusts itself less"
+    assert membership.probe_interval_s() == 2 * base_interval, "Lifeguard: who was suspected trusts itself less"
 
 
-def test_the_incarnation_stays_within_what_is_read() -> None:
+def test_incarnation_is_capped() -> None:
     membership = table()
     membership.merge(0.0, [row("me", "dead", MAX_INCARNATION)], "a")
     assert membership.me.incarnation == MAX_INCARNATION
@@ -110,10 +110,10 @@ def test_the_incarnation_stays_within_what_is_read() -> None:
 def test_an_identity_used_twice_is_counted() -> None:
     membership = table()
     membership.merge(0.0, [row("me", "alive", 500)._replace(addresses=("elsewhere:1",))], "a")
-    assert membership.contested == 1
+    assert membership.id_conflicts == 1
     assert membership.me.incarnation == 501
     membership.merge(0.0, [row("me", "alive", 400)._replace(addresses=("elsewhere:1",))], "a")
-    assert membership.contested == 1
+    assert membership.id_conflicts == 1
 
 
 def test_everybody_is_probed_once_a_round() -> None:
@@ -150,7 +150,7 @@ def test_helpers_are_alive_and_others() -> None:
     assert {helper.id for helper in membership.probe_failed(0.0, "a")} == {"b", "c"}
 
 
-def test_a_suspect_dies_when_its_time_is_over_and_sooner_when_others_agree() -> None:
+def test_confirmations_shorten_suspicion() -> None:
     timing = SwimTiming()
     others = [row(id) for id in "abcdef"]
     alone = table(*others)
@@ -165,17 +165,17 @@ def test_a_suspect_dies_when_its_time_is_over_and_sooner_when_others_agree() -> 
     assert pass_time(agreed, 0.1, 20.0)[0][0] == pytest.approx(timing.suspicion_min_s, abs=0.11)
 
 
-def test_a_death_is_told() -> None:
+def test_death_is_broadcast() -> None:
     membership = table(*(row(id) for id in "abc"))
     fail(membership, 0.0, "a")
     pass_time(membership, 0.0, 10.0)
     assert [(one.id, one.state) for one in membership.updates(10, "b")] == [("a", "dead")]
 
 
-def test_one_accuser_by_many_mouths_is_one() -> None:
+def test_relayed_accusation_counts_once() -> None:
     membership = table(*(row(id) for id in "abcdef"))
-    for mouth in "bcdef":
-        membership.merge(0.0, [row("a", "suspect", accuser="b")], mouth)
+    for sender in "bcdef":
+        membership.merge(0.0, [row("a", "suspect", accuser="b")], sender)
     assert pass_time(membership, 0.0, 5.0) == []
 
 
@@ -187,7 +187,7 @@ def test_a_refutation_in_time_saves_the_suspect() -> None:
     assert pass_time(membership, 1.0, 30.0) == []
 
 
-def test_who_stood_still_blames_nobody() -> None:
+def test_stalled_node_suspects_nobody() -> None:
     membership = table(row("a"), row("b"))
     fail(membership, 0.0, "a")
     target = membership.next_probe(0.1)
@@ -207,7 +207,7 @@ def test_a_clock_that_goes_back_is_no_harm() -> None:
     assert membership.stalls <= 1
 
 
-def test_silent_helpers_make_this_node_doubt_itself_and_answers_restore_it() -> None:
+def test_local_health_scales_probe_timeout() -> None:
     membership = table(row("a"), row("b"))
     fail(membership, 0.0, "a", silent=1)
     assert membership.probe_timeout_s == 2 * SwimTiming().probe_timeout_s
@@ -218,31 +218,31 @@ def test_silent_helpers_make_this_node_doubt_itself_and_answers_restore_it() -> 
     assert membership.probe_timeout_s > 3 * SwimTiming().probe_timeout_s, "all are slow, so it waits longer"
 
 
-def test_an_accusation_is_the_first_thing_that_the_accused_hears() -> None:
+def test_accusation_is_sent_first_to_accused() -> None:
     membership = table(*(row(f"n{number}") for number in range(50)), row("s", "suspect"), row("d", "dead"))
     membership.merge(0.0, [row(f"n{number}", incarnation=2) for number in range(50)], "n0")
     for accused, state in (("s", "suspect"), ("d", "dead")):
-        news = membership.updates(5, accused)
-        assert (news[0].id, news[0].state) == (accused, state)
-        assert len(news) == 5
-        assert [one.id for one in news].count(accused) == 1
+        broadcasts = membership.updates(5, accused)
+        assert (broadcasts[0].id, broadcasts[0].state) == (accused, state)
+        assert len(broadcasts) == 5
+        assert [one.id for one in broadcasts].count(accused) == 1
 
 
-def test_news_are_told_a_bounded_number_of_times() -> None:
+def test_retransmits_are_bounded() -> None:
     membership = table(row("a"), row("b"))
     membership.merge(0.0, [row("c")], "c")
-    told = sum(len(membership.updates(10, "b")) for _ in range(100))
-    assert told == SwimTiming().retransmit
+    sent = sum(len(membership.updates(10, "b")) for _ in range(100))
+    assert sent == SwimTiming().retransmit
 
 
-def test_the_newest_news_are_told_first() -> None:
+def test_newest_broadcasts_go_first() -> None:
     membership = table(row("a"))
     for number in range(10):
         membership.merge(0.0, [row(f"n{number}")], f"n{number}")
     assert [one.id for one in membership.updates(2, "a")] == ["n9", "n8"]
 
 
-def test_who_cannot_hear_does_not_use_up_news() -> None:
+def test_sends_to_dead_member_do_not_count() -> None:
     membership = table(row("a"), row("d", "dead"))
     membership.merge(0.0, [row("c")], "c")
     for _ in range(100):
@@ -250,7 +250,7 @@ def test_who_cannot_hear_does_not_use_up_news() -> None:
     assert [one.id for one in membership.updates(10, "a")] == ["c"]
 
 
-def test_rows_from_disk_are_no_news() -> None:
+def test_saved_rows_are_not_broadcast() -> None:
     assert table(row("a"), row("b")).updates(10, "a") == []
 
 
@@ -262,7 +262,7 @@ def test_space_figures_come_from_the_member_itself() -> None:
     assert membership.get("a") == row("a", used_bytes=5, free_bytes=6)
 
 
-def test_what_was_seen_of_a_member() -> None:
+def test_last_seen_and_rtt() -> None:
     membership = table(row("a"))
     membership.merge(3.0, [], "a")
     membership.probe_ok(4.0, "a", 0.080)
@@ -273,21 +273,21 @@ def test_what_was_seen_of_a_member() -> None:
     assert a.rtt_s == pytest.approx(0.090)
 
 
-def test_who_counts_for_placement() -> None:
+def test_placement_candidates() -> None:
     membership = table(
         row("a", capacity=2.0, zone="z"), row("s", "suspect"), row("l", "left"), row("r", drains=True),
         row("old", "dead", dead_s=700), row("new", "dead", dead_s=10),
     )
-    assert {one.id for one in membership.owners_candidates(0.0, 600)} == {"me", "a", "s", "new"}
-    assert {one.id for one in membership.owners_candidates(595.0, 600)} == {"me", "a", "s"}
+    assert {one.id for one in membership.placement_candidates(0.0, 600)} == {"me", "a", "s", "new"}
+    assert {one.id for one in membership.placement_candidates(595.0, 600)} == {"me", "a", "s"}
     membership.drain()
-    assert {one.id for one in membership.owners_candidates(0.0, 600)} == {"a", "s", "new"}
+    assert {one.id for one in membership.placement_candidates(0.0, 600)} == {"a", "s", "new"}
     membership.drain(False)
-    assert ("a", 2.0, "z") in membership.owners_candidates(0.0, 600)
-    assert {one.id for one in membership.owners_candidates(0.0, 600)} == {"me", "a", "s", "new"}
+    assert ("a", 2.0, "z") in membership.placement_candidates(0.0, 600)
+    assert {one.id for one in membership.placement_candidates(0.0, 600)} == {"me", "a", "s", "new"}
 
 
-def test_how_long_somebody_is_dead_travels_along() -> None:
+def test_dead_time_is_gossiped() -> None:
     membership = table(row("d", "dead", dead_s=100), row("a"))
     membership.tick(0.5)
     pass_time(membership, 0.5, 20.5)
@@ -305,7 +305,7 @@ def test_the_dead_are_probed_now_and_then() -> None:
     assert 6 <= probed.count("d") <= 24
 
 
-def test_forgetting_strikes_the_dead_only_and_for_a_while() -> None:
+def test_forget_needs_dead_member_and_expires() -> None:
     membership = table(row("a"), row("d", "dead"), timing=SwimTiming(forget_after_s=5.0))
     with pytest.raises(errors.Refused, match="alive"):
         membership.forget(0.0, "a")
@@ -327,7 +327,7 @@ def test_a_forgotten_member_that_lives_comes_back() -> None:
     assert [change.new for change in membership.merge(0.0, [row("d", "alive", 2)], "d")] == ["alive"]
 
 
-def test_a_node_that_was_off_for_days_does_not_bring_back_who_was_struck() -> None:
+def test_stale_gossip_does_not_revive_forgotten_member() -> None:
     membership = table(row("a"), row("d", "dead"))
     membership.forget(0.0, "d")
     membership.tick(2 * 86400.0)
@@ -335,27 +335,27 @@ def test_a_node_that_was_off_for_days_does_not_bring_back_who_was_struck() -> No
     assert "d" not in {one.id for one in membership.members()}
 
 
-def test_how_long_ago_somebody_left_travels_along_so_that_all_let_go_of_it() -> None:
+def test_left_rows_expire_on_all_nodes() -> None:
     first = table(row("a"), row("d", "dead", dead_s=5000), timing=SwimTiming(forget_after_s=1000.0))
     first.forget(0.0, "d")
     first.tick(900.0)
-    (told,) = [one for one in first.snapshot() if one.id == "d"]
-    assert (told.state, told.dead_s) == ("left", 900)
+    (sent,) = [one for one in first.snapshot() if one.id == "d"]
+    assert (sent.state, sent.dead_s) == ("left", 900)
     second = table(row("me2"), timing=SwimTiming(forget_after_s=1000.0))
-    second.merge(0.0, [told], "me2")
+    second.merge(0.0, [sent], "me2")
     second.tick(99.0)
     assert "d" in {one.id for one in second.snapshot()}
     for membership, now in ((first, 1001.0), (second, 101.0)):
         membership.tick(now)
-        membership.merge(now, [told._replace(dead_s=1000)], "a")
+        membership.merge(now, [sent._replace(dead_s=1000)], "a")
         assert "d" not in {one.id for one in membership.snapshot()}
         membership.updates(100, "a")
 
 
-def test_those_that_left_give_way_first_and_nobody_misses_them() -> None:
+def test_left_rows_are_evicted_first() -> None:
     membership = table(row("a"), row("b"), timing=SwimTiming(max_members=20))
-    words = ghosts(50, state="left")
-    membership.merge(0.0, [one._replace(dead_s=100 + number) for number, one in enumerate(words)], "a")
+    gossiped = ghosts(50, state="left")
+    membership.merge(0.0, [one._replace(dead_s=100 + number) for number, one in enumerate(gossiped)], "a")
     left = {one.id for one in membership.snapshot() if one.state == "left"}
     assert left == {f"ghost{number}" for number in range(7)}, "words, too, fill a half at most"
     membership.merge(0.0, [row("c", "dead"), row("e", "dead")], "a")
@@ -366,7 +366,7 @@ def test_those_that_left_give_way_first_and_nobody_misses_them() -> None:
     assert {id for id in states if states[id] == "left"} == {f"ghost{number}" for number in range(5)}, "the oldest go"
     for number in range(9, 15):
         membership.merge(0.0, [row(f"real{number}")], f"real{number}")
-    assert membership.left_out == 0, "nobody whom collection would have to wait for"
+    assert membership.rejected_rows == 0, "nobody whom collection would have to wait for"
     assert "left" not in {one.state for one in membership.snapshot()}
     membership.tick(1000.0)
     membership.updates(100, "a")
@@ -379,7 +379,7 @@ def test_leaving_is_final() -> None:
     assert membership.me.state == "left"
 
 
-def test_changes_of_this_node_are_newer_rows() -> None:
+def test_update_self_raises_incarnation() -> None:
     membership = table()
     membership.update_self(zone="east", capacity=2.0)
     assert (membership.me.incarnation, membership.me.zone, membership.me.capacity) == (101, "east", 2.0)
@@ -389,26 +389,26 @@ def test_changes_of_this_node_are_newer_rows() -> None:
     assert (membership.me.used_bytes, membership.me.free_bytes) == (5, 6)
 
 
-def test_a_member_is_believed_what_it_says_of_its_disk() -> None:
+def test_disk_fault_is_taken_only_from_its_member() -> None:
     membership = table(row("a"))
-    said = row("a")._replace(fault="read-only", fault_s=7)
-    assert Member.from_wire(said.to_wire()) == said
-    membership.merge(1.0, [said], "b")
+    report = row("a")._replace(fault="read-only", fault_s=7)
+    assert Member.from_wire(report.to_wire()) == report
+    membership.merge(1.0, [report], "b")
     assert membership.get("a") == row("a"), "others may have it from long ago"
-    membership.merge(1.0, [said], "a")
-    assert membership.get("a") == said
+    membership.merge(1.0, [report], "a")
+    assert membership.get("a") == report
     membership.merge(2.0, [row("a")], "a")
     assert membership.get("a") == row("a")
 
 
-def test_a_full_table_refuses_strangers_and_still_hears_of_friends() -> None:
+def test_full_table_rejects_new_members_but_updates_known() -> None:
     membership = table(*(row(f"n{number}") for number in range(20)), timing=SwimTiming(max_members=10))
     assert len(membership.members()) == 10
-    assert membership.left_out == 11
+    assert membership.rejected_rows == 11
     assert [change.new for change in membership.merge(0.0, [row("n3", "dead")], "n1")] == ["dead"]
 
 
-def test_syncs_are_due_on_a_timer_and_at_once_with_who_came_back() -> None:
+def test_sync_is_periodic_and_immediate_on_rejoin() -> None:
     membership = table(row("a"), row("d", "dead"))
     times = []
     for step in range(3000):
@@ -429,24 +429,24 @@ def ghosts(count: int, start: int = 0, state: str = "alive") -> list[Member]:
     return [row(f"ghost{number}", state, capacity=10_000.0) for number in range(start, start + count)]
 
 
-def test_ten_thousand_ghosts_are_words_and_take_no_place() -> None:
+def test_invented_members_stay_out_of_table() -> None:
     membership = table(row("a"), row("evil"))
     for start in range(0, 10_000, 100):
         assert membership.merge(0.0, ghosts(100, start), "evil") == []
     assert {one.id for one in membership.snapshot()} == {"me", "a", "evil"}
-    assert {one.id for one in membership.owners_candidates(0.0, 600)} == {"me", "a", "evil"}
+    assert {one.id for one in membership.placement_candidates(0.0, 600)} == {"me", "a", "evil"}
     assert membership.updates(100, "a") == []
     assert len(membership._unconfirmed) == SwimTiming().max_members
-    assert membership.left_out == 0, "the table itself has room"
-    assert len(membership.unmet()) == SwimTiming().max_members
+    assert membership.rejected_rows == 0, "the table itself has room"
+    assert len(membership.unconfirmed()) == SwimTiming().max_members
     assert [change.new for change in membership.merge(0.0, [row("new")], "new")] == ["alive"], "it came itself"
 
 
-def test_who_was_told_of_and_answers_is_a_member() -> None:
+def test_unconfirmed_member_joins_once_reached() -> None:
     membership = table(row("a"))
     membership.merge(0.0, [row("new"), row("ghost")], "a")
     for _ in range(2):
-        target = membership.next_unauthenticated(0.0)
+        target = membership.next_unconfirmed(0.0)
         assert target is not None
         if target.id == "new":
             membership.merge(0.1, [row("new")], "new")
@@ -454,96 +454,98 @@ def test_who_was_told_of_and_answers_is_a_member() -> None:
         else:
             membership.probe_failed(0.1, "ghost")
             assert membership.indirect_failed(0.1, "ghost") == []
-    assert membership.next_unauthenticated(0.2) is None
+    assert membership.next_unconfirmed(0.2) is None
     assert {one.id for one in membership.members()} == {"me", "a", "new"}
     assert len(membership._unconfirmed) == 0
-    assert [told.row.id for told in membership.unmet()] == ["ghost"], "it may exist: nothing is collected meanwhile"
+    assert [sent.row.id for sent in membership.unconfirmed()] == ["ghost"], (
+        "it may exist: nothing is collected meanwhile"
+    )
     membership.merge(500.0, [row("ghost")], "a")
-    membership.next_unauthenticated(500.0)
+    membership.next_unconfirmed(500.0)
     membership.indirect_failed(500.0, "ghost")
     membership.tick(1000.0)
-    assert len(membership.unmet()) == 1
+    assert len(membership.unconfirmed()) == 1
     membership.tick(1200.0)
-    assert membership.unmet() == []
+    assert membership.unconfirmed() == []
 
 
-def test_who_was_not_reached_and_comes_by_itself_is_met() -> None:
+def test_direct_contact_confirms_member() -> None:
     membership = table(row("a"))
     membership.merge(0.0, [row("new")], "a")
-    membership.next_unauthenticated(0.0)
+    membership.next_unconfirmed(0.0)
     membership.indirect_failed(0.5, "new")
     membership.merge(1.0, [row("new")], "new")
-    assert membership.unmet() == []
+    assert membership.unconfirmed() == []
 
 
 @pytest.mark.parametrize("is_told_first", [True, False])
-def test_who_was_struck_holds_nothing_up_though_somebody_who_was_off_still_tells_of_it(is_told_first: bool) -> None:
+def test_forgotten_member_is_not_unconfirmed(is_told_first: bool) -> None:
     membership = table(row("a"), row("was-off"))
-    news = [([row("d")], "was-off"), ([row("d", "left")], "a")]
-    for rows, teller in news if is_told_first else reversed(news):
-        membership.merge(0.0, rows, teller)
-    while (target := membership.next_unauthenticated(0.1)) is not None:
+    broadcasts = [([row("d")], "was-off"), ([row("d", "left")], "a")]
+    for rows, source in broadcasts if is_told_first else reversed(broadcasts):
+        membership.merge(0.0, rows, source)
+    while (target := membership.next_unconfirmed(0.1)) is not None:
         membership.indirect_failed(0.2, target.id)
-    assert membership.unmet() == []
+    assert membership.unconfirmed() == []
     membership.merge(0.3, [row("d", incarnation=2)], "was-off")
-    assert [told.row.id for told in membership.unmet()] == ["d"], "it came back since"
+    assert [sent.row.id for sent in membership.unconfirmed()] == ["d"], "it came back since"
 
 
-def test_who_cannot_be_met_is_remembered_within_bounds() -> None:
+def test_unreached_list_is_bounded() -> None:
     membership = table(row("evil"), timing=SwimTiming(max_members=20))
     for number in range(100):
         membership.merge(0.0, ghosts(1, number), "evil")
-        membership.next_unauthenticated(0.0)
+        membership.next_unconfirmed(0.0)
         membership.indirect_failed(0.0, f"ghost{number}")
-    assert len(membership.unmet()) == 20
+    assert len(membership.unconfirmed()) == 20
 
 
-def test_a_helper_can_vouch_for_whom_another_one_told_of() -> None:
+def test_indirect_probe_confirms_member() -> None:
     membership = table(row("teller"), row("helper"))
     membership.merge(0.0, [row("new")], "teller")
-    assert membership.next_unauthenticated(0.0) == row("new")
+    assert membership.next_unconfirmed(0.0) == row("new")
     assert [one.id for one in membership.probe_failed(0.1, "new")] == ["helper"], "not who told of it"
     assert [change.new for change in membership.indirect_ok(0.1, "new")] == ["alive"]
     assert membership.get("new") == row("new")
 
 
-def test_a_stall_loses_no_place_on_the_list() -> None:
+def test_stall_leaks_no_unconfirmed_entry() -> None:
     membership = table(row("a"))
     membership.merge(0.0, [row("new")], "a")
-    membership.next_unauthenticated(0.0)
+    membership.next_unconfirmed(0.0)
     membership.tick(100.0)
     membership.indirect_failed(100.0, "new")
     assert len(membership._unconfirmed) == 0
 
 
-def test_the_dead_that_were_never_met_fill_a_half_and_own_nothing() -> None:
+def test_unproven_dead_rows_are_capped_and_own_nothing() -> None:
     membership = table(row("a"), row("evil"), timing=SwimTiming(max_members=20))
     membership.merge(0.0, ghosts(50, state="dead"), "evil")
     assert sum(one.state == "dead" for one in membership.members()) < 10
-    assert {one.id for one in membership.owners_candidates(0.0, 600)} == {"me", "a", "evil"}
+    assert {one.id for one in membership.placement_candidates(0.0, 600)} == {"me", "a", "evil"}
     assert membership.updates(10, "a") == []
     membership.merge(0.0, [one._replace(state="alive", incarnation=9) for one in ghosts(50)], "evil")
     assert sum(one.is_reachable for one in membership.members()) == 3, "to be called alive takes more than words, too"
     for number in range(30):
         membership.merge(0.0, [row(f"real{number}")], f"real{number}")
     assert sum(one.name.startswith("name-real") for one in membership.members()) == 17, "words give way"
-    assert membership.left_out > 0
+    assert membership.rejected_rows > 0
 
 
 @given(st.lists(MEMBERS, max_size=5), st.integers(0, 2**53), st.integers(0, MAX_INCARNATION))
-def test_whatever_is_heard_can_be_told(rows: list[Member], later_s: int, dead_s: int) -> None:
+def test_accepted_rows_can_be_resent(rows: list[Member], later_s: int, dead_s: int) -> None:
     """One invalid row would make others reject the whole message, and so cut this node off from the cluster."""
     membership = table(row("a"))
-    heard = [Member.from_wire(one._replace(dead_s=dead_s).to_wire()) for one in rows]
-    for source in ("", "a", *(one.id for one in heard)):
-        membership.merge(0.0, heard, source)
+    received = [Member.from_wire(one._replace(dead_s=dead_s).to_wire()) for one in rows]
+    for source in ("", "a", *(one.id for one in received)):
+        membership.merge(0.0, received, source)
     membership.tick(float(later_s))
     for one in [*membership.snapshot(), *membership.updates(100, "a")]:
         assert Member.from_wire(one.to_wire()) == one
 
 
-def test_nobody_was_dead_when_it_was_seen_here() -> None:
+def test_dead_time_is_capped_by_last_contact() -> None:
     membership = table(row("a"), row("evil"))
     membership.merge(50.0, [], "a")
     membership.merge(60.0, [row("a", "dead", dead_s=10**9)], "evil")
-    assert "a" in {one.id for one in membership.owners_candidates(60.0, 600)}
+    assert "a" in {one.id for one in membership.placement_candidates(60.0, 600)}

@@ -14,13 +14,13 @@ from p2pfs import errors
 from p2pfs.core.swim import revocation
 from p2pfs.core.swim.member import Member
 from p2pfs.core.swim.membership import Membership, SwimTiming
-from p2pfs.core.swim.revocation import MAX_IDS, MAX_NEWS, Revocations
+from p2pfs.core.swim.revocation import MAX_BROADCASTS, MAX_IDS, Revocations
 from p2pfs.store.meta.revoked_file import COPIES, FILE, load_revoked, repair_revoked, save_revoked
 
 IDS = st.lists(st.sampled_from([letter * 32 for letter in "abcdefgh234567"]), max_size=20)
 
 
-def many(count: int, first: int = 0) -> list[str]:
+def make_ids(count: int, first: int = 0) -> list[str]:
     alphabet = "abcdefghijklmnopqrstuvwxyz234567"
     return [
         "".join(alphabet[number >> shift & 31] for shift in range(0, 160, 5)) for number in range(first, first + count)
@@ -30,7 +30,7 @@ def many(count: int, first: int = 0) -> list[str]:
 # --- the grow-only set -------------------------------------------------------------------------------
 
 @given(st.lists(IDS, max_size=5), st.randoms(use_true_random=False))
-def test_in_whatever_order_and_however_often_the_union_comes_out(
+def test_merge_is_union(
     lists: list[list[str]], chance: random.Random
 ) -> None:
     union = set().union(*lists)
@@ -47,32 +47,32 @@ def test_in_whatever_order_and_however_often_the_union_comes_out(
 
 
 @given(st.lists(st.tuples(st.integers(0, 2 * MAX_IDS), st.integers(0, MAX_IDS)), max_size=4))
-def test_it_is_bounded_and_what_is_on_it_stays(floods: list[tuple[int, int]]) -> None:
-    revoked = Revocations(many(3, 100_000))
+def test_list_is_bounded_and_never_evicts(floods: list[tuple[int, int]]) -> None:
+    revoked = Revocations(make_ids(3, 100_000))
     before = set(revoked.all())
     for first, count in floods:
-        new = revoked.merge(many(count, first))
+        new = revoked.merge(make_ids(count, first))
         assert before | set(new) == set(revoked.all())
         before = set(revoked.all())
     assert len(revoked) <= MAX_IDS
-    assert set(many(3, 100_000)) <= before
+    assert set(make_ids(3, 100_000)) <= before
 
 
 def test_one_too_many_is_refused_and_counted() -> None:
-    revoked = Revocations(many(MAX_IDS + 2))
+    revoked = Revocations(make_ids(MAX_IDS + 2))
     assert (len(revoked), revoked.refused) == (MAX_IDS, 2)
 
 
-@given(st.integers(1, 5), st.integers(1, 3 * MAX_NEWS))
-def test_each_is_told_as_often_as_wanted(times: int, count: int) -> None:
-    revoked = Revocations(many(count))
-    told: dict[str, int] = {}
-    while news := revoked.news(times):
-        assert len(news) <= MAX_NEWS
-        for id in news:
-            told[id] = told.get(id, 0) + 1
-    assert told == dict.fromkeys(many(count), times)
-    assert revoked.all() == sorted(many(count))
+@given(st.integers(1, 5), st.integers(1, 3 * MAX_BROADCASTS))
+def test_retransmit_count(times: int, count: int) -> None:
+    revoked = Revocations(make_ids(count))
+    sent: dict[str, int] = {}
+    while broadcasts := revoked.broadcasts(times):
+        assert len(broadcasts) <= MAX_BROADCASTS
+        for id in broadcasts:
+            sent[id] = sent.get(id, 0) + 1
+    assert sent == dict.fromkeys(make_ids(count), times)
+    assert revoked.all() == sorted(make_ids(count))
 
 
 # --- wire encoding -----------------------------------------------------------------------------------
@@ -81,7 +81,7 @@ JSON = st.recursive(st.none() | st.booleans() | st.integers() | st.text(), lambd
 
 
 @given(IDS)
-def test_what_is_sent_is_what_comes(ids: list[str]) -> None:
+def test_wire_round_trip(ids: list[str]) -> None:
     assert revocation.from_wire(revocation.to_wire(ids)) == ids
 
 
@@ -89,7 +89,7 @@ def test_what_is_sent_is_what_comes(ids: list[str]) -> None:
     "a" * 32, {}, None, 1, ["a" * 31], ["A" * 32], ["a" * 31 + "\n"], ["a" * 33], [["a"]], [1], ["1" * 32],
     ["a" * 32] * (MAX_IDS + 1),
 ])
-def test_another_field_is_a_protocol_error(value: Any) -> None:
+def test_invalid_field_is_protocol_error(value: Any) -> None:
     with pytest.raises(errors.ProtocolError):
         revocation.from_wire({"revoked": value})
 
@@ -119,17 +119,17 @@ def table(*rows: Member) -> Membership:
 
 
 @pytest.mark.parametrize("state", ["alive", "suspect", "dead"])
-def test_who_is_revoked_is_struck_alive_or_not(state: str) -> None:
+def test_revoked_member_is_removed_in_any_state(state: str) -> None:
     membership = table(row(A, state), row(B))
     changes = membership.revoke(1.0, [A])
     assert [(change.member.id, change.new) for change in changes] == [(A, "left")]
     assert [member.id for member in membership.members()] == [membership.me.id, B]
-    assert {candidate.id for candidate in membership.owners_candidates(1.0, 600.0)} == {membership.me.id, B}
+    assert {candidate.id for candidate in membership.placement_candidates(1.0, 600.0)} == {membership.me.id, B}
     assert membership.revoke(2.0, [A]) == []
 
 
 @given(st.lists(st.tuples(st.sampled_from(["alive", "suspect", "dead", "left"]), st.integers(0, 50)), max_size=10))
-def test_no_row_brings_it_back(rows: list[tuple[str, int]]) -> None:
+def test_revoked_member_cannot_return(rows: list[tuple[str, int]]) -> None:
     membership = table(row(A), row(B))
     membership.revoke(1.0, [A])
     for number, (state, incarnation) in enumerate(rows):
@@ -140,37 +140,37 @@ def test_no_row_brings_it_back(rows: list[tuple[str, int]]) -> None:
     assert all(target.id == B for target in (membership.next_probe(1e6) for _ in range(5)) if target)
 
 
-def test_an_id_that_nobody_knows_does_not_get_in_later() -> None:
+def test_revoked_unknown_id_cannot_join() -> None:
     membership = table(row(B))
     assert membership.revoke(1.0, [A]) == []
     membership.merge(2.0, [row(A)], B)
     membership.merge(2.0, [row(A)], A)
     assert membership.get(A) is None
-    assert membership.next_unauthenticated(3.0) is None, "nor is it called because others tell of it"
+    assert membership.next_unconfirmed(3.0) is None, "nor is it called because others tell of it"
 
 
-def test_whom_others_told_of_is_not_met_once_it_is_revoked() -> None:
+def test_revoke_drops_unconfirmed_member() -> None:
     membership = table(row(B))
     membership.merge(1.0, [row(A)], B)
-    being_met = membership.next_unauthenticated(2.0)
-    assert being_met is not None
+    target = membership.next_unconfirmed(2.0)
+    assert target is not None
     membership.revoke(3.0, [A])
-    assert membership.unmet() == [], "no collection waits for it"
-    assert membership.indirect_ok(4.0, being_met.id) == [], "a helper that does not know yet reached it"
+    assert membership.unconfirmed() == [], "no collection waits for it"
+    assert membership.indirect_ok(4.0, target.id) == [], "a helper that does not know yet reached it"
     assert membership.get(A) is None
 
 
-def test_it_travels_with_probes_a_bounded_number_of_times() -> None:
+def test_piggybacking_is_bounded() -> None:
     membership = table(row(A), row(B))
     membership.revoke(1.0, [A])
-    told = [membership.revoked_updates() for _ in range(20)]
-    assert told[0] == [A]
-    assert told[-1] == []
+    sent = [membership.revoked_updates() for _ in range(20)]
+    assert sent[0] == [A]
+    assert sent[-1] == []
 
 
 # --- on disk -----------------------------------------------------------------------------------------
 
-def test_the_list_comes_back(tmp_path: Path) -> None:
+def test_file_round_trip(tmp_path: Path) -> None:
     assert load_revoked(tmp_path) == []
     save_revoked(tmp_path, [A])
     save_revoked(tmp_path, [A, B])
@@ -179,20 +179,20 @@ def test_the_list_comes_back(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", COPIES)
-def test_an_older_copy_lets_nobody_in_again(tmp_path: Path, name: str) -> None:
+def test_stale_copy_is_repaired(tmp_path: Path, name: str) -> None:
     save_revoked(tmp_path, [A, B])
     (tmp_path / name).write_text(f"{A}\n")
     repair_revoked(tmp_path, load_revoked(tmp_path))
     assert (tmp_path / name).read_text() == f"{A}\n{B}\n"
 
 
-def test_a_full_list_comes_back_whole(tmp_path: Path) -> None:
-    save_revoked(tmp_path, many(MAX_IDS))
-    assert load_revoked(tmp_path) == many(MAX_IDS)
+def test_full_list_round_trip(tmp_path: Path) -> None:
+    save_revoked(tmp_path, make_ids(MAX_IDS))
+    assert load_revoked(tmp_path) == make_ids(MAX_IDS)
 
 
 @given(st.binary(max_size=200))
-def test_any_bytes_in_the_file_cost_the_lines_they_are_in(
+def test_corruption_affects_only_its_lines(
     tmp_path_factory: pytest.TempPathFactory, data: bytes
 ) -> None:
     folder = tmp_path_factory.mktemp("revoked")

@@ -27,11 +27,11 @@ def test_each_accuser_counts_once_and_only_the_first_ones() -> None:
 
 def test_local_health_is_bounded() -> None:
     health = LocalHealth()
-    health.better()
+    health.improve()
     assert health.multiplier == 1
     for _ in range(20):
-        health.worse()
+        health.degrade()
     assert health.multiplier == MAX_LOCAL_HEALTH + 1
     for _ in range(20):
-        health.better()
+        health.improve()
     assert health.multiplier == 1

@@ -13,24 +13,24 @@ from p2pfs import errors
 from p2pfs.core.auth.rights import ROLES, Right
 from p2pfs.gateway.common import ttl_cache
 from p2pfs.gateway.common.authentication import Authenticator
-from p2pfs.gateway.common.node_client import Admitted
+from p2pfs.gateway.common.node_client import TokenInfo
 
 NOTHING = Right(0)
 COOKIE = "p2pfs-4880=good"
 
 
-class Node:
+class FakeNode:
     """A fake node that accepts one token."""
 
     def __init__(self) -> None:
-        self.asked = 0
+        self.calls = 0
         self.good = "good"
 
-    def admit(self, token: str) -> Admitted:
-        self.asked += 1
+    def admit(self, token: str) -> TokenInfo:
+        self.calls += 1
         if token != self.good:
             raise errors.IdentityRefused("no")
-        return Admitted("id", "admin", int(time.time()) + 3600)
+        return TokenInfo("id", "admin", int(time.time()) + 3600)
 
 
 def rights(
@@ -40,14 +40,14 @@ def rights(
     """Return the rights that such a request gets."""
     given = {name.replace("_", "-"): value for name, value in headers.items()}
     builder = EnvironBuilder(method=method, headers={"Host": host, **given}, base_url=f"{scheme}://{host}/")
-    node: Any = Node()
+    node: Any = FakeNode()
     return Authenticator(node, anonymous, names).rights(Request(builder.get_environ()))
 
 
 @pytest.mark.parametrize(
     "header", ["Basic Z29vZA==", "Basic !", "Digest x=y", "good", "Bearer", "Bearer ", "Bearer no"]
 )
-def test_another_kind_of_authorization_is_refused_and_is_not_nobody(header: str) -> None:
+def test_invalid_authorization_is_rejected(header: str) -> None:
     with pytest.raises(errors.IdentityRefused):
         rights(Authorization=header)
 
@@ -70,7 +70,7 @@ def test_a_token_counts_for_programs_and_a_cookie_for_browsers() -> None:
     ({}, False),
 ])
 @pytest.mark.parametrize("method", ["POST", "PUT", "DELETE", "PATCH"])
-def test_only_our_own_pages_change_anything_by_a_cookie(method: str, headers: dict[str, str], is_ours: bool) -> None:
+def test_cookie_writes_need_same_origin(method: str, headers: dict[str, str], is_ours: bool) -> None:
     assert rights(Cookie=COOKIE, **headers)
     if is_ours:
         assert rights(method, Cookie=COOKIE, **headers) == ROLES["admin"]
@@ -80,12 +80,12 @@ def test_only_our_own_pages_change_anything_by_a_cookie(method: str, headers: di
     assert rights(method, Authorization="Bearer good", **headers) == ROLES["admin"], "no browser adds a token by itself"
 
 
-def test_without_https_nobody_speaks_for_a_door_that_has_it() -> None:
+def test_http_origin_is_rejected_over_https() -> None:
     with pytest.raises(errors.Forbidden):
         rights("POST", scheme="https", Cookie=COOKIE, Origin="http://127.0.0.1:4880")
 
 
-def test_a_page_elsewhere_sends_nothing_without_a_cookie_either() -> None:
+def test_anonymous_cross_origin_write_is_rejected() -> None:
     assert rights("POST") == ROLES["read"], "a program"
     with pytest.raises(errors.Forbidden):
         rights("POST", Origin="http://elsewhere.example")
@@ -97,19 +97,19 @@ def test_a_page_elsewhere_sends_nothing_without_a_cookie_either() -> None:
     ("Files.Example.Org.:443", True), ("elsewhere.example:4880", False), ("example.org", False),
     ("127.0.0.1.elsewhere.example", False),
 ])
-def test_a_name_that_a_stranger_pointed_here_shows_him_nothing(host: str, may: bool) -> None:
+def test_dns_rebinding_gets_no_rights(host: str, may: bool) -> None:
     assert rights(host=host, names="files.example.org other.example") == (ROLES["read"] if may else NOTHING)
     assert rights(host=host, Authorization="Bearer good") == ROLES["admin"]
 
 
-def test_a_token_that_was_taken_back_opens_nothing_soon(monkeypatch: pytest.MonkeyPatch) -> None:
-    node: Any = Node()
-    door = Authenticator(node, "none")
+def test_revoked_token_expires_from_cache(monkeypatch: pytest.MonkeyPatch) -> None:
+    node: Any = FakeNode()
+    authenticator = Authenticator(node, "none")
     request = Request(EnvironBuilder(headers={"Authorization": "Bearer good"}).get_environ())
-    assert door.rights(request) == door.rights(request) == ROLES["admin"]
-    assert node.asked == 1
+    assert authenticator.rights(request) == authenticator.rights(request) == ROLES["admin"]
+    assert node.calls == 1
     node.good = ""
     now = time.monotonic()
-    monkeypatch.setattr(ttl_cache.time, "monotonic", lambda: now + ttl_cache.HOLDS_S + 1)
+    monkeypatch.setattr(ttl_cache.time, "monotonic", lambda: now + ttl_cache.MAX_STALE_S + 1)
     with pytest.raises(errors.IdentityRefused):
-        door.rights(request)
+        authenticator.rights(request)

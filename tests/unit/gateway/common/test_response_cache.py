@@ -12,7 +12,7 @@ from werkzeug.test import Client
 from p2pfs.core.ipld.cid import CID
 from p2pfs.gateway.common import response_cache, ttl_cache
 from p2pfs.gateway.common.authentication import Authenticator
-from p2pfs.gateway.common.node_client import Admitted, NodeClient, Resolved
+from p2pfs.gateway.common.node_client import NodeClient, Resolved, TokenInfo
 from p2pfs.gateway.router import Router
 
 DATA = b"0123456789"
@@ -39,55 +39,55 @@ class FakeNode:
     """A fake node with one file."""
 
     def __init__(self) -> None:
-        self.asked = 0
-        self.meanwhile: Callable[[], None] = lambda: None
+        self.calls = 0
+        self.on_resolve: Callable[[], None] = lambda: None
 
     def resolve(self, ref: str) -> Resolved:
-        self.asked += 1
-        self.meanwhile()
+        self.calls += 1
+        self.on_resolve()
         return Resolved(FILE, "file", len(DATA), [FILE])
 
     def read(self, ref: CID, start: int, length: int) -> Iterator[bytes]:
         return iter([DATA[start : start + length]])
 
-    def admit(self, token: str) -> Admitted:
-        return Admitted("id", "read", 2**40)
+    def admit(self, token: str) -> TokenInfo:
+        return TokenInfo("id", "read", 2**40)
 
 
-def visitor(node: FakeNode, anonymous: str) -> Client:
-    site = Router(cast("NodeClient", node))
-    site.authenticator = Authenticator(cast("NodeClient", node), anonymous)
-    return Client(site)
+def make_client(node: FakeNode, anonymous: str) -> Client:
+    router = Router(cast("NodeClient", node))
+    router.authenticator = Authenticator(cast("NodeClient", node), anonymous)
+    return Client(router)
 
 
-def test_what_caches_may_keep_is_asked_of_the_node_once_a_moment(now: list[float]) -> None:
+def test_cacheable_response_is_reused_until_expiry(now: list[float]) -> None:
     node = FakeNode()
-    client = visitor(node, "read")
+    client = make_client(node, "read")
     first, second = client.get(PATH), client.get(PATH)
-    assert (first.data, second.data, node.asked) == (DATA, DATA, 1)
+    assert (first.data, second.data, node.calls) == (DATA, DATA, 1)
     assert list(first.headers) == list(second.headers)
     part = client.get(PATH, headers={"Range": "bytes=2-3"})
     assert (part.status_code, part.data) == (206, b"23")
     assert client.get(PATH, headers={"If-None-Match": f'"{FILE}"'}).status_code == 304
     assert client.get(PATH, headers={"Accept": "application/vnd.ipld.raw"}).headers["Etag"] == f'"{FILE}.raw"'
     assert client.head(PATH).data == b""
-    node.asked = 0
-    now[0] += response_cache.KEPT_S + 0.1
-    assert (client.get(PATH).data, node.asked) == (DATA, 1)
+    node.calls = 0
+    now[0] += response_cache.TTL_S + 0.1
+    assert (client.get(PATH).data, node.calls) == (DATA, 1)
 
 
-def test_who_comes_while_an_answer_is_renewed_does_not_wait(now: list[float]) -> None:
+def test_refresh_does_not_block_other_requests(now: list[float]) -> None:
     node = FakeNode()
-    client = visitor(node, "read")
+    client = make_client(node, "read")
     client.get(PATH)
     others: list[bytes] = []
-    node.meanwhile = lambda: others.append(client.get(PATH).data)
-    now[0] += response_cache.DUE_S + 0.1
+    node.on_resolve = lambda: others.append(client.get(PATH).data)
+    now[0] += response_cache.REFRESH_AFTER_S + 0.1
     assert client.get(PATH).data == DATA
-    assert (others, node.asked) == ([DATA], 2)
+    assert (others, node.calls) == ([DATA], 2)
 
 
-def test_an_answer_is_for_those_who_may_read(now: list[float]) -> None:
-    client = visitor(FakeNode(), "none")
+def test_cached_response_needs_read_permission(now: list[float]) -> None:
+    client = make_client(FakeNode(), "none")
     assert client.get(PATH, headers={"Authorization": "Bearer x"}).data == DATA
     assert client.get(PATH).status_code == 401

@@ -27,7 +27,7 @@ def test_one_range(header: str, size: int, selected: tuple[int, int] | None) -> 
 @pytest.mark.parametrize(("header", "size"), [
     ("bytes=10-", 10), ("bytes=-0", 10), (f"bytes={HUGE}-", 10), ("bytes=0-", 0), ("bytes=-0", 0),
 ], ids=lambda it: str(it)[:20])
-def test_a_range_without_a_byte(header: str, size: int) -> None:
+def test_unsatisfiable_range(header: str, size: int) -> None:
     with pytest.raises(Unsatisfiable):
         single_range({"range": header}, CURRENT, size)
 

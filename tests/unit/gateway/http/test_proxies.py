@@ -6,7 +6,7 @@ import pytest
 
 from p2pfs import errors
 from p2pfs.config import kinds
-from p2pfs.gateway.http.proxies import MAX_HOPS, UNKNOWN, Proxies, sources
+from p2pfs.gateway.http.proxies import MAX_HOPS, UNKNOWN, Proxies, source_addresses
 
 PROXIES = Proxies(kinds.NETWORKS.parse("10.0.0.0/24, ::1"))
 FOR, PROTO = "x-forwarded-for", "x-forwarded-proto"
@@ -20,7 +20,7 @@ FOR, PROTO = "x-forwarded-for", "x-forwarded-proto"
 ])
 def test_the_client_is_the_rightmost_address_that_is_not_trusted(header: str, client: str) -> None:
     for peer in ("10.0.0.1", "::ffff:10.0.0.1", "::1"):
-        assert sources(PROXIES.origin(peer, {FOR: header, "x-real-ip": "10.9.9.9"})) == (client,)
+        assert source_addresses(PROXIES.origin(peer, {FOR: header, "x-real-ip": "10.9.9.9"})) == (client,)
 
 
 @pytest.mark.parametrize(("fields", "scheme"), [
@@ -31,8 +31,8 @@ def test_a_request_is_secure_only_if_every_hop_was(fields: dict[str, str], schem
     assert PROXIES.origin("10.0.0.1", fields).get("wsgi.url_scheme") == scheme
 
 
-def test_a_trusted_proxy_that_names_no_client_does_not_lend_its_address() -> None:
-    assert sources(PROXIES.origin("10.0.0.1", {})) == (UNKNOWN,)
+def test_trusted_proxy_without_header_gives_unknown_client() -> None:
+    assert source_addresses(PROXIES.origin("10.0.0.1", {})) == (UNKNOWN,)
 
 
 @pytest.mark.parametrize(("fields", "claimed"), [
@@ -43,7 +43,7 @@ def test_other_peers_keep_their_address_and_add_those_they_name(
     fields: dict[str, str], claimed: tuple[str, ...]
 ) -> None:
     origin = PROXIES.origin("::ffff:10.0.1.1", {**fields, PROTO: "https"})
-    assert sources(origin) == ("10.0.1.1", *claimed) and "wsgi.url_scheme" not in origin
+    assert source_addresses(origin) == ("10.0.1.1", *claimed) and "wsgi.url_scheme" not in origin
 
 
 @pytest.mark.parametrize("text", ["localhost", "10.0.0.1/24", "0.0.0.0/0", "::/0", "10.0.0.1:80"])

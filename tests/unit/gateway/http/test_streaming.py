@@ -13,7 +13,7 @@ from p2pfs.net import partial_send
 PIECE = bytes(1024 * 1024)
 
 
-def test_a_client_on_a_slow_line_does_not_keep_its_turn(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_slow_client_gives_up_its_slot(monkeypatch: pytest.MonkeyPatch) -> None:
     now = [0.0]
 
     def send(data: memoryview, flags: int) -> int:
@@ -22,8 +22,8 @@ def test_a_client_on_a_slow_line_does_not_keep_its_turn(monkeypatch: pytest.Monk
 
     monkeypatch.setattr(partial_send, "time", SimpleNamespace(monotonic=lambda: now[0]))
     sock: Any = SimpleNamespace(settimeout=lambda _: None, send=send)
-    content = streaming.Content(lambda start, length: iter([PIECE]), 0, len(PIECE))
-    assert not content._turn(sock, len(PIECE))
+    content = streaming.RangeBody(lambda start, length: iter([PIECE]), 0, len(PIECE))
+    assert not content._send_window(sock, len(PIECE))
     assert 0 < len(PIECE) - content.length < len(PIECE)
     streaming.send(sock, PIECE)  # without a slot to give up, only a stall disconnects a client
     assert now[0] > 10

@@ -8,49 +8,49 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from p2pfs.gateway.s3.addressing import Address, check_bucket, locate
+from p2pfs.gateway.s3.addressing import S3Address, check_bucket, parse_address
 from p2pfs.gateway.s3.error_codes import S3Error
 
 
 @pytest.mark.parametrize(("path", "host", "wanted"), [
-    ("/", "", Address()),
-    ("/bucket", "", Address("bucket")),
-    ("/bucket/", "", Address("bucket")),
-    ("/bucket//a/", "", Address("bucket", "/a/")),
-    ("/bucket/a%2Fb%2525+c", "", Address("bucket", "a/b%25+c")),
-    ("/bucket/../x", "", Address("bucket", "../x")),
-    ("/bucket/\xc3\xbc", "", Address("bucket", "ü")),
-    ("/key", "127.0.0.1:4881", Address("key")),
-    ("/a/b", "Bucket.s3.example.com:443", Address("bucket", "a/b", True)),
-    ("/", "a.b.s3.example.com", Address("a.b", "", True)),
-    ("/bucket/a", "s3.example.com", Address("bucket", "a")),
-    ("/bucket/a", "xs3.example.com", Address("bucket", "a")),
+    ("/", "", S3Address()),
+    ("/bucket", "", S3Address("bucket")),
+    ("/bucket/", "", S3Address("bucket")),
+    ("/bucket//a/", "", S3Address("bucket", "/a/")),
+    ("/bucket/a%2Fb%2525+c", "", S3Address("bucket", "a/b%25+c")),
+    ("/bucket/../x", "", S3Address("bucket", "../x")),
+    ("/bucket/\xc3\xbc", "", S3Address("bucket", "ü")),
+    ("/key", "127.0.0.1:4881", S3Address("key")),
+    ("/a/b", "Bucket.s3.example.com:443", S3Address("bucket", "a/b", True)),
+    ("/", "a.b.s3.example.com", S3Address("a.b", "", True)),
+    ("/bucket/a", "s3.example.com", S3Address("bucket", "a")),
+    ("/bucket/a", "xs3.example.com", S3Address("bucket", "a")),
 ])
-def test_addresses(path: str, host: str, wanted: Address) -> None:
-    assert locate(path, host, ["s3.example.com"]) == wanted
+def test_addresses(path: str, host: str, wanted: S3Address) -> None:
+    assert parse_address(path, host, ["s3.example.com"]) == wanted
 
 
 @given(st.text("a/%+?#\0\n\x7f\xa0ü\uffff\U0001f600", min_size=1, max_size=256))
 def test_a_key_is_any_text(key: str) -> None:
-    assert locate("/b/" + quote(key)).key == key
+    assert parse_address("/b/" + quote(key)).key == key
 
 
-def test_keys_that_cannot_be() -> None:
-    assert locate("/b/" + "%C3%BC" * 512).key == "ü" * 512
+def test_invalid_keys() -> None:
+    assert parse_address("/b/" + "%C3%BC" * 512).key == "ü" * 512
     with pytest.raises(S3Error, match="KeyTooLongError"):
-        locate("/b/" + "%C3%BC" * 512 + "a")
+        parse_address("/b/" + "%C3%BC" * 512 + "a")
     for path in ("/b/%ff", "/%ff", "/b/%ED%A0%80"):
         with pytest.raises(S3Error, match="InvalidURI"):
-            locate(path)
+            parse_address(path)
 
 
 @pytest.mark.parametrize("name", ["abc", "a" * 63, "my-bucket.2", "1.2.3", "192.168.5.4.a"])
-def test_names_for_buckets(name: str) -> None:
+def test_valid_bucket_names(name: str) -> None:
     check_bucket(name)
 
 
 @pytest.mark.parametrize("name", ["", "ab", "a" * 64, "Abc", "a_b", "-abc", "abc-", "a..b", "a.-b", "a-.b", ".abc",
                                   "abc.", "192.168.5.4", "abc\n", "äbc"])
-def test_names_that_no_bucket_has(name: str) -> None:
+def test_invalid_bucket_names(name: str) -> None:
     with pytest.raises(S3Error, match="InvalidBucketName"):
         check_bucket(name)

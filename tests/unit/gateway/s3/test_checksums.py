@@ -8,35 +8,35 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from p2pfs.gateway.s3.checksums import ALGORITHMS, COMPOSITE, FULL_OBJECT, Part, combine, encode, etag
+from p2pfs.gateway.s3.checksums import ALGORITHMS, COMPOSITE, FULL_OBJECT, PartDigest, combine, encode, multipart_etag
 
 
 def digest(name: str, data: bytes) -> bytes:
-    running = ALGORITHMS[name].new()
+    hasher = ALGORITHMS[name].new()
     for at in range(0, len(data), 7):
-        running.update(data[at : at + 7])
-    return running.digest()
+        hasher.update(data[at : at + 7])
+    return hasher.digest()
 
 
 @pytest.mark.parametrize(("name", "wanted"), [
     ("CRC32", "cbf43926"), ("CRC32C", "e3069283"), ("CRC64NVME", "ae8b14860a799888"),
     ("XXHASH64", "8cb841db40e6ae83"),
 ])
-def test_the_check_value_of_the_catalogues(name: str, wanted: str) -> None:
+def test_known_check_values(name: str, wanted: str) -> None:
     assert digest(name, b"123456789").hex() == wanted
 
 
 @given(st.lists(st.binary(max_size=50), min_size=1, max_size=5))
-def test_parts_make_the_whole(pieces: list[bytes]) -> None:
+def test_part_checksums_combine(pieces: list[bytes]) -> None:
     for name, row in ALGORITHMS.items():
-        parts = [Part(digest(name, piece), len(piece)) for piece in pieces]
+        parts = [PartDigest(digest(name, piece), len(piece)) for piece in pieces]
         if FULL_OBJECT in row.types:
             assert combine(row, FULL_OBJECT, parts) == encode(digest(name, b"".join(pieces)))
         if COMPOSITE in row.types:
-            of_all = digest(name, b"".join(part.digest for part in parts))
-            assert combine(row, COMPOSITE, parts) == f"{encode(of_all)}-{len(pieces)}"
+            composite = digest(name, b"".join(part.digest for part in parts))
+            assert combine(row, COMPOSITE, parts) == f"{encode(composite)}-{len(pieces)}"
 
 
 def test_the_etag_of_parts() -> None:
     md5s = [hashlib.md5(piece).digest() for piece in (b"a", b"b")]
-    assert etag(md5s) == hashlib.md5(b"".join(md5s)).hexdigest() + "-2"
+    assert multipart_etag(md5s) == hashlib.md5(b"".join(md5s)).hexdigest() + "-2"

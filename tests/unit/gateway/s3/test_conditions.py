@@ -10,13 +10,13 @@ from p2pfs.gateway.s3.conditions import DeleteConditions, write_check
 from p2pfs.gateway.s3.error_codes import S3Error
 from p2pfs.gateway.s3.rows import Object
 
-THERE = Object("k", 1, 1_800_000_000_123, 1, cid="c", size=5, etag="abc")
-MARK = Object("k", 1, 1_800_000_000_123, 1)
+EXISTING = Object("k", 1, 1_800_000_000_123, 1, cid="c", size=5, etag="abc")
+DELETE_MARKER = Object("k", 1, 1_800_000_000_123, 1)
 
 
-def outcome(check: Any, found: Object | None) -> str:
+def outcome(check: Any, obj: Object | None) -> str:
     try:
-        check(found)
+        check(obj)
     except S3Error as error:
         return error.code
     return ""
@@ -32,7 +32,7 @@ def outcome(check: Any, found: Object | None) -> str:
 ])
 def test_writes(headers: dict[str, str], there: str, missing: str) -> None:
     check = write_check(headers, "k")
-    assert (outcome(check, THERE), outcome(check, None)) == (there, missing)
+    assert (outcome(check, EXISTING), outcome(check, None)) == (there, missing)
     assert write_check({}, "k") is None
 
 
@@ -50,12 +50,12 @@ def test_writes(headers: dict[str, str], there: str, missing: str) -> None:
         (DeleteConditions(modified="2015-01-01"), False, False),
     ],
 )
-def test_removals(wanted: DeleteConditions, holds: bool, of_mark: bool) -> None:
-    assert [outcome(wanted.check, it) for it in (THERE, MARK)] == [
+def test_deletes(wanted: DeleteConditions, holds: bool, of_mark: bool) -> None:
+    assert [outcome(wanted.check, it) for it in (EXISTING, DELETE_MARKER)] == [
         "" if allowed else "PreconditionFailed" for allowed in (holds, of_mark)]
 
 
 @pytest.mark.parametrize("wanted", [DeleteConditions(size="many"), DeleteConditions(modified="yesterday")])
-def test_what_cannot_be_read(wanted: DeleteConditions) -> None:
+def test_malformed_conditions(wanted: DeleteConditions) -> None:
     with pytest.raises(S3Error, match="InvalidArgument"):
-        wanted.check(THERE)
+        wanted.check(EXISTING)

@@ -14,19 +14,21 @@ UNTIL = "2030-01-01T00:00:00.000Z"
 UNTIL_MS = 1_893_456_000_000
 
 
-def code_of(read: Any, *arguments: Any) -> str:
+def error_code(read: Any, *arguments: Any) -> str:
     with pytest.raises(S3Error) as error:
         read(*arguments)
     return error.value.code
 
 
-def test_headers_come_back() -> None:
+def test_headers_round_trip() -> None:
     headers = {lock_documents.MODE: "COMPLIANCE", lock_documents.UNTIL: UNTIL, lock_documents.HOLD: "ON"}
-    lock = lock_documents.of_headers(headers, NOW_MS)
+    lock = lock_documents.from_headers(headers, NOW_MS)
     assert lock == {"mode": "COMPLIANCE", "until": UNTIL_MS, "hold": True}
     assert lock_documents.to_headers(lock) == headers
     assert (
-        lock_documents.of_headers({}, NOW_MS) == lock_documents.of_headers({lock_documents.HOLD: "OFF"}, NOW_MS) == {}
+        lock_documents.from_headers({}, NOW_MS)
+        == lock_documents.from_headers({lock_documents.HOLD: "OFF"}, NOW_MS)
+        == {}
     )
     assert lock_documents.to_headers({}) == {}
 
@@ -43,8 +45,8 @@ def test_headers_come_back() -> None:
         {lock_documents.MODE: "COMPLIANCE", lock_documents.UNTIL: "9999-12-31T23:59:59-12:00"},
     ],
 )
-def test_headers_that_lock_nothing_are_refused(headers: dict[str, str]) -> None:
-    assert code_of(lock_documents.of_headers, headers, NOW_MS) == "InvalidArgument"
+def test_invalid_headers(headers: dict[str, str]) -> None:
+    assert error_code(lock_documents.from_headers, headers, NOW_MS) == "InvalidArgument"
 
 
 def configuration(rule: str, is_on: str = "Enabled") -> bytes:
@@ -67,15 +69,15 @@ def test_the_default_of_a_bucket() -> None:
     ("<Mode>GOVERNANCE</Mode><Years>-1</Years>", "InvalidRetentionPeriod"),
     ("<Mode>GOVERNANCE</Mode><Years>101</Years>", "InvalidRetentionPeriod"),
 ])
-def test_defaults_that_cannot_be(rule: str, code: str) -> None:
-    assert code_of(lock_documents.read_configuration, configuration(rule)) == code
-    assert code_of(lock_documents.read_configuration, configuration(rule, "Disabled")) == "MalformedXML"
+def test_invalid_default_retention(rule: str, code: str) -> None:
+    assert error_code(lock_documents.read_configuration, configuration(rule)) == code
+    assert error_code(lock_documents.read_configuration, configuration(rule, "Disabled")) == "MalformedXML"
 
 
 def test_retention_and_hold() -> None:
     body = f"<Retention><Mode>GOVERNANCE</Mode><RetainUntilDate>{UNTIL}</RetainUntilDate></Retention>".encode()
     assert lock_documents.read_retention(body, NOW_MS) == {"mode": "GOVERNANCE", "until": UNTIL_MS}
     assert lock_documents.read_retention(b"<Retention/>", NOW_MS) == {}
-    assert code_of(lock_documents.read_retention, body, UNTIL_MS) == "MalformedXML"
+    assert error_code(lock_documents.read_retention, body, UNTIL_MS) == "MalformedXML"
     assert lock_documents.read_hold(b"<LegalHold><Status>ON</Status></LegalHold>") == {"hold": True}
-    assert code_of(lock_documents.read_hold, b"<LegalHold><Status>yes</Status></LegalHold>") == "MalformedXML"
+    assert error_code(lock_documents.read_hold, b"<LegalHold><Status>yes</Status></LegalHold>") == "MalformedXML"

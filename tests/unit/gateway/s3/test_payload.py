@@ -14,23 +14,23 @@ from hypothesis import strategies as st
 
 from p2pfs.gateway.s3.checksums import encode
 from p2pfs.gateway.s3.error_codes import S3Error
-from p2pfs.gateway.s3.payload import MAX_TRAILER_BYTES, Payload, kept_encoding
-from p2pfs.gateway.s3.signing import SigningKey, read_claim
+from p2pfs.gateway.s3.payload import MAX_TRAILER_BYTES, Payload, stored_encoding
+from p2pfs.gateway.s3.signing import SigningKey, parse_signature
 
 DATA = b"some content, " * 10
 CRC32 = encode(zlib.crc32(DATA).to_bytes(4, "big"))
 UNSIGNED, SIGNED = "STREAMING-UNSIGNED-PAYLOAD-TRAILER", "STREAMING-AWS4-HMAC-SHA256-PAYLOAD"
 
 
-class Dripping(io.BytesIO):
+class ShortReader(io.BytesIO):
     """A stream that returns short reads."""
 
-    def __init__(self, data: bytes, most: int) -> None:
+    def __init__(self, data: bytes, max_read: int) -> None:
         super().__init__(data)
-        self.most = most
+        self.max_read = max_read
 
     def read(self, size: int | None = -1, /) -> bytes:
-        return super().read(min(size or 0, self.most))
+        return super().read(min(size or 0, self.max_read))
 
 
 def read_all(payload: Payload, size: int = 1 << 20) -> bytes:
@@ -48,9 +48,9 @@ def headers(data: bytes = DATA, **others: str) -> dict[str, str]:
             "x-amz-trailer": "x-amz-checksum-crc32"} | {name.replace("_", "-"): value for name, value in others.items()}
 
 
-def code_of(body: bytes, said: dict[str, str], key: SigningKey | None = None) -> str:
+def error_code(body: bytes, fields: dict[str, str], key: SigningKey | None = None) -> str:
     with pytest.raises(S3Error) as caught:
-        read_all(Payload(io.BytesIO(body), said, key), 7)
+        read_all(Payload(io.BytesIO(body), fields, key), 7)
     return caught.value.code
 
 
@@ -66,12 +66,12 @@ def md5(data: bytes) -> str:
     ("x-amz-checksum-crc32", CRC32, "AAAAAA==", "BadDigest"),
     ("content-length", str(len(DATA)), str(len(DATA) + 1), "IncompleteBody"),
 ])
-def test_plain_bodies_are_what_their_headers_say(name: str, right: str, wrong: str, code: str) -> None:
+def test_plain_body_is_verified(name: str, right: str, wrong: str, code: str) -> None:
     assert read_all(Payload(io.BytesIO(DATA), {name: right}), 9) == DATA
-    assert code_of(DATA, {name: wrong}) == code
+    assert error_code(DATA, {name: wrong}) == code
 
 
-def test_who_stops_at_the_announced_length_has_checked_all() -> None:
+def test_last_byte_triggers_verification() -> None:
     said = {"content-length": str(len(DATA)), "content-md5": md5(b"other")}
     payload = Payload(io.BytesIO(DATA), said)
     assert payload.read(len(DATA) - 1) == DATA[:-1]
@@ -86,8 +86,8 @@ def test_no_byte_after_the_announced_length_is_read() -> None:
     assert source.read() == b"GET / HTTP/1.1"
 
 
-def test_digests_are_there_for_who_wants_them() -> None:
-    payload = Payload(io.BytesIO(DATA), {"x-amz-checksum-crc32": CRC32}, also=["MD5"])
+def test_extra_digests() -> None:
+    payload = Payload(io.BytesIO(DATA), {"x-amz-checksum-crc32": CRC32}, extra=["MD5"])
     read_all(payload)
     assert payload.digests == {"MD5": hashlib.md5(DATA).digest(), "CRC32": base64.b64decode(CRC32)}
     assert payload.algorithm is not None and payload.algorithm.name == "CRC32"
@@ -107,7 +107,7 @@ def test_digests_are_there_for_who_wants_them() -> None:
     ({"x-amz-trailer": "x-amz-checksum-crc32"}, "InvalidRequest"),
     (headers(x_amz_trailer="x-amz-checksum-crc7"), "InvalidRequest"),
 ])
-def test_headers_that_make_no_sense(said: dict[str, str], code: str) -> None:
+def test_invalid_headers(said: dict[str, str], code: str) -> None:
     with pytest.raises(S3Error) as caught:
         Payload(io.BytesIO(DATA), said)
     assert caught.value.code == code
@@ -122,7 +122,7 @@ def test_chunks_in_any_pieces(data: bytes, size: int, most: int, wanted: int, is
         del said["x-amz-decoded-content-length"]
     crc32 = encode(zlib.crc32(data).to_bytes(4, "big"))
     body = chunked(data, size, f"x-amz-checksum-crc32:{crc32}\r\n\r\n")
-    assert read_all(Payload(Dripping(body, most), said), wanted) == data
+    assert read_all(Payload(ShortReader(body, most), said), wanted) == data
 
 
 def test_the_unsigned_trailer_of_minio_go() -> None:
@@ -130,11 +130,11 @@ def test_the_unsigned_trailer_of_minio_go() -> None:
     assert read_all(Payload(io.BytesIO(body), headers())) == DATA
 
 
-def test_older_boto3_without_credentials_does_not_say_that_it_sends_chunks() -> None:
+def test_older_boto3_chunks_without_sha256_header() -> None:
     said = headers(content_encoding="gzip,aws-chunked")
     del said["x-amz-content-sha256"]
     assert read_all(Payload(io.BytesIO(chunked(DATA)), said)) == DATA
-    assert kept_encoding(said) == "gzip"
+    assert stored_encoding(said) == "gzip"
 
 
 @pytest.mark.parametrize(("body", "said", "code"), [
@@ -161,8 +161,8 @@ def test_older_boto3_without_credentials_does_not_say_that_it_sends_chunks() -> 
     (chunked(DATA), headers(x_amz_checksum_crc32="AAAAAA=="), "BadDigest"),
     (chunked(DATA), headers(x_amz_checksum_md5=md5(b"")), "BadDigest"),
 ])
-def test_chunks_that_are_none(body: bytes, said: dict[str, str], code: str) -> None:
-    assert code_of(body, said) == code
+def test_malformed_chunks(body: bytes, said: dict[str, str], code: str) -> None:
+    assert error_code(body, said) == code
 
 
 # --- signed chunks: the examples of Amazon's documentation ---------------------------------------------------------
@@ -171,16 +171,16 @@ CONTENT = b"a" * 66560
 
 
 def signed_head(kind: str, seed: str, others: dict[str, str]) -> tuple[dict[str, str], SigningKey]:
-    said = {"host": "s3.amazonaws.com", "x-amz-date": "20130524T000000Z", "x-amz-storage-class": "REDUCED_REDUNDANCY",
+    fields = {"host": "s3.amazonaws.com", "x-amz-date": "20130524T000000Z", "x-amz-storage-class": "REDUCED_REDUNDANCY",
             "x-amz-content-sha256": kind, "content-encoding": "aws-chunked", "x-amz-decoded-content-length": "66560",
             **others}
-    said["authorization"] = ("AWS4-HMAC-SHA256 Credential=AKIAIOSFODNN7EXAMPLE/20130524/us-east-1/s3/aws4_request,"
-                             f"SignedHeaders={';'.join(sorted(said))},Signature={seed}")
-    claim = read_claim("PUT", "/examplebucket/chunkObject.txt", "", said, datetime(2013, 5, 24, tzinfo=UTC))
+    fields["authorization"] = ("AWS4-HMAC-SHA256 Credential=AKIAIOSFODNN7EXAMPLE/20130524/us-east-1/s3/aws4_request,"
+                             f"SignedHeaders={';'.join(sorted(fields))},Signature={seed}")
+    claim = parse_signature("PUT", "/examplebucket/chunkObject.txt", "", fields, datetime(2013, 5, 24, tzinfo=UTC))
     assert claim is not None
     key = claim.check("wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY")
     assert key is not None
-    return said, key
+    return fields, key
 
 
 def signed_body(signatures: list[str], end: str) -> bytes:
@@ -207,7 +207,7 @@ def test_signed_chunks() -> None:
             read_all(payload)
         with pytest.raises(S3Error):  # a retry fails too
             read_all(payload)
-    assert code_of(body.replace(b";chunk-signature=" + PLAIN[1].encode(), b""), said, key) == "InvalidRequest"
+    assert error_code(body.replace(b";chunk-signature=" + PLAIN[1].encode(), b""), said, key) == "InvalidRequest"
 
 
 @pytest.mark.parametrize("end", [
@@ -223,6 +223,8 @@ def test_signed_chunks_with_a_signed_trailer(end: str) -> None:
         "2ca2aba2005185cf7159c6277faf83795951dd77a3a99e6e65d5c9f85863f992",
     ], end.format("d81f82fc3505edab99d459891051a732e8730629a2e4a59689829ca17fe2e435"))
     assert read_all(Payload(io.BytesIO(body), said, key)) == CONTENT
-    assert code_of(body.replace(b"signature:d8", b"signature:d9"), said, key) == "SignatureDoesNotMatch"
-    assert code_of(body.replace(b"sOO8", b"sOO9"), said, key) == "SignatureDoesNotMatch"
-    assert code_of(body.replace(b"x-amz-trailer-signature", b"x-amz-trailer-sig"), said, key) == "SignatureDoesNotMatch"
+    assert error_code(body.replace(b"signature:d8", b"signature:d9"), said, key) == "SignatureDoesNotMatch"
+    assert error_code(body.replace(b"sOO8", b"sOO9"), said, key) == "SignatureDoesNotMatch"
+    assert (
+        error_code(body.replace(b"x-amz-trailer-signature", b"x-amz-trailer-sig"), said, key) == "SignatureDoesNotMatch"
+    )

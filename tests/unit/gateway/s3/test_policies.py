@@ -14,40 +14,42 @@ from p2pfs.gateway.s3.policies import decide, is_public, is_public_object, valid
 
 def policy(**other: Any) -> str:
     """Return a public-read policy with the given elements overridden. None removes an element."""
-    whole = {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::b/*", **other}
-    return json.dumps({"Version": "2012-10-17", "Statement": [{k: v for k, v in whole.items() if v is not None}]})
+    statement = {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::b/*", **other}
+    return json.dumps({"Version": "2012-10-17", "Statement": [{k: v for k, v in statement.items() if v is not None}]})
 
 
-def ask(text: str, who: str = "", action: str = "GetObject", resource: str = "b/k", **facts: Any) -> bool | None:
-    found = {name.replace("_", ":"): value for name, value in facts.items()}
-    return decide(text, who, action, resource, found.get)
+def evaluate(
+    text: str, caller: str = "", action: str = "GetObject", resource: str = "b/k", **facts: Any
+) -> bool | None:
+    context = {name.replace("_", ":"): value for name, value in facts.items()}
+    return decide(text, caller, action, resource, context.get)
 
 
 def put(text: str) -> None:
     validate(text, "b", {"KEY": "store", "ADMIN": "admin"}.get)
 
 
-def test_who() -> None:
+def test_principals() -> None:
     for one in ("KEY", "arn:aws:iam::1:user/KEY", ["other", "KEY"]):
         text = policy(Principal={"AWS": one})
-        assert (ask(text, "KEY"), ask(text, "EY"), ask(text)) == (True, None, None)
+        assert (evaluate(text, "KEY"), evaluate(text, "EY"), evaluate(text)) == (True, None, None)
         assert not is_public(text)
-    assert ask(policy(Principal={"AWS": "*"})) and is_public(policy(Principal={"AWS": "*"}))
+    assert evaluate(policy(Principal={"AWS": "*"})) and is_public(policy(Principal={"AWS": "*"}))
 
 
-def test_what_and_where() -> None:
+def test_actions_and_resources() -> None:
     text = policy(Action=["s3:get*", "s3:ListBucket"], Resource=["arn:aws:s3:::b/a/*", "arn:aws:s3:::b"])
-    assert ask(text, resource="b/a/k") and ask(text, action="ListBucket", resource="b")
-    assert ask(text, resource="b/k") is ask(text, action="PutObject", resource="b/a/k") is None
+    assert evaluate(text, resource="b/a/k") and evaluate(text, action="ListBucket", resource="b")
+    assert evaluate(text, resource="b/k") is evaluate(text, action="PutObject", resource="b/a/k") is None
     others = policy(Effect="Deny", Action=None, NotAction="s3:Get*", Resource=None, NotResource="arn:aws:s3:::b/free/?")
-    assert ask(others, action="PutObject") is False
-    assert ask(others) is ask(others, action="PutObject", resource="b/free/1") is None
+    assert evaluate(others, action="PutObject") is False
+    assert evaluate(others) is evaluate(others, action="PutObject", resource="b/free/1") is None
 
 
-def test_to_forbid_goes_first() -> None:
+def test_deny_overrides_allow() -> None:
     allow, deny = (json.loads(policy(Effect=effect))["Statement"][0] for effect in ("Allow", "Deny"))
-    assert ask(json.dumps({"Statement": [allow, deny]})) is False
-    assert ask("") is None
+    assert evaluate(json.dumps({"Statement": [allow, deny]})) is False
+    assert evaluate("") is None
 
 
 @pytest.mark.parametrize(("condition", "facts", "holds"), [
@@ -89,10 +91,10 @@ def test_to_forbid_goes_first() -> None:
 ])
 def test_conditions(condition: dict[str, Any], facts: dict[str, Any], holds: bool) -> None:
     put(policy(Condition=condition))
-    assert ask(policy(Condition=condition), **facts) is (True if holds else None)
+    assert evaluate(policy(Condition=condition), **facts) is (True if holds else None)
 
 
-def test_for_few_is_not_public() -> None:
+def test_restricted_policy_is_not_public() -> None:
     assert not is_public(policy(Condition={"IpAddress": {"aws:SourceIp": "10.0.0.0/8"}}))
     assert is_public(policy(Condition={"NotIpAddress": {"aws:SourceIp": "10.0.0.0/8"}}))
     assert is_public(policy(Condition={"StringLike": {"s3:prefix": "*"}}))
@@ -107,7 +109,7 @@ def test_for_few_is_not_public() -> None:
     {"ForAllValues:StringEquals": {"aws:username": "KEY"}}, {"StringEquals": {"aws:userid": "anonymous"}},
     {"StringEquals": {"aws:username": "${aws:username}"}},
 ])
-def test_a_condition_that_admits_strangers_is_public(condition: dict[str, Any]) -> None:
+def test_broad_condition_is_public(condition: dict[str, Any]) -> None:
     assert is_public(policy(Condition=condition))
 
 
@@ -121,17 +123,17 @@ def test_public_objects() -> None:
 def test_an_account_is_every_access_key(account: str) -> None:
     deny = policy(Effect="Deny", Principal={"AWS": account})
     put(deny)
-    assert (ask(deny, "KEY"), ask(deny)) == (False, None)
-    assert ask(policy(Principal={"AWS": account}), "KEY") is None, "an Allow leaves it to the key's role"
+    assert (evaluate(deny, "KEY"), evaluate(deny)) == (False, None)
+    assert evaluate(policy(Principal={"AWS": account}), "KEY") is None, "an Allow leaves it to the key's role"
 
 
 def test_variables_depend_on_the_version() -> None:
     text = policy(Effect="Deny", Resource="arn:aws:s3:::b/${aws:username}/*")
-    assert ask(text, "KEY", resource="b/KEY/k", aws_username="KEY") is False
-    assert ask(text, "KEY", resource="b/other/k", aws_username="KEY") is None
+    assert evaluate(text, "KEY", resource="b/KEY/k", aws_username="KEY") is False
+    assert evaluate(text, "KEY", resource="b/other/k", aws_username="KEY") is None
     old = text.replace("2012", "2008")
-    assert ask(old, "KEY", resource="b/KEY/k", aws_username="KEY") is None
-    assert ask(old, "KEY", resource="b/${aws:username}/k") is False
+    assert evaluate(old, "KEY", resource="b/KEY/k", aws_username="KEY") is None
+    assert evaluate(old, "KEY", resource="b/${aws:username}/k") is False
     with pytest.raises(S3Error, match="Version"):
         put(old)
 
@@ -142,13 +144,13 @@ def test_variables_depend_on_the_version() -> None:
     {"Condition": {"BinaryEquals": {"aws:Referer": "YQ=="}}}, {"Condition": {"StringEquals": {"aws:SourceVpc": "x"}}},
 ])
 def test_a_stored_statement_that_cannot_be_evaluated_fails_closed(other: dict[str, Any]) -> None:
-    assert ask(policy(**other), "KEY", aws_securetransport="true") is None
-    assert ask(policy(Effect="Deny", **other), "KEY", aws_securetransport="true") is False
-    assert ask(policy(Effect="Deny", **other), "KEY", "PutObject", "b") is None or "Resource" in other
+    assert evaluate(policy(**other), "KEY", aws_securetransport="true") is None
+    assert evaluate(policy(Effect="Deny", **other), "KEY", aws_securetransport="true") is False
+    assert evaluate(policy(Effect="Deny", **other), "KEY", "PutObject", "b") is None or "Resource" in other
 
 
 def test_a_stored_policy_that_would_be_refused_now_keeps_working() -> None:
-    assert ask(policy(
+    assert evaluate(policy(
         Principal={"AWS": ["GONE", "arn:aws:iam::1:role/x", "KEY"]}, Action=["s3:GetObjekt", "s3:GetObject"],
         Resource=["arn:aws:s3:::other/*", "arn:aws:s3:::b/${nonsense}", "arn:aws:s3:::b/*"],
         Condition={"StringEquals": {"s3:x-amz-anything": "a"}},
@@ -157,8 +159,8 @@ def test_a_stored_policy_that_would_be_refused_now_keeps_working() -> None:
 
 def test_duplicate_keys() -> None:
     twice = policy().replace('"Effect"', '"Effect": "Deny", "Effect"')
-    assert ask(twice) is False
-    assert ask(policy().replace('"Action"', '"Action": "s3:PutObject", "Action"')) is None
+    assert evaluate(twice) is False
+    assert evaluate(policy().replace('"Action"', '"Action": "s3:PutObject", "Action"')) is None
     with pytest.raises(S3Error, match="twice"):
         put(twice)
 
@@ -186,26 +188,26 @@ def test_accepted(other: dict[str, Any]) -> None:
     {"Condition": {"StringEquals": {"s3:RequestObjectTagKeys": "a"}}}, {"Condition": {"StringEquals": "a"}},
     {"Condition": {"NumericEquals": {"s3:max-keys": "NaN"}}}, {"Condition": {"ArnLike": {"aws:PrincipalArn": "KEY"}}},
 ])
-def test_what_would_not_be_kept_is_refused(other: dict[str, Any]) -> None:
+def test_unenforceable_policy_is_rejected(other: dict[str, Any]) -> None:
     with pytest.raises(S3Error, match="MalformedPolicy") as refused:
         put(policy(**other))
     assert "Error" not in refused.value.message
 
 
 @pytest.mark.parametrize("text", ["{", "[]", "{}", "1", '{"Statement": 1}', "[" * 10_000], ids=range(6))
-def test_what_is_no_policy(text: str) -> None:
+def test_malformed_policy(text: str) -> None:
     with pytest.raises(S3Error, match="MalformedPolicy"):
         put(text)
-    assert ask(text, "KEY") is False, "stored, it denies everything"
+    assert evaluate(text, "KEY") is False, "stored, it denies everything"
 
 
 def test_a_stored_policy_without_statements_says_nothing() -> None:
     with pytest.raises(S3Error, match="MalformedPolicy"):
         put('{"Statement": []}')
-    assert ask('{"Statement": []}', "KEY") is None
+    assert evaluate('{"Statement": []}', "KEY") is None
 
 
-def test_many_stars_take_no_time() -> None:
+def test_many_wildcards_match_quickly() -> None:
     begin = time.monotonic()
-    assert ask(policy(Resource="arn:aws:s3:::b/" + "*a" * 30), resource="b/" + "a" * 1000 + "b") is None
+    assert evaluate(policy(Resource="arn:aws:s3:::b/" + "*a" * 30), resource="b/" + "a" * 1000 + "b") is None
     assert time.monotonic() - begin < 1

@@ -8,21 +8,21 @@ import pytest
 
 from p2pfs.core.meta.ledger import MAX_VALUE_BYTES
 from p2pfs.gateway.s3.error_codes import S3Error
-from p2pfs.gateway.s3.rows import Object, packed
+from p2pfs.gateway.s3.rows import Object, pack_sizes
 
 
 @pytest.mark.parametrize("sizes", [[], [5, 5, 3], 9_999 * [2**40] + [1], [*range(5, 500), *9_000 * [7]]])
 def test_the_sizes_of_many_parts(sizes: list[int]) -> None:
-    kept = Object("k", 0, 0, 0, parts=packed(sizes))
-    assert kept.part_sizes == sizes
-    assert len(kept.value()) < MAX_VALUE_BYTES
-    assert json.loads(kept.value()).get("parts", []) == kept.parts
+    obj = Object("k", 0, 0, 0, parts=pack_sizes(sizes))
+    assert obj.part_sizes == sizes
+    assert len(obj.value()) < MAX_VALUE_BYTES
+    assert json.loads(obj.value()).get("parts", []) == obj.parts
 
 
-def test_of_too_many_sizes_none_is_kept() -> None:
-    assert packed(list(range(9_000))) == []
+def test_too_many_distinct_sizes_are_dropped() -> None:
+    assert pack_sizes(list(range(9_000))) == []
 
 
-def test_what_does_not_fit_is_told_as_such() -> None:
+def test_oversized_row_is_rejected() -> None:
     with pytest.raises(S3Error, match="MetadataTooLarge"):
         Object("k", 0, 0, 0, tags={str(number): 256 * "\u00e9" for number in range(11)}).value()

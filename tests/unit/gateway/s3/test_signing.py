@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from p2pfs.gateway.s3.error_codes import S3Error
-from p2pfs.gateway.s3.signing import Claim, read_claim
+from p2pfs.gateway.s3.signing import SignatureClaim, parse_signature
 
 SIGNED = json.loads((Path(__file__).parents[3] / "vectors/s3/signed.json").read_text())
 NOW = datetime.fromisoformat(SIGNED["now"])
@@ -20,20 +20,20 @@ AWS_KEY, AWS_SECRET = "AKIAIOSFODNN7EXAMPLE", "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXA
 """The example credentials from Amazon's documentation."""
 
 
-def read(case: dict[str, Any], now: datetime = NOW, **changes: Any) -> Claim:
+def read(case: dict[str, Any], now: datetime = NOW, **changes: Any) -> SignatureClaim:
     case = {**case, **changes}
-    claim = read_claim(case["method"], case["path"], case["query"], case["headers"], now)
+    claim = parse_signature(case["method"], case["path"], case["query"], case["headers"], now)
     assert claim is not None
     return claim
 
 
-def code_of(case: dict[str, Any], now: datetime = NOW, **changes: Any) -> str:
+def error_code(case: dict[str, Any], now: datetime = NOW, **changes: Any) -> str:
     with pytest.raises(S3Error) as caught:
         read(case, now, **changes).check(SIGNED["secret"])
     return caught.value.code
 
 
-def test_what_botocore_and_minio_sign_is_right() -> None:
+def test_botocore_and_minio_signatures_verify() -> None:
     for case in SIGNED["cases"]:
         claim = read(case)
         assert claim.access_key == SIGNED["access_key"]
@@ -46,21 +46,21 @@ def test_what_botocore_and_minio_sign_is_right() -> None:
 
 
 @pytest.mark.parametrize("by", BY)
-def test_what_was_changed_is_wrong(by: str) -> None:
+def test_tampered_request_is_rejected(by: str) -> None:
     case = BY[by]
     headers = case["headers"]
     assert read(case).check(SIGNED["secret"]) or " v2 " in by
     with pytest.raises(S3Error, match="SignatureDoesNotMatch"):
         read(case).check(SIGNED["secret"] + "x")
-    assert code_of(case, method="DELETE") == "SignatureDoesNotMatch"
-    assert code_of(case, path=case["path"] + "x") == "SignatureDoesNotMatch"
-    assert code_of(case, query=case["query"] + "&versionId=1") == "SignatureDoesNotMatch"
-    wanted = "SignatureDoesNotMatch" if " v2 " in by else "AccessDenied"
-    assert code_of(case, headers={**headers, "x-amz-copy-source": "secret/key"}) == wanted
+    assert error_code(case, method="DELETE") == "SignatureDoesNotMatch"
+    assert error_code(case, path=case["path"] + "x") == "SignatureDoesNotMatch"
+    assert error_code(case, query=case["query"] + "&versionId=1") == "SignatureDoesNotMatch"
+    expected = "SignatureDoesNotMatch" if " v2 " in by else "AccessDenied"
+    assert error_code(case, headers={**headers, "x-amz-copy-source": "secret/key"}) == expected
 
 
-def test_nobody_signed() -> None:
-    assert read_claim("GET", "/bucket/key", "prefix=a", {"host": "here"}, NOW) is None
+def test_anonymous_request() -> None:
+    assert parse_signature("GET", "/bucket/key", "prefix=a", {"host": "here"}, NOW) is None
 
 
 # --- the examples of Amazon's documentation ------------------------------------------------------------------------
@@ -88,7 +88,7 @@ def test_examples_of_version_4(method: str, path: str, query: str, headers: dict
         f"AWS4-HMAC-SHA256 Credential={AWS_KEY}/20130524/us-east-1/s3/aws4_request,"
         f"SignedHeaders={';'.join(sorted(headers))},Signature={signature}"
     )
-    claim = read_claim(method, path, query, headers, datetime(2013, 5, 24, tzinfo=UTC))
+    claim = parse_signature(method, path, query, headers, datetime(2013, 5, 24, tzinfo=UTC))
     assert claim is not None and claim.check(AWS_SECRET)
 
 
@@ -97,8 +97,8 @@ def test_example_of_a_presigned_url() -> None:
              "&X-Amz-Date=20130524T000000Z&X-Amz-Expires=86400&X-Amz-SignedHeaders=host"
              "&X-Amz-Signature=aeeed9bbccd4d02ee5c0109b86d86835f995330da4c265957d157751f604d404")
     headers = {"host": "examplebucket.s3.amazonaws.com", "user-agent": "curl"}
-    claim = read_claim("GET", "/test.txt", query, headers, datetime(2013, 5, 24, 12, tzinfo=UTC))
-    assert claim is not None and claim.is_in_url and claim.check(AWS_SECRET)
+    claim = parse_signature("GET", "/test.txt", query, headers, datetime(2013, 5, 24, 12, tzinfo=UTC))
+    assert claim is not None and claim.is_presigned and claim.check(AWS_SECRET)
     assert claim.expires_at == datetime(2013, 5, 25, tzinfo=UTC)
 
 
@@ -121,18 +121,19 @@ V2 = [
 def test_examples_of_version_2(method: str, path: str, query: str, headers: dict[str, str], bucket: str,
                                signature: str) -> None:
     headers = {**headers, "authorization": f"AWS {AWS_KEY}:{signature}"}
-    claim = read_claim(method, path, query, headers, datetime.strptime(headers["date"], "%a, %d %b %Y %H:%M:%S %z"),
-                       host_bucket=bucket)
+    claim = parse_signature(
+        method, path, query, headers, datetime.strptime(headers["date"], "%a, %d %b %Y %H:%M:%S %z"), host_bucket=bucket
+    )
     assert claim is not None and claim.check(AWS_SECRET) is None
 
 
 def test_example_of_a_url_of_version_2() -> None:
     query = f"AWSAccessKeyId={AWS_KEY}&Signature=NpgCjnDzrM%2BWFzoENXmpNDUsSn8%3D&Expires=1175139620"
-    claim = read_claim("GET", "/photos/puppy.jpg", query, {}, datetime.fromtimestamp(1175139620, UTC),
+    claim = parse_signature("GET", "/photos/puppy.jpg", query, {}, datetime.fromtimestamp(1175139620, UTC),
                        host_bucket="johnsmith")
     assert claim is not None and claim.check(AWS_SECRET) is None
     with pytest.raises(S3Error, match="Request has expired"):
-        read_claim("GET", "/photos/puppy.jpg", query, {}, datetime.fromtimestamp(1175139621, UTC))
+        parse_signature("GET", "/photos/puppy.jpg", query, {}, datetime.fromtimestamp(1175139621, UTC))
 
 
 # --- malformed, expired and premature signatures -------------------------------------------------------------------
@@ -141,7 +142,7 @@ def test_example_of_a_url_of_version_2() -> None:
 def test_clocks_may_differ_by_a_quarter_of_an_hour(by: str) -> None:
     for minutes in (-15, 15):
         read(BY[by], NOW + timedelta(minutes=minutes)).check(SIGNED["secret"])
-        assert code_of(BY[by], NOW + timedelta(minutes=minutes * 1.01)) == "RequestTimeTooSkewed"
+        assert error_code(BY[by], NOW + timedelta(minutes=minutes * 1.01)) == "RequestTimeTooSkewed"
 
 
 @pytest.mark.parametrize("by", [by for by in BY if "url" in by])
@@ -165,16 +166,16 @@ HEADER = ("AWS4-HMAC-SHA256 Credential=k/20260102/r/s3/aws4_request, SignedHeade
     (HEADER, "AWS k", "InvalidArgument"),
     (HEADER, HEADER, "SignatureDoesNotMatch"),
 ])
-def test_headers_that_cannot_be_read(old: str, new: str, code: str) -> None:
+def test_malformed_authorization_header(old: str, new: str, code: str) -> None:
     headers = {"host": "h", "x-amz-date": "20260102T030405Z", "x-amz-content-sha256": "UNSIGNED-PAYLOAD",
                "authorization": HEADER.replace(old, new)}
-    assert code_of({"method": "GET", "path": "/", "query": "", "headers": headers}) == code
+    assert error_code({"method": "GET", "path": "/", "query": "", "headers": headers}) == code
 
 
 @pytest.mark.parametrize("date", ["", "yesterday", "Tue, 07 Jul 1950 21:53:04 GMT"])
-def test_a_date_that_is_none_is_told_as_such(date: str) -> None:
+def test_invalid_date(date: str) -> None:
     headers = {"x-amz-date": date, "date": f"{NOW:%a, %d %b %Y %H:%M:%S} GMT", "authorization": "AWS k:signature"}
-    assert code_of({"method": "GET", "path": "/", "query": "", "headers": headers}) == "AccessDenied"
+    assert error_code({"method": "GET", "path": "/", "query": "", "headers": headers}) == "AccessDenied"
 
 
 @pytest.mark.parametrize(("old", "new", "code"), [
@@ -187,23 +188,23 @@ def test_a_date_that_is_none_is_told_as_such(date: str) -> None:
     ("Algorithm=AWS4", "Algorithm=AWS5", "AuthorizationQueryParametersError"),
     ("X-Amz-Expires", "AWSAccessKeyId=k&X-Amz-Expires", "InvalidArgument"),
 ])
-def test_urls_that_cannot_be_read(old: str, new: str, code: str) -> None:
+def test_malformed_presigned_url(old: str, new: str, code: str) -> None:
     case = BY["botocore v4 url"]
     assert old in case["query"]
-    assert code_of(case, query=case["query"].replace(old, new)) == code
+    assert error_code(case, query=case["query"].replace(old, new)) == code
 
 
-def test_a_body_cannot_be_added_to_what_was_signed_without() -> None:
+def test_content_sha256_header_is_required() -> None:
     headers = {"host": "h", "x-amz-date": "20260102T030405Z", "authorization": HEADER}
-    assert code_of({"method": "PUT", "path": "/", "query": "", "headers": headers}) == "InvalidRequest"
+    assert error_code({"method": "PUT", "path": "/", "query": "", "headers": headers}) == "InvalidRequest"
 
 
-def test_a_url_for_one_content_takes_no_other() -> None:
+def test_presigned_payload_hash_is_enforced() -> None:
     case = BY["botocore v4 url"]
     query = case["query"] + "&X-Amz-Content-Sha256=" + EMPTY
-    assert code_of(case, query=query) == "AccessDenied"
-    said = {**case["headers"], "x-amz-content-sha256": EMPTY}
-    assert code_of(case, query=query, headers=said) == "SignatureDoesNotMatch"  # the added parameter is unsigned
+    assert error_code(case, query=query) == "AccessDenied"
+    headers = {**case["headers"], "x-amz-content-sha256": EMPTY}
+    assert error_code(case, query=query, headers=headers) == "SignatureDoesNotMatch"  # the added parameter is unsigned
 
 
 def test_a_url_is_not_valid_before_its_time() -> None:

@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from p2pfs import errors
 from p2pfs.client.answers import Stored
 from p2pfs.core.ipld.cid import CID
-from p2pfs.crypt.segments import HEADER_BYTES, TAG_BYTES, sealed_size
+from p2pfs.crypt.segments import HEADER_BYTES, TAG_BYTES, ciphertext_size
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.s3 import sse_c
 from p2pfs.gateway.s3.error_codes import S3Error
@@ -29,25 +29,25 @@ FULL = MIB - HEADER_BYTES - TAG_BYTES
 
 def headers(secret: bytes, **other: str) -> dict[str, str]:
     md5 = base64.b64encode(hashlib.md5(secret).digest()).decode()
-    said = {"algorithm": "AES256", "key": base64.b64encode(secret).decode(), "key-md5": md5, **other}
-    return {sse_c.NAMES + name.replace("_", "-"): value for name, value in said.items()}
+    values = {"algorithm": "AES256", "key": base64.b64encode(secret).decode(), "key-md5": md5, **other}
+    return {sse_c.HEADER_PREFIX + name.replace("_", "-"): value for name, value in values.items()}
 
 
-def key_of(byte: bytes) -> sse_c.CustomerKey:
-    found = sse_c.read_key(headers(byte * 32))
-    assert found is not None
-    return found
+def make_key(byte: bytes) -> sse_c.CustomerKey:
+    key = sse_c.read_key(headers(byte * 32))
+    assert key is not None
+    return key
 
 
-class Kept:
+class FakeNode:
     """A fake node that appends everything it stores to one byte string."""
 
     def __init__(self) -> None:
         self.content = b""
 
-    def keep(self, pieces: Any, options: dict[str, Any]) -> Stored:
+    def store_chunks(self, source: Any, options: dict[str, Any]) -> Stored:
         assert options["chunker"] == "fixed-1MiB", "a segment is a leaf"
-        new = b"".join(pieces(lambda: None))
+        new = b"".join(source(lambda: None))
         self.content += new
         return Stored(ANY, "", len(new), None, 1, 1, 1, 1, [])
 
@@ -56,18 +56,18 @@ class Kept:
         yield from (data[at : at + 300_000] for at in range(0, len(data), 300_000))
 
 
-def stored(node: Kept, key: sse_c.CustomerKey, sizes: list[int]) -> tuple[Object, bytes]:
+def stored(node: FakeNode, key: sse_c.CustomerKey, sizes: list[int]) -> tuple[Object, bytes]:
     """Store an object with parts of these sizes. Return it and its plaintext."""
     plain = [random.Random(size).randbytes(size) for size in sizes]
     parts = [
-        sse_c.keep(
+        sse_c.store(
             cast(NodeClient, node), lambda _, it=it: iter([it[:700_000], it[700_000:]]), Object("k", 0, 0, 0), key
         )  # type: ignore[misc,arg-type]
         for it in plain
     ]
     assert [part.length for part in parts] == sizes
-    whole = Object("k", 0, 0, 0, cid=str(ANY), parts=sizes, seal={**parts[0].seal, "size": sum(sizes)})
-    return whole, b"".join(plain)
+    obj = Object("k", 0, 0, 0, cid=str(ANY), parts=sizes, seal={**parts[0].seal, "size": sum(sizes)})
+    return obj, b"".join(plain)
 
 
 @settings(max_examples=30)
@@ -75,35 +75,35 @@ def stored(node: Kept, key: sse_c.CustomerKey, sizes: list[int]) -> tuple[Object
        st.floats(0, 1), st.floats(0, 1))
 @example([FULL, 1], 0.0, 1.0)
 @example([0], 0.0, 1.0)
-def test_any_range_opens(sizes: list[int], begin: float, end: float) -> None:
-    node, key = Kept(), key_of(b"a")
-    found, plain = stored(node, key, sizes)
-    assert len(node.content) == sum(map(sealed_size, sizes))
+def test_any_range_decrypts(sizes: list[int], begin: float, end: float) -> None:
+    node, key = FakeNode(), make_key(b"a")
+    obj, plain = stored(node, key, sizes)
+    assert len(node.content) == sum(map(ciphertext_size, sizes))
     start, stop = sorted((int(begin * len(plain)), int(end * len(plain))))
-    assert b"".join(sse_c.read(cast(NodeClient, node), found, key, start, stop - start)) == plain[start:stop]
+    assert b"".join(sse_c.read(cast(NodeClient, node), obj, key, start, stop - start)) == plain[start:stop]
 
 
-def test_without_the_key_there_is_nothing() -> None:
-    node, key = Kept(), key_of(b"a")
-    found, plain = stored(node, key, [100])
-    assert plain not in node.content and key.key.hex() not in found.value()
-    sse_c.check_key(found.seal, key)
+def test_missing_or_wrong_key() -> None:
+    node, key = FakeNode(), make_key(b"a")
+    obj, plain = stored(node, key, [100])
+    assert plain not in node.content and key.key.hex() not in obj.value()
+    sse_c.check_key(obj.seal, key)
     sse_c.check_key({}, None)
-    for mark, other in ((found.seal, None), (found.seal, key_of(b"b")), ({}, key)):
+    for verifier, other in ((obj.seal, None), (obj.seal, make_key(b"b")), ({}, key)):
         with pytest.raises(S3Error, match="InvalidRequest"):
-            sse_c.check_key(mark, other)
+            sse_c.check_key(verifier, other)
     with pytest.raises(errors.Corrupt):
-        list(sse_c.read(cast(NodeClient, node), found, key_of(b"b"), 0, 100))
+        list(sse_c.read(cast(NodeClient, node), obj, make_key(b"b"), 0, 100))
 
 
 @pytest.mark.parametrize("wrong", [
     {"algorithm": "AES128"}, {"key": "AAAA"}, {"key": "?"}, {"key_md5": "AAAAAAAAAAAAAAAAAAAAAA=="},
 ])
-def test_keys_that_are_none(wrong: dict[str, str]) -> None:
+def test_malformed_key_headers(wrong: dict[str, str]) -> None:
     assert sse_c.read_key({}) is None
     with pytest.raises(S3Error, match="InvalidArgument"):
         sse_c.read_key(headers(b"k" * 32, **wrong))
-    said = headers(b"k" * 32)
-    del said[sse_c.NAMES + next(iter(wrong)).replace("_", "-")]
+    values = headers(b"k" * 32)
+    del values[sse_c.HEADER_PREFIX + next(iter(wrong)).replace("_", "-")]
     with pytest.raises(S3Error, match="InvalidArgument"):
-        sse_c.read_key(said)
+        sse_c.read_key(values)

@@ -10,13 +10,21 @@ from hypothesis import strategies as st
 
 from p2pfs.gateway.s3 import xml_documents
 from p2pfs.gateway.s3.error_codes import ERROR_CODES, S3Error
-from p2pfs.gateway.s3.xml_documents import NAMESPACE, ChosenPart, Deletion, ObjectIdentifier, document, namer, refusal
+from p2pfs.gateway.s3.xml_documents import (
+    NAMESPACE,
+    CompletedPart,
+    DeleteRequest,
+    ObjectIdentifier,
+    document,
+    error_document,
+    key_encoder,
+)
 
 # --- serialization -------------------------------------------------------------------------------------------------
 
 
 @given(st.text("a<&>\"]\0\t\n\r\x1f\x7f\x85\ud800\udfff\ufffe\uffff\U0001f600"))
-def test_any_text_can_be_read_again(text: str) -> None:
+def test_any_text_round_trips(text: str) -> None:
     found = ElementTree.fromstring(document("A", text)).text or ""
     assert len(found) == len(text)
     assert all(a == b or b == "\ufffd" for a, b in zip(text, found, strict=True))
@@ -33,7 +41,7 @@ def test_elements() -> None:
 def test_errors() -> None:
     error = S3Error("NoSuchKey", Key="a&b")
     assert error.status == 404
-    root = ElementTree.fromstring(refusal(error, "/bucket/a&b", "17"))
+    root = ElementTree.fromstring(error_document(error, "/bucket/a&b", "17"))
     assert root.tag == "Error"
     assert {child.tag: child.text for child in root} == {
         "Code": "NoSuchKey", "Message": ERROR_CODES["NoSuchKey"].message, "Key": "a&b", "Resource": "/bucket/a&b",
@@ -42,10 +50,10 @@ def test_errors() -> None:
 
 
 def test_names_in_listings() -> None:
-    assert namer("url")("a b/ü\x01") == "a%20b/%C3%BC%01"
-    assert namer("")("a b") == "a b"
+    assert key_encoder("url")("a b/ü\x01") == "a%20b/%C3%BC%01"
+    assert key_encoder("")("a b") == "a b"
     with pytest.raises(S3Error, match="InvalidArgument"):
-        namer("base64")
+        key_encoder("base64")
 
 
 # --- parsing -------------------------------------------------------------------------------------------------------
@@ -53,16 +61,18 @@ def test_names_in_listings() -> None:
 def test_delete() -> None:
     body = (f'<?xml version="1.0"?><Delete xmlns="{NAMESPACE}"><Object><Key> a&#10;&lt;</Key><VersionId>null'
             "</VersionId></Object><Object><Key>b</Key><ETag>&quot;e&quot;</ETag><Size>3</Size></Object><Quiet>true</Quiet></Delete>")
-    wanted = Deletion([ObjectIdentifier(" a\n<", "null"), ObjectIdentifier("b", etag='"e"', size="3")], True)
-    assert xml_documents.read_delete(body.encode()) == wanted
-    assert xml_documents.read_delete(body.replace(f' xmlns="{NAMESPACE}"', "").encode()) == wanted
+    expected = DeleteRequest([ObjectIdentifier(" a\n<", "null"), ObjectIdentifier("b", etag='"e"', size="3")], True)
+    assert xml_documents.read_delete(body.encode()) == expected
+    assert xml_documents.read_delete(body.replace(f' xmlns="{NAMESPACE}"', "").encode()) == expected
 
 
 @pytest.mark.parametrize("etag", ['"e-1"', "e-1", "&#34;e-1&#34;", "&quot;e-1&quot;"])
 def test_complete(etag: str) -> None:
     part = f"<Part><ETag>{etag}</ETag><PartNumber>1</PartNumber><ChecksumCRC32>AAAAAA==</ChecksumCRC32></Part>"
     body = f"<CompleteMultipartUpload>{part}{part.replace('>1<', '>7<')}</CompleteMultipartUpload>"
-    assert xml_documents.read_complete(body.encode()) == [ChosenPart(n, "e-1", {"CRC32": "AAAAAA=="}) for n in (1, 7)]
+    assert xml_documents.read_complete(body.encode()) == [
+        CompletedPart(n, "e-1", {"CRC32": "AAAAAA=="}) for n in (1, 7)
+    ]
     with pytest.raises(S3Error, match="InvalidPartOrder"):
         xml_documents.read_complete(body.replace(">7<", ">1<").encode())
 
@@ -81,7 +91,7 @@ def test_settings() -> None:
 @pytest.mark.parametrize("tags", [
     [("a", "1"), ("a", "2")], [("", "1")], [("a" * 129, "1")], [("a", "1" * 257)], [(str(n), "") for n in range(11)],
 ])
-def test_tags_that_cannot_be(tags: list[tuple[str, str]]) -> None:
+def test_invalid_tags(tags: list[tuple[str, str]]) -> None:
     with pytest.raises(S3Error, match="InvalidTag"):
         xml_documents.read_tagging(document("Tagging", [
             ("TagSet", [("Tag", [("Key", key), ("Value", value)]) for key, value in tags]),
@@ -98,6 +108,6 @@ def test_tags_that_cannot_be(tags: list[tuple[str, str]]) -> None:
     b'<!DOCTYPE Delete SYSTEM "file:///etc/passwd"><Delete><Object><Key>a</Key></Object></Delete>',
     b'<?xml version="1.0" encoding="utf-7"?><Delete><Object><Key>a\xff</Key></Object></Delete>',
 ])
-def test_documents_that_are_none(body: bytes) -> None:
+def test_malformed_documents(body: bytes) -> None:
     with pytest.raises(S3Error, match="MalformedXML"):
         xml_documents.read_delete(body)

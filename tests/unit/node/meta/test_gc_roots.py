@@ -5,15 +5,15 @@ from __future__ import annotations
 import json
 
 from p2pfs.core.meta.ledger import Row, RowKey
-from p2pfs.node.meta.gc_roots import pins_of
+from p2pfs.node.meta.gc_roots import rows_as_pins
 
 CID = "bafkreihdwdcefgh4dqkjv67uzcmw7ojee6xedzdetojuzjevtenxquvyku"
 
 
-def test_an_object_that_came_to_a_lone_node_wants_copies_when_others_join() -> None:
+def test_objects_get_at_least_the_cluster_replica_count() -> None:
     rows = [
         Row(RowKey("object", "b-1", "a"), 1, json.dumps({"cid": CID, "replicas": 1})),
         Row(RowKey("object", "b-1", "b"), 2, json.dumps({"cid": CID, "replicas": 5})),
         Row(RowKey("bucket", "", "b-1"), 3, "{}"), Row(RowKey("object", "b-1", "gone"), 4, None),
     ]
-    assert [(pin.name, pin.replicas) for pin in pins_of(rows, 3)] == [("b-1/a", 3), ("b-1/b", 5)]
+    assert [(pin.name, pin.replicas) for pin in rows_as_pins(rows, 3)] == [("b-1/a", 3), ("b-1/b", 5)]

@@ -9,151 +9,153 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from p2pfs.core.ipld.multihash import SHA2_256, Multihash, multihash
-from p2pfs.core.repair.audit import Live
+from p2pfs.core.repair.audit import LiveBlock
 from p2pfs.node.repair import resync_queue
-from p2pfs.node.repair.resync_queue import NOTHING, PARTS, Amount, ResyncQueue, part_of
+from p2pfs.node.repair.resync_queue import PARTS, ZERO_AMOUNT, Amount, ResyncQueue, part_of
 
 
-def live(number: int, size: int = 10) -> Live:
-    return Live(multihash(SHA2_256, b"%d" % number), 2, size, False)
+def live(number: int, size: int = 10) -> LiveBlock:
+    return LiveBlock(multihash(SHA2_256, b"%d" % number), 2, size, False)
 
 
-def test_each_block_is_handed_out_once_and_counts_until_it_is_here() -> None:
-    work = ResyncQueue()
-    work.add([live(1), live(2), live(1)])
-    assert work.missing == Amount(2, 20)
-    first, second = work.take(), work.take()
+def test_block_is_taken_once_and_missing_until_done() -> None:
+    queue = ResyncQueue()
+    queue.add([live(1), live(2), live(1)])
+    assert queue.missing == Amount(2, 20)
+    first, second = queue.take(), queue.take()
     assert {first, second} == {live(1), live(2)}
-    assert work.take() is None
-    assert not work.is_idle, "both are being fetched"
+    assert queue.take() is None
+    assert not queue.is_idle, "both are being fetched"
     assert first
     assert second
-    work.done(first)
-    work.set_aside(second, "failed")
-    assert work.is_idle
-    assert work.missing == Amount(1, 10)
-    assert work.displaced == NOTHING
-    assert work.is_missing_in(part_of(second.block))
-    assert not work.is_missing_in(part_of(first.block))
+    queue.done(first)
+    queue.set_aside(second, "failed")
+    assert queue.is_idle
+    assert queue.missing == Amount(1, 10)
+    assert queue.displaced == ZERO_AMOUNT
+    assert queue.is_missing_in(part_of(second.block))
+    assert not queue.is_missing_in(part_of(first.block))
 
 
-def test_what_failed_is_tried_again_after_the_next_comparison() -> None:
-    work = ResyncQueue()
-    work.add([live(1)])
-    work.set_aside(work.take() or live(0), "failed")
-    work.add([live(1)])
-    assert work.take() is None
-    work.replace(part_of(live(1).block), [live(1)])
-    assert work.take() == live(1)
-    assert work.missing == Amount(1, 10)
+def test_failed_block_is_retried_after_next_comparison() -> None:
+    queue = ResyncQueue()
+    queue.add([live(1)])
+    queue.set_aside(queue.take() or live(0), "failed")
+    queue.add([live(1)])
+    assert queue.take() is None
+    queue.replace(part_of(live(1).block), [live(1)])
+    assert queue.take() == live(1)
+    assert queue.missing == Amount(1, 10)
 
 
-def test_what_is_displaced_leaves_nothing_to_do_in_its_part() -> None:
-    work = ResyncQueue()
+def test_displaced_block_leaves_no_work_in_its_partition() -> None:
+    queue = ResyncQueue()
     part = part_of(live(1).block)
-    work.add([live(1)])
-    work.set_aside(work.take() or live(0), "displaced")
-    assert (work.missing, work.displaced) == (Amount(1, 10), Amount(1, 10))
-    assert not work.is_missing_in(part)
-    work.replace(part, [live(1)])
-    assert (work.missing, work.displaced) == (Amount(1, 10), NOTHING)
-    assert work.is_missing_in(part)
+    queue.add([live(1)])
+    queue.set_aside(queue.take() or live(0), "displaced")
+    assert (queue.missing, queue.displaced) == (Amount(1, 10), Amount(1, 10))
+    assert not queue.is_missing_in(part)
+    queue.replace(part, [live(1)])
+    assert (queue.missing, queue.displaced) == (Amount(1, 10), ZERO_AMOUNT)
+    assert queue.is_missing_in(part)
 
 
-def test_a_block_in_work_is_not_handed_out_again_by_a_comparison() -> None:
-    work = ResyncQueue()
-    work.add([live(1)])
-    taken = work.take()
+def test_in_flight_block_is_not_requeued() -> None:
+    queue = ResyncQueue()
+    queue.add([live(1)])
+    taken = queue.take()
     assert taken
-    work.replace(part_of(taken.block), [live(1)])
-    assert work.take() is None
-    work.done(taken)
-    assert work.missing == NOTHING
+    queue.replace(part_of(taken.block), [live(1)])
+    assert queue.take() is None
+    queue.done(taken)
+    assert queue.missing == ZERO_AMOUNT
 
 
-def test_what_is_more_than_can_be_remembered_is_counted(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_untracked_overflow_is_counted(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(resync_queue, "MAX_TRACKED_BLOCKS", 3)
-    work = ResyncQueue()
+    queue = ResyncQueue()
     lives = [live(number) for number in range(10)]
-    work.add(lives)
-    assert work.missing == Amount(10, 100)
+    queue.add(lives)
+    assert queue.missing == Amount(10, 100)
     handed = 0
-    while taken := work.take():
-        work.done(taken)
+    while taken := queue.take():
+        queue.done(taken)
         handed += 1
     assert handed == 3
-    assert work.missing == Amount(7, 70)
-    assert any(work.is_missing_in(part) for part in range(PARTS))
+    assert queue.missing == Amount(7, 70)
+    assert any(queue.is_missing_in(part) for part in range(PARTS))
     for part in range(PARTS):
-        work.replace(part, [one for one in lives[3:] if part_of(one.block) == part])
-    assert work.missing == Amount(7, 70)
-    assert work.take()
+        queue.replace(part, [item for item in lives[3:] if part_of(item.block) == part])
+    assert queue.missing == Amount(7, 70)
+    assert queue.take()
 
 
-def in_part(part: int, number: int = 0) -> Live:
-    return Live(Multihash(bytes([0x12, 32, part]) + bytes(27) + number.to_bytes(4, "big")), 2, 10, False)
+def in_part(part: int, number: int = 0) -> LiveBlock:
+    return LiveBlock(Multihash(bytes([0x12, 32, part]) + bytes(27) + number.to_bytes(4, "big")), 2, 10, False)
 
 
-def compare(work: ResyncQueue, missing: list[Live]) -> None:
+def compare(queue: ResyncQueue, missing: list[LiveBlock]) -> None:
     """Update the queue as a comparison of all partitions does."""
-    by_part: dict[int, list[Live]] = {}
-    for one in missing:
-        by_part.setdefault(part_of(one.block), []).append(Live(*one))
-    for part in work.in_turn(range(PARTS)):
-        work.replace(part, by_part.get(part, []))
-    assert work.missing == Amount(len(missing), 10 * len(missing))
-    assert work.displaced == NOTHING
+    by_part: dict[int, list[LiveBlock]] = {}
+    for item in missing:
+        by_part.setdefault(part_of(item.block), []).append(LiveBlock(*item))
+    for part in queue.rotate(range(PARTS)):
+        queue.replace(part, by_part.get(part, []))
+    assert queue.missing == Amount(len(missing), 10 * len(missing))
+    assert queue.displaced == ZERO_AMOUNT
 
 
-def handed_out(work: ResyncQueue, why: str, most: int) -> Iterator[Live]:
+def failed_attempts(queue: ResyncQueue, reason: str, limit: int) -> Iterator[LiveBlock]:
     """Yield the blocks that are tried without success between two comparisons."""
-    for _ in range(most):
-        taken = work.take()
+    for _ in range(limit):
+        taken = queue.take()
         if taken is None:
             break
-        work.set_aside(taken, why)
+        queue.set_aside(taken, reason)
         yield taken
 
 
 @pytest.mark.parametrize("why", ["failed", "displaced"])
 @pytest.mark.parametrize("most", [1, 2, 100])
 @pytest.mark.parametrize("parts", [[0, 1, 2, 3], [0, 1, 2, 3, 4, 5, 6], [0] * 10, [0, 9, 9, 9, 9, 9], [*range(11)] * 3])
-def test_what_cannot_be_had_keeps_nothing_else_from_being_tried(
+def test_unavailable_blocks_do_not_starve_others(
     monkeypatch: pytest.MonkeyPatch, parts: list[int], most: int, why: str
 ) -> None:
     """Only `most` blocks can be tried before the next comparison."""
     monkeypatch.setattr(resync_queue, "MAX_TRACKED_BLOCKS", 3)
-    work = ResyncQueue()
+    queue = ResyncQueue()
     missing = [in_part(part, number) for number, part in enumerate(parts)]
-    tried: set[Live] = set()
+    tried: set[LiveBlock] = set()
     for _ in range(3 * len(missing)):
-        compare(work, missing)
-        tried.update(handed_out(work, why, most))
+        compare(queue, missing)
+        tried.update(failed_attempts(queue, why, most))
     assert tried == set(missing)
 
 
-def test_without_much_missing_what_fails_slowly_keeps_its_turn_over_comparisons() -> None:
-    work = ResyncQueue()
+def test_retry_order_is_kept_across_comparisons() -> None:
+    queue = ResyncQueue()
     missing = [in_part(part) for part in range(10)]
-    tried: list[Live] = []
+    tried: list[LiveBlock] = []
     for _ in range(10):
-        compare(work, missing)
-        tried += handed_out(work, "failed", 1)
+        compare(queue, missing)
+        tried += failed_attempts(queue, "failed", 1)
     assert tried == missing
 
 
-def test_what_was_set_aside_is_forgotten_first_and_still_counts(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_deferred_blocks_are_evicted_first_and_still_counted(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(resync_queue, "MAX_TRACKED_BLOCKS", 2)
-    work = ResyncQueue()
-    work.add([in_part(0), in_part(1)])
-    work.set_aside(work.take() or live(0), "failed")
-    work.set_aside(work.take() or live(0), "displaced")
-    work.add([in_part(2), in_part(3), in_part(4)])
-    assert {work.take(), work.take()} == {in_part(2), in_part(3)}
-    assert (work.missing, work.displaced) == (Amount(5, 50), Amount(1, 10))
-    assert [part for part in range(PARTS) if work.is_missing_in(part)] == [0, 2, 3, 4], "there is no room for that of 1"
-    work.replace(1, [])
-    assert (work.missing, work.displaced) == (Amount(4, 40), NOTHING)
+    queue = ResyncQueue()
+    queue.add([in_part(0), in_part(1)])
+    queue.set_aside(queue.take() or live(0), "failed")
+    queue.set_aside(queue.take() or live(0), "displaced")
+    queue.add([in_part(2), in_part(3), in_part(4)])
+    assert {queue.take(), queue.take()} == {in_part(2), in_part(3)}
+    assert (queue.missing, queue.displaced) == (Amount(5, 50), Amount(1, 10))
+    assert [part for part in range(PARTS) if queue.is_missing_in(part)] == [0, 2, 3, 4], (
+        "there is no room for that of 1"
+    )
+    queue.replace(1, [])
+    assert (queue.missing, queue.displaced) == (Amount(4, 40), ZERO_AMOUNT)
 
 
 STEPS = st.lists(st.tuples(
@@ -162,31 +164,33 @@ STEPS = st.lists(st.tuples(
 
 
 @given(STEPS)
-def test_whatever_happens_the_sums_are_right(steps: list[tuple[str, int]]) -> None:
-    work = ResyncQueue()
+def test_totals_stay_consistent(steps: list[tuple[str, int]]) -> None:
+    queue = ResyncQueue()
     missing: set[int] = set()
-    in_work: list[Live] = []
+    in_flight: list[LiveBlock] = []
     number_of = {live(number).block: number for number in range(13)}
-    for what, number in steps:
+    for action, number in steps:
         part = part_of(live(number).block)
-        if what == "add":
-            work.add([live(number)])
+        if action == "add":
+            queue.add([live(number)])
             missing.add(number)
-        elif what == "replace":
-            work.replace(part, [live(number)])
-            missing = {one for one in missing if part_of(live(one).block) != part} | {number}
-        elif what == "take":
-            taken = work.take()
+        elif action == "replace":
+            queue.replace(part, [live(number)])
+            missing = {item for item in missing if part_of(live(item).block) != part} | {number}
+        elif action == "take":
+            taken = queue.take()
             if taken:
-                assert taken not in in_work, "nothing is fetched twice at once"
-                in_work.append(taken)
-        elif in_work:
-            one = in_work.pop()
-            if what == "done":
-                work.done(one)
-                missing.discard(number_of[one.block])
+                assert taken not in in_flight, "nothing is fetched twice at once"
+                in_flight.append(taken)
+        elif in_flight:
+            item = in_flight.pop()
+            if action == "done":
+                queue.done(item)
+                missing.discard(number_of[item.block])
             else:
-                work.set_aside(one, what)
-        assert work.missing == Amount(len(missing), 10 * len(missing))
-        assert 0 <= work.displaced.blocks <= work.missing.blocks
-    assert {part for part in range(PARTS) if work.is_missing_in(part)} <= {part_of(live(one).block) for one in missing}
+                queue.set_aside(item, action)
+        assert queue.missing == Amount(len(missing), 10 * len(missing))
+        assert 0 <= queue.displaced.blocks <= queue.missing.blocks
+    assert {part for part in range(PARTS) if queue.is_missing_in(part)} <= {
+        part_of(live(item).block) for item in missing
+    }

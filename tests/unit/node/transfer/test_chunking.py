@@ -22,13 +22,13 @@ def new_file(run: Callable[..., Any] = lambda job, *args: job(*args)) -> Any:
     return SimpleNamespace(ingest=SimpleNamespace(profile=profile(), local=local), wait=lambda: None)
 
 
-def test_a_file_that_hides_its_bytes_is_not_stored_as_nothing() -> None:
-    says = r"'v' is empty, .*send it as a stream"
-    with open("/proc/version", "rb") as opened, pytest.raises(errors.Refused, match=says):
+def test_zero_size_file_with_content_is_refused() -> None:
+    message = r"'v' is empty, .*send it as a stream"
+    with open("/proc/version", "rb") as opened, pytest.raises(errors.Refused, match=message):
         add_descriptor(new_file(), opened.fileno(), b"v")
 
 
-def test_what_is_no_regular_file_is_refused_as_such() -> None:
+def test_non_regular_file_is_refused() -> None:
     ends = os.pipe()
     try:
         with pytest.raises(errors.Refused, match="not a regular file"):
@@ -43,7 +43,7 @@ def test_an_empty_file_that_cannot_be_read_is_refused_with_the_reason(tmp_path: 
         add_descriptor(new_file(), opened.fileno(), b"out")
 
 
-def test_a_file_that_cannot_be_read_is_refused_with_the_place_and_the_reason(tmp_path: Path) -> None:
+def test_read_error_reports_offset_and_reason(tmp_path: Path) -> None:
     with open(tmp_path / "out", "wb", buffering=0) as opened:
         opened.write(b"data")
         with pytest.raises(errors.Refused, match="cannot be read at byte 1: Bad file"):
@@ -62,11 +62,11 @@ def test_an_empty_file_is_read_by_a_native_job_and_not_on_the_hub(
         finally:
             in_job.pop()
 
-    def looked(fd: int, size: int) -> bool:
+    def check_in_job(fd: int, size: int) -> bool:
         assert in_job, "on the hub"
         return False
 
-    monkeypatch.setattr(chunking, "hides_bytes", looked)
+    monkeypatch.setattr(chunking, "has_unsized_content", check_in_job)
     monkeypatch.setattr(chunking, "_add_fixed", lambda *_: None)
     (tmp_path / "empty").touch()
     with open(tmp_path / "empty", "rb") as opened:

@@ -5,24 +5,24 @@ import pytest
 from p2pfs.store.blocks import folders
 
 
-def test_a_sync_counts_for_all_folders_that_were_there_when_it_began(tmp_path, monkeypatch):
+def test_sync_covers_directories_created_before_it(tmp_path, monkeypatch):
     shards = folders.ShardFolders(str(tmp_path))
     first, early, late = (str(tmp_path / name) for name in ("000", "001", "002"))
     synced = []
 
     def sync(path):
         synced.append(path)
-        shards.expect(late)
+        shards.ensure(late)
 
     monkeypatch.setattr(folders, "sync_folder", sync)
-    shards.expect(first)
-    shards.expect(early)
+    shards.ensure(first)
+    shards.ensure(early)
     for folder, count in ((first, 1), (early, 1), (late, 2), (late, 2)):
         shards.sync([folder])
         assert synced == count * [str(tmp_path)]
 
 
-def test_a_sync_that_fails_counts_for_none(tmp_path, monkeypatch):
+def test_failed_sync_covers_no_directory(tmp_path, monkeypatch):
     shards = folders.ShardFolders(str(tmp_path))
     made = [str(tmp_path / name) for name in ("000", "001")]
 
@@ -31,7 +31,7 @@ def test_a_sync_that_fails_counts_for_none(tmp_path, monkeypatch):
 
     monkeypatch.setattr(folders, "sync_folder", fail)
     for folder in made:
-        shards.expect(folder)
+        shards.ensure(folder)
     for folder in made:
         with pytest.raises(OSError, match="broken"):
             shards.sync([folder])

@@ -21,7 +21,7 @@ def set_disk(
     monkeypatch.setattr(os, "statvfs", lambda path: disk)
 
 
-def test_what_is_reserved_counts_against_max_size_until_it_is_kept_or_released(tmp_path: Path) -> None:
+def test_reservations_count_against_max_size(tmp_path: Path) -> None:
     space = make(tmp_path, max_size=100)
     space.reserve(60)
     assert space.usage() == (0, 0, True) and space.free_bytes() == 40
@@ -29,7 +29,7 @@ def test_what_is_reserved_counts_against_max_size_until_it_is_kept_or_released(t
         space.reserve(41)
     space.release(60)
     space.reserve(100)
-    space.keep(0, 100)
+    space.commit(0, 100)
     assert space.usage() == (1, 100, True) and space.free_bytes() == 0
     space.remove(0, 100)
     assert space.usage() == (0, 0, True) and space.free_bytes() == 100
@@ -56,7 +56,7 @@ def test_a_new_reserve_free_holds_at_once(tmp_path: Path, monkeypatch: pytest.Mo
         space.reserve(1)
 
 
-def test_a_refusal_reserves_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failed_reserve_reserves_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     set_disk(monkeypatch, free_bytes=10 * 4096)
     space = make(tmp_path, max_size=1 << 40)
     for _ in range(5):
@@ -65,7 +65,7 @@ def test_a_refusal_reserves_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPa
     space.reserve(9 * 4096)
 
 
-def test_inodes_are_counted_with_those_in_work(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_inode_check_includes_reservations(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     set_disk(monkeypatch, free_bytes=1 << 30, free_files=2)
     space = make(tmp_path)
     space.reserve(1)
@@ -81,27 +81,27 @@ def test_a_disk_without_an_inode_limit_is_not_full(tmp_path: Path, monkeypatch: 
     make(tmp_path).reserve(1)
 
 
-def test_figures_survive_a_clean_stop(tmp_path: Path) -> None:
+def test_usage_survives_clean_stop(tmp_path: Path) -> None:
     space = make(tmp_path)
     space.reserve(7)
-    space.keep(5, 7)
+    space.commit(5, 7)
     space.save()
-    again = make(tmp_path, max_size=10, is_new=False)
-    assert again.usage() == (1, 7, True) and not again.needs_count
+    reopened = make(tmp_path, max_size=10, is_new=False)
+    assert reopened.usage() == (1, 7, True) and not reopened.needs_recount
 
 
-def test_figures_after_an_unclean_stop_are_the_old_ones_and_called_so(tmp_path: Path) -> None:
+def test_usage_is_inexact_after_crash(tmp_path: Path) -> None:
     space = make(tmp_path)
     space.reserve(7)
-    space.keep(5, 7)
+    space.commit(5, 7)
     space.save()
     make(tmp_path, is_new=False)  # not saved, as in a crash
-    again = make(tmp_path, max_size=10, is_new=False)
-    assert again.usage() == (1, 7, False) and again.needs_count
-    assert not make(tmp_path, is_new=False).needs_count, "without a limit nothing depends on them"
+    reopened = make(tmp_path, max_size=10, is_new=False)
+    assert reopened.usage() == (1, 7, False) and reopened.needs_recount
+    assert not make(tmp_path, is_new=False).needs_recount, "without a limit nothing depends on them"
 
 
-def test_figures_that_are_not_exact_are_not_saved_as_such(tmp_path: Path) -> None:
+def test_inexact_usage_is_not_saved(tmp_path: Path) -> None:
     make(tmp_path, is_new=False).save()
     assert make(tmp_path, is_new=False).usage() == (0, 0, False)
 
@@ -109,19 +109,19 @@ def test_figures_that_are_not_exact_are_not_saved_as_such(tmp_path: Path) -> Non
 @pytest.mark.parametrize(
     "text", [b"", b"\0\0", b"12", b"-1 blocks\n2 bytes\n", b"1 bytes\n2 blocks\n", b"x" * 1000]
 )
-def test_a_damaged_usage_file_is_none(tmp_path: Path, text: bytes) -> None:
+def test_damaged_usage_file_is_ignored(tmp_path: Path, text: bytes) -> None:
     (tmp_path / "usage").write_bytes(text)
     assert make(tmp_path, is_new=False).usage() == (0, 0, False)
     assert make(tmp_path, is_new=False).usage() == (0, 0, False)
 
 
-def test_a_count_follows_changes_in_shards_that_it_has_passed(tmp_path: Path) -> None:
+def test_recount_tracks_changes_in_counted_shards(tmp_path: Path) -> None:
     space = make(tmp_path, is_new=False)
     space.begin_count()
     assert space.count_shard(0, 2, 20, lambda: True)
     for shard in (0, 1):  # shard 0 is already counted, and the scan of shard 1 will include its block
         space.reserve(5)
-        space.keep(shard, 5)
+        space.commit(shard, 5)
     assert not space.count_shard(1, 99, 99, lambda: False), "it changed meanwhile: to be looked at again"
     assert space.count_shard(1, 1, 5, lambda: True)
     space.remove(0, 20)

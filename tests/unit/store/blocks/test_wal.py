@@ -32,10 +32,10 @@ def lose_power(folder: Path) -> None:
 def test_blocks_come_back_from_the_log(tmp_path: Path) -> None:
     assert None not in DiskStore(tmp_path).put_many(BLOCKS)
     lose_power(tmp_path)
-    again = DiskStore(tmp_path)
+    reopened = DiskStore(tmp_path)
     for block, data in BLOCKS:
-        assert BUFFER[: again.read(block, BUFFER)] == data
-    assert again.quarantined() == 0 and again.recount().blocks == len(BLOCKS)
+        assert BUFFER[: reopened.read(block, BUFFER)] == data
+    assert reopened.quarantined() == 0 and reopened.recount().blocks == len(BLOCKS)
     assert not os.listdir(tmp_path / "recent"), "their files were synced"
 
 
@@ -48,13 +48,13 @@ def test_a_torn_end_of_a_log_is_left_out(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("tail", [bytes(4096), b"\x02\0\0\0\1abc", b"\x02\0\0\0\0\0\0"], ids=len)
-def test_a_log_that_grew_and_never_got_its_bytes_holds_up_no_start(tmp_path: Path, tail: bytes) -> None:
+def test_garbage_at_end_of_log_is_ignored(tmp_path: Path, tail: bytes) -> None:
     DiskStore(tmp_path).put_many(BLOCKS)
     (log,) = (tmp_path / "recent").iterdir()
     log.write_bytes(log.read_bytes() + tail)
     lose_power(tmp_path)
-    again = DiskStore(tmp_path)
-    assert [bytes(BUFFER[: again.read(block, BUFFER)]) for block, _ in BLOCKS] == DATA
+    reopened = DiskStore(tmp_path)
+    assert [bytes(BUFFER[: reopened.read(block, BUFFER)]) for block, _ in BLOCKS] == DATA
 
 
 def test_a_clean_stop_leaves_no_log(tmp_path: Path) -> None:
@@ -66,19 +66,19 @@ def test_a_clean_stop_leaves_no_log(tmp_path: Path) -> None:
     assert not DiskStore(tmp_path).has(BLOCKS[0][0])
 
 
-def test_a_full_log_goes_when_its_blocks_are_synced(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_full_log_is_deleted_after_sync(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(wal, "MAX_BYTES", 1)
     logs, folder = wal.WriteAheadLog(str(tmp_path / "recent"), str(tmp_path)), tmp_path / "recent"
-    with logs.holding(BLOCKS) as is_durable:
+    with logs.logged(BLOCKS) as is_durable:
         assert is_durable
-        with logs.holding(BLOCKS) as is_durable:
+        with logs.logged(BLOCKS) as is_durable:
             assert is_durable
-            assert logs._ending is not None
-            logs._ending.join(0.1)
+            assert logs._retiring is not None
+            logs._retiring.join(0.1)
             assert sorted(os.listdir(folder)) == ["1", "2"], "the files of the first are not written yet"
-            with logs.holding(BLOCKS) as is_durable:
+            with logs.logged(BLOCKS) as is_durable:
                 assert not is_durable, "a third log would be one too many"
-    logs._ending.join()
+    logs._retiring.join()
     assert os.listdir(folder) == ["2"]
     logs.close()
     assert not os.listdir(folder)
@@ -96,7 +96,7 @@ def test_without_a_log_each_file_is_synced(tmp_path: Path, monkeypatch: pytest.M
     def refuse(*_: Any) -> None:
         raise OSError("no room")
 
-    monkeypatch.setattr(wal.WriteAheadLog, "_begin", refuse)
+    monkeypatch.setattr(wal.WriteAheadLog, "_rotate", refuse)
     monkeypatch.setattr(blockfile.NewFile, "sync", sync)
     assert None not in store.put_many(BLOCKS)
     assert len(synced) == len(BLOCKS)
@@ -123,11 +123,11 @@ def test_a_crash_in_a_batch_leaves_whole_blocks_only(tmp_path: Path, step: str, 
     code = os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
     assert code == (0 if step == "fdatasync" and call > 1 else 9), "the log alone is synced"
     lose_power(tmp_path)
-    again = DiskStore(tmp_path)
-    there = [again.read(block, BUFFER) for block, _ in BLOCKS if again.has(block)]
+    reopened = DiskStore(tmp_path)
+    present = [reopened.read(block, BUFFER) for block, _ in BLOCKS if reopened.has(block)]
     # Records that were written but not yet synced may survive too.
-    assert len(there) == (0 if (step, call) == ("write", 1) else len(BLOCKS))
-    assert again.quarantined() == 0 and again.recount().blocks == len(there)
+    assert len(present) == (0 if (step, call) == ("write", 1) else len(BLOCKS))
+    assert reopened.quarantined() == 0 and reopened.recount().blocks == len(present)
 
 
 def test_where_syncfs_does_nothing_no_log_is_written(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

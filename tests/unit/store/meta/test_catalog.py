@@ -24,11 +24,11 @@ from p2pfs import errors
 from p2pfs.core.ipld.cid import CID, DAG_PB, RAW
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
 from p2pfs.core.meta.hlc import stamp_of
-from p2pfs.core.meta.pins import Pin, bucket_of, newer, record_digest
-from p2pfs.store.meta.catalog import ANEW, COMPARED, Catalog
+from p2pfs.core.meta.pins import Pin, partition_of, record_digest, supersedes
+from p2pfs.store.meta.catalog import INCOMPLETE_KEY, SYNCED_PREFIX, Catalog
 from p2pfs.store.meta.catalog_dump import CatalogJournal, read_snapshot, write_snapshot
 from p2pfs.store.meta.catalog_reader import COLUMNS
-from p2pfs.store.meta.catalog_reserve import RESERVE_BYTES, ROOM_PAGES
+from p2pfs.store.meta.catalog_reserve import RESERVE_BYTES, RESERVE_PAGES
 from p2pfs.store.meta.catalog_schema import quarantine
 
 
@@ -60,7 +60,7 @@ def expected_digests(pins: list[Pin]) -> int:
     return total
 
 
-def everything(catalog: Catalog) -> list[Pin]:
+def all_records(catalog: Catalog) -> list[Pin]:
     return [record for number in range(256) for record in catalog.bucket(number)]
 
 
@@ -77,13 +77,13 @@ ROWS = st.tuples(st.integers(0, 3), st.sampled_from("ab"), st.integers(0, 5), st
 
 @given(st.lists(ROWS, max_size=15), st.randoms(use_true_random=False))
 @settings(max_examples=25)
-def test_two_catalogs_that_saw_the_same_are_the_same(
+def test_merge_order_does_not_matter(
     tmp_path_factory: pytest.TempPathFactory, rows: list[tuple[int, str, int, bool]], chance: random.Random
 ) -> None:
     pins = [pin(number, name, stamp, removed=removed) for number, name, stamp, removed in rows]
     model: dict[tuple[CID, str], Pin] = {}
     for record in pins:
-        if record.key not in model or newer(record, model[record.key]):
+        if record.key not in model or supersedes(record, model[record.key]):
             model[record.key] = record
     shuffled = pins[:]
     chance.shuffle(shuffled)
@@ -93,13 +93,13 @@ def test_two_catalogs_that_saw_the_same_are_the_same(
         catalog = Catalog(folder / name)
         for start in range(0, len(order), 4):
             catalog.merge(order[start : start + 4])
-        assert set(everything(catalog)) == set(model.values())
+        assert set(all_records(catalog)) == set(model.values())
         digests.append(catalog.digests().buckets)
         catalog.close()
     assert digests[0] == digests[1]
 
 
-def test_digests_are_kept_up_and_found_again(path: Path) -> None:
+def test_digests_are_updated_and_survive_reopen(path: Path) -> None:
     catalog = Catalog(path)
     catalog.merge([pin(number) for number in range(50)])
     catalog.merge([pin(number, stamp=2, removed=True) for number in range(10)])
@@ -108,11 +108,11 @@ def test_digests_are_kept_up_and_found_again(path: Path) -> None:
     for number, digest in enumerate(before):
         assert digest == expected_digests(catalog.bucket(number))
         total ^= digest
-    assert total == expected_digests(everything(catalog)) != 0
+    assert total == expected_digests(all_records(catalog)) != 0
     catalog.close()
-    again = Catalog(path)
-    assert again.digests().buckets == before
-    again.close()
+    reopened = Catalog(path)
+    assert reopened.digests().buckets == before
+    reopened.close()
 
 
 def test_a_merge_that_fails_leaves_nothing_behind(catalog: Catalog) -> None:
@@ -133,14 +133,14 @@ def test_a_tombstone_hides_and_a_newer_pin_shows_again(catalog: Catalog) -> None
     assert catalog.find_sha256(f"{1:064x}") is None
     assert catalog.pins() == []
     assert catalog.counts() == (0, 1)
-    assert len(everything(catalog)) == 1
+    assert len(all_records(catalog)) == 1
     assert catalog.merge([pin(1, "a", 1)]) == []
     catalog.merge([pin(1, "a", 3)])
     assert catalog.counts() == (1, 0)
     assert catalog.newest_stamp() == 3
 
 
-def test_a_name_means_its_newest_pin_and_a_root_may_have_two_names(catalog: Catalog) -> None:
+def test_name_resolves_to_newest_pin(catalog: Catalog) -> None:
     catalog.merge([pin(1, "a", 1), pin(2, "a", 2), pin(1, "b", 3)])
     found = catalog.find_name("a")
     assert found is not None
@@ -153,7 +153,7 @@ def test_a_name_means_its_newest_pin_and_a_root_may_have_two_names(catalog: Cata
 
 
 @pytest.mark.parametrize("name", ["", "nobody", "\ud800", "a\x00b", "' OR 1=1 --"])
-def test_a_name_that_nothing_has_finds_nothing(catalog: Catalog, name: str) -> None:
+def test_unknown_name_is_not_found(catalog: Catalog, name: str) -> None:
     catalog.merge([pin(1), pin(2, "a")])
     assert catalog.find_name(name) is None
 
@@ -167,8 +167,8 @@ def test_pages_are_newest_first_and_complete(catalog: Catalog) -> None:
     while page := catalog.pins(after, 7):
         seen += page
         after = page[-1]
-    wanted = sorted((p for p in pins if p.cid != cid(7)), key=lambda p: (-p.stamp, p.cid.encode(), p.name))
-    assert seen == wanted
+    expected = sorted((p for p in pins if p.cid != cid(7)), key=lambda p: (-p.stamp, p.cid.encode(), p.name))
+    assert seen == expected
 
 
 @pytest.mark.parametrize(("pattern", "is_each"), [("*", False), ("*", True), ("a/?", False), ("*[!1]", True)])
@@ -178,19 +178,19 @@ def test_each_name_is_listed_once_by_its_newest_pin(catalog: Catalog, pattern: s
     catalog.merge(pins)
     live = sorted((it for it in pins if not it.removed), key=lambda it: (-it.stamp, it.cid.encode(), it.name))
     alone = [it for it in live if is_each or not it.name]
-    wanted = [
+    expected = [
         (it, 1 if it in alone else sum(other.name == it.name for other in live))
         for it in live if fnmatch.fnmatchcase(it.name, pattern) and (it in alone or it == catalog.find_name(it.name))
     ]
-    seen, after = catalog.look(None, 7, pattern, is_each)
+    seen, after = catalog.list_names(None, 7, pattern, is_each)
     while after is not None:
-        found, after = catalog.look(after, 7, pattern, is_each)
+        found, after = catalog.list_names(after, 7, pattern, is_each)
         seen += found
-    assert seen == wanted
+    assert seen == expected
 
 
 @pytest.mark.parametrize("pattern", ["*", "a/?", "[!a]", "[d]", "\ud800"])
-def test_each_name_that_is_gone_is_listed_once_by_what_restore_brings_back(catalog: Catalog, pattern: str) -> None:
+def test_each_removed_name_is_listed_once(catalog: Catalog, pattern: str) -> None:
     names = ["", "a/1", "a/2", "b", "[d]"]
     pins = [
         pin(number, names[number * number % 5], stamp_of(number // 2), created=number * 7 % 11, removed=True)
@@ -199,17 +199,17 @@ def test_each_name_that_is_gone_is_listed_once_by_what_restore_brings_back(catal
     catalog.merge([*pins, pin(99, "b", stamp_of(3))])
     kept = [it for it in pins if it.stamp >= stamp_of(9) and it.name != "b"]
     newest = {name: max((it.created, it.stamp) for it in kept if it.name == name) for name in {it.name for it in kept}}
-    wanted = [
+    expected = [
         (it, sum(other.name == it.name for other in kept) if it.name else 1)
         for it in sorted(kept, key=lambda it: (-it.stamp, it.cid.encode(), it.name))
         if (fnmatch.fnmatchcase(it.name, pattern) or it.name == pattern)
         and (not it.name or (it.created, it.stamp) == newest[it.name])
     ]
-    seen, after = catalog.look_removed(9, None, 7, pattern)
+    seen, after = catalog.list_removed_names(9, None, 7, pattern)
     while after is not None:
-        found, after = catalog.look_removed(9, after, 7, pattern)
+        found, after = catalog.list_removed_names(9, after, 7, pattern)
         seen += found
-    assert seen == wanted
+    assert seen == expected
 
 
 def test_pages_of_tombstones_are_newest_first_and_complete(catalog: Catalog) -> None:
@@ -219,19 +219,19 @@ def test_pages_of_tombstones_are_newest_first_and_complete(catalog: Catalog) -> 
     while page := catalog.removed_since(4, after, 3):
         seen += page
         after = page[-1]
-    wanted = [record for record in everything(catalog) if record.removed and record.stamp >= stamp_of(4)]
-    assert seen == sorted(wanted, key=lambda p: (-p.stamp, p.cid.encode(), p.name))
+    expected = [record for record in all_records(catalog) if record.removed and record.stamp >= stamp_of(4)]
+    assert seen == sorted(expected, key=lambda p: (-p.stamp, p.cid.encode(), p.name))
     assert catalog.removed_since(14) == []
 
 
-def test_what_expires_is_removed_in_time_and_nobody_has_to_be_told(catalog: Catalog, path: Path) -> None:
+def test_expiry_leaves_digests_unchanged(catalog: Catalog, path: Path) -> None:
     day = 86_400_000
     pins = [pin(number, "a", stamp_of(number), expires=(100 + number) * day) for number in range(4)]
     catalog.merge([*pins, pin(9, "b", stamp_of(5)), pin(8, "b", stamp_of(101 * day), removed=True)])
     digests = catalog.digests()
-    assert catalog.settle(100 * day - 1) == []
-    assert catalog.settle(102 * day) == [it.at(102 * day) for it in pins[:3]]
-    assert catalog.settle(102 * day) == [] and catalog.counts() == (2, 4)
+    assert catalog.expire(100 * day - 1) == []
+    assert catalog.expire(102 * day) == [it.as_of(102 * day) for it in pins[:3]]
+    assert catalog.expire(102 * day) == [] and catalog.counts() == (2, 4)
     assert catalog.digests() == digests
     assert catalog.find_name("a") == pins[3]
     assert [it.removed for it in catalog.merge([pins[0]])] == [], "it is the same record"
@@ -239,13 +239,13 @@ def test_what_expires_is_removed_in_time_and_nobody_has_to_be_told(catalog: Cata
     while page := catalog.removed_since(101 * day, after, 1):
         seen, after = seen + page, page[-1]
     assert [it.cid for it in seen] == [cid(8), cid(2), cid(1)]
-    assert catalog.settle(101 * day) == [pins[2]], "the clock was ahead"
+    assert catalog.expire(101 * day) == [pins[2]], "the clock was ahead"
     assert catalog.purge(101 * day) == 1
-    assert not catalog.merge([pins[0].at(102 * day)]), "who was away brings nothing back"
+    assert not catalog.merge([pins[0].as_of(102 * day)]), "who was away brings nothing back"
     assert [it.cid for it in catalog.pins()] == [cid(9), cid(3), cid(2)]
 
 
-def test_a_version_that_knows_no_expiry_uses_the_file(path: Path) -> None:
+def test_version_without_expiry_can_use_file(path: Path) -> None:
     catalog = Catalog(path)
     catalog.merge([pin(1, "a", 5, expires=7), pin(2, "a", 6, expires=7)])
     known = ", ".join(COLUMNS.split(", ")[:-1])
@@ -267,14 +267,14 @@ def test_tombstones_are_found_by_root_by_name_and_by_sha256(catalog: Catalog) ->
     assert catalog.find_removed(cid=cid(3)) == []
 
 
-def test_small_things_are_remembered(path: Path) -> None:
+def test_metadata_survives_reopen(path: Path) -> None:
     catalog = Catalog(path)
-    assert catalog.recall("a") is None
-    catalog.remember("a", "1")
-    catalog.remember("a", "2")
+    assert catalog.get_meta("a") is None
+    catalog.set_meta("a", "1")
+    catalog.set_meta("a", "2")
     catalog.close()
     catalog = Catalog(path)
-    assert catalog.recall("a") == "2"
+    assert catalog.get_meta("a") == "2"
     catalog.close()
 
 
@@ -287,7 +287,7 @@ def test_a_catalog_of_the_first_release_is_taken_over(path: Path) -> None:
     catalog = Catalog(path)
     assert catalog.counts() == (1, 1)
     assert not catalog.is_new
-    catalog.keep_journal(path.with_name("catalog.jsonl"))
+    catalog.attach_journal(path.with_name("catalog.jsonl"))
     catalog.close()
 
 
@@ -303,10 +303,10 @@ def test_listing_and_finding_use_an_index(catalog: Catalog) -> None:
     catalog.removed_since(0)
     catalog.removed_since(5, pin(1), 5)
     catalog.removed_since(5, pin(1), 5, "a")
-    catalog.settle(5)
+    catalog.expire(5)
     catalog.find_removed(cid=cid(1))
     catalog.find_removed(name="a")
-    catalog.recall("a")
+    catalog.get_meta("a")
     catalog._db.set_trace_callback(None)
     for query in (text for text in queries if text.startswith("SELECT")):
         plan = [row[3] for row in catalog._db.execute("EXPLAIN QUERY PLAN " + query)]
@@ -323,12 +323,12 @@ def test_many_pins(path: Path) -> None:
     assert [record.stamp for record in catalog.pins(pins[500], 3)] == [499, 498, 497]
     digests = catalog.digests().buckets
     catalog.close()
-    again = Catalog(path)
-    assert again.digests().buckets == digests
-    again.close()
+    reopened = Catalog(path)
+    assert reopened.digests().buckets == digests
+    reopened.close()
 
 
-def test_what_merge_returned_survives_sigkill(path: Path) -> None:
+def test_merge_survives_sigkill(path: Path) -> None:
     script = (
         "import os, signal, sys\n"
         "from pathlib import Path\n"
@@ -356,7 +356,7 @@ def test_a_second_process_is_refused(catalog: Catalog, path: Path) -> None:
 
 
 @pytest.mark.parametrize("damage", ["garbage", "header", "middle", "truncated"])
-def test_a_damaged_file_is_moved_aside_and_begun_anew(path: Path, damage: str) -> None:
+def test_damaged_file_is_quarantined_and_replaced(path: Path, damage: str) -> None:
     catalog = Catalog(path)
     catalog.merge([pin(number, f"name-{number}" * 20) for number in range(500)])
     catalog.close()
@@ -435,11 +435,11 @@ def journal(path: Path) -> Path:
     return path.with_name("catalog.jsonl")
 
 
-def opened(path: Path, journal: Path) -> Catalog:
+def open_catalog(path: Path, journal: Path) -> Catalog:
     """Open the catalog with its journal, as a node does."""
     catalog = Catalog(path)
     catalog.refill(journal)
-    catalog.keep_journal(journal)
+    catalog.attach_journal(journal)
     return catalog
 
 
@@ -458,26 +458,26 @@ def full_disk(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
 
 def readable_lines(journal: Path) -> list[Pin]:
     """Return the records of a journal that is marked as incomplete."""
-    bad: list[str] = []
-    pins = list(read_snapshot(journal, bad.append))
-    assert len(bad) == 1 and "could not be added" in bad[0]
+    problems: list[str] = []
+    pins = list(read_snapshot(journal, problems.append))
+    assert len(problems) == 1 and "could not be added" in problems[0]
     return pins
 
 
-def lose(path: Path) -> None:
+def delete_database(path: Path) -> None:
     for part in path.parent.glob(path.name + "*"):
         part.unlink()
 
 
 def all_lines(journal: Path) -> list[Pin]:
-    bad: list[str] = []
-    found = list(read_snapshot(journal, bad.append))
-    assert bad == []
+    problems: list[str] = []
+    found = list(read_snapshot(journal, problems.append))
+    assert problems == []
     return found
 
 
-def test_the_differences_of_a_bucket_are_what_only_one_side_has(path: Path, journal: Path) -> None:
-    catalog = opened(path, journal)
+def test_differences_of_partition(path: Path, journal: Path) -> None:
+    catalog = open_catalog(path, journal)
     catalog.merge([pin(number) for number in range(2000)])
     theirs = set(catalog.bucket(7)[2:])
     digests = {record_digest(record).to_bytes(16, "big") for record in theirs}
@@ -486,29 +486,29 @@ def test_the_differences_of_a_bucket_are_what_only_one_side_has(path: Path, jour
     records, unknown = catalog.differences(7, digests | alone)
     assert set(records) == set(catalog.bucket(7)) - theirs and len(records) == 2
     assert unknown == alone
-    assert set(catalog.pick(7, digests | alone)) == theirs
-    assert catalog.pick(8, digests) == []
+    assert set(catalog.find_digests(7, digests | alone)) == theirs
+    assert catalog.find_digests(8, digests) == []
     catalog.close()
 
 
-def test_a_snapshot_and_what_came_later_restore_everything(path: Path, journal: Path) -> None:
-    catalog = opened(path, journal)
+def test_snapshot_and_appends_restore_catalog(path: Path, journal: Path) -> None:
+    catalog = open_catalog(path, journal)
     catalog.merge([pin(number, f"näme {number}", removed=number % 7 == 0) for number in range(50)])
-    catalog.tend_journal()
+    catalog.compact_journal()
     catalog.merge([pin(number, f"näme {number}", 5, removed=number % 3 == 0) for number in range(40, 100)])
-    wanted = catalog.digests()
+    expected = catalog.digests()
     assert sorted(found.name for found in path.parent.glob("catalog.jsonl*")) == ["catalog.jsonl"]
-    lose(path)  # as if the node was killed: nothing was closed
-    again = opened(path, journal)
-    assert again.digests() == wanted
-    assert again.counts() == catalog.counts()
-    assert again.recall(ANEW) is None
-    again.close()
+    delete_database(path)  # as if the node was killed: nothing was closed
+    reopened = open_catalog(path, journal)
+    assert reopened.digests() == expected
+    assert reopened.counts() == catalog.counts()
+    assert reopened.get_meta(INCOMPLETE_KEY) is None
+    reopened.close()
 
 
 def test_a_record_is_in_the_journal_when_merge_returns(path: Path, journal: Path) -> None:
-    catalog = opened(path, journal)
-    catalog.tend_journal()
+    catalog = open_catalog(path, journal)
+    catalog.compact_journal()
     catalog.merge([pin(1)])
     assert all_lines(journal) == [pin(1)]
     catalog.merge([pin(1), pin(2), pin(1, stamp=2, removed=True)])
@@ -516,13 +516,13 @@ def test_a_record_is_in_the_journal_when_merge_returns(path: Path, journal: Path
     catalog.close()
 
 
-def test_a_clean_stop_leaves_a_journal_that_is_taken_as_it_is(path: Path, journal: Path) -> None:
-    catalog = opened(path, journal)
+def test_journal_is_reused_after_clean_stop(path: Path, journal: Path) -> None:
+    catalog = open_catalog(path, journal)
     catalog.merge([pin(number) for number in range(10)])
     catalog.close()
     inode = journal.stat().st_ino
-    catalog = opened(path, journal)
-    catalog.tend_journal()
+    catalog = open_catalog(path, journal)
+    catalog.compact_journal()
     assert journal.stat().st_ino == inode
     catalog.merge([pin(10)])
     catalog.close()
@@ -530,8 +530,8 @@ def test_a_clean_stop_leaves_a_journal_that_is_taken_as_it_is(path: Path, journa
 
 
 @pytest.mark.parametrize("change", ["removed", "cut", "behind"])
-def test_a_journal_that_is_not_current_at_the_start_is_written_anew(path: Path, journal: Path, change: str) -> None:
-    catalog = opened(path, journal)
+def test_stale_journal_is_rewritten_at_start(path: Path, journal: Path, change: str) -> None:
+    catalog = open_catalog(path, journal)
     catalog.merge([pin(number) for number in range(10)])
     catalog.close()
     if change == "removed":
@@ -540,68 +540,68 @@ def test_a_journal_that_is_not_current_at_the_start_is_written_anew(path: Path, 
         journal.write_bytes(journal.read_bytes()[:-20])
     else:
         kept = journal.read_bytes()
-        catalog = opened(path, journal)
+        catalog = open_catalog(path, journal)
         catalog.merge([pin(10)])
         catalog._db.close()
         journal.write_bytes(kept)  # power was lost before the appended line reached the disk
-    catalog = opened(path, journal)
-    catalog.tend_journal()
-    assert set(all_lines(journal)) == set(everything(catalog))
+    catalog = open_catalog(path, journal)
+    catalog.compact_journal()
+    assert set(all_lines(journal)) == set(all_records(catalog))
     catalog.close()
 
 
-def test_the_journal_is_written_anew_when_most_of_it_is_history(path: Path, journal: Path) -> None:
-    catalog = opened(path, journal)
-    catalog.tend_journal()
+def test_mostly_obsolete_journal_is_compacted(path: Path, journal: Path) -> None:
+    catalog = open_catalog(path, journal)
+    catalog.compact_journal()
     longest = 0
     for stamp in range(40):
         catalog.merge([pin(number, stamp=stamp) for number in range(100)])
-        catalog.tend_journal()
+        catalog.compact_journal()
         longest = max(longest, len(all_lines(journal)))
     assert 1000 < longest <= 1300
     catalog.close()
-    assert set(everything(opened(path, journal))) == {pin(number, stamp=39) for number in range(100)}
+    assert set(all_records(open_catalog(path, journal))) == {pin(number, stamp=39) for number in range(100)}
 
 
-def test_pins_that_come_while_the_journal_is_written_anew_are_in_it(path: Path, journal: Path) -> None:
-    catalog = opened(path, journal)
-    catalog.tend_journal()
+def test_rewrite_includes_concurrent_merges(path: Path, journal: Path) -> None:
+    catalog = open_catalog(path, journal)
+    catalog.compact_journal()
     for stamp in (1, 2, 3, 4):
         catalog.merge([pin(number, stamp=stamp) for number in range(2500)])
-    steps = catalog.journal_steps()
+    steps = catalog.compaction_steps()
     assert (next(steps), next(steps)) == (1000, 2000)
     late = [pin(number, stamp=5) for number in (1, 2499, 9000, 9001)]
     catalog.merge(late)
     assert set(late) <= set(all_lines(journal)), "the old file is the journal until the new one is complete"
     assert [number >= 2504 for number in steps] == [True]
     assert set(late) <= set(all_lines(journal)) and len(all_lines(journal)) >= 2502
-    wanted = catalog.digests()
-    lose(path)
-    assert opened(path, journal).digests() == wanted
+    expected = catalog.digests()
+    delete_database(path)
+    assert open_catalog(path, journal).digests() == expected
 
 
-def test_to_write_the_journal_anew_can_be_begun_again(path: Path, journal: Path) -> None:
-    catalog = opened(path, journal)
+def test_rewrite_can_restart(path: Path, journal: Path) -> None:
+    catalog = open_catalog(path, journal)
     catalog.merge([pin(number) for number in range(1500)])
-    given_up = catalog.journal_steps()
-    next(given_up)
-    steps = catalog.journal_steps()
+    cancelled = catalog.compaction_steps()
+    next(cancelled)
+    steps = catalog.compaction_steps()
     next(steps)
-    assert list(given_up) == []
+    assert list(cancelled) == []
     assert next(steps) == 1500 and list(steps) == []
     assert len(all_lines(journal)) == 1500
     catalog.close()
     assert sorted(found.name for found in path.parent.glob("catalog.jsonl*")) == ["catalog.jsonl"]
 
 
-def test_what_is_purged_while_the_journal_is_written_anew_is_not_in_it(path: Path, journal: Path) -> None:
-    catalog = opened(path, journal)
+def test_purge_cancels_rewrite(path: Path, journal: Path) -> None:
+    catalog = open_catalog(path, journal)
     catalog.merge([*(pin(number) for number in range(1500)), pin(2000, stamp=stamp_of(5), removed=True)])
-    steps = catalog.journal_steps()
+    steps = catalog.compaction_steps()
     next(steps)
     assert catalog.purge(10) == 1
     assert list(steps) == []
-    catalog.tend_journal()
+    catalog.compact_journal()
     assert len(all_lines(journal)) == 1500 and pin(2000, stamp=stamp_of(5), removed=True) not in all_lines(journal)
     catalog.close()
 
@@ -609,9 +609,9 @@ def test_what_is_purged_while_the_journal_is_written_anew_is_not_in_it(path: Pat
 def test_a_journal_that_cannot_be_written_stops_no_merge_and_catches_up(
     path: Path, journal: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    catalog = opened(path, journal)
+    catalog = open_catalog(path, journal)
     catalog.merge([pin(1)])
-    catalog.tend_journal()
+    catalog.compact_journal()
     with full_disk(monkeypatch):
         assert catalog.merge([pin(2)]) == [pin(2)]
         assert catalog.merge([pin(3)]) == [pin(3)]
@@ -619,37 +619,37 @@ def test_a_journal_that_cannot_be_written_stops_no_merge_and_catches_up(
     assert readable_lines(journal) == [pin(1)]
     catalog.merge([pin(4)])
     assert readable_lines(journal) == [pin(1), pin(4)]
-    catalog.tend_journal()
-    assert set(all_lines(journal)) == set(everything(catalog)) == {pin(number) for number in (1, 2, 3, 4)}
+    catalog.compact_journal()
+    assert set(all_lines(journal)) == set(all_records(catalog)) == {pin(number) for number in (1, 2, 3, 4)}
     catalog.close()
 
 
 @pytest.mark.parametrize("where", ["at a start", "while it runs"])
-def test_a_journal_that_lacks_a_record_does_not_pass_for_a_whole_one(
+def test_journal_with_failed_append_is_incomplete(
     path: Path, journal: Path, monkeypatch: pytest.MonkeyPatch, where: str
 ) -> None:
-    catalog = opened(path, journal)
+    catalog = open_catalog(path, journal)
     catalog.merge([pin(1)])
-    catalog.tend_journal()
+    catalog.compact_journal()
     with full_disk(monkeypatch):
         catalog.merge([pin(2)])
     catalog.merge([pin(3)])
     if where == "at a start":
-        lose(path)
-        catalog = opened(path, journal)
+        delete_database(path)
+        catalog = open_catalog(path, journal)
     else:
-        lose(path)
-        catalog.begin_anew()
-    assert set(everything(catalog)) == {pin(1), pin(3)}
-    assert catalog.recall(ANEW) == "yes"
+        delete_database(path)
+        catalog.rebuild()
+    assert set(all_records(catalog)) == {pin(1), pin(3)}
+    assert catalog.get_meta(INCOMPLETE_KEY) == "yes"
     catalog.close()
     assert len(all_lines(journal)) == 2
 
 
-def test_a_journal_with_notes_about_thousands_of_members_is_read_and_marked(
+def test_large_header_is_read_and_marked(
     path: Path, journal: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    notes = {f"{COMPARED}via.{number:0128}": "1790000000000" for number in range(8192)}
+    notes = {f"{SYNCED_PREFIX}via.{number:0128}": "1790000000000" for number in range(8192)}
     write_snapshot(journal, [pin(1)], 1, notes)
     found: list[dict[str, str]] = []
     assert list(read_snapshot(journal, pytest.fail, found.append)) == [pin(1)]
@@ -659,57 +659,57 @@ def test_a_journal_with_notes_about_thousands_of_members_is_read_and_marked(
     assert readable_lines(journal) == [pin(1)]
 
 
-def test_a_journal_is_whole_again_once_it_was_written_anew(
+def test_rewrite_makes_journal_complete(
     path: Path, journal: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    catalog = opened(path, journal)
+    catalog = open_catalog(path, journal)
     with full_disk(monkeypatch):
         catalog.merge([pin(1)])
-    catalog.tend_journal()
-    lose(path)
-    catalog = opened(path, journal)
-    assert everything(catalog) == [pin(1)]
-    assert catalog.recall(ANEW) != "yes"
+    catalog.compact_journal()
+    delete_database(path)
+    catalog = open_catalog(path, journal)
+    assert all_records(catalog) == [pin(1)]
+    assert catalog.get_meta(INCOMPLETE_KEY) != "yes"
     catalog.close()
 
 
 def test_a_journal_that_somebody_removed_is_written_again(path: Path, journal: Path) -> None:
-    catalog = opened(path, journal)
+    catalog = open_catalog(path, journal)
     catalog.merge([pin(1)])
-    catalog.tend_journal()
+    catalog.compact_journal()
     catalog.merge([pin(2)])
     journal.unlink()
     catalog.merge([pin(3)])
-    catalog.tend_journal()
+    catalog.compact_journal()
     assert len(all_lines(journal)) == 3
     catalog.close()
 
 
 @pytest.mark.parametrize("is_removed", ["before it was opened", "meanwhile"])
-def test_a_journal_that_was_begun_in_the_place_of_a_removed_one_does_not_pass_for_a_whole_one(
+def test_recreated_journal_is_incomplete(
     path: Path, journal: Path, is_removed: str
 ) -> None:
-    catalog = opened(path, journal)
+    catalog = open_catalog(path, journal)
     catalog.merge([pin(1)])
     if is_removed == "before it was opened":
         catalog.close()
         journal.unlink()
-        catalog = opened(path, journal)
+        catalog = open_catalog(path, journal)
     else:
         journal.unlink()
         catalog.merge([pin(2)])
     catalog.merge([pin(3)])
-    lose(path)
-    catalog = opened(path, journal)
-    assert everything(catalog) == [pin(3)]
-    assert catalog.recall(ANEW) == "yes"
+    delete_database(path)
+    catalog = open_catalog(path, journal)
+    assert all_records(catalog) == [pin(3)]
+    assert catalog.get_meta(INCOMPLETE_KEY) == "yes"
     catalog.close()
 
 
-def test_a_journal_that_was_replaced_in_vain_does_not_pass_for_a_whole_one(
+def test_journal_is_incomplete_after_failed_rewrite(
     path: Path, journal: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    catalog = opened(path, journal)
+    catalog = open_catalog(path, journal)
     catalog.merge([pin(1)])
 
     def break_down(folder: str) -> None:
@@ -718,36 +718,36 @@ def test_a_journal_that_was_replaced_in_vain_does_not_pass_for_a_whole_one(
     with monkeypatch.context() as broken:
         broken.setattr("p2pfs.store.meta.catalog_dump.sync_folder", break_down)
         with pytest.raises(errors.NoSpace):
-            catalog.tend_journal()
+            catalog.compact_journal()
     catalog.merge([pin(2)])
     assert readable_lines(journal) == [pin(1)]
     catalog.close()
 
 
 def test_purged_tombstones_do_not_come_back_by_the_journal(path: Path, journal: Path) -> None:
-    catalog = opened(path, journal)
+    catalog = open_catalog(path, journal)
     gone, kept = pin(1, stamp=stamp_of(5), removed=True), pin(2, stamp=stamp_of(10), removed=True)
     catalog.merge([gone, kept, pin(3)])
-    catalog.tend_journal()
-    catalog.remember(COMPARED + "other", "77")
+    catalog.compact_journal()
+    catalog.set_meta(SYNCED_PREFIX + "other", "77")
     assert catalog.purge(10) == 1
     assert catalog.merge([gone]) == []
-    catalog.tend_journal()
-    wanted = catalog.digests()
-    lose(path)
-    again = opened(path, journal)
-    assert again.digests() == wanted
-    assert again.digests().purged_ms == 10
-    assert again.recall(COMPARED + "other") == "77"
-    assert again.counts() == (1, 1)
-    assert again.merge([gone]) == []
-    assert again.purge(3) == 0
-    assert again.digests().purged_ms == 10
-    assert again.merge([pin(3, stamp=stamp_of(5), removed=True)]) != []
-    again.close()
+    catalog.compact_journal()
+    expected = catalog.digests()
+    delete_database(path)
+    reopened = open_catalog(path, journal)
+    assert reopened.digests() == expected
+    assert reopened.digests().purged_ms == 10
+    assert reopened.get_meta(SYNCED_PREFIX + "other") == "77"
+    assert reopened.counts() == (1, 1)
+    assert reopened.merge([gone]) == []
+    assert reopened.purge(3) == 0
+    assert reopened.digests().purged_ms == 10
+    assert reopened.merge([pin(3, stamp=stamp_of(5), removed=True)]) != []
+    reopened.close()
 
 
-def test_after_tombstones_went_by_a_clock_that_was_ahead_young_ones_live_as_long_as_others(catalog: Catalog) -> None:
+def test_purge_with_fast_clock_does_not_shorten_later_tombstones(catalog: Catalog) -> None:
     catalog.merge([pin(1, stamp=stamp_of(5), removed=True)])
     assert catalog.purge(1000) == 1
     catalog.merge([pin(2, stamp=stamp_of(10)), pin(3, stamp=stamp_of(20))])
@@ -757,48 +757,48 @@ def test_after_tombstones_went_by_a_clock_that_was_ahead_young_ones_live_as_long
 
 
 def test_a_new_database_counts_as_new_until_it_was_filled(path: Path, journal: Path) -> None:
-    catalog = opened(path, journal)
+    catalog = open_catalog(path, journal)
     catalog.merge([pin(1), pin(2)])
-    lose(path)
+    delete_database(path)
     killed_while_reading = Catalog(path)
     killed_while_reading.merge([pin(1)])
     killed_while_reading.close()
-    catalog = opened(path, journal)
+    catalog = open_catalog(path, journal)
     assert catalog.counts() == (2, 0)
     assert not catalog.is_new
     catalog.close()
 
 
-def test_damage_that_a_query_meets_is_got_over_with_the_journal(path: Path, journal: Path) -> None:
-    catalog = opened(path, journal)
+def test_runtime_damage_is_repaired_from_journal(path: Path, journal: Path) -> None:
+    catalog = open_catalog(path, journal)
     catalog.merge([pin(number, f"name-{number}" * 20) for number in range(500)])
-    wanted = catalog.digests()
+    expected = catalog.digests()
     catalog.close()
-    catalog = opened(path, journal)
+    catalog = open_catalog(path, journal)
     size = path.stat().st_size
     with path.open("r+b") as file:
         file.seek(4096)
         file.write(b"\xa5" * (size - 4096))
     catalog._db.execute("PRAGMA shrink_memory")
     with pytest.raises(errors.Corrupt):
-        everything(catalog)
+        all_records(catalog)
     assert catalog.is_damaged
-    catalog.begin_anew()
+    catalog.rebuild()
     assert not catalog.is_damaged
-    assert catalog.digests() == wanted
-    assert len(everything(catalog)) == 500
+    assert catalog.digests() == expected
+    assert len(all_records(catalog)) == 500
     assert catalog.quarantined is not None
-    assert catalog.recall(ANEW) == "no"
+    assert catalog.get_meta(INCOMPLETE_KEY) == "no"
     catalog.merge([pin(1000)])
-    catalog.tend_journal()
-    assert set(all_lines(journal)) == set(everything(catalog))
+    catalog.compact_journal()
+    assert set(all_lines(journal)) == set(all_records(catalog))
     catalog.close()
 
 
-def test_a_catalog_that_could_not_be_filled_again_says_that_it_lacks_records(
+def test_failed_rebuild_marks_catalog_incomplete(
     path: Path, journal: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    catalog = opened(path, journal)
+    catalog = open_catalog(path, journal)
     catalog.merge([pin(number) for number in range(10)])
     before = journal.read_bytes()
 
@@ -807,24 +807,24 @@ def test_a_catalog_that_could_not_be_filled_again_says_that_it_lacks_records(
 
     monkeypatch.setattr(catalog, "read_snapshot", fail)
     with pytest.raises(OSError, match="failing"):
-        catalog.begin_anew()
+        catalog.rebuild()
     # This catalog must not permit garbage collection, nor overwrite a journal that may be readable later.
-    assert catalog.recall(ANEW) == "yes"
-    catalog.tend_journal()
+    assert catalog.get_meta(INCOMPLETE_KEY) == "yes"
+    catalog.compact_journal()
     catalog.close()
     assert journal.read_bytes() == before
-    again = opened(path, journal)
-    assert again.counts() == (10, 0)
-    again.close()
+    reopened = open_catalog(path, journal)
+    assert reopened.counts() == (10, 0)
+    reopened.close()
 
 
 @pytest.mark.parametrize("step", ["to open the new one", "to note that records lack", "to end the filling"])
-def test_what_keeps_a_catalog_from_being_filled_again_is_got_over_by_the_next_call(
+def test_failed_rebuild_resumes_on_next_call(
     path: Path, journal: Path, monkeypatch: pytest.MonkeyPatch, step: str
 ) -> None:
-    catalog = opened(path, journal)
+    catalog = open_catalog(path, journal)
     catalog.merge([pin(number) for number in range(10)])
-    catalog.tend_journal()
+    catalog.compact_journal()
     for number in range(2000):  # enough to trigger a rewrite from the catalog's contents
         catalog.merge([pin(1, stamp=2 + number)])
     before = journal.read_bytes()
@@ -833,57 +833,57 @@ def test_what_keeps_a_catalog_from_being_filled_again_is_got_over_by_the_next_ca
         raise errors.NoSpace("the disk is full")
 
     def remember(key: str, value: str) -> None:
-        fail() if (key, value) == (ANEW, "yes") else Catalog.remember(catalog, key, value)
+        fail() if (key, value) == (INCOMPLETE_KEY, "yes") else Catalog.set_meta(catalog, key, value)
 
     with monkeypatch.context() as full:
         if step == "to open the new one":
             full.setattr("p2pfs.store.meta.catalog.open_database", fail)
         elif step == "to note that records lack":
-            full.setattr(catalog, "remember", remember)
+            full.setattr(catalog, "set_meta", remember)
         else:
-            full.setattr(catalog, "keep_journal", fail)
+            full.setattr(catalog, "attach_journal", fail)
         for _ in range(2):
             with pytest.raises(errors.NoSpace):
-                catalog.begin_anew()
+                catalog.rebuild()
             assert catalog.is_damaged, "nobody may go on with what is here now"
     if step != "to open the new one":
         assert catalog.lacks_records()
-    catalog.tend_journal()
+    catalog.compact_journal()
     assert journal.read_bytes() == before
-    catalog.begin_anew()
+    catalog.rebuild()
     assert not catalog.is_damaged and not catalog.lacks_records()
     assert catalog.counts() == (10, 0)
     catalog.merge([pin(100)])
-    catalog.tend_journal()
-    assert set(all_lines(journal)) == set(everything(catalog))
+    catalog.compact_journal()
+    assert set(all_lines(journal)) == set(all_records(catalog))
     assert [kept.name for kept in (path.parent / "quarantine").glob("*.[0-9]")] == ["catalog.sqlite.1"]
     catalog.close()
 
 
-def test_a_node_that_ends_before_its_catalog_was_filled_again_fills_it_at_the_next_start(
+def test_interrupted_rebuild_resumes_at_start(
     path: Path, journal: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    catalog = opened(path, journal)
+    catalog = open_catalog(path, journal)
     catalog.merge([pin(number) for number in range(10)])
-    catalog.tend_journal()
+    catalog.compact_journal()
 
     def fail(*args: object) -> None:
         raise errors.NoSpace("the disk is full")
 
     with monkeypatch.context() as full:
-        full.setattr(catalog, "remember", fail)
+        full.setattr(catalog, "set_meta", fail)
         with pytest.raises(errors.NoSpace):
-            catalog.begin_anew()
+            catalog.rebuild()
         catalog.close()
-    again = Catalog(path)
-    assert again.lacks_records()
-    assert again.refill(journal) == 10
-    again.keep_journal(journal)
-    assert not again.lacks_records()
-    again.close()
+    reopened = Catalog(path)
+    assert reopened.lacks_records()
+    assert reopened.refill(journal) == 10
+    reopened.attach_journal(journal)
+    assert not reopened.lacks_records()
+    reopened.close()
 
 
-def test_a_name_that_is_no_text_any_more_is_damage(catalog: Catalog) -> None:
+def test_invalid_utf8_name_is_damage(catalog: Catalog) -> None:
     catalog.merge([pin(1, "name")])
     catalog._db.execute("UPDATE pins SET name = CAST(x'ff' AS TEXT)")
     with pytest.raises(errors.Corrupt, match="UTF-8"):
@@ -891,20 +891,20 @@ def test_a_name_that_is_no_text_any_more_is_damage(catalog: Catalog) -> None:
     assert catalog.is_damaged
 
 
-def test_some_names_that_begin_so_and_the_last_one(path: Path) -> None:
+def test_prefix_search_includes_last_name(path: Path) -> None:
     """A shell completes to the common prefix of the names returned, which must equal that of all matching names."""
     catalog = Catalog(path)
     names = ["", "a", "a*b", "a1", "a2", "a2", "a3", "ab", "a\U0010fffe", "b"]
     catalog.merge([pin(number, name) for number, name in enumerate(names)])
     catalog.merge([pin(3, "a1", stamp=2, removed=True)])
-    assert catalog.names_from("a", 3) == ["a", "a*b", "a2", "a\U0010fffe"]
-    assert catalog.names_from("", 100) == ["a", "a*b", "a2", "a3", "ab", "a\U0010fffe", "b"]
-    assert catalog.names_from("b", 100) == ["b"]
-    assert catalog.names_from("c", 100) == catalog.names_from("\udcff", 100) == []
+    assert catalog.names_with_prefix("a", 3) == ["a", "a*b", "a2", "a\U0010fffe"]
+    assert catalog.names_with_prefix("", 100) == ["a", "a*b", "a2", "a3", "ab", "a\U0010fffe", "b"]
+    assert catalog.names_with_prefix("b", 100) == ["b"]
+    assert catalog.names_with_prefix("c", 100) == catalog.names_with_prefix("\udcff", 100) == []
     catalog.close()
 
 
-def test_what_kept_room_for_a_full_disk_does_not_keep_it_from_being_made_later(path: Path) -> None:
+def test_leftover_preallocation_table_is_dropped(path: Path) -> None:
     """A node was killed during preallocation and left the temporary table behind."""
     Catalog(path).close()
     db = sqlite3.connect(path)
@@ -912,43 +912,43 @@ def test_what_kept_room_for_a_full_disk_does_not_keep_it_from_being_made_later(p
     free = db.execute("PRAGMA freelist_count").fetchone()[0]
     db.execute("INSERT INTO room VALUES (zeroblob(?))", (free * 4096,))
     db.commit()
-    assert db.execute("PRAGMA freelist_count").fetchone()[0] < ROOM_PAGES
+    assert db.execute("PRAGMA freelist_count").fetchone()[0] < RESERVE_PAGES
     db.close()
     catalog = Catalog(path)
-    assert catalog._db.execute("PRAGMA freelist_count").fetchone()[0] >= ROOM_PAGES
+    assert catalog._db.execute("PRAGMA freelist_count").fetchone()[0] >= RESERVE_PAGES
     assert path.with_name(path.name + ".reserve").stat().st_size == RESERVE_BYTES
     catalog.close()
 
 
-def test_a_catalog_without_its_journal_says_that_it_lacks_records(path: Path, journal: Path) -> None:
-    catalog = opened(path, journal)
+def test_rebuild_without_journal_is_incomplete(path: Path, journal: Path) -> None:
+    catalog = open_catalog(path, journal)
     catalog.merge([pin(number) for number in range(10)])
-    catalog.tend_journal()
+    catalog.compact_journal()
     journal.unlink()
-    catalog.begin_anew()
+    catalog.rebuild()
     assert catalog.counts() == (10, 0), "salvaged"
-    assert catalog.recall(ANEW) == "yes"
+    assert catalog.get_meta(INCOMPLETE_KEY) == "yes"
     catalog.close()
 
 
-def test_a_journal_that_is_put_back_makes_a_catalog_whole_again(path: Path, journal: Path) -> None:
-    catalog = opened(path, journal)
+def test_restored_journal_completes_catalog(path: Path, journal: Path) -> None:
+    catalog = open_catalog(path, journal)
     catalog.merge([pin(number) for number in range(10)])
     catalog.close()
     kept = journal.read_bytes()
-    lose(path)
+    delete_database(path)
     journal.unlink()
-    catalog = opened(path, journal)
-    catalog.remember(ANEW, "yes")
+    catalog = open_catalog(path, journal)
+    catalog.set_meta(INCOMPLETE_KEY, "yes")
     catalog.close()
     # A journal that the incomplete catalog wrote itself does not make it complete.
-    catalog = opened(path, journal)
-    assert catalog.recall(ANEW) == "yes"
+    catalog = open_catalog(path, journal)
+    assert catalog.get_meta(INCOMPLETE_KEY) == "yes"
     catalog.close()
     journal.write_bytes(kept)
-    catalog = opened(path, journal)
+    catalog = open_catalog(path, journal)
     assert catalog.counts() == (10, 0)
-    assert catalog.recall(ANEW) == "no"
+    assert catalog.get_meta(INCOMPLETE_KEY) == "no"
     catalog.close()
     assert len(all_lines(journal)) == 10
 
@@ -956,7 +956,7 @@ def test_a_journal_that_is_put_back_makes_a_catalog_whole_again(path: Path, jour
 def test_a_last_line_that_was_cut_off_costs_that_line_only(path: Path, journal: Path) -> None:
     write_snapshot(journal, [pin(number) for number in range(10)], 10)
     journal.write_bytes(journal.read_bytes()[:-20])
-    catalog = opened(path, journal)
+    catalog = open_catalog(path, journal)
     assert catalog.counts() == (9, 0)
     assert catalog.lacks_records()
     catalog.merge([pin(20)])
@@ -971,44 +971,46 @@ def test_a_bad_line_costs_that_line_only_and_the_file_is_kept(
     write_snapshot(journal, [pin(number) for number in range(10)], 10)
     data = journal.read_bytes().replace(b'"created"', b'"cre\x00ted"', 3)
     journal.write_bytes(data)
-    catalog = opened(path, journal)
+    catalog = open_catalog(path, journal)
     assert catalog.counts() == (7, 0)
-    assert catalog.recall(ANEW) == "yes"
+    assert catalog.get_meta(INCOMPLETE_KEY) == "yes"
     assert "3 lines of the catalog's journal are lost" in caplog.text
     assert (path.parent / "quarantine" / "catalog.jsonl.1").read_bytes() == data
     catalog.close()
     assert len(all_lines(journal)) == 7
 
 
-def test_with_lines_that_are_lost_nothing_counts_as_seen_or_let_go_of(path: Path, journal: Path) -> None:
+def test_lost_lines_reset_sync_and_purge_times(path: Path, journal: Path) -> None:
     """Otherwise members that still have these pins would treat them as removed when they reconnect."""
-    write_snapshot(journal, [pin(number) for number in range(10)], 10, {"purged_until": "77", COMPARED + "other": "78"})
+    write_snapshot(
+        journal, [pin(number) for number in range(10)], 10, {"purged_until": "77", SYNCED_PREFIX + "other": "78"}
+    )
     journal.write_bytes(journal.read_bytes().replace(b'"created"', b'"cre\x00ted"', 1))
-    catalog = opened(path, journal)
+    catalog = open_catalog(path, journal)
     assert catalog.counts() == (9, 0)
-    assert (catalog.digests().purged_ms, catalog.recall_all(COMPARED)) == (0, {})
+    assert (catalog.digests().purged_ms, catalog.get_meta_prefix(SYNCED_PREFIX)) == (0, {})
     assert catalog.merge([pin(1, stamp=stamp_of(5) + 1, removed=True)]) != []
     catalog.close()
 
 
 @pytest.mark.parametrize("while_it_runs", [False, True])
-def test_a_journal_for_which_there_is_no_room_is_kept_and_the_catalog_says_that_it_lacks_records(
+def test_journal_above_max_records_is_kept_and_loss_recorded(
     path: Path, journal: Path, while_it_runs: bool, caplog: pytest.LogCaptureFixture
 ) -> None:
     """`max_pins` was lowered, and then the database was lost."""
-    catalog = opened(path, journal)
+    catalog = open_catalog(path, journal)
     catalog.merge([pin(number) for number in range(5)])
     if while_it_runs:
-        catalog.tend_journal()
+        catalog.compact_journal()
         catalog.max_records = 3
-        catalog.begin_anew()
+        catalog.rebuild()
     else:
         catalog.close()
-        lose(path)
+        delete_database(path)
         catalog = Catalog(path)
         catalog.max_records = 3
         catalog.refill(journal)
-        catalog.keep_journal(journal)
+        catalog.attach_journal(journal)
     assert catalog.counts() == (3, 0)
     assert catalog.lacks_records(), "or the blocks of the other two would be collected"
     assert "2 lines of the catalog's journal are lost" in caplog.text
@@ -1016,7 +1018,7 @@ def test_a_journal_for_which_there_is_no_room_is_kept_and_the_catalog_says_that_
     catalog.close()
 
 
-def test_a_disk_that_fails_in_the_middle_of_a_journal_costs_what_follows(
+def test_read_error_loses_rest_of_journal(
     path: Path, journal: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     write_snapshot(journal, [pin(number) for number in range(10)], 10)
@@ -1036,7 +1038,7 @@ def test_a_disk_that_fails_in_the_middle_of_a_journal_costs_what_follows(
 
     with monkeypatch.context() as broken:
         broken.setattr("p2pfs.store.meta.catalog_dump.open", failing, raising=False)
-        catalog = opened(path, journal)
+        catalog = open_catalog(path, journal)
     assert catalog.counts() == (7, 0)
     assert catalog.lacks_records()
     assert (path.parent / "quarantine" / "catalog.jsonl.1").exists()
@@ -1046,7 +1048,7 @@ def test_a_disk_that_fails_in_the_middle_of_a_journal_costs_what_follows(
 def test_a_snapshot_of_the_first_release_is_read(path: Path, journal: Path) -> None:
     lines = [b'{"format": "p2pfs-catalog", "records": 2, "version": 1}', pin(1).to_bytes(), pin(2).to_bytes()]
     journal.write_bytes(b"\n".join(lines) + b"\n")
-    catalog = opened(path, journal)
+    catalog = open_catalog(path, journal)
     assert catalog.counts() == (2, 0)
     catalog.close()
 
@@ -1064,13 +1066,13 @@ def test_any_file_is_a_snapshot_or_malformed(
     snapshot = tmp_path_factory.getbasetemp() / "fuzz.jsonl"
     header = b'{"format": "p2pfs-catalog", "records": 2, "version": 2}\n'
     snapshot.write_bytes((header if headed else b"") + data)
-    bad: list[str] = []
+    problems: list[str] = []
     if headed:
-        assert list(read_snapshot(snapshot, bad.append)) == []
-        assert len(bad) == data.count(b"\n")
+        assert list(read_snapshot(snapshot, problems.append)) == []
+        assert len(problems) == data.count(b"\n")
     else:
         with pytest.raises(errors.Malformed):
-            list(read_snapshot(snapshot, bad.append))
+            list(read_snapshot(snapshot, problems.append))
 
 
 @pytest.mark.parametrize("header", [
@@ -1088,7 +1090,7 @@ def test_a_flipped_byte_hides_no_pin(
     path: Path, journal: Path, is_removed: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("p2pfs.store.meta.catalog.MAX_CHECKED_AT_START", 0)
-    catalog = opened(path, journal)
+    catalog = open_catalog(path, journal)
     one = pin(1000, "this one", stamp=7, removed=is_removed)
     catalog.merge([one, *(pin(number, f"name-{number}", removed=not number % 3) for number in range(600))])
     assert sum(catalog.check()) == 601
@@ -1099,25 +1101,25 @@ def test_a_flipped_byte_hides_no_pin(
         with path.open("r+b") as file:
             file.seek(match.start())
             file.write(b"T")
-        catalog = opened(path, journal)
+        catalog = open_catalog(path, journal)
         with contextlib.suppress(errors.Corrupt):
             list(catalog.check())
         if catalog.is_damaged:
-            catalog.begin_anew()
+            catalog.rebuild()
         found += catalog.quarantined is not None
         assert catalog.record(one.key) == one
         assert one in (catalog.removed_since(0) if is_removed else catalog.pins())
-        assert one in catalog.bucket(bucket_of(one.key))
+        assert one in catalog.bucket(partition_of(one.key))
         assert is_removed or catalog.find_name(one.name) == catalog.find_sha256(str(one.sha256)) == one
         catalog.close()
         path.write_bytes(content)
     assert found == (4 if is_removed else 5)
 
 
-def test_a_node_that_ends_while_it_moves_a_damaged_catalog_away_has_its_newest_pins(
+def test_crash_during_quarantine_keeps_newest_pins(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    catalog = opened(tmp_path / "catalog.sqlite", tmp_path / "catalog.jsonl")
+    catalog = open_catalog(tmp_path / "catalog.sqlite", tmp_path / "catalog.jsonl")
     catalog.merge([pin(1)])
     catalog._db.execute("PRAGMA wal_checkpoint(TRUNCATE)")
     catalog.merge([pin(2)])
@@ -1139,7 +1141,7 @@ def test_a_node_that_ends_while_it_moves_a_damaged_catalog_away_has_its_newest_p
     monkeypatch.undo()
     catalog = Catalog(cut_off / "catalog.sqlite")
     catalog.refill(cut_off / "catalog.jsonl")
-    assert set(everything(catalog)) == {pin(1), pin(2)}
+    assert set(all_records(catalog)) == {pin(1), pin(2)}
     catalog.close()
 
 
@@ -1149,10 +1151,10 @@ def test_a_disk_that_becomes_read_only_leaves_the_journal_as_it_was(
     def refuse(*_: object) -> None:
         raise OSError(errno.EROFS, "Read-only file system")
 
-    catalog = opened(path, journal)
+    catalog = open_catalog(path, journal)
     catalog.merge([pin(number) for number in range(9)])
     before = journal.read_bytes()
-    steps = catalog.journal_steps()
+    steps = catalog.compaction_steps()
     next(steps)
     for name in ("replace", "unlink"):
         monkeypatch.setattr(os, name, refuse)

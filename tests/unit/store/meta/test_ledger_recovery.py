@@ -12,30 +12,30 @@ import pytest
 
 from p2pfs import errors
 from p2pfs.core.meta.ledger import Row, RowKey
-from p2pfs.core.raft.effects import Write
-from p2pfs.core.raft.log import AppliedState, LogEntry, Saved, TermStart
-from p2pfs.store.datadir import prepare_data_dir, raise_format
+from p2pfs.core.raft.effects import LogWrite
+from p2pfs.core.raft.log import AppliedState, LogEntry, PersistentState, TermStart
+from p2pfs.store.datadir import prepare_data_dir, upgrade_format
 from p2pfs.store.meta import ledger_journal, ledger_recovery, ledger_schema
 from p2pfs.store.meta.catalog_schema import quarantine
 from p2pfs.store.meta.ledger_reader import LedgerReader
 from p2pfs.store.meta.ledger_recovery import open_ledger
-from p2pfs.store.meta.ledger_superseded import Superseded
-from p2pfs.store.meta.raft_log import RaftStorage, command
+from p2pfs.store.meta.ledger_superseded import SupersededLedger
+from p2pfs.store.meta.raft_log import RaftStorage, encode_command
 
 PAGE = 4096
 TERMS = (TermStart(1, 11),)
 
 
-class Node:
+class LedgerDir:
     """A data directory with a ledger, and the rows that the ledger should have."""
 
     def __init__(self, folder: Path, voters: tuple[str, ...] = ("b/1", "c/1")) -> None:
         prepare_data_dir(folder)
-        self.path, self.copy = folder / "ledger.sqlite", folder / "ledger.jsonl"
+        self.path, self.journal = folder / "ledger.sqlite", folder / "ledger.jsonl"
         self.rows: dict[RowKey, Row] = {}
         ledger = self.open()
-        self.id, self.level = ledger.id, AppliedState(0, 1, (f"a/{ledger.id}", *voters), terms=TERMS)
-        ledger.begin(Saved(1, "", self.level))
+        self.id, self.applied = ledger.id, AppliedState(0, 1, (f"a/{ledger.id}", *voters), terms=TERMS)
+        ledger.initialize(PersistentState(1, "", self.applied))
         ledger.close()
         self.write(range(300))
         self.write(range(0, 300, 7), is_removal=True)
@@ -46,19 +46,19 @@ class Node:
     def write(self, keys: range, is_removal: bool = False, ledger: RaftStorage | None = None) -> None:
         with contextlib.nullcontext(ledger) if ledger else contextlib.closing(self.open()) as ledger:
             for first in range(0, len(keys), 20):
-                self.level = self.level._replace(seq=(seq := self.level.seq + 1))
-                rows = [Row(place(key), seq, None if is_removal else value(key)) for key in keys[first : first + 20]]
-                ledger.apply([LogEntry(seq, 1, command(rows))], self.level)
-                self.rows = {at: row for at, row in (self.rows | {it.place: it for it in rows}).items() if row.value}
+                self.applied = self.applied._replace(seq=(seq := self.applied.seq + 1))
+                rows = [Row(row_key(key), seq, None if is_removal else value(key)) for key in keys[first : first + 20]]
+                ledger.apply([LogEntry(seq, 1, encode_command(rows))], self.applied)
+                self.rows = {at: row for at, row in (self.rows | {it.row_key: it for it in rows}).items() if row.value}
 
-    def reopen(self) -> tuple[str, Saved, dict[RowKey, Row]]:
+    def reopen(self) -> tuple[str, PersistentState, dict[RowKey, Row]]:
         with contextlib.closing(self.open()) as ledger:
             ledger.verify()
-            return ledger.id, ledger.saved(), {row.place: row for row in ledger.all_rows()}
+            return ledger.id, ledger.saved(), {row.row_key: row for row in ledger.all_rows()}
 
-    def assert_rebuilt_whole(self) -> None:
+    def assert_fully_rebuilt(self) -> None:
         id, saved, rows = self.reopen()
-        assert (rows, saved.level, saved.is_partial) == (self.rows, self.level, False)
+        assert (rows, saved.applied, saved.is_partial) == (self.rows, self.applied, False)
         assert id != self.id, "it may have forgotten a vote"
 
     def first_page(self, name: str) -> int:
@@ -66,7 +66,7 @@ class Node:
             return db.execute("SELECT rootpage - 1 FROM sqlite_master WHERE name = ?", (name,)).fetchone()[0]
 
 
-def place(key: int) -> RowKey:
+def row_key(key: int) -> RowKey:
     return RowKey("object", "b", f"key{key:04}")
 
 
@@ -88,46 +88,46 @@ def flip(path: Path, text: bytes, at: int) -> None:
 
 
 @pytest.fixture
-def node(tmp_path: Path) -> Node:
-    return Node(tmp_path / "a")
+def node(tmp_path: Path) -> LedgerDir:
+    return LedgerDir(tmp_path / "a")
 
 
-def test_a_sound_ledger_keeps_its_id(node: Node) -> None:
-    assert node.reopen() == (node.id, Saved(1, "", node.level), node.rows)
+def test_a_sound_ledger_keeps_its_id(node: LedgerDir) -> None:
+    assert node.reopen() == (node.id, PersistentState(1, "", node.applied), node.rows)
 
 
 @pytest.mark.parametrize("text", [b'"size": 3100', b"key0100"])
-def test_a_flipped_bit_is_an_error_and_never_a_wrong_answer(node: Node, text: bytes) -> None:
+def test_a_flipped_bit_is_an_error_and_never_a_wrong_answer(node: LedgerDir, text: bytes) -> None:
     flip(node.path, text, len(text) - 4)
     with contextlib.closing(LedgerReader(node.path)) as reader:
-        for ask in (
-            lambda: reader.row(place(100)), lambda: reader.rows_at([place(100)]), lambda: reader.after(place(99), 1),
-            lambda: reader.after(place(0), 1000), reader.verify,
+        for query in (
+            lambda: reader.row(row_key(100)), lambda: reader.rows_at([row_key(100)]),
+            lambda: reader.after(row_key(99), 1), lambda: reader.after(row_key(0), 1000), reader.verify,
         ):
             with pytest.raises(errors.Corrupt):
-                ask()
-    node.assert_rebuilt_whole()
+                query()
+    node.assert_fully_rebuilt()
 
 
 @pytest.mark.parametrize("name", ["rows", "rows_by_seq", "gone", "usage", "meta", "log"])
-def test_a_zeroed_page_loses_nothing(node: Node, name: str) -> None:
+def test_a_zeroed_page_loses_nothing(node: LedgerDir, name: str) -> None:
     overwrite(node.path, node.first_page(name) * PAGE, bytes(PAGE))
-    node.assert_rebuilt_whole()
+    node.assert_fully_rebuilt()
     assert (node.path.parent / "quarantine" / "ledger.sqlite.1").exists()
 
 
-def test_seeded_damage_anywhere_loses_nothing(node: Node) -> None:
-    chance, files = random.Random(28), {path: path.read_bytes() for path in (node.path, node.copy)}
+def test_seeded_damage_anywhere_loses_nothing(node: LedgerDir) -> None:
+    rng, files = random.Random(28), {path: path.read_bytes() for path in (node.path, node.journal)}
     used = [offset for offset, byte in enumerate(files[node.path]) if byte and offset >= 100]
-    for offset in chance.sample(used, 30):
+    for offset in rng.sample(used, 30):
         for path, data in files.items():
             path.write_bytes(data)
-        overwrite(node.path, offset, bytes([files[node.path][offset] ^ 1 << chance.randrange(8)]))
+        overwrite(node.path, offset, bytes([files[node.path][offset] ^ 1 << rng.randrange(8)]))
         _, saved, rows = node.reopen()
-        assert (rows, saved.level, saved.is_partial) == (node.rows, node.level, False), offset
+        assert (rows, saved.applied, saved.is_partial) == (node.rows, node.applied, False), offset
 
 
-def test_an_index_that_hides_a_row_is_noticed_before_garbage_is_collected(node: Node) -> None:
+def test_an_index_that_hides_a_row_is_noticed_before_garbage_is_collected(node: LedgerDir) -> None:
     data = node.path.read_bytes()
     leaf = next(at for at in range(PAGE, len(data), PAGE) if data[at] == 10 and b"key0100" in data[at : at + PAGE]
                 and b"cid" not in data[at : at + PAGE])
@@ -139,64 +139,64 @@ def test_an_index_that_hides_a_row_is_noticed_before_garbage_is_collected(node: 
 
 
 @pytest.mark.parametrize("damage", ["missing", "empty", "truncated", "older"])
-def test_the_second_copy_replaces_the_file(node: Node, damage: str) -> None:
+def test_journal_replaces_database(node: LedgerDir, damage: str) -> None:
     older = node.path.read_bytes()
     node.write(range(300, 320))
     if damage == "missing":
         node.path.unlink()
     else:
         node.path.write_bytes({"empty": b"", "truncated": older[: 3 * PAGE], "older": older}[damage])
-    node.assert_rebuilt_whole()
+    node.assert_fully_rebuilt()
 
 
-def test_rows_of_both_damaged_copies_add_up(node: Node) -> None:
+def test_rows_of_both_damaged_copies_add_up(node: LedgerDir) -> None:
     flip(node.path, b'"size": 3100', 9)
-    flip(node.copy, b"cid201", 4)
-    node.assert_rebuilt_whole()
+    flip(node.journal, b"cid201", 4)
+    node.assert_fully_rebuilt()
 
 
-def test_without_a_second_copy_an_intact_table_is_enough(node: Node) -> None:
-    node.copy.unlink()
+def test_intact_table_suffices_without_journal(node: LedgerDir) -> None:
+    node.journal.unlink()
     overwrite(node.path, node.first_page("rows_by_seq") * PAGE, bytes(PAGE))
-    node.assert_rebuilt_whole()
+    node.assert_fully_rebuilt()
 
 
-def test_rows_around_a_bad_page_are_salvaged_and_the_loss_is_known(node: Node) -> None:
-    node.copy.unlink()
+def test_rows_around_a_bad_page_are_salvaged_and_the_loss_is_known(node: LedgerDir) -> None:
+    node.journal.unlink()
     overwrite(node.path, node.path.read_bytes().rindex(b"cid150") // PAGE * PAGE, bytes(PAGE))
     for _ in range(2):
         _, saved, rows = node.reopen()
-        assert saved.is_partial and rows.items() < node.rows.items() and place(1) in rows and place(299) in rows
+        assert saved.is_partial and rows.items() < node.rows.items() and row_key(1) in rows and row_key(299) in rows
 
 
-def test_a_second_copy_from_before_a_power_loss_may_lack_changes(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_journal_may_be_stale_after_power_loss(node: LedgerDir, monkeypatch: pytest.MonkeyPatch) -> None:
     with contextlib.closing(node.open()):
-        left = node.copy.read_bytes()
+        left = node.journal.read_bytes()
     for boot, is_partial in ((ledger_journal._boot_id(), False), ("x" * 36, True)):
-        node.copy.write_bytes(left)
+        node.journal.write_bytes(left)
         node.path.unlink()
         monkeypatch.setattr(ledger_journal, "_boot_id", lambda boot=boot: boot)
         _, saved, rows = node.reopen()
         assert (rows, saved.is_partial) == (node.rows, is_partial)
 
 
-def test_a_node_that_lost_both_copies_knows_it(node: Node) -> None:
+def test_a_node_that_lost_both_copies_knows_it(node: LedgerDir) -> None:
     node.path.unlink()
-    node.copy.unlink()
+    node.journal.unlink()
     _, saved, rows = node.reopen()
-    assert saved.is_partial and saved.level.voters and not rows
+    assert saved.is_partial and saved.applied.voters and not rows
 
 
 def test_a_node_that_never_had_buckets_has_lost_none(tmp_path: Path) -> None:
     prepare_data_dir(tmp_path)
     (tmp_path / "ledger.sqlite").write_bytes(b"x" * PAGE)
     with contextlib.closing(open_ledger(tmp_path / "ledger.sqlite", "a")) as ledger:
-        assert ledger.saved() == Saved()
+        assert ledger.saved() == PersistentState()
 
 
 @pytest.mark.parametrize("damage", ["none", "missing", "truncated"])
 def test_a_crash_between_the_renames_of_a_rebuild_loses_nothing(
-    node: Node, monkeypatch: pytest.MonkeyPatch, damage: str
+    node: LedgerDir, monkeypatch: pytest.MonkeyPatch, damage: str
 ) -> None:
     def quarantine_and_die(path: Path) -> Path:
         quarantine(path)
@@ -211,31 +211,31 @@ def test_a_crash_between_the_renames_of_a_rebuild_loses_nothing(
     if damage == "truncated":
         os.truncate(rebuilt, 3 * PAGE)
     else:
-        (rebuilt if damage == "missing" else node.copy).unlink()
-    node.assert_rebuilt_whole()
+        (rebuilt if damage == "missing" else node.journal).unlink()
+    node.assert_fully_rebuilt()
 
 
-def test_a_partial_table_gets_no_second_copy_that_would_pass_for_a_complete_one(node: Node) -> None:
-    node.copy.unlink()
+def test_partial_table_gets_no_journal(node: LedgerDir) -> None:
+    node.journal.unlink()
     flip(node.path, b'"size": 3100', 9)
     assert node.reopen()[1].is_partial
     node.path.unlink()
     assert node.reopen()[1].is_partial
 
 
-def test_changes_during_a_rewrite_reach_the_second_copy(node: Node) -> None:
+def test_rewrite_includes_concurrent_changes(node: LedgerDir) -> None:
     with contextlib.closing(node.open()) as ledger, contextlib.closing(LedgerReader(node.path)) as reader:
         draft = ledger.journal.draft(reader)
         node.write(range(1, 5), is_removal=True, ledger=ledger)
-        ledger.install_journal(draft, ledger.clearings)
+        ledger.install_journal(draft, ledger.clear_count)
         node.write(range(400, 405), ledger=ledger)
     node.path.unlink()
-    node.assert_rebuilt_whole()
+    node.assert_fully_rebuilt()
 
 
 @pytest.mark.parametrize(("others", "keeps_id"), [((), True), (("b/1", "c/1"), False)])
-def test_a_copy_is_another_voter_unless_it_is_the_only_one(tmp_path: Path, others: tuple, keeps_id: bool) -> None:
-    node = Node(tmp_path / "a", others)
+def test_copied_ledger_gets_new_id_unless_sole_voter(tmp_path: Path, others: tuple, keeps_id: bool) -> None:
+    node = LedgerDir(tmp_path / "a", others)
     shutil.copytree(tmp_path / "a", tmp_path / "backup")
     shutil.copytree(tmp_path / "backup", tmp_path / "a", dirs_exist_ok=True)  # the inodes stay
     id, saved, rows = node.reopen()
@@ -246,11 +246,11 @@ def test_a_copy_is_another_voter_unless_it_is_the_only_one(tmp_path: Path, other
 def format_1(folder: Path) -> Path:
     """Create a ledger in format 1, as commit e02f8ee wrote it."""
     prepare_data_dir(folder)
-    raise_format(str(folder))
+    upgrade_format(str(folder))
     with contextlib.closing(sqlite3.connect(folder / "ledger.sqlite")) as db, db:
         db.executescript(ledger_schema._FORMAT_1 + "; PRAGMA user_version = 1")
         db.executemany("INSERT INTO meta VALUES (?, ?)", [("id", "1"), ("level", '[1,1,["a/1"],0,0]')])
-        db.executemany("INSERT INTO rows VALUES (?, ?, ?, ?, 1, 1, ?)", [(*place(it), value(it)) for it in range(20)])
+        db.executemany("INSERT INTO rows VALUES (?, ?, ?, ?, 1, 1, ?)", [(*row_key(it), value(it)) for it in range(20)])
         db.execute("INSERT INTO usage VALUES ('object', 'b', 20, 20)")
     return folder / "ledger.sqlite"
 
@@ -265,29 +265,34 @@ def test_format_1_is_migrated_or_salvaged(tmp_path: Path, is_damaged: bool) -> N
         assert (ledger.id == "1") != is_damaged
 
 
-def test_a_superseded_ledger_gives_what_it_wrote_after_the_fork(node: Node) -> None:
-    fork = node.level.seq
-    node.level = node.level._replace(terms=(*TERMS, TermStart(fork + 1, 22)))
+def test_a_superseded_ledger_gives_what_it_wrote_after_the_fork(node: LedgerDir) -> None:
+    fork = node.applied.seq
+    node.applied = node.applied._replace(terms=(*TERMS, TermStart(fork + 1, 22)))
     node.write(range(500, 502))
     node.write(range(1, 2), is_removal=True)
     with contextlib.closing(node.open()) as ledger:
-        ledger.write(Write(1, "", None, (LogEntry(fork + 3, 1, command([Row(place(600), 0, "{}")])),)))
-    ledger_recovery.supersede(node.path, Saved(level=AppliedState(0, 5, ("b/1",), -1)))
+        ledger.write(LogWrite(1, "", None, (LogEntry(fork + 3, 1, encode_command([Row(row_key(600), 0, "{}")])),)))
+    ledger_recovery.supersede(node.path, PersistentState(applied=AppliedState(0, 5, ("b/1",), -1)))
     id, saved, rows = node.reopen()
-    assert id != node.id and saved.level.patched and not rows
+    assert id != node.id and saved.applied.snapshot_seq and not rows
     [path] = ledger_recovery.superseded(node.path)
-    old = Superseded(path, AppliedState(99, 5, terms=(*TERMS, TermStart(fork + 1, 23))))
-    assert {row.place: bool(row.value) for row in old.candidates()} == {
-        place(1): False, place(500): True, place(501): True, place(600): True,
+    old = SupersededLedger(path, AppliedState(99, 5, terms=(*TERMS, TermStart(fork + 1, 23))))
+    assert {row.row_key: bool(row.value) for row in old.candidates()} == {
+        row_key(1): False, row_key(500): True, row_key(501): True, row_key(600): True,
     }
     old.remove()
     assert not os.listdir(path.parent)
 
 
-def test_what_clients_change_while_a_differing_copy_is_refetched_is_no_conflict(node: Node, tmp_path: Path) -> None:
-    other = Node(tmp_path / "b")
+def test_writes_during_refetch_are_not_conflicts(node: LedgerDir, tmp_path: Path) -> None:
+    other = LedgerDir(tmp_path / "b")
     other.write(range(1, 3), is_removal=True)
-    ledger_recovery.supersede(node.path, Saved(level=AppliedState(0, 5, ("b/1",), -1)), is_same_history=True)
-    with contextlib.closing(Superseded(ledger_recovery.superseded(node.path)[0], other.level)) as old, \
+    ledger_recovery.supersede(
+        node.path, PersistentState(applied=AppliedState(0, 5, ("b/1",), -1)), is_same_history=True
+    )
+    with contextlib.closing(SupersededLedger(ledger_recovery.superseded(node.path)[0], other.applied)) as old, \
             contextlib.closing(LedgerReader(other.path)) as current:
-        assert {row.place for row in old.candidates() if not old.is_own(row, current)} == {place(1), place(2)}
+        assert {row.row_key for row in old.candidates() if not old.is_conflict(row, current)} == {
+            row_key(1),
+            row_key(2),
+        }

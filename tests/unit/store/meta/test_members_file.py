@@ -14,7 +14,7 @@ from p2pfs.store.meta.members_file import COPIES, FILE, is_list_lost, load_membe
 ROWS = [Member(f"id{number}", "node", ("host:1",), "dead", 5, "z", dead_s=9) for number in range(5)]
 
 
-def test_members_come_back(tmp_path: Path) -> None:
+def test_save_load_round_trip(tmp_path: Path) -> None:
     assert load_members(tmp_path) == []
     save_members(tmp_path, ROWS[:1])
     save_members(tmp_path, ROWS)
@@ -28,12 +28,12 @@ def test_a_line_that_cannot_be_read_costs_that_line_only(tmp_path: Path) -> None
     assert load_members(tmp_path) == ROWS
 
 
-def test_what_is_no_file_counts_as_no_members(tmp_path: Path) -> None:
+def test_directory_at_path_gives_no_members(tmp_path: Path) -> None:
     (tmp_path / FILE).mkdir()
     assert load_members(tmp_path) == []
 
 
-def test_a_restart_does_not_begin_the_time_of_a_dead_member_anew(tmp_path: Path) -> None:
+def test_restart_keeps_downtime_of_dead_member(tmp_path: Path) -> None:
     other = Member("other", "other", ("host:1",), "dead", 5, dead_s=100)
     me = Member("me", "me", ("host:2",), incarnation=7)
     before = Membership(me, SwimTiming(), random.Random(1))
@@ -42,8 +42,8 @@ def test_a_restart_does_not_begin_the_time_of_a_dead_member_anew(tmp_path: Path)
     save_members(tmp_path, before.snapshot()[1:])
     after = Membership(me, SwimTiming(), random.Random(1))
     after.merge(7.0, load_members(tmp_path), "")
-    assert [row.id for row in after.owners_candidates(7.0, 151.0)] == ["me", "other"]
-    assert [row.id for row in after.owners_candidates(7.0, 150.0)] == ["me"]
+    assert [row.id for row in after.placement_candidates(7.0, 151.0)] == ["me", "other"]
+    assert [row.id for row in after.placement_candidates(7.0, 150.0)] == ["me"]
 
 
 @pytest.mark.parametrize("name", COPIES)
@@ -59,7 +59,7 @@ def test_one_damaged_or_older_copy_changes_nothing(tmp_path: Path, name: str) ->
     assert load_members(tmp_path) == ROWS
 
 
-def test_a_lost_list_is_told_from_an_empty_one(tmp_path: Path) -> None:
+def test_lost_list_differs_from_empty_list(tmp_path: Path) -> None:
     for rows in ([], ROWS):
         save_members(tmp_path, rows)
         assert not is_list_lost(tmp_path)

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from p2pfs.gateway.s3.error_codes import S3Error
-from p2pfs.gateway.s3.handlers.cors import find, read_rules
+from p2pfs.gateway.s3.handlers.cors import find_rule, read_rules
 
 
 def rules(*texts: str) -> list[dict[str, Any]]:
@@ -39,11 +39,11 @@ def test_a_rule_is_read_whole() -> None:
     ("https://.example", "GET", "", None),
     ("https://a.example", "DELETE", "", None),
 ])
-def test_the_first_that_fits_counts(origin: str, method: str, headers: str, number: int | None) -> None:
+def test_first_matching_rule_wins(origin: str, method: str, headers: str, number: int | None) -> None:
     more = "<AllowedHeader>X-Amz-*</AllowedHeader><AllowedHeader>content-type</AllowedHeader>"
-    found = rules(rule("https://a.example"), rule("*", "PUT", more), rule("https://*.a.example"))
+    parsed = rules(rule("https://a.example"), rule("*", "PUT", more), rule("https://*.a.example"))
     request = {"origin": origin, "access-control-request-method": method, "access-control-request-headers": headers}
-    assert find(found, request) == (None if number is None else found[number])
+    assert find_rule(parsed, request) == (None if number is None else parsed[number])
 
 
 @pytest.mark.parametrize(("text", "code"), [
@@ -51,7 +51,7 @@ def test_the_first_that_fits_counts(origin: str, method: str, headers: str, numb
     (rule("*", "PATCH"), "InvalidRequest"), (rule("https://*.*"), "InvalidRequest"),
     (rule("*", more="<MaxAgeSeconds>long</MaxAgeSeconds>"), "MalformedXML"),
 ])
-def test_rules_that_cannot_be(text: str, code: str) -> None:
+def test_invalid_rules(text: str, code: str) -> None:
     with pytest.raises(S3Error, match=code):
         rules(text)
     with pytest.raises(S3Error, match="MalformedXML"):

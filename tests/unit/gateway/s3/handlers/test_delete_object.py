@@ -13,29 +13,29 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from p2pfs.core.meta.ledger import ABSENT, THERE, Change, Row, RowKey
+from p2pfs.core.meta.ledger import ABSENT, EXISTS, Row, RowKey, Txn
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.verbs import MAX_MESSAGE
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.s3 import transaction
-from p2pfs.gateway.s3.backend import Backend, places_of
-from p2pfs.gateway.s3.conditions import ANYTHING, DeleteConditions
+from p2pfs.gateway.s3.backend import Backend, version_row_keys
+from p2pfs.gateway.s3.conditions import NO_CONDITIONS, DeleteConditions
 from p2pfs.gateway.s3.error_codes import S3Error
 from p2pfs.gateway.s3.handlers import delete_object
 from p2pfs.gateway.s3.handlers import list_versions as handlers_list_versions
-from p2pfs.gateway.s3.handlers.delete_object import Outcome, Removal, remove_all
+from p2pfs.gateway.s3.handlers.delete_object import DeleteOp, Outcome, delete_all
 from p2pfs.gateway.s3.request import S3Request
-from p2pfs.gateway.s3.rows import Object, bucket_place
+from p2pfs.gateway.s3.rows import Object, bucket_row_key
 from p2pfs.node.meta.proposer import BATCH_BYTES
 
 NS = "{http://s3.amazonaws.com/doc/2006-03-01/}"
 
 
-class Ledger:
+class FakeLedger:
     """An in-memory ledger with the limits of a real one, and one bucket, `b`."""
 
     def __init__(self, versioning: str = "") -> None:
-        self.found: dict[RowKey, Row] = {}
+        self.stored: dict[RowKey, Row] = {}
         self.seq = 0
         self.before_change: Any = None
         self.set_versioning(versioning)
@@ -45,16 +45,16 @@ class Ledger:
         return Backend(cast(NodeClient, self))
 
     def set_versioning(self, versioning: str) -> None:
-        self.change(Change(((bucket_place("b"), json.dumps({"at": 1, "versioning": versioning, "lock": {"a": 1}})),)))
+        self.change(Txn(((bucket_row_key("b"), json.dumps({"at": 1, "versioning": versioning, "lock": {"a": 1}})),)))
 
-    def put(self, key: str, **fields: Any) -> Object:
-        return self.backend.put("b", Object(key, 0, self.seq, 0, cid="c", size=1, **fields), lambda _: None)
+    def download(self, key: str, **fields: Any) -> Object:
+        return self.backend.download("b", Object(key, 0, self.seq, 0, cid="c", size=1, **fields), lambda _: None)
 
-    def remove(self, removals: list[Removal]) -> list[object]:
-        return list(map(brief, remove_all(cast(NodeClient, self), self.backend, "b", removals)))
+    def remove(self, ops: list[DeleteOp]) -> list[object]:
+        return list(map(summarize, delete_all(cast(NodeClient, self), self.backend, "b", ops)))
 
     def values(self) -> dict[RowKey, str | None]:
-        return {place: row.value for place, row in self.found.items() if place.bucket}
+        return {row_key: row.value for row_key, row in self.stored.items() if row_key.bucket}
 
     def stamp_ms(self) -> int:
         return 1
@@ -62,33 +62,35 @@ class Ledger:
     confirmed_ms = stamp_ms
 
     def rows(self, **query: Any) -> dict[str, Any]:
-        answer = {"places": [self.found[it].to_wire() if it in self.found else None for it in query.get("places", ())]}
+        result = {
+            "places": [self.stored[it].to_wire() if it in self.stored else None for it in query.get("places", ())]
+        }
         if after := query.get("after"):
             until = query.get("until")
-            later = (it for it in self.found if it[:2] == after[:2] and it > after and (not until or it.key < until))
-            answer["rows"] = [self.found[it].to_wire() for it in sorted(later)[: query["limit"]]]
-        return answer
+            later = (it for it in self.stored if it[:2] == after[:2] and it > after and (not until or it.key < until))
+            result["rows"] = [self.stored[it].to_wire() for it in sorted(later)[: query["limit"]]]
+        return result
 
-    def change(self, change: Change) -> int | RowKey:
+    def change(self, change: Txn) -> int | RowKey:
         message = wire.dump_json(change.to_wire())
         assert len(message) < MAX_MESSAGE and change.weight <= BATCH_BYTES
-        Change.from_wire(json.loads(message))
+        Txn.from_wire(json.loads(message))
         interfere, self.before_change = self.before_change, None
         if interfere:
             interfere()
-        for place, seq in change.seen:
-            there = self.found[place].seq if place in self.found else ABSENT
-            if there != seq and not (seq == THERE and there):
-                return place
+        for row_key, seq in change.seen:
+            current = self.stored[row_key].seq if row_key in self.stored else ABSENT
+            if current != seq and not (seq == EXISTS and current):
+                return row_key
         self.seq += 1
-        for place, value in change.rows:
-            self.found.pop(place, None)
+        for row_key, value in change.rows:
+            self.stored.pop(row_key, None)
             if value is not None:
-                self.found[place] = Row(place, self.seq, value)
+                self.stored[row_key] = Row(row_key, self.seq, value)
         return self.seq
 
 
-def brief(outcome: Outcome) -> object:
+def summarize(outcome: Outcome) -> object:
     return outcome.code if isinstance(outcome, S3Error) else outcome and (outcome.version_id, outcome.cid)
 
 
@@ -97,29 +99,29 @@ STEP = st.sampled_from(["put", "put", "hold", "delete", "Enabled", "Suspended"])
 STEPS = st.lists(st.tuples(STEP, KEYS), max_size=14)
 
 
-def filled(steps: list[tuple[str, str]]) -> tuple[Ledger, list[tuple[str, str]]]:
+def build_ledger(steps: list[tuple[str, str]]) -> tuple[FakeLedger, list[tuple[str, str]]]:
     """Build a bucket from these steps. Return its ledger and the (key, version ID) pairs to try deleting."""
-    ledger, names = Ledger(), [("a", ""), ("b", ""), ("a", "null"), ("a", "unknown")]
+    ledger, names = FakeLedger(), [("a", ""), ("b", ""), ("a", "null"), ("a", "unknown")]
     for step, key in steps:
         if step[0].isupper():
             ledger.set_versioning(step)
         elif step == "delete":
             names += [(key, marker.version_id)] if (marker := ledger.backend.delete("b", key)) else []
         else:
-            names.append((key, ledger.put(key, lock={"hold": True} if step == "hold" else {}).version_id))
+            names.append((key, ledger.download(key, lock={"hold": True} if step == "hold" else {}).version_id))
     return ledger, names
 
 
 @given(STEPS, st.data())
 def test_a_transaction_does_what_single_deletions_do(steps: list[tuple[str, str]], data: st.DataObject) -> None:
-    ledger, names = filled(steps)
-    conditions = st.sampled_from([ANYTHING, ANYTHING, DeleteConditions(size="1"), DeleteConditions(size="2")])
+    ledger, names = build_ledger(steps)
+    conditions = st.sampled_from([NO_CONDITIONS, NO_CONDITIONS, DeleteConditions(size="1"), DeleteConditions(size="2")])
     drawn = data.draw(st.lists(st.tuples(st.sampled_from(names), conditions), max_size=12))
-    removals = [Removal(*name, wanted) for name, wanted in drawn]
+    ops = [DeleteOp(*name, condition) for name, condition in drawn]
     reference, seq = copy.deepcopy(ledger), ledger.seq
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(transaction, "PAGE", 2)
-        assert ledger.remove(removals) == [reference.remove([it])[0] for it in removals]
+        assert ledger.remove(ops) == [reference.remove([it])[0] for it in ops]
     assert ledger.values() == reference.values()
     assert ledger.seq <= seq + 1
 
@@ -129,51 +131,51 @@ def test_a_transaction_does_what_single_deletions_do(steps: list[tuple[str, str]
     ("Enabled", "k", 40, "x" * 15000, 3),
 ], ids=["plain", "rows", "long keys", "large rows"])
 def test_as_few_transactions_as_fit(versioning: str, stem: str, count: int, meta: str, changes: int) -> None:
-    ledger = Ledger(versioning)
+    ledger = FakeLedger(versioning)
     for number in range(count):
         it = Object(f"{stem}{number}", 0, 1, 1, cid="c", meta={"m": meta})
-        ledger.change(Change(((it.place("b"), it.value()),)))
+        ledger.change(Txn(((it.row_key("b"), it.value()),)))
     seq = ledger.seq
-    ledger.remove([Removal(f"{stem}{number}") for number in range(count)])
-    assert not [place for place in ledger.found if place.kind == "object"]
+    ledger.remove([DeleteOp(f"{stem}{number}") for number in range(count)])
+    assert not [row_key for row_key in ledger.stored if row_key.kind == "object"]
     assert ledger.seq - seq == changes
 
 
-def test_a_lock_or_a_write_that_comes_before_the_commit_counts() -> None:
-    ledger = Ledger("Enabled")
-    made = [ledger.put(key) for key in "abcd"]
+def test_concurrent_lock_or_write_is_respected() -> None:
+    ledger = FakeLedger("Enabled")
+    versions = [ledger.download(key) for key in "abcd"]
 
     def interfere() -> None:
-        ledger.backend.describe("b", made[0], lambda it: it.but(lock={"hold": True}))
-        ledger.put("c", etag="new")
+        ledger.backend.update_metadata("b", versions[0], lambda it: it.replace(lock={"hold": True}))
+        ledger.download("c", etag="new")
 
     ledger.before_change = interfere
-    assert ledger.remove([Removal(it.key, it.version_id) for it in made])[0] == "AccessDenied"
-    assert sorted(place[::2] for place in ledger.values()) == [("object", "a"), ("object", "c")]
+    assert ledger.remove([DeleteOp(it.key, it.version_id) for it in versions])[0] == "AccessDenied"
+    assert sorted(row_key[::2] for row_key in ledger.values()) == [("object", "a"), ("object", "c")]
     assert ledger.backend.object("b", "c").etag == "new"
 
 
 def test_a_version_that_is_written_during_a_transaction_is_not_passed_over(monkeypatch: pytest.MonkeyPatch) -> None:
-    ledger = Ledger("Enabled")
-    first = ledger.put("a")
-    ledger.put("z")
-    ledger.put("z", etag="second")
-    third = copy.deepcopy(ledger).put("z")
-    prefetch = transaction.Transaction.prefetch
+    ledger = FakeLedger("Enabled")
+    first = ledger.download("a")
+    ledger.download("z")
+    ledger.download("z", etag="second")
+    third = copy.deepcopy(ledger).download("z")
+    prefetch = transaction.BatchTransaction.prefetch
 
-    def write_first(self: transaction.Transaction, places: Iterable[RowKey]) -> None:
-        places = list(places)
-        if places == places_of("b", "z", third.version_id):
-            assert ledger.put("z") == third
-        prefetch(self, places)
+    def write_first(self: transaction.BatchTransaction, row_keys: Iterable[RowKey]) -> None:
+        row_keys = list(row_keys)
+        if row_keys == version_row_keys("b", "z", third.version_id):
+            assert ledger.download("z") == third
+        prefetch(self, row_keys)
 
-    monkeypatch.setattr(delete_object, "MAX_PLACES", 2)
-    monkeypatch.setattr(transaction.Transaction, "prefetch", write_first)
-    ledger.remove([Removal(it.key, it.version_id) for it in (first, third)])
+    monkeypatch.setattr(delete_object, "MAX_KEYS_PER_READ", 2)
+    monkeypatch.setattr(transaction.BatchTransaction, "prefetch", write_first)
+    ledger.remove([DeleteOp(it.key, it.version_id) for it in (first, third)])
     assert ledger.backend.object("b", "z").etag == "second"
 
 
-def list_versions(ledger: Ledger, query: dict[str, str]) -> tuple[list[tuple[str, str]], ElementTree.Element]:
+def list_versions(ledger: FakeLedger, query: dict[str, str]) -> tuple[list[tuple[str, str]], ElementTree.Element]:
     request = SimpleNamespace(backend=ledger.backend, bucket="b", query=query, headers={})
     page = ElementTree.fromstring(cast(bytes, handlers_list_versions.listing(cast(S3Request, request)).content))
     found = [it for it in page if it.tag in (NS + "Version", NS + "DeleteMarker")]
@@ -185,14 +187,14 @@ def list_versions(ledger: Ledger, query: dict[str, str]) -> tuple[list[tuple[str
 @example([("Enabled", "a"), ("put", "a"), ("Suspended", "a"), ("put", "a")], 1, True)
 def test_deleting_each_page_empties_the_bucket(steps: list[tuple[str, str]], size: int, is_by_entry: bool) -> None:
     """With `is_by_entry`, the client uses the last entry as its marker, which may be the null version."""
-    ledger, _ = filled([(step.replace("hold", "put"), key.replace("\0", "a")) for step, key in steps])
+    ledger, _ = build_ledger([(step.replace("hold", "put"), key.replace("\0", "a")) for step, key in steps])
     everything, _ = list_versions(ledger, {})
     query, listed = {"max-keys": str(size)}, []
     while True:
         entries, page = list_versions(ledger, query)
         listed += entries
         assert page.findtext(f"*/{NS}IsLatest", "true") == "true"
-        ledger.remove([Removal(*it) for it in entries])
+        ledger.remove([DeleteOp(*it) for it in entries])
         if page.findtext(NS + "IsTruncated") == "false":
             break
         marker = entries[-1][1] if is_by_entry else page.findtext(NS + "NextVersionIdMarker", "")

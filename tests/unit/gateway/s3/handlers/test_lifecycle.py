@@ -14,7 +14,7 @@ def body(*rules: str) -> bytes:
     return f"<LifecycleConfiguration>{''.join(map('<Rule>{}</Rule>'.format, rules))}</LifecycleConfiguration>".encode()
 
 
-def test_what_a_rule_may_say() -> None:
+def test_valid_rules() -> None:
     versions = ("<NoncurrentVersionExpiration><NoncurrentDays>7</NoncurrentDays><NewerNoncurrentVersions>2"
                 "</NewerNoncurrentVersions></NoncurrentVersionExpiration>")
     uploads = ("<AbortIncompleteMultipartUpload><DaysAfterInitiation>7</DaysAfterInitiation>"
@@ -45,6 +45,6 @@ def test_what_a_rule_may_say() -> None:
     (f"<Status>Enabled</Status><ID>{'a' * 256}</ID>", "InvalidArgument"),
     ("<Status>Enabled</Status><ID>a</ID></Rule><Rule><Status>Enabled</Status><ID>a</ID>", "InvalidArgument"),
 ])
-def test_rules_that_would_delete_other_things_than_meant(rule: str, code: str) -> None:
+def test_invalid_or_unsupported_rules(rule: str, code: str) -> None:
     with pytest.raises(S3Error, match=code):
         read_rules(body(rule))

@@ -19,36 +19,38 @@ from p2pfs.gateway.s3.rows import Object
 NS = "{http://s3.amazonaws.com/doc/2006-03-01/}"
 
 
-class Shelves:
+class FakeBackend:
     """A fake backend with the given number of uploads for each key."""
 
     def __init__(self, counts: dict[str, int]) -> None:
-        self.begun = {key: [Object(key, 1, 0, id) for id in range(1, count + 1)] for key, count in counts.items()}
+        self.by_key = {key: [Object(key, 1, 0, id) for id in range(1, count + 1)] for key, count in counts.items()}
 
     def bucket(self, name: str) -> None:
         pass
 
-    def after(self, kind: str, bucket: str) -> Callable[[str, int], list[Object]]:
-        return lambda key, limit: [it for name in sorted(self.begun) if name > key for it in self.begun[name]][:limit]
+    def row_source(self, kind: str, bucket: str) -> Callable[[str, int], list[Object]]:
+        return lambda key, limit: [it for name in sorted(self.by_key) if name > key for it in self.by_key[name]][:limit]
 
     def uploads(self, bucket: str, key: str, after: int = 0) -> Iterable[Object]:
-        return (it for it in self.begun[key] if it.id > after)
+        return (it for it in self.by_key[key] if it.id > after)
 
 
 @given(st.dictionaries(st.text("ab", min_size=1, max_size=3), st.integers(1, 7), max_size=8), st.integers(1, 5))
-def test_pages_together_are_all_of_it(counts: dict[str, int], most: int) -> None:
-    found: list[tuple[str, str]] = []
+def test_pages_cover_all_uploads(counts: dict[str, int], most: int) -> None:
+    listed: list[tuple[str, str]] = []
     query = {"max-uploads": str(most)}
     with pytest.MonkeyPatch.context() as patched:
         patched.setattr(list_uploads, "PAGE", 5)
         while True:
-            request = SimpleNamespace(backend=Shelves(counts), bucket="b", query=query)
+            request = SimpleNamespace(backend=FakeBackend(counts), bucket="b", query=query)
             page = ElementTree.fromstring(cast(bytes, list_uploads.listing(cast(S3Request, request)).content))
-            here = [(it.findtext(NS + "Key", ""), it.findtext(NS + "UploadId", "")) for it in page.iter(NS + "Upload")]
-            found += here
+            entries = [
+                (it.findtext(NS + "Key", ""), it.findtext(NS + "UploadId", "")) for it in page.iter(NS + "Upload")
+            ]
+            listed += entries
             if page.findtext(NS + "IsTruncated") == "false":
                 break
-            assert len(here) == most
+            assert len(entries) == most
             query |= {"key-marker": page.findtext(NS + "NextKeyMarker", ""),
                       "upload-id-marker": page.findtext(NS + "NextUploadIdMarker", "")}
-    assert found == [(key, upload_id(id)) for key in sorted(counts) for id in range(1, counts[key] + 1)]
+    assert listed == [(key, upload_id(id)) for key in sorted(counts) for id in range(1, counts[key] + 1)]

@@ -12,7 +12,7 @@ import pytest
 
 from p2pfs.gateway.s3.error_codes import S3Error
 from p2pfs.gateway.s3.form_parser import MAX_FIELD_BYTES, Form
-from p2pfs.gateway.s3.handlers.post_object import Limits, check_policy
+from p2pfs.gateway.s3.handlers.post_object import SizeLimits, check_policy
 
 NOW = datetime(2026, 1, 2, tzinfo=UTC)
 TYPE = "multipart/form-data; boundary=x"
@@ -23,7 +23,7 @@ def part(head: str, content: bytes) -> bytes:
     return f"--x\r\nContent-Disposition: form-data; {head}\r\n\r\n".encode() + content + b"\r\n"
 
 
-def pieces(body: bytes) -> list[bytes]:
+def file_chunks(body: bytes) -> list[bytes]:
     """Parse a form and return its file in chunks."""
     form = Form(io.BytesIO(body), TYPE)
     return list(iter(lambda: form.read(1000), b""))
@@ -34,14 +34,14 @@ def test_fields_come_first_and_then_a_file() -> None:
     body = part('name="Key"', b"a b") + part(FILE, content) + b"--x--\r\n"
     form = Form(io.BytesIO(body), TYPE)
     assert (form.fields, form.filename) == ({"key": "a b"}, "a.txt")
-    assert b"".join(pieces(body)) == content
-    assert max(map(len, pieces(body))) <= 1000
+    assert b"".join(file_chunks(body)) == content
+    assert max(map(len, file_chunks(body))) <= 1000
 
 
-def test_what_is_called_file_is_the_file() -> None:
+def test_file_is_identified_by_field_name() -> None:
     body = part('name="key"; filename="key"', b"a") + part('name="file"', b"content") + b"--x--\r\n"
     assert Form(io.BytesIO(body), TYPE).fields == {"key": "a"}
-    assert pieces(body) == [b"content"]
+    assert file_chunks(body) == [b"content"]
 
 
 @pytest.mark.parametrize(("body", "code"), [
@@ -49,13 +49,13 @@ def test_what_is_called_file_is_the_file() -> None:
     (part('name="a"', b"b" * (MAX_FIELD_BYTES + 1)) + part(FILE, b""), "MaxPostPreDataLengthExceededError"),
     (part('name="a"', b"") * 101, "MalformedPOSTRequest"), (part(FILE, b"cut off"), "MalformedPOSTRequest"),
 ])
-def test_what_is_no_form(body: bytes, code: str) -> None:
+def test_malformed_form(body: bytes, code: str) -> None:
     with pytest.raises(S3Error) as caught:
-        pieces(body)
+        file_chunks(body)
     assert caught.value.code == code
 
 
-def allowed(*conditions: Any, expiration: str = "2026-01-02T00:00:01Z", **fields: str) -> Limits:
+def allowed(*conditions: Any, expiration: str = "2026-01-02T00:00:01Z", **fields: str) -> SizeLimits:
     policy = base64.b64encode(json.dumps({"expiration": expiration, "conditions": conditions}).encode()).decode()
     return check_policy(policy, {"policy": policy, **fields}, NOW)
 
@@ -63,7 +63,7 @@ def allowed(*conditions: Any, expiration: str = "2026-01-02T00:00:01Z", **fields
 def test_a_policy_allows_what_it_names() -> None:
     limits = ["content-length-range", 3, 5]
     found = allowed({"bucket": "b"}, ["starts-with", "$Key", "a/"], limits, bucket="b", key="a/b", **{"x-ignore-a": ""})
-    assert found == Limits(3, 5)
+    assert found == SizeLimits(3, 5)
 
 
 @pytest.mark.parametrize(("conditions", "fields"), [
@@ -76,18 +76,18 @@ def test_a_policy_allows_nothing_else(conditions: list[Any], fields: dict[str, s
 
 
 @pytest.mark.parametrize("expiration", ["2027-01-01 00:00:00Z", "2027-01-01", "soon", 5])
-def test_a_policy_whose_end_cannot_be_read(expiration: Any) -> None:
+def test_malformed_expiration(expiration: Any) -> None:
     with pytest.raises(S3Error, match="InvalidPolicyDocument"):
         allowed(expiration=expiration)
 
 
-def test_a_policy_ends() -> None:
+def test_expired_policy() -> None:
     with pytest.raises(S3Error, match="expired"):
         allowed(expiration="2026-01-01T23:59:59Z")
 
 
 @pytest.mark.parametrize("condition", [[], {}, 1, ["eq", "key", "a"], ["like", "$key", "a"], ["eq", "$key", 1],
                                        ["content-length-range", 0, float("inf")]])
-def test_what_is_no_policy(condition: Any) -> None:
+def test_malformed_condition(condition: Any) -> None:
     with pytest.raises(S3Error, match="InvalidPolicyDocument"):
         allowed(condition, key="a")
