@@ -200,14 +200,14 @@ def _create_node(arguments: dict[str, Any], path: str, options: list[str]) -> li
 
 
 def _run_for_s3(folder: str, overrides: list[str]) -> None:
-    from p2pfs.setup import s3
+    from p2pfs.setup import s3_quickstart
 
-    requested = s3.pop_settings(os.environ)
-    path = s3.ensure_node(folder, overrides)
+    requested = s3_quickstart.pop_settings(os.environ)
+    path = s3_quickstart.ensure_node(folder, overrides)
 
     def on_ready(node: Node) -> None:
         try:
-            key = s3.provision(node.config, requested)
+            key = s3_quickstart.provision(node.config, requested)
         except errors.P2pfsError as error:
             log.error("cannot set up the S3 access key and buckets: %s", error)
             return
@@ -216,7 +216,9 @@ def _run_for_s3(folder: str, overrides: list[str]) -> None:
             log.error("S3 clients are not served: %s", gateway.closed_reason)
             return
         with contextlib.suppress(errors.P2pfsError):  # standard output may have been closed on purpose
-            _write_stdout(s3.format_credentials(gateway.url, key, sys.stdout is not None and sys.stdout.isatty()))
+            _write_stdout(
+                s3_quickstart.format_credentials(gateway.url, key, sys.stdout is not None and sys.stdout.isatty())
+            )
 
     _run(path, overrides, on_ready)
 

@@ -13,12 +13,12 @@ import pytest
 
 from p2pfs import daemon, errors, metrics
 from p2pfs.cli import usage
-from p2pfs.cli.commands import COMMANDS
-from p2pfs.cli.store_commands import SKIPPED_EXIT
+from p2pfs.cli.command_table import COMMANDS
+from p2pfs.cli.upload_commands import SKIPPED_EXIT
 from p2pfs.config.options import ALL_OPTIONS
 from p2pfs.core.auth.rights import Right
 from p2pfs.core.protocol import wire
-from p2pfs.crypt import index, keys, links, segments
+from p2pfs.crypt import directory_index, keys, links, segments
 from p2pfs.gateway.http import metrics as http_metrics
 from p2pfs.net.stream import TimeLimits
 from p2pfs.store.meta.catalog import Catalog
@@ -169,14 +169,21 @@ def test_encryption_format() -> None:
     text = (DOCS / "ENCRYPTION.md").read_text()
     for number in (segments.HEADER_BYTES, segments.capacity(0), segments.capacity(1)):
         assert f"`{number}`" in section("ENCRYPTION.md", "Formats")
-    for label in (index.CONTEXT, keys._KEY_FILE_INFO, keys._CONTENT_INFO, keys._CONTENT_HEADER_INFO):
+    for label in (directory_index.CONTEXT, keys._KEY_FILE_INFO, keys._CONTENT_INFO, keys._CONTENT_HEADER_INFO):
         assert re.search(rf'[`"]{label.decode()}[`"]', text), label
     minimum, maximum = keys.MIN_SCRYPT_LOG_N, keys.MAX_SCRYPT_LOG_N
     assert f"r = {keys.SCRYPT_R}, p = 1, 32 bytes); {minimum} to {maximum}, {keys.SCRYPT_LOG_N} when stored" in text
     assert f"at most {links.MAX_CHARS} characters" in text
-    assert f"at most {index.MAX_LINE_BYTES} bytes:" in text and f"At most {index.MAX_DEPTH} directories deep" in text
-    assert f"files `0/0` to `{index.stream_path(index.GROUP - 1)}`, `{index.stream_path(index.GROUP)}`" in text
-    assert index.header_line().decode() in text
+    assert (
+        f"at most {directory_index.MAX_LINE_BYTES} bytes:" in text
+        and f"At most {directory_index.MAX_DEPTH} directories deep" in text
+    )
+    assert (
+        f"files `0/0` to `{directory_index.stream_path(directory_index.GROUP - 1)}`, "
+        f"`{directory_index.stream_path(directory_index.GROUP)}`"
+        in text
+    )
+    assert directory_index.header_line().decode() in text
 
 
 def test_encryption_example_decrypts() -> None:

@@ -21,19 +21,19 @@ from devtools.bench.attack import attack
 from devtools.bench.auditing import audit
 from devtools.bench.aws import aws
 from devtools.bench.bench import FULL_MIB, Bench
-from devtools.bench.crowd import crowd
-from devtools.bench.daily import daily
 from devtools.bench.delay import delay
 from devtools.bench.encrypted import encrypted
 from devtools.bench.failover import failover
 from devtools.bench.four_clients import four
 from devtools.bench.growth import doubling, holes, sparse
 from devtools.bench.healing import heal
-from devtools.bench.inside import inside
+from devtools.bench.inprocess_http import inside
+from devtools.bench.many_clients import crowd
+from devtools.bench.many_files import daily
 from devtools.bench.one_node import one
 from devtools.bench.references import ids, loopback
+from devtools.bench.reflink import shared
 from devtools.bench.s3 import lists, s3
-from devtools.bench.sharing import shared
 from devtools.bench.small_files import small
 from devtools.bench.starting import overhead, ready
 from devtools.bench.table import HEAD, line

@@ -16,8 +16,8 @@ from devtools.harness.processes import MIB
 from p2pfs import Client
 from p2pfs.core.ipld.balanced import BalancedLayout, DagLink
 from p2pfs.core.ipld.cid import CID, RAW
+from p2pfs.core.ipld.import_profile import profile
 from p2pfs.core.ipld.multihash import digest_of, multihash
-from p2pfs.core.ipld.profile import profile
 from p2pfs.core.meta.pins import Pin
 from p2pfs.store.meta.catalog import Catalog
 

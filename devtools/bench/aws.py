@@ -8,7 +8,7 @@ from pathlib import Path
 
 from devtools.bench.bench import Bench, pids
 from devtools.bench.table import Goal, Series
-from devtools.competitors.peer import NotInstalled, environment
+from devtools.competitors.base import NotInstalled, environment
 from devtools.competitors.seaweedfs import SeaweedFS
 from devtools.harness.processes import Cost, measure
 from devtools.harness.s3 import ACCESS, SECRET, S3Client, serving

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from devtools.bench.bench import Bench, cli, far_cluster
 from devtools.bench.machine import random_file
-from devtools.bench.plain import plain_s
+from devtools.bench.raw_tcp import plain_s
 from devtools.bench.table import BenchRow, Series, bytes_of_work
 from devtools.harness.cluster import Cluster
 from devtools.harness.network import Network

@@ -12,7 +12,7 @@ from pathlib import Path
 from devtools.bench.bench import Bench, pids
 from devtools.bench.table import BenchRow, Goal
 from devtools.bench.web import wrk
-from devtools.competitors.peer import NotInstalled
+from devtools.competitors.base import NotInstalled
 from devtools.competitors.seaweedfs import SeaweedFS
 from devtools.harness.cluster import Cluster
 from devtools.harness.processes import cpu_s

@@ -121,7 +121,7 @@ def main(data_dir: str, path: str, number: int, count: int, threads: int) -> Non
     from p2pfs import green
     from p2pfs.core.ipld.multihash import SHA2_256
     from p2pfs.store.blocks.disk import DiskStore
-    from p2pfs.store.blocks.jobs import ingest_file_leaf
+    from p2pfs.store.blocks.io_jobs import ingest_file_leaf
 
     store = DiskStore(data_dir)
     store._temp_ids = itertools.count(number << 40)  # keep temporary file names distinct between processes

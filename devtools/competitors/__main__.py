@@ -23,12 +23,12 @@ from pathlib import Path
 
 from devtools.bench.bench import WARM_FROM_MIB
 from devtools.bench.machine import empty_big_files, random_file, small_tree, warm_memory
+from devtools.competitors.base import Competitor, NotInstalled
 from devtools.competitors.glusterfs import GlusterFS
 from devtools.competitors.install import install
 from devtools.competitors.libtorrent import Libtorrent
 from devtools.competitors.nginx import Nginx
-from devtools.competitors.own import P2pfs
-from devtools.competitors.peer import Competitor, NotInstalled
+from devtools.competitors.p2pfs_cluster import P2pfs
 from devtools.competitors.rsync import Rsync
 from devtools.competitors.seaweedfs import SeaweedFS
 from devtools.competitors.syncthing import Syncthing

@@ -8,7 +8,7 @@ import subprocess
 from collections.abc import Callable
 from pathlib import Path
 
-from devtools.competitors.peer import Competitor, Features, NotInstalled, first_line, installed, until
+from devtools.competitors.base import Competitor, Features, NotInstalled, first_line, installed, until
 from devtools.harness.processes import Cost
 
 HOST = "127.0.0.2"

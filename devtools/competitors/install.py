@@ -10,7 +10,7 @@ import sys
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
-from devtools.competitors.peer import ENVIRONMENTS, Competitor, conda_command
+from devtools.competitors.base import ENVIRONMENTS, Competitor, conda_command
 
 POLICY = Path("/usr/sbin/policy-rc.d")
 

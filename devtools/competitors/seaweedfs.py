@@ -8,7 +8,7 @@ import subprocess
 from pathlib import Path
 
 from devtools.competitors import curl
-from devtools.competitors.peer import Competitor, Features, first_line, from_conda, installed, until
+from devtools.competitors.base import Competitor, Features, first_line, from_conda, installed, until
 from devtools.harness.cluster import free_port
 from devtools.harness.processes import Cost
 from devtools.harness.s3 import ACCESS, SECRET, S3Client

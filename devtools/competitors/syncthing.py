@@ -10,7 +10,7 @@ import urllib.request
 from pathlib import Path
 from typing import Any
 
-from devtools.competitors.peer import Competitor, Features, first_line, installed, until
+from devtools.competitors.base import Competitor, Features, first_line, installed, until
 from devtools.harness.cluster import free_port, wait_until
 from devtools.harness.processes import Cost
 

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from devtools.competitors.peer import Competitor
+from devtools.competitors.base import Competitor
 from devtools.harness.processes import Cost
 
 HEAD = ["", "version", "copies", "store MB/s", "with `sync`", "fetch MB/s", "CPU s/GiB store · fetch",

@@ -5,7 +5,7 @@ from __future__ import annotations
 import subprocess
 from pathlib import Path
 
-from devtools.competitors.peer import Competitor, Features, environment, first_line, until
+from devtools.competitors.base import Competitor, Features, environment, first_line, until
 from devtools.harness.cluster import free_port
 from devtools.harness.processes import Cost
 

@@ -7,7 +7,7 @@ import json
 
 from p2pfs import errors
 from p2pfs.client.backup.dump_reader import Dump, temporary_database
-from p2pfs.core import restore
+from p2pfs.core import ledger_merge
 from p2pfs.core.meta import ledger_dump
 from p2pfs.core.meta.ledger import Row, RowKey, Txn
 from p2pfs.core.meta.ledger_dump import DumpCheckpoint
@@ -22,11 +22,11 @@ class MemoryTable:
         self._seq = 0
 
     def row(self, row_key: RowKey) -> Row | None:
-        """See `restore.FakeLedger`."""
+        """See `ledger_merge.FakeLedger`."""
         return self.rows.get(row_key)
 
     def after(self, row_key: RowKey, limit: int, until: str | None = None) -> list[Row]:
-        """See `restore.FakeLedger`."""
+        """See `ledger_merge.FakeLedger`."""
         keys = (it for it in self.rows if it[:2] == row_key[:2] and it > row_key and (until is None or it.key < until))
         return [self.rows[it] for it in sorted(keys)[:limit]]
 
@@ -70,8 +70,8 @@ def parse_load(data: bytes) -> list[Row]:
     """Parse the body of a LOAD and validate every row."""
     rows = backup.parse_load(data)[0]
     for row in rows:
-        restore.describe(row)
-        restore.check(row)
+        ledger_merge.describe(row)
+        ledger_merge.check(row)
     return rows
 
 
@@ -79,6 +79,8 @@ def check_load(rows: list[Row]) -> None:
     """Check that valid rows can be merged in any order and leave valid rows."""
     table = MemoryTable()
     for row in rows:
-        table.apply(Txn.from_wire(restore.plan_write(table, row, restore.MergePolicy(True, True)).change.to_wire()))
+        table.apply(
+            Txn.from_wire(ledger_merge.plan_write(table, row, ledger_merge.MergePolicy(True, True)).change.to_wire())
+        )
     for row in table.rows.values():
-        restore.check(row)
+        ledger_merge.check(row)

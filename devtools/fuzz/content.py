@@ -8,13 +8,13 @@ from itertools import islice
 from typing import NamedTuple
 
 from p2pfs import errors
-from p2pfs.core.ipld import branch, dag, dag_codecs, dagpb, hamt, unixfs, varint
+from p2pfs.core.ipld import branch, dag, dag_cbor_json, dagpb, hamt, unixfs, varint
 from p2pfs.core.ipld.car import CarReader, frame, header
 from p2pfs.core.ipld.chunker import Chunker
 from p2pfs.core.ipld.cid import CID, DAG_CBOR, DAG_JSON, DAG_PB, RAW
 from p2pfs.core.ipld.dagpb import PBLink
+from p2pfs.core.ipld.import_profile import CHUNKERS, Profile, profile
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
-from p2pfs.core.ipld.profile import CHUNKERS, Profile, profile
 from p2pfs.core.ipld.unixfs import UnixFs
 
 _MAX_STEPS = 1000
@@ -244,9 +244,9 @@ def check_chunking(parsed: Chunking) -> None:
 
 def parse_cbor(data: bytes) -> tuple[object, list[CID]]:
     """A dag-cbor block."""
-    return dag_codecs.parse(CID(DAG_CBOR, multihash(SHA2_256, data)), data)
+    return dag_cbor_json.parse(CID(DAG_CBOR, multihash(SHA2_256, data)), data)
 
 
 def parse_json(data: bytes) -> tuple[object, list[CID]]:
     """A dag-json block."""
-    return dag_codecs.parse(CID(DAG_JSON, multihash(SHA2_256, data)), data)
+    return dag_cbor_json.parse(CID(DAG_JSON, multihash(SHA2_256, data)), data)

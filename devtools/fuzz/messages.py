@@ -11,8 +11,8 @@ from collections.abc import Iterable
 from typing import Any
 
 from p2pfs import errors
-from p2pfs.client import answers, parsing, reports
-from p2pfs.core import stats
+from p2pfs.client import answers, json_parsing, reports
+from p2pfs.core import dashboard_stats
 from p2pfs.core.ipld import dag
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.meta import pins
@@ -25,7 +25,7 @@ from p2pfs.node.handlers import admin, capacity, list_pins, remove, store
 from p2pfs.node.handlers.health import NodeHealth
 from p2pfs.node.meta import resolve
 from p2pfs.node.meta.anti_entropy import format_digests, parse_digests
-from p2pfs.node.meta.watermarks import parse_watermarks
+from p2pfs.node.meta.sync_watermarks import parse_watermarks
 from p2pfs.store.meta.catalog import Digests
 
 Gossip = tuple[Member, list[Member]]
@@ -171,13 +171,13 @@ def check_checkup(checkup: NodeHealth) -> None:
 
 def check_shards(shards: str) -> None:
     """Check that merging the states with themselves changes nothing."""
-    assert stats.merge_shard_maps([shards, shards]) == shards
+    assert dashboard_stats.merge_shard_maps([shards, shards]) == shards
 
 
-def check_traffic(hour: list[stats.TrafficSample]) -> None:
+def check_traffic(hour: list[dashboard_stats.TrafficSample]) -> None:
     """Check that the traffic round-trips, and that sums of it can be sent too."""
-    assert stats.parse_traffic(stats.traffic_to_wire(hour)) == hour
-    stats.parse_traffic(stats.traffic_to_wire(stats.sum_traffic([hour, hour])))
+    assert dashboard_stats.parse_traffic(dashboard_stats.traffic_to_wire(hour)) == hour
+    dashboard_stats.parse_traffic(dashboard_stats.traffic_to_wire(dashboard_stats.sum_traffic([hour, hour])))
 
 
 # --- clients -------------------------------------------------------------------------------------------
@@ -197,7 +197,7 @@ def parse_options(body: bytes) -> None:
 
 def parse_response(data: bytes) -> Any:
     """Parse a line of a node's response. The first byte selects the type."""
-    return parsing.parse_line(shape_of(data[:1]), data[1:])
+    return json_parsing.parse_line(shape_of(data[:1]), data[1:])
 
 
 @functools.cache
@@ -208,8 +208,8 @@ def shape_of(byte: bytes) -> Any:
 
 def check_response(response: Any) -> None:
     """Check that the response round-trips through JSON and can be printed."""
-    row = parsing.to_plain(response)
-    assert parsing.parse_line(type(response), wire.dump_json(row)) == response
+    row = json_parsing.to_plain(response)
+    assert json_parsing.parse_line(type(response), wire.dump_json(row)) == response
     assert json.dumps(row, ensure_ascii=False).encode("utf-8", "surrogateescape")
 
 

@@ -7,7 +7,7 @@ import io
 from collections.abc import Callable
 from datetime import UTC, datetime
 
-from p2pfs.gateway.s3 import addressing, form_parser, inputs, lock_documents, policies, signing, xml_documents
+from p2pfs.gateway.s3 import addressing, form_parser, inputs, object_lock_xml, policies, signing, xml_documents
 from p2pfs.gateway.s3.error_codes import S3Error
 from p2pfs.gateway.s3.handlers import copy_object, cors, lifecycle, post_object
 from p2pfs.gateway.s3.payload import Payload
@@ -23,9 +23,9 @@ READERS: dict[bytes, Callable[[bytes], object]] = {
     b"<Tagging": xml_documents.read_tagging,
     b"<Lifecycle": lifecycle.read_rules,
     b"<CORS": cors.read_rules,
-    b"<ObjectLock": lock_documents.read_configuration,
-    b"<Retention": lambda body: lock_documents.read_retention(body, 0),
-    b"<LegalHold": lock_documents.read_hold,
+    b"<ObjectLock": object_lock_xml.read_configuration,
+    b"<Retention": lambda body: object_lock_xml.read_retention(body, 0),
+    b"<LegalHold": object_lock_xml.read_hold,
 }
 
 

@@ -6,11 +6,11 @@ A row has the name, the parser, the allowed errors, the invariant check, the dic
 
 from __future__ import annotations
 
-from devtools.fuzz import backup, content, files, gateway, lines, messages, s3, sealed
+from devtools.fuzz import backup, content, encrypted, files, gateway, lines, messages, s3
 from devtools.fuzz.harness import Target
 from p2pfs import errors
 from p2pfs.config.options import ALL_OPTIONS, SECTIONS
-from p2pfs.core import stats
+from p2pfs.core import dashboard_stats
 from p2pfs.core.auth import invitation, tokens
 from p2pfs.core.ipld import dagpb, unixfs
 from p2pfs.core.ipld.cid import CID
@@ -26,8 +26,8 @@ from p2pfs.node.handlers.health import NodeHealth
 from p2pfs.node.handlers.ledger_admin import ConflictsRequest
 from p2pfs.node.handlers.store import OPTIONS
 from p2pfs.node.members.handshake import parse_hello
-from p2pfs.node.meta.catalog import parse_outranked_by
-from p2pfs.node.meta.watermarks import parse_watermarks
+from p2pfs.node.meta.replicated_catalog import parse_outranked_by
+from p2pfs.node.meta.sync_watermarks import parse_watermarks
 from p2pfs.setup.join_request import parse_join_response
 from p2pfs.store.meta.clock_file import parse_checkpoint
 
@@ -75,8 +75,8 @@ TARGETS: dict[str, Target] = {
         ),
         Target("hello", parse_hello, (ProtocolError,), words=_JSON),
         Target("health", NodeHealth.from_wire, (ProtocolError,), messages.check_checkup, _JSON),
-        Target("shards", stats.parse_shards, (ProtocolError,), messages.check_shards, ("0" * 4096, "1" * 64)),
-        Target("traffic", stats.parse_traffic, (ProtocolError,), messages.check_traffic, ("steps", *_JSON)),
+        Target("shards", dashboard_stats.parse_shards, (ProtocolError,), messages.check_shards, ("0" * 4096, "1" * 64)),
+        Target("traffic", dashboard_stats.parse_traffic, (ProtocolError,), messages.check_traffic, ("steps", *_JSON)),
         Target("answer", messages.parse_response, (ProtocolError,), messages.check_response, _JSON),
         Target(
             "ref",
@@ -101,18 +101,20 @@ TARGETS: dict[str, Target] = {
         # encrypted content: links from users, ciphertext from nodes, and indexes from anyone who has the key
         Target(
             "link",
-            sealed.parse_link,
+            encrypted.parse_link,
             (UsageError,),
-            sealed.check_link,
+            encrypted.check_link,
             ("p2pfs:", "#k=", "#f=", "#p=17.", "/", "A" * 43, *_CIDS),
             limit_bytes=MAX_CHARS,
         ),
-        Target("sealed", sealed.parse_encrypted, (errors.Corrupt,), sealed.check_decrypted, ("\x28",), max_bytes=8192),
+        Target(
+            "sealed", encrypted.parse_encrypted, (errors.Corrupt,), encrypted.check_decrypted, ("\x28",), max_bytes=8192
+        ),
         Target(
             "sealed-index",
-            sealed.parse_index,
+            encrypted.parse_index,
             (Malformed,),
-            sealed.check_index,
+            encrypted.check_index,
             (
                 '{"p2pfs":"index","version":1}\n',
                 '{"dir":"',

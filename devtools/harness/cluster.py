@@ -29,7 +29,7 @@ from typing import Any
 from devtools.harness import forkserver
 from devtools.harness.lifecycle import Started
 from p2pfs import Client, errors
-from p2pfs.client.parsing import to_plain
+from p2pfs.client.json_parsing import to_plain
 
 ROOT = Path(__file__).resolve().parents[2]
 NODE = ROOT / "bin" / "p2pfs-node"

@@ -14,7 +14,7 @@ import tempfile
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from devtools.scale import blocks, members, messages, objects, pins, real
+from devtools.scale import blocks, members, messages, objects, pins, real_cluster
 from devtools.scale.measure import ScaleRow
 
 SIZES = (10, 1000, 10_000, 100_000, 1_000_000)
@@ -28,7 +28,7 @@ ROWS: dict[str, tuple[tuple[int, ...], Callable[[Path, int], Iterator[ScaleRow]]
     "gossip": (MEMBERS, lambda _, size: members.gossip(size)),
     "orders": (MEMBERS, lambda _, size: members.orders(size)),
     "messages": ((1, 3, 5), messages.per_block),
-    "real": ((20, 60), real.nodes),
+    "real": ((20, 60), real_cluster.nodes),
 }
 
 

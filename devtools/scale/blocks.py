@@ -9,8 +9,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from devtools.harness.cluster import Cluster, Node
-from devtools.scale.layout import fill_blocks
 from devtools.scale.measure import MIB, ScaleRow, requests, seconds_of
+from devtools.scale.prefill import fill_blocks
 from p2pfs import Client
 
 SLOW_S = 3600

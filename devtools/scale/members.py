@@ -8,7 +8,7 @@ from devtools.scale.measure import MIB, ScaleRow, Span
 from p2pfs.core.placement import SHARDS, Candidate, Placement
 from p2pfs.core.protocol import wire
 from p2pfs.core.swim.member import gossip_to_wire
-from tests.sim.world import Reply, SwimNode, SwimWorld
+from tests.sim.swim_world import Reply, SwimNode, SwimWorld
 
 QUIET_S = 31.0
 """Longer than the interval between exchanges of the whole table."""

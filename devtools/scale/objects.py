@@ -12,8 +12,8 @@ from devtools.bench.s3 import SMALL_BYTES, key_of, list_ms
 from devtools.harness.cluster import Cluster, free_port, wait_until
 from devtools.harness.s3 import S3Client, make_key
 from devtools.scale.blocks import SLOW_S
-from devtools.scale.layout import fill_objects
 from devtools.scale.measure import MIB, ScaleRow, seconds_of
+from devtools.scale.prefill import fill_objects
 
 PUTS = 300
 

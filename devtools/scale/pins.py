@@ -10,8 +10,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from devtools.harness.cluster import Cluster, Node
-from devtools.scale.layout import ROOTS, fill_pins, make_pins
 from devtools.scale.measure import MIB, ScaleRow, Span, seconds_of
+from devtools.scale.prefill import ROOTS, fill_pins, make_pins
 from p2pfs import Client
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.multihash import SHA2_256, multihash

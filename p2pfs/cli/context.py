@@ -180,9 +180,9 @@ def _on_alarm(signum: int, frame: object) -> None:
 
 def jsonable(value: Any) -> Any:
     """Convert a typed response to JSON-compatible values."""
-    from p2pfs.client import parsing
+    from p2pfs.client import json_parsing
 
-    return parsing.to_plain(value)
+    return json_parsing.to_plain(value)
 
 
 def number(count: int | None) -> str:

@@ -9,7 +9,7 @@ from p2pfs.cli.context import Invocation, jsonable, plural
 from p2pfs.cli.output import one_line
 
 if TYPE_CHECKING:
-    from p2pfs.client.diagnosis import Finding
+    from p2pfs.client.doctor_findings import Finding
     from p2pfs.client.reports import Facts
 
 CHECKS = "clocks, disks, limits, connectivity, versions, settings"
@@ -17,7 +17,7 @@ CHECKS = "clocks, disks, limits, connectivity, versions, settings"
 
 def doctor(call: Invocation) -> int:
     """Check all members through one node. Exits with 0 only if nothing is wrong."""
-    from p2pfs.client.diagnosis import Finding, findings
+    from p2pfs.client.doctor_findings import Finding, findings
 
     call.output.remark("checking all members")
     try:
@@ -26,7 +26,7 @@ def doctor(call: Invocation) -> int:
         if nodes[0].is_older:
             results.append(Finding(nodes[0].name, "it cannot check the other nodes", "use a newer node", False))
     except (errors.Unreachable, errors.DeadlinePassed, errors.IdentityRefused) as error:
-        from p2pfs.cli.no_node import diagnose_no_node
+        from p2pfs.cli.doctor_offline import diagnose_no_node
 
         nodes, results = [], diagnose_no_node(call.client.address, error)
     problems = [finding for finding in results if finding.is_wrong]
@@ -67,7 +67,7 @@ def _facts(call: Invocation) -> list[Facts]:
 
 
 def _health_findings(call: Invocation) -> list[Finding]:
-    from p2pfs.client.diagnosis import Finding
+    from p2pfs.client.doctor_findings import Finding
 
     status = call.client.status()
     if status.verdict == "healthy":

@@ -6,11 +6,11 @@ import re
 import textwrap
 
 from p2pfs import errors
-from p2pfs.cli import grammar
+from p2pfs.cli import usage_sections
 from p2pfs.cli.context import Invocation
 from p2pfs.cli.examples import EXAMPLES, EXIT_CODES
-from p2pfs.cli.grammar import PROGRAM
 from p2pfs.cli.usage import USAGE
+from p2pfs.cli.usage_sections import PROGRAM
 
 
 def help_(call: Invocation) -> int:
@@ -34,18 +34,18 @@ def page(verb: str) -> str:
         from p2pfs.cli import usage_errors
 
         raise errors.UsageError(usage_errors.unknown_verb(verb, list(EXAMPLES)))
-    lines = grammar.verb_usages(verb)
+    lines = usage_sections.verb_usages(verb)
     parts = [f"{PROGRAM} {name}: {text}" for name, text in descriptions(verb)]
     parts.append("Usage:\n" + "\n".join(f"  {PROGRAM} {line.rstrip()}" for line in lines))
-    if options := grammar.usage_options(lines):
+    if options := usage_sections.usage_options(lines):
         parts.append("Options:\n" + "\n".join(options))
     if any("REF" in line for line in lines):
-        parts.append("REF, the name of something stored:\n" + grammar.section("REF, "))
+        parts.append("REF, the name of something stored:\n" + usage_sections.section("REF, "))
     if verb in EXIT_CODES:
         code, meaning = EXIT_CODES[verb]
         parts.append(f"Exit code {code}: {meaning}. For the others, see {PROGRAM} --help")
     parts.append("Examples:\n" + EXAMPLES[verb])
-    global_names = " ".join(grammar.option_names(text)[-1] for text in grammar.global_options())
+    global_names = " ".join(usage_sections.option_names(text)[-1] for text in usage_sections.global_options())
     parts.append(f"Options of all verbs (see {PROGRAM} --help):\n  {global_names}")
     return "\n\n".join(part.strip("\n") for part in parts) + "\n"
 
@@ -53,7 +53,9 @@ def page(verb: str) -> str:
 def descriptions(verb: str) -> list[tuple[str, str]]:
     """Return the name and description of a command, or of each of its subcommands, from the usage text."""
     titles = ("content", "the cluster", "your shell")
-    entries = (text.strip().partition("  ") for title in titles for text in grammar.entries(f"Verbs for {title}"))
+    entries = (
+        text.strip().partition("  ") for title in titles for text in usage_sections.entries(f"Verbs for {title}")
+    )
     return [
         (name, textwrap.fill(re.sub(r"\n +", " ", text.strip()), 100, initial_indent=" " * 20).lstrip())
         for name, _, text in entries if name.split()[0] == verb

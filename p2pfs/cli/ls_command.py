@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from p2pfs import errors
 from p2pfs.cli.context import Invocation, jsonable, number, size
-from p2pfs.cli.s3 import list_buckets
+from p2pfs.cli.s3_commands import list_buckets
 from p2pfs.terminal import printable
 
 if TYPE_CHECKING:

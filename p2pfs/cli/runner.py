@@ -14,10 +14,10 @@ from typing import Any
 from docopt import DocoptExit, docopt
 
 from p2pfs import errors, version
-from p2pfs.cli.commands import COMMANDS
+from p2pfs.cli.command_table import COMMANDS
 from p2pfs.cli.context import Invocation
-from p2pfs.cli.grammar import grammar
 from p2pfs.cli.output import Output, open_stderr, require_stdout, silence_stdout
+from p2pfs.cli.usage_sections import grammar
 
 PATH_OPTIONS = (
     "PATH", "FILE", "BACKUP", "--exclude-from", "--output", "--key-file", "--passphrase-file", "--tls-dir", "--node",
@@ -48,7 +48,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         silence_stdout()
         return SIGPIPE_EXIT
     except OSError as error:
-        from p2pfs.client.local_files import local_error
+        from p2pfs.client.part_files import local_error
 
         # File errors carry a file name, so one without a name comes from standard output.
         failure = local_error(error, None if error.filename else "standard output")

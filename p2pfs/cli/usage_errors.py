@@ -5,8 +5,8 @@ from __future__ import annotations
 import difflib
 import re
 
-from p2pfs.cli.grammar import PROGRAM, verb_usages
 from p2pfs.cli.usage import USAGE
+from p2pfs.cli.usage_sections import PROGRAM, verb_usages
 
 SYNONYMS = {
     "add": "store", "put": "store", "upload": "store", "push": "store", "backup": "store", "pin": "store",

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from p2pfs.client.api.admin import AdminApi
+from p2pfs.client.api.backup_and_conflicts import RecoveryApi
 from p2pfs.client.api.get import GetApi
-from p2pfs.client.api.names import NamesApi
-from p2pfs.client.api.recovery import RecoveryApi
+from p2pfs.client.api.list_and_remove import NamesApi
 from p2pfs.client.api.store import StoreApi
 
 

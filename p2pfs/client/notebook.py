@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from p2pfs.client.parsing import to_plain
+from p2pfs.client.json_parsing import to_plain
 
 
 def as_json(answer: Any) -> Any:

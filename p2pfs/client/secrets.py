@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from p2pfs import errors
-from p2pfs.client.local_files import local_errors, local_path
+from p2pfs.client.part_files import local_errors, local_path
 from p2pfs.client.settings import KEY_SOURCES, MAX_BYTES, Settings, read_settings
 
 if TYPE_CHECKING:

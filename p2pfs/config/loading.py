@@ -13,9 +13,9 @@ from pathlib import Path
 from typing import Any
 
 from p2pfs import errors, ini
-from p2pfs.config import kinds
-from p2pfs.config.kinds import Secret
+from p2pfs.config import value_types
 from p2pfs.config.options import ALL_OPTIONS, SECTIONS, Config, Option
+from p2pfs.config.value_types import Secret
 from p2pfs.ini import Setting
 from p2pfs.secret_files import require_private
 
@@ -181,16 +181,16 @@ def _check_consistency(config: Config, settings: Mapping[str, Setting]) -> None:
         reject("cluster.tls_ca", "set a cluster secret or tls_cert, tls_key and tls_ca, not both")
     if not has_secret and missing:
         hint = "set cluster.secret_file (p2pfs-node --new-secret makes a secret), or tls_cert, tls_key and tls_ca"
-        if not kinds.is_loopback(node.listen):
+        if not value_types.is_loopback(node.listen):
             reject("node.listen", f"node.listen = {node.listen} admits other machines without authentication: {hint}")
         if cluster.seeds:
             reject("cluster.seeds", f"cluster.seeds requires authentication: {hint}")
-    if kinds.is_wildcard(node.listen) and not node.advertise:
+    if value_types.is_wildcard(node.listen) and not node.advertise:
         reject("node.listen", (
             f"node.listen = {node.listen} is every interface: set node.advertise to the address that the other "
             "nodes can reach"
         ))
-    if node.advertise and kinds.is_wildcard(node.advertise):
+    if node.advertise and value_types.is_wildcard(node.advertise):
         reject("node.advertise", f"node.advertise = {node.advertise} is not an address that peers can connect to")
     gateway = config.gateway
     if (gateway.tls_cert is None) != (gateway.tls_key is None):
@@ -215,7 +215,7 @@ def _load_secrets(config: Config, settings: Mapping[str, Setting], environ: Mapp
         if key_file is not None:
             _require_private(str(key_file), environ)
     if cluster.secret_file is None:
-        return kinds.spellings(cluster.secret) if cluster.secret else ()
+        return value_types.spellings(cluster.secret) if cluster.secret else ()
     return _read_secrets(cluster.secret_file, environ)
 
 
@@ -234,7 +234,7 @@ def _read_secrets(path: Path, environ: Mapping[str, str]) -> tuple[Secret, ...]:
         text = line.strip()
         if text and not text.startswith("#"):
             try:
-                secrets += kinds.spellings(kinds.SECRET.parse(text))
+                secrets += value_types.spellings(value_types.SECRET.parse(text))
             except errors.UsageError as error:
                 raise errors.ConfigError(f"{path} line {number}: {error}") from None
     if not secrets:

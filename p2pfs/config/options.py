@@ -17,8 +17,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
 
-from p2pfs.config import kinds
-from p2pfs.config.kinds import Kind, Secret
+from p2pfs.config import value_types
+from p2pfs.config.value_types import Kind, Secret
 
 T = TypeVar("T")
 NAME_PATTERN = r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}"
@@ -57,66 +57,66 @@ class NodeSection:
     """This node's identity, addresses, data directory and resource limits."""
 
     name: str = _option(
-        kinds.word(NAME_ALLOWED, NAME_PATTERN), HostDefault("(the host's name)", _host_name),
+        value_types.word(NAME_ALLOWED, NAME_PATTERN), HostDefault("(the host's name)", _host_name),
         "The name shown in `peers` and in logs. It should be unique in the cluster.",
     )
     data_dir: Path = _option(
-        kinds.PATH, HostDefault("$XDG_DATA_HOME/p2pfs, else ~/.local/share/p2pfs", default_data_dir),
+        value_types.PATH, HostDefault("$XDG_DATA_HOME/p2pfs, else ~/.local/share/p2pfs", default_data_dir),
         """The directory for blocks, catalog, identity and control socket. Only one node at a time may use it. By
         default the node can fill its disk.""",
     )
     id: str = _option(
-        kinds.word("a node's id, as `peers` prints it, or empty", "([0-9A-Za-z._-]{1,128})?"), "",
+        value_types.word("a node's id, as `peers` prints it, or empty", "([0-9A-Za-z._-]{1,128})?"), "",
         """The ID of the node that owns data_dir, written by `init` and `join`. The node refuses to start if its data is
         missing, as on an unmounted disk. Empty: use any node's data, or create a new node.""",
     )
     listen: str = _option(
-        kinds.LISTEN, "127.0.0.1:4801",
+        value_types.LISTEN, "127.0.0.1:4801",
         """The address for other nodes and remote clients. Anything but loopback needs a cluster secret or tls_cert,
         tls_key and tls_ca. 0.0.0.0 or [::] is every interface; then set `advertise` too.""",
     )
     advertise: str = _option(
-        kinds.OPTIONAL_ADDRESS, "",
+        value_types.OPTIONAL_ADDRESS, "",
         """The address that other nodes connect to, if it differs from `listen`: behind a NAT or a forwarded port, or
         when listening on every interface.""",
     )
     control: Path | None = _option(
-        kinds.OPTIONAL_PATH, "",
+        value_types.OPTIONAL_PATH, "",
         "The Unix socket that p2pfs-cli on this machine uses. Empty: control.sock in data_dir. At most 107 bytes.",
     )
     control_mode: int = _option(
-        kinds.MODE, "0600",
+        value_types.MODE, "0600",
         "File mode of the control socket. Anyone who can open it can use the node. 0660 admits the socket's group.",
     )
     control_rights: str = _option(
-        kinds.choice("read", "store", "admin"), "admin",
+        value_types.choice("read", "store", "admin"), "admin",
         """Control socket permissions for users other than root and the node's own. read: read data and cluster status;
         store: also add data; admin: everything, including removing others' data.""",
         reloadable=True,
     )
     zone: str = _option(
-        kinds.word(NAME_ALLOWED + ", or empty", f"({NAME_PATTERN})?"), "",
+        value_types.word(NAME_ALLOWED + ", or empty", f"({NAME_PATTERN})?"), "",
         """This node's failure domain, such as a rack or a site. Replicas are spread over as many zones as possible.
         Empty: nodes at the same address form a zone. Set it on all nodes or on none.""",
     )
     capacity: float = _option(
-        kinds.number(0.01, 10000), "1.0",
+        value_types.number(0.01, 10000), "1.0",
         """This node's placement weight: 2.0 gets up to twice as much data as 1.0, but no block twice. The disk size in
         terabytes is a good value.""",
     )
     buffers: int = _option(
-        kinds.size("16MiB"), "64MiB",
+        value_types.size("16MiB"), "64MiB",
         """Memory for blocks in flight. More allows more concurrent transfers; requests wait when it is exhausted. It
         does not limit the rest of the process's memory.""",
     )
     # On two cores, 4, 8 and 16 threads perform alike; 3 are a tenth slower.
     disk_threads: int = _option(
-        kinds.integer(1, 128), "8",
+        value_types.integer(1, 128), "8",
         """Threads that read, hash and write blocks. 8 suit two to four cores with an SSD; more help arrays of disks,
         and cost memory.""",
     )
     max_connections: int = _option(
-        kinds.integer(8, 100_000), "512",
+        value_types.integer(8, 100_000), "512",
         """The limit on node and client connections together. It is raised to 15 per member if that is more: each member
         opens up to 7, or 15 if its latency is over 17 ms.""",
     )
@@ -127,54 +127,54 @@ class ClusterSection:
     """Settings shared by all nodes, and peer discovery."""
 
     secret: Secret = _option(
-        kinds.SECRET, "",
+        value_types.SECRET, "",
         """The shared secret that authenticates members. Anyone who knows it can read, store and remove everything.
         Prefer secret_file: with the secret in it, this file must be readable by its owner only.""",
         reloadable=True,
     )
     secret_file: Path | None = _option(
-        kinds.OPTIONAL_PATH, "",
+        value_types.OPTIONAL_PATH, "",
         """A file with the secret on its first line, readable by its owner only. Secrets on further lines are also
         accepted, for rotation (docs/SECURITY.md).""",
         reloadable=True,
     )
     seeds: tuple[str, ...] = _option(
-        kinds.ADDRESSES, "",
+        value_types.ADDRESSES, "",
         """Nodes contacted to discover the cluster, at startup and while a member is dead. One reachable seed is enough.
         Empty on the first node.""",
         reloadable=True,
     )
     replicas: int = _option(
-        kinds.integer(1, 16), "3",
+        value_types.integer(1, 16), "3",
         """The replication factor; `store --replicas` overrides it for one file. A cluster with fewer members keeps one
         replica on each. Use the same on all nodes.""",
         reloadable=True,
     )
     write_quorum: int = _option(
-        kinds.integer(1, 16), "2",
+        value_types.integer(1, 16), "2",
         """The minimum number of replicas on disk before a write is acknowledged, if failures prevent writing all of
         them. Acknowledged data survives the loss of write_quorum - 1 disks at once. If unset, it is 1 when `replicas`
         is 1.""",
         reloadable=True,
     )
     tombstone_life: float = _option(
-        kinds.duration("1m", "3650d"), "90d",
+        value_types.duration("1m", "3650d"), "90d",
         """How long the tombstone of a removed pin is kept. A node that was offline for longer discards its stale
         records so that removed pins do not return. Use the same on all nodes.""",
         reloadable=True,
     )
     tls_cert: Path | None = _option(
-        kinds.OPTIONAL_PATH, "",
+        value_types.OPTIONAL_PATH, "",
         """This node's certificate (PEM, followed by its chain), to use your own certificate authority instead of a
         secret. Requires tls_key and tls_ca.""",
         reloadable=True,
     )
     tls_key: Path | None = _option(
-        kinds.OPTIONAL_PATH, "", "The certificate's private key (PEM, not encrypted), readable by its owner only.",
-        reloadable=True,
+        value_types.OPTIONAL_PATH, "",
+        "The certificate's private key (PEM, not encrypted), readable by its owner only.", reloadable=True,
     )
     tls_ca: Path | None = _option(
-        kinds.OPTIONAL_PATH, "",
+        value_types.OPTIONAL_PATH, "",
         """The CA certificates (PEM). Any certificate from this CA grants membership, except a client certificate, so
         use a dedicated CA.""",
         reloadable=True,
@@ -186,48 +186,48 @@ class StorageSection:
     """Chunking, hashing and disk usage."""
 
     hash: str = _option(
-        kinds.choice("sha2-256", "blake3"), "sha2-256",
+        value_types.choice("sha2-256", "blake3"), "sha2-256",
         """The hash function for new blocks. sha2-256 gives the same CIDs as other IPFS tools; blake3 is several times
         faster.""",
         reloadable=True,
     )
     chunker: str = _option(
-        kinds.choice("fixed-1MiB", "fixed-256KiB", "fastcdc-1MiB", "fastcdc-256KiB"), "fixed-1MiB",
+        value_types.choice("fixed-1MiB", "fixed-256KiB", "fastcdc-1MiB", "fastcdc-256KiB"), "fixed-1MiB",
         """How new files are split into blocks. fixed-1MiB is the IPFS profile unixfs-v1-2025; fixed-256KiB matches
         older IPFS tools. The others are content-defined, so versions of a file share blocks even after insertions:
         docs/DEDUPLICATION.md.""",
         reloadable=True,
     )
     max_size: int = _option(
-        kinds.size("0"), "0",
+        value_types.size("0"), "0",
         "The maximum total size of this node's blocks. 0: limited only by the disk and reserve_free.",
         reloadable=True,
     )
     reserve_free: int = _option(
-        kinds.size("0"), "256MiB",
+        value_types.size("0"), "256MiB",
         "Disk space kept free for the catalog and other programs.",
         reloadable=True,
     )
     page_cache: str = _option(
-        kinds.choice("reread", "always"), "reread",
+        value_types.choice("reread", "always"), "reread",
         """When large blocks use the kernel's page cache. reread: from the second read on; otherwise direct I/O, which
         takes less CPU time. always: for Btrfs with compression, for slow disks whose new files are read immediately,
         and where transparent huge pages are off.""",
     )
     max_pins: int = _option(
-        kinds.integer(1, 1_000_000_000), "2000000",
+        value_types.integer(1, 1_000_000_000), "2000000",
         """The maximum number of catalog records, pins and tombstones together; a million take 1.2 GB of disk. A full
         catalog rejects new pins but allows removals. Use the same on all nodes.""",
         reloadable=True,
     )
     gc_grace: float = _option(
-        kinds.duration("0s", "365d"), "24h",
+        value_types.duration("0s", "365d"), "24h",
         """How long unreferenced blocks are kept after they were last stored and after their pin was removed. Until then
         `p2pfs-cli restore` can undo `rm`.""",
         reloadable=True,
     )
     scrub_period: float = _option(
-        kinds.duration("1m", "365d"), "30d",
+        value_types.duration("1m", "365d"), "30d",
         "Every block on this node's disk is read and hashed again within this time.",
         reloadable=True,
     )
@@ -238,43 +238,43 @@ class RepairSection:
     """Failure detection, repair and anti-entropy."""
 
     probe_interval: float = _option(
-        kinds.duration("50ms", "1m"), "500ms",
+        value_types.duration("50ms", "1m"), "500ms",
         """The time between probes, each of one member. A shorter one detects failures sooner but sends more packets.
         Use the same timings on all nodes.""",
     )
     probe_timeout: float = _option(
-        kinds.duration("50ms", "1m"), "500ms",
+        value_types.duration("50ms", "1m"), "500ms",
         """After this timeout a member is probed indirectly, and then suspected. Set it above the round-trip time to the
         furthest node, and not above probe_interval.""",
     )
     suspicion_min: float = _option(
-        kinds.duration("100ms", "1h"), "2200ms",
+        value_types.duration("100ms", "1h"), "2200ms",
         """The minimum time before a suspected member is declared dead. It is longer in large clusters, and while few
         members confirm the suspicion.""",
     )
     out_after: float = _option(
-        kinds.duration("1s", "365d"), "10m",
+        value_types.duration("1s", "365d"), "10m",
         """How long a member can be dead before its shards move to the next members by rank. Set it longer than a reboot
         takes, or every reboot moves data.""",
         reloadable=True,
     )
     rate: int = _option(
-        kinds.size("64KiB"), "64MiB",
+        value_types.size("64KiB"), "64MiB",
         "This node's download limit for repair and rebalancing, in bytes per second.",
         reloadable=True,
     )
     audit_interval: float = _option(
-        kinds.duration("1s", "30d"), "1h",
+        value_types.duration("1s", "30d"), "1h",
         "How often the whole catalog is compared with this node's disk. Events can trigger an audit sooner.",
         reloadable=True,
     )
     sync_interval: float = _option(
-        kinds.duration("100ms", "1h"), "10s",
+        value_types.duration("100ms", "1h"), "10s",
         """How often catalog anti-entropy runs with a random member, to find missed updates. New pins are sent
         immediately.""",
     )
     push_pull_interval: float = _option(
-        kinds.duration("100ms", "1h"), "30s",
+        value_types.duration("100ms", "1h"), "30s",
         "How often the whole member list is exchanged with a random member.",
     )
 
@@ -284,34 +284,34 @@ class GatewaySection:
     """The HTTP gateway: dashboard, IPFS gateway, API and metrics."""
 
     listen: str = _option(
-        kinds.OPTIONAL_LISTEN, "127.0.0.1:4880",
+        value_types.OPTIONAL_LISTEN, "127.0.0.1:4880",
         """The address of the HTTP gateway. Empty: disabled. Beyond loopback, set tls_cert, because requests carry
         tokens.""",
         reloadable=True,
     )
     anonymous: str = _option(
-        kinds.choice("none", "read"), "none",
+        value_types.choice("none", "read"), "none",
         "Permissions without a token. none: only health checks and metrics; read: also read all stored data.",
         reloadable=True,
     )
     names: str = _option(
-        kinds.word("names such as files.example.org, with a space between two; or empty", "([a-z0-9. -]+)?"), "",
+        value_types.word("names such as files.example.org, with a space between two; or empty", "([a-z0-9. -]+)?"), "",
         """Host names accepted for requests without a token, besides IP addresses and local network names. Other names
         are refused to prevent DNS rebinding.""",
         reloadable=True,
     )
     tls_cert: Path | None = _option(
-        kinds.OPTIONAL_PATH, "",
+        value_types.OPTIONAL_PATH, "",
         """A certificate (PEM, followed by its chain) that browsers accept. If set, the gateway serves only HTTPS.
         Requires tls_key.""",
         reloadable=True,
     )
     tls_key: Path | None = _option(
-        kinds.OPTIONAL_PATH, "", "The certificate's private key (PEM, not encrypted), readable by its owner only.",
-        reloadable=True,
+        value_types.OPTIONAL_PATH, "",
+        "The certificate's private key (PEM, not encrypted), readable by its owner only.", reloadable=True,
     )
     trusted_proxies: tuple[str, ...] = _option(
-        kinds.NETWORKS, "",
+        value_types.NETWORKS, "",
         """The reverse proxies in front of this port and of [s3] listen. Only their X-Forwarded-For and
         X-Forwarded-Proto set aws:SourceIp and aws:SecureTransport for bucket policies. docs/PROXY.md""",
         reloadable=True,
@@ -323,13 +323,13 @@ class S3Section:
     """The S3 gateway. See docs/S3.md."""
 
     listen: str = _option(
-        kinds.OPTIONAL_LISTEN, "127.0.0.1:4881",
+        value_types.OPTIONAL_LISTEN, "127.0.0.1:4881",
         """The address of the S3 gateway; HTTPS if [gateway] has a certificate. Empty: disabled. To create an access
         key: p2pfs-cli s3 key new.""",
         reloadable=True,
     )
     domains: str = _option(
-        kinds.word("names such as s3.example.org, with a space between two; or empty", "([a-z0-9. -]+)?"), "",
+        value_types.word("names such as s3.example.org, with a space between two; or empty", "([a-z0-9. -]+)?"), "",
         "Domains for virtual-hosted-style requests: BUCKET.s3.example.org. Path-style requests always work.",
         reloadable=True,
     )
@@ -340,12 +340,12 @@ class LogSection:
     """Logging to standard error."""
 
     level: str = _option(
-        kinds.choice("debug", "info", "warning", "error", warn="warning", err="error"), "info",
+        value_types.choice("debug", "info", "warning", "error", warn="warning", err="error"), "info",
         "The minimum severity that is logged.",
         reloadable=True,
     )
     format: str = _option(
-        kinds.choice("text", "json"), "text",
+        value_types.choice("text", "json"), "text",
         "text for people and the journal, json for programs: one object per line.",
         reloadable=True,
     )
@@ -399,7 +399,7 @@ class Option:
     @property
     def is_secret(self) -> bool:
         """Whether the value must be hidden from messages."""
-        return self.kind is kinds.SECRET
+        return self.kind is value_types.SECRET
 
     def default_text(self, environ: Mapping[str, str]) -> str:
         """Return the default as it would be written in a file."""

@@ -7,13 +7,13 @@ import textwrap
 from collections.abc import Iterator
 
 from p2pfs import units
-from p2pfs.config import kinds
+from p2pfs.config import value_types
 from p2pfs.config.options import ALL_OPTIONS, SECTIONS, Config, HostDefault, Option
 
 WIDTH = 110
 PAGE_WIDTH = 120
 COMMON_PHRASES = (
-    kinds.PATH_ALLOWED, f"; {units.SIZE_ALLOWED}", f"; {units.DURATION_ALLOWED}", "a whole number from ",
+    value_types.PATH_ALLOWED, f"; {units.SIZE_ALLOWED}", f"; {units.DURATION_ALLOWED}", "a whole number from ",
     "a number from ", " or [IPv6]:PORT", "; port 0 lets the system choose", "0 and more",
 )
 """Text that the page states once at the top instead of for each option."""
@@ -97,7 +97,7 @@ def _markdown() -> Iterator[str]:
     )
     yield (
         f"A size is {units.SIZE_ALLOWED}. A duration is {units.DURATION_ALLOWED}. "
-        f"In a path {kinds.PATH_ALLOWED.partition('; ')[2]}. "
+        f"In a path {value_types.PATH_ALLOWED.partition('; ')[2]}. "
         "HOST may be an IPv6 address in brackets. With port 0 in `listen` the system chooses one. "
         "Options with an empty default are optional."
     )

@@ -15,7 +15,7 @@ from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from p2pfs import errors
-from p2pfs.crypt.index import IndexRow
+from p2pfs.crypt.directory_index import IndexRow
 from p2pfs.crypt.segments import KEY_BYTES, hkdf
 
 NAME = "attributes"

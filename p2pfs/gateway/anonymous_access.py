@@ -13,7 +13,7 @@ from werkzeug.wrappers import Request
 
 from p2pfs import errors
 from p2pfs.client.answers import Entry, Explanation, Placement, Stat, Transfer
-from p2pfs.client.arguments import Ref, ref_text
+from p2pfs.client.argument_checks import Ref, ref_text
 from p2pfs.client.reports import Status
 from p2pfs.client.rpc.calls import Answers
 from p2pfs.core.ipld.cid import begins_with_cid

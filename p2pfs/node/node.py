@@ -15,7 +15,7 @@ from p2pfs.core.swim.revocation import Revocations
 from p2pfs.net.server import Server
 from p2pfs.net.tls import PeerIdentity
 from p2pfs.node.gateway_process import GatewaySupervisor
-from p2pfs.node.handlers import table
+from p2pfs.node.handlers import verb_table
 from p2pfs.node.handlers.admin import DRAINING, await_drained
 from p2pfs.node.handlers.health_monitor import HealthMonitor
 from p2pfs.node.handlers.services import Services
@@ -24,18 +24,18 @@ from p2pfs.node.members.gossip import Gossip
 from p2pfs.node.members.handshake import Caller, new_instance
 from p2pfs.node.members.identity import Identity, check_data_dir, warn_if_id_unset
 from p2pfs.node.members.invitations import Invitations
-from p2pfs.node.members.peers import Peers
+from p2pfs.node.members.peer_registry import Peers
 from p2pfs.node.members.reverse_dial import ReverseDialer
 from p2pfs.node.meta.anti_entropy import AntiEntropy
-from p2pfs.node.meta.catalog import ReplicatedCatalog
 from p2pfs.node.meta.cluster_clock import ClusterClock
 from p2pfs.node.meta.gc_roots import GcRoots
 from p2pfs.node.meta.lifecycle import LifecycleWorker
+from p2pfs.node.meta.replicated_catalog import ReplicatedCatalog
 from p2pfs.node.meta.replicated_ledger import ReplicatedLedger
-from p2pfs.node.repair.audit import Audit
 from p2pfs.node.repair.disk_monitor import DiskMonitor
+from p2pfs.node.repair.replica_audit import Audit
 from p2pfs.node.repair.scrub import Scrub
-from p2pfs.node.repair.traffic import TrafficLog
+from p2pfs.node.repair.traffic_samples import TrafficLog
 from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.node.transfer.fetch import Fetcher
 from p2pfs.node.transfer.local_store import LocalStore
@@ -232,7 +232,7 @@ class Node:
 
     def _start_workers(self) -> None:
         services = self.services
-        self._server.start(table.bind(services))
+        self._server.start(verb_table.bind(services))
         services.gossip.start()
         cluster = services.cluster
         self._reverse_dialer = ReverseDialer(

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from p2pfs import errors
-from p2pfs.config import ALL_OPTIONS, CLUSTER_WIDE, kinds
+from p2pfs.config import ALL_OPTIONS, CLUSTER_WIDE, value_types
 from p2pfs.core.auth.invitation import CLUSTER_DIGITS, InvitationToken, format_token, server_name
 from p2pfs.core.protocol import wire
 from p2pfs.net import certificates, tls
@@ -81,7 +81,9 @@ def parse_join_response(body: bytes) -> JoinResponse:
         raise errors.ProtocolError("its answer to JOIN has no options")
     try:
         return JoinResponse(
-            [kinds.SECRET.parse(secret).reveal() for secret in secrets], [kinds.ADDRESS.parse(seed) for seed in seeds],
+            [value_types.SECRET.parse(secret).reveal() for secret in secrets], [
+                value_types.ADDRESS.parse(seed) for seed in seeds
+            ],
             {name: ALL_OPTIONS[name].kind.parse(str(options[name])) for name in CLUSTER_WIDE if name in options},
         )
     except errors.UsageError as error:

@@ -23,7 +23,7 @@ from devtools.harness.s3 import ACCESS, SECRET
 from p2pfs import Client, errors
 from p2pfs.client.backup.directory_layout import BackupFolder, block_name
 from p2pfs.core.ipld.cid import CID
-from p2pfs.core.meta import conflicts, ledger_dump
+from p2pfs.core.meta import ledger_conflicts, ledger_dump
 from p2pfs.core.meta.buckets import value_of
 from p2pfs.core.meta.ledger import Row, RowKey
 from tests.cluster.buckets import boto, change, contents, read, rows, serving
@@ -177,7 +177,7 @@ def test_a_cluster_that_lost_all_buckets_expires_no_export(source: BackupSource,
         for _ in range(2):
             assert client.export_buckets(backup, keep=1).warnings
             assert not client.export_buckets(tmp_path / "never had any", keep=1).warnings
-        assert client.import_buckets(backup / "ledger-000001.jsonl", "s3://plain").restored == 4
+        assert client.import_buckets(backup, "s3://plain").restored == 4
 
 
 def test_an_export_refuses_other_folders(source: BackupSource, client: Client, tmp_path: Path) -> None:
@@ -216,7 +216,9 @@ def test_a_second_copy_is_imported_and_a_damaged_dump_changes_nothing(
     value = next(row.value for row in rows(source.node, "object", "plain") if row.row_key.key == "ü/small")
     bucket = Row(RowKey("bucket", "", "zz-second"), 1, '{"at":1}')
     gone, stays, torn = (Row(RowKey("object", "zz-second", key), 2, value) for key in ("gone", "stays", "torn"))
-    others = [Row(RowKey("incident", "", "x"), 2, "{}"), Row(conflicts.conflict_key("h", gone.row_key), 2, value)]
+    others = [
+        Row(RowKey("incident", "", "x"), 2, "{}"), Row(ledger_conflicts.conflict_key("h", gone.row_key), 2, value)
+    ]
 
     def checkpoint(*state: Row) -> bytes:
         digest = sum(map(ledger_dump.row_checksum, state)) & ledger_dump.DIGEST_MASK

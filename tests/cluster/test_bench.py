@@ -16,12 +16,12 @@ THRESHOLDS = {
     "three": [">= 250", "< 7"], "far": [">= 400", "< 10"], "small": [">= 3000", ">= 1200", ">= 2500"],
     "unused": [], "crowd": ["<= 1.25 x ref's time", "< 160"], "four": [],
     "http": ["<= 1.67 x ref's time", ">= 1500", "< 80", "< 250", "< 40"],
-    "s3": [">= 1000", ">= 2000", "< 20"],
+    "s3": [">= 1000", ">= 2000"], "lists": ["< 20"],
     "audit": [], "workers": [], "doubling": 8 * ["< 2.1"], "sparse": ["< 160", "< 40"],
     "holes": [*2 * ["< 2 x ref's time"], "< 0.44"],
 }
 """The thresholds of each row. `heal` is omitted, because it waits for a member to be marked out at any size."""
-SLOW_ROWS = {"far", "small", "crowd", "four", "audit", "http", "s3", "workers", "doubling", "sparse"}
+SLOW_ROWS = {"far", "small", "crowd", "four", "audit", "http", "s3", "lists", "workers", "doubling", "sparse"}
 
 pytestmark = pytest.mark.timeout(600)
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from devtools.competitors import peer as peers
+from devtools.competitors import base as peers
 from devtools.competitors.__main__ import PEERS, main
 from devtools.competitors.table import HEAD, Result
 from devtools.harness.processes import Cost

@@ -13,7 +13,7 @@ from devtools.harness.cluster import Node, wait_until
 from devtools.harness.raft import await_voters, leader
 from devtools.harness.s3 import make_key
 from p2pfs import errors
-from p2pfs.core.meta import conflicts
+from p2pfs.core.meta import ledger_conflicts
 from p2pfs.core.meta.ledger import Row, RowKey
 from tests.cluster.buckets import boto, change, contents, read, rows, serving
 
@@ -51,8 +51,8 @@ def discarded(node: Node, *buckets: str) -> Iterator[None]:
         node,
         *(
             (
-                conflicts.conflict_key("h1", row_key),
-                after[row_key].value if row_key in after else conflicts.removal_value(now[row_key].seq),
+                ledger_conflicts.conflict_key("h1", row_key),
+                after[row_key].value if row_key in after else ledger_conflicts.removal_value(now[row_key].seq),
             )
             for row_key in changed
         ),

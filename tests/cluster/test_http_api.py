@@ -19,7 +19,7 @@ import pytest
 from devtools.harness.cluster import ROOT, Cluster, Node, wait_until
 from p2pfs import Client
 from p2pfs.client import answers, reports
-from p2pfs.client.parsing import parse, to_plain
+from p2pfs.client.json_parsing import parse, to_plain
 from p2pfs.gateway.api.openapi import role_for
 from p2pfs.gateway.api.routes import ROUTES
 from tests.cluster.test_documents import code_blocks, shell

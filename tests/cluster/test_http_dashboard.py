@@ -17,8 +17,8 @@ import pytest
 
 from devtools.harness.cluster import Cluster, wait_until
 from p2pfs import Client
+from p2pfs.core.dashboard_stats import HEALTHY, UNKNOWN
 from p2pfs.core.placement import SHARDS
-from p2pfs.core.stats import HEALTHY, UNKNOWN
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.s3.backend import Backend
 from p2pfs.gateway.s3.rows import BucketInfo

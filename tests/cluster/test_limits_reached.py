@@ -17,8 +17,8 @@ from devtools.harness.attacks import Target
 from devtools.harness.cluster import Cluster, Node, wait_until
 from p2pfs import Client
 from p2pfs.config.options import ALL_OPTIONS
-from p2pfs.core import restore
-from p2pfs.core.ipld import car, dag, dag_codecs, dagpb, hamt, unixfs
+from p2pfs.core import ledger_merge
+from p2pfs.core.ipld import car, dag, dag_cbor_json, dagpb, hamt, unixfs
 from p2pfs.core.ipld.balanced import Block
 from p2pfs.core.ipld.cid import CID, DAG_CBOR
 from p2pfs.core.ipld.directory import MAX_NAME_BYTES, MAX_TARGET_BYTES
@@ -26,6 +26,7 @@ from p2pfs.core.meta import ledger, pins
 from p2pfs.core.meta.hlc import stamp_of
 from p2pfs.core.protocol import block_batch, wire
 from p2pfs.core.swim import member
+from p2pfs.local_tree import MAX_TREE_DEPTH
 from p2pfs.net import connection_limits, tls
 from p2pfs.net.connection import split_address
 from p2pfs.net.server import CONTROL_SLOTS
@@ -33,12 +34,11 @@ from p2pfs.net.stream import TimeLimits
 from p2pfs.node.handlers import store, store_records
 from p2pfs.node.handlers.peer_requests import MAX_HAVE_CIDS
 from p2pfs.node.members import invitations
-from p2pfs.tree import MAX_TREE_DEPTH
 from tests.cluster import buckets
 from tests.cluster.gateway import folder, pack
 from tests.cluster.test_limits import message
 from tests.unit.core import dags
-from tests.unit.core.ipld.test_dag_codecs import block
+from tests.unit.core.ipld.test_dag_cbor_json import block
 
 pytestmark = pytest.mark.slow
 
@@ -172,9 +172,9 @@ def test_rows_per_transaction_and_load(node: Node) -> None:
     buckets.change(node, *((place, "{}") for place in row_keys))
     value = buckets.rows(node, "test", "bucket")[0]
     rows = [value._replace(row_key=ledger.RowKey("test", "other", str(number))).to_wire()
-            for number in range(restore.MAX_LOAD_ROWS)]
+            for number in range(ledger_merge.MAX_LOAD_ROWS)]
     with buckets.Gateway(str(node.control)) as gateway:
-        body = json.dumps({"rows": rows, "displaced": f"{restore.DISPLACED}01234567"}).encode()
+        body = json.dumps({"rows": rows, "displaced": f"{ledger_merge.DISPLACED}01234567"}).encode()
         assert gateway._calls.stream(gateway._deadline(), "LOAD", body=body).end
 
 
@@ -204,7 +204,7 @@ def test_the_header_of_a_car() -> None:
 
 
 def test_documents_and_shards(node: Node, client: Client, tmp_path: Path) -> None:
-    nested = block(DAG_CBOR, b"\x81" * dag_codecs.MAX_DEPTH + b"\x00")
+    nested = block(DAG_CBOR, b"\x81" * dag_cbor_json.MAX_DEPTH + b"\x00")
     assert b"".join(client.read(imported(node, tmp_path / "in.car", nested))) == nested.data
     shape = hamt.HamtParams(10, 3, 6)
     prefix = hamt.prefix_at(hamt.name_hash(b"name"), 0, shape)

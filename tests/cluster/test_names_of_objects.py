@@ -9,11 +9,11 @@ import pytest
 
 from devtools.harness.cluster import Cluster
 from p2pfs import Client, errors
-from p2pfs.core.ipld.profile import profile
+from p2pfs.compute_cid import identify
+from p2pfs.core.ipld.import_profile import profile
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.s3.backend import Backend
 from p2pfs.gateway.s3.rows import BucketInfo
-from p2pfs.identify import identify
 
 
 @pytest.fixture(scope="module")

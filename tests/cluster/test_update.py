@@ -14,7 +14,7 @@ import pytest
 from devtools.demo import is_same_tree
 from devtools.harness.cluster import Cluster, Node
 from p2pfs import Client, errors
-from p2pfs.client import local_files
+from p2pfs.client import part_files
 from p2pfs.client.download import hash_cache
 from p2pfs.client.download import update as download_update
 from p2pfs.client.download.atomic_replace import PART_SUFFIX
@@ -222,9 +222,9 @@ def test_concurrent_update_is_refused(
 ) -> None:
     ref = store_ref(clients["here"], make_tree(tmp_path / "tree"), False)
     clients["here"].get(ref, "copy")
-    monkeypatch.setattr(local_files, "LOCK_WAIT_S", 0.0)
+    monkeypatch.setattr(part_files, "LOCK_WAIT_S", 0.0)
     other = os.open("copy", os.O_RDONLY)
-    local_files.lock(other, "copy")
+    part_files.lock(other, "copy")
     with pytest.raises(errors.Refused, match="being written by another get"):
         clients["here"].get(ref, "copy", update=True)
     os.close(other)
@@ -298,7 +298,7 @@ def test_interrupted_get_resumes(
         raise errors.Unreachable("it broke off")
 
     with monkeypatch.context() as patch:
-        patch.setattr(local_files, "publish", fail)
+        patch.setattr(part_files, "publish", fail)
         with pytest.raises(errors.Unreachable):
             client.get(ref, "copy")
     sizes = count_bytes(client, monkeypatch)

@@ -20,7 +20,7 @@ from p2pfs.net.connection import Connection
 from p2pfs.node.members.cluster import Cluster
 from p2pfs.node.members.handshake import Caller
 from p2pfs.node.members.peer import PeerClient, SmallBlock
-from p2pfs.node.members.peers import Peers
+from p2pfs.node.members.peer_registry import Peers
 from p2pfs.node.meta.gc_roots import GcRoots
 from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.node.transfer.fetch import Fetcher

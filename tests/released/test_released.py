@@ -20,7 +20,7 @@ from devtools.harness.cluster import CLI, Node, free_port, run
 from devtools.harness.s3 import S3Client
 from p2pfs import Client
 from p2pfs.client import answers, reports
-from p2pfs.client.parsing import parse
+from p2pfs.client.json_parsing import parse
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.swim.member import gossip_from_wire
 from p2pfs.net import tls

@@ -10,8 +10,8 @@ from hypothesis import Phase, find, given, settings
 from hypothesis import strategies as st
 
 from p2pfs.core.ipld.multihash import shard_of
-from p2pfs.core.repair.audit import owners
-from tests.sim.audits import GRACE, AuditWorld, block, placement
+from p2pfs.core.repair.block_decisions import owners
+from tests.sim.audit_world import GRACE, AuditWorld, block, placement
 
 IDS = "abcd"
 BLOCKS = [block(number) for number in range(2)]

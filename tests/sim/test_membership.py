@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from p2pfs.core.swim.membership import SwimTiming
-from tests.sim.world import SwimNode, SwimWorld
+from tests.sim.swim_world import SwimNode, SwimWorld
 
 
 def detection_s(count: int, seed: int, refuses: bool = True) -> float:

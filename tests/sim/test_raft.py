@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from devtools.harness.linearizability import Operation, is_linear
 from p2pfs.core.raft import leader, log, state_machine
 from p2pfs.core.raft.log import Position
-from tests.sim.ledgers import DiskState, RaftWorld, SimNode
+from tests.sim.raft_world import DiskState, RaftWorld, SimNode
 
 KEYS = "xy"
 UNCONFIRMED_S = 0.1

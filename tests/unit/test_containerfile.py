@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from p2pfs.config import load
-from p2pfs.setup import s3
+from p2pfs.setup import s3_quickstart
 
 TEXT = (Path(__file__).parents[2] / "conf/Containerfile").read_text()
 
@@ -18,5 +18,5 @@ def test_node_accepts_container_environment(tmp_path: Path, monkeypatch: pytest.
     assert given
     for name, value in given:
         monkeypatch.setenv(name, value)
-    config = load(s3.ensure_node(str(tmp_path), []), [])
+    config = load(s3_quickstart.ensure_node(str(tmp_path), []), [])
     assert config.s3.listen == "0.0.0.0:4881"

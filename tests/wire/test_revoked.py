@@ -14,7 +14,7 @@ from p2pfs.net import tls
 from p2pfs.net.connection import Connection, connect
 from p2pfs.net.server import Session
 from p2pfs.node.members.handshake import Caller
-from p2pfs.node.members.peers import Peers
+from p2pfs.node.members.peer_registry import Peers
 from tests.sockets import RunningServer, Signal, Task, TlsFiles, issue_tls_files, running
 
 

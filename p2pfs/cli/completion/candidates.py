@@ -6,12 +6,12 @@ import re
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
-from p2pfs.cli import grammar
+from p2pfs.cli import usage_sections
 
 FIXED_VALUES = {
     "--chunker": ("fixed-1MiB", "fixed-256KiB", "fastcdc-1MiB", "fastcdc-256KiB"),
     "--hash": ("sha2-256", "blake3"), "--role": ("read", "store", "admin"), "--sort": ("name", "size", "date"),
-    "SHELL": ("bash", "zsh", "fish"), "VERB": tuple(grammar.verbs()),
+    "SHELL": ("bash", "zsh", "fish"), "VERB": tuple(usage_sections.verbs()),
 }
 """Options and placeholders that have a fixed list of values."""
 NAME_KINDS = {"--name": "NAME", "--cluster": "CLUSTER", "--bucket": "BUCKET"} | {
@@ -46,7 +46,7 @@ def find(before: list[str], current: str, lookup: NameLookup) -> Candidates:
         result = _value_candidates(name, value, lookup)
         return result._replace(words=[f"{name}={word}" for word in result.words])
     if not positional and not current.startswith("-"):
-        return _with_prefix(current, grammar.verbs())
+        return _with_prefix(current, usage_sections.verbs())
     lines = [line for line in _usage_words() if _matches(line, positional)]
     if current.startswith("-") and not is_literal:
         return _with_prefix(current, _options(positional[:1]))
@@ -65,7 +65,12 @@ def find(before: list[str], current: str, lookup: NameLookup) -> Candidates:
 
 def _split_positional(before: list[str]) -> tuple[list[str], str]:
     """Return the positional words, and the option whose value comes next, if any."""
-    with_value = {name for text in grammar.all_options() for name in grammar.option_names(text) if _takes_value(text)}
+    with_value = {
+        name
+        for text in usage_sections.all_options()
+        for name in usage_sections.option_names(text)
+        if _takes_value(text)
+    }
     positional: list[str] = []
     words = iter(before)
     for word in words:
@@ -82,7 +87,11 @@ def _split_positional(before: list[str]) -> tuple[list[str], str]:
 def _usage_words() -> list[list[str]]:
     """Return each usage line's words without options, such as `s3 key rm ACCESS_KEY` or `store PATH...`."""
     option = re.compile(r"\[-[^]]*\](\.\.\.)?|--\S+|\[options\]")
-    return [option.sub("", line).split() for line in grammar.usages() if line.strip() not in grammar.BARE_USAGES]
+    return [
+        option.sub("", line).split()
+        for line in usage_sections.usages()
+        if line.strip() not in usage_sections.BARE_USAGES
+    ]
 
 
 def _matches(line: list[str], positional: list[str]) -> bool:
@@ -92,9 +101,9 @@ def _matches(line: list[str], positional: list[str]) -> bool:
 
 
 def _options(verb: list[str]) -> list[str]:
-    lines = [line for line in grammar.usages() if grammar.usage_verb(line) in verb]
-    texts = [*grammar.usage_options(lines), *grammar.global_options()]
-    return [grammar.option_names(text)[-1] + ("=" if _takes_value(text) else "") for text in texts]
+    lines = [line for line in usage_sections.usages() if usage_sections.usage_verb(line) in verb]
+    texts = [*usage_sections.usage_options(lines), *usage_sections.global_options()]
+    return [usage_sections.option_names(text)[-1] + ("=" if _takes_value(text) else "") for text in texts]
 
 
 def _takes_value(option: str) -> bool:

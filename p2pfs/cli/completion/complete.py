@@ -13,7 +13,7 @@ from p2pfs import errors
 from p2pfs.cli.completion import bash_line, candidates
 
 if TYPE_CHECKING:
-    from p2pfs.client.api.names import NamesApi
+    from p2pfs.client.api.list_and_remove import NamesApi
 
 
 def main(mode: str, *words: str) -> int:
@@ -58,7 +58,7 @@ def _client(before: list[str], kind: str) -> NamesApi:
     if kind in ADMIN_KINDS:
         from p2pfs.client.client import Client as Asked
     else:
-        from p2pfs.client.api.names import NamesApi as Asked  # type: ignore[assignment]
+        from p2pfs.client.api.list_and_remove import NamesApi as Asked  # type: ignore[assignment]
 
     def value(option: str) -> str | None:
         for number, word in enumerate(before):

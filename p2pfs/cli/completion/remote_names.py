@@ -12,7 +12,7 @@ from p2pfs import errors
 
 if TYPE_CHECKING:
     from p2pfs.client import Client
-    from p2pfs.client.api.names import NamesApi
+    from p2pfs.client.api.list_and_remove import NamesApi
 
 REQUEST_TIMEOUT_S = 0.5
 """Timeout for the node's response."""

@@ -10,9 +10,9 @@ from typing import Any, NamedTuple
 from p2pfs import errors
 from p2pfs.client.answers import Peer, Transfer
 from p2pfs.client.api.base import ClientBase
-from p2pfs.client.arguments import checks_arguments
-from p2pfs.client.local_files import local_path
-from p2pfs.client.parsing import parse, parse_line
+from p2pfs.client.argument_checks import checks_arguments
+from p2pfs.client.json_parsing import parse, parse_line
+from p2pfs.client.part_files import local_path
 from p2pfs.client.reports import (
     AccessKey,
     AccessToken,
@@ -64,9 +64,9 @@ class AdminApi(ClientBase):
     def facts(self) -> list[Facts]:
         """Collect diagnostics from every node, the connected node first. This takes a few seconds.
 
-        Raises UnknownVerb if the connected node is too old. `p2pfs.client.diagnosis` interprets the result.
+        Raises UnknownVerb if the connected node is too old. `p2pfs.client.doctor_findings` interprets the result.
         """
-        from p2pfs.client.diagnosis import read_facts
+        from p2pfs.client.doctor_findings import read_facts
 
         parts = self._calls.stream(self._deadline(), "FACTS", body=wire.dump_json({"all": True}))
         others = [read_facts(line) for part in parts for line in part.splitlines()]
@@ -134,10 +134,10 @@ class AdminApi(ClientBase):
         The key is generated locally and never leaves `path`. Raises Refused if `path` exists or the cluster uses the
         operator's own certificate authority; also UsageError, Forbidden.
         """
-        from p2pfs.client import grant as client_grant
+        from p2pfs.client import client_certificate
 
         seconds = int(_check_finite(expires_s))
-        return client_grant.grant(self._calls, self._deadline(), name, role, seconds, local_path(path))
+        return client_certificate.grant(self._calls, self._deadline(), name, role, seconds, local_path(path))
 
     def invite(self, *, lasts_s: float = 3600.0, once: bool = False) -> Invited:
         """Create an invitation that admits any number of machines for `lasts_s` seconds, or just one with `once`.

@@ -7,9 +7,9 @@ import os
 from typing import TYPE_CHECKING, Self
 
 from p2pfs import errors
-from p2pfs.client.arguments import Ref, checks_arguments, ref_text
-from p2pfs.client.local_files import local_path
+from p2pfs.client.argument_checks import Ref, checks_arguments, ref_text
 from p2pfs.client.locate_node import find
+from p2pfs.client.part_files import local_path
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.client.rpc.pool import Pool
@@ -18,7 +18,7 @@ from p2pfs.client.settings import NodeLocation
 from p2pfs.crypt import is_link
 
 if TYPE_CHECKING:
-    from p2pfs.client.links import EncryptedRef
+    from p2pfs.client.encrypted_links import EncryptedRef
 
 
 @checks_arguments
@@ -62,7 +62,7 @@ class ClientBase:
         return self._calls.pool.address
 
     def _encrypted(self, link: str) -> EncryptedRef:
-        from p2pfs.client.links import EncryptedRef
+        from p2pfs.client.encrypted_links import EncryptedRef
 
         return EncryptedRef(self._calls, self._secrets, link, self._deadline())
 

@@ -9,8 +9,8 @@ from typing import IO, Any, NamedTuple
 
 from p2pfs import errors
 from p2pfs.client.answers import Entry, Imported, OnProgress
-from p2pfs.client.api.names import NamesApi
-from p2pfs.client.arguments import checks_arguments
+from p2pfs.client.api.list_and_remove import NamesApi
+from p2pfs.client.argument_checks import checks_arguments
 from p2pfs.client.upload.receipts import Stored
 from p2pfs.core.meta.buckets import SCHEME, split_name
 

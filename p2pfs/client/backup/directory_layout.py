@@ -17,7 +17,7 @@ from collections.abc import Iterator
 from typing import IO
 
 from p2pfs import errors
-from p2pfs.client import local_files
+from p2pfs.client import part_files
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.dagpb import MAX_BLOCK_BYTES
 from p2pfs.core.ipld.multihash import BLAKE3, SHA2_256, SHA2_512, code_of, digest_of, matches
@@ -54,15 +54,15 @@ class BackupFolder:
     @contextlib.contextmanager
     def open_export(self, with_blocks: bool) -> Iterator[int]:
         """Lock the directory for an export and yield the descriptor of the new dump. Raises Refused."""
-        os.makedirs(self.path, local_files.PRIVATE_MODE, exist_ok=True)
+        os.makedirs(self.path, part_files.PRIVATE_MODE, exist_ok=True)
         self._check_is_backup()
         if self.has_blocks and not with_blocks:
             raise errors.Refused(f"{self.path} is a backup with content; export metadata alone into another folder")
         with self._locked():
             if with_blocks:
                 shutil.rmtree(self._temp, ignore_errors=True)  # left by an interrupted export
-                os.makedirs(self._blocks, local_files.PRIVATE_MODE, exist_ok=True)
-                os.makedirs(self._temp, local_files.PRIVATE_MODE, exist_ok=True)
+                os.makedirs(self._blocks, part_files.PRIVATE_MODE, exist_ok=True)
+                os.makedirs(self._temp, part_files.PRIVATE_MODE, exist_ok=True)
             _remove(self.new_dump)
             fd = os.open(self.new_dump, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
             try:
@@ -78,7 +78,7 @@ class BackupFolder:
         fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         try:
             try:
-                local_files.lock(fd, path)
+                part_files.lock(fd, path)
             except errors.Refused:
                 raise errors.Refused(f"another export is writing to {self.path}") from None
             yield
@@ -111,19 +111,19 @@ class BackupFolder:
         """Sync the blocks, then rename the new dump into place. An existing ledger.jsonl is replaced atomically."""
         if self.has_blocks:
             for folder in (*self._block_folders(), self._blocks):
-                local_files.sync_folder(folder)
+                part_files.sync_folder(folder)
         if is_complete and os.path.exists(self.dump):
             number = max((number for number, _ in self.earlier_dumps()), default=0) + 1
             earlier = os.path.join(self.path, f"ledger-{number:06}.jsonl")
             try:
                 os.link(self.dump, earlier)
             except OSError as error:
-                if error.errno not in local_files.NO_HARD_LINKS:
+                if error.errno not in part_files.NO_HARD_LINKS:
                     raise
                 with open(self.dump, "rb") as old, self._new_file(earlier, self.path) as copy:
                     shutil.copyfileobj(old, copy)
-        local_files.sync_folder(self.path)
-        local_files.publish(self.new_dump, self.dump if is_complete else self.incomplete_dump, force=True)
+        part_files.sync_folder(self.path)
+        part_files.publish(self.new_dump, self.dump if is_complete else self.incomplete_dump, force=True)
 
     # --- blocks --------------------------------------------------------------------------------------
 
@@ -154,7 +154,7 @@ class BackupFolder:
         if not matches(cid.multihash, data):
             raise errors.Corrupt(f"the node sent wrong bytes for block {cid}")
         path = self._block_path(cid)
-        os.makedirs(os.path.dirname(path), local_files.PRIVATE_MODE, exist_ok=True)
+        os.makedirs(os.path.dirname(path), part_files.PRIVATE_MODE, exist_ok=True)
         with self._new_file(path, self._temp) as file:
             file.write(data)
 

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from typing import IO, Any
 
 from p2pfs import errors
-from p2pfs.core import restore
+from p2pfs.core import ledger_merge
 from p2pfs.core.meta import ledger_dump
 from p2pfs.core.meta.ledger import Row, RowKey
 from p2pfs.core.meta.ledger_dump import DIGEST_MASK, MAX_LINE_BYTES, DumpCheckpoint
@@ -95,7 +95,7 @@ class Dump:
         """Yield the rows to import: buckets and access keys, then the versions of each key, newest first."""
         query = "SELECT kind, bucket, key, version, seq, value FROM rows ORDER BY bucket, key, kind, version"
         for *row_key, seq, value in self._db.execute(query):
-            if not restore.is_transient(row_key[0]):
+            if not ledger_merge.is_transient(row_key[0]):
                 yield Row(RowKey(*row_key), seq, value.decode("utf-8", "surrogatepass"))
 
 
@@ -119,7 +119,7 @@ def read_dump(path: str) -> Iterator[Dump]:
             with open(path, "rb") as file:
                 dump = Dump(db, file)
             for row in dump.rows():
-                restore.parse_value(row)
+                ledger_merge.parse_value(row)
         except (errors.Corrupt, errors.Malformed, errors.Refused) as error:
             raise type(error)(f"{path}: {error}") from None
         yield dump

@@ -13,10 +13,10 @@ from p2pfs.client.answers import OnProgress, Progress
 from p2pfs.client.backup.directory_layout import BackupFolder, block_name
 from p2pfs.client.backup.dump_reader import Dump, read_dump, temporary_database
 from p2pfs.client.backup.results import Exported, OnRow, RowResult
-from p2pfs.client.local_files import sync_folder
+from p2pfs.client.part_files import sync_folder
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
-from p2pfs.core import restore
+from p2pfs.core import ledger_merge
 from p2pfs.core.ipld import dag
 from p2pfs.core.ipld.branch import BlockLoader
 from p2pfs.core.ipld.cid import CID
@@ -48,7 +48,11 @@ def export(
             for row, reason in copier.copy(dump) if content else ():
                 missing += 1
                 if report is not None:
-                    report(RowResult(**restore.describe(row), outcome=restore.MISSING, reason=reason, displaced=0))
+                    report(
+                        RowResult(
+                            **ledger_merge.describe(row), outcome=ledger_merge.MISSING, reason=reason, displaced=0
+                        )
+                    )
         folder.publish(is_complete=not warning)
         warnings = (
             [f"the export may be incomplete, and is saved as {folder.incomplete_dump}: {warning}"] if warning else []
@@ -60,7 +64,7 @@ def export(
             else:
                 removed = _prune(folder, keep, warnings)
     return Exported(
-        folder.path, kinds[BUCKET], kinds[restore.KEY], kinds[OBJECT], kinds[VERSION], copier.new_blocks,
+        folder.path, kinds[BUCKET], kinds[ledger_merge.KEY], kinds[OBJECT], kinds[VERSION], copier.new_blocks,
         copier.new_bytes, missing, *removed, warnings,
     )
 
@@ -95,7 +99,7 @@ def _buckets_with_content(dump: Dump) -> set[tuple[str, int]]:
 
 
 def _walk_content(load: BlockLoader, row: Row) -> Iterator[dag.WalkedBlock]:
-    root = restore.content_cid(row)
+    root = ledger_merge.content_cid(row)
     return iter(()) if root is None else dag.walk(load, root, value_of(row).get("size", 0))
 
 

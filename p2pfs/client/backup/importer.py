@@ -13,17 +13,17 @@ from p2pfs.client.answers import OnProgress, Progress
 from p2pfs.client.backup.directory_layout import BackupFolder
 from p2pfs.client.backup.dump_reader import read_dump
 from p2pfs.client.backup.results import Merged, OnRow, RowResult
-from p2pfs.client.parsing import parse_line
+from p2pfs.client.json_parsing import parse_line
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.client.rpc.request_stream import RequestStream, open_request
-from p2pfs.core import restore
+from p2pfs.core import ledger_merge
 from p2pfs.core.ipld import car, dag
 from p2pfs.core.ipld.cid import CID
+from p2pfs.core.ledger_merge import MISSING, Scope
 from p2pfs.core.meta.buckets import BUCKET, SCHEME
 from p2pfs.core.meta.ledger import Row, RowKey
 from p2pfs.core.protocol import wire
-from p2pfs.core.restore import MISSING, Scope
 
 BATCH_BYTES = 512 * 1024
 
@@ -32,14 +32,14 @@ class OutcomeCounter:
     """Counts the outcomes of one run."""
 
     def __init__(self, report: OnRow | None) -> None:
-        self.history = restore.DISPLACED + os.urandom(4).hex()
+        self.history = ledger_merge.DISPLACED + os.urandom(4).hex()
         """The conflict history for the rows that this run displaces."""
         self._counts: collections.Counter[str] = collections.Counter()
         self._report = report
 
     def add(self, result: RowResult) -> None:
         """Count and report a result. Raises ProtocolError for an unknown outcome."""
-        if result.outcome not in restore.OUTCOMES:
+        if result.outcome not in ledger_merge.OUTCOMES:
             raise errors.ProtocolError(f"the node reports the unknown outcome {result.outcome[:40]!r}")
         self._counts.update({result.outcome: 1, "displaced": result.displaced})
         if self._report is not None:
@@ -88,7 +88,7 @@ class Importer:
             else:
                 self._counter.add(result)
         if incomplete:
-            self._send_blocks(root for root in dict.fromkeys(map(restore.content_cid, incomplete)) if root)
+            self._send_blocks(root for root in dict.fromkeys(map(ledger_merge.content_cid, incomplete)) if root)
             for result in self._load(incomplete, force, is_partial=True):
                 self._counter.add(result)
 
@@ -148,7 +148,7 @@ def _batches(rows: Iterable[Row]) -> Iterator[list[Row]]:
     for row in rows:
         batch.append(row)
         size += len(wire.dump_json(row.to_wire()))
-        if size >= BATCH_BYTES or len(batch) == restore.MAX_LOAD_ROWS:
+        if size >= BATCH_BYTES or len(batch) == ledger_merge.MAX_LOAD_ROWS:
             yield batch
             batch, size = [], 0
     if batch:

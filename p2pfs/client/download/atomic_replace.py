@@ -16,10 +16,10 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from p2pfs import errors
-from p2pfs.client import local_files
+from p2pfs.client import part_files
 from p2pfs.client.download.attributes import FileAttrs
 from p2pfs.core.ipld.directory import quote_name
-from p2pfs.tree import DIR_FLAGS
+from p2pfs.local_tree import DIR_FLAGS
 
 PER_FILE_ERRNOS = (errno.EACCES, errno.EPERM, errno.EROFS, errno.EBUSY, errno.ETXTBSY, errno.ENOTEMPTY)
 """Errors that affect a single file and need not stop the update."""
@@ -58,7 +58,7 @@ class Replacer:
         if not dry_run or os.path.lexists(target):
             self._root = os.open(target, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
             try:
-                local_files.lock(self._root, target)
+                part_files.lock(self._root, target)
             except BaseException:
                 os.close(self._root)
                 raise
@@ -185,7 +185,7 @@ class Replacer:
             yield
         except OSError as error:
             if error.errno not in PER_FILE_ERRNOS:
-                raise local_files.local_error(error, path) from error
+                raise part_files.local_error(error, path) from error
             is_not_empty = error.errno == errno.ENOTEMPTY
             reason = (
                 "a folder that is not empty is in its place; --delete removes it" if is_not_empty else error.strerror
@@ -199,8 +199,8 @@ class Replacer:
 
 def part_name(name: bytes, key: str) -> bytes:
     """Return a part file name that depends only on the name and content, so an interrupted update can resume."""
-    tail = b"." + key[-local_files.CID_CHARS :].encode() + PART_SUFFIX
-    return b"." + name[: local_files.MAX_NAME_BYTES - 1 - len(tail)] + tail
+    tail = b"." + key[-part_files.CID_CHARS :].encode() + PART_SUFFIX
+    return b"." + name[: part_files.MAX_NAME_BYTES - 1 - len(tail)] + tail
 
 
 def _lstat(name: str | bytes, folder: int) -> os.stat_result:

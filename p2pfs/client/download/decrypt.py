@@ -17,8 +17,8 @@ from p2pfs.client.rpc.calls import Answers, Calls
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.client.thread_map import THREADS, SegmentJob, map_ordered
 from p2pfs.core.ipld.cid import CID
-from p2pfs.crypt import index, segments
-from p2pfs.crypt.index import IndexRow
+from p2pfs.crypt import directory_index, segments
+from p2pfs.crypt.directory_index import IndexRow
 from p2pfs.crypt.segments import HEADER_BYTES, Cipher, Segment
 
 SPOOL_BYTES = 1024 * 1024
@@ -183,14 +183,14 @@ def read_index(calls: Calls, root: CID, key: bytes, deadline: Deadline) -> Itera
     The whole index is fetched first, because the node would not wait while the files of a long one are downloaded.
     """
     with tempfile.SpooledTemporaryFile(SPOOL_BYTES) as spool:
-        for part in calls.parts(deadline, ReadEnd, "READ", f"{root}/{index.NAME}", 0, None):
+        for part in calls.parts(deadline, ReadEnd, "READ", f"{root}/{directory_index.NAME}", 0, None):
             spool.write(part)
         size = segments.plaintext_size(spool.tell())
         spool.seek(0)
-        cipher = index.IndexCipher(key, spool.read(HEADER_BYTES))
+        cipher = directory_index.IndexCipher(key, spool.read(HEADER_BYTES))
         spool.seek(0)
         out = memoryview(bytearray(segments.SEGMENT_BYTES))
-        yield from index.read_rows(
+        yield from directory_index.read_rows(
             bytes(cipher.decrypt(one, memoryview(spool.read(one.cipher_length)), out))
             for one in segments.segments(size)
         )

@@ -14,7 +14,7 @@ import threading
 from collections.abc import Callable, Iterable, Iterator
 
 from p2pfs import errors
-from p2pfs.client import local_files
+from p2pfs.client import part_files
 from p2pfs.client.answers import Entry, OnProgress, Progress, Stat
 from p2pfs.client.download.attributes import NO_ATTRS, FileAttrs, parse_attrs
 from p2pfs.client.download.dir_blocks import DirectoryBlocks
@@ -24,7 +24,7 @@ from p2pfs.client.download.file_writer import fetch_into, read_into, symlink_tar
 from p2pfs.client.download.hash_cache import ATTRS_UNKNOWN, HashCache, content_tag
 from p2pfs.client.download.staging_dir import TREE, staging_folder
 from p2pfs.client.download.tree_writer import TreeWriter
-from p2pfs.client.parsing import parse
+from p2pfs.client.json_parsing import parse
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.client.rpc.pool import AbortablePool
@@ -80,22 +80,22 @@ class DirDownload:
         Returns the number of files and symbolic links.
         """
         self._target = target
-        part = local_files.part_path(target, part_key)
+        part = part_files.part_path(target, part_key)
         with staging_folder(part):
             # Check again, because another get may have held the lock until now.
-            local_files.check_target(target, "directory", force=False)
-            local_files.check_space(part, target, self._approx_bytes or 0)
+            part_files.check_target(target, "directory", force=False)
+            part_files.check_space(part, target, self._approx_bytes or 0)
             tree = os.path.join(part, TREE)
             self._hash_cache = HashCache(target)
             self._load = DirectoryCache(DirectoryBlocks(self._worker_calls, self._deadline), target)
-            with TreeWriter(tree, 0o777 if attrs.mode is None else local_files.PRIVATE_MODE) as writer:
+            with TreeWriter(tree, 0o777 if attrs.mode is None else part_files.PRIVATE_MODE) as writer:
                 def walk() -> None:
                     self.walk(writer, root)
                     writer.check_no_extras()
 
                 self.run(walk)
                 self._hash_cache.save(writer.clock_ns())
-                local_files.publish(tree, target, force=False)
+                part_files.publish(tree, target, force=False)
                 # Set the modes after the rename, because a read-only directory cannot be moved.
                 writer.finish(attrs)
                 self._load.save()
@@ -238,7 +238,9 @@ class DirDownload:
         if job.row is None:
             has_known_attrs = job.cid.codec == RAW or job.attrs != NO_ATTRS
             return content_tag(job.cid, b"" if has_known_attrs else self._tag_suffix)
-        return content_tag(job.cid, job.row.key + (b"" if job.attrs == NO_ATTRS else repr(job.attrs).encode()))
+        # Existing hash caches contain tags of exactly this text.
+        attrs = "" if job.attrs == NO_ATTRS else f"Preserved(mode={job.attrs.mode}, mtime={job.attrs.mtime})"
+        return content_tag(job.cid, job.row.key + attrs.encode())
 
     # --- fetching ------------------------------------------------------------------------------------
 
@@ -259,7 +261,7 @@ class DirDownload:
                 if batch is None:
                     return
                 try:
-                    with local_files.local_errors(target=self._target):
+                    with part_files.local_errors(target=self._target):
                         self._fetch(batch)
                 finally:
                     close_batch(batch)

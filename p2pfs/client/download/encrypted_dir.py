@@ -7,16 +7,16 @@ from collections.abc import Iterator
 
 from p2pfs import errors
 from p2pfs.client.answers import Entry, OnProgress
-from p2pfs.client.download import decrypt, encrypted_lines
+from p2pfs.client.download import decrypt, encrypted_metadata
 from p2pfs.client.download.attributes import parse_attrs
 from p2pfs.client.download.directory import DirDownload
 from p2pfs.client.download.file_jobs import FileJob, TreeBuilder
-from p2pfs.client.parsing import parse_line
+from p2pfs.client.json_parsing import parse_line
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.core.ipld.cid import CID
-from p2pfs.crypt import index
-from p2pfs.crypt.index import GROUP, IndexRow
+from p2pfs.crypt import directory_index
+from p2pfs.crypt.directory_index import GROUP, IndexRow
 
 
 class EncryptedDirDownload(DirDownload):
@@ -35,10 +35,10 @@ class EncryptedDirDownload(DirDownload):
 
     def walk(self, writer: TreeBuilder, cid: CID) -> None:
         """Create the entries in the index and queue its files."""
-        rows = encrypted_lines.read_rows(self._calls, cid, self._key, self._deadline)
+        rows = encrypted_metadata.read_rows(self._calls, cid, self._key, self._deadline)
         if self._path:
-            index.find(rows, self._path)
-        for _, row in index.descendants(rows):
+            directory_index.find(rows, self._path)
+        for _, row in directory_index.descendants(rows):
             name, attrs = os.fsencode(row.name), parse_attrs(row)
             if row.kind == "enter":
                 writer.enter(name, attrs)
@@ -54,7 +54,7 @@ class EncryptedDirDownload(DirDownload):
 
     def _entry(self, root: CID, row: IndexRow) -> Entry:
         """Return the stored entry for a file. The listing of its group is cached for the following rows."""
-        folder, _, name = index.stream_path(row.number).rpartition("/")
+        folder, _, name = directory_index.stream_path(row.number).rpartition("/")
         if row.number // GROUP != self._group_number:
             self._group, self._group_number = {}, row.number // GROUP
             for entry in self.list_group(root, folder):

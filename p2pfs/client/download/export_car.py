@@ -7,7 +7,7 @@ import os
 from typing import IO
 
 from p2pfs import errors
-from p2pfs.client import local_files
+from p2pfs.client import part_files
 from p2pfs.client.answers import ExportEnd, OnProgress, Progress
 from p2pfs.client.download import special_files
 from p2pfs.client.rpc.calls import Calls
@@ -21,7 +21,7 @@ def export_car(
     """Write a CARv1 to a path or binary file object, and return the number of blocks."""
     if not isinstance(file, (str, os.PathLike)):
         return _write(calls, ref, file, deadline, progress)
-    target = local_files.local_path(file)
+    target = part_files.local_path(file)
     if not target:
         raise errors.UsageError("the output path is empty; - is standard output")
     if special_files.is_special(target):
@@ -29,10 +29,10 @@ def export_car(
             return _write(calls, ref, opened, deadline, progress)
     if os.path.isdir(target):
         raise errors.Refused(f"{target} is a folder; name a file")
-    part = local_files.part_path(target, "car")
-    with local_files.local_errors():
-        local_files.check_target(target, "file", force)
-    with local_files.local_errors(target=target), local_files.part_file(part) as fd:
+    part = part_files.part_path(target, "car")
+    with part_files.local_errors():
+        part_files.check_target(target, "file", force)
+    with part_files.local_errors(target=target), part_files.part_file(part) as fd:
         os.ftruncate(fd, 0)
         try:
             with open(fd, "wb", closefd=False) as car:
@@ -42,7 +42,7 @@ def export_car(
             # A partial CAR cannot be resumed.
             os.ftruncate(fd, 0)
             raise
-        local_files.publish(part, target, force)
+        part_files.publish(part, target, force)
     return blocks
 
 

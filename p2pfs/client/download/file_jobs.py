@@ -12,7 +12,7 @@ from p2pfs.core.protocol import wire
 
 if TYPE_CHECKING:
     from p2pfs.client.download.atomic_replace import Destination
-    from p2pfs.crypt.index import IndexRow
+    from p2pfs.crypt.directory_index import IndexRow
 
 
 class TreeBuilder(Protocol):

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 
 from p2pfs import errors
 from p2pfs.client.answers import FetchEnd, OnProgress, Progress, ReadEnd, Stat
-from p2pfs.client.parsing import parse
+from p2pfs.client.json_parsing import parse
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.core.ipld.cid import CID

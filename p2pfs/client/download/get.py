@@ -6,11 +6,11 @@ import os
 from typing import TYPE_CHECKING, NamedTuple
 
 from p2pfs import errors
-from p2pfs.client import local_files
+from p2pfs.client import part_files
 from p2pfs.client.answers import OnProgress, Stat
 from p2pfs.client.download.attributes import NO_ATTRS, FileAttrs, parse_attrs
 from p2pfs.client.download.file_writer import fetch_into, read_into, symlink_target
-from p2pfs.client.parsing import parse
+from p2pfs.client.json_parsing import parse
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.core.ipld.cid import CID
@@ -33,12 +33,12 @@ def get(
     """Download a REF and return its local path."""
     row = calls.object(deadline, "STAT", ref)
     info, attrs = parse(Stat, row), parse_attrs(row)
-    sha256 = local_files.Sha256.from_ref(ref)
+    sha256 = part_files.Sha256.from_ref(ref)
     if sha256 is not None and info.type != "file":
         raise errors.Corrupt(f"{ref}: the catalog maps this SHA-256 to a {info.type}, not to a file")
     target = choose_target(ref, info, path)
-    with local_files.local_errors(target=target):
-        local_files.check_target(target, info.type, force)
+    with part_files.local_errors(target=target):
+        part_files.check_target(target, info.type, force)
         if info.type == "directory":
             # Imported late, because only directories need threads and queues.
             from p2pfs.client.download.directory import get_directory
@@ -69,35 +69,35 @@ def update(
         return DirUpdate(calls, deadline, progress, None).update(root.cid, path, delete, dry_run)
     row = calls.object(deadline, "STAT", str(root.cid))
     info = parse(Stat, row)
-    target = local_files.name_for(ref, info.cid, info.pins) if path is None else path.rstrip("/")
+    target = part_files.name_for(ref, info.cid, info.pins) if path is None else path.rstrip("/")
     if path is None and should_update(target, delete, dry_run):
         return DirUpdate(calls, deadline, progress, None).update(root.cid, target, delete, dry_run)
     from p2pfs.client.download.directory import get_directory
 
-    local_files.check_target(target, "directory", force=False)
+    part_files.check_target(target, "directory", force=False)
     return Updated(target, get_directory(calls, info, target, deadline, progress, parse_attrs(row)), 0, 0, 0, 0)
 
 
 def choose_target(ref: str, info: Stat, path: str | None) -> str:
     """Return `path`, or a name inside it if it is a directory. The default is a name in the current directory."""
     if path is None:
-        return local_files.name_for(ref, info.cid, info.pins)
+        return part_files.name_for(ref, info.cid, info.pins)
     if not path:
         raise errors.UsageError("the output path is empty; omit it for the current folder")
     if os.path.isdir(path) or path.endswith("/"):
-        return os.path.join(path, local_files.name_for(ref, info.cid, info.pins))
+        return os.path.join(path, part_files.name_for(ref, info.cid, info.pins))
     return path
 
 
 def get_file(
     calls: Calls, info: Stat, target: str, force: bool, deadline: Deadline, progress: OnProgress | None,
-    sha256: local_files.Sha256 | None = None, attrs: FileAttrs = NO_ATTRS,
+    sha256: part_files.Sha256 | None = None, attrs: FileAttrs = NO_ATTRS,
 ) -> None:
     """Download a file into its part file, then rename it into place."""
-    part = local_files.part_path(target, str(info.cid))
-    with local_files.part_file(part, attrs.mode is not None) as fd:
+    part = part_files.part_path(target, str(info.cid))
+    with part_files.part_file(part, attrs.mode is not None) as fd:
         # A sparse or repetitive file takes fewer stored bytes than its size.
-        local_files.check_space(part, target, min(info.size or 0, info.bytes))
+        part_files.check_space(part, target, min(info.size or 0, info.bytes))
         if calls.pool.is_local:
             fetch_into(calls, fd, info.cid, target, deadline, progress)
         else:
@@ -106,10 +106,10 @@ def get_file(
             verify_sha256(fd, sha256, deadline)
         attrs.apply(fd)
         os.fsync(fd)
-        local_files.publish(part, target, force)
+        part_files.publish(part, target, force)
 
 
-def verify_sha256(fd: int, sha256: local_files.Sha256, deadline: Deadline) -> None:
+def verify_sha256(fd: int, sha256: part_files.Sha256, deadline: Deadline) -> None:
     """Verify the downloaded file's SHA-256. On a mismatch, truncate the file and raise Corrupt."""
     done = 0
     while piece := os.pread(fd, wire.MAX_PART, done):
@@ -125,13 +125,13 @@ def verify_sha256(fd: int, sha256: local_files.Sha256, deadline: Deadline) -> No
 
 def get_symlink(info: Stat, target: str, force: bool, attrs: FileAttrs = NO_ATTRS) -> None:
     """Create a symbolic link at `target`, without ever following it."""
-    part = local_files.part_path(target, str(info.cid))
+    part = part_files.part_path(target, str(info.cid))
     if os.path.lexists(part):
         os.unlink(part)
     os.symlink(symlink_target(info), part)
     try:
         attrs.apply_to_link(os.fsencode(part), None)
-        local_files.publish(part, target, force)
+        part_files.publish(part, target, force)
     except BaseException:
         os.unlink(part)
         raise

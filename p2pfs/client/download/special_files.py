@@ -16,7 +16,7 @@ from typing import IO
 
 from p2pfs import errors
 from p2pfs.client.answers import OnProgress, Progress
-from p2pfs.client.local_files import local_errors
+from p2pfs.client.part_files import local_errors
 from p2pfs.client.rpc.deadline import Deadline
 
 MAX_LINKS = 40

@@ -9,7 +9,7 @@ import stat
 from collections.abc import Iterator
 
 from p2pfs import errors
-from p2pfs.client import local_files
+from p2pfs.client import part_files
 
 TREE = "tree"
 
@@ -21,7 +21,7 @@ def staging_folder(path: str) -> Iterator[None]:
     Raises Refused if it belongs to another user or is in use.
     """
     fd = _open_staging(path)
-    with local_files.note_leftover(path):
+    with part_files.note_leftover(path):
         try:
             yield
         finally:
@@ -44,11 +44,11 @@ def _open_staging(path: str) -> int:
                 raise errors.Refused(f"{path} is in the way and is not a folder; remove it") from None
             raise
         try:
-            local_files.lock(fd, path)
+            part_files.lock(fd, path)
             st = os.fstat(fd)
             if st.st_uid != os.geteuid() or stat.S_IMODE(st.st_mode) & 0o077:
                 raise errors.Refused(f"{path} is in the way: not a private folder of yours; remove it")
-            if local_files.is_same_file(fd, path):
+            if part_files.is_same_file(fd, path):
                 return fd
         except BaseException:
             os.close(fd)

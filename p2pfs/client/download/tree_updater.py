@@ -8,7 +8,7 @@ import stat
 from collections.abc import Iterable, Iterator
 
 from p2pfs import errors
-from p2pfs.client import local_files
+from p2pfs.client import part_files
 from p2pfs.client.download.atomic_replace import (
     PART_SUFFIX,
     READ_FLAGS,
@@ -25,7 +25,7 @@ from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.directory import check_name, quote_name
 from p2pfs.core.ipld.multihash import matches
 from p2pfs.core.protocol.verbs import MAX_BLOCK
-from p2pfs.tree import DIR_FLAGS, MAX_TREE_DEPTH
+from p2pfs.local_tree import DIR_FLAGS, MAX_TREE_DEPTH
 
 MAX_ERRORS_SHOWN = 20
 
@@ -156,7 +156,7 @@ class TreeUpdater(Replacer):
                 if dest.old is not None:
                     os.unlink(name, dir_fd=parent.fd)
                     self.count_changed(dest)
-                os.mkdir(name, 0o777 if attrs.mode is None else local_files.PRIVATE_MODE, dir_fd=parent.fd)
+                os.mkdir(name, 0o777 if attrs.mode is None else part_files.PRIVATE_MODE, dir_fd=parent.fd)
                 parent.is_dirty = True
             fd = os.open(name, DIR_FLAGS, dir_fd=parent.fd)
             if attrs != NO_ATTRS and not self.dry_run:
@@ -173,7 +173,7 @@ class TreeUpdater(Replacer):
         fd = self._stack[-1].fd
         if fd is not None and not self.dry_run and attrs.mode is not None and not attrs.mode & stat.S_IWUSR:
             with self.collect_errors(self._stack[-1].names):
-                os.fchmod(fd, local_files.PRIVATE_MODE)
+                os.fchmod(fd, part_files.PRIVATE_MODE)
 
     def leave(self) -> None:
         """Return to the parent directory, or finish the root. Names that were not listed are local-only."""

@@ -16,9 +16,9 @@ from typing import Self
 from p2pfs import errors
 from p2pfs.client.download.attributes import NO_ATTRS, FileAttrs
 from p2pfs.client.download.hash_cache import clock_ns
-from p2pfs.client.local_files import PRIVATE_MODE, grant_owner_access
+from p2pfs.client.part_files import PRIVATE_MODE, grant_owner_access
 from p2pfs.core.ipld.directory import check_name, quote_name
-from p2pfs.tree import DIR_FLAGS, MAX_TREE_DEPTH, TYPE_NAMES, raise_os_error
+from p2pfs.local_tree import DIR_FLAGS, MAX_TREE_DEPTH, TYPE_NAMES, raise_os_error
 
 MAX_TREE_ENTRIES = 1 << 24
 """Limit on the total entries of a created tree, because a few blocks can expand to any number of files."""

@@ -9,8 +9,8 @@ from typing import IO, Any, NamedTuple
 
 from p2pfs import errors
 from p2pfs.client.answers import OnProgress
-from p2pfs.client.download.encrypted_lines import LinesWriter
-from p2pfs.client.local_files import local_path
+from p2pfs.client.download.encrypted_metadata import LinesWriter
+from p2pfs.client.part_files import local_path
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.client.rpc.request_stream import RequestStream, open_request
@@ -23,11 +23,20 @@ from p2pfs.client.upload.receipts import Stored, parse_receipt
 from p2pfs.core.file_selection import FileSelection
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.directory import quote_name
-from p2pfs.crypt import attributes, index, keys, segments
-from p2pfs.crypt.index import IndexRow
+from p2pfs.crypt import attributes, directory_index, keys, segments
+from p2pfs.crypt.directory_index import IndexRow
 from p2pfs.crypt.links import EncryptedLink
 from p2pfs.crypt.segments import KEY_BYTES, Cipher, Segment
-from p2pfs.tree import Event, FileAttributes, ReadFailed, has_unsized_content, open_file, reading, scan, stat_attributes
+from p2pfs.local_tree import (
+    Event,
+    FileAttributes,
+    ReadFailed,
+    has_unsized_content,
+    open_file,
+    reading,
+    scan,
+    stat_attributes,
+)
 
 CHUNKER = "fixed-1MiB"
 """Makes each segment exactly one leaf, whatever the cluster's chunker setting is."""
@@ -128,7 +137,7 @@ class EncryptingSender:
             tempfile.SpooledTemporaryFile(SPOOL_BYTES) as spool,
             tempfile.SpooledTemporaryFile(SPOOL_BYTES) as attrs_spool,
         ):
-            index_writer = IndexWriter(index.IndexCipher(root.key, new_header()), spool)
+            index_writer = IndexWriter(directory_index.IndexCipher(root.key, new_header()), spool)
             attrs_writer = AttributesWriter(root.key, attrs_spool, _attributes(top))
             depth = 0
             for event in events:
@@ -140,8 +149,8 @@ class EncryptingSender:
                     row = row._replace(target=event.target.decode("utf-8", "surrogateescape"))
                     links += 1
                 elif event.kind == "file":
-                    self._enter_group(count // index.GROUP)
-                    name = index.stream_path(count).rpartition("/")[2].encode("ascii")
+                    self._enter_group(count // directory_index.GROUP)
+                    name = directory_index.stream_path(count).rpartition("/")[2].encode("ascii")
                     key = b""
                     with skip_unreadable(self._selection, event.path):
                         key, size = self._send_path(name, event.path, os.urandom(KEY_BYTES))
@@ -159,7 +168,7 @@ class EncryptingSender:
                 attrs_writer.close()
                 self._send(attributes.NAME.encode("ascii"), attrs_writer.ciphertext())
             index_writer.close()
-            self._send(index.NAME.encode("ascii"), index_writer.ciphertext())
+            self._send(directory_index.NAME.encode("ascii"), index_writer.ciphertext())
         self._out.buffer_record("END")
         return root, total
 
@@ -242,11 +251,11 @@ class IndexWriter(LinesWriter):
     """Writes the encrypted index of a directory."""
 
     def __init__(self, cipher: Cipher, file: IO[bytes]) -> None:
-        super().__init__(cipher, file, index.header_line())
+        super().__init__(cipher, file, directory_index.header_line())
 
     def add(self, row: IndexRow) -> None:
         """Append a row to the index."""
-        self.add_line(index.row_line(row))
+        self.add_line(directory_index.row_line(row))
 
 
 class AttributesWriter(LinesWriter):

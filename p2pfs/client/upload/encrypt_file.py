@@ -13,7 +13,7 @@ import xxhash
 from p2pfs.client.thread_map import map_ordered
 from p2pfs.crypt import keys, segments
 from p2pfs.crypt.segments import PREFIX_BYTES, SALT_BYTES, Cipher, Segment
-from p2pfs.tree import ReadFailed, reading
+from p2pfs.local_tree import ReadFailed, reading
 
 SPOOL_BYTES = 1024 * 1024
 """Bytes of an index or of digests kept in memory. More spills to an anonymous temporary file.

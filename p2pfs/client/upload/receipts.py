@@ -7,7 +7,7 @@ from typing import Any
 
 from p2pfs.client import answers
 from p2pfs.client.extra_fields import ExtraFields
-from p2pfs.client.parsing import parse
+from p2pfs.client.json_parsing import parse
 from p2pfs.core.file_selection import FileSelection, SkippedEntry
 
 

@@ -15,8 +15,8 @@ from typing import IO, Any
 
 from p2pfs import errors
 from p2pfs.client.answers import Imported, OnProgress
-from p2pfs.client.local_files import local_errors, local_path
-from p2pfs.client.parsing import parse
+from p2pfs.client.json_parsing import parse
+from p2pfs.client.part_files import local_errors, local_path
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.client.rpc.request_stream import RequestStream, open_request
@@ -27,7 +27,7 @@ from p2pfs.core.file_selection import FileSelection
 from p2pfs.core.ipld.directory import quote_name
 from p2pfs.core.meta.buckets import SCHEME
 from p2pfs.core.protocol import wire
-from p2pfs.tree import base_name, has_unsized_content, reading, scan, stat_attributes
+from p2pfs.local_tree import base_name, has_unsized_content, reading, scan, stat_attributes
 
 TOO_OLD = "the node is of an older version, which cannot store modes and times; upgrade it, or omit --preserve"
 

@@ -18,7 +18,7 @@ from p2pfs.client.upload.live_files import (
 )
 from p2pfs.core.file_selection import FileSelection
 from p2pfs.core.ipld.directory import quote_name
-from p2pfs.tree import Event, ReadFailed, has_unsized_content, is_unchanged, open_file, reading, stat_attributes
+from p2pfs.local_tree import Event, ReadFailed, has_unsized_content, is_unchanged, open_file, reading, stat_attributes
 
 
 class TreeSender:

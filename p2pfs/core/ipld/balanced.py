@@ -13,8 +13,8 @@ from typing import NamedTuple
 
 from p2pfs.core.ipld import dagpb, unixfs
 from p2pfs.core.ipld.cid import CID, DAG_PB, RAW
+from p2pfs.core.ipld.import_profile import Profile
 from p2pfs.core.ipld.multihash import multihash
-from p2pfs.core.ipld.profile import Profile
 
 
 class Block(NamedTuple):

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import TypeAlias
 
 from p2pfs import errors
-from p2pfs.core.ipld import dag_codecs, dagpb, hamt, unixfs
+from p2pfs.core.ipld import dag_cbor_json, dagpb, hamt, unixfs
 from p2pfs.core.ipld.cid import CID, DAG_PB, DOCUMENT_CODECS, codec_name
 from p2pfs.core.ipld.dagpb import PBLink
 from p2pfs.core.ipld.multihash import Buffer, digest_of
@@ -55,7 +55,7 @@ def parse(cid: CID, block: Buffer) -> tuple[list[PBLink], UnixFs]:
 def links_of(cid: CID, block: Buffer) -> list[PBLink]:
     """Return the links of any branch, UnixFS or not. A document's links look like named ones with a tsize of 0."""
     if cid.codec in DOCUMENT_CODECS:
-        return [(link.encode(), b"/", 0) for link in dag_codecs.parse(cid, block)[1]]
+        return [(link.encode(), b"/", 0) for link in dag_cbor_json.parse(cid, block)[1]]
     try:
         return dagpb.decode(block)[0]
     except errors.Malformed as error:

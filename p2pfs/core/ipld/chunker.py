@@ -12,8 +12,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Literal
 
+from p2pfs.core.ipld.import_profile import Profile
 from p2pfs.core.ipld.multihash import Buffer
-from p2pfs.core.ipld.profile import Profile
 
 NORMALIZATION: Literal[1] = 1
 """Level 2 deduplicates some version series better and others worse."""

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, NamedTuple, TypeAlias
 
 from p2pfs import errors
-from p2pfs.core.ipld import branch, dag_codecs, hamt
+from p2pfs.core.ipld import branch, dag_cbor_json, hamt
 from p2pfs.core.ipld.branch import BlockLoader
 from p2pfs.core.ipld.cid import CID, DOCUMENT_CODECS
 from p2pfs.core.ipld.dagpb import PBLink
@@ -181,7 +181,7 @@ def resolve_all(load: BlockLoader, root: CID, path: Sequence[bytes]) -> list[CID
     while len(cids) <= len(path):
         cid, rest = cids[-1], path[len(cids) - 1 :]
         if cid.codec in DOCUMENT_CODECS:
-            target, count = dag_codecs.follow(cid, branch.fetch(load, cid), rest)
+            target, count = dag_cbor_json.follow(cid, branch.fetch(load, cid), rest)
             cids += [*[cid] * (count - 1), target]
             continue
         entry = _find_entry(load, cid, rest[0])

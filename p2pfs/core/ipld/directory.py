@@ -14,8 +14,8 @@ from p2pfs.core.ipld import dagpb, hamt, unixfs, varint
 from p2pfs.core.ipld.balanced import Block, DagLink
 from p2pfs.core.ipld.cid import CID, DAG_PB
 from p2pfs.core.ipld.dagpb import PBLink
+from p2pfs.core.ipld.import_profile import HAMT_THRESHOLD_BYTES, Profile
 from p2pfs.core.ipld.multihash import multihash
-from p2pfs.core.ipld.profile import HAMT_THRESHOLD_BYTES, Profile
 
 MAX_NAME_BYTES = 255
 """The usual file system limit."""

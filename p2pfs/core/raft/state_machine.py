@@ -24,7 +24,7 @@ Every node with a ledger has a `Raft`; most of them are learners. The caller dri
   `install_chunk`. Do this periodically while `needs_catch_up`, and whenever `RaftStep.catch_up_from` names a source.
 - To change voters, periodically pass the result of `voter_selection.next_voters` to the leader's `change_voters`.
 - Before stopping, call `step_down`, so that the group need not wait for an election timeout.
-- Periodically let a leader `compare_history` any other leader that it hears of (`core/raft/history.py`).
+- Periodically let a leader `compare_history` any other leader that it hears of (`core/raft/fork_detection.py`).
 - Keep `lost`, `others` and `all_reachable` up to date. They serve recovery from a lost quorum: see `needs_recovery`.
 
 `now_s` is read for each call, in seconds, from a monotonic clock that keeps running while the process or the machine
@@ -41,7 +41,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterable, Sequence
 
-from p2pfs.core.raft import history
+from p2pfs.core.raft import fork_detection
 from p2pfs.core.raft.effects import LogWrite, NotLeader, RaftStep
 from p2pfs.core.raft.leader import Leader, RaftTiming
 from p2pfs.core.raft.log import (
@@ -222,7 +222,7 @@ class Raft:
 
     def contradicts(self, append: AppendEntries) -> bool:
         """Return whether this node has applied an entry that is not in the sender's history."""
-        return not self.applied.snapshot_seq and history.contradicts(self._log, append)
+        return not self.applied.snapshot_seq and fork_detection.contradicts(self._log, append)
 
     def responsive_voters(self, now_s: float) -> list[str]:
         """Return the voters that a leader could `transfer` to, best first."""
@@ -303,8 +303,8 @@ class Raft:
     def compare_history(self, now_s: float, other: AppliedState, is_leader: bool = True) -> RaftStep:
         """Compare histories with a node whose table is at `other`: restored voters may have formed a second group."""
         is_rival = is_leader or (len(self.voters) == 1 < len(other.voters) and not other.snapshot_seq)
-        is_outranked = epoch_of(other.term) >= epoch_of(self.term) and history.outranks(other, self.applied)
-        if self._leader_state and is_rival and is_outranked and history.have_forked(self.applied, other):
+        is_outranked = epoch_of(other.term) >= epoch_of(self.term) and fork_detection.outranks(other, self.applied)
+        if self._leader_state and is_rival and is_outranked and fork_detection.have_forked(self.applied, other):
             return self.discard_history(other.term)
         return self._step(now_s)
 
@@ -344,7 +344,7 @@ class Raft:
         applied = self.applied
         if self._leader_state or self.is_halted or epoch_of(chunk.source.term) < epoch_of(self._last_term):
             return self._step(now_s)  # In the last case the sender has not heard of the recovery.
-        has_forked = history.have_forked(applied, chunk.source)
+        has_forked = fork_detection.have_forked(applied, chunk.source)
         if has_forked is None:
             has_forked = applied.resume_after > 0 and self._is_older_than(chunk.source.term)
         if has_forked or self.is_partial:
@@ -514,7 +514,7 @@ class Raft:
         log, is_accepted, seq = self._log, False, 0
         if append.is_sole_voter and self._outranks_sole_voter(append.term) and self.contradicts(append):
             return self._step(now_s)
-        if not self.applied.snapshot_seq and append.term == self.term and history.reuses_term(log, append):
+        if not self.applied.snapshot_seq and append.term == self.term and fork_detection.reuses_term(log, append):
             self._become_follower(self.term + 1, "", now_s)  # An election decides which of the two histories survives.
         if self.applied.term > self.term:  # It has learned entries without hearing from their leader.
             self._become_follower(self.applied.term, "", now_s)

@@ -32,7 +32,7 @@ from p2pfs.core.swim.probe_order import ProbeOrder, RandomSource
 from p2pfs.core.swim.revocation import Revocations
 from p2pfs.core.swim.suspicion import LocalHealth
 from p2pfs.core.swim.table import KnownMember, MemberChange, MemberTable, SwimTiming
-from p2pfs.core.swim.unconfirmed import UnconfirmedMember, UnconfirmedMembers
+from p2pfs.core.swim.unconfirmed_members import UnconfirmedMember, UnconfirmedMembers
 
 __all__ = [
     "TICK_S",

@@ -9,11 +9,11 @@ from typing import Any
 from werkzeug.wrappers import Response
 
 from p2pfs import errors
-from p2pfs.client.parsing import to_plain
+from p2pfs.client.json_parsing import to_plain
 from p2pfs.client.rpc.calls import Answers
 from p2pfs.gateway.api import openapi
+from p2pfs.gateway.api.route_types import ApiCall, Route, StreamedRows
 from p2pfs.gateway.api.routes import ROUTES
-from p2pfs.gateway.api.table import ApiCall, Route, StreamedRows
 from p2pfs.gateway.common.error_status import error_response
 from p2pfs.gateway.common.request_context import RequestContext
 

@@ -9,11 +9,11 @@ from werkzeug.wrappers import Response
 
 from p2pfs import errors
 from p2pfs.client.answers import Imported, Removed, Restored
-from p2pfs.client.parsing import to_plain
+from p2pfs.client.json_parsing import to_plain
 from p2pfs.core.auth.rights import ROLES
 from p2pfs.core.protocol.wire import dump_json
 from p2pfs.crypt import is_link
-from p2pfs.gateway.api.table import ApiCall
+from p2pfs.gateway.api.route_types import ApiCall
 from p2pfs.gateway.common.error_status import ConditionFailed, error_response
 from p2pfs.gateway.common.request_body import Upload, check_plain_body, conditional_write, expected_sha256
 from p2pfs.gateway.http.conditional import NOT_MODIFIED, Unsatisfiable, Validators, failed_precondition, single_range

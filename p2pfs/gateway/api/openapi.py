@@ -10,7 +10,7 @@ from typing import Any
 
 from p2pfs.core.auth.rights import ROLES, Right
 from p2pfs.gateway.api.json_schema import schema
-from p2pfs.gateway.api.table import Parameter, Route, StreamedRows
+from p2pfs.gateway.api.route_types import Parameter, Route, StreamedRows
 
 CSP = "default-src 'none'; style-src 'unsafe-inline'; frame-ancestors 'none'; base-uri 'none'"
 BINARY = {"type": "string", "format": "binary"}

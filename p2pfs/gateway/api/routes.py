@@ -19,11 +19,11 @@ from p2pfs.client.answers import (
 )
 from p2pfs.client.reports import Audited, Scrubbed, Status
 from p2pfs.core.auth.rights import Right
+from p2pfs.core.ipld.import_profile import CHUNKERS
 from p2pfs.core.ipld.multihash import HASHES
-from p2pfs.core.ipld.profile import CHUNKERS
 from p2pfs.gateway.api import handlers
 from p2pfs.gateway.api.handlers import path_ref
-from p2pfs.gateway.api.table import ApiCall, Parameter, Route, StreamedRows
+from p2pfs.gateway.api.route_types import ApiCall, Parameter, Route, StreamedRows
 from p2pfs.gateway.common.node_client import Page
 
 READ, STORE, ADMINISTER = Right.READ, Right.STORE, Right.ADMINISTER

@@ -11,10 +11,10 @@ from typing import Any, NamedTuple
 
 from p2pfs.client import Client
 from p2pfs.client.answers import Imported, PinRow, Stored
-from p2pfs.client.arguments import Ref
-from p2pfs.client.parsing import parse, parse_line
+from p2pfs.client.argument_checks import Ref
+from p2pfs.client.json_parsing import parse, parse_line
 from p2pfs.client.rpc.request_stream import RequestStream, open_request
-from p2pfs.core import stats
+from p2pfs.core import dashboard_stats
 from p2pfs.core.ipld.cid import CID, begins_with_cid
 from p2pfs.core.meta.cluster_time import prefer_own
 from p2pfs.core.meta.ledger import RowKey, Txn
@@ -127,12 +127,12 @@ class NodeClient(Client):
         return True
 
     def shards(self) -> str:
-        """Return the state of the cluster's shards, one character per shard (see `core/stats.py`)."""
-        return stats.parse_shards(self._ask("SHARDS", "cluster"))
+        """Return the state of the cluster's shards, one character per shard (see `core/dashboard_stats.py`)."""
+        return dashboard_stats.parse_shards(self._ask("SHARDS", "cluster"))
 
-    def traffic(self) -> list[stats.TrafficSample]:
+    def traffic(self) -> list[dashboard_stats.TrafficSample]:
         """Return the cluster's traffic over the last hour."""
-        return stats.parse_traffic(self._ask("TRAFFIC", "cluster"))
+        return dashboard_stats.parse_traffic(self._ask("TRAFFIC", "cluster"))
 
     def small_blocks(self, cids: list[CID]) -> dict[CID, bytes]:
         """Fetch up to `block_batch.MAX_BLOCKS_PER_BATCH` verified raw blocks of at most 64 KiB each. The result may

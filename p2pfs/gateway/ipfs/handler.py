@@ -25,8 +25,8 @@ from p2pfs.gateway.ipfs import (
     file_names,
     files,
     headers,
+    html_template,
     listing,
-    pages,
     preview,
     tar_response,
 )
@@ -75,7 +75,7 @@ def _handle_with_headers(ctx: RequestContext, locate: Callable[[], tuple[Content
             address, is_immutable = locate()
             response = _respond(_IpfsRequest(ctx, address, requested, is_immutable))
     except errors.P2pfsError as error:
-        response = pages.error_page(error, request.headers.get("Accept", ""))
+        response = html_template.error_page(error, request.headers.get("Accept", ""))
         if isinstance(error, errors.NotFound) and request.cache_control.only_if_cached:
             response.status_code = 412
     response.headers.update(headers.CORS)
@@ -230,7 +230,7 @@ def _wants_preview(req: _IpfsRequest, resolved: Resolved) -> bool:
 
 def _preview(req: _IpfsRequest, resolved: Resolved) -> _Draft:
     text = preview.render(resolved.cid, blocks.load(req.ctx.node, resolved.cid), req.address)
-    response = Response(text, content_type=pages.HTML, headers={"Content-Security-Policy": pages.CSP})
+    response = Response(text, content_type=html_template.HTML, headers={"Content-Security-Policy": html_template.CSP})
     return _Draft(response, resolved.trail, preview.etag(resolved.cid), is_cacheable=False)
 
 
@@ -267,7 +267,7 @@ def _directory(req: _IpfsRequest, resolved: Resolved) -> _Draft | Response:
         index = None
     if index is not None and index.type == "file":
         read, etag = partial(ctx.node.read, index.cid), str(resolved.cid)
-        response = files.respond(ctx.request, read, index.size or 0, pages.HTML, etag)
+        response = files.respond(ctx.request, read, index.size or 0, html_template.HTML, etag)
         return _Draft(response, resolved.trail, etag)
     number = listing.number(ctx.request.args.get("page"))
     render = partial(listing.render, ctx.node, resolved.cid, address, number)
@@ -277,8 +277,8 @@ def _directory(req: _IpfsRequest, resolved: Resolved) -> _Draft | Response:
         response = Response(CompositeBody(iter((render,)), is_chunked), direct_passthrough=True)
     else:
         response = Response(text)
-    response.content_type = pages.HTML
-    response.headers["Content-Security-Policy"] = pages.CSP
+    response.content_type = html_template.HTML
+    response.headers["Content-Security-Policy"] = html_template.CSP
     return _Draft(
         response, resolved.trail, listing.etag(resolved.cid, number), alt_etag=str(resolved.cid), is_cacheable=False
     )

@@ -18,7 +18,7 @@ from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.ipfs import blocks
 from p2pfs.gateway.ipfs.content_path import ContentPath, escaped
 from p2pfs.gateway.ipfs.file_names import display_name
-from p2pfs.gateway.ipfs.pages import STYLE, page
+from p2pfs.gateway.ipfs.html_template import STYLE, page
 
 ROWS_PER_PAGE = 1000
 """The number of entries per page."""

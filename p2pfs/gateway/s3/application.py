@@ -10,7 +10,7 @@ from typing import Any
 from p2pfs import errors
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.http import metrics
-from p2pfs.gateway.s3 import access, routing, xml_documents
+from p2pfs.gateway.s3 import authorization, routing, xml_documents
 from p2pfs.gateway.s3.addressing import VIRTUAL_HOST_HINT
 from p2pfs.gateway.s3.backend import Backend
 from p2pfs.gateway.s3.error_codes import S3Error
@@ -79,8 +79,8 @@ def _handle(request: S3Request) -> S3Response:
         routing.check_inputs(operation, request.query, request.headers)
     if operation.right:
         version_id = request.query.get("versionId", "")
-        access.authorize(request, operation.right, operation.action, request.bucket, request.key, version_id)
-        access.authorize_inputs(request, operation.action)
+        authorization.authorize(request, operation.right, operation.action, request.bucket, request.key, version_id)
+        authorization.authorize_inputs(request, operation.action)
     return operation.handler(request)
 
 

@@ -17,11 +17,11 @@ from p2pfs.core.meta import buckets, object_lock
 from p2pfs.core.meta.ledger import ABSENT, EXISTS, MAX_SEQ, Row, RowKey, Txn
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.ttl_cache import TtlCache
-from p2pfs.gateway.s3 import lock_documents, rows
-from p2pfs.gateway.s3.batching import SmallObjects
+from p2pfs.gateway.s3 import object_lock_xml, rows
 from p2pfs.gateway.s3.conditions import NO_CONDITIONS, DeleteConditions
 from p2pfs.gateway.s3.error_codes import S3Error
 from p2pfs.gateway.s3.rows import BucketInfo, Object, bucket_row_key, to_bucket, to_object, to_objects
+from p2pfs.gateway.s3.small_object_batching import SmallObjects
 from p2pfs.gateway.s3.transaction import BatchTransaction
 
 MAX_ATTEMPTS = 8
@@ -251,7 +251,7 @@ class Backend:
             return written
 
         def decide(bucket: BucketInfo, latest: Object | None) -> tuple[RowWrites, Object | None, Sequence[Object]]:
-            lock_documents.check_bucket(bucket, new.lock)
+            object_lock_xml.check_bucket(bucket, new.lock)
             if check is not None:
                 check(latest)
             older = functools.partial(self._noncurrent_rows, bucket, new.key)
@@ -297,7 +297,7 @@ class Backend:
             conditions.check(target)
             now_ms = self._node.confirmed_ms() if "until" in target.lock else 0
             if object_lock.is_locked(target.lock, now_ms, may_bypass):
-                raise lock_documents.denied("This version is locked: it cannot be removed", now_ms)
+                raise object_lock_xml.denied("This version is locked: it cannot be removed", now_ms)
             writes: RowWrites = [((target.row_key if is_latest else target.version_row_key)(bucket_name), None)]
             top = latest or next(iter(self.versions(bucket_name, key)), None)
             if top is not None and top.id != target.id:

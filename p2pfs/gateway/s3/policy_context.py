@@ -15,7 +15,7 @@ from werkzeug.wrappers import Request
 
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.http.proxies import source_addresses
-from p2pfs.gateway.s3 import acls, lock_documents, policies
+from p2pfs.gateway.s3 import acls, object_lock_xml, policies
 from p2pfs.gateway.s3.error_codes import S3Error
 from p2pfs.gateway.s3.policy_actions import LISTINGS
 from p2pfs.gateway.s3.policy_conditions import ACCOUNT_ARN, TAG_KEYS, Context
@@ -45,7 +45,7 @@ def global_value(name: str, request: Request, caller: str, node: NodeClient) -> 
     """Return the value of an `aws:` key other than SourceIp. `caller` is the access key, or empty if anonymous."""
     if name in ("aws:currenttime", "aws:epochtime"):
         now_ms = node.stamp_ms()
-        return lock_documents.format_date(now_ms) if name == "aws:currenttime" else str(now_ms // 1000)
+        return object_lock_xml.format_date(now_ms) if name == "aws:currenttime" else str(now_ms // 1000)
     return {
         "aws:securetransport": str(request.is_secure).lower(),
         "aws:username": caller or None, "aws:userid": caller or "anonymous",
@@ -119,17 +119,17 @@ class AccessCheck(NamedTuple):
         lock: Mapping[str, Any]
         if name == "object-lock-legal-hold":
             if self._is_put_to("legal-hold"):
-                return "ON" if lock_documents.read_hold(request.document()) else "OFF"
-            return request.headers.get(lock_documents.HOLD)
+                return "ON" if object_lock_xml.read_hold(request.document()) else "OFF"
+            return request.headers.get(object_lock_xml.HOLD)
         if self._is_put_to("retention"):
-            lock = lock_documents.read_retention(request.document(), now_ms)
+            lock = object_lock_xml.read_retention(request.document(), now_ms)
         else:
-            lock = lock_documents.from_headers(request.headers, now_ms)
+            lock = object_lock_xml.from_headers(request.headers, now_ms)
         if "mode" not in lock:
             return None
         return {
             "object-lock-mode": str(lock["mode"]),
-            "object-lock-retain-until-date": lock_documents.format_date(lock["until"]),
+            "object-lock-retain-until-date": object_lock_xml.format_date(lock["until"]),
             "object-lock-remaining-retention-days": str(math.ceil((lock["until"] - now_ms) / DAY_MS)),
         }[name]
 

@@ -15,7 +15,7 @@ from werkzeug.wrappers import Response
 
 from p2pfs import errors
 from p2pfs.client.answers import PinRow
-from p2pfs.client.parsing import to_plain
+from p2pfs.client.json_parsing import to_plain
 from p2pfs.core.auth.rights import ROLES, Right
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.meta.buckets import BUCKET, OBJECT, SCHEME, value_of

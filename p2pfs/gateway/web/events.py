@@ -11,8 +11,8 @@ from typing import Any
 from werkzeug.wrappers import Response
 
 from p2pfs import errors, green
-from p2pfs.client.parsing import to_plain
-from p2pfs.core.stats import STEP_S
+from p2pfs.client.json_parsing import to_plain
+from p2pfs.core.dashboard_stats import STEP_S
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.request_context import RequestContext
 

@@ -8,14 +8,14 @@ from collections.abc import Iterator
 from typing import Any
 
 from p2pfs import errors
-from p2pfs.core import restore
+from p2pfs.core import ledger_merge
+from p2pfs.core.ledger_merge import MAX_LOAD_ROWS
 from p2pfs.core.meta import ledger_dump
 from p2pfs.core.meta.ledger import Row, RowKey
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
-from p2pfs.core.restore import MAX_LOAD_ROWS
 from p2pfs.net.session import Session
-from p2pfs.node.handlers.objects import frozen_ledger
+from p2pfs.node.handlers.link_and_snapshot import frozen_ledger
 from p2pfs.node.handlers.restore_rows import RestoreItem, Restorer
 from p2pfs.node.handlers.services import Services
 from p2pfs.store.meta.ledger_reader import LedgerReader
@@ -46,10 +46,10 @@ def dump(services: Services, session: Session, line: Line) -> None:
 
 def _pages(services: Services, reader: LedgerReader) -> Iterator[list[Row]]:
     for (kind, bucket), usage in services.local.run(reader.usage_by_bucket).items():
-        if kind not in restore.EXPORTED_KINDS:
+        if kind not in ledger_merge.EXPORTED_KINDS:
             continue
-        cursor, count = RowKey(kind, bucket, "", restore.MIN_VERSION), 0
-        while page := services.local.run(reader.after, cursor, restore.PAGE_ROWS):
+        cursor, count = RowKey(kind, bucket, "", ledger_merge.MIN_VERSION), 0
+        while page := services.local.run(reader.after, cursor, ledger_merge.PAGE_ROWS):
             yield page
             cursor, count = page[-1].row_key, count + len(page)
         if count != usage.rows:
@@ -63,7 +63,7 @@ def load(services: Services, session: Session, line: Line) -> None:
     rows, history, force, is_partial = parse_load(session.body())
     services.ledger.prepare_import()
     items = [RestoreItem(row) for row in rows]
-    Restorer(services, session, restore.MergePolicy(force, force), history).apply(items, is_partial)
+    Restorer(services, session, ledger_merge.MergePolicy(force, force), history).apply(items, is_partial)
     session.reply(wire.dump_json({"rows": [item.result() for item in items]}))
 
 
@@ -77,8 +77,8 @@ def parse_load(body: bytes) -> tuple[list[Row], str, bool, bool]:
         raise errors.TooBig(f"LOAD has {len(raw_rows)} rows, at most {MAX_LOAD_ROWS}")
     rows = list(map(Row.from_wire, raw_rows))
     for row in rows:
-        restore.parse_value(row)
-        if restore.is_transient(row.row_key.kind):
+        ledger_merge.parse_value(row)
+        if ledger_merge.is_transient(row.row_key.kind):
             raise errors.ProtocolError(f"rows of the kind {row.row_key.kind[:40]!r} are not imported")
     return rows, displaced_history(request), force, is_partial
 
@@ -86,6 +86,6 @@ def parse_load(body: bytes) -> tuple[list[Row], str, bool, bool]:
 def displaced_history(request: dict[str, Any]) -> str:
     """Return the name of the history under which the request's displaced rows are kept. Raises ProtocolError."""
     name = request.get("displaced")
-    if not isinstance(name, str) or not re.fullmatch(f"{restore.DISPLACED}[0-9a-f]{{8}}", name):
-        raise errors.ProtocolError(f"displaced is {restore.DISPLACED} and 8 hex digits")
+    if not isinstance(name, str) or not re.fullmatch(f"{ledger_merge.DISPLACED}[0-9a-f]{{8}}", name):
+        raise errors.ProtocolError(f"displaced is {ledger_merge.DISPLACED} and 8 hex digits")
     return name

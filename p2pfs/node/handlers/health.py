@@ -24,7 +24,7 @@ from p2pfs.core.ipld.cid import CID
 from p2pfs.core.node_shortage import Shortage, find_shortage
 from p2pfs.core.protocol import wire
 from p2pfs.core.raft.group_view import LedgerReport, LedgerView, ledger_view, raft_from_wire
-from p2pfs.node.handlers.problems import own_problems
+from p2pfs.node.handlers.local_problems import own_problems
 from p2pfs.node.handlers.services import Services
 from p2pfs.node.members.peer import PeerClient
 

@@ -11,7 +11,7 @@ import re
 
 from p2pfs import green
 from p2pfs.node.handlers.health import local_faults
-from p2pfs.node.handlers.problems import is_catalog_incomplete
+from p2pfs.node.handlers.local_problems import is_catalog_incomplete
 from p2pfs.node.handlers.services import Services
 
 log = logging.getLogger(__name__)

@@ -7,7 +7,7 @@ import os
 import time
 
 from p2pfs import errors
-from p2pfs.config.kinds import is_wildcard
+from p2pfs.config.value_types import is_wildcard
 from p2pfs.core.auth import tokens
 from p2pfs.core.auth.rights import ROLES, Right
 from p2pfs.core.protocol import wire

@@ -8,17 +8,17 @@ from operator import methodcaller
 from typing import Any, NamedTuple
 
 from p2pfs import errors
-from p2pfs.core import restore
-from p2pfs.core.meta import conflicts
+from p2pfs.core import ledger_merge
+from p2pfs.core.ledger_merge import KEY, UPLOAD, MergePolicy, Scope
+from p2pfs.core.meta import ledger_conflicts
 from p2pfs.core.meta.buckets import BUCKET, OBJECT, PART, VERSION, value_of
 from p2pfs.core.meta.ledger import Row, RowKey, Txn
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
-from p2pfs.core.restore import KEY, UPLOAD, MergePolicy, Scope
 from p2pfs.net.session import Session
 from p2pfs.node.handlers.admin import find_member
 from p2pfs.node.handlers.backup import displaced_history
-from p2pfs.node.handlers.read import send_rows
+from p2pfs.node.handlers.read_requests import send_rows
 from p2pfs.node.handlers.restore_rows import RestoreItem, Restorer, submit
 from p2pfs.node.handlers.services import Services
 
@@ -28,7 +28,8 @@ _RESTORE_ORDER = (
     (BUCKET, False), (KEY, False), (KEY, True), (OBJECT, True), (VERSION, True), (OBJECT, False), (VERSION, False),
     (UPLOAD, False), (PART, False), (UPLOAD, True), (PART, True), (BUCKET, True),
 )
-"""Restore order, as (kind, is a removal). Buckets are created first and removed last; see `restore.plan_removal`."""
+"""Restore order, as (kind, is a removal). Buckets are created first and removed last; see `ledger_merge.plan_removal`.
+"""
 
 
 class ConflictsRequest(NamedTuple):
@@ -58,9 +59,9 @@ def handle_conflicts(services: Services, session: Session, line: Line) -> None:
     request = ConflictsRequest.parse(session.body())
     services.proposer.sync()
     groups = [
-        RowKey(kind, bucket, "", restore.MIN_VERSION)
+        RowKey(kind, bucket, "", ledger_merge.MIN_VERSION)
         for kind, bucket in services.raft_node.read(methodcaller("usage_by_bucket"))
-        if kind.startswith(conflicts.PREFIX) and request.history in ("", restore.history_name(RowKey(kind)))
+        if kind.startswith(ledger_conflicts.PREFIX) and request.history in ("", ledger_merge.history_name(RowKey(kind)))
     ]
     if request.do == "list":
         send_rows(session, (_describe(row) for page in _pages(services, groups, request.scope) for row in page))
@@ -72,14 +73,14 @@ def handle_conflicts(services: Services, session: Session, line: Line) -> None:
 
 def _pages(services: Services, groups: list[RowKey], scope: Scope) -> Iterator[list[Row]]:
     for cursor in groups:
-        while page := services.raft_node.read(methodcaller("after", cursor, restore.PAGE_ROWS)):
+        while page := services.raft_node.read(methodcaller("after", cursor, ledger_merge.PAGE_ROWS)):
             cursor = page[-1].row_key
-            if chosen := [row for row in page if scope.includes(conflicts.original_key(row.row_key))]:
+            if chosen := [row for row in page if scope.includes(ledger_conflicts.original_key(row.row_key))]:
                 yield chosen
 
 
 def _item(conflict: Row) -> RestoreItem:
-    return RestoreItem(conflict._replace(row_key=conflicts.original_key(conflict.row_key)), conflict)
+    return RestoreItem(conflict._replace(row_key=ledger_conflicts.original_key(conflict.row_key)), conflict)
 
 
 def _describe(conflict: Row) -> dict[str, Any]:
@@ -87,7 +88,7 @@ def _describe(conflict: Row) -> dict[str, Any]:
     item, value = _item(conflict), value_of(conflict)
     is_marker = item.row.row_key.kind == VERSION and "cid" not in value
     return {
-        **restore.describe(item.row), "history": restore.history_name(conflict.row_key),
+        **ledger_merge.describe(item.row), "history": ledger_merge.history_name(conflict.row_key),
         "change": "remove" if item.removed_seq is not None else "delete-marker" if is_marker else "write",
         "cid": value.get("cid"), "size": value.get("size", 0), "written": value["at"] / 1000 if "at" in value else None,
     }
@@ -97,11 +98,13 @@ def _restore(
     services: Services, session: Session, groups: list[RowKey], request: ConflictsRequest
 ) -> Iterator[list[RestoreItem]]:
     if not request.history:  # otherwise a repeated restore would undo the previous one
-        groups = [it for it in groups if not restore.history_name(it).startswith(restore.DISPLACED)]
+        groups = [it for it in groups if not ledger_merge.history_name(it).startswith(ledger_merge.DISPLACED)]
     restorer = Restorer(services, session, MergePolicy(True, request.force), request.displaced)
-    unknown = sorted({conflicts.original_key(it).kind for it in groups} - {kind for kind, _ in _RESTORE_ORDER})
+    unknown = sorted({ledger_conflicts.original_key(it).kind for it in groups} - {kind for kind, _ in _RESTORE_ORDER})
     for kind, is_removal in (*_RESTORE_ORDER, *((kind, it) for kind in unknown for it in (False, True))):
-        for page in _pages(services, [it for it in groups if conflicts.original_key(it).kind == kind], request.scope):
+        for page in _pages(
+            services, [it for it in groups if ledger_conflicts.original_key(it).kind == kind], request.scope
+        ):
             if items := [item for item in map(_item, page) if (item.removed_seq is not None) is is_removal]:
                 restorer.apply(items)
                 yield items
@@ -114,7 +117,7 @@ def _discard(
         items = list(map(_item, page))
         changes = [Txn(((row.row_key, None),), ((row.row_key, row.seq),)) for row in page]
         for item, outcome in zip(items, submit(services, changes), strict=True):
-            item.outcome = restore.UNCHANGED if isinstance(outcome, RowKey) else restore.DISCARDED
+            item.outcome = ledger_merge.UNCHANGED if isinstance(outcome, RowKey) else ledger_merge.DISCARDED
         log.info("discarded conflicts", extra={"rows": len(items)})
         yield items
 

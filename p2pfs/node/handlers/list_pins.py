@@ -18,9 +18,9 @@ from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net.server import Session
 from p2pfs.node.handlers import remove
-from p2pfs.node.handlers.read import pin_row
+from p2pfs.node.handlers.read_requests import pin_row
 from p2pfs.node.handlers.services import Services
-from p2pfs.node.meta.versions import check_pattern
+from p2pfs.node.meta.pin_versions import check_pattern
 
 MAX_PINS = 1000
 PAGE_BYTES = 1024 * 1024

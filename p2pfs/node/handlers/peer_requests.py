@@ -13,7 +13,7 @@ from p2pfs.net.stream import Stream
 from p2pfs.node.handlers.health import node_health
 from p2pfs.node.handlers.services import Services
 from p2pfs.node.meta.anti_entropy import format_digests
-from p2pfs.node.meta.catalog import BATCH
+from p2pfs.node.meta.replicated_catalog import BATCH
 
 MAX_HAVE_CIDS = 4096
 """Maximum number of CIDs in one HAVE."""

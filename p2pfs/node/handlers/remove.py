@@ -13,11 +13,11 @@ from p2pfs.core.meta.pins import Pin
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net.server import Session
-from p2pfs.node.handlers.commit import ensure_replicated, publish_pins, renew_leases
-from p2pfs.node.handlers.read import objects, resolver, send_rows
+from p2pfs.node.handlers.read_requests import objects, resolver, send_rows
+from p2pfs.node.handlers.replicate_and_pin import ensure_replicated, publish_pins, renew_leases
 from p2pfs.node.handlers.services import Services
 from p2pfs.node.handlers.store import new_ingest, run_ingest
-from p2pfs.node.meta import versions
+from p2pfs.node.meta import pin_versions
 
 GLOB_CHARS = frozenset("*?[")
 MAX_RESPONSE_BYTES = wire.MAX_MESSAGE // 2
@@ -78,7 +78,7 @@ def _remove(services: Services, request: RemoveRequest) -> Iterator[dict[str, An
         if not matches:
             raise
         for name in matches:
-            yield from _write_tombstones(services, request, versions.live(services.replicated_catalog, name))
+            yield from _write_tombstones(services, request, pin_versions.live(services.replicated_catalog, name))
         return
     if resolved.row_key is not None:
         name = f"{SCHEME}{resolved.row_key.bucket}/{resolved.row_key.key}"
@@ -91,7 +91,7 @@ def _remove(services: Services, request: RemoveRequest) -> Iterator[dict[str, An
     if resolved.path:
         raise errors.UsageError(f"{request.ref!r} is inside a root; only a root can be removed")
     if resolved.pin is not None and resolved.pin.name == request.ref:
-        yield from _write_tombstones(services, request, versions.live(services.replicated_catalog, request.ref))
+        yield from _write_tombstones(services, request, pin_versions.live(services.replicated_catalog, request.ref))
         return
     if request.keep_last:
         raise errors.UsageError(f"{request.ref!r} is one version; give a name to keep some of its versions")
@@ -108,7 +108,7 @@ def _matching_names(services: Services, request: RemoveRequest) -> list[str]:
         return []
     if replicated_catalog.run(replicated_catalog.catalog.find_removed, name=request.ref):
         return []  # `report[1]` was a name a moment ago: removing it twice must not remove `report1`
-    return list(versions.matching_names(replicated_catalog, request.ref))
+    return list(pin_versions.matching_names(replicated_catalog, request.ref))
 
 
 def _write_tombstones(services: Services, request: RemoveRequest, pins: Iterable[Pin]) -> Iterator[dict[str, Any]]:
@@ -120,7 +120,7 @@ def _write_tombstones(services: Services, request: RemoveRequest, pins: Iterable
     ]
     until = None
     if not request.dry_run:
-        versions.remove_versions(replicated_catalog, selected, services.cluster.id)
+        pin_versions.remove_versions(replicated_catalog, selected, services.cluster.id)
         until = replicated_catalog.now_ms() / 1000 + services.config.storage.gc_grace
     for pin in selected:
         yield {"cid": str(pin.cid), "name": pin.name, "size": pin.size, "created": pin.created, "until": until}
@@ -136,7 +136,7 @@ def restore(services: Services, session: Session, line: Line) -> None:
         renew_leases(services, ingest)
         publish_pins(services, ingest, [
             pin._replace(removed=False, origin=services.cluster.id, expires=None if pin.removed else pin.expires)
-            for pin in versions.in_original_order(services.replicated_catalog, records)
+            for pin in pin_versions.in_original_order(services.replicated_catalog, records)
         ], session.peer.rights)
     session.reply(wire.dump_json({"restored": [{"cid": str(pin.cid), "name": pin.name} for pin in records]}))
 
@@ -173,7 +173,7 @@ def _pin_to_restore(services: Services, ref: str) -> Pin:
         )
     else:
         removed = replicated_catalog.run(catalog.find_removed, name=ref)
-        if restorable := versions.newest_restorable(
+        if restorable := pin_versions.newest_restorable(
             removed, replicated_catalog.now_ms() / 1000 - services.config.storage.gc_grace
         ):
             return restorable

@@ -7,14 +7,14 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from p2pfs import errors
-from p2pfs.core import restore
-from p2pfs.core.meta import conflicts
+from p2pfs.core import ledger_merge
+from p2pfs.core.ledger_merge import MISSING, NOT_APPLIED, SKIPPED, MergePolicy, RestorePlan, RestoreTarget
+from p2pfs.core.meta import ledger_conflicts
 from p2pfs.core.meta.ledger import ABSENT, FULL, Row, RowKey, Txn
 from p2pfs.core.protocol import wire
-from p2pfs.core.restore import MISSING, NOT_APPLIED, SKIPPED, MergePolicy, RestorePlan, RestoreTarget
 from p2pfs.net.session import Session
 from p2pfs.node.handlers import access_keys
-from p2pfs.node.handlers.commit import ensure_all_replicated, renew_leases
+from p2pfs.node.handlers.replicate_and_pin import ensure_all_replicated, renew_leases
 from p2pfs.node.handlers.services import Services
 from p2pfs.node.handlers.store import new_ingest, run_ingest
 from p2pfs.node.meta.proposer import check_quota
@@ -44,12 +44,13 @@ class RestoreItem:
     @property
     def removed_seq(self) -> int | None:
         """The sequence number of the row to remove, or None if the item is not a removal."""
-        return None if self.conflict is None else conflicts.removed_seq(self.conflict)
+        return None if self.conflict is None else ledger_conflicts.removed_seq(self.conflict)
 
     def result(self) -> dict[str, str | int]:
         """Return the item's row in the response."""
         return {
-            **restore.describe(self.row), "outcome": self.outcome, "reason": self.reason, "displaced": self.displaced,
+            **ledger_merge.describe(self.row), "outcome": self.outcome, "reason": self.reason,
+            "displaced": self.displaced,
         }
 
 
@@ -88,14 +89,14 @@ class Restorer:
     def _prepare(self, item: RestoreItem) -> None:
         try:
             if item.removed_seq is None:
-                restore.check(item.row)
-                if item.row.row_key.kind == restore.KEY:
+                ledger_merge.check(item.row)
+                if item.row.row_key.kind == ledger_merge.KEY:
                     item.row = access_keys.reencrypted(self._services, item.row)
         except (errors.Malformed, errors.Refused) as error:
             item.outcome, item.reason = SKIPPED, str(error)
 
     def _ensure_replicated(self, ingest: Ingest, items: list[RestoreItem], is_partial: bool) -> None:
-        roots = [restore.content_cid(item.row) for item in items]
+        roots = [ledger_merge.content_cid(item.row) for item in items]
         if not any(roots):
             return
         incomplete = ensure_all_replicated(self._services, ingest, [root for root in dict.fromkeys(roots) if root])
@@ -114,8 +115,8 @@ class Restorer:
             if item.conflict is not None and table.row(item.conflict.row_key) != item.conflict:
                 return RestorePlan(SKIPPED, "somebody else has settled this conflict")
             if item.conflict is not None and (seq := item.removed_seq) is not None:
-                return restore.plan_removal(table, item.conflict, seq)
-            return restore.plan_write(table, item.row, self._policy)
+                return ledger_merge.plan_removal(table, item.conflict, seq)
+            return ledger_merge.plan_write(table, item.row, self._policy)
 
         return self._services.raft_node.read(lambda reader: [plan(reader, item) for item in items])
 
@@ -134,7 +135,7 @@ class Restorer:
             if not isinstance(outcome, RowKey):
                 item.outcome, item.reason, item.displaced = plan.outcome, plan.reason, len(self._preserved(item, plan))
                 if plan.displaced:
-                    log.info("%s %s", plan.outcome, restore.describe(item.row)["name"])
+                    log.info("%s %s", plan.outcome, ledger_merge.describe(item.row)["name"])
             elif outcome.kind == FULL:
                 item.outcome, item.reason = SKIPPED, "the bucket's quota is reached; see p2pfs-cli s3 quota"
             elif item.attempts == MAX_ATTEMPTS:
@@ -148,7 +149,7 @@ class Restorer:
             rows.append((item.conflict.row_key, None))
             preconditions.append((item.conflict.row_key, item.conflict.seq))
         for row in self._preserved(item, plan):
-            row_key = conflicts.conflict_key(self._history, row.row_key)
+            row_key = ledger_conflicts.conflict_key(self._history, row.row_key)
             rows.append((row_key, row.value))
             preconditions.append((row_key, ABSENT))
         return Txn(tuple(rows), tuple(preconditions), plan.change.empty)

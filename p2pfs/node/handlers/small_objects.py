@@ -6,8 +6,8 @@ from typing import Any
 
 from p2pfs import errors
 from p2pfs.core.ipld.cid import CID, RAW
+from p2pfs.core.ipld.import_profile import profile
 from p2pfs.core.ipld.multihash import multihash
-from p2pfs.core.ipld.profile import profile
 from p2pfs.core.meta.buckets import OBJECT, value_of
 from p2pfs.core.meta.ledger import MAX_VALUE_BYTES, RowKey, Txn
 from p2pfs.core.protocol import object_batch, wire

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from p2pfs import errors, green
-from p2pfs.core import stats
+from p2pfs.core import dashboard_stats
 from p2pfs.core.node_shortage import find_shortage
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net.server import Session
@@ -24,12 +24,12 @@ def shards(services: Services, session: Session, line: Line) -> None:
     results = [services.audit.shards]
     shortage = None
     if is_cluster_scope(line):
-        reported, unresponsive = query_peers(services, line.verb.name, stats.parse_shards)
+        reported, unresponsive = query_peers(services, line.verb.name, dashboard_stats.parse_shards)
         results += reported
         shortage = find_shortage(services.cluster.members(), unresponsive, services.config.cluster.replicas)
-    merged = stats.merge_shard_maps(results)
+    merged = dashboard_stats.merge_shard_maps(results)
     if shortage is not None:  # no shard is fully replicated then, even before the audits have recounted
-        merged = merged.replace(stats.HEALTHY, stats.DEGRADED)
+        merged = merged.replace(dashboard_stats.HEALTHY, dashboard_stats.DEGRADED)
     session.reply(merged.encode("ascii"))
 
 
@@ -37,8 +37,8 @@ def traffic(services: Services, session: Session, line: Line) -> None:
     """TRAFFIC: return the traffic of the last hour."""
     results = [services.traffic.samples()]
     if is_cluster_scope(line):
-        results += query_peers(services, line.verb.name, stats.parse_traffic)[0]
-    session.reply(stats.traffic_to_wire(stats.sum_traffic(results)))
+        results += query_peers(services, line.verb.name, dashboard_stats.parse_traffic)[0]
+    session.reply(dashboard_stats.traffic_to_wire(dashboard_stats.sum_traffic(results)))
 
 
 def is_cluster_scope(line: Line) -> bool:

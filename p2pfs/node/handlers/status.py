@@ -14,7 +14,7 @@ from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.dag import WalkedBlock
 from p2pfs.core.node_shortage import Shortage, find_shortage
 from p2pfs.node.handlers.health import cluster_health, query_health
-from p2pfs.node.handlers.problems import own_problems
+from p2pfs.node.handlers.local_problems import own_problems
 from p2pfs.node.handlers.services import Services
 from p2pfs.store.meta.catalog import RecordCounts
 from p2pfs.units import format_size

@@ -10,17 +10,17 @@ from typing import Any
 from p2pfs import errors
 from p2pfs.core.auth.rights import ROLES, Right
 from p2pfs.core.ipld.balanced import DagLink
-from p2pfs.core.ipld.profile import profile
+from p2pfs.core.ipld.import_profile import profile
 from p2pfs.core.meta.pins import Pin, check_name
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net.server import Session
 from p2pfs.node.handlers import store_expiry
-from p2pfs.node.handlers.commit import publish_pins, renew_leases
+from p2pfs.node.handlers.replicate_and_pin import publish_pins, renew_leases
 from p2pfs.node.handlers.services import Services
 from p2pfs.node.handlers.store_records import RecordParser
+from p2pfs.node.transfer.block_leases import interval_s
 from p2pfs.node.transfer.ingest import Ingest
-from p2pfs.node.transfer.leases import interval_s
 from p2pfs.node.transfer.progress import report_progress
 
 MAX_REPLICAS = 64

@@ -10,7 +10,7 @@ from p2pfs import errors, green
 from p2pfs.core.auth.rights import Right, denial_reason
 from p2pfs.node.handlers.services import Services
 from p2pfs.node.members.peer import PeerClient
-from p2pfs.node.meta import versions
+from p2pfs.node.meta import pin_versions
 
 OPTIONS: dict[str, type] = {"keep": int, "expires_s": float}
 """`prune_versions`: the number of versions of the name to keep, including the new one.
@@ -66,5 +66,5 @@ def _older_members(services: Services) -> str:
 
 def prune_versions(services: Services, name: str, count: int) -> None:
     """Remove all but the newest `count` versions of a name."""
-    older = islice(versions.live(services.replicated_catalog, name), count, None)
-    versions.remove_versions(services.replicated_catalog, list(older), services.cluster.id)
+    older = islice(pin_versions.live(services.replicated_catalog, name), count, None)
+    pin_versions.remove_versions(services.replicated_catalog, list(older), services.cluster.id)

@@ -11,12 +11,12 @@ from p2pfs.core.ipld.balanced import DagLink
 from p2pfs.core.ipld.directory import quote_name
 from p2pfs.core.ipld.unixfs import encode_attributes
 from p2pfs.core.protocol.wire import Line
+from p2pfs.local_tree import ReadFailed, stat_attributes
 from p2pfs.net.server import Session
 from p2pfs.node.transfer.buffers import Buffers
 from p2pfs.node.transfer.chunking import add_descriptor, add_live_descriptor, add_stream
 from p2pfs.node.transfer.ingest import Ingest, PendingDirectory
-from p2pfs.node.transfer.leaves import FileIngest
-from p2pfs.tree import ReadFailed, stat_attributes
+from p2pfs.node.transfer.leaf_ingest import FileIngest
 
 MAX_DEPTH = 512
 NON_ENTRY_RECORDS = ("PART", "LIVE", "META")

@@ -11,7 +11,7 @@ from p2pfs.core.placement import Candidate, Placement
 from p2pfs.core.swim.member import STATES, Member
 from p2pfs.core.swim.membership import Membership
 from p2pfs.node.members.peer import PeerClient
-from p2pfs.node.members.peers import Peers
+from p2pfs.node.members.peer_registry import Peers
 
 REPORT_TTL_S = 120.0
 """How long a member's report on its connectivity to this node stays valid. Every probe repeats the report."""

@@ -9,7 +9,7 @@ from itertools import islice
 from pathlib import Path
 
 from p2pfs import errors
-from p2pfs.core.meta import conflicts
+from p2pfs.core.meta import ledger_conflicts
 from p2pfs.core.meta.ledger import INCIDENT, Row, RowKey, Txn
 from p2pfs.node.meta.ledger_checks import LedgerChecks
 from p2pfs.node.meta.proposer import Proposer, check_quota
@@ -86,15 +86,15 @@ def _conflicts(
     reader: LedgerReader, discarded: SupersededLedger, rows: list[Row]
 ) -> Iterator[tuple[RowKey, str | None]]:
     """Yield the rows of a discarded history that the current one has neither as a row nor as a conflict."""
-    histories = {kind.split(":")[1] for kind, _ in reader.usage_by_bucket() if kind.startswith(conflicts.PREFIX)}
+    histories = {kind.split(":")[1] for kind, _ in reader.usage_by_bucket() if kind.startswith(ledger_conflicts.PREFIX)}
     for row in (row for row in rows if discarded.is_conflict(row, reader)):
         current, value = reader.row(row.row_key), row.value
-        if row.row_key.kind.startswith((conflicts.PREFIX, INCIDENT)):
+        if row.row_key.kind.startswith((ledger_conflicts.PREFIX, INCIDENT)):
             if value is not None and current is None:
                 yield row.row_key, value
             continue
         if value is None and current is not None and current.seq <= min(discarded.fork or row.seq, row.seq):
-            value = conflicts.removal_value(current.seq)
-        known = [current, *(reader.row(conflicts.conflict_key(history, row.row_key)) for history in histories)]
+            value = ledger_conflicts.removal_value(current.seq)
+        known = [current, *(reader.row(ledger_conflicts.conflict_key(history, row.row_key)) for history in histories)]
         if value is not None and all(it is None or it.value != value for it in known):
-            yield conflicts.conflict_key(discarded.history, row.row_key), value
+            yield ledger_conflicts.conflict_key(discarded.history, row.row_key), value

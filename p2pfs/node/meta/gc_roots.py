@@ -15,8 +15,8 @@ from p2pfs.core.ipld.cid import CID
 from p2pfs.core.meta.hlc import stamp_of
 from p2pfs.core.meta.ledger import MAX_SEQ, Row
 from p2pfs.core.meta.pins import Pin
-from p2pfs.node.meta.catalog import ReplicatedCatalog
 from p2pfs.node.meta.raft_node import RaftNode
+from p2pfs.node.meta.replicated_catalog import ReplicatedCatalog
 from p2pfs.store.meta.ledger_reader import DroppedContent
 
 ORIGIN = "ledger"

@@ -17,7 +17,7 @@ from p2pfs.node.meta.raft_node import RaftNode, now_s
 from p2pfs.node.meta.raft_transport import member_of
 from p2pfs.store.meta.ledger_reader import LedgerReader
 from p2pfs.store.meta.ledger_recovery import SMALL_BYTES
-from p2pfs.store.meta.raft_log import require_mounted
+from p2pfs.store.meta.raft_storage import require_mounted
 
 log = logging.getLogger(__name__)
 

@@ -22,7 +22,7 @@ from p2pfs.net.connection import Connection
 from p2pfs.node.members.peer import PeerClient
 from p2pfs.node.meta.raft_node import LedgerUpdate, RaftNode, now_s
 from p2pfs.node.meta.raft_transport import Abandoned, call_while, member_of
-from p2pfs.store.meta.raft_log import encode_command
+from p2pfs.store.meta.raft_storage import encode_command
 
 T = TypeVar("T")
 

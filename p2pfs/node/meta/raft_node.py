@@ -37,7 +37,7 @@ from p2pfs.node.members.cluster import Cluster
 from p2pfs.node.meta.raft_transport import SEND_S, RaftTransport, member_of
 from p2pfs.store.meta import ledger_recovery
 from p2pfs.store.meta.ledger_reader import LedgerReader, WriteResult
-from p2pfs.store.meta.raft_log import RaftStorage, encode_command
+from p2pfs.store.meta.raft_storage import RaftStorage, encode_command
 
 log = logging.getLogger(__name__)
 

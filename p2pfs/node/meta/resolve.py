@@ -13,10 +13,10 @@ from p2pfs.core.ipld.cid import CID, begins_with_cid
 from p2pfs.core.meta.buckets import SCHEME, is_bucket_name, split_name, value_of
 from p2pfs.core.meta.ledger import Row, RowKey
 from p2pfs.core.meta.pins import Pin
-from p2pfs.node.meta import versions
+from p2pfs.node.meta import pin_versions
 from p2pfs.node.meta.anti_entropy import AntiEntropy
-from p2pfs.node.meta.catalog import ReplicatedCatalog
-from p2pfs.node.meta.objects import Objects
+from p2pfs.node.meta.bucket_objects import Objects
+from p2pfs.node.meta.replicated_catalog import ReplicatedCatalog
 from p2pfs.node.transfer.fetch import Fetcher
 
 
@@ -75,7 +75,7 @@ class Resolver:
         try:
             return resolve(ref, self._replicated_catalog, self._fetcher, self._grace_s)
         except errors.NotFound:
-            was_pin = versions.restorable_until(self._replicated_catalog, ref, self._grace_s) is not None
+            was_pin = pin_versions.restorable_until(self._replicated_catalog, ref, self._grace_s) is not None
             if not was_pin and self._objects.has_bucket(split_name(ref)[0]):
                 return _from_object(ref, None)
             raise
@@ -164,7 +164,7 @@ def _restore_hint(parts: list[str], replicated_catalog: ReplicatedCatalog, grace
     """Return a hint on how to restore the removed pin that had this name or a prefix of this path, if any."""
     for count in range(len(parts), 0, -1):
         name = "/".join(parts[:count])
-        until_s = versions.restorable_until(replicated_catalog, name, grace_s)
+        until_s = pin_versions.restorable_until(replicated_catalog, name, grace_s)
         if until_s is not None:
             # Use UTC, because one node may serve users in several time zones.
             date = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(until_s))

@@ -9,11 +9,11 @@ import functools
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 
+from p2pfs.core.dashboard_stats import EMPTY, UNKNOWN
 from p2pfs.core.health import AuditCounts, total
 from p2pfs.core.ipld.multihash import Multihash
 from p2pfs.core.placement import SHARDS
-from p2pfs.core.repair.audit import LiveBlock, ShardView, is_counter
-from p2pfs.core.stats import EMPTY, UNKNOWN
+from p2pfs.core.repair.block_decisions import LiveBlock, ShardView, is_counter
 from p2pfs.node.members.cluster import Cluster
 from p2pfs.node.repair.audit_report import AuditReport
 from p2pfs.node.repair.garbage_collection import GcResult
@@ -21,7 +21,7 @@ from p2pfs.node.repair.replica_count import count_replicas, drop_surplus, sole_r
 from p2pfs.node.repair.resync_queue import PARTS, ZERO_AMOUNT, Amount, ResyncQueue, part_of
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.store.blocks.diff import Comparison, compare, compare_blocks
-from p2pfs.store.blocks.live_set import LiveTable
+from p2pfs.store.blocks.live_table import LiveTable
 
 BATCH_SIZE = 1024
 """The number of blocks to gather before querying the other members."""
@@ -55,7 +55,8 @@ class DiskDiff:
 
     @property
     def shards(self) -> str:
-        """The replication state of each shard (`core/stats.py`); unknown where another node is responsible."""
+        """The replication state of each shard (`core/dashboard_stats.py`); unknown where another node is responsible.
+        """
         return "".join(self._shards)
 
     @property

@@ -20,7 +20,7 @@ from p2pfs.node.repair.resync_queue import ZERO_AMOUNT, Amount, part_of
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.store import age_clock
 from p2pfs.store.blocks.base import BlockStat
-from p2pfs.store.blocks.live_set import LiveTable
+from p2pfs.store.blocks.live_table import LiveTable
 from p2pfs.store.meta.catalog import INCOMPLETE_KEY
 
 log = logging.getLogger(__name__)

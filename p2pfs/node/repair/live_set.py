@@ -9,7 +9,7 @@ from typing import NamedTuple
 from p2pfs import errors
 from p2pfs.core.ipld.multihash import Multihash
 from p2pfs.core.meta.pins import Pin
-from p2pfs.core.repair.audit import LiveBlock
+from p2pfs.core.repair.block_decisions import LiveBlock
 from p2pfs.node.meta.gc_roots import GcRoots
 from p2pfs.node.repair.audit_report import AuditReport
 from p2pfs.node.repair.low_replica_pins import LowReplicaPins
@@ -18,7 +18,7 @@ from p2pfs.node.repair.mark_cache import MarkCache
 from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.node.transfer.fetch import Fetcher
 from p2pfs.node.transfer.local_store import LocalStore
-from p2pfs.store.blocks.live_set import LiveTable
+from p2pfs.store.blocks.live_table import LiveTable
 
 MAX_MEMORY_BYTES = 8 * 1024 * 1024
 """Memory limit of the live set, about 200,000 blocks. The rest spills to files in `temp`."""

@@ -12,8 +12,8 @@ from typing import NamedTuple
 from p2pfs import green
 from p2pfs.core.ipld.multihash import Multihash
 from p2pfs.core.meta.pins import Pin
-from p2pfs.core.repair.audit import LiveBlock
 from p2pfs.core.repair.audit_schedule import MAX_PAUSE_S, PAUSE_FACTOR
+from p2pfs.core.repair.block_decisions import LiveBlock
 from p2pfs.node.meta.gc_roots import GcRoots
 from p2pfs.node.repair.mark import Marker
 from p2pfs.node.transfer.buffers import BufferPool

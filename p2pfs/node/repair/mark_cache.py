@@ -14,7 +14,7 @@ from p2pfs.core.meta.ledger import MAX_SEQ
 from p2pfs.node.meta.gc_roots import GcRoots
 from p2pfs.node.repair.mark import PAGE, Marker
 from p2pfs.node.transfer.local_store import LocalStore
-from p2pfs.store.blocks.live_set import Excerpt, LiveTable
+from p2pfs.store.blocks.live_table import Excerpt, LiveTable
 
 SEGMENT_BLOCKS = 20_000
 """Approximate blocks per segment, all of which are walked again if one row changes. A segment takes 4 KiB of memory."""

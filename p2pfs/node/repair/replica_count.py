@@ -8,13 +8,13 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import NamedTuple
 
 from p2pfs import metrics
+from p2pfs.core.dashboard_stats import UNKNOWN, shard_state
 from p2pfs.core.health import AuditCounts, total
 from p2pfs.core.ipld.multihash import Multihash, shard_of
-from p2pfs.core.repair.audit import LiveBlock, ShardView, count_group, may_drop, owners, target_replicas
-from p2pfs.core.stats import UNKNOWN, shard_state
+from p2pfs.core.repair.block_decisions import LiveBlock, ShardView, count_group, may_drop, owners, target_replicas
 from p2pfs.node.members.cluster import Cluster
 from p2pfs.node.repair.resync_queue import part_of
-from p2pfs.node.transfer.have import query_have
+from p2pfs.node.transfer.have_queries import query_have
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.store.blocks.base import BlockStat
 from p2pfs.store.blocks.diff import BlockGroup
@@ -84,7 +84,7 @@ class ReplicaCounts(NamedTuple):
     counts: dict[int, AuditCounts]
     lost: list[LiveBlock]
     shards: dict[int, str]
-    """The replication state of each shard that has such blocks (`core/stats.py`)."""
+    """The replication state of each shard that has such blocks (`core/dashboard_stats.py`)."""
     repairable: set[int]
     """The parts with under-replicated blocks for which another node is available."""
 

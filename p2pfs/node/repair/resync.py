@@ -9,14 +9,14 @@ from collections.abc import Callable
 from p2pfs import errors, green, metrics
 from p2pfs.core.ipld.cid import CID, DAG_PB, RAW
 from p2pfs.core.ipld.multihash import Multihash
-from p2pfs.core.repair.audit import LiveBlock
+from p2pfs.core.repair.block_decisions import LiveBlock
 from p2pfs.core.repair.rate_limit import RateLimit
 from p2pfs.node.repair.resync_queue import MAX_TRACKED_BLOCKS, ResyncQueue
 from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.node.transfer.fetch import Fetcher
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.node.transfer.replicate import Replicator
-from p2pfs.store.blocks.jobs import IngestedLeaf
+from p2pfs.store.blocks.io_jobs import IngestedLeaf
 
 log = logging.getLogger(__name__)
 

@@ -7,11 +7,11 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from p2pfs.core.ipld.multihash import Multihash, digest_of
-from p2pfs.core.repair.audit import LiveBlock
-from p2pfs.store.blocks.live_set import PARTITIONS
+from p2pfs.core.repair.block_decisions import LiveBlock
+from p2pfs.store.blocks.live_table import PARTITIONS
 
 PARTS = PARTITIONS
-"""The digest space is divided into parts by the first byte. They match the partitions of `store.blocks.live_set`."""
+"""The digest space is divided into parts by the first byte. They match the partitions of `store.blocks.live_table`."""
 MAX_TRACKED_BLOCKS = 50_000
 """The most blocks to track individually, about 15 MB. Further blocks are only counted until these are done."""
 

@@ -10,11 +10,11 @@ from p2pfs import errors, metrics
 from p2pfs.core.ipld.balanced import DagLink
 from p2pfs.core.ipld.chunker import Chunker
 from p2pfs.core.ipld.directory import quote_name
+from p2pfs.local_tree import ReadFailed, has_unsized_content, is_unchanged, read_stable
 from p2pfs.node.transfer.buffers import Buffers
-from p2pfs.node.transfer.leaves import FileIngest
+from p2pfs.node.transfer.leaf_ingest import FileIngest
 from p2pfs.sparse import hole_bytes
-from p2pfs.store.blocks.jobs import read_cuts
-from p2pfs.tree import ReadFailed, has_unsized_content, is_unchanged, read_stable
+from p2pfs.store.blocks.io_jobs import read_cuts
 
 
 def add_descriptor(file: FileIngest, fd: int, path: bytes) -> None:

@@ -15,15 +15,15 @@ from p2pfs import errors, green
 from p2pfs.core.ipld.balanced import INLINE_BYTES, BalancedLayout, Block, DagLink, small_file
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.directory import DirEntry, build_directory, build_symlink
+from p2pfs.core.ipld.import_profile import Profile
 from p2pfs.core.ipld.multihash import multihash
-from p2pfs.core.ipld.profile import Profile
+from p2pfs.node.transfer.block_leases import MAX_INTERVAL_S
 from p2pfs.node.transfer.buffers import SMALL, BufferPool
-from p2pfs.node.transfer.leases import MAX_INTERVAL_S
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.node.transfer.progress import Work
 from p2pfs.node.transfer.replicate import DedupPredictor, Replicas, Replicator
 from p2pfs.node.transfer.small_writes import SmallBlock, SmallWriteBatcher
-from p2pfs.store.blocks.jobs import IngestedLeaf
+from p2pfs.store.blocks.io_jobs import IngestedLeaf
 
 MAX_ROLLBACK_BLOCKS = 65536
 """New blocks that a store remembers per node, to roll them back if it runs out of space (64 GiB of leaves)."""

@@ -10,7 +10,7 @@ from p2pfs.batcher import Batcher
 from p2pfs.core.ipld.multihash import Multihash
 from p2pfs.node.transfer.buffers import SMALL
 from p2pfs.store.blocks.base import BlockStore, PutResult, Usage
-from p2pfs.store.blocks.jobs import IngestedLeaf, ingest_file_leaf, ingest_leaf, read_small
+from p2pfs.store.blocks.io_jobs import IngestedLeaf, ingest_file_leaf, ingest_leaf, read_small
 
 P = ParamSpec("P")
 T = TypeVar("T")

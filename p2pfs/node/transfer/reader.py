@@ -23,7 +23,7 @@ from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.node.transfer.progress import Work
 from p2pfs.node.transfer.read_ahead import Prefetch, ReadAhead
 from p2pfs.node.transfer.write_behind import WriteBehind
-from p2pfs.store.blocks.jobs import export_block, file_has_leaf, write_range
+from p2pfs.store.blocks.io_jobs import export_block, file_has_leaf, write_range
 from p2pfs.store.blocks.reflink import can_reflink
 
 READ_AHEAD = 8

@@ -20,12 +20,12 @@ from p2pfs.core.ipld.multihash import Multihash
 from p2pfs.core.protocol import block_batch
 from p2pfs.node.members.cluster import Cluster
 from p2pfs.node.members.peer import PeerClient
+from p2pfs.node.transfer.block_leases import LeaseRenewal
 from p2pfs.node.transfer.buffers import SMALL
-from p2pfs.node.transfer.have import query_have
-from p2pfs.node.transfer.leases import LeaseRenewal
+from p2pfs.node.transfer.have_queries import query_have
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.store.blocks.base import PutResult
-from p2pfs.store.blocks.jobs import IngestedLeaf
+from p2pfs.store.blocks.io_jobs import IngestedLeaf
 
 log = logging.getLogger(__name__)
 

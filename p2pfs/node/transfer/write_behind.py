@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from p2pfs.node.transfer.local_store import LocalStore
-from p2pfs.store.blocks.jobs import flush
+from p2pfs.store.blocks.io_jobs import flush
 
 FLUSH_BYTES = 16 * 1024 * 1024
 CACHED_BYTES = 256 * 1024 * 1024

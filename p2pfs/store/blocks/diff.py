@@ -1,7 +1,7 @@
 """Compares the blocks on disk with the live set, for one range of digests. Runs in a native thread.
 
-`core/repair/audit.py` decides what to do about each block. This module inspects the disk and collects those decisions.
-It changes nothing.
+`core/repair/block_decisions.py` decides what to do about each block. This module inspects the disk and collects those
+decisions. It changes nothing.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import NamedTuple
 
 from p2pfs.core.ipld.multihash import Multihash, shard_of
-from p2pfs.core.repair.audit import AuditAction, LiveBlock, ShardView, decide
+from p2pfs.core.repair.block_decisions import AuditAction, LiveBlock, ShardView, decide
 from p2pfs.store.blocks.base import BlockStat, BlockStore
 
 

@@ -24,7 +24,7 @@ from p2pfs.store.meta.ledger_reader import PURGED_KEY
 from p2pfs.store.meta.ledger_reserve import LedgerReserve
 from p2pfs.store.meta.ledger_salvage import SalvageReader
 from p2pfs.store.meta.ledger_schema import new_id
-from p2pfs.store.meta.raft_log import (
+from p2pfs.store.meta.raft_storage import (
     FINGERPRINT_KEY,
     PARTIAL_KEY,
     RaftStorage,

@@ -8,14 +8,14 @@ from pathlib import Path
 
 from p2pfs import errors
 from p2pfs.core.meta.ledger import Row
-from p2pfs.core.raft.history import last_common
+from p2pfs.core.raft.fork_detection import last_common
 from p2pfs.core.raft.log import AppliedState
 from p2pfs.store.datadir import disk_error
 from p2pfs.store.meta.catalog_schema import quarantine
 from p2pfs.store.meta.ledger_reader import LedgerReader
 from p2pfs.store.meta.ledger_recovery import DIVERGED_PREFIX
 from p2pfs.store.meta.ledger_salvage import SalvageReader
-from p2pfs.store.meta.raft_log import PARTIAL_KEY, entry_rows
+from p2pfs.store.meta.raft_storage import PARTIAL_KEY, entry_rows
 
 
 class SupersededLedger(SalvageReader):

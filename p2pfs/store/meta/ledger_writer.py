@@ -11,14 +11,15 @@ from itertools import chain
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from p2pfs.store.meta.sqlite_transaction import transaction
 from p2pfs.core.meta.ledger import MIN_VERSION, Overlay, Row, RowKey, Txn
 from p2pfs.core.meta.ledger_dump import DIGEST_MASK, row_checksum
 from p2pfs.core.raft.log import AppliedState
 from p2pfs.store import age_clock
 from p2pfs.store.meta import ledger_schema as schema
+from p2pfs.store.meta.bucket_quotas import Quotas
 from p2pfs.store.meta.ledger_reader import PURGED_KEY, STATEMENT_ROWS, DroppedContent, LedgerReader, WriteResult, values
 from p2pfs.store.meta.ledger_schema import KEY_COLUMNS, with_checksum
-from p2pfs.store.meta.quotas import Quotas
 
 DAY_MARKS_KEY = "marks"
 """A `meta` key: for each day, the applied seq at its start."""
@@ -51,14 +52,8 @@ class Ledger(LedgerReader):
         """Run the `with` block in a transaction. Unless it is synced, a power loss may undo it and later ones."""
         with self._errors():
             self._db.execute(f"PRAGMA synchronous = {'FULL' if is_synced else 'NORMAL'}")
-            self._db.execute("BEGIN IMMEDIATE")
-            try:
+            with transaction(self._db):
                 yield
-                self._db.execute("COMMIT")
-            except BaseException:
-                if self._db.in_transaction:
-                    self._db.execute("ROLLBACK")
-                raise
 
     def set_meta(self, meta: dict[str, str]) -> None:
         """Set metadata values. Call this inside `writing`."""

@@ -16,7 +16,7 @@ import pytest
 from devtools.harness.cluster import Cluster, Node, free_port, wait_until
 from devtools.harness.s3 import make_key
 from p2pfs import Client
-from p2pfs.core import stats
+from p2pfs.core import dashboard_stats
 from p2pfs.gateway.common.node_client import NodeClient as GatewayClient
 
 WAIT_S = 90.0
@@ -43,7 +43,7 @@ def assert_shortage_reported(node: Node) -> None:
     with GatewayClient(str(node.control)) as client:
         capacity = client.room()
         assert capacity.copies == 2 and capacity.fits > 1_000_000
-        assert stats.HEALTHY not in client.shards()
+        assert dashboard_stats.HEALTHY not in client.shards()
     for words in ["status"], ["top"], ["df"], ["explain", "file"]:
         text = node.cli(*words, check=False).stdout
         assert SHORTAGE in text and not re.search("to go|taken over|all fully replicated|nothing to do", text), text

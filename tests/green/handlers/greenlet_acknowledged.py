@@ -15,8 +15,8 @@ from hypothesis import settings
 from p2pfs.core.auth import rights
 from p2pfs.core.meta.pins import Pin
 from p2pfs.node.handlers import admin
-from p2pfs.node.handlers.commit import publish_pins
-from p2pfs.node.meta import catalog as meta_catalog
+from p2pfs.node.handlers.replicate_and_pin import publish_pins
+from p2pfs.node.meta import replicated_catalog as meta_catalog
 from tests.green.handlers.history import DAY_S, NAMES, ROOTS, History
 
 IS_RANDOMIZED = not settings.default.derandomize

@@ -9,10 +9,10 @@ from typing import Any, cast
 import pytest
 
 from p2pfs import errors, green
-from p2pfs.core import stats
+from p2pfs.core import dashboard_stats
+from p2pfs.core.dashboard_stats import HEALTHY, UNKNOWN, TrafficSample
 from p2pfs.core.placement import SHARDS
 from p2pfs.core.protocol import wire
-from p2pfs.core.stats import HEALTHY, UNKNOWN, TrafficSample
 from p2pfs.node.handlers import stats as handlers_stats
 from tests.green.world import ScriptedCluster
 
@@ -68,9 +68,11 @@ def test_shards_of_unresponsive_member_are_unknown(site: StatsHarness, how: Call
 
 
 def test_traffic_of_all_is_added_up(site: StatsHarness) -> None:
-    site.script("n0", lambda: stats.traffic_to_wire([TrafficSample(5, 5, 5, 5, 5), TrafficSample(2, 2, 2, 2, 2)]))
+    site.script(
+        "n0", lambda: dashboard_stats.traffic_to_wire([TrafficSample(5, 5, 5, 5, 5), TrafficSample(2, 2, 2, 2, 2)])
+    )
     site.script("n1", refuse)
-    assert stats.parse_traffic(site.request("TRAFFIC", "cluster")) == [
+    assert dashboard_stats.parse_traffic(site.request("TRAFFIC", "cluster")) == [
         TrafficSample(5, 5, 5, 5, 5),
         TrafficSample(3, 3, 3, 3, 3),
     ]

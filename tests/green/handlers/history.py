@@ -23,10 +23,10 @@ from p2pfs.core.raft.status import RaftStatus
 from p2pfs.core.swim.member import Member
 from p2pfs.node.handlers import peer_requests
 from p2pfs.node.handlers import remove as handlers_remove
-from p2pfs.node.handlers.commit import publish_pins
-from p2pfs.node.meta import versions
+from p2pfs.node.handlers.replicate_and_pin import publish_pins
+from p2pfs.node.meta import pin_versions
 from p2pfs.node.meta.anti_entropy import AntiEntropy
-from p2pfs.node.meta.catalog import ReplicatedCatalog
+from p2pfs.node.meta.replicated_catalog import ReplicatedCatalog
 from p2pfs.node.node import Node
 from p2pfs.node.repair.garbage_collection import GarbageCollector
 from p2pfs.store.meta.catalog import MAX_RECORDS
@@ -397,10 +397,16 @@ class History:
 
     def restore(self, id: str, ref: str) -> None:
         """Run RESTORE, assuming that all blocks are present."""
-        self._make(id, lambda: [
-            pin._replace(removed=False, origin=id, expires=None if pin.removed else pin.expires)
-            for pin in versions.in_original_order(self.nodes[id], handlers_remove.to_restore(self.services[id], ref))
-        ], False)
+        self._make(
+            id,
+            lambda: [
+                pin._replace(removed=False, origin=id, expires=None if pin.removed else pin.expires)
+                for pin in pin_versions.in_original_order(
+                    self.nodes[id], handlers_remove.to_restore(self.services[id], ref)
+                )
+            ],
+            False,
+        )
 
     def remove(self, id: str, ref: str) -> None:
         """Run UNPIN."""

@@ -23,7 +23,7 @@ from p2pfs.node.members import seeds as members_seeds
 from p2pfs.node.members.cluster import Cluster
 from p2pfs.node.members.gossip import MERGE_BATCH, Gossip
 from p2pfs.node.members.handshake import Caller
-from p2pfs.node.members.peers import Peers
+from p2pfs.node.members.peer_registry import Peers
 
 
 def no_connection() -> ssl.SSLContext:
@@ -146,7 +146,7 @@ def test_a_seed_that_answers_is_found_behind_many_that_are_silent(
         return connection, SimpleNamespace(id="other")
 
     monkeypatch.setattr(gossip.cluster.peers, "dial", dial)
-    monkeypatch.setattr(members_seeds, "STAGGER_S", 0.01, raising=False)
+    monkeypatch.setattr(members_seeds, "STAGGER_S", 0.01)
     seeds = (*(f"silent-{number}:1" for number in range(10)), "127.0.0.1:99")
     discovery = members_seeds.SeedDiscovery(gossip.cluster, seeds, lambda: b"", lambda body, id: received.append(id))  # type: ignore[arg-type, return-value]
     started = time.monotonic()

@@ -13,8 +13,8 @@ from p2pfs.core.meta.cluster_time import Checkpoint
 from p2pfs.core.meta.pins import Pin
 from p2pfs.node.meta import cluster_clock as clock_module
 from p2pfs.node.meta.anti_entropy import AntiEntropy
-from p2pfs.node.meta.catalog import ReplicatedCatalog
 from p2pfs.node.meta.cluster_clock import ClusterClock
+from p2pfs.node.meta.replicated_catalog import ReplicatedCatalog
 from p2pfs.store import age_clock
 from p2pfs.store.meta.catalog import Catalog
 from tests.green.world import ScriptedCluster

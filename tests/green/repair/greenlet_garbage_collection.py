@@ -12,7 +12,7 @@ from p2pfs.core.ipld.multihash import SHA2_256, Multihash, multihash
 from p2pfs.core.swim.membership import Member, Membership, SwimTiming
 from p2pfs.node.members.cluster import Cluster
 from p2pfs.node.members.handshake import Caller
-from p2pfs.node.members.peers import Peers
+from p2pfs.node.members.peer_registry import Peers
 from p2pfs.node.repair import garbage_collection
 from p2pfs.node.repair.garbage_collection import GarbageCollector, GcResult
 from p2pfs.node.repair.resync_queue import ZERO_AMOUNT, Amount

@@ -14,7 +14,7 @@ from p2pfs.core.ipld.cid import CID, DAG_PB, RAW
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.protocol import wire
-from p2pfs.core.repair.audit import LiveBlock
+from p2pfs.core.repair.block_decisions import LiveBlock
 from p2pfs.node.repair import live_set, mark
 from p2pfs.node.repair.audit_report import AuditReport
 from p2pfs.node.repair.live_set import LiveSet, LiveSetUpdate

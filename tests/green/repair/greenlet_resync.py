@@ -12,7 +12,7 @@ from p2pfs import errors, green
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.multihash import SHA2_256, Multihash, multihash
 from p2pfs.core.protocol import wire
-from p2pfs.core.repair.audit import LiveBlock
+from p2pfs.core.repair.block_decisions import LiveBlock
 from p2pfs.core.repair.rate_limit import RateLimit
 from p2pfs.node.repair import resync
 from p2pfs.node.repair.resync import Resync

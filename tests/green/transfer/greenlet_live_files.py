@@ -10,13 +10,13 @@ from pathlib import Path
 
 import pytest
 
-from p2pfs.core.ipld.profile import Profile
-from p2pfs.core.ipld.profile import profile as named
+from p2pfs.core.ipld.import_profile import Profile
+from p2pfs.core.ipld.import_profile import profile as named
 from p2pfs.core.ipld.unixfs import encode_attributes
+from p2pfs.local_tree import ReadFailed
 from p2pfs.node.transfer.chunking import add_live_descriptor
 from p2pfs.node.transfer.ingest import Ingest
-from p2pfs.node.transfer.leaves import FileIngest
-from p2pfs.tree import ReadFailed
+from p2pfs.node.transfer.leaf_ingest import FileIngest
 from tests.green.world import ScriptedCluster
 from tests.unit.core.dags import BlockDict, add_file
 

@@ -19,14 +19,14 @@ import pytest
 
 from p2pfs import errors, green
 from p2pfs.core.ipld.cid import CID, RAW
+from p2pfs.core.ipld.import_profile import Profile
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
-from p2pfs.core.ipld.profile import Profile
 from p2pfs.node.handlers.store import new_ingest
 from p2pfs.node.transfer import read_ahead, write_behind
 from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.node.transfer.chunking import add_descriptor, add_stream
 from p2pfs.node.transfer.ingest import Ingest
-from p2pfs.node.transfer.leaves import FileIngest
+from p2pfs.node.transfer.leaf_ingest import FileIngest
 from p2pfs.node.transfer.reader import FileDownload, Reader
 from p2pfs.node.transfer.replicate import MAX_HAVE_MISSES
 from tests.green.world import ScriptedCluster, block_owned_by_others, ignore_token

@@ -10,8 +10,8 @@ import pytest
 
 from p2pfs import Client
 from p2pfs.net import certificates, tls
+from tests.unit.cli.runner import Runner
 from tests.unit.client.fake_node import FakeNode
-from tests.unit.client.runner import Runner
 
 
 @pytest.fixture
@@ -33,14 +33,6 @@ def here(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     folder.mkdir()
     monkeypatch.chdir(folder)
     return folder
-
-
-@pytest.fixture
-def run(node: FakeNode, tmp_path: Path) -> Runner:
-    """Runs the CLI as a process in an empty directory."""
-    folder = tmp_path / "here"
-    folder.mkdir()
-    return Runner(node, folder)
 
 
 @pytest.fixture

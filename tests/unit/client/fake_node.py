@@ -20,7 +20,7 @@ from typing import Any, NamedTuple
 
 from p2pfs import errors
 from p2pfs.core.protocol import block_batch, wire
-from tests.unit.client import fake_upkeep
+from tests.unit.client import fake_maintenance
 
 WAIT_S = 60.0
 
@@ -146,8 +146,8 @@ class FakeNode:
         self.options: dict[str, Any] = {}
         self.removed: list[tuple[str, str]] = []
         """The (name, CID) of removed pins, oldest first."""
-        self.status: dict[str, Any] = copy.deepcopy(fake_upkeep.STATUS | fake_upkeep.AUDIT_STATUS)
-        self.responses = copy.deepcopy(fake_upkeep.RESPONSES)
+        self.status: dict[str, Any] = copy.deepcopy(fake_maintenance.STATUS | fake_maintenance.AUDIT_STATUS)
+        self.responses = copy.deepcopy(fake_maintenance.RESPONSES)
         """The final responses of the maintenance and access verbs."""
         self.hooks: dict[str, Callable[[FakeConnection, wire.Line], None]] = {}
         """Handlers that replace the default ones, by verb."""
@@ -446,7 +446,7 @@ class FakeNode:
         if not self.options.get("wait", True):
             conn.ok(self.responses[verb] | ({"is_done": False} if "is_done" in self.responses[verb] else {}))
             return
-        for step in fake_upkeep.STEPS[verb]:
+        for step in fake_maintenance.STEPS[verb]:
             conn.part(step)
         conn.ok(self.responses[verb] | {name: value for name, value in self.options.items() if name == "dry_run"})
 

@@ -17,7 +17,7 @@ from pathlib import Path
 import pytest
 
 from p2pfs import Client, config, errors
-from p2pfs.client import local_files
+from p2pfs.client import part_files
 from p2pfs.client.rpc import pool
 from p2pfs.core.protocol import wire
 from tests.unit.client.fake_node import ClientClosed, FakeConnection, FakeNode, Symlink, random_bytes, read_tree
@@ -186,7 +186,7 @@ def test_remote_transfers_are_inline(remote: tuple[FakeNode, Client], here: Path
     stored = client.store("f")
     assert node.trees[str(stored.cid)] == random_bytes(3 * MIB + 1)
     assert "FD" not in node.records
-    Path(local_files.part_path("g", str(stored.cid))).write_bytes(b"of an earlier try" * MIB)
+    Path(part_files.part_path("g", str(stored.cid))).write_bytes(b"of an earlier try" * MIB)
     client.get(stored.cid, "g")
     assert Path("g").read_bytes() == Path("f").read_bytes()
     tree = {b"a": random_bytes(70_000), b"b": {b"c": b"1", b"l": Symlink(b"c")}}

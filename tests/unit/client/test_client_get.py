@@ -17,7 +17,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from p2pfs import CID, Client, errors
-from p2pfs.client import local_files
+from p2pfs.client import part_files
 from p2pfs.client.download import file_writer
 from p2pfs.core.protocol import wire
 from tests.unit.client.fake_node import FakeConnection, FakeNode, Symlink, fake_cid, random_bytes, read_tree
@@ -58,7 +58,7 @@ def test_an_interrupted_get_leaves_a_part_and_continues(node: FakeNode, client: 
     node.fetch_limit = 60_000
     with pytest.raises(errors.Unreachable):
         client.get("f")
-    assert [name.endswith(local_files.PART_SUFFIX) for name in os.listdir()] == [True]
+    assert [name.endswith(part_files.PART_SUFFIX) for name in os.listdir()] == [True]
     node.fetch_limit = None
     client.get("f")
     assert 60_000 <= node.kept_bytes < 100_000
@@ -159,9 +159,9 @@ def test_a_get_that_fetched_nothing_leaves_nothing(node: FakeNode, client: Clien
 def test_two_gets_of_one_target_do_not_mix(
     node: FakeNode, client: Client, here: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(local_files, "LOCK_WAIT_S", 0.0)
+    monkeypatch.setattr(part_files, "LOCK_WAIT_S", 0.0)
     cid = node.put(b"content")
-    part = local_files.part_path("f", cid)
+    part = part_files.part_path("f", cid)
     with open(part, "wb") as other:
         fcntl.flock(other, fcntl.LOCK_EX)
         with pytest.raises(errors.Refused, match="another get"):
@@ -172,7 +172,7 @@ def test_two_gets_of_one_target_do_not_mix(
 def test_a_part_that_is_a_link_is_not_followed(node: FakeNode, client: Client, here: Path) -> None:
     cid = node.put(b"content")
     Path("victim").write_bytes(b"precious")
-    os.symlink("victim", local_files.part_path("f", cid))
+    os.symlink("victim", part_files.part_path("f", cid))
     with pytest.raises(errors.Refused, match="in the way"):
         client.get(cid, "f")
     assert Path("victim").read_bytes() == b"precious"
@@ -181,7 +181,7 @@ def test_a_part_that_is_a_link_is_not_followed(node: FakeNode, client: Client, h
 def test_hard_linked_part_file_is_not_written(node: FakeNode, client: Client, here: Path) -> None:
     cid = node.put(b"content")
     Path("finished").write_bytes(b"edited by its owner since")
-    os.link("finished", local_files.part_path("f", cid))
+    os.link("finished", part_files.part_path("f", cid))
     client.get(cid, "f")
     assert Path("finished").read_bytes() == b"edited by its owner since"
     assert Path("f").read_bytes() == b"content"
@@ -320,7 +320,7 @@ def test_paths_longer_than_path_max(
 def test_foreign_file_in_part_directory_is_rejected(node: FakeNode, client: Client, here: Path) -> None:
     cid = node.put({b"a": {b"b": random_bytes(70_000)}})
     for subdir in ("tree", "tree/a"):
-        part = Path(local_files.part_path("t", cid))
+        part = Path(part_files.part_path("t", cid))
         part.mkdir(mode=0o700, exist_ok=True)
         (part / subdir).mkdir(parents=True, exist_ok=True)
         (part / subdir / "more").write_bytes(b"nobody verified it")
@@ -337,7 +337,7 @@ def test_get_rechecks_part_after_waiting_for_lock(
     node: FakeNode, client: Client, here: Path, monkeypatch: pytest.MonkeyPatch, third: bool
 ) -> None:
     cid = node.put({b"f": random_bytes(70_000)})
-    part = local_files.part_path("t", cid)
+    part = part_files.part_path("t", cid)
     os.mkdir(part, 0o700)
     first = os.open(part, os.O_RDONLY)
     fcntl.flock(first, fcntl.LOCK_EX)
@@ -357,7 +357,7 @@ def test_get_rechecks_part_after_waiting_for_lock(
     os.rmdir(part)  # The first get finishes.
     held = -1
     if third:  # A third get has started with a new part directory.
-        monkeypatch.setattr(local_files, "LOCK_WAIT_S", 0.0)
+        monkeypatch.setattr(part_files, "LOCK_WAIT_S", 0.0)
         os.mkdir(part, 0o700)
         held = os.open(part, os.O_RDONLY)
         fcntl.flock(held, fcntl.LOCK_EX)
@@ -424,10 +424,10 @@ def test_file_larger_than_listed_is_fetched_singly(node: FakeNode, client: Clien
 )
 def test_default_name_cannot_escape_directory(ref: str, pins: list[str]) -> None:
     cid = CID.parse(fake_cid(b""))
-    name = local_files.name_for(ref, cid, pins)
-    assert local_files.is_safe_name(name)
+    name = part_files.name_for(ref, cid, pins)
+    assert part_files.is_safe_name(name)
     assert os.path.dirname(name) == ""
-    part = local_files.part_path(os.path.join("folder", name), str(cid))
+    part = part_files.part_path(os.path.join("folder", name), str(cid))
     assert os.path.dirname(part) == "folder"
     assert len(os.fsencode(os.path.basename(part))) <= 255
 
@@ -455,11 +455,11 @@ def test_sha256_mismatch_is_detected(
 @pytest.mark.parametrize("name", [".profile", "x/.ssh", "-rf"])
 def test_untrusted_pin_name_is_not_dotfile_or_option(name: str) -> None:
     cid = CID.parse(fake_cid(b""))
-    assert local_files.name_for(str(cid), cid, [name]) == str(cid)
-    assert local_files.name_for(str(cid), cid, [name, "photo"]) == "photo"
+    assert part_files.name_for(str(cid), cid, [name]) == str(cid)
+    assert part_files.name_for(str(cid), cid, [name, "photo"]) == "photo"
     assert (
-        local_files.name_for(name, cid, [name])
-        == local_files.name_for(f"{cid}/{name}", cid, [])
+        part_files.name_for(name, cid, [name])
+        == part_files.name_for(f"{cid}/{name}", cid, [])
         == name.rpartition("/")[2]
     )
 
@@ -488,7 +488,7 @@ def test_wrong_cid_in_response_is_rejected(node: FakeNode, client: Client, here:
 
 def test_get_waits_for_part_file_lock(node: FakeNode, client: Client, here: Path) -> None:
     cid = node.put(b"content")
-    part = os.open(local_files.part_path("f", cid), os.O_RDWR | os.O_CREAT)
+    part = os.open(part_files.part_path("f", cid), os.O_RDWR | os.O_CREAT)
     fcntl.flock(part, fcntl.LOCK_EX)
     timer = threading.Timer(0.1, os.close, [part])
     timer.start()

@@ -10,7 +10,7 @@ import pytest
 
 from p2pfs.client import answers, reports
 from p2pfs.client.extra_fields import ExtraFields
-from p2pfs.client.parsing import parse, to_plain
+from p2pfs.client.json_parsing import parse, to_plain
 
 
 class _Row(NamedTuple):

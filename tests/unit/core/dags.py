@@ -10,8 +10,8 @@ from p2pfs.core.ipld import dag, dagpb, unixfs
 from p2pfs.core.ipld.balanced import BalancedLayout, Block, DagLink
 from p2pfs.core.ipld.chunker import Chunker
 from p2pfs.core.ipld.cid import CID, DAG_PB, RAW
+from p2pfs.core.ipld.import_profile import Profile
 from p2pfs.core.ipld.multihash import SHA2_256, matches, multihash
-from p2pfs.core.ipld.profile import Profile
 
 
 class BlockDict:

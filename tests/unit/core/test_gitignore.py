@@ -12,7 +12,7 @@ import pytest
 
 from p2pfs import errors
 from p2pfs.core.gitignore import Patterns
-from p2pfs.tree import IGNORE_FILE, scan
+from p2pfs.local_tree import IGNORE_FILE, scan
 
 NAMES = ["a", "b", "ab", "a.c", "b.c", "build", "x y", "[z]", "é"]
 PARTS = ["a", "b", "*", "*.c", "**", "a*", "?.c", "build", "[ab]", "x y", "\\[z]", "é", "!a", "#x"]

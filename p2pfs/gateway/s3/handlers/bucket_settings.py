@@ -7,8 +7,8 @@ from typing import Any
 
 from p2pfs.core.auth.rights import Right
 from p2pfs.gateway.s3 import acls
-from p2pfs.gateway.s3.access import authorize, authorize_acl
 from p2pfs.gateway.s3.addressing import VIRTUAL_HOST_HINT, check_bucket
+from p2pfs.gateway.s3.authorization import authorize, authorize_acl
 from p2pfs.gateway.s3.error_codes import S3Error
 from p2pfs.gateway.s3.handlers.access_control import OWNERSHIP, read_ownership
 from p2pfs.gateway.s3.handlers.objects import MAX_OBJECT_TAGS, require_content, version_header, xml_response

@@ -9,7 +9,7 @@ from urllib.parse import unquote
 
 from p2pfs.core.auth.rights import Right
 from p2pfs.gateway.common.request_body import Upload
-from p2pfs.gateway.s3 import access, acls, checksums, sse_c
+from p2pfs.gateway.s3 import acls, authorization, checksums, sse_c
 from p2pfs.gateway.s3.addressing import check_key as check_key_length
 from p2pfs.gateway.s3.checksums import ALGORITHMS, COMPOSITE, encode
 from p2pfs.gateway.s3.conditions import check_read, write_check
@@ -64,7 +64,7 @@ def resolve_source(request: S3Request) -> tuple[CopySource, Object]:
         raise S3Error("InvalidRequest", f"A request with {SOURCE} must not have a body")
     if request.headers.get(SOURCE_OWNER, acls.OWNER_ID) != acls.OWNER_ID:
         raise S3Error("AccessDenied", f"{SOURCE_OWNER}: the owner of all buckets is {acls.OWNER_ID}")
-    access.authorize(request, Right.READ, "GetObject", *origin)
+    authorization.authorize(request, Right.READ, "GetObject", *origin)
     obj = request.backend.object(*origin)
     if not obj.cid:
         raise S3Error("InvalidRequest", "The source of a copy may not be a delete marker")
@@ -126,7 +126,7 @@ def copy(request: S3Request) -> S3Response:
     if replaces_tags:
         new = new.replace(tags=template.tags)
     else:
-        access.authorize_copied_tags(request, origin.bucket, obj, origin.version_id)
+        authorization.authorize_copied_tags(request, origin.bucket, obj, origin.version_id)
     if copies_data:
         new, sums = copy_range(request, obj, range(obj.length), new, key, algorithm if key is None else "")
         new = new.replace(sums=sums)

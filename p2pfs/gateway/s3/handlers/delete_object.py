@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 from p2pfs import errors
 from p2pfs.core.auth.rights import Right
 from p2pfs.gateway.common.node_client import NodeClient
-from p2pfs.gateway.s3 import access
+from p2pfs.gateway.s3 import authorization
 from p2pfs.gateway.s3.addressing import check_key
 from p2pfs.gateway.s3.backend import Backend, requested_version, version_row_keys
 from p2pfs.gateway.s3.conditions import NO_CONDITIONS, DeleteConditions
@@ -54,19 +54,19 @@ def delete(request: S3Request) -> S3Response:
 
 def _make_op(request: S3Request, key: str, version_id: str, conditions: DeleteConditions) -> DeleteOp:
     return DeleteOp(
-        key, version_id, conditions, bool(version_id) and access.may_bypass_governance(request, key, version_id)
+        key, version_id, conditions, bool(version_id) and authorization.may_bypass_governance(request, key, version_id)
     )
 
 
 def delete_many(request: S3Request) -> S3Response:
     """Handle DeleteObjects. Each entry is authorized separately, and succeeds or fails on its own."""
-    access.precheck(request, Right.STORE)
+    authorization.precheck(request, Right.STORE)
     deletion = read_delete(request.document())
     ops: dict[int, DeleteOp] = {}
     outcomes: dict[int, Outcome] = {}
     for index, entry in enumerate(deletion.objects):
         try:
-            access.authorize(
+            authorization.authorize(
                 request, Right.STORE, "DeleteObject", request.bucket, check_key(entry.key), entry.version_id
             )
             ops[index] = _make_op(

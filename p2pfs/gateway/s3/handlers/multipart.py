@@ -14,7 +14,7 @@ from urllib.parse import quote
 from werkzeug.http import parse_date
 
 from p2pfs.core.meta.ledger import ABSENT, EXISTS, RowKey, Txn
-from p2pfs.gateway.s3 import lock_documents, rows, sse_c
+from p2pfs.gateway.s3 import object_lock_xml, rows, sse_c
 from p2pfs.gateway.s3.acls import OWNER
 from p2pfs.gateway.s3.checksums import (
     ALGORITHM,
@@ -53,7 +53,7 @@ SIZE = "x-amz-mp-object-size"
 INITIATED = "x-amz-if-match-initiated-time"
 REPEATED_HEADERS = {
     "x-amz-meta-*": "meta", "x-amz-acl": "acl", "x-amz-storage-class": "storage", "x-amz-tagging": "tags",
-    lock_documents.MODE: "lock", lock_documents.UNTIL: "lock", lock_documents.HOLD: "lock",
+    object_lock_xml.MODE: "lock", object_lock_xml.UNTIL: "lock", object_lock_xml.HOLD: "lock",
 }
 """CreateMultipartUpload headers that some clients repeat in later requests, and the `Object` fields that they set."""
 
@@ -61,7 +61,7 @@ REPEATED_HEADERS = {
 def create(request: S3Request) -> S3Response:
     """Handle CreateMultipartUpload."""
     requested = parse_metadata(request, request.headers)
-    lock_documents.check_bucket(request.backend.bucket(request.bucket), requested.lock)
+    object_lock_xml.check_bucket(request.backend.bucket(request.bucket), requested.lock)
     sums = part_checksums.declared(request.headers)
     number, key = int.from_bytes(os.urandom(7), "big"), read_key(request.headers)
     upload = requested.replace(

@@ -14,7 +14,7 @@ from p2pfs.core.protocol.wire import MAX_SMALL
 from p2pfs.gateway.common.node_client import ChunkSource
 from p2pfs.gateway.common.request_body import Upload
 from p2pfs.gateway.http.streaming import RangeBody, Read
-from p2pfs.gateway.s3 import access, acls, lock_documents, rows, sse_c
+from p2pfs.gateway.s3 import acls, authorization, object_lock_xml, rows, sse_c
 from p2pfs.gateway.s3.checksums import ALGORITHMS, encode
 from p2pfs.gateway.s3.conditions import check_read, write_check
 from p2pfs.gateway.s3.error_codes import S3Error
@@ -112,14 +112,14 @@ def parse_metadata(request: S3Request, headers: Mapping[str, str]) -> Object:
     reject_managed_sse(headers)
     acl = acls.from_headers(headers)
     if acl:
-        access.authorize_acl(request, request.backend.bucket(request.bucket), acl)
+        authorization.authorize_acl(request, request.backend.bucket(request.bucket), acl)
     stored = {name: check_value(name, headers.get(key, "")) for key, name in STORED_HEADERS.items()}
     stored["Content-Encoding"] = stored_encoding(headers)
     return _BLANK.replace(
         headers={name: value for name, value in stored.items() if value},
         meta=_user_metadata(headers),
         tags=_tags(headers),
-        lock=lock_documents.from_headers(headers, request.node.stamp_ms()),
+        lock=object_lock_xml.from_headers(headers, request.node.stamp_ms()),
         acl=acl,
         storage=_storage_class(headers),
     )
@@ -177,13 +177,13 @@ def get(request: S3Request) -> S3Response:
         obj, data = request.backend.object(request.bucket, request.key, version_id), None
     else:
         obj, data = request.backend.read(request.bucket, request.key, request.method == "GET")
-    obj = access.redact(request, require_content(request, obj))
+    obj = authorization.redact(request, require_content(request, obj))
     key = read_key(request.headers)
     check_key(obj.seal, key)
     check_read(request.headers, obj)
     headers = {
         "Content-Type": "binary/octet-stream", **obj.headers, **obj.validators, "Accept-Ranges": "bytes",
-        **version_header(obj), **lock_documents.to_headers(obj.lock), **sse_c_headers(key),
+        **version_header(obj), **object_lock_xml.to_headers(obj.lock), **sse_c_headers(key),
         **_metadata_headers(obj.meta),
     }
     if obj.storage:

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from p2pfs.core.meta import object_lock
-from p2pfs.gateway.s3 import lock_documents
-from p2pfs.gateway.s3.access import may_bypass_governance
+from p2pfs.gateway.s3 import object_lock_xml
+from p2pfs.gateway.s3.authorization import may_bypass_governance
 from p2pfs.gateway.s3.error_codes import S3Error
 from p2pfs.gateway.s3.handlers.objects import require_content, xml_response
 from p2pfs.gateway.s3.request import S3Request
@@ -26,7 +26,7 @@ def configuration(request: S3Request) -> S3Response:
         ])
     if bucket.versioning != "Enabled":
         raise S3Error("InvalidBucketState", "Versioning must be 'Enabled' on the bucket to apply Object Lock")
-    request.backend.update_bucket(bucket, "versioning", lock=lock_documents.read_configuration(request.document()))
+    request.backend.update_bucket(bucket, "versioning", lock=object_lock_xml.read_configuration(request.document()))
     return S3Response(status=200)
 
 
@@ -37,15 +37,15 @@ def retention(request: S3Request) -> S3Response:
         if "mode" not in obj.lock:
             raise S3Error("NoSuchObjectLockConfiguration", Key=request.key)
         return xml_response("Retention", [
-            ("Mode", obj.lock["mode"]), ("RetainUntilDate", lock_documents.format_date(obj.lock["until"])),
+            ("Mode", obj.lock["mode"]), ("RetainUntilDate", object_lock_xml.format_date(obj.lock["until"])),
         ])
     now_ms = request.node.confirmed_ms()
     may_bypass = may_bypass_governance(request, request.key, request.query.get("versionId", ""))
-    requested = lock_documents.read_retention(request.document(), request.node.stamp_ms())
+    requested = object_lock_xml.read_retention(request.document(), request.node.stamp_ms())
 
     def update(current: Object) -> Object:
         if not object_lock.may_change_lock(current.lock, requested, now_ms, may_bypass):
-            raise lock_documents.denied("The retention of this version can only be extended", now_ms)
+            raise object_lock_xml.denied("The retention of this version can only be extended", now_ms)
         return current.replace(lock={**_select(current.lock, "hold"), **requested})
 
     request.backend.update_metadata(request.bucket, obj, update)
@@ -57,7 +57,7 @@ def legal_hold(request: S3Request) -> S3Response:
     obj = _lockable_version(request)
     if request.method == "GET":
         return xml_response("LegalHold", [("Status", "ON" if obj.lock.get("hold") else "OFF")])
-    hold = lock_documents.read_hold(request.document())
+    hold = object_lock_xml.read_hold(request.document())
     request.backend.update_metadata(
         request.bucket, obj, lambda it: it.replace(lock={**_select(it.lock, "mode", "until"), **hold})
     )
@@ -66,7 +66,7 @@ def legal_hold(request: S3Request) -> S3Response:
 
 def _lockable_version(request: S3Request) -> Object:
     """Return the requested version. Raises S3Error, for example if the bucket does not have Object Lock enabled."""
-    lock_documents.check_bucket(request.backend.bucket(request.bucket), {"hold": True})
+    object_lock_xml.check_bucket(request.backend.bucket(request.bucket), {"hold": True})
     return require_content(
         request, request.backend.object(request.bucket, request.key, request.query.get("versionId", ""))
     )

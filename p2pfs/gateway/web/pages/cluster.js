@@ -128,7 +128,7 @@ export function showPeers(peers) {
 }
 
 const BEING_MADE = "being repaired";
-// By the characters of SHARDS: see p2pfs/core/stats.py.
+// By the characters of SHARDS: see p2pfs/core/dashboard_stats.py.
 const KINDS = [
   ["unknown", "not known yet"], ["empty", "empty"], ["whole", "fully replicated"], ["below", BEING_MADE],
   ["single", "one replica left"], ["silent", "unreachable"], ["lost", "lost"],

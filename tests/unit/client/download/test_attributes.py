@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from p2pfs import Client, errors
-from p2pfs.client import local_files
+from p2pfs.client import part_files
 from p2pfs.client.download.attributes import NO_ATTRS, FileAttrs, parse_attrs
 from tests.unit.client.fake_node import FakeConnection, FakeNode, Symlink, random_bytes
 
@@ -87,7 +87,7 @@ def test_part_file_without_permissions_is_resumed(here: Path, monkeypatch: pytes
         return original(path, flags, *args, **kwargs)
 
     monkeypatch.setattr(os, "open", refuse)
-    with local_files.part_file("f") as fd:
+    with part_files.part_file("f") as fd:
         assert os.pread(fd, 9, 0) == b"1"
 
 

@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from p2pfs import Client, errors, tree
+from p2pfs import Client, errors, local_tree
 from p2pfs.client.upload.exclude import build_selection
 from p2pfs.core.file_selection import FileSelection
+from tests.unit.cli.runner import Runner
 from tests.unit.client.fake_node import FakeNode
-from tests.unit.client.runner import Runner
 
 
 @pytest.fixture
@@ -49,7 +49,9 @@ def test_files_of_patterns_are_read_as_people_save_them(home: Path, encoding: st
     (home / "übrig").touch()
     lines = home.parent / "lines"
     lines.write_bytes(f"# mine{end}*.o{end}cache/{end}übrig{end}".encode(encoding))
-    names = [event.name for event in tree.scan(home, build_selection(home, exclude_from=lines)) if event.kind == "file"]
+    names = [
+        event.name for event in local_tree.scan(home, build_selection(home, exclude_from=lines)) if event.kind == "file"
+    ]
     assert names == [b"notes.txt", b"main.c"]
 
 
@@ -89,7 +91,7 @@ def test_one_file_system_keeps_only_the_mount_point(home: Path, monkeypatch: pyt
 
     monkeypatch.setattr(os, "lstat", lambda path: on_other_device(lstat(path)))
     monkeypatch.setattr(os, "fstat", lambda fd: on_other_device(fstat(fd)))
-    events = tree.scan(home, FileSelection(one_file_system=True))
+    events = local_tree.scan(home, FileSelection(one_file_system=True))
     paths = {os.path.relpath(event.path, os.fsencode(home)) for event in events}
     assert b"cache" in paths
     assert b"cache/x" not in paths

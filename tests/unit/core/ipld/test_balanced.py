@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 
 from p2pfs.core.ipld import dagpb, unixfs
 from p2pfs.core.ipld.balanced import BalancedLayout, Block, DagLink
-from p2pfs.core.ipld.profile import Profile
+from p2pfs.core.ipld.import_profile import Profile
 from tests.unit.core.dags import raw
 
 

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from p2pfs import errors
 from p2pfs.core.ipld.chunker import Chunker, fixed_chunks
-from p2pfs.core.ipld.profile import CHUNKERS, MIB, Profile, profile
+from p2pfs.core.ipld.import_profile import CHUNKERS, MIB, Profile, profile
 from tests.unit.core.dags import BlockDict, add_file, content
 
 SMALL_CDC = Profile("fastcdc", 4096, 1024, 8192, is_fixed=False)

@@ -13,8 +13,8 @@ from p2pfs.core.ipld import dag, dagpb, unixfs
 from p2pfs.core.ipld.balanced import Block
 from p2pfs.core.ipld.cid import CID, DAG_PB, RAW
 from p2pfs.core.ipld.directory import DirEntry, build_directory, build_symlink
+from p2pfs.core.ipld.import_profile import Profile
 from p2pfs.core.ipld.multihash import IDENTITY, SHA2_256, multihash
-from p2pfs.core.ipld.profile import Profile
 from tests.unit.core.dags import BlockDict, add_file, content, file_node, node, raw
 
 SMALL = Profile(max_links=3).with_chunk(10)

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from p2pfs import errors
 from p2pfs.core.ipld import dag, dagpb
 from p2pfs.core.ipld.directory import DirEntry, build_directory, build_symlink, check_name
-from p2pfs.core.ipld.profile import HAMT_THRESHOLD_BYTES, Profile
+from p2pfs.core.ipld.import_profile import HAMT_THRESHOLD_BYTES, Profile
 from tests.unit.core.dags import BlockDict, raw
 
 LEAF = raw(b"x").cid

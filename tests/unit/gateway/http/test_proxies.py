@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from p2pfs import errors
-from p2pfs.config import kinds
+from p2pfs.config import value_types
 from p2pfs.gateway.http.proxies import MAX_HOPS, UNKNOWN, Proxies, source_addresses
 
-PROXIES = Proxies(kinds.NETWORKS.parse("10.0.0.0/24, ::1"))
+PROXIES = Proxies(value_types.NETWORKS.parse("10.0.0.0/24, ::1"))
 FOR, PROTO = "x-forwarded-for", "x-forwarded-proto"
 
 
@@ -49,4 +49,4 @@ def test_other_peers_keep_their_address_and_add_those_they_name(
 @pytest.mark.parametrize("text", ["localhost", "10.0.0.1/24", "0.0.0.0/0", "::/0", "10.0.0.1:80"])
 def test_the_option_takes_networks_only(text: str) -> None:
     with pytest.raises(errors.UsageError):
-        kinds.NETWORKS.parse(text)
+        value_types.NETWORKS.parse(text)

@@ -14,7 +14,7 @@ from p2pfs.core.raft.log import AppliedState, LogEntry
 from p2pfs.node.meta import orphaned_uploads
 from p2pfs.node.meta.lifecycle import DAY_MS, LifecycleWorker
 from p2pfs.store.datadir import prepare_data_dir
-from p2pfs.store.meta.raft_log import RaftStorage, encode_command
+from p2pfs.store.meta.raft_storage import RaftStorage, encode_command
 
 T = TypeVar("T")
 NOW = 1000 * DAY_MS

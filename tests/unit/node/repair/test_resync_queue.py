@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from p2pfs.core.ipld.multihash import SHA2_256, Multihash, multihash
-from p2pfs.core.repair.audit import LiveBlock
+from p2pfs.core.repair.block_decisions import LiveBlock
 from p2pfs.node.repair import resync_queue
 from p2pfs.node.repair.resync_queue import PARTS, ZERO_AMOUNT, Amount, ResyncQueue, part_of
 

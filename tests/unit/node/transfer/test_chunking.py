@@ -11,10 +11,10 @@ from typing import Any
 import pytest
 
 from p2pfs import errors
-from p2pfs.core.ipld.profile import profile
+from p2pfs.core.ipld.import_profile import profile
 from p2pfs.node.transfer import chunking
 from p2pfs.node.transfer.chunking import add_descriptor
-from p2pfs.store.blocks.jobs import read_range
+from p2pfs.store.blocks.io_jobs import read_range
 
 
 def new_file(run: Callable[..., Any] = lambda job, *args: job(*args)) -> Any:

@@ -17,7 +17,7 @@ from p2pfs.core.raft.log import AppliedState, LogEntry, PersistentState
 from p2pfs.store.datadir import prepare_data_dir
 from p2pfs.store.meta import ledger_reader
 from p2pfs.store.meta.ledger_reader import LedgerReader
-from p2pfs.store.meta.raft_log import RaftStorage, encode_command
+from p2pfs.store.meta.raft_storage import RaftStorage, encode_command
 
 DAY_MS = 24 * 3600 * 1000
 

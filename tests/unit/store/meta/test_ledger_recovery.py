@@ -20,7 +20,7 @@ from p2pfs.store.meta.catalog_schema import quarantine
 from p2pfs.store.meta.ledger_reader import LedgerReader
 from p2pfs.store.meta.ledger_recovery import open_ledger
 from p2pfs.store.meta.ledger_superseded import SupersededLedger
-from p2pfs.store.meta.raft_log import RaftStorage, encode_command
+from p2pfs.store.meta.raft_storage import RaftStorage, encode_command
 
 PAGE = 4096
 TERMS = (TermStart(1, 11),)

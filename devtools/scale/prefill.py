@@ -1,0 +1,116 @@
+"""Fills data directories directly with many blocks or pins. Blocks are not synced, since they serve only one run."""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+from devtools.bench.s3 import key_of
+from p2pfs.core.ipld.balanced import BalancedLayout, DagLink
+from p2pfs.core.ipld.cid import CID, RAW
+from p2pfs.core.ipld.import_profile import profile
+from p2pfs.core.ipld.multihash import SHA2_256, digest_of, multihash
+from p2pfs.core.meta.ledger import Row, RowKey
+from p2pfs.core.meta.pins import Pin
+from p2pfs.core.raft.log import LogEntry
+from p2pfs.gateway.s3.rows import OBJECT, Object
+from p2pfs.store.layout import SHARD_FOLDERS
+from p2pfs.store.meta.catalog import Catalog
+from p2pfs.store.meta.raft_storage import RaftStorage, encode_command
+
+LEAF_BYTES = 32
+CACHE_KIB = 1024 * 1024
+ROOTS = 10_000
+"""The number of distinct one-block files. Pins share them, so that a million pins do not need a million files."""
+
+
+def write_block(data_dir: Path, cid: CID, data: bytes) -> None:
+    """Write a block file. The shard directories must exist."""
+    name = digest_of(cid.multihash).hex()
+    fd = os.open(f"{data_dir}/blocks/{name[:3]}/{name}", os.O_WRONLY | os.O_CREAT, 0o440)
+    os.write(fd, data)
+    os.close(fd)
+
+
+def make_folders(data_dir: Path) -> None:
+    """Create the shard directories."""
+    for name in SHARD_FOLDERS:
+        (data_dir / "blocks" / name).mkdir(parents=True, exist_ok=True)
+
+
+def file_of(blocks: int) -> tuple[CID, Iterator[tuple[CID, bytes]]]:
+    """Return the root and all blocks, branches last, of a file with `blocks` small random leaves."""
+    chosen, layout = profile(), BalancedLayout(profile())
+    leaves = [os.urandom(LEAF_BYTES) for _ in range(blocks)]
+    names = [CID(RAW, multihash(chosen.hash_code, data)) for data in leaves]
+    branches = [branch for name, data in zip(names, leaves, strict=True)
+                for branch in layout.add(DagLink(name, len(data), len(data)))]
+    root, rest = layout.finish()
+    written = [(branch.cid, branch.data) for branch in [*branches, *rest]]
+    return root.cid, iter([*zip(names, leaves, strict=True), *written])
+
+
+def fill_blocks(data_dirs: list[Path], blocks: int, replicas: int) -> None:
+    """Write and pin one file of `blocks` leaves in each data directory."""
+    root, written = file_of(blocks)
+    for data_dir in data_dirs:
+        make_folders(data_dir)
+    for cid, data in written:
+        for data_dir in data_dirs:
+            write_block(data_dir, cid, data)
+    for data_dir in data_dirs:
+        add_pins(data_dir, [Pin(root, "many", blocks * LEAF_BYTES, None, replicas, blocks, *_times(0), "bench")])
+
+
+def fill_pins(data_dir: Path, pins: int) -> None:
+    """Add `pins` pins of small files."""
+    add_pins(data_dir, make_pins(pins, small_files(data_dir, min(ROOTS, pins))))
+
+
+def small_files(data_dir: Path, count: int) -> list[CID]:
+    """Write `count` single-block files and return their CIDs."""
+    make_folders(data_dir)
+    roots = []
+    for _ in range(count):
+        data = os.urandom(LEAF_BYTES)
+        roots.append(CID(RAW, multihash(SHA2_256, data)))
+        write_block(data_dir, roots[-1], data)
+    return roots
+
+
+def fill_objects(data_dir: Path, bucket: str, objects: int) -> None:
+    """Add small objects to a bucket of a stopped single node, a thousand per log entry."""
+    roots = small_files(data_dir, min(ROOTS, objects))
+    values = [Object("", 0, 1, 1, str(root), LEAF_BYTES, 1, etag="0" * 32).value() for root in roots]
+    ledger = RaftStorage(data_dir / "ledger.sqlite")
+    applied = ledger.applied
+    for first in range(0, objects, 1000):
+        applied = applied._replace(seq=applied.seq + 1)
+        rows = (Row(RowKey(OBJECT, bucket, key_of(it)), 0, values[it % ROOTS]) for it in range(first, first + 1000))
+        ledger.apply([LogEntry(applied.seq, applied.term, encode_command(rows))], applied)
+    ledger.close()
+
+
+def make_pins(count: int, roots: list[CID], first: int = 0) -> Iterator[Pin]:
+    """Yield pins of these roots, named like the files of a directory tree."""
+    for number in range(first, first + count):
+        root = roots[number % len(roots)]
+        name = f"some/folder/of-files/file-{number:07}.bin"
+        yield Pin(root, name, LEAF_BYTES, digest_of(root.multihash).hex(), 1, 1, *_times(number), "o" * 52)
+
+
+def add_pins(data_dir: Path, pins: Iterator[Pin] | list[Pin]) -> None:
+    """Add pins to the catalog of a stopped node."""
+    catalog = Catalog(data_dir / "catalog.sqlite")
+    catalog._db.execute("PRAGMA synchronous = OFF")
+    catalog._db.execute(f"PRAGMA cache_size = -{CACHE_KIB}")
+    catalog.merge(pins)
+    catalog.close()
+
+
+def _times(number: int) -> tuple[int, int]:
+    """Return a pin's creation time and HLC stamp."""
+    now_s = int(time.time())
+    return now_s, (now_s * 1000 << 16) + number

@@ -1,0 +1,110 @@
+"""Implements the backup and recovery commands: `s3 export`, `s3 import` and `ledger`."""
+
+from __future__ import annotations
+
+import functools
+import time
+from typing import TYPE_CHECKING
+
+from p2pfs.cli.context import Invocation, jsonable, plural, size
+
+if TYPE_CHECKING:
+    from p2pfs.client.backup.results import Merged, RowResult
+
+
+def export_buckets(call: Invocation) -> int:
+    """Back up all buckets. Exits with 1 if the backup is incomplete."""
+    with call.output.progress("export") as progress:
+        result = call.client.export_buckets(
+            call.options["BACKUP"], content=not call.options["--metadata-only"], keep=call.count("--keep"),
+            verify=call.options["--verify"], report=functools.partial(_show, call), progress=progress,
+        )
+    text = (
+        f"{result.path}: {plural(result.buckets, 'bucket')}, {plural(result.access_keys, 'access key')}, "
+        f"{plural(result.objects, 'object')}, {plural(result.versions, 'earlier version')}; {size(result.new_bytes)} "
+        "copied"
+    )
+    if result.removed_exports or result.removed_bytes:
+        text += f"; {plural(result.removed_exports, 'earlier export')} and {size(result.removed_bytes)} removed"
+    call.output.result(jsonable(result), text)
+    if result.missing:
+        call.output.finding(f"the backup is missing the content of {plural(result.missing, 'object')}")
+    for warning in result.warnings:
+        call.output.finding(warning)
+    return int(bool(result.missing or result.warnings))
+
+
+def import_buckets(call: Invocation) -> int:
+    """Import a backup. Exits with 1 if a row could not be written; newer data in the cluster is not a failure."""
+    with call.output.progress("import") as progress:
+        result = call.client.import_buckets(
+            call.options["BACKUP"], call.options["SCOPE"], force=call.options["--force"],
+            report=functools.partial(_show, call), progress=progress,
+        )
+    _summarize(call, result)
+    if result.ignored_lines:
+        call.output.finding(f"ignored {plural(result.ignored_lines, 'line')} after the last checkpoint")
+    if failed := result.skipped + result.missing:
+        call.output.finding(f"{plural(failed, 'row')} could not be imported; fix the cause, and import again")
+    return int(bool(failed))
+
+
+def ledger(call: Invocation) -> int:
+    """Run a `ledger` subcommand: manage conflicts, transfer leadership, or accept a loss of metadata."""
+    options, report = call.options, functools.partial(_show, call)
+    scope, history = options["SCOPE"], options["--history"]
+    if options["transfer-leader"]:
+        leader = call.client.transfer_leader(options["NODE"])
+        call.output.result(jsonable(leader), f"{leader.name} is the leader")
+    elif options["accept-loss"]:
+        accepted = call.client.accept_loss()
+        text = "buckets are open again, and blocks that no object refers to will be collected"
+        call.output.result({"accepted": accepted}, text if accepted else "no metadata is lost; nothing was changed")
+    elif options["discard"]:
+        _summarize(call, call.client.discard_conflicts(scope, history=history, report=report))
+    elif options["restore"]:
+        result = call.client.restore_conflicts(scope, history=history, force=options["--force"], report=report)
+        _summarize(call, result)
+        if remaining := result.kept + result.skipped + result.missing:
+            call.output.finding(f"{plural(remaining, 'conflict')} not restored; p2pfs-cli ledger conflicts lists them")
+            return 1
+    else:
+        _list_conflicts(call, scope, history)
+    return 0
+
+
+def _list_conflicts(call: Invocation, scope: str | None, history: str | None) -> None:
+    def date(seconds: float | None) -> str:
+        return "-" if seconds is None else time.strftime("%FT%TZ", time.gmtime(seconds))
+
+    call.output.rows(
+        (jsonable(conflict), "  ".join((
+            conflict.history, f"{conflict.change:13}", f"{conflict.kind:7}", f"{date(conflict.written):20}",
+            conflict.cid or "-", _versioned_name(conflict.name, conflict.version_id),
+        )))
+        for conflict in call.client.conflicts(scope, history=history)
+    )
+
+
+def _versioned_name(name: str, version_id: str) -> str:
+    return name if version_id in ("", "null") else f"{name} (version {version_id})"
+
+
+def _show(call: Invocation, row: RowResult) -> None:
+    """Print a row that needs attention. That includes a restored access key, which may have been removed on purpose."""
+    is_routine = row.outcome == "unchanged" or (row.outcome == "restored" and row.kind != "key")
+    if row.reason or not is_routine:
+        name = f"access key {row.name}" if row.kind == "key" else _versioned_name(row.name, row.version_id)
+        call.output.rows([(jsonable(row), f"{row.outcome}  {name}{': ' if row.reason else ''}{row.reason}")])
+
+
+def _summarize(call: Invocation, result: Merged) -> None:
+    from p2pfs.core.ledger_merge import OUTCOMES
+
+    counts = [f"{getattr(result, outcome)} {outcome}" for outcome in OUTCOMES if getattr(result, outcome)]
+    call.output.result(jsonable(result), ", ".join(counts) or "nothing to do")
+    if result.displaced:
+        call.output.finding(
+            f"what was replaced or removed is kept as {plural(result.displaced, 'conflict')}; after checking the "
+            f"result, run: p2pfs-cli ledger discard --history={result.displaced_history}"
+        )

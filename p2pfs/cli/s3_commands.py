@@ -1,0 +1,70 @@
+"""Implements the bucket commands: `s3 key`, `s3 quota`, `snapshot` and `ls s3://`."""
+
+from __future__ import annotations
+
+import time
+
+from p2pfs import units
+from p2pfs.cli.backup_commands import export_buckets, import_buckets
+from p2pfs.cli.context import Invocation, exact_bytes, jsonable, number, plural
+
+
+def s3(call: Invocation) -> int:
+    """Run an `s3` subcommand: create, list or remove access keys, manage a quota, or export or import a backup."""
+    if call.options["export"]:
+        return export_buckets(call)
+    if call.options["import"]:
+        return import_buckets(call)
+    if call.options["quota"]:
+        return _quota(call)
+    if call.options["new"]:
+        return _new_key(call)
+    if call.options["rm"]:
+        removed = call.client.remove_access_key(call.options["ACCESS_KEY"])
+        call.output.result(
+            jsonable(removed), f"{removed.access_key} is removed: all nodes will reject it within a few seconds"
+        )
+        return 0
+    call.output.table(("ACCESS KEY", "ROLE", "BUCKET", "MADE"), (
+        (jsonable(key), (key.access_key, key.role, key.bucket or "all", time.strftime("%F", time.gmtime(key.created))))
+        for key in call.client.access_keys()
+    ))
+    return 0
+
+
+def _quota(call: Invocation) -> int:
+    """Print a bucket's quota, after setting it if SIZE is given."""
+    text = call.options["SIZE"]
+    quota = 0 if text == "none" else None if text is None else units.parse_size(text)
+    bucket = call.client.bucket_quota(call.options["BUCKET"], quota)
+    limit = f"may hold {exact_bytes(bucket.quota)}" if bucket.quota else "has no quota"
+    call.output.result(jsonable(bucket), f"{bucket.name} {limit}, and holds {exact_bytes(bucket.bytes)}")
+    return 0
+
+
+def _new_key(call: Invocation) -> int:
+    """Create an access key and print it as environment variables for S3 clients. The secret is shown only once."""
+    key = call.client.new_access_key(role=call.options["--role"] or "store", bucket=call.options["--bucket"])
+    call.output.result(jsonable(key), f"AWS_ACCESS_KEY_ID={key.access_key}\nAWS_SECRET_ACCESS_KEY={key.secret_key}")
+    call.output.remark(
+        f"role {key.role}, {f'bucket {key.bucket}' if key.bucket else 'all buckets'}; the secret is shown once; "
+        f"p2pfs-cli s3 key rm {key.access_key} revokes it"
+    )
+    return 0
+
+
+def list_buckets(call: Invocation) -> int:
+    """List the buckets, each with its object count and the total size of all versions."""
+    call.output.table(("BUCKET", "OBJECTS", "BYTES"), (
+        (jsonable(bucket), (f"s3://{bucket.name}", number(bucket.objects), number(bucket.bytes)))
+        for bucket in call.client.buckets()
+    ))
+    return 0
+
+
+def snapshot(call: Invocation) -> int:
+    """Pin a snapshot of a bucket, and print its CID and name."""
+    pin = call.client.snapshot(call.options["BUCKET"])
+    call.output.result(jsonable(pin), f"{pin.cid}  {pin.name}")
+    call.output.remark(f"{plural(pin.objects, 'object')}, {exact_bytes(pin.size)}")
+    return 0

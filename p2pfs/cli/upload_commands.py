@@ -1,0 +1,174 @@
+"""Implements the upload commands `store` and `import`, and `id`, which only computes a CID."""
+
+from __future__ import annotations
+
+import contextlib
+import io
+import os
+import sys
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Any
+
+from p2pfs import errors
+from p2pfs.cli.context import Invocation, jsonable, number, plural, size
+from p2pfs.cli.output import mentions
+
+if TYPE_CHECKING:
+    from p2pfs.core.file_selection import SkippedEntry
+
+STDIN = "-"
+SKIPPED_EXIT = 10
+MAX_LISTED = 20
+"""Maximum number of skipped entries in text output."""
+
+
+def store(call: Invocation) -> int:
+    """Store each PATH separately, continuing with the others if one fails."""
+    name, paths = call.options["--name"], call.options["PATH"]
+    if name is not None and len(paths) > 1:
+        raise errors.UsageError("--name cannot be used with several PATHs")
+    replicas = call.count("--replicas")
+    preserve = True if call.options["--preserve"] else False if call.options["--no-preserve"] else None
+    warn_name_clashes(call, paths)
+    is_complete, lost = True, set[str]()
+
+    def store_path(path: str) -> None:
+        nonlocal is_complete
+        with call.output.progress(path) as progress, open_source(path) as source, resumable(call, path):
+            stored = call.client.store(
+                source, name=name, replicas=replicas, chunker=call.options["--chunker"], hash=call.options["--hash"],
+                dry_run=call.options["--dry-run"], encrypt=call.encrypt, progress=progress,
+                strict=bool(call.options["--strict"]), preserve=preserve, keep=call.count("--keep"),
+                expires_s=call.duration("--expires"), sha256=not call.options["--no-sha256"], **exclude_options(call),
+            )
+        call.output.result({**jsonable(stored), "path": path}, f"{stored.link or stored.cid}  {path}")
+        placement = f"{stored.replicas} replicas on {', '.join(stored.nodes)}" if stored.nodes else "nothing was stored"
+        new = f"{stored.new_blocks} of them new ({size(stored.new_bytes)})"
+        call.output.remark(f"{path}: {stored.blocks} blocks, {new}; {placement}")
+        is_complete &= report_skipped(call, path, stored.left_out)
+        lost.update(stored.lost)
+
+    code = for_each_path(call, paths, store_path)
+    if lost:
+        kinds = " or ".join(sorted(lost))
+        hint = "this is preserved only inside a directory" if preserve else "--preserve keeps it"
+        call.output.remark(f"some files are {kinds}, which they will not be when you get them back; {hint}")
+    return code or (0 if is_complete else SKIPPED_EXIT)
+
+
+@contextlib.contextmanager
+def resumable(call: Invocation, path: str) -> Iterator[None]:
+    """On Ctrl-C, note that the store can be resumed. Encrypted ones cannot, because each gets a new key."""
+    try:
+        yield
+    except KeyboardInterrupt as error:
+        if path != STDIN and not call.encrypt:
+            error.add_note(f"{path}: run the same command again to resume")
+        raise
+
+
+def warn_name_clashes(call: Invocation, paths: list[str]) -> None:
+    """Warn if several PATHs get the same name and so become versions of each other. Raises UsageError with --keep."""
+    from p2pfs.local_tree import base_name
+
+    by_name: dict[str, dict[str, str]] = {}
+    for path in paths if len(paths) > 1 and not call.encrypt else ():
+        with contextlib.suppress(errors.NotFound, OSError):  # the store itself reports these
+            by_name.setdefault(os.fsdecode(base_name(os.fsencode(path))), {})[os.path.realpath(path)] = path
+    for name, same_name in by_name.items():
+        if len(same_name) > 1:
+            clash = f"{' and '.join(same_name.values())} get the same name, {name}"
+            if call.options["--keep"] is not None:
+                raise errors.UsageError(f"{clash}, and --keep would remove one for the other; store each with a --name")
+            call.output.finding(f"{clash}: it refers to the last of them; to keep them apart, store each with a --name")
+
+
+def report_skipped(call: Invocation, path: str, skipped: list[SkippedEntry]) -> bool:
+    """Report skipped and changed entries. Returns True if there are none other than special files."""
+    notable = [entry for entry in skipped if entry.kind != "special"]
+    for entry in notable[:MAX_LISTED]:
+        call.output.finding(entry.reason)
+    if len(notable) > MAX_LISTED:
+        call.output.finding(f"{path}: {plural(len(notable) - MAX_LISTED, 'more like this')}; --json lists all")
+    if special := len(skipped) - len(notable):
+        call.output.remark(f"{path}: left out {plural(special, 'socket, FIFO or device')}")
+    if notable:
+        changed = sum(entry.kind == "changed" for entry in notable)
+        suffix = f", and {changed} that changed meanwhile" if changed else ""
+        call.output.finding(f"{path}: done, with {len(notable) - changed} left out{suffix}")
+    return not notable
+
+
+@contextlib.contextmanager
+def open_source(path: str) -> Iterator[str | io.FileIO]:
+    """Yield the path unchanged, or for `-` standard input, unbuffered so that nothing is read ahead."""
+    if path != STDIN:
+        yield path
+        return
+    if sys.stdin is None:
+        raise errors.UsageError("standard input is closed, and - reads it; give it a file or a pipe")
+    from p2pfs.client.part_files import local_errors
+
+    with io.FileIO(sys.stdin.fileno(), closefd=False) as stdin, local_errors("standard input"):
+        yield stdin
+
+
+def exclude_options(call: Invocation) -> dict[str, Any]:
+    """Return the exclusion options as keyword arguments for `Client.store` and `exclude.choose`."""
+    return {
+        "exclude": call.options["--exclude"] or (), "exclude_from": call.options["--exclude-from"] or (),
+        "one_file_system": bool(call.options["--one-file-system"]),
+    }
+
+
+def for_each_path(call: Invocation, paths: list[str], action: Callable[[str], None]) -> int:
+    """Call `one` for every path, continuing after errors, and return the highest exit code."""
+    exit_code = 0
+    for path in paths:
+        try:
+            with call.deadline():
+                action(path)
+        except errors.P2pfsError as error:
+            is_named = len(paths) == 1 or mentions(error, path)
+            call.output.error(error if is_named else type(error)(f"{path}: {error}"))
+            exit_code = max(exit_code, error.exit_code)
+    return exit_code
+
+
+def import_car(call: Invocation) -> int:
+    """Import a CAR file and print its roots."""
+    path = call.options["FILE"]
+    with call.output.progress(path) as progress, open_source(path) as source:
+        imported = call.client.import_car(
+            source, name=call.options["--name"], replicas=call.count("--replicas"), progress=progress
+        )
+    if call.output.is_json:
+        call.output.result(jsonable(imported), "")
+    else:
+        call.output.rows((jsonable(root), f"{root.cid}  {number(root.size)}  {root.name}") for root in imported.roots)
+    for root in imported.roots:
+        if not root.pinned:
+            call.output.remark(f"{root.cid}: not pinned, the CAR holds only part of it")
+    return 0
+
+
+def id_(call: Invocation) -> int:
+    """Compute and print CIDs locally, without a node."""
+    from p2pfs.client.upload.exclude import build_selection
+    from p2pfs.compute_cid import identify
+    from p2pfs.core.ipld.import_profile import profile
+
+    chosen = {key: call.options[f"--{key}"] for key in ("chunker", "hash") if call.options[f"--{key}"] is not None}
+    dag_profile = profile(**chosen)
+
+    is_complete = True
+
+    def identify_path(path: str) -> None:
+        nonlocal is_complete
+        with open_source(path) as source:
+            selection = build_selection(source, strict=False, **exclude_options(call))
+            result = identify(source, dag_profile, selection=selection)
+        call.output.result({"cid": str(result.cid), "size": result.size, "path": path}, f"{result.cid}  {path}")
+        is_complete &= report_skipped(call, path, selection.skipped)
+
+    return for_each_path(call, call.options["PATH"], identify_path) or (0 if is_complete else SKIPPED_EXIT)

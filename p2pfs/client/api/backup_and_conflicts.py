@@ -1,0 +1,115 @@
+"""Client methods that back up and restore buckets, and resolve conflicts in the ledger."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from typing import Any, NamedTuple
+
+from p2pfs import errors
+from p2pfs.client.answers import OnProgress
+from p2pfs.client.api.base import ClientBase
+from p2pfs.client.argument_checks import checks_arguments
+from p2pfs.client.backup.results import Conflict, Exported, LeaderInfo, Merged, OnRow, RowResult
+from p2pfs.client.json_parsing import parse, parse_line
+from p2pfs.client.part_files import local_errors, local_path
+from p2pfs.core.protocol import wire
+
+
+@checks_arguments
+class RecoveryApi(ClientBase):
+    """Backup and recovery, which need the admin role. A `scope` is `s3://BUCKET` or `s3://BUCKET/PREFIX`."""
+
+    def export_buckets(
+        self, path: str | os.PathLike[str], *, content: bool = True, keep: int | None = None, verify: bool = False,
+        report: OnRow | None = None, progress: OnProgress | None = None,
+    ) -> Exported:
+        """Write a point-in-time backup of buckets, settings, access keys, objects and versions to a directory.
+
+        Only blocks that are missing from it are copied. With `verify`, existing blocks are hashed and replaced if
+        corrupt. Without `content`, no blocks are copied. Earlier exports are kept, unless `keep` limits their number
+        (including this one). `report` is called for each object whose content the cluster cannot provide. Raises
+        Refused if the directory contains other files.
+        """
+        from p2pfs.client.backup import exporter
+        from p2pfs.client.backup.directory_layout import BackupFolder
+
+        if keep is not None and keep < 1:
+            raise errors.UsageError("keep must be 1 or more")
+        if verify and not content:
+            raise errors.UsageError("an export of metadata alone has no blocks to verify")
+        folder = BackupFolder(local_path(path))
+        with local_errors(target=folder.path):
+            return exporter.export(
+                self._calls, self._deadline(), folder, content=bool(content), keep=keep, verify=bool(verify),
+                report=report, progress=progress,
+            )
+
+    def import_buckets(
+        self, path: str | os.PathLike[str], scope: str | None = None, *, force: bool = False,
+        report: OnRow | None = None, progress: OnProgress | None = None,
+    ) -> Merged:
+        """Merge a backup into the cluster, from its directory, one of its dumps or a stopped node's data directory.
+
+        The import deletes nothing and can be repeated. Newer objects and differing settings are replaced only with
+        `force`, and then become conflicts; locked versions are never replaced. `report` receives the outcome of each
+        row. A damaged dump raises Corrupt or Malformed before anything is changed.
+        """
+        from p2pfs.client.backup.importer import Importer
+        from p2pfs.core.ledger_merge import Scope
+
+        name, parsed_scope = local_path(path), Scope.parse(scope or "")
+        with local_errors(target=name):
+            return Importer(self._calls, self._deadline(), name, report, progress).run(parsed_scope, bool(force))
+
+    def conflicts(self, scope: str | None = None, *, history: str | None = None) -> Iterator[Conflict]:
+        """Stream acknowledged changes that only a discarded ledger history had, and rows displaced by a restore."""
+        return (parse(Conflict, row) for row in self._conflicts("list", scope, history))
+
+    def restore_conflicts(
+        self, scope: str | None = None, *, history: str | None = None, force: bool = False,
+        report: OnRow | None = None,
+    ) -> Merged:
+        """Apply conflicts to the buckets. Newer objects are replaced only with `force`; locked versions never are.
+
+        Replaced or removed rows become conflicts in turn, which are restored only if `history` names them.
+        """
+        return self._settle("restore", scope, history, bool(force), report)
+
+    def discard_conflicts(
+        self, scope: str | None = None, *, history: str | None = None, report: OnRow | None = None
+    ) -> Merged:
+        """Discard conflicts permanently, so that their blocks are garbage-collected."""
+        return self._settle("discard", scope, history, False, report)
+
+    def transfer_leader(self, member: str | None = None) -> LeaderInfo:
+        """Transfer Raft leadership to a voter given by name or ID, or by default to any other voter."""
+        request = wire.dump_json({"member": member or ""})
+        return parse_line(LeaderInfo, self._calls.body(self._deadline(), "LEADER", request))
+
+    def accept_loss(self) -> bool:
+        """Accept the loss of metadata: buckets become available again, and unreferenced blocks are collected.
+
+        Returns False if nothing was lost.
+        """
+        return parse(_Accepted, self._calls.object(self._deadline(), "ACCEPTLOSS")).accepted
+
+    def _settle(self, action: str, scope: str | None, history: str | None, force: bool, report: OnRow | None) -> Merged:
+        from p2pfs.client.backup.importer import OutcomeCounter
+
+        counter = OutcomeCounter(report)
+        for row in self._conflicts(action, scope, history, force=force, displaced=counter.history):
+            counter.add(parse(RowResult, row))
+        return counter.total()
+
+    def _conflicts(
+        self, action: str, scope: str | None, history: str | None, **options: object
+    ) -> Iterator[dict[str, Any]]:
+        request = wire.dump_json({"do": action, "scope": scope or "", "history": history or "", **options})
+        for part in self._calls.stream(self._deadline(), "CONFLICTS", body=request):
+            if part.endswith(b"\n"):  # other parts report progress
+                yield from (wire.parse_json(line, dict) for line in part.splitlines())
+
+
+class _Accepted(NamedTuple):
+    accepted: bool

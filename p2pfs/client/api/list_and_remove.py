@@ -1,0 +1,230 @@
+"""Client methods that list, inspect, remove and restore stored content."""
+
+from __future__ import annotations
+
+import glob
+from collections.abc import Generator, Iterator
+from typing import Any, TypeVar
+
+from p2pfs import errors
+from p2pfs.client.answers import (
+    Bucket,
+    Entry,
+    Explanation,
+    Listed,
+    PinRow,
+    Placement,
+    Removed,
+    Repinned,
+    Restored,
+    Room,
+    Snapshot,
+    Stat,
+    Unpinned,
+    Version,
+)
+from p2pfs.client.api.base import ClientBase
+from p2pfs.client.argument_checks import Ref, checks_arguments, ref_text
+from p2pfs.client.json_parsing import parse, parse_line
+from p2pfs.client.rpc.calls import Answers
+from p2pfs.client.rpc.deadline import Deadline
+from p2pfs.core.meta.buckets import SCHEME
+from p2pfs.core.protocol import wire
+from p2pfs.crypt import is_link
+
+FIRST_PAGE_ROWS, PAGE = 100, 1000
+"""Rows per request. The first page is small, so that a long listing starts to appear immediately."""
+Row = TypeVar("Row", bound=tuple[Any, ...])
+
+
+def is_pattern(ref: str) -> bool:
+    """Return whether the REF contains glob characters."""
+    return not {*"*?["}.isdisjoint(ref)
+
+
+@checks_arguments
+class NamesApi(ClientBase):
+    """Operations on pins, versions, directories and buckets."""
+
+    def ls(self, ref: Ref) -> Answers[Entry, bytes]:
+        """Stream the entries of a directory. Raises UsageError if the REF is not a directory.
+
+        For `s3://BUCKET/PREFIX`, list the objects with that prefix under their full keys.
+        """
+        ref = ref_text(ref)
+        if ref == SCHEME:
+            raise errors.UsageError(f"{SCHEME} names no bucket; use buckets() to list them")
+        if is_link(ref):
+            return Answers(self._encrypted(ref).ls())
+        return self._calls.rows(self._deadline(), Entry, "LIST", ref)
+
+    def buckets(self) -> Answers[Bucket, bytes]:
+        """Stream all buckets, ordered by name."""
+        return self._calls.rows(self._deadline(), Bucket, "LIST", SCHEME)
+
+    def pins(self, *, pattern: str | None = None) -> Answers[PinRow, Any]:
+        """Stream all pins, or those whose names match the glob `pattern`, newest first."""
+        if pattern is None:
+            return self._calls.rows(self._deadline(), PinRow, "PINS")
+        return Answers(self._pages(PinRow, {"pattern": pattern}))
+
+    def names(self, *, pattern: str | None = None) -> Answers[Listed, None]:
+        """Stream the newest version of each name, and all unnamed pins, newest first."""
+        return Answers(self._pages(Listed, {"newest": True, "pattern": pattern}))
+
+    def complete(self, start: str) -> list[str]:
+        """Return up to a thousand names that begin with `start`, plus the last such name.
+
+        The common prefix of the result is therefore that of all matching names.
+        """
+        # An older node understands only `pattern`, and responds with pins.
+        request = {"limit": PAGE, "begins": start, "newest": True, "pattern": f"{glob.escape(start)}*"}
+        response = wire.parse_json(self._calls.body(self._deadline(), "PAGE", wire.dump_json(request)), dict)
+        names, pins = response.get("names"), response.get("pins", [])
+        if names is None and isinstance(pins, list):
+            return [parse(Listed, row).name for row in pins]
+        if not isinstance(names, list) or not all(isinstance(name, str) for name in names):
+            raise errors.ProtocolError("an answer to PAGE has no names")
+        return names
+
+    def history(self, name: str) -> Answers[Listed, None]:
+        """Stream the versions of a name, newest first, then its restorable removed versions. Raises NotFound."""
+        def source() -> Generator[Listed, None, None]:
+            has_rows = False
+            for request in ({"name": name}, {"name": name, "removed": True}):
+                for row in self._pages(Listed, request):
+                    if (row.until is not None) == ("removed" in request):  # older nodes ignore "removed"
+                        has_rows = True
+                        yield row
+            if not has_rows:
+                raise errors.NotFound(f"no pin is called {name[:200]!r}, and no removed one can be restored")
+
+        return Answers(source())
+
+    def removed(self, *, pattern: str | None = None) -> Answers[Listed, None]:
+        """Stream the removed names that can be restored, most recently removed first.
+
+        Each row is the version that `restore` would recover first. `pattern` filters the names by a glob. Objects in
+        buckets are not included.
+        """
+        return Answers(self._removed({"pattern": pattern}))
+
+    def _removed(self, request: dict[str, Any]) -> Generator[Listed, None, None]:
+        for row in self._pages(Listed, {**request, "removed": True}):
+            if row.until is None:
+                raise errors.UnknownVerb("the node is of an older version, which cannot list removed names; upgrade it")
+            yield row
+
+    def _pages(self, row_type: type[Row], request: dict[str, Any]) -> Generator[Row, None, None]:
+        """Yield the rows of successive PAGE requests."""
+        deadline, after, limit = self._deadline(), None, FIRST_PAGE_ROWS
+        while True:
+            body = wire.dump_json({"limit": limit, "after": after, **request})
+            response = wire.parse_json(self._calls.body(deadline, "PAGE", body), dict)
+            rows, after = response.get("pins"), response.get("next")
+            if not isinstance(rows, list):
+                raise errors.ProtocolError("an answer to PAGE has no pins")
+            for row in rows:
+                if request.get("pattern") is not None and "versions" not in row:
+                    raise errors.UnknownVerb("the node is of an older version, without pattern support; upgrade it")
+                yield parse(row_type, row)
+            if after is None:
+                return
+            limit = PAGE
+
+    def versions(self, name: str) -> Answers[Version, bytes]:
+        """Stream the pins of a name, newest first, with the data that each shares with its predecessor.
+
+        Raises NotFound.
+        """
+        return self._calls.rows(self._deadline(), Version, "VERSIONS", name)
+
+    def stat(self, ref: Ref) -> Stat:
+        """Return information about a root or a path inside it."""
+        ref = ref_text(ref)
+        if is_link(ref):
+            return self._encrypted(ref).stat()
+        return parse(Stat, self._calls.object(self._deadline(), "STAT", ref))
+
+    def room(self) -> Room:
+        """Return the cluster's used and free space, and the space still taken by removed files."""
+        try:
+            return parse(Room, self._calls.object(self._deadline(), "ROOM", "cluster"))
+        except errors.UnknownVerb:
+            raise errors.UnknownVerb("the node is of an older version without ROOM; upgrade it") from None
+
+    def explain(self, ref: Ref) -> Answers[Placement, Explanation]:
+        """Stream the intended and actual placement of each block. `.end` is the summary."""
+        return self._calls.explain(self._deadline(), self._node_ref(ref))
+
+    def remove(
+        self, ref: Ref, *, keep_last: int = 0, older_than_s: float = 0, dry_run: bool = False, patterns: bool = False
+    ) -> list[Removed]:
+        """Remove all versions of a name (returned newest first), all pins of a CID, or an object.
+
+        The `keep_last` newest versions are kept, and so are those stored less than `older_than_s` ago. With `patterns`,
+        a REF that matches no name is tried as a glob, such as `logs/*`. Raises NotFound.
+        """
+        node_ref = self._node_ref(ref)
+        if not (keep_last or older_than_s or dry_run):
+            try:
+                return parse(Unpinned, self._calls.object(self._deadline(), "UNPIN", node_ref)).removed
+            except errors.NotFound:
+                if not (patterns and is_pattern(node_ref)):
+                    raise
+        request = {
+            "ref": node_ref, "keep_last": int(keep_last), "older_than_s": float(older_than_s), "dry_run": bool(dry_run),
+            "patterns": bool(patterns),
+        }
+        return list(self._rows(Removed, "REMOVE", request))
+
+    def _rows(self, row_type: type[Row], verb: str, request: dict[str, Any]) -> Iterator[Row]:
+        """Send a request with JSON options and yield its JSON lines as `row_type`."""
+        try:
+            for part in self._calls.stream(self._deadline(), verb, body=wire.dump_json(request)):
+                yield from (parse_line(row_type, line) for line in part.splitlines())
+        except errors.UnknownVerb:
+            raise errors.UnknownVerb(f"the node is of an older version without {verb}; upgrade it") from None
+
+    def snapshot(self, bucket: str) -> Snapshot:
+        """Pin a bucket's current contents as a directory named `BUCKET@DATE`. No data is copied.
+
+        Raises NotFound, and Refused if a key is not a valid path.
+        """
+        return self._calls.parts(self._deadline(), Snapshot, "SNAPSHOT", bucket).end
+
+    def restore(self, ref: Ref, *, dry_run: bool = False, patterns: bool = False) -> list[Restored]:
+        """Undo `remove` while the blocks still exist, and replicate those that are under-replicated.
+
+        For a name, the newest removed version is restored. With `patterns`, a REF that matches no name is tried as a
+        glob over removed names (see `removed`). Raises NotFound if nothing was removed or blocks are gone, the latter
+        only after all other names are restored. Also raises TooFewNodes.
+        """
+        node_ref, deadline = self._node_ref(ref), self._deadline()
+        try:
+            if dry_run:
+                return [Restored(row.cid, row.name) for row in self._removed({"ref": node_ref})]
+            return self._restore(deadline, node_ref)
+        except errors.NotFound:
+            removed = (
+                [row for row in self.removed(pattern=node_ref) if row.name] if patterns and is_pattern(node_ref) else []
+            )
+            if not removed:
+                raise
+        if dry_run:
+            return [Restored(row.cid, row.name) for row in removed]
+        restored: list[Restored] = []
+        failures: list[errors.NotFound] = []
+        for row in removed:
+            try:
+                restored += self._restore(deadline, row.name)
+            except errors.NotFound as error:  # its blocks are gone, but other names may still be restorable
+                failures.append(error)
+        if failures:
+            raise errors.NotFound(
+                f"{len(restored)} of {len(removed)} names were restored; first failure: {failures[0]}"
+            )
+        return restored
+
+    def _restore(self, deadline: Deadline, ref: str) -> list[Restored]:
+        return self._calls.parts(deadline, Repinned, "RESTORE", ref).end.restored

@@ -1,0 +1,48 @@
+"""Creates client credentials for `--tls-dir` with GRANT. The key stays local, and the node signs the certificate."""
+
+from __future__ import annotations
+
+import os
+import shutil
+
+from p2pfs import errors
+from p2pfs.client.json_parsing import parse
+from p2pfs.client.part_files import local_errors
+from p2pfs.client.reports import Granted, Signed
+from p2pfs.client.rpc.calls import Calls
+from p2pfs.client.rpc.deadline import Deadline
+from p2pfs.core.protocol import wire
+
+
+def grant(calls: Calls, deadline: Deadline, name: str, role: str, seconds: int, folder: str) -> Granted:
+    """Create a private `folder` with ca.pem, cert.pem and key.pem. On failure it is removed again.
+
+    Raises Refused if it exists, NotFound if its parent does not, and the errors of GRANT.
+    """
+    from p2pfs.net import certificates  # imported late: other commands do not need `cryptography`
+
+    with local_errors(folder):
+        if os.path.lexists(folder):
+            raise errors.Refused(f"{folder} exists; name a folder that does not")
+        os.mkdir(folder, 0o700)
+    try:
+        key = certificates.new_key()
+        request = certificates.make_csr(certificates.load_key(key)).decode("ascii")
+        options = {"name": name, "role": role, "seconds": seconds, "request": request}
+        response = calls.body(deadline, "GRANT", wire.dump_json(options))
+        signed = parse(Signed, wire.parse_json(response, dict))
+        with local_errors(folder):
+            _write(os.path.join(folder, "key.pem"), key)
+            _write(os.path.join(folder, "cert.pem"), signed.certificate.encode("ascii", "replace"))
+            _write(os.path.join(folder, "ca.pem"), signed.ca.encode("ascii", "replace"))
+    except BaseException:
+        shutil.rmtree(folder, ignore_errors=True)
+        raise
+    return Granted(signed.id, signed.name, signed.role, signed.expires, folder)
+
+
+def _write(path: str, data: bytes) -> None:
+    with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
+        file.write(data)
+        file.flush()
+        os.fsync(file.fileno())

@@ -1,0 +1,165 @@
+"""Turns the nodes' diagnostics into findings with advice, for `doctor` and other programs."""
+
+from __future__ import annotations
+
+import collections
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+from p2pfs import errors
+from p2pfs.client.json_parsing import parse, parse_line
+from p2pfs.client.reports import Facts
+from p2pfs.core.protocol import wire
+from p2pfs.units import format_duration, format_size
+
+MAX_CLOCK_SKEW_S = 10.0
+"""The same clock skew as in the alert rule. From one minute of skew, garbage collection stops."""
+MAX_LOOP_LAG_S = 0.5
+SLOW_WRITE_S = 1.0
+LOW_FILES = 1024
+"""Open files needed to store many small files (docs/OPERATIONS.md, Sizing)."""
+LOW_FRACTION = 0.1
+LOW_INODES = 10_000
+LOW_MEMORY_BYTES = 128 * 1024 * 1024
+VOLATILE_FS = {"tmpfs", "ramfs", "overlay"}
+NETWORK_FS = {"nfs", "nfs4", "cifs", "smb3", "9p", "fuse.sshfs", "ceph", "glusterfs", "fuse.glusterfs"}
+
+
+class Finding(NamedTuple):
+    """A problem or notice, with advice."""
+
+    node: str
+    """The node's name, or empty if the finding concerns several nodes."""
+    what: str
+    do: str
+    is_wrong: bool = True
+    """False if the finding is only informational, or the state cannot be determined."""
+
+
+def read_facts(line: bytes) -> Facts:
+    """Parse one member's relayed diagnostics. Invalid data becomes that member's `error` instead of failing them all.
+
+    Raises ProtocolError if the line does not even identify the member.
+    """
+    try:
+        return parse_line(Facts, line)
+    except errors.ProtocolError as error:
+        row = wire.parse_json(line, dict)
+        identity: dict[str, object] = {name: row[name] for name in ("name", "id", "version", "state") if name in row}
+        return parse(Facts, identity | {"error": f"its response is invalid: {error}"})
+
+
+def findings(nodes: Sequence[Facts]) -> list[Finding]:
+    """Return all findings, problems first. `nodes` comes from `Client.facts`, with the connected node first."""
+    results = [*_check_clocks(nodes), *_check_settings(nodes), *_check_connectivity(nodes), *_check_versions(nodes)]
+    for node in nodes:
+        results += _check_node(node)
+    return sorted(results, key=lambda one: not one.is_wrong)
+
+
+def _check_clocks(nodes: Sequence[Facts]) -> Iterator[Finding]:
+    offsets = sorted((node.clock_ahead_s, node.name) for node in nodes if node.clock_ahead_s is not None)
+    if not offsets:
+        return
+    # Compare with the median, because the connected node's own clock may be the wrong one.
+    median = offsets[(len(offsets) - 1) // 2][0]
+    for ahead_s, name in offsets:
+        skew_s = ahead_s - median
+        if abs(skew_s) > MAX_CLOCK_SKEW_S:
+            direction = "ahead of" if skew_s > 0 else "behind"
+            others = "those of most others" if len(offsets) > 2 else "the other node's; either may be wrong"
+            yield Finding(name, f"its clock is {format_duration(abs(skew_s))} {direction} {others}",
+                          "set up NTP there (`timedatectl set-ntp true`), and check that it runs on the other nodes")
+
+
+def _check_settings(nodes: Sequence[Facts]) -> Iterator[Finding]:
+    values: dict[str, dict[str, list[str]]] = collections.defaultdict(lambda: collections.defaultdict(list))
+    for node in nodes:
+        for name, value in (node.settings or {}).items():
+            values[name][value].append(node.name)
+    for name, by_value in sorted(values.items()):
+        if len(by_value) > 1:
+            section, _, key = name.partition(".")
+            summary = "; ".join(
+                f"{value or 'empty'} on {', '.join(sorted(names))}" for value, names in by_value.items()
+            )
+            yield Finding("", f"[{section}] {key} differs: {summary}",
+                          "set the same value on all nodes, and run `systemctl reload p2pfs-node`")
+
+
+def _check_connectivity(nodes: Sequence[Facts]) -> Iterator[Finding]:
+    """Check connectivity in both directions. `_check_node` reports silent nodes that no peer can reach."""
+    silent = {node.id for node in nodes if node.error or node.state == "dead"}
+    probes = [(probe, node.name) for node in nodes for probe in node.reach or []]
+    reached = {probe.id for probe, _ in probes if not probe.error}
+    unreachable: dict[str, list[tuple[str, str]]] = collections.defaultdict(list)
+    for probe, source in probes:
+        if probe.error and (probe.id in reached or probe.id not in silent):
+            unreachable[probe.name].append((source, probe.error))
+    for name, failures in sorted(unreachable.items()):
+        yield Finding(name, f"{', '.join(sorted(source for source, _ in failures))} cannot reach it: {failures[0][1]}",
+                      "open the port of its address (`p2pfs-cli peers`) to all members, or set [node] advertise there")
+
+
+def _check_versions(nodes: Sequence[Facts]) -> Iterator[Finding]:
+    by_version: dict[str, list[str]] = collections.defaultdict(list)
+    for node in nodes:
+        by_version[node.version or "unknown"].append(node.name)
+    if len(by_version) > 1:
+        summary = "; ".join(f"{version} on {', '.join(sorted(names))}" for version, names in sorted(by_version.items()))
+        yield Finding("", f"versions differ: {summary}", "they are compatible; upgrade the older nodes later", False)
+
+
+def _check_node(node: Facts) -> Iterator[Finding]:
+    if node.state == "dead":
+        yield Finding(node.name, "it is dead", "run `p2pfs-cli doctor` on that machine for the cause; "
+                      "`p2pfs-cli forget` removes a permanently lost member")
+    elif node.error:
+        yield Finding(node.name, f"it did not report its status: {node.error}", "run `p2pfs-cli doctor` on that host; "
+                      "if the node answers there, open its port to the others")
+    elif node.is_older:
+        yield Finding(node.name, "it runs an older version: its settings, limits, disk and connectivity "
+                      "cannot be checked", "upgrade it, or check them manually", False)
+    yield from _check_disk(node)
+    yield from _check_limits(node)
+
+
+def _check_disk(node: Facts) -> Iterator[Finding]:
+    if node.disk_fault:
+        yield Finding(node.name, f"its disk accepts no writes: {node.disk_fault}",
+                      "look at `dmesg`; stop the node, repair and mount the disk, start the node")
+    elif node.write_s is not None and node.write_s >= SLOW_WRITE_S:
+        yield Finding(node.name, f"its disk takes {node.write_s:.1f} s to sync 4 KiB",
+                      "look at `dmesg`, `smartctl` and `iostat -x 1`: the disk is failing or overloaded")
+    if node.free_bytes is not None and node.stored_bytes is not None:
+        capacity = node.free_bytes + node.stored_bytes
+        if node.free_bytes <= LOW_FRACTION * capacity:
+            yield Finding(node.name, f"it is nearly full: {format_size(node.free_bytes)} are left",
+                          "add a node, remove something, or raise [storage] max_size")
+    if node.free_files is not None and node.free_files < LOW_INODES:
+        yield Finding(node.name, f"its disk has only {node.free_files} free inodes",
+                      "see `df -i`; remove files there, or move the node to a file system with more")
+    if node.file_system in VOLATILE_FS:
+        yield Finding(node.name, f"its data is on {node.file_system}, which may not survive a restart",
+                      "unless this is a test, put [node] data_dir on a disk", False)
+    if node.file_system in NETWORK_FS:
+        yield Finding(node.name, f"its data is on {node.file_system}, a network file system",
+                      "put [node] data_dir on a local disk, so that synced writes are durable")
+
+
+def _check_limits(node: Facts) -> Iterator[Finding]:
+    if node.max_open_files is not None:
+        used = node.open_files or 0
+        if node.max_open_files < LOW_FILES or used > (1 - LOW_FRACTION) * node.max_open_files:
+            yield Finding(node.name, f"its limit is {node.max_open_files} open files, and it has {used}",
+                          "raise LimitNOFILE in its unit (`ulimit -n` without systemd), and restart it")
+    if node.connections is not None and node.max_connections is not None \
+            and node.connections > (1 - LOW_FRACTION) * node.max_connections:
+        yield Finding(node.name, f"{node.connections} of {node.max_connections} connections are in use",
+                      "raise [node] max_connections there, and restart it")
+    if node.late_s is not None and node.late_s > MAX_LOOP_LAG_S:
+        yield Finding(node.name, f"its event loop runs {format_duration(node.late_s)} late",
+                      "its machine is short of CPU or swaps: see `top` there; peers may declare the node dead")
+    if node.available_bytes is not None and node.available_bytes < LOW_MEMORY_BYTES:
+        yield Finding(node.name, f"its machine has {format_size(node.available_bytes)} of memory left",
+                      "check memory use (`top`, M); [node] buffers sizes the node's buffers")

@@ -1,0 +1,199 @@
+"""Resolves links to encrypted content: derives the root key and maps the link's path to what the nodes store."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+from collections.abc import Generator, Iterator
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from p2pfs import errors
+from p2pfs.client import part_files
+from p2pfs.client.answers import Entry, OnProgress, Stat
+from p2pfs.client.download import decrypt, encrypted_metadata
+from p2pfs.client.download import get as download_get
+from p2pfs.client.download.attributes import NO_ATTRS, FileAttrs, parse_attrs
+from p2pfs.client.download.decrypt import EncryptedFile
+from p2pfs.client.json_parsing import parse
+from p2pfs.client.rpc.calls import Calls
+from p2pfs.client.rpc.deadline import Deadline
+from p2pfs.client.secrets import Secrets
+from p2pfs.crypt import directory_index
+from p2pfs.crypt.directory_index import IndexRow
+from p2pfs.crypt.links import EncryptedLink
+
+if TYPE_CHECKING:
+    from p2pfs.client.download.update import Updated
+
+
+class LinkTarget(NamedTuple):
+    """The file, directory or symbolic link that a link resolves to."""
+
+    link: EncryptedLink
+    type: str
+    node_ref: str
+    """The REF that nodes know: a file's own ciphertext, otherwise the root."""
+    key: bytes
+    """A file's own key, otherwise the root key."""
+    size: int | None = None
+    """A file's plaintext size, if the directory index gives it."""
+    symlink: str | None = None
+    """Target of a symbolic link."""
+    attrs: FileAttrs = NO_ATTRS
+
+
+class EncryptedRef:
+    """Implements the `Client` operations for a link to encrypted content."""
+
+    def __init__(self, calls: Calls, secrets: Secrets, ref: str, deadline: Deadline) -> None:
+        """Raises UsageError if the REF is not a link."""
+        self.link = EncryptedLink.parse(ref)
+        self._calls = calls
+        self._secrets = secrets
+        self._deadline = deadline
+
+    def node_ref(self) -> str:
+        """Return the REF of the ciphertext. Raises UsageError for a nested directory or symlink, which has none."""
+        if not self.link.path:
+            return str(self.link.cid)
+        target = self._resolve()
+        if target.type != "file":
+            raise errors.UsageError(
+                f"{self.link.public} is a {target.type}: nodes only know the whole directory, and its files"
+            )
+        return target.node_ref
+
+    def file(self) -> EncryptedFile:
+        """Return the encrypted file. Raises UsageError if the link does not refer to a file."""
+        target = self._resolve()
+        if target.type != "file":
+            raise errors.UsageError(f"{self.link.public} is a {target.type}, not a file")
+        return self._file(target)
+
+    def open_file(self) -> EncryptedFile:
+        """Like `file`, but also authenticate the file's size."""
+        file = self.file()
+        for _ in decrypt.read(self._calls, file, file.size, 0, self._deadline):
+            pass
+        return file
+
+    def _file(self, target: LinkTarget) -> EncryptedFile:
+        return decrypt.find_file(self._calls, target.node_ref, target.key, self._deadline, target.size)
+
+    def stat(self) -> Stat:
+        """Return the Stat. `blocks` and `bytes` count ciphertext: the entry's own if it has any, else the root's."""
+        target = self._resolve()
+        info = self._stat(target.node_ref)._replace(
+            type=target.type, size=None, entries=None, target=target.symlink, sha256=None, **_attr_fields(target.attrs)
+        )
+        if target.type == "file":
+            return info._replace(size=self.open_file().size)
+        if target.type == "directory":
+            return info._replace(entries=sum(depth == 0 and row.kind != "leave" for depth, row in self._rows_inside()))
+        return info
+
+    def ls(self) -> Generator[Entry, None, bytes]:
+        """Yield the entries of a directory. Raises UsageError if the link does not refer to a directory."""
+        target = self._resolve()
+        if target.type != "directory":
+            raise errors.UsageError(f"{self.link.public} is a {target.type}, not a directory")
+        for depth, row in self._rows_inside():
+            if depth == 0 and row.kind != "leave":
+                link = self.link._replace(path=(*self.link.path, row.name))
+                size = row.size if row.kind == "file" else None
+                yield Entry(row.name, self.link.cid, row.type, size, str(link), **_attr_fields(parse_attrs(row)))
+        return b""
+
+    def get(self, path: str | None, force: bool, progress: OnProgress | None) -> str:
+        """Download and decrypt the content, publish it atomically, and return its local path."""
+        target = self._resolve()
+        info = self._stat(str(self.link.cid))
+        full_ref = "/".join((str(self.link.cid), *self.link.path))
+        dest = download_get.choose_target(full_ref, info, path)
+        with part_files.local_errors(target=dest):
+            part_files.check_target(dest, target.type, force)
+            # Entries inside a root have no CID of their own, so the path distinguishes their partial downloads.
+            part_key = hashlib.sha256(os.fsencode(full_ref)).hexdigest()
+            if target.type == "directory":
+                from p2pfs.client.download.encrypted_dir import EncryptedDirDownload
+
+                download = EncryptedDirDownload(
+                    self._calls, self._deadline, progress, info.bytes, target.key, self.link.path
+                )
+                download.download(self.link.cid, dest, part_key, target.attrs)
+            elif target.type == "symlink":
+                download_get.get_symlink(info._replace(target=target.symlink), dest, force, target.attrs)
+            else:
+                self._get_file(target, part_files.part_path(dest, part_key), dest, force, progress)
+        return dest
+
+    def update(self, path: str | None, delete: bool, dry_run: bool, progress: OnProgress | None) -> Updated:
+        """Synchronize a local directory with the encrypted one."""
+        from p2pfs.client.download.encrypted_dir import EncryptedDirDownload
+        from p2pfs.client.download.update import EncryptedDirUpdate, Updated, should_update
+
+        target = self._resolve()
+        if target.type != "directory":
+            raise errors.UsageError(f"{self.link.public} is a {target.type}; only directories are updated")
+        info = self._stat(str(self.link.cid))
+        full_ref = "/".join((str(self.link.cid), *self.link.path))
+        dest = path or part_files.name_for(full_ref, info.cid, info.pins)
+        key_and_path = target.key, self.link.path
+        if should_update(dest, delete, dry_run):
+            update = EncryptedDirUpdate(self._calls, self._deadline, progress, None, *key_and_path)
+            return update.update(self.link.cid, dest, delete, dry_run, target.attrs)
+        dest = dest.rstrip("/")
+        part_files.check_target(dest, "directory", force=False)
+        download = EncryptedDirDownload(self._calls, self._deadline, progress, info.bytes, *key_and_path)
+        part_key = hashlib.sha256(os.fsencode(full_ref)).hexdigest()
+        return Updated(dest, download.download(self.link.cid, dest, part_key, target.attrs), 0, 0, 0, 0)
+
+    def _get_file(self, target: LinkTarget, part: str, dest: str, force: bool, progress: OnProgress | None) -> None:
+        file = self._file(target)
+        with part_files.part_file(part, target.attrs.mode is not None) as fd:
+            part_files.check_space(part, dest, file.size)
+            decrypt.read_into(self._calls, file, fd, self._deadline, progress)
+            target.attrs.apply(fd)
+            os.fsync(fd)
+            part_files.publish(part, dest, force)
+
+    # --- link resolution -----------------------------------------------------------------------------
+
+    def _stat(self, node_ref: str) -> Stat:
+        return parse(Stat, self._calls.object(self._deadline, "STAT", node_ref))
+
+    def _resolve(self) -> LinkTarget:
+        link, root = self.link, str(self.link.cid)
+        key = self._secrets.root_key(link)
+        if self._stat(root).type == "file":
+            if link.path:
+                raise errors.NotFound(f"{link.public}: the root is a file; there is nothing in it")
+            return LinkTarget(link, "file", root, key)
+        if not link.path:
+            attrs = encrypted_metadata.read_root_attrs(self._calls, link.cid, key, self._deadline)
+            return LinkTarget(link, "directory", root, key, attrs=attrs)
+        row = directory_index.find(self._rows(), link.path)
+        if row is None:
+            raise errors.NotFound(f"{link.public}: there is nothing of this name in the directory")
+        if row.kind == "file":
+            return LinkTarget(
+                link, "file", f"{root}/{directory_index.stream_path(row.number)}", row.key, row.size,
+                attrs=parse_attrs(row)
+            )
+        return LinkTarget(link, row.type, root, key, symlink=row.target or None, attrs=parse_attrs(row))
+
+    def _rows(self) -> Iterator[IndexRow]:
+        key = self._secrets.root_key(self.link)
+        return encrypted_metadata.read_rows(self._calls, self.link.cid, key, self._deadline)
+
+    def _rows_inside(self) -> Iterator[tuple[int, IndexRow]]:
+        """Return the index rows inside the directory that the link refers to."""
+        rows = self._rows()
+        if self.link.path:
+            directory_index.find(rows, self.link.path)
+        return directory_index.descendants(rows)
+
+
+def _attr_fields(attrs: FileAttrs) -> dict[str, Any]:
+    """Convert attributes to the `mode` and `mtime` fields of a response."""
+    return {"mode": attrs.mode, "mtime": None if attrs.mtime is None else list(attrs.mtime)}

@@ -1,0 +1,317 @@
+"""Merges rows from a backup, or from a discarded history, into the ledger: one transaction for each row.
+
+Versions keep their ids, and so their order. No clock is read: a version with a retention date counts as locked even
+after that date.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import islice
+from typing import Any, NamedTuple, Protocol
+
+from p2pfs import errors
+from p2pfs.core.ipld.cid import CID
+from p2pfs.core.meta import ledger_conflicts, object_lock
+from p2pfs.core.meta.buckets import BUCKET, OBJECT, PART, SCHEME, VERSION, is_bucket_name, split_name, value_of
+from p2pfs.core.meta.ledger import ABSENT, INCIDENT, MAX_SEQ, Row, RowKey, Txn
+from p2pfs.core.protocol import wire
+
+KEY, UPLOAD = "key", "upload"
+EXPORTED_KINDS = (BUCKET, KEY, OBJECT, VERSION)
+"""The kinds of rows in a backup."""
+MIN_VERSION = -(2**63)
+"""Sorts before every version."""
+PAGE_ROWS = 500
+
+RESTORED, REPLACED, REMOVED, UNCHANGED, DISCARDED = "restored", "replaced", "removed", "unchanged", "discarded"
+KEPT, SKIPPED, MISSING = NOT_APPLIED = "kept", "skipped", "missing"
+"""Not applied: the cluster's own row is kept, the row cannot be written, or some of its blocks are missing."""
+OUTCOMES = (RESTORED, REPLACED, REMOVED, UNCHANGED, DISCARDED, *NOT_APPLIED)
+DISPLACED = "displaced-"
+"""Prefix of the history name of conflicts that preserve what an import or a restore replaced."""
+MAX_LOAD_ROWS = 200
+"""Limit for one LOAD request, whose response lists every row."""
+
+
+class RestoreTarget(Protocol):
+    """Read access to the current rows of the ledger."""
+
+    def row(self, row_key: RowKey) -> Row | None:
+        """Return the row with this key, if any."""
+
+    def after(self, row_key: RowKey, limit: int, until: str | None = None) -> list[Row]:
+        """Return up to `limit` following rows of the same kind and bucket."""
+
+
+class MergePolicy(NamedTuple):
+    """Which existing data a restore may replace."""
+
+    settings: bool = False
+    """Replace bucket settings and version attributes. They have no timestamp, so either side may be newer."""
+    force: bool = False
+    """Also replace newer objects and access keys, but never locked versions."""
+
+
+class RestorePlan(NamedTuple):
+    """The outcome of restoring one row, and the transaction that achieves it."""
+
+    outcome: str
+    reason: str = ""
+    change: Txn = Txn(())
+    displaced: tuple[Row, ...] = ()
+    """Rows whose values the transaction overwrites or deletes."""
+    is_forced: bool = False
+    """The displaced rows may be newer than their replacement."""
+
+
+class Scope(NamedTuple):
+    """Limits an operation to a bucket or a key prefix in it. An empty scope covers everything, including access keys.
+    """
+
+    bucket: str = ""
+    prefix: str = ""
+
+    @classmethod
+    def parse(cls, text: str) -> Scope:
+        """Parse `s3://BUCKET/PREFIX` or an empty string. Raises UsageError."""
+        try:
+            text.encode()
+        except UnicodeEncodeError:
+            raise errors.UsageError("the names of buckets and objects are UTF-8") from None
+        scope = cls(*split_name(text))
+        if text and not (text.startswith(SCHEME) and is_bucket_name(scope.bucket)):
+            raise errors.UsageError(f"{text[:80]!r} is not {SCHEME}BUCKET or {SCHEME}BUCKET/PREFIX")
+        return scope
+
+    def includes(self, row_key: RowKey) -> bool:
+        """Return whether a row is in scope. A prefix excludes the bucket's row, and parts, which are not stored under
+        their object's key.
+        """
+        if not self.bucket:
+            return True
+        if row_key.kind == BUCKET:
+            return row_key.key == self.bucket and not self.prefix
+        if row_key.kind == PART and self.prefix:
+            return False
+        return row_key.bucket == self.bucket and row_key.key.startswith(self.prefix)
+
+
+def is_transient(kind: str) -> bool:
+    """Return whether rows of this kind are specific to one cluster, so that an import skips them."""
+    return kind in (UPLOAD, PART, INCIDENT) or kind.startswith(ledger_conflicts.PREFIX)
+
+
+def describe(row: Row) -> dict[str, str]:
+    """Return a row's `kind`, `name` and `version_id` as shown to users."""
+    kind, bucket, key, version = row.row_key
+    name = f"{SCHEME}{key}" if kind == BUCKET else f"{SCHEME}{bucket}/{key}" if bucket else key
+    version_id = ""
+    if kind in (OBJECT, VERSION):
+        value = value_of(row)
+        number = value.get("id", -version)
+        version_id = "null" if value.get("is_null") else f"{number:016x}" if type(number) is int and number else ""
+    return {"kind": kind, "name": name, "version_id": version_id}
+
+
+def parse_value(row: Row) -> dict[str, Any]:
+    """Parse the value of an untrusted row. Raises Malformed."""
+    try:
+        return wire.parse_json((row.value or "").encode(), dict)
+    except (errors.ProtocolError, UnicodeEncodeError):
+        raise errors.Malformed(f"the value of the row {ascii(row.row_key)[:300]} is not a JSON object") from None
+
+
+def content_cid(row: Row) -> CID | None:
+    """Return the root CID of a row's content, if it has any. Raises Malformed."""
+    value = parse_value(row)
+    try:
+        return CID.parse(str(value["cid"])) if "cid" in value else None
+    except errors.BadCid:
+        raise errors.Malformed("the row has an invalid CID") from None
+
+
+def check(row: Row) -> None:
+    """Raise Malformed unless the row has the fields that nodes rely on."""
+    (kind, bucket, key, version), value = row.row_key, parse_value(row)
+    content_cid(row)
+    numbers = [value.get(name, 0) for name in ("at", "id", "size", "blocks", "replicas", "quota")]
+    lock = value.get("lock", {})
+    is_valid = all(type(it) is int and 0 <= it <= MAX_SEQ for it in numbers) and isinstance(lock, dict)
+    if kind == BUCKET:
+        is_valid &= not bucket and not version and is_bucket_name(key) and "at" in value
+    elif kind == KEY:
+        is_valid &= not bucket and not version and "at" in value
+        is_valid &= all(isinstance(value.get(name), str) for name in ("role", "bucket", "secret"))
+    elif kind in (OBJECT, VERSION) and is_valid:
+        is_valid = is_bucket_name(bucket) and bool(key) and "at" in value and value.get("id", 0) > 0
+        is_valid &= version == -value.get("id", 0) if kind == VERSION else not version and "cid" in value
+        is_valid &= "until" not in lock or (type(lock["until"]) is int and lock.get("mode") in object_lock.MODES)
+    if not is_valid:
+        raise errors.Malformed("the row has invalid or missing fields")
+
+
+def plan_write(table: RestoreTarget, row: Row, policy: MergePolicy) -> RestorePlan:
+    """Plan the restore of a row that has passed `check`."""
+    kind = row.row_key.kind
+    if kind == BUCKET:
+        return _write_bucket(table.row(row.row_key), row, policy)
+    if kind == KEY:
+        return _write_plain(table.row(row.row_key), row, policy)
+    if kind not in (OBJECT, VERSION, UPLOAD, PART):
+        return RestorePlan(SKIPPED, "this version of p2pfs does not know rows of that kind")
+    bucket = table.row(RowKey(BUCKET, "", row.row_key.bucket))
+    if bucket is None:
+        return RestorePlan(SKIPPED, "the bucket does not exist")
+    if kind in (OBJECT, VERSION):
+        plan = _write_version(table, value_of(bucket), row, policy)
+    else:
+        plan = _write_plain(table.row(row.row_key), row, policy)
+    return plan._replace(change=plan.change._replace(seen=(*plan.change.seen, (bucket.row_key, bucket.seq))))
+
+
+def plan_removal(table: RestoreTarget, conflict: Row, seq: int) -> RestorePlan:
+    """Plan the replay of a removal. Resolve it before the other conflicts of its key, because it reads them."""
+    row_key = ledger_conflicts.original_key(conflict.row_key)
+    target = table.row(row_key)
+    if row_key.kind == VERSION:  # The id identifies it even if it has become the current version.
+        target = _Versions(table, row_key).find(-row_key.version)
+    elif target is not None and target.seq != seq:
+        return RestorePlan(UNCHANGED, "it was written again after the removal")
+    if target is None:
+        return RestorePlan(UNCHANGED)
+    if row_key.kind not in (OBJECT, VERSION):
+        empty = ((OBJECT, row_key.key), (VERSION, row_key.key)) if row_key.kind == BUCKET else ()
+        if any(table.after(RowKey(kind, name, "", MIN_VERSION), 1) for kind, name in empty):
+            return RestorePlan(KEPT, "the bucket is not empty")
+        change = Txn(((row_key, None),), ((row_key, seq),), empty)
+        return RestorePlan(REMOVED, "", change, () if is_transient(row_key.kind) else (target,))
+    # A version that became or ceased to be current moved to another row, which is not a deletion.
+    moved_to = _version_key(target) if row_key.kind == OBJECT else RowKey(OBJECT, row_key.bucket, row_key.key)
+    moved = table.row(ledger_conflicts.conflict_key(history_name(conflict.row_key), moved_to))
+    if moved is not None and value_of(moved).get("id") == _id(target):
+        return RestorePlan(UNCHANGED)
+    if _is_locked(target):
+        return RestorePlan(KEPT, "the version is locked")
+    return RestorePlan(REMOVED, "", _Versions(table, row_key).change(None, (target,)), (target,))
+
+
+def history_name(conflict: RowKey) -> str:
+    """Return the name of the history that a conflict comes from."""
+    return conflict.kind.split(":", 2)[1]
+
+
+def _put(current: Row | None, row: Row) -> RestorePlan:
+    change = Txn(((row.row_key, row.value),), ((row.row_key, ABSENT if current is None else current.seq),))
+    return RestorePlan(RESTORED, "", change) if current is None else RestorePlan(REPLACED, "", change, (current,), True)
+
+
+def _unchanged(current: Row) -> RestorePlan:
+    return RestorePlan(UNCHANGED, "", Txn((), ((current.row_key, current.seq),)))
+
+
+def _write_plain(current: Row | None, row: Row, policy: MergePolicy) -> RestorePlan:
+    if current is not None and value_of(current) == value_of(row):
+        return _unchanged(current)
+    if current is not None and not policy.force:
+        return RestorePlan(KEPT, "the cluster has another one of that name; --force replaces it")
+    return _put(current, row)
+
+
+def _write_bucket(current: Row | None, row: Row, policy: MergePolicy) -> RestorePlan:
+    if current is not None:
+        old, new = value_of(current), value_of(row)
+        if {**old, "at": 0} == {**new, "at": 0}:
+            return _unchanged(current)
+        if old.get("lock") and not new.get("lock"):
+            return RestorePlan(KEPT, "its settings would turn off object lock")
+        if old.get("versioning") and not new.get("versioning"):
+            return RestorePlan(KEPT, "its settings would turn off versioning")
+        if not policy.settings:
+            return RestorePlan(KEPT, "the bucket has other settings now; --force replaces them")
+    return _put(current, row)
+
+
+def _write_version(table: RestoreTarget, bucket: dict[str, Any], row: Row, policy: MergePolicy) -> RestorePlan:
+    value = value_of(row)
+    if not bucket.get("versioning") and (row.row_key.kind == VERSION or not value.get("is_null")):
+        return RestorePlan(SKIPPED, "it is a version, and the bucket keeps none; enable versioning")
+    if _is_locked(row) and not bucket.get("lock"):
+        return RestorePlan(SKIPPED, "it is locked, and the bucket has no object lock; enable it")
+    versions = _Versions(table, row.row_key)
+    existing = versions.find(value["id"])
+    if existing is not None and value_of(existing) == value:
+        return _unchanged(existing)
+    if existing is not None and all(value_of(existing).get(name) == value.get(name) for name in ("cid", "is_null")):
+        if not _keeps_lock(value_of(existing).get("lock", {}), value.get("lock", {})):
+            return RestorePlan(KEPT, "the version has a stricter lock now")
+        if not policy.settings:
+            return RestorePlan(KEPT, "the version has other tags, grants or locks now; --force replaces them")
+        return RestorePlan(REPLACED, "", versions.change(row, (existing,)), (existing,), True)
+    # A key has at most one version called `null`, which is the only one in a bucket without versioning.
+    colliding = tuple({it for it in (existing, versions.null() if value.get("is_null") else None) if it is not None})
+    if any(map(_is_locked, colliding)):
+        return RestorePlan(KEPT, "a locked version is in its place")
+    is_forced = any(_id(it) >= value["id"] for it in colliding)
+    if is_forced and not policy.force:
+        return RestorePlan(KEPT, "the cluster has a newer object; --force replaces it")
+    return RestorePlan(REPLACED if colliding else RESTORED, "", versions.change(row, colliding), colliding, is_forced)
+
+
+class _Versions:
+    """The versions of one key. The newest is an `object` row unless it is a delete marker; all others are `version`."""
+
+    def __init__(self, table: RestoreTarget, row_key: RowKey) -> None:
+        self._table = table
+        self._object_key = RowKey(OBJECT, row_key.bucket, row_key.key)
+        self._current = table.row(self._object_key)
+
+    def _all(self, page: int) -> Iterator[Row]:
+        if self._current is not None:
+            yield self._current
+        row_key = self._object_key._replace(kind=VERSION, version=MIN_VERSION)
+        while rows := self._table.after(row_key, page, row_key.key + "\0"):
+            yield from rows
+            row_key = rows[-1].row_key
+
+    def find(self, id: int) -> Row | None:
+        if self._current is not None and _id(self._current) == id:
+            return self._current
+        return self._table.row(self._object_key._replace(kind=VERSION, version=-id))
+
+    def null(self) -> Row | None:
+        return next((row for row in self._all(PAGE_ROWS) if value_of(row).get("is_null")), None)
+
+    def change(self, added: Row | None, removed: tuple[Row, ...]) -> Txn:
+        """Add and remove versions, moving rows between `object` and `version` if the current version changes."""
+        count = len(removed) + 1
+        before = {row.row_key: row for row in (*islice(self._all(count), count), *removed)}
+        removed_keys = {row.row_key for row in removed}
+        remaining = [row for row_key, row in before.items() if row_key not in removed_keys] + ([added] if added else [])
+        newest = max(remaining, key=_id, default=None)
+        after = {
+            self._object_key if row is newest and "cid" in value_of(row) else _version_key(row): row.value
+            for row in remaining
+        }
+        old = {row_key: row.value for row_key, row in before.items()}
+        row_keys = sorted({*old, *after, self._object_key})
+        return Txn(
+            tuple((row_key, after.get(row_key)) for row_key in row_keys if after.get(row_key) != old.get(row_key)),
+            tuple((row_key, before[row_key].seq if row_key in before else ABSENT) for row_key in row_keys),
+        )
+
+
+def _id(row: Row) -> int:
+    return int(value_of(row)["id"])
+
+
+def _version_key(row: Row) -> RowKey:
+    return row.row_key._replace(kind=VERSION, version=-_id(row))
+
+
+def _is_locked(row: Row) -> bool:
+    return object_lock.is_locked(value_of(row).get("lock", {}), 0)
+
+
+def _keeps_lock(old: object_lock.Lock, new: object_lock.Lock) -> bool:
+    return object_lock.may_change_lock(old, new, 0, False) and bool(new.get("hold") or not old.get("hold"))

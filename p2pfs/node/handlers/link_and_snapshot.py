@@ -1,0 +1,167 @@
+"""Handles OBJECT and SNAPSHOT, which link a stored file into a bucket and pin a bucket, without copying content."""
+
+from __future__ import annotations
+
+import contextlib
+import mimetypes
+import time
+from collections.abc import Iterator
+from typing import Any
+
+from p2pfs import errors
+from p2pfs.core.ipld import dag
+from p2pfs.core.ipld.balanced import DagLink
+from p2pfs.core.ipld.cid import CID
+from p2pfs.core.ipld.directory import check_name
+from p2pfs.core.meta.buckets import OBJECT, SCHEME, split_name, value_of
+from p2pfs.core.meta.ledger import Row, RowKey
+from p2pfs.core.protocol import wire
+from p2pfs.core.protocol.wire import Line
+from p2pfs.net.session import Session
+from p2pfs.node.handlers.read_requests import find, objects
+from p2pfs.node.handlers.replicate_and_pin import ensure_replicated, publish_pins, renew_leases
+from p2pfs.node.handlers.services import Services
+from p2pfs.node.handlers.store import new_ingest, new_pin, run_ingest
+from p2pfs.node.transfer.ingest import Ingest, PendingDirectory
+from p2pfs.store.meta.ledger_reader import LedgerReader
+
+PAGE_SIZE = 1000
+DATE_FORMAT = "%Y-%m-%dT%H%M%SZ"
+"""Has no colons, which scp and tar would take for a host separator."""
+
+
+def put_object(services: Services, session: Session, line: Line) -> None:
+    """OBJECT: also store the file at a REF as `s3://BUCKET/KEY`. Its blocks are replicated before it appears."""
+    bucket, key = split_name(line.args[1])
+    if not key:
+        raise errors.UsageError(f"{line.args[1]!r}: an object is called {SCHEME}BUCKET/KEY")
+    backend = objects(services)
+    backend.bucket(bucket)
+    cid = find(services, line).cid
+    entry = services.reader.entry(cid)
+    if entry["type"] != "file":
+        raise errors.UsageError(f"{line.args[0]!r} is a {entry['type']}, and an object is a file")
+    ingest = new_ingest(services, {})
+    with run_ingest(session, ingest):
+        blocks = ensure_replicated(services, ingest, cid)
+        renew_leases(services, ingest)
+        ingest.commit()
+        content_type = mimetypes.guess_type(key)[0]
+        backend.download(bucket, key, {
+            "cid": str(cid), "size": entry["size"], "blocks": blocks, "replicas": services.config.cluster.replicas,
+            # Use the form of a multipart ETag, so that clients know it is not the MD5 of the content.
+            "etag": f"{cid.multihash[-16:].hex()}-1", "headers": {"Content-Type": content_type} if content_type else {},
+        })
+    session.reply(wire.dump_json({"cid": str(cid), "name": f"{SCHEME}{bucket}/{key}", "size": entry["size"]}))
+
+
+def snapshot(services: Services, session: Session, line: Line) -> None:
+    """SNAPSHOT: pin a point-in-time view of a bucket as a directory named `BUCKET@DATE`."""
+    bucket = line.args[0].removeprefix(SCHEME).rstrip("/")
+    objects(services).bucket(bucket)
+    name = f"{bucket}@{time.strftime(DATE_FORMAT, time.gmtime())}"
+    session.title = name
+    services.replicated_catalog.check_space()
+    ingest = new_ingest(services, {})
+    with run_ingest(session, ingest), frozen_ledger(services) as reader:
+        builder = SnapshotBuilder(services, ingest, reader, bucket)
+        for row in builder.rows():
+            ingest.check()
+            builder.add(row)
+        root = builder.finish()
+        renew_leases(services, ingest)
+        pin = new_pin(services, root._replace(size=builder.size), builder.blocks + ingest.blocks, {"name": name}, None)
+        publish_pins(services, ingest, [pin], session.peer.rights)
+    session.reply(
+        wire.dump_json({"cid": str(root.cid), "name": name, "size": builder.size, "objects": builder.objects})
+    )
+
+
+@contextlib.contextmanager
+def frozen_ledger(services: Services, allow_incomplete: bool = False) -> Iterator[LedgerReader]:
+    """Yield a snapshot of the ledger for the `with` block, without blocking writers. Raises Unready."""
+    raft_node, generation = services.raft_node, services.raft_node.generation
+    with (
+        contextlib.closing(raft_node.guarded(lambda: LedgerReader(raft_node.path))) as reader,
+        reader.read_transaction(),
+    ):
+        raft_node.guarded(lambda: services.local.run(lambda: reader.applied))  # the first read fixes the snapshot
+        if not allow_incomplete:
+            raft_node.check_complete(generation)
+        yield reader
+
+
+class SnapshotBuilder:
+    """Builds a directory tree from a bucket's objects, which must be added in key order."""
+
+    def __init__(self, services: Services, ingest: Ingest, reader: LedgerReader, bucket: str) -> None:
+        self.size = self.blocks = self.objects = 0
+        self._services = services
+        self._ingest = ingest
+        self._reader = reader
+        self._bucket = bucket
+        self._roots: list[DagLink] = []
+        self._open_dirs = [PendingDirectory(ingest, self._roots.append)]
+        self._path: list[str] = []
+        """Names of the open directories below the root."""
+
+    def rows(self) -> Iterator[Row]:
+        """Yield all objects of the bucket in key order."""
+        cursor = RowKey(OBJECT, self._bucket)
+        while page := self._services.local.run(self._reader.after, cursor, PAGE_SIZE):
+            yield from page
+            cursor = page[-1].row_key
+
+    def add(self, row: Row) -> None:
+        """Add the next object. Raises Refused if its key is not a valid path."""
+        key, value = row.row_key.key, value_of(row)
+        *folders, name = key.split("/")
+        self._enter(key, folders)
+        if name:
+            self._check(key, name)
+            self._open_dirs[-1].expect(name.encode())(self._link(value))
+            self.blocks += value.get("blocks", 1)
+        elif value.get("size"):
+            raise errors.Refused(f"the key {key!r} ends with a slash, like a folder, but has content")
+        self.size += value.get("size", 0)
+        self.objects += 1
+
+    def finish(self) -> DagLink:
+        """Wait until all blocks are stored, and return the root."""
+        self._leave(0)
+        self._open_dirs.pop().close()
+        self._ingest.join()
+        return self._roots[0]
+
+    def _enter(self, key: str, folders: list[str]) -> None:
+        """Make `folders` the current directory. This relies on keys with a common prefix being adjacent."""
+        common = 0
+        while common < min(len(folders), len(self._path)) and folders[common] == self._path[common]:
+            common += 1
+        self._leave(common)
+        for name in folders[common:]:
+            self._check(key, name)
+            self._path.append(name)
+            path = "/".join(self._path)
+            if self._services.local.run(self._reader.row, RowKey(OBJECT, self._bucket, path)):
+                raise errors.Refused(f"{path!r} is an object, and a folder for the key {key!r}: no path can be both")
+            self._open_dirs.append(PendingDirectory(self._ingest, self._open_dirs[-1].expect(name.encode())))
+
+    def _leave(self, depth: int) -> None:
+        while len(self._path) > depth:
+            self._path.pop()
+            self._open_dirs.pop().close()
+
+    @staticmethod
+    def _check(key: str, name: str) -> None:
+        try:
+            check_name(name.encode())
+        except errors.UsageError as error:
+            raise errors.Refused(f"the key {key!r} cannot be a path: {error}") from None
+
+    def _link(self, value: dict[str, Any]) -> DagLink:
+        cid, size = CID.parse(value["cid"]), value.get("size", 0)
+        if cid.is_leaf:
+            return DagLink(cid, size, size)
+        block = self._services.fetcher.branch(cid)
+        return DagLink(cid, size, len(block) + sum(tsize for _, tsize in dag.children(cid, block)))

@@ -1,0 +1,125 @@
+"""Maps each wire verb to its handler. The server checks the rights listed in `precedences.protocol.verbs.VERBS`."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable
+
+from p2pfs.core.protocol.wire import Line
+from p2pfs.net.server import Session
+from p2pfs.node.handlers import (
+    access_keys,
+    admin,
+    backup,
+    can_stop,
+    capacity,
+    client_certificates,
+    compose,
+    diagnostics,
+    http_tokens,
+    import_car,
+    join,
+    ledger,
+    ledger_admin,
+    link_and_snapshot,
+    list_pins,
+    list_versions_and_transfers,
+    peer_requests,
+    raise_replicas,
+    read_requests,
+    remove,
+    small_objects,
+    stats,
+    store,
+)
+from p2pfs.node.handlers.services import Services
+
+Handler = Callable[[Services, Session, Line], None]
+
+HANDLERS: dict[str, Handler] = {
+    "HELLO": peer_requests.hello,
+    "PING": peer_requests.ping,
+    "PINGREQ": peer_requests.pingreq,
+    "MEMBERS": peer_requests.members,
+    "LEND": peer_requests.reverse_dial,
+    "HAVE": peer_requests.have,
+    "PUT": peer_requests.put,
+    "GET": peer_requests.get,
+    "TAKE": peer_requests.get_unverified,
+    "PUTS": peer_requests.put_batch,
+    "GETS": peer_requests.get_batch,
+    "DISCARD": peer_requests.discard,
+    "PIN": peer_requests.pin,
+    "DIGESTS": peer_requests.digests,
+    "BUCKET": peer_requests.partition,
+    "KEEP": ledger.raft_message,
+    "LEARN": ledger.catch_up,
+    "ENTER": ledger.propose_forwarded,
+    "NEWEST": ledger.read_index,
+    "FOUND": ledger.bootstrap_check,
+    "RAFT": ledger.raft_state,
+    "HEALTH": peer_requests.health,
+    "STORE": store.store,
+    "READ": read_requests.read,
+    "READS": read_requests.read_batch,
+    "FETCH": read_requests.fetch,
+    "POUR": read_requests.stream_to_socket,
+    "LIST": read_requests.list_entries,
+    "PINS": read_requests.pins,
+    "PAGE": list_pins.page,
+    "VERSIONS": list_versions_and_transfers.versions,
+    "TRANSFERS": list_versions_and_transfers.transfers,
+    "STAT": read_requests.stat,
+    "EXPLAIN": read_requests.explain,
+    "UNPIN": remove.unpin,
+    "REMOVE": remove.remove,
+    "RESTORE": remove.restore,
+    "RESOLVE": read_requests.resolve_ref,
+    "BLOCK": read_requests.block,
+    "IMPORT": import_car.import_car,
+    "EXPORT": read_requests.export,
+    "SCRUB": admin.scrub,
+    "PEERS": read_requests.peers,
+    "STATUS": read_requests.status,
+    "METRICS": read_requests.metrics_text,
+    "SHARDS": stats.shards,
+    "TRAFFIC": stats.traffic,
+    "ROOM": capacity.capacity,
+    "FACTS": diagnostics.facts,
+    "AUDIT": admin.audit,
+    "GC": admin.gc,
+    "DRAIN": admin.drain,
+    "CANSTOP": can_stop.can_stop,
+    "RAISE": raise_replicas.raise_replicas,
+    "FORGET": admin.forget,
+    "REVOKE": admin.revoke,
+    "GRANT": client_certificates.grant,
+    "TOKEN": http_tokens.issue_token,
+    "ADMIT": http_tokens.verify_token,
+    "ROWS": ledger.rows,
+    "CHANGE": ledger.change,
+    "WRITE": small_objects.write,
+    "OBJECTS": small_objects.objects,
+    "COMPOSE": compose.compose,
+    "OBJECT": link_and_snapshot.put_object,
+    "SNAPSHOT": link_and_snapshot.snapshot,
+    "KEYS": access_keys.keys,
+    "SIGNER": access_keys.signer,
+    "DUMP": backup.dump,
+    "LOAD": backup.load,
+    "CONFLICTS": ledger_admin.handle_conflicts,
+    "LEADER": ledger_admin.transfer_leader,
+    "ACCEPTLOSS": ledger_admin.accept_loss,
+    "INVITE": join.invite,
+    "JOIN": join.join,
+}
+
+
+def bind(services: Services) -> dict[str, Callable[[Session, Line], None]]:
+    """Return the handlers bound to a node's services, for use by a server."""
+    tracked = {
+        name: list_versions_and_transfers.track_transfer(handler)
+        if name in list_versions_and_transfers.TRANSFER_KINDS else handler
+        for name, handler in HANDLERS.items()
+    }
+    return {name: functools.partial(handler, services) for name, handler in tracked.items()}

@@ -1,0 +1,142 @@
+"""Tracks up to what time this node has seen each member's catalog, to distinguish removed pins from unseen ones.
+
+A watermark T for a member means that every record it had at T, or a newer one with the same key, has reached this node.
+Watermarks come from syncing with that member, or indirectly from others that did (docs/CATALOG.md).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from pathlib import Path
+
+from p2pfs import errors
+from p2pfs.core.meta.pins import CLOCK_SLACK_MS, PeerWatermarks
+from p2pfs.core.protocol import wire
+from p2pfs.core.swim.member import ID
+from p2pfs.node.meta.replicated_catalog import ReplicatedCatalog
+from p2pfs.store.meta.catalog import SYNCED_PREFIX
+
+MAX_WATERMARKS = 8192
+"""Limit on indirect watermarks, in a response and in memory. Pins removed by members beyond it may reappear."""
+SAVE_INTERVAL_MS = 60_000
+"""How often the time of the last sync with a member is saved."""
+SAVE_INDIRECT_MS = 3_600_000
+"""How often indirect watermarks are saved. Every sync updates them for all members."""
+INDIRECT = f"{SYNCED_PREFIX}via."
+_MAX_MS = 10**15
+
+
+class Watermarks:
+    """Watermarks by member, in Unix milliseconds. They are persisted in the catalog's notes."""
+
+    def __init__(self, replicated_catalog: ReplicatedCatalog, own_id: str) -> None:
+        self._replicated_catalog = replicated_catalog
+        self._own_id = own_id
+        self._direct: dict[str, int] = {}
+        """The start time of the last sync that left no difference."""
+        self._indirect: dict[str, int] = {}
+        self._saved: dict[str, int] = {}
+        self._is_loaded = False
+
+    def reset(self) -> None:
+        """Drop the cached watermarks after the catalog was rebuilt, so that they are read again from its notes."""
+        for notes in (self._direct, self._indirect, self._saved):
+            notes.clear()
+        self._is_loaded = False
+
+    def direct_ms(self, id: str) -> int:
+        """Return when this catalog was last in sync with that member's, or 0 if never."""
+        self._load()
+        return self._direct.get(id, 0)
+
+    def snapshot(self) -> dict[str, int]:
+        """Return the newest MAX_WATERMARKS watermarks, direct or indirect, as reported to other members."""
+        self._load()
+        merged = {
+            id: max(self._direct.get(id, 0), self._indirect.get(id, 0)) for id in {*self._direct, *self._indirect}
+        }
+        return dict(sorted(merged.items(), key=lambda item: item[1])[-MAX_WATERMARKS:])
+
+    def for_peer(self, id: str, reported: Mapping[str, int] | None) -> tuple[PeerWatermarks, PeerWatermarks]:
+        """Return what this node has seen of a member and vice versa. `reported` is its watermarks, if it sent any."""
+        direct_ms, snapshot = self.direct_ms(id), self.snapshot()
+        if reported is not None:
+            latest_ms = self._latest_ms()
+            reported = {other: ms for other, ms in reported.items() if ms <= latest_ms}
+        ours = snapshot.get(id, 0)
+        theirs = max(direct_ms, (reported or {}).get(self._own_id, 0))
+        both = {id, self._own_id}
+        return (
+            PeerWatermarks(direct_ms, ours, {**snapshot, **dict.fromkeys(both, ours)}),
+            PeerWatermarks(
+                direct_ms, theirs, None if reported is None else {**reported, **dict.fromkeys(both, theirs)}
+            ),
+        )
+
+    def record_sync(self, id: str, at_ms: int, reported: Mapping[str, int] | None, quarantined: Path | None) -> None:
+        """Record that this catalog was in sync with a member's at `at_ms`, and adopt the watermarks it sent before.
+
+        `quarantined` is the catalog's `quarantined` value at that time. If the catalog was rebuilt since, nothing is
+        recorded.
+        """
+        self._load()
+        if self._replicated_catalog.catalog.quarantined != quarantined:
+            return
+        self._direct[id] = at_ms
+        changed = {}
+        if not 0 <= at_ms - self._saved.get(SYNCED_PREFIX + id, 0) < SAVE_INTERVAL_MS:
+            changed[SYNCED_PREFIX + id] = at_ms
+        for other, ms in (reported or {}).items():
+            is_new = ms > max(self._direct.get(other, 0), self._indirect.get(other, 0))
+            if other == self._own_id or not is_new or ms > at_ms + CLOCK_SLACK_MS:
+                continue
+            if other not in self._indirect and len(self._indirect) >= MAX_WATERMARKS:
+                continue
+            self._indirect[other] = ms
+            if ms - self._saved.get(INDIRECT + other, 0) >= SAVE_INDIRECT_MS:
+                changed[INDIRECT + other] = ms
+        self._save(changed, quarantined)
+
+    def _save(self, changed: dict[str, int], quarantined: Path | None) -> None:
+        if changed:
+            self._saved |= changed
+            self._replicated_catalog.run(self._replicated_catalog.catalog.save_sync_times, changed, quarantined)
+
+    def _latest_ms(self) -> int:
+        return self._replicated_catalog.now_ms() + CLOCK_SLACK_MS
+
+    def _load(self) -> None:
+        while not self._is_loaded:
+            self._load_notes()
+        # A watermark in the future was recorded while clocks were ahead. Its true value is unknown, so drop it.
+        latest_ms, cleared = self._latest_ms(), {}
+        for notes, prefix in ((self._direct, SYNCED_PREFIX), (self._indirect, INDIRECT)):
+            for id in [id for id, ms in notes.items() if ms > latest_ms]:
+                del notes[id]
+                cleared[prefix + id] = 0
+        self._save(cleared, self._replicated_catalog.catalog.quarantined)
+
+    def _load_notes(self) -> None:
+        quarantined = self._replicated_catalog.catalog.quarantined
+        stored = self._replicated_catalog.run(self._replicated_catalog.catalog.get_meta_prefix, SYNCED_PREFIX)
+        if self._replicated_catalog.catalog.quarantined != quarantined:
+            return  # these notes may come from the previous catalog
+        for key, value in stored.items():
+            notes, prefix = (self._indirect, INDIRECT) if key.startswith(INDIRECT) else (self._direct, SYNCED_PREFIX)
+            id = key.removeprefix(prefix)
+            notes[id] = max(notes.get(id, 0), int(value))
+            self._saved[key] = max(self._saved.get(key, 0), int(value))
+        self._is_loaded = True
+
+
+def parse_watermarks(response: bytes) -> dict[str, int] | None:
+    """Parse the watermarks in the response to an empty PIN; None for an older version. Raises ProtocolError."""
+    reported = wire.parse_json(response, dict).get("seen")
+    if reported is None:
+        return None
+    if not isinstance(reported, dict) or len(reported) > MAX_WATERMARKS:
+        raise errors.ProtocolError(f"a member's watermarks must be an object of at most {MAX_WATERMARKS} ids")
+    for id, ms in reported.items():
+        if not ID.fullmatch(id) or type(ms) is not int or not 0 <= ms < _MAX_MS:
+            raise errors.ProtocolError(f"invalid watermark for {ascii(id)[:60]}: {ascii(ms)[:60]}")
+    return reported

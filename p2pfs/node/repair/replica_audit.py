@@ -1,0 +1,391 @@
+"""Runs the audit, which repeatedly compares the blocks on this disk with the live set and corrects the differences.
+
+A *walk* builds the live set from all pins (`live_set.py`). A *comparison* checks it against the disk, part by part
+(`diff.py`). Missing blocks are then fetched (`resync.py`), surplus replicas dropped (`replica_count.py`) and, after a
+walk, garbage collected (`garbage_collection.py`). `core/repair/block_decisions.py` decides what to do with each block;
+this module decides when.
+"""
+
+from __future__ import annotations
+
+import time
+from collections import Counter
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from p2pfs import errors, green, metrics
+from p2pfs.config import Config
+from p2pfs.core.health import AuditCounts
+from p2pfs.core.ipld.multihash import Multihash
+from p2pfs.core.meta.pins import Pin
+from p2pfs.core.protocol import wire
+from p2pfs.core.repair.audit_schedule import DEBOUNCE_S, RECHECK_S, AuditSchedule, AuditWork
+from p2pfs.core.repair.block_decisions import LiveBlock
+from p2pfs.node.members.cluster import Cluster
+from p2pfs.node.meta.anti_entropy import AntiEntropy
+from p2pfs.node.meta.gc_roots import GcRoots
+from p2pfs.node.repair.audit_report import AuditReport, AuditRequest
+from p2pfs.node.repair.diff import DiskDiff
+from p2pfs.node.repair.garbage_collection import GarbageCollector, GcResult
+from p2pfs.node.repair.live_set import LiveSet, LiveSetUpdate
+from p2pfs.node.repair.lost_pins import DamagedPin, LostPinFinder
+from p2pfs.node.repair.resync import Resync
+from p2pfs.node.repair.resync_queue import PARTS, Amount
+from p2pfs.node.transfer.buffers import BufferPool
+from p2pfs.node.transfer.fetch import Fetcher
+from p2pfs.node.transfer.local_store import LocalStore
+from p2pfs.node.transfer.replicate import Replicator
+from p2pfs.store.layout import TEMP
+
+BUFFERS = 5
+"""The audit's own 2 MiB buffers: one for walks, one for finding damaged pins, and the rest for resync."""
+MEMBERS_TIMEOUT_S = 5.0
+"""How long the first pass waits for a current member list. The list saved before the restart may be stale, and would
+cause needless fetches and drops.
+"""
+MEMBERS_POLL_S = 0.5
+MAX_SEARCH_BLOCKS = 1000
+"""The approximate limit on blocks held only by this node for which the affected pins are looked up."""
+MAX_LISTED_ROOTS = 100
+"""The maximum number of unreadable roots that STATUS lists."""
+
+
+class Audit:
+    """The audit worker. Passes run serially in one greenlet, and long steps run in native threads."""
+
+    def __init__(
+        self, local: LocalStore, cluster: Cluster, fetcher: Fetcher, replicator: Replicator, anti_entropy: AntiEntropy,
+        gc_roots: GcRoots, config: Callable[[], Config],
+    ) -> None:
+        self._local = local
+        self._cluster = cluster
+        self._fetcher = fetcher
+        self._anti_entropy = anti_entropy
+        self._gc_roots = gc_roots
+        self._replicated_catalog = anti_entropy.replicated_catalog
+        self._config = config
+        self._buffers = BufferPool("audit", BUFFERS * wire.MAX_BLOCK)
+        self.resync = Resync(
+            local, fetcher, replicator, self._buffers, lambda: config().repair.rate,
+            lambda live: cluster.cap_replicas(live.replicas), lambda id: not cluster.member(id).drains,
+        )
+        temp = config().node.data_dir / TEMP
+        self._live_set = LiveSet(local, fetcher, gc_roots, self._buffers, temp, lambda: config().cluster.replicas)
+        self._diff = DiskDiff(local, cluster, self.resync.queue)
+        self._gc = GarbageCollector(local, cluster, anti_entropy, gc_roots.refresh)
+        self._group = green.Group("audit")
+        self._lost_pin_finder = LostPinFinder(local, fetcher, gc_roots, self._buffers)
+        self.report = AuditReport()
+        """The report of the running walk, or else of the last one."""
+        self.phase, self.done, self.total = "", 0, 0
+        self._requests: list[AuditRequest] = []
+        self._wake = green.Event()
+        self._schedule = AuditSchedule(time.monotonic())
+        self._members_deadline = 0.0
+        self._last_end: float | None = None
+
+    def start(self) -> None:
+        """Start the worker. Its first pass is a walk."""
+        if self._cluster.size > 1 or self._config().cluster.seeds:
+            self._members_deadline = time.monotonic() + MEMBERS_TIMEOUT_S
+        self._cluster.on_change = self.members_changed
+        self._gc_roots.on_change(self.pins_changed)
+        self._local.on_corrupt = self.resync.heal
+        self.resync.on_unhealed = self._compare_soon
+        self.resync.start()
+        self._lost_pin_finder.start()
+        self._group.loop("worker", self._step)
+
+    def stop(self) -> None:
+        """Interrupt the current pass. The next start begins a new one, which finds the work already done."""
+        self._group.close()
+        self.resync.stop()
+        self._lost_pin_finder.stop()
+        for request in self._requests:
+            request.fail(errors.Interrupted("the node is stopping"))
+        self._live_set.close()
+
+    # --- triggers ------------------------------------------------------------------------------------
+
+    def members_changed(self) -> None:
+        """Schedule work after a change in shard ownership or in the reachability of members."""
+        self.resync.reset_backoff()
+        self._schedule.members_changed(time.monotonic(), bool(self.report.gc_blocker))
+        self._wake.set()
+
+    def space_freed(self) -> None:
+        """Retry the blocks that other nodes hold because this one was full, since there may be free space now."""
+        self.resync.reset_backoff()
+        if self.counts.displaced_blocks:
+            self._schedule.schedule(AuditWork.COMPARE, time.monotonic() + DEBOUNCE_S)
+            self._wake.set()
+
+    def replicas_changed(self) -> None:
+        """Schedule a walk after the replica setting changed, to find the pins that have fewer replicas than it."""
+        self._schedule.schedule(AuditWork.WALK, time.monotonic())
+        self._wake.set()
+
+    def _compare_soon(self) -> None:
+        """Schedule a comparison, so that corrupt replicas that could not be replaced are counted as missing."""
+        self._schedule.schedule(AuditWork.COMPARE, time.monotonic() + RECHECK_S)
+        self._wake.set()
+
+    def pins_changed(self, pins: list[Pin]) -> None:
+        """Schedule work for new or changed records."""
+        now = time.monotonic()
+        are_queued = self._live_set.queue_pins(pins)
+        if any(pin.removed for pin in pins):
+            self._schedule.pins_removed(now)
+        if not all(pin.removed for pin in pins):
+            self._schedule.pins_added(now, are_queued)
+        self._wake.set()
+
+    def run(self, is_dry: bool = False, is_walk: bool = True) -> AuditRequest:
+        """Request a pass now; the caller waits for the request's `done`. A dry pass collects no garbage."""
+        self.resync.reset_backoff()
+        return self._submit(AuditRequest(is_dry, is_walk))
+
+    def find_sole_replicas(self) -> AuditRequest:
+        """Request a search for blocks that no other member has; the caller waits for the request's `done`."""
+        return self._submit(AuditRequest(is_dry=True, is_walk=False, is_stop_check=True))
+
+    def _submit(self, request: AuditRequest) -> AuditRequest:
+        self._requests.append(request)
+        self._wake.set()
+        return request
+
+    # --- results -------------------------------------------------------------------------------------
+
+    @property
+    def is_current(self) -> bool:
+        """Whether the figures reflect every change that this node knows of."""
+        return self._schedule.is_current and self._lost_pin_finder.is_current
+
+    @property
+    def has_compared(self) -> bool:
+        """Whether a comparison has finished since the start. Until then the figures are meaningless."""
+        return self._last_end is not None
+
+    @property
+    def counts(self) -> AuditCounts:
+        """Statistics of the blocks that this node is responsible for, and of those it still has to fetch."""
+        return self._diff.counts
+
+    @property
+    def shards(self) -> str:
+        """The replication state of each shard that this node is responsible for (`core/dashboard_stats.py`)."""
+        return self._diff.shards
+
+    @property
+    def surplus(self) -> Amount:
+        """Local blocks that belong on other nodes, which did not confirm having them when last asked."""
+        return self._diff.surplus
+
+    @property
+    def missing_by_owner(self) -> Counter[str]:
+        """The number of surplus blocks that each owner is missing, by member id."""
+        return self._diff.missing_by_owner
+
+    @property
+    def low_replica_pins(self) -> int:
+        """The number of pins with fewer replicas than the cluster's setting."""
+        return self._live_set.low_replica_pins.count
+
+    @property
+    def lost_pins(self) -> list[DamagedPin]:
+        """The pins that reference lost blocks for which this node is responsible."""
+        return self._lost_pin_finder.pins
+
+    @property
+    def is_drained(self) -> bool:
+        """Whether this node is draining and all its blocks have reached their new owners."""
+        if not self._cluster.membership.me.drains:  # the common case needs no placement, which may not exist yet
+            return False
+        is_compared = self._schedule.covers_membership
+        # If all other members are dead or draining, there is no owner: nothing counts as surplus, yet nothing has
+        # moved.
+        is_owned = bool(self._cluster.order(0))
+        return is_owned and is_compared and not self.surplus.blocks
+
+    def state(self) -> dict[str, Any]:
+        """Return the audit's progress for STATUS."""
+        return {
+            "is_running": bool(self.phase), "phase": self.phase, "done": self.done, "total": self.total,
+            "last_end": self._last_end, "last_s": round(self.report.seconds, 3), "is_current": self.is_current,
+            "held_up": self.report.gc_blocker, "unreadable": [
+                str(cid) for cid in self.report.unreadable[:MAX_LISTED_ROOTS]
+            ],
+        }
+
+    # --- the worker ----------------------------------------------------------------------------------
+
+    def _step(self) -> float:
+        try:
+            self._run_next(time.monotonic())
+        finally:
+            self.phase = ""
+        return 0.0
+
+    def _run_next(self, now: float) -> None:
+        work = self._schedule.next(now)
+        if not self.has_compared and now < self._members_deadline and not self._cluster.has_gossiped:
+            self._wait(MEMBERS_POLL_S)
+        elif self._requests:
+            self._serve(self._requests[0])
+        elif work is not None:
+            self._run_pass(work, is_dry=False)
+        else:
+            self._wait(self._schedule.wait_s(now))
+
+    def _wait(self, seconds: float) -> None:
+        self._wake.wait(seconds)
+        self._wake.clear()
+
+    def _serve(self, first: AuditRequest) -> None:
+        """Run one pass for all pending requests of the same kind as `first`."""
+        requests = [request for request in self._requests if request.is_same_kind(first)]
+        try:
+            if first.is_stop_check:
+                report = self._find_sole_replicas()
+            else:
+                report = self._run_pass(AuditWork.WALK if first.is_walk else AuditWork.COMPARE, first.is_dry)
+        except BaseException as error:
+            reason = errors.InternalError(f"the audit failed: {error!r}; see the node's log")
+            for request in requests:
+                request.fail(error if isinstance(error, errors.P2pfsError) else reason)
+            raise
+        finally:
+            self._requests = [request for request in self._requests if request not in requests]
+        for request in requests:
+            request.succeed(report)
+
+    def _run_pass(self, work: AuditWork, is_dry: bool) -> AuditReport:
+        """Run one pass and update the schedule."""
+        begin, report = time.monotonic(), AuditReport()
+        if self._live_set.table is None:
+            work = AuditWork.WALK
+        self._schedule.begin(work, begin)
+        try:
+            if work is AuditWork.RECENT:
+                if not self._check_new_pins():
+                    self._schedule.fail(work)
+                    return report
+            elif work is AuditWork.SETTLE:
+                self._compare(self._diff.unsettled, report, self._new_gc_result())
+            else:
+                self._run_full_pass(work is AuditWork.WALK, is_dry, report)
+        except BaseException:
+            self._schedule.fail(work)
+            raise
+        now = time.monotonic()
+        report.seconds = now - begin
+        self._schedule.end(work, now, bool(self._diff.unsettled), self._config().repair.audit_interval)
+        return report
+
+    def _run_full_pass(self, is_walk: bool, is_dry: bool, report: AuditReport) -> None:
+        if is_walk:
+            self.report = report
+            self._walk(report)
+        gc_result = self._new_gc_result()
+        self._compare(range(PARTS), report, gc_result)
+        if is_walk:
+            self._collect(gc_result, report, is_dry)
+        self._publish()
+
+    def _walk(self, report: AuditReport) -> None:
+        self._begin_phase("walk", self._gc_roots.count)
+        since_ms = self._gc.begin_walk(self._config().storage.gc_grace)
+        self._live_set.walk(since_ms, report, self._progress)
+
+    def _compare(self, parts: Sequence[int], report: AuditReport, gc_result: GcResult) -> None:
+        assert self._live_set.table is not None
+        self._begin_phase("compare", len(parts))
+        self._diff.compare(self._live_set.table, parts, report, gc_result, self._progress)
+        self.resync.wake()
+        self._lost_pin_finder.set_lost(self._diff.lost)
+
+    def _find_sole_replicas(self) -> AuditReport:
+        if self._live_set.table is None or not self._check_new_pins():
+            self._run_pass(AuditWork.WALK, is_dry=True)
+        assert self._live_set.table is not None
+        report = AuditReport(unreadable=self.report.unreadable)
+        sole_replicas: dict[Multihash, LiveBlock] = {}
+        self._begin_phase("ask", PARTS)
+        for live_blocks in self._diff.sole_replicas(self._live_set.table, self._progress):
+            report.sole_replicas = report.sole_replicas.plus(len(live_blocks), sum(live.size for live in live_blocks))
+            if len(sole_replicas) < MAX_SEARCH_BLOCKS:
+                sole_replicas.update((live.block, live) for live in live_blocks)
+        if sole_replicas:
+            with self._buffers.buffer() as view:
+                report.affected_pins = self._lost_pin_finder.search(view, sole_replicas)
+        return report
+
+    def _check_new_pins(self) -> bool:
+        """Check only the blocks of pins added since the last walk. Returns False if a full walk is needed."""
+        is_complete = self._live_set.add_new_pins(self._apply_update)
+        self.resync.wake()
+        return is_complete
+
+    def _apply_update(self, update: LiveSetUpdate) -> None:
+        self._diff.add(update.new)
+        if update.needs_more_replicas:
+            self._schedule.schedule(AuditWork.COMPARE, time.monotonic() + DEBOUNCE_S)
+
+    def _begin_phase(self, phase: str, total: int) -> None:
+        self.phase, self.done, self.total = phase, 0, total
+
+    def _progress(self, done: int) -> None:
+        self.done = done
+
+    def _publish(self) -> None:
+        self._last_end = round(time.time(), 3)
+        metrics.AUDITS.inc()
+        metrics.AUDIT_END.set(self._last_end)
+
+    # --- garbage collection --------------------------------------------------------------------------
+
+    def _new_gc_result(self) -> GcResult:
+        return self._gc.new_result(self._config().storage.gc_grace)
+
+    def _collect(self, gc_result: GcResult, report: AuditReport, is_dry: bool) -> None:
+        """Delete the garbage that is old enough, unless something blocks garbage collection."""
+        assert self._live_set.table is not None
+        self._begin_phase("collect", len(gc_result.candidates))
+        report.gc_blocker = self._gc_blocker(gc_result, report)
+        waiting = [gc_result.too_recent, gc_result.deferred]
+        if report.gc_blocker:
+            waiting.append(Amount(len(gc_result.candidates), sum(info.size for _, info in gc_result.candidates)))
+        else:
+            report.collected = self._gc.drop(gc_result.candidates, self._live_set.table, is_dry)
+            report.has_more_garbage = gc_result.deferred.blocks > 0
+            if report.collected.blocks and not is_dry:
+                self.space_freed()
+        for amount in waiting:
+            report.waiting = report.waiting.plus(amount.blocks, amount.bytes)
+        if not report.gc_blocker and not is_dry:
+            self._anti_entropy.purge(self._config().cluster.tombstone_life)
+        if report.has_more_garbage and not is_dry:
+            self._schedule.schedule(AuditWork.WALK, time.monotonic())
+
+    def _gc_blocker(self, gc_result: GcResult, report: AuditReport) -> str:
+        """Return why collection is blocked. If it is not, all catalogs are synced and the live set is current."""
+        if report.unreadable:
+            return (
+                f"{len(report.unreadable)} roots cannot be read, the first is {report.unreadable[0]}: their blocks are "
+                "unknown; bring back the nodes that hold them, or remove their pins"
+            )
+        # This check costs more than the walk. With nothing to collect, once after startup is enough.
+        if (gc_result.candidates or not self.has_compared) and not self._live_set.walked_all_pins():
+            self._schedule.fail(AuditWork.WALK)
+            return "the catalog was damaged, and is rebuilt from its journal: its pins are walked again in a moment"
+        # Check again after the sync, because a member may have gone down during it.
+        collector = self._gc
+        if reason := collector.blocker() or collector.sync_with_all() or collector.blocker():
+            return reason
+        if gc_result.candidates and not self._live_set.walked_all_rows():
+            self._schedule.fail(AuditWork.WALK)
+            return "the ledger was rebuilt during the walk: buckets are walked again in a moment"
+        if not self._live_set.add_new_pins(self._apply_update):
+            self._schedule.fail(AuditWork.RECENT)
+            return "new pins could not be walked yet"
+        return ""

@@ -1,0 +1,59 @@
+"""Samples client read and write traffic every few seconds, and keeps one hour of history."""
+
+from __future__ import annotations
+
+from array import array
+
+from p2pfs import green, metrics
+from p2pfs.core.dashboard_stats import STEP_S, STEPS, TrafficSample
+
+WRITE_VERBS = {"STORE", "IMPORT", "WRITE"}
+READ_VERBS = {"READ", "READS", "OBJECTS", "FETCH", "POUR", "RESOLVE", "BLOCK", "EXPORT"}
+WIDTH = len(TrafficSample._fields)
+
+
+class TrafficLog:
+    """A ring buffer of samples taken from the metrics, with a fixed size of about 14 KB."""
+
+    def __init__(self) -> None:
+        self._samples = array("q", bytes(8 * STEPS * WIDTH))
+        self._count = 0
+        self._previous = _totals()
+        self._group = green.Group("traffic")
+
+    def start(self) -> None:
+        """Start taking a sample every STEP_S seconds."""
+        self._group.loop("note", self._sample, delay_s=STEP_S)
+
+    def stop(self) -> None:
+        """Stop sampling."""
+        self._group.close()
+
+    def _sample(self) -> float:
+        totals = _totals()
+        offset = self._count % STEPS * WIDTH
+        self._samples[offset : offset + WIDTH] = array(
+            "q", [new - old for new, old in zip(totals, self._previous, strict=True)]
+        )
+        self._previous = totals
+        self._count += 1
+        return STEP_S
+
+    def samples(self) -> list[TrafficSample]:
+        """Return the recorded samples, oldest first."""
+        return [
+            TrafficSample(*self._samples[number % STEPS * WIDTH :][:WIDTH])
+            for number in range(max(0, self._count - STEPS), self._count)
+        ]
+
+
+def _totals() -> TrafficSample:
+    client_traffic = [(verb, stats) for (origin, verb), stats in metrics.all_traffic() if origin != "member"]
+    writes = [stats for verb, stats in client_traffic if verb in WRITE_VERBS]
+    reads = [stats for verb, stats in client_traffic if verb in READ_VERBS]
+    return TrafficSample(
+        stored_bytes=sum(stats.received_bytes for stats in writes),
+        read_bytes=sum(stats.sent_bytes for stats in reads),
+        requests=sum(sum(stats.counts) for stats in writes + reads),
+        reads=int(metrics.BLOCKS_READ.value), read_ms=int(1000 * metrics.READ_SECONDS.value),
+    )

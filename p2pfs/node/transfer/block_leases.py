@@ -1,0 +1,169 @@
+"""Renews the leases on a long-running store's blocks, so that they are not garbage-collected before they are pinned.
+
+A block's lease lasts `gc_grace` from its last write or renewal. Until there is a pin, nothing else protects it.
+"""
+
+from __future__ import annotations
+
+import collections
+import tempfile
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+from p2pfs import errors, green
+from p2pfs.core.ipld.cid import CID, DAG_PB, RAW
+from p2pfs.core.ipld.multihash import DIGEST_SIZES, Multihash, shard_of
+from p2pfs.node.members.cluster import Cluster
+from p2pfs.node.members.peer import HAVE_BATCH
+from p2pfs.node.transfer.have_queries import query_have
+from p2pfs.node.transfer.local_store import LocalStore
+
+RECORD_BYTES = 1 + 2 + max(DIGEST_SIZES.values())
+"""Bytes per block record: its kind and its zero-padded multihash. That is 0.0064 % of a 1 MiB leaf."""
+MEMORY_BYTES = 1024 * 1024
+"""Memory limit for block records, enough for 15 GiB of data. The rest spills to a file."""
+
+
+MAX_INTERVAL_S = 600.0
+"""The longest renewal interval. It also protects blocks on nodes whose `gc_grace` differs from ours or is shortened
+during the store, as long as it is at least four times this.
+"""
+MIN_INTERVAL_S = 0.25
+POLL_S = 1.0
+"""How quickly a shortened grace period takes effect."""
+
+
+def interval_s(grace_s: float) -> float:
+    """Return the renewal interval for a garbage collection grace period of `grace_s`."""
+    return min(MAX_INTERVAL_S, max(MIN_INTERVAL_S, grace_s / 4))
+
+
+class LeaseRenewal:
+    """Tracks the blocks that one store has written, and renews them in batches every `get_interval_s()` seconds."""
+
+    def __init__(
+        self, local: LocalStore, cluster: Cluster, replicas: int, get_interval_s: Callable[[], float],
+        fail: Callable[[str, BaseException], None], temp_dir: Path | None = None,
+    ) -> None:
+        """`replicas` is the replica count, which may be raised later. `fail` is called with an error that ends the
+        store. `temp_dir` is the directory for a long block list.
+        """
+        self._local = local
+        self._cluster = cluster
+        self.replicas = replicas
+        self._interval_s = get_interval_s
+        self._fail = fail
+        self._rows = tempfile.SpooledTemporaryFile(MEMORY_BYTES, dir=str(temp_dir) if temp_dir else None)  # noqa: SIM115  # closed by `close`
+        self._size = 0
+        self._unresponsive: set[str] = set()
+        """Members that did not respond in this round. They are skipped until the next round."""
+        self._started = self._renewed = time.monotonic()
+        self._order = cluster.order(0)
+        """A sample of the placement, to detect membership changes. A member that left took its replicas with it."""
+        self._group = green.Group("renewal")
+        self._group.loop("renew", self._step)
+
+    def add(self, cid: CID) -> None:
+        """Record a block that was stored. Raises NoSpace."""
+        if cid.is_identity:
+            return
+        try:
+            self._rows.seek(self._size)
+            self._rows.write((bytes([not cid.is_leaf]) + cid.multihash).ljust(RECORD_BYTES, b"\0"))
+        except OSError as error:
+            raise errors.NoSpace(f"no free space for the block list of a large upload: {error.strerror}") from error
+        self._size += RECORD_BYTES
+
+    def _step(self) -> float:
+        left_s = self._renewed + self._interval_s() - time.monotonic()
+        if left_s > 0:
+            return min(left_s, POLL_S)
+        try:
+            self.renew()
+        except errors.P2pfsError as error:
+            self._fail("renew", error)
+        return 0.0
+
+    def finish(self, quorum: int, repair: Callable[[CID], None], is_due: bool = False) -> int | None:
+        """Before pinning, renew once more if `is_due`, if the store took long, or if the placement changed.
+
+        Blocks with fewer than `quorum` reachable replicas are passed to `repair`. Returns the lowest replica count
+        among the other blocks, or None if no renewal was needed. Raises TooFewNodes if a block has no reachable
+        replica.
+        """
+        is_long = time.monotonic() - self._started > self._interval_s()
+        is_due |= is_long or self._cluster.order(0) != self._order
+        self._group.close()
+        if not is_due or not self._size:
+            return None
+        return min(self._repair_batch(counts, quorum, repair) for counts in self._renew_batches())
+
+    def renew(self) -> int:
+        """Renew all replicas of the blocks so far, and return the lowest replica count. Raises TooFewNodes."""
+        return min((min(counts.values()) for counts in self._renew_batches()), default=0)
+
+    def _repair_batch(self, counts: dict[CID, int], quorum: int, repair: Callable[[CID], None]) -> int:
+        lowest = self.replicas
+        for cid, count in counts.items():
+            if count < quorum:
+                repair(cid)
+            else:
+                lowest = min(lowest, count)
+        return lowest
+
+    def _renew_batches(self) -> Iterator[dict[CID, int]]:
+        """Renew all blocks so far, and yield the replica counts of each batch."""
+        self._unresponsive.clear()
+        self._renewed = time.monotonic()
+        for batch in self._batches():
+            counts = self._renew(batch)
+            yield {CID(DAG_PB if batch[block] else RAW, block): count for block, count in counts.items()}
+
+    def _batches(self) -> Iterator[dict[Multihash, bool]]:
+        """Yield batches that map each block to whether it is a branch."""
+        end = self._size
+        for start in range(0, end, RECORD_BYTES * HAVE_BATCH):
+            self._rows.seek(start)
+            rows = self._rows.read(min(end - start, RECORD_BYTES * HAVE_BATCH))
+            yield {
+                rows[offset + 1 : offset + 3 + rows[offset + 2]]: bool(rows[offset])
+                for offset in range(0, len(rows), RECORD_BYTES)
+            }
+
+    def _renew(self, batch: dict[Multihash, bool]) -> dict[Multihash, int]:
+        cluster = self._cluster
+        held = self._local.have(list(batch), renew=True)
+        counts = dict(zip(batch, map(int, held), strict=True))
+        owners: dict[str, list[Multihash]] = collections.defaultdict(list)
+        others: dict[str, list[Multihash]] = collections.defaultdict(list)
+        for block, is_branch in batch.items():
+            ranks = cluster.ranks(shard_of(block))
+            for number, id in enumerate(ranks):
+                if id != cluster.id:
+                    (owners if is_branch or number < self.replicas else others)[id].append(block)
+        self._query(owners, counts)
+        # Lower-ranked nodes hold the blocks that their owners could not accept, and those blocks are not recorded.
+        short = {block for block, count in counts.items() if count < self.replicas}
+        self._query({id: [block for block in blocks if block in short] for id, blocks in others.items()}, counts)
+        lost = [block for block, count in counts.items() if not count]
+        if lost:
+            cid = CID(DAG_PB if batch[lost[0]] else RAW, lost[0])
+            raise errors.TooFewNodes(
+                f"{len(lost)} or more blocks of this upload are on no reachable node, the first is {cid}; "
+                "store it again, what is there is not sent twice"
+            )
+        return counts
+
+    def _query(self, queries: dict[str, list[Multihash]], counts: dict[Multihash, int]) -> None:
+        queries = {id: blocks for id, blocks in queries.items() if blocks and id not in self._unresponsive}
+        responses = query_have(self._cluster, "renew", queries)
+        self._unresponsive.update(responses.failures)
+        for present in responses.present.values():
+            for block in present:
+                counts[block] += 1
+
+    def close(self) -> None:
+        """Stop renewing, and discard the block list."""
+        self._group.close()
+        self._rows.close()

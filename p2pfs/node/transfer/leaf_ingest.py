@@ -1,0 +1,205 @@
+"""Ingests the leaves of one file, from a descriptor or a stream. `chunking.py` chooses their boundaries.
+
+Each leaf has its own greenlet, which waits for native threads and peers. The buffers they hold bound the concurrency. A
+leaf is read once, and from the same buffer it is hashed for its CID, written to disk, sent to peers and added to the
+file's plain SHA-256. That last hash must be computed in order, so the leaves of a file form a chain.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from p2pfs import errors, green, metrics
+from p2pfs.core.ipld.balanced import INLINE_BYTES, BalancedLayout, Block, DagLink, small_file
+from p2pfs.core.ipld.cid import CID, RAW
+from p2pfs.core.ipld.multihash import hash_zeros
+from p2pfs.core.ipld.sha256 import sha256
+from p2pfs.local_tree import ReadFailed
+from p2pfs.node.transfer.ingest import Ingest
+from p2pfs.store.blocks.io_jobs import ZEROS, IngestedLeaf, read_range
+
+ZEROS_PER_YIELD = 256
+"""The number of leaves of a hole to process before yielding to other greenlets."""
+HASH_BATCH_SIZE = 6
+"""The most waiting leaves that one job adds to the file's SHA-256. Hashing is idle between jobs."""
+
+
+class _ChainLink:
+    """One leaf's position in the chain."""
+
+    def __init__(self) -> None:
+        self.done = green.Event()
+        self.next: _ChainLink | None = None
+        self.unhashed: memoryview | None = None
+        """The data of a stored leaf, until it is added to the file's SHA-256."""
+
+    def take_unhashed(self) -> list[memoryview]:
+        """Take the unhashed data of this leaf and of the leaves directly after it.
+
+        A leaf returns its buffer before being hashed only if it has failed, which also fails the file.
+        """
+        leaves: list[memoryview] = []
+        link: _ChainLink | None = self
+        while link is not None and link.unhashed is not None and len(leaves) < HASH_BATCH_SIZE:
+            leaves.append(link.unhashed)
+            link.unhashed, link = None, link.next
+        return leaves
+
+
+class FileIngest:
+    """Assembles one file from its leaves, in order, from any source."""
+
+    def __init__(
+        self, ingest: Ingest, wants_sha256: bool, may_fail: bool = False, attributes: bytes = b""
+    ) -> None:
+        """With `may_fail`, a read error in the source fails only this file, not the whole ingest.
+
+        `attributes` is the result of `unixfs.encode_attributes`, or empty.
+        """
+        self.ingest = ingest
+        self._attributes = attributes
+        self._inline: bytes | None = None
+        """The whole content of a file that is inlined in its root."""
+        self._may_fail = may_fail
+        self._read_error: errors.Refused | None = None
+        self._bytes = 0
+        self._blocks = 0
+        self._layout = BalancedLayout(ingest.profile, attributes)
+        self._sha256 = sha256() if wants_sha256 else None
+        self._last = _ChainLink()
+        self._last.done.set()
+        self.size = 0
+        self.read_counter: metrics.RequestStats | None = None
+        """The counter for bytes that the node reads from the file itself, which no connection counts."""
+
+    def add(self, view: memoryview, length: int, source: tuple[int, int] | None = None) -> None:
+        """Add the next leaf, `length` bytes in a pool buffer, and take ownership of that buffer.
+
+        With `source` = (descriptor, offset), the bytes have yet to be read from there.
+        """
+        if self._attributes and not self.size and length <= INLINE_BYTES:  # a first leaf this short is the whole file
+            self._keep_inline(view, length, source)
+            return
+        self.size += length
+        self.ingest.spawn("leaf", self._leaf, view, length, source, *self._extend_chain())
+
+    def _extend_chain(self) -> tuple[green.Event, _ChainLink]:
+        """Extend the chain. Returns the event that the new position waits for, and that position."""
+        before = self._last
+        self._last = before.next = _ChainLink()
+        return before.done, self._last
+
+    def _keep_inline(self, view: memoryview, length: int, source: tuple[int, int] | None) -> None:
+        with view[:length] as data:
+            if source is not None:
+                self._read(source, data)
+            self._inline = bytes(data)
+        self.ingest.buffers.release(view)
+        self.size = length
+        if self._read_error is None:
+            self._count(length)
+            if self._sha256 is not None:
+                self._sha256.update(self._inline)
+
+    def _leaf(
+        self, view: memoryview, length: int, source: tuple[int, int] | None, previous_done: green.Event,
+        position: _ChainLink
+    ) -> None:
+        ingest = self.ingest
+        try:
+            ingest.check()
+            with view[:length] as data:
+                hashed = self._hash_leaf(data, source)
+                if hashed is not None:
+                    cid = ingest.replicate_leaf(data, hashed)
+                    self._blocks += 1
+                    position.unhashed = data[:]
+                ingest.wait_for(previous_done)
+                if self._read_error is not None:
+                    return
+                if self._sha256 is not None and (leaves := position.take_unhashed()):
+                    ingest.local.run(_hash_all, self._sha256.update, leaves)
+            self._add(DagLink(cid, length, length))
+        finally:
+            position.done.set()
+            ingest.buffers.release(view)
+
+    def repeat_zeros(self, count: int) -> None:
+        """Repeat the preceding all-zero leaf of a hole `count` times, without replicating it again."""
+        self.size += count * self.ingest.profile.chunk_bytes
+        self.ingest.spawn("zeros", self._zeros, count, *self._extend_chain())
+
+    def _zeros(self, count: int, previous_done: green.Event, position: _ChainLink) -> None:
+        ingest, length = self.ingest, self.ingest.profile.chunk_bytes
+        cid = CID(RAW, hash_zeros(ingest.profile.hash_code, length))
+        try:
+            ingest.wait_for(previous_done)
+            for number in range(count):
+                if self._sha256 is not None:
+                    ingest.local.run(self._sha256.update, ZEROS[:length])
+                elif not number % ZEROS_PER_YIELD:
+                    green.sleep(0)
+                ingest.check()
+                ingest.blocks += 1
+                self._blocks += 1
+                self._add(DagLink(cid, length, length))
+        finally:
+            position.done.set()
+
+    def _hash_leaf(self, data: memoryview, source: tuple[int, int] | None) -> IngestedLeaf | None:
+        """Read and hash a leaf. Returns None on a tolerated read error; later replication errors fail the ingest."""
+        try:
+            return None if self._read_error else self.ingest.hash_leaf(data, source)
+        except errors.Refused as error:
+            if source is None or not self._may_fail or isinstance(error, errors.Busy):
+                raise
+            self._read_error = self._read_error or error
+            return None
+
+    def _read(self, source: tuple[int, int], data: memoryview) -> None:
+        """Read in a separate job, so that an error can be attributed to the source file."""
+        try:
+            self.ingest.local.run(read_range, *source, data)
+        except errors.Refused as error:
+            self._read_error = self._read_error or error
+
+    def _add(self, leaf: DagLink) -> None:
+        self._count(leaf.size)
+        self._add_branches(self._layout.add(leaf))
+
+    def _count(self, length: int) -> None:
+        self.ingest.bytes += length
+        self._bytes += length
+        if self.read_counter is not None:
+            self.read_counter.received_bytes += length
+
+    def _add_branches(self, branches: list[Block]) -> None:
+        self._blocks += len(branches)
+        self.ingest.add_branches(branches)
+
+    def wait(self) -> None:
+        """Wait until all leaves so far are stored. Raises the first error, or Unread if only this file failed."""
+        self.ingest.wait_for(self._last.done)
+        if self._read_error is not None:
+            raise ReadFailed(str(self._read_error)) from self._read_error
+
+    def finish(self) -> tuple[DagLink, str | None]:
+        """Return the file's link, and its plain SHA-256 in hex if that was requested."""
+        self.wait()
+        if self._inline is None:
+            link, blocks = self._layout.finish()
+        else:
+            link, block = small_file(self._inline, self._attributes, self.ingest.profile.hash_code)
+            blocks = [block]
+        self._add_branches(blocks)
+        return link, self._sha256.digest().hex() if self._sha256 else None
+
+    def drop(self) -> None:
+        """Remove this file from the ingest's totals. None of its leaves may still be in flight."""
+        self.ingest.bytes -= self._bytes
+        self.ingest.blocks -= self._blocks
+
+
+def _hash_all(update: Callable[[memoryview], None], leaves: list[memoryview]) -> None:
+    for leaf in leaves:
+        update(leaf)

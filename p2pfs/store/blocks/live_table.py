@@ -1,0 +1,237 @@
+"""Collects the live set (the blocks that pins reference) during an audit, spilling to disk if it outgrows memory.
+
+Blocks are partitioned into 256 buckets by the first byte of the digest. A bucket covers 16 shards and is the unit that
+an audit compares with the disk. Records of 41 bytes are buffered in memory up to a limit, and then all are appended to
+one file per bucket, such as `bucket-3f`. On a full disk they stay in memory beyond the limit, because the audit may be
+about to free space. Blocks with a 64-byte digest have longer records and 256 buffers and files of their own, such as
+`bucket-13f`.
+
+An inventory is valid only while the process runs: nothing is synced, and the files of an earlier one are removed.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import math
+import os
+import struct
+from array import array
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from typing import Any, NamedTuple
+
+import xxhash
+
+from p2pfs.core.ipld.multihash import Multihash
+from p2pfs.core.repair.block_decisions import LiveBlock
+from p2pfs.store.datadir import write_all
+
+PARTITIONS = 256
+_RECORDS = {34: struct.Struct(">34sHI?"), 66: struct.Struct(">66sHI?")}
+"""The packed form of a `LiveBlock`, by the length of its multihash."""
+_FORMATS = tuple(_RECORDS.values())
+_BUFFERS = PARTITIONS * len(_FORMATS)
+"""The number of record buffers and files: one per bucket for the first record format, then for the second."""
+_MAX_SIZE = 2**32 - 1
+_MAX_REPLICAS = 2**16 - 1
+_MAX_SEARCHED = 32
+"""For up to this many blocks, searching a bucket's bytes is faster than unpacking all its records."""
+
+
+class Excerpt(NamedTuple):
+    """The records that were added to an inventory between two positions."""
+
+    begin: Sequence[int]
+    end: Sequence[int]
+    digest: int
+    """A checksum of the records. They may be copied for months, and a flipped bit would get a live block collected."""
+
+
+class LiveTable:
+    """The live blocks found by one catalog walk. Calls block, and only one thread may use it at a time."""
+
+    def __init__(self, folder: str | os.PathLike[str], memory_bytes: int = 32 * 1024 * 1024) -> None:
+        """`folder` is used exclusively and created on demand. Old bucket files in it are deleted. Raises OSError."""
+        self._folder = os.fspath(folder)
+        self._limit_bytes: float = memory_bytes
+        self._buffers = [bytearray() for _ in range(_BUFFERS)]
+        self._buffered_bytes = 0
+        self._written = [0] * _BUFFERS
+        self._remove_files()
+
+    def add(self, live_blocks: Iterable[LiveBlock]) -> None:
+        """Add blocks, which may repeat. A disk error only increases memory use.
+
+        Sizes above 4 GiB, which only an incorrect catalog record can claim, are clamped. Raises ValueError for an
+        identity hash, which no store can hold.
+        """
+        for live in live_blocks:
+            block = live.block
+            fmt = _RECORDS.get(len(block))
+            if fmt is None or not block[0]:
+                raise ValueError(f"{block.hex()} names no stored block")
+            try:
+                record = fmt.pack(*live)
+            except struct.error:
+                _, replicas, size, is_branch = live
+                record = fmt.pack(block, min(replicas, _MAX_REPLICAS), min(size, _MAX_SIZE), is_branch)
+            self._buffers[block[2] + (PARTITIONS if fmt is _FORMATS[1] else 0)] += record
+            self._buffered_bytes += fmt.size
+            if self._buffered_bytes > self._limit_bytes:
+                self._spill()
+
+    def position(self) -> Sequence[int]:
+        """Return the current end position, for use with `since`."""
+        return array("I", (self._written[index] + len(self._buffers[index]) for index in range(_BUFFERS)))
+
+    def since(self, begin: Sequence[int]) -> Excerpt:
+        """Return the excerpt that was added since a position. Raises OSError."""
+        end = self.position()
+        return Excerpt(begin, end, self._digest(begin, end))
+
+    def copy(self, source: LiveTable, excerpt: Excerpt) -> Excerpt | None:
+        """Append an excerpt of another inventory and return its location here, or None if the source is damaged."""
+        begin = self.position()
+        try:
+            if source._digest(excerpt.begin, excerpt.end) != excerpt.digest:
+                return None
+            for index, records in source._between(excerpt.begin, excerpt.end):
+                self._buffers[index] += records
+                self._buffered_bytes += len(records)
+                if self._buffered_bytes > self._limit_bytes:
+                    self._spill()
+        except OSError:
+            return None
+        return Excerpt(begin, self.position(), excerpt.digest)
+
+    def _digest(self, begin: Sequence[int], end: Sequence[int]) -> int:
+        digest = xxhash.xxh3_64()
+        for _, records in self._between(begin, end):
+            digest.update(records)
+        return digest.intdigest()
+
+    def _between(self, begin: Sequence[int], end: Sequence[int]) -> Iterator[tuple[int, bytes]]:
+        for index, (start, stop, written) in enumerate(zip(begin, end, self._written, strict=True)):
+            if start < stop:
+                buffered = self._buffers[index][max(0, start - written) : max(0, stop - written)]
+                yield index, self._read(index, start, min(stop, written)) + buffered
+
+    def _spill(self) -> None:
+        try:
+            os.makedirs(self._folder, 0o700, exist_ok=True)
+            for index in range(_BUFFERS):
+                self._append(index)
+        except OSError:
+            # Stop spilling: retrying for every block would take longer than the walk itself.
+            self._limit_bytes = math.inf
+
+    def _append(self, index: int) -> None:
+        buffered = self._buffers[index]
+        if not buffered:
+            return
+        truncate = 0 if self._written[index] else os.O_TRUNC  # an earlier inventory may have left the file
+        fd = os.open(self._path(index), os.O_WRONLY | os.O_CREAT | os.O_APPEND | truncate, 0o600)
+        try:
+            with memoryview(buffered) as view:
+                write_all(fd, view)
+        finally:
+            os.close(fd)
+        # Update the length last, so that a partial write is never read and its records stay in memory.
+        self._written[index] += len(buffered)
+        self._buffered_bytes -= len(buffered)
+        self._buffers[index] = bytearray()
+
+    def partition(self, number: int) -> dict[Multihash, LiveBlock]:
+        """Return a bucket's blocks without duplicates, each with its highest requested replica count.
+
+        A block is a branch if any of its records says so. Raises OSError if spilled records cannot be read.
+        """
+        live_blocks = list(map(LiveBlock._make, dict.fromkeys(self._records(number))))
+        by_block = {live.block: live for live in live_blocks}
+        if len(by_block) < len(live_blocks):
+            for live in live_blocks:
+                by_block[live.block] = _merged(live, by_block[live.block])
+        return by_block
+
+    def find(self, number: int, blocks: Collection[Multihash]) -> dict[Multihash, LiveBlock]:
+        """Like `partition`, but only for the given blocks, and much faster. Raises OSError."""
+        by_block: dict[Multihash, LiveBlock] = {}
+        for record in self._records(number) if len(blocks) > _MAX_SEARCHED else self._search(number, blocks):
+            if record[0] in blocks:
+                live = LiveBlock._make(record)
+                by_block[live.block] = _merged(live, by_block.get(live.block, live))
+        return by_block
+
+    def batches(self, max_records: int) -> Iterator[list[int]]:
+        """Yield the non-empty buckets in groups of at most `max_records` records. A larger bucket forms its own group.
+        """
+        batch: list[int] = []
+        records = 0
+        for number in range(PARTITIONS):
+            size = sum(
+                (self._written[index] + len(self._buffers[index])) // fmt.size
+                for index, fmt in self._buffer_formats(number)
+            )
+            if batch and size and records + size > max_records:
+                yield batch
+                batch, records = [], 0
+            if size:
+                batch.append(number)
+                records += size
+        if batch:
+            yield batch
+
+    def _records(self, number: int) -> Iterator[tuple[Any, ...]]:
+        return itertools.chain.from_iterable(fmt.iter_unpack(records) for fmt, records in self._packed(number))
+
+    def _search(self, number: int, blocks: Iterable[Multihash]) -> Iterator[tuple[Any, ...]]:
+        for (fmt, records), block in itertools.product(self._packed(number), blocks):
+            offset = -1
+            while (offset := records.find(block, offset + 1)) >= 0:
+                if not offset % fmt.size:
+                    yield fmt.unpack_from(records, offset)
+
+    def _packed(self, number: int) -> Iterator[tuple[struct.Struct, bytes | bytearray]]:
+        for index, fmt in self._buffer_formats(number):
+            if self._written[index]:
+                yield fmt, self._read(index, 0, self._written[index])
+            if self._buffers[index]:
+                yield fmt, self._buffers[index]
+
+    @staticmethod
+    def _buffer_formats(number: int) -> Iterator[tuple[int, struct.Struct]]:
+        return zip(range(number, _BUFFERS, PARTITIONS), _FORMATS, strict=True)
+
+    def _read(self, index: int, start: int, stop: int) -> bytes:
+        if start >= stop:
+            return b""
+        with open(self._path(index), "rb", buffering=0) as file:
+            data = os.pread(file.fileno(), stop - start, start)
+        if len(data) != stop - start:
+            raise OSError(f"{self._path(index)} has {start + len(data)} bytes, and {self._written[index]} were written")
+        return data
+
+    def _path(self, index: int) -> str:
+        return os.path.join(self._folder, f"bucket-{index:02x}")
+
+    def close(self) -> None:
+        """Drop all records and remove the files, ignoring disk errors."""
+        self._buffers = [bytearray() for _ in range(_BUFFERS)]
+        self._buffered_bytes = 0
+        self._written = [0] * _BUFFERS
+        self._remove_files()
+
+    def _remove_files(self) -> None:
+        if not os.path.isdir(self._folder):
+            return
+        for index in range(_BUFFERS):
+            with contextlib.suppress(OSError):
+                os.unlink(self._path(index))
+        with contextlib.suppress(OSError):  # the directory may contain unrelated files
+            os.rmdir(self._folder)
+
+
+def _merged(live: LiveBlock, other: LiveBlock) -> LiveBlock:
+    """Merge two records of the same block."""
+    block, replicas, size, is_branch = live
+    return LiveBlock(block, max(replicas, other.replicas), max(size, other.size), is_branch or other.is_branch)

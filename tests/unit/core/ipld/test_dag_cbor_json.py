@@ -1,0 +1,76 @@
+"""Tests finding the links in untrusted dag-json and dag-cbor blocks."""
+
+from __future__ import annotations
+
+import json
+
+import cbor2
+import pytest
+
+from p2pfs import errors
+from p2pfs.core.ipld import dag, dag_cbor_json
+from p2pfs.core.ipld.balanced import Block
+from p2pfs.core.ipld.cid import CBOR, CID, DAG_CBOR, DAG_JSON, JSON
+from p2pfs.core.ipld.multihash import SHA2_256, SHA2_512, multihash
+from tests.unit.core.dags import BlockDict, node, raw
+
+LEAF = raw(b"leaf")
+
+
+def block(codec: int, data: bytes, hash_code: int = SHA2_256) -> Block:
+    return Block(CID(codec, multihash(hash_code, data)), data)
+
+
+def dag_cbor(value: object) -> Block:
+    return block(DAG_CBOR, cbor2.dumps(value))
+
+
+def link(cid: CID) -> cbor2.CBORTag:
+    return cbor2.CBORTag(42, b"\0" + cid.encode())
+
+
+def dag_json(value: object) -> Block:
+    return block(DAG_JSON, json.dumps(value).encode())
+
+
+def test_walk_and_resolve_through_documents() -> None:
+    plain = block(JSON, b'{"/": "no link"}', SHA2_512)
+    inner = dag_json({"leaf": {"/": str(LEAF.cid)}, "bytes": {"/": {"bytes": "AAAA"}}, "plain": {"/": str(plain.cid)}})
+    outer = dag_cbor({"list": [1, {"inner": link(inner.cid)}], "text": "x"})
+    root = node([(outer.cid, b"document", 9)], b"\x08\x01")
+    store = BlockDict((LEAF, plain, inner, outer, root))
+    expected = [root.cid, outer.cid, inner.cid, LEAF.cid, plain.cid]
+    assert [visit.cid for visit in dag.walk(store.block, root.cid)] == expected
+    path = [b"document", b"list", b"1", b"inner", b"leaf"]
+    assert dag.resolve_all(store.block, root.cid, path) == [
+        root.cid,
+        outer.cid,
+        outer.cid,
+        outer.cid,
+        inner.cid,
+        LEAF.cid,
+    ]
+    with pytest.raises(errors.Unsupported, match="ends at a value"):
+        dag.resolve(store.block, root.cid, [b"document", b"text"])
+    with pytest.raises(errors.NotFound):
+        dag.resolve(store.block, root.cid, [b"document", b"list", b"2"])
+    assert dag.kind(outer.cid, outer.data) == "file"
+    assert dag.file_size(outer.cid, outer.data) == len(outer.data)
+
+
+def test_json_and_cbor_have_no_links() -> None:
+    for codec in (JSON, CBOR):
+        data = dag_json({"/": str(LEAF.cid)}).data
+        assert [visit.cid for visit in dag.walk(BlockDict().load, block(codec, data).cid)] == [block(codec, data).cid]
+
+
+@pytest.mark.parametrize(("codec", "data"), [
+    (DAG_CBOR, b""), (DAG_CBOR, b"\x82\0"), (DAG_CBOR, b"\xd8\x2a\x41\x01"), (DAG_CBOR, b"\xd8\x2a\x43\0ab"),
+    (DAG_CBOR, b"\xd8\x23\x62(a"), (DAG_CBOR, b"\xd8\x1c\x81\xd8\x1d\0"), (DAG_CBOR, b"\x81" * 100_000 + b"\0"),
+    (DAG_CBOR, b"\x9b" + b"\x7f" * 8), (DAG_CBOR, b"\xa1\x80\0"), (DAG_CBOR, b"\x9f\xff"),
+    (DAG_JSON, b""), (DAG_JSON, b"\xff"), (DAG_JSON, b"[" * 100_000), (DAG_JSON, b'{"/": "none"}'),
+    (DAG_JSON, b"1" * 100_000),
+])
+def test_malformed_documents_are_rejected(codec: int, data: bytes) -> None:
+    with pytest.raises(errors.Malformed):
+        dag_cbor_json.parse(block(codec, data).cid, data)

@@ -1,0 +1,23 @@
+"""Tests that a built package includes the dashboard's static files."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from p2pfs.gateway.web.assets import CONTENT_TYPES, FOLDER
+
+ROOT = Path(__file__).parents[4]
+
+
+def test_an_installed_copy_has_the_pages(tmp_path: Path) -> None:
+    pytest.importorskip("setuptools")
+    command = [sys.executable, "setup.py", "-q", "build_py", "--build-lib", str(tmp_path)]
+    subprocess.run(command, cwd=ROOT, check=True, capture_output=True, timeout=120)
+    installed = {path.name for path in (tmp_path / "p2pfs/gateway/web/pages").iterdir()}
+    assert installed == {path.name for path in FOLDER.iterdir()} and {Path(name).suffix for name in installed} == set(
+        CONTENT_TYPES
+    )

@@ -1,0 +1,90 @@
+"""Tests `p2pfs-node install` for one user and system-wide, its removal, and the --help of individual verbs."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from p2pfs import daemon, errors
+from p2pfs.setup import command, install, system_files
+
+PROGRAMS = Path("/opt/p2pfs/bin")
+
+
+@pytest.fixture
+def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """The home directory of a user whose p2pfs-node is in /opt/p2pfs. Calls to systemctl are stubbed out."""
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.setattr(sys, "argv", [str(PROGRAMS / "p2pfs-node")])
+    monkeypatch.setattr(sys, "base_prefix", "/usr")
+    monkeypatch.setattr(install, "_systemctl", lambda *words: iter(()))
+    return tmp_path
+
+
+def files(folder: Path) -> set[str]:
+    return {str(path.relative_to(folder)) for path in folder.rglob("*") if not path.is_dir()}
+
+
+def test_user_install_and_remove(home: Path) -> None:
+    (home / "mine").touch()
+    assert list(install.install(["--user", "--dry-run"])) and files(home) == {"mine"}
+    for _ in range(2):  # the second run updates the installation
+        output = list(install.install(["--user"]))
+    installed = files(home)
+    assert {".local/bin/p2pfs-cli", ".local/bin/p2pfs-node", ".config/systemd/user/p2pfs-node.service"} <= installed
+    assert {f"{home}/{name}" for name in installed - {"mine"}} == {line.split(" -> ")[0] for line in output[:-1]}
+    assert os.readlink(home / ".local/bin/p2pfs-cli") == f"{PROGRAMS}/p2pfs-cli"
+    list(install.install(["--user", "--remove"]))
+    assert files(home) == {"mine"}
+
+
+def test_system_and_user_units(home: Path) -> None:
+    text = system_files.packaged_files()[system_files.SERVICE].read_text()
+    unit = system_files.unit(text, PROGRAMS / "p2pfs-node", per_user=False)
+    assert "\nExecStart=/opt/p2pfs/bin/p2pfs-node -c /etc/p2pfs/node.ini\n" in unit and "\nUser=p2pfs\n" in unit
+    unit = system_files.unit(text, Path("/a%b/p2pfs-node"), per_user=True)
+    assert "\nExecStart=/a%%b/p2pfs-node -c %E/p2pfs/node.ini\n" in unit
+    assert "\nExecReload=/a%%b/p2pfs-node -c %E/p2pfs/node.ini --check-config\n" in unit
+    assert "User=" not in unit and "Protect" not in unit and unit.endswith("\nWantedBy=default.target\n")
+
+
+def test_system_install_needs_root_and_visible_path(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    planned = list(install.install(["--dry-run"]))
+    assert f"/usr/local/bin/p2pfs-cli -> {PROGRAMS}/p2pfs-cli" in planned
+    assert "install -d -o p2pfs -g p2pfs -m 0750 /etc/p2pfs" in planned
+    monkeypatch.setattr(sys, "argv", ["/home/me/env/bin/p2pfs-node"])
+    with pytest.raises(errors.Refused, match="would not see /home/me/env/bin"):
+        list(install.install(["--dry-run"]))
+    monkeypatch.setattr(os, "geteuid", lambda: 1000)
+    with pytest.raises(errors.Refused, match="requires root"):
+        list(install.install([]))
+    with pytest.raises(errors.UsageError, match=r"\[--user\]"):
+        list(install.install(["--usr"]))
+
+
+def test_the_service_has_to_see_its_python(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sys, "base_prefix", "/root/.pyenv/versions/3.13.1")
+    with pytest.raises(errors.Refused, match=r"would not see /root/\.pyenv/versions/3\.13\.1"):
+        list(install.install(["--dry-run"]))
+    assert list(install.install(["--user", "--dry-run"])) and list(install.install(["--remove", "--dry-run"]))
+
+
+@pytest.mark.parametrize("verb", command.VERBS)
+def test_help_after_a_verb_is_about_that_verb(verb: str, capsys: pytest.CaptureFixture[str]) -> None:
+    assert command.main([verb, "--help"], daemon.USAGE, lambda argv: pytest.fail("it was run")) == 0
+    text = capsys.readouterr().out
+    assert text.startswith(f"Usage:\n  p2pfs-node {verb} ") and f"\n  {verb} " in text and "  --listen=ADDR " in text
+    assert len(text) < len(daemon.USAGE) / 2
+    assert command.main([verb, "--", "--help"], daemon.USAGE, len) == 3, "behind -- it is no option"
+
+
+def test_closed_pipe_is_not_an_error() -> None:
+    program = Path(__file__).parents[3] / "bin/p2pfs-node"
+    words = f"{sys.executable} {program} install --help | true"
+    done = subprocess.run([shutil.which("bash") or "sh", "-c", words], capture_output=True, timeout=60, check=False)
+    assert (done.returncode, done.stderr) == (0, b"")
