@@ -58,7 +58,7 @@ def identify(
     """Compute the CID of a path or of the rest of a stream. If the path itself is a symbolic link, it is followed.
 
     `selection` selects the entries of a directory and records what was skipped. `progress` is called with the number of
-    bytes just hashed. Raises what `tree.scan` raises, and Refused if a file changes while it is read.
+    bytes just hashed. Raises what `local_tree.scan` raises, and Refused if a file changes while it is read.
     """
     with _Identifier(profile, progress) as identifier:
         if isinstance(source, (str, bytes, os.PathLike)):

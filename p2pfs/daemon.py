@@ -296,7 +296,7 @@ class Daemon:
                 "address": self._node.address, "control": self._node.control_path, "id": self._node.identity.id,
             })
             self._notifier.ready(self._status)
-            self._group.spawn("greet", self._on_ready, self._node)
+            self._group.spawn("ready", self._on_ready, self._node)
             self._node.wait()
         finally:
             self._stop()
@@ -341,12 +341,12 @@ class Daemon:
             self._stop()
 
     def _stop(self) -> None:
-        """Stop the node; later callers wait for the first. After STOP_S the process exits anyway."""
+        """Stop the node; later callers wait for the first. After STOP_TIMEOUT_S the process exits anyway."""
         if self._is_stopping:
             self._stopped.wait(STOP_TIMEOUT_S)
             return
         self._is_stopping = True
-        timer = green.Group("patience")
+        timer = green.Group("stop-timeout")
         timer.spawn("stop", self._exit_after_timeout)
         try:
             self._node.stop()

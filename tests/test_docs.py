@@ -158,7 +158,7 @@ def test_limit_error_tokens_exist() -> None:
 
 def test_the_limits_name_every_reason_to_close_a_connection() -> None:
     source = "".join((ROOT / "p2pfs" / "net" / name).read_text() for name in ("connection_limits.py", "server.py"))
-    reasons = set(re.findall(r'(?:refuse|_Room)\("(\w+)"', source))
+    reasons = set(re.findall(r'(?:record_rejection|_SlotQuota)\("(\w+)"', source))
     documented = " ".join(row[3] for row in limit_rows())
     assert reasons == set(re.findall(r"\(`(\w+)`\)", documented))
 

@@ -49,13 +49,15 @@ LAYERS = {
     "green": Layer({"errors", "metrics"}, "green is the seam to gevent and knows nothing of what runs on it"),
     "patched": Layer(set(), "patched comes before all else"),
     "batcher": Layer({"errors", "green"}, "batcher knows how questions wait, and not what they are"),
-    "tree": Layer(LEAVES | {"core"}, "tree walks local files, with or without a node"),
-    "identify": Layer(LEAVES | {"core", "tree"}, "identify needs no node"),
+    "local_tree": Layer(LEAVES | {"core"}, "local_tree walks local files, with or without a node"),
+    "compute_cid": Layer(LEAVES | {"core", "local_tree"}, "compute_cid needs no node"),
     "crypt": Layer({"errors", "core", "crypt"}, "crypt is formats and keys for the client: nodes see neither"),
-    "node": Layer(LEAVES | {"core", "store", "net", "green", "batcher", "node", "tree"}, "nothing imports the tops"),
-    "client": Layer({"errors", "units", "ini", "sparse", "version", "core", "crypt", "net", "client", "tree"},
+    "node": Layer(
+        LEAVES | {"core", "store", "net", "green", "batcher", "node", "local_tree"}, "nothing imports the tops"
+    ),
+    "client": Layer({"errors", "units", "ini", "sparse", "version", "core", "crypt", "net", "client", "local_tree"},
                     "client is for anyone's Python: no gevent, no node, no store"),
-    "cli": Layer(LEAVES | {"core", "crypt", "client", "cli", "tree", "identify", "logs"},
+    "cli": Layer(LEAVES | {"core", "crypt", "client", "cli", "local_tree", "compute_cid", "logs"},
                  "cli is a client, not a node"),
     "setup": Layer(LEAVES | {"core", "store", "net", "node", "setup"}, "setup makes a node's files, and runs none"),
     "daemon": Layer(LEAVES | {"core", "green", "node", "setup", "logs", "systemd"},
@@ -68,13 +70,14 @@ LAYERS = {
 }
 
 ORDER = {
-    "core": "ipld placement health < meta swim repair < raft auth < protocol < restore stats",
+    "core": "ipld placement health < meta swim repair < raft auth < protocol < ledger_merge dashboard_stats",
     "store": "age_clock datadir layout < blocks meta",
     "node": "members < transfer < meta < repair < gateway_process < handlers < node",
-    "client": "answers reports < rpc < download < links < upload < backup < api < client",
+    "client": "answers reports < rpc < download < encrypted_links < upload < backup < api < client",
     "gateway": "http < common < api ipfs s3 web < anonymous_access < router < main",
-    "gateway/s3": "error_codes < rows signing xml_documents < backend < request < access < handlers < operations "
-                  "< routing < application",
+    "gateway/s3": "error_codes < rows signing xml_documents < backend < request < authorization < handlers < "
+    "operations "
+    "< routing < application",
 }
 """The order within each package, lowest first. A part may import only those to the left of its `<`."""
 

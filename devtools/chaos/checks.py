@@ -114,7 +114,7 @@ def greenlets(node: Node) -> int:
     # The dump is a single multi-line message, so it is complete soon after its first line appears.
     wait_until(lambda: "Greenlet" in text(), 30, f"{node.name} logs its greenlets")
     time.sleep(0.5)
-    return len(re.findall(r'<(?:gevent\S*\.)?Greenlet (?!"connections/connection"|"lending/lend-)', text()))
+    return len(re.findall(r'<(?:gevent\S*\.)?Greenlet (?!"connections/connection"|"reverse-dial/dial-)', text()))
 
 
 class ClusterChecker:

@@ -57,7 +57,7 @@ def one_run(peer: Competitor, result: Result, run_dir: Path) -> None:
     if not filecmp.cmp(file, back, shallow=False):
         raise RuntimeError(f"{peer.name} returned another file")
     os.sync()
-    result.add("put", peer.download(tree))
+    result.add("put", peer.put(tree))
     os.sync()
     result.add("get", peer.get(tree, back_tree))
     names = sorted(os.listdir(tree))

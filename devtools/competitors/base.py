@@ -72,7 +72,7 @@ class Competitor(Started):
     def fetch(self, source: Path, target: Path) -> Cost | None:
         """Download the stored file to a new path, from a different node than it was stored on."""
 
-    def download(self, source: Path) -> Cost | None:
+    def put(self, source: Path) -> Cost | None:
         """Store a directory of small files."""
 
     def get(self, source: Path, target: Path) -> Cost | None:

@@ -67,7 +67,7 @@ class Nginx(Competitor):
         """One GET."""
         return self.run(*self._curl, "--fail", "--output", str(target), f"{self._url}/{source.name}")
 
-    def download(self, source: Path) -> Cost:
+    def put(self, source: Path) -> Cost:
         """One PUT per file."""
         words = curl.uploads(self.folder / "put", sorted(source.iterdir()), f"{self._url}/tree")
         return self.run(*self._curl, *words)

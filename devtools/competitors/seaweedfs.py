@@ -81,7 +81,7 @@ class SeaweedFS(Competitor):
         """One GET."""
         return self.run("curl", "--silent", "--fail", "--output", str(target), f"{self._url}/{source.name}")
 
-    def download(self, source: Path) -> Cost:
+    def put(self, source: Path) -> Cost:
         """One PUT per file."""
         return self.run("curl", *curl.uploads(self.folder / "put", sorted(source.iterdir()), f"{self._url}/tree"))
 

@@ -63,7 +63,7 @@ class Tahoe(Competitor):
         """Download from the last node."""
         return self.run(*self._command(NODES - 1, "get", f"bench:{source.name}", str(target)))
 
-    def download(self, source: Path) -> Cost:
+    def put(self, source: Path) -> Cost:
         """Upload with `cp -r`."""
         return self.run(*self._command(0, "cp", "-r", str(source), "bench:"))
 

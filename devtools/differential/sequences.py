@@ -76,7 +76,7 @@ def sequence(seed: int, steps: int) -> list[Request]:
     draw = _Generator(seed)
     draw.create_bucket()
     weights = {
-        draw.download: 7, draw.get: 8, draw.copy: 3, draw.delete: 2, draw.delete_many: 1, draw.tag: 2, draw.listing: 4,
+        draw.put: 7, draw.get: 8, draw.copy: 3, draw.delete: 2, draw.delete_many: 1, draw.tag: 2, draw.listing: 4,
         draw.versioning: 0.5, draw.multipart: 1, draw.attributes: 0.5, draw.lock: 3 if draw.has_lock else 0.2,
         draw.bucket: 0.5,
     }
@@ -103,7 +103,7 @@ class _Generator:
         self._add("CreateBucket", "PUT", headers={"x-amz-bucket-object-lock-enabled": "true"} if self.has_lock else {})
         if self._is_versioned and not self.has_lock:
             self._set_versioning("Enabled")
-        self.download()
+        self.put()
 
     def bucket(self) -> None:
         self._add(*self._one(
@@ -117,7 +117,7 @@ class _Generator:
         if self._is_versioned:
             self._set_versioning(self._value(["Enabled", "Enabled", "Suspended"], ["On"]))
 
-    def download(self) -> None:
+    def put(self) -> None:
         key, size = self._one(*self._keys), self._one(0, 1, 10, 11, 1000, 70_000, 1_100_000)
         size = 0 if key.endswith("/") else size
         headers = self._properties()

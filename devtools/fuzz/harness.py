@@ -80,7 +80,7 @@ def try_input(target: Target, data: bytes) -> bool:
 
 
 def try_measured(target: Target, data: bytes) -> int:
-    """Run one input and return the additional memory that it used at its peak. Also raises TooMuch."""
+    """Run one input and return the additional memory that it used at its peak. Also raises TooMuchMemory."""
     tracemalloc.start()
     try:
         before = tracemalloc.get_traced_memory()[0]

@@ -10,7 +10,7 @@ from p2pfs.cli.context import Invocation, format_blocks, format_seconds, jsonabl
 
 if TYPE_CHECKING:
     from p2pfs.client.reports import AuditState, ScrubState, Status
-    from p2pfs.core.health import AuditCounts
+    from p2pfs.core.health import Figures
     from p2pfs.core.raft.group_view import LedgerView
 
 MAX_LOST = 20
@@ -98,7 +98,7 @@ def _topics(report: Status, now: float) -> Iterator[tuple[str, str]]:
     )
 
 
-def _replication_summary(figures: AuditCounts, has_shortage: bool) -> str:
+def _replication_summary(figures: Figures, has_shortage: bool) -> str:
     kinds = [
         f"{format_blocks(blocks, size_bytes)} {label}"
         for blocks, size_bytes, label in (

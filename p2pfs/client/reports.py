@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from p2pfs.client.extra_fields import ExtraFields
 from p2pfs.client.notebook import add_notebook_repr
-from p2pfs.core.health import AuditCounts, Problem
+from p2pfs.core.health import Figures, Problem
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.raft.group_view import LedgerView
 
@@ -330,7 +330,7 @@ class _Status(NamedTuple):
     """Bytes still to be replicated or moved in the whole cluster."""
     time_to_go_s: float | None = None
     """Estimated time until that is done, or None if unknown."""
-    health: AuditCounts | None = None
+    health: Figures | None = None
     """The combined results of all nodes' audits."""
     lost_pins: list[LostPin] | None = None
     audit: AuditState | None = None

@@ -66,7 +66,7 @@ def _default(option: Option) -> str:
 
 
 def _allowed(option: Option) -> str:
-    """Return an option's allowed values without the text in SAID_ONCE."""
+    """Return an option's allowed values without the text in COMMON_PHRASES."""
     allowed = option.kind.allowed
     for text in COMMON_PHRASES:
         allowed = allowed.replace(text, "")

@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from p2pfs import errors
-from p2pfs.core.health import AuditCounts
+from p2pfs.core.health import Figures
 from p2pfs.core.placement import SHARDS
 from p2pfs.core.protocol import wire
 
@@ -27,7 +27,7 @@ MAX_EXACT_INTEGER = 1 << 53
 """The limit of exact integers in JavaScript."""
 
 
-def shard_state(counts: AuditCounts) -> str:
+def shard_state(counts: Figures) -> str:
     """Return a shard's state from the audit counts of its blocks."""
     if counts.lost_blocks:
         return LOST

@@ -17,7 +17,7 @@ MAX_PROBLEMS = 32
 MAX_PROBLEM_CHARS = 1000
 
 
-class AuditCounts(NamedTuple):
+class Figures(NamedTuple):
     """One node's audit result: the blocks that it is responsible for counting, by their reachable replicas."""
 
     live_blocks: int = 0
@@ -48,7 +48,7 @@ class AuditCounts(NamedTuple):
         return self._asdict()
 
     @classmethod
-    def from_wire(cls, value: object) -> AuditCounts:
+    def from_wire(cls, value: object) -> Figures:
         """Validate and decode a parsed JSON value, ignoring unknown fields. Raises ProtocolError."""
         if not isinstance(value, dict):
             raise errors.ProtocolError("the audit figures are not a JSON object")
@@ -62,9 +62,9 @@ def _count(field: str, value: dict[str, Any]) -> int:
     return count
 
 
-def total(counts: Iterable[AuditCounts]) -> AuditCounts:
+def total(counts: Iterable[Figures]) -> Figures:
     """Sum the figures field by field."""
-    return AuditCounts(*map(sum, zip(AuditCounts(), *counts, strict=True)))
+    return Figures(*map(sum, zip(Figures(), *counts, strict=True)))
 
 
 class DownMember(NamedTuple):
@@ -147,7 +147,7 @@ class Health(NamedTuple):
 
 
 def evaluate(
-    counts: Mapping[str, AuditCounts], down: Sequence[DownMember], unresponsive: Sequence[str], achievable: int,
+    counts: Mapping[str, Figures], down: Sequence[DownMember], unresponsive: Sequence[str], achievable: int,
     replicas: int, rate: int, is_current: bool, unaudited: Sequence[str] = (), one_way: Sequence[OneWayLink] = (),
     problems: Sequence[Problem] = (), shortage: Shortage | None = None, full: Sequence[str] = (),
 ) -> Health:
@@ -185,7 +185,7 @@ def evaluate(
     return Health(max(verdicts, key=VERDICTS.index), tuple(reasons), left_bytes, eta_s)
 
 
-def _verdict(totals: AuditCounts, unknown: Sequence[object]) -> str:
+def _verdict(totals: Figures, unknown: Sequence[object]) -> str:
     if totals.lost_blocks:
         return "lost"
     if totals.silent_blocks or totals.single_blocks:
@@ -221,7 +221,7 @@ def check_stop(
 
 
 def _eta_s(
-    counts: Mapping[str, AuditCounts], totals: AuditCounts, down: Sequence[DownMember], unresponsive: Sequence[str],
+    counts: Mapping[str, Figures], totals: Figures, down: Sequence[DownMember], unresponsive: Sequence[str],
     rate: int
 ) -> float | None:
     if totals.lost_blocks or totals.silent_blocks or unresponsive:
@@ -235,7 +235,7 @@ def _eta_s(
     return min(waits, default=0.0) + totals.below_bytes / max(1, len(counts)) / rate
 
 
-def block_problems(totals: AuditCounts, absent: Sequence[str]) -> Iterable[Problem]:
+def block_problems(totals: Figures, absent: Sequence[str]) -> Iterable[Problem]:
     """Yield the block problems in the figures. `absent` names the members that are down or did not respond."""
     if totals.lost_blocks:
         lost = _blocks_are(totals.lost_blocks, totals.lost_bytes)
@@ -266,7 +266,7 @@ def _member_reasons(
         yield f"no answer from {', '.join(sorted(unresponsive))}: these figures omit their missing blocks"
 
 
-def _repair_reasons(counts: Mapping[str, AuditCounts], totals: AuditCounts, eta_s: float | None) -> Iterable[str]:
+def _repair_reasons(counts: Mapping[str, Figures], totals: Figures, eta_s: float | None) -> Iterable[str]:
     if totals.missing_blocks:
         names = ", ".join(sorted(name for name, one in counts.items() if one.missing_blocks))
         activity = "being restored" if totals.below_blocks else "rebalancing"

@@ -47,7 +47,7 @@ its address's connection burst by this much.
 SLOTS_FOR_PROBES = 3
 """A known member gets this many connections even when no slot is free."""
 ADDRESS_SHARE_DIVISOR = 2
-"""One address may use at most 1/SHARE_OF_ADDRESS of `[node] max_connections`."""
+"""One address may use at most 1/ADDRESS_SHARE_DIVISOR of `[node] max_connections`."""
 MAX_TRACKED_HOSTS = 4096
 """The number of addresses that are tracked at once."""
 MESSAGE_BYTES_PER_S = 512 * 1024
@@ -223,7 +223,7 @@ class ConnectionLimiter:
     # --- reporting -----------------------------------------------------------------------------------
 
     def record_rejection(self, kind: str, address: str, reason: str) -> None:
-        """Count a rejected connection. Log the first from each address, then at most one line per LOG_S."""
+        """Count a rejected connection. Log the first from each address, then at most one line per LOG_INTERVAL_S."""
         metrics.CONNECTIONS_REFUSED.labels(kind).inc()
         with self._lock:
             state, now = self._host(host_key(address)), self._clock()

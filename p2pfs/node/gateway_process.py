@@ -176,7 +176,7 @@ class _Child:
             self._pipe_fd = None
 
     def terminate(self) -> None:
-        """Ask the process to exit and wait for it, killing it after STOP_S."""
+        """Ask the process to exit and wait for it, killing it after STOP_TIMEOUT_S."""
         self.close_pipe()
         deadline = time.monotonic() + STOP_TIMEOUT_S
         while self.is_running():

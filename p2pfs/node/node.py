@@ -257,7 +257,7 @@ class Node:
         self._disk_monitor.start()
         self._group.loop("recount", self._recount)
         self._group.loop("save-members", self._save_members, delay_s=SAVE_INTERVAL_S)
-        self._group.loop("keep-revoked", self._save_revoked, delay_s=SAVE_INTERVAL_S)
+        self._group.loop("save-revoked", self._save_revoked, delay_s=SAVE_INTERVAL_S)
         self._group.loop("out-after", self._refresh_placement, delay_s=PLACEMENT_INTERVAL_S)
         self._group.supervise("hub-delay", _measure_hub_delay)
         self._health_monitor = HealthMonitor(services)

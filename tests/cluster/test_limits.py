@@ -133,7 +133,9 @@ def test_gossip_row_limit(node: Node, target: Target, verb: str, most: int) -> N
 
 def test_impersonating_a_member_is_rejected(node: Node, target: Target) -> None:
     body = wire.dump_json(gossip_to_wire(ME._replace(id="a" * 52), []))
-    with contextlib.closing(target.connect()) as connection, pytest.raises(errors.IdentityRefused, match="speaks as"):
+    with contextlib.closing(target.connect()) as connection, pytest.raises(
+        errors.IdentityRefused, match="claims to be"
+    ):
         connection.request("MEMBERS", body=body)
     assert not any(row["id"] == "a" * 52 for row in node.json("peers"))
 

@@ -83,10 +83,10 @@ class MemoryStore:
         """See `BlockStore.clone_range`."""
         return None
 
-    def download(
+    def put(
         self, block: Multihash, data: memoryview, is_verified: bool = False, clone: Clone | None = None
     ) -> int | None:
-        """See `BlockStore.download`."""
+        """See `BlockStore.put`."""
         block_name(block)  # raises BadCid for the same hashes as the disk store
         check_block(block, data, is_verified)
         with self._lock:
@@ -110,7 +110,7 @@ class MemoryStore:
         outcomes: list[PutResult] = []
         for block, data in blocks:
             try:
-                outcomes.append(self.download(block, data, is_verified))
+                outcomes.append(self.put(block, data, is_verified))
             except errors.P2pfsError as error:
                 outcomes.append(error)
         return outcomes

@@ -62,7 +62,7 @@ def in_one_shard(count: int) -> list[tuple[bytes, memoryview]]:
 def test_put_read_round_trip(store: BlockStore, code: int, length: int) -> None:
     block, data = make_block(bytes(range(251)) * (length // 251) + bytes(length % 251), code)
     assert not store.has(block)
-    assert store.download(block, data)
+    assert store.put(block, data)
     assert store.has(block) and store.size(block) == length
     assert store.read(block, BUFFER) == length
     assert BUFFER[:length] == data
@@ -71,15 +71,15 @@ def test_put_read_round_trip(store: BlockStore, code: int, length: int) -> None:
 
 def test_put_is_idempotent(store: BlockStore) -> None:
     block, data = make_block(b"twice")
-    assert store.download(block, data)
-    assert store.download(block, data) is None
-    assert store.download(block, data, is_verified=True) is None
+    assert store.put(block, data)
+    assert store.put(block, data) is None
+    assert store.put(block, data, is_verified=True) is None
     assert store.usage() == (1, 5, True)
 
 
 def test_one_content_under_two_hashes_is_two_blocks(store: BlockStore) -> None:
     for code in (SHA2_256, BLAKE3):
-        assert store.download(*make_block(b"same bytes", code))
+        assert store.put(*make_block(b"same bytes", code))
     assert store.usage().blocks == 2
 
 
@@ -97,14 +97,14 @@ def test_absent_blocks_are_not_found(store: BlockStore) -> None:
 def test_put_rejects_hash_mismatch(store: BlockStore) -> None:
     block, _ = make_block(b"a name")
     with pytest.raises(errors.Corrupt):
-        store.download(block, memoryview(b"other bytes"))
+        store.put(block, memoryview(b"other bytes"))
     assert not store.has(block) and store.usage() == (0, 0, True)
 
 
 def test_put_rejects_unsupported_multihash(store: BlockStore) -> None:
     for block in (b"\x00\x02ab", b"\x11\x14" + bytes(20), b"", b"\x12\x20short"):
         with pytest.raises(errors.BadCid):
-            store.download(block, memoryview(b"ab"))
+            store.put(block, memoryview(b"ab"))
     assert store.usage() == (0, 0, True)
 
 
@@ -112,7 +112,7 @@ def test_put_refuses_more_than_2_mib(store: BlockStore) -> None:
     block, data = make_block(bytes(MAX_BLOCK + 1))
     for is_verified in (False, True):
         with pytest.raises(errors.TooBig):
-            store.download(block, data, is_verified)
+            store.put(block, data, is_verified)
     assert not store.has(block)
 
 
@@ -124,7 +124,7 @@ def test_put_many_reports_each_outcome(open_store: OpenStore) -> None:
         make_block(b"too much now"),
         make_block(b"last"),
     )
-    store.download(*existing)
+    store.put(*existing)
     wrong, nameless = (existing[0], memoryview(b"hare")), (b"\x11\x14" + bytes(20), memoryview(b"ab"))
     outcomes = store.put_many([existing, new, wrong, big, new, nameless, last])
     assert [type(outcome) for outcome in outcomes] == [
@@ -140,35 +140,35 @@ def test_put_many_reports_each_outcome(open_store: OpenStore) -> None:
 
 def test_read_rejects_short_buffer(store: BlockStore) -> None:
     block, data = make_block(b"small")
-    store.download(block, data)
+    store.put(block, data)
     with pytest.raises(ValueError, match="buffer"):
         store.read(block, BUFFER[:-1])
 
 
 def test_wrong_data_marked_verified_is_never_served(store: BlockStore) -> None:
     block, _ = make_block(b"a name")
-    store.download(block, memoryview(b"wrong!"), is_verified=True)
+    store.put(block, memoryview(b"wrong!"), is_verified=True)
     with pytest.raises(errors.Corrupt):
         store.read(block, BUFFER)
     assert not store.has(block) and store.quarantined() == 1
     with pytest.raises(errors.NotFound):
         store.read(block, BUFFER)
     assert store.usage() == (0, 0, True)
-    assert store.download(block, memoryview(b"a name"))
+    assert store.put(block, memoryview(b"a name"))
     assert store.read(block, BUFFER) == 6
 
 
 def test_a_copy_of_the_wrong_length_is_replaced_by_put(store: BlockStore) -> None:
     block, data = make_block(b"the right one")
-    store.download(block, memoryview(b"short"), is_verified=True)
-    assert store.download(block, data)
+    store.put(block, memoryview(b"short"), is_verified=True)
+    assert store.put(block, data)
     assert store.read(block, BUFFER) == 13
     assert store.quarantined() == 1 and store.usage() == (1, 13, True)
 
 
 def test_discard_removes_unrenewed_block(store: BlockStore) -> None:
     block, data = make_block(b"taken back")
-    token = store.download(block, data)
+    token = store.put(block, data)
     assert token
     assert store.discard(block, token)
     assert not store.has(block) and store.usage() == (0, 0, True)
@@ -176,14 +176,14 @@ def test_discard_removes_unrenewed_block(store: BlockStore) -> None:
 
 @pytest.mark.parametrize("renew", [
     lambda store, block, data: store.has(block, renew=True),
-    lambda store, block, data: store.download(block, data) is None,
+    lambda store, block, data: store.put(block, data) is None,
 ], ids=["has", "put"])
 def test_discard_keeps_just_renewed_block(
     store: BlockStore, renew: Callable[[BlockStore, bytes, memoryview], bool]
 ) -> None:
     for number in range(50):  # faster than the kernel's clock ticks
         block, data = make_block(b"renewed %d" % number)
-        token = store.download(block, data)
+        token = store.put(block, data)
         assert token
         assert renew(store, block, data)
         assert not store.discard(block, token)
@@ -193,7 +193,7 @@ def test_discard_keeps_just_renewed_block(
 def test_stat_returns_size_and_token(store: BlockStore) -> None:
     before = time.time_ns()
     block, data = make_block(b"seen")
-    token = store.download(block, data)
+    token = store.put(block, data)
     assert token
     assert store.stat_block(block) == BlockStat(4, token) == store.stat_block(block), "looking does not renew"
     assert before - 50_000_000 < token < time.time_ns() + 50_000_000, "apart by a tick of the kernel's clock"
@@ -204,7 +204,7 @@ def test_stat_returns_size_and_token(store: BlockStore) -> None:
 def test_discard_needs_current_token(store: BlockStore) -> None:
     for number in range(50):
         block, data = make_block(b"seen %d" % number)
-        store.download(block, data)
+        store.put(block, data)
         assert store.has(block, renew=True)
         seen = store.stat_block(block)
         assert seen
@@ -224,7 +224,7 @@ def round_down(folder: Path, block: bytes, changed: int) -> None:
 def test_coarse_mtime_keeps_young_block(tmp_path: Path) -> None:
     store = DiskStore(tmp_path)
     block, data = make_block(b"rounded")
-    store.download(block, data)
+    store.put(block, data)
     now = int(time.time())
     round_down(tmp_path, block, now)
     seen = store.stat_block(block)
@@ -236,7 +236,7 @@ def test_coarse_mtime_keeps_young_block(tmp_path: Path) -> None:
 def test_coarse_mtime_allows_discarding_old_block(tmp_path: Path) -> None:
     store = DiskStore(tmp_path)
     block, data = make_block(b"rounded")
-    store.download(block, data)
+    store.put(block, data)
     now = int(time.time())
     round_down(tmp_path, block, now - 3)
     seen = store.stat_block(block)
@@ -257,7 +257,7 @@ def test_stat_ignores_non_regular_file(tmp_path: Path) -> None:
 
 def test_reads_do_not_renew(store: BlockStore) -> None:
     block, data = make_block(b"looked at")
-    token = store.download(block, data)
+    token = store.put(block, data)
     assert token
     assert store.has(block) and store.read(block, BUFFER) and store.size(block) and store.stat_block(block)
     assert store.discard(block, token)
@@ -265,7 +265,7 @@ def test_reads_do_not_renew(store: BlockStore) -> None:
 
 def test_delete_removes_whatever_its_age(store: BlockStore) -> None:
     block, data = make_block(b"deleted")
-    store.download(block, data)
+    store.put(block, data)
     store.has(block, renew=True)
     assert store.delete(block)
     assert not store.delete(block)
@@ -275,9 +275,9 @@ def test_delete_removes_whatever_its_age(store: BlockStore) -> None:
 def test_iterate_gives_a_shard_in_order(store: BlockStore) -> None:
     blocks = in_one_shard(3)
     for block, data in blocks:
-        store.download(block, data)
+        store.put(block, data)
     other = next(b for b in map(make_block, (b"x", b"y")) if shard_of(b[0]) != shard_of(blocks[0][0]))
-    store.download(*other)
+    store.put(*other)
     assert list(store.iterate(shard_of(blocks[0][0]))) == sorted(block for block, _ in blocks)
     assert sum(len(list(store.iterate(shard))) for shard in range(4096)) == 4
 
@@ -286,12 +286,12 @@ def test_max_size_is_enforced_and_delete_frees_space(open_store: OpenStore) -> N
     store = open_store(max_size=10)
     first, second = make_block(b"12345"), make_block(b"6789012")
     assert store.free_bytes() == 10
-    store.download(*first)
+    store.put(*first)
     with pytest.raises(errors.NoSpace, match=r"max_size|10"):
-        store.download(*second)
+        store.put(*second)
     assert not store.has(second[0]) and store.free_bytes() == 5
-    assert store.download(*first) is None, "what is here needs no room"
-    assert store.download(*make_block(b"abcde"))
+    assert store.put(*first) is None, "what is here needs no room"
+    assert store.put(*make_block(b"abcde"))
     assert store.free_bytes() == 0
     assert store.delete(first[0]) and store.free_bytes() == 5
 
@@ -300,20 +300,20 @@ def test_limits_can_change(open_store: OpenStore) -> None:
     store = open_store(max_size=4)
     first, second = make_block(b"12345"), make_block(b"67890")
     with pytest.raises(errors.NoSpace):
-        store.download(*first)
+        store.put(*first)
     store.set_limits(5, 0)
-    assert store.download(*first)
+    assert store.put(*first)
     store.set_limits(3, 0)
     assert store.has(first[0]) and store.free_bytes() == 0
     with pytest.raises(errors.NoSpace):
-        store.download(*second)
+        store.put(*second)
     store.set_limits(None, 0)
-    assert store.download(*second)
+    assert store.put(*second)
 
 
 def test_recount_agrees(store: BlockStore) -> None:
     for number in range(20):
-        store.download(*make_block(b"%d" % number))
+        store.put(*make_block(b"%d" % number))
     before = store.usage()
     assert store.recount() == before == (20, 30, True)
 
@@ -342,7 +342,7 @@ def in_threads(count: int, run: Callable[[int], None]) -> None:
 def test_many_threads_put_one_block(store: BlockStore) -> None:
     def put_at_once(block: bytes, data: memoryview) -> list[int | None]:
         tokens: list[int | None] = []
-        in_threads(4, lambda _: tokens.append(store.download(block, data)))
+        in_threads(4, lambda _: tokens.append(store.put(block, data)))
         return tokens
 
     for number in range(20):
@@ -373,7 +373,7 @@ def test_limits_hold_against_many_threads(open_store: OpenStore) -> None:
     def run(number: int) -> None:
         for turn in range(20):
             try:
-                store.download(*make_block(b"%d %d " % (number, turn) * 1000))
+                store.put(*make_block(b"%d %d " % (number, turn) * 1000))
             except errors.NoSpace as error:
                 failures.append(error)
 
@@ -394,7 +394,7 @@ def test_successful_renewal_prevents_concurrent_discard(store: BlockStore) -> No
                 if store.has(block, renew=True):
                     promised.set()
             else:
-                token = store.download(block, data)
+                token = store.put(block, data)
                 assert token
                 store.discard(block, token)
 
@@ -416,7 +416,7 @@ def test_recount_is_exact_under_concurrent_changes(store: BlockStore) -> None:
             if done.is_set():
                 return
             block, data = make_block(b"%d %d" % (number, turn))
-            store.download(block, data)
+            store.put(block, data)
             if turn % 3:
                 store.delete(block)
 
@@ -440,9 +440,9 @@ class Model(RuleBasedStateMachine):
         self.stale: dict[bytes, int] = {}
 
     @rule(data=DATA, code=st.sampled_from([SHA2_256, BLAKE3]))
-    def download(self, data: bytes, code: int) -> None:
+    def put(self, data: bytes, code: int) -> None:
         block, view = make_block(data, code)
-        token = self.store.download(block, view)
+        token = self.store.put(block, view)
         assert (token is None) == (block in self.model)
         self.model[block] = data
         self.renewed(block)
@@ -468,7 +468,7 @@ class Model(RuleBasedStateMachine):
     def put_under_a_wrong_name(self, data: bytes, other: bytes) -> None:
         if data != other:
             with pytest.raises(errors.Corrupt):
-                self.store.download(make_block(data)[0], memoryview(other))
+                self.store.put(make_block(data)[0], memoryview(other))
 
     @rule(data=DATA, renew=st.booleans())
     def has(self, data: bytes, renew: bool) -> None:

@@ -49,7 +49,7 @@ def check_heals(store: DiskStore, block: Multihash, quarantined: int) -> None:
     """Check the quarantine count, that `has` returns False, and that a put restores the block."""
     assert store.quarantined() == quarantined
     assert not store.has(block)
-    assert store.download(block, DATA)
+    assert store.put(block, DATA)
     assert BUFFER[: store.read(block, BUFFER)] == DATA
     assert list(store.iterate(int.from_bytes(block[2:4], "big") >> 4)) == [block]
 
@@ -71,7 +71,7 @@ def corrupt_variants() -> Iterator[bytes]:
 def test_each_flipped_byte_and_each_length_is_detected_and_healed(
     store: DiskStore, block: Multihash, tmp_path: Path
 ) -> None:
-    store.download(block, DATA)
+    store.put(block, DATA)
     path = only_block_file(tmp_path)
     number = 0
     for number, data in enumerate(corrupt_variants(), 1):
@@ -102,7 +102,7 @@ def make_link_to_folder(path: Path) -> None:
 def test_non_regular_file_is_detected_and_healed(
     store: DiskStore, block: Multihash, tmp_path: Path, make: Callable[[Path], None]
 ) -> None:
-    store.download(block, DATA)
+    store.put(block, DATA)
     path = only_block_file(tmp_path)
     path.unlink()
     make(path)
@@ -114,7 +114,7 @@ def test_non_regular_file_is_detected_and_healed(
 def test_dangling_symlink_is_missing_and_replaced(
     store: DiskStore, block: Multihash, tmp_path: Path
 ) -> None:
-    store.download(block, DATA)
+    store.put(block, DATA)
     path = only_block_file(tmp_path)
     path.unlink()
     path.symlink_to(tmp_path / "nowhere")
@@ -126,7 +126,7 @@ def test_dangling_symlink_is_missing_and_replaced(
 
 
 def test_a_vanished_block_is_missing_and_healed(store: DiskStore, block: Multihash, tmp_path: Path) -> None:
-    store.download(block, DATA)
+    store.put(block, DATA)
     only_block_file(tmp_path).unlink()
     with pytest.raises(errors.NotFound):
         store.read(block, BUFFER)
@@ -135,7 +135,7 @@ def test_a_vanished_block_is_missing_and_healed(store: DiskStore, block: Multiha
 
 def test_fifo_is_not_read_as_empty_block(store: DiskStore, tmp_path: Path) -> None:
     empty = multihash(SHA2_256, b"")
-    store.download(empty, memoryview(b""))
+    store.put(empty, memoryview(b""))
     path = only_block_file(tmp_path)
     path.unlink()
     os.mkfifo(path)

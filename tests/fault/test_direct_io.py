@@ -64,14 +64,14 @@ def test_block_round_trip(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, size:
             monkeypatch.setattr(os, call.__name__, lambda fd, views, call=call: call(fd, [views[0][:65536]]))
     if trouble == "unaligned":
         data, into = memoryview(b"x" + data)[1:], memoryview(bytearray(1 + MAX_BLOCK))[1:]
-    store.download(block, data)
+    store.put(block, data)
     assert bytes(into[: store.read(block, into)]) == bytes(data)
 
 
 @pytest.mark.parametrize("size", [MIB - 4096, MIB + 1, MIB + 4096, MAX_BLOCK + 4096])
 def test_a_file_of_another_length_is_damaged(tmp_path: Path, size: int) -> None:
     store, (block, data) = DiskStore(tmp_path), random_block(MIB)
-    store.download(block, data)
+    store.put(block, data)
     (path,) = tmp_path.glob("blocks/*/*")
     path.chmod(0o600)
     os.truncate(path, size)
@@ -87,7 +87,7 @@ def test_failed_write_raises_and_leaves_no_file(tmp_path: Path, monkeypatch: pyt
     monkeypatch.setattr(fcntl, "fcntl", lambda *_: 0)
     monkeypatch.setattr(os, "writev", fail)
     with pytest.raises(errors.NoSpace, match="the disk is broken"):
-        store.download(*random_block(MIB))
+        store.put(*random_block(MIB))
     assert not [*tmp_path.glob("blocks/*/*"), *tmp_path.glob("temp/*/*")]
 
 

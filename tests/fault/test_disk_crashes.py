@@ -133,7 +133,7 @@ def test_a_crash_at_each_step_leaves_all_or_nothing(tmp_path: Path, step: str, i
             os.kill(os.getpid(), signal.SIGKILL)
 
         setattr(os, step, die)
-        store.download(BLOCK, DATA)
+        store.put(BLOCK, DATA)
 
     assert in_child(die_at_step) == -signal.SIGKILL
     reopened = DiskStore(tmp_path)
@@ -143,7 +143,7 @@ def test_a_crash_at_each_step_leaves_all_or_nothing(tmp_path: Path, step: str, i
     if is_present:
         assert reopened.read(BLOCK, BUFFER) == len(DATA)
     assert reopened.recount()[:2] == ((1, len(DATA)) if is_present else (0, 0))
-    assert (reopened.download(BLOCK, DATA) is None) == is_present
+    assert (reopened.put(BLOCK, DATA) is None) == is_present
 
 
 def test_a_block_counts_only_after_its_folder_was_synced(
@@ -160,11 +160,11 @@ def test_a_block_counts_only_after_its_folder_was_synced(
 
     monkeypatch.setattr(blockfile, "sync_folder", sync_later)
     results: list[int | None] = []
-    first = threading.Thread(target=lambda: results.append(store.download(BLOCK, DATA)))
+    first = threading.Thread(target=lambda: results.append(store.put(BLOCK, DATA)))
     first.start()
     assert is_renamed.wait(30)
     assert not store.has(BLOCK) and not store.has(BLOCK, renew=True)
-    second = threading.Thread(target=lambda: results.append(store.download(BLOCK, DATA)))
+    second = threading.Thread(target=lambda: results.append(store.put(BLOCK, DATA)))
     second.start()
     assert store.usage().blocks == 0 and results == []
     may_sync.set()

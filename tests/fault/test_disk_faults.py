@@ -25,7 +25,7 @@ NAME = BLOCK[2:].hex()
 @pytest.fixture
 def store(tmp_path: Path) -> DiskStore:
     store = DiskStore(tmp_path)
-    store.download(BLOCK, DATA)
+    store.put(BLOCK, DATA)
     return store
 
 
@@ -52,7 +52,7 @@ def check_quarantined(store: DiskStore, match: str = "does not|does not match it
     assert not store.has(BLOCK)
     with pytest.raises(errors.NotFound):
         store.read(BLOCK, BUFFER)
-    assert store.download(BLOCK, DATA)
+    assert store.put(BLOCK, DATA)
     assert BUFFER[: store.read(BLOCK, BUFFER)] == DATA
 
 
@@ -80,7 +80,7 @@ def test_a_file_of_another_length_is_detected(store: DiskStore, path: Path, data
 def test_trailing_bytes_after_max_block_are_detected(tmp_path: Path) -> None:
     store, data = DiskStore(tmp_path), memoryview(bytes(MAX_BLOCK))
     block = multihash(SHA2_256, data)
-    store.download(block, data)
+    store.put(block, data)
     path = next((tmp_path / "blocks").glob("*/*"))
     replace(path, bytes(MAX_BLOCK + 1))
     with pytest.raises(errors.Corrupt):
@@ -98,7 +98,7 @@ def test_a_file_that_vanished_is_not_found(store: DiskStore, path: Path) -> None
 def test_a_shard_folder_that_vanished_is_made_again(store: DiskStore, path: Path) -> None:
     shutil.rmtree(path.parent)
     assert not store.has(BLOCK) and list(store.iterate(int(NAME[:3], 16))) == []
-    assert store.download(BLOCK, DATA)
+    assert store.put(BLOCK, DATA)
     assert store.read(BLOCK, BUFFER) == len(DATA)
 
 
@@ -124,7 +124,7 @@ def test_non_regular_file_is_quarantined(
 def test_put_replaces_non_regular_file(store: DiskStore, path: Path, make: Callable[[Path], None]) -> None:
     path.unlink()
     make(path)
-    assert store.download(BLOCK, DATA)
+    assert store.put(BLOCK, DATA)
     assert store.read(BLOCK, BUFFER) == len(DATA) and store.quarantined() == 1
 
 
@@ -223,18 +223,18 @@ def test_a_put_that_fails_leaves_nothing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, step: str, number: int
 ) -> None:
     store = DiskStore(tmp_path, max_size=100)
-    store.download(BLOCK, DATA)
+    store.put(BLOCK, DATA)
     data = memoryview(b"another")
     block = multihash(SHA2_256, data)
     before = files_below(tmp_path)
     with monkeypatch.context() as patch:
         patch.setattr(os, step, fail_with(number))
         with pytest.raises(errors.NoSpace, match=os.strerror(number)):
-            store.download(block, data)
+            store.put(block, data)
     assert files_below(tmp_path) == before and not store.has(block)
     assert store.usage() == (1, len(DATA), True)
     assert store.free_bytes() == 100 - len(DATA), "what was reserved is free again"
-    assert store.download(block, data)
+    assert store.put(block, data)
 
 
 @pytest.mark.parametrize("step", ["write", "fdatasync", "fstat", "rename", "fsync"])
@@ -270,7 +270,7 @@ def test_a_short_write_is_continued(tmp_path: Path, monkeypatch: pytest.MonkeyPa
     real = os.write
     monkeypatch.setattr(os, "write", lambda fd, data: real(fd, data[:7]))
     store = DiskStore(tmp_path)
-    assert store.download(BLOCK, DATA)
+    assert store.put(BLOCK, DATA)
     assert BUFFER[: store.read(BLOCK, BUFFER)] == DATA
 
 
@@ -316,13 +316,13 @@ def test_a_full_disk(tmp_path: Path, who_refuses: str) -> None:
 
 def test_max_size_forces_recount_after_crash(tmp_path: Path) -> None:
     limited = len(DATA) + 10
-    DiskStore(tmp_path).download(BLOCK, DATA)  # not closed, as in a crash
+    DiskStore(tmp_path).put(BLOCK, DATA)  # not closed, as in a crash
     store = DiskStore(tmp_path, max_size=limited)
     assert store.usage() == (0, 0, False)
     with pytest.raises(errors.NoSpace, match=f"max_size is {limited} and {len(DATA)} are in use"):
-        store.download(multihash(SHA2_256, b"eleven byte"), memoryview(b"eleven byte"))
+        store.put(multihash(SHA2_256, b"eleven byte"), memoryview(b"eleven byte"))
     assert store.usage() == (1, len(DATA), True)
-    assert store.download(multihash(SHA2_256, b"ten bytes!"), memoryview(b"ten bytes!"))
+    assert store.put(multihash(SHA2_256, b"ten bytes!"), memoryview(b"ten bytes!"))
 
 
 def test_read_only_directory_gives_clear_error() -> None:

@@ -101,7 +101,7 @@ def test_a_file_on_another_disk_is_copied(disk: Path, tmp_path: Path) -> None:
 @pytest.mark.parametrize("is_cached", [True, False])
 def test_unread_block_is_verified_before_reflink(disk: Path, is_cached: bool) -> None:
     store, scratch, data = open_store(disk), memoryview(mmap.mmap(-1, MIB)), random.Random(5 + is_cached).randbytes(MIB)
-    store.download(block := multihash(SHA2_256, data), memoryview(data))
+    store.put(block := multihash(SHA2_256, data), memoryview(data))
     (path,) = (disk / "data").glob(f"blocks/*/{block[2:].hex()}")
     for content in (data[:-1] + bytes([data[-1] ^ 1]), data + bytes(4096), data[:-4096], data):
         with open(path, "wb", buffering=0) as file, open(disk / "target", "wb") as target:

@@ -125,7 +125,7 @@ class AuditWorld:
             node.holds[block_id] = self.now
         return True
 
-    def download(self, id: str, block_id: bytes) -> bool:
+    def put(self, id: str, block_id: bytes) -> bool:
         node = self.nodes[id]
         if block_id not in node.holds and self.is_full(id):
             return False
@@ -182,7 +182,7 @@ class AuditWorld:
     def _fetch(self, node: AuditNode, block_id: bytes) -> Iterator[None]:
         yield
         is_somewhere = any(block_id in other.holds for other in self.nodes.values() if other.is_up)
-        if is_somewhere and block_id not in node.holds and self.download(node.id, block_id):
+        if is_somewhere and block_id not in node.holds and self.put(node.id, block_id):
             self.fetched.append((node.id, block_id))
 
     def _hand_off(self, node: AuditNode, live: LiveBlock) -> Iterator[None]:
@@ -226,7 +226,7 @@ class AuditWorld:
         for id in self.view(node, block_id).order:
             yield
             if kept < replicas and self.nodes[id].is_up:
-                kept += self.have(id, block_id) or self.download(id, block_id)
+                kept += self.have(id, block_id) or self.put(id, block_id)
         yield
         # A store must not take so long that its first blocks become collectable before its pin exists.
         if kept and self.now - begin < GRACE // 2:

@@ -159,7 +159,7 @@ class Node:
 
 read = lambda: config.load(sys.argv[1], [], {})
 logs.set_up("info", "text", environ={})
-if "hang" in sys.argv: daemon.STOP_S = 0.2
+if "hang" in sys.argv: daemon.STOP_TIMEOUT_S = 0.2
 Daemon(Node(), read(), read, Notifier()).run()
 """
 

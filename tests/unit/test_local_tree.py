@@ -84,7 +84,7 @@ def test_missing_or_invalid_path(tmp_path: Path) -> None:
     with pytest.raises(errors.NotFound, match="absent"):
         list(scan(tmp_path / "absent"))
     for path in (b"", b"a\0b"):
-        with pytest.raises(errors.UsageError, match="no path"):
+        with pytest.raises(errors.UsageError, match="not a valid path"):
             list(scan(path))
     with pytest.raises(errors.NotFound, match="absent"):
         open_file(os.fsencode(tmp_path / "absent"))

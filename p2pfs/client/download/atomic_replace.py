@@ -179,7 +179,7 @@ class Replacer:
 
     @contextlib.contextmanager
     def collect_errors(self, names: PathParts) -> Iterator[None]:
-        """Record NOT_OURS errors for the final report and continue. Raise other OSErrors with the path."""
+        """Record PER_FILE_ERRNOS errors for the final report and continue. Raise other OSErrors with the path."""
         path = quote_name(self.path(names))
         try:
             yield

@@ -20,7 +20,7 @@ from p2pfs.crypt.directory_index import GROUP, IndexRow
 
 
 class EncryptedDirDownload(DirDownload):
-    """A FolderGet that lists entries from the encrypted index and decrypts what it fetches."""
+    """A DirDownload that lists entries from the encrypted index and decrypts what it fetches."""
 
     def __init__(
         self, calls: Calls, deadline: Deadline, progress: OnProgress | None, approx_bytes: int | None, key: bytes,

@@ -15,7 +15,7 @@ import enum
 from collections.abc import Sequence, Set
 from typing import NamedTuple
 
-from p2pfs.core.health import AuditCounts
+from p2pfs.core.health import Figures
 from p2pfs.core.ipld.multihash import Multihash
 
 
@@ -109,7 +109,7 @@ def decide(view: ShardView, live: LiveBlock | None, is_local: bool) -> AuditActi
     return task | AuditAction.DROP if holders and view.me not in holders else task
 
 
-def count_group(view: ShardView, group: Sequence[LiveBlock], replicas: int, is_certain: bool) -> AuditCounts:
+def count_group(view: ShardView, group: Sequence[LiveBlock], replicas: int, is_certain: bool) -> Figures:
     """Return the audit figures for a group of equivalent blocks in a shard (see `decide`).
 
     `copies` is the number of members, including this one, that report holding each block. `is_certain` means that every
@@ -118,9 +118,9 @@ def count_group(view: ShardView, group: Sequence[LiveBlock], replicas: int, is_c
     # A replica for which no node is available cannot be repaired, but still counts as missing.
     target = max(target_replicas(view, group[0]), min(group[0].replicas, view.members)) if group else 0
     if target == 0:
-        return AuditCounts()
+        return Figures()
     blocks, size = len(group), sum(live.size for live in group)
-    counts = AuditCounts(live_blocks=blocks, live_bytes=size)
+    counts = Figures(live_blocks=blocks, live_bytes=size)
     if replicas >= target:
         return counts
     counts = counts._replace(below_blocks=blocks, below_bytes=size)

@@ -79,7 +79,8 @@ class Upload:
         return b"".join(iter(lambda: self.read(wire.MAX_SMALL), b""))
 
     def chunks(self, keepalive: Callable[[], None]) -> Generator[bytes, None, None]:
-        """Yield the body as it arrives, calling the keep-alive `keepalive` every STAY_S while idle. Raises like `read`.
+        """Yield the body as it arrives, calling the keep-alive `keepalive` every KEEPALIVE_S while idle. Raises like
+        `read`.
         """
         group = green.Group("upload")
         reader = group.spawn("body", self._try_read)

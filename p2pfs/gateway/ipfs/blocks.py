@@ -65,8 +65,8 @@ def batched(
 ) -> Iterator[PieceFactory | RangeBody]:
     """Return the pieces with runs of consecutive small blocks fetched and sent as batches.
 
-    The first LOOKED_AT pieces are computed eagerly, so that an error in them becomes an error response. A later error
-    aborts the response.
+    The first EAGER_PIECES pieces are computed eagerly, so that an error in them becomes an error response. A later
+    error aborts the response.
     """
     return _batched(node, chain(list(islice(pieces, EAGER_PIECES)), pieces))
 

@@ -47,7 +47,7 @@ def type_by_name(name: str) -> str | None:
 
 
 def type_by_content(head: bytes, is_complete: bool) -> str:
-    """Sniff the Content-Type from the first LOOK_BYTES of a file. `is_complete` means that this is the whole file."""
+    """Sniff the Content-Type from the first SNIFF_BYTES of a file. `is_complete` means that this is the whole file."""
     for magic, mime in _MAGIC_NUMBERS:
         if head.startswith(magic):
             return mime

@@ -66,7 +66,8 @@ class Backend:
         return bucket, [None if row is None else to_object(row) for row in fetched[1:]]
 
     def policy(self, name: str) -> str:
-        """Return a bucket's policy, at most POLICY_S stale. It is empty if the policy or the bucket does not exist."""
+        """Return a bucket's policy, at most POLICY_TTL_S stale. It is empty if the policy or the bucket does not exist.
+        """
         policy = self._policy_cache.get_or_wait(name)
         if policy is None:
             with self._policy_cache.fetching(name):
@@ -226,7 +227,7 @@ class Backend:
         """Return a bucket's settings, possibly from the cache. Raises S3Error NoSuchBucket."""
         return self._bucket_cache.get(name) or self.bucket(name)
 
-    def download(
+    def put(
         self, bucket_name: str, new: Object, check: Callable[[Object | None], None] | None,
         content: bytes | None = None,
     ) -> Object:
@@ -330,9 +331,7 @@ class Backend:
 
 
 def requested_version(query: Mapping[str, str]) -> str:
-    """Return the `versionId` parameter, or "" if it is absent. Raises S3Error InvalidArgument if it is empty."""
-    if query.get("versionId") == "":
-        raise S3Error("InvalidArgument", "Version id cannot be the empty string", ArgumentName="versionId")
+    """Return the `versionId` parameter, or "" if it is absent. Routing has rejected an empty one."""
     return query.get("versionId", "")
 
 

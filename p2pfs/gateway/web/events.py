@@ -78,7 +78,7 @@ class Feed:
         if self._listeners == 1:
             self._latest.clear()
             self._due.clear()
-            self._group.loop("ask", lambda: self._poll(node))
+            self._group.loop("poll", lambda: self._poll(node))
         try:
             yield b"retry: %d\n\n" % RETRY_MS
             seen, deadline = 0, time.monotonic() + MAX_STREAM_S

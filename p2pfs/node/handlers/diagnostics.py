@@ -159,7 +159,7 @@ def _collect_facts(services: Services) -> dict[str, Any]:
             peer_errors[peer.member.id] = str(error)
 
     # A hung disk blocks its thread and anyone who joins it, so keep this job out of the group that is joined.
-    disk = [] if me.fault else [_disk_probes.spawn("look", probe_disk)]
+    disk = [] if me.fault else [_disk_probes.spawn("probe", probe_disk)]
     _run_parallel([measure_loop_lag, *(functools.partial(probe_peer, peer) for peer in peers)], PROBE_TIMEOUT_S)
     green.wait(disk, 1.0)
     row["reach"] = [{"name": it.member.name, "id": it.member.id, "error": peer_errors[it.member.id]} for it in peers]

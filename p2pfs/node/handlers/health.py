@@ -9,8 +9,8 @@ from typing import Any, NamedTuple
 
 from p2pfs import errors, green
 from p2pfs.core.health import (
-    AuditCounts,
     DownMember,
+    Figures,
     Health,
     OneWayLink,
     Problem,
@@ -45,7 +45,7 @@ class PinLoss(NamedTuple):
 class NodeHealth(NamedTuple):
     """The health report that a node gives to its peers."""
 
-    figures: AuditCounts
+    figures: Figures
     is_current: bool
     is_done_once: bool
     """Whether an audit has completed since the node started."""
@@ -75,7 +75,7 @@ class NodeHealth(NamedTuple):
         if not isinstance(lost, list) or len(lost) > MAX_LOST_PINS:
             raise errors.ProtocolError(f"a HEALTH response may list at most {MAX_LOST_PINS} lost pins")
         return cls(
-            AuditCounts.from_wire(value), is_current, is_done_once, oldest, [_parse_loss(row) for row in lost],
+            Figures.from_wire(value), is_current, is_done_once, oldest, [_parse_loss(row) for row in lost],
             tuple(problems_from_wire(value.get("problems", []))),
             LedgerReport(raft_from_wire(value.get("raft")), value.get("is_ledger_failing") is True),
         )
@@ -106,7 +106,7 @@ class ClusterHealth(NamedTuple):
     """The combined health of all members that responded."""
 
     health: Health
-    figures: AuditCounts
+    figures: Figures
     lost: list[PinLoss]
     problems: list[Problem]
     ledger: LedgerView | None
@@ -114,7 +114,7 @@ class ClusterHealth(NamedTuple):
 
 
 def query_health(peers: Iterable[PeerClient]) -> dict[str, NodeHealth]:
-    """Return the health reports of the peers that respond within ASK_S, keyed by ID."""
+    """Return the health reports of the peers that respond within PEER_TIMEOUT_S, keyed by ID."""
     reports: dict[str, NodeHealth] = {}
 
     def query(peer: PeerClient) -> None:
@@ -122,7 +122,7 @@ def query_health(peers: Iterable[PeerClient]) -> dict[str, NodeHealth]:
             body = peer.call("probe", lambda it: it.request("HEALTH", first_byte_s=PEER_TIMEOUT_S), PEER_TIMEOUT_S)
             reports[peer.member.id] = NodeHealth.from_wire(body)
 
-    group = green.Group("overview")
+    group = green.Group("health-queries")
     try:
         for peer in peers:
             group.spawn(f"health-{peer.member.name}", query, peer)
@@ -133,7 +133,7 @@ def query_health(peers: Iterable[PeerClient]) -> dict[str, NodeHealth]:
 
 
 def cluster_health(services: Services) -> ClusterHealth:
-    """Query all live members and combine their reports. Waits at most ASK_S for them."""
+    """Query all live members and combine their reports. Waits at most PEER_TIMEOUT_S for them."""
     cluster, config = services.cluster, services.config
     peers = cluster.live_peers()
     by_id = {cluster.id: node_health(services), **query_health(peers)}

@@ -47,7 +47,7 @@ def put_object(services: Services, session: Session, line: Line) -> None:
         renew_leases(services, ingest)
         ingest.commit()
         content_type = mimetypes.guess_type(key)[0]
-        backend.download(bucket, key, {
+        backend.put(bucket, key, {
             "cid": str(cid), "size": entry["size"], "blocks": blocks, "replicas": services.config.cluster.replicas,
             # Use the form of a multipart ETag, so that clients know it is not the MD5 of the content.
             "etag": f"{cid.multihash[-16:].hex()}-1", "headers": {"Content-Type": content_type} if content_type else {},

@@ -160,7 +160,7 @@ def _sort_key(pin: Pin) -> tuple[int, bytes, str]:
 
 
 def _scan(services: Services, request: PageRequest) -> tuple[list[PageEntry], Pin | None]:
-    """Scan pins for up to PAGE_S, and return the matches and the pin to continue after."""
+    """Scan pins for up to MAX_SCAN_S, and return the matches and the pin to continue after."""
     last, rows, deadline = request.after, PageRows(request.limit), time.monotonic() + MAX_SCAN_S
     catalog, count, pattern = (
         services.replicated_catalog.catalog,

@@ -87,7 +87,7 @@ def put(services: Services, session: Session, line: Line) -> None:
     services.local.await_recount(BUFFER_WAIT_S)
     with services.serve_buffers.share_for(session.quota_key).buffer(BUFFER_WAIT_S) as view, view[: line.length] as data:
         session.body_into(data)
-        token = services.local.download(line.args[0].multihash, data)
+        token = services.local.put(line.args[0].multihash, data)
     session.reply(block_batch.format_outcome(token))
 
 

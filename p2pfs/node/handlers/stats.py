@@ -67,7 +67,7 @@ def query_peers(services: Services, verb: str, parse: Callable[[bytes], T]) -> t
                 results.append(parse(body))
             unresponsive.remove(peer.member.id)
 
-    group = green.Group("glance")
+    group = green.Group("stats")
     try:
         for peer in peers:
             group.spawn(f"{verb}-{peer.member.name}", query, peer)

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from p2pfs import metrics
-from p2pfs.core.health import VERDICTS, AuditCounts
+from p2pfs.core.health import VERDICTS, Figures
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.dag import WalkedBlock
 from p2pfs.core.node_shortage import Shortage, find_shortage
@@ -189,7 +189,7 @@ def _resident_bytes() -> int:
         return int(statm.read().split()[1]) * os.sysconf("SC_PAGE_SIZE")
 
 
-def refresh_audit_gauges(figures: AuditCounts) -> None:
+def refresh_audit_gauges(figures: Figures) -> None:
     """Set the gauges from the audit's current figures."""
     # Setting them only after a full comparison would not do: repair continues afterwards, and the next comparison may
     # be an hour away.

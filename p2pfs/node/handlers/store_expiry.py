@@ -54,7 +54,7 @@ def _older_members(services: Services) -> str:
             except errors.UnknownVerb:
                 names.append(peer.member.name)
 
-    group = green.Group("ask-version")
+    group = green.Group("version-queries")
     try:
         for peer in services.cluster.live_peers():
             group.spawn(f"version-{peer.member.name}", query, peer)

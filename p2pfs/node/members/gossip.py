@@ -57,7 +57,7 @@ class Gossip:
         self._group = green.Group("gossip")
         self._duplicate_check = DuplicateIdCheck(cluster, self._group, on_duplicate)
         self._seed_discovery = SeedDiscovery(cluster, seeds, self.encode_table, self.receive_table)
-        self._confirmations = green.Group("meetings")
+        self._confirmations = green.Group("confirmations")
         self._merge_lock = green.Semaphore(1)
         self._skew_logged_at = -math.inf
         self._change_log = MemberChangeLog()
@@ -68,7 +68,7 @@ class Gossip:
         """Start probing members, and contacting seeds while members are missing."""
         self._group.loop("tick", self._tick)
         self._group.loop("probe", self._probe_next)
-        self._group.loop("meet", self._confirm_next)
+        self._group.loop("confirm", self._confirm_next)
         self._group.loop("seeds", self._seed_discovery.discover)
 
     def set_seeds(self, seeds: tuple[str, ...]) -> None:

@@ -123,14 +123,14 @@ class ReverseDialer:
         self._targets = targets
         self._dial = dial
         self._serve = serve
-        self._group = green.Group("lending")
+        self._group = green.Group("reverse-dial")
         self._serving: collections.Counter[str] = collections.Counter()
         self._offering: set[str] = set()
         self._not_before: dict[str, float] = {}
 
     def start(self) -> None:
         """Start polling for members that need connections."""
-        self._group.loop("look", self._poll)
+        self._group.loop("poll", self._poll)
 
     def stop(self) -> None:
         """Stop, and withdraw all offered connections."""
@@ -141,7 +141,7 @@ class ReverseDialer:
             is_due = time.monotonic() >= self._not_before.get(member.id, 0.0)
             if member.id not in self._offering and self._serving[member.id] < MAX_REVERSE and is_due:
                 self._offering.add(member.id)
-                self._group.spawn(f"lend-{member.name}", self._offer_to, member)
+                self._group.spawn(f"dial-{member.name}", self._offer_to, member)
         return POLL_S
 
     def _offer_to(self, member: Member) -> None:

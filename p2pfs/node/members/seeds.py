@@ -39,7 +39,7 @@ class SeedDiscovery:
         self._encode_table = encode_table
         self._receive_table = receive_table
         self._backoff_s = RETRY_S
-        self._group = green.Group("seeking")
+        self._group = green.Group("discovery")
         self._id_by_address: dict[str, str] = {}
         """Maps each address to the ID of the node last found there."""
 

@@ -62,7 +62,7 @@ class AntiEntropy:
         self.watermarks = Watermarks(replicated_catalog, cluster.id)
         self._scheduled: set[str] = set()
         self._wake = green.Event()
-        self._group = green.Group("levelling")
+        self._group = green.Group("anti-entropy")
         self._catching_up: dict[str, green.Greenlet] = {}
         self._catch_up_batcher: Batcher[None, None] = Batcher(self._group, "catch-up", self._catch_up, 2**31)
         replicated_catalog.on_rebuilt = self._on_rebuilt

@@ -73,7 +73,7 @@ class Objects:
 
     # --- changes -------------------------------------------------------------------------------------
 
-    def download(self, name: str, key: str, value: dict[str, Any]) -> None:
+    def put(self, name: str, key: str, value: dict[str, Any]) -> None:
         """Write `value` as the current version of a key. Raises NotFound, Refused."""
         self._change(name, key, lambda bucket, current, older: buckets.put_rows(
             bucket, key, current, older, {"at": self._stamp_ms(), **value}

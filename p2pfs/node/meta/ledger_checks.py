@@ -164,7 +164,7 @@ class LedgerChecks:
                 except errors.UnknownVerb:
                     responses[peer.member.id] = {}
 
-        targets, group = set(members), green.Group("ledger-questions")
+        targets, group = set(members), green.Group("ledger-queries")
         try:
             for peer in self._raft_node.cluster.live_peers():
                 if peer.member.id in targets:

@@ -59,7 +59,7 @@ class RaftCluster:
     def start(self) -> None:
         """Start catching up from other nodes, and selecting voters while this node is the leader."""
         self._raft_node.group.loop("learn", self._learn)
-        self._raft_node.group.loop("seat", self._review_voters)
+        self._raft_node.group.loop("voters", self._review_voters)
 
     # --- catching up ---------------------------------------------------------------------------------
 

@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 
 from p2pfs.core.dashboard_stats import EMPTY, UNKNOWN
-from p2pfs.core.health import AuditCounts, total
+from p2pfs.core.health import Figures, total
 from p2pfs.core.ipld.multihash import Multihash
 from p2pfs.core.placement import SHARDS
 from p2pfs.core.repair.block_decisions import LiveBlock, ShardView, is_counter
@@ -37,7 +37,7 @@ class DiskDiff:
         self._local = local
         self._cluster = cluster
         self._queue = queue
-        self._counts = [AuditCounts()] * PARTS
+        self._counts = [Figures()] * PARTS
         self._repairable: set[int] = set()
         self._surplus = [ZERO_AMOUNT] * PARTS
         self._missing_by_owner: list[Counter[str]] = [Counter()] * PARTS
@@ -45,7 +45,7 @@ class DiskDiff:
         self._shards = [UNKNOWN] * SHARDS
 
     @property
-    def counts(self) -> AuditCounts:
+    def counts(self) -> Figures:
         """Statistics of the blocks that this node is responsible for, and of those it still has to fetch."""
         missing, displaced = self._queue.missing, self._queue.displaced
         return total(self._counts)._replace(
@@ -131,7 +131,7 @@ class DiskDiff:
         )
         self._repairable = self._repairable - batch.keys() | counted.repairable
         for part, comparison in batch.items():
-            self._counts[part] = counted.counts.get(part, AuditCounts())
+            self._counts[part] = counted.counts.get(part, Figures())
             for shard in range(part * SHARDS_PER_PART, (part + 1) * SHARDS_PER_PART):
                 default_state = EMPTY if is_counter(placement(shard)) else UNKNOWN
                 self._shards[shard] = counted.shards.get(shard, default_state)

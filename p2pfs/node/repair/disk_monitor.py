@@ -34,14 +34,14 @@ class DiskMonitor:
         self._membership = membership
         self._config = config
         self._on_disk_replaced = on_disk_replaced
-        self._group = green.Group("watch")
+        self._group = green.Group("disk-monitor")
         self._checker: green.Greenlet | None = None
         self._fault = ""
         self._free_bytes = 0
         self._failed_at: float | None = None
 
     def start(self) -> None:
-        """Start checking the disk every LOOK_S seconds."""
+        """Start checking the disk every CHECK_INTERVAL_S seconds."""
         self._group.loop("disk", self._step)
 
     def stop(self) -> None:
@@ -50,7 +50,7 @@ class DiskMonitor:
 
     def _step(self) -> float:
         if self._checker is None or self._checker.dead:
-            self._checker = self._group.spawn("look", self._check_disk)
+            self._checker = self._group.spawn("check", self._check_disk)
         green.wait([self._checker], HANG_TIMEOUT_S)
         self._publish(self._fault if self._checker.dead else "it does not answer", time.monotonic())
         return CHECK_INTERVAL_S

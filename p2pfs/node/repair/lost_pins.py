@@ -45,7 +45,7 @@ class LostPinFinder:
         self._lost: Mapping[Multihash, LiveBlock] = {}
         self._searched: Mapping[Multihash, LiveBlock] = self._lost
         self._wake = green.Event()
-        self._group = green.Group("losses")
+        self._group = green.Group("lost-pins")
         self.pins: list[DamagedPin] = []
         """The result of the last search, newest first."""
 

@@ -15,7 +15,7 @@ from typing import Any
 
 from p2pfs import errors, green, metrics
 from p2pfs.config import Config
-from p2pfs.core.health import AuditCounts
+from p2pfs.core.health import Figures
 from p2pfs.core.ipld.multihash import Multihash
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.protocol import wire
@@ -167,7 +167,7 @@ class Audit:
         return self._last_end is not None
 
     @property
-    def counts(self) -> AuditCounts:
+    def counts(self) -> Figures:
         """Statistics of the blocks that this node is responsible for, and of those it still has to fetch."""
         return self._diff.counts
 

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from p2pfs import metrics
 from p2pfs.core.dashboard_stats import UNKNOWN, shard_state
-from p2pfs.core.health import AuditCounts, total
+from p2pfs.core.health import Figures, total
 from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.core.repair.block_decisions import LiveBlock, ShardView, count_group, may_drop, owners, target_replicas
 from p2pfs.node.members.cluster import Cluster
@@ -81,7 +81,7 @@ def _query_holders(
 class ReplicaCounts(NamedTuple):
     """Replica statistics of the blocks that this node is responsible for, by part of the digest space."""
 
-    counts: dict[int, AuditCounts]
+    counts: dict[int, Figures]
     lost: list[LiveBlock]
     shards: dict[int, str]
     """The replication state of each shard that has such blocks (`core/dashboard_stats.py`)."""
@@ -145,7 +145,7 @@ def _count_remote(cluster: Cluster, queries: dict[str, list[Multihash]], replica
 def _summarize(
     groups: list[tuple[ShardView, list[LiveBlock], bool]], remote_replicas: Mapping[Multihash, int], is_certain: bool
 ) -> ReplicaCounts:
-    states: dict[int, list[AuditCounts]] = collections.defaultdict(list)
+    states: dict[int, list[Figures]] = collections.defaultdict(list)
     lost: list[LiveBlock] = []
     shards: dict[int, str] = {}
     repairable: set[int] = set()

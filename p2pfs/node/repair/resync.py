@@ -155,7 +155,7 @@ class Resync:
     def _store(self, live: LiveBlock, cid: CID, data: memoryview) -> None:
         """Store a fetched block. Raises NoSpace if it fits neither here nor on enough other nodes."""
         try:
-            self._local.download(cid.multihash, data, is_verified=True)
+            self._local.put(cid.multihash, data, is_verified=True)
         except errors.NoSpace as error:
             if not self._displace(live, cid, data, error):
                 raise
@@ -174,7 +174,7 @@ class Resync:
         """Replicate a block that does not fit here to the next-ranked nodes. Returns whether it has enough replicas."""
         target_replicas = self._target_replicas(live)
         leaf = IngestedLeaf(cid.multihash, False, None, error)
-        replicas = self._replicator.download(cid, data, target_replicas, 1, lambda *_: None, leaf)
+        replicas = self._replicator.put(cid, data, target_replicas, 1, lambda *_: None, leaf)
         return len(replicas.holders) >= target_replicas
 
     def _heal(self, block: Multihash) -> None:
@@ -183,7 +183,7 @@ class Resync:
             with self._buffers.buffer() as view:
                 length = self._fetcher.remote_block(cid, view)
                 with view[:length] as data:
-                    is_new = self._local.download(block, data, is_verified=True) is not None
+                    is_new = self._local.put(block, data, is_verified=True) is not None
                 if not is_new:  # a reader was faster, or the corrupt file could not be moved: verify it
                     self._local.run(self._local.store.read, block, view)
             self._record_fetch(length)

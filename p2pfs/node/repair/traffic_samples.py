@@ -23,7 +23,7 @@ class TrafficLog:
 
     def start(self) -> None:
         """Start taking a sample every STEP_S seconds."""
-        self._group.loop("note", self._sample, delay_s=STEP_S)
+        self._group.loop("sample", self._sample, delay_s=STEP_S)
 
     def stop(self) -> None:
         """Stop sampling."""

@@ -93,7 +93,7 @@ class Fetcher:
         if self._local.store.needs_recount:
             return  # do not make a reader wait for the recount; the audit creates this replica
         try:
-            self._local.download(cid.multihash, data, is_verified=True)
+            self._local.put(cid.multihash, data, is_verified=True)
         except errors.NoSpace as error:
             log.info("a fetched block was not stored locally: %s", error)
 

@@ -43,7 +43,7 @@ def query_have(cluster: Cluster, mode: str, queries: Mapping[str, Sequence[Multi
         responses.present[id] = present
         del responses.failures[id]
 
-    group = green.Group("ask")
+    group = green.Group("have")
     try:
         for id, blocks in queries.items():
             group.spawn(cluster.name_of(id), query_one, id, blocks)

@@ -131,7 +131,7 @@ class Ingest(Work):
         if not cid.is_leaf:
             replicas = self._replicator.put_everywhere(cid, data, self.quorum, self._record_write, self._predictor)
         else:
-            replicas = self._replicator.download(
+            replicas = self._replicator.put(
                 cid, data, self._renewal.replicas, self.quorum, self._record_write, hashed, self._predictor
             )
         self._renewal.add(cid)

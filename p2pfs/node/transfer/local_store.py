@@ -95,7 +95,7 @@ class LocalStore:
         finally:
             self._recount_lock.release()
 
-    def download(self, block: Multihash, data: memoryview, is_verified: bool = False) -> int | None:
+    def put(self, block: Multihash, data: memoryview, is_verified: bool = False) -> int | None:
         """Store a block durably. Returns its age token if it is new, or None if it already existed.
 
         Raises NoSpace, Corrupt, Busy.
@@ -103,12 +103,12 @@ class LocalStore:
         self.await_recount()
         if len(data) <= SMALL:
             return self._small_puts.submit((block, memoryview(bytes(data))), DISK_TIMEOUT_S)
-        token = self._disk.run(self.store.download, block, data, is_verified)
+        token = self._disk.run(self.store.put, block, data, is_verified)
         _count_write(token, len(data))
         return token
 
     def put_many(self, blocks: Sequence[Block], is_verified: bool = False) -> list[PutResult]:
-        """Like `download`, for several small blocks in one job. Returns the outcome of each. Raises Busy."""
+        """Like `put`, for several small blocks in one job. Returns the outcome of each. Raises Busy."""
         self.await_recount()
         if not self._batches.acquire(timeout=DISK_TIMEOUT_S):
             raise errors.Busy(

@@ -113,7 +113,7 @@ class Reader:
                 ahead.buffers.release(view)
                 return
             prefetch = Prefetch(view, green.Event(), [])
-            self._group.spawn("ahead", self._fetch, cid, prefetch)
+            self._group.spawn("read-ahead", self._fetch, cid, prefetch)
             ahead.window.append((cid, prefetch))
 
     def _shed(self, contended: Buffers) -> None:
@@ -125,7 +125,7 @@ class Reader:
     def _release(self, buffers: Buffers, blocks: list[Prefetch]) -> None:
         for prefetch in blocks:
             # The fetch may still be writing into the buffer, so it can be reused only after the fetch is done.
-            self._group.spawn("give-back", self._release_when_done, buffers, prefetch)
+            self._group.spawn("release", self._release_when_done, buffers, prefetch)
 
     def _fetch(self, cid: CID, prefetch: Prefetch) -> None:
         try:

@@ -30,7 +30,7 @@ from p2pfs.store.blocks.io_jobs import IngestedLeaf
 log = logging.getLogger(__name__)
 
 GRACE_S = 1.0
-"""After the quorum is durable, a further write gets this long, or GRACE_TIMES its node's usual latency if longer."""
+"""After the quorum is durable, a further write gets this long, or GRACE_FACTOR its node's usual latency if longer."""
 GRACE_FACTOR = 8
 HEDGE_AFTER_S = 3.0
 """Before the quorum is reached, a write that takes longer than this is hedged to the next-ranked node."""
@@ -201,7 +201,7 @@ class Replicator:
         """`temp_dir` is a directory for data that does not fit in memory."""
         self._local = local
         self._cluster = cluster
-        self._group = green.Group("place")
+        self._group = green.Group("replicate")
         self._temp_dir = temp_dir
         self.bucket_predictor = DedupPredictor()
         """Shared by all writes to buckets, because each upload part is a separate store, too short to learn from."""
@@ -211,7 +211,7 @@ class Replicator:
         cluster = self._cluster
         return lambda block: cluster.id in cluster.ranks(multihash.shard_of(block))[:replicas]
 
-    def download(
+    def put(
         self, cid: CID, data: memoryview, replicas: int, quorum: int, on_write: OnWrite,
         hashed: IngestedLeaf | None = None, predictor: DedupPredictor | None = None,
     ) -> Replicas:
@@ -337,18 +337,18 @@ class Replicator:
         """Store a branch on every live member, so that each can walk every root locally."""
         is_alone = [*self._cluster.ranks(cid.shard)] == [self._cluster.id]
         hashed = self._put_local(cid, data) if is_alone else None
-        return self.download(cid, data, self._cluster.size, quorum, on_write, hashed, predictor)
+        return self.put(cid, data, self._cluster.size, quorum, on_write, hashed, predictor)
 
     def _put_local(self, cid: CID, data: memoryview) -> IngestedLeaf:
         """Write to the local disk without spawning a greenlet, when there is no other node."""
         try:
-            return IngestedLeaf(cid.multihash, True, self._local.download(cid.multihash, data, is_verified=True), None)
+            return IngestedLeaf(cid.multihash, True, self._local.put(cid.multihash, data, is_verified=True), None)
         except errors.NoSpace as error:
             return IngestedLeaf(cid.multihash, False, None, error)
 
     def _put_at(self, id: str, cid: CID, data: memoryview, predictor: DedupPredictor) -> int | None:
         if id == self._cluster.id:
-            return self._local.download(cid.multihash, data, is_verified=True)
+            return self._local.put(cid.multihash, data, is_verified=True)
         peer = self._cluster.peer(id)
         if len(data) <= SMALL:
             return peer.put_small(cid, bytes(data))

@@ -122,11 +122,11 @@ class SmallReader:
             except errors.P2pfsError as error:
                 failures.append(error)
 
-        deadline, group = time.monotonic() + READ_TIMEOUT_S, green.Group("hunts")
+        deadline, group = time.monotonic() + READ_TIMEOUT_S, green.Group("hedged-reads")
         try:
             for start in range(0, len(cids), CONCURRENT_READS):
                 for cid in cids[start : start + CONCURRENT_READS]:
-                    group.spawn("hunt", read_one, cid)
+                    group.spawn("read", read_one, cid)
                 is_done = group.join(max(0.0, deadline - time.monotonic()))
                 if failures:
                     raise failures[0]

@@ -55,7 +55,7 @@ class SmallWriteBatcher:
     def _maybe_start(self) -> None:
         if len(self._waiting) >= (MIN_BATCH_SIZE if self._running else 1) and self._running < MAX_BATCHES:
             self._running += 1
-            self._spawn("bundle", self._run_batch)
+            self._spawn("batch", self._run_batch)
 
     def _run_batch(self) -> None:
         batch = self._next_batch()

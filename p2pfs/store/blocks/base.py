@@ -32,13 +32,13 @@ class BlockStat(NamedTuple):
 
     size: int
     token: int
-    """When the block was last put or renewed, in nanoseconds since 1970 by `age_clock`. `download` returns this token
+    """When the block was last put or renewed, in nanoseconds since 1970 by `age_clock`. `put` returns this token
     and `discard` takes it: while it is unchanged, the block has not been renewed.
     """
 
 
 PutResult = int | errors.P2pfsError | None
-"""The value that `download` would return, or the error that it would raise."""
+"""The value that `put` would return, or the error that it would raise."""
 
 
 class BlockStore(Protocol):
@@ -52,7 +52,7 @@ class BlockStore(Protocol):
 
         With `renew`, a True result also resets the block's age, so that neither garbage collection nor `discard`
         removes it while an upload depends on it. False may also mean that the block is being written or removed. In
-        that case `download` it, which is cheap if it exists after all.
+        that case `put` it, which is cheap if it exists after all.
         """
 
     def stat_block(self, block: Multihash) -> BlockStat | None:
@@ -81,12 +81,12 @@ class BlockStore(Protocol):
         """
 
     def clone_range(self, fd: int, offset: int, size: int) -> Clone | None:
-        """Reflink a range of an open file into a new file of the store, so that `download` need not write the bytes.
+        """Reflink a range of an open file into a new file of the store, so that `put` need not write the bytes.
 
         The caller must `drop` the clone. Returns None if reflinking is not possible; copy the range in that case.
         """
 
-    def download(
+    def put(
         self, block: Multihash, data: memoryview, is_verified: bool = False, clone: Clone | None = None
     ) -> int | None:
         """Store a block. Once this returns, the block survives a power loss.
@@ -108,11 +108,11 @@ class BlockStore(Protocol):
         """
 
     def discard(self, block: Multihash, token: int) -> bool:
-        """Remove a block unless it was renewed since `download` or `stat_block` returned `token`. Return True if it was
+        """Remove a block unless it was renewed since `put` or `stat_block` returned `token`. Return True if it was
         removed.
 
         On a file system with whole-second timestamps, a renewal in the same second would be invisible. There a token
-        from `download` never removes the block, and one from `stat_block` does only if the block was then at least 2 s
+        from `put` never removes the block, and one from `stat_block` does only if the block was then at least 2 s
         old.
         """
 
@@ -127,7 +127,7 @@ class BlockStore(Protocol):
 
     @property
     def needs_recount(self) -> bool:
-        """Whether the next `download` must count all blocks to check the size limit, while other puts wait for it."""
+        """Whether the next `put` must count all blocks to check the size limit, while other puts wait for it."""
 
     def usage(self) -> Usage:
         """Return the number and total size of the stored blocks, without disk I/O."""
@@ -161,7 +161,7 @@ class BlockStore(Protocol):
 
 
 def check_block(block: Multihash, data: memoryview, is_verified: bool) -> None:
-    """Validate the arguments of `download`. Raises TooBig, Corrupt."""
+    """Validate the arguments of `put`. Raises TooBig, Corrupt."""
     if len(data) > MAX_BLOCK:
         raise errors.TooBig(f"a block of {len(data)} bytes; at most {MAX_BLOCK} are allowed")
     if not is_verified and not matches(block, data):

@@ -218,13 +218,13 @@ class DiskStore:
             return self._reflinks.clone(
                 fd, offset, size, f"{self._temp}/{number % len(layout.TEMP_FOLDERS):x}/{number}"
             )
-        except OSError:  # `download` will report the problem
+        except OSError:  # `put` will report the problem
             return None
 
-    def download(
+    def put(
         self, block: Multihash, data: memoryview, is_verified: bool = False, clone: Clone | None = None
     ) -> int | None:
-        """See `BlockStore.download`."""
+        """See `BlockStore.put`."""
         (outcome,) = self.put_many([(block, data)], is_verified, clone)
         if isinstance(outcome, errors.P2pfsError):
             raise outcome

@@ -45,7 +45,7 @@ class Put(Protocol):
 class BlockSink(Protocol):
     """A destination for leaves: a `BlockStore`, or a node's wrapper around one."""
 
-    def download(self, block: Multihash, data: memoryview, is_verified: bool = False) -> int | None:
+    def put(self, block: Multihash, data: memoryview, is_verified: bool = False) -> int | None:
         """See `BlockStore.put`."""
 
 
@@ -101,7 +101,7 @@ def ingest_leaf(
     store: BlockSink, view: memoryview, hash_code: int, is_owned: Callable[[Multihash], bool]
 ) -> IngestedLeaf:
     """Hash a leaf, and store it durably if it belongs on this disk."""
-    return _ingest(store.download, multihash(hash_code, view), view, is_owned)
+    return _ingest(store.put, multihash(hash_code, view), view, is_owned)
 
 
 def _ingest(put: Put, block: Multihash, view: memoryview, is_owned: Callable[[Multihash], bool]) -> IngestedLeaf:
@@ -119,14 +119,14 @@ def ingest_file_leaf(
     """Read a leaf from a file and handle it like `ingest_leaf`. A leaf in a hole is neither read nor hashed."""
     if is_hole(fd, offset, len(view)):
         view[:] = ZEROS[: len(view)]
-        return _ingest(store.download, hash_zeros(hash_code, len(view)), view, is_owned)
+        return _ingest(store.put, hash_zeros(hash_code, len(view)), view, is_owned)
     clone = store.clone_range(fd, offset, len(view))
     if clone is None:
         read_range(fd, offset, view)
         return ingest_leaf(store, view, hash_code, is_owned)
     try:
         clone.read(view, read_range)
-        return _ingest(functools.partial(store.download, clone=clone), multihash(hash_code, view), view, is_owned)
+        return _ingest(functools.partial(store.put, clone=clone), multihash(hash_code, view), view, is_owned)
     finally:
         clone.drop()
 

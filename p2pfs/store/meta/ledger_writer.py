@@ -11,7 +11,6 @@ from itertools import chain
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from p2pfs.store.meta.sqlite_transaction import transaction
 from p2pfs.core.meta.ledger import MIN_VERSION, Overlay, Row, RowKey, Txn
 from p2pfs.core.meta.ledger_dump import DIGEST_MASK, row_checksum
 from p2pfs.core.raft.log import AppliedState
@@ -20,6 +19,7 @@ from p2pfs.store.meta import ledger_schema as schema
 from p2pfs.store.meta.bucket_quotas import Quotas
 from p2pfs.store.meta.ledger_reader import PURGED_KEY, STATEMENT_ROWS, DroppedContent, LedgerReader, WriteResult, values
 from p2pfs.store.meta.ledger_schema import KEY_COLUMNS, with_checksum
+from p2pfs.store.meta.sqlite_transaction import transaction
 
 DAY_MARKS_KEY = "marks"
 """A `meta` key: for each day, the applied seq at its start."""

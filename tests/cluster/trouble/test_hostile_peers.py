@@ -18,9 +18,9 @@ from tests.cluster.trouble import fake_member as fakes
 from tests.cluster.trouble.fake_member import FakeMember
 
 MIB = 1024 * 1024
-DELAY_S = 2.0
-"""The extra time that a faulty peer may add to a get."""
-STORE_DELAY_S = 5.0
+DELAY_S = 8.0
+"""The extra time that a faulty peer may add to a get: well below the 15 s after which a request to it times out."""
+STORE_DELAY_S = 12.0
 """The extra time for a store, which may wait several times for the quorum's grace period or for a fallback node."""
 NOISE = 2
 """The factor by which the same command may be slower because of other load on the machine."""

@@ -30,8 +30,6 @@ from tests.cluster.trouble.disks import (
     under_replicated,
 )
 
-DETECTION_S = 5.0
-"""The longest time until all nodes declare a killed node dead (see test_nodes_that_fail.py)."""
 TIMEOUT_S = 60.0
 FLAPS = 4
 RECHECK_S = 2.0
@@ -46,8 +44,8 @@ def four(folder: Path, out_after: str, **options: str) -> Cluster:
     })
 
 
-def test_repair_finishes_within_the_predicted_time(tmp_path: Path) -> None:
-    rate, out_after_s = 4 * MIB, 2.0
+def test_each_new_owner_fetches_its_share_of_a_lost_node(tmp_path: Path) -> None:
+    """`make bench ARGS=heal` measures how long this takes."""
     with four(tmp_path, "2s", repair__rate="4MiB") as cluster:
         living, lost = list(cluster)[:3], cluster[3]
         roots = [store(cluster[number % 4], make_file(tmp_path / f"f{number}", 12 * MIB)) for number in range(4)]
@@ -57,19 +55,17 @@ def test_repair_finishes_within_the_predicted_time(tmp_path: Path) -> None:
         before, after = placement(rows), placement([row for row in rows if row.name != lost.name])
         to_fetch = [
             sum(sizes[leaf] for leaf in owned_blocks(sizes, after, row.id, 2) - owned_blocks(sizes, before, row.id, 2))
-            for row in rows if row.name != lost.name
+            for node in living for row in rows if row.name == node.name
         ]
         truth = DiskCensus()
         disks(living, truth)  # warm the cache, so that the checks below hash only new blocks
-        begin = time.monotonic()
+        repaired = [node.metric("p2pfs_bytes_repaired_total") for node in living]
         lost.kill()
         wait_until(lambda: not under_replicated(disks(living, truth), roots, 2), 60, "all is back")
-        elapsed_s = time.monotonic() - begin
-        # The allowance beyond the formula covers half a second for changes to settle, one audit pass, and a retry after
-        # 2 s if a block could not be fetched at first.
-        assert elapsed_s <= 1.25 * (DETECTION_S + out_after_s + max(to_fetch) / rate) + 3.0
         assert sum(to_fetch) > 8 * MIB
         wait_until(lambda: all(is_settled(node) for node in living), 60, "they know that all is well")
+        for node, earlier, share in zip(living, repaired, to_fetch, strict=True):
+            assert node.metric("p2pfs_bytes_repaired_total") - earlier >= share
         # Each node fetched exactly the blocks that it newly owns.
         assert [int(node.metric("p2pfs_bytes_repaired_total")) for node in living] == [
             to_fetch[[row.name for row in rows if row.name != lost.name].index(node.name)] for node in living

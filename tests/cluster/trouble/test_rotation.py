@@ -176,7 +176,7 @@ def test_rotation_drops_no_request_and_retires_the_old_secret(
         roll_out(nodes, NEW, OLD, each=load.wait_for_progress)
         load.copy_client()  # has a certificate from the new secret
         copied = time.monotonic()
-        # Clients pick up the new certificate on their own, within AGE_S.
+        # Clients pick up the new certificate on their own, within MAX_TLS_AGE_S.
         wait_until(lambda: time.monotonic() > copied + 2 * pool.MAX_TLS_AGE_S, 60, "connections are renewed")
         load.wait_for_progress()
         for intruder in intruders:

@@ -88,7 +88,7 @@ def test_removed_cwd_is_reported(
     here.rmdir()
     assert main([f"--node={node.address}", *words.split()]) == 3
     message = capfd.readouterr().err
-    assert re.fullmatch(r"p2pfs-cli: error: '?a'?: the .*folder .*was removed; change to another one\n", message)
+    assert re.fullmatch(r"p2pfs-cli: error: '?a'?: (the|its) .*folder .*was removed; change to another one\n", message)
 
 
 def test_a_line_of_sha256sum_is_a_ref(run: Runner, node: FakeNode) -> None:

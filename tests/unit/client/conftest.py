@@ -36,6 +36,14 @@ def here(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 @pytest.fixture
+def run(node: FakeNode, tmp_path: Path) -> Runner:
+    """Runs the CLI as a process in an empty directory."""
+    folder = tmp_path / "here"
+    folder.mkdir()
+    return Runner(node, folder)
+
+
+@pytest.fixture
 def remote(tmp_path: Path) -> Iterator[tuple[FakeNode, Client]]:
     """A node behind TLS, and a client of the same cluster."""
     authority = certificates.derive_authority("a secret")

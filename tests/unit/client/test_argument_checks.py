@@ -51,7 +51,7 @@ def test_bytes_source_suggests_bytesio() -> None:
 def test_nan_and_lone_surrogates_are_usage_errors(node: FakeNode) -> None:
     with pytest.raises(errors.UsageError, match="NaN"):
         Client(node.address, timeout_s=float("nan")).status()
-    with pytest.raises(errors.UsageError, match="half of a character"):
+    with pytest.raises(errors.UsageError, match="lone surrogate"):
         Client(node.address, passphrase="\ud800").store(io.BytesIO(b"x"), encrypt="passphrase")
     with pytest.raises(errors.UsageError, match="is not a valid path"):
         Client("\ud800.sock")

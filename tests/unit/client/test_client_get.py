@@ -444,7 +444,7 @@ def test_sha256_mismatch_is_detected(
     assert client.get(right, "right").read_bytes() == b"".join(client.read(right)) == data
     for evil in (data, b"x", {b"d": b"x"}):
         node.put(evil, wrong)
-        with pytest.raises(errors.Corrupt, match="gives"):
+        with pytest.raises(errors.Corrupt, match="catalog maps"):
             client.get(wrong, "wrong")
         if isinstance(evil, bytes):
             with pytest.raises(errors.Corrupt, match="a file that has another one"):

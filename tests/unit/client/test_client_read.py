@@ -164,7 +164,7 @@ def test_failed_or_closed_stream_has_no_summary(node: FakeNode, client: Client) 
     abandoned = client.explain("f")
     next(abandoned)
     abandoned.close()
-    with pytest.raises(errors.UsageError, match="closed before its end"):
+    with pytest.raises(errors.UsageError, match="closed before its final"):
         abandoned.end.asked  # noqa: B018 - it raises
     assert list(abandoned) == []
     node.hooks["EXPLAIN"] = disconnect

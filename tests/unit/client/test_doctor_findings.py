@@ -77,6 +77,6 @@ def test_older_version_is_not_a_problem() -> None:
 def test_malformed_facts_affect_only_their_member() -> None:
     message = b'{"name":"b","id":"bb","version":"1.0","state":"alive","settings":7}'
     facts = read_facts(message)
-    assert (facts.name, facts.settings) == ("b", None) and "cannot be read" in (facts.error or "")
+    assert (facts.name, facts.settings) == ("b", None) and "is invalid" in (facts.error or "")
     with pytest.raises(errors.ProtocolError):
         read_facts(b'{"name":7}')

@@ -49,7 +49,7 @@ def test_html_and_pretty_repr() -> None:
     )
     printer = Printer()
     shown._repr_pretty_(printer, False)
-    assert printer.seen == f"Shown(cid='{TEXT}', name='<b>')"
+    assert printer.seen == f"LocalResponse(cid='{TEXT}', name='<b>')"
 
 
 def test_answers_become_json() -> None:

@@ -22,9 +22,9 @@ class BlockDict:
         self.data: dict[bytes, bytes] = {}
         self.loaded: list[CID] = []
         for block in blocks:
-            self.download(block)
+            self.put(block)
 
-    def download(self, block: Block, keeps: bool = True) -> CID:
+    def put(self, block: Block, keeps: bool = True) -> CID:
         """Store a block, or without `keeps` only its size."""
         self.sizes[block.cid.multihash] = len(block.data)
         if keeps:
@@ -72,9 +72,9 @@ def add_file(pieces: Iterable[bytes], profile: Profile, store: BlockDict, keeps:
         data = bytes(buffer[:length])
         del buffer[:length]
         cid = CID(RAW, multihash(profile.hash_code, data))
-        store.download(Block(cid, data), keeps)
+        store.put(Block(cid, data), keeps)
         for block in layout.add(DagLink(cid, length, length)):
-            store.download(block)
+            store.put(block)
 
     for piece in pieces:
         buffer += piece
@@ -84,7 +84,7 @@ def add_file(pieces: Iterable[bytes], profile: Profile, store: BlockDict, keeps:
         leaf(is_end=True)
     link, blocks = layout.finish()
     for block in blocks:
-        store.download(block)
+        store.put(block)
     return link
 
 

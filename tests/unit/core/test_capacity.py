@@ -31,5 +31,5 @@ def test_content_size_counts_repeated_files(repeats: int) -> None:
     blocks = BlockDict([leaf, file, link, below])
     for _ in range(repeats):
         below = node([(below.cid, b"a", 1), (below.cid, b"b", 1)], unixfs.DIRECTORY_DATA)
-        blocks.download(below)
+        blocks.put(below)
     assert content_size(blocks.load, below.cid) == 20 * 2 ** repeats

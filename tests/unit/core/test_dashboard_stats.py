@@ -7,19 +7,19 @@ import pytest
 from p2pfs import errors
 from p2pfs.core import dashboard_stats
 from p2pfs.core.dashboard_stats import DEGRADED, EMPTY, HEALTHY, LOST, SINGLE, UNAVAILABLE, UNKNOWN, TrafficSample
-from p2pfs.core.health import AuditCounts
+from p2pfs.core.health import Figures
 from p2pfs.core.placement import SHARDS
 
 
 @pytest.mark.parametrize(("state", "figures"), [
-    (EMPTY, AuditCounts()),
-    (HEALTHY, AuditCounts(live_blocks=3)),
-    (DEGRADED, AuditCounts(live_blocks=3, below_blocks=1)),
-    (SINGLE, AuditCounts(live_blocks=3, below_blocks=2, single_blocks=1)),
-    (UNAVAILABLE, AuditCounts(live_blocks=3, below_blocks=2, single_blocks=1, silent_blocks=1)),
-    (LOST, AuditCounts(live_blocks=3, below_blocks=3, single_blocks=1, silent_blocks=1, lost_blocks=1)),
+    (EMPTY, Figures()),
+    (HEALTHY, Figures(live_blocks=3)),
+    (DEGRADED, Figures(live_blocks=3, below_blocks=1)),
+    (SINGLE, Figures(live_blocks=3, below_blocks=2, single_blocks=1)),
+    (UNAVAILABLE, Figures(live_blocks=3, below_blocks=2, single_blocks=1, silent_blocks=1)),
+    (LOST, Figures(live_blocks=3, below_blocks=3, single_blocks=1, silent_blocks=1, lost_blocks=1)),
 ])
-def test_shard_state_is_worst_block_state(state: str, figures: AuditCounts) -> None:
+def test_shard_state_is_worst_block_state(state: str, figures: Figures) -> None:
     assert dashboard_stats.shard_state(figures) == state
 
 

@@ -7,15 +7,15 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from p2pfs import errors
-from p2pfs.core.health import AuditCounts, DownMember, Health, OneWayLink, check_stop, evaluate, total
+from p2pfs.core.health import DownMember, Figures, Health, OneWayLink, check_stop, evaluate, total
 
 MIB = 1 << 20
-HEALTHY = {"node-a": AuditCounts(live_blocks=10, live_bytes=10 * MIB), "node-b": AuditCounts()}
-COUNTS = st.builds(AuditCounts, *[st.integers(0, 2**40)] * len(AuditCounts._fields))
+HEALTHY = {"node-a": Figures(live_blocks=10, live_bytes=10 * MIB), "node-b": Figures()}
+COUNTS = st.builds(Figures, *[st.integers(0, 2**40)] * len(Figures._fields))
 
 
 def health_of(
-    figures: dict[str, AuditCounts] | None = None,
+    figures: dict[str, Figures] | None = None,
     away: tuple[DownMember, ...] = (),
     silent: tuple[str, ...] = (),
     wanted: int = 3,
@@ -28,27 +28,27 @@ def health_of(
 # --- audit counts ------------------------------------------------------------------------------------
 
 @given(COUNTS)
-def test_counts_round_trip(figures: AuditCounts) -> None:
+def test_counts_round_trip(figures: Figures) -> None:
     sent = json.loads(json.dumps(figures.to_wire() | {"is_current": True, "of a later version": [1]}))
-    assert AuditCounts.from_wire(sent) == figures
+    assert Figures.from_wire(sent) == figures
 
 
 @pytest.mark.parametrize("value", [None, [], "x", {}, {"live_blocks": 1}])
 def test_invalid_counts_are_rejected(value: object) -> None:
     with pytest.raises(errors.ProtocolError):
-        AuditCounts.from_wire(value)
+        Figures.from_wire(value)
 
 
-@pytest.mark.parametrize("field", AuditCounts._fields)
+@pytest.mark.parametrize("field", Figures._fields)
 @pytest.mark.parametrize("value", [-1, 1.0, True, "1", None, 2**63])
 def test_invalid_field_is_rejected(field: str, value: object) -> None:
     with pytest.raises(errors.ProtocolError, match=field):
-        AuditCounts.from_wire(AuditCounts().to_wire() | {field: value})
+        Figures.from_wire(Figures().to_wire() | {field: value})
 
 
 @given(st.lists(COUNTS))
-def test_total_adds_each_field(figures: list[AuditCounts]) -> None:
-    for field in AuditCounts._fields:
+def test_total_adds_each_field(figures: list[Figures]) -> None:
+    for field in Figures._fields:
         assert getattr(total(figures), field) == sum(getattr(one, field) for one in figures)
 
 
@@ -60,27 +60,27 @@ def test_healthy() -> None:
 
 
 @pytest.mark.parametrize(("figures", "verdict", "reason"), [
-    (AuditCounts(lost_blocks=1, lost_bytes=2 * MIB, below_blocks=1, below_bytes=2 * MIB), "lost",
+    (Figures(lost_blocks=1, lost_bytes=2 * MIB, below_blocks=1, below_bytes=2 * MIB), "lost",
      "1 block (2.00 MiB) is on no member; store the affected files again"),
-    (AuditCounts(silent_blocks=2, silent_bytes=5), "at-risk",
+    (Figures(silent_blocks=2, silent_bytes=5), "at-risk",
      "2 blocks (5 B) are on no member that answered"),
-    (AuditCounts(single_blocks=1, single_bytes=5), "at-risk", "1 block (5 B) has only one replica left"),
-    (AuditCounts(below_blocks=1203, below_bytes=1203 * MIB), "degraded",
+    (Figures(single_blocks=1, single_bytes=5), "at-risk", "1 block (5 B) has only one replica left"),
+    (Figures(below_blocks=1203, below_bytes=1203 * MIB), "degraded",
      "1,203 blocks (1.17 GiB) are under-replicated"),
-    (AuditCounts(missing_blocks=3, missing_bytes=3 * MIB), "healthy",
+    (Figures(missing_blocks=3, missing_bytes=3 * MIB), "healthy",
      "rebalancing: 3 blocks (3.00 MiB) to node-c, 3.0 s to go"),
-    (AuditCounts(displaced_blocks=1, displaced_bytes=7), "healthy",
+    (Figures(displaced_blocks=1, displaced_bytes=7), "healthy",
      "no free space for 1 block (7 B) on node-c, so other nodes hold them; add space, or add a node"),
 ])
-def test_verdict_for_each_block_state(figures: AuditCounts, verdict: str, reason: str) -> None:
+def test_verdict_for_each_block_state(figures: Figures, verdict: str, reason: str) -> None:
     health = health_of({**HEALTHY, "node-c": figures})
     assert (health.verdict, health.reasons[0]) == (verdict, reason)
 
 
 def test_worst_verdict_comes_first() -> None:
     health = health_of({
-        "node-a": AuditCounts(below_blocks=9, below_bytes=9, single_blocks=3, single_bytes=3, silent_blocks=2),
-        "node-b": AuditCounts(below_blocks=1, below_bytes=1, lost_blocks=1, lost_bytes=1),
+        "node-a": Figures(below_blocks=9, below_bytes=9, single_blocks=3, single_bytes=3, silent_blocks=2),
+        "node-b": Figures(below_blocks=1, below_bytes=1, lost_blocks=1, lost_bytes=1),
     })
     assert health.verdict == "lost"
     assert [reason.split()[0] for reason in health.reasons] == ["1", "2", "3", "10"]
@@ -108,7 +108,7 @@ def test_dead_member_degrades_and_shows_takeover() -> None:
 
 def test_unavailable_blocks_name_missing_members() -> None:
     health = health_of(
-        {"node-a": AuditCounts(silent_blocks=1, silent_bytes=1)}, (DownMember("node-d", 5),), ("node-c",)
+        {"node-a": Figures(silent_blocks=1, silent_bytes=1)}, (DownMember("node-d", 5),), ("node-c",)
     )
     assert health.reasons[0].endswith("bring back node-c, node-d")
 
@@ -131,24 +131,24 @@ def test_hints_do_not_change_the_verdict() -> None:
 
 def test_eta_follows_slowest_node() -> None:
     health = health_of({
-        "node-a": AuditCounts(missing_blocks=1, missing_bytes=10 * MIB, below_blocks=2, below_bytes=35 * MIB),
-        "node-b": AuditCounts(missing_blocks=1, missing_bytes=20 * MIB),
+        "node-a": Figures(missing_blocks=1, missing_bytes=10 * MIB, below_blocks=2, below_bytes=35 * MIB),
+        "node-b": Figures(missing_blocks=1, missing_bytes=20 * MIB),
     }, rate=2 * MIB)
     assert (health.left_bytes, health.time_to_go_s) == (35 * MIB, 10.0)
     assert "being restored: 2 blocks (30.0 MiB) to node-a, node-b, 10 s to go" in health.reasons
 
 
 def test_eta_includes_wait_for_takeover() -> None:
-    figures = {"node-a": AuditCounts(below_blocks=2, below_bytes=20 * MIB), "node-b": AuditCounts()}
+    figures = {"node-a": Figures(below_blocks=2, below_bytes=20 * MIB), "node-b": Figures()}
     health = health_of(figures, away=(DownMember("node-d", 600.0), DownMember("node-c", 100.0)))
     assert (health.left_bytes, health.time_to_go_s) == (20 * MIB, 110.0), "two nodes share 20 MiB at 1 MiB/s each"
 
 
 @pytest.mark.parametrize("figures", [
-    AuditCounts(lost_blocks=1, lost_bytes=1, below_blocks=1, below_bytes=1, missing_blocks=1, missing_bytes=1),
-    AuditCounts(silent_blocks=1, silent_bytes=1, below_blocks=1, below_bytes=1),
+    Figures(lost_blocks=1, lost_bytes=1, below_blocks=1, below_bytes=1, missing_blocks=1, missing_bytes=1),
+    Figures(silent_blocks=1, silent_bytes=1, below_blocks=1, below_bytes=1),
 ])
-def test_no_eta_for_lost_or_unavailable_blocks(figures: AuditCounts) -> None:
+def test_no_eta_for_lost_or_unavailable_blocks(figures: Figures) -> None:
     assert health_of({"node-a": figures}).time_to_go_s is None
 
 
@@ -158,7 +158,7 @@ DOWN = st.lists(st.builds(DownMember, st.sampled_from(["node-x", "node-y"]), st.
 @given(st.dictionaries(st.sampled_from(["a", "b", "c"]), COUNTS), DOWN, st.lists(st.just("node-z"), max_size=1),
        st.integers(1, 5), st.integers(1, 2**30), st.booleans())
 def test_verdict_invariants(
-    figures: dict[str, AuditCounts], away: list[DownMember], silent: list[str], wanted: int, rate: int, is_current: bool
+    figures: dict[str, Figures], away: list[DownMember], silent: list[str], wanted: int, rate: int, is_current: bool
 ) -> None:
     health = evaluate(figures, away, silent, wanted, 3, rate, is_current)
     sums = total(figures.values())
@@ -172,12 +172,12 @@ def test_verdict_invariants(
 
 
 def test_eta_before_repair_starts() -> None:
-    health = health_of({"node-a": AuditCounts(below_blocks=1, below_bytes=2**20), "node-b": AuditCounts()})
+    health = health_of({"node-a": Figures(below_blocks=1, below_bytes=2**20), "node-b": Figures()})
     assert health.time_to_go_s == pytest.approx(0.5)
 
 
 def test_unaudited_node_degrades() -> None:
-    health = evaluate({"node-a": AuditCounts()}, [], [], 2, 2, MIB, True, unaudited=["node-a"])
+    health = evaluate({"node-a": Figures()}, [], [], 2, 2, MIB, True, unaudited=["node-a"])
     assert health.verdict == "degraded"
     assert "node-a" in health.reasons[0]
 
@@ -195,12 +195,12 @@ def test_only_temporary_problems_block_stopping() -> None:
 
 
 def test_one_way_link_degrades() -> None:
-    health = evaluate({"a": AuditCounts()}, [], [], 2, 2, 1, True, one_way=[OneWayLink("c", "a, b", "10.0.0.3:4801")])
+    health = evaluate({"a": Figures()}, [], [], 2, 2, 1, True, one_way=[OneWayLink("c", "a, b", "10.0.0.3:4801")])
     assert health.verdict == "degraded"
     assert "c reaches a, b, and cannot be reached at 10.0.0.3:4801" in health.reasons[0]
 
 
 def test_no_eta_for_full_disk() -> None:
-    figures = {"a": AuditCounts(below_blocks=1, below_bytes=9), "c": AuditCounts(missing_blocks=1, missing_bytes=9)}
+    figures = {"a": Figures(below_blocks=1, below_bytes=9), "c": Figures(missing_blocks=1, missing_bytes=9)}
     health = evaluate(figures, [], [], 3, 3, 1000, True, full=["c"])
     assert health.time_to_go_s is None and "c has no free space" in str(health.reasons)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from p2pfs.core.capacity import write_replicas
-from p2pfs.core.health import AuditCounts, DownMember, evaluate
+from p2pfs.core.health import DownMember, Figures, evaluate
 from p2pfs.core.node_shortage import Shortage, find_shortage
 from p2pfs.core.swim.member import Member
 
@@ -19,7 +19,7 @@ def test_shortage_needs_unavailable_member() -> None:
 
 
 def test_no_eta_during_shortage() -> None:
-    figures = {"a": AuditCounts(live_blocks=1, live_bytes=9, below_blocks=1, below_bytes=9)}
+    figures = {"a": Figures(live_blocks=1, live_bytes=9, below_blocks=1, below_bytes=9)}
     health = evaluate(figures, [DownMember("c", 500)], [], 3, 3, 1, True, shortage=Shortage(2, 3, ("c",)))
     assert (health.verdict, health.left_bytes, health.time_to_go_s) == ("degraded", 0, None)
     assert health.reasons[0] == "2 of 3 replicas, and no node for a third: bring back c, or add a node"

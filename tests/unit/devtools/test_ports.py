@@ -26,7 +26,7 @@ def test_port_is_reserved_and_not_ephemeral() -> None:
         assert port < given or cluster._first_ephemeral_port() == 65536
     program = (
         "from devtools.harness import cluster; "
-        f"cluster.FIRST_PORT, cluster._first_of_the_system = {port}, lambda: {port + 1}; cluster.free_port()"
+        f"cluster.FIRST_PORT, cluster._first_ephemeral_port = {port}, lambda: {port + 1}; cluster.free_port()"
     )
     other = subprocess.run(
         [sys.executable, "-c", program], cwd=ROOT, capture_output=True, text=True, timeout=60, check=False

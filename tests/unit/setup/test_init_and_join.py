@@ -19,8 +19,7 @@ from hypothesis import strategies as st
 from p2pfs import config, errors
 from p2pfs.core.auth.invitation import InvitationToken, format_token
 from p2pfs.node.members.identity import Identity, warn_if_id_unset
-from p2pfs.setup import node_files
-from p2pfs.setup import s3_quickstart
+from p2pfs.setup import node_files, s3_quickstart
 from p2pfs.setup.init import init
 from p2pfs.setup.join import _listen_address, join
 from p2pfs.setup.join_request import JoinResponse, parse_join_response
@@ -211,7 +210,7 @@ def test_inaccessible_directory_is_rejected(
 def test_non_utf8_path_is_rejected(tmp_path: Path, place: str) -> None:
     odd = os.fsdecode(os.fsencode(tmp_path) + b"/\xff")
     folders = {"file": str(tmp_path / "site"), "data": str(tmp_path / "data")} | {place: odd}
-    with pytest.raises(errors.ConfigError, match="no UTF-8"):
+    with pytest.raises(errors.ConfigError, match="valid UTF-8"):
         init(f"{folders['file']}/node.ini", [f"node.data_dir={folders['data']}"])
     assert os.listdir(tmp_path) == []
 

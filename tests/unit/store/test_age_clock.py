@@ -77,10 +77,10 @@ def test_block_written_under_slow_clock_stays_young(
     clocks = FakeClocks()
     clocks.wall = clocks.steady + age_clock._BOOT_NS - DAY
     if how == "renewed":
-        store.download(block, data)
+        store.put(block, data)
     with monkeypatch.context() as patch:
         patch.setattr(age_clock, "time", clocks)
-        assert store.download(block, data) if how == "put" else store.has(block, renew=True)
+        assert store.put(block, data) if how == "put" else store.has(block, renew=True)
         clocks.wall += DAY
         seen = store.stat_block(block)
         assert seen and abs(age_clock.now_ns() - seen.token) <= 2 * SECOND  # some file systems round to two seconds

@@ -133,7 +133,7 @@ def copy(request: S3Request) -> S3Response:
     elif algorithm:
         new = new.replace(sums=get_checksums(request, obj, None, [algorithm]), part_sums=[])
     new = new.replace(key=request.key, at=request.node.stamp_ms())
-    written = request.backend.download(request.bucket, new, write_check(headers, request.key))
+    written = request.backend.put(request.bucket, new, write_check(headers, request.key))
     return xml_response("CopyObjectResult", [
         ("LastModified", iso_time(written.at)), ("ETag", f'"{written.etag}"'),
         *checksums.elements_with_type(written.sums),

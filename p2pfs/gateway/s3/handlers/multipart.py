@@ -177,7 +177,7 @@ def complete(request: S3Request) -> S3Response:
         parts=sizes, sums=sums, part_sums=part_sums, upload=row_key.version,
         seal={**upload.seal, "size": sum(it.length for it in parts)} if upload.seal else {},
     )
-    written = backend.download(request.bucket, new, check)
+    written = backend.put(request.bucket, new, check)
     _delete_upload(request, row_key)
     return _completed_response(request, written)
 

@@ -65,7 +65,7 @@ def put(request: S3Request) -> S3Response:
         obj = _with_checksums(template.replace(size=len(content)), payload)
     else:
         obj = store_body(request, payload, template, key)
-    written = backend.download(request.bucket, obj.replace(key=request.key, at=request.node.stamp_ms()), check, content)
+    written = backend.put(request.bucket, obj.replace(key=request.key, at=request.node.stamp_ms()), check, content)
     return S3Response(status=200, headers={
         "ETag": f'"{written.etag}"', **checksum_headers(written.sums), **version_header(written), **sse_c_headers(key),
     })

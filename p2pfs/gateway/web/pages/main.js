@@ -6,7 +6,7 @@ import { showTraffic } from "./plots.js";
 import { byId } from "./text.js";
 import { watchUploads } from "./uploads.js";
 
-const AGAIN_MS = 5000;
+const RETRY_MS = 5000;
 // The node's answers are at most 2 s apart, also while it waits for a member that hangs.
 const STALE_MS = 4000;
 let counted = "";
@@ -60,7 +60,7 @@ function listen() {
     source.addEventListener(name, (event) => handle(JSON.parse(event.data)));
   }
   source.onerror = () => {
-    if (source.readyState === EventSource.CLOSED) setTimeout(checkIn, AGAIN_MS);
+    if (source.readyState === EventSource.CLOSED) setTimeout(checkIn, RETRY_MS);
   };
 }
 

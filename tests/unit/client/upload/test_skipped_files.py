@@ -186,7 +186,7 @@ def test_preserve_on_older_node_is_unsupported(node: FakeNode, client: Client, h
     node.hooks["STORE"] = store
     (here / "f").write_text("f")
     for strict in (True, False):
-        with pytest.raises(errors.Unsupported, match="older version, which keeps no modes"):
+        with pytest.raises(errors.Unsupported, match="older version, which cannot store modes"):
             client.store(here / "f", preserve=True, strict=strict)
 
 

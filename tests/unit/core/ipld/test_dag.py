@@ -148,10 +148,10 @@ def test_paths() -> None:
     store = BlockDict([LEAF])
     inner, blocks = build_directory([DirEntry(b"file", LEAF.cid, 10)], Profile())
     for block in blocks:
-        store.download(block)
+        store.put(block)
     outer, blocks = build_directory([DirEntry(b"sub", inner.cid, inner.tsize)], Profile())
     for block in blocks:
-        store.download(block)
+        store.put(block)
     assert dag.resolve(store.load, outer.cid, []) == outer.cid
     assert dag.resolve(store.load, outer.cid, [b"sub"]) == inner.cid
     assert dag.resolve(store.load, outer.cid, [b"sub", b"file"]) == LEAF.cid
@@ -226,7 +226,7 @@ def nested(depth: int, name: bytes) -> tuple[CID, BlockDict]:
     for _ in range(depth):
         message = unixfs.DIRECTORY_DATA if name else unixfs.encode_file([1])
         block = node([(block.cid, name, 1)], message)
-        store.download(block)
+        store.put(block)
     return block.cid, store
 
 
@@ -251,7 +251,7 @@ def test_a_wide_and_deep_dag_is_refused_before_it_fills_the_memory(monkeypatch: 
     for level in range(10):
         wide = [(raw(b"%d.%d" % (level, index)).cid, 1) for index in range(100)]
         block = file_node([(block.cid, 1 + 100 * level), *wide])
-        store.download(block)
+        store.put(block)
     with pytest.raises(errors.Malformed, match="wide and deep"):
         list(dag.walk(store.load, block.cid))
     with pytest.raises(errors.Malformed, match="wide and deep"):

@@ -69,12 +69,12 @@ def test_attributes_round_trip(mode: int | None, mtime: tuple[int, int]) -> None
 
 def test_attributes_do_not_change_leaves() -> None:
     profile, blocks = Profile(max_links=2).with_chunk(8), BlockDict()
-    leaves = [blocks.download(raw(bytes([number]) * 8)) for number in range(5)]
+    leaves = [blocks.put(raw(bytes([number]) * 8)) for number in range(5)]
     layout = BalancedLayout(profile, encode_attributes(0o600, (1, 2)))
     done = [block for leaf in leaves for block in layout.add(DagLink(leaf, 8, 8))]
     root, rest = layout.finish()
     for block in (*done, *rest):
-        blocks.download(block)
+        blocks.put(block)
     assert [span.cid for span in dag.spans(blocks.load, root.cid, 0, 40)] == leaves
     *others, found = [dag.describe(block.cid, block.data) for block in (*done, *rest)]
     assert found == {"type": "file", "size": 40, "mode": 0o600, "mtime": [1, 2]}

@@ -40,7 +40,7 @@ def build(recipe: dict[str, Any], made: Profile, store: BlockDict, keeps: bool) 
         return add_file(recipes.iter_bytes(recipe["content"]), made, store, keeps)
     if recipe["kind"] == "symlink":
         link, block = build_symlink(recipe["target"].encode(), made)
-        store.download(block)
+        store.put(block)
         return link
     entries = []
     for name, child in recipes.entries(recipe):
@@ -48,7 +48,7 @@ def build(recipe: dict[str, Any], made: Profile, store: BlockDict, keeps: bool) 
         entries.append(DirEntry(name.encode(), link.cid, link.tsize))
     link, blocks = build_directory(entries, made)
     for block in blocks:
-        store.download(block)
+        store.put(block)
     return link
 
 
@@ -95,7 +95,7 @@ def read_car(name: str) -> tuple[list[CID], BlockDict, int]:
         store, frames = BlockDict(), 0
         for cid, block in reader:
             frames += 1
-            store.download(Block(cid, block))
+            store.put(Block(cid, block))
     return reader.roots, store, frames
 
 
@@ -307,11 +307,11 @@ def build_v0(recipe: dict[str, Any], store: BlockDict) -> DagLink:
             size = varint.encode(length)
             inline = b"\x12%b%b" % (size, data[offset : offset + length]) if length else b""
             leaf = node([], b"\x08\x02%b\x18%b" % (inline, size))
-            layout.add(as_v0(DagLink(store.download(leaf), length, len(leaf.data))))
+            layout.add(as_v0(DagLink(store.put(leaf), length, len(leaf.data))))
         link, branches = layout.finish()
         blocks = iter(branches)
     for block in blocks:
-        store.download(block)
+        store.put(block)
     return as_v0(link)
 
 

@@ -112,7 +112,7 @@ def test_node_and_gateway_write_the_same_rows(steps: list[tuple[str, str]]) -> N
             bucket, newest = node.table[RowKey(BUCKET, "", NAME)], node.table.get(RowKey(OBJECT, NAME, arg))
             older = functools.partial(node.after, RowKey(VERSION, NAME, arg, -(2**63)), arg + "\0")
             if action == "put":
-                backend.download(NAME, Object(arg, 0, now, 0, cid="c", size=3, meta={"m": "x"}), lambda _: None)
+                backend.put(NAME, Object(arg, 0, now, 0, cid="c", size=3, meta={"m": "x"}), lambda _: None)
                 value = {"at": now, "cid": "c", "size": 3, "replicas": 1, "meta": {"m": "x"}}
                 node.write(buckets.put_rows(bucket, arg, newest, older, value))
             elif newest is not None:
@@ -130,9 +130,9 @@ def test_a_write_costs_the_same_however_many_versions_there_are() -> None:
     table = FakeLedger()
     table.write([(RowKey(BUCKET, "", NAME), json.dumps({"at": 1, "versioning": "Enabled"}))])
     backend = Backend(cast(NodeClient, table))
-    versions = [backend.download(NAME, Object("a", 0, now, 0, cid="c"), lambda _: None) for now in range(1, 300)]
+    versions = [backend.put(NAME, Object("a", 0, now, 0, cid="c"), lambda _: None) for now in range(1, 300)]
     table.read = 0
-    backend.download(NAME, Object("a", 0, 300, 0, cid="c"), lambda _: None)
+    backend.put(NAME, Object("a", 0, 300, 0, cid="c"), lambda _: None)
     gone = backend.delete_version(NAME, "a", versions[150].version_id)
     assert gone is not None and gone.id == versions[150].id
     backend.delete(NAME, "a")
@@ -144,7 +144,7 @@ def test_deleting_current_version_promotes_the_next() -> None:
     table.write([(RowKey(BUCKET, "", NAME), json.dumps({"at": 1, "versioning": "Enabled"}))])
     backend = Backend(cast(NodeClient, table))
     first, second, third = (
-        backend.download(NAME, Object("a", 0, now, 0, cid=f"c{now}"), None).version_id for now in (1, 2, 3)
+        backend.put(NAME, Object("a", 0, now, 0, cid=f"c{now}"), None).version_id for now in (1, 2, 3)
     )
     with pytest.raises(S3Error, match="PreconditionFailed"):
         backend.delete(NAME, "a", DeleteConditions(size="17"))
@@ -187,7 +187,7 @@ def test_concurrent_version_deletes(mine: int, other: int, left: int) -> None:
     table.write([(RowKey(BUCKET, "", NAME), json.dumps({"at": 1, "versioning": "Enabled"}))])
     backend = Backend(cast(NodeClient, table))
     versions = {
-        now: backend.download(NAME, Object("a", 0, now, 0, cid=f"c{now}"), None).version_id for now in (1, 2, 3)
+        now: backend.put(NAME, Object("a", 0, now, 0, cid=f"c{now}"), None).version_id for now in (1, 2, 3)
     }
     if 4 in (mine, other):
         marker = backend.delete(NAME, "a")
@@ -203,10 +203,10 @@ def test_a_version_that_becomes_the_newest_meanwhile_is_found() -> None:
     table = FakeLedger()
     table.write([(RowKey(BUCKET, "", NAME), json.dumps({"at": 1, "versioning": "Enabled"}))])
     backend = Backend(cast(NodeClient, table))
-    ids = [backend.download(NAME, Object("a", 0, now, 0, cid=f"c{now}"), None).version_id for now in (1, 2, 3)]
+    ids = [backend.put(NAME, Object("a", 0, now, 0, cid=f"c{now}"), None).version_id for now in (1, 2, 3)]
     table.early_rival = lambda: backend.delete_version(NAME, "a", ids[2])
     assert backend.object(NAME, "a", ids[1]).cid == "c2"
-    backend.download(NAME, Object("a", 0, 4, 0, cid="c4"), None)
+    backend.put(NAME, Object("a", 0, 4, 0, cid="c4"), None)
     table.early_rival = lambda: backend.delete_version(NAME, "a", backend.object(NAME, "a").version_id)
     backend.delete_version(NAME, "a", ids[1])
     assert backend.object(NAME, "a").cid == "c1"
@@ -216,7 +216,7 @@ def test_deleting_both_markers_restores_the_object() -> None:
     table = FakeLedger()
     table.write([(RowKey(BUCKET, "", NAME), json.dumps({"at": 1, "versioning": "Enabled"}))])
     backend = Backend(cast(NodeClient, table))
-    backend.download(NAME, Object("a", 0, 1, 0, cid="c"), None)
+    backend.put(NAME, Object("a", 0, 1, 0, cid="c"), None)
     for first in (0, 1):
         markers = [
             marker.version_id for marker in (backend.delete(NAME, "a"), backend.delete(NAME, "a")) if marker is not None

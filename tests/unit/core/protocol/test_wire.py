@@ -139,7 +139,7 @@ def test_an_argument_that_is_too_long_is_a_usage_error() -> None:
 
 
 def test_lone_surrogate_is_usage_error() -> None:
-    with pytest.raises(errors.UsageError, match="half of a character"):
+    with pytest.raises(errors.UsageError, match="lone surrogate"):
         wire.format_line(wire.VERBS["STAT"], "\ud800")
 
 

@@ -44,9 +44,9 @@ def test_clock_going_back_gives_no_credit() -> None:
 
 @pytest.mark.parametrize("rate", [0, -1])
 def test_invalid_parameters_are_rejected(rate: int) -> None:
-    with pytest.raises(ValueError, match="pace"):
+    with pytest.raises(ValueError, match="at least 1 byte"):
         RateLimit(rate, 0)
-    with pytest.raises(ValueError, match="pace"):
+    with pytest.raises(ValueError, match="at least 1 byte"):
         RateLimit(1, 0).set_rate(rate)
     with pytest.raises(ValueError, match="burst"):
         RateLimit(1, -1)

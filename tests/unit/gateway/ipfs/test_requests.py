@@ -72,7 +72,7 @@ def test_repeated_subtrees_are_walked_once() -> None:
     block = raw(b"0123456789")
     for _ in range(40):
         block, size = file_node([(block.cid, size)] * 2), 2 * size
-        store.download(block)
+        store.put(block)
     for part in (None, EntityBytes(15, -15)):
         found = dag_scope.filter_blocks(dag_scope.scope_blocks(store.load, block.cid, "entity", part, False), False)
         assert len(list(found)) == 41

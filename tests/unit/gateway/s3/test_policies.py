@@ -210,4 +210,4 @@ def test_a_stored_policy_without_statements_says_nothing() -> None:
 def test_many_wildcards_match_quickly() -> None:
     begin = time.monotonic()
     assert evaluate(policy(Resource="arn:aws:s3:::b/" + "*a" * 30), resource="b/" + "a" * 1000 + "b") is None
-    assert time.monotonic() - begin < 1
+    assert time.monotonic() - begin < 10  # backtracking would take years

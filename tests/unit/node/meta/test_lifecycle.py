@@ -44,7 +44,7 @@ class FakeRaftNode:
         self.ledger.apply([LogEntry(seq, 1, encode_command(rows))], AppliedState(seq, 1, ("me/x",)))
         return seq
 
-    def download(self, kind: str, key: str, days: int, version: int = 0, **value: Any) -> None:
+    def put(self, kind: str, key: str, days: int, version: int = 0, **value: Any) -> None:
         """Write a row that is `days` old."""
         at = NOW - days * DAY_MS
         text = json.dumps({"at": at, "id": at * 1000, "cid": f"{kind}{key}", **value})
@@ -65,23 +65,23 @@ def site(tmp_path: Path) -> Iterator[FakeRaftNode]:
 
 
 def test_objects_expire_by_prefix_and_age(site: FakeRaftNode) -> None:
-    site.download("bucket", "b", 99, lifecycle=[RULE])
+    site.put("bucket", "b", 99, lifecycle=[RULE])
     for key, days in (("tmp/old", 31), ("tmp/new", 29), ("kept/old", 31), ("tmp", 31)):
-        site.download("object", key, days)
+        site.put("object", key, days)
     assert site.worker.expire() == 1
     assert site.keys("object") == ["kept/old", "tmp", "tmp/new"]
     assert site.worker.expire() == 0
 
 
 def test_a_rule_that_is_disabled_does_nothing(site: FakeRaftNode) -> None:
-    site.download("bucket", "b", 99, lifecycle=[{**RULE, "is_enabled": False}])
-    site.download("object", "tmp/old", 31)
+    site.put("bucket", "b", 99, lifecycle=[{**RULE, "is_enabled": False}])
+    site.put("object", "tmp/old", 31)
     assert site.worker.expire() == 0
 
 
 def test_expiry_adds_delete_marker_in_versioned_bucket(site: FakeRaftNode) -> None:
-    site.download("bucket", "b", 99, lifecycle=[RULE], versioning="Enabled")
-    site.download("object", "tmp/old", 31)
+    site.put("bucket", "b", 99, lifecycle=[RULE], versioning="Enabled")
+    site.put("object", "tmp/old", 31)
     assert site.worker.expire() == 1
     marker, old = site.versions()
     assert "cid" not in json.loads(marker.value or ""), "the newest says that it was removed"
@@ -90,9 +90,9 @@ def test_expiry_adds_delete_marker_in_versioned_bucket(site: FakeRaftNode) -> No
 
 
 def test_expiry_by_date(site: FakeRaftNode) -> None:
-    site.download("object", "tmp/new", 1)
+    site.put("object", "tmp/new", 1)
     for at, left in ((NOW + DAY_MS, ["tmp/new"]), (NOW, [])):
-        site.download("bucket", "b", 99, lifecycle=[{"id": "r", "prefix": "tmp/", "is_enabled": True, "expire_at": at}])
+        site.put("bucket", "b", 99, lifecycle=[{"id": "r", "prefix": "tmp/", "is_enabled": True, "expire_at": at}])
         site.worker.expire()
         assert site.keys("object") == left
 
@@ -100,11 +100,11 @@ def test_expiry_by_date(site: FakeRaftNode) -> None:
 @pytest.mark.parametrize(("kept", "left"), [(0, [10]), (1, [10, 40]), (9, [10, 40, 50, 60])])
 def test_noncurrent_versions_expire(site: FakeRaftNode, kept: int, left: list[int]) -> None:
     rule = {"id": "r", "prefix": "tmp/", "is_enabled": True, "old_days": 30, "old_kept": kept}
-    site.download("bucket", "b", 99, lifecycle=[rule], versioning="Enabled")
-    site.download("object", "tmp/a", 5)
+    site.put("bucket", "b", 99, lifecycle=[rule], versioning="Enabled")
+    site.put("object", "tmp/a", 5)
     for days in (10, 40, 50, 60):  # the 40-day version became noncurrent 10 days ago, and so on
-        site.download("version", "tmp/a", days, -(NOW - days * DAY_MS))
-        site.download("version", "kept", days, -(NOW - days * DAY_MS))
+        site.put("version", "tmp/a", days, -(NOW - days * DAY_MS))
+        site.put("version", "kept", days, -(NOW - days * DAY_MS))
     site.worker.expire()
     ages = [-(row.row_key.version + NOW) // -DAY_MS for row in site.versions() if row.row_key.key == "tmp/a"]
     assert ages == sorted({*left, 40})
@@ -113,30 +113,30 @@ def test_noncurrent_versions_expire(site: FakeRaftNode, kept: int, left: list[in
 
 def test_locked_versions_stay(site: FakeRaftNode) -> None:
     rule = {"id": "r", "prefix": "", "is_enabled": True, "old_days": 1}
-    site.download("bucket", "b", 99, lifecycle=[rule], versioning="Enabled")
-    site.download("object", "a", 5)
-    site.download("version", "a", 9, -2, lock={"mode": "GOVERNANCE", "until": NOW + 1})
-    site.download("version", "a", 10, -1)
+    site.put("bucket", "b", 99, lifecycle=[rule], versioning="Enabled")
+    site.put("object", "a", 5)
+    site.put("version", "a", 9, -2, lock={"mode": "GOVERNANCE", "until": NOW + 1})
+    site.put("version", "a", 10, -1)
     assert site.worker.expire() == 1
     assert [row.row_key.version for row in site.versions()] == [-2]
 
 
 def test_expired_delete_markers_are_removed(site: FakeRaftNode) -> None:
-    site.download("bucket", "b", 99, lifecycle=[{"id": "r", "prefix": "", "is_enabled": True, "expire_marks": True}])
+    site.put("bucket", "b", 99, lifecycle=[{"id": "r", "prefix": "", "is_enabled": True, "expire_marks": True}])
     for key in ("alone", "hides", "hidden"):
         site.commit(Txn(((RowKey("version", "b", key, -9), json.dumps({"at": 1, "id": 9})),)))
-    site.download("version", "hides", 9, -1)
-    site.download("object", "hidden", 1)
+    site.put("version", "hides", 9, -1)
+    site.put("object", "hidden", 1)
     assert site.worker.expire() == 1
     assert site.keys("version") == ["hidden", "hides", "hides"]
 
 
 def test_incomplete_uploads_are_aborted_with_their_parts(site: FakeRaftNode) -> None:
-    site.download("bucket", "b", 99, lifecycle=[RULE])
+    site.put("bucket", "b", 99, lifecycle=[RULE])
     for number, (key, days) in enumerate((("tmp/a", 3), ("tmp/b", 1), ("c", 6), ("d", 8)), 1):
-        site.download("upload", key, days, number)
-        site.download("part", f"{number:014x}", days, 1)
-    site.download("part", f"{9:014x}", 0, 1)  # belongs to an upload that is just starting
+        site.put("upload", key, days, number)
+        site.put("part", f"{number:014x}", days, 1)
+    site.put("part", f"{9:014x}", 0, 1)  # belongs to an upload that is just starting
     site.worker.expire()
     assert site.keys("upload") == ["c", "tmp/b"], "the bucket's rule, or else a week"
     assert site.keys("part") == [f"{number:014x}" for number in (2, 3, 9)]
@@ -144,9 +144,9 @@ def test_incomplete_uploads_are_aborted_with_their_parts(site: FakeRaftNode) -> 
 
 def test_rule_scans_only_its_prefix(site: FakeRaftNode, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("p2pfs.node.meta.lifecycle.PAGE", 1)
-    site.download("bucket", "b", 99, lifecycle=[RULE])
+    site.put("bucket", "b", 99, lifecycle=[RULE])
     for key in ("a", "tmp/", "tmp/old", "u", "v"):
-        site.download("object", key, 31)
+        site.put("object", key, 31)
     pages: list[list[Row]] = []
     monkeypatch.setattr(site, "read", lambda query: pages.append(query(site.ledger)) or pages[-1])
     assert site.worker.expire() == 2
@@ -157,12 +157,12 @@ def test_rule_scans_only_its_prefix(site: FakeRaftNode, monkeypatch: pytest.Monk
 def test_days_end_at_midnight_utc(site: FakeRaftNode) -> None:
     """Amazon's example: written on the 15th at 10:30, with 3 days, it is due on the 19th at 00:00."""
     rule = {"id": "r", "prefix": "", "is_enabled": True, "expire_days": 3, "old_days": 3, "abort_days": 3}
-    site.download("bucket", "b", 99, lifecycle=[rule])
+    site.put("bucket", "b", 99, lifecycle=[rule])
     for kind, version in (("object", 0), ("version", -1), ("upload", 1)):
-        site.download(kind, "a", 0, version, at=NOW + 37_800_000)
-    site.download("object", "b", 0, at=NOW + 9 * DAY_MS)
-    site.download("version", "b", 0, -2, at=NOW + 37_800_000)
-    site.download("version", "b", 9, -1)
+        site.put(kind, "a", 0, version, at=NOW + 37_800_000)
+    site.put("object", "b", 0, at=NOW + 9 * DAY_MS)
+    site.put("version", "b", 0, -2, at=NOW + 37_800_000)
+    site.put("version", "b", 9, -1)
     site.now_ms = NOW + 4 * DAY_MS - 1
     assert site.worker.expire() == 0
     site.now_ms += 1
@@ -171,23 +171,23 @@ def test_days_end_at_midnight_utc(site: FakeRaftNode) -> None:
 
 
 def test_nothing_expires_without_a_confirmed_time(site: FakeRaftNode) -> None:
-    site.download("bucket", "b", 99, lifecycle=[RULE])
+    site.put("bucket", "b", 99, lifecycle=[RULE])
     for kind in ("object", "upload", "part"):
-        site.download(kind, "tmp/old", 99)
+        site.put(kind, "tmp/old", 99)
     site.now_ms = None
     assert site.worker.expire() == 0
 
 
 def leave_uploads(site: FakeRaftNode) -> None:
     for number in (1, 2, 3):
-        site.download("upload", "a", 0, number)
-        site.download("part", f"{number:014x}", 0, 1)
+        site.put("upload", "a", 0, number)
+        site.put("part", f"{number:014x}", 0, 1)
 
 
 def test_uploads_of_a_bucket_that_is_gone_are_removed_and_nothing_else(site: FakeRaftNode) -> None:
     leave_uploads(site)
     for kind in ("conflict:upload", "conflict:part", "incident"):
-        site.download(kind, "a", 99)
+        site.put(kind, "a", 99)
     site.now_ms = None
     assert site.worker.expire() == 6
     assert [kind for kind, _ in site.ledger.usage_by_bucket()] == ["conflict:part", "conflict:upload", "incident"]
@@ -195,7 +195,7 @@ def test_uploads_of_a_bucket_that_is_gone_are_removed_and_nothing_else(site: Fak
 
 def test_uploads_stay_where_only_the_row_of_the_bucket_is_lost(site: FakeRaftNode) -> None:
     leave_uploads(site)
-    site.download("object", "a", 0)
+    site.put("object", "a", 0)
     assert site.worker.expire() == 0
 
 

@@ -25,7 +25,7 @@ def store(tmp_path: Path) -> DiskStore:
 def test_renewal_racing_with_discard_reports_absent(
     store: DiskStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    token = store.download(BLOCK, DATA)
+    token = store.put(BLOCK, DATA)
     assert token
     checked, renewed = threading.Event(), threading.Event()
     real_renew, real_unlink = blockfile.renew, os.unlink
@@ -52,14 +52,14 @@ def test_renewal_racing_with_discard_reports_absent(
 def test_a_block_that_is_put_while_its_shard_is_counted_is_counted_once(
     store: DiskStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    store.download(BLOCK, DATA)
+    store.put(BLOCK, DATA)
     candidates = (b"%d" % number for number in range(1_000_000))
     other = next(data for data in candidates if shard_of(multihash(SHA2_256, data)) == shard_of(BLOCK))
     real = blockfile.stat_or_none
 
     def stat_and_put(path: str) -> os.stat_result | None:
         monkeypatch.setattr(blockfile, "stat_or_none", real)
-        store.download(multihash(SHA2_256, other), memoryview(other))
+        store.put(multihash(SHA2_256, other), memoryview(other))
         return real(path)
 
     monkeypatch.setattr(blockfile, "stat_or_none", stat_and_put)
@@ -77,7 +77,7 @@ def test_a_count_waits_for_a_change_that_is_under_way(
         assert may_sync.wait(30)
         real(path)
 
-    store.download(BLOCK, DATA)
+    store.put(BLOCK, DATA)
     store.delete(BLOCK)
     monkeypatch.setattr(blockfile, "sync_folder", sync_later)
     settle = BlockLocks.wait_for_shard
@@ -87,7 +87,7 @@ def test_a_count_waits_for_a_change_that_is_under_way(
         settle(changes, shard)
 
     monkeypatch.setattr(BlockLocks, "wait_for_shard", settle_and_let_go)
-    putting = threading.Thread(target=store.download, args=(BLOCK, DATA))
+    putting = threading.Thread(target=store.put, args=(BLOCK, DATA))
     putting.start()
     assert is_renamed.wait(30)
     assert store.recount() == (1, len(DATA), True)
@@ -103,9 +103,9 @@ def test_put_syncs_directory_made_by_another_thread(
     (blocks / DATA_FOLDER).mkdir()  # as if another thread had created it and stalled before the sync
     synced: list[str] = []
     monkeypatch.setattr(folders, "sync_folder", synced.append)
-    assert store.download(BLOCK, DATA)
+    assert store.put(BLOCK, DATA)
     assert synced == [str(blocks)]
-    assert store.delete(BLOCK) and store.download(BLOCK, DATA)
+    assert store.delete(BLOCK) and store.put(BLOCK, DATA)
     assert synced == [str(blocks)], "once is enough"
 
 
@@ -114,7 +114,7 @@ def test_recount_includes_shard_created_after_listing(
 ) -> None:
     def filled_then_put() -> set[int]:
         found = store._existing_shards()
-        store.download(BLOCK, DATA)
+        store.put(BLOCK, DATA)
         return found
 
     monkeypatch.setattr(store._recount, "_existing_shards", filled_then_put)

@@ -47,8 +47,8 @@ class FakeLedger:
     def set_versioning(self, versioning: str) -> None:
         self.change(Txn(((bucket_row_key("b"), json.dumps({"at": 1, "versioning": versioning, "lock": {"a": 1}})),)))
 
-    def download(self, key: str, **fields: Any) -> Object:
-        return self.backend.download("b", Object(key, 0, self.seq, 0, cid="c", size=1, **fields), lambda _: None)
+    def put(self, key: str, **fields: Any) -> Object:
+        return self.backend.put("b", Object(key, 0, self.seq, 0, cid="c", size=1, **fields), lambda _: None)
 
     def remove(self, ops: list[DeleteOp]) -> list[object]:
         return list(map(summarize, delete_all(cast(NodeClient, self), self.backend, "b", ops)))
@@ -108,7 +108,7 @@ def build_ledger(steps: list[tuple[str, str]]) -> tuple[FakeLedger, list[tuple[s
         elif step == "delete":
             names += [(key, marker.version_id)] if (marker := ledger.backend.delete("b", key)) else []
         else:
-            names.append((key, ledger.download(key, lock={"hold": True} if step == "hold" else {}).version_id))
+            names.append((key, ledger.put(key, lock={"hold": True} if step == "hold" else {}).version_id))
     return ledger, names
 
 
@@ -143,11 +143,11 @@ def test_as_few_transactions_as_fit(versioning: str, stem: str, count: int, meta
 
 def test_concurrent_lock_or_write_is_respected() -> None:
     ledger = FakeLedger("Enabled")
-    versions = [ledger.download(key) for key in "abcd"]
+    versions = [ledger.put(key) for key in "abcd"]
 
     def interfere() -> None:
         ledger.backend.update_metadata("b", versions[0], lambda it: it.replace(lock={"hold": True}))
-        ledger.download("c", etag="new")
+        ledger.put("c", etag="new")
 
     ledger.before_change = interfere
     assert ledger.remove([DeleteOp(it.key, it.version_id) for it in versions])[0] == "AccessDenied"
@@ -157,16 +157,16 @@ def test_concurrent_lock_or_write_is_respected() -> None:
 
 def test_a_version_that_is_written_during_a_transaction_is_not_passed_over(monkeypatch: pytest.MonkeyPatch) -> None:
     ledger = FakeLedger("Enabled")
-    first = ledger.download("a")
-    ledger.download("z")
-    ledger.download("z", etag="second")
-    third = copy.deepcopy(ledger).download("z")
+    first = ledger.put("a")
+    ledger.put("z")
+    ledger.put("z", etag="second")
+    third = copy.deepcopy(ledger).put("z")
     prefetch = transaction.BatchTransaction.prefetch
 
     def write_first(self: transaction.BatchTransaction, row_keys: Iterable[RowKey]) -> None:
         row_keys = list(row_keys)
         if row_keys == version_row_keys("b", "z", third.version_id):
-            assert ledger.download("z") == third
+            assert ledger.put("z") == third
         prefetch(self, row_keys)
 
     monkeypatch.setattr(delete_object, "MAX_KEYS_PER_READ", 2)
