@@ -67,7 +67,7 @@ def _check_clocks(nodes: Sequence[Facts]) -> Iterator[Finding]:
         skew_s = ahead_s - median
         if abs(skew_s) > MAX_CLOCK_SKEW_S:
             direction = "ahead of" if skew_s > 0 else "behind"
-            others = "those of most others" if len(offsets) > 2 else "the other node's; either may be wrong"
+            others = "the majority's" if len(offsets) > 2 else "the other node's; either may be wrong"
             yield Finding(name, f"its clock is {format_duration(abs(skew_s))} {direction} {others}",
                           "set up NTP there (`timedatectl set-ntp true`), and check that it runs on the other nodes")
 

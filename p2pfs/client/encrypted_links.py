@@ -59,7 +59,7 @@ class EncryptedRef:
         target = self._resolve()
         if target.type != "file":
             raise errors.UsageError(
-                f"{self.link.public} is a {target.type}: nodes only know the whole directory, and its files"
+                f"{self.link.public} is a {target.type}: nodes cannot address a subdirectory of an encrypted directory"
             )
         return target.node_ref
 

@@ -83,7 +83,7 @@ def _text(value: Any) -> Any:
     try:
         _check_type(value, (str,)).encode("utf-8", "surrogateescape")
     except UnicodeEncodeError:
-        raise TypeError(f"{value[:40]!r} is not valid Unicode: it has half of a character") from None
+        raise TypeError(f"{value[:40]!r} is not valid Unicode: it contains a lone surrogate") from None
     return value
 
 

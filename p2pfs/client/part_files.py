@@ -103,7 +103,7 @@ class Sha256:
         actual = self._hash.hexdigest()
         if self._ref.removeprefix("sha256:").lower() != actual:
             raise errors.Corrupt(
-                f"{self._ref}: the catalog gives this SHA-256 to a file that has another one, {actual}; "
+                f"{self._ref}: the catalog maps this SHA-256 to a file whose actual SHA-256 is {actual}; "
                 "the member that reported it is faulty or malicious"
             )
 
@@ -128,7 +128,7 @@ def check_target(target: str, kind: str, force: bool) -> None:
     if not os.stat(folder).st_nlink:
         raise errors.NotFound(f"{target}: its parent folder was removed; change to another one")
     if not os.access(folder, os.R_OK):
-        raise errors.Refused(f"{folder}: this user may not read it, so no name in it can be made durable")
+        raise errors.Refused(f"{folder}: this user may not read it, so it cannot be synced")
     try:
         mode = os.lstat(target).st_mode
     except FileNotFoundError:

@@ -79,7 +79,7 @@ class Secrets:
         try:
             return given.encode("utf-8", "surrogateescape") if isinstance(given, str) else given
         except UnicodeEncodeError:
-            raise errors.UsageError("the passphrase is not valid Unicode: it has half of a character") from None
+            raise errors.UsageError("the passphrase is not valid Unicode: it contains a lone surrogate") from None
 
 
 def read_secret_file(path: str) -> bytes:

@@ -43,7 +43,7 @@ def shard_state(counts: Figures) -> str:
 def parse_shards(body: bytes) -> str:
     """Validate a SHARDS response. Raises ProtocolError."""
     if not _SHARDS.fullmatch(body):
-        raise errors.ProtocolError(f"an answer to SHARDS is {SHARDS} digits from 0 to 6")
+        raise errors.ProtocolError(f"a SHARDS response must be {SHARDS} digits from 0 to 6")
     return body.decode("ascii")
 
 
@@ -69,14 +69,16 @@ def parse_traffic(body: bytes) -> list[TrafficSample]:
     """Validate and decode a TRAFFIC response. Raises ProtocolError."""
     rows = wire.parse_json(body, dict).get("steps")
     if not isinstance(rows, list) or len(rows) > STEPS:
-        raise errors.ProtocolError(f"an answer to TRAFFIC has at most {STEPS} steps")
+        raise errors.ProtocolError(f"a TRAFFIC response may have at most {STEPS} steps")
     return [_parse_sample(row) for row in rows]
 
 
 def _parse_sample(row: object) -> TrafficSample:
     if not isinstance(row, list) or len(row) != len(TrafficSample._fields) \
             or not all(type(value) is int and 0 <= value < MAX_EXACT_INTEGER for value in row):
-        raise errors.ProtocolError(f"a step in an answer to TRAFFIC has the counts {', '.join(TrafficSample._fields)}")
+        raise errors.ProtocolError(
+            f"each sample in a TRAFFIC response must have the counts {', '.join(TrafficSample._fields)}"
+        )
     return TrafficSample(*row)
 
 

@@ -123,9 +123,9 @@ def problems_from_wire(value: object) -> list[Problem]:
     """Validate a parsed JSON value. An unknown verdict from a later version counts as `degraded`. Raises ProtocolError.
     """
     if not isinstance(value, list) or len(value) > MAX_PROBLEMS:
-        raise errors.ProtocolError(f"an answer to HEALTH lists at most {MAX_PROBLEMS} problems")
+        raise errors.ProtocolError(f"a HEALTH response may list at most {MAX_PROBLEMS} problems")
     if not all(isinstance(row, dict) and all(type(row.get(key)) is str for key in Problem._fields) for row in value):
-        raise errors.ProtocolError("a problem in an answer to HEALTH has a verdict and a text")
+        raise errors.ProtocolError("each problem in a HEALTH response must have a verdict and a text")
     return limit_problems(
         Problem(row["verdict"] if row["verdict"] in VERDICTS[1:] else "degraded", row["text"]) for row in value
     )
@@ -210,7 +210,7 @@ def check_stop(
     if unreadable:
         reasons.append(f"the blocks of {unreadable} roots cannot be listed: some branches cannot be read")
     if not has_pins_elsewhere:
-        reasons.append("no other member has all pins that are known here")
+        reasons.append("some pins on this node are not replicated to any other member")
     if others < quorum:
         text = f"stores would fail: they need {quorum} nodes, and {others} would be left"
         if down:

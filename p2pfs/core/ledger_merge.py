@@ -214,7 +214,7 @@ def _write_plain(current: Row | None, row: Row, policy: MergePolicy) -> RestoreP
     if current is not None and value_of(current) == value_of(row):
         return _unchanged(current)
     if current is not None and not policy.force:
-        return RestorePlan(KEPT, "the cluster has another one of that name; --force replaces it")
+        return RestorePlan(KEPT, "the cluster has a different entry of that name; --force replaces it")
     return _put(current, row)
 
 
@@ -235,7 +235,7 @@ def _write_bucket(current: Row | None, row: Row, policy: MergePolicy) -> Restore
 def _write_version(table: RestoreTarget, bucket: dict[str, Any], row: Row, policy: MergePolicy) -> RestorePlan:
     value = value_of(row)
     if not bucket.get("versioning") and (row.row_key.kind == VERSION or not value.get("is_null")):
-        return RestorePlan(SKIPPED, "it is a version, and the bucket keeps none; enable versioning")
+        return RestorePlan(SKIPPED, "it is an object version, but the bucket is not versioned; enable versioning")
     if _is_locked(row) and not bucket.get("lock"):
         return RestorePlan(SKIPPED, "it is locked, and the bucket has no object lock; enable it")
     versions = _Versions(table, row.row_key)

@@ -72,7 +72,7 @@ class Placement:
     def __init__(self, candidates: Iterable[Candidate]) -> None:
         self.candidates: tuple[Candidate, ...] = tuple(sorted(candidates))
         if len({candidate.id for candidate in self.candidates}) != len(self.candidates):
-            raise ValueError("two candidates have one id")
+            raise ValueError("two placement candidates have the same id")
         for candidate in self.candidates:
             if not 0 <= candidate.weight < math.inf:
                 raise ValueError(f"{candidate.id} has weight {candidate.weight}")

@@ -270,7 +270,7 @@ class Server:
         count = 0
         for session, stream in list(self._sessions.items()):
             if (reason := self._denial_reason(session.peer)) is not None:
-                log.info("%s is no longer served: %s", stream.peer_name, reason)
+                log.info("%s was disconnected: %s", stream.peer_name, reason)
                 count += 1
                 if force or not session.is_busy:
                     stream.close()

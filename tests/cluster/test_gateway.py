@@ -265,7 +265,7 @@ def test_malformed_file_fails_before_streaming(door: GatewayFixture, tmp_path: P
     door.node.cli("import", str(tmp_path / "lies.car"))
     for tail in ("", "?filename=x.bin", "?format=car&dag-scope=entity", "?format=tar"):
         refused = door.get(f"ipfs/{corrupt.cid}{tail}")
-        assert (refused.status, b"says it is a file of 9 bytes" in refused.body) == (422, True), tail
+        assert (refused.status, b"declares a file size of 9 bytes" in refused.body) == (422, True), tail
 
 
 def test_a_tar(door: GatewayFixture) -> None:

@@ -84,7 +84,7 @@ class NamesApi(ClientBase):
         if names is None and isinstance(pins, list):
             return [parse(Listed, row).name for row in pins]
         if not isinstance(names, list) or not all(isinstance(name, str) for name in names):
-            raise errors.ProtocolError("an answer to PAGE has no names")
+            raise errors.ProtocolError("invalid PAGE response: it has no names")
         return names
 
     def history(self, name: str) -> Answers[Listed, None]:
@@ -123,7 +123,7 @@ class NamesApi(ClientBase):
             response = wire.parse_json(self._calls.body(deadline, "PAGE", body), dict)
             rows, after = response.get("pins"), response.get("next")
             if not isinstance(rows, list):
-                raise errors.ProtocolError("an answer to PAGE has no pins")
+                raise errors.ProtocolError("invalid PAGE response: it has no pins")
             for row in rows:
                 if request.get("pattern") is not None and "versions" not in row:
                     raise errors.UnknownVerb("the node is of an older version, without pattern support; upgrade it")

@@ -306,7 +306,7 @@ class DirDownload:
         def on_progress(progress: Progress) -> None:
             nonlocal last
             if self._error is not None:
-                raise errors.Interrupted("another file of the directory failed")
+                raise errors.Interrupted("cancelled, because another file of the directory failed")
             self._advance(progress.bytes - last)
             last = progress.bytes
 

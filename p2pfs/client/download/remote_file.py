@@ -49,7 +49,7 @@ class RemoteFile(io.RawIOBase):
         self._check_open()
         base = {os.SEEK_SET: 0, os.SEEK_CUR: self._position, os.SEEK_END: self.size}
         if whence not in base:
-            raise ValueError(f"whence {whence} is none of SEEK_SET, SEEK_CUR, SEEK_END")
+            raise ValueError(f"whence {whence} must be SEEK_SET, SEEK_CUR or SEEK_END")
         if base[whence] + offset < 0:
             raise ValueError(f"position {base[whence] + offset} is before the start of the file")
         self._position = base[whence] + offset

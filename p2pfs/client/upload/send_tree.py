@@ -29,7 +29,9 @@ class TreeSender:
         self._selection = selection
 
     def send(self, events: Iterable[Event]) -> None:
-        """Send all events. Raises what `local_tree.scan` raises, and Refused, also if nothing in a directory was readable."""
+        """Send all events. Raises what `local_tree.scan` raises, and Refused, also if nothing in a directory was
+        readable.
+        """
         depth = count = 0
         for event in events:
             if self._selection.keeps_attributes and event.info is not None and event.kind != "file":

@@ -26,7 +26,7 @@ _KINDS = {
 def fetch(load: BlockLoader, cid: CID) -> bytes:
     """Return a branch's block, from `load` or from an identity CID itself."""
     if cid.codec != DAG_PB and cid.codec not in DOCUMENT_CODECS:
-        raise errors.Malformed(f"{cid} is {codec_name(cid.codec)}, whose links are not known here")
+        raise errors.Malformed(f"{cid} is {codec_name(cid.codec)}, whose links p2pfs cannot parse")
     return digest_of(cid.multihash) if cid.is_identity else load(cid)
 
 
@@ -35,7 +35,7 @@ def is_plain(cid: CID) -> bool:
     if cid.is_leaf or cid.codec in DOCUMENT_CODECS:
         return True
     if cid.codec != DAG_PB:
-        raise errors.Malformed(f"{cid} is {codec_name(cid.codec)}, which cannot be read here")
+        raise errors.Malformed(f"{cid} is {codec_name(cid.codec)}, which p2pfs cannot read")
     return False
 
 
@@ -94,7 +94,7 @@ def file_size(cid: CID, links: list[PBLink], node: UnixFs) -> int:
         raise errors.Malformed(f"{cid} is a file with a named link")
     total = len(node.data) + sum(node.blocksizes)
     if node.filesize is not None and node.filesize != total:
-        raise errors.Malformed(f"{cid} says it is a file of {node.filesize} bytes and holds {total}")
+        raise errors.Malformed(f"{cid} declares a file size of {node.filesize} bytes and holds {total}")
     return total
 
 

@@ -75,7 +75,7 @@ class CID(NamedTuple):
             data = _decode_text(text)
             if len(text) != 46 or not text.startswith("Qm"):
                 if data.startswith(_V0_PREFIX):
-                    raise ValueError("a CIDv0 takes no multibase letter")
+                    raise ValueError("a CIDv0 must not have a multibase prefix")
             elif len(data) != _V0_BYTES:
                 raise ValueError("a CIDv0 has 34 bytes")
             return cls.decode(data)
@@ -184,11 +184,11 @@ def _lower(body: str) -> str:
 def _from_base32(body: str) -> bytes:
     # The standard library's decoder accepts non-canonical input and takes ten times as long.
     if not _BASE32_TEXT.fullmatch(body):
-        raise ValueError("a character is not base32, or has the wrong case")
+        raise ValueError("it contains a character that is not base32, or has the wrong case")
     size, spare = divmod(5 * len(body), 8)
     number = int(body.encode().translate(_BASE32_DIGITS) or "0", 32)
     if spare >= 5 or number & ((1 << spare) - 1):
-        raise ValueError("bits are left over: characters are missing or extra")
+        raise ValueError("its length is invalid: characters are missing or extra")
     return (number >> spare).to_bytes(size, "big")
 
 

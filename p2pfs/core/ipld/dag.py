@@ -108,7 +108,8 @@ def span_payload(span: Span, block: Buffer) -> memoryview:
     expected = len(payload) if span.size is None else span.size
     if len(payload) != expected or span.skip + span.length > expected:
         raise errors.Malformed(
-            f"{span.cid} has {len(payload)} bytes of a file, its parent says {max(expected, span.skip + span.length)}"
+            f"{span.cid} has {len(payload)} bytes of a file, but its parent declares "
+            f"{max(expected, span.skip + span.length)}"
         )
     return payload[span.skip : span.skip + span.length]
 
@@ -140,7 +141,7 @@ def spans(load: BlockLoader, root: CID, start: int, stop: int) -> Iterator[Span]
         branch.expect_kind(cid, node, "file", is_root=not depth)
         total = branch.file_size(cid, links, node)
         if size is not None and total != size:
-            raise errors.Malformed(f"{cid} is {total} bytes of a file, its parent says {size}")
+            raise errors.Malformed(f"{cid} is {total} bytes of a file, but its parent declares {size}")
         inline = len(node.data)
         if inline and offset < stop and start < offset + inline:
             first = max(start, offset)
@@ -159,7 +160,7 @@ def _leaf_span(cid: CID, offset: int, size: int | None, start: int, stop: int) -
     if cid.is_identity:
         actual = len(digest_of(cid.multihash))
         if size is not None and size != actual:
-            raise errors.Malformed(f"{cid} holds {actual} bytes, its parent says {size}")
+            raise errors.Malformed(f"{cid} holds {actual} bytes, but its parent declares {size}")
         size = actual
     end = stop if size is None else min(stop, offset + size)
     first = max(start, offset)
@@ -259,7 +260,7 @@ def _shard_entries(load: BlockLoader, shard: CID, shape: hamt.HamtParams, seen: 
     def enter(shard: CID) -> None:
         # Different positions in a trie hold different names, so a repeated shard is malicious.
         if shard.multihash in seen or len(stack) + 1 == shape.max_depth:
-            raise errors.Malformed(f"{shard} is a directory shard that comes twice or too deep")
+            raise errors.Malformed(f"{shard} is a directory shard that is repeated or nested too deep")
         seen.add(shard.multihash)
         stack.append((shard, hamt.split_links(branch.shard_links(load, shard, shape), shape)))
 
@@ -322,4 +323,4 @@ def children(cid: CID, block: Buffer) -> list[tuple[CID, int]]:
 
 def _limit_pending(root: CID, stack: Sequence[object]) -> None:
     if len(stack) > MAX_PENDING:
-        raise errors.Malformed(f"{root} is too wide and deep at once: over {MAX_PENDING} links are pending")
+        raise errors.Malformed(f"{root} is too large to traverse: over {MAX_PENDING} links are pending")

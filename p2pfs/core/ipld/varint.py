@@ -36,7 +36,7 @@ def decode(buf: bytes, pos: int) -> tuple[int, int]:
     """Decode a multiformats varint at `pos`; return its value and end position."""
     value, end = _decode(buf, pos, MAX_BYTES)
     if end - pos > 1 and not buf[end - 1]:
-        raise errors.Malformed(f"a varint at byte {pos} is longer than it needs to be")
+        raise errors.Malformed(f"a varint at byte {pos} is not minimally encoded")
     return value, end
 
 

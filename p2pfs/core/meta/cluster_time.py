@@ -27,7 +27,7 @@ USUAL_DOWNTIME_MS = 7 * 24 * 3_600_000
 """A single node also waits after a night or a weekend without power, but does not report that as a problem."""
 MAX_LEAD_MS = 366 * 24 * 3_600_000
 """An unconfirmed peer clock that is further ahead is ignored for timestamps, or a retention might never end."""
-_PAUSED = "new objects get the later date, nothing expires and no garbage is collected"
+_PAUSED = "new objects get the later timestamp, nothing expires and no garbage is collected"
 
 
 class Checkpoint(NamedTuple):

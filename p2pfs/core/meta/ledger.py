@@ -93,9 +93,9 @@ class Txn(NamedTuple):
         """Validate and decode a parsed JSON object. Raises ProtocolError, or TooBig for too many rows."""
         rows, seen, empty = map(value.get, cls._fields) if isinstance(value, dict) else (None, None, None)
         if not (isinstance(rows, list) and isinstance(seen, list) and isinstance(empty, list)):
-            raise errors.ProtocolError(f"a change of the ledger has lists of {', '.join(cls._fields)}")
+            raise errors.ProtocolError(f"a ledger transaction must have lists of {', '.join(cls._fields)}")
         if max(len(rows), len(seen), len(empty)) > MAX_ROWS:
-            raise errors.TooBig(f"a change of more than {MAX_ROWS} rows")
+            raise errors.TooBig(f"a transaction cannot have more than {MAX_ROWS} rows")
         return cls(
             tuple((row_key, _row_value(text)) for row_key, text in map(_keyed_item, rows)),
             tuple((row_key, _number(seq, EXISTS)) for row_key, seq in map(_keyed_item, seen)),

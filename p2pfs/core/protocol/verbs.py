@@ -108,7 +108,7 @@ VERBS: dict[str, Verb] = table(
     Verb("METRICS", (), READ, "all metrics as Prometheus text"),
     Verb("SHARDS", (("scope", TEXT),), READ, "replica state of the shards, a character each", is_control=True),
     Verb("TRAFFIC", (("scope", TEXT),), READ, "what clients stored and read in the last hour", is_control=True),
-    Verb("ROOM", (("scope", TEXT),), READ, "how much is used and free, and what removed files still hold",
+    Verb("ROOM", (("scope", TEXT),), READ, "how much is used and free, and the space that removed files occupy",
          is_control=True),
     Verb("FACTS", (), READ, "what a node runs on and with, and which peers it reaches; optionally for all members",
          MAX_MESSAGE, streams_out=True),

@@ -61,7 +61,7 @@ def raft_from_wire(value: object) -> RaftStatus | None:
             and type(term) is int and type(applied) is int and 0 <= term < 2**63 and 0 <= applied < 2**63
         ):
             return RaftStatus(str(leader), tuple(voters), term, applied, can_vote)
-    raise errors.ProtocolError("`raft` in an answer to HEALTH has leader, voters, term, applied and can_vote")
+    raise errors.ProtocolError("`raft` in a HEALTH response must have leader, voters, term, applied and can_vote")
 
 
 def ledger_view(names: Mapping[str, str], reports: Mapping[str, LedgerReport]) -> LedgerView | None:

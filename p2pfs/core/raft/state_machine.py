@@ -252,7 +252,7 @@ class Raft:
         """Append commands to the log. Raises NotLeader, or ValueError for an empty or oversized command."""
         bodies = list(bodies)
         if not all(0 < len(body) <= MAX_BODY_BYTES for body in bodies):
-            raise ValueError(f"a command has 1 to {MAX_BODY_BYTES} bytes")
+            raise ValueError(f"a command must have 1 to {MAX_BODY_BYTES} bytes")
         if self._leader_state is None or self._leader_state.transferee:
             raise NotLeader(self.leader)
         self._new_entries += tuple(self._log.append(self.term, self._leader_state.salt, body) for body in bodies)
@@ -272,7 +272,7 @@ class Raft:
         if self._leader_state is None:
             raise NotLeader(self.leader)
         if not voters or len(set(voters) ^ set(self.voters)) > 1:
-            raise ValueError("voters change one at a time")
+            raise ValueError("only one voter can be added or removed at a time")
         self._leader_state.target_voters = tuple(voters)
         return self._step(now_s)
 

@@ -118,5 +118,5 @@ def _walk_with_dups(load: BlockLoader, root: CID) -> Iterator[WalkedBlock]:
             raise errors.Malformed(f"{root} is nested too deep")
         stack += [(child, size, depth + 1) for child, size in reversed(dag.children(cid, branch.fetch(load, cid)))]
         if len(stack) > dag.MAX_PENDING:
-            raise errors.Malformed(f"{root} is too wide and deep at once")
+            raise errors.Malformed(f"{root} is too large to traverse")
     raise errors.Malformed(f"{root} has more than {dag.MAX_BLOCKS} blocks, counting repeated links")

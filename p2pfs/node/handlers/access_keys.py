@@ -90,13 +90,13 @@ def _create(services: Services, request: dict[str, Any]) -> dict[str, Any]:
     )
     secret = request.get("secret_key") or base64.b64encode(os.urandom(30)).decode()
     if role not in ROLES:
-        raise errors.UsageError(f"{str(role)[:40]!r} is not a role; there are: {', '.join(ROLES)}")
+        raise errors.UsageError(f"{str(role)[:40]!r} is not a role; choose from: {', '.join(ROLES)}")
     if not isinstance(name, str) or not _ACCESS_KEY_RE.fullmatch(name):
-        raise errors.UsageError("an access key has 3 to 128 letters, digits, dots, hyphens and underscores")
+        raise errors.UsageError("an access key must have 3 to 128 letters, digits, dots, hyphens and underscores")
     if not isinstance(secret, str) or not _SECRET_KEY_RE.fullmatch(secret):
-        raise errors.UsageError("a secret key has 8 to 128 visible ASCII characters")
+        raise errors.UsageError("a secret key must have 8 to 128 visible ASCII characters")
     if not isinstance(bucket, str) or len(bucket) > 63:
-        raise errors.UsageError("a bucket's name has up to 63 characters")
+        raise errors.UsageError("a bucket name can have at most 63 characters")
     value = {
         "role": role, "bucket": bucket, "at": time.time_ns() // 1_000_000, "secret": _encrypt(services, name, secret)
     }

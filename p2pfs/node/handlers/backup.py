@@ -72,7 +72,7 @@ def parse_load(body: bytes) -> tuple[list[Row], str, bool, bool]:
     request = wire.parse_json(body, dict)
     raw_rows, force, is_partial = request.get("rows"), request.get("force", False), request.get("partial", True)
     if not isinstance(raw_rows, list) or not isinstance(force, bool) or not isinstance(is_partial, bool):
-        raise errors.ProtocolError("LOAD has a list of rows; force and partial are true or false")
+        raise errors.ProtocolError("LOAD requires a list of rows; force and partial must be true or false")
     if len(raw_rows) > MAX_LOAD_ROWS:
         raise errors.TooBig(f"LOAD has {len(raw_rows)} rows, at most {MAX_LOAD_ROWS}")
     rows = list(map(Row.from_wire, raw_rows))
@@ -87,5 +87,5 @@ def displaced_history(request: dict[str, Any]) -> str:
     """Return the name of the history under which the request's displaced rows are kept. Raises ProtocolError."""
     name = request.get("displaced")
     if not isinstance(name, str) or not re.fullmatch(f"{ledger_merge.DISPLACED}[0-9a-f]{{8}}", name):
-        raise errors.ProtocolError(f"displaced is {ledger_merge.DISPLACED} and 8 hex digits")
+        raise errors.ProtocolError(f"displaced must be {ledger_merge.DISPLACED} and 8 hex digits")
     return name

@@ -48,7 +48,7 @@ def _parse_request(body: bytes) -> tuple[str, str, int, bytes]:
     if not NAME_RE.fullmatch(name):
         raise errors.UsageError(f"{name[:80]!r} cannot be a client's name: up to 63 letters, digits and . _ @ -")
     if role not in ROLES:
-        raise errors.UsageError(f"{role[:40]!r} is not a role; there are: {', '.join(ROLES)}")
+        raise errors.UsageError(f"{role[:40]!r} is not a role; choose from: {', '.join(ROLES)}")
     if not 60 <= seconds <= MAX_VALIDITY_S:
         raise errors.UsageError(f"a certificate is valid for a minute to {certificates.LIFETIME_DAYS} days")
     return name, role, seconds, request.encode("ascii", "replace")

@@ -53,7 +53,7 @@ def _leaves(services: Services, parts: list[tuple[CID, int]]) -> Iterator[DagLin
 def _parse_parts(body: bytes) -> list[tuple[CID, int]]:
     parts: Any = wire.parse_json(body, dict).get("parts")
     if not isinstance(parts, list) or not 0 < len(parts) <= MAX_PARTS:
-        raise errors.UsageError(f"a file is composed of 1 to {MAX_PARTS} parts")
+        raise errors.UsageError(f"COMPOSE requires 1 to {MAX_PARTS} parts")
     try:
         return [(CID.parse(cid), int(size)) for cid, size in parts]
     except (TypeError, ValueError, AttributeError) as error:

@@ -28,9 +28,9 @@ def issue_token(services: Services, session: Session, line: Line) -> None:
     if not isinstance(role, str) or type(seconds) is not int:
         raise errors.ProtocolError("TOKEN requires role (a string) and seconds (an integer)")
     if role not in ROLES:
-        raise errors.UsageError(f"{role[:40]!r} is not a role; there are: {', '.join(ROLES)}")
+        raise errors.UsageError(f"{role[:40]!r} is not a role; choose from: {', '.join(ROLES)}")
     if ROLES[role] & ~session.peer.rights:
-        raise errors.Forbidden(f"you have fewer rights than the role {role}, and cannot give it")
+        raise errors.Forbidden(f"you have fewer rights than the role {role}, and cannot grant it")
     if not 60 <= seconds <= MAX_VALIDITY_S:
         raise errors.UsageError(f"a token must be valid for a minute to {MAX_VALIDITY_S // 86400} days")
     # A token must not outlive the caller's own credentials either.

@@ -40,7 +40,7 @@ def _read_options(body: bytes) -> tuple[float, bool]:
         raise errors.UsageError(f"unknown option {unknown[0][:40]!r}: the options are lasts_s and once")
     ttl_s, is_once = options.get("lasts_s", DEFAULT_TTL_S), options.get("once", False)
     if type(ttl_s) not in (int, float) or not isinstance(is_once, bool):
-        raise errors.UsageError("lasts_s is a number of seconds, once is true or false")
+        raise errors.UsageError("lasts_s must be a number of seconds, and once true or false")
     return float(ttl_s), is_once
 
 

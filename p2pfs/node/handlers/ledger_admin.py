@@ -50,7 +50,7 @@ class ConflictsRequest(NamedTuple):
         if do not in ("list", "restore", "discard"):
             raise errors.ProtocolError("the CONFLICTS action must be list, restore or discard")
         if not (isinstance(scope, str) and isinstance(history, str) and isinstance(force, bool)):
-            raise errors.ProtocolError("scope and history are text, and force is true or false")
+            raise errors.ProtocolError("scope and history must be strings, and force true or false")
         return cls(do, Scope.parse(scope), history, force, displaced_history(fields) if do == "restore" else "")
 
 
@@ -126,7 +126,7 @@ def transfer_leader(services: Services, session: Session, line: Line) -> None:
     """LEADER: transfer leadership to the named voter, or to any other voter if none is named."""
     target = wire.parse_json(session.body(), dict).get("member", "")
     if not isinstance(target, str):
-        raise errors.ProtocolError("member is the name or id of a node")
+        raise errors.ProtocolError("member must be the name or id of a node")
     leader = services.ledger.transfer_leadership(find_member(services, target).id if target else "")
     session.reply(wire.dump_json({"id": leader, "name": services.cluster.name_of(leader)}))
 

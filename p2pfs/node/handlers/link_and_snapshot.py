@@ -34,7 +34,7 @@ def put_object(services: Services, session: Session, line: Line) -> None:
     """OBJECT: also store the file at a REF as `s3://BUCKET/KEY`. Its blocks are replicated before it appears."""
     bucket, key = split_name(line.args[1])
     if not key:
-        raise errors.UsageError(f"{line.args[1]!r}: an object is called {SCHEME}BUCKET/KEY")
+        raise errors.UsageError(f"{line.args[1]!r}: an object name must have the form {SCHEME}BUCKET/KEY")
     backend = objects(services)
     backend.bucket(bucket)
     cid = find(services, line).cid

@@ -58,7 +58,7 @@ class PageRequest(NamedTuple):
             fields.get, ("limit", "after", "name", "pattern", "ref", "begins")
         )
         if type(limit) is not int or not 1 <= limit <= MAX_PINS:
-            raise errors.UsageError(f"limit is a number from 1 to {MAX_PINS}")
+            raise errors.UsageError(f"limit must be a number from 1 to {MAX_PINS}")
         if not all(isinstance(text, str | None) for text in (name, pattern, ref, prefix)):
             raise errors.ProtocolError("name, pattern, ref and begins must be strings, or null to match all pins")
         if pattern is not None:

@@ -113,7 +113,7 @@ class Restorer:
     def _plans(self, items: list[RestoreItem]) -> list[RestorePlan]:
         def plan(table: RestoreTarget, item: RestoreItem) -> RestorePlan:
             if item.conflict is not None and table.row(item.conflict.row_key) != item.conflict:
-                return RestorePlan(SKIPPED, "somebody else has settled this conflict")
+                return RestorePlan(SKIPPED, "this conflict has already been resolved")
             if item.conflict is not None and (seq := item.removed_seq) is not None:
                 return ledger_merge.plan_removal(table, item.conflict, seq)
             return ledger_merge.plan_write(table, item.row, self._policy)

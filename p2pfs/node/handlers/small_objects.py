@@ -29,7 +29,7 @@ def write(services: Services, session: Session, line: Line) -> None:
     writes = object_batch.unpack(session.body())
     contents = [data for _, data in writes if data is not None]
     if len(contents) < len(writes) or any(len(data) > wire.MAX_SMALL for data in contents):
-        raise errors.ProtocolError(f"WRITE is for contents of up to {wire.MAX_SMALL} bytes")
+        raise errors.ProtocolError(f"WRITE accepts objects of at most {wire.MAX_SMALL} bytes")
     services.replicated_catalog.check_space()
     services.raft_cluster.ensure_ledger()
     results: list[dict[str, Any]] = []

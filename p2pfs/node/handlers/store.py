@@ -53,7 +53,7 @@ def read_options(body: bytes, extra: Mapping[str, type] = MappingProxyType({})) 
     if not 1 <= options.get("replicas", 1) <= MAX_REPLICAS:
         raise errors.UsageError(f"replicas = {options['replicas']}: give a number from 1 to {MAX_REPLICAS}")
     if options.get("role", "admin") not in ROLES:
-        raise errors.UsageError(f"{options['role'][:40]!r} is not a role; there are: {', '.join(ROLES)}")
+        raise errors.UsageError(f"{options['role'][:40]!r} is not a role; choose from: {', '.join(ROLES)}")
     return options
 
 

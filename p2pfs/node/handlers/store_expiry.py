@@ -38,7 +38,7 @@ def check(services: Services, rights: Right, options: dict[str, Any]) -> None:
             raise errors.Forbidden(f"STORE with keep removes older versions and {denial}")
     if expires_s is not None:
         if not 0 < expires_s <= MAX_EXPIRES_S:
-            raise errors.UsageError(f"expires_s = {expires_s}: give seconds, for 100 years at most")
+            raise errors.UsageError(f"expires_s = {expires_s}: must be a number of seconds, at most 100 years")
         if older := _older_members(services):
             raise errors.Refused(f"{older} runs an older version and would never expire it; update it first")
 

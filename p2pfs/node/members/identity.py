@@ -48,7 +48,7 @@ def check_data_dir(config: Config) -> None:
             f"{node.data_dir} holds no data, but should hold that of node {node.id}: is its disk mounted? To start a "
             "new node there, remove `id` from [node] in the configuration"
         )
-    log.info("%s holds no data: a new node begins there", node.data_dir)
+    log.info("%s holds no data: creating a new node there", node.data_dir)
 
 
 def warn_if_id_unset(config: Config, id: str) -> None:

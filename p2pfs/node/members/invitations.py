@@ -122,7 +122,7 @@ class Invitations:
         """Durably create an invitation to `address`, and return its token and record. Raises Refused, NoSpace."""
         now = self._now()
         if not MIN_TTL_S <= ttl_s <= MAX_TTL_S:
-            raise errors.UsageError("an invitation lasts from 1 minute to 30 days")
+            raise errors.UsageError("an invitation must be valid for 1 minute to 30 days")
         expires = int(now + ttl_s)
         text = format_token(InvitationToken(address, cluster[:CLUSTER_DIGITS], expires, os.urandom(SECRET_BYTES)))
         authority = certificates.derive_authority(text, certificates.INVITATION)
@@ -162,7 +162,7 @@ class Invitations:
             invitation, context = entry
             if invitation.is_once and invitation.used:
                 raise errors.Refused(
-                    f"this invitation was for one use, and was used: {invitation.used}; ask for another one"
+                    f"this single-use invitation has already been used: {invitation.used}; ask for another one"
                 )
             if invitation.is_once:
                 at = datetime.datetime.fromtimestamp(self._now(), datetime.UTC).strftime("%Y-%m-%d %H:%M:%S UTC")

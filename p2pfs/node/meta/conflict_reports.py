@@ -69,7 +69,7 @@ class ConflictReporter:
                 self._submit(conflict_rows)
                 recorded += len(conflict_rows)
             if generation != raft_node.generation:
-                raise errors.Unready("the ledger was replaced again meanwhile")
+                raise errors.Unready("the ledger was replaced again during the report")
             self._checks.run(discarded.remove)
         if recorded:
             log.warning("%d changes of this node's discarded history are kept: p2pfs-cli ledger conflicts", recorded)

@@ -22,7 +22,7 @@ def live(replicated_catalog: ReplicatedCatalog, name: str) -> Iterator[Pin]:
 def check_pattern(pattern: str) -> str:
     """Return the pattern, or raise UsageError if it is longer than a name can be. This bounds the cost of matching."""
     if len(pattern) > MAX_NAME_BYTES:
-        raise errors.UsageError(f"a pattern has at most {MAX_NAME_BYTES} characters, as a name has")
+        raise errors.UsageError(f"a pattern can have at most {MAX_NAME_BYTES} characters")
     return pattern
 
 

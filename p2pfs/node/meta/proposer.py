@@ -235,7 +235,7 @@ class Proposer:
             step = raft.propose(now_s(), [body])
         except NotLeader:
             raise errors.Unready("the leader changed") from None
-        assert step.write is not None, "a new entry has to be written"
+        assert step.write is not None, "the proposal needs a log write"
         entry = next(entry for entry in step.write.entries if entry.body is body)
         self._proposed = entry.position
         done, committed = self._waiting[entry] = green.Event(), []

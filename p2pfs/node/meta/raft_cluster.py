@@ -254,7 +254,7 @@ class RaftCluster:
             verb = "is" if reachable == 1 else "are"
             reason = f"{reachable} of {len(raft.voters)} voters {verb} reachable; start {to_start}"
         advice = "or `p2pfs-cli forget` each node that is gone for good"
-        return f"buckets can be neither changed nor read: no Raft leader, {reason}, {advice}" if unreachable else ""
+        return f"buckets are unavailable: no Raft leader, {reason}, {advice}" if unreachable else ""
 
     # --- bootstrap -----------------------------------------------------------------------------------
 

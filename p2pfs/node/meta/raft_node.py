@@ -283,7 +283,7 @@ class RaftNode:
         try:
             step = self.raft.install_chunk(now_s(), update.chunk, update.leader_term)
             if step.installs_chunk:
-                assert step.write is not None and step.applied is not None, "the core promises both"
+                assert step.write is not None and step.applied is not None, "the state machine returns both"
                 is_first = not update.chunk.after
                 changed = self._retry_write(self.ledger.install_chunk, update.rows, step.write, step.applied, is_first)
                 self.generation += is_first

@@ -127,7 +127,7 @@ class HedgedRead:
         try:
             return self._get(peer, buffer)
         except errors.NotFound:
-            peer.avoid(f"said that it has {self._cid}, and did not send it")
+            peer.avoid(f"claimed to have {self._cid}, and did not send it")
             raise
 
     def _get(self, peer: PeerClient, buffer: memoryview) -> int:

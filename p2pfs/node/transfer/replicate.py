@@ -402,5 +402,5 @@ class Replicator:
             return errors.NoSpace(f"{len(holders)} of the {quorum} nodes needed have free space for {cid} ({reasons})")
         return errors.TooFewNodes(
             f"{len(holders)} of the {quorum} nodes needed took {cid} ({reasons}); bring nodes back, "
-            "or ask for less with --replicas or [cluster] write_quorum"
+            "or lower the requirement with --replicas or [cluster] write_quorum"
         )

@@ -33,7 +33,7 @@ def test_nothing_is_wrong_with_a_healthy_cluster() -> None:
 
 
 @pytest.mark.parametrize(("changes", "said"), [
-    ({"clock_ahead_s": -3600.0}, "behind those of most others"),
+    ({"clock_ahead_s": -3600.0}, "behind the majority's"),
     ({"write_s": 3.0}, "takes 3.0 s to sync 4 KiB"),
     ({"disk_fault": "read-only file system"}, "accepts no writes: read-only"),
     ({"free_bytes": 5}, "nearly full"),
