@@ -32,7 +32,7 @@ def test_concurrent_changes_are_saved_serially(
     node = node_module.Node(cast(Any, SimpleNamespace(node=SimpleNamespace(data_dir=tmp_path))))
     membership = SimpleNamespace(snapshot=lambda: list(rows), me=SimpleNamespace(fault=""))
     node.services = cast(Any, SimpleNamespace(
-        cluster=SimpleNamespace(has_lost_members=False, absent=list, membership=membership),
+        cluster=SimpleNamespace(has_lost_members=False, dead_members=list, membership=membership),
         local=SimpleNamespace(run=pool.run),
     ))
     failures: list[BaseException] = []

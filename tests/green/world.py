@@ -151,18 +151,18 @@ class EmptyLedger:
     """An empty ledger: no bucket holds anything."""
 
     on_change: Callable[[WriteResult], None]
-    beginnings = whole_up_to = 0
+    generation = complete_up_to = 0
 
     def read_any(self, query: Callable[[Any], T]) -> T:
         return query(self)
 
-    def written(self, after: int, up_to: int, least: int) -> list[Row]:
+    def written(self, after: int, up_to: int, min_rows: int) -> list[Row]:
         return []
 
     def dropped(self, since_ms: int, after: str, limit: int) -> list[DroppedContent]:
         return []
 
-    def kept(self) -> LedgerUsage:
+    def total_usage(self) -> LedgerUsage:
         return LedgerUsage(0, 0)
 
 

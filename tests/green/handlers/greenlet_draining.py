@@ -15,7 +15,7 @@ from p2pfs.node.repair.resync_queue import ZERO_AMOUNT, Amount
 
 def draining() -> Mock:
     """Return mock services of a draining node whose blocks are all replicated elsewhere."""
-    services = Mock(audit=SimpleNamespace(is_drained=True, surplus=ZERO_AMOUNT, lacking=Counter()))
+    services = Mock(audit=SimpleNamespace(is_drained=True, surplus=ZERO_AMOUNT, missing_by_owner=Counter()))
     services.cluster.membership.me.drains = True
     services.ledger.status.return_value = RaftStatus()
     return services

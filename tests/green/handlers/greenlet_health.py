@@ -10,13 +10,13 @@ from typing import Any, cast
 import pytest
 
 from p2pfs import errors, green
-from p2pfs.core.health import AuditCounts, Problem
+from p2pfs.core.health import Figures, Problem
 from p2pfs.node.handlers import health
 from p2pfs.node.handlers.health import ClusterHealth, NodeHealth, cluster_health
 from tests.green.world import ScriptedCluster
 
 HEALTHY = NodeHealth(
-    AuditCounts(live_blocks=1, live_bytes=1), is_current=True, is_done_once=True, oldest_scrub_s=None, lost=[]
+    Figures(live_blocks=1, live_bytes=1), is_current=True, is_done_once=True, oldest_scrub_s=None, lost=[]
 )
 
 
@@ -33,7 +33,7 @@ class HealthHarness:
 
     def script(self, id: str, respond: Callable[[], bytes]) -> None:
         """Script the result of calls to this member."""
-        self.monkeypatch.setattr(self.world.peers[id], "call", lambda lane, use, wait_s: respond())
+        self.monkeypatch.setattr(self.world.peers[id], "call", lambda pool, use, wait_s: respond())
 
     def collect(self) -> ClusterHealth:
         config = SimpleNamespace(cluster=SimpleNamespace(replicas=2), repair=SimpleNamespace(rate=1 << 20))

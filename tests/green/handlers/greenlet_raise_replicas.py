@@ -35,7 +35,7 @@ class RaiseHarness:
             ),
         )
 
-    def publish(self, pins: list[Pin], insists: bool) -> None:
+    def publish(self, pins: list[Pin], retries: bool) -> None:
         green.sleep(0.05)
         self.published += pins
 

@@ -39,7 +39,7 @@ class FakeCatalog:
     def stamp(self) -> int:
         return max((pin.stamp for pin in self.pins.values()), default=0) + 1
 
-    def over(self, records: Iterable[Pin], lowers: bool = True) -> list[Pin]:
+    def superseding(self, records: Iterable[Pin], may_lower: bool = True) -> list[Pin]:
         return list(records)
 
     def find_cid(self, cid: CID) -> list[Pin]:
@@ -94,7 +94,7 @@ class CommitHarness:
         """Put the block on its `copies` highest-ranked nodes."""
         for id in self.world.owners(cid, copies):
             if id == "me":
-                self.world.local.download(cid.multihash, memoryview(self.blocks[cid]))
+                self.world.local.put(cid.multihash, memoryview(self.blocks[cid]))
             else:
                 self.world.peers[id].blocks[cid.multihash] = self.blocks[cid]
 
@@ -158,7 +158,7 @@ def test_fails_without_write_quorum(site: CommitHarness) -> None:
     single = site.leaves[0]
     for peer in site.world.peers.values():
         peer.blocks.pop(single.multihash, None)
-    site.world.local.download(single.multihash, memoryview(site.blocks[single]))
+    site.world.local.put(single.multihash, memoryview(site.blocks[single]))
     for peer in site.world.peers.values():
         peer.put_block = refuse  # type: ignore[method-assign]
     with pytest.raises(errors.TooFewNodes, match=f"1 of the 2 nodes needed took {single}"), site.ingest() as ingest:
@@ -185,7 +185,7 @@ def test_long_store_renews_all_blocks(site: CommitHarness) -> None:
         for peer in site.world.peers.values():
             peer.blocks.pop(site.leaves[0].multihash, None)
         site.world.local.store.delete(site.leaves[0].multihash)
-        ingest._renewal._begun -= 3600
+        ingest._renewal._started -= 3600
         with pytest.raises(errors.TooFewNodes, match=f"the first is {site.leaves[0]}"):
             renew_leases(site.services, ingest)
 
@@ -193,14 +193,14 @@ def test_long_store_renews_all_blocks(site: CommitHarness) -> None:
 def test_long_store_restores_lost_replicas(site: CommitHarness) -> None:
     with site.ingest() as ingest:
         for cid, data in site.blocks.items():
-            ingest.place(cid, memoryview(data))
+            ingest.add_block(cid, memoryview(data))
         degraded = site.leaves[0]
         for id in [id for id in site.holders(degraded) if id != "me"][: len(site.holders(degraded)) - 1]:
             del site.world.peers[id].blocks[degraded.multihash]
         assert len(site.holders(degraded)) == 1
         renew_leases(site.services, ingest)
         assert len(site.holders(degraded)) == 1, "it did not take long: nobody looks"
-        ingest._renewal._begun -= 3600
+        ingest._renewal._started -= 3600
         renew_leases(site.services, ingest)
         assert len(site.holders(degraded)) == 2
         assert (ingest.min_replicas, ingest.blocks) == (2, 7)
@@ -220,7 +220,7 @@ def test_quorum_grows_when_members_join_during_store(site: CommitHarness) -> Non
     set_others(site, "left", 1)
     with site.ingest() as ingest:
         for cid, data in site.blocks.items():
-            ingest.place(cid, memoryview(data))
+            ingest.add_block(cid, memoryview(data))
         assert (ingest.quorum, ingest.min_replicas) == (1, 1)
         set_others(site, "alive", 2)
         renew_leases(site.services, ingest)
@@ -234,7 +234,7 @@ def test_single_replica_store_ignores_new_members(site: CommitHarness) -> None:
     set_others(site, "left", 1)
     with site.ingest(replicas=1) as ingest:
         for cid, data in site.blocks.items():
-            ingest.place(cid, memoryview(data))
+            ingest.add_block(cid, memoryview(data))
         set_others(site, "alive", 2)
         renew_leases(site.services, ingest)
         assert (ingest.quorum, ingest.min_replicas) == (1, 1)
@@ -244,7 +244,7 @@ def store(site: CommitHarness, fail: bool = False) -> None:
     """Store all blocks and then the pin, as STORE does."""
     with site.ingest() as ingest:
         for cid, data in site.blocks.items():
-            ingest.place(cid, memoryview(data))
+            ingest.add_block(cid, memoryview(data))
         if fail:
             raise errors.NoSpace("no room for a block")
         publish_pins(site.services, ingest, [site.pin()], rights.MEMBER_RIGHTS)

@@ -29,7 +29,7 @@ class StatsHarness:
         self.monkeypatch = monkeypatch
 
     def script(self, id: str, respond: Callable[[], bytes]) -> None:
-        self.monkeypatch.setattr(self.world.peers[id], "call", lambda lane, use, wait_s: respond())
+        self.monkeypatch.setattr(self.world.peers[id], "call", lambda pool, use, wait_s: respond())
 
     def request(self, verb: str, scope: str) -> bytes:
         replies: list[bytes] = []

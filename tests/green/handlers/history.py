@@ -53,7 +53,7 @@ class InlinePool:
 class FakeSession:
     """A fake session that gives a handler its request and records the response."""
 
-    party = SimpleNamespace(id="caller")
+    peer = SimpleNamespace(id="caller")
 
     def __init__(self, body: bytes = b"") -> None:
         self._body = body
@@ -127,7 +127,7 @@ class SimPeer:
         """Do nothing, since the offset is always current."""
 
     def call(self, pool: str, use: Callable[[Any], Any], wait_s: float = 10.0) -> Any:
-        """Mimic `Peer.call`."""
+        """Mimic `PeerClient.call`."""
         if self.member.id in self._history.slow:
             green.sleep(0.001)
         return use(SimConnection(self._history, self._source, self.member.id))
@@ -137,7 +137,7 @@ class SimCluster:
     """The cluster as one node sees it."""
 
     has_gossiped, is_undiscovered = True, False
-    membership = SimpleNamespace(unmet=list, left_out=0, me=SimpleNamespace(fault=""))
+    membership = SimpleNamespace(unconfirmed=list, rejected_rows=0, me=SimpleNamespace(fault=""))
 
     def __init__(self, history: History, id: str) -> None:
         self._history, self.id = history, id
@@ -166,9 +166,9 @@ class SimCluster:
             SimPeer(self._history, self.id, it) for it in self.members() if it.state == "alive" and it.id != self.id
         ]
 
-    def quorum(self, copies: int) -> int:
+    def quorum(self, replicas: int) -> int:
         """Mimic `Cluster.quorum`."""
-        return max(1, min(copies, sum(not member.drains for member in self.members())))
+        return max(1, min(replicas, sum(not member.drains for member in self.members())))
 
     def names(self, ids: list[str]) -> str:
         """Join the ids for display."""
@@ -260,7 +260,7 @@ class History:
             config=config,
             fetcher=SimpleNamespace(branch=None),
             raft_node=SimpleNamespace(read=lambda question: None),
-            proposer=SimpleNamespace(refresh=lambda: None, loss=""),
+            proposer=SimpleNamespace(refresh=lambda: None, loss_reason=""),
             ledger=SimpleNamespace(status=RaftStatus),
         )
         self.compact_journal(id)
@@ -373,7 +373,7 @@ class History:
             op.keys = {pin.key for pin in made}
             op.expires = {pin.key: pin.expires for pin in made}
             op.quorum = SimCluster(self, id).quorum(self.write_quorum)
-            ingest = SimpleNamespace(keep=lambda: None, quorum=op.quorum)
+            ingest = SimpleNamespace(commit=lambda: None, quorum=op.quorum)
             publish_pins(self.services[id], cast(Any, ingest), made, rights.MEMBER_RIGHTS)
 
         self.stores.append(op)

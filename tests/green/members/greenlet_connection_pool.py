@@ -20,7 +20,7 @@ class FakeConnection:
     """A fake connection that the other end may have closed."""
 
     def __init__(self) -> None:
-        self.is_broken = self.is_answering = self.is_closed = self.is_dead = False
+        self.is_broken = self.is_streaming = self.is_closed = self.is_dead = False
 
     def close(self) -> None:
         self.is_closed = True

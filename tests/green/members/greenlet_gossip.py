@@ -68,7 +68,7 @@ def test_merging_full_table_yields_to_event_loop(gossip: Gossip) -> None:
 
 
 def test_forged_sender_is_rejected(gossip: Gossip) -> None:
-    with pytest.raises(errors.IdentityRefused, match="gossip-1 speaks as gossip-2"):
+    with pytest.raises(errors.IdentityRefused, match="gossip-1 claims to be gossip-2"):
         gossip.receive(message(member(2)), "gossip-1")
     assert gossip.cluster.size == 1
 

@@ -19,7 +19,7 @@ class FakeConnection:
     """A fake connection that only records whether it is closed."""
 
     def __init__(self) -> None:
-        self.is_broken = self.is_answering = self.is_closed = False
+        self.is_broken = self.is_streaming = self.is_closed = False
 
     def close(self) -> None:
         self.is_closed = True

@@ -35,11 +35,11 @@ def test_batch_waits_for_previous_unknown_outcome(monkeypatch: pytest.MonkeyPatc
 
     def decide(changes: list[Txn], seq: int) -> tuple[list[Any], list[None]]:
         decided.append(seq)
-        return [SimpleNamespace(place=ROW_KEY, value="{}")], [None]
+        return [SimpleNamespace(row_key=ROW_KEY, value="{}")], [None]
 
     applied = 1
     raft_node = SimpleNamespace(
-        keeper=FakeLeader(), group=green.Group("test"), ledger=SimpleNamespace(decide=decide), note=lambda step: None,
+        raft=FakeLeader(), group=green.Group("test"), ledger=SimpleNamespace(decide=decide), enqueue=lambda step: None,
         run=lambda job, *args: job(*args), wait_for=lambda seq, seconds: seq <= applied, write_error="",
     )
     proposer, change = Proposer(cast(Any, raft_node), lambda: True, str), Txn(((ROW_KEY, "{}"),), ())

@@ -29,7 +29,7 @@ def make_raft_cluster(*members: str, voters: tuple[str, ...] = VOTERS, struck: s
     membership = SimpleNamespace(known=lambda: known, get=table.get)
     cluster = SimpleNamespace(id="a", members=lambda: rows, membership=membership, name_of=lambda id: f"node-{id}")
     raft = Raft("a/1", PersistentState(applied=AppliedState(voters=voters)), RaftTiming(), random.Random(1), 0.0)
-    raft_node = SimpleNamespace(cluster=cluster, id="a/1", keeper=raft, group=green.Group("test"))
+    raft_node = SimpleNamespace(cluster=cluster, id="a/1", raft=raft, group=green.Group("test"))
     return RaftCluster(cast(Any, raft_node), 600.0)
 
 
@@ -81,12 +81,12 @@ def test_outage_reason_names_missing_nodes() -> None:
 def test_learner_adopts_reported_leader() -> None:
     raft_cluster = make_raft_cluster("a", "b", "c", voters=("b/1", "c/1", "d/1"))
     raft_node = cast(Any, raft_cluster._raft_node)
-    raft_node.keeper.leader, raft_node.learn = "d/1", lambda *updates: None
+    raft_node.raft.leader, raft_node.learn = "d/1", lambda *updates: None
     response = format_update(LedgerUpdate(AppendEntries(0, Position(0, 0), (), 0, 0.0), leader="b/1"))
     raft_cluster.learn_from(
         cast(Any, SimpleNamespace(member=SimpleNamespace(id="c"), call=lambda pool, request: response))
     )
-    assert raft_node.keeper.leader == "b/1", "d may be gone"
+    assert raft_node.raft.leader == "b/1", "d may be gone"
 
 
 def test_new_voter_id_replaces_reported_id() -> None:

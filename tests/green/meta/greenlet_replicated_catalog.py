@@ -65,7 +65,7 @@ class FakeConnection:
         assert verb == "PIN" and len(body) <= wire.MAX_MESSAGE
         responses: list[bytes] = []
         services = SimpleNamespace(replicated_catalog=self._replicated_catalog, anti_entropy=self._anti_entropy)
-        session = SimpleNamespace(body=lambda: body, party=SimpleNamespace(id="caller"), reply=responses.append)
+        session = SimpleNamespace(body=lambda: body, peer=SimpleNamespace(id="caller"), reply=responses.append)
         peer_requests.pin(cast(Any, services), cast(Any, session), cast(Any, None))
         return responses[0]
 
@@ -86,7 +86,7 @@ class FakeCluster:
     """The cluster as one node sees it."""
 
     membership = SimpleNamespace(me=SimpleNamespace(fault=""))
-    knows_nobody = False
+    is_undiscovered = False
 
     def __init__(self, world: World, id: str) -> None:
         self._world = world
@@ -106,7 +106,7 @@ class FakeCluster:
     def _state(self, id: str) -> str:
         return "alive" if self._world.side[id] == self._world.side[self.id] else "dead"
 
-    def absent(self) -> list[Member]:
+    def dead_members(self) -> list[Member]:
         return [member for member in self.members() if member.state == "dead"]
 
     def live_peers(self) -> list[FakePeer]:
@@ -296,7 +296,7 @@ def test_removed_name_gives_restore_hint_during_grace(world: World) -> None:
 def test_isolated_new_node_is_unready(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(FakeCluster, "knows_nobody", True)
+    monkeypatch.setattr(FakeCluster, "is_undiscovered", True)
     monkeypatch.setattr(anti_entropy, "CATCH_UP_S", 0.01)
     with pytest.raises(errors.Unready, match="has not contacted any other member"):
         world.anti_entropy["n0"].catch_up()
@@ -490,7 +490,7 @@ def store(world: World, id: str, quorum: int, pin: Pin | None = None) -> None:
     node = world.nodes[id]
     pin = pin or Pin(ROOTS[0], "", 1, None, 1, 1, 1, node.stamp(), id)
     cluster = SimpleNamespace(names=", ".join, is_draining=id in world.draining)
-    ingest = SimpleNamespace(keep=lambda: None, quorum=quorum)
+    ingest = SimpleNamespace(commit=lambda: None, quorum=quorum)
     publish_pins(
         cast(Any, SimpleNamespace(replicated_catalog=node, cluster=cluster)), cast(Any, ingest), [pin],
         rights.MEMBER_RIGHTS

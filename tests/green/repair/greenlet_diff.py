@@ -37,7 +37,7 @@ class DrainHarness:
         """Store a random block locally and add it to the live set."""
         data = random.randbytes(SIZE)
         block = multihash(SHA2_256, data)
-        self.world.local.download(block, memoryview(data))
+        self.world.local.put(block, memoryview(data))
         self.table.add([LiveBlock(block, 2, SIZE, is_branch)])
         return block
 
@@ -120,14 +120,14 @@ def test_batch_holds_only_blocks_to_query(
     site: DrainHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     surplus, retained = site.add_live_block(is_branch=False), random.randbytes(SIZE)
-    site.world.local.download(multihash(SHA2_256, retained), memoryview(retained))
+    site.world.local.put(multihash(SHA2_256, retained), memoryview(retained))
     site.table.add([
         LiveBlock(multihash(SHA2_256, retained), 0, SIZE, False),
         LiveBlock(multihash(SHA2_256, b"missing"), 2, SIZE, True),
     ])
     garbage = [random.randbytes(SIZE) for _ in range(20)]
     for data in garbage:
-        site.world.local.download(multihash(SHA2_256, data), memoryview(data))
+        site.world.local.put(multihash(SHA2_256, data), memoryview(data))
     gathered: list[Comparison] = []
 
     def spy(self: DiskDiff, comparison: dict[int, Comparison], report: AuditReport) -> None:

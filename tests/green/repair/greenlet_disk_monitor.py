@@ -85,7 +85,7 @@ def test_a_disk_that_hangs_fails_until_it_answers(site: MonitorHarness, monkeypa
 
 def test_an_empty_mount_point_is_not_counted(site: MonitorHarness) -> None:
     counts: list[None] = []
-    local = SimpleNamespace(count=lambda: counts.append(None))
+    local = SimpleNamespace(recount=lambda: counts.append(None))
     node = cast(Any, SimpleNamespace(services=SimpleNamespace(cluster=site.world.cluster, local=local)))
     site.membership.report_disk(0, 0, "it is not mounted any more")
     assert Node._recount(node) == RECOUNT_RETRY_S

@@ -59,4 +59,4 @@ def test_unconfirmed_member_blocks_gc() -> None:
     membership.merge(0.0, [member("b")], "b")
     assert collector.blocker() == ""
     membership.merge(0.0, [member("c")], "c")
-    assert "more members than the list has room for" in collector.blocker()
+    assert "the member list is full" in collector.blocker()

@@ -84,7 +84,7 @@ def test_search_runs_in_background(site: FinderHarness) -> None:
     assert not site.finder.is_current
     assert site.names() == []
     site.catalog.gate.set()
-    site.wait(lambda: site.finder.is_known)
+    site.wait(lambda: site.finder.is_current)
     assert [(found.pin.name, found.blocks, found.bytes) for found in site.finder.pins] == [
         ("pin-1", 1, 11), ("pin-3", 1, 13)
     ]

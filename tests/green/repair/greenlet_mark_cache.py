@@ -113,7 +113,7 @@ def test_any_history_with_shared_contents(buckets: LedgerHarness, seed: int) -> 
         buckets.walk()
 
 
-@pytest.mark.parametrize("what", ["replicas", "beginnings"])
+@pytest.mark.parametrize("what", ["replicas", "generation"])
 def test_changed_basis_invalidates_cache(buckets: LedgerHarness, what: str) -> None:
     buckets.walk()
     setattr(buckets, what, 3)

@@ -129,7 +129,7 @@ def test_recent_tombstone_retains_blocks_of_unknown_pin(
     site = AuditHarness(tmp_path)
     audit = site.audit
     audit._live_set = site.live_set
-    site.world.local.download(PIN.cid.multihash, memoryview(b""))
+    site.world.local.put(PIN.cid.multihash, memoryview(b""))
     stamp = hlc.stamp_of((now_ns - removed_h * HOUR_NS) // 1_000_000)
     tombstone = PIN._replace(removed=True, stamp=stamp)
 

@@ -102,7 +102,7 @@ def test_unmovable_corrupt_replica_is_not_healed(
     def read(block: Multihash, into: memoryview) -> int:
         raise errors.Corrupt("it could not be moved to quarantine")
 
-    site.local.download(LIVE.block, memoryview(DATA))
+    site.local.put(LIVE.block, memoryview(DATA))
     monkeypatch.setattr(site.local.store, "read", read)
     site.resync.heal(LIVE.block)
     site.wait(lambda: "could not be moved to quarantine" in caplog.text)
@@ -167,7 +167,7 @@ def test_full_disk_skips_replicated_block() -> None:
 def test_full_disk_forwards_block_of_draining_member() -> None:
     site = ResyncHarness(max_size=len(DATA) - 1)
     site.resync._is_staying = lambda id: id != "b"
-    site.resync._replicator = SimpleNamespace(download=lambda *_: Replicas(("c", "d"), is_new=True))  # type: ignore[assignment]
+    site.resync._replicator = SimpleNamespace(put=lambda *_: Replicas(("c", "d"), is_new=True))  # type: ignore[assignment]
     try:
         site.compare()
         site.wait(lambda: site.resync.queue.displaced == Amount(1, len(DATA)))
@@ -181,7 +181,7 @@ def test_full_cluster_backs_off(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(resync, "RETRY_S", 1000.0)
     site = ResyncHarness(max_size=len(DATA) - 1)
     site.fetcher.holding = {"b"}
-    site.resync._replicator = SimpleNamespace(download=lambda *_: Replicas(("b",), is_new=False))  # type: ignore[assignment]
+    site.resync._replicator = SimpleNamespace(put=lambda *_: Replicas(("b",), is_new=False))  # type: ignore[assignment]
     try:
         for _ in range(5):
             site.compare()

@@ -32,7 +32,7 @@ def local(tmp_path: Path) -> Iterator[LocalStore]:
     prepare_data_dir(tmp_path)
     local = LocalStore(DiskStore(tmp_path), 2)
     for name, data in zip(NAMES, BLOCKS, strict=True):
-        local.download(name, memoryview(data))
+        local.put(name, memoryview(data))
     yield local
     local.close()
 
@@ -110,7 +110,7 @@ def test_replaced_blocks_count_as_healed(world: ScrubHarness) -> None:
     def heal(block: Multihash) -> None:
         reported.append(block)
         if block != bad[2]:
-            world.local.store.download(block, memoryview(BLOCKS[NAMES.index(block)]))
+            world.local.store.put(block, memoryview(BLOCKS[NAMES.index(block)]))
 
     world.local.on_corrupt = heal
     for block in bad:

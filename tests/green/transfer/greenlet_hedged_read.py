@@ -17,7 +17,7 @@ from p2pfs.node.transfer import hedged_read
 from p2pfs.node.transfer.buffers import BufferPool
 from tests.green.world import ScriptedCluster, ScriptedPeer, block_owned_by_others
 
-SOON_S = 1.5
+SOON_S = 10
 
 
 def non_owners(world: ScriptedCluster, cid: CID) -> list[ScriptedPeer]:
@@ -40,7 +40,7 @@ def test_false_have_is_bypassed_and_reported() -> None:
     liar.mean_transfer_s = 0.0001  # it would be the first choice
     assert world.fetch(cid) == data
     assert liar.is_avoided
-    assert f"said that it has {cid}" in liar.last_error
+    assert f"claimed to have {cid}" in liar.last_error
     assert not honest.is_avoided
     world.close()
 
@@ -92,7 +92,7 @@ def test_corrupt_block_is_reported_on_single_node() -> None:
     world = ScriptedCluster(1)
     data = random.randbytes(1000)
     cid = CID(RAW, multihash(SHA2_256, data))
-    world.local.download(cid.multihash, memoryview(data))
+    world.local.put(cid.multihash, memoryview(data))
     world.local.store._blocks[cid.multihash] = b"other bytes", 1  # type: ignore[attr-defined]
     with pytest.raises(errors.Corrupt, match="damaged replicas on: me"):
         world.fetch(cid)

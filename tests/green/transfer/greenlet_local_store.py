@@ -26,7 +26,7 @@ class RecountHarness:
     """A store whose recount blocks in its thread until the test releases it."""
 
     def __init__(self, folder: Path) -> None:
-        DiskStore(folder).download(BLOCK, DATA)  # never closed, as after a crash
+        DiskStore(folder).put(BLOCK, DATA)  # never closed, as after a crash
         store = DiskStore(folder, max_size=10 * len(DATA))
         sizes, self.may_count = store._recount._sizes, threading.Event()
         self.counts, self.counting = 0, threading.Event()
@@ -42,9 +42,9 @@ class RecountHarness:
         self.group = green.Group("puts")
         self.stored = 0
 
-    def download(self, size: int) -> None:
+    def put(self, size: int) -> None:
         data = memoryview(bytes(size))
-        is_new = self.local.download(multihash(SHA2_256, data), data) is not None
+        is_new = self.local.put(multihash(SHA2_256, data), data) is not None
         self.stored += is_new
 
     def await_counting(self) -> None:
@@ -69,7 +69,7 @@ def site(tmp_path: Path) -> Iterator[RecountHarness]:
 def test_writers_waiting_for_recount_do_not_block_reads(site: RecountHarness) -> None:
     for number in range(4 * THREADS):
         # small blocks take another code path
-        site.group.spawn("put", site.download, 100 + 70_000 * (number % 2) + number)
+        site.group.spawn("put", site.put, 100 + 70_000 * (number % 2) + number)
     site.await_counting()
     with green.deadline(10.0, "reading"):
         assert site.local.read(BLOCK, memoryview(bytearray(wire.MAX_BLOCK))) == len(DATA)
@@ -84,7 +84,7 @@ def test_writers_waiting_for_recount_do_not_block_reads(site: RecountHarness) ->
 
 
 def test_a_node_that_stops_does_not_wait_for_the_count(site: RecountHarness, caplog: pytest.LogCaptureFixture) -> None:
-    put = site.group.spawn("put", site.download, 1)
+    put = site.group.spawn("put", site.put, 1)
     site.await_counting()
     site.local.store.stop_recount()
     site.may_count.set()
@@ -108,6 +108,6 @@ def test_failed_recount_fails_writes_and_is_retried(
     with monkeypatch.context() as patch:
         patch.setattr(site.local.store, "recount", fail)
         with pytest.raises(errors.Refused, match="cannot be listed"):
-            site.download(1)
-    site.download(1)
+            site.put(1)
+    site.put(1)
     assert site.stored == 1

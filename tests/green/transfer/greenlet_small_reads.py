@@ -40,7 +40,7 @@ def spread(world: ScriptedCluster, blocks: dict[CID, bytes]) -> None:
     for cid, data in blocks.items():
         for id in world.owners(cid):
             if id == "me":
-                world.local.download(cid.multihash, memoryview(data))
+                world.local.put(cid.multihash, memoryview(data))
             else:
                 world.peers[id].blocks[cid.multihash] = data
 
@@ -107,7 +107,7 @@ def test_late_blocks_are_omitted(
     monkeypatch.setattr(small_reads, "READ_TIMEOUT_S", 0.05)
     local, remote = files(3), files(20)
     for data in local.values():
-        world.local.download(multihash(SHA2_256, data), memoryview(data))
+        world.local.put(multihash(SHA2_256, data), memoryview(data))
     for peer in world.peers.values():
         peer.blocks.update((cid.multihash, data) for cid, data in remote.items())
         peer.hangs = True
@@ -135,7 +135,7 @@ def test_small_puts_are_batched(world: ScriptedCluster) -> None:
     written: list[tuple[CID, str, int]] = []
     group = green.Group("puts")
     for cid, data in blocks.items():
-        group.spawn("put", world.replicator.download, cid, memoryview(data), 2, 2, lambda *row: written.append(row))
+        group.spawn("put", world.replicator.put, cid, memoryview(data), 2, 2, lambda *row: written.append(row))
     assert group.join(30)
     holders = {cid: sum(cid.multihash in peer.blocks for peer in world.peers.values()) for cid in blocks}
     ours = sum(world.local.have([cid.multihash for cid in blocks]))

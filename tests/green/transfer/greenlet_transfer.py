@@ -90,14 +90,14 @@ def test_not_found_names_unresponsive_members(world: ScriptedCluster) -> None:
 def test_a_put_goes_to_the_owners_and_past_those_that_fail(world: ScriptedCluster) -> None:
     cid, data = block_owned_by_others(world)
     first, second = world.owners(cid)
-    copies = world.replicator.download(cid, memoryview(data), 2, 2, ignore_token)
+    copies = world.replicator.put(cid, memoryview(data), 2, 2, ignore_token)
     assert set(copies.holders) == {first, second}
     assert copies.is_new
-    assert not world.replicator.download(cid, memoryview(data), 2, 2, ignore_token).is_new
+    assert not world.replicator.put(cid, memoryview(data), 2, 2, ignore_token).is_new
     cid, data = block_owned_by_others(world)
     first, second, third = world.owners(cid, 3)
     world.peers[first].refuses = errors.NoSpace("full")
-    copies = world.replicator.download(cid, memoryview(data), 2, 2, ignore_token)
+    copies = world.replicator.put(cid, memoryview(data), 2, 2, ignore_token)
     assert set(copies.holders) == {second, third}
 
 
@@ -106,11 +106,11 @@ def test_a_put_without_quorum_says_why(world: ScriptedCluster) -> None:
     for peer in world.peers.values():
         peer.refuses = errors.Unreachable("gone")
     with pytest.raises(errors.TooFewNodes, match="1 of the 2 nodes needed"):
-        world.replicator.download(cid, memoryview(data), 2, 2, ignore_token)
+        world.replicator.put(cid, memoryview(data), 2, 2, ignore_token)
     for peer in world.peers.values():
         peer.refuses = errors.NoSpace("full")
     with pytest.raises(errors.NoSpace):
-        world.replicator.download(cid, memoryview(data), 2, 2, ignore_token)
+        world.replicator.put(cid, memoryview(data), 2, 2, ignore_token)
 
 
 FIXED = Profile().with_chunk(1024)
@@ -368,7 +368,7 @@ def test_client_gets_at_most_half_of_pool() -> None:
     mine, yours = pool.share_for("mine"), pool.share_for("yours")
     taken = [mine.acquire() for _ in range(2)]
     assert pool.share_for("mine").try_acquire() is None, "on another connection, too"
-    with pytest.raises(errors.Busy, match="one party"):
+    with pytest.raises(errors.Busy, match="one client"):
         mine.acquire(0.01)
     theirs, local = yours.acquire(), pool.share_for(None).acquire()
     with pytest.raises(errors.Busy):
@@ -391,7 +391,7 @@ def test_paused_reader_releases_read_ahead_and_resumes(
     blocks = [random.randbytes(1000) for _ in range(20)]
     cids = [CID(RAW, multihash(SHA2_256, data)) for data in blocks]
     for cid, data in zip(cids, blocks, strict=True):
-        world.local.download(cid.multihash, memoryview(data))
+        world.local.put(cid.multihash, memoryview(data))
     paused = reader.in_order(cids)
     first = next(paused)
     assert paced.in_use == 4
@@ -409,7 +409,7 @@ def shared(world: ScriptedCluster) -> Iterator[tuple[Reader, list[CID]]]:
     blocks = [random.randbytes(1000) for _ in range(20)]
     cids = [CID(RAW, multihash(SHA2_256, data)) for data in blocks]
     for cid, data in zip(cids, blocks, strict=True):
-        world.local.download(cid.multihash, memoryview(data))
+        world.local.put(cid.multihash, memoryview(data))
     yield reader, cids
     assert reader._paced.in_use == 0
     reader.close()
@@ -451,7 +451,7 @@ def test_failing_source_leaks_no_buffer(world: ScriptedCluster) -> None:
     reader = Reader(world.local, world.fetcher, world.buffers, world.paced)
     data = random.randbytes(1000)
     cid = CID(RAW, multihash(SHA2_256, data))
-    world.local.download(cid.multihash, memoryview(data))
+    world.local.put(cid.multihash, memoryview(data))
 
     def source() -> Iterator[CID]:
         yield cid
@@ -484,7 +484,7 @@ def test_cancelled_put_releases_buffer(world: ScriptedCluster) -> None:
         world.peers[id].hangs = True
     group = green.Group("putter")
     view = memoryview(bytearray(data))
-    group.spawn("put", world.replicator.download, cid, view, 2, 2, ignore_token)
+    group.spawn("put", world.replicator.put, cid, view, 2, 2, ignore_token)
     assert any(world.peers[id].was_called.wait(30) for id in world.owners(cid))
     group.close()
     view.release()  # raises if the buffer is still exported
