@@ -21,9 +21,9 @@ from cryptography.hazmat.primitives import serialization
 
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net import certificates, tls
-from p2pfs.net.connection import Connection, connect
+from p2pfs.net.client_connection import Connection, connect
+from p2pfs.net.framed_socket import Stream, TimeLimits
 from p2pfs.net.server import Server, Session
-from p2pfs.net.stream import Stream, TimeLimits
 
 IS_GREEN = gevent.monkey.is_module_patched("socket")
 JOIN_S = 60.0

@@ -20,7 +20,7 @@ from p2pfs.core.auth.rights import Right
 from p2pfs.core.protocol import wire
 from p2pfs.crypt import directory_index, keys, links, segments
 from p2pfs.gateway.http import metrics as http_metrics
-from p2pfs.net.stream import TimeLimits
+from p2pfs.net.framed_socket import TimeLimits
 from p2pfs.store.meta.catalog import Catalog
 from p2pfs.store.meta.ledger_writer import Ledger
 from p2pfs.version import VERSION

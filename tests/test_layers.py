@@ -75,7 +75,7 @@ ORDER = {
     "node": "members < transfer < meta < repair < gateway_process < handlers < node",
     "client": "answers reports < rpc < download < encrypted_links < upload < backup < api < client",
     "gateway": "http < common < api ipfs s3 web < anonymous_access < router < main",
-    "gateway/s3": "error_codes < rows signing xml_documents < backend < request < authorization < handlers < "
+    "gateway/s3": "error_codes < rows signing xml_documents < metadata_backend < request < authorization < handlers < "
     "operations "
     "< routing < application",
 }

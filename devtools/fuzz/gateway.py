@@ -8,7 +8,7 @@ from typing import NamedTuple
 from p2pfs import errors
 from p2pfs.gateway.http import conditional, proxies
 from p2pfs.gateway.http.parser import Body, Head, RequestReader
-from p2pfs.gateway.ipfs import content_path, file_names, formats, ranges
+from p2pfs.gateway.ipfs import content_path, file_names, format_negotiation, ranges
 from p2pfs.gateway.ipfs.content_path import ContentPath
 from p2pfs.gateway.ipfs.ranges import ByteRange, EntityBytes
 
@@ -97,9 +97,9 @@ def check_entity_bytes(parsed: EntityBytes) -> None:
     assert start == stop or 0 <= start < stop <= SIZE
 
 
-def parse_accept(data: bytes) -> formats.RequestedFormat:
+def parse_accept(data: bytes) -> format_negotiation.RequestedFormat:
     """Parse an `Accept` header."""
-    return formats.negotiate({}, data.decode("latin-1"))
+    return format_negotiation.negotiate({}, data.decode("latin-1"))
 
 
 def check_name(data: bytes) -> None:

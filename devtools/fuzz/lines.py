@@ -13,9 +13,9 @@ from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
-from p2pfs.net.connection import Connection
+from p2pfs.net.client_connection import Connection
+from p2pfs.net.framed_socket import Stream, TimeLimits
 from p2pfs.net.server import Server, Session
-from p2pfs.net.stream import Stream, TimeLimits
 from p2pfs.net.tls import PeerIdentity
 
 PEERS = (

@@ -21,11 +21,11 @@ from p2pfs.core.meta.pins import Pin
 from p2pfs.core.protocol import arguments, block_batch, wire
 from p2pfs.core.swim.member import Member, gossip_from_wire, gossip_to_wire
 from p2pfs.core.swim.membership import Membership, SwimTiming
-from p2pfs.node.handlers import admin, capacity, list_pins, remove, store
+from p2pfs.node.handlers import capacity, list_pins, operator_requests, remove, store
 from p2pfs.node.handlers.health import NodeHealth
-from p2pfs.node.meta import resolve
+from p2pfs.node.meta import resolve_ref
 from p2pfs.node.meta.anti_entropy import format_digests, parse_digests
-from p2pfs.node.meta.sync_watermarks import parse_watermarks
+from p2pfs.node.meta.catalog_watermarks import parse_watermarks
 from p2pfs.store.meta.catalog import Digests
 
 Gossip = tuple[Member, list[Member]]
@@ -192,7 +192,7 @@ def parse_options(body: bytes) -> None:
     ):
         with contextlib.suppress(errors.UsageError, errors.ProtocolError):
             parse(body)
-    admin.read_flags(body, "wait", "dry_run", "undo")
+    operator_requests.read_flags(body, "wait", "dry_run", "undo")
 
 
 def parse_response(data: bytes) -> Any:
@@ -241,13 +241,13 @@ class _NoPins:
         raise errors.NotFound(f"no {cid}")
 
 
-def parse_ref(data: bytes) -> resolve.ResolvedRef:
+def parse_ref(data: bytes) -> resolve_ref.ResolvedRef:
     """Resolve a REF as it arrives in a request argument."""
     nothing: Any = _NoPins()
-    return resolve.resolve(arguments.decode_text(data.decode("latin-1")), nothing, nothing, grace_s=60.0)
+    return resolve_ref.resolve(arguments.decode_text(data.decode("latin-1")), nothing, nothing, grace_s=60.0)
 
 
-def check_ref(parsed: resolve.ResolvedRef) -> None:
+def check_ref(parsed: resolve_ref.ResolvedRef) -> None:
     """Without pins, only a bare CID is found."""
     assert parsed.pin is None and not parsed.path
     assert dag.resolve(_NoPins().branch, parsed.cid, ()) == parsed.cid

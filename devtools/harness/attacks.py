@@ -31,7 +31,7 @@ from p2pfs.core.meta.pins import Pin
 from p2pfs.core.protocol import wire
 from p2pfs.core.swim.member import MAX_INCARNATION, Member, gossip_to_wire
 from p2pfs.net import certificates, tls
-from p2pfs.net.connection import Connection, connect, split_address
+from p2pfs.net.client_connection import Connection, connect, split_address
 
 GHOSTS = 10_000
 ROWS = 1000

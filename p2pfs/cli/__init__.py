@@ -13,9 +13,9 @@ def main(argv: Sequence[str] | None = None) -> int:
         from p2pfs.cli.completion import complete
 
         return complete.main(*words[1:])
-    from p2pfs.cli import runner
+    from p2pfs.cli import run_command
 
-    return runner.main(words)
+    return run_command.main(words)
 
 
 __all__ = ["main"]

@@ -6,7 +6,7 @@ import time
 from typing import TYPE_CHECKING
 
 from p2pfs import errors
-from p2pfs.cli.context import Invocation, jsonable
+from p2pfs.cli.invocation import Invocation, jsonable
 
 if TYPE_CHECKING:
     from p2pfs.client.reports import AccessToken

@@ -6,7 +6,7 @@ import functools
 import time
 from typing import TYPE_CHECKING
 
-from p2pfs.cli.context import Invocation, jsonable, plural, size
+from p2pfs.cli.invocation import Invocation, jsonable, plural, size
 
 if TYPE_CHECKING:
     from p2pfs.client.backup.results import Merged, RowResult

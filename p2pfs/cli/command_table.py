@@ -6,9 +6,9 @@ from collections.abc import Callable
 
 from p2pfs.cli.access_commands import forget, grant, invite, token, web
 from p2pfs.cli.backup_commands import ledger
-from p2pfs.cli.context import Invocation
 from p2pfs.cli.doctor import doctor
 from p2pfs.cli.download_commands import cat, export_car, get
+from p2pfs.cli.invocation import Invocation
 from p2pfs.cli.maintenance_commands import audit, can_stop, drain, gc, raise_copies, scrub
 from p2pfs.cli.pin_commands import df, explain, ls, remove, restore, stat
 from p2pfs.cli.s3_commands import s3, snapshot

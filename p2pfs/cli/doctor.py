@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from p2pfs import errors
-from p2pfs.cli.context import Invocation, jsonable, plural
+from p2pfs.cli.invocation import Invocation, jsonable, plural
 from p2pfs.cli.output import one_line
 
 if TYPE_CHECKING:

@@ -14,7 +14,7 @@ import subprocess
 
 from p2pfs import errors
 from p2pfs.client.doctor_findings import Finding
-from p2pfs.client.rpc.pool import SYSTEM_SOCKET, default_address, is_socket_path
+from p2pfs.client.rpc.connection_pool import SYSTEM_SOCKET, default_address, is_socket_path
 
 UNIT = "p2pfs-node"
 UNIT_FILES = tuple(f"{folder}/{UNIT}.service" for folder in ("/etc/systemd/system", "/usr/lib/systemd/system"))

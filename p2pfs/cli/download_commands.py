@@ -7,7 +7,7 @@ import sys
 from collections.abc import Iterable
 
 from p2pfs import errors
-from p2pfs.cli.context import Invocation, jsonable
+from p2pfs.cli.invocation import Invocation, jsonable
 
 STDOUT = "-"
 

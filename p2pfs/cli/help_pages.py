@@ -7,8 +7,8 @@ import textwrap
 
 from p2pfs import errors
 from p2pfs.cli import usage_sections
-from p2pfs.cli.context import Invocation
 from p2pfs.cli.examples import EXAMPLES, EXIT_CODES
+from p2pfs.cli.invocation import Invocation
 from p2pfs.cli.usage import USAGE
 from p2pfs.cli.usage_sections import PROGRAM
 

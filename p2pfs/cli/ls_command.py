@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from p2pfs import errors
-from p2pfs.cli.context import Invocation, jsonable, number, size
+from p2pfs.cli.invocation import Invocation, jsonable, number, size
 from p2pfs.cli.s3_commands import list_buckets
 from p2pfs.terminal import printable
 

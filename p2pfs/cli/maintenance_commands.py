@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from p2pfs.cli.context import Invocation, format_blocks, format_seconds, jsonable, plural
+from p2pfs.cli.invocation import Invocation, format_blocks, format_seconds, jsonable, plural
 from p2pfs.cli.output import ProgressStep
 
 if TYPE_CHECKING:

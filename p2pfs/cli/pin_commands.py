@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from p2pfs import errors
-from p2pfs.cli.context import Invocation, exact_bytes, jsonable, number, plural, size
+from p2pfs.cli.invocation import Invocation, exact_bytes, jsonable, number, plural, size
 from p2pfs.cli.ls_command import date
 from p2pfs.cli.ls_command import ls as ls
 from p2pfs.cli.output import mentions, one_line

@@ -6,7 +6,7 @@ import time
 
 from p2pfs import units
 from p2pfs.cli.backup_commands import export_buckets, import_buckets
-from p2pfs.cli.context import Invocation, exact_bytes, jsonable, number, plural
+from p2pfs.cli.invocation import Invocation, exact_bytes, jsonable, number, plural
 
 
 def s3(call: Invocation) -> int:

@@ -6,7 +6,7 @@ import time
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-from p2pfs.cli.context import Invocation, format_blocks, format_seconds, jsonable, size
+from p2pfs.cli.invocation import Invocation, format_blocks, format_seconds, jsonable, size
 
 if TYPE_CHECKING:
     from p2pfs.client.reports import AuditState, ScrubState, Status

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from p2pfs import errors
-from p2pfs.cli.context import Invocation, jsonable
+from p2pfs.cli.invocation import Invocation, jsonable
 from p2pfs.cli.top_state import NodeHistory, Sample, parse_counters
 
 if TYPE_CHECKING:

@@ -11,7 +11,7 @@ from rich.live import Live
 from rich.table import Table
 from rich.text import Text
 
-from p2pfs.cli.context import format_seconds, plural, size
+from p2pfs.cli.invocation import format_seconds, plural, size
 from p2pfs.cli.output import one_line
 from p2pfs.cli.status_commands import ledger_lines
 from p2pfs.terminal import printable

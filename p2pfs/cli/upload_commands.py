@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any
 
 from p2pfs import errors
-from p2pfs.cli.context import Invocation, jsonable, number, plural, size
+from p2pfs.cli.invocation import Invocation, jsonable, number, plural, size
 from p2pfs.cli.output import mentions
 
 if TYPE_CHECKING:

@@ -14,16 +14,16 @@ from p2pfs.client.download import decrypt, encrypted_metadata
 from p2pfs.client.download import get as download_get
 from p2pfs.client.download.attributes import NO_ATTRS, FileAttrs, parse_attrs
 from p2pfs.client.download.decrypt import EncryptedFile
+from p2pfs.client.encryption_secrets import Secrets
 from p2pfs.client.json_parsing import parse
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
-from p2pfs.client.secrets import Secrets
 from p2pfs.crypt import directory_index
 from p2pfs.crypt.directory_index import IndexRow
 from p2pfs.crypt.links import EncryptedLink
 
 if TYPE_CHECKING:
-    from p2pfs.client.download.update import Updated
+    from p2pfs.client.download.update_directory import Updated
 
 
 class LinkTarget(NamedTuple):
@@ -130,7 +130,7 @@ class EncryptedRef:
     def update(self, path: str | None, delete: bool, dry_run: bool, progress: OnProgress | None) -> Updated:
         """Synchronize a local directory with the encrypted one."""
         from p2pfs.client.download.encrypted_dir import EncryptedDirDownload
-        from p2pfs.client.download.update import EncryptedDirUpdate, Updated, should_update
+        from p2pfs.client.download.update_directory import EncryptedDirUpdate, Updated, should_update
 
         target = self._resolve()
         if target.type != "directory":

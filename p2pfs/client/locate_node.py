@@ -6,7 +6,7 @@ import os
 from collections.abc import Callable
 
 from p2pfs import errors
-from p2pfs.client.rpc.pool import default_address, is_socket_path
+from p2pfs.client.rpc.connection_pool import default_address, is_socket_path
 from p2pfs.client.settings import NodeLocation, Settings, settings_path
 
 

@@ -97,7 +97,7 @@ def _parse(data: bytes, path: str) -> Settings:
 
 def _read_node(text: str) -> str:
     from p2pfs import ini
-    from p2pfs.client.rpc.pool import is_socket_path
+    from p2pfs.client.rpc.connection_pool import is_socket_path
 
     return ini.read_path(text) if text and is_socket_path(text) else text
 

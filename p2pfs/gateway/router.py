@@ -21,7 +21,7 @@ from p2pfs.gateway.common.request_context import RequestContext
 from p2pfs.gateway.common.response_cache import ResponseCache
 from p2pfs.gateway.http import metrics
 from p2pfs.gateway.ipfs import handler as ipfs
-from p2pfs.gateway.web import assets, dashboard, events, login, probes
+from p2pfs.gateway.web import assets, dashboard_endpoints, events, health_and_metrics, login
 
 log = logging.getLogger(__name__)
 
@@ -44,11 +44,11 @@ MOUNTS = (
     Mount("/api/", "api", NO_RIGHTS, api.handle),
     Mount("/login", "login", NO_RIGHTS, login.login),
     Mount("/logout", "login", NO_RIGHTS, login.logout),
-    Mount("/metrics", "metrics", NO_RIGHTS, probes.metrics),
-    Mount("/healthz", "health", NO_RIGHTS, probes.healthz),
-    Mount("/readyz", "health", NO_RIGHTS, probes.readyz),
+    Mount("/metrics", "metrics", NO_RIGHTS, health_and_metrics.metrics),
+    Mount("/healthz", "health", NO_RIGHTS, health_and_metrics.healthz),
+    Mount("/readyz", "health", NO_RIGHTS, health_and_metrics.readyz),
     Mount("/events", "events", Right.READ, events.handle),
-    Mount("/dashboard/", "dashboard", Right.READ, dashboard.handle),
+    Mount("/dashboard/", "dashboard", Right.READ, dashboard_endpoints.handle),
     Mount("/pages/", "pages", NO_RIGHTS, assets.handle),
     Mount("/", "pages", NO_RIGHTS, assets.home),
 )

@@ -12,8 +12,8 @@ from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net import connection_limits
 from p2pfs.net.connection_limits import ConnectionLimiter
-from p2pfs.net.session import Session
-from p2pfs.net.stream import Stream, TimeLimits
+from p2pfs.net.framed_socket import Stream, TimeLimits
+from p2pfs.net.handler_session import Session
 
 log = logging.getLogger(__name__)
 

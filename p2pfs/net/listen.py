@@ -12,7 +12,7 @@ import struct
 
 from p2pfs import errors
 from p2pfs.config import is_loopback
-from p2pfs.net.connection import split_address
+from p2pfs.net.client_connection import split_address
 
 log = logging.getLogger(__name__)
 

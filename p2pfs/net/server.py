@@ -21,11 +21,11 @@ from p2pfs.core.auth import rights
 from p2pfs.core.auth.rights import Right
 from p2pfs.core.protocol import wire
 from p2pfs.net import listen, tls
-from p2pfs.net.connection import Connection
+from p2pfs.net.client_connection import Connection
 from p2pfs.net.connection_limits import ConnectionLimiter, UnauthenticatedClient
 from p2pfs.net.dispatch import Dispatcher, Handler
-from p2pfs.net.session import Session
-from p2pfs.net.stream import Stream, TimeLimits
+from p2pfs.net.framed_socket import Stream, TimeLimits
+from p2pfs.net.handler_session import Session
 from p2pfs.net.tls import PeerFilter, PeerIdentity
 
 __all__ = ["Server", "Session"]

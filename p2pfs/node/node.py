@@ -16,10 +16,10 @@ from p2pfs.net.server import Server
 from p2pfs.net.tls import PeerIdentity
 from p2pfs.node.gateway_process import GatewaySupervisor
 from p2pfs.node.handlers import verb_table
-from p2pfs.node.handlers.admin import DRAINING, await_drained
-from p2pfs.node.handlers.health_monitor import HealthMonitor
+from p2pfs.node.handlers.health_logging import HealthMonitor
+from p2pfs.node.handlers.operator_requests import DRAINING, await_drained
 from p2pfs.node.handlers.services import Services
-from p2pfs.node.members.cluster import Cluster
+from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.members.gossip import Gossip
 from p2pfs.node.members.handshake import Caller, new_instance
 from p2pfs.node.members.identity import Identity, check_data_dir, warn_if_id_unset
@@ -29,15 +29,15 @@ from p2pfs.node.members.reverse_dial import ReverseDialer
 from p2pfs.node.meta.anti_entropy import AntiEntropy
 from p2pfs.node.meta.cluster_clock import ClusterClock
 from p2pfs.node.meta.gc_roots import GcRoots
-from p2pfs.node.meta.lifecycle import LifecycleWorker
+from p2pfs.node.meta.ledger_assembly import ReplicatedLedger
+from p2pfs.node.meta.lifecycle_worker import LifecycleWorker
 from p2pfs.node.meta.replicated_catalog import ReplicatedCatalog
-from p2pfs.node.meta.replicated_ledger import ReplicatedLedger
 from p2pfs.node.repair.disk_monitor import DiskMonitor
 from p2pfs.node.repair.replica_audit import Audit
 from p2pfs.node.repair.scrub import Scrub
 from p2pfs.node.repair.traffic_samples import TrafficLog
 from p2pfs.node.transfer.buffers import BufferPool
-from p2pfs.node.transfer.fetch import Fetcher
+from p2pfs.node.transfer.fetch_block import Fetcher
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.node.transfer.reader import Reader
 from p2pfs.node.transfer.replicate import Replicator

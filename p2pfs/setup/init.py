@@ -5,7 +5,7 @@ from __future__ import annotations
 from p2pfs.config import is_loopback, new_secret, split_address
 from p2pfs.node.members.invitations import DEFAULT_TTL_S, Invitations
 from p2pfs.setup.node_files import NodeFiles
-from p2pfs.setup.service import is_service_config
+from p2pfs.setup.service_user import is_service_config
 
 
 def init(path: str, options: list[str]) -> list[str]:

@@ -14,8 +14,8 @@ from typing import NamedTuple
 import docopt
 
 from p2pfs import errors
-from p2pfs.setup import service, system_files
-from p2pfs.setup.service import CONFIG_DIR, DATA_DIR, UNIT, USER
+from p2pfs.setup import service_user, system_files
+from p2pfs.setup.service_user import CONFIG_DIR, DATA_DIR, UNIT, USER
 from p2pfs.store.datadir import disk_error
 
 USAGE = """\
@@ -87,7 +87,7 @@ def _installation(files: Mapping[Path, bytes | Path], per_user: bool) -> Iterato
         description = f"{target} -> {source}" if isinstance(source, Path) else str(target)
         yield InstallStep(description, functools.partial(_write, target, source))
     if not per_user:
-        if not service.has_user():
+        if not service_user.has_user():
             shell = "/usr/sbin/nologin"
             yield _command("useradd", "--system", "--user-group", "--home-dir", DATA_DIR, "--shell", shell, USER)
         for folder, mode in ((CONFIG_DIR, "0750"), (DATA_DIR, "0700")):

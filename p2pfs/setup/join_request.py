@@ -15,7 +15,7 @@ from p2pfs.core.auth.invitation import CLUSTER_DIGITS, InvitationToken, format_t
 from p2pfs.core.protocol import wire
 from p2pfs.net import certificates, tls
 from p2pfs.net.certificates import Authority
-from p2pfs.net.connection import connect
+from p2pfs.net.client_connection import connect
 
 CONNECT_TIMEOUT_S = 10.0
 GUEST = "guest"

@@ -15,7 +15,7 @@ from pathlib import Path
 from p2pfs import errors, ini
 from p2pfs.config import Config, load, new_secret, to_ini
 from p2pfs.node.members.identity import CLUSTER_FILE, Identity
-from p2pfs.setup.service import UNIT, is_service_config, switch_to_service_user
+from p2pfs.setup.service_user import UNIT, is_service_config, switch_to_service_user
 from p2pfs.store.datadir import disk_error, lock_data_dir, prepare_data_dir, write_atomically
 
 SECRET_FILE = "secret"

@@ -13,7 +13,7 @@ from p2pfs.config import Config, new_secret
 from p2pfs.core.meta.buckets import BUCKET, is_bucket_name
 from p2pfs.core.meta.ledger import ABSENT, RowKey, Txn
 from p2pfs.core.protocol import wire
-from p2pfs.net.connection import Connection, connect
+from p2pfs.net.client_connection import Connection, connect
 from p2pfs.setup.node_files import NodeFiles, path_exists
 
 CONFIG = "node.ini"

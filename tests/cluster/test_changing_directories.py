@@ -15,7 +15,7 @@ from devtools.harness.cluster import Cluster, Node
 from p2pfs import Client
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.client.rpc.request_stream import open_request
-from p2pfs.client.upload.live_files import InlineSender
+from p2pfs.client.upload.changing_files import InlineSender
 
 MIB = 1024 * 1024
 

@@ -20,7 +20,7 @@ from p2pfs import Client
 from p2pfs.core.dashboard_stats import HEALTHY, UNKNOWN
 from p2pfs.core.placement import SHARDS
 from p2pfs.gateway.common.node_client import NodeClient
-from p2pfs.gateway.s3.backend import Backend
+from p2pfs.gateway.s3.metadata_backend import Backend
 from p2pfs.gateway.s3.rows import BucketInfo
 from p2pfs.gateway.web.assets import FOLDER
 from tests.cluster.test_http_access import http_request

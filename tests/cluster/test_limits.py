@@ -18,7 +18,7 @@ from p2pfs.core.meta.pins import MAX_NAME_BYTES
 from p2pfs.core.protocol import block_batch, wire
 from p2pfs.core.swim.member import MAX_BROADCASTS, MAX_ROWS, Member, gossip_to_wire
 from p2pfs.net import tls
-from p2pfs.net.stream import TimeLimits
+from p2pfs.net.framed_socket import TimeLimits
 from p2pfs.node.handlers.peer_requests import MAX_HAVE_CIDS
 from p2pfs.node.handlers.store import MAX_REPLICAS
 from p2pfs.node.handlers.store_records import MAX_DEPTH

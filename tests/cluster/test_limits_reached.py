@@ -28,9 +28,9 @@ from p2pfs.core.protocol import block_batch, wire
 from p2pfs.core.swim import member
 from p2pfs.local_tree import MAX_TREE_DEPTH
 from p2pfs.net import connection_limits, tls
-from p2pfs.net.connection import split_address
+from p2pfs.net.client_connection import split_address
+from p2pfs.net.framed_socket import TimeLimits
 from p2pfs.net.server import CONTROL_SLOTS
-from p2pfs.net.stream import TimeLimits
 from p2pfs.node.handlers import store, store_records
 from p2pfs.node.handlers.peer_requests import MAX_HAVE_CIDS
 from p2pfs.node.members import invitations

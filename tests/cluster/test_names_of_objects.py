@@ -12,7 +12,7 @@ from p2pfs import Client, errors
 from p2pfs.compute_cid import identify
 from p2pfs.core.ipld.import_profile import profile
 from p2pfs.gateway.common.node_client import NodeClient
-from p2pfs.gateway.s3.backend import Backend
+from p2pfs.gateway.s3.metadata_backend import Backend
 from p2pfs.gateway.s3.rows import BucketInfo
 
 

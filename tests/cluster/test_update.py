@@ -16,9 +16,9 @@ from devtools.harness.cluster import Cluster, Node
 from p2pfs import Client, errors
 from p2pfs.client import part_files
 from p2pfs.client.download import hash_cache
-from p2pfs.client.download import update as download_update
+from p2pfs.client.download import update_directory as download_update
 from p2pfs.client.download.atomic_replace import PART_SUFFIX
-from p2pfs.client.download.update import Updated
+from p2pfs.client.download.update_directory import Updated
 from p2pfs.client.rpc.calls import Answers
 from p2pfs.core.ipld import car, dagpb, varint
 from p2pfs.core.ipld.cid import CID, DAG_PB

@@ -14,7 +14,7 @@ import pytest
 
 from devtools.harness.cluster import Cluster, Node, wait_until
 from p2pfs import Client, errors
-from p2pfs.net.connection import connect
+from p2pfs.net.client_connection import connect
 
 
 @pytest.fixture(scope="module")

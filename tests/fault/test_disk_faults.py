@@ -279,7 +279,7 @@ import os, sys
 from p2pfs import errors
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
 from p2pfs.store.blocks.disk import DiskStore
-from p2pfs.store.blocks.space import Space
+from p2pfs.store.blocks.space_accounting import Space
 
 folder, is_checked = sys.argv[1], sys.argv[2] == "checked"
 if not is_checked:  # the file system itself has to refuse

@@ -5,7 +5,7 @@ import socket
 import pytest
 
 from p2pfs import errors, green
-from p2pfs.net.stream import Stream
+from p2pfs.net.framed_socket import Stream
 
 
 def test_can_read_neither_consumes_nor_yields():

@@ -16,14 +16,14 @@ from p2pfs.core.meta.ledger import Row
 from p2pfs.core.protocol.wire import MAX_SMALL
 from p2pfs.core.swim.member import Member
 from p2pfs.core.swim.membership import Membership, SwimTiming
-from p2pfs.net.connection import Connection
-from p2pfs.node.members.cluster import Cluster
+from p2pfs.net.client_connection import Connection
+from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.members.handshake import Caller
-from p2pfs.node.members.peer import PeerClient, SmallBlock
+from p2pfs.node.members.peer_client import PeerClient, SmallBlock
 from p2pfs.node.members.peer_registry import Peers
 from p2pfs.node.meta.gc_roots import GcRoots
 from p2pfs.node.transfer.buffers import BufferPool
-from p2pfs.node.transfer.fetch import Fetcher
+from p2pfs.node.transfer.fetch_block import Fetcher
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.node.transfer.replicate import Replicator
 from p2pfs.store.blocks.base import PutResult

@@ -12,7 +12,7 @@ from devtools.harness.cluster import CONFIG, NODE, Cluster, Node, free_port, wai
 from devtools.harness.s3 import S3Client, make_key
 from p2pfs import errors
 from p2pfs.net import tls
-from p2pfs.net.connection import connect
+from p2pfs.net.client_connection import connect
 from tests.sockets import issue_tls_files
 
 WAIT_S = 60.0

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 from p2pfs.core.meta.ledger import Txn
 from p2pfs.core.protocol import wire
 from p2pfs.core.raft.messages import from_wire, to_wire
-from p2pfs.node.meta import proposer, raft_cluster
+from p2pfs.node.meta import proposer, raft_membership
 
 VERBS = ("KEEP", "LEARN", "NEWEST", "ENTER", "FOUND")
 
@@ -25,21 +25,21 @@ class Codec(NamedTuple):
 
 def _format_update(fields: tuple[Any, ...]) -> bytes:
     """Encode a LEARN response from a plain tuple, since e02f8ee has no class for it."""
-    return raft_cluster.format_update(raft_cluster.LedgerUpdate(*fields))
+    return raft_membership.format_update(raft_membership.LedgerUpdate(*fields))
 
 
 CODECS = {
     "KEEP request": Codec(from_wire, to_wire),
     "KEEP answer": Codec(from_wire, to_wire),
     "LEARN request": Codec(lambda body: wire.parse_json(body, dict), wire.dump_json),
-    "LEARN answer": Codec(lambda body: tuple(raft_cluster.parse_update(body))[:4], _format_update),
+    "LEARN answer": Codec(lambda body: tuple(raft_membership.parse_update(body))[:4], _format_update),
     "NEWEST answer": Codec(proposer.parse_newest, lambda newest: proposer.format_newest(*newest)),
     "ENTER request": Codec(
         lambda body: [Txn.from_wire(row) for row in wire.parse_json(body, list)],
         lambda changes: wire.dump_json([change.to_wire() for change in changes]),
     ),
     "ENTER answer": Codec(proposer.parse_outcomes, wire.dump_json),
-    "FOUND answer": Codec(raft_cluster._parse_reply, lambda reply: wire.dump_json(reply._asdict())),
+    "FOUND answer": Codec(raft_membership._parse_reply, lambda reply: wire.dump_json(reply._asdict())),
 }
 
 

@@ -12,7 +12,7 @@ import p2pfs.patched  # noqa: F401  before all other imports of the package
 from raft_messages import CODECS, VERBS, meaning
 
 from p2pfs import daemon
-from p2pfs.net.connection import Connection
+from p2pfs.net.client_connection import Connection
 from p2pfs.setup import command
 
 request = Connection.request

@@ -13,8 +13,8 @@ from p2pfs.core.auth import rights
 from p2pfs.core.auth.rights import Right
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
+from p2pfs.net.framed_socket import Stream, TimeLimits
 from p2pfs.net.server import Server, Session
-from p2pfs.net.stream import Stream, TimeLimits
 from p2pfs.net.tls import PeerIdentity
 from tests.sockets import read_all, semaphore, spawn
 

@@ -16,7 +16,7 @@ import pytest
 from p2pfs import errors
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.protocol import wire
-from p2pfs.net.stream import Stream
+from p2pfs.net.framed_socket import Stream
 from tests.sockets import ScriptedSocket
 
 FOLDER = Path(__file__).parent

@@ -21,9 +21,9 @@ from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net import certificates, listen, tls
 from p2pfs.net import server as server_module
-from p2pfs.net.connection import Connection, connect
+from p2pfs.net.client_connection import Connection, connect
+from p2pfs.net.framed_socket import Stream, TimeLimits
 from p2pfs.net.server import Session
-from p2pfs.net.stream import Stream, TimeLimits
 from tests.sockets import (
     SHORT,
     RunningServer,

@@ -13,16 +13,16 @@ from typing import Any
 import pytest
 
 from p2pfs import errors, metrics
+from p2pfs.client.rpc import connection_pool as pool_module
 from p2pfs.client.rpc import deadline as deadline_module
-from p2pfs.client.rpc import pool as pool_module
+from p2pfs.client.rpc.connection_pool import Pool
 from p2pfs.client.rpc.deadline import Deadline
-from p2pfs.client.rpc.pool import Pool
 from p2pfs.core.auth import rights
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net import connection_limits, tls
 from p2pfs.net import listen as listen_module
 from p2pfs.net import server as server_module
-from p2pfs.net.connection import Connection, connect
+from p2pfs.net.client_connection import Connection, connect
 from p2pfs.net.connection_limits import ConnectionLimiter, UnauthenticatedClient, host_key
 from p2pfs.net.server import Session
 from p2pfs.net.tls import PeerIdentity

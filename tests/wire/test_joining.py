@@ -22,7 +22,7 @@ from p2pfs.core.auth.rights import Right
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net import certificates, tls
-from p2pfs.net.connection import Connection, connect
+from p2pfs.net.client_connection import Connection, connect
 from p2pfs.net.server import Session
 from p2pfs.node.handlers import join
 from p2pfs.node.members.invitations import Invitations
@@ -180,7 +180,7 @@ def test_issuer_in_other_case_grants_only_join(host: InvitingNode, tmp_path: Pat
 def test_a_token_for_one_use_is_refused_the_second_time(host: InvitingNode) -> None:
     token = parse_token(host.invite(is_once=True))
     request_join(token, "b")
-    with pytest.raises(errors.Refused, match="was for one use, and was used: by b at 127"):
+    with pytest.raises(errors.Refused, match="has already been used: by b at 127"):
         request_join(token, "c")
 
 

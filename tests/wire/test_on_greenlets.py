@@ -9,7 +9,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
 TESTS = [
-    "tests/unit/net/test_stream.py", "tests/unit/net/test_dns.py", "tests/wire/test_connection.py",
+    "tests/unit/net/test_framed_socket.py", "tests/unit/net/test_dns.py", "tests/wire/test_connection.py",
     "tests/wire/test_server.py", "tests/wire/test_connection_limits.py", "tests/wire/test_joining.py",
 ]
 PROGRAM = """

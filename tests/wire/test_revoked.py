@@ -11,7 +11,7 @@ from p2pfs import errors
 from p2pfs.core.protocol.wire import Line
 from p2pfs.core.swim.member import Member
 from p2pfs.net import tls
-from p2pfs.net.connection import Connection, connect
+from p2pfs.net.client_connection import Connection, connect
 from p2pfs.net.server import Session
 from p2pfs.node.members.handshake import Caller
 from p2pfs.node.members.peer_registry import Peers

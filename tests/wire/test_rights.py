@@ -20,7 +20,7 @@ from p2pfs.core.ipld.cid import CID
 from p2pfs.core.protocol import arguments, wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net import tls
-from p2pfs.net.connection import Connection, connect
+from p2pfs.net.client_connection import Connection, connect
 from p2pfs.net.server import Server, Session
 from tests.sockets import RunningServer, issue_tls_files, running, semaphore, spawn
 from tests.wire.test_any_bytes import ALL, BETWEEN_MEMBERS, READING, STORING

@@ -22,9 +22,9 @@ from p2pfs.core.ipld.cid import CID
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net import tls
-from p2pfs.net.connection import Connection, connect, split_address
+from p2pfs.net.client_connection import Connection, connect, split_address
+from p2pfs.net.framed_socket import MAX_DESCRIPTORS, TimeLimits
 from p2pfs.net.server import Server, Session
-from p2pfs.net.stream import MAX_DESCRIPTORS, TimeLimits
 from p2pfs.node.handlers import peer_requests
 from tests.sockets import SHORT, RunningServer, Signal, Task, issue_tls_files, read_all, running, semaphore, spawn
 

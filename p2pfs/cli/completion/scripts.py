@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from p2pfs import errors
-from p2pfs.cli.context import Invocation
+from p2pfs.cli.invocation import Invocation
 
 BASH = r"""# bash completion for p2pfs-cli and p2pfs-node
 _p2pfs_cli() {

@@ -8,12 +8,12 @@ from typing import TYPE_CHECKING, Self
 
 from p2pfs import errors
 from p2pfs.client.argument_checks import Ref, checks_arguments, ref_text
+from p2pfs.client.encryption_secrets import Passphrase, Secrets
 from p2pfs.client.locate_node import find
 from p2pfs.client.part_files import local_path
 from p2pfs.client.rpc.calls import Calls
+from p2pfs.client.rpc.connection_pool import Pool
 from p2pfs.client.rpc.deadline import Deadline
-from p2pfs.client.rpc.pool import Pool
-from p2pfs.client.secrets import Passphrase, Secrets
 from p2pfs.client.settings import NodeLocation
 from p2pfs.crypt import is_link
 

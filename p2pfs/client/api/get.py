@@ -19,7 +19,7 @@ from p2pfs.crypt import is_link
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from p2pfs.client.download.update import Updated
+    from p2pfs.client.download.update_directory import Updated
 
 BUFFER_BYTES = 128 * 1024
 

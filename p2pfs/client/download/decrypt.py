@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from p2pfs import errors
 from p2pfs.client.answers import OnProgress, Progress, ReadEnd
-from p2pfs.client.download.file_writer import write_at
+from p2pfs.client.download.get_file import write_at
 from p2pfs.client.rpc.calls import Answers, Calls
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.client.thread_map import THREADS, SegmentJob, map_ordered
@@ -151,12 +151,12 @@ def _missing_ranges(
 ) -> Iterator[tuple[int, int]]:
     """Yield the ranges to fetch. An empty file still yields one range, which authenticates its size."""
     if os.fstat(fd).st_size and file.size:
-        from p2pfs.client.download import resume  # only needed to resume
+        from p2pfs.client.download import matching_ranges  # only needed to resume
 
-        load = resume.loader(calls, deadline)
+        load = matching_ranges.loader(calls, deadline)
         with contextlib.suppress(errors.UnknownVerb):  # an older node fails at the root, before any range
-            yield from resume.missing_ranges(
-                fd, resume.encrypted_ranges(load, file.cid, file.size, file.cipher), on_valid
+            yield from matching_ranges.missing_ranges(
+                fd, matching_ranges.encrypted_ranges(load, file.cid, file.size, file.cipher), on_valid
             )
             return
     os.ftruncate(fd, 0)

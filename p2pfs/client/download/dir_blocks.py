@@ -10,7 +10,7 @@ import contextlib
 from collections.abc import Container
 
 from p2pfs import errors
-from p2pfs.client.download import resume
+from p2pfs.client.download import matching_ranges
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.core.ipld import branch
@@ -30,7 +30,7 @@ class DirectoryBlocks:
     def __init__(self, calls: Calls, deadline: Deadline) -> None:
         self._calls = calls
         self._deadline = deadline
-        self._load = resume.loader(calls, deadline)
+        self._load = matching_ranges.loader(calls, deadline)
         self._prefetched: dict[Multihash, bytes] = {}
         """Prefetched blocks."""
         self._last = b""
@@ -39,7 +39,7 @@ class DirectoryBlocks:
         """Each block's siblings and its position among them."""
 
     def __call__(self, cid: CID, cached: Container[Multihash]) -> bytes:
-        """Return a block, without prefetching those in `cached`. Raises what `resume.loader` raises."""
+        """Return a block, without prefetching those in `cached`. Raises what `matching_ranges.loader` raises."""
         if cid.multihash not in self._siblings and cid.encode() in self._last:
             children = [branch.child(cid, hash) for hash, _, _ in branch.links_of(cid, self._last)]
             siblings = [child for child in children if child.codec == DAG_PB and not child.is_identity]

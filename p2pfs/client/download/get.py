@@ -9,7 +9,7 @@ from p2pfs import errors
 from p2pfs.client import part_files
 from p2pfs.client.answers import OnProgress, Stat
 from p2pfs.client.download.attributes import NO_ATTRS, FileAttrs, parse_attrs
-from p2pfs.client.download.file_writer import fetch_into, read_into, symlink_target
+from p2pfs.client.download.get_file import fetch_into, read_into, symlink_target
 from p2pfs.client.json_parsing import parse
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
@@ -17,7 +17,7 @@ from p2pfs.core.ipld.cid import CID
 from p2pfs.core.protocol import wire
 
 if TYPE_CHECKING:
-    from p2pfs.client.download.update import Updated
+    from p2pfs.client.download.update_directory import Updated
 
 
 class Resolved(NamedTuple):
@@ -41,7 +41,7 @@ def get(
         part_files.check_target(target, info.type, force)
         if info.type == "directory":
             # Imported late, because only directories need threads and queues.
-            from p2pfs.client.download.directory import get_directory
+            from p2pfs.client.download.get_directory import get_directory
 
             get_directory(calls, info, target, deadline, progress, attrs)
         elif info.type == "symlink":
@@ -56,7 +56,7 @@ def update(
     progress: OnProgress | None,
 ) -> Updated:
     """Synchronize a local directory with a REF."""
-    from p2pfs.client.download.update import DirUpdate, Updated, should_update
+    from p2pfs.client.download.update_directory import DirUpdate, Updated, should_update
 
     # Avoid STAT, which walks the whole tree and takes a second per 100,000 files.
     try:
@@ -72,7 +72,7 @@ def update(
     target = part_files.name_for(ref, info.cid, info.pins) if path is None else path.rstrip("/")
     if path is None and should_update(target, delete, dry_run):
         return DirUpdate(calls, deadline, progress, None).update(root.cid, target, delete, dry_run)
-    from p2pfs.client.download.directory import get_directory
+    from p2pfs.client.download.get_directory import get_directory
 
     part_files.check_target(target, "directory", force=False)
     return Updated(target, get_directory(calls, info, target, deadline, progress, parse_attrs(row)), 0, 0, 0, 0)

@@ -8,8 +8,8 @@ from typing import Any, Generic, TypeVar
 from p2pfs import errors
 from p2pfs.client.answers import Explanation, Placement
 from p2pfs.client.json_parsing import parse_line
+from p2pfs.client.rpc.connection_pool import Pool
 from p2pfs.client.rpc.deadline import Deadline
-from p2pfs.client.rpc.pool import Pool
 from p2pfs.core.protocol import wire
 
 Row = TypeVar("Row")

@@ -10,15 +10,15 @@ from typing import IO, Any, NamedTuple
 from p2pfs import errors
 from p2pfs.client.answers import OnProgress
 from p2pfs.client.download.encrypted_metadata import LinesWriter
+from p2pfs.client.encryption_secrets import Secrets
 from p2pfs.client.part_files import local_path
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.client.rpc.request_stream import RequestStream, open_request
-from p2pfs.client.secrets import Secrets
 from p2pfs.client.thread_map import SegmentJob, map_ordered
 from p2pfs.client.upload import send as upload_send
+from p2pfs.client.upload.changing_files import InlineSender, check_any_readable, skip_unreadable, steadily
 from p2pfs.client.upload.encrypt_file import SPOOL_BYTES, FileEncryptor, new_header
-from p2pfs.client.upload.live_files import InlineSender, check_any_readable, skip_unreadable, steadily
 from p2pfs.client.upload.receipts import Stored, parse_receipt
 from p2pfs.core.file_selection import FileSelection
 from p2pfs.core.ipld.cid import CID, RAW

@@ -20,7 +20,7 @@ from p2pfs.client.part_files import local_errors, local_path
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.client.rpc.request_stream import RequestStream, open_request
-from p2pfs.client.upload.live_files import SMALL_BYTES as SMALL_BYTES
+from p2pfs.client.upload.changing_files import SMALL_BYTES as SMALL_BYTES
 from p2pfs.client.upload.receipts import Stored, parse_receipt
 from p2pfs.client.upload.send_tree import TreeSender
 from p2pfs.core.file_selection import FileSelection

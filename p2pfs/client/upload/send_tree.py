@@ -7,7 +7,7 @@ from collections.abc import Iterable
 
 from p2pfs import errors
 from p2pfs.client.rpc.request_stream import RequestStream
-from p2pfs.client.upload.live_files import (
+from p2pfs.client.upload.changing_files import (
     SMALL_BYTES,
     Checksummed,
     InlineSender,

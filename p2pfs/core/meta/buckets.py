@@ -1,7 +1,8 @@
 """Bucket and object names, and the ledger rows that a node writes to put or delete an object.
 
 The current version of an object is a row of kind `object`. Older versions and delete markers are rows of kind
-`version`, newest first. The S3 gateway writes the same rows (`gateway/s3/backend.py`); a test compares the two.
+`version`, newest first. The S3 gateway writes the same rows (`gateway/s3/metadata_backend.py`); a test compares the
+two.
 """
 
 from __future__ import annotations

@@ -15,7 +15,7 @@ from p2pfs.core.protocol.wire import dump_json
 from p2pfs.crypt import is_link
 from p2pfs.gateway.api.route_types import ApiCall
 from p2pfs.gateway.common.error_status import ConditionFailed, error_response
-from p2pfs.gateway.common.request_body import Upload, check_plain_body, conditional_write, expected_sha256
+from p2pfs.gateway.common.upload_body import Upload, check_plain_body, conditional_write, expected_sha256
 from p2pfs.gateway.http.conditional import NOT_MODIFIED, Unsatisfiable, Validators, failed_precondition, single_range
 from p2pfs.gateway.http.streaming import RangeBody
 

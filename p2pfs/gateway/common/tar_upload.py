@@ -18,7 +18,7 @@ from p2pfs.client.rpc.request_stream import RequestStream
 from p2pfs.client.upload.send import SMALL_BYTES
 from p2pfs.core.protocol import wire
 from p2pfs.gateway.common.node_client import NodeClient
-from p2pfs.gateway.common.request_body import Upload
+from p2pfs.gateway.common.upload_body import Upload
 
 MAX_DEPTH = 512
 DRAIN_BYTES = 64 * 1024

@@ -17,10 +17,10 @@ from p2pfs.core.ipld.dag import WalkedBlock as Found
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.request_context import RequestContext
 from p2pfs.gateway.http.streaming import CompositeBody, PieceFactory, RangeBody
-from p2pfs.gateway.ipfs import blocks, dag_scope
-from p2pfs.gateway.ipfs.blocks import SmallBlock
+from p2pfs.gateway.ipfs import block_loader, dag_scope
+from p2pfs.gateway.ipfs.block_loader import SmallBlock
 from p2pfs.gateway.ipfs.content_path import ContentPath
-from p2pfs.gateway.ipfs.formats import MEDIA_TYPES, RequestedFormat
+from p2pfs.gateway.ipfs.format_negotiation import MEDIA_TYPES, RequestedFormat
 from p2pfs.gateway.ipfs.ranges import EntityBytes
 
 
@@ -51,7 +51,7 @@ class Shape(NamedTuple):
 def respond(ctx: RequestContext, address: ContentPath, requested: RequestedFormat) -> tuple[Response, list[CID], str]:
     """Return the response, the CID of each path segment and the ETag. Raises NotFound before anything is sent."""
     shape = Shape.from_request(ctx, requested)
-    load = partial(blocks.load, ctx.node)
+    load = partial(block_loader.load, ctx.node)
     names = [name.encode("utf-8", "surrogateescape") for name in address.names]
     trail, proof = dag_scope.resolve_path(load, address.root, names)
     cid = trail[-1]
@@ -62,7 +62,7 @@ def respond(ctx: RequestContext, address: ContentPath, requested: RequestedForma
     below = dag_scope.scope_blocks(load, cid, shape.scope, shape.part, shape.repeats)
     is_chunked = ctx.request.environ["SERVER_PROTOCOL"] != "HTTP/1.0"
     pieces = _pieces(ctx.node, cid, dag_scope.filter_blocks(chain(proof, below), shape.repeats))
-    response = Response(CompositeBody(blocks.batched(ctx.node, pieces), is_chunked), direct_passthrough=True)
+    response = Response(CompositeBody(block_loader.batched(ctx.node, pieces), is_chunked), direct_passthrough=True)
     response.content_type = f"{MEDIA_TYPES['car']}; version=1; order=dfs; dups={'y' if shape.repeats else 'n'}"
     response.headers["Accept-Ranges"] = "none"
     variant = hashlib.sha256(repr((address.root, names, shape)).encode()).hexdigest()[:16]
@@ -78,7 +78,11 @@ def _check_range(part: EntityBytes, size: int) -> None:
 def _pieces(node: NodeClient, root: CID, visits: Iterator[Found]) -> Iterator[PieceFactory | RangeBody | SmallBlock]:
     yield partial(car.header, [root])
     for cid, _, size in visits:
-        yield SmallBlock(cid, size, partial(_frame, cid)) if blocks.is_small(cid, size) else partial(_load, node, cid)
+        yield (
+            SmallBlock(cid, size, partial(_frame, cid))
+            if block_loader.is_small(cid, size)
+            else partial(_load, node, cid)
+        )
 
 
 def _frame(cid: CID, data: bytes) -> bytes:
@@ -86,4 +90,4 @@ def _frame(cid: CID, data: bytes) -> bytes:
 
 
 def _load(node: NodeClient, cid: CID) -> bytes:
-    return _frame(cid, node.block(cid) if cid.is_leaf else blocks.load(node, cid))
+    return _frame(cid, node.block(cid) if cid.is_leaf else block_loader.load(node, cid))

@@ -18,20 +18,20 @@ from p2pfs.gateway.common.request_context import RequestContext
 from p2pfs.gateway.http.conditional import NOT_MODIFIED, Validators, failed_precondition, matches
 from p2pfs.gateway.http.streaming import CompositeBody
 from p2pfs.gateway.ipfs import (
-    blocks,
+    block_loader,
     car_response,
     content_path,
+    dag_preview,
     dag_scope,
     file_names,
-    files,
+    file_response,
     headers,
     html_template,
     listing,
-    preview,
     tar_response,
 )
 from p2pfs.gateway.ipfs.content_path import ContentPath
-from p2pfs.gateway.ipfs.formats import MEDIA_TYPES, RequestedFormat, accepts_html, negotiate
+from p2pfs.gateway.ipfs.format_negotiation import MEDIA_TYPES, RequestedFormat, accepts_html, negotiate
 
 INDEX = "index.html"
 _CODEC_FORMATS = {JSON: "json", CBOR: "cbor", DAG_JSON: "dag-json", DAG_CBOR: "dag-cbor"}
@@ -147,7 +147,7 @@ def _car(req: _IpfsRequest) -> _Draft:
 
 def _raw(req: _IpfsRequest) -> _Draft:
     node, address = req.ctx.node, req.address
-    load = partial(blocks.load, node)
+    load = partial(block_loader.load, node)
     trail, _ = dag_scope.resolve_path(
         load, address.root, [name.encode("utf-8", "surrogateescape") for name in address.names]
     )
@@ -158,7 +158,7 @@ def _raw(req: _IpfsRequest) -> _Draft:
 
     is_file = cid.is_leaf
     size = (node.resolve(str(cid)).size or 0) if is_file else len(load(cid))
-    response = files.respond(
+    response = file_response.respond(
         req.ctx.request, partial(node.read, cid) if is_file else read, size, MEDIA_TYPES["raw"], f"{cid}.raw"
     )
     return _Draft(response, trail, f"{cid}.raw", disposition="attachment", name=f"{cid}.bin")
@@ -176,7 +176,7 @@ def _tar(req: _IpfsRequest) -> _Draft:
     name = _last_name(req.address) or str(resolved.cid)
     is_chunked = req.ctx.request.environ["SERVER_PROTOCOL"] != "HTTP/1.0"
     node = req.ctx.node
-    pieces = blocks.batched(node, tar_response.pieces(node, resolved.cid, name))
+    pieces = block_loader.batched(node, tar_response.pieces(node, resolved.cid, name))
     response = Response(CompositeBody(pieces, is_chunked), content_type=MEDIA_TYPES["tar"], direct_passthrough=True)
     return _Draft(
         response, resolved.trail, f"{resolved.cid}.x-tar", is_weak=True, disposition="attachment", name=f"{name}.tar"
@@ -198,7 +198,7 @@ def _as_stored(req: _IpfsRequest, resolved: Resolved, format: str) -> _Draft:
     cid, is_json = resolved.cid, format.endswith("json")
     etag = f"{cid}.{format}" if req.requested.format else str(cid)
     read = partial(req.ctx.node.read, cid)
-    response = files.respond(req.ctx.request, read, resolved.size or 0, MEDIA_TYPES[format], etag)
+    response = file_response.respond(req.ctx.request, read, resolved.size or 0, MEDIA_TYPES[format], etag)
     name = f"{cid}.{'json' if is_json else 'cbor'}"
     return _Draft(response, resolved.trail, etag, disposition="inline" if is_json else "attachment", name=name)
 
@@ -209,7 +209,7 @@ def _default_format(req: _IpfsRequest) -> _Draft | Response:
     if resolved.type == "directory":
         return _directory(req, resolved)
     if resolved.type == "symlink":
-        target = dag.symlink_target(resolved.cid, blocks.load(req.ctx.node, resolved.cid))
+        target = dag.symlink_target(resolved.cid, block_loader.load(req.ctx.node, resolved.cid))
         return _Draft(Response(target, content_type="inode/symlink"), resolved.trail, str(resolved.cid))
     if resolved.cid.codec in DOCUMENT_CODECS and _wants_preview(req, resolved):
         return _preview(req, resolved)
@@ -224,14 +224,14 @@ def _wants_preview(req: _IpfsRequest, resolved: Resolved) -> bool:
     return (
         accepts_html(request.headers.get("Accept", ""))
         and not is_download
-        and (resolved.size or 0) <= preview.MAX_BYTES
+        and (resolved.size or 0) <= dag_preview.MAX_BYTES
     )
 
 
 def _preview(req: _IpfsRequest, resolved: Resolved) -> _Draft:
-    text = preview.render(resolved.cid, blocks.load(req.ctx.node, resolved.cid), req.address)
+    text = dag_preview.render(resolved.cid, block_loader.load(req.ctx.node, resolved.cid), req.address)
     response = Response(text, content_type=html_template.HTML, headers={"Content-Security-Policy": html_template.CSP})
-    return _Draft(response, resolved.trail, preview.etag(resolved.cid), is_cacheable=False)
+    return _Draft(response, resolved.trail, dag_preview.etag(resolved.cid), is_cacheable=False)
 
 
 def _file(req: _IpfsRequest, resolved: Resolved) -> _Draft:
@@ -244,7 +244,7 @@ def _file(req: _IpfsRequest, resolved: Resolved) -> _Draft:
         )
 
     content_type = (file_names.type_by_name(name) if name else None) or sniff
-    response = files.respond(request, partial(node.read, resolved.cid), size, content_type, str(resolved.cid))
+    response = file_response.respond(request, partial(node.read, resolved.cid), size, content_type, str(resolved.cid))
     return _Draft(response, resolved.trail, str(resolved.cid))
 
 
@@ -267,7 +267,7 @@ def _directory(req: _IpfsRequest, resolved: Resolved) -> _Draft | Response:
         index = None
     if index is not None and index.type == "file":
         read, etag = partial(ctx.node.read, index.cid), str(resolved.cid)
-        response = files.respond(ctx.request, read, index.size or 0, html_template.HTML, etag)
+        response = file_response.respond(ctx.request, read, index.size or 0, html_template.HTML, etag)
         return _Draft(response, resolved.trail, etag)
     number = listing.number(ctx.request.args.get("page"))
     render = partial(listing.render, ctx.node, resolved.cid, address, number)

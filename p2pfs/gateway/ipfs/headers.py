@@ -10,7 +10,7 @@ from werkzeug.wrappers import Request, Response
 from p2pfs.core.ipld.cid import CID
 from p2pfs.gateway.ipfs import file_names
 from p2pfs.gateway.ipfs.content_path import ContentPath
-from p2pfs.gateway.ipfs.formats import RequestedFormat
+from p2pfs.gateway.ipfs.format_negotiation import RequestedFormat
 
 METHODS = "GET, HEAD, OPTIONS"
 CORS = {

@@ -10,7 +10,7 @@ from werkzeug.wrappers import Response
 
 from p2pfs import errors
 from p2pfs.gateway.common.error_status import error_response
-from p2pfs.gateway.ipfs.formats import accepts_html
+from p2pfs.gateway.ipfs.format_negotiation import accepts_html
 
 STYLE = """
 :root{color-scheme:light dark;--line:#8883;--soft:#888;--link:#0b66c3}

@@ -15,7 +15,7 @@ from p2pfs.core.ipld.branch import BlockLoader, fetch
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.multihash import matches
 from p2pfs.gateway.common.node_client import NodeClient
-from p2pfs.gateway.ipfs import blocks
+from p2pfs.gateway.ipfs import block_loader
 from p2pfs.gateway.ipfs.content_path import ContentPath, escaped
 from p2pfs.gateway.ipfs.file_names import display_name
 from p2pfs.gateway.ipfs.html_template import STYLE, page
@@ -62,7 +62,7 @@ def render(node: NodeClient, cid: CID, address: ContentPath, number: int) -> byt
 
 def _rows(node: NodeClient, cid: CID, number: int) -> tuple[list[Entry], bool]:
     """Return the entries of a page and whether it is the last page. Only these entries are inspected."""
-    load = partial(blocks.load, node)
+    load = partial(block_loader.load, node)
     entries = dag.entries(load, cid)
     head = list(islice(entries, MAX_SORTED_ENTRIES + 1))
     if len(head) <= MAX_SORTED_ENTRIES:

@@ -12,8 +12,8 @@ from p2pfs.core.ipld.cid import CID, DAG_PB
 from p2pfs.core.ipld.directory import DirEntry, quote_name
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.http.streaming import PieceFactory, RangeBody
-from p2pfs.gateway.ipfs import blocks
-from p2pfs.gateway.ipfs.blocks import SmallBlock
+from p2pfs.gateway.ipfs import block_loader
+from p2pfs.gateway.ipfs.block_loader import SmallBlock
 
 TarPath = tuple[bytes, ...]
 """The path segments from the root of the archive."""
@@ -24,7 +24,7 @@ _TYPES = {"file": tarfile.REGTYPE, "directory": tarfile.DIRTYPE, "symlink": tarf
 
 def pieces(node: NodeClient, cid: CID, name: str) -> Iterator[PieceFactory | RangeBody | SmallBlock]:
     """Yield the archive in pieces. Raises Malformed for a name that would escape the extraction directory."""
-    load = partial(blocks.load, node)
+    load = partial(block_loader.load, node)
     stack: list[Iterator[DirEntry]] = [iter((DirEntry(name.encode("utf-8", "surrogateescape"), cid, 0),))]
     folders: list[TarPath] = [()]
     has_links = False
@@ -42,7 +42,7 @@ def pieces(node: NodeClient, cid: CID, name: str) -> Iterator[PieceFactory | Ran
             raise errors.Malformed(f"the name {quote_name(entry.name)} might lead through a symbolic link")
         info = _tar_info(node, load, entry, b"/".join(path))
         has_links = has_links or info.issym()
-        if blocks.is_small(entry.cid, entry.tsize):
+        if block_loader.is_small(entry.cid, entry.tsize):
             yield SmallBlock(entry.cid, entry.tsize, partial(_small_entry, info))
             continue
         yield partial(_header, info)

@@ -12,9 +12,9 @@ from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.http import metrics
 from p2pfs.gateway.s3 import authorization, routing, xml_documents
 from p2pfs.gateway.s3.addressing import VIRTUAL_HOST_HINT
-from p2pfs.gateway.s3.backend import Backend
 from p2pfs.gateway.s3.error_codes import S3Error
 from p2pfs.gateway.s3.handlers import cors, post_object
+from p2pfs.gateway.s3.metadata_backend import Backend
 from p2pfs.gateway.s3.request import AccessKeyCache, S3Request
 from p2pfs.gateway.s3.response import S3Response
 

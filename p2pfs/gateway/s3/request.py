@@ -17,9 +17,9 @@ from p2pfs.gateway.http.parser import Body
 from p2pfs.gateway.http.server import FIELDS
 from p2pfs.gateway.s3 import inputs
 from p2pfs.gateway.s3.addressing import S3Address, parse_address
-from p2pfs.gateway.s3.backend import Backend
 from p2pfs.gateway.s3.error_codes import S3Error
 from p2pfs.gateway.s3.form_parser import Form
+from p2pfs.gateway.s3.metadata_backend import Backend
 from p2pfs.gateway.s3.payload import Payload
 from p2pfs.gateway.s3.signing import SignatureClaim, SigningKey, parse_signature
 from p2pfs.gateway.s3.xml_documents import MAX_BYTES

@@ -20,7 +20,7 @@ from p2pfs.core.auth.rights import ROLES
 from p2pfs.core.meta.ledger import ABSENT, Row, RowKey, Txn
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
-from p2pfs.net.session import Session
+from p2pfs.net.handler_session import Session
 from p2pfs.node.handlers.services import Services
 
 KIND = "key"

@@ -14,7 +14,7 @@ from p2pfs.core.meta import ledger_dump
 from p2pfs.core.meta.ledger import Row, RowKey
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
-from p2pfs.net.session import Session
+from p2pfs.net.handler_session import Session
 from p2pfs.node.handlers.link_and_snapshot import frozen_ledger
 from p2pfs.node.handlers.restore_rows import RestoreItem, Restorer
 from p2pfs.node.handlers.services import Services

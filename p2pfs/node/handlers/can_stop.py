@@ -7,8 +7,8 @@ from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.core.raft.group_view import check_voter_stop
 from p2pfs.net.server import Session
-from p2pfs.node.handlers.admin import AuditWaiter, read_flags
 from p2pfs.node.handlers.health import cluster_health
+from p2pfs.node.handlers.operator_requests import AuditWaiter, read_flags
 from p2pfs.node.handlers.services import Services
 from p2pfs.node.transfer.progress import report_progress
 

@@ -10,8 +10,8 @@ from p2pfs.core.node_shortage import find_shortage
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net.server import Session
+from p2pfs.node.handlers.dashboard_stats import is_cluster_scope, query_peers
 from p2pfs.node.handlers.services import Services
-from p2pfs.node.handlers.stats import is_cluster_scope, query_peers
 
 
 class NodeCapacity(NamedTuple):

@@ -11,7 +11,7 @@ from p2pfs.core.ipld.balanced import BalancedLayout, DagLink
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
-from p2pfs.net.session import Session
+from p2pfs.net.handler_session import Session
 from p2pfs.node.handlers.services import Services
 from p2pfs.node.handlers.store import new_ingest, run_ingest
 

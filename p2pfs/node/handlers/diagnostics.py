@@ -20,7 +20,7 @@ from p2pfs.core.protocol.wire import Line
 from p2pfs.core.swim.member import Member
 from p2pfs.net.server import Session
 from p2pfs.node.handlers.services import Services
-from p2pfs.node.members.peer import PeerClient
+from p2pfs.node.members.peer_client import PeerClient
 from p2pfs.store.datadir import TEMP_SUFFIX
 from p2pfs.version import VERSION
 

@@ -26,7 +26,7 @@ from p2pfs.core.protocol import wire
 from p2pfs.core.raft.group_view import LedgerReport, LedgerView, ledger_view, raft_from_wire
 from p2pfs.node.handlers.local_problems import own_problems
 from p2pfs.node.handlers.services import Services
-from p2pfs.node.members.peer import PeerClient
+from p2pfs.node.members.peer_client import PeerClient
 
 PEER_TIMEOUT_S = 2.0
 MAX_LOST_PINS = 100

@@ -12,7 +12,7 @@ from p2pfs.core.auth import tokens
 from p2pfs.core.auth.rights import ROLES, Right
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
-from p2pfs.net.connection import split_address
+from p2pfs.net.client_connection import split_address
 from p2pfs.net.server import Session
 from p2pfs.node.handlers.services import Services
 

@@ -17,7 +17,7 @@ from p2pfs.core.meta.buckets import OBJECT, SCHEME, split_name, value_of
 from p2pfs.core.meta.ledger import Row, RowKey
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
-from p2pfs.net.session import Session
+from p2pfs.net.handler_session import Session
 from p2pfs.node.handlers.read_requests import find, objects
 from p2pfs.node.handlers.replicate_and_pin import ensure_replicated, publish_pins, renew_leases
 from p2pfs.node.handlers.services import Services

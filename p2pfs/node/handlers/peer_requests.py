@@ -8,8 +8,8 @@ from p2pfs import errors, green
 from p2pfs.core.meta.pins import PARTITIONS, split_digests
 from p2pfs.core.protocol import block_batch, wire
 from p2pfs.core.protocol.wire import Line
+from p2pfs.net.framed_socket import Stream
 from p2pfs.net.server import Session
-from p2pfs.net.stream import Stream
 from p2pfs.node.handlers.health import node_health
 from p2pfs.node.handlers.services import Services
 from p2pfs.node.meta.anti_entropy import format_digests

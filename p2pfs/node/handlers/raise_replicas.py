@@ -12,7 +12,7 @@ from p2pfs.core.protocol.wire import Line
 from p2pfs.net.server import Session
 from p2pfs.node.handlers.services import Services
 from p2pfs.node.meta.replicated_catalog import BATCH
-from p2pfs.node.meta.resolve import resolve
+from p2pfs.node.meta.resolve_ref import resolve
 from p2pfs.node.transfer.progress import Work, report_progress
 
 

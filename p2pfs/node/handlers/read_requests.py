@@ -1,4 +1,4 @@
-"""Handles the read-only user requests. Uploads are in `store.py`, and operator requests in `admin.py`."""
+"""Handles the read-only user requests. Uploads are in `store.py`, and operator requests in `operator_requests.py`."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from p2pfs.net.server import Session
 from p2pfs.node.handlers import status as handlers_status
 from p2pfs.node.handlers.services import Services
 from p2pfs.node.meta.bucket_objects import Objects
-from p2pfs.node.meta.resolve import ResolvedRef, Resolver
+from p2pfs.node.meta.resolve_ref import ResolvedRef, Resolver
 from p2pfs.node.transfer.progress import Work, report_progress
 from p2pfs.node.transfer.reader import FileDownload
 

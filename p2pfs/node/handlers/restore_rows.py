@@ -12,7 +12,7 @@ from p2pfs.core.ledger_merge import MISSING, NOT_APPLIED, SKIPPED, MergePolicy, 
 from p2pfs.core.meta import ledger_conflicts
 from p2pfs.core.meta.ledger import ABSENT, FULL, Row, RowKey, Txn
 from p2pfs.core.protocol import wire
-from p2pfs.net.session import Session
+from p2pfs.net.handler_session import Session
 from p2pfs.node.handlers import access_keys
 from p2pfs.node.handlers.replicate_and_pin import ensure_all_replicated, renew_leases
 from p2pfs.node.handlers.services import Services

@@ -12,7 +12,7 @@ from p2pfs.core.meta.buckets import OBJECT, value_of
 from p2pfs.core.meta.ledger import MAX_VALUE_BYTES, RowKey, Txn
 from p2pfs.core.protocol import object_batch, wire
 from p2pfs.core.protocol.wire import Line
-from p2pfs.net.session import Session
+from p2pfs.net.handler_session import Session
 from p2pfs.node.handlers.services import Services
 from p2pfs.node.meta.proposer import check_quota
 from p2pfs.node.transfer.replicate import Replicas

@@ -15,7 +15,7 @@ from p2pfs.core.meta.pins import Pin, check_name
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net.server import Session
-from p2pfs.node.handlers import store_expiry
+from p2pfs.node.handlers import store_retention
 from p2pfs.node.handlers.replicate_and_pin import publish_pins, renew_leases
 from p2pfs.node.handlers.services import Services
 from p2pfs.node.handlers.store_records import RecordParser
@@ -96,8 +96,8 @@ def run_ingest(session: Session, ingest: Ingest) -> Iterator[None]:
 
 def store(services: Services, session: Session, line: Line) -> None:
     """STORE: build and replicate the DAG, then pin its root."""
-    options = read_options(session.body(), store_expiry.OPTIONS)
-    store_expiry.check(services, effective_rights(session, options), options)
+    options = read_options(session.body(), store_retention.OPTIONS)
+    store_retention.check(services, effective_rights(session, options), options)
     session.title = options.get("name", "")
     services.replicated_catalog.check_space()
     ingest = new_ingest(services, options)
@@ -119,7 +119,7 @@ def store(services: Services, session: Session, line: Line) -> None:
             pin = new_pin(services, link, ingest.blocks, options, sha256)
             publish_pins(services, ingest, [pin], effective_rights(session, options))
             if "keep" in options:
-                store_expiry.prune_versions(services, pin.name, options["keep"])
+                store_retention.prune_versions(services, pin.name, options["keep"])
             receipt["nodes"] = sorted(services.cluster.name_of(id) for id in ingest.nodes)
     session.reply(wire.dump_json(receipt))
 

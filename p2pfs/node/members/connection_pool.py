@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from p2pfs import errors, green
-from p2pfs.net.connection import Connection
+from p2pfs.net.client_connection import Connection
 
 T = TypeVar("T")
 

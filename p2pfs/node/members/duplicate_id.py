@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable
 
 from p2pfs import errors, green
 from p2pfs.core.swim.member import Member
-from p2pfs.node.members.cluster import Cluster
+from p2pfs.node.members.cluster_view import Cluster
 
 log = logging.getLogger(__name__)
 

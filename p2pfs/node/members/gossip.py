@@ -17,11 +17,11 @@ from p2pfs.core.protocol import wire
 from p2pfs.core.swim import revocation
 from p2pfs.core.swim.member import MAX_BROADCASTS, MAX_ROWS, Member, gossip_from_wire, gossip_to_wire
 from p2pfs.core.swim.membership import TICK_S, MemberChange
-from p2pfs.net.connection import Connection
-from p2pfs.node.members.cluster import Cluster
+from p2pfs.net.client_connection import Connection
+from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.members.duplicate_id import DuplicateIdCheck
 from p2pfs.node.members.membership_logging import MemberChangeLog
-from p2pfs.node.members.peer import CONNECT_S, HANDSHAKE_S, PeerClient
+from p2pfs.node.members.peer_client import CONNECT_S, HANDSHAKE_S, PeerClient
 from p2pfs.node.members.seeds import SeedDiscovery
 
 log = logging.getLogger(__name__)

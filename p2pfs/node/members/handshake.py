@@ -10,7 +10,7 @@ from typing import NamedTuple
 from p2pfs import errors
 from p2pfs.core.protocol import wire
 from p2pfs.core.swim.member import ID, MAX_TEXT
-from p2pfs.net.connection import Connection
+from p2pfs.net.client_connection import Connection
 
 MAX_TIME_MS = 2**53 - 1
 """The largest integer that every JSON parser represents exactly; later than any real clock."""

@@ -19,7 +19,7 @@ from p2pfs.config import Config, spellings
 from p2pfs.core.auth import rights, tokens
 from p2pfs.net import certificates, tls
 from p2pfs.net.certificates import Authority, Key, PublicKey
-from p2pfs.node.members.generated_secret import load_own_secret
+from p2pfs.node.members.fallback_secret import load_own_secret
 from p2pfs.secret_files import require_private
 from p2pfs.store.datadir import is_data_dir, write_atomically
 

@@ -7,10 +7,10 @@ from collections.abc import Callable
 
 from p2pfs import errors, green
 from p2pfs.core.swim.membership import Member
-from p2pfs.net.connection import Connection, connect
+from p2pfs.net.client_connection import Connection, connect
 from p2pfs.net.tls import PeerFilter
 from p2pfs.node.members.handshake import Caller, Hello, hello
-from p2pfs.node.members.peer import CONNECT_S, HANDSHAKE_S, PeerClient
+from p2pfs.node.members.peer_client import CONNECT_S, HANDSHAKE_S, PeerClient
 
 
 class Peers:

@@ -15,8 +15,8 @@ from collections.abc import Callable
 from p2pfs import errors, green
 from p2pfs.core.protocol import wire
 from p2pfs.core.swim.member import Member
-from p2pfs.net.connection import Connection
-from p2pfs.net.stream import Stream
+from p2pfs.net.client_connection import Connection
+from p2pfs.net.framed_socket import Stream
 
 log = logging.getLogger(__name__)
 

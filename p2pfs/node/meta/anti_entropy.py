@@ -18,11 +18,11 @@ from p2pfs.batcher import Batcher
 from p2pfs.core.meta import pins
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.protocol import wire
-from p2pfs.net.connection import Connection
-from p2pfs.node.members.cluster import Cluster
-from p2pfs.node.members.peer import PeerClient
+from p2pfs.net.client_connection import Connection
+from p2pfs.node.members.cluster_view import Cluster
+from p2pfs.node.members.peer_client import PeerClient
+from p2pfs.node.meta.catalog_watermarks import Watermarks, parse_watermarks
 from p2pfs.node.meta.replicated_catalog import BATCH, ReplicatedCatalog, rejection_error
-from p2pfs.node.meta.sync_watermarks import Watermarks, parse_watermarks
 from p2pfs.store.meta.catalog import Digests
 from p2pfs.store.meta.catalog_dump import write_snapshot
 

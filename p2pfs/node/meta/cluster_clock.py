@@ -13,8 +13,8 @@ from collections.abc import Callable
 from p2pfs import errors, green
 from p2pfs.core.health import Problem
 from p2pfs.core.meta.cluster_time import PRECISION_MS, Checkpoint, ClusterTime
-from p2pfs.node.members.cluster import Cluster
-from p2pfs.node.members.peer import PeerClient
+from p2pfs.node.members.cluster_view import Cluster
+from p2pfs.node.members.peer_client import PeerClient
 from p2pfs.store import age_clock
 
 log = logging.getLogger(__name__)

@@ -12,7 +12,7 @@ from typing import Any, TypeVar
 from p2pfs import errors, green
 from p2pfs.core.protocol import wire
 from p2pfs.core.raft.messages import applied_from_wire
-from p2pfs.node.members.peer import PeerClient
+from p2pfs.node.members.peer_client import PeerClient
 from p2pfs.node.meta.raft_node import RaftNode, now_s
 from p2pfs.node.meta.raft_transport import member_of
 from p2pfs.store.meta.ledger_reader import LedgerReader

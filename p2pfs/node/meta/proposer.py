@@ -18,8 +18,8 @@ from p2pfs.core.protocol import wire
 from p2pfs.core.raft.log import Position
 from p2pfs.core.raft.messages import AppendEntries, from_wire, to_wire
 from p2pfs.core.raft.state_machine import AppliedState, LogEntry, NotLeader
-from p2pfs.net.connection import Connection
-from p2pfs.node.members.peer import PeerClient
+from p2pfs.net.client_connection import Connection
+from p2pfs.node.members.peer_client import PeerClient
 from p2pfs.node.meta.raft_node import LedgerUpdate, RaftNode, now_s
 from p2pfs.node.meta.raft_transport import Abandoned, call_while, member_of
 from p2pfs.store.meta.raft_storage import encode_command

@@ -33,7 +33,7 @@ from p2pfs.core.raft.state_machine import (
     RaftTiming,
     SnapshotChunk,
 )
-from p2pfs.node.members.cluster import Cluster
+from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.meta.raft_transport import SEND_S, RaftTransport, member_of
 from p2pfs.store.meta import ledger_recovery
 from p2pfs.store.meta.ledger_reader import LedgerReader, WriteResult

@@ -9,7 +9,7 @@ from typing import TypeVar
 
 from p2pfs import errors, green
 from p2pfs.core.raft.messages import AppendEntries, Message, RequestVote, from_wire, to_wire
-from p2pfs.node.members.cluster import Cluster
+from p2pfs.node.members.cluster_view import Cluster
 
 log = logging.getLogger(__name__)
 

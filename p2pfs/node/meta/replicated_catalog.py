@@ -14,8 +14,8 @@ from p2pfs import errors, green, metrics
 from p2pfs.core.meta import hlc, pins
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.protocol import wire
-from p2pfs.node.members.cluster import Cluster
-from p2pfs.node.members.peer import PeerClient
+from p2pfs.node.members.cluster_view import Cluster
+from p2pfs.node.members.peer_client import PeerClient
 from p2pfs.node.meta.cluster_clock import ClusterClock
 from p2pfs.store.meta.catalog import Catalog
 

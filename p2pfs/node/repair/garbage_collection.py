@@ -13,8 +13,8 @@ from collections.abc import Callable
 from p2pfs import errors, metrics
 from p2pfs.core.ipld.multihash import Multihash
 from p2pfs.core.protocol import wire
-from p2pfs.node.members.cluster import Cluster
-from p2pfs.node.members.peer import PeerClient
+from p2pfs.node.members.cluster_view import Cluster
+from p2pfs.node.members.peer_client import PeerClient
 from p2pfs.node.meta.anti_entropy import AntiEntropy
 from p2pfs.node.repair.resync_queue import ZERO_AMOUNT, Amount, part_of
 from p2pfs.node.transfer.local_store import LocalStore

@@ -16,7 +16,7 @@ from p2pfs.node.repair.low_replica_pins import LowReplicaPins
 from p2pfs.node.repair.mark import PAGE, Marker
 from p2pfs.node.repair.mark_cache import MarkCache
 from p2pfs.node.transfer.buffers import BufferPool
-from p2pfs.node.transfer.fetch import Fetcher
+from p2pfs.node.transfer.fetch_block import Fetcher
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.store.blocks.live_table import LiveTable
 

@@ -17,7 +17,7 @@ from p2pfs.core.repair.block_decisions import LiveBlock
 from p2pfs.node.meta.gc_roots import GcRoots
 from p2pfs.node.repair.mark import Marker
 from p2pfs.node.transfer.buffers import BufferPool
-from p2pfs.node.transfer.fetch import Fetcher
+from p2pfs.node.transfer.fetch_block import Fetcher
 from p2pfs.node.transfer.local_store import LocalStore
 
 MAX_REPORTED_PINS = 1000

@@ -16,7 +16,7 @@ from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.multihash import Multihash, digest_of
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.repair.block_decisions import LiveBlock
-from p2pfs.node.transfer.fetch import Fetcher
+from p2pfs.node.transfer.fetch_block import Fetcher
 from p2pfs.node.transfer.local_store import LocalStore
 
 log = logging.getLogger(__name__)

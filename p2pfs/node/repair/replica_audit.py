@@ -1,9 +1,9 @@
 """Runs the audit, which repeatedly compares the blocks on this disk with the live set and corrects the differences.
 
 A *walk* builds the live set from all pins (`live_set.py`). A *comparison* checks it against the disk, part by part
-(`diff.py`). Missing blocks are then fetched (`resync.py`), surplus replicas dropped (`replica_count.py`) and, after a
-walk, garbage collected (`garbage_collection.py`). `core/repair/block_decisions.py` decides what to do with each block;
-this module decides when.
+(`live_set_diff.py`). Missing blocks are then fetched (`resync.py`), surplus replicas dropped (`replica_count.py`) and,
+after a walk, garbage collected (`garbage_collection.py`). `core/repair/block_decisions.py` decides what to do with each
+block; this module decides when.
 """
 
 from __future__ import annotations
@@ -21,18 +21,18 @@ from p2pfs.core.meta.pins import Pin
 from p2pfs.core.protocol import wire
 from p2pfs.core.repair.audit_schedule import DEBOUNCE_S, RECHECK_S, AuditSchedule, AuditWork
 from p2pfs.core.repair.block_decisions import LiveBlock
-from p2pfs.node.members.cluster import Cluster
+from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.meta.anti_entropy import AntiEntropy
 from p2pfs.node.meta.gc_roots import GcRoots
 from p2pfs.node.repair.audit_report import AuditReport, AuditRequest
-from p2pfs.node.repair.diff import DiskDiff
 from p2pfs.node.repair.garbage_collection import GarbageCollector, GcResult
 from p2pfs.node.repair.live_set import LiveSet, LiveSetUpdate
+from p2pfs.node.repair.live_set_diff import DiskDiff
 from p2pfs.node.repair.lost_pins import DamagedPin, LostPinFinder
 from p2pfs.node.repair.resync import Resync
 from p2pfs.node.repair.resync_queue import PARTS, Amount
 from p2pfs.node.transfer.buffers import BufferPool
-from p2pfs.node.transfer.fetch import Fetcher
+from p2pfs.node.transfer.fetch_block import Fetcher
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.node.transfer.replicate import Replicator
 from p2pfs.store.layout import TEMP

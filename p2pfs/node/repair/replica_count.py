@@ -12,12 +12,12 @@ from p2pfs.core.dashboard_stats import UNKNOWN, shard_state
 from p2pfs.core.health import Figures, total
 from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.core.repair.block_decisions import LiveBlock, ShardView, count_group, may_drop, owners, target_replicas
-from p2pfs.node.members.cluster import Cluster
+from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.repair.resync_queue import part_of
 from p2pfs.node.transfer.have_queries import query_have
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.store.blocks.base import BlockStat
-from p2pfs.store.blocks.diff import BlockGroup
+from p2pfs.store.blocks.live_set_diff import BlockGroup
 
 PlacementLookup = Callable[[int], ShardView]
 

@@ -13,7 +13,7 @@ from p2pfs.core.repair.block_decisions import LiveBlock
 from p2pfs.core.repair.rate_limit import RateLimit
 from p2pfs.node.repair.resync_queue import MAX_TRACKED_BLOCKS, ResyncQueue
 from p2pfs.node.transfer.buffers import BufferPool
-from p2pfs.node.transfer.fetch import Fetcher
+from p2pfs.node.transfer.fetch_block import Fetcher
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.node.transfer.replicate import Replicator
 from p2pfs.store.blocks.io_jobs import IngestedLeaf

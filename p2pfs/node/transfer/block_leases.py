@@ -14,8 +14,8 @@ from pathlib import Path
 from p2pfs import errors, green
 from p2pfs.core.ipld.cid import CID, DAG_PB, RAW
 from p2pfs.core.ipld.multihash import DIGEST_SIZES, Multihash, shard_of
-from p2pfs.node.members.cluster import Cluster
-from p2pfs.node.members.peer import HAVE_BATCH
+from p2pfs.node.members.cluster_view import Cluster
+from p2pfs.node.members.peer_client import HAVE_BATCH
 from p2pfs.node.transfer.have_queries import query_have
 from p2pfs.node.transfer.local_store import LocalStore
 

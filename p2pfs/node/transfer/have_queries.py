@@ -9,8 +9,8 @@ from typing import NamedTuple
 from p2pfs import errors, green
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.multihash import Multihash
-from p2pfs.node.members.cluster import Cluster
-from p2pfs.node.members.peer import HAVE_BATCH
+from p2pfs.node.members.cluster_view import Cluster
+from p2pfs.node.members.peer_client import HAVE_BATCH
 
 TIMEOUT_S = 60.0
 """The overall deadline for all requests."""

@@ -10,9 +10,9 @@ from p2pfs import errors, green, metrics
 from p2pfs.core.ipld import multihash
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.protocol.wire import MAX_BLOCK
-from p2pfs.net.stream import TimeLimits
-from p2pfs.node.members.cluster import Cluster
-from p2pfs.node.members.peer import PeerClient
+from p2pfs.net.framed_socket import TimeLimits
+from p2pfs.node.members.cluster_view import Cluster
+from p2pfs.node.members.peer_client import PeerClient
 from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.node.transfer.local_store import LocalStore
 

@@ -1,6 +1,6 @@
 """The write path of STORE and IMPORT: turns incoming data into blocks, replicates them, and produces a root.
 
-Large files arrive leaf by leaf (`chunking.py`, `leaves.py`). Small files, directories and symlinks arrive whole.
+Large files arrive leaf by leaf (`chunking.py`, `leaf_ingest.py`). Small files, directories and symlinks arrive whole.
 """
 
 from __future__ import annotations

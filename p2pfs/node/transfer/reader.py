@@ -18,11 +18,11 @@ from p2pfs.core.ipld import car, dag
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.multihash import hash_zeros
 from p2pfs.node.transfer.buffers import BufferPool, Buffers
-from p2pfs.node.transfer.fetch import Fetcher
+from p2pfs.node.transfer.download_flusher import WriteBehind
+from p2pfs.node.transfer.fetch_block import Fetcher
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.node.transfer.progress import Work
 from p2pfs.node.transfer.read_ahead import Prefetch, ReadAhead
-from p2pfs.node.transfer.write_behind import WriteBehind
 from p2pfs.store.blocks.io_jobs import export_block, file_has_leaf, write_range
 from p2pfs.store.blocks.reflink import can_reflink
 

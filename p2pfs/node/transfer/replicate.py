@@ -18,8 +18,8 @@ from p2pfs.core.ipld import multihash
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.multihash import Multihash
 from p2pfs.core.protocol import block_batch
-from p2pfs.node.members.cluster import Cluster
-from p2pfs.node.members.peer import PeerClient
+from p2pfs.node.members.cluster_view import Cluster
+from p2pfs.node.members.peer_client import PeerClient
 from p2pfs.node.transfer.block_leases import LeaseRenewal
 from p2pfs.node.transfer.buffers import SMALL
 from p2pfs.node.transfer.have_queries import query_have

@@ -14,10 +14,10 @@ from p2pfs import errors, green, metrics
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.multihash import digest_of, matches
 from p2pfs.core.protocol import block_batch, wire
-from p2pfs.node.members.cluster import Cluster
-from p2pfs.node.members.peer import PeerClient
+from p2pfs.node.members.cluster_view import Cluster
+from p2pfs.node.members.peer_client import PeerClient
 from p2pfs.node.transfer.buffers import BufferPool
-from p2pfs.node.transfer.fetch import Fetcher
+from p2pfs.node.transfer.fetch_block import Fetcher
 from p2pfs.node.transfer.local_store import LocalStore
 
 log = logging.getLogger(__name__)

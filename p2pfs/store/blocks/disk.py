@@ -30,7 +30,7 @@ from p2pfs.store.blocks.mount_check import MountCheck
 from p2pfs.store.blocks.quarantine import Quarantine
 from p2pfs.store.blocks.recount import Recount
 from p2pfs.store.blocks.reflink import Clone, Reflinks, can_reflink, reflink_range
-from p2pfs.store.blocks.space import Space
+from p2pfs.store.blocks.space_accounting import Space
 from p2pfs.store.blocks.wal import MIN_BLOCKS, WriteAheadLog
 from p2pfs.store.datadir import LIMIT_ADVICE, disk_error, sync_file
 

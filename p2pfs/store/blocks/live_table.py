@@ -6,7 +6,7 @@ one file per bucket, such as `bucket-3f`. On a full disk they stay in memory bey
 about to free space. Blocks with a 64-byte digest have longer records and 256 buffers and files of their own, such as
 `bucket-13f`.
 
-An inventory is valid only while the process runs: nothing is synced, and the files of an earlier one are removed.
+A table is valid only while the process runs: nothing is synced, and the files of an earlier one are removed.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ _MAX_SEARCHED = 32
 
 
 class Excerpt(NamedTuple):
-    """The records that were added to an inventory between two positions."""
+    """The records that were added to a table between two positions."""
 
     begin: Sequence[int]
     end: Sequence[int]
@@ -90,7 +90,7 @@ class LiveTable:
         return Excerpt(begin, end, self._digest(begin, end))
 
     def copy(self, source: LiveTable, excerpt: Excerpt) -> Excerpt | None:
-        """Append an excerpt of another inventory and return its location here, or None if the source is damaged."""
+        """Append a range of another table's records. Return their range here, or None if the source is damaged."""
         begin = self.position()
         try:
             if source._digest(excerpt.begin, excerpt.end) != excerpt.digest:
@@ -129,7 +129,7 @@ class LiveTable:
         buffered = self._buffers[index]
         if not buffered:
             return
-        truncate = 0 if self._written[index] else os.O_TRUNC  # an earlier inventory may have left the file
+        truncate = 0 if self._written[index] else os.O_TRUNC  # an earlier table may have left the file
         fd = os.open(self._path(index), os.O_WRONLY | os.O_CREAT | os.O_APPEND | truncate, 0o600)
         try:
             with memoryview(buffered) as view:

@@ -12,7 +12,7 @@ from p2pfs.core.ipld.multihash import Multihash
 from p2pfs.store import layout
 from p2pfs.store.blocks.block_locks import BlockLocks
 from p2pfs.store.blocks.blockfile import NOT_FOUND_ERRORS
-from p2pfs.store.blocks.space import Space
+from p2pfs.store.blocks.space_accounting import Space
 from p2pfs.store.datadir import disk_error, make_folder
 
 

@@ -8,7 +8,7 @@ from collections.abc import Callable, Container, Iterable
 from p2pfs import errors
 from p2pfs.core.placement import SHARDS
 from p2pfs.store.blocks.block_locks import BlockLocks
-from p2pfs.store.blocks.space import Space
+from p2pfs.store.blocks.space_accounting import Space
 
 
 class Recount:

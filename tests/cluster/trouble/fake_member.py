@@ -20,9 +20,9 @@ from p2pfs.core.protocol import block_batch, wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.core.swim.member import Member, gossip_from_wire, gossip_to_wire
 from p2pfs.net import tls
-from p2pfs.net.connection import connect
+from p2pfs.net.client_connection import connect
+from p2pfs.net.framed_socket import Stream
 from p2pfs.net.server import Session
-from p2pfs.net.stream import Stream
 from tests import sockets
 
 Behaviour = Callable[["FakeMember", Session, Line], None]

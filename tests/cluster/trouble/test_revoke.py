@@ -17,7 +17,7 @@ from p2pfs.core.ipld.cid import CID
 from p2pfs.core.protocol import wire
 from p2pfs.core.swim.member import Member, gossip_to_wire
 from p2pfs.net import tls
-from p2pfs.net.connection import Connection, connect
+from p2pfs.net.client_connection import Connection, connect
 
 BLOCK = CID.parse("bafkreiepinbumzepnoln7co5vea4kf3lcctnqolb3u6bvsellgznymt2uq")
 

@@ -16,9 +16,9 @@ import pytest
 
 from devtools.harness.cluster import Cluster, Node, wait_until
 from p2pfs import Client, errors
-from p2pfs.client.rpc import pool
+from p2pfs.client.rpc import connection_pool
 from p2pfs.net import tls
-from p2pfs.net.connection import Connection, connect
+from p2pfs.net.client_connection import Connection, connect
 from tests.sockets import issue_tls_files
 
 OLD, NEW = "1" * 64, "2" * 64
@@ -163,7 +163,7 @@ def connect_with(node: Node, folder: Path, secret: str, *, role: str) -> Connect
 def test_rotation_drops_no_request_and_retires_the_old_secret(
     nodes: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(pool, "MAX_TLS_AGE_S", 0.5)
+    monkeypatch.setattr(connection_pool, "MAX_TLS_AGE_S", 0.5)
     load = RotationLoad(nodes, tmp_path)
     try:
         load.wait_for_progress()
@@ -177,7 +177,7 @@ def test_rotation_drops_no_request_and_retires_the_old_secret(
         load.copy_client()  # has a certificate from the new secret
         copied = time.monotonic()
         # Clients pick up the new certificate on their own, within MAX_TLS_AGE_S.
-        wait_until(lambda: time.monotonic() > copied + 2 * pool.MAX_TLS_AGE_S, 60, "connections are renewed")
+        wait_until(lambda: time.monotonic() > copied + 2 * connection_pool.MAX_TLS_AGE_S, 60, "connections are renewed")
         load.wait_for_progress()
         for intruder in intruders:
             intruder.request("STATUS")  # the old secret is accepted until the last step

@@ -19,7 +19,7 @@ import pytest
 from devtools.harness.cluster import NODE, Cluster, Node, run, wait_until
 from p2pfs import Client, errors
 from p2pfs.net import tls
-from p2pfs.net.connection import split_address
+from p2pfs.net.client_connection import split_address
 from tests.sockets import issue_tls_files
 
 OURS, NEXT, THEIRS = (secrets.token_hex(32) for _ in range(3))

@@ -14,7 +14,7 @@ from hypothesis import settings
 
 from p2pfs.core.auth import rights
 from p2pfs.core.meta.pins import Pin
-from p2pfs.node.handlers import admin
+from p2pfs.node.handlers import operator_requests
 from p2pfs.node.handlers.replicate_and_pin import publish_pins
 from p2pfs.node.meta import replicated_catalog as meta_catalog
 from tests.green.handlers.history import DAY_S, NAMES, ROOTS, History
@@ -230,14 +230,14 @@ def test_drain_waits_until_pins_are_replicated(history: History) -> None:
     services.audit = SimpleNamespace(is_drained=True)
     services.cluster.cap_replicas = lambda copies: min(copies, 2)
     services.config.cluster.write_quorum = 2
-    assert not admin.is_drained(services)
+    assert not operator_requests.is_drained(services)
     history.nodes["n1"].catalog.max_records = 1
-    assert not admin.is_drained(services)
+    assert not operator_requests.is_drained(services)
     history.nodes["n2"].catalog.max_records = 1
     history.blocked = {("n0", "n2")}
-    assert not admin.is_drained(services)
+    assert not operator_requests.is_drained(services)
     history.blocked = set()
-    assert admin.is_drained(services)
+    assert operator_requests.is_drained(services)
     assert [len(history.live(id)) for id in history.ids] == [1] * 3
 
 

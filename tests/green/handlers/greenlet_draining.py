@@ -9,7 +9,7 @@ from unittest.mock import Mock
 
 from p2pfs import green
 from p2pfs.core.raft.status import RaftStatus
-from p2pfs.node.handlers import admin
+from p2pfs.node.handlers import operator_requests
 from p2pfs.node.repair.resync_queue import ZERO_AMOUNT, Amount
 
 
@@ -25,7 +25,7 @@ def drain_response(services: Mock) -> dict:
     """Return the response to `drain --wait`."""
     session = Mock(body=lambda: b'{"wait": true}')
     with green.deadline(20, "the drain"):
-        admin.drain(services, session, Mock())
+        operator_requests.drain(services, session, Mock())
     return json.loads(session.reply.call_args.args[0])
 
 
@@ -53,13 +53,13 @@ def test_the_wait_ends_when_somebody_else_cancels_the_drain() -> None:
 def test_await_drained_retries_after_concurrent_store() -> None:
     services = draining()
     services.anti_entropy.is_known_elsewhere.side_effect = [False, True]
-    assert admin.await_drained(services, 60)
+    assert operator_requests.await_drained(services, 60)
     services.audit.is_drained = False
-    assert not admin.await_drained(services, 0.01)
+    assert not operator_requests.await_drained(services, 0.01)
 
 
 def test_a_voter_is_not_drained() -> None:
     services = draining()
     services.ledger.status.return_value = RaftStatus(voters=("other", services.cluster.id))
-    response = admin._drain_status(services)
+    response = operator_requests._drain_status(services)
     assert not response["is_drained"] and "voters" in response["waits_for"]

@@ -9,11 +9,11 @@ import pytest
 
 from p2pfs import errors, green
 from p2pfs.core.swim.member import Member
-from p2pfs.net.connection import Connection
-from p2pfs.net.stream import Stream
+from p2pfs.net.client_connection import Connection
+from p2pfs.net.framed_socket import Stream
 from p2pfs.node.members.connection_pool import ConnectionPool
 from p2pfs.node.members.handshake import Caller
-from p2pfs.node.members.peer import PeerClient
+from p2pfs.node.members.peer_client import PeerClient
 
 
 class FakeConnection:

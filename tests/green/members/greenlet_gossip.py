@@ -20,7 +20,7 @@ from p2pfs.core.swim.membership import Membership, SwimTiming
 from p2pfs.node.handlers import peer_requests
 from p2pfs.node.members import duplicate_id
 from p2pfs.node.members import seeds as members_seeds
-from p2pfs.node.members.cluster import Cluster
+from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.members.gossip import MERGE_BATCH, Gossip
 from p2pfs.node.members.handshake import Caller
 from p2pfs.node.members.peer_registry import Peers

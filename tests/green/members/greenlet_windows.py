@@ -8,7 +8,7 @@ from typing import cast
 import pytest
 
 from p2pfs import errors, green
-from p2pfs.net.connection import Connection
+from p2pfs.net.client_connection import Connection
 from p2pfs.node.members import connection_pool
 from p2pfs.node.members.connection_pool import MAX_IDLE_S, ConnectionPool
 

@@ -29,7 +29,7 @@ from p2pfs.node.handlers.replicate_and_pin import publish_pins
 from p2pfs.node.meta import anti_entropy
 from p2pfs.node.meta.anti_entropy import AntiEntropy, format_digests, parse_digests
 from p2pfs.node.meta.replicated_catalog import ATTEMPTS, BATCH, ReplicatedCatalog, parse_outranked_by
-from p2pfs.node.meta.resolve import Resolver
+from p2pfs.node.meta.resolve_ref import Resolver
 from p2pfs.store.meta.catalog import Catalog, Digests
 from tests.green.world import fake_clock
 

@@ -10,7 +10,7 @@ import pytest
 
 from p2pfs.core.ipld.multihash import SHA2_256, Multihash, multihash
 from p2pfs.core.swim.membership import Member, Membership, SwimTiming
-from p2pfs.node.members.cluster import Cluster
+from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.members.handshake import Caller
 from p2pfs.node.members.peer_registry import Peers
 from p2pfs.node.repair import garbage_collection

@@ -12,7 +12,7 @@ from p2pfs import errors, green
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
 from p2pfs.core.protocol.wire import MAX_BLOCK
-from p2pfs.net.stream import TimeLimits
+from p2pfs.net.framed_socket import TimeLimits
 from p2pfs.node.transfer import hedged_read
 from p2pfs.node.transfer.buffers import BufferPool
 from tests.green.world import ScriptedCluster, ScriptedPeer, block_owned_by_others

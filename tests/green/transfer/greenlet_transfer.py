@@ -22,7 +22,7 @@ from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.import_profile import Profile
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
 from p2pfs.node.handlers.store import new_ingest
-from p2pfs.node.transfer import read_ahead, write_behind
+from p2pfs.node.transfer import download_flusher, read_ahead
 from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.node.transfer.chunking import add_descriptor, add_stream
 from p2pfs.node.transfer.ingest import Ingest
@@ -248,8 +248,8 @@ def fetched(world: ScriptedCluster, data: bytes, path: Path) -> bytes:
 def test_download_is_flushed_and_large_one_evicted(
     world: ScriptedCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, mib: int, steps: list[object]
 ) -> None:
-    monkeypatch.setattr(write_behind, "FLUSH_BYTES", 4 * MIB)
-    monkeypatch.setattr(write_behind, "CACHED_BYTES", 4 * MIB)
+    monkeypatch.setattr(download_flusher, "FLUSH_BYTES", 4 * MIB)
+    monkeypatch.setattr(download_flusher, "CACHED_BYTES", 4 * MIB)
     taken: list[object] = []
     monkeypatch.setattr(os, "fdatasync", lambda fd: taken.append("sync"))
     monkeypatch.setattr(os, "posix_fadvise", lambda fd, start, length, advice: taken.append(advice))
@@ -260,7 +260,7 @@ def test_download_is_flushed_and_large_one_evicted(
 
 def test_a_flush_holds_no_buffer(world: ScriptedCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     held: list[int] = []
-    monkeypatch.setattr(write_behind, "FLUSH_BYTES", 2 * MIB)
+    monkeypatch.setattr(download_flusher, "FLUSH_BYTES", 2 * MIB)
     monkeypatch.setattr(os, "fdatasync", lambda fd: held.append(world.buffers.in_use))
     fetched(world, random.randbytes(2 * MIB), tmp_path / "back")
     assert held == [0]
@@ -272,7 +272,7 @@ def test_a_flush_that_fails_ends_the_fetch(
     def fail(fd: int) -> None:
         raise OSError(errno.EIO, "Input/output error")
 
-    monkeypatch.setattr(write_behind, "FLUSH_BYTES", 2 * MIB)
+    monkeypatch.setattr(download_flusher, "FLUSH_BYTES", 2 * MIB)
     monkeypatch.setattr(os, "fdatasync", fail)
     with pytest.raises(errors.NoSpace, match="cannot write the output file: Input/output error"):
         fetched(world, random.randbytes(2 * MIB), tmp_path / "back")

@@ -18,7 +18,7 @@ import pytest
 
 from p2pfs import Client, config, errors
 from p2pfs.client import part_files
-from p2pfs.client.rpc import pool
+from p2pfs.client.rpc import connection_pool
 from p2pfs.core.protocol import wire
 from tests.unit.client.fake_node import ClientClosed, FakeConnection, FakeNode, Symlink, random_bytes, read_tree
 
@@ -203,7 +203,7 @@ def test_remote_client_reloads_certificate(
     client.status()
     client.status()
     assert node.connections == 1
-    monkeypatch.setattr(pool, "MAX_TLS_AGE_S", 0.0)
+    monkeypatch.setattr(connection_pool, "MAX_TLS_AGE_S", 0.0)
     client.status()
     assert node.connections == 2
     # The TLS directory is read again for each connection.
@@ -215,7 +215,7 @@ def test_remote_client_reloads_certificate(
 def test_local_connections_do_not_expire(
     node: FakeNode, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(pool, "MAX_TLS_AGE_S", 0.0)
+    monkeypatch.setattr(connection_pool, "MAX_TLS_AGE_S", 0.0)
     client.status()
     client.status()
     assert node.connections == 1
@@ -231,20 +231,24 @@ def test_remote_error_in_mid_stream_is_raised(remote: tuple[FakeNode, Client]) -
 def test_the_default_address(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("P2PFS_NODE", raising=False)
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))
-    monkeypatch.setattr(pool, "SYSTEM_SOCKET", str(tmp_path / "run/system.sock"))
+    monkeypatch.setattr(connection_pool, "SYSTEM_SOCKET", str(tmp_path / "run/system.sock"))
     own = str(tmp_path / "p2pfs" / "control.sock")
-    assert pool.default_address() == own
+    assert connection_pool.default_address() == own
     (tmp_path / "run").mkdir()
-    assert pool.default_address() == str(tmp_path / "run/system.sock"), "whether or not this user may look for it"
+    assert connection_pool.default_address() == str(tmp_path / "run/system.sock"), (
+        "whether or not this user may look for it"
+    )
     (tmp_path / "p2pfs").mkdir()
     Path(own).touch()
-    assert pool.default_address() == own
+    assert connection_pool.default_address() == own
     monkeypatch.setenv("HOME", str(tmp_path / "home"))
-    monkeypatch.setattr(pool, "SYSTEM_SOCKET", str(tmp_path / "none/system.sock"))
+    monkeypatch.setattr(connection_pool, "SYSTEM_SOCKET", str(tmp_path / "none/system.sock"))
     monkeypatch.setenv("XDG_DATA_HOME", "relative")
-    assert pool.default_address() == f"{config.default_data_dir(os.environ)}/control.sock", "where the node makes it"
+    assert connection_pool.default_address() == f"{config.default_data_dir(os.environ)}/control.sock", (
+        "where the node makes it"
+    )
     monkeypatch.setenv("P2PFS_NODE", "nas:4640")
-    assert pool.default_address() == "nas:4640"
+    assert connection_pool.default_address() == "nas:4640"
 
 
 @pytest.mark.parametrize(
@@ -252,7 +256,7 @@ def test_the_default_address(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
     [("nas:4640", False), ("[::1]:4640", False), ("/run/x.sock", True), ("./a:1", True), ("s", True)],
 )
 def test_is_socket_path(address: str, is_path: bool) -> None:
-    assert pool.is_socket_path(address) is is_path
+    assert connection_pool.is_socket_path(address) is is_path
 
 
 def test_importing_the_client_loads_little() -> None:

@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 
 from p2pfs import Client, errors
 from p2pfs.client.download import decrypt, encrypted_dir
-from p2pfs.client.secrets import Settings, read_key_file, read_settings
+from p2pfs.client.encryption_secrets import Settings, read_key_file, read_settings
 from p2pfs.client.thread_map import map_ordered
 from p2pfs.client.upload import encrypt as upload_encrypt
 from p2pfs.client.upload.encrypt_file import FileEncryptor

@@ -18,7 +18,7 @@ from hypothesis import strategies as st
 
 from p2pfs import CID, Client, errors
 from p2pfs.client import part_files
-from p2pfs.client.download import file_writer
+from p2pfs.client.download import get_file
 from p2pfs.core.protocol import wire
 from tests.unit.client.fake_node import FakeConnection, FakeNode, Symlink, fake_cid, random_bytes, read_tree
 
@@ -447,7 +447,7 @@ def test_sha256_mismatch_is_detected(
         with pytest.raises(errors.Corrupt, match="catalog maps"):
             client.get(wrong, "wrong")
         if isinstance(evil, bytes):
-            with pytest.raises(errors.Corrupt, match="a file that has another one"):
+            with pytest.raises(errors.Corrupt, match="whose actual SHA-256"):
                 list(client.read(wrong))
     assert os.listdir() == ["right"]
 
@@ -481,7 +481,7 @@ def test_interrupted_remote_get_leaves_nothing(remote: tuple[FakeNode, Client], 
 def test_wrong_cid_in_response_is_rejected(node: FakeNode, client: Client, here: Path) -> None:
     cid, other = node.put(random_bytes(1000)), node.put(random_bytes(2000))
     node.pinned[cid] = other
-    for into, what in ((file_writer.fetch_into, "f"), (file_writer.read_into, None)):
+    for into, what in ((get_file.fetch_into, "f"), (get_file.read_into, None)):
         with open("f", "w+b") as file, pytest.raises(errors.ProtocolError, match=f"the node sent {other} for {cid}"):
             into(client._calls, file.fileno(), CID.parse(cid), what, client._deadline(), None)
 

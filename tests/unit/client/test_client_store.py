@@ -18,7 +18,7 @@ import pytest
 
 from p2pfs import Client, errors
 from p2pfs.client import answers
-from p2pfs.client.rpc import pool, request_stream
+from p2pfs.client.rpc import connection_pool, request_stream
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.client.upload import send
 from p2pfs.core.protocol import wire
@@ -248,7 +248,7 @@ def test_node_error_is_raised_while_pipe_is_idle(node: FakeNode, client: Client)
 def test_node_progress_extends_send_timeout(
     node: FakeNode, client: Client, here: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(pool, "PROGRESS_TIMEOUT_S", 0.2)
+    monkeypatch.setattr(connection_pool, "PROGRESS_TIMEOUT_S", 0.2)
     Path("tree").mkdir()
     Path("tree/a").write_bytes(random_bytes(MIB))
     for number in range(16):  # more than the socket buffer holds

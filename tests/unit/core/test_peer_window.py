@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 
 from p2pfs.core.peer_window import MAX_WINDOW, MIN_WINDOW, RTT_SAMPLES, PeerWindow
 from p2pfs.net.connection_limits import CONNECTIONS_PER_MEMBER
-from p2pfs.node.members.peer import POOL_SIZES
+from p2pfs.node.members.peer_client import POOL_SIZES
 
 round_trips = st.floats(0, 60)
 

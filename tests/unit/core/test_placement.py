@@ -164,7 +164,7 @@ def test_invalid_weight_is_rejected(weight: float) -> None:
 
 
 def test_two_candidates_with_one_id_are_refused() -> None:
-    with pytest.raises(ValueError, match="one id"):
+    with pytest.raises(ValueError, match="the same id"):
         Placement([Candidate("a", 1.0, ""), Candidate("a", 2.0, "")])
 
 

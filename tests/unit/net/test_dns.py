@@ -13,7 +13,7 @@ import pytest
 
 from p2pfs import errors
 from p2pfs.net import dns
-from p2pfs.net.connection import _connect_tcp
+from p2pfs.net.client_connection import _connect_tcp
 from tests.sockets import Task
 
 WAIT_S = 60.0

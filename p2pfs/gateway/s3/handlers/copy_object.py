@@ -8,11 +8,10 @@ from typing import Any, NamedTuple
 from urllib.parse import unquote
 
 from p2pfs.core.auth.rights import Right
-from p2pfs.gateway.common.request_body import Upload
+from p2pfs.gateway.common.upload_body import Upload
 from p2pfs.gateway.s3 import acls, authorization, checksums, sse_c
 from p2pfs.gateway.s3.addressing import check_key as check_key_length
 from p2pfs.gateway.s3.checksums import ALGORITHMS, COMPOSITE, encode
-from p2pfs.gateway.s3.conditions import check_read, write_check
 from p2pfs.gateway.s3.error_codes import S3Error
 from p2pfs.gateway.s3.handlers.objects import (
     iso_time,
@@ -23,6 +22,7 @@ from p2pfs.gateway.s3.handlers.objects import (
     version_header,
     xml_response,
 )
+from p2pfs.gateway.s3.preconditions import check_read, write_check
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response
 from p2pfs.gateway.s3.rows import Object

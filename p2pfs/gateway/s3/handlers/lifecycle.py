@@ -1,4 +1,5 @@
-"""Handles a bucket's lifecycle rules, which expire objects, versions and uploads. `node/meta/lifecycle.py` runs them.
+"""Handles a bucket's lifecycle rules, which expire objects, versions and uploads. `node/meta/lifecycle_worker.py` runs
+them.
 """
 
 from __future__ import annotations

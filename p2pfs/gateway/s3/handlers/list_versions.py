@@ -8,9 +8,9 @@ from typing import Any
 
 from p2pfs.gateway.s3 import rows
 from p2pfs.gateway.s3.acls import OWNER
-from p2pfs.gateway.s3.backend import Backend
 from p2pfs.gateway.s3.handlers.list_objects import PAGE, Fields, checksum_fields, common_fields, common_prefixes
 from p2pfs.gateway.s3.handlers.objects import iso_time, xml_response
+from p2pfs.gateway.s3.metadata_backend import Backend
 from p2pfs.gateway.s3.paging import ListRequest, is_rolled_up, list_page, parse_list_versions
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response

@@ -27,7 +27,6 @@ from p2pfs.gateway.s3.checksums import (
     multipart_etag,
     stored_algorithm,
 )
-from p2pfs.gateway.s3.conditions import write_check
 from p2pfs.gateway.s3.error_codes import S3Error
 from p2pfs.gateway.s3.handlers import part_checksums
 from p2pfs.gateway.s3.handlers.copy_object import SOURCE, copy_range, get_checksums, resolve_source, source_headers
@@ -40,6 +39,7 @@ from p2pfs.gateway.s3.handlers.objects import (
     version_header,
     xml_response,
 )
+from p2pfs.gateway.s3.preconditions import write_check
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response
 from p2pfs.gateway.s3.rows import Object, to_objects

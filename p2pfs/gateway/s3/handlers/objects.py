@@ -12,14 +12,14 @@ from p2pfs.core.ipld.cid import CID
 from p2pfs.core.meta.ledger import RowKey
 from p2pfs.core.protocol.wire import MAX_SMALL
 from p2pfs.gateway.common.node_client import ChunkSource
-from p2pfs.gateway.common.request_body import Upload
+from p2pfs.gateway.common.upload_body import Upload
 from p2pfs.gateway.http.streaming import RangeBody, Read
 from p2pfs.gateway.s3 import acls, authorization, object_lock_xml, rows, sse_c
 from p2pfs.gateway.s3.checksums import ALGORITHMS, encode
-from p2pfs.gateway.s3.conditions import check_read, write_check
 from p2pfs.gateway.s3.error_codes import S3Error
 from p2pfs.gateway.s3.header_text import META, check_value, encode_metadata, is_name
 from p2pfs.gateway.s3.payload import Payload, stored_encoding
+from p2pfs.gateway.s3.preconditions import check_read, write_check
 from p2pfs.gateway.s3.ranges import select_range
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response

@@ -252,9 +252,9 @@ def test_a_wide_and_deep_dag_is_refused_before_it_fills_the_memory(monkeypatch: 
         wide = [(raw(b"%d.%d" % (level, index)).cid, 1) for index in range(100)]
         block = file_node([(block.cid, 1 + 100 * level), *wide])
         store.put(block)
-    with pytest.raises(errors.Malformed, match="wide and deep"):
+    with pytest.raises(errors.Malformed, match="too large to traverse"):
         list(dag.walk(store.load, block.cid))
-    with pytest.raises(errors.Malformed, match="wide and deep"):
+    with pytest.raises(errors.Malformed, match="too large to traverse"):
         list(dag.spans(store.load, block.cid, 0, 2000))
 
 

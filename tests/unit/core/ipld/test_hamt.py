@@ -97,7 +97,7 @@ def test_repeated_shard_is_rejected() -> None:
         below = blocks[-1].cid
         blocks.append(shard([(below, b"00", 1), (below, b"01", 1)]))
     store = BlockDict(blocks)
-    with pytest.raises(errors.Malformed, match="twice"):
+    with pytest.raises(errors.Malformed, match="repeated"):
         list(dag.entries(store.load, blocks[-1].cid))
 
 

@@ -18,9 +18,9 @@ from p2pfs.core.meta import buckets
 from p2pfs.core.meta.buckets import BUCKET, OBJECT, VERSION
 from p2pfs.core.meta.ledger import ABSENT, Row, RowKey, Txn
 from p2pfs.gateway.common.node_client import NodeClient
-from p2pfs.gateway.s3.backend import Backend
-from p2pfs.gateway.s3.conditions import DeleteConditions
 from p2pfs.gateway.s3.error_codes import S3Error
+from p2pfs.gateway.s3.metadata_backend import Backend
+from p2pfs.gateway.s3.preconditions import DeleteConditions
 from p2pfs.gateway.s3.rows import Object
 
 NAME = "b-1"

@@ -239,7 +239,7 @@ def test_voter_change_waits_for_catch_up_and_previous_change() -> None:
     ack(raft, B, 2)
     ack(raft, C, 2)
     assert raft.voters == (A, B, D)
-    with pytest.raises(ValueError, match="one at a time"):
+    with pytest.raises(ValueError, match="only one voter"):
         raft.change_voters(10.3, [A])
 
 

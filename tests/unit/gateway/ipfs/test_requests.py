@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from p2pfs import errors
 from p2pfs.core.ipld.balanced import Block
 from p2pfs.core.ipld.cid import CID
-from p2pfs.gateway.ipfs import dag_scope, file_names, formats, listing, ranges
+from p2pfs.gateway.ipfs import dag_scope, file_names, format_negotiation, listing, ranges
 from p2pfs.gateway.ipfs.content_path import ContentPath
 from p2pfs.gateway.ipfs.ranges import ByteRange, EntityBytes
 from tests.unit.core.dags import BlockDict, file_node, node, raw
@@ -99,7 +99,7 @@ def test_huge_directory_is_listed_unsorted(monkeypatch: pytest.MonkeyPatch) -> N
 def test_format_negotiation(
     query: dict[str, str], accept: str, format: str | None, parameters: dict[str, str]
 ) -> None:
-    choice = formats.negotiate(query, accept)
+    choice = format_negotiation.negotiate(query, accept)
     assert (choice.format, choice.parameters) == (format, parameters)
 
 

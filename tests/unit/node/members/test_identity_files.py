@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from p2pfs import errors
-from p2pfs.node.members.generated_secret import COPY_FILE, SECRET_FILE, load_own_secret
+from p2pfs.node.members.fallback_secret import COPY_FILE, SECRET_FILE, load_own_secret
 from p2pfs.node.members.identity import KEY_FILE, Identity
 
 

@@ -12,7 +12,7 @@ from p2pfs.core.auth.rights import Right
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net import connection_limits
-from p2pfs.net.stream import Stream
+from p2pfs.net.framed_socket import Stream
 from p2pfs.net.tls import PeerIdentity
 
 

@@ -14,13 +14,13 @@ from p2pfs.core.health import Figures, total
 from p2pfs.core.ipld.multihash import Multihash
 from p2pfs.core.placement import SHARDS
 from p2pfs.core.repair.block_decisions import LiveBlock, ShardView, is_counter
-from p2pfs.node.members.cluster import Cluster
+from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.repair.audit_report import AuditReport
 from p2pfs.node.repair.garbage_collection import GcResult
 from p2pfs.node.repair.replica_count import count_replicas, drop_surplus, sole_replicas
 from p2pfs.node.repair.resync_queue import PARTS, ZERO_AMOUNT, Amount, ResyncQueue, part_of
 from p2pfs.node.transfer.local_store import LocalStore
-from p2pfs.store.blocks.diff import Comparison, compare, compare_blocks
+from p2pfs.store.blocks.live_set_diff import Comparison, compare, compare_blocks
 from p2pfs.store.blocks.live_table import LiveTable
 
 BATCH_SIZE = 1024

@@ -18,7 +18,7 @@ from p2pfs.core.ipld.cid import CID
 from p2pfs.core.peer_window import PeerWindow
 from p2pfs.core.protocol import block_batch
 from p2pfs.core.swim.membership import Member
-from p2pfs.net.connection import Connection
+from p2pfs.net.client_connection import Connection
 from p2pfs.node.members.connection_pool import ConnectionPool
 from p2pfs.node.members.handshake import Caller, hello
 from p2pfs.node.members.reverse_dial import ReverseConnections

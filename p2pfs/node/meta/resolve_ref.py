@@ -17,7 +17,7 @@ from p2pfs.node.meta import pin_versions
 from p2pfs.node.meta.anti_entropy import AntiEntropy
 from p2pfs.node.meta.bucket_objects import Objects
 from p2pfs.node.meta.replicated_catalog import ReplicatedCatalog
-from p2pfs.node.transfer.fetch import Fetcher
+from p2pfs.node.transfer.fetch_block import Fetcher
 
 
 class ResolvedRef(NamedTuple):

@@ -18,11 +18,11 @@ from p2pfs.core.meta.ledger import ABSENT, EXISTS, MAX_SEQ, Row, RowKey, Txn
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.ttl_cache import TtlCache
 from p2pfs.gateway.s3 import object_lock_xml, rows
-from p2pfs.gateway.s3.conditions import NO_CONDITIONS, DeleteConditions
+from p2pfs.gateway.s3.bucket_transaction import BatchTransaction
 from p2pfs.gateway.s3.error_codes import S3Error
+from p2pfs.gateway.s3.preconditions import NO_CONDITIONS, DeleteConditions
 from p2pfs.gateway.s3.rows import BucketInfo, Object, bucket_row_key, to_bucket, to_object, to_objects
 from p2pfs.gateway.s3.small_object_batching import SmallObjects
-from p2pfs.gateway.s3.transaction import BatchTransaction
 
 MAX_ATTEMPTS = 8
 """The maximum number of attempts at a write that conflicts with other writers."""

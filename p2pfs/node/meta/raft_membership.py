@@ -18,7 +18,7 @@ from p2pfs.core.raft.log import epoch_of
 from p2pfs.core.raft.messages import AppendEntries, applied_from_wire, from_wire, to_wire
 from p2pfs.core.raft.state_machine import AppliedState, SnapshotChunk
 from p2pfs.core.raft.voter_selection import VoterCandidate, next_voters
-from p2pfs.node.members.peer import PeerClient
+from p2pfs.node.members.peer_client import PeerClient
 from p2pfs.node.meta.raft_node import LedgerUpdate, RaftNode, now_s
 from p2pfs.node.meta.raft_transport import call_while, member_of
 from p2pfs.store.meta.ledger_recovery import UNKNOWN_VOTER

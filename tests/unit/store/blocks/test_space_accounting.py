@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from p2pfs import errors
-from p2pfs.store.blocks.space import Space
+from p2pfs.store.blocks.space_accounting import Space
 
 
 def make(folder: Path, max_size: int | None = None, reserve_free: int = 0, is_new: bool = True) -> Space:

@@ -19,15 +19,15 @@ from p2pfs.client.answers import Entry, OnProgress, Progress, Stat
 from p2pfs.client.download.attributes import NO_ATTRS, FileAttrs, parse_attrs
 from p2pfs.client.download.dir_blocks import DirectoryBlocks
 from p2pfs.client.download.dir_cache import DirectoryCache
-from p2pfs.client.download.file_jobs import Batch, FileJob, TreeBuilder, close_batch, write_small
-from p2pfs.client.download.file_writer import fetch_into, read_into, symlink_target
+from p2pfs.client.download.directory_job_types import Batch, FileJob, TreeBuilder, close_batch, write_small
+from p2pfs.client.download.get_file import fetch_into, read_into, symlink_target
 from p2pfs.client.download.hash_cache import ATTRS_UNKNOWN, HashCache, content_tag
 from p2pfs.client.download.staging_dir import TREE, staging_folder
 from p2pfs.client.download.tree_writer import TreeWriter
 from p2pfs.client.json_parsing import parse
 from p2pfs.client.rpc.calls import Calls
+from p2pfs.client.rpc.connection_pool import AbortablePool
 from p2pfs.client.rpc.deadline import Deadline
-from p2pfs.client.rpc.pool import AbortablePool
 from p2pfs.core.ipld import branch
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.dagpb import PBLink

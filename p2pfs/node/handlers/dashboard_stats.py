@@ -12,7 +12,7 @@ from p2pfs.core.node_shortage import find_shortage
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net.server import Session
 from p2pfs.node.handlers.services import Services
-from p2pfs.node.members.peer import PeerClient
+from p2pfs.node.members.peer_client import PeerClient
 
 PEER_TIMEOUT_S = 2.0
 

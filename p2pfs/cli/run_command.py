@@ -15,7 +15,7 @@ from docopt import DocoptExit, docopt
 
 from p2pfs import errors, version
 from p2pfs.cli.command_table import COMMANDS
-from p2pfs.cli.context import Invocation
+from p2pfs.cli.invocation import Invocation
 from p2pfs.cli.output import Output, open_stderr, require_stdout, silence_stdout
 from p2pfs.cli.usage_sections import grammar
 

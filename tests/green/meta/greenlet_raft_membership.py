@@ -15,7 +15,7 @@ from p2pfs.core.raft.messages import AppendEntries
 from p2pfs.core.raft.state_machine import AppliedState, PersistentState, Raft, RaftTiming
 from p2pfs.core.raft.voter_selection import next_voters
 from p2pfs.core.swim.member import Member
-from p2pfs.node.meta.raft_cluster import RaftCluster, format_update
+from p2pfs.node.meta.raft_membership import RaftCluster, format_update
 from p2pfs.node.meta.raft_node import LedgerUpdate
 
 VOTERS = ("a/1", "b/1", "c/1")

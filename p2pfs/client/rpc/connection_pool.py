@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, NamedTuple
 from p2pfs import errors
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.core.protocol import wire
-from p2pfs.net.connection import Connection, connect
-from p2pfs.net.stream import TimeLimits
+from p2pfs.net.client_connection import Connection, connect
+from p2pfs.net.framed_socket import TimeLimits
 
 if TYPE_CHECKING:
     import ssl

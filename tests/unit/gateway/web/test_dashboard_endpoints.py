@@ -8,7 +8,7 @@ import pytest
 
 from p2pfs import errors
 from p2pfs.core.meta.ledger import RowKey
-from p2pfs.gateway.web import dashboard, events
+from p2pfs.gateway.web import dashboard_endpoints, events
 
 CID = "bafkreihdwdcefgh4dqkjv67uzcmw7ojee6xedzdetojuzjevtenxquvyku"
 
@@ -51,7 +51,7 @@ def test_listener_limit(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_search_limits(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(dashboard, "MAX_PINS", 3)
-    monkeypatch.setattr(dashboard, "MAX_OBJECTS", 2)
-    found, _ = dashboard.PinList().get(FakeNode())  # type: ignore[arg-type]
+    monkeypatch.setattr(dashboard_endpoints, "MAX_PINS", 3)
+    monkeypatch.setattr(dashboard_endpoints, "MAX_OBJECTS", 2)
+    found, _ = dashboard_endpoints.PinList().get(FakeNode())  # type: ignore[arg-type]
     assert [pin.name for pin in found] == ["pin0", "pin1", "pin2", "s3://b-1/a", "s3://b-1/aa"]

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 from p2pfs import errors
 from p2pfs.core.protocol import wire
 from p2pfs.net import dns
-from p2pfs.net.stream import Stream, TimeLimits
+from p2pfs.net.framed_socket import Stream, TimeLimits
 from p2pfs.net.timeouts import PollPeer, no_poll
 
 if TYPE_CHECKING:

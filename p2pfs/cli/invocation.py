@@ -93,7 +93,7 @@ class Invocation:
 
     @functools.cached_property
     def refs(self) -> list[str]:
-        """Like `ref`, for commands that take several."""
+        """Return the REF arguments. A `-` is replaced by a reference read from standard input."""
         given = self.options["REF"]
         return [_read_ref(ref) for ref in (given if isinstance(given, list) else [given])]
 
@@ -122,7 +122,7 @@ class Invocation:
         """Read the passphrase from a file, the environment or the terminal. The prompt is repeated for `store`."""
         path = self.options["--passphrase-file"]
         if path is not None:
-            from p2pfs.client.secrets import read_secret_file
+            from p2pfs.client.encryption_secrets import read_secret_file
 
             return read_secret_file(path).removesuffix(b"\n")
         given = os.environ.get("P2PFS_PASSPHRASE")

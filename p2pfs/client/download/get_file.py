@@ -73,11 +73,11 @@ def _missing_ranges(
 ) -> Iterator[tuple[int, int | None]]:
     """Yield the (start, stop) ranges to fetch. A stop of None means the end of the file."""
     if size is not None and os.fstat(fd).st_size:
-        from p2pfs.client.download import resume  # only needed to resume
+        from p2pfs.client.download import matching_ranges  # only needed to resume
 
         with contextlib.suppress(errors.UnknownVerb):  # an older node fails at the root, before any range
-            parts = resume.block_ranges(resume.loader(calls, deadline), cid, size)
-            for start, stop in resume.missing_ranges(fd, parts, on_valid):
+            parts = matching_ranges.block_ranges(matching_ranges.loader(calls, deadline), cid, size)
+            for start, stop in matching_ranges.missing_ranges(fd, parts, on_valid):
                 # The size of a single-block file is unverified, so read to the end.
                 yield start, None if cid.is_leaf else stop
             return

@@ -12,12 +12,12 @@ from p2pfs import errors, green
 from p2pfs.core.health import Problem
 from p2pfs.core.meta.ledger import Txn
 from p2pfs.core.raft.status import RaftStatus
-from p2pfs.node.members.cluster import Cluster
-from p2pfs.node.members.peer import PeerClient
+from p2pfs.node.members.cluster_view import Cluster
+from p2pfs.node.members.peer_client import PeerClient
 from p2pfs.node.meta.conflict_reports import ConflictReporter
 from p2pfs.node.meta.ledger_checks import QUERY_TIMEOUT_S, LedgerChecks, query_raft
 from p2pfs.node.meta.proposer import CATCH_UP_TIMEOUT_S, LEADER_TIMEOUT_S, Proposer, check_quota, loss_message
-from p2pfs.node.meta.raft_cluster import RaftCluster
+from p2pfs.node.meta.raft_membership import RaftCluster
 from p2pfs.node.meta.raft_node import RaftNode, now_s
 from p2pfs.node.meta.raft_transport import member_of
 

@@ -12,8 +12,8 @@ import pytest
 
 from p2pfs import errors
 from p2pfs.core.meta.pins import CLOCK_SLACK_MS
-from p2pfs.node.meta import sync_watermarks
-from p2pfs.node.meta.sync_watermarks import SAVE_INDIRECT_MS, Watermarks, parse_watermarks
+from p2pfs.node.meta import catalog_watermarks
+from p2pfs.node.meta.catalog_watermarks import SAVE_INDIRECT_MS, Watermarks, parse_watermarks
 from p2pfs.store.meta.catalog import SYNCED_PREFIX, Catalog
 
 NOW_MS = 1_800_000_000_000
@@ -92,7 +92,7 @@ def test_notes_about_thousands_of_members_are_one_write(catalog: Catalog) -> Non
 
 
 def test_number_of_watermarks_is_limited(catalog: Catalog, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(sync_watermarks, "MAX_WATERMARKS", 3)
+    monkeypatch.setattr(catalog_watermarks, "MAX_WATERMARKS", 3)
     marks = open_watermarks(catalog)
     marks.record_sync("a", NOW_MS, {f"c{number}": number + 1 for number in range(9)}, None)
     assert marks.snapshot() == {"c1": 2, "c2": 3, "a": NOW_MS}
@@ -128,7 +128,7 @@ def test_future_watermarks_are_dropped(catalog: Catalog) -> None:
 def test_reported_watermarks_are_validated() -> None:
     assert parse_watermarks(b'{"changed":0}') is None
     assert parse_watermarks(b'{"seen":{"a":1}}') == {"a": 1}
-    largest = {str(number): number for number in range(sync_watermarks.MAX_WATERMARKS)}
+    largest = {str(number): number for number in range(catalog_watermarks.MAX_WATERMARKS)}
     assert parse_watermarks(json.dumps({"seen": largest}).encode()) == largest
     bad_times = [{"a": ms} for ms in (-1, 1.0, True, 10**15, "1", None)]
     for bad in ([], 3, {"a b": 1}, {"": 1}, largest | {"x": 1}, *bad_times):

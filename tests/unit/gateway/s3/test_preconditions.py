@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from p2pfs.gateway.s3.conditions import DeleteConditions, write_check
 from p2pfs.gateway.s3.error_codes import S3Error
+from p2pfs.gateway.s3.preconditions import DeleteConditions, write_check
 from p2pfs.gateway.s3.rows import Object
 
 EXISTING = Object("k", 1, 1_800_000_000_123, 1, cid="c", size=5, etag="abc")

@@ -13,10 +13,10 @@ import pytest
 from p2pfs.core.ipld.multihash import SHA2_256, Multihash, multihash, shard_of
 from p2pfs.core.repair.block_decisions import LiveBlock
 from p2pfs.node.repair.audit_report import AuditReport
-from p2pfs.node.repair.diff import DiskDiff
 from p2pfs.node.repair.garbage_collection import GcResult
+from p2pfs.node.repair.live_set_diff import DiskDiff
 from p2pfs.node.repair.resync_queue import PARTS, Amount, ResyncQueue, part_of
-from p2pfs.store.blocks.diff import Comparison
+from p2pfs.store.blocks.live_set_diff import Comparison
 from p2pfs.store.blocks.live_table import LiveTable
 from tests.green.world import ScriptedCluster
 

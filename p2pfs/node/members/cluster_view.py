@@ -10,7 +10,7 @@ from p2pfs import errors, metrics
 from p2pfs.core.placement import Candidate, Placement
 from p2pfs.core.swim.member import STATES, Member
 from p2pfs.core.swim.membership import Membership
-from p2pfs.node.members.peer import PeerClient
+from p2pfs.node.members.peer_client import PeerClient
 from p2pfs.node.members.peer_registry import Peers
 
 REPORT_TTL_S = 120.0

@@ -10,8 +10,8 @@ from p2pfs import errors, green
 from p2pfs.core.ipld import multihash
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.protocol import wire
-from p2pfs.node.members.cluster import Cluster
-from p2pfs.node.members.peer import PeerClient
+from p2pfs.node.members.cluster_view import Cluster
+from p2pfs.node.members.peer_client import PeerClient
 from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.node.transfer.hedged_read import SEARCH_FANOUT, HedgedRead
 from p2pfs.node.transfer.local_store import LocalStore

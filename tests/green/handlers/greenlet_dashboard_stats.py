@@ -13,7 +13,7 @@ from p2pfs.core import dashboard_stats
 from p2pfs.core.dashboard_stats import HEALTHY, UNKNOWN, TrafficSample
 from p2pfs.core.placement import SHARDS
 from p2pfs.core.protocol import wire
-from p2pfs.node.handlers import stats as handlers_stats
+from p2pfs.node.handlers import dashboard_stats as handlers_stats
 from tests.green.world import ScriptedCluster
 
 LOCAL_MAP = (HEALTHY * 2000).ljust(SHARDS, UNKNOWN)

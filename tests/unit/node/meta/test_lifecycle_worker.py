@@ -12,7 +12,7 @@ import pytest
 from p2pfs.core.meta.ledger import ABSENT, EXISTS, Row, RowKey, Txn
 from p2pfs.core.raft.log import AppliedState, LogEntry
 from p2pfs.node.meta import orphaned_uploads
-from p2pfs.node.meta.lifecycle import DAY_MS, LifecycleWorker
+from p2pfs.node.meta.lifecycle_worker import DAY_MS, LifecycleWorker
 from p2pfs.store.datadir import prepare_data_dir
 from p2pfs.store.meta.raft_storage import RaftStorage, encode_command
 
@@ -143,7 +143,7 @@ def test_incomplete_uploads_are_aborted_with_their_parts(site: FakeRaftNode) -> 
 
 
 def test_rule_scans_only_its_prefix(site: FakeRaftNode, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("p2pfs.node.meta.lifecycle.PAGE", 1)
+    monkeypatch.setattr("p2pfs.node.meta.lifecycle_worker.PAGE", 1)
     site.put("bucket", "b", 99, lifecycle=[RULE])
     for key in ("a", "tmp/", "tmp/old", "u", "v"):
         site.put("object", key, 31)

@@ -8,7 +8,7 @@ from p2pfs import errors
 from p2pfs.core.meta.ledger import RowKey, Txn
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
-from p2pfs.net.session import Session
+from p2pfs.net.handler_session import Session
 from p2pfs.node.handlers.peer_requests import member_id
 from p2pfs.node.handlers.services import Services
 from p2pfs.node.meta import orphaned_uploads

@@ -12,7 +12,7 @@ import pytest
 
 from p2pfs.core.swim.member import Member
 from p2pfs.core.swim.membership import Membership, SwimTiming
-from p2pfs.node.members.cluster import Cluster
+from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.members.handshake import Caller
 from p2pfs.node.members.peer_registry import Peers
 from p2pfs.node.repair.garbage_collection import GarbageCollector

@@ -15,9 +15,9 @@ from p2pfs.core.meta.buckets import BUCKET, OBJECT, PART, VERSION, value_of
 from p2pfs.core.meta.ledger import Row, RowKey, Txn
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
-from p2pfs.net.session import Session
-from p2pfs.node.handlers.admin import find_member
+from p2pfs.net.handler_session import Session
 from p2pfs.node.handlers.backup import displaced_history
+from p2pfs.node.handlers.operator_requests import find_member
 from p2pfs.node.handlers.read_requests import send_rows
 from p2pfs.node.handlers.restore_rows import RestoreItem, Restorer, submit
 from p2pfs.node.handlers.services import Services

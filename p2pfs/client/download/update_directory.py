@@ -9,15 +9,15 @@ from typing import NamedTuple
 
 from p2pfs import errors
 from p2pfs.client.answers import Entry
-from p2pfs.client.download import decrypt, resume
+from p2pfs.client.download import decrypt, matching_ranges
 from p2pfs.client.download.attributes import NO_ATTRS, FileAttrs
 from p2pfs.client.download.dir_blocks import DirectoryBlocks
 from p2pfs.client.download.dir_cache import DirectoryCache
-from p2pfs.client.download.directory import DirDownload
+from p2pfs.client.download.directory_job_types import Batch, FileJob, TreeBuilder, write_small
 from p2pfs.client.download.encrypted_dir import EncryptedDirDownload
-from p2pfs.client.download.file_jobs import Batch, FileJob, TreeBuilder, write_small
+from p2pfs.client.download.get_directory import DirDownload
 from p2pfs.client.download.hash_cache import ATTRS_UNKNOWN, HashCache, content_tag
-from p2pfs.client.download.resume import BlockRange
+from p2pfs.client.download.matching_ranges import BlockRange
 from p2pfs.client.download.tree_updater import TreeUpdater
 from p2pfs.core.ipld import branch, dag
 from p2pfs.core.ipld.cid import CID
@@ -177,7 +177,7 @@ class DirUpdate(DirDownload):
     def block_ranges(self, job: FileJob, old_fd: int) -> Iterator[BlockRange]:
         """Return the ranges by which a file can be compared."""
         size = os.fstat(old_fd).st_size if job.size is None else job.size
-        return resume.block_ranges(self._load, job.cid, size)
+        return matching_ranges.block_ranges(self._load, job.cid, size)
 
     def _keep_file(self, job: FileJob, fd: int, st: os.stat_result) -> None:
         assert job.dest is not None
@@ -210,7 +210,7 @@ class EncryptedDirUpdate(DirUpdate, EncryptedDirDownload):
         """Return the plaintext ranges by which an encrypted file can be compared."""
         assert job.row is not None
         file = decrypt.find_file(self._worker_calls, str(job.cid), job.row.key, self._deadline, job.row.size)
-        return resume.encrypted_ranges(self._load, file.cid, file.size, file.cipher)
+        return matching_ranges.encrypted_ranges(self._load, file.cid, file.size, file.cipher)
 
 
 def copy_ranges(old_fd: int, new_fd: int, ranges: Ranges) -> None:

@@ -9,7 +9,7 @@ from typing import Any
 from p2pfs import errors, green
 from p2pfs.core.auth.rights import Right, denial_reason
 from p2pfs.node.handlers.services import Services
-from p2pfs.node.members.peer import PeerClient
+from p2pfs.node.members.peer_client import PeerClient
 from p2pfs.node.meta import pin_versions
 
 OPTIONS: dict[str, type] = {"keep": int, "expires_s": float}
