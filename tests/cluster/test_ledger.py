@@ -80,7 +80,7 @@ def test_last_of_two_voters_continues_after_forget(tmp_path: Path) -> None:
         cluster[1].kill()
         wait_until(lambda: cluster[0].json("peers")[1]["state"] == "dead", 30, "it is known to be dead")
         wait_until(
-            lambda: "buckets can be neither" in str(cluster[0].json("status", check=False)[0]["reasons"]), 30,
+            lambda: "buckets are unavailable" in str(cluster[0].json("status", check=False)[0]["reasons"]), 30,
             "status says what does not work",
         )
         assert cluster[0].metric("p2pfs_raft_unavailable") == cluster[0].metric("p2pfs_keepers_lack") == 1

@@ -93,7 +93,7 @@ def test_invalid_invitations_are_rejected(first: Node, tmp_path: Path) -> None:
     joining = new_node(tmp_path, "b")
     once, reusable, withdrawn, expired = invite(first, "--once"), invite(first), invite(first), invite(first)
     assert succeeded(new_node(tmp_path, "c").make("join", once))
-    assert "was for one use, and was used: by c at 127.0.0.1" in refused(joining.make("join", once))
+    assert "has already been used: by c at 127.0.0.1" in refused(joining.make("join", once))
     assert "copy it again" in refused(joining.make("join", altered(reusable)))
     longer = format_token(parse_token(reusable)._replace(expires=parse_token(reusable).expires + 86400))
     assert "does not know this invitation" in refused(joining.make("join", longer))
@@ -114,7 +114,7 @@ def test_invalid_invitations_are_rejected(first: Node, tmp_path: Path) -> None:
     # Both open and used invitations survive a restart.
     first.stop()
     first.start()
-    assert "was used" in refused(joining.make("join", once))
+    assert "already been used" in refused(joining.make("join", once))
     assert not (tmp_path / "b.conf" / "secret").exists()
     assert not (tmp_path / "b.conf" / "node.ini").exists()
     assert succeeded(joining.make("join", reusable))

@@ -142,7 +142,7 @@ def test_invitation_state_survives_restart(data_dir: Path, clock: Clock, is_once
     again.redeem(id, "b")
     third = open_invitations(data_dir, clock)
     if is_once:
-        with pytest.raises(errors.Refused, match="was used: by b"):
+        with pytest.raises(errors.Refused, match="already been used: by b"):
             third.redeem(id, "c")
     else:
         third.redeem(id, "c")
