@@ -21,7 +21,7 @@ from p2pfs.core.meta.pins import Pin
 from p2pfs.core.protocol import arguments, block_batch, wire
 from p2pfs.core.swim.member import Member, gossip_from_wire, gossip_to_wire
 from p2pfs.core.swim.membership import Membership, SwimTiming
-from p2pfs.node.handlers import capacity, list_pins, operator_requests, remove, store
+from p2pfs.node.handlers import capacity, list_pins, operator_requests, remove, store_content
 from p2pfs.node.handlers.health import NodeHealth
 from p2pfs.node.meta import resolve_ref
 from p2pfs.node.meta.anti_entropy import format_digests, parse_digests
@@ -185,7 +185,7 @@ def check_traffic(hour: list[dashboard_stats.TrafficSample]) -> None:
 def parse_options(body: bytes) -> None:
     """The JSON of STORE and IMPORT, and that of the verbs with flags."""
     for parse in (
-        store.read_options,
+        store_content.read_options,
         list_pins.PageRequest.parse,
         remove.RemoveRequest.parse,
         capacity.NodeCapacity.parse,

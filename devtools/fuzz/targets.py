@@ -23,8 +23,8 @@ from p2pfs.errors import Malformed, ProtocolError, UsageError
 from p2pfs.gateway.s3.error_codes import S3Error
 from p2pfs.net import certificates
 from p2pfs.node.handlers.health import NodeHealth
-from p2pfs.node.handlers.ledger_recovery import ConflictsRequest
-from p2pfs.node.handlers.store import OPTIONS
+from p2pfs.node.handlers.ledger_admin import ConflictsRequest
+from p2pfs.node.handlers.store_content import OPTIONS
 from p2pfs.node.members.handshake import parse_hello
 from p2pfs.node.meta.catalog_watermarks import parse_watermarks
 from p2pfs.node.meta.replicated_catalog import parse_outranked_by

@@ -2,7 +2,7 @@
 
 from p2pfs.config.loading import load, merge_reloadable, override_warnings
 from p2pfs.config.options import ALL_OPTIONS, CLUSTER_WIDE, Config, Option, default_data_dir
-from p2pfs.config.printing import to_ini, to_markdown
+from p2pfs.config.render_ini_and_docs import to_ini, to_markdown
 from p2pfs.config.value_types import Secret, is_loopback, new_secret, spellings, split_address
 
 __all__ = [

@@ -20,7 +20,7 @@ from p2pfs.core.swim.member import MAX_BROADCASTS, MAX_ROWS, Member, gossip_to_w
 from p2pfs.net import tls
 from p2pfs.net.framed_socket import TimeLimits
 from p2pfs.node.handlers.peer_requests import MAX_HAVE_CIDS
-from p2pfs.node.handlers.store import MAX_REPLICAS
+from p2pfs.node.handlers.store_content import MAX_REPLICAS
 from p2pfs.node.handlers.store_records import MAX_DEPTH
 
 CIDS = [CID(RAW, multihash(SHA2_256, b"%d" % number)) for number in range(MAX_HAVE_CIDS + 1)]

@@ -31,7 +31,7 @@ from p2pfs.net import connection_limits, tls
 from p2pfs.net.client_connection import split_address
 from p2pfs.net.framed_socket import TimeLimits
 from p2pfs.net.server import CONTROL_SLOTS
-from p2pfs.node.handlers import store, store_records
+from p2pfs.node.handlers import store_content, store_records
 from p2pfs.node.handlers.peer_requests import MAX_HAVE_CIDS
 from p2pfs.node.members import invitations
 from tests.cluster import buckets
@@ -158,7 +158,7 @@ def test_largest_member_row_and_pin(node: Node, client: Client, tmp_path: Path) 
 
 
 def test_max_replicas(client: Client) -> None:
-    stored = client.store(io.BytesIO(b"x"), replicas=store.MAX_REPLICAS)
+    stored = client.store(io.BytesIO(b"x"), replicas=store_content.MAX_REPLICAS)
     assert b"".join(client.read(stored.cid)) == b"x"
 
 

@@ -13,7 +13,7 @@ from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net.handler_session import Session
 from p2pfs.node.handlers.services import Services
-from p2pfs.node.handlers.store import new_ingest, run_ingest
+from p2pfs.node.handlers.store_content import new_ingest, run_ingest
 
 MAX_PARTS = 10_000
 

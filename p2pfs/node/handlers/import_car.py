@@ -15,7 +15,7 @@ from p2pfs.core.protocol.wire import Line
 from p2pfs.net.server import Session
 from p2pfs.node.handlers.replicate_and_pin import ensure_replicated, publish_pins, renew_leases
 from p2pfs.node.handlers.services import Services
-from p2pfs.node.handlers.store import effective_rights, new_ingest, new_pin, read_options, run_ingest
+from p2pfs.node.handlers.store_content import effective_rights, new_ingest, new_pin, read_options, run_ingest
 from p2pfs.node.handlers.store_records import PartReader
 from p2pfs.node.transfer.ingest import Ingest
 

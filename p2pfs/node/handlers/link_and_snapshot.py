@@ -21,7 +21,7 @@ from p2pfs.net.handler_session import Session
 from p2pfs.node.handlers.read_requests import find, objects
 from p2pfs.node.handlers.replicate_and_pin import ensure_replicated, publish_pins, renew_leases
 from p2pfs.node.handlers.services import Services
-from p2pfs.node.handlers.store import new_ingest, new_pin, run_ingest
+from p2pfs.node.handlers.store_content import new_ingest, new_pin, run_ingest
 from p2pfs.node.transfer.ingest import Ingest, PendingDirectory
 from p2pfs.store.meta.ledger_reader import LedgerReader
 

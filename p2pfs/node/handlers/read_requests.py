@@ -1,4 +1,6 @@
-"""Handles the read-only user requests. Uploads are in `store.py`, and operator requests in `operator_requests.py`."""
+"""Handles the read-only user requests. Uploads are in `store_content.py`, and operator requests in
+`operator_requests.py`.
+"""
 
 from __future__ import annotations
 

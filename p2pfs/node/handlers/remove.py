@@ -16,7 +16,7 @@ from p2pfs.net.server import Session
 from p2pfs.node.handlers.read_requests import objects, resolver, send_rows
 from p2pfs.node.handlers.replicate_and_pin import ensure_replicated, publish_pins, renew_leases
 from p2pfs.node.handlers.services import Services
-from p2pfs.node.handlers.store import new_ingest, run_ingest
+from p2pfs.node.handlers.store_content import new_ingest, run_ingest
 from p2pfs.node.meta import pin_versions
 
 GLOB_CHARS = frozenset("*?[")

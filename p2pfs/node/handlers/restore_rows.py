@@ -16,7 +16,7 @@ from p2pfs.net.handler_session import Session
 from p2pfs.node.handlers import access_keys
 from p2pfs.node.handlers.replicate_and_pin import ensure_all_replicated, renew_leases
 from p2pfs.node.handlers.services import Services
-from p2pfs.node.handlers.store import new_ingest, run_ingest
+from p2pfs.node.handlers.store_content import new_ingest, run_ingest
 from p2pfs.node.meta.proposer import check_quota
 from p2pfs.node.transfer.ingest import Ingest
 

@@ -30,7 +30,7 @@ def check(services: Services, rights: Right, options: dict[str, Any]) -> None:
     if count is None and expires_s is None:
         return
     if not options.get("pinned", True):
-        raise errors.UsageError("objects are kept and expire as the rules of their bucket say")
+        raise errors.UsageError("keep and expiry apply only to pins; for objects, set lifecycle rules")
     if count is not None:
         if count < 1 or not options.get("name"):
             raise errors.UsageError(f"keep = {count}: keep must be at least 1, and requires a name")

@@ -25,7 +25,7 @@ HASH_BATCH_SIZE = 6
 
 
 class _ChainLink:
-    """One leaf's position in the chain."""
+    """One leaf's place in the queue that feeds the file's SHA-256 in order."""
 
     def __init__(self) -> None:
         self.done = green.Event()

@@ -12,7 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from p2pfs import errors
-from p2pfs.node.handlers import capacity, list_pins, remove, store, store_retention
+from p2pfs.node.handlers import capacity, list_pins, remove, store_content, store_retention
 
 FIELDS = [
     *list_pins.PageRequest._fields,
@@ -23,7 +23,7 @@ FIELDS = [
 VALUES = st.none() | st.booleans() | st.integers() | st.floats(-1e9, 1e9) | st.text(max_size=9)
 PARSERS: list[Callable[[bytes], Any]] = [
     list_pins.PageRequest.parse, remove.RemoveRequest.parse, capacity.NodeCapacity.parse,
-    lambda body: store.read_options(body, store_retention.OPTIONS),
+    lambda body: store_content.read_options(body, store_retention.OPTIONS),
 ]
 
 
