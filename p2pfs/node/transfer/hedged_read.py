@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import time
 from collections.abc import Callable, Iterator
@@ -72,6 +73,8 @@ class HedgedRead:
                     peer.record_lost_hedge()
             return length
         except errors.NotFound:  # the last attempt failed, or there was no peer to try
+            if (moved := self._read_moved(view, local_corrupt)) is not None:
+                return moved
             raise self._final_error(local_corrupt) from None
         finally:
             if self._search is not None:
@@ -98,6 +101,17 @@ class HedgedRead:
             else:
                 self._is_waiting = True
                 yield functools.partial(self._attempt, self._spare.pop(), None)
+
+    def _read_moved(self, view: memoryview, local_corrupt: bool) -> int | None:
+        """Try the owners once more, since rebalancing may have moved the block to one that was already asked."""
+        if not local_corrupt:
+            with contextlib.suppress(errors.NotFound, errors.Corrupt):
+                return self._local.read(self._cid.multihash, view)
+        for peer in self._cluster.owner_peers(self._cid.shard, self._replicas):
+            if isinstance(self._queried.get(peer.member.id), errors.NotFound):
+                with contextlib.suppress(errors.P2pfsError):
+                    return self._get(peer, view)
+        return None
 
     def _has_buffer(self) -> bool:
         """Return whether a buffer is available: one left by a failed attempt, or a free one from the pool."""

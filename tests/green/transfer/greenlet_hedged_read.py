@@ -45,6 +45,23 @@ def test_false_have_is_bypassed_and_reported() -> None:
     world.close()
 
 
+@pytest.mark.parametrize("to_this_node", [False, True])
+def test_block_that_moves_during_the_search_is_found(to_this_node: bool) -> None:
+    world = ScriptedCluster(6)
+    cid, data = block_owned_by_others(world)
+
+    def move_then_deny(mode: str, cids: list[CID]) -> list[bool]:
+        if to_this_node:
+            world.local.put(cid.multihash, memoryview(data))
+        else:
+            world.peers[world.owners(cid)[0]].blocks[cid.multihash] = data
+        return [False]
+
+    non_owners(world, cid)[0].have = move_then_deny
+    assert world.fetch(cid) == data
+    world.close()
+
+
 def test_block_timeout_covers_slow_body() -> None:
     assert TimeLimits().whole_body_s(MAX_BLOCK) <= hedged_read.BLOCK_TIMEOUT_S
 
