@@ -54,5 +54,5 @@ class PeerWindow:
 
     @property
     def size(self) -> int:
-        """The number of concurrent blocks, from LEAST to MAX_WINDOW; LEAST until there are measurements."""
+        """The number of concurrent blocks, from MIN_WINDOW to MAX_WINDOW; MIN_WINDOW until there are measurements."""
         return max(MIN_WINDOW, min(self._limit, math.ceil(self._latency_s * LINE_RATE / BLOCK_BYTES)))
