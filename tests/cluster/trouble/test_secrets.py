@@ -29,7 +29,7 @@ BAD = "too-short-for-a-secret-" + secrets.token_hex(2)
 CRASHES = """
 import p2pfs.patched, runpy, sys
 sys.argv = sys.argv[2:]
-from p2pfs.node.handlers import table as handlers
+from p2pfs.node.handlers import verb_table as handlers
 
 def crash(services, session, line):
     secret = services.config.secrets[0]

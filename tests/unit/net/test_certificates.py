@@ -148,7 +148,7 @@ def test_a_client_needs_no_cryptography(tmp_path: Path) -> None:
     issue_tls_files(tmp_path, role="admin")
     program = (
         "import sys\n"
-        "from p2pfs.net import connection, tls\n"
+        "from p2pfs.net import client_connection, tls\n"
         f"tls.client_context_from_dir({str(tmp_path)!r})\n"
         "assert 'cryptography' not in sys.modules\n"
     )
@@ -156,5 +156,5 @@ def test_a_client_needs_no_cryptography(tmp_path: Path) -> None:
 
 
 def test_a_client_of_the_control_socket_needs_no_ssl() -> None:
-    program = "import sys\nfrom p2pfs.net import connection\nassert 'ssl' not in sys.modules\n"
+    program = "import sys\nfrom p2pfs.net import client_connection\nassert 'ssl' not in sys.modules\n"
     subprocess.run([sys.executable, "-c", program], cwd=ROOT, check=True, timeout=60)
