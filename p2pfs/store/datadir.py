@@ -7,19 +7,23 @@ import ctypes
 import errno
 import fcntl
 import os
+import threading
 from pathlib import Path
 
 from p2pfs import errors
 
-FORMAT = 2
-"""The latest layout version of a data directory. Increment it for any change that an older node could not read."""
-FORMAT_WITHOUT_LEDGER = 1
-"""The format without a ledger. A ledger needs FORMAT: an older node would garbage-collect the contents of buckets."""
+FORMAT = 4
+"""The latest layout version of a data directory: 1, plus each feature below that an older node would damage."""
+WITH_LEDGER = 1
+"""A node that does not know the ledger would garbage-collect the contents of buckets."""
+WITH_DISKS = 2
+"""A node that does not know `[storage] disks` would take the blocks on them for lost."""
 FORMAT_FILE = "format"
 LOCK_FILE = "lock"
 TEMP_SUFFIX = ".temp"
 """The suffix of a small file that is being written next to the file it will replace."""
 
+_upgrade_lock = threading.Lock()
 _NO_SPACE_ERRNOS = {errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EROFS, errno.EIO}
 LIMIT_ADVICE = "raise the limit of open files (LimitNOFILE, ulimit -n)"
 _RESOURCE_ERRNOS = {errno.EMFILE, errno.ENFILE, errno.ENOMEM}
@@ -78,13 +82,18 @@ def has_full_sync(path: str) -> bool:
 
 def sync_file_system(path: str) -> None:
     """Make all writes to the file system at `path` durable, provided that it `has_full_sync`. Raises OSError."""
-    libc = ctypes.CDLL(None, use_errno=True)  # `os.sync` waits for every disk of the machine and reports no errors
     fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
     try:
-        if libc.syncfs(fd):
-            raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+        sync_file_system_of(fd)
     finally:
         os.close(fd)
+
+
+def sync_file_system_of(fd: int) -> None:
+    """Like `sync_file_system`, and report the write errors since `fd` was opened. Raises OSError."""
+    libc = ctypes.CDLL(None, use_errno=True)  # `os.sync` waits for every disk of the machine and reports no errors
+    if libc.syncfs(fd):
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
 
 
 def write_all(fd: int, data: memoryview | bytes) -> None:
@@ -130,13 +139,19 @@ def _write_format(path: str, version: int) -> None:
     write_atomically(os.path.join(path, FORMAT_FILE), text.encode("ascii"), 0o644)
 
 
-def upgrade_format(path: str) -> None:
-    """Durably upgrade the data directory to the latest format. Raises NoSpace, also if its disk is gone."""
-    version = _read_format(path)
-    if version is None:  # an empty mount point must not become a data directory
-        raise errors.NoSpace(f"{path} holds no data: is its disk mounted?")
-    if version < FORMAT:
-        _write_format(path, FORMAT)
+def upgrade_format(path: str, feature: int = WITH_LEDGER) -> None:
+    """Durably record that the data directory uses a feature. Raises NoSpace, also if its disk is gone."""
+    with _upgrade_lock:
+        version = _read_format(path)
+        if version is None:  # an empty mount point must not become a data directory
+            raise errors.NoSpace(f"{path} holds no data: is its disk mounted?")
+        if not has_feature(path, feature):
+            _write_format(path, max(1, version) + feature)
+
+
+def has_feature(path: str | os.PathLike[str], feature: int) -> bool:
+    """Return whether `upgrade_format` has recorded the feature."""
+    return bool(((_read_format(os.fspath(path)) or 1) - 1) & feature)
 
 
 def prepare_data_dir(path: str | os.PathLike[str]) -> None:
@@ -153,10 +168,10 @@ def prepare_data_dir(path: str | os.PathLike[str]) -> None:
             if os.path.lexists(os.path.join(path, "blocks")):
                 raise errors.Refused(
                     f"{path} has blocks and no file {FORMAT_FILE!r}; is it a p2pfs data directory? "
-                    f"If so, write '{FORMAT}' into {FORMAT_FILE!r} there"
+                    f"If so, write '{1 + WITH_LEDGER}' into {FORMAT_FILE!r} there"
                 )
             _sync_ancestors(path)
-            _write_format(path, FORMAT_WITHOUT_LEDGER)
+            _write_format(path, 1)
         elif version > FORMAT:
             raise errors.Refused(
                 f"{path} was written by a newer p2pfs (format {version}, this one reads up to {FORMAT}); "

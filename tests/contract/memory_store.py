@@ -38,6 +38,21 @@ class MemoryStore:
                 self._blocks[block] = entry[0], self._next_token()
             return entry is not None
 
+    def search(self, block):
+        return self.has(block)
+
+    def verify(self, block, into):
+        return self.read(block, into)
+
+    def in_disk_order(self, shard):
+        return list(self.iterate(shard))
+
+    def indexed(self, shard):
+        return set(self.iterate(shard))
+
+    def check_index(self):
+        return True
+
     def stat_block(self, block: Multihash) -> BlockStat | None:
         """See `BlockStore.stat_block`."""
         with self._lock:

@@ -15,6 +15,7 @@ from typing import NamedTuple, Protocol
 from p2pfs import errors
 from p2pfs.core.ipld.multihash import Multihash, digest_of, matches
 from p2pfs.core.protocol.wire import MAX_BLOCK
+from p2pfs.store import layout
 from p2pfs.store.blocks.reflink import Clone
 
 
@@ -55,6 +56,9 @@ class BlockStore(Protocol):
         that case `put` it, which is cheap if it exists after all.
         """
 
+    def search(self, block: Multihash) -> bool:
+        """Like `has`, but also look on disks where the block is not expected. If it is found, `read` finds it too."""
+
     def stat_block(self, block: Multihash) -> BlockStat | None:
         """Return the size and age token of a block without renewing it, or None if `has` would return False."""
 
@@ -72,6 +76,9 @@ class BlockStore(Protocol):
 
     def read_unchecked(self, block: Multihash, into: memoryview) -> int:
         """Like `read`, but may return wrong bytes. The receiver must verify them and use `read` on a mismatch."""
+
+    def verify(self, block: Multihash, into: memoryview) -> int:
+        """Like `read`, but read every copy in the store, and raise Corrupt if any of them is."""
 
     def reflink_into(self, block: Multihash, fd: int, offset: int, scratch: memoryview | None = None) -> bool:
         """Reflink the block into an open file at `offset`. If this returns False, the caller must write the bytes.
@@ -123,6 +130,20 @@ class BlockStore(Protocol):
         """Yield the blocks of one shard (0 to 4095) in ascending digest order.
 
         Unrelated files are skipped. A block that is put or removed concurrently may or may not be included.
+        This lists the disk, and corrects the index.
+        """
+
+    def in_disk_order(self, shard: int) -> list[Multihash]:
+        """Like `iterate`, but in the order in which the blocks are cheapest to read."""
+
+    def indexed(self, shard: int) -> set[Multihash]:
+        """Return the blocks of a shard according to the index, which may be wrong.
+
+        The disk is listed only while the index is incomplete.
+        """
+
+    def check_index(self) -> bool:
+        """Save the index and check a sample of it. Call this every few seconds; False means `recount` must rebuild it.
         """
 
     @property
@@ -133,7 +154,7 @@ class BlockStore(Protocol):
         """Return the number and total size of the stored blocks, without disk I/O."""
 
     def recount(self) -> Usage:
-        """Count all blocks from scratch, concurrently with puts and removals, and make `usage` exact.
+        """Make `usage` exact and the index complete, concurrently with puts and removals.
 
         Raises Interrupted after `stop_recount`.
         """
@@ -166,6 +187,16 @@ def check_block(block: Multihash, data: memoryview, is_verified: bool) -> None:
         raise errors.TooBig(f"a block of {len(data)} bytes; at most {MAX_BLOCK} are allowed")
     if not is_verified and not matches(block, data):
         raise errors.Corrupt(f"{len(data)} bytes received do not match the digest {digest_of(block).hex()}")
+
+
+def invalid_put(block: Multihash, data: memoryview, is_verified: bool) -> errors.P2pfsError | None:
+    """Return the error for arguments that no store accepts: BadCid, TooBig or Corrupt."""
+    try:
+        layout.block_name(block)
+        check_block(block, data, is_verified)
+    except errors.P2pfsError as error:
+        return error
+    return None
 
 
 def check_buffer(into: memoryview) -> None:

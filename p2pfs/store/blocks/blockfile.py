@@ -12,6 +12,7 @@ from typing import TypeVar
 from p2pfs.store.age_clock import stamp_ns
 from p2pfs.store.blocks import direct_io
 from p2pfs.store.blocks.folders import ShardFolders
+from p2pfs.store.blocks.group_commit import GroupCommit
 from p2pfs.store.blocks.reflink import Clone
 from p2pfs.store.datadir import sync_file, sync_folder, write_all
 
@@ -20,7 +21,7 @@ _SECOND_NS = 1_000_000_000
 _ROUNDED_NS = 2 * _SECOND_NS
 
 FD_LIMIT_DIVISOR = 32
-"""One call may use 1/SHARE of the process's open-file limit, since about eight threads call concurrently."""
+"""One call may use 1/FD_LIMIT_DIVISOR of the process's open-file limit, since about eight threads call concurrently."""
 
 NOT_FOUND_ERRORS = (FileNotFoundError, NotADirectoryError)
 """The errors which mean that a path does not exist."""
@@ -65,7 +66,8 @@ class NewFile:
     """A read-only block file that is being written. Each step may raise OSError (see `write_files`)."""
 
     def __init__(
-        self, path: str, temp: str, data: memoryview, clone: Clone | None = None, is_direct: bool = False
+        self, path: str, temp: str, data: memoryview, clone: Clone | None = None, is_direct: bool = False,
+        mtime_ns: int | None = None,
     ) -> None:
         """`clone` already contains `data`. With `is_direct`, a large file bypasses the page cache."""
         self.path = path
@@ -78,6 +80,7 @@ class NewFile:
         self._data = data
         self._clone = clone
         self._is_direct = is_direct
+        self._mtime_ns = mtime_ns
         self._fd = -1
 
     def write(self) -> None:
@@ -89,7 +92,7 @@ class NewFile:
                 write_all(self._fd, self._data[done:])
         else:
             self._current_path, self._fd = self._clone.path, self._clone.detach()
-        now = stamp_ns()
+        now = self._mtime_ns or stamp_ns()
         os.utime(self._fd, ns=(now, now))
 
     def start_writeback(self) -> None:
@@ -151,6 +154,19 @@ def write_files(files: Sequence[NewFile], shards: ShardFolders, is_durable: bool
         for file in files:
             file.undo()
         raise
+
+
+def write_in_group(files: Sequence[NewFile], shards: ShardFolders, commit: GroupCommit) -> None:
+    """Like `write_files`, with one sync that other threads share. The temporary names must be in `commit.folder`."""
+    try:
+        with commit.durably():
+            for file in files:
+                for step in (NewFile.write, NewFile.start_writeback, NewFile.finish):
+                    _step([file], step)
+    except OSError as error:
+        for file in files:
+            file.fail(file.error or error)
+    _step(files, lambda file: file.rename(shards))
 
 
 def _write_batch(files: Sequence[NewFile], shards: ShardFolders, is_durable: bool) -> None:

@@ -2,8 +2,8 @@
 
 A block is durable after four steps: write, fsync of the file, rename, fsync of the directory. Small blocks go through
 these steps together (`put_many`), and batches of them are made durable by a write-ahead log (`wal`). A crash leaves at
-most files in `temp`, which the next start removes, and the log, which it replays. Nothing is cached: `ls` shows the
-true state.
+most files in `temp`, which the next start removes, and the log, which it replays. A disk that holds only blocks
+uses `group_commit` instead of the four steps. The files are the true state; `block_index` is a cache of their names.
 
 Changes to one block are serialized (`block_locks`) and do not delay other blocks.
 """
@@ -12,29 +12,37 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import functools
 import itertools
 import os
 import stat
+import time
 from collections.abc import Callable, Iterator, Sequence
-from typing import TypeVar
 
 from p2pfs import errors
 from p2pfs.core.ipld.multihash import Multihash, matches, shard_of
 from p2pfs.core.protocol.wire import MAX_BLOCK, MAX_SMALL
 from p2pfs.store import layout
-from p2pfs.store.blocks import blockfile, direct_io, folders
-from p2pfs.store.blocks.base import BlockStat, PutResult, Usage, check_block, check_buffer
+from p2pfs.store.blocks import blockfile, direct_io, folders, group_commit
+from p2pfs.store.blocks.base import BlockStat, PutResult, Usage, check_buffer, invalid_put
+from p2pfs.store.blocks.block_index import BlockIndex
 from p2pfs.store.blocks.block_locks import BlockLocks
 from p2pfs.store.blocks.blockfile import NOT_FOUND_ERRORS, NewFile
+from p2pfs.store.blocks.group_commit import GroupCommit
+from p2pfs.store.blocks.leases import FileLeases, IndexLeases, Leases
+from p2pfs.store.blocks.listing import Listing
 from p2pfs.store.blocks.mount_check import MountCheck
 from p2pfs.store.blocks.quarantine import Quarantine
 from p2pfs.store.blocks.recount import Recount
 from p2pfs.store.blocks.reflink import Clone, Reflinks, can_reflink, reflink_range
-from p2pfs.store.blocks.space_accounting import Space
+from p2pfs.store.blocks.space_accounting import Space, generation
 from p2pfs.store.blocks.wal import MIN_BLOCKS, WriteAheadLog
-from p2pfs.store.datadir import LIMIT_ADVICE, disk_error, sync_file
+from p2pfs.store.datadir import LIMIT_ADVICE, disk_error, make_folder, sync_file
 
-T = TypeVar("T")
+MAX_LISTED_BLOCKS = 100_000
+"""Up to this many blocks, a recount lists the disk. Beyond that it trusts a complete index, which the scrub verifies.
+"""
+SAMPLE_INTERVAL_S = 30.0
 _RESOURCE_ERRNOS = {errno.EMFILE, errno.ENFILE, errno.ENOMEM}
 
 
@@ -43,15 +51,19 @@ class DiskStore:
 
     def __init__(
         self, data_dir: str | os.PathLike[str], max_size: int | None = None, reserve_free: int = 0,
-        is_direct: bool = True,
+        is_direct: bool = True, index_path: str | None = None,
     ) -> None:
         """Open or create the store. Sizes are in bytes, and a `max_size` of None is unlimited.
 
-        `is_direct` enables `direct_io`. Raises NoSpace, Busy, Refused.
+        `is_direct` enables `direct_io`. An `index_path` elsewhere is for a disk of `[storage] disks`, which uses group
+        commit and keeps its leases in that index. Raises NoSpace, Busy, Refused.
         """
         self._data_dir = os.path.abspath(data_dir)
         self._blocks = os.path.join(self._data_dir, layout.BLOCKS)
         self._temp = os.path.join(self._data_dir, layout.TEMP)
+        self._incoming = os.path.join(self._data_dir, layout.INCOMING)
+        own_index = os.path.join(self._data_dir, layout.INDEX, "data_dir.sqlite")
+        self._sampled_at = time.monotonic()
         self._temp_ids = itertools.count()
         self._locks = BlockLocks()
         self._is_direct = is_direct
@@ -61,20 +73,40 @@ class DiskStore:
             folders.prepare(self._data_dir)
             self._mount_check = MountCheck(self._data_dir)
             self._shards = folders.ShardFolders(self._blocks)
+            if index_path is None:
+                with contextlib.suppress(OSError):  # the store works without an index
+                    make_folder(os.path.dirname(own_index))
+            self.index = BlockIndex(index_path or own_index, generation(self._data_dir), is_new)
+            self._leases: Leases = FileLeases() if index_path is None else IndexLeases(self.index)
             self._space = Space(self._data_dir, max_size, reserve_free, is_new)
-            self._quarantine = Quarantine(self._data_dir, self._space, self._locks)
-            self._recount = Recount(self._space, self._locks, self._sizes, self._existing_shards)
+            self._quarantine = Quarantine(self._data_dir, self._space, self._locks, self.index)
+            self._listing = Listing(self._blocks, self.index, self._locks)
+            self._path = self._listing.path
+            self._recount = Recount(self._space, self._locks, self._listing.sizes, self._listing.shards)
             self._reflinks = Reflinks()
             self._wal = WriteAheadLog(os.path.join(self._data_dir, layout.WAL), self._blocks)
-            if self._wal.needs_replay or (not is_new and not self._space.usage().is_exact):
+            has_incoming = self._recover_incoming()
+            if has_incoming or self._wal.needs_replay or (not is_new and not self._space.usage().is_exact):
                 is_replayed = self._replay_wal()
                 # After an unclean shutdown, a block may have been renamed without its directory being synced. `has`
                 # will report it from now on, so it must be made durable.
                 self._shards.sync_all()
                 if is_replayed:
                     self._wal.clear()
+                self._count_from_index()
+            has_groups = index_path is not None and group_commit.is_supported(self._blocks)
+            self.group_commit = GroupCommit(self._incoming) if has_groups else None
         except OSError as error:
             raise disk_error(f"cannot open the block store {self._data_dir}", error) from error
+
+    def _recover_incoming(self) -> bool:
+        """Move the intact blocks of an interrupted group commit into place. Return whether there were any."""
+        files = list(group_commit.intact_files(self._incoming))
+        for block, path in files:
+            self._shards.ensure(os.path.dirname(self._path(block)))
+            os.rename(path, self._path(block))
+            self._listing.reindex(block)
+        return bool(files)
 
     def _replay_wal(self) -> bool:
         """Replay the write-ahead log. Return False if some of its blocks could not be written."""
@@ -87,31 +119,36 @@ class DiskStore:
                 if length == len(data) and scratch[:length] == data:
                     if not self._shards.has_full_sync:
                         sync_file(path)
+                    self.index.add(block, len(data))
                     continue
                 os.unlink(path)
             new = NewFile(path, f"{self._temp}/0/{next(self._temp_ids)}", data)
             blockfile.write_files([new], self._shards, is_durable=self._shards.has_full_sync)  # `sync_all` follows
             is_replayed &= new.error is None
+            self._listing.reindex(block)
         return is_replayed
-
-    def _path(self, block: Multihash) -> str:
-        name = layout.block_name(block)
-        return f"{self._blocks}/{name[:3]}/{name}"
 
     # --- reads ---------------------------------------------------------------------------------------
 
     def has(self, block: Multihash, renew: bool = False) -> bool:
-        """See `BlockStore.has`. One system call."""
-        return self._probe(block, blockfile.renew if renew else os.stat) is not None
+        """See `BlockStore.has`."""
+        info = self._probe(block, functools.partial(self._leases.renew, block) if renew else os.stat)
+        self._listing.note(block, info is not None)
+        return info is not None
+
+    def search(self, block: Multihash) -> bool:
+        """See `BlockStore.search`."""
+        return self.has(block)
 
     def stat_block(self, block: Multihash) -> BlockStat | None:
-        """See `BlockStore.stat_block`. One system call. Only a regular file counts as a block."""
+        """See `BlockStore.stat_block`. Only a regular file counts as a block."""
         info = self._probe(block, os.stat)
         if info is None or not stat.S_ISREG(info.st_mode):
+            self._listing.note(block, False)
             return None
-        return BlockStat(info.st_size, blockfile.token(info.st_mtime_ns))
+        return BlockStat(info.st_size, blockfile.token(self._leases.renewed_ns(block, info)))
 
-    def _probe(self, block: Multihash, probe: Callable[[str], T]) -> T | None:
+    def _probe(self, block: Multihash, probe: Callable[[str], os.stat_result]) -> os.stat_result | None:
         path, shard = self._path(block), shard_of(block)
         while True:
             version = self._locks.version(shard)
@@ -130,7 +167,7 @@ class DiskStore:
 
     def size(self, block: Multihash) -> int:
         """See `BlockStore.size`."""
-        info = _stat_or_none(self._path(block))
+        info = self._listing.stat(block)
         if info is None:
             raise _not_found(block)
         return info.st_size
@@ -153,6 +190,7 @@ class DiskStore:
             finally:
                 os.close(fd)
         except NOT_FOUND_ERRORS:
+            self._listing.note(block, False)
             raise _not_found(block) from None
         except OSError as error:
             if error.errno in _RESOURCE_ERRNOS:
@@ -177,20 +215,22 @@ class DiskStore:
         is_direct = self._is_direct and size >= direct_io.MIN_BYTES and not self._recent_reads.is_reread(block)
         return blockfile.read(fd, into, direct_io.read(fd, into[:size]) if is_direct else 0)
 
+    def verify(self, block: Multihash, into: memoryview) -> int:
+        """See `BlockStore.verify`."""
+        return self.read(block, into)
+
     def iterate(self, shard: int) -> Iterator[Multihash]:
         """See `BlockStore.iterate`."""
-        yield from filter(None, map(layout.parse_name, sorted(self._list(shard))))
+        return iter(sorted(self._listing.blocks(shard), key=layout.block_name))
 
-    def _list(self, shard: int) -> list[str]:
-        """Return the names in a shard's directory that may be blocks of that shard."""
-        folder = layout.SHARD_FOLDERS[shard]
-        path = os.path.join(self._blocks, folder)
-        try:
-            return [name for name in os.listdir(path) if name.startswith(folder)]
-        except NOT_FOUND_ERRORS:
-            return []
-        except OSError as error:
-            raise disk_error(f"cannot list {path}", error) from error
+    def in_disk_order(self, shard: int) -> list[Multihash]:
+        """See `BlockStore.in_disk_order`."""
+        return self._listing.blocks(shard)
+
+    def indexed(self, shard: int) -> set[Multihash]:
+        """See `BlockStore.indexed`."""
+        blocks = self.index.blocks(shard) if self.index.is_complete else None
+        return set(self._listing.blocks(shard)) if blocks is None else blocks
 
     def reflink_into(self, block: Multihash, fd: int, offset: int, scratch: memoryview | None = None) -> bool:
         """See `BlockStore.reflink_into`."""
@@ -231,47 +271,74 @@ class DiskStore:
         return outcome
 
     def put_many(
-        self, blocks: Sequence[tuple[Multihash, memoryview]], is_verified: bool = False, clone: Clone | None = None
+        self, blocks: Sequence[tuple[Multihash, memoryview]], is_verified: bool = False, clone: Clone | None = None,
+        mtime_ns: int | None = None,
     ) -> list[PutResult]:
-        """See `BlockStore.put_many`. `clone` is only valid with a single block."""
+        """See `BlockStore.put_many`. `clone` is only valid with a single block. New files get `mtime_ns`, if given."""
         if self._space.needs_recount:
             self._recount.run_if_needed()
         # Writing to an unmounted data directory could fill the disk that holds the mount point.
         mount_error = None if self._mount_check.is_mounted else errors.NoSpace(
             f"{self._data_dir} is not mounted any more"
         )
-        outcomes: list[PutResult] = [_validate(block, data, is_verified) or mount_error for block, data in blocks]
+        outcomes: list[PutResult] = [invalid_put(block, data, is_verified) or mount_error for block, data in blocks]
         pending = [index for index, failure in enumerate(outcomes) if failure is None]
         while pending:
             # A block that is listed twice has two writers. The second put finds and renews it, so that neither writer
             # can discard it while the other depends on it.
             batch = {blocks[index][0]: index for index in reversed(pending)}
             with self._locks.lock_blocks(batch):
-                written = self._write_absent({block: blocks[index][1] for block, index in batch.items()}, clone)
+                contents = {block: blocks[index][1] for block, index in batch.items()}
+                written = self._write_absent(contents, clone, mtime_ns)
             for block, index in batch.items():
                 outcomes[index] = written[block]
             pending = [index for index in pending if batch[blocks[index][0]] != index]
         return outcomes
 
-    def _write_absent(self, blocks: dict[Multihash, memoryview], clone: Clone | None) -> dict[Multihash, PutResult]:
+    def _write_absent(
+        self, blocks: dict[Multihash, memoryview], clone: Clone | None, mtime_ns: int | None
+    ) -> dict[Multihash, PutResult]:
         """Write those blocks that are not stored yet. The caller must hold the locks of all of them."""
         outcomes: dict[Multihash, PutResult] = {}
-        files: dict[Multihash, NewFile] = {}
+        absent: dict[Multihash, memoryview] = {}
         try:
             for block, data in blocks.items():
-                outcome = self._new_file(block, data, clone)
-                if isinstance(outcome, NewFile):
-                    files[block] = outcome
-                else:
-                    outcomes[block] = outcome
-            with self._log_ahead({block: blocks[block] for block in files}) as is_durable:
-                blockfile.write_files(list(files.values()), self._shards, is_durable)
-            for block in list(files):
-                outcomes[block] = self._finish_write(block, files.pop(block))
+                try:
+                    if self._reserve_if_absent(block, len(data)):
+                        absent[block] = data
+                    outcomes[block] = None
+                except errors.NoSpace as error:
+                    outcomes[block] = error
+            for block, file in self._write_files(absent, clone, mtime_ns).items():
+                del absent[block]
+                outcomes[block] = self._finish_write(block, file)
             return outcomes
         finally:
-            for file in files.values():
-                self._space.release(file.size)
+            for data in absent.values():
+                self._space.release(len(data))
+
+    def _write_files(
+        self, blocks: dict[Multihash, memoryview], clone: Clone | None, mtime_ns: int | None
+    ) -> dict[Multihash, NewFile]:
+        with self._log_ahead(blocks) as is_durable:
+            commit = self.group_commit if blocks and not is_durable and clone is None else None
+            files = {
+                block: NewFile(
+                    self._path(block), self._temp_path(block, commit), data, clone, self._is_direct and not commit,
+                    mtime_ns,
+                )
+                for block, data in blocks.items()
+            }
+            if commit is None:
+                blockfile.write_files(list(files.values()), self._shards, is_durable)
+            else:
+                blockfile.write_in_group(list(files.values()), self._shards, commit)
+        return files
+
+    def _temp_path(self, block: Multihash, commit: GroupCommit | None) -> str:
+        if commit is not None:
+            return f"{commit.folder}/{layout.block_name(block)}"
+        return f"{self._temp}/{shard_of(block) >> 8:x}/{next(self._temp_ids)}"
 
     def _log_ahead(self, blocks: dict[Multihash, memoryview]) -> contextlib.AbstractContextManager[bool]:
         """Log a batch of small blocks ahead. The context yields False if each block needs its own sync instead."""
@@ -280,25 +347,20 @@ class DiskStore:
             return self._wal.logged(blocks.items())
         return contextlib.nullcontext(False)
 
-    def _new_file(
-        self, block: Multihash, data: memoryview, clone: Clone | None
-    ) -> NewFile | errors.NoSpace | None:
-        """Reserve space and return the file to write, None if the block exists (it is renewed), or the error."""
-        path = self._path(block)
+    def _reserve_if_absent(self, block: Multihash, size: int) -> bool:
+        """Reserve space and return True, or renew the block if it exists. Raises NoSpace."""
         try:
-            if self._renew_if_present(path, shard_of(block), len(data)):
-                return None
-            self._space.reserve(len(data))
-        except errors.NoSpace as failure:
-            return failure
+            if self._renew_if_present(block, size):
+                return False
+            self._space.reserve(size)
         except OSError as error:
-            return self._write_error(path, error)
-        temp = f"{self._temp}/{shard_of(block) >> 8:x}/{next(self._temp_ids)}"
-        return NewFile(path, temp, data, clone, self._is_direct)
+            raise self._write_error(self._path(block), error) from error
+        return True
 
     def _finish_write(self, block: Multihash, file: NewFile) -> int | errors.NoSpace:
         if file.error is None:
             self._space.commit(shard_of(block), file.size)
+            self.index.add(block, file.size)
             return file.token
         self._space.release(file.size)
         return self._write_error(file.path, file.error)
@@ -310,16 +372,16 @@ class DiskStore:
         advice = LIMIT_ADVICE if is_limit else "check the disk, its permissions and the kernel's log"
         return errors.NoSpace(f"cannot write block {path}: {error.strerror}; {advice}")
 
-    def _renew_if_present(self, path: str, shard: int, size: int) -> bool:
+    def _renew_if_present(self, block: Multihash, size: int) -> bool:
         """Renew the block and return True if it exists. A file of the wrong type or size is quarantined."""
         try:
-            blockfile.renew(path)
-            info = os.stat(path)
+            info = self._leases.renew(block, path := self._path(block))
         except NOT_FOUND_ERRORS:
             return False
         if stat.S_ISREG(info.st_mode) and info.st_size == size:
+            self.index.add(block, size)
             return True
-        self._quarantine.add(path, shard)
+        self._quarantine.add(block, path)
         return False
 
     def discard(self, block: Multihash, token: int) -> bool:
@@ -335,15 +397,17 @@ class DiskStore:
         try:
             with self._locks.lock_block(block) as shard:
                 info = os.stat(path)
-                if token is not None and info.st_mtime_ns != token:
+                if token is not None and self._leases.renewed_ns(block, info) != token:
                     return False
                 if not stat.S_ISREG(info.st_mode):
-                    self._quarantine.add(path, shard)
+                    self._quarantine.add(block, path)
                     return True
                 os.unlink(path)
                 self._space.remove(shard, info.st_size)
+                self.index.remove(block)
                 return True
         except NOT_FOUND_ERRORS:
+            self._listing.note(block, False)
             return False
         except OSError as error:
             raise disk_error(f"cannot remove {path}", error) from error
@@ -366,6 +430,11 @@ class DiskStore:
         except OSError as error:
             raise disk_error(f"cannot stat the disk of {self._data_dir}", error) from error
 
+    @property
+    def is_mounted(self) -> bool:
+        """Whether the directory that the store opened is still at its path."""
+        return self._mount_check.is_mounted
+
     def fault(self) -> str:
         """See `BlockStore.fault`."""
         return self._mount_check.fault()
@@ -375,28 +444,32 @@ class DiskStore:
         self._space.set_limits(max_size, reserve_free)
 
     def recount(self) -> Usage:
-        """See `BlockStore.recount`. Takes seconds for a million blocks; run it once after a start."""
-        self._recount.run()
+        """See `BlockStore.recount`."""
+        if not self._count_from_index():
+            self.index.create_if_dropped()
+            self._recount.run()
+            self.index.set_complete(True)
         return self._space.usage()
+
+    def _count_from_index(self) -> bool:
+        totals = self.index.totals()
+        if totals is None or totals[0] <= MAX_LISTED_BLOCKS:
+            return False
+        self._space.adopt(*totals)
+        return True
+
+    def check_index(self) -> bool:
+        """See `BlockStore.check_index`."""
+        self.index.flush()
+        if time.monotonic() - self._sampled_at > SAMPLE_INTERVAL_S and self._mount_check.is_mounted:
+            self._sampled_at = time.monotonic()
+            if self._listing.has_lost_many():
+                self.index.set_complete(False)
+        return self.index.is_complete
 
     def stop_recount(self) -> None:
         """See `BlockStore.stop_recount`."""
         self._recount.stop()
-
-    def _existing_shards(self) -> set[int]:
-        """Return the shards that have a directory."""
-        try:
-            names = set(os.listdir(self._blocks))
-        except OSError as error:
-            raise disk_error(f"cannot list {self._blocks}", error) from error
-        return {shard for shard, name in enumerate(layout.SHARD_FOLDERS) if name in names}
-
-    def _sizes(self, shard: int) -> Iterator[int]:
-        """Yield the size in bytes of each block in a shard."""
-        for block in self.iterate(shard):
-            info = _stat_or_none(self._path(block))
-            if info and stat.S_ISREG(info.st_mode):
-                yield info.st_size
 
     def quarantined(self) -> int:
         """See `BlockStore.quarantined`."""
@@ -404,25 +477,18 @@ class DiskStore:
 
     def close(self) -> None:
         """See `BlockStore.close`. Saves the usage counters for the next start."""
-        if self._mount_check.is_mounted:
-            self._wal.close()
-            self._space.save()
+        try:
+            if self._mount_check.is_mounted:
+                self._wal.close()
+                self._space.save()
+                self.index.close(generation(self._data_dir))
+        finally:
+            self.abandon()
 
-
-def _validate(block: Multihash, data: memoryview, is_verified: bool) -> errors.P2pfsError | None:
-    try:
-        layout.block_name(block)
-        check_block(block, data, is_verified)
-    except errors.P2pfsError as error:
-        return error
-    return None
-
-
-def _stat_or_none(path: str) -> os.stat_result | None:
-    try:
-        return blockfile.stat_or_none(path)
-    except OSError as error:
-        raise disk_error(f"cannot stat {path}", error) from error
+    def abandon(self) -> None:
+        """Release the open files of a disk that has failed or is gone. It is opened again as after a crash."""
+        self.index.close(None)
+        self._wal.abandon()
 
 
 def _not_found(block: Multihash) -> errors.NotFound:

@@ -8,8 +8,9 @@ import stat
 import time
 
 from p2pfs import errors
-from p2pfs.core.ipld.multihash import Multihash
+from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.store import layout
+from p2pfs.store.blocks.block_index import BlockIndex
 from p2pfs.store.blocks.block_locks import BlockLocks
 from p2pfs.store.blocks.blockfile import NOT_FOUND_ERRORS
 from p2pfs.store.blocks.space_accounting import Space
@@ -19,12 +20,13 @@ from p2pfs.store.datadir import disk_error, make_folder
 class Quarantine:
     """The quarantine directory. Blocks that are moved here are subtracted from the store's usage."""
 
-    def __init__(self, data_dir: str, space: Space, locks: BlockLocks) -> None:
+    def __init__(self, data_dir: str, space: Space, locks: BlockLocks, index: BlockIndex) -> None:
         self._folder = os.path.join(data_dir, layout.QUARANTINE)
         self._space = space
         self._locks = locks
+        self._index = index
 
-    def add(self, path: str, shard: int) -> str:
+    def add(self, block: Multihash, path: str) -> str:
         """Quarantine whatever is at a block's path and return its new path. Raises OSError.
 
         The caller must hold the block's lock.
@@ -32,18 +34,19 @@ class Quarantine:
         info = os.lstat(path)
         target = move(path, self._folder)
         if stat.S_ISREG(info.st_mode):
-            self._space.remove(shard, info.st_size)
+            self._space.remove(shard_of(block), info.st_size)
+        self._index.remove(block)
         return target
 
     def add_corrupt(self, block: Multihash, path: str, inode: int | None, reason: str) -> errors.Corrupt:
         """Quarantine the file that was read, unless it has been replaced, and return the error to raise."""
         is_in_place = False
         try:
-            with self._locks.lock_block(block) as shard:
+            with self._locks.lock_block(block):
                 if inode is not None and os.stat(path).st_ino != inode:
                     outcome = "it was replaced meanwhile"
                 else:
-                    outcome = f"moved to {self.add(path, shard)}"
+                    outcome = f"moved to {self.add(block, path)}"
         except OSError as error:
             # The missing path may be the destination rather than the block.
             if isinstance(error, NOT_FOUND_ERRORS) and not os.path.lexists(path):

@@ -153,11 +153,24 @@ class Space:
             self._is_exact = True
             self._counted_shards = None
 
+    def adopt(self, blocks: int, size: int) -> None:
+        """Take the totals from the block index instead of counting."""
+        with self._lock:
+            self._blocks, self._bytes, self._is_exact = blocks, size, True
+
     def save(self) -> None:
         """Save the counters for the next start, on a clean shutdown. Raises NoSpace, Busy, Refused."""
         if self._is_exact:
             text = b"%d blocks\n%d bytes\n" % (self._blocks, self._bytes)
             write_atomically(os.path.join(self._data_dir, USAGE_FILE), text)
+
+
+def generation(data_dir: str) -> int | None:
+    """Return a number that identifies the last `Space.save`, or None if a `Space` was opened since. Raises OSError."""
+    try:
+        return os.stat(os.path.join(data_dir, USAGE_FILE)).st_mtime_ns
+    except FileNotFoundError:
+        return None
 
 
 def _raise_no_space(text: str) -> NoReturn:

@@ -110,6 +110,14 @@ class WriteAheadLog:
     def _path(self, number: int) -> str:
         return os.path.join(self._folder, str(number))
 
+    def abandon(self) -> None:
+        """Release the open log of a disk that is gone. It is replayed when the disk returns."""
+        with self._lock:
+            wal_file, self._log = self._log, None
+        if wal_file is not None:
+            with contextlib.suppress(OSError):
+                wal_file.close()
+
     def close(self) -> None:
         """Sync the block files and delete the logs."""
         with self._lock:

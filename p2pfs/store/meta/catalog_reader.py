@@ -19,7 +19,7 @@ from p2pfs.core.ipld.cid import CID
 from p2pfs.core.meta.hlc import stamp_of
 from p2pfs.core.meta.pins import DIGEST_BYTES, Key, Pin, partition_of, record_digest
 from p2pfs.store.meta.catalog_schema import IS_HIDDEN, IS_HIDDEN_BY_EXPIRY, SQLITE_ERRORS, catalog_error
-from p2pfs.store.meta.sqlite_transaction import transaction
+from p2pfs.store.sqlite_transaction import transaction
 
 log = logging.getLogger(__name__)
 

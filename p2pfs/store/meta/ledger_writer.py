@@ -19,7 +19,7 @@ from p2pfs.store.meta import ledger_schema as schema
 from p2pfs.store.meta.bucket_quotas import Quotas
 from p2pfs.store.meta.ledger_reader import PURGED_KEY, STATEMENT_ROWS, DroppedContent, LedgerReader, WriteResult, values
 from p2pfs.store.meta.ledger_schema import KEY_COLUMNS, with_checksum
-from p2pfs.store.meta.sqlite_transaction import transaction
+from p2pfs.store.sqlite_transaction import transaction
 
 DAY_MARKS_KEY = "marks"
 """A `meta` key: for each day, the applied seq at its start."""

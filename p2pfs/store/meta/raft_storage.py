@@ -19,9 +19,9 @@ from p2pfs.core.raft.effects import LogWrite
 from p2pfs.core.raft.log import AppliedState, LogEntry, PersistentState
 from p2pfs.store.datadir import (
     FORMAT_FILE,
-    FORMAT_WITHOUT_LEDGER,
-    _read_format,
+    WITH_LEDGER,
     disk_error,
+    has_feature,
     is_data_dir,
     upgrade_format,
 )
@@ -258,7 +258,7 @@ def require_mounted(data_dir: Path) -> None:
 
 def has_had_ledger(data_dir: Path) -> bool:
     """Return whether `RaftStorage.mark_data_dir` has marked the data directory."""
-    return (_read_format(str(data_dir)) or FORMAT_WITHOUT_LEDGER) > FORMAT_WITHOUT_LEDGER
+    return has_feature(data_dir, WITH_LEDGER)
 
 
 def _only_adds(change: Txn) -> bool:

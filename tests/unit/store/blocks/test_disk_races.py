@@ -113,7 +113,7 @@ def test_recount_includes_shard_created_after_listing(
     store: DiskStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def filled_then_put() -> set[int]:
-        found = store._existing_shards()
+        found = store._listing.shards()
         store.put(BLOCK, DATA)
         return found
 

@@ -1,0 +1,250 @@
+"""A persistent index of the blocks on one disk, so that background work need not list the disk.
+
+The index is a cache in SQLite. It may lag behind the disk or be wrong, so a caller that relies on a block must check
+its file. No method raises: after any error the index is dropped, and is incomplete until a listing has rebuilt it.
+
+It can also hold leases (`leases.py`). Whenever some may have been lost, all blocks count as renewed at that moment.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import os
+import sqlite3
+import threading
+from collections.abc import Iterator
+from typing import Any
+
+from p2pfs.core.ipld.multihash import Multihash, shard_of
+from p2pfs.core.placement import SHARDS
+from p2pfs.store.age_clock import stamp_ns
+from p2pfs.store.sqlite_transaction import transaction
+
+log = logging.getLogger(__name__)
+
+VERSION = 1
+MAX_PENDING = 1000
+"""Changes are written in batches of this size, and by `flush`."""
+_RUNNING = -1
+_SCHEMA = """
+    CREATE TABLE blocks (key BLOB PRIMARY KEY, size INTEGER NOT NULL, renewed INTEGER NOT NULL) WITHOUT ROWID;
+    CREATE TABLE state (blocks, bytes, is_complete, all_renewed, generation);
+    INSERT INTO state VALUES (0, 0, 0, 0, -1);
+    CREATE TRIGGER added AFTER INSERT ON blocks
+        BEGIN UPDATE state SET blocks = blocks + 1, bytes = bytes + new.size; END;
+    CREATE TRIGGER removed AFTER DELETE ON blocks
+        BEGIN UPDATE state SET blocks = blocks - 1, bytes = bytes - old.size; END;
+    CREATE TRIGGER resized AFTER UPDATE OF size ON blocks
+        BEGIN UPDATE state SET bytes = bytes + new.size - old.size; END;
+"""
+_UPSERT = (
+    "INSERT INTO blocks VALUES (?, ?, ?)"
+    " ON CONFLICT (key) DO UPDATE SET size = excluded.size, renewed = max(renewed, excluded.renewed)"
+)
+_FAILURES = (sqlite3.Error, OSError, TypeError, ValueError)  # damage can also change the type of a value
+
+
+class BlockIndex:
+    """The blocks of one disk, with their sizes. Thread-safe."""
+
+    def __init__(self, path: str, generation: int | None, is_empty: bool) -> None:
+        """Open or create the index. `is_empty` means that the disk is known to hold no blocks.
+
+        `generation` identifies the disk's last clean shutdown, and is None after a crash. An index that was closed
+        with another generation describes another state of the disk, and is dropped.
+        """
+        self._path = path
+        self._lock = threading.RLock()
+        self._db: sqlite3.Connection | None = None
+        self._pending: dict[Multihash, tuple[int, int] | None] = {}
+        """Unwritten changes: size and time of renewal, or None for a removal."""
+        self._is_closed = False
+        self._all_renewed = 0 if is_empty else stamp_ns()
+        self.is_complete = False
+        """Whether the index covers the whole disk."""
+        if not is_empty and os.path.exists(path):
+            with self._guarded():
+                self._load(generation)
+        self.create_if_dropped()
+        if is_empty:
+            self.set_complete(True)
+
+    def _connect(self) -> sqlite3.Connection:
+        db = self._db = sqlite3.connect(self._path, timeout=0, isolation_level=None, check_same_thread=False)
+        # Exclusive locking avoids the shared-memory file, which a full disk would turn into SIGBUS.
+        db.executescript("""
+            PRAGMA synchronous = OFF; PRAGMA locking_mode = EXCLUSIVE; PRAGMA journal_mode = WAL;
+            PRAGMA journal_size_limit = 1048576; PRAGMA cache_size = -1024;
+        """)
+        return db
+
+    def _load(self, generation: int | None) -> None:
+        db = self._connect()
+        db.execute("PRAGMA synchronous = NORMAL")
+        is_complete, all_renewed, saved = db.execute(
+            "SELECT is_complete, all_renewed, generation FROM state"
+        ).fetchone()
+        expected = _RUNNING if generation is None else generation
+        if db.execute("PRAGMA user_version").fetchone()[0] != VERSION or saved != expected:
+            self._drop()
+            return
+        self.is_complete = bool(is_complete)
+        if generation is not None:
+            self._all_renewed = int(all_renewed)
+        db.execute("UPDATE state SET generation = ?", (_RUNNING,))
+
+    def create_if_dropped(self) -> None:
+        """Start an empty, incomplete index if there is none."""
+        with self._guarded():
+            if self._db is None and not self._is_closed:
+                self._remove_files()
+                self._connect().executescript(
+                    f"BEGIN; {_SCHEMA} PRAGMA user_version = {VERSION}; COMMIT; PRAGMA synchronous = NORMAL;"
+                )
+
+    @contextlib.contextmanager
+    def _guarded(self) -> Iterator[None]:
+        with self._lock:
+            try:
+                yield
+            except _FAILURES as error:
+                log.warning("the block index %s is dropped, and will be rebuilt from the disk: %s", self._path, error)
+                self._drop()
+
+    def _drop(self) -> None:
+        db, self._db, self.is_complete = self._db, None, False
+        self._pending.clear()
+        self._all_renewed = max(self._all_renewed, stamp_ns())
+        with contextlib.suppress(*_FAILURES):
+            if db is not None:
+                db.close()
+            self._remove_files()
+
+    def _remove_files(self) -> None:
+        for suffix in ("-wal", ""):
+            with contextlib.suppress(FileNotFoundError):
+                os.unlink(self._path + suffix)
+
+    def _query(self, sql: str, *args: object) -> list[Any]:
+        return [] if self._db is None else self._db.execute(sql, args).fetchall()
+
+    # --- changes -------------------------------------------------------------------------------------
+
+    def add(self, block: Multihash, size: int, renewed_ns: int = 0) -> None:
+        """Record that the block is on the disk, and optionally when its lease was renewed."""
+        with self._lock:
+            if self._db is None:
+                self._all_renewed = max(self._all_renewed, renewed_ns)
+            else:
+                self._queue(block, (size, max(renewed_ns, (self._pending.get(block) or (0, 0))[1])))
+
+    def remove(self, block: Multihash) -> None:
+        """Record that the block is not on the disk."""
+        with self._lock:
+            if self._db is not None:
+                self._queue(block, None)
+
+    def _queue(self, block: Multihash, entry: tuple[int, int] | None) -> None:
+        self._pending[block] = entry
+        if len(self._pending) >= MAX_PENDING:
+            self.flush()
+
+    def flush(self) -> None:
+        """Write the pending changes, so that they survive the process."""
+        with self._guarded():
+            if self._db is not None and self._pending:
+                changes = sorted((_key(block), entry) for block, entry in self._pending.items())
+                with transaction(self._db):
+                    self._db.executemany(_UPSERT, ((key, *entry) for key, entry in changes if entry))
+                    self._db.executemany("DELETE FROM blocks WHERE key = ?", ((key,) for key, it in changes if not it))
+                self._pending.clear()
+
+    def set_complete(self, is_complete: bool) -> None:
+        """Record whether the index covers the whole disk."""
+        with self._guarded():
+            self.flush()
+            self._query("UPDATE state SET is_complete = ?", is_complete)
+            self.is_complete = is_complete and self._db is not None
+
+    def close(self, generation: int | None) -> None:
+        """Close the index. With the `generation` of a clean shutdown, the next start can rely on its leases."""
+        with self._guarded():
+            self._is_closed = True
+            self.flush()
+            if generation is not None:
+                self._query("UPDATE state SET generation = ?, all_renewed = ?", generation, self._all_renewed)
+            db, self._db, self.is_complete = self._db, None, False
+            if db is not None:
+                db.close()
+
+    # --- queries -------------------------------------------------------------------------------------
+
+    def __contains__(self, block: Multihash) -> bool:
+        with self._guarded():
+            if block in self._pending:
+                return self._pending[block] is not None
+            return bool(self._query("SELECT 1 FROM blocks WHERE key = ?", _key(block)))
+        return False
+
+    def renewed_ns(self, block: Multihash) -> int:
+        """Return the latest time at which the block's lease may have been renewed."""
+        with self._guarded():
+            saved = [int(it) for (it,) in self._query("SELECT renewed FROM blocks WHERE key = ?", _key(block))]
+            return max(self._all_renewed, (self._pending.get(block) or (0, 0))[1], *saved)
+        return self._all_renewed
+
+    def blocks(self, shard: int) -> set[Multihash] | None:
+        """Return the entries of a shard, or None if the index cannot be read."""
+        with self._guarded():
+            if self._db is not None:
+                rows = self._query(
+                    "SELECT key FROM blocks WHERE key >= ? AND key < ?", _start(shard), _start(shard + 1)
+                )
+                blocks = {_block(key) for (key,) in rows}
+                for block, entry in self._pending.items():
+                    if shard_of(block) == shard:
+                        (blocks.add if entry else blocks.discard)(block)
+                return blocks
+        return None
+
+    def shards(self) -> set[int]:
+        """Return the shards that have entries."""
+        shards: set[int] = set()
+        shard = -1
+        self.flush()
+        while (block := self.first_from(_start(shard + 1))) is not None and shard_of(block) > shard:
+            shards.add(shard := shard_of(block))
+        return shards
+
+    def first_from(self, digest: bytes) -> Multihash | None:
+        """Return the first flushed entry whose digest is not below `digest`."""
+        with self._guarded():
+            for (key,) in self._query("SELECT key FROM blocks WHERE key >= ? ORDER BY key LIMIT 1", digest):
+                return _block(key)
+        return None
+
+    def totals(self) -> tuple[int, int] | None:
+        """Return the number and total size of the blocks, or None if the index is incomplete."""
+        with self._guarded():
+            self.flush()
+            if self.is_complete:
+                ((blocks, size),) = self._query("SELECT blocks, bytes FROM state")
+                return int(blocks), int(size)
+        return None
+
+
+def _key(block: Multihash) -> bytes:
+    """Put the digest first, so that a shard is a range of keys."""
+    return block[2:] + block[:2]
+
+
+def _block(key: bytes) -> Multihash:
+    block = key[-2:] + key[:-2]
+    if not isinstance(block, bytes) or len(block) < 4 or len(block) != 2 + block[1]:
+        raise ValueError("a key is not a multihash")
+    return block
+
+
+def _start(shard: int) -> bytes:
+    return (shard << 4).to_bytes(2, "big") if shard < SHARDS else b"\xff" * 100

@@ -1,0 +1,95 @@
+"""Lists the blocks on a disk, and corrects the block index wherever the disk differs from it."""
+
+from __future__ import annotations
+
+import os
+import stat
+from collections.abc import Iterator
+
+from p2pfs.core.ipld.multihash import Multihash
+from p2pfs.store import layout
+from p2pfs.store.blocks import blockfile
+from p2pfs.store.blocks.block_index import BlockIndex
+from p2pfs.store.blocks.block_locks import BlockLocks
+from p2pfs.store.datadir import disk_error
+
+SAMPLES = 8
+
+
+class Listing:
+    """The shard directories of one disk. Methods raise NoSpace, Busy or Refused on disk failure."""
+
+    def __init__(self, folder: str, index: BlockIndex, locks: BlockLocks) -> None:
+        self._folder = folder
+        self._index = index
+        self._locks = locks
+
+    def path(self, block: Multihash) -> str:
+        """Return the path of a block's file."""
+        name = layout.block_name(block)
+        return f"{self._folder}/{name[:3]}/{name}"
+
+    def stat(self, block: Multihash) -> os.stat_result | None:
+        """Return the status of whatever is at the block's path."""
+        try:
+            return blockfile.stat_or_none(path := self.path(block))
+        except OSError as error:
+            raise disk_error(f"cannot stat {path}", error) from error
+
+    def blocks(self, shard: int) -> list[Multihash]:
+        """List a shard in inode order, which approximates the order on the disk."""
+        prefix = layout.SHARD_FOLDERS[shard]
+        path = os.path.join(self._folder, prefix)
+        try:
+            with os.scandir(path) as entries:
+                names = sorted((it.inode(), it.name) for it in entries if it.name.startswith(prefix))
+        except blockfile.NOT_FOUND_ERRORS:
+            names = []
+        except OSError as error:
+            raise disk_error(f"cannot list {path}", error) from error
+        blocks = [block for _, name in names if (block := layout.parse_name(name))]
+        if (indexed := self._index.blocks(shard)) is not None:
+            for block in [*(it for it in blocks if it not in indexed), *indexed.difference(blocks)]:
+                if not self._locks.is_locked(block):  # otherwise the change in progress updates the index
+                    self.reindex(block)
+        return blocks
+
+    def sizes(self, shard: int) -> Iterator[int]:
+        """Yield the size in bytes of each block in a shard."""
+        for block in self.blocks(shard):
+            if (info := self.stat(block)) and stat.S_ISREG(info.st_mode):
+                yield info.st_size
+
+    def shards(self) -> set[int]:
+        """Return the shards that have a directory, or entries in the index."""
+        try:
+            names = set(os.listdir(self._folder))
+        except OSError as error:
+            raise disk_error(f"cannot list {self._folder}", error) from error
+        return {shard for shard, name in enumerate(layout.SHARD_FOLDERS) if name in names} | self._index.shards()
+
+    def note(self, block: Multihash, is_present: bool) -> None:
+        """Correct the index if it contradicts what the caller has just seen on the disk."""
+        if is_present != (block in self._index) and not self._locks.is_locked(block):
+            self.reindex(block)
+
+    def reindex(self, block: Multihash) -> bool:
+        """Set the block's index entry from its file, and return whether there is one."""
+        with self._locks.lock_block(block):
+            info = self.stat(block)
+            if info is None or not stat.S_ISREG(info.st_mode):
+                self._index.remove(block)
+                return False
+            self._index.add(block, info.st_size)
+            return True
+
+    def has_lost_many(self) -> bool:
+        """Check a random index entry against the disk, and a few more if its file is gone."""
+        missing = 0
+        for _ in range(SAMPLES):
+            block = self._index.first_from(os.urandom(8)) or self._index.first_from(b"")
+            missing += block is not None and self.stat(block) is None and not self.reindex(block)
+            self._index.flush()
+            if not missing:
+                break
+        return missing > 1
