@@ -245,12 +245,17 @@ class NativePool:
         self._finished: collections.deque[_Job] = collections.deque()  # likewise
         self._wakeup = gevent.get_hub().loop.async_()
         self._wakeup.start(self._wake_callers)
-        self._threads = [
-            threading.Thread(target=self._work, name=f"{name}-{number}", daemon=True) for number in range(size)
-        ]
+        self._threads: list[threading.Thread] = []
+        self.grow(size)
+
+    def grow(self, size: int) -> None:
+        """Start threads until there are `size`. Raises Busy."""
+        name = self.name
         try:
-            for thread in self._threads:
+            for number in range(len(self._threads), size):
+                thread = threading.Thread(target=self._work, name=f"{name}-{number}", daemon=True)
                 thread.start()
+                self._threads.append(thread)
         except RuntimeError as error:
             raise errors.Busy(f"{error}, and {name} needs {size}; raise the limit of threads or memory (ulimit -u, -v, "
                               "TasksMax)") from None

@@ -71,7 +71,7 @@ LAYERS = {
 
 ORDER = {
     "core": "ipld placement health < meta swim repair < raft auth < protocol < ledger_merge dashboard_stats",
-    "store": "age_clock datadir layout < blocks meta",
+    "store": "age_clock datadir layout < blocks meta < disks",
     "node": "members < transfer < meta < repair < gateway_process < handlers < node",
     "client": "answers reports < rpc < download < encrypted_links < upload < backup < api < client",
     "gateway": "http < common < api ipfs s3 web < anonymous_access < router < main",

@@ -198,6 +198,18 @@ class StorageSection:
         docs/DEDUPLICATION.md.""",
         reloadable=True,
     )
+    disks: tuple[Path, ...] = _option(
+        value_types.PATHS, "",
+        """Directories for blocks, one on each disk. They must exist. data_dir then keeps only metadata, unless it is
+        listed too. A node that has more replicas to keep than the cluster has nodes puts them on different disks.
+        Empty: blocks are in data_dir.""",
+        reloadable=True,
+    )
+    disk_timeout: float = _option(
+        value_types.duration("100ms", "10m"), "4s",
+        "How long a request waits for one of `disks` before it uses other replicas. Raise it for disks that spin down.",
+        reloadable=True,
+    )
     max_size: int = _option(
         value_types.size("0"), "0",
         "The maximum total size of this node's blocks. 0: limited only by the disk and reserve_free.",

@@ -216,6 +216,10 @@ def _parse_path(text: str) -> Path:
     return Path(ini.read_path(text))
 
 
+def _parse_paths(text: str) -> tuple[Path, ...]:
+    return tuple(_parse_path(it.strip()) for it in re.split("[,\n]", text) if it.strip())
+
+
 def _parse_mode(text: str) -> int:
     value = int(_checked(text, "0?[0-7]{3}", MODE_ALLOWED), 8)
     if value & 0o600 != 0o600 or value & 0o111:
@@ -244,6 +248,9 @@ OPTIONAL_LISTEN = Kind(
 ADDRESSES = Kind[tuple[str, ...]]("addresses", "HOST:PORT, separated by commas or spaces", _parse_addresses, ", ".join)
 NETWORKS = Kind[tuple[str, ...]]("networks", NETWORKS_ALLOWED, _parse_networks, ", ".join)
 PATH = Kind[Path]("path", PATH_ALLOWED, _parse_path)
+PATHS = Kind[tuple[Path, ...]](
+    "paths", "paths, separated by commas; or empty", _parse_paths, lambda paths: ", ".join(map(str, paths))
+)
 OPTIONAL_PATH = Kind[Path | None](
     "path", PATH_ALLOWED + "; or empty", lambda text: _parse_path(text) if text else None, lambda path: str(path or "")
 )

@@ -127,3 +127,11 @@ class Placement:
     def owners(self, shard: int, n: int) -> tuple[str, ...]:
         """Return up to `n` of the highest-ranked members that have a positive weight."""
         return tuple(map(self._ids.__getitem__, self._order(shard)[: min(n, self._owner_count)]))
+
+
+def copies_on_member(replicas: int, members: int, rank: int) -> int:
+    """Return on how many of its disks the member of this rank keeps a block.
+
+    Replicas go to different members first. Those that are left over are dealt out again, in rank order.
+    """
+    return max(1, (replicas - rank + members - 1) // members)

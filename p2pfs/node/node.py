@@ -32,6 +32,7 @@ from p2pfs.node.meta.gc_roots import GcRoots
 from p2pfs.node.meta.ledger_assembly import ReplicatedLedger
 from p2pfs.node.meta.lifecycle_worker import LifecycleWorker
 from p2pfs.node.meta.replicated_catalog import ReplicatedCatalog
+from p2pfs.node.repair.disk_manager import DiskManager, use_disks
 from p2pfs.node.repair.disk_monitor import DiskMonitor
 from p2pfs.node.repair.replica_audit import Audit
 from p2pfs.node.repair.scrub import Scrub
@@ -44,6 +45,7 @@ from p2pfs.node.transfer.replicate import Replicator
 from p2pfs.node.transfer.small_reads import SmallReader
 from p2pfs.store.blocks.disk import DiskStore
 from p2pfs.store.datadir import lock_data_dir, prepare_data_dir
+from p2pfs.store.disks.disk_set import DiskSet
 from p2pfs.store.layout import TEMP
 from p2pfs.store.meta.catalog import INCOMPLETE_KEY, SYNCED_PREFIX, Catalog
 from p2pfs.store.meta.clock_file import load_checkpoint, save_checkpoint
@@ -57,6 +59,7 @@ SAVE_INTERVAL_S = 5.0
 SAVE_DEAD_INTERVAL_S = 30.0
 RECOUNT_RETRY_S = 600.0
 """Delay after a failed recount, since each attempt scans every file up to the unreadable one."""
+INDEX_INTERVAL_S = 2.0
 PLACEMENT_INTERVAL_S = 1.0
 HUB_SAMPLE_S = 0.5
 """How often the latency of the gevent hub is sampled."""
@@ -92,10 +95,13 @@ class Node:
         self.identity = Identity(self._data_dir, self.config, self._invitations.context)
         self._invitations.load(self.identity.clusters)
         warn_if_id_unset(self.config, self.identity.id)
-        local = LocalStore(self._open_store(), self.config.node.disk_threads)
+        store = self._open_store()
+        local = LocalStore(store, self.config.node.disk_threads)
+        self._disks = DiskSet(str(self._data_dir), store, self.identity.id, self.config.storage.page_cache == "reread")
+        use_disks(local, self._disks, self.config)
         usage = local.usage()
         checkpoint = load_checkpoint(self._data_dir)  # before the catalog is written
-        catalog = self._open_catalog(may_have_blocks=bool(usage.blocks) or not usage.is_exact)
+        catalog = self._open_catalog(bool(usage.blocks or not usage.is_exact or self._disks.unavailable()))
         caller = Caller(self.identity.id, self.config.node.name, new_instance(started))
         self._revoked = self._load_revoked()
         peers = Peers(caller, self.identity.client_context, self._rejection_reason)
@@ -195,6 +201,7 @@ class Node:
         )
         fetcher = Fetcher(local, cluster, own, self._replicas)
         replicator = Replicator(local, cluster, self._data_dir / TEMP)
+        audit = Audit(local, cluster, fetcher, replicator, anti_entropy, gc_roots, lambda: self.config)
         return Services(
             config=config,
             caller=caller,
@@ -219,7 +226,8 @@ class Node:
             replicator=replicator,
             reader=Reader(local, fetcher, own, paced),
             small_reader=SmallReader(local, cluster, fetcher, own, self._replicas),
-            audit=Audit(local, cluster, fetcher, replicator, anti_entropy, gc_roots, lambda: self.config),
+            audit=audit,
+            disk_manager=DiskManager(local, self._disks, cluster, lambda: self.config, audit.disks_changed),
             scrub=Scrub(local, self._data_dir, lambda: self.config, (replicated_catalog.check, ledger.scrub)),
             traffic=TrafficLog(),
             invitations=self._invitations,
@@ -232,6 +240,7 @@ class Node:
 
     def _start_workers(self) -> None:
         services = self.services
+        services.disk_manager.start()
         self._server.start(verb_table.bind(services))
         services.gossip.start()
         cluster = services.cluster
@@ -256,6 +265,7 @@ class Node:
         )
         self._disk_monitor.start()
         self._group.loop("recount", self._recount)
+        self._group.loop("index", self._check_index, delay_s=INDEX_INTERVAL_S)
         self._group.loop("save-members", self._save_members, delay_s=SAVE_INTERVAL_S)
         self._group.loop("save-revoked", self._save_revoked, delay_s=SAVE_INTERVAL_S)
         self._group.loop("out-after", self._refresh_placement, delay_s=PLACEMENT_INTERVAL_S)
@@ -312,6 +322,19 @@ class Node:
             return RECOUNT_RETRY_S
         return 24 * 3600.0
 
+    def _check_index(self) -> float:
+        services = self.services
+        try:
+            if not services.cluster.has_disk_fault and not services.local.run(services.local.store.check_index):
+                services.local.recount()
+                if not services.local.run(services.local.store.check_index):
+                    return RECOUNT_RETRY_S
+                services.audit.disks_changed()
+        except errors.P2pfsError as error:
+            log.info("the block index is not rebuilt yet: %s", error)
+            return RECOUNT_RETRY_S
+        return INDEX_INTERVAL_S
+
     def _save_members(self) -> float:
         # Serialize saves: a second writer could corrupt the file, or overwrite newer rows with older ones.
         with self._save_lock:
@@ -362,6 +385,7 @@ class Node:
         self.services.cluster.changed()
         self.services.replicated_catalog.catalog.max_records = config.storage.max_pins
         self.services.local.store.set_limits(config.storage.max_size or None, config.storage.reserve_free)
+        use_disks(self.services.local, self._disks, config)
         self.services.audit.space_freed()
         if config.cluster.replicas != replicas:
             self.services.audit.replicas_changed()
@@ -404,6 +428,7 @@ class Node:
             self._health_monitor.stop, services.http_gateway.stop, services.s3_gateway.stop, self._server.close,
             services.local.store.stop_recount, self._connections.close, self._leave,
             services.audit.stop, services.scrub.stop, services.traffic.stop, self._disk_monitor.stop,
+            services.disk_manager.stop,
             self._reverse_dialer.stop, services.gossip.stop, self._save_members,
             services.anti_entropy.stop, services.ledger.stop, services.replicated_catalog.stop, services.clock.stop,
             services.reader.close, services.small_reader.close, services.fetcher.close, services.cluster.peers.close,

@@ -20,6 +20,7 @@ from p2pfs.node.meta.proposer import Proposer
 from p2pfs.node.meta.raft_membership import RaftCluster
 from p2pfs.node.meta.raft_node import RaftNode
 from p2pfs.node.meta.replicated_catalog import ReplicatedCatalog
+from p2pfs.node.repair.disk_manager import DiskManager
 from p2pfs.node.repair.replica_audit import Audit
 from p2pfs.node.repair.scrub import Scrub
 from p2pfs.node.repair.traffic_samples import TrafficLog
@@ -70,6 +71,7 @@ class Services:
     reader: Reader
     small_reader: SmallReader
     audit: Audit
+    disk_manager: DiskManager
     scrub: Scrub
     traffic: TrafficLog
     invitations: Invitations

@@ -113,6 +113,10 @@ class Audit:
         self._schedule.members_changed(time.monotonic(), bool(self.report.gc_blocker))
         self._wake.set()
 
+    def disks_changed(self) -> None:
+        """Schedule a comparison after local blocks have appeared or vanished, as when a disk returns or fails."""
+        self.members_changed()
+
     def space_freed(self) -> None:
         """Retry the blocks that other nodes hold because this one was full, since there may be free space now."""
         self.resync.reset_backoff()

@@ -193,7 +193,7 @@ class Scrub:
         self._rate_limit.set_rate(rate)
         failure: errors.P2pfsError | None = None
         try:
-            blocks = self._local.run(lambda: list(self._local.store.iterate(shard)))
+            blocks = self._local.run(self._local.store.in_disk_order, shard)
         except errors.P2pfsError as error:
             blocks, failure = [], error
         with self._buffers.buffer() as view:
@@ -221,7 +221,7 @@ class Scrub:
         then still counts as a replica, and prevents writing a good one.
         """
         try:
-            length = self._local.read(block, view)
+            length = self._local.verify(block, view)
         except errors.NotFound:  # removed meanwhile
             return 0
         except errors.Corrupt as error:

@@ -104,13 +104,14 @@ class HedgedRead:
 
     def _read_moved(self, view: memoryview, local_corrupt: bool) -> int | None:
         """Try the owners once more, since rebalancing may have moved the block to one that was already asked."""
-        if not local_corrupt:
+        if not local_corrupt and self._local.have([self._cid.multihash])[0]:
             with contextlib.suppress(errors.NotFound, errors.Corrupt):
                 return self._local.read(self._cid.multihash, view)
         for peer in self._cluster.owner_peers(self._cid.shard, self._replicas):
             if isinstance(self._queried.get(peer.member.id), errors.NotFound):
                 with contextlib.suppress(errors.P2pfsError):
-                    return self._get(peer, view)
+                    if peer.have("check", [self._cid])[0]:
+                        return self._get(peer, view)
         return None
 
     def _has_buffer(self) -> bool:

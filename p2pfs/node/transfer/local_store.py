@@ -45,14 +45,25 @@ class LocalStore:
         """Run an arbitrary job in the disk's thread pool."""
         return self._disk.run(job, *args, **kwargs)
 
+    def grow(self, threads: int) -> None:
+        """Raise the number of threads. Raises Busy."""
+        self._disk.grow(threads)
+
     def read(self, block: Multihash, into: memoryview, skip_verify: bool = False) -> int:
         """Read a verified block into the buffer and return its length. Raises NotFound, Corrupt.
 
         `skip_verify` skips verification, for a receiver that hashes the block and asks again without it on a
         mismatch.
         """
+        return self._read(self.store.read_unchecked if skip_verify else self.store.read, block, into)
+
+    def verify(self, block: Multihash, into: memoryview) -> int:
+        """Like `read`, for every copy on this node."""
+        return self._read(self.store.verify, block, into)
+
+    def _read(self, read: Callable[[Multihash, memoryview], int], block: Multihash, into: memoryview) -> int:
         try:
-            return self._disk.run(self.store.read_unchecked if skip_verify else self.store.read, block, into)
+            return self._disk.run(read, block, into)
         except errors.Corrupt:
             self._report_corrupt(block)
             raise
@@ -142,7 +153,12 @@ class LocalStore:
         return hashed
 
     def have(self, blocks: Sequence[Multihash], renew: bool = False) -> list[bool]:
-        """Return which of these blocks are on this disk, in one job."""
+        """Return which of these blocks are on this node, in one job.
+
+        A reader that has not found a block asks about it alone, so that query does not rely on the index.
+        """
+        if len(blocks) == 1 and not renew:
+            return [self._disk.run(self.store.search, blocks[0])]
         return self._disk.run(lambda: [self.store.has(block, renew) for block in blocks])
 
     def discard(self, blocks: Sequence[tuple[Multihash, int]]) -> int:

@@ -1,0 +1,194 @@
+"""Runs the background work of a node with several disks: checks, rebalancing, and the log of their states."""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Callable
+
+from p2pfs import errors, green
+from p2pfs.config import Config
+from p2pfs.core.ipld.multihash import Multihash
+from p2pfs.core.placement import SHARDS, copies_on_member
+from p2pfs.core.protocol.wire import MAX_BLOCK
+from p2pfs.core.repair.rate_limit import RateLimit
+from p2pfs.node.members.cluster_view import Cluster
+from p2pfs.node.transfer.local_store import LocalStore
+from p2pfs.store.disks.disk import Disk
+from p2pfs.store.disks.disk_set import Copies, DiskSet
+from p2pfs.store.disks.multi_store import MultiDiskStore
+from p2pfs.store.disks.rebalance import Rebalancer, ShardPlan
+
+log = logging.getLogger(__name__)
+
+CHECK_INTERVAL_S = 1.0
+RETRY_S = 10.0
+"""The least delay before shards that wait for space or for a disk are planned again."""
+RETRY_PAUSE_FACTOR = 20
+CONCURRENT_MOVES = 16
+"""Concurrent moves share syncs."""
+SHARDS_PER_JOB = 16
+THREADS_PER_DISK = 32
+"""A request holds one of the node's threads while it waits for a disk."""
+
+
+def use_disks(local: LocalStore, disks: DiskSet, config: Config) -> None:
+    """Apply `[storage] disks`, and switch the local store to all disks once there are some."""
+    storage = config.storage
+    disks.set_limits(storage.max_size or None, storage.reserve_free)
+    local.run(disks.configure, [str(it) for it in storage.disks], storage.disk_timeout)
+    if disks.is_used:
+        local.grow(config.node.disk_threads + CONCURRENT_MOVES + THREADS_PER_DISK * (len(disks.disks) - 1))
+        if not isinstance(local.store, MultiDiskStore):
+            local.store = MultiDiskStore(disks)
+
+
+class DiskManager:
+    """Keeps every block on the right disks of this node. It is idle while the node has only `data_dir`."""
+
+    def __init__(
+        self, local: LocalStore, disks: DiskSet, cluster: Cluster, config: Callable[[], Config],
+        on_contents_changed: Callable[[], None],
+    ) -> None:
+        """`on_contents_changed` is called when a disk was lost or has returned, or its index was rebuilt."""
+        self.disks = disks
+        self.moved_bytes = 0
+        self._local = local
+        self._cluster = cluster
+        self._config = config
+        self._on_contents_changed = on_contents_changed
+        self._group = green.Group("disks")
+        self._rate_limit = RateLimit(config().repair.rate, MAX_BLOCK)
+        self._members = 1
+        self._states: dict[tuple[str, str], str] = {}
+        self._contents = disks.contents()
+        self._topology: object = None
+        self._pending: set[int] = set()
+        """Shards to plan, including those being moved."""
+        self._unsettled: dict[int, ShardPlan] = {}
+        self._retry_at = 0.0
+        self._planning_s = 0.0
+
+    def start(self) -> None:
+        """Start the workers."""
+        self._refresh_members()
+        self.disks.copies = self._copies
+        self._group.loop("check", self._check)
+        self._group.loop("rebalance", self._rebalance)
+
+    def stop(self) -> None:
+        """Stop the workers."""
+        self._group.close()
+
+    @property
+    def pending_shards(self) -> int:
+        """The number of shards that are still to be checked or moved after the last change of the disks."""
+        return len(self._pending)
+
+    @property
+    def short_blocks(self) -> int:
+        """The number of blocks on fewer of this node's disks than they should be, in the shards checked so far."""
+        return sum(plan.short_blocks for plan in self._unsettled.values())
+
+    @property
+    def single_blocks(self) -> int:
+        """The number of those that are on only one disk."""
+        return sum(plan.single_blocks for plan in self._unsettled.values())
+
+    def _copies(self, shard: int) -> Copies:
+        settings, members = self._config().cluster, self._members
+        if members >= settings.replicas:
+            return Copies()
+        order = self._cluster.order(shard)
+        rank = order.index(self._cluster.id) if self._cluster.id in order else members
+        quorum = settings.write_quorum if members == 1 else 1
+        return Copies(copies_on_member(settings.replicas, members, rank), quorum)
+
+    def _refresh_members(self) -> None:
+        # Dead members count until they are forgotten, so that a node's failure does not fill the others' disks.
+        self._members = self._cluster.quorum(self._config().cluster.replicas)
+
+    # --- checks --------------------------------------------------------------------------------------
+
+    def _check(self) -> float:
+        self._refresh_members()
+        if self.disks.is_used:
+            self.disks.check()
+            self._log_changes()
+            self._notice_changes()
+        return CHECK_INTERVAL_S
+
+    def _notice_changes(self) -> None:
+        if (contents := self.disks.contents()) != self._contents:
+            self._contents = contents
+            self._on_contents_changed()
+        topology = self.disks.topology(), [self._copies(shard) for shard in range(0, SHARDS, SHARDS // 16)]
+        if topology != self._topology:
+            self._topology = topology
+            self._pending = set(range(SHARDS))
+
+    def _log_changes(self) -> None:
+        previous, rows = self._states, self.disks.statuses()
+        self._states = {(row.id, row.path): row.state for row in rows}
+        for row in rows:
+            before = previous.get((row.id, row.path), "ok")
+            if row.state != before and "starting" not in (row.state, before if row.state == "ok" else ""):
+                level = logging.WARNING if row.reason or row.state == "full" else logging.INFO
+                log.log(level, "the disk %s is %s%s", row.path, row.state, row.reason and f": {row.reason}")
+
+    # --- rebalancing ---------------------------------------------------------------------------------
+
+    def _rebalance(self) -> float:
+        store = self._local.store
+        if not isinstance(store, MultiDiskStore) or any(disk.is_starting for disk in self.disks.disks):
+            return CHECK_INTERVAL_S
+        rebalancer, pending = Rebalancer(self.disks, store), self._pending
+        shards = [pending.pop() for _ in range(min(SHARDS_PER_JOB, len(pending)))]
+        pending.update(shards)
+        if not shards:
+            return self._when_idle(store, rebalancer)
+        self._balance(rebalancer, shards)
+        pending.difference_update(shards)  # a change of the disks meanwhile has replaced the set
+        return 0.0
+
+    def _when_idle(self, store: MultiDiskStore, rebalancer: Rebalancer) -> float:
+        shards = {store.misplaced_shards.pop() for _ in range(len(store.misplaced_shards))}
+        if time.monotonic() >= self._retry_at:
+            self._retry_at = time.monotonic() + max(RETRY_S, RETRY_PAUSE_FACTOR * self._planning_s)
+            self._planning_s = 0.0
+            shards.update(self._unsettled)
+        ordered = sorted(shards)
+        for first in range(0, len(ordered), SHARDS_PER_JOB):
+            self._balance(rebalancer, ordered[first : first + SHARDS_PER_JOB])
+        try:
+            self._local.run(rebalancer.mark_drained)
+        except errors.P2pfsError as error:
+            log.warning("cannot check whether a disk is drained: %s", error)
+        return CHECK_INTERVAL_S
+
+    def _balance(self, rebalancer: Rebalancer, shards: list[int]) -> None:
+        moves = self._plan(rebalancer, shards)
+        if moves:
+            workers = [
+                self._group.spawn("move", self._move, rebalancer, moves)
+                for _ in range(min(CONCURRENT_MOVES, len(moves)))
+            ]
+            green.wait(workers)
+            self._plan(rebalancer, shards)
+
+    def _plan(self, rebalancer: Rebalancer, shards: list[int]) -> dict[Multihash, list[Disk]]:
+        begin, moves = time.monotonic(), {}
+        for shard, plan in zip(shards, self._local.run(lambda: [*map(rebalancer.plan, shards)]), strict=True):
+            moves.update(plan.moves)
+            self._unsettled.pop(shard, None)
+            if not plan.is_settled:
+                self._unsettled[shard] = plan._replace(moves={})
+        self._planning_s += time.monotonic() - begin
+        return moves
+
+    def _move(self, rebalancer: Rebalancer, moves: dict[Multihash, list[Disk]]) -> None:
+        while moves:
+            written = self._local.run(rebalancer.move, *moves.popitem())
+            self.moved_bytes += written
+            self._rate_limit.set_rate(self._config().repair.rate)
+            green.sleep(self._rate_limit.reserve(time.monotonic(), written))

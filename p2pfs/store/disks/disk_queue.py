@@ -1,0 +1,136 @@
+"""Runs the I/O of one disk in that disk's own threads, so that a disk that hangs delays no other."""
+
+from __future__ import annotations
+
+import collections
+import threading
+import time
+from collections.abc import Callable
+from typing import Any, Generic, TypeVar, cast
+
+from p2pfs import errors
+
+T = TypeVar("T")
+
+MAX_THREADS = 40
+"""Enough for a full group commit and some reads. Threads start on demand."""
+IDLE_S = 30.0
+POLL_S = 0.1
+
+
+class DiskStalled(Exception):
+    """The caller stopped waiting for a disk. The job may still run, so it must not use the caller's buffers."""
+
+
+class Job(Generic[T]):
+    """A call that was submitted to a `DiskQueue`."""
+
+    def __init__(self, queue: DiskQueue, call: Callable[[], T], is_long: bool) -> None:
+        self.is_long = is_long
+        self.is_done = False
+        self._queue = queue
+        self._call: Callable[[], T] | None = call
+        self._value: T | None = None
+        self._error: BaseException | None = None
+        self._running = threading.Lock()
+        self._running.acquire()
+
+    def run(self) -> None:
+        """Make the call, unless its caller has stopped waiting."""
+        call, self._call = self._call, None
+        try:
+            if call is None:
+                raise DiskStalled
+            self._value = call()
+        except BaseException as error:  # noqa: BLE001  `result` raises it in the caller's thread
+            self._error = error
+        self.is_done = True
+        self._running.release()
+
+    def wait(self, seconds: float) -> bool:
+        """Wait for the job to end, and return whether it has."""
+        if not self.is_done and self._running.acquire(timeout=max(0.0, seconds)):
+            self._running.release()
+        return self.is_done
+
+    def result(self) -> T:
+        """Wait for the call and return its value, or raise its error. Raises DiskStalled as soon as the disk stalls."""
+        while not self.is_done:
+            if self._queue.stalled_s:
+                self._call = None
+                raise DiskStalled
+            self.wait(POLL_S)
+        if self._error is not None:
+            raise self._error
+        return cast(T, self._value)
+
+
+class DiskQueue:
+    """The pending and running jobs of one disk. Thread-safe."""
+
+    def __init__(self, name: str, timeout_s: float) -> None:
+        self.timeout_s = timeout_s
+        self._name = name
+        self._changed = threading.Condition()
+        self._pending: collections.deque[Job[Any]] = collections.deque()
+        self._started: dict[Job[Any], float] = {}
+        """When each running job began, oldest first. Long jobs are not included."""
+        self._threads = self._idle = 0
+
+    @property
+    def stalled_s(self) -> float:
+        """How long the oldest job has been running, if that exceeds the timeout; otherwise 0."""
+        with self._changed:
+            oldest = next(iter(self._started.values()), None)
+        age_s = 0.0 if oldest is None else time.monotonic() - oldest
+        return age_s if age_s > self.timeout_s else 0.0
+
+    def submit(self, call: Callable[[], T], is_long: bool = False) -> Job[T]:
+        """Queue a call; on a stalled disk it is not made. One that `is_long` may take any time without being a stall.
+
+        Raises Busy if no thread can be started.
+        """
+        job = Job(self, call, is_long)
+        if self.stalled_s:
+            job = Job[T](self, _raise_stalled, is_long)
+            job.run()
+            return job
+        with self._changed:
+            if len(self._pending) >= self._idle and self._threads < MAX_THREADS:
+                self._start_thread()
+            self._pending.append(job)
+            self._changed.notify()
+        return job
+
+    def _start_thread(self) -> None:
+        try:
+            threading.Thread(target=self._work, name=self._name, daemon=True).start()
+        except RuntimeError as error:
+            if not self._threads:
+                raise errors.Busy(f"{error}; raise the limit of threads (ulimit -u, TasksMax)") from None
+        else:
+            self._threads += 1
+
+    def _work(self) -> None:
+        while (job := self._next()) is not None:
+            job.run()
+            with self._changed:
+                self._started.pop(job, None)
+            del job  # an idle thread must not keep a block alive
+
+    def _next(self) -> Job[Any] | None:
+        with self._changed:
+            self._idle += 1
+            self._changed.wait_for(lambda: self._pending, IDLE_S)
+            self._idle -= 1
+            if not self._pending:
+                self._threads -= 1
+                return None
+            job = self._pending.popleft()
+            if not job.is_long:
+                self._started[job] = time.monotonic()
+            return job
+
+
+def _raise_stalled() -> Any:
+    raise DiskStalled

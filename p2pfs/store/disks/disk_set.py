@@ -1,0 +1,266 @@
+"""The disks of a node: follows the configuration, ranks the disks for each shard, and reports their states."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import threading
+import time
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any, NamedTuple
+
+from p2pfs import errors
+from p2pfs.core.placement import Candidate, Placement
+from p2pfs.store import layout
+from p2pfs.store.blocks.disk import DiskStore
+from p2pfs.store.datadir import WITH_DISKS, has_feature
+from p2pfs.store.disks.disk import DATA_DIR_ID, READ_ONLY, DataDirDisk, Disk, DiskContext
+from p2pfs.store.disks.disk_queue import Job
+from p2pfs.store.disks.registry import ACTIVE, DRAINED, DRAINING, FORGOTTEN, DiskRecord, Registry
+
+MIN_FREE_BYTES = 2 * 1024 * 1024
+"""A disk with less than one block of free space is shown as full."""
+
+
+class Copies(NamedTuple):
+    """On how many of its disks a node keeps the blocks of a shard."""
+
+    target: int = 1
+    quorum: int = 1
+    """A write fails with fewer, unless fewer disks are working."""
+
+
+class DiskStatus(NamedTuple):
+    """The state of one disk, or of a listed directory without one."""
+
+    id: str
+    path: str
+    state: str
+    """ok, full, draining, drained, read-only, stalled, failed, missing, starting, or unused (not a disk of the node).
+    """
+    reason: str
+    size: int
+    blocks: int
+    used_bytes: int
+    free_bytes: int
+    quarantined: int
+    device: int
+    """The file system's device number, or 0 if it is unknown."""
+
+
+class DiskSet:
+    """All disks of a node. Thread-safe. Methods that do I/O wait for a disk only until its timeout."""
+
+    def __init__(self, data_dir: str, store: DiskStore, node_id: str, is_direct: bool = True) -> None:
+        """`store` is the open store in `data_dir`. Raises Refused if a newer version wrote the list of disks."""
+        self.registry = Registry(data_dir, node_id)
+        self.copies: Callable[[int], Copies] = lambda shard: Copies()
+        """Returns the copies for a shard. Any thread may call it."""
+        self._context = DiskContext(data_dir, self.registry, is_direct, self._claim)
+        self.data_dir = DataDirDisk(store, self._context, 0.0)
+        self.disks: tuple[Disk, ...] = (self.data_dir,)
+        self._lock = threading.Lock()
+        self._limits: tuple[int | None, int] = (None, 0)
+        self._placement = Placement(())
+        self._is_configured = False
+
+    @property
+    def is_used(self) -> bool:
+        """Whether the node has, or should have, disks other than `data_dir`."""
+        return len(self.disks) > 1 or bool(self._known())
+
+    def _known(self) -> list[DiskRecord]:
+        return [it for it in self.registry.records.values() if it.mode != FORGOTTEN]
+
+    def _claim(self, id: str, disk: Disk) -> str | None:
+        with self._lock:
+            if other := next((it for it in self.disks if it.id == id and it is not disk), None):
+                return other.path
+            disk.id = id
+            return None
+
+    # --- configuration -------------------------------------------------------------------------------
+
+    def configure(self, paths: Sequence[str], timeout_s: float) -> None:
+        """Use these directories, and make new disks of the blank ones. Call it at the start and on each reload."""
+        data_dir = self.data_dir
+        others = list(dict.fromkeys(it for it in map(os.path.abspath, paths) if it != data_dir.path))
+        previous = {disk.path: disk for disk in self.disks[1:]}
+        disks = [previous.pop(path) if path in previous else Disk(path, self._context, timeout_s) for path in others]
+        data_dir.is_listed = not others or data_dir.path in map(os.path.abspath, paths)
+        self.disks = (data_dir, *disks)
+        for disk in self.disks:
+            disk.queue.timeout_s = timeout_s
+        _wait([disk.close() for disk in previous.values()], timeout_s)
+        if self.is_used:
+            # Read all markers first: they may say that a blank directory is the mount point of a known disk.
+            _wait([disk.check() for disk in self.disks], timeout_s)
+            is_list_lost = not self.registry.records and has_feature(data_dir.path, WITH_DISKS)
+            if self._is_configured or not is_list_lost:
+                blank = [disk for disk in disks if disk.is_blank]
+                _wait([disk.check() for disk in blank], timeout_s)
+                _wait([disk.check(adopt=True) for disk in blank], timeout_s)
+            for record in self._known():
+                if record.mode == DRAINED and record.path not in others:
+                    self._forget(record)
+        self._is_configured = True
+        self.refresh()
+
+    def check(self) -> None:
+        """Start a check of each disk, without waiting for it. Call this every few seconds."""
+        for disk in self.disks:
+            disk.check()
+        self.refresh()
+
+    def set_limits(self, max_size: int | None, reserve_free: int) -> None:
+        """Set the node's limits. The disks share `max_size` by their sizes, and each keeps `reserve_free`."""
+        self._limits = (max_size, reserve_free)
+        if self.is_used:
+            self.refresh()
+
+    @property
+    def has_max_size(self) -> bool:
+        """Whether `[storage] max_size` is set."""
+        return self._limits[0] is not None
+
+    def refresh(self) -> None:
+        """Recompute the ranks and limits from the current states of the disks."""
+        # Disks on one device form a zone, so that copies go to different devices where possible.
+        candidates = tuple(sorted(
+            Candidate(disk.id, self._weight(disk), str(disk.device)) for disk in self.disks if disk.is_writable
+        ))
+        if candidates != self._placement.candidates:
+            self._placement = Placement(candidates)
+        max_size, reserve_free = self._limits
+        total = self.active_size() or 1
+        for disk in self.disks:
+            if (store := disk.store) is not None:
+                store.set_limits(max_size and max_size * self._weight(disk) // total, reserve_free)
+
+    def _weight(self, disk: Disk) -> int:
+        record = self.registry.records.get(disk.id)
+        return max(1, record.size if record else disk.size >> 30 << 30 or disk.size)
+
+    def close(self) -> None:
+        """Close all disks but `data_dir`."""
+        _wait([disk.close() for disk in self.disks[1:]], self.data_dir.queue.timeout_s)
+
+    # --- placement -----------------------------------------------------------------------------------
+
+    def ranked(self, shard: int) -> list[Disk]:
+        """Return the disks on which blocks may be written, in the shard's order of preference."""
+        by_id = {disk.id: disk for disk in self.disks}
+        return [disk for id in self._placement.order(shard) if (disk := by_id.get(id)) and disk.is_writable]
+
+    def readable(self) -> list[Disk]:
+        """Return the disks whose blocks count as replicas."""
+        return [disk for disk in self.disks if disk.is_readable]
+
+    def active_count(self) -> int:
+        """Return the number of disks that should hold blocks, including those that are failed or missing."""
+        return self.data_dir.is_listed + sum(it.mode == ACTIVE for it in self._known())
+
+    def active_size(self) -> int:
+        """Return the total size in bytes of those disks."""
+        sizes = sum(it.size for it in self._known() if it.mode == ACTIVE)
+        return sizes + self.data_dir.is_listed * self._weight(self.data_dir)
+
+    def unavailable(self) -> list[DiskRecord]:
+        """Return the known disks whose blocks cannot be read now."""
+        readable = {disk.id for disk in self.readable()}
+        return [it for it in self._known() if it.id not in readable and it.mode != DRAINED]
+
+    def topology(self) -> object:
+        """Return a value that changes whenever blocks may have to move between the disks."""
+        return self._placement.candidates, self.contents(), self.active_count()
+
+    def contents(self) -> object:
+        """Return a value that changes whenever blocks may have appeared or vanished other than by a request."""
+        return [(disk.id, disk.rebuilds) for disk in self.readable()]
+
+    # --- operator actions ----------------------------------------------------------------------------
+
+    def drain(self, name: str, cancel: bool = False) -> DiskRecord:
+        """Move all blocks off a disk, or use it again, even after `forget`. Raises NotFound, Refused, NoSpace."""
+        record = self._find(name, with_forgotten=cancel)
+        if not cancel and not any(disk.is_writable and disk.id != record.id for disk in self.disks):
+            raise errors.Refused(f"no other disk of this node can take the blocks of {record.path}; add one first")
+        if cancel or record.mode == ACTIVE:
+            self.registry.update(record.id, mode=ACTIVE if cancel else DRAINING)
+        self.check()
+        return self.registry.records[record.id]
+
+    def forget(self, name: str) -> DiskRecord:
+        """Stop expecting a disk that is drained, failed or missing. Raises NotFound, Refused, NoSpace."""
+        record = self._find(name, with_forgotten=False)
+        if record.mode != DRAINED and any(disk.id == record.id and disk.is_readable for disk in self.disks):
+            raise errors.Refused(f"{record.path} still holds readable blocks; drain it first")
+        self._forget(record)
+        self.check()
+        return self.registry.records[record.id]
+
+    def _forget(self, record: DiskRecord) -> None:
+        self.registry.update(record.id, mode=FORGOTTEN)
+        for suffix in ("", "-wal"):
+            with contextlib.suppress(OSError):
+                os.unlink(os.path.join(self.data_dir.path, layout.INDEX, f"{record.id}.sqlite{suffix}"))
+
+    def _find(self, name: str, with_forgotten: bool) -> DiskRecord:
+        path = os.path.normpath(name)
+        if name == DATA_DIR_ID or path == self.data_dir.path:
+            raise errors.Refused("data_dir is drained by listing other disks, and not it, in [storage] disks")
+        matches = [it for it in self._known() if name == it.id or path == it.path]
+        if not matches and with_forgotten:
+            matches = [it for it in self.registry.records.values() if name == it.id or path == it.path]
+        if not matches:
+            raise errors.NotFound(f"this node has no disk with the id or path {name!r}; see `p2pfs-cli disk ls`")
+        if len(matches) > 1:
+            raise errors.Refused(
+                f"several disks were at {path}; name one by its id: {', '.join(it.id for it in matches)}"
+            )
+        return matches[0]
+
+    # --- status --------------------------------------------------------------------------------------
+
+    def statuses(self) -> list[DiskStatus]:
+        """Return the state of every disk as of its last check, without I/O."""
+        rows = [_status(disk) for disk in self.disks if disk.id]
+        if not self.data_dir.is_listed and not rows[0].blocks:
+            del rows[0]
+        empty = {disk.path: disk for disk in self.disks if not disk.id}
+        for record in self._known():
+            if not any(row.id == record.id for row in rows):
+                disk = empty.pop(record.path, None)
+                state, reason = _unopened(disk) if disk else ("missing", "it is not at any path in [storage] disks")
+                rows.append(DiskStatus(record.id, record.path, state, reason, record.size, 0, 0, 0, 0, 0))
+        for disk in empty.values():
+            state, reason = _unopened(disk)
+            state = state if state in ("stalled", "starting") else "unused"
+            rows.append(DiskStatus("", disk.path, state, reason, 0, 0, 0, 0, 0, 0))
+        return sorted(rows, key=lambda row: row.path)
+
+
+def _unopened(disk: Disk) -> tuple[str, str]:
+    if stalled_s := disk.queue.stalled_s:
+        return "stalled", f"it has not responded for {stalled_s:.0f} s"
+    return "starting" if disk.is_starting else "missing" if disk.is_blank else "failed", disk.fault
+
+
+def _status(disk: Disk) -> DiskStatus:
+    store = disk.store
+    blocks, used_bytes, _ = store.usage() if store else (0, 0, False)
+    if disk.queue.stalled_s or disk.fault not in ("", READ_ONLY):
+        state, reason = _unopened(disk)
+    elif disk.fault:
+        state, reason = "read-only", disk.fault
+    else:
+        state, reason = disk.mode if disk.mode != ACTIVE else "full" if disk.free_bytes < MIN_FREE_BYTES else "ok", ""
+    return DiskStatus(
+        disk.id, disk.path, state, reason, disk.size, blocks, used_bytes, disk.free_bytes, disk.quarantined, disk.device
+    )
+
+
+def _wait(jobs: Iterable[Job[Any]], seconds: float) -> None:
+    deadline = time.monotonic() + seconds
+    for job in jobs:
+        job.wait(deadline - time.monotonic())

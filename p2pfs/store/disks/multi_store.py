@@ -1,0 +1,360 @@
+"""A block store over the disks of a node, with each block on as many of them as `DiskSet.copies` says.
+
+A block is looked for where the indexes list it and where it belongs, and its file has the last word. Jobs on a disk
+never use the caller's buffer after the caller has stopped waiting: they write from a copy and read into their own.
+"""
+
+from __future__ import annotations
+
+import collections
+import contextlib
+import logging
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import TypeVar
+
+from p2pfs import errors, metrics
+from p2pfs.core.ipld.multihash import Multihash, shard_of
+from p2pfs.store import layout
+from p2pfs.store.age_clock import stamp_ns
+from p2pfs.store.blocks import direct_io
+from p2pfs.store.blocks.base import BlockStat, PutResult, Usage, check_buffer, invalid_put
+from p2pfs.store.blocks.disk import DiskStore
+from p2pfs.store.blocks.reflink import Clone
+from p2pfs.store.disks.disk import Disk
+from p2pfs.store.disks.disk_queue import DiskStalled
+from p2pfs.store.disks.disk_set import DiskSet
+
+log = logging.getLogger(__name__)
+
+T = TypeVar("T")
+Read = Callable[[DiskStore, Multihash, memoryview], int]
+MAX_SPARE_BUFFERS = 16
+
+
+class _Write:
+    """The progress of one block of a `put_many`."""
+
+    def __init__(self, block: Multihash, data: memoryview, candidates: list[Disk], target: int) -> None:
+        self.block = block
+        self.data = data
+        self.candidates = candidates
+        self.target = target
+        self.created: list[Disk] = []
+        self.existing: list[Disk] = []
+        self.errors: list[errors.P2pfsError] = []
+
+    @property
+    def holders(self) -> list[Disk]:
+        """The disks on which the block is durable."""
+        return self.created + self.existing
+
+    def next_disks(self) -> list[Disk]:
+        """Take as many candidates as copies are missing."""
+        missing = self.target - len(self.holders)
+        disks, self.candidates = self.candidates[:missing], self.candidates[missing:]
+        return disks
+
+
+class MultiDiskStore:
+    """A `BlockStore` over a `DiskSet`. A disk that fails or stalls is skipped."""
+
+    def __init__(self, disks: DiskSet) -> None:
+        self._disks = disks
+        self._spare_buffers: collections.deque[memoryview] = collections.deque(maxlen=MAX_SPARE_BUFFERS)
+        self.misplaced_shards: set[int] = set()
+        """Shards in which a block was seen on the wrong disks, or on too few. `Rebalancer` empties this set."""
+        primary = disks.data_dir.store
+        assert primary is not None
+        self._primary = primary
+
+    def _listed(self, block: Multihash, disks: Iterable[Disk]) -> list[Disk]:
+        """Return those disks whose index has the block, or may lack it."""
+        return [it for it in disks if (store := it.store) and (not store.index.is_complete or block in store.index)]
+
+    def _targets(self, block: Multihash) -> list[Disk]:
+        shard = shard_of(block)
+        return self._disks.ranked(shard)[: self._disks.copies(shard).target]
+
+    def _likely(self, block: Multihash) -> list[Disk]:
+        return list(dict.fromkeys(self._listed(block, self._disks.readable()) + self._targets(block)))
+
+    @staticmethod
+    def _on_each(disks: Iterable[Disk], call: Callable[[DiskStore], T]) -> dict[Disk, T]:
+        """Make a call on several disks in parallel. Return the results of those that respond without an error."""
+        results = {}
+        for disk, job in [(disk, disk.submit(call)) for disk in disks]:
+            with contextlib.suppress(DiskStalled, errors.NoSpace, errors.Refused):
+                results[disk] = job.result()
+        return results
+
+    # --- reads ---------------------------------------------------------------------------------------
+
+    def has(self, block: Multihash, renew: bool = False) -> bool:
+        """See `BlockStore.has`."""
+        return any(self._on_each(self._likely(block), lambda store: store.has(block, renew)).values())
+
+    def search(self, block: Multihash) -> bool:
+        """See `BlockStore.search`."""
+        return self.has(block) or any(self._on_each(self._disks.readable(), lambda store: store.has(block)).values())
+
+    def _stat_copies(self, block: Multihash) -> dict[Disk, BlockStat]:
+        stats = self._on_each(self._likely(block), lambda store: store.stat_block(block))
+        return {disk: it for disk, it in stats.items() if it is not None}
+
+    def stat_block(self, block: Multihash) -> BlockStat | None:
+        """See `BlockStore.stat_block`. The token is one more than that of the youngest copy; see `discard`."""
+        youngest = max(self._stat_copies(block).values(), key=lambda it: it.token, default=None)
+        return youngest and BlockStat(youngest.size, youngest.token + 1)
+
+    def size(self, block: Multihash) -> int:
+        """See `BlockStore.size`."""
+        if (info := self.stat_block(block)) is None:
+            raise _not_found(block)
+        return info.size
+
+    def read(self, block: Multihash, into: memoryview) -> int:
+        """See `BlockStore.read`. A corrupt copy is an error only if there is no good one."""
+        return self._read_any(DiskStore.read, block, into)
+
+    def read_unchecked(self, block: Multihash, into: memoryview) -> int:
+        """See `BlockStore.read_unchecked`."""
+        return self._read_any(DiskStore.read_unchecked, block, into)
+
+    def _read_any(self, read: Read, block: Multihash, into: memoryview) -> int:
+        check_buffer(into)
+        layout.block_name(block)
+        listed, targets = self._listed(block, self._disks.disks), self._targets(block)
+        listed.sort(key=lambda disk: (not disk.is_readable, targets.index(disk) if disk in targets else len(targets)))
+        corrupt: errors.Corrupt | None = None
+        # The targets come last, so that a block that moves there meanwhile is found.
+        for disk in listed + [it for it in targets if it not in listed]:
+            try:
+                length = self.read_from(disk, block, into, read)
+            except errors.Corrupt as error:
+                corrupt = error
+            except (DiskStalled, errors.NotFound, errors.NoSpace, errors.Refused):
+                continue
+            else:
+                if corrupt is not None:
+                    metrics.BLOCKS_CORRUPT.inc()
+                    log.warning("%s", corrupt)
+                if corrupt is not None or disk is not [*listed, None][0]:
+                    self.misplaced_shards.add(shard_of(block))
+                return length
+        raise corrupt or _not_found(block)
+
+    def read_from(self, disk: Disk, block: Multihash, into: memoryview, read: Read = DiskStore.read) -> int:
+        """Read a block from one disk. Raises DiskStalled, and as `read` does."""
+        try:
+            buffer = self._spare_buffers.pop()
+        except IndexError:
+            buffer = direct_io.new_buffer()
+        length = disk.submit(lambda store: read(store, block, buffer)).result()
+        into[:length] = buffer[:length]
+        self._spare_buffers.append(buffer)
+        return length
+
+    def verify(self, block: Multihash, into: memoryview) -> int:
+        """See `BlockStore.verify`. Raises Busy if a disk stalls."""
+        lengths, corrupt = [], None
+        for disk in self._listed(block, self._disks.readable()):
+            try:
+                lengths.append(self.read_from(disk, block, into))
+            except errors.NotFound:
+                self.misplaced_shards.add(shard_of(block))
+            except errors.Corrupt as error:
+                self.misplaced_shards.add(shard_of(block))
+                corrupt = error
+            except DiskStalled:
+                raise errors.Busy(f"the disk {disk.path} does not respond") from None
+        if corrupt is not None or not lengths:
+            raise corrupt or _not_found(block)
+        return lengths[0]
+
+    def iterate(self, shard: int) -> Iterator[Multihash]:
+        """See `BlockStore.iterate`."""
+        return iter(sorted(self.in_disk_order(shard), key=layout.block_name))
+
+    def in_disk_order(self, shard: int) -> list[Multihash]:
+        """See `BlockStore.in_disk_order`."""
+        jobs = [
+            (disk, disk.submit(lambda it: it.in_disk_order(shard), is_long=True)) for disk in self._disks.readable()
+        ]
+        blocks: list[Multihash] = []
+        for disk, job in jobs:
+            try:
+                blocks += job.result()
+            except (DiskStalled, errors.NoSpace, errors.Refused):
+                blocks += ((store := disk.store) and store.index.blocks(shard)) or ()
+        if blocks:
+            self.misplaced_shards.add(shard)  # the listing may have corrected an index
+        return list(dict.fromkeys(blocks))
+
+    def indexed(self, shard: int) -> set[Multihash]:
+        """See `BlockStore.indexed`."""
+        return set().union(*(self.indexed_on(disk, shard) for disk in self._disks.readable()))
+
+    @staticmethod
+    def indexed_on(disk: Disk, shard: int) -> set[Multihash]:
+        """Return the blocks of a shard on one disk. It has none if it would have to be listed, and cannot be."""
+        store = disk.store
+        if store is not None and store.index.is_complete and (blocks := store.index.blocks(shard)) is not None:
+            return blocks
+        try:
+            return disk.submit(lambda it: it.indexed(shard), is_long=True).result()
+        except (DiskStalled, errors.NoSpace, errors.Refused):
+            return set()
+
+    def reflink_into(self, block: Multihash, fd: int, offset: int, scratch: memoryview | None = None) -> bool:
+        """See `BlockStore.reflink_into`. Never, because a stalled job must not write to the caller's file later."""
+        return False
+
+    # --- writes --------------------------------------------------------------------------------------
+
+    def clone_range(self, fd: int, offset: int, size: int) -> Clone | None:
+        """See `BlockStore.clone_range`. Never, because the disk depends on a hash that is not known yet."""
+        return None
+
+    def put(
+        self, block: Multihash, data: memoryview, is_verified: bool = False, clone: Clone | None = None
+    ) -> int | None:
+        """See `BlockStore.put`."""
+        (outcome,) = self.put_many([(block, data)], is_verified)
+        if isinstance(outcome, errors.P2pfsError):
+            raise outcome
+        return outcome
+
+    def put_many(self, blocks: Sequence[tuple[Multihash, memoryview]], is_verified: bool = False) -> list[PutResult]:
+        """See `BlockStore.put_many`. A disk that is full, fails or stalls is replaced by the next in rank."""
+        plans = [invalid_put(block, data, is_verified) or self._plan(block, data) for block, data in blocks]
+        writes = [it for it in plans if isinstance(it, _Write)]
+        stamp = stamp_ns()
+        while self._write_round(writes, stamp):
+            pass
+        return [self._outcome(it, stamp) if isinstance(it, _Write) else it for it in plans]
+
+    def _plan(self, block: Multihash, data: memoryview) -> _Write:
+        shard = shard_of(block)
+        # Prefer the disks that already have the block: `Rebalancer` moves it if necessary.
+        ranked = sorted(self._disks.ranked(shard), key=lambda it: not (it.store and block in it.store.index))
+        return _Write(block, memoryview(bytes(data)), ranked, self._disks.copies(shard).target)
+
+    @staticmethod
+    def _write_round(writes: Sequence[_Write], stamp: int) -> bool:
+        """Write the missing copies, each disk's in one job. Return False if there was nothing to try."""
+        batches: dict[Disk, list[_Write]] = collections.defaultdict(list)
+        for write in writes:
+            for disk in write.next_disks():
+                batches[disk].append(write)
+
+        def put_batch(batch: list[_Write]) -> Callable[[DiskStore], list[PutResult]]:
+            return lambda store: store.put_many([(it.block, it.data) for it in batch], is_verified=True, mtime_ns=stamp)
+
+        for disk, job in [(disk, disk.submit(put_batch(batch))) for disk, batch in batches.items()]:
+            try:
+                results = job.result()
+            except DiskStalled:
+                continue
+            except errors.P2pfsError as error:
+                results = [error] * len(batches[disk])
+            for write, result in zip(batches[disk], results, strict=True):
+                if isinstance(result, errors.P2pfsError):
+                    write.errors.append(result)
+                else:
+                    (write.existing if result is None else write.created).append(disk)
+        return bool(batches)
+
+    def _outcome(self, write: _Write, stamp: int) -> PutResult:
+        shard, holders = shard_of(write.block), write.holders
+        if set(holders) != set(self._targets(write.block)):
+            self.misplaced_shards.add(shard)
+        # A disk that is merely full still counts towards the quorum; one that has failed does not.
+        working = sum(not disk.queue.stalled_s for disk in self._disks.ranked(shard))
+        needed = max(1, min(self._disks.copies(shard).quorum, working))
+        if len(holders) >= needed:
+            return None if write.existing else stamp
+        self._on_each(write.created, lambda store: store.discard(write.block, stamp))
+        reason = write.errors[0] if write.errors else "see `p2pfs-cli disk ls`"
+        return errors.NoSpace(f"{len(holders)} of the {needed} disks needed took the block: {reason}")
+
+    def discard(self, block: Multihash, token: int) -> bool:
+        """See `BlockStore.discard`.
+
+        A token from `stat_block` removes all copies. One from `put` removes only the copies that this call created,
+        because an older one, on a disk that `put` did not use, may belong to another file.
+        """
+        copies = self._stat_copies(block)
+        youngest = max((it.token for it in copies.values()), default=0)
+        if token != youngest + 1:
+            copies = {disk: it for disk, it in copies.items() if it.token == token == youngest}
+        return bool(copies) and all(self.discard_from(disk, block, it.token) for disk, it in copies.items())
+
+    def discard_from(self, disk: Disk, block: Multihash, token: int) -> bool:
+        """Remove the copy on one disk unless it was renewed. Return whether it was removed."""
+        return self._on_each([disk], lambda store: store.discard(block, token)).get(disk, False)
+
+    def delete(self, block: Multihash) -> bool:
+        """See `BlockStore.delete`."""
+        return any(self._on_each(self._disks.readable(), lambda store: store.delete(block)).values())
+
+    # --- usage ---------------------------------------------------------------------------------------
+
+    def _stores(self) -> list[DiskStore]:
+        return [store for disk in self._disks.readable() if (store := disk.store)]
+
+    @property
+    def needs_recount(self) -> bool:
+        """See `BlockStore.needs_recount`."""
+        return any(store.needs_recount for store in self._stores())
+
+    def usage(self) -> Usage:
+        """See `BlockStore.usage`. Every copy counts."""
+        usages = [store.usage() for store in self._stores()]
+        return Usage(sum(it.blocks for it in usages), sum(it.bytes for it in usages), all(it.is_exact for it in usages))
+
+    def recount(self) -> Usage:
+        """See `BlockStore.recount`."""
+        for job in [disk.start_recount() for disk in self._disks.readable()]:
+            with contextlib.suppress(DiskStalled):
+                job.result()
+        return self.usage()
+
+    def check_index(self) -> bool:
+        """See `BlockStore.check_index`. Each disk checks and rebuilds its own."""
+        return True
+
+    def stop_recount(self) -> None:
+        """See `BlockStore.stop_recount`."""
+        for store in self._stores():
+            store.stop_recount()
+
+    def free_bytes(self) -> int:
+        """See `BlockStore.free_bytes`. Directories on one device count once."""
+        by_device: dict[int, list[int]] = collections.defaultdict(list)
+        writable = [disk for disk in self._disks.disks if disk.is_writable]
+        for disk, free in self._on_each(writable, DiskStore.free_bytes).items():
+            by_device[disk.device].append(free)
+        return sum(sum(free) if self._disks.has_max_size else max(free) for free in by_device.values())
+
+    def fault(self) -> str:
+        """See `BlockStore.fault`. Single disks do not count, as long as `data_dir` and one of them work."""
+        if fault := self._primary.fault():
+            return fault
+        return "" if any(it.is_writable or it.is_starting for it in self._disks.disks) else "no disk accepts writes"
+
+    def set_limits(self, max_size: int | None, reserve_free: int) -> None:
+        """See `BlockStore.set_limits`."""
+        self._disks.set_limits(max_size, reserve_free)
+
+    def quarantined(self) -> int:
+        """See `BlockStore.quarantined`."""
+        return sum(self._on_each(self._disks.readable(), DiskStore.quarantined).values())
+
+    def close(self) -> None:
+        """See `BlockStore.close`."""
+        self._disks.close()
+        self._primary.close()
+
+
+def _not_found(block: Multihash) -> errors.NotFound:
+    return errors.NotFound(f"block {layout.block_name(block)} is on no available disk of this node")

@@ -1,0 +1,133 @@
+"""Moves and copies blocks between the disks of one node, until each is on the disks where it belongs."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+from typing import NamedTuple
+
+from p2pfs import errors, metrics
+from p2pfs.core.ipld.multihash import Multihash, shard_of
+from p2pfs.store.blocks import direct_io
+from p2pfs.store.disks.disk import Disk
+from p2pfs.store.disks.disk_queue import DiskStalled
+from p2pfs.store.disks.disk_set import MIN_FREE_BYTES, DiskSet
+from p2pfs.store.disks.multi_store import MultiDiskStore
+from p2pfs.store.disks.registry import DRAINED, DRAINING
+
+log = logging.getLogger(__name__)
+
+_FAILURES = (DiskStalled, errors.P2pfsError)
+
+
+class ShardPlan(NamedTuple):
+    """What is left to do in a shard, according to the indexes."""
+
+    moves: dict[Multihash, list[Disk]]
+    """The blocks that can be placed better now, each with the disks that have it."""
+    short_blocks: int
+    """The number of blocks that are on fewer disks than they should be."""
+    single_blocks: int
+    """The number of those that are on only one disk."""
+    is_settled: bool
+    """False if some blocks wait for free space, or for a disk."""
+
+
+class Rebalancer:
+    """Plans and executes moves. Thread-safe; calls block.
+
+    A copy is removed only after the others were read back or written, and only if its lease was not renewed meanwhile.
+    """
+
+    def __init__(self, disks: DiskSet, store: MultiDiskStore) -> None:
+        self._disks = disks
+        self._store = store
+
+    def _wanted_copies(self, shard: int) -> int:
+        return max(1, min(self._disks.copies(shard).target, self._disks.active_count()))
+
+    def plan(self, shard: int) -> ShardPlan:
+        """Compare a shard's blocks with where they belong."""
+        holders: dict[Multihash, list[Disk]] = {}
+        for disk in self._disks.disks:
+            for block in self._store.indexed_on(disk, shard):
+                holders.setdefault(block, []).append(disk)
+        ranked, wanted = self._disks.ranked(shard), self._wanted_copies(shard)
+        readable = set(self._disks.readable())
+        has_space = {disk for disk in ranked if disk.free_bytes >= MIN_FREE_BYTES}
+        moves, short, single, is_settled = {}, 0, 0, True
+        for block, disks in holders.items():
+            targets = {*[it for it in ranked if it in has_space or it in disks][:wanted]}
+            has_surplus = len(targets) == wanted and any(not it.fault and it not in targets for it in disks)
+            if has_surplus or not targets <= {*disks}:
+                moves[block] = disks
+            copies = len(readable.intersection(disks))
+            short += copies < wanted
+            single += copies == 1 < wanted
+            is_settled &= {*ranked[:wanted]} == {it for it in disks if not it.fault} and copies >= wanted
+        return ShardPlan(moves, short, single, is_settled)
+
+    def move(self, block: Multihash, holders: list[Disk]) -> int:
+        """Copy a block to the disks where it belongs, and remove it from the others. Return the bytes written."""
+        shard, buffer = shard_of(block), direct_io.new_buffer()
+        ranked, wanted = self._disks.ranked(shard), self._wanted_copies(shard)
+        tokens = {disk: token for disk in holders if (token := _token(disk, block)) is not None}
+        data = self._read(block, holders, buffer)
+        if data is None:
+            return 0
+        confirmed: list[Disk] = []
+        written = 0
+        for disk in ranked:
+            if len(confirmed) < wanted:
+                with contextlib.suppress(*_FAILURES):
+                    written += self._ensure_copy(disk, block, data, buffer)
+                    confirmed.append(disk)
+        if len(confirmed) == wanted:
+            for disk, token in tokens.items():
+                if disk not in confirmed:
+                    self._store.discard_from(disk, block, token)
+        return written
+
+    def _read(self, block: Multihash, holders: list[Disk], buffer: memoryview) -> memoryview | None:
+        for disk in sorted(holders, key=lambda it: not it.is_readable):
+            try:
+                return memoryview(bytes(buffer[: self._store.read_from(disk, block, buffer)]))
+            except errors.Corrupt as error:
+                metrics.BLOCKS_CORRUPT.inc()
+                log.warning("%s", error)
+            except _FAILURES:
+                continue
+        return None
+
+    def _ensure_copy(self, disk: Disk, block: Multihash, data: memoryview, buffer: memoryview) -> int:
+        """Write the block, or renew and verify an existing copy. Return the bytes written."""
+        def put() -> bool:
+            return disk.submit(lambda store: store.put(block, data, is_verified=True)).result() is not None
+
+        if put():
+            return len(data)
+        try:
+            self._store.read_from(disk, block, buffer)
+        except errors.Corrupt as error:
+            if error.is_in_place or not put():
+                raise
+            return len(data)
+        return 0
+
+    def mark_drained(self) -> None:
+        """Mark the draining disks that a listing shows to be empty. Raises NoSpace, Busy, Refused."""
+        for disk in self._disks.disks[1:]:
+            store = disk.store
+            if store is not None and disk.mode == DRAINING and disk.is_readable and store.index.totals() == (0, 0):
+                with contextlib.suppress(DiskStalled):
+                    if not disk.submit(lambda it: it.recount(), is_long=True).result().blocks and disk.mode == DRAINING:
+                        self._disks.registry.update(disk.id, mode=DRAINED)
+                        log.info("the disk %s is drained, and can be removed", disk.path)
+
+
+def _token(disk: Disk, block: Multihash) -> int | None:
+    try:
+        info = disk.submit(lambda store: store.stat_block(block)).result()
+    except _FAILURES:
+        return None
+    return info and info.token

@@ -1,0 +1,58 @@
+"""A data directory and some directories as disks, opened as a node opens them."""
+
+from pathlib import Path
+
+from p2pfs.core.ipld.multihash import SHA2_256, multihash, shard_of
+from p2pfs.store.blocks.disk import DiskStore
+from p2pfs.store.datadir import prepare_data_dir
+from p2pfs.store.disks.disk_set import Copies, DiskSet
+from p2pfs.store.disks.multi_store import MultiDiskStore
+from p2pfs.store.disks.rebalance import Rebalancer
+from p2pfs.store.layout import block_name
+
+
+class Machine:
+    def __init__(self, folder: Path, count: int, copies=1, timeout_s=60.0, max_size=None, reserve_free=0, node="node"):
+        self.data_dir = folder / "data"
+        self.paths = [folder / f"disk{number}" for number in range(count)]
+        self.timeout_s = timeout_s
+        prepare_data_dir(self.data_dir)
+        for path in self.paths:
+            path.mkdir(exist_ok=True)
+        self.disks = DiskSet(str(self.data_dir), DiskStore(self.data_dir), node)
+        self.disks.copies = lambda shard: Copies(copies, copies)
+        self.disks.set_limits(max_size, reserve_free)
+        self.store = MultiDiskStore(self.disks)
+        self.reload()
+
+    def reload(self) -> None:
+        self.disks.configure([str(path) for path in self.paths], self.timeout_s)
+        self.store.recount()
+
+    def check(self) -> None:
+        for _ in range(2):  # the first may have begun earlier
+            for disk in self.disks.disks:
+                disk.check().wait(self.timeout_s + 1)
+        self.disks.refresh()
+
+    def put(self, count: int, first: int = 0) -> dict[bytes, bytes]:
+        blocks = {multihash(SHA2_256, data := b"block %d" % number): data for number in range(first, first + count)}
+        outcomes = self.store.put_many([(block, memoryview(data)) for block, data in blocks.items()])
+        assert all(isinstance(it, int) for it in outcomes), outcomes
+        return blocks
+
+    def rebalance(self, blocks) -> int:
+        """Return the number of blocks that were moved or copied."""
+        rebalancer = Rebalancer(self.disks, self.store)
+        moves = [move for shard in {*map(shard_of, blocks)} for move in rebalancer.plan(shard).moves.items()]
+        for move in moves:
+            rebalancer.move(*move)
+        rebalancer.mark_drained()
+        return len(moves)
+
+    def files(self, block: bytes) -> list[Path]:
+        name = block_name(block)
+        return [file for it in [self.data_dir, *self.paths] if (file := it / "blocks" / name[:3] / name).exists()]
+
+    def states(self) -> list[str]:
+        return [row.state for row in self.disks.statuses()]
