@@ -368,6 +368,7 @@ device = subprocess.run(["findmnt", "-no", "SOURCE", folder], capture_output=Tru
 prepare_data_dir(folder)
 store = DiskStore(folder)
 assert put(b"1") and not store.fault()
+store.index.close(None)  # unlike the kernel after an error, `mount` refuses while a file is open for writing
 run("mount", "-o", "remount,ro", folder)
 assert not put(b"2")
 print(store.fault())

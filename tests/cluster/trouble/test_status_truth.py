@@ -42,8 +42,11 @@ class StoredFile(NamedTuple):
 def store(node: Node, folder: Path, name: str, copies: int = 2, size: int = 3000 * KIB) -> StoredFile:
     path = folder / name
     path.write_bytes(random.randbytes(size))
-    receipt = node.json("store", f"--replicas={copies}", str(path))[0]
-    assert receipt["replicas"] == copies
+    # On a busy machine, a store leaves the replicas beyond the quorum to the audit.
+    receipt = wait_until(
+        lambda: (it := node.json("store", f"--replicas={copies}", str(path))[0])["replicas"] == copies and it, 60,
+        "all replicas are written",
+    )
     return StoredFile(path, CID.parse(receipt["cid"]), copies)
 
 

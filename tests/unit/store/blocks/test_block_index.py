@@ -1,0 +1,108 @@
+"""Tests that the block index follows the disk, and that losing it, damaging it or restoring an old one is harmless."""
+
+import random
+import shutil
+import time
+
+import pytest
+
+from p2pfs.core.ipld.multihash import BLAKE3, SHA2_256, multihash, shard_of
+from p2pfs.store.blocks import disk, listing
+from p2pfs.store.blocks.disk import DiskStore
+from p2pfs.store.layout import block_name
+
+BLOCKS = {multihash(BLAKE3 if n % 2 else SHA2_256, b"%d" % n): memoryview(b"%d" % n) for n in range(40)}
+FIRST = next(iter(BLOCKS))
+TOTALS = (len(BLOCKS), sum(map(len, BLOCKS.values())))
+
+
+@pytest.fixture
+def open_store(tmp_path):
+    (tmp_path / "disk").mkdir()
+    return lambda: DiskStore(tmp_path / "disk", index_path=str(tmp_path / "index"))
+
+
+@pytest.fixture
+def store(open_store):
+    store = open_store()
+    store.put_many(list(BLOCKS.items()))
+    return store
+
+
+def indexed(store):
+    return set().union(*(store.indexed(shard_of(block)) for block in BLOCKS))
+
+
+def file_of(folder, block):
+    return folder / "disk" / "blocks" / block_name(block)[:3] / block_name(block)
+
+
+def test_large_store_is_counted_after_a_crash_without_a_listing(store, open_store, monkeypatch):
+    monkeypatch.setattr(disk, "MAX_LISTED_BLOCKS", 10)
+    store.check_index()
+    store.abandon()
+    monkeypatch.setattr(listing.Listing, "blocks", lambda *_: pytest.fail("the disk was listed"))
+    reopened = open_store()
+    assert reopened.usage() == reopened.recount() == (*TOTALS, True)
+    assert indexed(reopened) == BLOCKS.keys()
+
+
+def test_listing_and_lookups_correct_the_index(store, tmp_path):
+    path = file_of(tmp_path, FIRST)
+    for look in (lambda: store.has(FIRST), lambda: store.in_disk_order(shard_of(FIRST))):
+        path.rename(tmp_path / "aside")
+        assert FIRST in indexed(store)
+        look()
+        assert FIRST not in indexed(store)
+        (tmp_path / "aside").rename(path)
+        look()
+        assert FIRST in indexed(store)
+
+
+def test_sample_notices_that_many_files_are_gone(store, tmp_path, monkeypatch):
+    monkeypatch.setattr(disk, "SAMPLE_INTERVAL_S", -1)
+    assert store.check_index()
+    for block in BLOCKS:
+        file_of(tmp_path, block).unlink()
+    assert not store.check_index()
+    assert store.recount() == (0, 0, True)
+    assert store.check_index() and not indexed(store)
+
+
+@pytest.mark.parametrize("accident", ["lost", "garbage", "truncated", "last week's", "crash"])
+def test_accident_loses_no_block_and_no_lease(store, open_store, tmp_path, accident):
+    index = tmp_path / "index"
+    store.delete(FIRST)
+    store.close()
+    shutil.copy(index, tmp_path / "old")
+    store = open_store()
+    store.put(FIRST, BLOCKS[FIRST])
+    tokens = {block: store.stat_block(block).token for block in BLOCKS}
+    renewed_ns = time.time_ns()
+    assert all(store.has(block, renew=True) for block in BLOCKS)
+    if accident == "crash":
+        store.index._pending.clear()
+        store.abandon()
+    else:
+        store.close()
+    if accident == "lost":
+        index.unlink()
+    elif accident == "garbage":
+        index.write_bytes(random.Random(1).randbytes(index.stat().st_size))
+    elif accident == "truncated":
+        index.write_bytes(index.read_bytes()[:5000])
+    elif accident == "last week's":
+        shutil.copy(tmp_path / "old", index)
+    store = open_store()
+    assert all(store.stat_block(block).token >= renewed_ns for block in BLOCKS)
+    assert not any(store.discard(block, token) for block, token in tokens.items())
+    assert store.recount() == (*TOTALS, True)
+    assert store.index.totals() == TOTALS and indexed(store) == BLOCKS.keys()
+
+
+def test_clean_restart_does_not_extend_leases(store, open_store):
+    store.has(FIRST, renew=True)
+    before = {block: store.stat_block(block) for block in BLOCKS}
+    store.close()
+    reopened = open_store()
+    assert {block: reopened.stat_block(block) for block in BLOCKS} == before
