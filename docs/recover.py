@@ -7,12 +7,14 @@
 
 Several data directories (of several nodes, copied or mounted here) are searched in turn for each block. Every block
 that is named by its sha2-256 is checked; one of blake3 (suffix `.blake3`) only with the package `blake3` installed.
-The folder of `p2pfs-cli s3 export` will do as a data directory. docs/STORE.md explains the formats.
+The folder of `p2pfs-cli s3 export` will do as a data directory, and so will each directory of `[storage] disks`: name
+all of them. docs/STORE.md explains the formats.
 
-A bucket is read from the newest ledger.sqlite or ledger.jsonl that has it; to choose, name such a file among the data
-directories. Checksums of rows are verified only with the package `xxhash` installed. An object whose key cannot be a
-path (`..`, `a` beside `a/b`), or that is encrypted with a client's key, goes to FOLDER/p2pfs-renamed/; a line of JSON
-on standard output tells its key. The exit code is 1 if an object could not be recovered.
+A bucket is read from the newest ledger.sqlite, ledger.jsonl or metadata/ledger.jsonl.* that has it; to choose, name
+such a file among the data directories. Checksums of rows are verified only with the package `xxhash` installed. An
+object whose key cannot be a path (`..`, `a` beside `a/b`), or that is encrypted with a client's key, goes to
+FOLDER/p2pfs-renamed/; a line of JSON on standard output tells its key. The exit code is 1 if an object could not be
+recovered.
 """
 
 import base64
@@ -36,6 +38,7 @@ except ImportError:
 
 RENAMED = "p2pfs-renamed"
 SUFFIXES = {0x12: "", 0x13: ".sha2-512", 0x1E: ".blake3"}
+LEDGERS = ("ledger.sqlite", "ledger.jsonl", "metadata/ledger.jsonl.*")
 FOLDERS = []
 
 
@@ -100,8 +103,7 @@ def block(multihash):
     if code == 0:  # identity: the bytes stand in the name
         return digest
     name = digest.hex() + SUFFIXES[code]
-    for folder in FOLDERS:
-        path = folder / "blocks" / name[:3] / name
+    for path in (folder / part / name for folder in FOLDERS for part in (f"blocks/{name[:3]}", "incoming")):
         try:
             data = path.read_bytes()
         except FileNotFoundError:
@@ -218,7 +220,7 @@ def read_bucket(bucket, ledgers):
     newest = None
     for path in ledgers:
         try:
-            seq, rows = (read_jsonl if path.suffix == ".jsonl" else read_sqlite)(path, bucket)
+            seq, rows = (read_jsonl if ".jsonl" in path.suffixes[-2:] else read_sqlite)(path, bucket)
         except (OSError, ValueError, LookupError, TypeError, sqlite3.Error) as error:
             sys.stderr.write(f"cannot use {path}: {error}\n")
             continue
@@ -271,7 +273,7 @@ def recover_bucket(name, target, sources):
     bucket, _, prefix = name[len("s3://") :].partition("/")
     FOLDERS.extend(dict.fromkeys(path.parent if path.is_file() else path for path in sources))
     ledgers = [path for path in sources if path.is_file()] or [
-        path for folder in FOLDERS for path in (folder / "ledger.sqlite", folder / "ledger.jsonl") if path.exists()
+        path for folder in FOLDERS for pattern in LEDGERS for path in sorted(folder.glob(pattern))
     ]
     objects = read_bucket(bucket, ledgers)
     if target.exists() and any(target.iterdir()):  # so nothing is overwritten, and no link leads out of it

@@ -47,6 +47,7 @@ Usage:
   p2pfs-node init [-c FILE] [--listen=ADDR] [-o OPTION]...
   p2pfs-node join [-c FILE] [--listen=ADDR] [-o OPTION]... [--] TOKEN
   p2pfs-node s3 --data=DIR [--listen=ADDR] [-o OPTION]...
+  p2pfs-node restore -c FILE [-o OPTION]...
   p2pfs-node install [--user] [--dry-run] [--remove]
   p2pfs-node (-h | --help)
   p2pfs-node --version
@@ -57,6 +58,7 @@ Usage:
   s3     start the node in DIR, and create it first if there is none; prints endpoint, access key and secret for S3
          clients (docs/S3.md). The environment can set them: P2PFS_S3_ACCESS_KEY, P2PFS_S3_SECRET_KEY (or MinIO's
          MINIO_ROOT_USER, MINIO_ROOT_PASSWORD), and P2PFS_S3_BUCKETS, a comma-separated list of buckets to create
+  restore  rebuild an empty data_dir from the copy of the metadata on [storage] disks; prints what to do next
   install  install the service, man pages and shell completion; see install --help
 
 Options:
@@ -137,6 +139,10 @@ def _command(arguments: dict[str, Any]) -> int:
         _run_for_s3(arguments["--data"], overrides)
     elif arguments["init"] or arguments["join"]:
         _write_stdout("\n".join(_create_node(arguments, path or "node.ini", overrides)) + "\n")
+    elif arguments["restore"]:
+        from p2pfs.setup.restore import restore
+
+        _write_stdout("\n".join(restore(path, overrides)) + "\n")
     elif arguments["--new-secret"]:
         _write_stdout(new_secret() + "\n")
         print(

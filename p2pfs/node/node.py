@@ -46,6 +46,7 @@ from p2pfs.node.transfer.small_reads import SmallReader
 from p2pfs.store.blocks.disk import DiskStore
 from p2pfs.store.datadir import lock_data_dir, prepare_data_dir
 from p2pfs.store.disks.disk_set import DiskSet
+from p2pfs.store.disks.metadata_copier import STEP_S, MetadataCopier
 from p2pfs.store.layout import TEMP
 from p2pfs.store.meta.catalog import INCOMPLETE_KEY, SYNCED_PREFIX, Catalog
 from p2pfs.store.meta.clock_file import load_checkpoint, save_checkpoint
@@ -229,6 +230,7 @@ class Node:
             audit=audit,
             disk_manager=DiskManager(local, self._disks, cluster, lambda: self.config, audit.disks_changed),
             scrub=Scrub(local, self._data_dir, lambda: self.config, (replicated_catalog.check, ledger.scrub)),
+            metadata_copier=MetadataCopier(self._disks),
             traffic=TrafficLog(),
             invitations=self._invitations,
             http_gateway=GatewaySupervisor(config),
@@ -266,6 +268,7 @@ class Node:
         self._disk_monitor.start()
         self._group.loop("recount", self._recount)
         self._group.loop("index", self._check_index, delay_s=INDEX_INTERVAL_S)
+        self._group.loop("copy-metadata", self._copy_metadata)
         self._group.loop("save-members", self._save_members, delay_s=SAVE_INTERVAL_S)
         self._group.loop("save-revoked", self._save_revoked, delay_s=SAVE_INTERVAL_S)
         self._group.loop("out-after", self._refresh_placement, delay_s=PLACEMENT_INTERVAL_S)
@@ -334,6 +337,12 @@ class Node:
             log.info("the block index is not rebuilt yet: %s", error)
             return RECOUNT_RETRY_S
         return INDEX_INTERVAL_S
+
+    def _copy_metadata(self) -> float:
+        services = self.services
+        if self._disks.is_used and not services.cluster.has_disk_fault:
+            services.local.run(services.metadata_copier.step, bool(services.cluster.live_peers()))
+        return STEP_S
 
     def _save_members(self) -> float:
         # Serialize saves: a second writer could corrupt the file, or overwrite newer rows with older ones.
@@ -432,7 +441,7 @@ class Node:
             self._reverse_dialer.stop, services.gossip.stop, self._save_members,
             services.anti_entropy.stop, services.ledger.stop, services.replicated_catalog.stop, services.clock.stop,
             services.reader.close, services.small_reader.close, services.fetcher.close, services.cluster.peers.close,
-            self._group.close,
+            self._group.close, lambda: services.local.run(services.metadata_copier.flush),
             lambda: services.local.run(services.local.store.close), services.local.close, self._lock.close,
         ]
         for step in steps:

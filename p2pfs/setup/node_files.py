@@ -14,7 +14,7 @@ from pathlib import Path
 
 from p2pfs import errors, ini
 from p2pfs.config import Config, load, new_secret, to_ini
-from p2pfs.node.members.identity import CLUSTER_FILE, Identity
+from p2pfs.node.members.identity import CLUSTER_FILE, Identity, check_disks_unused
 from p2pfs.setup.service_user import UNIT, is_service_config, switch_to_service_user
 from p2pfs.store.datadir import disk_error, lock_data_dir, prepare_data_dir, write_atomically
 
@@ -69,6 +69,7 @@ class NodeFiles:
                 f"{data_dir} belongs to a cluster already: put its secret into {self.secret_file} to keep using it, "
                 "or name another folder with -o node.data_dir=DIR"
             )
+        check_disks_unused(draft)
         try:
             self.file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         except OSError as error:

@@ -12,7 +12,7 @@ def own_problems(services: Services) -> list[Problem]:
     """Return this node's problems, worst first, without querying other nodes."""
     return limit_problems([
         *services.ledger.problems(), *services.clock.problems(), *_catalog_problems(services), *_key_problems(services),
-        *_worker_problems(services.caller.name),
+        *_worker_problems(services.caller.name), *_metadata_copy_problems(services),
     ])
 
 
@@ -33,6 +33,15 @@ def _catalog_problems(services: Services) -> list[Problem]:
         f"the catalog of {services.caller.name} was damaged and may lack pins, so it collects no garbage; it recovers "
         "from any member with a complete catalog. Otherwise put catalog.jsonl back from a backup, or create the file "
         "`catalog.accept-loss` in its data directory to give those pins up; then restart it"
+    ))]
+
+
+def _metadata_copy_problems(services: Services) -> list[Problem]:
+    if not (reason := services.metadata_copier.problem):
+        return []
+    return [Problem("degraded", (
+        f"{services.caller.name} cannot copy its metadata to any of its disks ({reason}), so the loss of its data_dir "
+        "would lose recent changes; repair a disk, or free some space on one"
     ))]
 
 

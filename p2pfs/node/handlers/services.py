@@ -30,6 +30,7 @@ from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.node.transfer.reader import Reader
 from p2pfs.node.transfer.replicate import Replicator
 from p2pfs.node.transfer.small_reads import SmallReader
+from p2pfs.store.disks.metadata_copier import MetadataCopier
 
 
 class ActiveTransfer(NamedTuple):
@@ -72,6 +73,7 @@ class Services:
     small_reader: SmallReader
     audit: Audit
     disk_manager: DiskManager
+    metadata_copier: MetadataCopier
     scrub: Scrub
     traffic: TrafficLog
     invitations: Invitations

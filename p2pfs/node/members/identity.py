@@ -22,6 +22,7 @@ from p2pfs.net.certificates import Authority, Key, PublicKey
 from p2pfs.node.members.fallback_secret import load_own_secret
 from p2pfs.secret_files import require_private
 from p2pfs.store.datadir import is_data_dir, write_atomically
+from p2pfs.store.disks.metadata_restore import is_unused, used_disks
 
 log = logging.getLogger(__name__)
 
@@ -43,12 +44,24 @@ def check_data_dir(config: Config) -> None:
         )
     if is_data_dir(node.data_dir):
         return
+    check_disks_unused(config)
     if node.id:
         raise errors.Unready(
             f"{node.data_dir} holds no data, but should hold that of node {node.id}: is its disk mounted? To start a "
             "new node there, remove `id` from [node] in the configuration"
         )
     log.info("%s holds no data: creating a new node there", node.data_dir)
+
+
+def check_disks_unused(config: Config) -> None:
+    """Raise Unready if a new node would be created although the listed disks belong to an existing one."""
+    data_dir, storage = config.node.data_dir, config.storage
+    if is_unused(data_dir) and (disks := used_disks([str(it) for it in storage.disks], storage.disk_timeout)):
+        raise errors.Unready(
+            f"{data_dir} holds no data, but {disks[0]} is the disk of an existing node: is the disk of data_dir "
+            "mounted? If it is lost, `p2pfs-node restore -c FILE` rebuilds it from the copy on the disks. To start a "
+            "new node instead, empty the directories in [storage] disks"
+        )
 
 
 def warn_if_id_unset(config: Config, id: str) -> None:

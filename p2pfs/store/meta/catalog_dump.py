@@ -167,6 +167,19 @@ def read_header(path: Path) -> DumpHeader | None:
         return None
 
 
+def parse_header(line: bytes) -> DumpHeader | None:
+    """Parse a first line, or return None if it is unusable."""
+    try:
+        return _parse_header(Path(), line, _reject)
+    except errors.Malformed:
+        return None
+
+
+def header_line(meta: Mapping[str, str]) -> bytes:
+    """Return a first line that makes no claim about the number of records after it."""
+    return _header(0, meta)
+
+
 def _reject(problem: str) -> None:
     raise errors.Malformed(problem)
 

@@ -191,6 +191,11 @@ class LedgerJournal:
             raise
 
 
+def behind_header() -> bytes:
+    """Return the first line of a file that may lack the last changes."""
+    return _header(BEHIND)
+
+
 def _header(state: str) -> bytes:
     return dump.header_line(state=state.ljust(_STATE_WIDTH))
 

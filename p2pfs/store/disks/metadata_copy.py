@@ -1,0 +1,262 @@
+"""The copy of a node's metadata in `metadata/` on one disk.
+
+Each file of `data_dir` is stored under its name and a number. A manifest lists these files with their sizes and
+checksums. A journal that has grown is appended to; any other change goes to a new file, and the old one is deleted only
+when a durable manifest no longer lists it. Two manifests are overwritten in turn, so a crash always leaves one.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import json
+import os
+import re
+import shutil
+import time
+import zlib
+from collections.abc import Iterator
+from typing import BinaryIO, NamedTuple
+
+from p2pfs import errors
+from p2pfs.store.datadir import FORMAT_FILE, make_folder, sync_folder
+from p2pfs.store.disks import registry
+from p2pfs.store.json_checksum import add_checksum, has_valid_checksum
+from p2pfs.store.meta import catalog_dump, members_file, revoked_file
+from p2pfs.store.meta.catalog import INCOMPLETE_KEY
+
+VERSION = 1
+FOLDER = "metadata"
+MANIFESTS = ("manifest.0", "manifest.1")
+CATALOG, LEDGER = JOURNALS = ("catalog.jsonl", "ledger.jsonl")
+"""Between rewrites these only grow, except for their first line, which a restore replaces."""
+SMALL_FILES = (
+    "identity.pem", "own-secret", "own-secret.copy", "cluster", "clock", *members_file.COPIES, *revoked_file.COPIES,
+    registry.LIST_FILE, FORMAT_FILE,
+)
+BEFORE_LOSS = "catalog-before-loss.jsonl"
+"""The last complete catalog, which is kept for as long as the node's own may lack pins."""
+CHUNK_BYTES = 1024 * 1024
+TAIL_BYTES = 4096
+MAX_MANIFEST_BYTES = 64 * 1024
+_STORED_NAME = re.compile(r"[a-z.-]+\.[0-9]+")
+
+
+class Entry(NamedTuple):
+    """One file of the copy. Bytes beyond `size` are left by an interrupted append, and do not count."""
+
+    file: str
+    size: int
+    crc32: int
+    is_complete: bool = True
+    """False for a catalog that may lack pins."""
+
+
+class Manifest(NamedTuple):
+    """One state of the copy."""
+
+    node: str
+    sequence: int
+    """Of two copies, the one with the higher number is newer."""
+    time: int
+    """Unix seconds."""
+    data_dir: str
+    mount_point: str
+    """The mount point that contained `data_dir`."""
+    files: dict[str, Entry]
+
+    def encode(self) -> bytes:
+        """Return the content of the manifest's file."""
+        files = {name: entry._asdict() for name, entry in self.files.items()}
+        return add_checksum(json.dumps({"version": VERSION, **self._asdict(), "files": files}).encode()) + b"\n"
+
+
+def parse_manifest(data: bytes) -> Manifest | None:
+    """Return None if the manifest is damaged. Raises Refused if a newer version wrote it."""
+    if not has_valid_checksum(data):
+        return None
+    try:
+        fields = json.loads(data)
+        if fields["version"] != VERSION:
+            raise errors.Refused(f"its copy of the metadata was written by a newer p2pfs (format {fields['version']})")
+        files = {name: Entry(**entry) for name, entry in fields["files"].items()}
+        is_valid = all(_STORED_NAME.fullmatch(it.file) for it in files.values()) and FORMAT_FILE in files
+        manifest = Manifest(*(fields[name] for name in Manifest._fields))._replace(files=files)
+    except (ValueError, KeyError, TypeError, AttributeError):
+        return None
+    return manifest if is_valid else None
+
+
+def read_manifests(disk: str) -> dict[str, Manifest]:
+    """Return the intact manifests of a disk by their file names. Raises Refused if a newer version wrote one."""
+    found = {}
+    for name in MANIFESTS:
+        with contextlib.suppress(OSError), open(os.path.join(disk, FOLDER, name), "rb") as file:
+            if manifest := parse_manifest(file.readline(MAX_MANIFEST_BYTES)):
+                found[name] = manifest
+    return found
+
+
+def read_entry(disk: str, entry: Entry) -> Iterator[bytes]:
+    """Yield a stored file in chunks. Raises OSError, after the last chunk if the file is damaged."""
+    size = crc32 = 0
+    with open(os.path.join(disk, FOLDER, entry.file), "rb") as file:
+        for chunk in _chunks(file, entry.size):
+            size, crc32 = size + len(chunk), zlib.crc32(chunk, crc32)
+            yield chunk
+    if (size, crc32) != (entry.size, entry.crc32):
+        raise OSError(errno.EIO, f"{entry.file} does not match its checksum")
+
+
+def _chunks(file: BinaryIO, size: int) -> Iterator[bytes]:
+    while size > 0 and (chunk := file.read(min(size, CHUNK_BYTES))):
+        size -= len(chunk)
+        yield chunk
+
+
+class Source(NamedTuple):
+    """Identifies the content of a file in `data_dir`."""
+
+    inode: int
+    size: int
+    mtime_ns: int
+
+    @classmethod
+    def of(cls, info: os.stat_result) -> Source:
+        """Return the identity of the file with this status."""
+        return cls(info.st_ino, info.st_size, info.st_mtime_ns)
+
+
+class MetadataCopy:
+    """Updates the copy on one disk. One thread at a time may use it. All methods raise OSError."""
+
+    def __init__(self, disk: str, data_dir: str, node_id: str) -> None:
+        """Reads the disk's manifests. Raises Refused if a newer version wrote them."""
+        self._disk, self._data_dir, self._node_id = disk, data_dir, node_id
+        self._folder = os.path.join(disk, FOLDER)
+        manifests = read_manifests(disk)
+        self._newest = max(manifests, key=lambda name: manifests[name].sequence, default=MANIFESTS[1])
+        self.manifest = manifests.get(self._newest)
+        self.exists = os.path.lexists(self._folder)
+        self._sources: dict[str, Source] = {}
+        """For each file, what it was last copied from by this process."""
+        self._mount_point = registry.mount_point(data_dir)
+
+    def update(self, sequence: int, verify: bool) -> None:
+        """Bring the copy up to date. With `verify`, read all of it, and replace the files that are damaged."""
+        make_folder(self._folder)
+        self.exists = True
+        previous = self.manifest.files if self.manifest else {}
+        usable = {name: entry for name, entry in previous.items() if self._is_intact(entry, verify)}
+        try:
+            files, sources = self._copy_files(usable, sequence)
+            is_listed = self.manifest is not None and read_manifests(self._disk).get(self._newest) == self.manifest
+            if files != previous or not is_listed or not self._sources:
+                self._commit(files, sequence, has_new_names=not is_listed or _names(files) != _names(previous))
+            self._sources = sources
+        finally:
+            with contextlib.suppress(OSError):  # the next update tries again
+                self._remove_unlisted()
+
+    def remove(self) -> None:
+        """Delete the copy."""
+        self.manifest, self._sources = None, {}
+        with contextlib.suppress(FileNotFoundError):
+            shutil.rmtree(self._folder)
+        self.exists = False
+
+    def _path(self, name: str) -> str:
+        return os.path.join(self._folder, name)
+
+    def _is_intact(self, entry: Entry, verify: bool) -> bool:
+        try:
+            for _ in read_entry(self._disk, entry) if verify else ():
+                pass
+            return os.stat(self._path(entry.file)).st_size >= entry.size
+        except OSError:
+            return False
+
+    def _copy_files(self, old: dict[str, Entry], sequence: int) -> tuple[dict[str, Entry], dict[str, Source]]:
+        files, sources = {}, {}
+        for name in (*JOURNALS, *SMALL_FILES):  # `format` is last, so it has every feature that the others use
+            try:
+                fd = os.open(os.path.join(self._data_dir, name), os.O_RDONLY)
+            except FileNotFoundError:
+                if name == FORMAT_FILE:
+                    raise OSError(errno.ENOENT, f"{self._data_dir} holds no data") from None
+                if name in JOURNALS and name in old:  # until the node has rewritten it
+                    files[name] = old[name]
+                continue
+            with open(fd, "rb") as file:
+                sources[name] = source = Source.of(os.fstat(fd))
+                files[name] = self._copy_file(name, file, source, old.get(name), sequence)
+        if CATALOG in files and not files[CATALOG].is_complete:
+            kept = old[CATALOG] if CATALOG in old and old[CATALOG].is_complete else old.get(BEFORE_LOSS)
+            files |= {BEFORE_LOSS: kept} if kept else {}
+        return files, sources
+
+    def _copy_file(self, name: str, file: BinaryIO, source: Source, old: Entry | None, sequence: int) -> Entry:
+        known = self._sources.get(name)
+        if old is not None and known == source:
+            return old
+        is_complete = name != CATALOG or _is_complete_catalog(file)
+        if old is not None and old.is_complete == is_complete:
+            is_journal = name in JOURNALS
+            may_continue = source.size >= old.size if is_journal else source.size == old.size
+            # The end of a journal is enough to tell whether its inode was reused by a rewrite.
+            is_same_journal = is_journal and known is not None and known.inode == source.inode
+            if may_continue and self._is_prefix(old, file, is_journal, old.size - TAIL_BYTES if is_same_journal else 0):
+                return old if source.size == old.size else self._append(old, file, source.size)
+        return self._append(Entry(f"{name}.{sequence}", 0, 0, is_complete), file, source.size)
+
+    def _is_prefix(self, entry: Entry, file: BinaryIO, has_header: bool, start: int) -> bool:
+        """Return whether the stored file equals the source from `start` on, but for the content of a header."""
+        with open(self._path(entry.file), "rb") as stored:
+            file.seek(0)
+            if has_header:
+                length = len(stored.readline(catalog_dump.MAX_HEADER))
+                if len(file.readline(catalog_dump.MAX_HEADER)) != length:
+                    return False
+                start = max(start, length)
+            stored.seek(start)
+            file.seek(start)
+            return all(chunk == file.read(len(chunk)) for chunk in _chunks(stored, entry.size - start))
+
+    def _append(self, entry: Entry, file: BinaryIO, end: int) -> Entry:
+        size, crc32 = entry.size, entry.crc32
+        with open(os.open(self._path(entry.file), os.O_WRONLY | os.O_CREAT, 0o600), "wb") as stored:
+            stored.seek(size)
+            file.seek(size)
+            for chunk in _chunks(file, end - size):
+                size, crc32 = size + stored.write(chunk), zlib.crc32(chunk, crc32)
+            stored.truncate()
+            os.fdatasync(stored.fileno())
+        return entry._replace(size=size, crc32=crc32)
+
+    def _commit(self, files: dict[str, Entry], sequence: int, has_new_names: bool) -> None:
+        manifest = Manifest(self._node_id, sequence, int(time.time()), self._data_dir, self._mount_point, files)
+        name = MANIFESTS[1 - MANIFESTS.index(self._newest)]
+        has_new_names |= not os.path.exists(self._path(name))
+        with open(os.open(self._path(name), os.O_WRONLY | os.O_CREAT, 0o600), "wb") as file:
+            file.write(manifest.encode())
+            file.truncate()
+            os.fdatasync(file.fileno())
+        if has_new_names:
+            sync_folder(self._folder)
+        if self.manifest is None:
+            sync_folder(self._disk)
+        self._newest, self.manifest = name, manifest
+
+    def _remove_unlisted(self) -> None:
+        listed = {*MANIFESTS, *_names(self.manifest.files if self.manifest else {})}
+        for name in set(os.listdir(self._folder)) - listed:
+            os.unlink(self._path(name))
+
+
+def _names(files: dict[str, Entry]) -> set[str]:
+    return {entry.file for entry in files.values()}
+
+
+def _is_complete_catalog(file: BinaryIO) -> bool:
+    header = catalog_dump.parse_header(file.readline(catalog_dump.MAX_HEADER))
+    return header is not None and header.is_complete and header.meta.get(INCOMPLETE_KEY) != "yes"

@@ -1,0 +1,178 @@
+"""Rebuilds a lost `data_dir` from the newest intact copy of the metadata on the node's disks.
+
+A copy may lack the last acknowledged changes, and nothing on the disks can prove that it does not. So catalog and
+ledger are always restored as incomplete, which blocks garbage collection until a member or the operator confirms them.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import functools
+import os
+import time
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import NamedTuple, TypeVar
+
+from p2pfs import errors
+from p2pfs.store import datadir, layout
+from p2pfs.store.disks import registry
+from p2pfs.store.disks.disk_queue import DiskQueue
+from p2pfs.store.disks.metadata_copy import CATALOG, JOURNALS, LEDGER, SMALL_FILES, Manifest, read_entry, read_manifests
+from p2pfs.store.meta import catalog_dump, ledger_journal
+from p2pfs.store.meta.catalog import INCOMPLETE_KEY
+
+T = TypeVar("T")
+
+_SIGNS_OF_USE = (datadir.FORMAT_FILE, layout.BLOCKS, "catalog.sqlite", "ledger.sqlite")
+
+
+class Restored(NamedTuple):
+    """The copy that a restore used."""
+
+    disk: str
+    manifest: Manifest
+    skipped: list[str]
+    """Why each newer copy could not be used."""
+
+
+def is_unused(data_dir: str | os.PathLike[str]) -> bool:
+    """Return whether no node has run in the directory. It may hold the files of an interrupted restore."""
+    return not any(os.path.lexists(os.path.join(data_dir, name)) for name in _SIGNS_OF_USE)
+
+
+def used_disks(paths: Sequence[str], timeout_s: float) -> list[str]:
+    """Return the directories that are some node's disks. Writes nothing, and skips those that do not respond."""
+    return [path for path, is_used in _on_each(paths, _has_marker, timeout_s).items() if is_used is True]
+
+
+def _has_marker(path: str) -> bool:
+    return any(os.path.lexists(os.path.join(path, name)) for name in registry.MARKER_FILES)
+
+
+def _on_each(paths: Sequence[str], call: Callable[[str], T], timeout_s: float) -> dict[str, T | Exception]:
+    jobs = {path: DiskQueue(f"disk {path}", timeout_s).submit(functools.partial(call, path)) for path in paths}
+    end = time.monotonic() + timeout_s
+    results: dict[str, T | Exception] = {}
+    for path, job in jobs.items():
+        try:
+            results[path] = job.result() if job.wait(end - time.monotonic()) else TimeoutError("it does not respond")
+        except (OSError, errors.P2pfsError) as error:
+            results[path] = error
+    return results
+
+
+def restore(data_dir: str, paths: Sequence[str], node_id: str, timeout_s: float) -> Restored:
+    """Fill an unused `data_dir`; `node_id` may be empty. Raises Refused, Unready, Corrupt, NoSpace.
+
+    `format` is written last, so an interrupted restore leaves no data directory, and can be run again.
+    """
+    if not is_unused(data_dir):
+        raise errors.Refused(f"{data_dir} holds the data of a node; restore fills only an empty data_dir")
+    copies = _find_copies([path for path in paths if path != data_dir], node_id, timeout_s)
+    _check_mounted(data_dir, copies[0][1])
+    with contextlib.closing(datadir.lock_data_dir(data_dir)):
+        skipped: list[str] = []
+        for disk, manifest in copies:
+            try:
+                _write_files(data_dir, disk, manifest)
+            except errors.Corrupt as error:
+                skipped.append(str(error))
+            else:
+                return Restored(disk, manifest, skipped)
+        _remove_files(data_dir)
+    raise errors.Corrupt(f"no copy of the metadata is intact: {'; '.join(dict.fromkeys(skipped))}")
+
+
+def _find_copies(paths: Sequence[str], node_id: str, timeout_s: float) -> list[tuple[str, Manifest]]:
+    """Return the copies, newest first."""
+    copies = []
+    for path, result in _on_each(paths, _inspect, timeout_s).items():
+        if isinstance(result, Exception):
+            raise errors.Unready(
+                f"{path} may have the newest copy of the metadata, but {result}. To restore without it, leave it out "
+                "of [storage] disks"
+            )
+        copies += [(path, manifest) for manifest in result]
+    if not copies:
+        raise errors.Refused("no directory in [storage] disks has a copy of the metadata")
+    owners = {manifest.node: path for path, manifest in copies}
+    if len(owners.keys() | {node_id} - {""}) > 1:
+        found = ", ".join(f"{path} of node {node}" for node, path in owners.items())
+        raise errors.Refused(f"the disks are not all those of {f'node {node_id}' if node_id else 'one node'}: {found}")
+    return sorted(copies, key=lambda copy: -copy[1].sequence)
+
+
+def _inspect(path: str) -> list[Manifest]:
+    manifests = list(read_manifests(path).values())
+    if not manifests and not _has_marker(path):
+        raise errors.Refused("it is not mounted, or is not a disk of a node")
+    with contextlib.suppress(FileNotFoundError), open(os.path.join(path, datadir.LOCK_FILE), "rb") as lock:
+        try:
+            fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise errors.Refused("a running node uses it; stop that node") from None
+    return manifests
+
+
+def _check_mounted(data_dir: str, manifest: Manifest) -> None:
+    if not os.path.isdir(data_dir):
+        raise errors.Unready(f"there is no directory {data_dir}: mount its disk, or create it on the new one")
+    mount_point = registry.mount_point(data_dir)
+    is_above = mount_point != manifest.mount_point and manifest.mount_point.startswith(mount_point)
+    if manifest.data_dir == data_dir and is_above:
+        raise errors.Unready(
+            f"{data_dir} was on a disk mounted at {manifest.mount_point}, and none is mounted there now: mount the old "
+            "or the new disk, or set [node] data_dir to another directory"
+        )
+
+
+def _write_files(data_dir: str, disk: str, manifest: Manifest) -> None:
+    _remove_files(data_dir)
+    # Even without a catalog in the copy, this header says that pins may be missing.
+    headers = {CATALOG: catalog_dump.header_line({INCOMPLETE_KEY: "yes"}), LEDGER: ledger_journal.behind_header()}
+    for name in (*JOURNALS, *SMALL_FILES):
+        if name in manifest.files:
+            chunks = _read(disk, manifest, name)
+            _write(os.path.join(data_dir, name), _with_header(headers[name], chunks) if name in headers else chunks)
+        elif name == CATALOG:
+            _write(os.path.join(data_dir, name), [headers[name]])
+
+
+def _remove_files(data_dir: str) -> None:
+    try:
+        for name in (*JOURNALS, *SMALL_FILES):
+            with contextlib.suppress(FileNotFoundError):
+                os.unlink(os.path.join(data_dir, name))
+    except OSError as error:
+        raise datadir.disk_error(f"cannot remove {error.filename}", error) from error
+
+
+def _read(disk: str, manifest: Manifest, name: str) -> Iterator[bytes]:
+    try:
+        yield from read_entry(disk, manifest.files[name])
+    except OSError as error:
+        raise errors.Corrupt(f"the copy of {name} on {disk} is damaged ({error.strerror})") from error
+
+
+def _with_header(header: bytes, chunks: Iterator[bytes]) -> Iterator[bytes]:
+    yield header
+    yield next((chunk.partition(b"\n")[2] for chunk in chunks if b"\n" in chunk), b"")
+    yield from chunks
+
+
+def _write(path: str, chunks: Iterable[bytes]) -> None:
+    temp = path + datadir.TEMP_SUFFIX
+    try:
+        try:
+            with open(os.open(temp, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
+                file.writelines(chunks)
+                file.flush()
+                os.fsync(file.fileno())
+            os.rename(temp, path)
+        finally:
+            with contextlib.suppress(FileNotFoundError):
+                os.unlink(temp)
+        datadir.sync_folder(os.path.dirname(path))
+    except OSError as error:
+        raise datadir.disk_error(f"cannot write {path}", error) from error
