@@ -1,0 +1,163 @@
+"""A simulated hard disk: ext4 on a loop device over a FUSE file that charges for seeks and bytes. Needs root.
+
+    with SlowDisk(folder / "disk") as disk:
+        ...  # use disk.path
+        print(disk.counts().seeks)
+
+The disk serves one request at a time in the order of arrival. Unlike a real one, it neither reorders requests nor
+answers writes early from a cache. Its content is kept in memory.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import json
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+from typing import NamedTuple
+
+from devtools.harness.lifecycle import Started
+from devtools.harness.loop_disk import NoDisk
+
+SEEK_S = 0.007
+BYTES_PER_S = 200e6
+COMMAND_TIMEOUT_S = 120.0
+_SERVER = Path(__file__).with_name("slow_disk_server.py")
+_MNT_DETACH = 2
+
+
+class Counts(NamedTuple):
+    """What a disk has done."""
+
+    seeks: int
+    read_bytes: int
+    written_bytes: int
+    syncs: int
+    """Cache flushes that followed a write. One commit of ext4's journal makes two."""
+    busy_s: float
+    """The time charged for seeks and bytes. It does not depend on the load of the machine."""
+
+    def since(self, earlier: Counts) -> Counts:
+        """Return the difference from an earlier reading."""
+        return Counts._make(now - then for now, then in zip(self, earlier, strict=True))
+
+
+class SlowDisk(Started):
+    """A new file system at `path`. It is unmounted by `close`, and also if this process is killed."""
+
+    def __init__(
+        self, path: Path, size: int = 64 * 2**30, seek_s: float = SEEK_S, bytes_per_s: float = BYTES_PER_S,
+        has_write_cache: bool = False,
+    ) -> None:
+        """With `has_write_cache`, `cut_power` loses the writes since the last flush, which costs a copy of each."""
+        self.path = path
+        self.seek_s = seek_s
+        self.bytes_per_s = bytes_per_s
+        self._size = size
+        self._has_write_cache = has_write_cache
+        self._device = ""
+        self._cleanup = contextlib.ExitStack()
+
+    def start(self) -> SlowDisk:
+        """Create and mount the file system. Raises NoDisk."""
+        if os.geteuid() != 0 or not os.path.exists("/dev/fuse") or not all(map(shutil.which, ("mkfs.ext4", "losetup"))):
+            raise NoDisk("a slow disk needs root, /dev/fuse, mkfs.ext4 and losetup")
+        self.path.mkdir(parents=True, exist_ok=True)
+        libc = ctypes.CDLL(None, use_errno=True)
+        with (
+            tempfile.NamedTemporaryFile(prefix="p2pfs-slow-disk-") as file,
+            open(os.memfd_create("disk"), "rb") as image,
+            open("/dev/fuse", "r+b", buffering=0) as fuse,
+        ):
+            os.ftruncate(image.fileno(), self._size)
+            _run(
+                "mkfs.ext4", "-q", "-b", "4096", "-E", "lazy_itable_init=1,lazy_journal_init=1,nodiscard",
+                f"/proc/{os.getpid()}/fd/{image.fileno()}",
+            )
+            options = f"fd={fuse.fileno()},rootmode=100000,user_id=0,group_id=0"
+            if libc.mount(b"slow-disk", file.name.encode(), b"fuse", ctypes.c_ulong(0), options.encode()):
+                raise NoDisk(f"cannot mount a FUSE file: {os.strerror(ctypes.get_errno())}")
+            try:
+                self._start_server(fuse.fileno(), image.fileno())
+                fuse.close()  # requests then fail, and do not hang, if the server ends
+                self._attach(file.name)
+            finally:
+                libc.umount2(file.name.encode(), _MNT_DETACH)  # the file lives on as long as the loop device
+        self._mount()
+        self.set_speed(self.seek_s, self.bytes_per_s)
+        return self
+
+    def _start_server(self, fuse: int, image: int) -> None:
+        arguments = map(str, (_SERVER, fuse, image, self._has_write_cache, self.path.resolve()))
+        self._server = subprocess.Popen(
+            [sys.executable, "-I", "-S", *arguments], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True,
+            pass_fds=(fuse, image), start_new_session=True,  # Ctrl-C must not end it before it has unmounted the disk
+        )
+        self._cleanup.callback(self._stop_server)
+
+    def _attach(self, file: str) -> None:
+        self._device = _run("losetup", "--find", "--show", "--direct-io=on", file)
+        self._cleanup.callback(os.close, os.open(self._device, os.O_RDONLY))
+        _run("losetup", "--detach", self._device)  # takes effect when the device is neither open nor mounted
+
+    def _mount(self) -> None:
+        _run("mount", "-t", "ext4", "-o", "noinit_itable", self._device, str(self.path))
+
+    def _stop_server(self) -> None:
+        try:
+            self._server.communicate(timeout=10)
+        except subprocess.TimeoutExpired:  # a process still has files open; its requests fail from now on
+            self._server.kill()
+            self._server.communicate(timeout=COMMAND_TIMEOUT_S)
+        if os.path.ismount(self.path):
+            _run("umount", "--lazy", str(self.path))
+
+    def _command(self, line: str) -> Counts:
+        assert self._server.stdin is not None and self._server.stdout is not None
+        print(line, file=self._server.stdin, flush=True)
+        return Counts(**json.loads(self._server.stdout.readline()))
+
+    def counts(self) -> Counts:
+        """Return the counters since the start."""
+        return self._command("counts")
+
+    def set_speed(self, seek_s: float, bytes_per_s: float) -> None:
+        """Change what the disk charges."""
+        self.seek_s, self.bytes_per_s = seek_s, bytes_per_s
+        self._command(f"speed {seek_s} {bytes_per_s}")
+
+    def hang(self) -> None:
+        """Answer no request until `resume`. A process that waits for the disk cannot be killed meanwhile."""
+        self._command("hang")
+
+    def resume(self) -> None:
+        """Answer requests again, including those that have waited."""
+        self._command("resume")
+
+    def cut_power(self) -> None:
+        """Fail every request until `remount`, so that whatever the kernel has not written yet is lost."""
+        self._command("off")
+
+    def remount(self) -> None:
+        """Mount the file system again, with empty caches and with power. No process may have a file open on it."""
+        _run("umount", str(self.path))
+        self._command("on")
+        _run("blockdev", "--flushbufs", self._device)
+        self._mount()
+
+    def close(self) -> None:
+        """Unmount the disk, and release its loop device and memory."""
+        with self._cleanup, contextlib.suppress(AttributeError, OSError, ValueError):  # the server may not be running
+            self.resume()
+
+
+def _run(*command: str) -> str:
+    done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=COMMAND_TIMEOUT_S)
+    if done.returncode:
+        raise NoDisk(f"{command[0]}: {done.stderr.strip()}")
+    return done.stdout.strip()
