@@ -89,6 +89,10 @@ class Metric(Number):
             number = self._by_labels[values] = Number()
         return number
 
+    def clear(self) -> None:
+        """Remove the values of all label sets."""
+        self._by_labels.clear()
+
     def samples(self) -> Samples:
         """Return each label set with its value."""
         return [(labels, number.value) for labels, number in self._by_labels.items()]
@@ -211,8 +215,15 @@ RAFT_VOTERS = _gauge("raft_voters", "Voters that this node knows of, reachable o
 RAFT_TERM = _gauge("raft_term", "The Raft term that this node is in")
 RAFT_APPLIED = _gauge("raft_applied_index", "Index of the last entry in this node's ledger")
 RAFT_LAG = _gauge("raft_lag_entries", "Entries by which this node's ledger is behind the leader's; NaN: unknown")
-PROBLEMS = _gauge("problems", "Faults of this node's ledger, catalog, clock and workers, by their verdict", "verdict")
+PROBLEMS = _gauge("problems", "Faults of this node's metadata, clock, disks and workers, by their verdict", "verdict")
 DISK_FAILING = _gauge("disk_fails", "1 while this node's disk rejects writes")
+DISK_STATE = _gauge("disk_state", "1 for the state of each of this node's disks", "disk", "path", "state")
+DISK_SIZE = _gauge("disk_size_bytes", "Size of a disk's file system", "disk", "path")
+DISK_USED = _gauge("disk_used_bytes", "Bytes of blocks on a disk", "disk", "path")
+DISK_FREE = _gauge("disk_free_bytes", "Bytes that can still be stored on a disk", "disk", "path")
+DISK_SHORT_BLOCKS = _gauge("disk_short_blocks", "Blocks that are on fewer of this node's disks than they should be")
+DISK_PENDING_SHARDS = _gauge("disk_pending_shards", "Shards still to be rebalanced between this node's disks")
+DISK_MOVED_BYTES = _counter("disk_moved_bytes", "Bytes copied between this node's disks")
 QUARANTINED = _gauge("quarantined_blocks", "Files in the quarantine directory")
 SCRUB_OLDEST = _gauge(
     "scrub_oldest_seconds", "Upper bound on the time since any local block was verified; +Inf: unknown"

@@ -22,5 +22,6 @@ MEMBERS = st.builds(
     fault=st.sampled_from(["", "read-only file system"]),
     fault_s=st.integers(0, 10**6),
     accuser=st.sampled_from(["", "b"]),
+    disks=st.integers(0, 24),
     dead_s=st.integers(0, 10**6),
 )

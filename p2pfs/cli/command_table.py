@@ -6,6 +6,7 @@ from collections.abc import Callable
 
 from p2pfs.cli.access_commands import forget, grant, invite, token, web
 from p2pfs.cli.backup_commands import ledger
+from p2pfs.cli.disk_commands import disk
 from p2pfs.cli.doctor import doctor
 from p2pfs.cli.download_commands import cat, export_car, get
 from p2pfs.cli.invocation import Invocation
@@ -38,7 +39,7 @@ def help_(call: Invocation) -> int:
 
 
 COMMANDS: dict[str, Callable[[Invocation], int]] = {
-    "s3": s3, "ledger": ledger,
+    "s3": s3, "ledger": ledger, "disk": disk,
     "store": store, "get": get, "cat": cat, "ls": ls, "stat": stat, "df": df, "explain": explain,
     "rm": remove, "restore": restore, "id": id_, "import": import_car, "export": export_car, "snapshot": snapshot,
     "peers": peers, "status": status,
@@ -48,6 +49,6 @@ COMMANDS: dict[str, Callable[[Invocation], int]] = {
     "invite": invite, "token": token, "web": web,
     "completion": completion, "help": help_,
 }
-"""All commands. A test checks that the usage text names the same ones. `s3` and `ledger` come first, because their
-subcommands have the names of other commands.
+"""All commands. A test checks that the usage text names the same ones. `s3`, `ledger` and `disk` come first, because
+their subcommands have the names of other commands.
 """

@@ -94,6 +94,11 @@ EXAMPLES = {
   p2pfs-cli forget node-c                             the node has failed permanently
   p2pfs-cli forget --revoke node-c                    the node was stolen
 """,
+    "disk": """\
+  p2pfs-cli disk ls
+  p2pfs-cli disk drain --wait /mnt/b                  empty a disk before you remove it
+  p2pfs-cli disk forget 3f9a01c2                      the disk has failed permanently
+""",
     "grant": """\
   p2pfs-cli grant --role=store -o alice alice         let alice store from her own machine
 """,
@@ -140,6 +145,7 @@ EXIT_CODES = {
     "gc": (1, "garbage collection is blocked"),
     "can-stop": (1, "this node is needed"),
     "drain": (1, "with --wait: some data has not reached the other nodes"),
+    "disk": (1, "drain --wait: the disk still holds blocks"),
     "s3": (1, "export or import skipped something, and lists it"),
     "ledger": (1, "restore left conflicts, and lists them"),
 }

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from p2pfs import errors
+from p2pfs.cli.disk_commands import disk_space
 from p2pfs.cli.invocation import Invocation, exact_bytes, jsonable, number, plural, size
 from p2pfs.cli.ls_command import date
 from p2pfs.cli.ls_command import ls as ls
@@ -47,6 +48,11 @@ def df(call: Invocation) -> int:
         ({}, (member.name, member.state, size(member.used), size(member.free), size(member.held)))
         for member in space.members
     ))
+    if space.disks:
+        print()
+        call.output.table(("NODE", "DISK", "STATE", "USED", "FREE"), (
+            ({}, (disk.node, disk.path, disk.state, *disk_space(disk))) for disk in space.disks
+        ))
     replicas_text = "1 replica" if space.copies == 1 else f"{space.copies} replicas"
     text = f"{size(space.used)} used, {size(space.free)} free: enough for {size(space.fits)} more with {replicas_text}"
     if space.shortage:

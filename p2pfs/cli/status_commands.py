@@ -6,6 +6,7 @@ import time
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
+from p2pfs.cli.disk_commands import disk_lines
 from p2pfs.cli.invocation import Invocation, format_blocks, format_seconds, jsonable, size
 
 if TYPE_CHECKING:
@@ -50,7 +51,9 @@ def status_lines(report: Status, now: float) -> Iterator[str]:
 
 def _topics(report: Status, now: float) -> Iterator[tuple[str, str]]:
     if report.health is not None:
-        yield "blocks", _replication_summary(report.health, has_shortage=bool(report.shortage))
+        # The figures count nodes, so they do not show blocks that are on too few disks of one node.
+        has_disk_problem = bool(report.disks and report.problems)
+        yield "blocks", _replication_summary(report.health, may_be_short=bool(report.shortage) or has_disk_problem)
     if report.left_bytes:
         eta = (
             "time remaining unknown" if report.time_to_go_s is None else f"{format_seconds(report.time_to_go_s)} to go"
@@ -85,6 +88,7 @@ def _topics(report: Status, now: float) -> Iterator[tuple[str, str]]:
         f"{format_blocks(report.blocks, report.stored_bytes)} here, {size(report.free_bytes)} free"
         + ("" if report.is_counted else "; still counting")
     )
+    yield from disk_lines(report.disks or [], report.id)
     if report.quarantined:
         yield "quarantine", f"corrupt block files: {report.quarantined}"
     yield "members", ", ".join(f"{count} {state}" for state, count in report.members.items())
@@ -98,7 +102,7 @@ def _topics(report: Status, now: float) -> Iterator[tuple[str, str]]:
     )
 
 
-def _replication_summary(figures: Figures, has_shortage: bool) -> str:
+def _replication_summary(figures: Figures, may_be_short: bool) -> str:
     kinds = [
         f"{format_blocks(blocks, size_bytes)} {label}"
         for blocks, size_bytes, label in (
@@ -113,7 +117,7 @@ def _replication_summary(figures: Figures, has_shortage: bool) -> str:
     live = format_blocks(figures.live_blocks, figures.live_bytes)
     if kinds:
         return f"{live} live: {', '.join(kinds)}"
-    return f"{live} live" if has_shortage else f"{live} live, all fully replicated"
+    return f"{live} live" if may_be_short else f"{live} live, all fully replicated"
 
 
 def ledger_lines(view: LedgerView) -> Iterator[tuple[str, str]]:

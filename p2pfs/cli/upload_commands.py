@@ -43,6 +43,8 @@ def store(call: Invocation) -> int:
             )
         call.output.result({**jsonable(stored), "path": path}, f"{stored.link or stored.cid}  {path}")
         placement = f"{stored.replicas} replicas on {', '.join(stored.nodes)}" if stored.nodes else "nothing was stored"
+        if stored.nodes and stored.disk_replicas:
+            placement = f"up to {stored.disk_replicas} replicas on separate disks of {', '.join(stored.nodes)}"
         new = f"{stored.new_blocks} of them new ({size(stored.new_bytes)})"
         call.output.remark(f"{path}: {stored.blocks} blocks, {new}; {placement}")
         is_complete &= report_skipped(call, path, stored.left_out)

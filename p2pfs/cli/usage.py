@@ -40,6 +40,9 @@ Usage:
   p2pfs-cli [options] can-stop
   p2pfs-cli [options] drain [--wait | --cancel]
   p2pfs-cli [options] forget [--revoke] [--] NODE
+  p2pfs-cli [options] disk ls
+  p2pfs-cli [options] disk drain [--wait | --cancel] [--] DISK
+  p2pfs-cli [options] disk forget [--] DISK
   p2pfs-cli [options] grant --role=ROLE [--expires=TIME] --output=DIR [--] NAME
   p2pfs-cli [options] invite [--expires=TIME] [--once]
   p2pfs-cli [options] token --role=ROLE [--expires=TIME]
@@ -101,6 +104,10 @@ Verbs for the cluster (work that they start continues on the node if you do not 
   drain     move this node's data to the other nodes; with --wait, exit code 0 means it can be stopped
   forget    remove a dead member that will not return, by name or id; with --revoke, permanently
             reject a stolen member, or a client or token by the id printed when it was issued
+  disk ls   list the disks of all nodes, with their state and space
+  disk drain  move the blocks of a disk of this node, given by id or path, to its other disks;
+            with --wait, exit code 0 means that the disk can be removed
+  disk forget  stop expecting a drained, failed or missing disk of this node; disk drain --cancel undoes it
   grant     create a directory for --tls-dir that lets NAME use the cluster from a machine without
             a node; prints the id needed to revoke it
   invite    print a token that lets a new machine join with p2pfs-node join TOKEN; anyone who has
@@ -184,7 +191,7 @@ Options of some verbs:
   --keep-last=N      keep the N newest versions
   --older-than=TIME  only versions older than TIME, such as 30d
   --wait             wait for completion, showing progress and the result; Ctrl-C only stops waiting
-  --cancel           stop draining and take the shards back
+  --cancel           stop draining, and use the node or disk again
   --once             let only one machine join with the token
   -o PATH --output=PATH  the destination: a path, an existing directory, a pipe, or `-` for standard output
   --force            overwrite an existing file; for s3 import and ledger restore, also replace newer objects

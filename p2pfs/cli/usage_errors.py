@@ -17,7 +17,7 @@ SYNONYMS = {
     "list": "ls", "dir": "ls", "pins": "ls", "find": "ls 'NAME*'", "search": "ls 'NAME*'", "tree": "ls",
     "versions": "ls --versions", "history": "ls --versions", "log": "ls --versions", "snapshots": "ls --versions",
     "remove": "rm", "delete": "rm", "del": "rm", "unpin": "rm", "undelete": "restore", "undo": "restore",
-    "info": "stat", "du": "stat", "space": "df", "usage": "df",
+    "info": "stat", "du": "stat", "space": "df", "usage": "df", "disks": "disk ls", "drives": "disk ls",
     "health": "status", "nodes": "peers", "members": "peers", "hash": "id", "cid": "id",
     "verify": "scrub", "fsck": "scrub", "check": "audit", "repair": "audit", "prune": "gc", "monitor": "top",
     "dashboard": "web", "ui": "web", "man": "help", "version": "--version",

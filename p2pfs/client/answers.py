@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 from p2pfs.client.extra_fields import ExtraFields
 from p2pfs.client.notebook import add_notebook_repr
+from p2pfs.core.disk_report import DiskReport
 from p2pfs.core.ipld.cid import CID
 
 
@@ -213,6 +214,8 @@ class Room(ExtraFields, _Room):
 
     shortage: str = ""
     """Why blocks get fewer replicas than configured, and what to do. Empty unless required nodes are down."""
+    disks: list[DiskReport] | None = None
+    """The disks of the members that have `[storage] disks` and responded."""
 
 
 class Placement(NamedTuple):

@@ -121,6 +121,7 @@ def _check_node(node: Facts) -> Iterator[Finding]:
         yield Finding(node.name, "it runs an older version: its settings, limits, disk and connectivity "
                       "cannot be checked", "upgrade it, or check them manually", False)
     yield from _check_disk(node)
+    yield from _check_devices(node)
     yield from _check_limits(node)
 
 
@@ -145,6 +146,15 @@ def _check_disk(node: Facts) -> Iterator[Finding]:
     if node.file_system in NETWORK_FS:
         yield Finding(node.name, f"its data is on {node.file_system}, a network file system",
                       "put [node] data_dir on a local disk, so that synced writes are durable")
+
+
+def _check_devices(node: Facts) -> Iterator[Finding]:
+    for paths in node.shared_devices or []:
+        yield Finding(node.name, f"{' and '.join(paths)} are on one device, so they fail together",
+                      "see `findmnt -T PATH`: mount the missing disk, or drain all but one (`p2pfs-cli disk drain`)")
+    if paths := node.on_data_dir_device or []:
+        yield Finding(node.name, f"data_dir is on the same device as {' and '.join(paths)}",
+                      "unless that is intended, a disk is not mounted there: see `findmnt -T PATH`", False)
 
 
 def _check_limits(node: Facts) -> Iterator[Finding]:

@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 from p2pfs.client.extra_fields import ExtraFields
 from p2pfs.client.notebook import add_notebook_repr
+from p2pfs.core.disk_report import DiskReport
 from p2pfs.core.health import Figures, Problem
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.raft.group_view import LedgerView
@@ -115,6 +116,21 @@ class Drained(ExtraFields, _Drained):
 
     waits_for: str = ""
     """A readable explanation of which nodes lack the remaining data, and why."""
+
+
+class DiskChange(NamedTuple):
+    """The progress or result of draining or forgetting a disk."""
+
+    id: str
+    path: str
+    mode: str
+    """`active`, `draining`, `drained` (it can be removed) or `forgotten`."""
+    state: str
+    """As in `DiskReport`, or `forgotten`."""
+    left_blocks: int
+    left_bytes: int
+    waits_for: str
+    """Why a drain makes no progress; otherwise empty."""
 
 
 class OnlyHere(NamedTuple):
@@ -349,6 +365,8 @@ class Status(ExtraFields, _Status):
     """Set, with advice, if too few nodes remain for `replicas`; otherwise empty. It is also in `reasons`."""
     ledger: LedgerView | None = None
     """Leader, voters and lag; None also until the first bucket or access key is created."""
+    disks: list[DiskReport] | None = None
+    """The disks of the members that have `[storage] disks` and responded."""
 
 
 class Reach(NamedTuple):
@@ -401,6 +419,10 @@ class Facts(ExtraFields, _Facts):
     disk_fault: str | None = None
     """Why the disk rejects writes, or empty if it accepts them."""
     reach: list[Reach] | None = None
+    shared_devices: list[list[str]] | None = None
+    """Groups of entries in `[storage] disks` that are on one device."""
+    on_data_dir_device: list[str] | None = None
+    """Entries that are on the device of `data_dir`, if that is not listed."""
 
 
 add_notebook_repr(globals())

@@ -104,6 +104,13 @@ class NodeSection:
         """This node's placement weight: 2.0 gets up to twice as much data as 1.0, but no block twice. The disk size in
         terabytes is a good value.""",
     )
+    capacity_from: str = _option(
+        value_types.choice("capacity", "disks"), "capacity",
+        """What sets this node's weight. disks: the size of `[storage] disks` in terabytes, at most max_size. Adding,
+        draining or forgetting a disk changes it; a missing disk does not. Without such disks, capacity applies. Give
+        the other nodes their weights in terabytes too.""",
+        reloadable=True,
+    )
     buffers: int = _option(
         value_types.size("16MiB"), "64MiB",
         """Memory for blocks in flight. More allows more concurrent transfers; requests wait when it is exhausted. It

@@ -150,6 +150,7 @@ def evaluate(
     counts: Mapping[str, Figures], down: Sequence[DownMember], unresponsive: Sequence[str], achievable: int,
     replicas: int, rate: int, is_current: bool, unaudited: Sequence[str] = (), one_way: Sequence[OneWayLink] = (),
     problems: Sequence[Problem] = (), shortage: Shortage | None = None, full: Sequence[str] = (),
+    unreadable_disks: Sequence[str] = (),
 ) -> Health:
     """Derive the cluster's health from the nodes' reports.
 
@@ -160,6 +161,7 @@ def evaluate(
     - `rate` is each node's repair limit in bytes per second.
     - `is_current` says that the audits reflect the latest change of members and pins.
     - `one_way` lists one-way connectivity failures.
+    - `unreadable_disks` names the disks that may hold blocks which no member has now.
     - With a `shortage`, missing replicas do not count as pending work.
     """
     totals = total(counts.values())
@@ -172,7 +174,8 @@ def evaluate(
         eta_s = None
     absent = sorted([*(one.name for one in down), *unresponsive])
     shortages = [] if shortage is None else [Problem("degraded", shortage.text)]
-    reasons = [it.text for it in worst_first([*shortages, *block_problems(totals, absent), *problems])]
+    of_blocks = block_problems(totals, absent, unreadable_disks)
+    reasons = [it.text for it in worst_first([*shortages, *of_blocks, *problems])]
     reasons += _member_reasons(down, unresponsive, unaudited, has_takeover=shortage is None or shortage.has_takeover)
     reasons += _repair_reasons(counts, totals, eta_s)
     reasons += [f"{name} has no free space for its missing blocks; free up space, or add a node" for name in stalled]
@@ -235,11 +238,15 @@ def _eta_s(
     return min(waits, default=0.0) + totals.below_bytes / max(1, len(counts)) / rate
 
 
-def block_problems(totals: Figures, absent: Sequence[str]) -> Iterable[Problem]:
+def block_problems(totals: Figures, absent: Sequence[str], unreadable_disks: Sequence[str] = ()) -> Iterable[Problem]:
     """Yield the block problems in the figures. `absent` names the members that are down or did not respond."""
     if totals.lost_blocks:
         lost = _blocks_are(totals.lost_blocks, totals.lost_bytes)
-        yield Problem("lost", f"{lost} on no member; store the affected files again")
+        if unreadable_disks:
+            remedy = f"bring back {', '.join(unreadable_disks)}; failing that, store the affected files again"
+            yield Problem("lost", f"{lost} on no available disk; {remedy}")
+        else:
+            yield Problem("lost", f"{lost} on no member; store the affected files again")
     if totals.silent_blocks:
         unavailable = _blocks_are(totals.silent_blocks, totals.silent_bytes)
         remedy = f"; bring back {', '.join(absent)}" if absent else ""

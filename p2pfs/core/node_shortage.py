@@ -5,13 +5,14 @@ from __future__ import annotations
 from collections.abc import Container, Iterable
 from typing import NamedTuple
 
+from p2pfs.core.disk_replicas import replicas_on_disks
 from p2pfs.core.swim.member import Member
 
 _NEXT_ORDINAL = {1: "a second", 2: "a third", 3: "a fourth", 4: "a fifth"}
 
 
 class Shortage(NamedTuple):
-    """Only `available` nodes can hold a replica, but `replicas` are required."""
+    """Only `available` nodes, or disks in a small cluster, can hold a replica, but `replicas` are required."""
 
     available: int
     replicas: int
@@ -38,5 +39,5 @@ def find_shortage(members: Iterable[Member], unresponsive: Container[str], repli
     """
     holders = [member for member in members if not member.drains]
     down = sorted(it.name for it in holders if not it.is_reachable or it.fault or it.id in unresponsive)
-    available = len(holders) - len(down)
+    available = replicas_on_disks(holders, unresponsive, replicas) or len(holders) - len(down)
     return Shortage(available, replicas, tuple(down)) if down and available < replicas else None

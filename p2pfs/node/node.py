@@ -33,7 +33,7 @@ from p2pfs.node.meta.ledger_assembly import ReplicatedLedger
 from p2pfs.node.meta.lifecycle_worker import LifecycleWorker
 from p2pfs.node.meta.replicated_catalog import ReplicatedCatalog
 from p2pfs.node.repair.disk_manager import DiskManager, use_disks
-from p2pfs.node.repair.disk_monitor import DiskMonitor
+from p2pfs.node.repair.disk_monitor import DiskMonitor, node_weight, warn_of_shared_devices
 from p2pfs.node.repair.replica_audit import Audit
 from p2pfs.node.repair.scrub import Scrub
 from p2pfs.node.repair.traffic_samples import TrafficLog
@@ -100,6 +100,7 @@ class Node:
         local = LocalStore(store, self.config.node.disk_threads)
         self._disks = DiskSet(str(self._data_dir), store, self.identity.id, self.config.storage.page_cache == "reread")
         use_disks(local, self._disks, self.config)
+        warn_of_shared_devices(self._disks)
         usage = local.usage()
         checkpoint = load_checkpoint(self._data_dir)  # before the catalog is written
         catalog = self._open_catalog(bool(usage.blocks or not usage.is_exact or self._disks.unavailable()))
@@ -110,7 +111,7 @@ class Node:
         me = Member(
             id=self.identity.id, name=self.config.node.name, addresses=(self.address,),
             incarnation=int(started * 1000), zone=self.config.node.zone or default_zone(self.address),
-            capacity=self.config.node.capacity, version=VERSION,
+            capacity=node_weight(self.config, self._disks), version=VERSION,
         )
         membership = Membership(me, self._timing(), random.Random(), self._revoked)
         if catalog.get_meta(DRAINING) == "yes":
@@ -263,7 +264,8 @@ class Node:
         services.http_gateway.start()
         services.s3_gateway.start()
         self._disk_monitor = DiskMonitor(
-            services.local, services.cluster.membership, lambda: self.config, lambda error: self._fail("disk", error)
+            services.local, services.cluster.membership, lambda: self.config, lambda error: self._fail("disk", error),
+            self._disks,
         )
         self._disk_monitor.start()
         self._group.loop("recount", self._recount)
@@ -395,6 +397,7 @@ class Node:
         self.services.replicated_catalog.catalog.max_records = config.storage.max_pins
         self.services.local.store.set_limits(config.storage.max_size or None, config.storage.reserve_free)
         use_disks(self.services.local, self._disks, config)
+        warn_of_shared_devices(self._disks)
         self.services.audit.space_freed()
         if config.cluster.replicas != replicas:
             self.services.audit.replicas_changed()

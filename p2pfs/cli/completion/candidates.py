@@ -15,7 +15,7 @@ FIXED_VALUES = {
 }
 """Options and placeholders that have a fixed list of values."""
 NAME_KINDS = {"--name": "NAME", "--cluster": "CLUSTER", "--bucket": "BUCKET"} | {
-    word: word for word in ("REF", "NODE", "BUCKET", "ACCESS_KEY", "REMOVED")
+    word: word for word in ("REF", "NODE", "DISK", "BUCKET", "ACCESS_KEY", "REMOVED")
 }
 """Options and placeholders whose values come from the node or client.ini, mapped to the kind passed to `NameLookup`."""
 LOCAL_PATHS = {

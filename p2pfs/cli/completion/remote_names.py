@@ -19,7 +19,7 @@ REQUEST_TIMEOUT_S = 0.5
 MAX_CANDIDATES = 1001
 """Maximum number of candidates; nobody reads more."""
 S3_SCHEME = "s3://"
-ADMIN_KINDS = ("NODE", "ACCESS_KEY")
+ADMIN_KINDS = ("NODE", "DISK", "ACCESS_KEY")
 """Kinds that need the full `Client`."""
 
 
@@ -31,9 +31,17 @@ def names(client: NamesApi, kind: str, prefix: str) -> list[str]:
         "REMOVED": lambda: (row.name for row in client.removed(pattern=f"{glob.escape(prefix)}*")),
         "BUCKET": lambda: (bucket.name for bucket in client.buckets()),
         "NODE": lambda: (peer.name for peer in cast("Client", client).peers()),
+        "DISK": lambda: _disks(cast("Client", client)),
         "ACCESS_KEY": lambda: (key.access_key for key in cast("Client", client).access_keys()),
     }
     return _collect(lookups[kind], prefix)
+
+
+def _disks(client: Client) -> Iterator[str]:
+    """Yield the paths and ids of the connected node's disks."""
+    for disk in client.disks(cluster=False):
+        if disk.id not in ("", "data_dir"):
+            yield from (disk.path, disk.id)
 
 
 def _collect(lookup: Callable[[], Iterable[str]], prefix: str) -> list[str]:

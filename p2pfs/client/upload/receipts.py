@@ -20,6 +20,9 @@ class Stored(ExtraFields, answers.Stored):
     lost: list[str] = []  # noqa: RUF012
     """Properties of some files (`executable`, `private`) that a download will not restore unless `preserve` is used."""
 
+    disk_replicas: int | None = None
+    """The replicas that the nodes aim for by using several disks each, if any do. `replicas` then counts nodes."""
+
 
 def parse_receipt(response: dict[str, Any], selection: FileSelection, top: bytes = b"") -> Stored:
     """Parse the node's response to a store of the path `top`. Raises ProtocolError."""

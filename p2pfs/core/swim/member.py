@@ -65,6 +65,8 @@ class Member(NamedTuple):
     """In a suspect row, the member that suspects it, so that Lifeguard can count independent suspicions."""
     dead_s: int = 0
     """How long the member has been dead or gone, as far as the sender knows."""
+    disks: int = 0
+    """How many of its `[storage] disks` accept blocks; 0 without that option. It is propagated like disk usage."""
 
     @property
     def precedence(self) -> tuple[Any, ...]:
@@ -193,5 +195,5 @@ _CHECKS: dict[str, Callable[[str, object], Any]] = {
     "id": _id, "name": _text, "addresses": _addresses, "state": _state, "incarnation": _number, "zone": _text,
     "capacity": _weight, "version": _text, "drains": _bool, "used_bytes": _number, "free_bytes": _number,
     "fault": _text, "fault_s": _age,
-    "accuser": _id_or_none, "dead_s": _age,
+    "accuser": _id_or_none, "dead_s": _age, "disks": _number,
 }

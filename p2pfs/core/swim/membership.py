@@ -381,10 +381,10 @@ class Membership:
         if any(getattr(self.me, field) != value for field, value in fields.items()):
             self._bump_incarnation(self.me.incarnation, **fields)
 
-    def report_disk(self, used_bytes: int, free_bytes: int, fault: str = "", fault_s: int = 0) -> None:
+    def report_disk(self, used_bytes: int, free_bytes: int, fault: str = "", fault_s: int = 0, disks: int = 0) -> None:
         """Update the disk usage that this node's own messages carry."""
         self.me = self.me._replace(
-            used_bytes=used_bytes, free_bytes=free_bytes, fault=fault[:MAX_TEXT], fault_s=fault_s
+            used_bytes=used_bytes, free_bytes=free_bytes, fault=fault[:MAX_TEXT], fault_s=fault_s, disks=disks
         )
 
     def drain(self, is_draining: bool = True) -> None:

@@ -259,7 +259,8 @@ class MemberTable:
         entry = self._entries.get(row.id)
         if entry and row.precedence == entry.row.precedence:
             entry.row = entry.row._replace(
-                used_bytes=row.used_bytes, free_bytes=row.free_bytes, fault=row.fault, fault_s=row.fault_s
+                used_bytes=row.used_bytes, free_bytes=row.free_bytes, fault=row.fault, fault_s=row.fault_s,
+                disks=row.disks,
             )
 
     def expire(self, now: float) -> list[MemberChange]:

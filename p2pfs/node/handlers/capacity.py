@@ -6,11 +6,14 @@ from typing import Any, NamedTuple
 
 from p2pfs import errors
 from p2pfs.core.capacity import usable_bytes, write_replicas
+from p2pfs.core.disk_replicas import usable_on_disks
+from p2pfs.core.disk_report import DiskReport, disks_from_wire
 from p2pfs.core.node_shortage import find_shortage
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net.server import Session
 from p2pfs.node.handlers.dashboard_stats import is_cluster_scope, query_peers
+from p2pfs.node.handlers.disk_status import disk_replicas, own_disks
 from p2pfs.node.handlers.services import Services
 
 
@@ -22,25 +25,33 @@ class NodeCapacity(NamedTuple):
     free: int
     held: int
     """The part of `used` that no pin references any more, as of the last walk of all pins."""
+    disks: list[DiskReport]
+
+    @property
+    def free_by_disk(self) -> list[int]:
+        """The free space of each working disk. Disks on one device share its space."""
+        free = [it.free_bytes for it in self.disks if it.is_working] or [self.free]
+        return [it * self.free // max(1, self.free, sum(free)) for it in free]
 
     @classmethod
     def parse(cls, body: bytes) -> NodeCapacity:
         """Parse a peer's ROOM response. Raises ProtocolError."""
         row = wire.parse_json(body, dict)
-        sizes = [row.get(field) for field in cls._fields[1:]]
+        sizes = [row.get(field) for field in ("used", "free", "held")]
         if not isinstance(row.get("id"), str) or any(type(size) is not int or abs(size) >= 1 << 63 for size in sizes):
             raise errors.ProtocolError("a ROOM response must have id, used, free and held")
-        return cls(**{field: row[field] for field in cls._fields})
+        return cls(row["id"], row["used"], row["free"], row["held"], disks_from_wire(row.get("disks", [])))
 
 
 def capacity(services: Services, session: Session, line: Line) -> None:
     """ROOM: report the disk usage of this node, or that of all members and how much more the cluster can store."""
     local, cluster = services.local, services.cluster
     own = NodeCapacity(
-        cluster.id, local.usage().bytes, local.run(local.store.free_bytes), services.audit.report.waiting.bytes
+        cluster.id, local.usage().bytes, local.run(local.store.free_bytes), services.audit.report.waiting.bytes,
+        own_disks(services),
     )
     if not is_cluster_scope(line):
-        session.reply(wire.dump_json(own._asdict()))
+        session.reply(wire.dump_json(own._asdict() | {"disks": [it._asdict() for it in own.disks]}))
         return
     others, unresponsive = query_peers(services, line.verb.name, NodeCapacity.parse)
     reported = {report.id: report for report in [own, *others]}
@@ -57,13 +68,31 @@ def capacity(services: Services, session: Session, line: Line) -> None:
     ]
     config = services.config.cluster
     replicas = write_replicas(writable_free, cluster.cap_replicas(config.replicas), cluster.quorum(config.write_quorum))
+    fits = usable_bytes(writable_free, replicas)
+    if fits and (possible := disk_replicas(services, unresponsive)):
+        holders = [it.id for it in cluster.members() if not it.drains and not it.fault]
+        replicas, fits = _fit_on_disks(services, [reported[id] for id in holders if id in reported], possible)
     shortage = find_shortage(cluster.members(), unresponsive, config.replicas)
     held = sum(row["held"] or 0 for row in members)
     session.reply(wire.dump_json({
         "used": sum(row["used"] or 0 for row in members), "free": sum(writable_free), "copies": replicas,
-        "fits": usable_bytes(writable_free, replicas), "held": held, "until": _reclaim_time(services) if held else None,
+        "fits": fits, "held": held, "until": _reclaim_time(services) if held else None,
         "members": members, "shortage": shortage.text if shortage else "",
+        "disks": [disk._asdict() for it in cluster.members() if it.id in reported for disk in reported[it.id].disks],
     }))
+
+
+def _fit_on_disks(services: Services, nodes: list[NodeCapacity], possible: int) -> tuple[int, int]:
+    """Return the replicas that a write gets and the content that fits, where each node holds every block."""
+    config = services.config.cluster
+    members = services.cluster.quorum(config.replicas)
+    if members == 1 and nodes:
+        free = nodes[0].free_by_disk
+        replicas = write_replicas(free, possible, min(config.write_quorum, len(free)))
+        return replicas, usable_bytes(free, replicas)
+    with_space = [[it for it in node.free_by_disk if it >= wire.MAX_BLOCK] for node in nodes]
+    fits = min((usable_on_disks(free, config.replicas, members) for free in with_space if free), default=0)
+    return max(1, min(possible, sum(map(len, with_space)))), fits
 
 
 def _reclaim_time(services: Services) -> float:

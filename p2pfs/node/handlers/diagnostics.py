@@ -21,6 +21,7 @@ from p2pfs.core.swim.member import Member
 from p2pfs.net.server import Session
 from p2pfs.node.handlers.services import Services
 from p2pfs.node.members.peer_client import PeerClient
+from p2pfs.node.repair.disk_monitor import find_shared_devices
 from p2pfs.store.datadir import TEMP_SUFFIX
 from p2pfs.version import VERSION
 
@@ -135,6 +136,8 @@ def _collect_facts(services: Services) -> dict[str, Any]:
         "available_bytes": _proc_bytes("/proc/meminfo", "MemAvailable"),
         "stored_bytes": services.local.usage().bytes, "disk_fault": me.fault,
     }
+    if services.disk_manager.disks.is_used:
+        row["shared_devices"], row["on_data_dir_device"] = find_shared_devices(services.disk_manager.disks)
     peer_errors: dict[str, str] = {}
     peers = [services.cluster.peer(it.id) for it in services.cluster.members() if it.is_reachable and it.id != me.id]
 

@@ -8,6 +8,7 @@ from collections.abc import Iterable
 from typing import Any, NamedTuple
 
 from p2pfs import errors, green
+from p2pfs.core.disk_report import DiskReport, disks_from_wire
 from p2pfs.core.health import (
     DownMember,
     Figures,
@@ -22,8 +23,10 @@ from p2pfs.core.health import (
 )
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.node_shortage import Shortage, find_shortage
+from p2pfs.core.placement import SHARDS
 from p2pfs.core.protocol import wire
 from p2pfs.core.raft.group_view import LedgerReport, LedgerView, ledger_view, raft_from_wire
+from p2pfs.node.handlers.disk_status import disk_replicas, own_disks
 from p2pfs.node.handlers.local_problems import own_problems
 from p2pfs.node.handlers.services import Services
 from p2pfs.node.members.peer_client import PeerClient
@@ -53,6 +56,9 @@ class NodeHealth(NamedTuple):
     lost: list[PinLoss]
     problems: tuple[Problem, ...] = ()
     ledger: LedgerReport = LedgerReport()
+    disks: tuple[DiskReport, ...] = ()
+    pending_shards: int = 0
+    """The shards whose blocks may still have to move between its disks."""
 
     def to_wire(self) -> dict[str, Any]:
         """Return the body of a HEALTH response."""
@@ -60,6 +66,7 @@ class NodeHealth(NamedTuple):
             "is_current": self.is_current, "is_done_once": self.is_done_once, "oldest_scrub_s": self.oldest_scrub_s,
             "lost": [lost._asdict() for lost in self.lost], "problems": [it._asdict() for it in self.problems],
             "raft": self.ledger.raft and self.ledger.raft._asdict(), "is_ledger_failing": self.ledger.is_failing,
+            "disks": [it._asdict() for it in self.disks], "pending_shards": self.pending_shards,
         }
 
     @classmethod
@@ -74,10 +81,14 @@ class NodeHealth(NamedTuple):
             raise errors.ProtocolError("a HEALTH response has no oldest_scrub_s")
         if not isinstance(lost, list) or len(lost) > MAX_LOST_PINS:
             raise errors.ProtocolError(f"a HEALTH response may list at most {MAX_LOST_PINS} lost pins")
+        pending_shards = value.get("pending_shards", 0)
+        if type(pending_shards) is not int or not 0 <= pending_shards <= SHARDS:
+            raise errors.ProtocolError("a HEALTH response has an invalid pending_shards")
         return cls(
             Figures.from_wire(value), is_current, is_done_once, oldest, [_parse_loss(row) for row in lost],
             tuple(problems_from_wire(value.get("problems", []))),
             LedgerReport(raft_from_wire(value.get("raft")), value.get("is_ledger_failing") is True),
+            tuple(disks_from_wire(value.get("disks", []))), pending_shards,
         )
 
 
@@ -99,6 +110,7 @@ def node_health(services: Services) -> NodeHealth:
     return NodeHealth(
         audit.counts, audit.is_current, audit.has_compared, services.scrub.progress()["oldest_s"], lost,
         tuple(own_problems(services)), LedgerReport(services.ledger.status(), is_failing),
+        tuple(own_disks(services)), services.disk_manager.pending_shards,
     )
 
 
@@ -111,6 +123,7 @@ class ClusterHealth(NamedTuple):
     problems: list[Problem]
     ledger: LedgerView | None
     shortage: Shortage | None
+    disks: list[DiskReport]
 
 
 def query_health(peers: Iterable[PeerClient]) -> dict[str, NodeHealth]:
@@ -144,11 +157,12 @@ def cluster_health(services: Services) -> ClusterHealth:
     no_seed = ["any seed"] if cluster.is_undiscovered else []
     problems = worst_first(it for report in reports.values() for it in report.problems)
     shortage = find_shortage(cluster.members(), unresponsive, config.cluster.replicas)
+    disks = [disk for _, report in sorted(reports.items()) for disk in report.disks]
     health = evaluate(
         counts={name: report.figures for name, report in reports.items()},
         down=_absent_members(services),
         unresponsive=sorted([*unresponsive.values(), *no_seed]),
-        achievable=cluster.cap_replicas(config.cluster.replicas),
+        achievable=disk_replicas(services, unresponsive) or cluster.cap_replicas(config.cluster.replicas),
         replicas=config.cluster.replicas,
         rate=config.repair.rate,
         is_current=all(report.is_current for report in reports.values()),
@@ -157,16 +171,23 @@ def cluster_health(services: Services) -> ClusterHealth:
         problems=problems,
         shortage=shortage,
         full=[it.name for it in cluster.members() if it.used_bytes and not it.has_space(wire.MAX_BLOCK)],
+        unreadable_disks=[it.title for it in disks if it.is_unreadable],
     )
+    rebalancing = [
+        f"rebalancing the disks of {name}: {report.pending_shards} of {SHARDS} shards to go"
+        for name, report in sorted(reports.items()) if report.pending_shards
+    ]
+    health = health._replace(reasons=(*health.reasons, *rebalancing))
     figures = total([report.figures for report in reports.values()])
     lost = _merge_losses([lost for report in reports.values() for lost in report.lost])
     ledger = ledger_view({it.id: it.name for it in cluster.members()}, {id: it.ledger for id, it in by_id.items()})
-    return ClusterHealth(health, figures, lost, problems, ledger, shortage)
+    return ClusterHealth(health, figures, lost, problems, ledger, shortage, disks)
 
 
 def local_faults(services: Services) -> list[str]:
     """Return the reasons for an unhealthy verdict that this node knows without querying its peers."""
-    problems = [*own_problems(services), *block_problems(services.audit.counts, ())]
+    unreadable = [it.title for it in own_disks(services) if it.is_unreadable]
+    problems = [*own_problems(services), *block_problems(services.audit.counts, (), unreadable)]
     no_seed = ["no seed has answered yet; check [cluster] seeds"] if services.cluster.is_undiscovered else []
     shortage = find_shortage(services.cluster.members(), (), services.config.cluster.replicas)
     short = [] if shortage is None else [shortage.text]

@@ -13,6 +13,8 @@ from p2pfs.core.health import VERDICTS, Figures
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.dag import WalkedBlock
 from p2pfs.core.node_shortage import Shortage, find_shortage
+from p2pfs.node.handlers.disk_requests import cluster_disks
+from p2pfs.node.handlers.disk_status import disk_replicas, refresh_disk_gauges
 from p2pfs.node.handlers.health import cluster_health, query_health
 from p2pfs.node.handlers.local_problems import own_problems
 from p2pfs.node.handlers.services import Services
@@ -87,9 +89,19 @@ class ExplainReport:
 
     def _advice(self, unreachable: list[str]) -> str:
         if not self._under_replicated:
+            if replicas := disk_replicas(self._services):
+                return (
+                    f"every block is on every node. These figures count nodes: their disks hold up to {replicas} "
+                    "replicas, and `p2pfs-cli status` reports blocks on too few disks"
+                )
             return f"every block has the {self._target} copies wanted"
         hint = f"bring back {', '.join(sorted(unreachable))}, or " if unreachable else ""
         if self._lost:
+            if disks := [it.title for it in cluster_disks(self._services) if it.is_unreadable]:
+                return (
+                    f"some blocks are on no available disk; bring back {', '.join([*sorted(unreachable), *disks])}; "
+                    "failing that, store the file again"
+                )
             return f"some blocks are on no member that answered; {hint}store the file again"
         if shortage := find_shortage(self._services.cluster.members(), self._unresponsive, self._replicas):
             return shortage.text
@@ -148,12 +160,14 @@ def status(services: Services) -> dict[str, Any]:
         "buffers_in_use": sum(
             pool.in_use for pool in (services.own_buffers, services.serve_buffers, services.paced_buffers)
         ),
-        "memory_bytes": _resident_bytes(),
+        "memory_bytes": _resident_bytes(), "disks": [it._asdict() for it in summary.disks],
     }
 
 
 def _possible_replicas(services: Services, shortage: Shortage | None) -> int:
-    return shortage.available if shortage else services.cluster.cap_replicas(services.config.cluster.replicas)
+    if shortage:
+        return shortage.available
+    return disk_replicas(services) or services.cluster.cap_replicas(services.config.cluster.replicas)
 
 
 def _warnings(services: Services, free: int, counts: RecordCounts) -> list[str]:
@@ -220,6 +234,7 @@ def refresh_gauges(services: Services) -> None:
         _possible_replicas(services, find_shortage(members, suspects, services.config.cluster.replicas))
     )
     _refresh_raft(services)
+    refresh_disk_gauges(services)
     problems = own_problems(services)
     for verdict in VERDICTS[1:]:
         metrics.PROBLEMS.labels(verdict).set(sum(it.verdict == verdict for it in problems))

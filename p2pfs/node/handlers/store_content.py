@@ -16,6 +16,7 @@ from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net.server import Session
 from p2pfs.node.handlers import store_retention
+from p2pfs.node.handlers.disk_status import disk_replicas
 from p2pfs.node.handlers.replicate_and_pin import publish_pins, renew_leases
 from p2pfs.node.handlers.services import Services
 from p2pfs.node.handlers.store_records import RecordParser
@@ -121,6 +122,8 @@ def store(services: Services, session: Session, line: Line) -> None:
             if "keep" in options:
                 store_retention.prune_versions(services, pin.name, options["keep"])
             receipt["nodes"] = sorted(services.cluster.name_of(id) for id in ingest.nodes)
+            if replicas := disk_replicas(services):
+                receipt["disk_replicas"] = replicas
     session.reply(wire.dump_json(receipt))
 
 

@@ -68,6 +68,8 @@ class DiskManager:
         self._unsettled: dict[int, ShardPlan] = {}
         self._retry_at = 0.0
         self._planning_s = 0.0
+        self._checked: tuple[set[tuple[str, int]], int] = (set(), 1)
+        """`_redundancy` when all shards were last checked."""
 
     def start(self) -> None:
         """Start the workers."""
@@ -94,6 +96,16 @@ class DiskManager:
     def single_blocks(self) -> int:
         """The number of those that are on only one disk."""
         return sum(plan.single_blocks for plan in self._unsettled.values())
+
+    @property
+    def has_unchecked_copies(self) -> bool:
+        """Whether `short_blocks` may be too low: since the last full check, a disk was lost or more copies are due."""
+        (disks, copies), (checked_disks, checked_copies) = self._redundancy(), self._checked
+        return copies > 1 and not (checked_disks <= disks and copies <= checked_copies)
+
+    def _redundancy(self) -> tuple[set[tuple[str, int]], int]:
+        copies = copies_on_member(self._config().cluster.replicas, self._members, 0)
+        return {(it.id, it.rebuilds) for it in self.disks.readable()}, min(copies, self.disks.active_count())
 
     def _copies(self, shard: int) -> Copies:
         settings, members = self._config().cluster, self._members
@@ -126,6 +138,8 @@ class DiskManager:
         if topology != self._topology:
             self._topology = topology
             self._pending = set(range(SHARDS))
+        elif not self._pending:
+            self._checked = self._redundancy()
 
     def _log_changes(self) -> None:
         previous, rows = self._states, self.disks.statuses()

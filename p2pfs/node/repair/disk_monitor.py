@@ -8,14 +8,49 @@ from collections.abc import Callable
 
 from p2pfs import errors, green
 from p2pfs.config import Config
+from p2pfs.core.disk_health import shared_devices
+from p2pfs.core.swim.member import MAX_CAPACITY
 from p2pfs.core.swim.membership import Membership
 from p2pfs.node.transfer.local_store import LocalStore
+from p2pfs.store.disks.disk_set import DiskSet
 
 log = logging.getLogger(__name__)
 
 CHECK_INTERVAL_S = 5.0
 HANG_TIMEOUT_S = 50.0
 """A disk that does not respond for this long counts as failed until it responds."""
+TERABYTE = 10**12
+MIN_CAPACITY = 0.01
+
+
+def working_disks(disks: DiskSet) -> int:
+    """Return the number of disks that accept blocks, or 0 if the node has only `data_dir`."""
+    return sum(disk.is_writable for disk in disks.disks) if disks.is_used else 0
+
+
+def node_weight(config: Config, disks: DiskSet | None) -> float:
+    """Return the node's placement weight. A missing disk does not change it, so that its absence moves no shards."""
+    if disks is None or config.node.capacity_from != "disks" or not disks.is_used or not disks.active_count():
+        return config.node.capacity
+    size = min(disks.active_size(), config.storage.max_size or disks.active_size())
+    return min(max(float(f"{size / TERABYTE:.3g}"), MIN_CAPACITY), MAX_CAPACITY)
+
+
+def find_shared_devices(disks: DiskSet) -> tuple[list[list[str]], list[str]]:
+    """Return the groups of listed disks on one device, and the disks on the device of an unlisted `data_dir`."""
+    data_dir = disks.data_dir
+    devices = {it.path: it.device for it in disks.disks if it.id and (it is not data_dir or data_dir.is_listed)}
+    with_data_dir = [path for path, device in devices.items() if device and device == data_dir.device]
+    return shared_devices(devices), [] if data_dir.is_listed else sorted(with_data_dir)
+
+
+def warn_of_shared_devices(disks: DiskSet) -> None:
+    """Log the disks that share a device. Call this after each change of the configuration."""
+    groups, with_data_dir = find_shared_devices(disks)
+    for paths in groups:
+        log.warning("%s are on one device, so they fail together; is a disk not mounted?", " and ".join(paths))
+    if with_data_dir:
+        log.warning("data_dir is on the same device as %s; is a disk not mounted?", " and ".join(with_data_dir))
 
 
 class DiskMonitor:
@@ -27,10 +62,11 @@ class DiskMonitor:
 
     def __init__(
         self, local: LocalStore, membership: Membership, config: Callable[[], Config],
-        on_disk_replaced: Callable[[errors.P2pfsError], None],
+        on_disk_replaced: Callable[[errors.P2pfsError], None], disks: DiskSet | None = None,
     ) -> None:
         """`on_disk_replaced` is called if a different data directory has replaced the one that the node opened."""
         self._local = local
+        self._disks = disks
         self._membership = membership
         self._config = config
         self._on_disk_replaced = on_disk_replaced
@@ -75,6 +111,7 @@ class DiskMonitor:
             self._failed_at = None
             log.warning("the disk of %s is back", config.node.data_dir)
         failed_s = 0.0 if self._failed_at is None else now - self._failed_at
-        self._membership.report_disk(self._local.usage().bytes, self._free_bytes, fault, int(failed_s))
+        disks = working_disks(self._disks) if self._disks else 0
+        self._membership.report_disk(self._local.usage().bytes, self._free_bytes, fault, int(failed_s), disks)
         is_out = self._failed_at is not None and failed_s >= config.repair.out_after
-        self._membership.update_self(capacity=0.0 if is_out else config.node.capacity)
+        self._membership.update_self(capacity=0.0 if is_out else node_weight(config, self._disks))

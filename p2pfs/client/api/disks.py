@@ -1,0 +1,54 @@
+"""Client methods for the disks of the nodes (docs/DISKS.md)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from p2pfs import errors
+from p2pfs.client.api.base import ClientBase
+from p2pfs.client.argument_checks import checks_arguments
+from p2pfs.client.reports import DiskChange
+from p2pfs.core.disk_report import DiskReport, disks_from_wire
+from p2pfs.crypt import is_link
+
+
+@checks_arguments
+class DisksApi(ClientBase):
+    """Lists the disks of the cluster, and drains and forgets those of the connected node."""
+
+    def disks(self, *, cluster: bool = True) -> list[DiskReport]:
+        """Return the disks of all members. A member that is down or too old has one row, in the state `unknown`.
+
+        Without `cluster`, return only those of the connected node. Raises UnknownVerb if the node is too old.
+        """
+        try:
+            if cluster:
+                return list(self._calls.rows(self._deadline(), DiskReport, "DISKS", "cluster"))
+            return disks_from_wire(self._calls.object(self._deadline(), "DISKS", "node").get("disks"))
+        except errors.UnknownVerb:
+            raise errors.UnknownVerb(
+                "the node is of an older version, which cannot list disks; upgrade it, or ask a newer one"
+            ) from None
+
+    def drain_disk(
+        self, disk: str, *, wait: bool = False, cancel: bool = False,
+        progress: Callable[[DiskChange], None] | None = None,
+    ) -> DiskChange:
+        """Move the blocks of a disk, given by id or path, to the node's other disks.
+
+        `cancel` uses the disk again, even after `forget_disk`. With `wait`, return when the disk is drained, the drain
+        is cancelled, or the disk fails. Raises NotFound; Refused for a disk of another node, or if too few remain.
+        """
+        request = {"do": "cancel" if cancel else "drain", "disk": _reject_link(disk), "wait": bool(wait)}
+        return self._calls.run_task(self._deadline(), "DISK", request, DiskChange, progress, DiskChange)
+
+    def forget_disk(self, disk: str) -> DiskChange:
+        """Stop expecting a drained, failed or missing disk. Nothing on it is deleted. Raises NotFound, Refused."""
+        request = {"do": "forget", "disk": _reject_link(disk)}
+        return self._calls.run_task(self._deadline(), "DISK", request, DiskChange, None, DiskChange)
+
+
+def _reject_link(disk: str) -> str:
+    if is_link(disk):  # it may contain a key, which must not reach the node
+        raise errors.UsageError("that is a link, not a disk")
+    return disk

@@ -1,0 +1,75 @@
+"""Reports this node's disks for DISKS, HEALTH, ROOM and METRICS, without I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Container
+
+from p2pfs import metrics
+from p2pfs.core.disk_health import DiskCopies, copy_problems, disk_problems
+from p2pfs.core.disk_replicas import replicas_on_disks
+from p2pfs.core.disk_report import MAX_DISKS, DiskReport, printable_text
+from p2pfs.core.health import Problem
+from p2pfs.core.placement import copies_on_member
+from p2pfs.node.handlers.services import Services
+from p2pfs.node.repair.disk_monitor import working_disks
+from p2pfs.store.disks.registry import DRAINED
+
+
+def own_disks(services: Services) -> list[DiskReport]:
+    """Return this node's disks. The list is empty if it keeps its blocks in `data_dir` alone."""
+    disks = services.disk_manager.disks
+    if not disks.is_used:
+        return []
+    drained = {it.id for it in list(disks.registry.records.values()) if it.mode == DRAINED}
+    return [
+        DiskReport(
+            services.caller.name, services.cluster.id, it.id, printable_text(it.path),
+            DRAINED if it.id in drained else it.state,  # a drained disk may be removed, which is no fault
+            printable_text(it.reason), it.size, it.blocks, it.used_bytes, max(0, it.free_bytes), it.quarantined,
+        )
+        for it in disks.statuses()[:MAX_DISKS]
+    ]
+
+
+def target_copies(services: Services) -> int:
+    """Return the most disks on which this node should keep a block."""
+    replicas = services.config.cluster.replicas
+    return copies_on_member(replicas, services.cluster.quorum(replicas), 0)
+
+
+def own_disk_problems(services: Services) -> list[Problem]:
+    """Return the problems of this node's disks and of the replicas on them."""
+    if not (disks := own_disks(services)):
+        return []
+    manager = services.disk_manager
+    copies = DiskCopies(
+        target_copies(services), manager.short_blocks, manager.single_blocks if services.cluster.size == 1 else 0,
+        manager.has_unchecked_copies,
+    )
+    return [*disk_problems(disks), *copy_problems(services.caller.name, disks, copies)]
+
+
+def disk_replicas(services: Services, unresponsive: Container[str] = ()) -> int | None:
+    """Return the replicas that every block can have now, if the members' disks add any. Otherwise return None."""
+    cluster = services.cluster
+    if cluster.is_undiscovered:
+        return None
+    own = working_disks(services.disk_manager.disks)  # the gossiped count is a few seconds old
+    members = [it._replace(disks=own) if it.id == cluster.id else it for it in cluster.members()]
+    return replicas_on_disks(members, unresponsive, services.config.cluster.replicas)
+
+
+def refresh_disk_gauges(services: Services) -> None:
+    """Update the metrics of each disk. Those of a removed disk or an earlier state disappear."""
+    for gauge in (metrics.DISK_STATE, metrics.DISK_SIZE, metrics.DISK_USED, metrics.DISK_FREE):
+        gauge.clear()
+    for disk in own_disks(services):
+        metrics.DISK_STATE.labels(disk.id, disk.path, disk.state).set(1)
+        if disk.id and not disk.is_unreadable:
+            metrics.DISK_SIZE.labels(disk.id, disk.path).set(disk.size)
+            metrics.DISK_USED.labels(disk.id, disk.path).set(disk.used_bytes)
+            metrics.DISK_FREE.labels(disk.id, disk.path).set(disk.free_bytes)
+    manager = services.disk_manager
+    metrics.DISK_SHORT_BLOCKS.set(manager.short_blocks)
+    metrics.DISK_PENDING_SHARDS.set(manager.pending_shards)
+    metrics.DISK_MOVED_BYTES.set(manager.moved_bytes)

@@ -1,0 +1,125 @@
+"""What operators see of a node with several disks, and the commands that change them."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import signal
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from devtools.harness.cluster import Cluster, Node, wait_until
+from p2pfs import Client
+
+WAIT_S = 90
+OPTIONS = {"storage__disk_timeout": "60s"}
+
+
+def make_disks(folder: Path, count: int) -> list[Path]:
+    disks = [folder / f"disk{number}" for number in range(count)]
+    for disk in disks:
+        disk.mkdir()
+    return disks
+
+
+def wait_for(node: Node, verdict: str, text: str = "") -> dict[str, Any]:
+    """Waits until the status has this verdict, and a reason with this text."""
+    def check() -> dict[str, Any] | None:
+        status = node.status()
+        return status if status["verdict"] == verdict and text in " ".join(status["reasons"]) else None
+
+    status: dict[str, Any] = wait_until(check, WAIT_S, f"{verdict}: {text}")
+    return status
+
+
+def store(node: Node, folder: Path) -> dict[str, Any]:
+    (folder / "file").write_bytes(os.urandom(6 << 20))
+    return node.json("store", "--chunker=fixed-256KiB", str(folder / "file"))[0]
+
+
+def unmount(disk: Path) -> None:
+    disk.rename(disk.with_suffix(".away"))
+    disk.mkdir()
+
+
+def test_one_machine_drains_loses_and_replaces_a_disk(tmp_path: Path) -> None:
+    a, b, c = disks = make_disks(tmp_path, 3)
+    listed = ",".join(map(str, disks))
+    with Cluster(tmp_path, 1, cluster__replicas="2", storage__disks=listed, **OPTIONS) as (node,):
+        assert store(node, tmp_path)["disk_replicas"] == 2
+        status = wait_for(node, "healthy")
+        assert status["replicas_possible"] == 2 and "can hold only" not in str(status["reasons"])
+        assert [(it["path"], it["state"]) for it in status["disks"]] == [(str(it), "ok") for it in disks]
+        (room,) = node.json("df")
+        assert room["copies"] == 2 and 0.49 < room["fits"] / room["free"] <= 0.5
+        assert f"{a} and {b} and {c} are on one device" in node.cli("doctor", check=False).stdout
+        assert "are on one device" in node.log()
+        assert node.cli("can-stop", check=False).returncode == 1
+        assert node.cli("disk", "forget", str(c), check=False).returncode == 9
+        assert node.cli("disk", "drain", "nothing", check=False).returncode == 3
+
+        assert "drained" in node.cli("disk", "drain", "--wait", f"{c}/").stdout
+        assert not list(c.glob("blocks/*/*"))
+        assert "only 1 would remain" in node.cli("disk", "drain", str(b), check=False).stderr
+        unmount(c)
+        id = node.json("disk", "ls")[1]["id"]
+        unmount(b)
+        reasons = " ".join(wait_for(node, "at-risk", f"25 blocks are on only one disk of {node.name}")["reasons"])
+        assert f"p2pfs-cli disk forget {id}" in reasons and str(c) not in reasons
+        with Client(node.control) as client:
+            assert f'p2pfs_disk_state{{disk="{id}",path="{b}",state="missing"}} 1' in client.metrics()
+            assert client.forget_disk(id).mode == client.forget_disk(str(c)).mode == "forgotten"
+            wait_for(node, "degraded", "unused")
+            node.signal(signal.SIGHUP)
+            wait_until(lambda: {it.state for it in client.disks()} == {"ok"}, WAIT_S, "the new disks are used")
+            wait_for(node, "healthy")
+            assert sum(len(list(it.glob("blocks/*/*"))) for it in disks) == 50
+            assert id not in client.metrics()
+
+
+def test_other_members_name_a_missing_disk(tmp_path: Path) -> None:
+    disks = make_disks(tmp_path, 2)
+    with Cluster(tmp_path, 2, cluster__replicas="1", cluster__write_quorum="1", **OPTIONS) as (plain, node):
+        assert not plain.status()["disks"] and "\ndisk " not in plain.cli("status", check=False).stdout
+        node.stop()
+        node.options |= {"storage.disks": ",".join(map(str, disks)), "node.capacity_from": "disks"}
+        node.options["storage.max_size"] = "20GB"
+        node.start()
+        plain.stop()
+        plain.options["node.capacity"] = "0.01"
+        plain.start()
+        wait_for(plain, "healthy")
+        store(plain, tmp_path)
+        wait_for(plain, "healthy")
+        rows = plain.json("disk", "ls")
+        assert [(it["node"], it["path"]) for it in rows] == [
+            (plain.name, str(plain.data_dir)), *((node.name, str(it)) for it in disks)
+        ]
+        refusal = plain.cli("disk", "drain", rows[1]["id"], check=False)
+        assert refusal.returncode == 9 and f"is a disk of {node.name}" in refusal.stderr
+        weights = [it["capacity"] for it in plain.json("peers")]
+        assert 0.01 <= weights[1] <= 0.02
+
+        fullest = max(disks, key=lambda it: len(list(it.glob("blocks/*/*"))))
+        unmount(fullest)
+        advice = f"bring back the disk {fullest} of {node.name}"
+        wait_for(plain, "lost", advice)
+        if "no available disk" in (explained := plain.cli("explain", "file", check=False).stdout):
+            assert advice in explained  # without its root block, a file cannot be explained
+        assert [it["capacity"] for it in plain.json("peers")] == weights
+        node.kill()
+        assert [it["state"] for it in plain.json("disk", "ls")] == ["ok", "unknown"]
+
+
+@pytest.mark.slow
+def test_a_node_that_starts_on_an_empty_mount_point_is_named(tmp_path: Path) -> None:
+    with Cluster(tmp_path, 2) as (first, node):
+        old = node.status()
+        node.stop()
+        shutil.move(node.data_dir, tmp_path / "unmounted")
+        node.options["node.listen"] = old["address"]
+        node.start()
+        wait_for(first, "degraded", f"set `id = {old['id']}` under [node]")
+        assert "was not mounted" in first.cli("doctor", check=False).stdout
