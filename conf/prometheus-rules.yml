@@ -57,6 +57,24 @@ groups:
           description: "`p2pfs-cli peers` shows the error. Check `dmesg` on that machine. Stop the node, repair and mount the disk, and start the node."
           runbook: docs/OPERATIONS.md#a-disk-fails
 
+      - alert: P2pfsDiskUnavailable
+        expr: p2pfs_disk_state{state=~"missing|failed|stalled|read-only|unused"} > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "the disk {{ $labels.path }} of {{ $labels.instance }} is {{ $labels.state }}"
+          description: "The node goes on with its other disks. `p2pfs-cli status` shows the reason and the remedy."
+          runbook: docs/OPERATIONS.md#replace-a-disk
+
+      - alert: P2pfsTooFewDisks
+        expr: p2pfs_disk_short_blocks > 0
+        for: 3h
+        labels: {severity: warning}
+        annotations:
+          summary: "blocks have been on too few disks of {{ $labels.instance }} for hours"
+          description: "`p2pfs-cli status` says whether they are still being copied, or too few disks work and have free space."
+          runbook: docs/OPERATIONS.md#add-a-disk
+
       - alert: P2pfsKeepersLack
         expr: p2pfs_raft_unavailable > 0 or p2pfs_keepers_lack > 0  # older nodes have only the second name
         for: 1m

@@ -104,6 +104,32 @@ def alert(page: Pages, a: Machine, b: Machine, c: Machine, d: Machine) -> None:
     settle(a, b, c)
 
 
+def disks(page: Pages, a: Machine, *_: Machine) -> None:
+    """Add disks that were mounted after the service started, drain one, then lose and replace another."""
+    def mount(name: str) -> None:
+        a.root(f"mkdir -p /mnt/{name}; mount -t tmpfs -o mode=0755 disk /mnt/{name}")
+        a.root(page("mountpoint /mnt/b").replace("/mnt/b", f"/mnt/{name}"))
+
+    def use(names: str) -> None:
+        a.configure("storage", "disks", ", ".join(f"/mnt/{name}/p2pfs" for name in names))
+        a.root(page("systemctl reload p2pfs-node"))
+        a.until(f"test $({page('p2pfs-cli disk ls')} | grep -c ' /mnt/.* ok ') = {len(names)} && p2pfs-cli status")
+
+    for name in "abc":
+        mount(name)
+    use("abc")
+    a.until("! p2pfs-cli status | grep rebalancing && find /mnt/b/p2pfs/blocks -type f | grep .")
+    a.root("p2pfs-cli disk drain /mnt/c/p2pfs; " + page("p2pfs-cli disk drain --cancel", DISK="/mnt/c/p2pfs"))
+    a.root(page("p2pfs-cli disk drain --wait").replace("/mnt/b", "/mnt/c"))
+    use("ab")
+    a.root("umount /mnt/c; umount --lazy /mnt/b")
+    a.until("p2pfs-cli disk ls | grep ' missing '")
+    a.root(page("p2pfs-cli disk forget"))
+    mount("b")
+    use("ab")
+    a.root(CHECK_MOVIE)
+
+
 def replace(page: Pages, a: Machine, b: Machine, c: Machine, d: Machine) -> None:
     """Join the fourth machine over ssh. Then drain one node, forget a dead one and revoke a stolen one."""
     d.root(write_command(".ssh/authorized_keys", a.root("ssh-keygen -q -N '' -f ~/.ssh/id_rsa; cat .ssh/id_rsa.pub")))

@@ -176,3 +176,20 @@ def test_dead_node_is_shown(page: DashboardPage) -> None:
     page.wait_text("#repair", "Not possible")
     page.cluster[0].kill()
     page.wait_text("#headline", "The node does not answer", 20)
+
+
+def test_each_disk_is_shown(page: DashboardPage, tmp_path: Path) -> None:
+    disks = [tmp_path / name for name in "abc"]
+    for disk in disks:
+        disk.mkdir()
+    options = {"storage__disks": ",".join(map(str, disks)), "storage__disk_timeout": "60s", "cluster__replicas": "2"}
+    with Cluster(tmp_path, 1, gateway__listen="127.0.0.1:0", **options) as cluster:
+        single = DashboardPage(cluster, page.driver)
+        with Client(cluster[0].control) as client:
+            client.store(io.BytesIO(b"text"), name="notes.md")
+        single.log_in("read")
+        single.wait_text("#reasons", "1 node, 2 replicas of each block")
+        single.wait_text(".disks", str(disks[2]))
+        disks[1].rename(tmp_path / "away")
+        single.wait_text(".disks", "missing")
+        single.wait_text("#reasons", "p2pfs-cli disk forget")

@@ -43,3 +43,11 @@ def test_security_score() -> None:
     score = re.search(r"Overall exposure level for \S+: ([0-9.]+)", done.stdout)
     assert score, done.stdout + done.stderr
     assert float(score[1]) < 1.5
+
+
+def test_disks_are_writable_and_none_is_required() -> None:
+    text = UNIT.read_text()
+    settings = dict(line.split("=", 1) for line in text.splitlines() if "=" in line and not line.startswith("#"))
+    assert settings["ProtectSystem"] == "full"  # `strict` makes /mnt and /srv read-only
+    assert not {"RequiresMountsFor", "ReadWritePaths", "MountFlags"} & set(settings)
+    assert int(settings["TasksMax"]) > 2 * 24 * 72

@@ -43,6 +43,7 @@ export function showStatus(status) {
   const idle = status.shortage ? "Not possible until there is another node" : "Nothing to do";
   write(byId("repair"), left ? `${size(left)} to copy, ${going}` : idle);
   showLedger(status.ledger);
+  showDisks(status.disks ?? []);
   nameBelow(status.shortage ? `with ${status.replicas_possible} of ${status.replicas} replicas, no node for more` : BEING_MADE);
   write(byId("scrub"), scrub(status.scrub));
   write(byId("stored"), `${size(status.stored_bytes)} in ${many(status.blocks, "block")} on this node`);
@@ -58,6 +59,28 @@ function showLedger(ledger) {
   if (JSON.stringify(nodes) === JSON.stringify(ledgerNodes)) return;
   ledgerNodes = nodes;
   showPeers(lastPeers);
+}
+
+let disks = [];
+
+function showDisks(reported) {
+  if (JSON.stringify(reported) === JSON.stringify(disks)) return;
+  disks = reported;
+  showPeers(lastPeers);
+}
+
+const COUNTED_STATES = new Set(["ok", "full", "draining", "drained", "read-only"]);
+
+function diskList(peer) {
+  const own = disks.filter((disk) => disk.node_id === peer.id);
+  if (!own.length) return null;
+  return make("div", { class: "disks", role: "list", "aria-label": `Disks of ${peer.name}` }, ...own.map((disk) => {
+    const room = COUNTED_STATES.has(disk.state) ? disk.used_bytes + disk.free_bytes : 0;
+    return make("div", { role: "listitem", title: disk.reason ? `${disk.path}: ${disk.reason}` : disk.path },
+      make("span", { class: "path" }, disk.path),
+      make("span", { class: disk.state === "ok" ? "unseen" : "tag state" }, disk.state),
+      room ? make("span", { class: "quiet" }, `${size(disk.used_bytes)} of ${size(room)}`) : null);
+  }));
 }
 
 function ledgerTag(peer) {
@@ -123,6 +146,7 @@ export function showPeers(peers) {
       make("span", { class: "zone quiet", title: "Zone" }, make("span", { class: "unseen" }, "zone "), peer.zone || "–"),
       meter(isKnown ? peer.used / room : 0, `Used space on ${peer.name}`),
       make("span", { class: "room quiet" }, isKnown ? `${size(peer.used)} of ${size(room)}` : "capacity unknown"),
+      diskList(peer),
     );
   }));
 }

@@ -1,0 +1,81 @@
+"""Tests of the reports, problems and replica counts of nodes with several disks."""
+
+from __future__ import annotations
+
+import pytest
+
+from p2pfs import errors
+from p2pfs.core.disk_health import DiskCopies, copy_problems, disk_problems, shared_devices
+from p2pfs.core.disk_replicas import replicas_on_disks, usable_on_disks
+from p2pfs.core.disk_report import MAX_DISKS, DiskReport, disks_from_wire
+from p2pfs.core.duplicate_members import duplicate_problems
+from p2pfs.core.node_shortage import find_shortage
+from p2pfs.core.swim.member import Member
+
+DISK = DiskReport("node-a", "a", "3f9a01c2", "/mnt/a", "ok", "", 100, 1, 10, 90)
+
+
+def members(*disks: int) -> list[Member]:
+    return [Member(f"id{number}", f"node{number}", (), disks=count) for number, count in enumerate(disks)]
+
+
+@pytest.mark.parametrize(("disks", "replicas", "possible"), [
+    ((0,), 3, None), ((1,), 3, None), ((3,), 2, 2), ((2,), 3, 2), ((4, 4), 3, 3), ((4, 0), 3, 2), ((4, 4), 2, None),
+])
+def test_replicas_on_disks(disks: tuple[int, ...], replicas: int, possible: int | None) -> None:
+    assert replicas_on_disks(members(*disks), (), replicas) == possible
+
+
+def test_the_disks_of_a_silent_member_do_not_count() -> None:
+    shortage = find_shortage(members(4, 4), {"id1"}, 4)
+    assert shortage and shortage.available == 2 and not shortage.has_takeover
+
+
+@pytest.mark.parametrize(("free", "replicas", "nodes", "fits"), [
+    ([60, 60, 60], 2, 1, 90), ([900, 10, 20], 2, 1, 30), ([60, 60], 3, 2, 80), ([60], 3, 2, 60), ([], 3, 2, 0),
+])
+def test_usable_space(free: list[int], replicas: int, nodes: int, fits: int) -> None:
+    assert usable_on_disks(free, replicas, nodes) == fits
+
+
+def test_only_disks_that_do_not_work_are_problems() -> None:
+    assert not list(disk_problems(DISK._replace(state=it) for it in ("ok", "full", "draining", "drained")))
+    for state in ("missing", "failed", "stalled", "read-only"):
+        (problem,) = disk_problems([DISK._replace(state=state)])
+        assert problem.verdict == "degraded" and "`p2pfs-cli disk forget 3f9a01c2`" in problem.text
+
+
+def test_blocks_on_too_few_disks() -> None:
+    assert not list(copy_problems("node-a", [DISK, DISK], DiskCopies(2)))
+    single, short = copy_problems("node-a", [DISK] * 3, DiskCopies(3, 5, 1))
+    assert (single.verdict, short.verdict) == ("at-risk", "degraded") and "4 blocks" in short.text
+    assert "being copied" in single.text
+    (stuck,) = copy_problems("node-a", [DISK, DISK._replace(state="full")], DiskCopies(2, 1, 1))
+    assert "repair or add one" in stuck.text
+    assert [it.verdict for it in copy_problems("node-a", [DISK], DiskCopies(2, is_unchecked=True))] == ["degraded"]
+
+
+def test_unknown_devices_are_not_shared() -> None:
+    assert shared_devices({"/a": 1, "/b": 2, "/c": 1, "/d": 0, "/e": 0}) == [["/a", "/c"]]
+
+
+def test_a_report_ignores_new_fields_and_is_printable() -> None:
+    assert disks_from_wire([DISK._asdict() | {"new": 1, "path": "/a\n\udc80"}]) == [DISK._replace(path="/a??")]
+
+
+@pytest.mark.parametrize("value", [
+    None, [1], [{}], [DISK._asdict() | {"size": -1}], [DISK._asdict() | {"blocks": True}],
+    [DISK._asdict()] * (MAX_DISKS + 1),
+])
+def test_a_bad_report_is_refused(value: object) -> None:
+    with pytest.raises(errors.ProtocolError):
+        disks_from_wire(value)
+
+
+def test_only_members_with_one_name_and_one_address_are_duplicates() -> None:
+    old = Member("old", "node-a", ("10.0.0.1:4801",), "dead", 1)
+    new = old._replace(id="new", state="alive", incarnation=2)
+    assert not list(duplicate_problems([old, new._replace(name="other")]))
+    assert not list(duplicate_problems([old, new._replace(addresses=("10.0.0.2:4801",))]))
+    (problem,) = duplicate_problems([new, old])
+    assert "`id = old`" in problem.text and [problem] == list(duplicate_problems([old, new]))
