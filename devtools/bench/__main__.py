@@ -26,6 +26,7 @@ from devtools.bench.encrypted import encrypted
 from devtools.bench.failover import failover
 from devtools.bench.four_clients import four
 from devtools.bench.growth import doubling, holes, sparse
+from devtools.bench.hard_disks import hang, hdd_nodes, hdds, hdds_slow
 from devtools.bench.healing import heal
 from devtools.bench.inprocess_http import inside
 from devtools.bench.many_clients import crowd
@@ -49,7 +50,7 @@ SLOW: dict[str, Callable[[Bench], None]] = {
     row.__name__: row
     for row in (
         heal, audit, doubling, sparse, holes, attack, delay, workers, http, inside, s3, lists, aws, shared, daily,
-        failover,
+        failover, hdds, hdds_slow, hdd_nodes, hang,
     )
 }
 """Benchmarks that take minutes per run or need extra programs. They run only when named."""

@@ -38,6 +38,7 @@ from p2pfs.node.repair.replica_audit import Audit
 from p2pfs.node.repair.scrub import Scrub
 from p2pfs.node.repair.traffic_samples import TrafficLog
 from p2pfs.node.transfer.buffers import BufferPool
+from p2pfs.node.transfer.disk_scaling import scale_pools
 from p2pfs.node.transfer.fetch_block import Fetcher
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.node.transfer.reader import Reader
@@ -126,6 +127,7 @@ class Node:
             )
         clock = ClusterClock(cluster, checkpoint, lambda it: local.run(save_checkpoint, self._data_dir, it))
         self.services = self._assemble(started, caller, local, catalog, cluster, clock)
+        self._scale_to_disks()
         membership.merge(time.monotonic(), [row for row in load_members(self._data_dir) if row.id != me.id], "")
         cluster.changed()
         self._update_server_members()
@@ -237,6 +239,11 @@ class Node:
             http_gateway=GatewaySupervisor(config),
             s3_gateway=GatewaySupervisor(config, "s3"),
         )
+
+    def _scale_to_disks(self) -> None:
+        services = self.services
+        services.local.disks = len(self.config.storage.disks)
+        scale_pools(services.local.disks, services.own_buffers, services.serve_buffers, services.paced_buffers)
 
     def _replicas(self) -> int:
         return self.config.cluster.replicas
@@ -398,6 +405,7 @@ class Node:
         self.services.local.store.set_limits(config.storage.max_size or None, config.storage.reserve_free)
         use_disks(self.services.local, self._disks, config)
         warn_of_shared_devices(self._disks)
+        self._scale_to_disks()
         self.services.audit.space_freed()
         if config.cluster.replicas != replicas:
             self.services.audit.replicas_changed()

@@ -13,6 +13,7 @@ from p2pfs.core.placement import SHARDS, copies_on_member
 from p2pfs.core.protocol.wire import MAX_BLOCK
 from p2pfs.core.repair.rate_limit import RateLimit
 from p2pfs.node.members.cluster_view import Cluster
+from p2pfs.node.transfer.disk_scaling import extra_threads
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.store.disks.disk import Disk
 from p2pfs.store.disks.disk_set import Copies, DiskSet
@@ -28,8 +29,6 @@ RETRY_PAUSE_FACTOR = 20
 CONCURRENT_MOVES = 16
 """Concurrent moves share syncs."""
 SHARDS_PER_JOB = 16
-THREADS_PER_DISK = 32
-"""A request holds one of the node's threads while it waits for a disk."""
 
 
 def use_disks(local: LocalStore, disks: DiskSet, config: Config) -> None:
@@ -38,7 +37,7 @@ def use_disks(local: LocalStore, disks: DiskSet, config: Config) -> None:
     disks.set_limits(storage.max_size or None, storage.reserve_free)
     local.run(disks.configure, [str(it) for it in storage.disks], storage.disk_timeout)
     if disks.is_used:
-        local.grow(config.node.disk_threads + CONCURRENT_MOVES + THREADS_PER_DISK * (len(disks.disks) - 1))
+        local.grow(config.node.disk_threads + CONCURRENT_MOVES + extra_threads(len(disks.disks) - 1))
         if not isinstance(local.store, MultiDiskStore):
             local.store = MultiDiskStore(disks)
 

@@ -112,6 +112,10 @@ class FifoBuffers(Buffers):
         else:
             self._available += 1
 
+    def _add_slots(self, count: int) -> None:
+        for _ in range(count):
+            self._release_slot()
+
 
 class BufferPool(FifoBuffers):
     """At most `count` buffers of 2 MiB, each allocated on first use."""
@@ -120,10 +124,20 @@ class BufferPool(FifoBuffers):
         self.name = name
         self.count = max(2, total_bytes // wire.MAX_BLOCK)
         super().__init__(self.count)
+        self._extra = 0
         self._free: list[mmap.mmap] = []
         self._shares: weakref.WeakValueDictionary[str, PoolShare] = weakref.WeakValueDictionary()
         self.on_pressure: Callable[[Buffers], None] | None = None
         """Called on the hub with the portion or pool that a caller is waiting for. Must not block."""
+
+    def grow(self, extra: int) -> None:
+        """Allow `extra` more buffers than the pool was created with. It never shrinks."""
+        added = max(0, extra - self._extra)
+        self._extra += added
+        self.count += added
+        self._add_slots(added)
+        for share in list(self._shares.values()):
+            share.raise_limit(self.count // 2)
 
     def share_for(self, client_key: str | None) -> Buffers:
         """Return one client's or peer's share: at most half the pool over all its connections. None is unlimited."""
@@ -139,7 +153,8 @@ class BufferPool(FifoBuffers):
         if not self._acquire_slot(wait_s, check):
             raise errors.Busy(f"all {self.count} {self.name} buffers were in use for {wait_s:g} s; see [node] buffers")
         try:
-            return direct_io.buffer_in(self._free.pop()) if self._free else direct_io.new_buffer()
+            # Only a node without `[storage] disks` uses these buffers for direct I/O, which needs huge pages.
+            return direct_io.buffer_in(self._free.pop()) if self._free else direct_io.new_buffer(not self._extra)
         except OSError as error:
             self._release_slot()
             raise errors.Busy(f"no memory for one of {self.count} {self.name} buffers: {error.strerror}") from error
@@ -167,6 +182,12 @@ class PoolShare(FifoBuffers):
     def __init__(self, pool: BufferPool, limit: int) -> None:
         super().__init__(limit)
         self._pool = pool
+        self._limit = limit
+
+    def raise_limit(self, limit: int) -> None:
+        """Follow a pool that has grown."""
+        self._add_slots(limit - self._limit)
+        self._limit = limit
 
     def acquire(self, wait_s: float = 60.0, check: Check = lambda: None) -> memoryview:
         """See `Buffers.acquire`."""

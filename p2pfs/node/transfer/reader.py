@@ -18,6 +18,7 @@ from p2pfs.core.ipld import car, dag
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.multihash import hash_zeros
 from p2pfs.node.transfer.buffers import BufferPool, Buffers
+from p2pfs.node.transfer.disk_scaling import read_window
 from p2pfs.node.transfer.download_flusher import WriteBehind
 from p2pfs.node.transfer.fetch_block import Fetcher
 from p2pfs.node.transfer.local_store import LocalStore
@@ -98,9 +99,10 @@ class Reader:
             self._release(ahead.buffers, [prefetch for _, prefetch in ahead.window])
 
     def _fill(self, ahead: ReadAhead) -> None:
-        if len(ahead.window) > READ_AHEAD - PREFETCH_GROUP:
+        size = read_window(READ_AHEAD, self._local.disks)
+        if len(ahead.window) > size - PREFETCH_GROUP:
             return
-        while len(ahead.window) < READ_AHEAD:
+        while len(ahead.window) < size:
             view = ahead.buffers.try_acquire() if ahead.window else ahead.buffers.acquire()
             if view is None:
                 return
@@ -177,7 +179,7 @@ class Reader:
         transfer.size = self.file_size(cid)
         old_size = os.fstat(fd).st_size
         self._local.run(os.ftruncate, fd, transfer.size)
-        slots = green.Semaphore(CONCURRENT_FETCHES)
+        slots = green.Semaphore(read_window(CONCURRENT_FETCHES, self._local.disks))
         group = green.Group("fetch-into", transfer.fail)
         flusher = WriteBehind(self._local, fd, transfer.size)
         holes = 0

@@ -12,7 +12,7 @@ from typing import TypeVar
 from p2pfs.store.age_clock import stamp_ns
 from p2pfs.store.blocks import direct_io
 from p2pfs.store.blocks.folders import ShardFolders
-from p2pfs.store.blocks.group_commit import GroupCommit
+from p2pfs.store.blocks.group_commit import GroupCommit, start_writeback
 from p2pfs.store.blocks.reflink import Clone
 from p2pfs.store.datadir import sync_file, sync_folder, write_all
 
@@ -97,8 +97,11 @@ class NewFile:
 
     def start_writeback(self) -> None:
         """Start writeback, so that the file's metadata becomes part of the next journal commit."""
-        with contextlib.suppress(OSError):  # only a hint
-            os.posix_fadvise(self._fd, 0, 0, os.POSIX_FADV_DONTNEED)
+        start_writeback(self._fd)
+
+    def fileno(self) -> int:
+        """Return the descriptor, which is open from `write` to `finish`."""
+        return self._fd
 
     def sync(self) -> None:
         """Wait until the data is on disk, then `finish`."""
@@ -146,10 +149,14 @@ def write_files(files: Sequence[NewFile], shards: ShardFolders, is_durable: bool
     the others, and each directory is synced once. Under a low open-file limit the files are written in batches, to
     leave descriptors for other threads and for connections.
     """
+    _in_batches(files, lambda batch: _write_batch(batch, shards, is_durable))
+
+
+def _in_batches(files: Sequence[NewFile], write: Callable[[Sequence[NewFile]], None]) -> None:
     batch_size = max(1, resource.getrlimit(resource.RLIMIT_NOFILE)[0] // FD_LIMIT_DIVISOR)
     try:
         for first in range(0, len(files), batch_size):
-            _write_batch(files[first : first + batch_size], shards, is_durable)
+            write(files[first : first + batch_size])
     except BaseException:
         for file in files:
             file.undo()
@@ -158,14 +165,18 @@ def write_files(files: Sequence[NewFile], shards: ShardFolders, is_durable: bool
 
 def write_in_group(files: Sequence[NewFile], shards: ShardFolders, commit: GroupCommit) -> None:
     """Like `write_files`, with one sync that other threads share. The temporary names must be in `commit.folder`."""
+    _in_batches(files, lambda batch: _write_group_batch(batch, shards, commit))
+
+
+def _write_group_batch(files: Sequence[NewFile], shards: ShardFolders, commit: GroupCommit) -> None:
     try:
-        with commit.durably():
-            for file in files:
-                for step in (NewFile.write, NewFile.start_writeback, NewFile.finish):
-                    _step([file], step)
+        with commit.durably() as written:
+            _step(files, NewFile.write)
+            _step(files, lambda file: written.append(file.fileno()))
     except OSError as error:
         for file in files:
             file.fail(file.error or error)
+    _step(files, NewFile.finish)
     _step(files, lambda file: file.rename(shards))
 
 

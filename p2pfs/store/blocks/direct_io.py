@@ -25,12 +25,12 @@ HISTORY_SIZE = 4096
 """The number of recently read blocks to remember: at least this many, and at most twice as many."""
 
 
-def new_buffer() -> memoryview:
-    """Allocate a buffer for the largest block, in a huge page if one is available. Raises OSError."""
+def new_buffer(is_huge: bool = True) -> memoryview:
+    """Allocate a buffer for the largest block, with `is_huge` in a huge page if one is available. Raises OSError."""
     # Use mmap, not a bytearray: malloc would retain and fragment freed megabytes. Untouched pages take no memory.
     mapped = mmap.mmap(-1, MAX_BLOCK + HUGE_PAGE_BYTES, mmap.MAP_PRIVATE)
     with contextlib.suppress(OSError):
-        mapped.madvise(mmap.MADV_HUGEPAGE)
+        mapped.madvise(mmap.MADV_HUGEPAGE if is_huge else mmap.MADV_NOHUGEPAGE)
     return buffer_in(mapped)
 
 

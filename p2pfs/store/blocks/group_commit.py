@@ -1,8 +1,11 @@
 """Group commit: concurrent writers to one disk share a single sync.
 
-A block is written to `incoming/` under its own name. One `syncfs` then makes all waiting files durable, and each is
+A block is written to `incoming/` under its own name. One writer then makes all waiting files durable, and each is
 renamed into its shard without a further sync. After a power loss, the file system's journal leaves such a file under
 one of its two names. The next start therefore verifies the files in `incoming/`, and keeps the intact ones.
+
+On XFS and on ext4 with a journal, the files and the directory are synced, which takes one commit of the journal. Other
+file systems get a `syncfs`. That also writes every changed directory and inode to its place, at a seek or two a block.
 """
 
 from __future__ import annotations
@@ -20,9 +23,10 @@ from p2pfs.core.protocol.wire import MAX_BLOCK
 from p2pfs.store import layout
 from p2pfs.store.datadir import has_full_sync, make_folder, sync_file_system_of
 
-MAX_GROUP = 32
-MAX_LINGER_S = 0.01
-"""How long a sync waits for one more writer. It never waits longer than a quarter of the previous sync's duration."""
+FULL_GROUP = 32
+"""A group with this many files waits for no more."""
+MAX_LINGER_S = 0.02
+"""How long a sync waits for one more writer. It never waits longer than half of the previous sync's duration."""
 
 
 def is_supported(path: str) -> bool:
@@ -31,12 +35,24 @@ def is_supported(path: str) -> bool:
     return has_full_sync(path) and [*map(int, re.findall(r"\d+", os.uname().release)[:2])] >= [5, 8]
 
 
+def has_journal(path: str) -> bool:
+    """Return whether `path` is known to be on XFS, or on ext4 with a journal. Raises OSError."""
+    device = os.stat(path).st_dev
+    name = os.path.basename(os.path.realpath(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}"))
+    with contextlib.suppress(OSError), open(f"/sys/fs/ext4/{name}/journal_task") as task:
+        return task.read().strip() != "<none>"
+    return os.path.isdir(f"/sys/fs/xfs/{name}")
+
+
 @dataclass
 class _Group:
     """The writers that one sync covers."""
 
-    fds: dict[int, int] = field(default_factory=dict)
+    folders: dict[int, int] = field(default_factory=dict)
     """Each writer's descriptor of the directory, by the order in which they were opened."""
+    files: list[int] = field(default_factory=list)
+    turn: threading.Lock = field(default_factory=threading.Lock)
+    """The writer that takes this first syncs for all. The others wait for it here, and so wake one at a time."""
     is_done: bool = False
     error: OSError | None = None
 
@@ -48,58 +64,89 @@ class GroupCommit:
         """Raises OSError."""
         self.folder = folder
         self.syncs = 0
-        self._changed = threading.Condition()
+        self._joined = threading.Condition()
+        self._syncing = threading.Lock()
         self._group = _Group()
         self._writers = 0
-        self._is_syncing = False
         self._linger_s = 0.0
         make_folder(folder)
+        self._has_journal = has_journal(folder)
 
     @contextlib.contextmanager
-    def durably(self) -> Iterator[None]:
-        """Return from the `with` block only when all that it wrote to this disk is durable. Raises OSError."""
+    def durably(self) -> Iterator[list[int]]:
+        """Yield a list for the descriptors of new files in `folder`. Leave the `with` block when they are durable.
+
+        They must stay open until then. Raises OSError, in every writer of a group whose sync has failed.
+        """
         make_folder(self.folder)
-        with self._changed:
+        with self._joined:
             # `syncfs` reports the errors since its descriptor was opened, so open it before writing.
-            fd = os.open(self.folder, os.O_RDONLY | os.O_DIRECTORY)
+            folder = os.open(self.folder, os.O_RDONLY | os.O_DIRECTORY)
             number = self._writers = self._writers + 1
         try:
-            yield
-            self._await_sync(number, fd)
+            files: list[int] = []
+            yield files
+            self._await_sync(number, folder, files)
         finally:
-            os.close(fd)
+            os.close(folder)
 
-    def _await_sync(self, number: int, fd: int) -> None:
-        with self._changed:
+    def _await_sync(self, number: int, folder: int, files: list[int]) -> None:
+        with self._joined:
             group = self._group
-            group.fds[number] = fd
-            self._changed.wait_for(lambda: group.is_done or not self._is_syncing)
-            is_leader = not group.is_done
-            self._is_syncing |= is_leader
-        if is_leader:
-            self._sync(group)
+            group.folders[number] = folder
+            group.files += files
+            self._joined.notify()
+        with group.turn:
+            if not group.is_done:
+                with self._syncing:
+                    self._commit(group)
         if group.error is not None:
             raise group.error
 
-    def _sync(self, group: _Group) -> None:
-        with self._changed:
-            size = 0
-            while self._linger_s and size < len(group.fds) < MAX_GROUP:
-                size = len(group.fds)
-                self._changed.wait(self._linger_s)
-            self._group = _Group()
+    def _commit(self, group: _Group) -> None:
+        self._gather(group)
         begin = time.monotonic()
         try:
-            sync_file_system_of(group.fds[min(group.fds)])
+            self._sync(group.files, group.folders[min(group.folders)])
         except OSError as error:
             group.error = error
-        with self._changed:
-            # A lone writer gains nothing by waiting for others.
-            is_busy = len(group.fds) + len(self._group.fds) > 1
-            self._linger_s = min(MAX_LINGER_S, (time.monotonic() - begin) / 4) if is_busy else 0.0
-            self.syncs += 1
-            group.is_done, self._is_syncing = True, False
-            self._changed.notify_all()
+        # A lone writer gains nothing by waiting for others.
+        is_busy = len(group.folders) + len(self._group.folders) > 1
+        self._linger_s = min(MAX_LINGER_S, (time.monotonic() - begin) / 2) if is_busy else 0.0
+        self.syncs += 1
+        group.is_done = True
+
+    def _gather(self, group: _Group) -> None:
+        """Send the group's files to the disk for as long as more writers arrive, then close the group.
+
+        Files wait in the page cache until now, so that their data does not come between the writes of the last sync.
+        """
+        started = 0
+        while group is self._group:
+            with self._joined:
+                if len(group.files) == started and self._linger_s:
+                    self._joined.wait(self._linger_s)
+                if not started < len(group.files) < FULL_GROUP:
+                    self._group = _Group()
+                files = group.files[started:]
+            for fd in files:
+                start_writeback(fd)
+            started += len(files)
+
+    def _sync(self, files: list[int], folder: int) -> None:
+        if not self._has_journal:
+            sync_file_system_of(folder)
+            return
+        # The last file reaches the disk last, so the journal commit that it waits for usually covers all the others.
+        for fd in reversed(files):
+            os.fdatasync(fd)
+        os.fsync(folder)
+
+
+def start_writeback(fd: int) -> None:
+    """Start writing a file to the disk, so that its metadata becomes part of the next journal commit."""
+    with contextlib.suppress(OSError):  # only a hint
+        os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_DONTNEED)
 
 
 def intact_files(folder: str) -> Iterator[tuple[Multihash, str]]:

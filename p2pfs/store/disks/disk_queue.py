@@ -12,8 +12,8 @@ from p2pfs import errors
 
 T = TypeVar("T")
 
-MAX_THREADS = 40
-"""Enough for a full group commit and some reads. Threads start on demand."""
+MAX_THREADS = 72
+"""Enough for a group that is being synced, the next one, and some reads. Threads start on demand."""
 IDLE_S = 30.0
 POLL_S = 0.1
 

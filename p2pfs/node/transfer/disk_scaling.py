@@ -1,0 +1,35 @@
+"""How many more blocks a node keeps in flight for its `[storage] disks`.
+
+A hard disk is fast only if many blocks share each sync, and several disks are fast only if none runs out of requests.
+Every block in flight holds a buffer, so the pools and the read windows grow with the number of disks.
+"""
+
+from __future__ import annotations
+
+from p2pfs.node.transfer.buffers import BufferPool
+
+MAX_DISKS = 8
+"""More disks add nothing: one process cannot keep more of them busy."""
+OWN_PER_DISK = 48
+SERVE_PER_DISK = 16
+PACED_PER_DISK = 16
+THREADS_PER_DISK = 56
+"""A request holds one of the node's threads while it waits for a disk."""
+READS_PER_DISK = 8
+"""Consecutive blocks are on random disks, so a window needs several blocks for each disk to leave none idle."""
+
+
+def scale_pools(disks: int, own: BufferPool, serve: BufferPool, paced: BufferPool) -> None:
+    """Grow the pools for this many disks. They do not shrink before the next start."""
+    for pool, per_disk in ((own, OWN_PER_DISK), (serve, SERVE_PER_DISK), (paced, PACED_PER_DISK)):
+        pool.grow(per_disk * min(disks, MAX_DISKS))
+
+
+def extra_threads(disks: int) -> int:
+    """Return how many threads a node needs beyond `[node] disk_threads`."""
+    return THREADS_PER_DISK * min(disks, MAX_DISKS)
+
+
+def read_window(usual: int, disks: int) -> int:
+    """Return how many blocks one reader fetches at a time."""
+    return max(usual, READS_PER_DISK * min(disks, MAX_DISKS))
