@@ -75,9 +75,6 @@ def _store_and_get(bench: Bench, size: int, disks_each: int, slowdown: int, node
     bench.warm()
     with bench.run_dir() as folder, _cluster(folder, nodes, disks_each, slowdown) as (cluster, disks):
         store = _store(cluster, disks, size)
-        for path in (path for disk in disks for path in disk.path.glob("blocks/*/*")):
-            with path.open("rb") as file:
-                os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
         return store, _transfer(cluster, disks, size, "get", "data.bin", "-o", str(folder / "back"))
 
 

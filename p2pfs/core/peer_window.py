@@ -56,3 +56,7 @@ class PeerWindow:
     def size(self) -> int:
         """The number of concurrent blocks, from MIN_WINDOW to MAX_WINDOW; MIN_WINDOW until there are measurements."""
         return max(MIN_WINDOW, min(self._limit, math.ceil(self._latency_s * LINE_RATE / BLOCK_BYTES)))
+
+    def size_for(self, disks: int) -> int:
+        """Return the window to a peer with this many `[storage] disks`, whose syncs need many blocks at any latency."""
+        return self._limit if disks else self.size

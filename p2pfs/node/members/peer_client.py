@@ -69,7 +69,7 @@ class PeerClient:
             "catalog": ConnectionPool(self._open, POOL_SIZES["catalog"]),
             "ledger": ConnectionPool(self._open, POOL_SIZES["ledger"]),
             "learn": ConnectionPool(self._open, POOL_SIZES["learn"]),
-            "bulk": ConnectionPool(self._open, peer_window.MAX_WINDOW, lambda: self.window.size),
+            "bulk": ConnectionPool(self._open, peer_window.MAX_WINDOW, lambda: self.window.size_for(self.member.disks)),
         }
         self._renewals: Batcher[CID, bool] = Batcher(
             group, f"have-{member.name}", lambda cids: self.have("renew", cids), HAVE_BATCH

@@ -83,11 +83,11 @@ class NewFile:
         self._mtime_ns = mtime_ns
         self._fd = -1
 
-    def write(self) -> None:
-        """Write the data under the temporary name."""
+    def write(self, is_buffered: bool = False) -> None:
+        """Write the data under the temporary name. `is_buffered` rules out direct I/O; see `uncache`."""
         if self._clone is None:
             self._fd = os.open(self._current_path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o440)
-            done = direct_io.write(self._fd, self._data) if self._is_direct else 0
+            done = direct_io.write(self._fd, self._data) if self._is_direct and not is_buffered else 0
             if done < self.size:
                 write_all(self._fd, self._data[done:])
         else:
@@ -98,6 +98,12 @@ class NewFile:
     def start_writeback(self) -> None:
         """Start writeback, so that the file's metadata becomes part of the next journal commit."""
         start_writeback(self._fd)
+
+    def uncache(self) -> None:
+        """Drop a synced file from the page cache, if direct I/O would have kept it out."""
+        if self._is_direct and self.size >= direct_io.MIN_BYTES:
+            with contextlib.suppress(OSError):  # only a hint
+                os.posix_fadvise(self._fd, 0, 0, os.POSIX_FADV_DONTNEED)
 
     def fileno(self) -> int:
         """Return the descriptor, which is open from `write` to `finish`."""
@@ -171,11 +177,12 @@ def write_in_group(files: Sequence[NewFile], shards: ShardFolders, commit: Group
 def _write_group_batch(files: Sequence[NewFile], shards: ShardFolders, commit: GroupCommit) -> None:
     try:
         with commit.durably() as written:
-            _step(files, NewFile.write)
+            _step(files, lambda file: file.write(is_buffered=True))
             _step(files, lambda file: written.append(file.fileno()))
     except OSError as error:
         for file in files:
             file.fail(file.error or error)
+    _step(files, NewFile.uncache)
     _step(files, NewFile.finish)
     _step(files, lambda file: file.rename(shards))
 

@@ -324,8 +324,7 @@ class DiskStore:
             commit = self.group_commit if blocks and not is_durable and clone is None else None
             files = {
                 block: NewFile(
-                    self._path(block), self._temp_path(block, commit), data, clone, self._is_direct and not commit,
-                    mtime_ns,
+                    self._path(block), self._temp_path(block, commit), data, clone, self._is_direct, mtime_ns
                 )
                 for block, data in blocks.items()
             }

@@ -241,3 +241,16 @@ def test_full_disk_keeps_progress_in_memory_and_logs_once(
     assert caplog.text.count("cannot save the scrub progress") == 1
     scrub.stop()
     assert (world.new().oldest_s() or 0) < DAY_S, "at the stop there was room"
+
+
+def test_a_shard_is_read_in_inode_order(world: ScrubHarness, monkeypatch: pytest.MonkeyPatch) -> None:
+    contents = {multihash(SHA2_256, data := b"%d" % number): data for number in range(40_000)}
+    shard = [block for block in contents if world.path(block).parent.name == "000"]
+    for block in shard:
+        world.local.put(block, memoryview(contents[block]))
+    read, verify = [], world.local.store.verify
+    monkeypatch.setattr(world.local.store, "verify", lambda block, into: (read.append(block), verify(block, into))[1])
+    world.scrub.start()
+    assert world.scrub.run_now().finished.wait(60)
+    assert len(shard) > 5
+    assert [block for block in read if block in shard] == sorted(shard, key=lambda it: world.path(it).stat().st_ino)

@@ -78,3 +78,12 @@ def test_size_is_bounded_and_monotonic(before: list[float], one_s: float, other_
 
 def test_pools_use_at_most_half_of_connection_limit() -> None:
     assert 2 * (MAX_WINDOW + sum(POOL_SIZES.values())) <= CONNECTIONS_PER_MEMBER
+
+
+def test_a_nearby_peer_with_disks_gets_the_whole_window_until_a_block_is_slow():
+    window = PeerWindow()
+    for _ in range(MAX_WINDOW):
+        window.record_block(0.1)
+    assert (window.size_for(0), window.size_for(1)) == (MIN_WINDOW, MAX_WINDOW)
+    window.record_block(5.0)
+    assert window.size_for(1) == MIN_WINDOW

@@ -1,0 +1,116 @@
+"""Group commit: the order of its system calls, failed syncs, and what a start makes of `incoming`."""
+
+import errno
+import os
+import signal
+import subprocess
+import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from devtools.harness.cluster import wait_until
+from p2pfs import errors
+from p2pfs.core.ipld.multihash import SHA2_256, multihash
+from p2pfs.store.blocks import group_commit
+from p2pfs.store.blocks.disk import DiskStore
+from p2pfs.store.layout import block_name
+
+BLOCKS = {multihash(SHA2_256, data): data for data in (b"block %d" % number for number in range(9))}
+FIRST, *OTHERS = BLOCKS
+
+
+def open_store(folder):
+    (folder / "disk").mkdir(exist_ok=True)
+    store = DiskStore(folder / "disk", index_path=str(folder / "index.sqlite"))
+    if store.group_commit is None:
+        pytest.skip("this file system has no group commit")
+    return store
+
+
+def put(store, block):
+    return store.put(block, memoryview(BLOCKS[block]))
+
+
+class Writers:
+    """A store whose syncs of `incoming` wait for a permit, with a log of the system calls."""
+
+    def __init__(self, folder, has_journal, monkeypatch, pool):
+        monkeypatch.setattr(group_commit, "has_journal", lambda path: has_journal)
+        self.store, self.pool, self.has_journal = open_store(folder), pool, has_journal
+        self.calls, self.permits, self.error = [], threading.Semaphore(0), None
+        rename = os.rename
+        monkeypatch.setattr(os, "fdatasync", lambda fd: self.calls.append("file"))
+        monkeypatch.setattr(os, "rename", lambda *paths: (rename(*paths), self.calls.append("rename")))
+        monkeypatch.setattr(*((os, "fsync") if has_journal else (group_commit, "sync_file_system_of")), self._sync)
+
+    def _sync(self, fd):
+        assert os.readlink(f"/proc/self/fd/{fd}").endswith("/incoming")
+        self.calls.append("sync")
+        assert self.permits.acquire(timeout=60)
+        if self.error:
+            raise self.error
+
+    def start_group(self):
+        """Let writers gather during the sync of a first block. Return them when their own sync has begun."""
+        first = self.pool.submit(put, self.store, FIRST)
+        wait_until(lambda: "sync" in self.calls, 60, "the first sync")
+        others = [self.pool.submit(put, self.store, block) for block in OTHERS]
+        wait_until(lambda: len(self.store.group_commit._group.files) == len(OTHERS), 60, "all wait")
+        self.permits.release()
+        first.result(60)
+        wait_until(lambda: self.calls.count("sync") == 2, 60, "the second sync")
+        return others
+
+
+@pytest.fixture(params=[True, False], ids=["journal", "syncfs"])
+def writers(request, tmp_path, monkeypatch):
+    with ThreadPoolExecutor(len(BLOCKS)) as pool:
+        writers = Writers(tmp_path, request.param, monkeypatch, pool)
+        yield writers
+        writers.permits.release(len(BLOCKS))
+    writers.store.abandon()
+
+
+def test_writers_share_a_sync_and_none_is_answered_before_it(writers):
+    others = writers.start_group()
+    assert not any(it.done() for it in others) and not any(map(writers.store.has, OTHERS))
+    assert writers.calls.count("file") == writers.has_journal * len(BLOCKS) and writers.calls.count("rename") == 1
+    writers.calls.clear()
+    writers.permits.release()
+    assert all(it.result(60) for it in others) and all(map(writers.store.has, BLOCKS))
+    assert writers.calls == ["rename"] * len(OTHERS)
+
+
+def test_a_failed_sync_fails_every_writer_of_its_group_only(writers, tmp_path):
+    others = writers.start_group()
+    writers.error = OSError(errno.EIO, os.strerror(errno.EIO))
+    writers.permits.release()
+    assert all(isinstance(it.exception(60), errors.NoSpace) for it in others)
+    assert [*filter(writers.store.has, BLOCKS)] == [FIRST] and not os.listdir(tmp_path / "disk/incoming")
+    assert writers.store.usage().blocks == 1
+    writers.error = None
+    writers.permits.release()
+    assert put(writers.store, OTHERS[0])
+
+
+KILLED_BEFORE_RENAME = """
+import os, sys
+from p2pfs.core.ipld.multihash import SHA2_256, multihash
+from p2pfs.store.blocks.disk import DiskStore
+store = DiskStore(sys.argv[1] + "/disk", index_path=sys.argv[1] + "/index.sqlite")
+os.rename = lambda *paths: os.kill(os.getpid(), 9)
+store.put(multihash(SHA2_256, b"block 0"), memoryview(b"block 0"))
+"""
+
+
+def test_a_start_after_a_kill_keeps_intact_files_and_deletes_torn_ones(tmp_path):
+    open_store(tmp_path).close()
+    killed = subprocess.run([sys.executable, "-c", KILLED_BEFORE_RENAME, tmp_path], check=False, timeout=60)
+    incoming = tmp_path / "disk/incoming"
+    assert killed.returncode == -signal.SIGKILL and os.listdir(incoming) == [block_name(FIRST)]
+    (incoming / block_name(OTHERS[0])).write_bytes(BLOCKS[OTHERS[0]][:-1])
+    store = open_store(tmp_path)
+    assert FIRST in store.index and [*filter(store.has, BLOCKS)] == [FIRST] and not os.listdir(incoming)
+    store.close()

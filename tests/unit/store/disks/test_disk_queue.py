@@ -1,0 +1,47 @@
+"""A disk's queue: results, stalls, and its limit of threads."""
+
+import threading
+
+import pytest
+
+from devtools.harness.cluster import wait_until
+from p2pfs.store.disks import disk_queue
+from p2pfs.store.disks.disk_queue import DiskQueue, DiskStalled
+
+
+@pytest.fixture
+def resumed():
+    event = threading.Event()
+    yield event
+    event.set()
+
+
+def test_a_job_returns_its_value_or_raises_its_error():
+    queue = DiskQueue("test", 60)
+    assert queue.submit(lambda: 7).result() == 7
+    with pytest.raises(ZeroDivisionError):
+        queue.submit(lambda: 1 / 0).result()
+
+
+def test_a_stalled_disk_takes_no_jobs_and_no_more_threads_until_it_resumes(resumed, monkeypatch):
+    monkeypatch.setattr(disk_queue, "MAX_THREADS", 2)
+    queue, calls = DiskQueue("stalling", 60), []
+    jobs = [queue.submit(lambda: (calls.append("ran"), resumed.wait(60))) for _ in range(5)]
+    wait_until(lambda: len(calls) == 2, 60, "both threads hang")
+    queue.timeout_s = 0
+    for job in [*jobs, queue.submit(lambda: calls.append("late"))]:
+        with pytest.raises(DiskStalled):
+            job.result()
+    assert sum(thread.name == "stalling" for thread in threading.enumerate()) == 2
+    queue.timeout_s = 60
+    resumed.set()
+    assert all(job.wait(60) for job in jobs) and queue.submit(lambda: 7).result() == 7
+    assert calls == ["ran", "ran"]
+
+
+def test_a_long_job_is_no_stall(resumed):
+    queue, started = DiskQueue("test", 0), threading.Event()
+    job = queue.submit(lambda: (started.set(), resumed.wait(60))[1], is_long=True)
+    assert started.wait(60) and not queue.stalled_s
+    resumed.set()
+    assert job.result()
