@@ -14,7 +14,7 @@ import tempfile
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from devtools.scale import blocks, members, messages, objects, pins, real_cluster
+from devtools.scale import background, blocks, members, messages, objects, pins, real_cluster
 from devtools.scale.measure import ScaleRow
 
 SIZES = (10, 1000, 10_000, 100_000, 1_000_000)
@@ -22,6 +22,9 @@ MEMBERS = (3, 10, 30, 100, 300, 1000)
 ROWS: dict[str, tuple[tuple[int, ...], Callable[[Path, int], Iterator[ScaleRow]]]] = {
     "audit": (SIZES[2:], lambda folder, size: blocks.audit(folder, size, 1)),
     "audit3": (SIZES[2:4], lambda folder, size: blocks.audit(folder, size, 3)),
+    "idle": ((100_000, 1_000_000, 10_000_000, 100_000_000), background.idle),
+    "loss": ((100_000,), background.loss),
+    "affected": ((3, 12, 100), lambda _, size: background.affected(size)),
     "catalog": (SIZES, pins.catalog),
     "node": (SIZES, pins.node),
     "objects": ((10_000, 1_000_000, 10_000_000), objects.bucket),

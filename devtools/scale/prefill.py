@@ -61,7 +61,7 @@ def fill_blocks(data_dirs: list[Path], blocks: int, replicas: int) -> None:
         for data_dir in data_dirs:
             write_block(data_dir, cid, data)
     for data_dir in data_dirs:
-        add_pins(data_dir, [Pin(root, "many", blocks * LEAF_BYTES, None, replicas, blocks, *_times(0), "bench")])
+        add_pins(data_dir, [Pin(root, "many", blocks * LEAF_BYTES, None, replicas, blocks, *times(0), "bench")])
 
 
 def fill_pins(data_dir: Path, pins: int) -> None:
@@ -98,7 +98,7 @@ def make_pins(count: int, roots: list[CID], first: int = 0) -> Iterator[Pin]:
     for number in range(first, first + count):
         root = roots[number % len(roots)]
         name = f"some/folder/of-files/file-{number:07}.bin"
-        yield Pin(root, name, LEAF_BYTES, digest_of(root.multihash).hex(), 1, 1, *_times(number), "o" * 52)
+        yield Pin(root, name, LEAF_BYTES, digest_of(root.multihash).hex(), 1, 1, *times(number), "o" * 52)
 
 
 def add_pins(data_dir: Path, pins: Iterator[Pin] | list[Pin]) -> None:
@@ -110,7 +110,7 @@ def add_pins(data_dir: Path, pins: Iterator[Pin] | list[Pin]) -> None:
     catalog.close()
 
 
-def _times(number: int) -> tuple[int, int]:
+def times(number: int) -> tuple[int, int]:
     """Return a pin's creation time and HLC stamp."""
     now_s = int(time.time())
     return now_s, (now_s * 1000 << 16) + number

@@ -284,7 +284,7 @@ class RepairSection:
     )
     audit_interval: float = _option(
         value_types.duration("1s", "30d"), "1h",
-        "How often the whole catalog is compared with this node's disk. Events can trigger an audit sooner.",
+        "How often the audit examines what has changed, and collects garbage. Events can trigger an audit sooner.",
         reloadable=True,
     )
     sync_interval: float = _option(

@@ -50,6 +50,9 @@ class MemoryStore:
     def indexed(self, shard):
         return set(self.iterate(shard))
 
+    def take_changed_shards(self, only_losses: bool = False) -> set[int]:
+        return set() if only_losses else set(range(4096))
+
     def check_index(self):
         return True
 

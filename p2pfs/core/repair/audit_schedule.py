@@ -15,6 +15,10 @@ UNPIN_DELAY_S = 10.0
 """Delay before the walk that follows a pin removal, so that its blocks stop being reported as missing."""
 UNPIN_PAUSE_FACTOR = 10
 """S3 clients overwrite constantly, so that walk also waits this multiple of the previous walk's duration."""
+SHORT_WALK_S = 5.0
+"""After a longer walk, the next one for garbage waits UNPIN_PAUSE_FACTOR times its duration too."""
+URGENT_S = 3.0
+"""The longest pause before the comparison that follows the loss of a member or disk."""
 PAUSE_FACTOR = 3
 """After any work, the same kind of work pauses for this multiple of its duration."""
 MAX_PAUSE_S = 600.0
@@ -32,9 +36,9 @@ class AuditWork(enum.Enum):
     WALK = enum.auto()
     """Rebuild the live set from the pins and compare all of it with the disk."""
     COMPARE = enum.auto()
-    """Compare the whole existing live set with the disk."""
+    """Compare the existing live set with the disk, in all shards where anything has changed."""
     SETTLE = enum.auto()
-    """Recheck the parts that had discrepancies."""
+    """Recheck the shards that had discrepancies."""
     RECENT = enum.auto()
     """Check the blocks of recently added pins."""
 
@@ -70,7 +74,23 @@ class AuditSchedule:
         self._changes += 1
         self.schedule(AuditWork.COMPARE, now + DEBOUNCE_S)
         if is_gc_blocked:  # The changed member may be what blocked it.
-            self.schedule(AuditWork.WALK, now + DEBOUNCE_S)
+            self.walk_when_affordable(now + DEBOUNCE_S)
+
+    def hurry(self, now: float) -> None:
+        """Shorten the pause before the next comparison, because replicas may have been lost."""
+        self._full_pause_end = min(self._full_pause_end, now + URGENT_S)
+        self._pause_ends[AuditWork.COMPARE] = min(self._pause_ends[AuditWork.COMPARE], now + URGENT_S)
+
+    def walk_when_affordable(self, at: float) -> None:
+        """Schedule a walk for `at`, or as much later as it takes to keep long walks to a small share of the time."""
+        pause_s = UNPIN_PAUSE_FACTOR * self._walk_s if self._walk_s > SHORT_WALK_S else 0.0
+        self.schedule(AuditWork.WALK, max(at, self._walked_at + pause_s))
+
+    def resume(self, now: float, walk_s: float) -> None:
+        """Replace the first walk with a comparison, because the live set of a walk that took `walk_s` was restored."""
+        self._due[AuditWork.WALK], self._walk_s = math.inf, walk_s
+        self._walked_at = now - UNPIN_PAUSE_FACTOR * walk_s
+        self.schedule(AuditWork.COMPARE, now + DEBOUNCE_S)
 
     def pins_added(self, now: float, are_tracked: bool) -> None:
         """Record new pins. `are_tracked` is False if there were too many to check individually."""
@@ -145,11 +165,23 @@ class AuditSchedule:
             self._pins_checked_at = self._started_at if covers_all else self._pins_checked_at
         if work is AuditWork.WALK:
             self._walked_at, self._walk_s = now, elapsed_s
+            if elapsed_s > SHORT_WALK_S and not self._needs_walk:  # pins were removed during it, say
+                self._due[AuditWork.WALK] = max(self._due[AuditWork.WALK], now + UNPIN_PAUSE_FACTOR * elapsed_s)
             self.schedule(AuditWork.WALK, now + interval_s)
         if is_unsettled:
             self.schedule(AuditWork.SETTLE, now + RECHECK_S)
 
     # --- progress --------------------------------------------------------------------------------------
+
+    @property
+    def walk_s(self) -> float:
+        """The duration of the last walk."""
+        return self._walk_s
+
+    @property
+    def covers_pins(self) -> bool:
+        """Whether no change of the pins is waiting for a pass."""
+        return math.isinf(min(self._due[AuditWork.WALK], self._due[AuditWork.RECENT]))
 
     @property
     def is_current(self) -> bool:

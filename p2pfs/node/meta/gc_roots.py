@@ -10,6 +10,8 @@ from collections.abc import Callable, Iterable, Iterator
 from operator import methodcaller
 from typing import NamedTuple
 
+import xxhash
+
 from p2pfs import errors
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.meta.hlc import stamp_of
@@ -100,6 +102,15 @@ class GcRoots:
     def basis(self) -> object:
         """A value that changes whenever the same sequence numbers may stand for different roots or replica counts."""
         return self._raft_node.generation, self._replicas()
+
+    @property
+    def fingerprint(self) -> str | None:
+        """A digest of all roots that is the same after a restart, or None while some may be unknown. Needs no I/O."""
+        catalog = self.replicated_catalog.catalog
+        ledger = self._raft_node.digest_at(self._raft_node.applied.seq)
+        if ledger is None or catalog.is_damaged or catalog.lacks_records():
+            return None
+        return xxhash.xxh3_128_hexdigest(repr((catalog.digests().buckets, ledger, self._replicas())).encode())
 
     def removed(self, since_ms: int, limit: int) -> Iterator[list[Pin]]:
         """Yield the roots that were removed since `since_ms`, as tombstones."""

@@ -39,7 +39,9 @@ JOURNAL_S = 5.0
 """How often to check whether the journal needs compaction."""
 JOURNAL_RETRY_S = 60.0
 CHECK_S = 3600.0
-"""How often the catalog and its journal are verified."""
+"""How often the catalog and its journal are verified while they change."""
+MAX_SKIPPED_CHECKS = 23
+"""An unchanged catalog is verified once a day."""
 
 
 def rejection_error(response: bytes) -> errors.P2pfsError | None:
@@ -87,6 +89,8 @@ class ReplicatedCatalog:
         self._clock = hlc.HybridClock(0, catalog.newest_stamp())  # not the wall clock, which is not confirmed yet
         self._group = green.Group("catalog")
         self._full_logged = -math.inf
+        self._checked: object = None
+        self._skipped_checks = 0
         self._merge_locks: weakref.WeakValueDictionary[str, green.Semaphore] = weakref.WeakValueDictionary()
         self.on_change: Callable[[list[Pin]], None] | None = None
         """Called on the hub with the records that a merge changed. Must not block."""
@@ -332,7 +336,12 @@ class ReplicatedCatalog:
         self._run_steps(self.catalog.check())
 
     def _check_regularly(self) -> float:
-        self.check()
+        digests = self.run(self.catalog.digests)
+        if digests == self._checked and self._skipped_checks < MAX_SKIPPED_CHECKS:
+            self._skipped_checks += 1
+        else:
+            self.check()
+            self._checked, self._skipped_checks = digests, 0
         return CHECK_S
 
     def _run_steps(self, steps: Iterator[int]) -> None:

@@ -11,22 +11,23 @@ import logging
 from collections.abc import Callable
 
 from p2pfs import errors, metrics
-from p2pfs.core.ipld.multihash import Multihash
+from p2pfs.core.ipld.multihash import Multihash, digest_of, shard_of
 from p2pfs.core.protocol import wire
 from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.members.peer_client import PeerClient
 from p2pfs.node.meta.anti_entropy import AntiEntropy
-from p2pfs.node.repair.resync_queue import ZERO_AMOUNT, Amount, part_of
+from p2pfs.node.repair.resync_queue import ZERO_AMOUNT, Amount
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.store import age_clock
-from p2pfs.store.blocks.base import BlockStat
+from p2pfs.store.blocks.base import BlockStat, BlockStore
+from p2pfs.store.blocks.live_set_diff import LiveBlocks
 from p2pfs.store.blocks.live_table import LiveTable
 from p2pfs.store.meta.catalog import INCOMPLETE_KEY
 
 log = logging.getLogger(__name__)
 
 MAX_BLOCKS_PER_PASS = 50_000
-"""The most blocks that one pass collects. They stay in memory, about 10 MB, until all safety checks have passed."""
+"""The most blocks to collect at once. They stay in memory, about 10 MB, until all safety checks have passed."""
 CATALOG_RESET_REASON = (
     "the catalog was reset while this node had blocks: put catalog.jsonl back and restart the node, or connect it to a "
     "member that has the pins"
@@ -42,22 +43,24 @@ class GcResult:
 
     def __init__(self, cutoff_ns: int) -> None:
         """Blocks newer than `cutoff_ns` are not collected yet."""
-        self._oldest_ns = cutoff_ns
+        self.cutoff_ns = cutoff_ns
         self.candidates: Garbage = []
         """The blocks to collect, up to MAX_BLOCKS_PER_PASS."""
         self.deferred = ZERO_AMOUNT
-        """Blocks that are old enough but exceed that limit. They are left for the next pass."""
+        """Blocks that are old enough but exceed that limit. They are left for the next round."""
+        self.deferred_shards: set[int] = set()
         self.too_recent = ZERO_AMOUNT
 
     def add(self, garbage: Garbage) -> None:
         """Sort more unreferenced blocks into `rows`, `deferred` and `too_recent`."""
         for block, info in garbage:
-            if info.token > self._oldest_ns:
+            if info.token > self.cutoff_ns:
                 self.too_recent = self.too_recent.plus(1, info.size)
             elif len(self.candidates) < MAX_BLOCKS_PER_PASS:
                 self.candidates.append((block, info))
             else:
                 self.deferred = self.deferred.plus(1, info.size)
+                self.deferred_shards.add(shard_of(block))
 
 
 class GarbageCollector:
@@ -88,6 +91,14 @@ class GarbageCollector:
         except errors.Unready as error:
             confirmed_ns, self._clock_error = age_clock.now_ns(), str(error)
         return min(age_clock.now_ns(), confirmed_ns) - int(grace_s * 1e9)
+
+    def gather(self, live_set: LiveBlocks, earlier: GcResult) -> GcResult:
+        """Return the next candidates among the blocks that `earlier` deferred, with the same cutoff."""
+        result, shards = GcResult(earlier.cutoff_ns), sorted(earlier.deferred_shards, reverse=True)
+        while shards and not result.deferred.blocks:
+            result.add(self._local.run(_garbage_in, self._local.store, live_set, shards.pop()))
+        result.deferred_shards.update(shards)
+        return result
 
     def new_result(self, grace_s: float) -> GcResult:
         """Return an empty result for a new pass, with the current age cutoff."""
@@ -142,7 +153,7 @@ class GarbageCollector:
         """Delete the blocks that are still not in the live set and were not renewed. Returns the amount."""
         parts: dict[int, Garbage] = collections.defaultdict(list)
         for block, info in garbage:
-            parts[part_of(block)].append((block, info))
+            parts[digest_of(block)[0]].append((block, info))
         total = Amount()
         for part, rows in parts.items():
             deleted = self._local.run(_drop, self._local.store.discard, live_set, part, rows, is_dry)
@@ -162,10 +173,15 @@ def _has_complete_catalog(peer: PeerClient) -> bool:
     return response.get("lacks_records") is False
 
 
+def _garbage_in(store: BlockStore, live_set: LiveBlocks, shard: int) -> Garbage:
+    unreferenced = store.indexed(shard) - live_set.shard(shard).keys()
+    return [(block, info) for block in unreferenced if (info := store.stat_block(block))]
+
+
 def _drop(
     discard: Callable[[Multihash, int], bool], live_set: LiveTable, part: int, rows: Garbage, is_dry: bool
 ) -> Amount:
-    live = live_set.partition(part)
+    live = live_set.find(part, {block for block, _ in rows})
     deleted = [
         info.size for block, info in rows
         if block not in live and (is_dry or discard(block, info.token))

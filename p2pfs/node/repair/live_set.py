@@ -1,14 +1,20 @@
-"""Maintains the live set, the blocks that pins reference: built by a full walk, and updated as pins arrive."""
+"""Maintains the live set, the blocks that pins reference: built by a full walk, and updated as pins arrive.
+
+A walk fills a `LiveTable`, which lasts as long as the process. Only that table decides what is garbage. A large set is
+also kept in a `LiveIndex`, which serves comparisons and survives a restart.
+"""
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterable
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from p2pfs import errors
-from p2pfs.core.ipld.multihash import Multihash
+from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.core.meta.pins import Pin
+from p2pfs.core.placement import SHARDS
 from p2pfs.core.repair.block_decisions import LiveBlock
 from p2pfs.node.meta.gc_roots import GcRoots
 from p2pfs.node.repair.audit_report import AuditReport
@@ -18,10 +24,16 @@ from p2pfs.node.repair.mark_cache import MarkCache
 from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.node.transfer.fetch_block import Fetcher
 from p2pfs.node.transfer.local_store import LocalStore
+from p2pfs.store.blocks.live_index import LiveIndex, LiveIndexLost
+from p2pfs.store.blocks.live_set_diff import LiveBlocks
 from p2pfs.store.blocks.live_table import LiveTable
 
 MAX_MEMORY_BYTES = 8 * 1024 * 1024
 """Memory limit of the live set, about 200,000 blocks. The rest spills to files in `temp`."""
+MIN_INDEXED_BLOCKS = 50_000
+"""A smaller live set is not saved: a walk rebuilds it in about a second."""
+JOB_BLOCKS = 20_000
+"""Blocks to copy to the index in one native job."""
 MAX_NEW_PINS = 10_000
 """The most new pins to process incrementally. If more arrive at once, a full walk runs instead."""
 BATCH_BLOCKS = 1024
@@ -36,8 +48,8 @@ class LiveSetUpdate(NamedTuple):
 
     new: dict[Multihash, LiveBlock]
     """Blocks that no pin referenced before."""
-    needs_more_replicas: bool
-    """Whether some existing blocks now need more replicas, so that they must be compared again."""
+    raised_shards: set[int]
+    """The shards in which existing blocks now need more replicas, so that they must be compared again."""
 
 
 class LiveSet:
@@ -45,7 +57,7 @@ class LiveSet:
 
     def __init__(
         self, local: LocalStore, fetcher: Fetcher, gc_roots: GcRoots, buffers: BufferPool, folder: Path,
-        replicas: Callable[[], int] = lambda: 1,
+        replicas: Callable[[], int] = lambda: 1, index_path: Path | None = None,
     ) -> None:
         """`folder` holds the live set's temporary files. `replicas` returns the cluster's replica setting."""
         self._local = local
@@ -65,9 +77,59 @@ class LiveSet:
         self._has_overflowed = False
         """Whether new pins overflowed `_new_pins`, so that only a full walk finds their blocks."""
         self.table: LiveTable | None = None
+        self._index = LiveIndex(index_path or folder / "live.sqlite")
+        self._is_indexed = False
+        """Whether the index, if it is still open, has the whole live set."""
+        self.oldest_removal_ms = math.inf
+        """When the first of the removed pins whose blocks are retained was removed."""
+        self._has_uncounted_pins = False
         self._mark_cache: MarkCache | None = None
         self._replicas = replicas
         self.low_replica_pins = self._next_low_replica_pins = LowReplicaPins(1)  # empty until the first walk
+
+    @property
+    def is_indexed(self) -> bool:
+        """Whether the live set is in the index."""
+        return self._is_indexed and self._index.is_open
+
+    @property
+    def blocks(self) -> LiveBlocks | None:
+        """The live set for comparisons, or None if a walk must build it."""
+        return self._index if self.is_indexed else self.table
+
+    @property
+    def is_outdated(self) -> bool:
+        """Whether the catalog or the ledger was replaced since the walk, so that pins may have arrived unnoticed."""
+        return (self._quarantined, self._basis) != (self._replicated_catalog.catalog.quarantined, self._gc_roots.basis)
+
+    def restore(self) -> dict[str, Any] | None:
+        """Open the saved live set if it is that of the current pins, and return the state that `save` was given.
+
+        This does not yield, so that no pin arrives between the check and the first call of `queue_pins`.
+        """
+        saved = self._index.load()
+        if saved is None or saved["fingerprint"] != self._gc_roots.fingerprint:
+            self._index.close()
+            return None
+        self._is_indexed, self._since_ms, self.oldest_removal_ms = True, saved["since_ms"], saved["oldest_removal_ms"]
+        self._quarantined, self._basis = self._replicated_catalog.catalog.quarantined, self._gc_roots.basis
+        self.low_replica_pins = self._next_low_replica_pins = LowReplicaPins(self._replicas())
+        self._has_uncounted_pins = saved["has_low_replica_pins"]
+        return dict(saved["audit"])
+
+    def count_low_replica_pins(self) -> None:
+        """After `restore`, read the catalog's pins if some have too few replicas."""
+        if self._has_uncounted_pins:
+            for page in self._gc_roots.pinned(PAGE):
+                self.low_replica_pins.update(page)
+            self._has_uncounted_pins = False
+
+    def save(self, fingerprint: str, state: dict[str, Any]) -> None:
+        """Record that the index is the live set of the pins with this fingerprint. Raises LiveIndexLost."""
+        self._local.run(self._index.save, {
+            "fingerprint": fingerprint, "since_ms": self._since_ms, "oldest_removal_ms": self.oldest_removal_ms,
+            "has_low_replica_pins": self._has_uncounted_pins or self.low_replica_pins.count > 0, "audit": state,
+        })
 
     def queue_pins(self, pins: list[Pin]) -> bool:
         """Queue new records for `add_new_pins`. Returns False if there are too many, and a full walk is needed.
@@ -77,16 +139,20 @@ class LiveSet:
         for counter in {self.low_replica_pins, self._next_low_replica_pins}:
             counter.update(pins)
         pins = [pin for pin in pins if not pin.removed or pin.removed_ms >= self._since_ms]
+        self._note_removals(pins)
         if len(self._new_pins) + len(pins) > MAX_NEW_PINS:
             self._has_overflowed = True
             return False
         self._new_pins += pins
         return True
 
+    def _note_removals(self, pins: list[Pin]) -> None:
+        self.oldest_removal_ms = min([self.oldest_removal_ms, *(pin.removed_ms for pin in pins if pin.removed)])
+
     def walk(self, since_ms: int, report: AuditReport, progress: Callable[[int], None]) -> None:
         """Build a new live set from all pins, including those removed at or after `since_ms`.
 
-        `progress` is called with the number of pins walked.
+        `progress` is called with the number of pins walked. Call `update_index` next.
         """
         def count(pins: int) -> None:
             report.pins += pins
@@ -94,7 +160,7 @@ class LiveSet:
 
         self._since_ms, self._new_pins, self._has_overflowed = since_ms, [], False
         self._quarantined, self._basis = self._replicated_catalog.catalog.quarantined, self._gc_roots.basis
-        self._next_low_replica_pins = LowReplicaPins(self._replicas())
+        self._next_low_replica_pins, self.oldest_removal_ms = LowReplicaPins(self._replicas()), math.inf
         generation = 1 - self._generation  # the current live set stays in use until the new one is complete
         table = self._local.run(LiveTable, self._folder / f"inventory-{generation}", MAX_MEMORY_BYTES)
         mark_cache = MarkCache(self._local, self._gc_roots, table)
@@ -102,10 +168,33 @@ class LiveSet:
             marker = Marker(self._local, self._fetcher, view, table.add)
             self._mark_all(marker, mark_cache, since_ms, count)
         report.unreadable = marker.unreadable
-        self.close()
+        self._close_table()
+        self._has_uncounted_pins = False
         self.table, self._mark_cache, self._generation, self.low_replica_pins = (
             table, mark_cache, generation, self._next_low_replica_pins
         )
+
+    def update_index(self, on_changed: Callable[[Iterable[int]], None], between_jobs: Callable[[], None]) -> None:
+        """Copy the result of the walk to the index. `on_changed` gets the shards that may differ from before."""
+        table = self.table
+        assert table is not None
+        try:
+            if table.size >= MIN_INDEXED_BLOCKS:
+                if not self.is_indexed:
+                    self._is_indexed = False
+                    on_changed(range(SHARDS))
+                    self._local.run(self._index.create)
+                step = max(1, SHARDS * JOB_BLOCKS // max(1, table.size))
+                for first in range(0, SHARDS, step):
+                    on_changed(self._local.run(_copy, table, self._index, range(SHARDS)[first : first + step]))
+                    between_jobs()
+                self._is_indexed = True
+                return
+        except LiveIndexLost:
+            pass  # it is logged, and the table serves instead
+        self._is_indexed = False
+        on_changed(range(SHARDS))
+        self._local.run(self._index.remove)
 
     def walked_all_pins(self) -> bool:
         """Return whether the walk visited every pin. A damaged catalog hides some, and is rebuilt by this check."""
@@ -127,6 +216,7 @@ class LiveSet:
             count(len(page))
         mark_cache.walk(self._mark_cache, marker, count)
         for page in self._gc_roots.removed(since_ms, PAGE):
+            self._note_removals(page)
             marker.mark(page)
 
     def add_new_pins(self, on_update: Callable[[LiveSetUpdate], None]) -> bool:
@@ -137,7 +227,7 @@ class LiveSet:
         pins, self._new_pins = self._new_pins, []
         if self._has_overflowed:
             return False
-        if not pins or self.table is None:
+        if not pins or self.blocks is None:
             return True
         additions = self._local.run(LiveTable, self._folder / "inventory-recent", MAX_MEMORY_BYTES)
         try:
@@ -145,30 +235,46 @@ class LiveSet:
                 marker = Marker(self._local, self._fetcher, view, additions.add)
                 marker.mark(pins)
             for partitions in additions.batches(BATCH_BLOCKS):
-                on_update(self._local.run(_merge, self.table, additions, partitions))
+                index = self._index if self.is_indexed else None
+                on_update(self._local.run(_merge, self.table, index, additions, partitions))
         finally:
             self._local.run(additions.close)
         return not (marker.unreadable or self._has_overflowed)  # more pins may have arrived in the meantime
 
     def close(self) -> None:
-        """Release the live set's memory and files."""
+        """Release the live set's memory and temporary files."""
+        self._close_table()
+        self._local.run(self._index.close)
+
+    def _close_table(self) -> None:
         if self.table is not None:
             self._local.run(self.table.close)
             self.table = self._mark_cache = None
 
 
-def _merge(table: LiveTable, additions: LiveTable, partitions: Iterable[int]) -> LiveSetUpdate:
-    """Merge these partitions of `additions` into `table`. Runs in a native thread."""
+def _copy(table: LiveTable, index: LiveIndex, shards: range) -> list[int]:
+    """Copy shards to the index, and return those that changed it. Runs in a native thread."""
+    return [shard for shard in shards if index.replace(shard, table.records(shard))]
+
+
+def _merge(
+    table: LiveTable | None, index: LiveIndex | None, additions: LiveTable, partitions: Iterable[int]
+) -> LiveSetUpdate:
+    """Merge these partitions of `additions` into the table and the index, of which one exists. Runs in a thread."""
+    target = index or table
+    assert target is not None
     new: dict[Multihash, LiveBlock] = {}
     raised: list[LiveBlock] = []
     for partition in partitions:
         live_blocks = additions.partition(partition)
-        known = table.find(partition, live_blocks)
+        if index is not None and table is not None:
+            table.add(live_blocks.values())  # all of them: what is garbage must not depend on the index
+        known = target.find(partition, live_blocks)
         for live in live_blocks.values():
             before = known.get(live.block)
             if before is None or not before.replicas:
                 new[live.block] = live
             elif live.replicas > before.replicas or live.is_branch > before.is_branch:
                 raised.append(live)
-    table.add([*new.values(), *raised])
-    return LiveSetUpdate(new, bool(raised))
+    target.add([*new.values(), *raised])
+    return LiveSetUpdate(new, {shard_of(live.block) for live in raised})

@@ -1,54 +1,87 @@
 """Compares the blocks on this disk with the live set, to find missing, surplus and under-replicated blocks.
 
-The digest space is compared one part at a time.
+The result for each shard is kept with what it depended on, so that a pass compares only the shards that have changed.
 """
 
 from __future__ import annotations
 
+import collections
 import functools
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from dataclasses import dataclass, field
 
 from p2pfs.core.dashboard_stats import EMPTY, UNKNOWN
 from p2pfs.core.health import Figures, total
-from p2pfs.core.ipld.multihash import Multihash
+from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.core.placement import SHARDS
+from p2pfs.core.repair.affected_shards import Conditions, duties
 from p2pfs.core.repair.block_decisions import LiveBlock, ShardView, is_counter
 from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.repair.audit_report import AuditReport
 from p2pfs.node.repair.garbage_collection import GcResult
-from p2pfs.node.repair.replica_count import count_replicas, drop_surplus, sole_replicas
-from p2pfs.node.repair.resync_queue import PARTS, ZERO_AMOUNT, Amount, ResyncQueue, part_of
+from p2pfs.node.repair.replica_count import DropResult, count_replicas, drop_surplus, sole_replicas
+from p2pfs.node.repair.resync_queue import ZERO_AMOUNT, Amount, ResyncQueue
 from p2pfs.node.transfer.local_store import LocalStore
-from p2pfs.store.blocks.live_set_diff import Comparison, compare, compare_blocks
-from p2pfs.store.blocks.live_table import LiveTable
+from p2pfs.store.blocks.base import BlockStat
+from p2pfs.store.blocks.live_set_diff import Comparison, LiveBlocks, checksum, compare, compare_blocks
 
 BATCH_SIZE = 1024
 """The number of blocks to gather before querying the other members."""
+JOB_SHARDS = 64
+JOB_BLOCKS = 4096
+"""A native job ends after this many shards or blocks."""
 MAX_LOST = 200
-"""Lost blocks remembered per part, to find the affected pins. All lost blocks are counted."""
-SHARDS_PER_PART = SHARDS // PARTS
+"""Lost blocks remembered per shard, to find the affected pins. All lost blocks are counted."""
+MAX_LOST_TOTAL = 50_000
+_NOTHING = Comparison([], [], [], [], [])
+
+
+@dataclass(slots=True)
+class _Basis:
+    """What the comparison of a shard depended on, and what it found on this node."""
+
+    view: ShardView
+    conditions: Conditions
+    replicas: int
+    """The highest replica count of the shard's blocks."""
+    checksum: int
+    """Of the blocks that this node holds once it has fetched the missing ones."""
+    live: Amount
+    waiting: Amount
+    """Garbage, and blocks that only removed pins refer to."""
+    oldest_garbage_ns: int | None = None
+
+
+@dataclass(slots=True)
+class _Surplus:
+    amount: Amount = ZERO_AMOUNT
+    missing_by_owner: Counter[str] = field(default_factory=Counter)
 
 
 class DiskDiff:
-    """The results of the latest comparison of each part. Missing blocks go to the resync queue."""
+    """The results of the latest comparison of each shard. Missing blocks go to the resync queue."""
 
     def __init__(self, local: LocalStore, cluster: Cluster, queue: ResyncQueue) -> None:
         self._local = local
         self._cluster = cluster
         self._queue = queue
-        self._counts = [Figures()] * PARTS
+        self._bases: dict[int, _Basis] = {}
+        self._counts: dict[int, Figures] = {}
+        self._total: Figures | None = None
         self._repairable: set[int] = set()
-        self._surplus = [ZERO_AMOUNT] * PARTS
-        self._missing_by_owner: list[Counter[str]] = [Counter()] * PARTS
-        self._lost: list[list[LiveBlock]] = [[]] * PARTS
+        self._irregular: set[int] = set()
+        """Shards that the next full pass compares, whatever has changed."""
+        self._surplus: dict[int, _Surplus] = {}
+        self._lost: dict[int, list[LiveBlock]] = {}
         self._shards = [UNKNOWN] * SHARDS
 
     @property
     def counts(self) -> Figures:
         """Statistics of the blocks that this node is responsible for, and of those it still has to fetch."""
         missing, displaced = self._queue.missing, self._queue.displaced
-        return total(self._counts)._replace(
+        self._total = self._total or total(list(self._counts.values()))
+        return self._total._replace(
             missing_blocks=missing.blocks - displaced.blocks, missing_bytes=missing.bytes - displaced.bytes,
             displaced_blocks=displaced.blocks, displaced_bytes=displaced.bytes,
         )
@@ -62,25 +95,65 @@ class DiskDiff:
     @property
     def surplus(self) -> Amount:
         """Local blocks that belong on other nodes, which did not confirm having them when last asked."""
-        return Amount(sum(it.blocks for it in self._surplus), sum(it.bytes for it in self._surplus))
+        return _sum([it.amount for it in self._surplus.values()])
 
     @property
     def missing_by_owner(self) -> Counter[str]:
         """The number of surplus blocks that each owner is missing, by member id."""
-        return sum(self._missing_by_owner, Counter())
+        return sum((it.missing_by_owner for it in self._surplus.values()), Counter())
 
     @property
     def lost(self) -> dict[Multihash, LiveBlock]:
         """The blocks that this node is responsible for and that no member has."""
-        return {live.block: live for live_blocks in self._lost for live in live_blocks}
+        each = max(1, MAX_LOST_TOTAL // max(1, len(self._lost)))
+        return {live.block: live for live_blocks in self._lost.values() for live in live_blocks[:each]}
+
+    @property
+    def live(self) -> Amount:
+        """The cluster's live blocks, as of each shard's last comparison."""
+        return _sum([it.live for it in self._bases.values()])
+
+    @property
+    def waiting(self) -> Amount:
+        """Local blocks that no live pin refers to, as of each shard's last comparison."""
+        return _sum([it.waiting for it in self._bases.values()])
+
+    # --- which shards to compare -----------------------------------------------------------------------
 
     @property
     def unsettled(self) -> list[int]:
-        """The parts with missing, surplus or repairable blocks."""
-        return [
-            part for part in range(PARTS)
-            if part in self._repairable or self._surplus[part].blocks or self._queue.is_missing_in(part)
-        ]
+        """The shards with missing, surplus or repairable blocks."""
+        return sorted({*self._repairable, *self._surplus, *self._queue.missing_shards})
+
+    def with_waiting(self) -> set[int]:
+        """Return the shards with local blocks that no live pin refers to."""
+        return {shard for shard, it in self._bases.items() if it.waiting.blocks}
+
+    def with_garbage(self, cutoff_ns: int) -> set[int]:
+        """Return the shards with garbage that was last renewed by `cutoff_ns`."""
+        return {
+            shard for shard, it in self._bases.items()
+            if it.oldest_garbage_ns is not None and it.oldest_garbage_ns <= cutoff_ns
+        }
+
+    def counted_among(self, shards: Iterable[int]) -> set[int]:
+        """Return those of the shards whose replicas this node counts."""
+        placement = self.placement_lookup()
+        return {shard for shard in shards if is_counter(placement(shard))}
+
+    def outdated(self) -> set[int]:
+        """Return the shards that were never compared, or whose result a change of the membership has invalidated.
+
+        Shards with replicas that are missing or not on their owners depend on all members, so they are always included.
+        """
+        bases, placement, conditions = dict(self._bases), self.placement_lookup(), self._conditions()
+        changed = self._local.run(
+            lambda: {it for it in range(SHARDS) if not _is_valid(bases.get(it), placement(it), conditions)}
+        )
+        return changed | self._irregular | self._surplus.keys() | self._queue.incomplete_shards
+
+    def _conditions(self) -> Conditions:
+        return Conditions(frozenset(it.id for it in self._cluster.members() if it.fault), self._cluster.is_draining)
 
     def placement_lookup(self) -> Callable[[int], ShardView]:
         """Return a function that gives this node's current placement for a shard. Native threads may call it."""
@@ -92,29 +165,43 @@ class DiskDiff:
             lambda shard: ShardView(cluster.id, cluster.order(shard), reachable, max_replicas, members)
         )
 
+    # --- comparisons -----------------------------------------------------------------------------------
+
     def compare(
-        self, live_set: LiveTable, parts: Sequence[int], report: AuditReport, gc_result: GcResult,
-        progress: Callable[[int], None],
+        self, live_set: LiveBlocks, shards: Sequence[int], report: AuditReport, gc_result: GcResult,
+        progress: Callable[[int], None], is_listing: bool = False, if_changed: Collection[int] = (),
     ) -> None:
-        """Compare these parts, adding garbage to `gc_result`. `progress` is called with the number of parts done."""
+        """Compare these shards, adding garbage to `gc_result`. `progress` is called with the number of shards done.
+
+        The local blocks come from the block index, or from the disks with `is_listing` and during a drain. Those shards
+        that are in `if_changed` are skipped if they have exactly the expected blocks.
+        """
+        expected = {shard: self._bases[shard].checksum for shard in if_changed if shard in self._bases}
+        pending = collections.deque(self._queue.rotate(shards))
         batch: dict[int, Comparison] = {}
+        bases: dict[int, _Basis] = {}
         size = 0
-        for done, part in enumerate(self._queue.rotate(parts), 1):
-            live, comparison = self._local.run(_compare_part, self._local, live_set, part, self.placement_lookup())
-            report.blocks += live.blocks
-            report.bytes += live.bytes
-            retained = _amount(it.size for it in comparison.retained)
-            report.waiting = report.waiting.plus(retained.blocks, retained.bytes)
-            self._queue.replace(part, self._to_fetch(comparison))
-            gc_result.add(comparison.garbage)
-            # Keep only what the queries need. After a large `rm` few queries are due, and the rest would pile up in
-            # memory.
-            batch[part] = comparison._replace(missing=[], garbage=[], retained=[])
-            size += sum(len(group.blocks) for group in comparison.counted) + len(comparison.surplus)
-            if size >= BATCH_SIZE or done == len(parts):
+        while pending:
+            for shard, basis, comparison in self._local.run(
+                _compare_some, self._local, live_set, pending, self.placement_lookup(), self._conditions(), is_listing,
+                expected,
+            ):
+                bases[shard], batch[shard] = basis, comparison
+                self._queue.replace(shard, comparison.missing and self._to_fetch(comparison))
+                if comparison is _NOTHING:
+                    continue
+                retained = _amount(it.size for it in comparison.retained)
+                report.waiting = report.waiting.plus(retained.blocks, retained.bytes)
+                gc_result.add(comparison.garbage)
+                # Keep only what the queries need. After a large `rm` few queries are due, and the rest would pile up in
+                # memory.
+                batch[shard] = comparison._replace(missing=[], garbage=[], retained=[])
+                size += sum(len(group.blocks) for group in comparison.counted) + len(comparison.surplus)
+            if size >= BATCH_SIZE or not pending:
+                self._bases.update(bases)
                 self._query_members(batch, report)
-                batch, size = {}, 0
-            progress(done)
+                batch, bases, size = {}, {}, 0
+            progress(len(shards) - len(pending))
 
     def _to_fetch(self, comparison: Comparison) -> list[LiveBlock]:
         # Fetch nothing onto a failed disk. As with a dead node, others take over its shards after `out_after`.
@@ -122,75 +209,132 @@ class DiskDiff:
 
     def _query_members(self, batch: dict[int, Comparison], report: AuditReport) -> None:
         """Count the replicas on other members, and drop the surplus blocks that they hold."""
-        placement = self.placement_lookup()
+        placement, conditions = self.placement_lookup(), self._conditions()
         counted = count_replicas(
             self._cluster, placement, (row for comparison in batch.values() for row in comparison.counted)
         )
-        done, missing_by_owner = drop_surplus(
-            self._local, self._cluster, placement, [row for it in batch.values() for row in it.surplus]
-        )
+        surplus = [row for it in batch.values() for row in it.surplus]
+        dropped = drop_surplus(self._local, self._cluster, placement, surplus)
         self._repairable = self._repairable - batch.keys() | counted.repairable
-        for part, comparison in batch.items():
-            self._counts[part] = counted.counts.get(part, Figures())
-            for shard in range(part * SHARDS_PER_PART, (part + 1) * SHARDS_PER_PART):
-                default_state = EMPTY if is_counter(placement(shard)) else UNKNOWN
-                self._shards[shard] = counted.shards.get(shard, default_state)
-            self._lost[part] = [live for live in counted.lost if part_of(live.block) == part][:MAX_LOST]
-            self._surplus[part] = _amount(info.size for live, info in comparison.surplus if live.block not in done)
-            self._missing_by_owner[part] = Counter(
-                id for live, _ in comparison.surplus for id in missing_by_owner.get(live.block, ())
-            )
-            dropped = _amount(
-                info.size for live, info in comparison.surplus if live.block in done and not live.is_branch
-            )
-            report.given_up = report.given_up.plus(dropped.blocks, dropped.bytes)
+        self._irregular = self._irregular - batch.keys() | counted.irregular
+        for shard in batch:
+            self._counts.pop(shard, None)
+            self._lost.pop(shard, None)
+            self._surplus.pop(shard, None)
+            self._shards[shard] = counted.shards.get(shard, EMPTY if is_counter(placement(shard)) else UNKNOWN)
+            if not _is_valid(self._bases[shard], placement(shard), conditions):
+                self._irregular.add(shard)  # compared and counted under different memberships
+        self._counts.update(counted.counts)
+        self._total = None
+        for live in counted.lost:
+            if len(lost := self._lost.setdefault(shard_of(live.block), [])) < min(
+                MAX_LOST, max(1, MAX_LOST_TOTAL // len(self._lost))
+            ):
+                lost.append(live)
+        given_up = self._record_surplus(surplus, dropped)
+        report.given_up = report.given_up.plus(given_up.blocks, given_up.bytes)
 
-    def sole_replicas(self, live_set: LiveTable, progress: Callable[[int], None]) -> Iterator[list[LiveBlock]]:
-        """Yield batches of local live blocks that no other member reports having."""
-        batch: list[LiveBlock] = []
-        for part in range(PARTS):
-            batch += self._local.run(_local_live_blocks, self._local, live_set, part)
-            if len(batch) >= BATCH_SIZE or part == PARTS - 1:
-                yield sole_replicas(self._cluster, batch)
-                batch = []
-            progress(part + 1)
+    def _record_surplus(self, surplus: list[tuple[LiveBlock, BlockStat]], dropped: DropResult) -> Amount:
+        """Record the blocks that remain, and return the amount of those that were deleted."""
+        deleted = ZERO_AMOUNT
+        for live, info in surplus:
+            shard = shard_of(live.block)
+            if live.block not in dropped.done:
+                remaining = self._surplus.setdefault(shard, _Surplus())
+                remaining.amount = remaining.amount.plus(1, info.size)
+                remaining.missing_by_owner.update(dropped.missing_on.get(live.block, ()))
+            elif not live.is_branch:
+                deleted = deleted.plus(1, info.size)
+                if shard in self._bases:
+                    self._bases[shard].checksum -= checksum([live.block])
+        return deleted
+
+    def sole_replicas(self, live_set: LiveBlocks, progress: Callable[[int], None]) -> Iterator[list[LiveBlock]]:
+        """Yield batches of local live blocks that no other member reports having. This lists the disks."""
+        pending = collections.deque(range(SHARDS))
+        while pending:
+            yield sole_replicas(self._cluster, self._local.run(_local_live_blocks, self._local, live_set, pending))
+            progress(SHARDS - len(pending))
 
     def add(self, live_blocks: dict[Multihash, LiveBlock]) -> None:
         """Compare blocks that became live after the last comparison."""
-        comparison = self._local.run(compare_blocks, self._local.store, live_blocks, self.placement_lookup())
+        placement, conditions = self.placement_lookup(), self._conditions()
+        comparison, on_disk = self._local.run(compare_blocks, self._local.store, live_blocks, placement)
         self._queue.add(self._to_fetch(comparison))
+        expected = on_disk.union(live.block for live in comparison.missing)
+        for block, live in live_blocks.items():
+            if basis := self._bases.get(shard := shard_of(block)):
+                basis.replicas = max(basis.replicas, live.replicas)
+                basis.checksum += checksum([block] if block in expected else [])
+                if basis.waiting.blocks:  # this may be one of them
+                    self._irregular.add(shard)
         # Drop surplus right away, or each new branch would keep a draining node undrained until the next comparison.
-        done, missing_by_owner = drop_surplus(self._local, self._cluster, self.placement_lookup(), comparison.surplus)
-        for live, info in comparison.surplus:
-            if live.block not in done:
-                part = part_of(live.block)
-                self._surplus[part] = self._surplus[part].plus(1, info.size)
-                self._missing_by_owner[part] = self._missing_by_owner[part] + Counter(
-                    missing_by_owner.get(live.block, ())
-                )
-        counted = count_replicas(self._cluster, self.placement_lookup(), comparison.counted)
+        dropped = drop_surplus(self._local, self._cluster, placement, comparison.surplus)
+        self._record_surplus(comparison.surplus, dropped)
+        counted = count_replicas(self._cluster, placement, comparison.counted)
         self._repairable |= counted.repairable
-        for part, counts in counted.counts.items():
-            self._counts[part] = total([self._counts[part], counts])
+        self._irregular |= counted.irregular | {
+            shard for shard in set(map(shard_of, live_blocks))
+            if not _is_valid(self._bases.get(shard), placement(shard), conditions)
+        }
+        for shard, counts in counted.counts.items():
+            self._counts[shard] = total([self._counts.get(shard, Figures()), counts])
+        self._total = None
         for shard, state in counted.shards.items():
             self._shards[shard] = max(self._shards[shard], state)
 
 
-def _compare_part(
-    local: LocalStore, live_set: LiveTable, part: int, placement: Callable[[int], ShardView]
-) -> tuple[Amount, Comparison]:
-    """Return the amount of live data in one part, and its comparison with the disk. Runs in a native thread."""
-    live = live_set.partition(part)
-    shards = range(part * SHARDS_PER_PART, (part + 1) * SHARDS_PER_PART)
-    return _amount(it.size for it in live.values() if it.replicas), compare(local.store, live, shards, placement)
+def _is_valid(basis: _Basis | None, view: ShardView, conditions: Conditions) -> bool:
+    return basis is not None and (
+        (basis.view == view and basis.conditions == conditions)
+        or duties(basis.view, basis.conditions, basis.replicas) == duties(view, conditions, basis.replicas)
+    )
 
 
-def _local_live_blocks(local: LocalStore, live_set: LiveTable, part: int) -> list[LiveBlock]:
-    """Return the live blocks of one part that are on this disk. Runs in a native thread."""
-    on_disk = set().union(*map(local.store.iterate, range(part * SHARDS_PER_PART, (part + 1) * SHARDS_PER_PART)))
-    return [live for live in live_set.partition(part).values() if live.replicas and live.block in on_disk]
+def _compare_some(
+    local: LocalStore, live_set: LiveBlocks, pending: collections.deque[int], placement: Callable[[int], ShardView],
+    conditions: Conditions, is_listing: bool, expected: dict[int, int],
+) -> list[tuple[int, _Basis, Comparison]]:
+    """Take some shards from `pending` and compare them. Runs in a native thread."""
+    results, size, is_listing = [], 0, is_listing or conditions.is_draining
+    for _ in range(min(JOB_SHARDS, len(pending))):
+        if size >= JOB_BLOCKS:
+            break
+        shard = pending.popleft()
+        on_disk = set(local.store.iterate(shard)) if is_listing else local.store.indexed(shard)
+        size += len(on_disk)
+        if shard in expected and expected[shard] == checksum(on_disk):
+            continue
+        live = live_set.shard(shard)
+        if not live and not on_disk:  # most shards of a small store
+            results.append((shard, _Basis(placement(shard), conditions, 0, 0, ZERO_AMOUNT, ZERO_AMOUNT), _NOTHING))
+            continue
+        size += len(live)
+        comparison = compare(local.store, live, on_disk, placement, is_listing)
+        waiting = [*(it.size for it in comparison.retained), *(info.size for _, info in comparison.garbage)]
+        basis = _Basis(
+            placement(shard), conditions, max((it.replicas for it in live.values()), default=0),
+            checksum(on_disk) + checksum(it.block for it in comparison.missing),
+            _amount(it.size for it in live.values() if it.replicas), _amount(waiting),
+            min((info.token for _, info in comparison.garbage), default=None),
+        )
+        results.append((shard, basis, comparison))
+    return results
+
+
+def _local_live_blocks(local: LocalStore, live_set: LiveBlocks, pending: collections.deque[int]) -> list[LiveBlock]:
+    """Take some shards from `pending`, and return their live blocks that are on this node. Runs in a native thread."""
+    found: list[LiveBlock] = []
+    while pending and len(found) < BATCH_SIZE:
+        live = live_set.shard(shard := pending.popleft())
+        found += (live[block] for block in local.store.iterate(shard) if block in live and live[block].replicas)
+    return found
 
 
 def _amount(sizes: Iterable[int]) -> Amount:
     values = list(sizes)
-    return Amount(len(values), sum(values))
+    return Amount(len(values), sum(values)) if values else ZERO_AMOUNT
+
+
+def _sum(amounts: list[Amount]) -> Amount:
+    return Amount(sum(it.blocks for it in amounts), sum(it.bytes for it in amounts))

@@ -18,6 +18,8 @@ from p2pfs.store.blocks.live_table import Excerpt, LiveTable
 
 SEGMENT_BLOCKS = 20_000
 """Approximate blocks per segment, all of which are walked again if one row changes. A segment takes 4 KiB of memory."""
+SEGMENTS_PER_STEP = 100
+"""After this many segments, later ones grow by SEGMENT_BLOCKS. So 10^8 blocks need under 1,000 segments."""
 
 
 class MarkSegment(NamedTuple):
@@ -75,7 +77,7 @@ class MarkCache:
             rows += page.rows
             pins += len(page.pins)
             blocks += max(page.rows, sum(pin.blocks for pin in page.pins))
-            if blocks >= SEGMENT_BLOCKS:
+            if blocks >= SEGMENT_BLOCKS * (1 + len(self._segments) // SEGMENTS_PER_STEP):
                 up_to = page.up_to
                 break
         if rows and up_to <= self._complete_up_to and len(marker.unreadable) == unreadable:

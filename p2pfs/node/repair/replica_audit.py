@@ -1,16 +1,18 @@
 """Runs the audit, which repeatedly compares the blocks on this disk with the live set and corrects the differences.
 
-A *walk* builds the live set from all pins (`live_set.py`). A *comparison* checks it against the disk, part by part
+A *walk* builds the live set from all pins (`live_set.py`). A *comparison* checks it against the disk, shard by shard
 (`live_set_diff.py`). Missing blocks are then fetched (`resync.py`), surplus replicas dropped (`replica_count.py`) and,
 after a walk, garbage collected (`garbage_collection.py`). `core/repair/block_decisions.py` decides what to do with each
-block; this module decides when.
+block; this module decides when, and in which shards: only in those where something has changed (docs/COPIES.md).
 """
 
 from __future__ import annotations
 
+import contextlib
+import math
 import time
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection
 from typing import Any
 
 from p2pfs import errors, green, metrics
@@ -18,9 +20,12 @@ from p2pfs.config import Config
 from p2pfs.core.health import Figures
 from p2pfs.core.ipld.multihash import Multihash
 from p2pfs.core.meta.pins import Pin
+from p2pfs.core.placement import SHARDS
 from p2pfs.core.protocol import wire
-from p2pfs.core.repair.audit_schedule import DEBOUNCE_S, RECHECK_S, AuditSchedule, AuditWork
+from p2pfs.core.repair.affected_shards import format_shards
+from p2pfs.core.repair.audit_schedule import DEBOUNCE_S, RECHECK_S, URGENT_S, AuditSchedule, AuditWork
 from p2pfs.core.repair.block_decisions import LiveBlock
+from p2pfs.core.repair.verification import Verification
 from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.meta.anti_entropy import AntiEntropy
 from p2pfs.node.meta.gc_roots import GcRoots
@@ -28,14 +33,16 @@ from p2pfs.node.repair.audit_report import AuditReport, AuditRequest
 from p2pfs.node.repair.garbage_collection import GarbageCollector, GcResult
 from p2pfs.node.repair.live_set import LiveSet, LiveSetUpdate
 from p2pfs.node.repair.live_set_diff import DiskDiff
+from p2pfs.node.repair.loss_watch import LossWatch
 from p2pfs.node.repair.lost_pins import DamagedPin, LostPinFinder
 from p2pfs.node.repair.resync import Resync
-from p2pfs.node.repair.resync_queue import PARTS, Amount
+from p2pfs.node.repair.resync_queue import Amount
 from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.node.transfer.fetch_block import Fetcher
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.node.transfer.replicate import Replicator
-from p2pfs.store.layout import TEMP
+from p2pfs.store.blocks.live_index import LiveIndexLost
+from p2pfs.store.layout import INDEX, TEMP
 
 BUFFERS = 5
 """The audit's own 2 MiB buffers: one for walks, one for finding damaged pins, and the rest for resync."""
@@ -48,6 +55,12 @@ MAX_SEARCH_BLOCKS = 1000
 """The approximate limit on blocks held only by this node for which the affected pins are looked up."""
 MAX_LISTED_ROOTS = 100
 """The maximum number of unreadable roots that STATUS lists."""
+SAVE_S = 2.0
+"""The live set is saved once the pins have not changed for this long, so that none is still on its way to the audit."""
+MAX_LISTED_AT_START = 100_000
+"""A node with up to this many blocks lists its disks in the first pass, in case files were removed while it was off."""
+URGENT_SHARDS = 16
+"""A loss in at least this many shards is compared without the usual pause."""
 
 
 class Audit:
@@ -69,8 +82,12 @@ class Audit:
             local, fetcher, replicator, self._buffers, lambda: config().repair.rate,
             lambda live: cluster.cap_replicas(live.replicas), lambda id: not cluster.member(id).drains,
         )
-        temp = config().node.data_dir / TEMP
-        self._live_set = LiveSet(local, fetcher, gc_roots, self._buffers, temp, lambda: config().cluster.replicas)
+        data_dir = config().node.data_dir
+        self._live_set = LiveSet(
+            local, fetcher, gc_roots, self._buffers, data_dir / TEMP, lambda: config().cluster.replicas,
+            data_dir / INDEX / "live.sqlite",
+        )
+        self._loss_watch = LossWatch(local, cluster, self._lost_here, self._lost_on_peer)
         self._diff = DiskDiff(local, cluster, self.resync.queue)
         self._gc = GarbageCollector(local, cluster, anti_entropy, gc_roots.refresh)
         self._group = green.Group("audit")
@@ -83,9 +100,24 @@ class Audit:
         self._schedule = AuditSchedule(time.monotonic())
         self._members_deadline = 0.0
         self._last_end: float | None = None
+        self._stale: set[int] = set()
+        """Shards that the next comparison includes."""
+        self._suspect: set[int] = set()
+        """Shards that it includes if their local blocks are not the expected ones."""
+        self._urgent_at = math.inf
+        """When a long pass must pause for a comparison, because replicas may have been lost."""
+        self._checked_at = time.monotonic()
+        self._verification = Verification(0, time.time())
+        self._has_checked_catalog = False
+        self._saved: object = None
+        self._fingerprint: tuple[str | None, float] = (None, 0.0)
+        """The last `GcRoots.fingerprint`, and when it was first seen."""
 
     def start(self) -> None:
-        """Start the worker. Its first pass is a walk."""
+        """Start the worker. Its first pass is a walk, unless the saved live set is still valid."""
+        if saved := self._live_set.restore():
+            self._verification = Verification(*saved["verification"])
+            self._schedule.resume(time.monotonic(), saved["walk_s"])
         if self._cluster.size > 1 or self._config().cluster.seeds:
             self._members_deadline = time.monotonic() + MEMBERS_TIMEOUT_S
         self._cluster.on_change = self.members_changed
@@ -94,6 +126,7 @@ class Audit:
         self.resync.on_unhealed = self._compare_soon
         self.resync.start()
         self._lost_pin_finder.start()
+        self._loss_watch.start()
         self._group.loop("worker", self._step)
 
     def stop(self) -> None:
@@ -101,6 +134,7 @@ class Audit:
         self._group.close()
         self.resync.stop()
         self._lost_pin_finder.stop()
+        self._loss_watch.stop()
         for request in self._requests:
             request.fail(errors.Interrupted("the node is stopping"))
         self._live_set.close()
@@ -111,11 +145,32 @@ class Audit:
         """Schedule work after a change in shard ownership or in the reachability of members."""
         self.resync.reset_backoff()
         self._schedule.members_changed(time.monotonic(), bool(self.report.gc_blocker))
+        self._hurry()
+
+    def _hurry(self) -> None:
+        self._schedule.hurry(time.monotonic())
+        self._urgent_at = min(self._urgent_at, time.monotonic() + URGENT_S)
         self._wake.set()
 
     def disks_changed(self) -> None:
         """Schedule a comparison after local blocks have appeared or vanished, as when a disk returns or fails."""
+        self._suspect.update(range(SHARDS))
         self.members_changed()
+
+    def _lost_here(self, shards: Collection[int]) -> None:
+        self._suspect.update(shards)
+        self._schedule_for_loss(shards)
+
+    def _lost_on_peer(self, shards: Collection[int]) -> None:
+        if counted := self._diff.counted_among(shards):
+            self._stale |= counted
+            self._schedule_for_loss(shards)
+
+    def _schedule_for_loss(self, shards: Collection[int]) -> None:
+        self._schedule.schedule(AuditWork.COMPARE, time.monotonic() + DEBOUNCE_S)
+        if len(shards) >= URGENT_SHARDS:
+            self._hurry()
+        self._wake.set()
 
     def space_freed(self) -> None:
         """Retry the blocks that other nodes hold because this one was full, since there may be free space now."""
@@ -131,6 +186,7 @@ class Audit:
 
     def _compare_soon(self) -> None:
         """Schedule a comparison, so that corrupt replicas that could not be replaced are counted as missing."""
+        self._suspect |= self._local.store.take_changed_shards()
         self._schedule.schedule(AuditWork.COMPARE, time.monotonic() + RECHECK_S)
         self._wake.set()
 
@@ -145,7 +201,7 @@ class Audit:
         self._wake.set()
 
     def run(self, is_dry: bool = False, is_walk: bool = True) -> AuditRequest:
-        """Request a pass now; the caller waits for the request's `done`. A dry pass collects no garbage."""
+        """Request a pass that lists the disks; the caller waits for its `done`. A dry pass collects no garbage."""
         self.resync.reset_backoff()
         return self._submit(AuditRequest(is_dry, is_walk))
 
@@ -179,6 +235,11 @@ class Audit:
     def shards(self) -> str:
         """The replication state of each shard that this node is responsible for (`core/dashboard_stats.py`)."""
         return self._diff.shards
+
+    @property
+    def missing_shards(self) -> str:
+        """The shards in which this node misses blocks, for HEALTH. The members that count them then count again."""
+        return format_shards(self.resync.queue.missing_shards)
 
     @property
     def surplus(self) -> Amount:
@@ -231,19 +292,67 @@ class Audit:
         return 0.0
 
     def _run_next(self, now: float) -> None:
-        work = self._schedule.next(now)
+        work, check_at = self._schedule.next(now), self._checked_at + self._config().repair.audit_interval
         if not self.has_compared and now < self._members_deadline and not self._cluster.has_gossiped:
             self._wait(MEMBERS_POLL_S)
         elif self._requests:
             self._serve(self._requests[0])
+        elif self.has_compared and now >= check_at:
+            self._check()
         elif work is not None:
-            self._run_pass(work, is_dry=False)
+            is_small = not self.has_compared and self._local.usage().blocks <= MAX_LISTED_AT_START
+            self._run_pass(work, is_dry=False, is_listing=is_small)
         else:
-            self._wait(self._schedule.wait_s(now))
+            wait_s = min(self._schedule.wait_s(now), check_at - now if self.has_compared else math.inf)
+            self._wait(wait_s if self._save(now) else min(wait_s, SAVE_S))
 
     def _wait(self, seconds: float) -> None:
         self._wake.wait(seconds)
         self._wake.clear()
+
+    def _save(self, now: float) -> bool:
+        """Save the live set if it is complete. Returns False if this must be tried again soon."""
+        live_set = self._live_set
+        if not live_set.is_indexed or not self._schedule.covers_pins or self.report.unreadable or live_set.is_outdated:
+            return True
+        fingerprint = self._gc_roots.fingerprint
+        if fingerprint != self._fingerprint[0]:
+            self._fingerprint = fingerprint, now
+        state = {"verification": self._verification, "walk_s": self._schedule.walk_s}
+        if fingerprint is None or self._saved == (fingerprint, state):
+            return True
+        if now < self._fingerprint[1] + SAVE_S:
+            return False
+        with contextlib.suppress(LiveIndexLost):  # the next pass uses the table, or walks
+            live_set.save(fingerprint, state)
+        self._saved = fingerprint, state
+        return True
+
+    def _check(self) -> None:
+        """Run the regular audit: compare what has changed or is due for verification, and decide whether to walk."""
+        config, report = self._config(), self.report
+        self._checked_at = time.monotonic()
+        verification, due = self._verification.advance(time.time(), config.storage.scrub_period)
+        cutoff_ms = self._gc.begin_walk(config.storage.gc_grace)
+        blocker = self._gc.blocker()
+        # Garbage may have been renewed or pinned since it was found, so look again before paying for a walk.
+        self._stale.update(due, () if blocker else self._diff.with_garbage(cutoff_ms * 1_000_000))
+        self._suspect |= self._local.store.take_changed_shards()
+        self._run_pass(AuditWork.COMPARE, is_dry=False)
+        self._verification, self._checked_at = verification, time.monotonic()
+        if report is not self.report:  # it became a walk
+            return
+        report.waiting = self._diff.waiting
+        has_garbage = self._live_set.oldest_removal_ms < cutoff_ms or self._diff.with_garbage(cutoff_ms * 1_000_000)
+        if (
+            due.stop == SHARDS or report.unreadable or self._live_set.is_outdated
+            or (not blocker and (has_garbage or report.gc_blocker))
+        ):
+            self._schedule.walk_when_affordable(time.monotonic())
+        if blocker and not report.unreadable:
+            report.gc_blocker = blocker
+        if not report.gc_blocker:
+            self._anti_entropy.purge(config.cluster.tombstone_life)
 
     def _serve(self, first: AuditRequest) -> None:
         """Run one pass for all pending requests of the same kind as `first`."""
@@ -252,7 +361,7 @@ class Audit:
             if first.is_stop_check:
                 report = self._find_sole_replicas()
             else:
-                report = self._run_pass(AuditWork.WALK if first.is_walk else AuditWork.COMPARE, first.is_dry)
+                report = self._run_pass(AuditWork.WALK if first.is_walk else AuditWork.COMPARE, first.is_dry, True)
         except BaseException as error:
             reason = errors.InternalError(f"the audit failed: {error!r}; see the node's log")
             for request in requests:
@@ -263,10 +372,16 @@ class Audit:
         for request in requests:
             request.succeed(report)
 
-    def _run_pass(self, work: AuditWork, is_dry: bool) -> AuditReport:
-        """Run one pass and update the schedule."""
+    def _run_pass(self, work: AuditWork, is_dry: bool, is_listing: bool = False) -> AuditReport:
+        """Run one pass and update the schedule. With `is_listing`, a full pass lists the disks in all shards."""
+        try:
+            return self._try_pass(work, is_dry, is_listing)
+        except LiveIndexLost:
+            return self._try_pass(AuditWork.WALK, is_dry, is_listing)
+
+    def _try_pass(self, work: AuditWork, is_dry: bool, is_listing: bool) -> AuditReport:
         begin, report = time.monotonic(), AuditReport()
-        if self._live_set.table is None:
+        if self._live_set.blocks is None:
             work = AuditWork.WALK
         self._schedule.begin(work, begin)
         try:
@@ -275,47 +390,97 @@ class Audit:
                     self._schedule.fail(work)
                     return report
             elif work is AuditWork.SETTLE:
-                self._compare(self._diff.unsettled, report, self._new_gc_result())
+                self._compare(self._diff.unsettled, report, self._new_gc_result(), self._progress_or_repair)
             else:
-                self._run_full_pass(work is AuditWork.WALK, is_dry, report)
+                self._run_full_pass(work is AuditWork.WALK, is_dry, is_listing, report)
         except BaseException:
             self._schedule.fail(work)
             raise
         now = time.monotonic()
         report.seconds = now - begin
-        self._schedule.end(work, now, bool(self._diff.unsettled), self._config().repair.audit_interval)
+        self._schedule.end(work, now, bool(self._diff.unsettled), math.inf)  # `_check` decides on walks
         return report
 
-    def _run_full_pass(self, is_walk: bool, is_dry: bool, report: AuditReport) -> None:
+    def _run_full_pass(self, is_walk: bool, is_dry: bool, is_listing: bool, report: AuditReport) -> None:
         if is_walk:
             self.report = report
             self._walk(report)
+            # The report is to cover all garbage, whatever its age.
+            self._stale |= self._diff.with_waiting()
+            self._suspect |= self._local.store.take_changed_shards()
+        else:
+            self._live_set.count_low_replica_pins()
+        if is_listing:
+            self._stale.update(range(SHARDS))
         gc_result = self._new_gc_result()
-        self._compare(range(PARTS), report, gc_result)
+        self._compare_changes(report, gc_result, self._progress_or_repair if is_walk else self._progress, is_listing)
+        report.blocks, report.bytes = self._diff.live
         if is_walk:
             self._collect(gc_result, report, is_dry)
+            self._checked_at = time.monotonic()
         self._publish()
 
     def _walk(self, report: AuditReport) -> None:
         self._begin_phase("walk", self._gc_roots.count)
         since_ms = self._gc.begin_walk(self._config().storage.gc_grace)
-        self._live_set.walk(since_ms, report, self._progress)
+        self._saved = None
+        self._live_set.walk(since_ms, report, self._progress_or_repair)
+        changed: set[int] = set()
+        try:
+            self._live_set.update_index(changed.update, lambda: self._progress_or_repair(self.done))
+        finally:
+            self._stale |= changed
 
-    def _compare(self, parts: Sequence[int], report: AuditReport, gc_result: GcResult) -> None:
-        assert self._live_set.table is not None
-        self._begin_phase("compare", len(parts))
-        self._diff.compare(self._live_set.table, parts, report, gc_result, self._progress)
-        self.resync.wake()
+    def _compare_changes(
+        self, report: AuditReport, gc_result: GcResult, progress: Callable[[int], None], is_listing: bool = False
+    ) -> None:
+        """Compare the shards in which the live set, the local blocks or this node's duties may have changed."""
+        self._urgent_at = math.inf
+        outdated = self._diff.outdated() if len(self._stale) < SHARDS else set()
+        stale, suspect, self._stale, self._suspect = self._stale | outdated, self._suspect, set(), set()
+        try:
+            self._compare(stale | suspect, report, gc_result, progress, is_listing, suspect - stale)
+        except BaseException:
+            self._stale |= stale | suspect
+            raise
+
+    def _compare(
+        self, shards: Collection[int], report: AuditReport, gc_result: GcResult, progress: Callable[[int], None],
+        is_listing: bool = False, if_changed: Collection[int] = (),
+    ) -> None:
+        if (live_set := self._live_set.blocks) is None:
+            raise LiveIndexLost("the live set is gone")
+        self._begin_phase("compare", len(shards))
+        try:
+            self._diff.compare(live_set, list(shards), report, gc_result, progress, is_listing, if_changed)
+        except BaseException:
+            self._stale.update(set(shards).difference(if_changed))
+            raise
         self._lost_pin_finder.set_lost(self._diff.lost)
 
+    def _progress_or_repair(self, done: int) -> None:
+        """Record the progress of a long pass, and compare first if a member or disk was lost meanwhile."""
+        if time.monotonic() >= self._urgent_at and self.has_compared and self._live_set.is_indexed:
+            phase, total = self.phase, self.total
+            self._compare_changes(AuditReport(), GcResult(0), self._progress)
+            self._begin_phase(phase, total)
+        self._progress(done)
+
     def _find_sole_replicas(self) -> AuditReport:
-        if self._live_set.table is None or not self._check_new_pins():
+        try:
+            return self._search_sole_replicas()
+        except LiveIndexLost:
             self._run_pass(AuditWork.WALK, is_dry=True)
-        assert self._live_set.table is not None
+            return self._search_sole_replicas()
+
+    def _search_sole_replicas(self) -> AuditReport:
+        if self._live_set.blocks is None or self._live_set.is_outdated or not self._check_new_pins():
+            self._run_pass(AuditWork.WALK, is_dry=True)
+        assert self._live_set.blocks is not None
         report = AuditReport(unreadable=self.report.unreadable)
         sole_replicas: dict[Multihash, LiveBlock] = {}
-        self._begin_phase("ask", PARTS)
-        for live_blocks in self._diff.sole_replicas(self._live_set.table, self._progress):
+        self._begin_phase("ask", SHARDS)
+        for live_blocks in self._diff.sole_replicas(self._live_set.blocks, self._progress):
             report.sole_replicas = report.sole_replicas.plus(len(live_blocks), sum(live.size for live in live_blocks))
             if len(sole_replicas) < MAX_SEARCH_BLOCKS:
                 sole_replicas.update((live.block, live) for live in live_blocks)
@@ -332,7 +497,8 @@ class Audit:
 
     def _apply_update(self, update: LiveSetUpdate) -> None:
         self._diff.add(update.new)
-        if update.needs_more_replicas:
+        if update.raised_shards:
+            self._stale |= update.raised_shards
             self._schedule.schedule(AuditWork.COMPARE, time.monotonic() + DEBOUNCE_S)
 
     def _begin_phase(self, phase: str, total: int) -> None:
@@ -340,6 +506,8 @@ class Audit:
 
     def _progress(self, done: int) -> None:
         self.done = done
+        if not self.resync.is_idle:
+            self.resync.wake()
 
     def _publish(self) -> None:
         self._last_end = round(time.time(), 3)
@@ -361,7 +529,9 @@ class Audit:
             waiting.append(Amount(len(gc_result.candidates), sum(info.size for _, info in gc_result.candidates)))
         else:
             report.collected = self._gc.drop(gc_result.candidates, self._live_set.table, is_dry)
-            report.has_more_garbage = gc_result.deferred.blocks > 0
+            if gc_result.deferred.blocks and not is_dry:
+                waiting[1] = self._collect_deferred(gc_result, report)
+            report.has_more_garbage = waiting[1].blocks > 0 and not report.gc_blocker
             if report.collected.blocks and not is_dry:
                 self.space_freed()
         for amount in waiting:
@@ -369,7 +539,24 @@ class Audit:
         if not report.gc_blocker and not is_dry:
             self._anti_entropy.purge(self._config().cluster.tombstone_life)
         if report.has_more_garbage and not is_dry:
-            self._schedule.schedule(AuditWork.WALK, time.monotonic())
+            self._schedule.walk_when_affordable(time.monotonic())
+
+    def _collect_deferred(self, gc_result: GcResult, report: AuditReport) -> Amount:
+        """Collect what did not fit into memory in further rounds, each with all checks. Returns what is left."""
+        table, left = self._live_set.table, gc_result.deferred
+        assert table is not None
+        while gc_result.deferred_shards:
+            self._progress_or_repair(self.done)
+            gc_result = self._gc.gather(self._live_set.blocks or table, gc_result)
+            report.gc_blocker = self._gc_blocker(gc_result, report)
+            if report.gc_blocker:
+                return left
+            collected = self._gc.drop(gc_result.candidates, table, is_dry=False)
+            report.collected = report.collected.plus(collected.blocks, collected.bytes)
+            left = Amount(max(0, left.blocks - collected.blocks), max(0, left.bytes - collected.bytes))
+            if not collected.blocks and gc_result.deferred_shards:
+                return left
+        return Amount()
 
     def _gc_blocker(self, gc_result: GcResult, report: AuditReport) -> str:
         """Return why collection is blocked. If it is not, all catalogs are synced and the live set is current."""
@@ -379,7 +566,8 @@ class Audit:
                 "unknown; bring back the nodes that hold them, or remove their pins"
             )
         # This check costs more than the walk. With nothing to collect, once after startup is enough.
-        if (gc_result.candidates or not self.has_compared) and not self._live_set.walked_all_pins():
+        needs_check, self._has_checked_catalog = gc_result.candidates or not self._has_checked_catalog, True
+        if needs_check and not self._live_set.walked_all_pins():
             self._schedule.fail(AuditWork.WALK)
             return "the catalog was damaged, and is rebuilt from its journal: its pins are walked again in a moment"
         # Check again after the sync, because a member may have gone down during it.

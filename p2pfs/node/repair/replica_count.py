@@ -13,7 +13,6 @@ from p2pfs.core.health import Figures, total
 from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.core.repair.block_decisions import LiveBlock, ShardView, count_group, may_drop, owners, target_replicas
 from p2pfs.node.members.cluster_view import Cluster
-from p2pfs.node.repair.resync_queue import part_of
 from p2pfs.node.transfer.have_queries import query_have
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.store.blocks.base import BlockStat
@@ -79,14 +78,16 @@ def _query_holders(
 
 
 class ReplicaCounts(NamedTuple):
-    """Replica statistics of the blocks that this node is responsible for, by part of the digest space."""
+    """Replica statistics of the blocks that this node is responsible for, by shard."""
 
     counts: dict[int, Figures]
     lost: list[LiveBlock]
     shards: dict[int, str]
     """The replication state of each shard that has such blocks (`core/dashboard_stats.py`)."""
     repairable: set[int]
-    """The parts with under-replicated blocks for which another node is available."""
+    """The shards with under-replicated blocks for which another node is available."""
+    irregular: set[int]
+    """The shards with blocks that are under-replicated or that an owner lacks."""
 
 
 def count_replicas(
@@ -116,7 +117,9 @@ def count_replicas(
             {id: [block for block in under_replicated if block not in queried.get(id, ())] for id in others},
             remote_replicas,
         )
-    return _summarize(groups, remote_replicas, is_certain=not unresponsive and not cluster.dead_members())
+    counts = _summarize(groups, remote_replicas, is_certain=not unresponsive and not cluster.dead_members())
+    counts.irregular.update(map(shard_of, under_replicated))
+    return counts
 
 
 def sole_replicas(cluster: Cluster, live_blocks: Iterable[LiveBlock]) -> list[LiveBlock]:
@@ -155,11 +158,12 @@ def _summarize(
             by_replicas[remote_replicas.get(live.block, 0) + is_local].append(live)
         for replicas, group in by_replicas.items():
             state = count_group(placement, group, replicas, is_certain)
-            states[part_of(group[0].block)].append(state)
             shard = shard_of(group[0].block)
+            states[shard].append(state)
             shards[shard] = max(shards.get(shard, UNKNOWN), shard_state(state))
             if replicas < target_replicas(placement, group[0]):
-                repairable.add(part_of(group[0].block))
+                repairable.add(shard)
             if state.lost_blocks:
                 lost += group
-    return ReplicaCounts({part: total(group) for part, group in states.items()}, lost, shards, repairable)
+    counts = {shard: total(group) for shard, group in states.items()}
+    return ReplicaCounts(counts, lost, shards, repairable, {shard for shard, it in counts.items() if it.below_blocks})

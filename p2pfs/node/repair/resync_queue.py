@@ -1,4 +1,4 @@
-"""The queue of blocks that this node is missing. The audit fills it part by part, and `resync.py` drains it."""
+"""The queue of blocks that this node is missing. The audit fills it shard by shard, and `resync.py` drains it."""
 
 from __future__ import annotations
 
@@ -6,19 +6,12 @@ import collections
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from p2pfs.core.ipld.multihash import Multihash, digest_of
+from p2pfs.core.ipld.multihash import Multihash, shard_of
+from p2pfs.core.placement import SHARDS
 from p2pfs.core.repair.block_decisions import LiveBlock
-from p2pfs.store.blocks.live_table import PARTITIONS
 
-PARTS = PARTITIONS
-"""The digest space is divided into parts by the first byte. They match the partitions of `store.blocks.live_table`."""
 MAX_TRACKED_BLOCKS = 50_000
 """The most blocks to track individually, about 15 MB. Further blocks are only counted until these are done."""
-
-
-def part_of(block: Multihash) -> int:
-    """Return the part of the digest space that contains a block."""
-    return digest_of(block)[0]
 
 
 class Amount(NamedTuple):
@@ -43,10 +36,10 @@ class ResyncQueue:
     """
 
     def __init__(self) -> None:
-        self._parts: list[dict[Multihash, LiveBlock]] = [{} for _ in range(PARTS)]
-        self._untracked = [ZERO_AMOUNT] * PARTS
+        self._shards: list[dict[Multihash, LiveBlock]] = [{} for _ in range(SHARDS)]
+        self._untracked = [ZERO_AMOUNT] * SHARDS
         self._set_aside: dict[Multihash, str] = {}
-        self._displaced_by_part = [ZERO_AMOUNT] * PARTS
+        self._displaced_by_shard = [ZERO_AMOUNT] * SHARDS
         self._tracked = 0
         self._queue: collections.OrderedDict[Multihash, None] = collections.OrderedDict()
         self._in_flight: set[Multihash] = set()
@@ -64,42 +57,56 @@ class ResyncQueue:
         """Whether no block is queued or being fetched."""
         return not self._queue and not self._in_flight
 
-    def is_missing_in(self, part: int) -> bool:
-        """Return whether a part has missing blocks other than displaced ones, which a retry cannot help."""
-        return len(self._parts[part]) + self._untracked[part].blocks > self._displaced_by_part[part].blocks
+    def is_missing_in(self, shard: int) -> bool:
+        """Return whether a shard has missing blocks other than displaced ones, which a retry cannot help."""
+        return len(self._shards[shard]) + self._untracked[shard].blocks > self._displaced_by_shard[shard].blocks
 
-    def rotate(self, parts: Iterable[int]) -> list[int]:
-        """Return the order in which to `replace` parts, starting where the last comparison ran out of slots."""
+    @property
+    def incomplete_shards(self) -> set[int]:
+        """The shards with missing blocks, including displaced ones."""
+        if not self.missing.blocks:
+            return set()
+        return {shard for shard in range(SHARDS) if self._shards[shard] or self._untracked[shard].blocks}
+
+    @property
+    def missing_shards(self) -> list[int]:
+        """The shards for which `is_missing_in` holds."""
+        return list(filter(self.is_missing_in, self.incomplete_shards))
+
+    def rotate(self, shards: Iterable[int]) -> list[int]:
+        """Return the order in which to `replace` shards, starting where the last comparison ran out of slots."""
         self._first, self._next = self._next or self._first, None
-        return sorted(parts, key=lambda part: (part - part_of(self._first)) % PARTS)
+        return sorted(shards, key=lambda shard: (shard - shard_of(self._first)) % SHARDS)
 
-    def replace(self, part: int, live_blocks: Iterable[LiveBlock]) -> None:
-        """Replace the set of missing blocks of a part."""
-        before = self._parts[part].copy()
+    def replace(self, shard: int, live_blocks: Iterable[LiveBlock]) -> None:
+        """Replace the set of missing blocks of a shard."""
+        if not live_blocks and not self._shards[shard] and not self._untracked[shard].blocks:
+            return
+        before = self._shards[shard].copy()
         ranks = {block: 2 if block in self._set_aside else 0 for block in before}  # new blocks get rank 1
         for live in before.values():
             self._untrack(live)
-        untracked, displaced = self._untracked[part], self._displaced_by_part[part]
+        untracked, displaced = self._untracked[shard], self._displaced_by_shard[shard]
         self.missing = self.missing.plus(-untracked.blocks, -untracked.bytes)
         self.displaced = self.displaced.plus(-displaced.blocks, -displaced.bytes)
-        self._untracked[part] = self._displaced_by_part[part] = ZERO_AMOUNT
+        self._untracked[shard] = self._displaced_by_shard[shard] = ZERO_AMOUNT
         self.add(sorted(live_blocks, key=lambda live: (ranks.get(live.block, 1), self._sort_key(live.block))))
-        for block in before.keys() - self._parts[part].keys():
+        for block in before.keys() - self._shards[shard].keys():
             self._queue.pop(block, None)
 
     def add(self, live_blocks: Iterable[LiveBlock]) -> None:
         """Add missing blocks, ignoring those that are already tracked."""
         for live in live_blocks:
-            part = part_of(live.block)
-            if live.block in self._parts[part]:
+            shard = shard_of(live.block)
+            if live.block in self._shards[shard]:
                 continue
             self.missing = self.missing.plus(1, live.size)
             if self._tracked >= MAX_TRACKED_BLOCKS and not self._evict():
-                self._untracked[part] = self._untracked[part].plus(1, live.size)
+                self._untracked[shard] = self._untracked[shard].plus(1, live.size)
                 if self._next is None or self._sort_key(live.block) < self._sort_key(self._next):
                     self._next = live.block
                 continue
-            self._parts[part][live.block] = live
+            self._shards[shard][live.block] = live
             self._tracked += 1
             if live.block not in self._in_flight:
                 self._queue[live.block] = None  # a block that is already queued keeps its position
@@ -113,8 +120,8 @@ class ResyncQueue:
         if not self._set_aside:
             return False
         block, _ = self._set_aside.popitem()
-        part = part_of(block)
-        self._untracked[part] = self._untracked[part].plus(1, self._parts[part].pop(block).size)
+        shard = shard_of(block)
+        self._untracked[shard] = self._untracked[shard].plus(1, self._shards[shard].pop(block).size)
         self._tracked -= 1
         return True
 
@@ -124,32 +131,32 @@ class ResyncQueue:
             return None
         block, _ = self._queue.popitem(last=False)
         self._in_flight.add(block)
-        return self._parts[part_of(block)][block]
+        return self._shards[shard_of(block)][block]
 
     def done(self, live: LiveBlock) -> None:
         """Remove a block that is now on this disk."""
         self._in_flight.discard(live.block)
-        tracked = self._parts[part_of(live.block)].get(live.block)
+        tracked = self._shards[shard_of(live.block)].get(live.block)
         if tracked is not None:
             self._untrack(tracked)
 
     def set_aside(self, live: LiveBlock, reason: str) -> None:
         """Skip a block until the next comparison. `reason` is `failed` or `displaced`."""
         self._in_flight.discard(live.block)
-        tracked = self._parts[part_of(live.block)].get(live.block)
+        tracked = self._shards[shard_of(live.block)].get(live.block)
         if tracked is not None and live.block not in self._set_aside:
             self._set_aside[live.block] = reason
             if reason == "displaced":
                 self._count_displaced(tracked, 1)
 
     def _untrack(self, live: LiveBlock) -> None:
-        del self._parts[part_of(live.block)][live.block]
+        del self._shards[shard_of(live.block)][live.block]
         self._tracked -= 1
         self.missing = self.missing.plus(-1, -live.size)
         if self._set_aside.pop(live.block, "") == "displaced":
             self._count_displaced(live, -1)
 
     def _count_displaced(self, live: LiveBlock, count: int) -> None:
-        part = part_of(live.block)
-        self._displaced_by_part[part] = self._displaced_by_part[part].plus(count, count * live.size)
+        shard = shard_of(live.block)
+        self._displaced_by_shard[shard] = self._displaced_by_shard[shard].plus(count, count * live.size)
         self.displaced = self.displaced.plus(count, count * live.size)

@@ -142,6 +142,12 @@ class BlockStore(Protocol):
         The disk is listed only while the index is incomplete.
         """
 
+    def take_changed_shards(self, only_losses: bool = False) -> set[int]:
+        """Return the shards whose index entries changed since the last such call, without blocking.
+
+        With `only_losses`, return those in which a file was found to be gone. The two kinds of call are independent.
+        """
+
     def check_index(self) -> bool:
         """Save the index and check a sample of it. Call this every few seconds; False means `recount` must rebuild it.
         """

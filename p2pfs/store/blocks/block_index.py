@@ -59,6 +59,9 @@ class BlockIndex:
         self._db: sqlite3.Connection | None = None
         self._pending: dict[Multihash, tuple[int, int] | None] = {}
         """Unwritten changes: size and time of renewal, or None for a removal."""
+        self.changed_shards: set[int] = set()
+        self.lost_shards: set[int] = set()
+        """Shards in which a file has vanished. `DiskStore.take_changed_shards` empties both sets."""
         self._is_closed = False
         self._all_renewed = 0 if is_empty else stamp_ns()
         self.is_complete = False
@@ -147,6 +150,7 @@ class BlockIndex:
 
     def _queue(self, block: Multihash, entry: tuple[int, int] | None) -> None:
         self._pending[block] = entry
+        self.changed_shards.add(shard_of(block))
         if len(self._pending) >= MAX_PENDING:
             self.flush()
 

@@ -457,6 +457,11 @@ class DiskStore:
         self._space.adopt(*totals)
         return True
 
+    def take_changed_shards(self, only_losses: bool = False) -> set[int]:
+        """See `BlockStore.take_changed_shards`."""
+        shards = self.index.lost_shards if only_losses else self.index.changed_shards
+        return {shards.pop() for _ in range(len(shards))}
+
     def check_index(self) -> bool:
         """See `BlockStore.check_index`."""
         self.index.flush()

@@ -6,7 +6,7 @@ import os
 import stat
 from collections.abc import Iterator
 
-from p2pfs.core.ipld.multihash import Multihash
+from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.store import layout
 from p2pfs.store.blocks import blockfile
 from p2pfs.store.blocks.block_index import BlockIndex
@@ -79,6 +79,7 @@ class Listing:
             info = self.stat(block)
             if info is None or not stat.S_ISREG(info.st_mode):
                 self._index.remove(block)
+                self._index.lost_shards.add(shard_of(block))
                 return False
             self._index.add(block, info.st_size)
             return True

@@ -1,4 +1,4 @@
-"""Compares the blocks on disk with the live set, for one range of digests. Runs in a native thread.
+"""Compares the blocks on disk with the live set, for one shard. Runs in a native thread.
 
 `core/repair/block_decisions.py` decides what to do about each block. This module inspects the disk and collects those
 decisions. It changes nothing.
@@ -7,12 +7,22 @@ decisions. It changes nothing.
 from __future__ import annotations
 
 import collections
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import NamedTuple
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from typing import NamedTuple, Protocol
 
 from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.core.repair.block_decisions import AuditAction, LiveBlock, ShardView, decide
 from p2pfs.store.blocks.base import BlockStat, BlockStore
+
+
+class LiveBlocks(Protocol):
+    """A live set: `live_table.py` or `live_index.py`. Methods raise OSError."""
+
+    def shard(self, shard: int) -> dict[Multihash, LiveBlock]:
+        """Return the live blocks of a shard."""
+
+    def find(self, number: int, blocks: Collection[Multihash]) -> dict[Multihash, LiveBlock]:
+        """Return those of the blocks that are live. All have the first digest byte `number`."""
 
 
 class BlockGroup(NamedTuple):
@@ -37,20 +47,32 @@ class Comparison(NamedTuple):
     """Blocks that are stored here and referenced only by recently removed pins."""
 
 
+def checksum(blocks: Iterable[Multihash]) -> int:
+    """Return a sum over distinct blocks, which is comparable only within this process."""
+    return sum(map(hash, blocks))
+
+
 def compare(
-    store: BlockStore, live: Mapping[Multihash, LiveBlock], shards: Iterable[int], placement: Callable[[int], ShardView]
+    store: BlockStore, live: Mapping[Multihash, LiveBlock], on_disk: set[Multihash],
+    placement: Callable[[int], ShardView], is_listed: bool,
 ) -> Comparison:
-    """Compare the live blocks with all blocks on disk in these shards. Propagates the store's errors."""
-    on_disk = set().union(*map(store.iterate, shards))
-    return _compare(store, live, on_disk, placement)
+    """Compare the live blocks of a shard with those on disk. Propagates the store's errors.
+
+    Unless `is_listed`, `on_disk` is from the index: a block that seems to be missing is added to it if its file exists.
+    """
+    result = _compare(store, live, on_disk, placement)
+    if not is_listed and (found := [it.block for it in result.missing if store.has(it.block)]):
+        on_disk.update(found)
+        return _compare(store, live, on_disk, placement)
+    return result
 
 
 def compare_blocks(
     store: BlockStore, live: Mapping[Multihash, LiveBlock], placement: Callable[[int], ShardView]
-) -> Comparison:
-    """Compare only these live blocks with the disk."""
+) -> tuple[Comparison, set[Multihash]]:
+    """Compare only these live blocks with the disk. Also returns those that are on it."""
     on_disk = {block for block in live if store.has(block)}
-    return _compare(store, live, on_disk, placement)
+    return _compare(store, live, on_disk, placement), on_disk
 
 
 def _compare(

@@ -1,10 +1,9 @@
 """Collects the live set (the blocks that pins reference) during an audit, spilling to disk if it outgrows memory.
 
-Blocks are partitioned into 256 buckets by the first byte of the digest. A bucket covers 16 shards and is the unit that
-an audit compares with the disk. Records of 41 bytes are buffered in memory up to a limit, and then all are appended to
-one file per bucket, such as `bucket-3f`. On a full disk they stay in memory beyond the limit, because the audit may be
-about to free space. Blocks with a 64-byte digest have longer records and 256 buffers and files of their own, such as
-`bucket-13f`.
+Blocks are partitioned into 256 buckets by the first byte of the digest. A bucket covers 16 shards.
+Records of 41 bytes are buffered in memory up to a limit, and then all are appended to one file per bucket, such as
+`bucket-3f`. On a full disk they stay in memory beyond the limit, because the audit may be about to free space. Blocks
+with a 64-byte digest have longer records and 256 buffers and files of their own, such as `bucket-13f`.
 
 A table is valid only while the process runs: nothing is synced, and the files of an earlier one are removed.
 """
@@ -23,10 +22,12 @@ from typing import Any, NamedTuple
 import xxhash
 
 from p2pfs.core.ipld.multihash import Multihash
+from p2pfs.core.placement import SHARDS
 from p2pfs.core.repair.block_decisions import LiveBlock
 from p2pfs.store.datadir import write_all
 
 PARTITIONS = 256
+SHARDS_PER_PARTITION = SHARDS // PARTITIONS
 _RECORDS = {34: struct.Struct(">34sHI?"), 66: struct.Struct(">66sHI?")}
 """The packed form of a `LiveBlock`, by the length of its multihash."""
 _FORMATS = tuple(_RECORDS.values())
@@ -34,6 +35,7 @@ _BUFFERS = PARTITIONS * len(_FORMATS)
 """The number of record buffers and files: one per bucket for the first record format, then for the second."""
 _MAX_SIZE = 2**32 - 1
 _MAX_REPLICAS = 2**16 - 1
+_READ_RECORDS = 16384
 _MAX_SEARCHED = 32
 """For up to this many blocks, searching a bucket's bytes is faster than unpacking all its records."""
 
@@ -57,7 +59,14 @@ class LiveTable:
         self._buffers = [bytearray() for _ in range(_BUFFERS)]
         self._buffered_bytes = 0
         self._written = [0] * _BUFFERS
+        self._split: tuple[object, list[list[bytearray]]] = (None, [])
+        """The bucket that `records` read last: its number and length, and its records by format and shard."""
         self._remove_files()
+
+    @property
+    def size(self) -> int:
+        """The number of records, including duplicates."""
+        return sum(length // _FORMATS[index // PARTITIONS].size for index, length in enumerate(self.position()))
 
     def add(self, live_blocks: Iterable[LiveBlock]) -> None:
         """Add blocks, which may repeat. A disk error only increases memory use.
@@ -73,8 +82,7 @@ class LiveTable:
             try:
                 record = fmt.pack(*live)
             except struct.error:
-                _, replicas, size, is_branch = live
-                record = fmt.pack(block, min(replicas, _MAX_REPLICAS), min(size, _MAX_SIZE), is_branch)
+                record = pack(live)
             self._buffers[block[2] + (PARTITIONS if fmt is _FORMATS[1] else 0)] += record
             self._buffered_bytes += fmt.size
             if self._buffered_bytes > self._limit_bytes:
@@ -146,21 +154,39 @@ class LiveTable:
 
         A block is a branch if any of its records says so. Raises OSError if spilled records cannot be read.
         """
-        live_blocks = list(map(LiveBlock._make, dict.fromkeys(self._records(number))))
-        by_block = {live.block: live for live in live_blocks}
-        if len(by_block) < len(live_blocks):
-            for live in live_blocks:
-                by_block[live.block] = _merged(live, by_block[live.block])
-        return by_block
+        return by_block(list(map(LiveBlock._make, dict.fromkeys(self._records(number)))))
+
+    def shard(self, shard: int) -> dict[Multihash, LiveBlock]:
+        """Like `partition`, for one shard. Reading a bucket's shards one after another costs one read of the bucket."""
+        if not (packed := self._packed_shard(shard)):
+            return {}
+        records = itertools.chain.from_iterable(fmt.iter_unpack(it) for fmt, it in packed)
+        return by_block(list(map(LiveBlock._make, dict.fromkeys(records))))
+
+    def records(self, shard: int) -> Iterator[bytes]:
+        """Yield the packed records of a shard, which may repeat. Raises OSError."""
+        for fmt, records in self._packed_shard(shard):
+            yield from (bytes(records[start : start + fmt.size]) for start in range(0, len(records), fmt.size))
+
+    def _packed_shard(self, shard: int) -> list[tuple[struct.Struct, bytearray]]:
+        number, offset = divmod(shard, SHARDS_PER_PARTITION)
+        length = sum(self._written[number::PARTITIONS]) + sum(map(len, self._buffers[number::PARTITIONS]))
+        if not length:
+            return []
+        if self._split[0] != (version := (number, length)):
+            split = [[bytearray() for _ in range(SHARDS_PER_PARTITION)] for _ in _FORMATS]
+            self._split = (None, [])
+            for fmt, records in self._packed(number):
+                shards, size = split[_FORMATS.index(fmt)], fmt.size
+                for start in range(0, len(records), size):
+                    shards[records[start + 3] >> 4] += records[start : start + size]
+            self._split = (version, split)
+        return [(fmt, shards[offset]) for fmt, shards in zip(_FORMATS, self._split[1], strict=True) if shards[offset]]
 
     def find(self, number: int, blocks: Collection[Multihash]) -> dict[Multihash, LiveBlock]:
         """Like `partition`, but only for the given blocks, and much faster. Raises OSError."""
-        by_block: dict[Multihash, LiveBlock] = {}
-        for record in self._records(number) if len(blocks) > _MAX_SEARCHED else self._search(number, blocks):
-            if record[0] in blocks:
-                live = LiveBlock._make(record)
-                by_block[live.block] = _merged(live, by_block.get(live.block, live))
-        return by_block
+        records = self._records(number) if len(blocks) > _MAX_SEARCHED else self._search(number, blocks)
+        return by_block(list(map(LiveBlock._make, {record for record in records if record[0] in blocks})))
 
     def batches(self, max_records: int) -> Iterator[list[int]]:
         """Yield the non-empty buckets in groups of at most `max_records` records. A larger bucket forms its own group.
@@ -185,16 +211,18 @@ class LiveTable:
         return itertools.chain.from_iterable(fmt.iter_unpack(records) for fmt, records in self._packed(number))
 
     def _search(self, number: int, blocks: Iterable[Multihash]) -> Iterator[tuple[Any, ...]]:
-        for (fmt, records), block in itertools.product(self._packed(number), blocks):
-            offset = -1
-            while (offset := records.find(block, offset + 1)) >= 0:
-                if not offset % fmt.size:
-                    yield fmt.unpack_from(records, offset)
+        for fmt, records in self._packed(number):
+            for block in blocks:
+                offset = -1
+                while (offset := records.find(block, offset + 1)) >= 0:
+                    if not offset % fmt.size:
+                        yield fmt.unpack_from(records, offset)
 
     def _packed(self, number: int) -> Iterator[tuple[struct.Struct, bytes | bytearray]]:
         for index, fmt in self._buffer_formats(number):
-            if self._written[index]:
-                yield fmt, self._read(index, 0, self._written[index])
+            written, step = self._written[index], _READ_RECORDS * fmt.size
+            for start in range(0, written, step):
+                yield fmt, self._read(index, start, min(start + step, written))
             if self._buffers[index]:
                 yield fmt, self._buffers[index]
 
@@ -219,6 +247,7 @@ class LiveTable:
         self._buffers = [bytearray() for _ in range(_BUFFERS)]
         self._buffered_bytes = 0
         self._written = [0] * _BUFFERS
+        self._split = (None, [])
         self._remove_files()
 
     def _remove_files(self) -> None:
@@ -229,6 +258,21 @@ class LiveTable:
                 os.unlink(self._path(index))
         with contextlib.suppress(OSError):  # the directory may contain unrelated files
             os.rmdir(self._folder)
+
+
+def pack(live: LiveBlock) -> bytes:
+    """Return a block's record, with values that are too large clamped."""
+    block, replicas, size, is_branch = live
+    return _RECORDS[len(block)].pack(block, min(replicas, _MAX_REPLICAS), min(size, _MAX_SIZE), is_branch)
+
+
+def by_block(live_blocks: list[LiveBlock]) -> dict[Multihash, LiveBlock]:
+    """Merge the records of each block."""
+    result = {live.block: live for live in live_blocks}
+    if len(result) < len(live_blocks):
+        for live in live_blocks:
+            result[live.block] = _merged(live, result[live.block])
+    return result
 
 
 def _merged(live: LiveBlock, other: LiveBlock) -> LiveBlock:

@@ -319,6 +319,10 @@ class MultiDiskStore:
                 job.result()
         return self.usage()
 
+    def take_changed_shards(self, only_losses: bool = False) -> set[int]:
+        """See `BlockStore.take_changed_shards`."""
+        return set().union(*(store.take_changed_shards(only_losses) for store in self._stores()))
+
     def check_index(self) -> bool:
         """See `BlockStore.check_index`. Each disk checks and rebuilds its own."""
         return True

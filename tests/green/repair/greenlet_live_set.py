@@ -11,7 +11,7 @@ import pytest
 
 from p2pfs import errors
 from p2pfs.core.ipld.cid import CID, DAG_PB, RAW
-from p2pfs.core.ipld.multihash import SHA2_256, multihash
+from p2pfs.core.ipld.multihash import SHA2_256, multihash, shard_of
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.protocol import wire
 from p2pfs.core.repair.block_decisions import LiveBlock
@@ -129,7 +129,7 @@ def test_new_pins_are_added_in_batches(
     assert sorted(reported) == sorted(pin(number).cid.multihash for number in range(1000))
     assert subject.queue_pins([pin(2)._replace(replicas=2)])
     assert subject.add_new_pins(updates.append)
-    assert updates[-1] == LiveSetUpdate({}, True)
+    assert updates[-1] == LiveSetUpdate({}, {shard_of(pin(2).cid.multihash)})
     assert subject.table is not None
     assert {live.replicas for part in range(256) for live in subject.table.partition(part).values()} == {1, 2}
     assert [path.name for path in tmp_path.iterdir() if path.name == "inventory-recent"] == []

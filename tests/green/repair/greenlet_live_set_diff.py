@@ -11,11 +11,12 @@ from typing import Any
 import pytest
 
 from p2pfs.core.ipld.multihash import SHA2_256, Multihash, multihash, shard_of
+from p2pfs.core.placement import SHARDS
 from p2pfs.core.repair.block_decisions import LiveBlock
 from p2pfs.node.repair.audit_report import AuditReport
 from p2pfs.node.repair.garbage_collection import GcResult
 from p2pfs.node.repair.live_set_diff import DiskDiff
-from p2pfs.node.repair.resync_queue import PARTS, Amount, ResyncQueue, part_of
+from p2pfs.node.repair.resync_queue import Amount, ResyncQueue
 from p2pfs.store.blocks.live_set_diff import Comparison
 from p2pfs.store.blocks.live_table import LiveTable
 from tests.green.world import ScriptedCluster
@@ -48,7 +49,7 @@ class DrainHarness:
     def compare_surplus(self, block: Multihash) -> tuple[int, AuditReport]:
         """Compare this block's part, and return the number of surplus blocks and the report."""
         report = AuditReport()
-        self.diff.compare(self.table, [part_of(block)], report, GcResult(0), lambda done: None)
+        self.diff.compare(self.table, [shard_of(block)], report, GcResult(0), lambda done: None)
         return self.diff.surplus.blocks, report
 
     def has(self, block: Multihash) -> bool:
@@ -138,10 +139,10 @@ def test_batch_holds_only_blocks_to_query(
     monkeypatch.setattr(DiskDiff, "_query_members", spy)
     gc_result = GcResult(1 << 63)
     report = AuditReport()
-    site.diff.compare(site.table, range(PARTS), report, gc_result, lambda done: None)
+    site.diff.compare(site.table, range(SHARDS), report, gc_result, lambda done: None)
     assert (len(gc_result.candidates), report.waiting.blocks, site.diff.counts.missing_blocks) == (len(garbage), 1, 1)
     assert [live.block for comparison in gathered for live, _ in comparison.surplus] == [surplus]
-    assert len(gathered) == PARTS
+    assert len(gathered) == SHARDS
     assert not any(comparison.garbage or comparison.retained or comparison.missing for comparison in gathered)
 
 

@@ -34,7 +34,7 @@ class AuditHarness:
 
     def __init__(self, folder: Path) -> None:
         self.world = ScriptedCluster(1)
-        self.table = self._table = LiveTable(folder / "inventory", 1 << 20)
+        self.table = self.blocks = self._table = LiveTable(folder / "inventory", 1 << 20)
         replicated_catalog = SimpleNamespace(
             catalog=SimpleNamespace(
                 counts=lambda: SimpleNamespace(live=1),
@@ -72,6 +72,9 @@ class AuditHarness:
         self.queued = []
         if not self.is_readable:
             self.audit.pins_changed([PIN])
+
+    def update_index(self, on_changed: Callable[[range], None], between_jobs: Callable[[], None]) -> None:
+        on_changed(range(4096))
 
     def walked_all_pins(self) -> bool:
         return not self.is_damaged

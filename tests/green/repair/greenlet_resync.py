@@ -10,13 +10,13 @@ import pytest
 
 from p2pfs import errors, green
 from p2pfs.core.ipld.cid import CID, RAW
-from p2pfs.core.ipld.multihash import SHA2_256, Multihash, multihash
+from p2pfs.core.ipld.multihash import SHA2_256, Multihash, multihash, shard_of
 from p2pfs.core.protocol import wire
 from p2pfs.core.repair.block_decisions import LiveBlock
 from p2pfs.core.repair.rate_limit import RateLimit
 from p2pfs.node.repair import resync
 from p2pfs.node.repair.resync import Resync
-from p2pfs.node.repair.resync_queue import Amount, part_of
+from p2pfs.node.repair.resync_queue import Amount
 from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.node.transfer.replicate import Replicas
@@ -62,7 +62,7 @@ class ResyncHarness:
 
     def compare(self) -> None:
         """Queue the block, as a comparison does when it finds the block missing."""
-        self.resync.queue.replace(part_of(LIVE.block), [LIVE])
+        self.resync.queue.replace(shard_of(LIVE.block), [LIVE])
         self.resync.wake()
 
     def wait(self, condition: Callable[[], object]) -> None:

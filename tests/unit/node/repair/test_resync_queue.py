@@ -8,10 +8,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from p2pfs.core.ipld.multihash import SHA2_256, Multihash, multihash
+from p2pfs.core.ipld.multihash import SHA2_256, Multihash, multihash, shard_of
+from p2pfs.core.placement import SHARDS
 from p2pfs.core.repair.block_decisions import LiveBlock
 from p2pfs.node.repair import resync_queue
-from p2pfs.node.repair.resync_queue import PARTS, ZERO_AMOUNT, Amount, ResyncQueue, part_of
+from p2pfs.node.repair.resync_queue import ZERO_AMOUNT, Amount, ResyncQueue
 
 
 def live(number: int, size: int = 10) -> LiveBlock:
@@ -33,8 +34,8 @@ def test_block_is_taken_once_and_missing_until_done() -> None:
     assert queue.is_idle
     assert queue.missing == Amount(1, 10)
     assert queue.displaced == ZERO_AMOUNT
-    assert queue.is_missing_in(part_of(second.block))
-    assert not queue.is_missing_in(part_of(first.block))
+    assert queue.is_missing_in(shard_of(second.block))
+    assert not queue.is_missing_in(shard_of(first.block))
 
 
 def test_failed_block_is_retried_after_next_comparison() -> None:
@@ -43,14 +44,14 @@ def test_failed_block_is_retried_after_next_comparison() -> None:
     queue.set_aside(queue.take() or live(0), "failed")
     queue.add([live(1)])
     assert queue.take() is None
-    queue.replace(part_of(live(1).block), [live(1)])
+    queue.replace(shard_of(live(1).block), [live(1)])
     assert queue.take() == live(1)
     assert queue.missing == Amount(1, 10)
 
 
 def test_displaced_block_leaves_no_work_in_its_partition() -> None:
     queue = ResyncQueue()
-    part = part_of(live(1).block)
+    part = shard_of(live(1).block)
     queue.add([live(1)])
     queue.set_aside(queue.take() or live(0), "displaced")
     assert (queue.missing, queue.displaced) == (Amount(1, 10), Amount(1, 10))
@@ -65,7 +66,7 @@ def test_in_flight_block_is_not_requeued() -> None:
     queue.add([live(1)])
     taken = queue.take()
     assert taken
-    queue.replace(part_of(taken.block), [live(1)])
+    queue.replace(shard_of(taken.block), [live(1)])
     assert queue.take() is None
     queue.done(taken)
     assert queue.missing == ZERO_AMOUNT
@@ -83,23 +84,23 @@ def test_untracked_overflow_is_counted(monkeypatch: pytest.MonkeyPatch) -> None:
         handed += 1
     assert handed == 3
     assert queue.missing == Amount(7, 70)
-    assert any(queue.is_missing_in(part) for part in range(PARTS))
-    for part in range(PARTS):
-        queue.replace(part, [item for item in lives[3:] if part_of(item.block) == part])
+    assert any(queue.is_missing_in(part) for part in range(SHARDS))
+    for part in range(SHARDS):
+        queue.replace(part, [item for item in lives[3:] if shard_of(item.block) == part])
     assert queue.missing == Amount(7, 70)
     assert queue.take()
 
 
 def in_part(part: int, number: int = 0) -> LiveBlock:
-    return LiveBlock(Multihash(bytes([0x12, 32, part]) + bytes(27) + number.to_bytes(4, "big")), 2, 10, False)
+    return LiveBlock(Multihash(b"\x12\x20" + (part << 244 | number).to_bytes(32, "big")), 2, 10, False)
 
 
 def compare(queue: ResyncQueue, missing: list[LiveBlock]) -> None:
     """Update the queue as a comparison of all partitions does."""
     by_part: dict[int, list[LiveBlock]] = {}
     for item in missing:
-        by_part.setdefault(part_of(item.block), []).append(LiveBlock(*item))
-    for part in queue.rotate(range(PARTS)):
+        by_part.setdefault(shard_of(item.block), []).append(LiveBlock(*item))
+    for part in queue.rotate(range(SHARDS)):
         queue.replace(part, by_part.get(part, []))
     assert queue.missing == Amount(len(missing), 10 * len(missing))
     assert queue.displaced == ZERO_AMOUNT
@@ -151,7 +152,7 @@ def test_deferred_blocks_are_evicted_first_and_still_counted(monkeypatch: pytest
     queue.add([in_part(2), in_part(3), in_part(4)])
     assert {queue.take(), queue.take()} == {in_part(2), in_part(3)}
     assert (queue.missing, queue.displaced) == (Amount(5, 50), Amount(1, 10))
-    assert [part for part in range(PARTS) if queue.is_missing_in(part)] == [0, 2, 3, 4], (
+    assert [part for part in range(SHARDS) if queue.is_missing_in(part)] == [0, 2, 3, 4], (
         "there is no room for that of 1"
     )
     queue.replace(1, [])
@@ -170,13 +171,13 @@ def test_totals_stay_consistent(steps: list[tuple[str, int]]) -> None:
     in_flight: list[LiveBlock] = []
     number_of = {live(number).block: number for number in range(13)}
     for action, number in steps:
-        part = part_of(live(number).block)
+        part = shard_of(live(number).block)
         if action == "add":
             queue.add([live(number)])
             missing.add(number)
         elif action == "replace":
             queue.replace(part, [live(number)])
-            missing = {item for item in missing if part_of(live(item).block) != part} | {number}
+            missing = {item for item in missing if shard_of(live(item).block) != part} | {number}
         elif action == "take":
             taken = queue.take()
             if taken:
@@ -191,6 +192,6 @@ def test_totals_stay_consistent(steps: list[tuple[str, int]]) -> None:
                 queue.set_aside(item, action)
         assert queue.missing == Amount(len(missing), 10 * len(missing))
         assert 0 <= queue.displaced.blocks <= queue.missing.blocks
-    assert {part for part in range(PARTS) if queue.is_missing_in(part)} <= {
-        part_of(live(item).block) for item in missing
+    assert {part for part in range(SHARDS) if queue.is_missing_in(part)} <= {
+        shard_of(live(item).block) for item in missing
     }

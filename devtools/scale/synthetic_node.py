@@ -1,0 +1,59 @@
+"""Runs a node whose leaves exist only in its block index, and counts what the audit reads.
+
+    python synthetic_node.py ARGUMENTS_OF_P2PFS_NODE
+
+Scrub and the index's sampling are off, because they would find that the files do not exist.
+"""
+
+from __future__ import annotations
+
+import mmap
+import os
+import sys
+from collections.abc import Callable
+from typing import Any
+
+COUNTERS = ("listings", "probes", "shards", "walks")
+"""Listed shard directories, lookups of a block's file, shards read from the live set, and walks."""
+COUNTERS_VARIABLE = "P2PFS_SCALE_COUNTERS"
+"""Names a file of one native 64-bit integer per counter."""
+
+
+def main() -> int:
+    """Patch the block store and run the node."""
+    import p2pfs.patched  # noqa: F401 - must come before the node's modules
+    from p2pfs import daemon
+    from p2pfs.node.repair import live_set, replica_audit, scrub
+    from p2pfs.setup import command
+    from p2pfs.store.blocks import disk, listing, live_index
+
+    with open(os.environ[COUNTERS_VARIABLE], "r+b") as file:
+        counters = memoryview(mmap.mmap(file.fileno(), 0)).cast("Q")
+
+    def counted(name: str, call: Callable[..., Any]) -> Callable[..., Any]:
+        number = COUNTERS.index(name)
+
+        def wrapper(*args: Any, **kwargs: Any) -> Any:
+            counters[number] += 1
+            return call(*args, **kwargs)
+
+        return wrapper
+
+    patches: list[tuple[object, str, object]] = [
+        (listing.Listing, "blocks", counted("listings", listing.Listing.blocks)),
+        (disk.DiskStore, "has", counted("probes", lambda store, block, renew=False: block in store.index)),
+        (disk.DiskStore, "stat_block", counted("probes", disk.DiskStore.stat_block)),
+        (live_index.LiveIndex, "shard", counted("shards", live_index.LiveIndex.shard)),
+        (live_set.LiveSet, "walk", counted("walks", live_set.LiveSet.walk)),
+        (listing.Listing, "has_lost_many", lambda _: False),
+        (scrub.Scrub, "start", lambda _: None),
+        (disk, "MAX_LISTED_BLOCKS", 0),
+        (replica_audit, "MAX_LISTED_AT_START", 0),
+    ]
+    for patch in patches:
+        setattr(*patch)
+    return command.main(sys.argv[1:], daemon.USAGE, daemon.main)
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,181 @@
+"""A persistent copy of the live set in SQLite, ordered by digest, so that one shard or block is cheap to look up.
+
+The index is a cache, and garbage collection never deletes on its word. Each shard has a checksum, which every read of
+the shard verifies. After any error the index removes itself, and the next walk rebuilds it.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import logging
+import os
+import sqlite3
+import struct
+import threading
+from collections.abc import Collection, Iterable, Iterator
+from typing import Any
+
+from xxhash import xxh3_64_intdigest
+
+from p2pfs.core.ipld.multihash import Multihash, shard_of
+from p2pfs.core.placement import SHARDS
+from p2pfs.core.repair.block_decisions import LiveBlock
+from p2pfs.store.blocks.live_table import by_block, pack
+from p2pfs.store.sqlite_transaction import transaction
+
+log = logging.getLogger(__name__)
+
+VERSION = 1
+_KEYS = {41: struct.Struct(">32sHI?2s"), 73: struct.Struct(">64sHI?2s")}
+"""A key, by its length: a record of `live_table.py` with the multihash's prefix moved to the end."""
+_LAST = b"\xff" * 80
+_MODULUS = 2**64
+_FAILURES = (sqlite3.Error, OSError, TypeError, ValueError, LookupError)  # damage can also change a value's type
+
+
+class LiveIndexLost(OSError):
+    """The index was damaged or could not be written, and has been removed."""
+
+
+class LiveIndex:
+    """The live set on disk. Thread-safe. Methods raise LiveIndexLost unless they say otherwise."""
+
+    def __init__(self, path: str | os.PathLike[str]) -> None:
+        """Nothing is opened until `load` or `create`."""
+        self._path = os.fspath(path)
+        self._lock = threading.RLock()
+        self._db: sqlite3.Connection | None = None
+        self._checksums = [0] * SHARDS
+
+    @property
+    def is_open(self) -> bool:
+        """Whether the index can be used."""
+        return self._db is not None
+
+    def load(self) -> dict[str, Any] | None:
+        """Open the file, and return the state that was last passed to `save`; None if there is none. Never raises."""
+        if os.path.exists(self._path):
+            with contextlib.suppress(LiveIndexLost), self._guarded(opens=True) as db:
+                for text, checksum in db.execute("SELECT value, checksum FROM state").fetchall():
+                    if checksum != str(xxh3_64_intdigest(text)):
+                        raise ValueError("its state does not match its checksum")
+                    version, self._checksums, state = json.loads(text)
+                    if version == VERSION:
+                        return dict(state)
+        self.remove()
+        return None
+
+    def create(self) -> None:
+        """Start an empty index."""
+        self.remove()
+        with self._guarded(opens=True) as db:
+            db.execute("CREATE TABLE live (key BLOB PRIMARY KEY) WITHOUT ROWID")
+            db.execute("CREATE TABLE state (value, checksum)")
+
+    def save(self, state: dict[str, Any]) -> None:
+        """Save a JSON-compatible state with the current checksums. A shard that changes later fails after `load`."""
+        with self._guarded() as db, transaction(db):
+            text = json.dumps([VERSION, self._checksums, state]).encode()
+            db.execute("DELETE FROM state")
+            db.execute("INSERT INTO state VALUES (?, ?)", (text, str(xxh3_64_intdigest(text))))
+
+    def close(self) -> None:
+        """Close the file and keep it. Never raises."""
+        with self._lock, contextlib.suppress(*_FAILURES):
+            db, self._db = self._db, None
+            if db is not None:
+                db.close()
+
+    def remove(self) -> None:
+        """Close the file and delete it. Never raises."""
+        with self._lock:
+            self.close()
+            self._checksums = [0] * SHARDS
+            for suffix in ("-wal", ""):
+                with contextlib.suppress(OSError):
+                    os.unlink(self._path + suffix)
+
+    @contextlib.contextmanager
+    def _guarded(self, opens: bool = False) -> Iterator[sqlite3.Connection]:
+        with self._lock:
+            if self._db is None and not opens:
+                raise LiveIndexLost(f"{self._path} is closed")
+            try:
+                yield self._db or self._connect()
+            except _FAILURES as error:
+                log.warning("the index of live blocks %s is dropped, and will be rebuilt: %s", self._path, error)
+                self.remove()
+                raise LiveIndexLost(f"{self._path}: {error}") from error
+
+    def _connect(self) -> sqlite3.Connection:
+        os.makedirs(os.path.dirname(self._path), 0o700, exist_ok=True)
+        db = self._db = sqlite3.connect(self._path, timeout=0, isolation_level=None, check_same_thread=False)
+        # Exclusive locking avoids the shared-memory file, which a full disk would turn into SIGBUS.
+        db.executescript("""
+            PRAGMA locking_mode = EXCLUSIVE; PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL;
+            PRAGMA journal_size_limit = 1048576; PRAGMA cache_size = -2048;
+        """)
+        return db
+
+    # --- changes -------------------------------------------------------------------------------------
+
+    def replace(self, shard: int, records: Iterable[bytes]) -> bool:
+        """Set a shard's content to these records of `LiveTable.records`. Return whether that changed it."""
+        keys = set(map(_key, records))
+        checksum = _checksum(keys)
+        if checksum == self._checksums[shard] and self.is_open:
+            return False
+        with self._guarded() as db:
+            before = set(self._keys(db, shard))
+            with transaction(db):
+                db.executemany("DELETE FROM live WHERE key = ?", zip(sorted(before - keys)))
+                db.executemany("INSERT INTO live VALUES (?)", zip(sorted(keys - before)))
+            self._checksums[shard] = checksum
+            return True
+
+    def add(self, live_blocks: Iterable[LiveBlock]) -> None:
+        """Add blocks, which may repeat."""
+        keys = [(shard_of(live.block), _key(pack(live))) for live in live_blocks]
+        with self._guarded() as db, transaction(db):
+            for shard, key in keys:
+                if db.execute("INSERT OR IGNORE INTO live VALUES (?)", (key,)).rowcount:
+                    self._checksums[shard] = (self._checksums[shard] + xxh3_64_intdigest(key)) % _MODULUS
+
+    # --- queries -------------------------------------------------------------------------------------
+
+    def shard(self, shard: int) -> dict[Multihash, LiveBlock]:
+        """Like `LiveTable.shard`."""
+        if not self._checksums[shard] and self.is_open:
+            return {}
+        with self._guarded() as db:
+            return by_block(_unpack(self._keys(db, shard)))
+
+    def find(self, number: int, blocks: Collection[Multihash]) -> dict[Multihash, LiveBlock]:
+        """Like `LiveTable.find`. The result is not verified."""
+        with self._guarded() as db:
+            keys = [key for block in blocks for key in _between(db, block[2:], block[2:] + _LAST)]
+            return by_block([live for live in _unpack(keys) if live.block in blocks])
+
+    def _keys(self, db: sqlite3.Connection, shard: int) -> list[bytes]:
+        keys = _between(db, (shard << 4).to_bytes(2, "big"), (shard << 4 | 15).to_bytes(2, "big") + _LAST)
+        if _checksum(keys) != self._checksums[shard]:
+            raise ValueError(f"shard {shard:03x} does not match its checksum")
+        return keys
+
+
+def _between(db: sqlite3.Connection, first: bytes, last: bytes) -> list[bytes]:
+    return [key for (key,) in db.execute("SELECT key FROM live WHERE key BETWEEN ? AND ?", (first, last))]
+
+
+def _key(record: bytes) -> bytes:
+    return record[2:] + record[:2]
+
+
+def _checksum(keys: Iterable[bytes]) -> int:
+    return sum(map(xxh3_64_intdigest, keys)) % _MODULUS
+
+
+def _unpack(keys: Iterable[bytes]) -> list[LiveBlock]:
+    rows = (_KEYS[len(key)].unpack(key) for key in keys)
+    return [LiveBlock(prefix + digest, replicas, size, is_branch) for digest, replicas, size, is_branch, prefix in rows]

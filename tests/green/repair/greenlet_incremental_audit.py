@@ -1,0 +1,217 @@
+"""Tests that the audit works only where something has changed, and that its saved live set can be lost or wrong."""
+
+from __future__ import annotations
+
+import contextlib
+import shutil
+import sqlite3
+import time
+from collections import Counter
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from p2pfs.core.ipld.cid import CID, RAW
+from p2pfs.core.ipld.multihash import SHA2_256, Multihash, multihash, shard_of
+from p2pfs.core.meta import hlc
+from p2pfs.core.meta.pins import Pin
+from p2pfs.core.repair.audit_schedule import AuditWork
+from p2pfs.core.repair.verification import Verification
+from p2pfs.node.meta.gc_roots import GcRoots
+from p2pfs.node.repair import garbage_collection, live_set, replica_audit
+from p2pfs.node.repair.replica_audit import Audit
+from p2pfs.store import age_clock
+from p2pfs.store.blocks.live_index import LiveIndex
+from tests.green.world import EmptyLedger, ScriptedCluster, fake_clock
+
+GRACE_S = 3600.0
+
+
+class Site:
+    """The audit of one node with a real live set and index. Passes run when the test calls for them."""
+
+    def __init__(self, folder: Path, members: int) -> None:
+        self.world = ScriptedCluster(members)
+        self.path = folder / "index" / "live.sqlite"
+        self.pins: list[Pin] = []
+        self.calls: Counter[str] = Counter()
+        self.shards: set[int] = set()
+        self.config: Any = SimpleNamespace(
+            node=SimpleNamespace(data_dir=folder), repair=SimpleNamespace(rate=1 << 20, audit_interval=3600.0),
+            storage=SimpleNamespace(gc_grace=GRACE_S, scrub_period=1e9),
+            cluster=SimpleNamespace(tombstone_life=3600.0, replicas=1, seeds=()),
+        )
+        self.audit = self._new_audit()
+
+    def _page(self, after: Pin | None, limit: int) -> list[Pin]:
+        self.calls["walks"] += after is None
+        return [] if after else [pin for pin in self.pins if not pin.removed]
+
+    def _removed(self, since_ms: int, after: Pin | None, limit: int) -> list[Pin]:
+        return [] if after else [pin for pin in self.pins if pin.removed and pin.removed_ms >= since_ms]
+
+    def _new_audit(self) -> Audit:
+        catalog = SimpleNamespace(
+            counts=lambda: SimpleNamespace(live=1), lacks_records=lambda: False, pins=self._page, quarantined=None,
+            removed_since=self._removed, is_damaged=False, digests=lambda: SimpleNamespace(buckets=self.pins),
+        )
+        replicated: Any = SimpleNamespace(
+            catalog=catalog, run=lambda job, *args: job(*args), check=lambda: self.calls.update(["checks"]),
+            clock=fake_clock(lambda: age_clock.now_ns() // 1_000_000),
+        )
+        anti_entropy: Any = SimpleNamespace(
+            replicated_catalog=replicated, sync_all=lambda *_: {}, purge=lambda _: self.calls.update(["purges"])
+        )
+        ledger: Any = EmptyLedger()
+        ledger.applied, ledger.digest_at = SimpleNamespace(seq=0), lambda seq: 0
+        world, roots = self.world, GcRoots(replicated, ledger, lambda: None, lambda: 1)
+        audit = Audit(
+            world.local, world.cluster, world.fetcher, world.replicator, anti_entropy, roots, lambda: self.config
+        )
+        for worker in (audit.resync, audit._lost_pin_finder, audit._loss_watch):
+            worker.start = lambda: None
+        audit._group.loop = lambda *_: None
+        audit.start()
+        return audit
+
+    def put(self, name: str, replicas: int = 0) -> Multihash:
+        """Store a block on all members, and pin it unless `replicas` is 0."""
+        block = multihash(SHA2_256, name.encode())
+        self.world.local.put(block, memoryview(name.encode()))
+        for peer in self.world.peers.values():
+            peer.blocks[block] = name.encode()
+        if replicas:
+            self.pins.append(Pin(CID(RAW, block), name, len(name), None, replicas, 1, 1, 1, "n"))
+            self.audit.pins_changed(self.pins[-1:])
+        return block
+
+    def work(self) -> Counter[str]:
+        """Run all scheduled passes and save. Return the calls since the last time."""
+        while work := self.audit._schedule.next(time.monotonic() + 1e6):
+            self.audit._run_pass(work, is_dry=False)
+            if work is AuditWork.SETTLE:
+                break
+        assert self.audit._save(time.monotonic())
+        calls, self.calls = self.calls, Counter()
+        return calls
+
+    def hourly(self) -> Counter[str]:
+        self.audit._check()
+        return self.work()
+
+    def restart(self, meanwhile: Callable[[], object] = lambda: None) -> None:
+        self.audit.stop()
+        meanwhile()
+        self.audit = self._new_audit()
+
+    def has(self, *blocks: Multihash) -> list[bool]:
+        return self.world.local.have([*blocks, blocks[0]])[:-1]
+
+
+@pytest.fixture
+def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest) -> Iterator[Site]:
+    monkeypatch.setattr(live_set, "MIN_INDEXED_BLOCKS", 1)
+    monkeypatch.setattr(replica_audit, "SAVE_S", 0.0)
+    site, read = Site(tmp_path, getattr(request, "param", 1)), LiveIndex.shard
+
+    def spy(index: LiveIndex, shard: int) -> Any:
+        site.shards.add(shard)
+        return read(index, shard)
+
+    monkeypatch.setattr(LiveIndex, "shard", spy)
+    yield site
+    site.audit.stop()
+    site.world.close()
+
+
+def age(monkeypatch: pytest.MonkeyPatch) -> None:
+    later_ns = age_clock.now_ns() + int(2 * GRACE_S * 1e9)
+    monkeypatch.setattr(age_clock, "now_ns", lambda: later_ns)
+
+
+def test_only_garbage_of_age_or_verification_ends_idleness(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(garbage_collection, "MAX_BLOCKS_PER_PASS", 2)
+    kept, removed = site.put("kept", 1), site.put("removed", 1)
+    site.pins[1] = site.pins[1]._replace(removed=True, stamp=hlc.stamp_of(age_clock.now_ns() // 1_000_000))
+    site.work()
+    added = site.put("added", 1)
+    site.work()
+    site.shards.clear()
+    assert (site.hourly(), site.shards) == ({"purges": 1}, set())
+    failed = [site.put(f"failed store {number}") for number in range(5)]
+    assert (site.hourly(), site.shards) == ({"purges": 1}, set(map(shard_of, failed)))
+    assert site.audit.report.waiting.blocks == 6
+    age(monkeypatch)
+    assert site.hourly()["walks"] == 1
+    assert site.has(kept, added, removed, *failed) == [True, True] + [False] * 6
+    assert not site.hourly()["walks"]
+    site.audit._verification = Verification(4090, 0.0)
+    site.shards.clear()
+    assert (site.hourly()["walks"], site.shards) == (1, set(range(4090, 4096)))
+
+
+def test_restart_resumes_and_never_collects_on_the_saved_set(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    site.put("first", 1)
+    site.audit._verification = verification = Verification(77, time.time())
+    site.work()
+    # A pin that the fingerprint covers and the index lacks, as a bug would leave it.
+    hidden = site.put("hidden")
+    site.pins.append(site.pins[0]._replace(cid=CID(RAW, hidden)))
+    site.work()
+    site.restart()
+    assert not site.work()["walks"]
+    assert (site.audit.is_current, site.audit.counts.live_blocks, site.audit._verification) == (True, 1, verification)
+    age(monkeypatch)
+    assert site.hourly()["walks"] == 1
+    assert (site.has(hidden), site.audit.counts.live_blocks) == ([True], 2)
+
+
+def run_sql(path: Path, sql: str) -> None:
+    with contextlib.closing(sqlite3.connect(path)) as db, db:
+        db.execute(sql)
+
+
+DAMAGE: dict[str, Callable[[Path], object]] = {
+    "lost": Path.unlink,
+    "overwritten": lambda path: path.write_bytes(b"x" * 5000),
+    "old": lambda path: shutil.copy(path.with_name("old"), path),
+    "row": lambda path: run_sql(path, "DELETE FROM live WHERE key = (SELECT min(key) FROM live)"),
+    "state": lambda path: run_sql(path, "UPDATE state SET checksum = '1'"),
+}
+
+
+@pytest.mark.parametrize("damage", DAMAGE)
+def test_damaged_index_is_rebuilt(site: Site, monkeypatch: pytest.MonkeyPatch, damage: str) -> None:
+    blocks = [site.put("first", 1)]
+    site.work()
+    site.restart(lambda: shutil.copy(site.path, site.path.with_name("old")))
+    blocks.append(site.put("second", 1))
+    assert not site.work()["walks"]
+    age(monkeypatch)
+    site.restart(lambda: DAMAGE[damage](site.path))
+    assert site.work()["walks"] == 1
+    assert (site.has(*blocks), site.audit.counts.live_blocks) == ([True, True], 2)
+    assert site.audit._live_set.is_indexed
+
+
+@pytest.mark.parametrize("site", [8], indirect=True)
+def test_loss_is_compared_only_where_it_matters(site: Site) -> None:
+    cluster, candidates = site.world.cluster, [site.put(str(number), 2) for number in range(200)]
+    site.work()
+    mine = [block for block in candidates if "me" in cluster.order(shard_of(block))[:2]]
+    site.shards.clear()
+    site.world.local.store.delete(mine[0])
+    site.audit.disks_changed()
+    assert not site.work()["walks"]
+    assert (site.shards, site.audit.counts.missing_blocks) == ({shard_of(mine[0])}, 1)
+    before = {shard: cluster.order(shard) for shard in range(4096)}
+    gone = cluster.member("n0")
+    cluster.membership.merge(time.monotonic(), [gone._replace(drains=True, incarnation=gone.incarnation + 1)], "n0")
+    cluster.changed()
+    assert not site.work()["walks"]
+    assert all({"me", "n0"} <= set(before[shard][:3]) for shard in site.shards - {shard_of(mine[0])})
+    gained = [it for it in candidates if it not in mine and "me" in cluster.order(shard_of(it))[:2]]
+    assert site.audit.counts.missing_blocks == 1 + len(gained) > 1
