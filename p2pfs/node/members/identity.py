@@ -22,7 +22,7 @@ from p2pfs.net.certificates import Authority, Key, PublicKey
 from p2pfs.node.members.fallback_secret import load_own_secret
 from p2pfs.secret_files import require_private
 from p2pfs.store.datadir import is_data_dir, write_atomically
-from p2pfs.store.disks.metadata_restore import is_unused, used_disks
+from p2pfs.store.disks.metadata_restore import has_marker, is_unused, used_disks
 
 log = logging.getLogger(__name__)
 
@@ -54,8 +54,16 @@ def check_data_dir(config: Config) -> None:
 
 
 def check_disks_unused(config: Config) -> None:
-    """Raise Unready if a new node would be created although the listed disks belong to an existing one."""
+    """Raise Unready if a new node would be created although the listed disks belong to an existing one.
+
+    Raises Refused if `data_dir` is itself such a disk.
+    """
     data_dir, storage = config.node.data_dir, config.storage
+    if not is_data_dir(data_dir) and has_marker(str(data_dir)):
+        raise errors.Refused(
+            f"{data_dir} is a disk of a node, not its data directory: list it in [storage] disks, and set [node] "
+            "data_dir to another directory"
+        )
     if is_unused(data_dir) and (disks := used_disks([str(it) for it in storage.disks], storage.disk_timeout)):
         raise errors.Unready(
             f"{data_dir} holds no data, but {disks[0]} is the disk of an existing node: is the disk of data_dir "

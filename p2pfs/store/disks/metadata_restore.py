@@ -43,10 +43,11 @@ def is_unused(data_dir: str | os.PathLike[str]) -> bool:
 
 def used_disks(paths: Sequence[str], timeout_s: float) -> list[str]:
     """Return the directories that are some node's disks. Writes nothing, and skips those that do not respond."""
-    return [path for path, is_used in _on_each(paths, _has_marker, timeout_s).items() if is_used is True]
+    return [path for path, is_used in _on_each(paths, has_marker, timeout_s).items() if is_used is True]
 
 
-def _has_marker(path: str) -> bool:
+def has_marker(path: str) -> bool:
+    """Return whether the directory is some node's disk."""
     return any(os.path.lexists(os.path.join(path, name)) for name in registry.MARKER_FILES)
 
 
@@ -105,7 +106,7 @@ def _find_copies(paths: Sequence[str], node_id: str, timeout_s: float) -> list[t
 
 def _inspect(path: str) -> list[Manifest]:
     manifests = list(read_manifests(path).values())
-    if not manifests and not _has_marker(path):
+    if not manifests and not has_marker(path):
         raise errors.Refused("it is not mounted, or is not a disk of a node")
     with contextlib.suppress(FileNotFoundError), open(os.path.join(path, datadir.LOCK_FILE), "rb") as lock:
         try:

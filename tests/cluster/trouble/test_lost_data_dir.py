@@ -16,8 +16,9 @@ from devtools.harness.cluster import NODE, ROOT, Cluster, Node, clean_environmen
 from devtools.harness.raft import await_voters
 from devtools.harness.s3 import make_key
 from p2pfs import Client, errors
-from p2pfs.store.disks.metadata_copy import FOLDER, JOURNALS, read_manifests
+from p2pfs.store.disks.metadata_copy import FOLDER
 from tests.cluster.trouble.damage.content import s3_client
+from tests.cluster.trouble.damage.template import is_copied
 
 WAIT_S = 90.0
 
@@ -48,14 +49,6 @@ def pins(node: Node) -> set[str]:
         names = {row.name for row in client.pins()}
         assert all(b"".join(client.read(name)) == name.encode() * 1000 for name in names)
     return names
-
-
-def is_copied(node: Node, disk: Path) -> bool:
-    sizes = {name: path.stat().st_size for name in JOURNALS if (path := node.data_dir / name).exists()}
-    return any(
-        sizes == {name: it.files[name].size for name in JOURNALS if name in it.files}
-        for it in read_manifests(str(disk)).values()
-    )
 
 
 def lose_data_dir(node: Node) -> None:

@@ -12,6 +12,7 @@ from typing import NamedTuple
 from devtools.harness.cluster import Cluster, Node, free_port, wait_until
 from devtools.harness.raft import await_voters
 from p2pfs import Client
+from p2pfs.store.disks.metadata_copy import JOURNALS, read_manifests
 from p2pfs.store.meta.catalog_dump import write_snapshot
 from tests.cluster.trouble.damage.content import Content
 from tests.cluster.trouble.disks import is_settled
@@ -19,6 +20,7 @@ from tests.cluster.trouble.disks import is_settled
 STOPS = ("stopped", "killed")
 WAIT_S = 90.0
 GARBAGE = b"no pin and no object wants this block"
+_GARBAGE_NAME = hashlib.sha256(GARBAGE).hexdigest()
 _OLD_S = 2 * 24 * 3600
 """Twice the default of gc_grace."""
 
@@ -31,10 +33,13 @@ class SavedFile(NamedTuple):
 
 
 class Template:
-    """A lone node without a configured secret, or three nodes with two replicas; stopped between uses."""
+    """A lone node without a configured secret, perhaps with disks, or three nodes; stopped between uses.
 
-    def __init__(self, folder: Path, size: int) -> None:
-        self.replicas = min(2, size)
+    There are two replicas if there are several nodes or disks.
+    """
+
+    def __init__(self, folder: Path, size: int, disks: int = 0) -> None:
+        self.replicas = min(2, max(size, disks))
         self.cluster = Cluster(
             folder, size, cluster__replicas=str(self.replicas), cluster__write_quorum=str(self.replicas),
             storage__chunker="fixed-256KiB",
@@ -43,6 +48,14 @@ class Template:
             node.options["s3.listen"] = f"127.0.0.1:{free_port()}"
         if size == 1:
             del self.cluster[0].options["cluster.secret"]
+        self.disks = [self.cluster[0].folder / f"disk{number}" for number in range(disks)]
+        for disk in self.disks:
+            disk.mkdir()
+        if disks:  # after a crash, or without its index, every block of a disk counts as new
+            self.cluster[0].options |= {
+                "storage.disks": ",".join(map(str, self.disks)), "storage.disk_timeout": "60s", "storage.gc_grace": "1s"
+            }
+        self._folders = [*(node.data_dir for node in self.cluster), *self.disks]
         self.content = Content(folder)
         with self.cluster:
             self.content.write_first(self.cluster[0])
@@ -57,7 +70,7 @@ class Template:
 
     def _stop_both_ways(self) -> dict[str, dict[Path, SavedFile]]:
         """Return the files as they are after kill -9, and after a restart followed by a clean stop."""
-        if self.replicas > 1:
+        if len(self.cluster.nodes) > 1:
             with Client(str(self.cluster[0].control)) as client:
                 client.invite(lasts_s=86400)
         self._settle()
@@ -65,7 +78,7 @@ class Template:
         killed = self._save()
         self.cluster.start()
         self._settle()
-        for node in self.cluster:
+        for node in () if self.disks else self.cluster:  # only to create the file `scrub`
             with Client(str(node.control)) as client:
                 client.scrub(wait=True)
         for node in self.cluster:
@@ -78,15 +91,21 @@ class Template:
         for node in self.cluster:
             with Client(str(node.control)) as client:
                 client.access_keys()  # brings its ledger up to date
-                client.gc(dry_run=True)  # and its catalog
+                if not self.disks:
+                    client.gc(dry_run=True)  # and its catalog
+        wait_until(lambda: all(is_copied(self.cluster[0], it) for it in self.disks), WAIT_S, "the metadata is copied")
 
     def _save(self) -> dict[Path, SavedFile]:
         for node in self.cluster:
-            _plant_leftovers(node)
+            _plant_leftovers(node.data_dir)
+            write_snapshot(node.data_dir / "catalog-dropped-1750000000000.jsonl", [], 0)
+        for disk in self.disks:
+            _plant_leftovers(disk)
+            _write(disk / "incoming" / _GARBAGE_NAME, GARBAGE)
         return {path: SavedFile(path.read_bytes(), path.stat()) for path in self.files()}
 
     def files(self) -> list[Path]:
-        return sorted(path for node in self.cluster for path in node.data_dir.rglob("*") if path.is_file())
+        return sorted(path for folder in self._folders for path in folder.rglob("*") if path.is_file())
 
     @property
     def looks_copied(self) -> bool:
@@ -102,7 +121,7 @@ class Template:
                 path.unlink()
         for node in self.cluster:
             node.log_path.unlink(missing_ok=True)
-            _write(garbage_path(node), GARBAGE)
+            _write(_garbage_path(self.disks[0] if self.disks else node.data_dir), GARBAGE)
         for path, link in self._inodes.items():
             path.hardlink_to(link)
         for path, (data, stat) in saved_files.items():
@@ -123,18 +142,30 @@ class Template:
             os.utime(path, (time.time() - _OLD_S,) * 2)
 
     def _blocks(self) -> list[Path]:
-        return [path for node in self.cluster for path in node.data_dir.glob("blocks/*/*")]
+        return [path for folder in self._folders for path in folder.glob("blocks/*/*")]
 
     def count_replicas(self) -> Counter[str]:
         """Count the intact replicas of each live block, up to the configured replica count."""
         counts = Counter(it.name for it in self._blocks() if hashlib.sha256(it.read_bytes()).hexdigest() == it.name)
-        garbage = {*self.content.garbage, garbage_path(self.cluster[0]).name}
+        garbage = {*self.content.garbage, _GARBAGE_NAME}
         return Counter({name: min(count, self.replicas) for name, count in counts.items() if name not in garbage})
 
+    def has_garbage(self, node: Node) -> bool:
+        """Whether the node still has the garbage block."""
+        return any(_garbage_path(folder).exists() for folder in (node.data_dir, *self.disks))
 
-def garbage_path(node: Node) -> Path:
-    name = hashlib.sha256(GARBAGE).hexdigest()
-    return node.data_dir / "blocks" / name[:3] / name
+
+def is_copied(node: Node, disk: Path) -> bool:
+    """Whether the disk's copy of the metadata has all of the node's journals."""
+    sizes = {name: path.stat().st_size for name in JOURNALS if (path := node.data_dir / name).exists()}
+    return any(
+        sizes == {name: it.files[name].size for name in JOURNALS if name in it.files}
+        for it in read_manifests(str(disk)).values()
+    )
+
+
+def _garbage_path(folder: Path) -> Path:
+    return folder / "blocks" / _GARBAGE_NAME[:3] / _GARBAGE_NAME
 
 
 def _write(path: Path, data: bytes) -> None:
@@ -142,8 +173,7 @@ def _write(path: Path, data: bytes) -> None:
     path.write_bytes(data)
 
 
-def _plant_leftovers(node: Node) -> None:
+def _plant_leftovers(folder: Path) -> None:
     """Create files that only rare events leave behind, and that no node reads."""
-    _write(node.data_dir / "temp" / "3" / "17", os.urandom(100))
-    _write(node.data_dir / "quarantine" / f"{'3fa9' * 16}.1750000000", os.urandom(100))
-    write_snapshot(node.data_dir / "catalog-dropped-1750000000000.jsonl", [], 0)
+    _write(folder / "temp" / "3" / "17", os.urandom(100))
+    _write(folder / "quarantine" / f"{'3fa9' * 16}.1750000000", os.urandom(100))

@@ -1,11 +1,14 @@
 """Applies every kind of damage to every file of a data directory: on a lone node, on one of three, and on all three.
 
+The files of a node with three disks are damaged on one disk, and on all of them.
+
 No live block may be deleted, no wrong response given, and `status` may be healthy only if everything is readable. A
 sample runs by default; `make test-damage` runs all cases, and DAMAGE_SEED selects other offsets for the damage.
 """
 
 from __future__ import annotations
 
+import functools
 import itertools
 import os
 import random
@@ -13,23 +16,31 @@ import re
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from fnmatch import fnmatch
+from pathlib import Path
 from typing import NamedTuple
 
 import pytest
 
 from devtools.harness.cluster import ROOT, Node, wait_until
 from p2pfs import Client, errors
+from p2pfs.store.disks.metadata_copy import read_entry, read_manifests
 from tests.cluster.trouble.damage.faults import KINDS, damage
-from tests.cluster.trouble.damage.template import STOPS, WAIT_S, Template, garbage_path
+from tests.cluster.trouble.damage.template import STOPS, WAIT_S, Template, is_copied
+from tests.cluster.trouble.test_lost_data_dir import command, lose_data_dir
 
 SCOPES = ("lone", "one-of-three", "all-three")
+DISK_SCOPES = ("one-disk", "all-disks")
+ALL_SCOPES = (*SCOPES, *DISK_SCOPES)
+DISK = "DISK/"
+"""The prefix of a pattern for files in the directories of `[storage] disks`."""
+Templates = Callable[[str, bool], Template]
 
 
 class FileGroup(NamedTuple):
     """Files that are damaged together. Grouped only where the nodes must recover, so that none masks another."""
 
     patterns: tuple[str, ...]
-    recovers: tuple[str, ...] = SCOPES
+    recovers: tuple[str, ...] = ALL_SCOPES
     """The setups in which the nodes must become healthy, serve everything and collect garbage again without help."""
     stops: tuple[str, ...] = ()
     """The kinds of stop that each case runs after. If empty, the files are the same after both, and cases alternate."""
@@ -49,6 +60,16 @@ FILE_GROUPS = {
         "scrub", "clock", "tls/*", "client/ca.pem", "client/cert.pem", "invitations/*", "usage", "usage.old",
         "members.copy", "revoked.copy", "own-secret.copy",
     ), stops=STOPS),
+    "index": FileGroup(("index/*",), stops=STOPS, places=("lone", "all-three", "all-disks")),
+    "disk-list": FileGroup(("disks.json",), places=("all-disks",)),
+    "first-marker": FileGroup(("DISK/disk.json",), places=DISK_SCOPES),
+    "both-markers": FileGroup(("DISK/disk.json", "DISK/disk.copy"), (), places=DISK_SCOPES),
+    "disk-expendable": FileGroup((
+        "DISK/disk.copy", "DISK/lock", "DISK/usage", "DISK/usage.old", "DISK/incoming/*", "DISK/recent/*",
+        "DISK/temp/*", "DISK/quarantine/*",
+    ), stops=STOPS, places=("all-disks",)),
+    "disk-blocks": FileGroup(("DISK/blocks/*",), places=("one-disk",)),
+    "metadata-copy": FileGroup(("DISK/metadata/*",), places=("all-disks",)),
     "superseded": FileGroup(("superseded/*",), ()),
     "identity": FileGroup(("identity.pem",), ()),
     "client-key": FileGroup(("client/key.pem",), ()),
@@ -74,7 +95,7 @@ class Case(NamedTuple):
 def all_cases() -> Iterator[Case]:
     for name, row in FILE_GROUPS.items():
         for place, kind in itertools.product(row.places, KINDS):
-            turn = STOPS[(SCOPES.index(place) + KINDS.index(kind)) % 2]
+            turn = STOPS[(ALL_SCOPES.index(place) + KINDS.index(kind)) % 2]
             yield from (Case(name, kind, place, stop) for stop in row.stops or (turn,))
 
 
@@ -88,46 +109,58 @@ SAMPLE = [
     Case("expendable", "zeroed", "lone", "killed"),
     Case("ledger", "flipped", "one-of-three", "stopped"),
     Case("catalog", "older", "all-three", "stopped"),
+    Case("index", "flipped", "lone", "stopped"),
 ]
 CASES = list(all_cases()) if os.environ.get("DAMAGE_CASES") == "all" else SAMPLE
+RESTORE_CASES = [
+    Case("metadata-copy", kind, place, "stopped") for place in DISK_SCOPES for kind in KINDS
+    if CASES is not SAMPLE or kind == "flipped"
+]
 
 
 @pytest.fixture(scope="module")
-def templates(tmp_path_factory: pytest.TempPathFactory) -> Callable[[int, bool], Template]:
-    built: dict[int, Template] = {}
+def templates(tmp_path_factory: pytest.TempPathFactory) -> Templates:
+    built: dict[tuple[int, int], Template] = {}
 
-    def get(size: int, may_be_a_copy: bool) -> Template:
-        if size not in built or (built[size].looks_copied and not may_be_a_copy):
-            built[size] = Template(tmp_path_factory.mktemp("damage"), size)
-        return built[size]
+    def get(place: str, may_be_a_copy: bool) -> Template:
+        shape = (1, 3) if place in DISK_SCOPES else (1, 0) if place == "lone" else (3, 0)
+        if shape not in built or (built[shape].looks_copied and not may_be_a_copy):
+            built[shape] = Template(tmp_path_factory.mktemp("damage"), *shape)
+        return built[shape]
 
     return get
 
 
-def test_file_groups_cover_the_data_directory(templates: Callable[[int, bool], Template]) -> None:
+def named_files(paths: list[Path], nodes: list[Node], disks: list[Path]) -> Iterator[tuple[str, Path]]:
+    """Yield the files of these nodes and disks, each with the name that patterns are matched against."""
+    for prefix, folder in [*(("", node.data_dir) for node in nodes), *((DISK, disk) for disk in disks)]:
+        yield from ((f"{prefix}{path.relative_to(folder)}", path) for path in paths if path.is_relative_to(folder))
+
+
+@pytest.mark.parametrize("places", [SCOPES, pytest.param(DISK_SCOPES, marks=pytest.mark.slow)], ids=["nodes", "disks"])
+def test_file_groups_cover_the_data_directory(places: tuple[str, ...], templates: Templates) -> None:
     real = {
-        str(path.relative_to(node.data_dir))
-        for template in (templates(1, True), templates(3, True)) for node in template.cluster
-        for files in template.current.values() for path in files if path.is_relative_to(node.data_dir)
+        name for template in (templates(place, True) for place in places) for files in template.current.values()
+        for name, _ in named_files(list(files), template.cluster.nodes, template.disks)
     }
-    patterns = [pattern for row in FILE_GROUPS.values() for pattern in row.patterns]
-    known = [*patterns, *WITHOUT_CONTENT, *DURING_A_REBUILD]
+    known = [*(it for row in FILE_GROUPS.values() for it in row.patterns), *WITHOUT_CONTENT, *DURING_A_REBUILD]
     assert [name for name in {*real, *documented_files()} if not any(fnmatch(name, it) for it in known)] == []
-    assert [pattern for pattern in patterns if not any(fnmatch(name, pattern) for name in real)] == [
-        "superseded/*"  # created by its own cases
-    ]
+    patterns = [pattern for row in FILE_GROUPS.values() if {*row.places} & {*places} for pattern in row.patterns]
+    unused = {pattern for pattern in patterns if not any(fnmatch(name, pattern) for name in real)}
+    assert unused <= {"superseded/*"}  # created by its own cases
 
 
 def documented_files() -> Iterator[str]:
-    table = (ROOT / "docs" / "STORE.md").read_text().split("## What is in it")[1].split("\n## ")[0]
-    for cell in re.findall(r"^\| (`.*?) \|", table, re.MULTILINE):
-        names = re.findall(r"`([^`]+)`", cell)
-        yield from (names[0] + name if name.startswith("-") else name for name in names)
+    for heading, prefix in (("## What is in it", ""), ("## A disk", DISK)):
+        table = (ROOT / "docs" / "STORE.md").read_text().split(heading)[1].split("\n#")[0]
+        for cell in re.findall(r"^\| (`.*?) \|", table, re.MULTILINE):
+            names = re.findall(r"`([^`]+)`", cell)
+            yield from (prefix + (names[0] + name if name.startswith("-") else name) for name in names)
 
 
 @pytest.mark.parametrize("case", CASES, ids=str)
-def test_damage(case: Case, templates: Callable[[int, bool], Template]) -> None:
-    template = templates(1 if case.place == "lone" else 3, case.row == "format")
+def test_damage(case: Case, templates: Templates) -> None:
+    template = templates(case.place, case.row == "format")
     template.restore(case.stop)
     rng = random.Random(f"{case} {os.environ.get('DAMAGE_SEED', '')}")
     # The first node has no seeds, so it depends most on its files.
@@ -146,11 +179,9 @@ def test_damage(case: Case, templates: Callable[[int, bool], Template]) -> None:
 
 
 @pytest.mark.parametrize("names", [["members.jsonl"], ["members.jsonl", "members.copy"]], ids=["one", "both"])
-def test_lost_member_list_does_not_make_a_lone_node(
-    names: list[str], templates: Callable[[int, bool], Template]
-) -> None:
+def test_lost_member_list_does_not_make_a_lone_node(names: list[str], templates: Templates) -> None:
     """The first node has no seeds, and no other node is running that could contact it."""
-    template = templates(3, True)
+    template = templates("all-three", True)
     template.restore("stopped")
     node = template.cluster[0]
     for name in names:
@@ -164,12 +195,38 @@ def test_lost_member_list_does_not_make_a_lone_node(
         node.kill()
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("case", RESTORE_CASES, ids=str)
+def test_restore_from_a_damaged_copy(case: Case, templates: Templates) -> None:
+    """`data_dir` is lost too. One intact copy is enough, and without one no data directory appears."""
+    template = templates(case.place, True)
+    template.restore(case.stop)
+    node = template.cluster[0]
+    apply_damage(template, case, [], random.Random(f"{case} {os.environ.get('DAMAGE_SEED', '')}"))
+    before = template.count_replicas()
+    lose_data_dir(node)
+    done = command(node, "restore")
+    if case.place == "all-disks" and case.kind != "older":
+        assert done.returncode and "Traceback" not in done.stderr and not (node.data_dir / "format").exists()
+        assert command(node).returncode == errors.Unready.exit_code
+        return
+    assert done.returncode == 0, done.stderr
+    with template.cluster, Client(str(node.control)) as client:
+        client.gc()
+        assert node.status()["verdict"] == "at-risk"
+        if case.place == "one-disk":
+            node.cli("ledger", "accept-loss")
+            assert template.content.read_all(node, with_s3=False) == []
+    assert not before - template.count_replicas(), "wanted blocks were deleted"
+
+
 def apply_damage(template: Template, case: Case, victims: list[Node], rng: random.Random) -> bool:
     done = []
     if case.row == "superseded":
         template.add_superseded(victims)
-    for node, path in itertools.product(victims, template.files()):
-        if not any(fnmatch(str(path), f"{node.data_dir}/{pattern}") for pattern in FILE_GROUPS[case.row].patterns):
+    disks = template.disks[:1] if case.place == "one-disk" else template.disks
+    for name, path in named_files(template.files(), victims, disks):
+        if not any(fnmatch(name, pattern) for pattern in FILE_GROUPS[case.row].patterns):
             continue
         if case.row != "blocks" or path.name in template.content.targets:
             older = template.older[case.stop].get(path)
@@ -188,7 +245,7 @@ def observe(template: Template, case: Case, gateway: Node) -> None:
     def use(node: Node) -> list[str]:
         failures = template.content.read_all(node, node is gateway)
         with Client(str(node.control)) as client:
-            if case.row == "blocks":
+            if case.row.endswith("blocks"):
                 client.scrub()
             client.gc()
         return failures
@@ -203,7 +260,7 @@ def observe(template: Template, case: Case, gateway: Node) -> None:
                 return not must_recover and status["audit"]["is_current"]
             if failures:
                 failures[:] = template.content.read_all(node, node is gateway)
-            return not failures and (not must_recover or collects_garbage(node))
+            return not failures and (not must_recover or collects_garbage(template, node))
 
         try:
             wait_until(is_settled, WAIT_S, "recovery" if must_recover else "healthy only if everything can be read")
@@ -214,13 +271,25 @@ def observe(template: Template, case: Case, gateway: Node) -> None:
         list(threads.map(check_verdict, nodes, list(threads.map(use, nodes))))
     if must_recover:
         assert template.content.read_all(gateway, with_s3=True) == []
+        for disk in template.disks:
+            wait_until(functools.partial(has_intact_copy, gateway, disk), WAIT_S, "an intact copy of the metadata")
 
 
-def collects_garbage(node: Node) -> bool:
-    if garbage_path(node).exists():
+def has_intact_copy(node: Node, disk: Path) -> bool:
+    manifest = max(read_manifests(str(disk)).values(), key=lambda it: it.sequence, default=None)
+    try:
+        for entry in manifest.files.values() if manifest else ():
+            list(read_entry(str(disk), entry))
+    except OSError:
+        return False
+    return is_copied(node, disk)
+
+
+def collects_garbage(template: Template, node: Node) -> bool:
+    if template.has_garbage(node):
         with Client(str(node.control)) as client:
             client.gc()
-    return not garbage_path(node).exists()
+    return not template.has_garbage(node)
 
 
 def start(template: Template) -> list[Node]:
