@@ -33,9 +33,9 @@ def _catalog_problems(services: Services) -> list[Problem]:
     if not is_catalog_incomplete(services):
         return []
     return [Problem("at-risk", (
-        f"the catalog of {services.caller.name} was damaged and may lack pins, so it collects no garbage; it recovers "
-        "from any member with a complete catalog. Otherwise put catalog.jsonl back from a backup, or create the file "
-        "`catalog.accept-loss` in its data directory to give those pins up; then restart it"
+        f"the catalog of {services.caller.name} was damaged or restored and may lack pins, so it collects no garbage; "
+        "it recovers from any member with a complete catalog. Otherwise put catalog.jsonl back from a backup, or "
+        "create the file `catalog.accept-loss` in its data directory to give those pins up; then restart it"
     ))]
 
 

@@ -98,9 +98,10 @@ def test_interrupted_update_leaves_a_usable_copy(
             raise Crash
 
     change(machine, b"two\n")
-    with monkeypatch.context() as patch, pytest.raises(Crash):
+    with monkeypatch.context() as patch:
         patch.setattr(os, "fdatasync", tear)
-        machine.update()
+        with pytest.raises(Crash):
+            machine.update()
     assert machine.restored_rows() == b"one\n"
     machine.restart()
     assert machine.restored_rows().endswith(b"two\n")
@@ -139,9 +140,10 @@ def test_interrupted_restore_can_be_repeated(machine: Machine, monkeypatch: pyte
             raise Crash
         rename(source, target)
 
-    with monkeypatch.context() as patch, pytest.raises(Crash):
+    with monkeypatch.context() as patch:
         patch.setattr(os, "rename", crash)
-        machine.restore()
+        with pytest.raises(Crash):
+            machine.restore()
     assert not is_data_dir(machine.new)
     machine.restore()
     header = read_header(machine.new / CATALOG)
