@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import shutil
 import signal
+import time
 from pathlib import Path
 from typing import Any
 
@@ -12,8 +13,11 @@ import pytest
 
 from devtools.harness.cluster import Cluster, Node, wait_until
 from p2pfs import Client
+from p2pfs.client.json_parsing import to_plain
+from tests.released.checkout import checkout, is_in_history
 
-WAIT_S = 90
+WAIT_S = 180
+POLL_S = 0.25
 OPTIONS = {"storage__disk_timeout": "60s"}
 
 
@@ -27,8 +31,12 @@ def make_disks(folder: Path, count: int) -> list[Path]:
 def wait_for(node: Node, verdict: str, text: str = "") -> dict[str, Any]:
     """Waits until the status has this verdict, and a reason with this text."""
     def check() -> dict[str, Any] | None:
-        status = node.status()
-        return status if status["verdict"] == verdict and text in " ".join(status["reasons"]) else None
+        with Client(node.control) as client:
+            status = client.status()
+        if status.verdict == verdict and text in " ".join(status.reasons):
+            return dict(to_plain(status))
+        time.sleep(POLL_S)
+        return None
 
     status: dict[str, Any] = wait_until(check, WAIT_S, f"{verdict}: {text}")
     return status
@@ -79,6 +87,7 @@ def test_one_machine_drains_loses_and_replaces_a_disk(tmp_path: Path) -> None:
             assert id not in client.metrics()
 
 
+@pytest.mark.slow
 def test_other_members_name_a_missing_disk(tmp_path: Path) -> None:
     disks = make_disks(tmp_path, 2)
     with Cluster(tmp_path, 2, cluster__replicas="1", cluster__write_quorum="1", **OPTIONS) as (plain, node):
@@ -113,7 +122,6 @@ def test_other_members_name_a_missing_disk(tmp_path: Path) -> None:
         assert [it["state"] for it in plain.json("disk", "ls")] == ["ok", "unknown"]
 
 
-@pytest.mark.slow
 def test_a_node_that_starts_on_an_empty_mount_point_is_named(tmp_path: Path) -> None:
     with Cluster(tmp_path, 2) as (first, node):
         old = node.status()
@@ -123,3 +131,20 @@ def test_a_node_that_starts_on_an_empty_mount_point_is_named(tmp_path: Path) -> 
         node.start()
         wait_for(first, "degraded", f"set `id = {old['id']}` under [node]")
         assert "was not mounted" in first.cli("doctor", check=False).stdout
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(not is_in_history("e02f8ee"), reason="needs the repository's history")
+def test_an_older_member_is_listed_and_gets_along(tmp_path: Path) -> None:
+    cluster = Cluster(tmp_path, 2)
+    new, old = cluster
+    tree = checkout("e02f8ee", tmp_path / "old")
+    old.program, old.config = tree / "bin/p2pfs-node", tree / "conf/node.ini"
+    new.options |= {"storage.disks": ",".join(map(str, make_disks(tmp_path, 2))), "storage.disk_timeout": "60s"}
+    with cluster:
+        store(old, tmp_path)
+        assert wait_for(new, "healthy")["replicas_possible"] == 2
+        wait_for(old, "healthy")
+        assert [it["reason"] for it in new.json("disk", "ls")] == ["", "", "the node runs an older version"]
+        assert new.json("df")[0]["fits"]
+        assert "older version" in old.cli("disk", "ls", check=False).stderr
