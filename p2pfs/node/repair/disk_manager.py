@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
+import collections
 import logging
 import time
 from collections.abc import Callable
 
 from p2pfs import errors, green
 from p2pfs.config import Config
-from p2pfs.core.ipld.multihash import Multihash
+from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.core.placement import SHARDS, copies_on_member
 from p2pfs.core.protocol.wire import MAX_BLOCK
 from p2pfs.core.repair.rate_limit import RateLimit
 from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.transfer.disk_scaling import extra_threads
+from p2pfs.node.transfer.have_queries import query_have
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.store.disks.disk import Disk
 from p2pfs.store.disks.disk_set import Copies, DiskSet
@@ -25,7 +27,9 @@ log = logging.getLogger(__name__)
 CHECK_INTERVAL_S = 1.0
 RETRY_S = 10.0
 """The least delay before shards that wait for space or for a disk are planned again."""
+MAX_RETRY_S = 3600.0
 RETRY_PAUSE_FACTOR = 20
+"""After a retry that moved nothing, the pause is this many times as long as the retry took."""
 CONCURRENT_MOVES = 16
 """Concurrent moves share syncs."""
 SHARDS_PER_JOB = 16
@@ -66,9 +70,9 @@ class DiskManager:
         """Shards to plan, including those being moved."""
         self._unsettled: dict[int, ShardPlan] = {}
         self._retry_at = 0.0
-        self._planning_s = 0.0
         self._checked: tuple[set[tuple[str, int]], int] = (set(), 1)
         """`_redundancy` when all shards were last checked."""
+        self._are_empty_shards_pending = False
 
     def start(self) -> None:
         """Start the workers."""
@@ -136,7 +140,7 @@ class DiskManager:
         topology = self.disks.topology(), [self._copies(shard) for shard in range(0, SHARDS, SHARDS // 16)]
         if topology != self._topology:
             self._topology = topology
-            self._pending = set(range(SHARDS))
+            self._pending, self._are_empty_shards_pending = set(range(SHARDS)), True
         elif not self._pending:
             self._checked = self._redundancy()
 
@@ -156,6 +160,9 @@ class DiskManager:
         if not isinstance(store, MultiDiskStore) or any(disk.is_starting for disk in self.disks.disks):
             return CHECK_INTERVAL_S
         rebalancer, pending = Rebalancer(self.disks, store), self._pending
+        if self._are_empty_shards_pending:
+            self._are_empty_shards_pending = False
+            pending &= self._local.run(rebalancer.occupied_shards) | self._unsettled.keys()
         shards = [pending.pop() for _ in range(min(SHARDS_PER_JOB, len(pending)))]
         pending.update(shards)
         if not shards:
@@ -166,21 +173,31 @@ class DiskManager:
 
     def _when_idle(self, store: MultiDiskStore, rebalancer: Rebalancer) -> float:
         shards = {store.misplaced_shards.pop() for _ in range(len(store.misplaced_shards))}
-        if time.monotonic() >= self._retry_at:
-            self._retry_at = time.monotonic() + max(RETRY_S, RETRY_PAUSE_FACTOR * self._planning_s)
-            self._planning_s = 0.0
-            shards.update(self._unsettled)
-        ordered = sorted(shards)
-        for first in range(0, len(ordered), SHARDS_PER_JOB):
-            self._balance(rebalancer, ordered[first : first + SHARDS_PER_JOB])
+        self._balance_until_change(rebalancer, sorted(shards))
+        if (begin := time.monotonic()) >= self._retry_at:
+            moved_bytes = self.moved_bytes
+            self._balance_until_change(rebalancer, sorted(self._unsettled))
+            wasted_s = time.monotonic() - begin if self.moved_bytes == moved_bytes else 0.0
+            self._retry_at = time.monotonic() + max(RETRY_S, min(MAX_RETRY_S, RETRY_PAUSE_FACTOR * wasted_s))
         try:
             self._local.run(rebalancer.mark_drained)
         except errors.P2pfsError as error:
             log.warning("cannot check whether a disk is drained: %s", error)
         return CHECK_INTERVAL_S
 
+    def _balance_until_change(self, rebalancer: Rebalancer, shards: list[int]) -> None:
+        for first in range(0, len(shards), SHARDS_PER_JOB):
+            if self._pending:  # the disks have changed, and all shards are planned again
+                return
+            self._balance(rebalancer, shards[first : first + SHARDS_PER_JOB])
+
     def _balance(self, rebalancer: Rebalancer, shards: list[int]) -> None:
-        moves = self._plan(rebalancer, shards)
+        planned = self._plan(rebalancer, shards)
+        min_copies = self._min_copies(rebalancer, planned)
+        moves = [
+            (block, disks, min_copies.get(block, 1)) for block, disks in planned.items()
+            if min_copies.get(block) != len(disks) or not all(disk.is_writable for disk in disks)
+        ]
         if moves:
             workers = [
                 self._group.spawn("move", self._move, rebalancer, moves)
@@ -190,18 +207,35 @@ class DiskManager:
             self._plan(rebalancer, shards)
 
     def _plan(self, rebalancer: Rebalancer, shards: list[int]) -> dict[Multihash, list[Disk]]:
-        begin, moves = time.monotonic(), {}
+        moves = {}
         for shard, plan in zip(shards, self._local.run(lambda: [*map(rebalancer.plan, shards)]), strict=True):
             moves.update(plan.moves)
             self._unsettled.pop(shard, None)
             if not plan.is_settled:
                 self._unsettled[shard] = plan._replace(moves={})
-        self._planning_s += time.monotonic() - begin
         return moves
 
-    def _move(self, rebalancer: Rebalancer, moves: dict[Multihash, list[Disk]]) -> None:
+    def _min_copies(self, rebalancer: Rebalancer, moves: dict[Multihash, list[Disk]]) -> dict[Multihash, int]:
+        """Return how many copies must stay, for the blocks that are on more disks than they belong on.
+
+        When a member joins, fewer copies belong on this node at once, but the member does not have its replicas yet.
+        """
+        replicas = self._config().cluster.replicas
+        wanted = {shard: rebalancer.wanted_copies(shard) for shard in {*map(shard_of, moves)}}
+        surplus = [block for block, disks in moves.items() if wanted[shard_of(block)] < min(replicas, len(disks))]
+        queries: dict[str, list[Multihash]] = collections.defaultdict(list)
+        for block in surplus:
+            for id in [id for id in self._cluster.ranks(shard_of(block)) if id != self._cluster.id][:replicas]:
+                queries[id].append(block)
+        remote: collections.Counter[Multihash] = collections.Counter()
+        for present in query_have(self._cluster, "check", queries).present.values() if queries else ():
+            remote.update(present)
+        disk_count = self.disks.active_count()
+        return {block: min(replicas - remote[block], len(moves[block]), disk_count) for block in surplus}
+
+    def _move(self, rebalancer: Rebalancer, moves: list[tuple[Multihash, list[Disk], int]]) -> None:
         while moves:
-            written = self._local.run(rebalancer.move, *moves.popitem())
+            written = self._local.run(rebalancer.move, *moves.pop())
             self.moved_bytes += written
             self._rate_limit.set_rate(self._config().repair.rate)
             green.sleep(self._rate_limit.reserve(time.monotonic(), written))

@@ -51,12 +51,13 @@ class DiskStore:
 
     def __init__(
         self, data_dir: str | os.PathLike[str], max_size: int | None = None, reserve_free: int = 0,
-        is_direct: bool = True, index_path: str | None = None,
+        is_direct: bool = True, index_path: str | None = None, is_read_only: bool = False,
     ) -> None:
         """Open or create the store. Sizes are in bytes, and a `max_size` of None is unlimited.
 
         `is_direct` enables `direct_io`. An `index_path` elsewhere is for a disk of `[storage] disks`, which uses group
-        commit and keeps its leases in that index. Raises NoSpace, Busy, Refused.
+        commit and keeps its leases in that index. `is_read_only` skips crash recovery, so such a store is only for
+        reading. Raises NoSpace, Busy, Refused.
         """
         self._data_dir = os.path.abspath(data_dir)
         self._blocks = os.path.join(self._data_dir, layout.BLOCKS)
@@ -70,7 +71,8 @@ class DiskStore:
         self._recent_reads = direct_io.RecentReads()
         try:
             is_new = not os.path.exists(self._blocks)
-            folders.prepare(self._data_dir)
+            if not is_read_only:
+                folders.prepare(self._data_dir)
             self._mount_check = MountCheck(self._data_dir)
             self._shards = folders.ShardFolders(self._blocks)
             if index_path is None:
@@ -85,6 +87,9 @@ class DiskStore:
             self._recount = Recount(self._space, self._locks, self._listing.sizes, self._listing.shards)
             self._reflinks = Reflinks()
             self._wal = WriteAheadLog(os.path.join(self._data_dir, layout.WAL), self._blocks)
+            if is_read_only:
+                self.group_commit: GroupCommit | None = None
+                return
             has_incoming = self._recover_incoming()
             if has_incoming or self._wal.needs_replay or (not is_new and not self._space.usage().is_exact):
                 is_replayed = self._replay_wal()

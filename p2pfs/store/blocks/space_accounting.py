@@ -8,6 +8,7 @@ use up space between the check and the write.
 from __future__ import annotations
 
 import contextlib
+import errno
 import os
 import threading
 from collections.abc import Callable
@@ -188,8 +189,12 @@ def _load(path: str, is_new: bool) -> tuple[int, int, bool]:
     with contextlib.suppress(FileNotFoundError):
         totals = _parse(path)
         # A rename needs no free space, so a full disk cannot prevent startup.
-        os.rename(path, f"{path}.old")
-        sync_folder(os.path.dirname(path))
+        try:
+            os.rename(path, f"{path}.old")
+            sync_folder(os.path.dirname(path))
+        except OSError as error:
+            if error.errno != errno.EROFS:  # a read-only disk is opened for reading
+                raise
         if totals:
             return *totals, True
     with contextlib.suppress(FileNotFoundError):

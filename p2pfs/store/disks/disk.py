@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import contextlib
 import errno
-import logging
 import os
-import secrets
+import threading
 import time
 from collections.abc import Callable
 from typing import NamedTuple, TypeVar
@@ -14,12 +13,12 @@ from typing import NamedTuple, TypeVar
 from p2pfs import errors
 from p2pfs.store import layout
 from p2pfs.store.blocks.disk import DiskStore
-from p2pfs.store.datadir import DataDirLock, is_data_dir, lock_data_dir, make_folder
+from p2pfs.store.blocks.mount_check import MountCheck
+from p2pfs.store.datadir import WITH_DISKS, has_feature, make_folder
 from p2pfs.store.disks import registry
+from p2pfs.store.disks.directory import Directory, accept_marker, adopt, check_adoptable
 from p2pfs.store.disks.disk_queue import DiskQueue, DiskStalled, Job
 from p2pfs.store.disks.registry import ACTIVE, FORGOTTEN, Registry
-
-log = logging.getLogger(__name__)
 
 T = TypeVar("T")
 DATA_DIR_ID = "data_dir"
@@ -28,6 +27,8 @@ HUNG_S = 50.0
 RECOUNT_RETRY_S = 60.0
 READ_ONLY = os.strerror(errno.EROFS).lower()
 _STARTING = "it is being opened"
+_UNMOUNTED = "it is not mounted any more"
+_RESOURCE_ERRNOS = {errno.EMFILE, errno.ENFILE, errno.ENOMEM}
 
 
 class DiskContext(NamedTuple):
@@ -38,6 +39,8 @@ class DiskContext(NamedTuple):
     is_direct: bool
     claim: Callable[[str, Disk], str | None]
     """Reserves a disk id for a directory. Returns the path of another directory that already has it."""
+    limits: Callable[[Disk], tuple[int | None, int]]
+    """Returns a disk's share of `max_size`, and `reserve_free`."""
 
 
 class Disk:
@@ -55,9 +58,16 @@ class Disk:
         self.device = 0
         self.size = self.free_bytes = self.quarantined = 0
         self.rebuilds = 0
-        """How often the index was rebuilt, which may reveal lost blocks."""
+        """How often the disk was opened or its index rebuilt, which may reveal lost blocks."""
         self._context = context
-        self._lock: DataDirLock | None = None
+        self._directory: Directory | None = None
+        self._is_open_read_only = False
+        self._opening_since = time.monotonic()
+        self._checking = threading.Lock()
+        """Serializes checks, and with them opening and closing."""
+        self._calls_changed = threading.Condition()
+        self._calls = 0
+        """The running calls to `store`."""
         self._check: Job[None] | None = None
         self._recount: Job[None] | None = None
         self._recount_at = 0.0
@@ -70,14 +80,26 @@ class Disk:
         return record.mode if record else ACTIVE
 
     @property
+    def stalled_s(self) -> float:
+        """For how long the disk has not responded, or 0. Opening it counts as a stall only after HUNG_S."""
+        opening_s = time.monotonic() - self._opening_since if self.fault == _STARTING else 0.0
+        return self.queue.stalled_s or (opening_s if opening_s > HUNG_S else 0.0)
+
+    @property
     def is_starting(self) -> bool:
-        """Whether the first check is still to end."""
-        return self.fault == _STARTING
+        """Whether the disk is being opened, and is worth waiting for."""
+        return self.fault == _STARTING and not self.stalled_s
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether `close` has completed."""
+        return self._is_retired and self.store is None and not self._checking.locked()
 
     @property
     def is_readable(self) -> bool:
         """Whether the blocks on this disk count as replicas. A short stall does not change that."""
-        return self.store is not None and self.fault in ("", READ_ONLY) and self.queue.stalled_s < HUNG_S
+        is_working = self.store is not None and self.fault in ("", READ_ONLY) and self.queue.stalled_s < HUNG_S
+        return is_working and self.mode != FORGOTTEN
 
     @property
     def is_writable(self) -> bool:
@@ -89,78 +111,115 @@ class Disk:
         store = self.store
 
         def run() -> T:
-            if store is None or store is not self.store:
-                raise DiskStalled
-            return call(store)
+            with self._calls_changed:
+                if store is None or store is not self.store:
+                    raise DiskStalled
+                self._calls += 1
+            try:
+                # At an empty mount point, the store would take its blocks for lost and drop them from the index.
+                if not store.is_mounted:
+                    self.fault = _UNMOUNTED
+                    raise DiskStalled
+                return call(store)
+            finally:
+                if is_long and not store.is_mounted:
+                    store.index.set_complete(False)
+                with self._calls_changed:
+                    self._calls -= 1
+                    self._calls_changed.notify_all()
 
         return self.queue.submit(run, is_long)
 
     # --- periodic checks -----------------------------------------------------------------------------
 
     def check(self, adopt: bool = False) -> Job[None]:
-        """Start a check, unless one is running. With `adopt`, a blank directory becomes a new disk."""
-        if self._check is None or self._check.is_done:
+        """Start a check, unless one is running. With `adopt`, start one in any case, and make a blank directory a disk.
+        """
+        if adopt or self._check is None or self._check.is_done:
             self._check = self.queue.submit(lambda: self._run_check(adopt), is_long=True)
         return self._check
 
-    def _run_check(self, adopt: bool) -> None:
-        # The steps are jobs of their own, so that a disk that hangs in one of them shows as stalled.
-        try:
-            if self.store is not None:
-                self.queue.submit(self._probe).result()
-            if self.store is None and not self._is_retired:
-                self._open(self.queue.submit(lambda: self._identify(adopt)).result())
-                self.queue.submit(self._probe).result()
-        except DiskStalled:
+    def _run_check(self, may_adopt: bool) -> None:
+        with self._checking:
+            try:
+                if self.store is not None and not self._is_retired and self._step(self._is_same_disk):
+                    self._step(self._probe)
+                    return
+                if self.store is not None:
+                    self._opening_since, self.fault = time.monotonic(), _STARTING
+                    self._release(is_clean=self._is_retired or self.mode == FORGOTTEN)
+                if not self._is_retired:
+                    self._open(may_adopt)
+                    self._step(self._probe)
+            except (DiskStalled, errors.Busy):  # the process is short of descriptors or threads: no fault of the disk
+                pass
+            except OSError as error:
+                if error.errno not in _RESOURCE_ERRNOS:
+                    self.fault = (error.strerror or str(error)).lower()
+            except errors.P2pfsError as error:
+                self.fault = str(error)
+
+    def _step(self, call: Callable[[], T]) -> T:
+        """Run part of a check as a job of its own, so that a hang shows as a stall, and wait however long it takes."""
+        job = self.queue.submit(call)
+        while not job.wait(HUNG_S):
             pass
+        return job.result()
+
+    def _is_same_disk(self) -> bool:
+        """Return whether the open store can still be used. If not, the disk is closed and opened again."""
+        store, directory = self.store, self._directory
+        assert store is not None and directory is not None
+        if self.mode == FORGOTTEN or self.fault == _UNMOUNTED or not store.is_mounted or not directory.has_blocks():
+            return False
+        if self._is_open_read_only and not _is_read_only(self.path):
+            return False  # crash recovery was skipped
+        try:
+            marker = directory.read_marker()
+        except errors.Refused:
+            return True  # a damaged or missing marker of an open disk is rewritten
         except OSError as error:
-            self.fault = (error.strerror or str(error)).lower()
-        except errors.P2pfsError as error:
-            self.fault = str(error)
+            if error.errno in _RESOURCE_ERRNOS:
+                raise
+            return False  # open files would keep the operator from unmounting the failed disk
+        return marker is None or marker.disk == self.id
 
     def _probe(self) -> None:
         store = self.store
-        if store is None:
-            return
-        if not self._is_same_disk(store) or self.mode == FORGOTTEN:
-            self._release(is_clean=self.mode == FORGOTTEN)
-            self.fault = _STARTING
-            return
-        self.fault = store.fault()
-        stats = os.statvfs(self.path)
-        self.size, self.device = stats.f_blocks * stats.f_frsize, os.stat(self.path).st_dev
+        assert store is not None
+        fault = READ_ONLY if self._is_open_read_only or os.statvfs(self.path).f_flag & os.ST_RDONLY else store.fault()
+        self.size, self.device = self._size_and_device()
         self.free_bytes, self.quarantined = store.free_bytes(), store.quarantined()
-        if not self.fault:
+        self.fault = fault
+        if not fault:
             with contextlib.suppress(errors.P2pfsError):  # a full disk keeps its previous marker
                 self._update_marker()
         is_counted = store.check_index() and store.usage().is_exact
         if not is_counted and time.monotonic() >= self._recount_at:
             self.start_recount()
 
-    def _is_same_disk(self, store: DiskStore) -> bool:
-        if not store.is_mounted:
-            return False
-        with contextlib.suppress(errors.Refused):  # a damaged marker of an open disk is rewritten
-            marker = registry.read_marker(self.path)
-            return marker.disk == self.id if marker else os.path.isdir(os.path.join(self.path, layout.BLOCKS))
-        return True
+    def _size_and_device(self) -> tuple[int, int]:
+        assert self._directory is not None
+        return self._directory.size(), self._directory.device()
 
     def _update_marker(self) -> None:
         known = self._context.registry
         # The size of some file systems changes with their use (ZFS), and a change of weight moves blocks.
         if abs(known.records[self.id].size - self.size) > self.size / 20:
             known.update(self.id, size=self.size)
-        registry.write_marker(self.path, known.marker(self.id))
+        assert self._directory is not None
+        self._directory.write_marker(known.marker(self.id))
 
     def start_recount(self) -> Job[None]:
         """Count the disk's blocks in the background, unless that is under way. This rebuilds an incomplete index."""
         def recount(store: DiskStore) -> None:
-            was_complete = store.index.is_complete
+            is_first, before = not self._recount_at, store.index.totals()
             try:
                 store.recount()
             finally:
                 self._recount_at = time.monotonic() + RECOUNT_RETRY_S
-            self.rebuilds += not was_complete
+            # An index that was opened as complete may still have been outdated.
+            self.rebuilds += before is None or (is_first and before != store.index.totals())
 
         if self._recount is None or self._recount.is_done:
             self._recount = self.submit(recount, is_long=True)
@@ -168,85 +227,92 @@ class Disk:
 
     # --- opening and closing -------------------------------------------------------------------------
 
-    def _identify(self, adopt: bool) -> str:
-        """Return the id of the disk in this directory. Raises Refused, OSError."""
-        known = self._context.registry
-        self.is_blank = False
-        marker = registry.read_marker(self.path)
-        if marker is None:
-            self.is_blank = True
-            self._check_adoptable()
-            if not adopt:
-                raise errors.Refused("it is not a disk of this node yet; reload the node to add it")
-            return self._adopt()
-        if marker.node != known.node_id:
-            raise errors.Refused(f"it belongs to the node {marker.node}; empty the directory to use it here")
-        known.merge(marker)
-        if known.records[marker.disk].mode == FORGOTTEN:
-            raise errors.Refused(f"it holds the forgotten disk {marker.disk}; remove it from [storage] disks")
-        return marker.disk
-
-    def _check_adoptable(self) -> None:
-        known = self._context.registry
-        if any(it.path == self.path and it.mode != FORGOTTEN for it in known.records.values()):
-            raise errors.Refused("it is not mounted, or was replaced")
-        if not os.path.isdir(self.path):
-            raise errors.Refused("there is no such directory; create it, and reload the node")
-        expected = known.mount_points.get(self.path)
-        if expected not in (None, registry.mount_point(self.path)):
-            raise errors.Refused(f"it is not on a disk mounted at {expected}, as it was before")
-        if is_data_dir(self.path) or (expected is None and os.path.lexists(os.path.join(self.path, layout.BLOCKS))):
-            raise errors.Refused("it holds the blocks of an unknown node; empty the directory to use it here")
-
-    def _adopt(self) -> str:
-        id, known = secrets.token_hex(4), self._context.registry
-        stats = os.statvfs(self.path)
-        record = registry.DiskRecord(id, self.path, stats.f_blocks * stats.f_frsize)
-        marker = known.marker(id)
-        registry.write_marker(self.path, marker._replace(records=[*marker.records, record]))
-        known.merge(marker._replace(records=[record]))
-        self.is_blank = False
-        log.info("%s is a new disk, with the id %s", self.path, id)
-        return id
-
-    def _open(self, id: str) -> None:
+    def _open(self, may_adopt: bool) -> None:
+        """Open the disk that is in this directory. Raises DiskStalled, OSError, P2pfsError."""
         context = self._context
-        if other := context.claim(id, self):
-            raise errors.Refused(
-                f"it has the same id as {other}: one is a copy of the other, or both are one directory"
-            )
         try:
-            self.queue.submit(self._acquire_lock).result()
-            context.registry.update(id, registry.mount_point(self.path), path=self.path)
+            id = self._step(lambda: self._identify(may_adopt))
+            if other := context.claim(id, self):
+                raise errors.Refused(f"it has the same id as {other}: one is a copy of the other")
+            self._opening_since, self.fault = time.monotonic(), _STARTING
+            self._step(self._register)
             make_folder(folder := os.path.join(context.data_dir, layout.INDEX))
-            index_path = os.path.join(folder, f"{id}.sqlite")
-            self.store = DiskStore(self.path, is_direct=context.is_direct, index_path=index_path)
+            assert self._directory is not None
+            self._directory.check_mounted()
+            self.store = DiskStore(
+                self.path, *context.limits(self), is_direct=context.is_direct,
+                index_path=os.path.join(folder, f"{id}.sqlite"), is_read_only=self._is_open_read_only,
+            )
+            self._directory.check_mounted()
         except BaseException:
             self._release(is_clean=False)
             raise
-        self._recount_at = 0.0
+        self.rebuilds += 1
+        self._recount, self._recount_at = None, 0.0
         self.start_recount()
 
-    def _acquire_lock(self) -> None:
-        if self._lock is None and not os.statvfs(self.path).f_flag & os.ST_RDONLY:
-            self._lock = lock_data_dir(self.path)
+    def _identify(self, may_adopt: bool) -> str:
+        """Lock the directory, and return the id of the disk in it."""
+        known = self._context.registry
+        try:
+            marker = registry.read_marker(self.path)
+        except (OSError, errors.Refused):
+            self.is_blank = False
+            raise
+        self.is_blank = marker is None
+        if marker is not None:
+            accept_marker(marker, known)
+        else:
+            check_adoptable(self.path, known)
+            if not may_adopt:
+                raise errors.Refused("it is not a disk of this node yet; reload the node to add it")
+        directory = self._directory = Directory(self.path)
+        directory.lock()
+        if (locked_marker := directory.read_marker()) is None and marker is not None:
+            raise errors.Refused(_UNMOUNTED)
+        id = adopt(directory, known) if locked_marker is None else accept_marker(locked_marker, known)
+        self.is_blank = False
+        return id
+
+    def _register(self) -> None:
+        context = self._context
+        self._is_open_read_only = _is_read_only(self.path)
+        try:
+            context.registry.update(self.id, registry.mount_point(self.path), path=self.path)
+        except errors.NoSpace:
+            # The markers have the list too, so a full `data_dir` need not keep a disk closed.
+            if not has_feature(context.data_dir, WITH_DISKS):
+                raise
 
     def _release(self, is_clean: bool) -> None:
-        store, lock, self.store, self._lock = self.store, self._lock, None, None
-        try:
+        with self._calls_changed:
+            store, self.store = self.store, None
             if store is not None:
                 store.stop_recount()
+            # A call that outlived its store could change files behind the locks and the index of the next one.
+            while self._calls:
+                self._calls_changed.wait(HUNG_S)
+        directory, self._directory = self._directory, None
+        try:
+            if store is not None:
                 with contextlib.suppress(errors.P2pfsError, OSError):  # the next open then recovers as after a crash
                     store.close() if is_clean else store.abandon()
         finally:
             self.id, self.free_bytes = "", 0
-            if lock is not None:
-                lock.close()
+            if directory is not None:
+                directory.close()
 
     def close(self) -> Job[None]:
-        """Close the disk for good."""
+        """Close the disk for good. If it is stalled, a later `check` does so."""
         self._is_retired = True
-        return self.queue.submit(lambda: self._release(is_clean=True))
+        return self.queue.submit(lambda: self._run_check(may_adopt=False), is_long=True)
+
+
+def _is_read_only(path: str) -> bool:
+    """After an error, ext4 may reject writes although the mount's flags allow them, so a write is tried too."""
+    check = MountCheck(path)
+    check.needs_probe = True
+    return bool(os.statvfs(path).f_flag & os.ST_RDONLY) or check.fault() == READ_ONLY
 
 
 class DataDirDisk(Disk):
@@ -262,8 +328,12 @@ class DataDirDisk(Disk):
         """See `Disk.mode`."""
         return ACTIVE if self.is_listed else registry.DRAINING
 
-    def _is_same_disk(self, store: DiskStore) -> bool:
+    def _is_same_disk(self) -> bool:
         return True  # `DiskMonitor` stops the node if another data directory appears
+
+    def _size_and_device(self) -> tuple[int, int]:
+        stats = os.statvfs(self.path)
+        return stats.f_blocks * stats.f_frsize, os.stat(self.path).st_dev
 
     def _update_marker(self) -> None:
         self._context.registry.save()

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import os
 import threading
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from p2pfs import errors
@@ -15,9 +16,10 @@ from p2pfs.store import layout
 from p2pfs.store.blocks.disk import DiskStore
 from p2pfs.store.datadir import WITH_DISKS, has_feature
 from p2pfs.store.disks.disk import DATA_DIR_ID, READ_ONLY, DataDirDisk, Disk, DiskContext
-from p2pfs.store.disks.disk_queue import Job
+from p2pfs.store.disks.disk_queue import DiskStalled, Job
 from p2pfs.store.disks.registry import ACTIVE, DRAINED, DRAINING, FORGOTTEN, DiskRecord, Registry
 
+POLL_S = 0.1
 MIN_FREE_BYTES = 2 * 1024 * 1024
 """A disk with less than one block of free space is shown as full."""
 
@@ -53,12 +55,16 @@ class DiskSet:
 
     def __init__(self, data_dir: str, store: DiskStore, node_id: str, is_direct: bool = True) -> None:
         """`store` is the open store in `data_dir`. Raises Refused if a newer version wrote the list of disks."""
+        data_dir = os.path.abspath(data_dir)
         self.registry = Registry(data_dir, node_id)
         self.copies: Callable[[int], Copies] = lambda shard: Copies()
         """Returns the copies for a shard. Any thread may call it."""
-        self._context = DiskContext(data_dir, self.registry, is_direct, self._claim)
+        self._context = DiskContext(data_dir, self.registry, is_direct, self._claim, self._limits_of)
         self.data_dir = DataDirDisk(store, self._context, 0.0)
         self.disks: tuple[Disk, ...] = (self.data_dir,)
+        self._closing: tuple[Disk, ...] = ()
+        """Disks that are no longer listed, and may still be open because they stall."""
+        self._was_used = False
         self._lock = threading.Lock()
         self._limits: tuple[int | None, int] = (None, 0)
         self._placement = Placement(())
@@ -66,15 +72,15 @@ class DiskSet:
 
     @property
     def is_used(self) -> bool:
-        """Whether the node has, or should have, disks other than `data_dir`."""
-        return len(self.disks) > 1 or bool(self._known())
+        """Whether the node has, or should have, disks other than `data_dir`, or had some since its start."""
+        return self._was_used or len(self.disks) > 1 or bool(self._known())
 
     def _known(self) -> list[DiskRecord]:
         return [it for it in self.registry.records.values() if it.mode != FORGOTTEN]
 
     def _claim(self, id: str, disk: Disk) -> str | None:
         with self._lock:
-            if other := next((it for it in self.disks if it.id == id and it is not disk), None):
+            if other := next((it for it in self.disks + self._closing if it.id == id and it is not disk), None):
                 return other.path
             disk.id = id
             return None
@@ -83,32 +89,54 @@ class DiskSet:
 
     def configure(self, paths: Sequence[str], timeout_s: float) -> None:
         """Use these directories, and make new disks of the blank ones. Call it at the start and on each reload."""
-        data_dir = self.data_dir
-        others = list(dict.fromkeys(it for it in map(os.path.abspath, paths) if it != data_dir.path))
-        previous = {disk.path: disk for disk in self.disks[1:]}
-        disks = [previous.pop(path) if path in previous else Disk(path, self._context, timeout_s) for path in others]
-        data_dir.is_listed = not others or data_dir.path in map(os.path.abspath, paths)
+        data_dir, previous = self.data_dir, {disk.path: disk for disk in self.disks[1:]}
+        listed = dict.fromkeys(map(os.path.abspath, paths))
+        new = {path: Disk(path, self._context, timeout_s) for path in listed if path not in previous}
+        aliases = self._aliases_of_data_dir(new.values())
+        disks = [previous.pop(path, None) or new[path] for path in listed if path not in aliases]
+        data_dir.is_listed = not disks or bool(aliases)
+        self._closing = (*(it for it in self._closing if not it.is_closed), *previous.values())
         self.disks = (data_dir, *disks)
         for disk in self.disks:
             disk.queue.timeout_s = timeout_s
-        _wait([disk.close() for disk in previous.values()], timeout_s)
+        _wait({disk: disk.close() for disk in previous.values()}, timeout_s)
         if self.is_used:
-            # Read all markers first: they may say that a blank directory is the mount point of a known disk.
-            _wait([disk.check() for disk in self.disks], timeout_s)
-            is_list_lost = not self.registry.records and has_feature(data_dir.path, WITH_DISKS)
-            if self._is_configured or not is_list_lost:
-                blank = [disk for disk in disks if disk.is_blank]
-                _wait([disk.check() for disk in blank], timeout_s)
-                _wait([disk.check(adopt=True) for disk in blank], timeout_s)
+            self._was_used = True
+            self._open_all(timeout_s)
             for record in self._known():
-                if record.mode == DRAINED and record.path not in others:
-                    self._forget(record)
+                is_removed = record.path not in listed and not any(disk.id == record.id for disk in disks)
+                if record.mode == DRAINED and is_removed:
+                    with contextlib.suppress(errors.NoSpace):  # the list is saved later
+                        self._forget(record)
         self._is_configured = True
         self.refresh()
 
+    def _aliases_of_data_dir(self, disks: Collection[Disk]) -> set[str]:
+        """Return the paths that lead to `data_dir`, also through a symbolic link or a bind mount."""
+        aliases = {disk.path for disk in disks if disk.path == self.data_dir.path}
+        jobs = {
+            disk: disk.queue.submit(functools.partial(os.path.samefile, disk.path, self.data_dir.path))
+            for disk in disks if disk.path not in aliases
+        }
+        for disk, job in jobs.items():
+            with contextlib.suppress(DiskStalled, OSError):
+                if job.result():
+                    aliases.add(disk.path)
+        return aliases
+
+    def _open_all(self, timeout_s: float) -> None:
+        # Known paths come first, so that a disk wins over a copy of it.
+        paths = {self.data_dir.path, *(it.path for it in self._known())}
+        _wait({disk: disk.check() for disk in self.disks if disk.path in paths}, timeout_s)
+        _wait({disk: disk.check() for disk in self.disks if disk.path not in paths}, timeout_s)
+        # All markers were read, so the list now says whether a blank directory is the mount point of a known disk.
+        is_list_lost = not self.registry.records and has_feature(self.data_dir.path, WITH_DISKS)
+        if self._is_configured or not is_list_lost:
+            _wait({disk: disk.check(adopt=True) for disk in self.disks if not disk.id}, timeout_s)
+
     def check(self) -> None:
         """Start a check of each disk, without waiting for it. Call this every few seconds."""
-        for disk in self.disks:
+        for disk in self.disks + tuple(it for it in self._closing if not it.is_closed):
             disk.check()
         self.refresh()
 
@@ -126,16 +154,17 @@ class DiskSet:
     def refresh(self) -> None:
         """Recompute the ranks and limits from the current states of the disks."""
         # Disks on one device form a zone, so that copies go to different devices where possible.
-        candidates = tuple(sorted(
-            Candidate(disk.id, self._weight(disk), str(disk.device)) for disk in self.disks if disk.is_writable
-        ))
-        if candidates != self._placement.candidates:
-            self._placement = Placement(candidates)
-        max_size, reserve_free = self._limits
-        total = self.active_size() or 1
+        writable = {id: disk for disk in self.disks if (id := disk.id) and disk.is_writable}
+        candidates = tuple(sorted(Candidate(id, self._weight(disk), str(disk.device)) for id, disk in writable.items()))
         for disk in self.disks:
             if (store := disk.store) is not None:
-                store.set_limits(max_size and max_size * self._weight(disk) // total, reserve_free)
+                store.set_limits(*self._limits_of(disk))
+        if candidates != self._placement.candidates:
+            self._placement = Placement(candidates)
+
+    def _limits_of(self, disk: Disk) -> tuple[int | None, int]:
+        max_size, reserve_free = self._limits
+        return max_size and max_size * self._weight(disk) // (self.active_size() or 1), reserve_free
 
     def _weight(self, disk: Disk) -> int:
         record = self.registry.records.get(disk.id)
@@ -143,7 +172,7 @@ class DiskSet:
 
     def close(self) -> None:
         """Close all disks but `data_dir`."""
-        _wait([disk.close() for disk in self.disks[1:]], self.data_dir.queue.timeout_s)
+        _wait({disk: disk.close() for disk in self.disks[1:] + self._closing}, self.data_dir.queue.timeout_s)
 
     # --- placement -----------------------------------------------------------------------------------
 
@@ -193,7 +222,8 @@ class DiskSet:
     def forget(self, name: str) -> DiskRecord:
         """Stop expecting a disk that is drained, failed or missing. Raises NotFound, Refused, NoSpace."""
         record = self._find(name, with_forgotten=False)
-        if record.mode != DRAINED and any(disk.id == record.id and disk.is_readable for disk in self.disks):
+        store = next((disk.store for disk in self.readable() if disk.id == record.id), None)
+        if store is not None and (record.mode != DRAINED or store.usage().blocks):
             raise errors.Refused(f"{record.path} still holds readable blocks; drain it first")
         self._forget(record)
         self.check()
@@ -241,7 +271,7 @@ class DiskSet:
 
 
 def _unopened(disk: Disk) -> tuple[str, str]:
-    if stalled_s := disk.queue.stalled_s:
+    if stalled_s := disk.stalled_s:
         return "stalled", f"it has not responded for {stalled_s:.0f} s"
     return "starting" if disk.is_starting else "missing" if disk.is_blank else "failed", disk.fault
 
@@ -260,7 +290,8 @@ def _status(disk: Disk) -> DiskStatus:
     )
 
 
-def _wait(jobs: Iterable[Job[Any]], seconds: float) -> None:
+def _wait(jobs: Mapping[Disk, Job[Any]], seconds: float) -> None:
     deadline = time.monotonic() + seconds
-    for job in jobs:
-        job.wait(deadline - time.monotonic())
+    for disk, job in jobs.items():
+        while not disk.stalled_s and time.monotonic() < deadline and not job.wait(POLL_S):
+            pass

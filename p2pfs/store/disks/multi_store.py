@@ -29,6 +29,8 @@ log = logging.getLogger(__name__)
 T = TypeVar("T")
 Read = Callable[[DiskStore, Multihash, memoryview], int]
 MAX_SPARE_BUFFERS = 16
+MAX_ATTEMPTS = 3
+"""A block moves once, so the second attempt finds it even if other blocks of its shard keep moving."""
 
 
 class _Write:
@@ -63,6 +65,7 @@ class MultiDiskStore:
         self._spare_buffers: collections.deque[memoryview] = collections.deque(maxlen=MAX_SPARE_BUFFERS)
         self.misplaced_shards: set[int] = set()
         """Shards in which a block was seen on the wrong disks, or on too few. `Rebalancer` empties this set."""
+        self._move_versions: dict[int, object] = {}
         primary = disks.data_dir.store
         assert primary is not None
         self._primary = primary
@@ -87,18 +90,39 @@ class MultiDiskStore:
                 results[disk] = job.result()
         return results
 
+    def note_move(self, block: Multihash) -> None:
+        """Call this after writing a block's new copies, and before removing the old ones."""
+        self._move_versions[shard_of(block)] = object()
+
+    def _attempts(self, shard: int) -> Iterator[None]:
+        """Yield once, and again whenever a move in the shard may have hidden a block from the previous attempt."""
+        for _ in range(MAX_ATTEMPTS):
+            version = self._move_versions.get(shard)
+            yield
+            if self._move_versions.get(shard) is version:
+                return
+
     # --- reads ---------------------------------------------------------------------------------------
 
     def has(self, block: Multihash, renew: bool = False) -> bool:
         """See `BlockStore.has`."""
-        return any(self._on_each(self._likely(block), lambda store: store.has(block, renew)).values())
+        for _ in self._attempts(shard_of(block)):
+            disks = self._likely(block)
+            indexed = [disk for disk in disks if len(disks) > 1 and (it := disk.store) and block in it.index]
+            results = self._on_each(disks, lambda store: store.has(block, renew))
+            if any(results.values()):
+                if any(results.get(disk) is False for disk in indexed):
+                    self.misplaced_shards.add(shard_of(block))
+                return True
+        return False
 
     def search(self, block: Multihash) -> bool:
         """See `BlockStore.search`."""
         return self.has(block) or any(self._on_each(self._disks.readable(), lambda store: store.has(block)).values())
 
     def _stat_copies(self, block: Multihash) -> dict[Disk, BlockStat]:
-        stats = self._on_each(self._likely(block), lambda store: store.stat_block(block))
+        for _ in self._attempts(shard_of(block)):
+            stats = self._on_each(self._likely(block), lambda store: store.stat_block(block))
         return {disk: it for disk, it in stats.items() if it is not None}
 
     def stat_block(self, block: Multihash) -> BlockStat | None:
@@ -123,10 +147,15 @@ class MultiDiskStore:
     def _read_any(self, read: Read, block: Multihash, into: memoryview) -> int:
         check_buffer(into)
         layout.block_name(block)
+        for _ in self._attempts(shard_of(block)):
+            if (length := self._read_likely(read, block, into)) is not None:
+                return length
+        raise _not_found(block)
+
+    def _read_likely(self, read: Read, block: Multihash, into: memoryview) -> int | None:
         listed, targets = self._listed(block, self._disks.disks), self._targets(block)
         listed.sort(key=lambda disk: (not disk.is_readable, targets.index(disk) if disk in targets else len(targets)))
         corrupt: errors.Corrupt | None = None
-        # The targets come last, so that a block that moves there meanwhile is found.
         for disk in listed + [it for it in targets if it not in listed]:
             try:
                 length = self.read_from(disk, block, into, read)
@@ -141,7 +170,9 @@ class MultiDiskStore:
                 if corrupt is not None or disk is not [*listed, None][0]:
                     self.misplaced_shards.add(shard_of(block))
                 return length
-        raise corrupt or _not_found(block)
+        if corrupt is not None:
+            raise corrupt
+        return None
 
     def read_from(self, disk: Disk, block: Multihash, into: memoryview, read: Read = DiskStore.read) -> int:
         """Read a block from one disk. Raises DiskStalled, and as `read` does."""
@@ -192,7 +223,10 @@ class MultiDiskStore:
 
     def indexed(self, shard: int) -> set[Multihash]:
         """See `BlockStore.indexed`."""
-        return set().union(*(self.indexed_on(disk, shard) for disk in self._disks.readable()))
+        blocks: set[Multihash] = set()
+        for _ in self._attempts(shard):
+            blocks.update(*(self.indexed_on(disk, shard) for disk in self._disks.readable()))
+        return blocks
 
     @staticmethod
     def indexed_on(disk: Disk, shard: int) -> set[Multihash]:
@@ -287,7 +321,10 @@ class MultiDiskStore:
         youngest = max((it.token for it in copies.values()), default=0)
         if token != youngest + 1:
             copies = {disk: it for disk, it in copies.items() if it.token == token == youngest}
-        return bool(copies) and all(self.discard_from(disk, block, it.token) for disk, it in copies.items())
+        is_removed = all(self.discard_from(disk, block, it.token) for disk, it in copies.items())
+        if not is_removed:  # it was renewed, perhaps after some of its copies were removed
+            self.misplaced_shards.add(shard_of(block))
+        return bool(copies) and is_removed
 
     def discard_from(self, disk: Disk, block: Multihash, token: int) -> bool:
         """Remove the copy on one disk unless it was renewed. Return whether it was removed."""
@@ -315,7 +352,7 @@ class MultiDiskStore:
     def recount(self) -> Usage:
         """See `BlockStore.recount`."""
         for job in [disk.start_recount() for disk in self._disks.readable()]:
-            with contextlib.suppress(DiskStalled):
+            with contextlib.suppress(DiskStalled, errors.NoSpace, errors.Refused):  # that disk retries by itself
                 job.result()
         return self.usage()
 

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import contextlib
 import logging
+from collections.abc import Collection
 from typing import NamedTuple
 
 from p2pfs import errors, metrics
 from p2pfs.core.ipld.multihash import Multihash, shard_of
+from p2pfs.core.placement import SHARDS
 from p2pfs.store.blocks import direct_io
 from p2pfs.store.disks.disk import Disk
 from p2pfs.store.disks.disk_queue import DiskStalled
@@ -43,49 +45,78 @@ class Rebalancer:
         self._disks = disks
         self._store = store
 
-    def _wanted_copies(self, shard: int) -> int:
+    def wanted_copies(self, shard: int) -> int:
+        """Return on how many disks the blocks of a shard belong."""
         return max(1, min(self._disks.copies(shard).target, self._disks.active_count()))
+
+    def occupied_shards(self) -> set[int]:
+        """Return the shards that may have blocks."""
+        shards: set[int] = set()
+        for store in [store for disk in self._disks.disks if (store := disk.store)]:
+            shards |= store.index.shards()
+            if not store.index.is_complete:
+                return set(range(SHARDS))
+        return shards
 
     def plan(self, shard: int) -> ShardPlan:
         """Compare a shard's blocks with where they belong."""
-        holders: dict[Multihash, list[Disk]] = {}
-        for disk in self._disks.disks:
-            for block in self._store.indexed_on(disk, shard):
-                holders.setdefault(block, []).append(disk)
-        ranked, wanted = self._disks.ranked(shard), self._wanted_copies(shard)
+        ranked, wanted = self._disks.ranked(shard), self.wanted_copies(shard)
         readable = set(self._disks.readable())
         has_space = {disk for disk in ranked if disk.free_bytes >= MIN_FREE_BYTES}
-        moves, short, single, is_settled = {}, 0, 0, True
-        for block, disks in holders.items():
+        moves: dict[Multihash, list[Disk]] = {}
+        short, single, is_settled = 0, 0, True
+        for disks, blocks in self._by_holders(shard, ranked[0] if ranked and wanted == 1 else None).items():
             targets = {*[it for it in ranked if it in has_space or it in disks][:wanted]}
-            has_surplus = len(targets) == wanted and any(not it.fault and it not in targets for it in disks)
-            if has_surplus or not targets <= {*disks}:
-                moves[block] = disks
+            removable = {it for it in disks if it in readable and not it.fault}
+            if (len(targets) == wanted and removable - targets) or not targets <= {*disks}:
+                moves.update((block, [*disks]) for block in blocks)
             copies = len(readable.intersection(disks))
-            short += copies < wanted
-            single += copies == 1 < wanted
-            is_settled &= {*ranked[:wanted]} == {it for it in disks if not it.fault} and copies >= wanted
+            short += len(blocks) * (copies < wanted)
+            single += len(blocks) * (copies == 1 < wanted)
+            is_settled &= {*ranked[:wanted]} == removable and copies >= wanted
         return ShardPlan(moves, short, single, is_settled)
 
-    def move(self, block: Multihash, holders: list[Disk]) -> int:
+    def _by_holders(self, shard: int, only_target: Disk | None) -> dict[tuple[Disk, ...], Collection[Multihash]]:
+        """Group a shard's blocks by the disks that have them. The result is empty if only `only_target` has any."""
+        held = {
+            disk: blocks for disk in self._disks.disks
+            if disk is not only_target and (blocks := self._store.indexed_on(disk, shard))
+        }
+        if held and only_target is not None:
+            held[only_target] = self._store.indexed_on(only_target, shard)
+        groups: dict[tuple[Disk, ...], set[Multihash]] = {(): set().union(*held.values())}
+        for disk, blocks in held.items():
+            groups = {
+                holders: part for disks, group in groups.items()
+                for holders, part in (((*disks, disk), group & blocks), (disks, group - blocks)) if part
+            }
+        return {disks: group for disks, group in groups.items() if group}
+
+    def move(self, block: Multihash, holders: list[Disk], min_copies: int = 1) -> int:
         """Copy a block to the disks where it belongs, and remove it from the others. Return the bytes written."""
         shard, buffer = shard_of(block), direct_io.new_buffer()
-        ranked, wanted = self._disks.ranked(shard), self._wanted_copies(shard)
+        wanted = max(min_copies, self.wanted_copies(shard))
         tokens = {disk: token for disk in holders if (token := _token(disk, block)) is not None}
         data = self._read(block, holders, buffer)
         if data is None:
             return 0
-        confirmed: list[Disk] = []
+        targets: list[Disk] = []
         written = 0
-        for disk in ranked:
-            if len(confirmed) < wanted:
+        for disk in self._disks.ranked(shard):
+            if len(targets) < wanted:
                 with contextlib.suppress(*_FAILURES):
-                    written += self._ensure_copy(disk, block, data, buffer)
-                    confirmed.append(disk)
-        if len(confirmed) == wanted:
-            for disk, token in tokens.items():
-                if disk not in confirmed:
-                    self._store.discard_from(disk, block, token)
+                    written += 0 if disk in tokens else self._ensure_copy(disk, block, data, buffer)
+                    targets.append(disk)
+        surplus = [disk for disk in tokens if disk not in targets and not disk.fault]
+        # Existing copies are renewed only before a removal. Otherwise the retries of a move that cannot complete would
+        # keep garbage from ever being collected.
+        if surplus and len(targets) == wanted:
+            with contextlib.suppress(*_FAILURES):
+                for disk in targets:
+                    written += self._ensure_copy(disk, block, data, buffer) if disk in tokens else 0
+                self._store.note_move(block)
+                for disk in surplus:
+                    self._store.discard_from(disk, block, tokens[disk])
         return written
 
     def _read(self, block: Multihash, holders: list[Disk], buffer: memoryview) -> memoryview | None:
@@ -118,6 +149,8 @@ class Rebalancer:
         """Mark the draining disks that a listing shows to be empty. Raises NoSpace, Busy, Refused."""
         for disk in self._disks.disks[1:]:
             store = disk.store
+            if store is not None and disk.mode == DRAINED and store.usage().blocks:  # a write that began earlier
+                self._disks.registry.update(disk.id, mode=DRAINING)
             if store is not None and disk.mode == DRAINING and disk.is_readable and store.index.totals() == (0, 0):
                 with contextlib.suppress(DiskStalled):
                     if not disk.submit(lambda it: it.recount(), is_long=True).result().blocks and disk.mode == DRAINING:

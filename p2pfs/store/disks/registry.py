@@ -80,24 +80,37 @@ def _read(path: str) -> bytes | None:
 
 def read_marker(folder: str) -> DiskList | None:
     """Return a disk's marker, or None if the directory has none. Raises OSError, and Refused if it is unusable."""
-    failure = None
+    failure: Exception | None = None
     for name in MARKER_FILES:
         try:
             if (data := _read(os.path.join(folder, name))) is not None:
                 return _parse(data)
         except ValueError as error:
             failure = errors.Refused(f"its marker {name} is damaged: {error}")
+        except OSError as error:
+            failure = error
     if failure is not None:
         raise failure
     return None
 
 
+def has_marker(folder: str) -> bool:
+    """Return whether the directory has a marker, intact or not."""
+    return any(os.path.lexists(os.path.join(folder, name)) for name in MARKER_FILES)
+
+
 def write_marker(folder: str, marker: DiskList) -> None:
-    """Durably write the copies of the marker that are missing or different. Raises OSError, NoSpace, Busy, Refused."""
+    """Durably write the copies of the marker that are missing or different. Raises NoSpace, Busy, Refused."""
     data = marker.encode()
     for name in MARKER_FILES:
-        if _read(path := os.path.join(folder, name)) != data:
-            write_atomically(path, data)
+        _write_if_different(os.path.join(folder, name), data)
+
+
+def _write_if_different(path: str, data: bytes) -> None:
+    with contextlib.suppress(OSError):
+        if _read(path) == data:
+            return
+    write_atomically(path, data)
 
 
 def mount_point(path: str) -> str:
@@ -149,11 +162,7 @@ class Registry:
         with self._lock:
             if self.records:
                 upgrade_format(self._data_dir, WITH_DISKS)
-                data = self.marker("").encode()
-                with contextlib.suppress(OSError):
-                    if _read(self._path) == data:
-                        return
-                write_atomically(self._path, data)
+                _write_if_different(self._path, self.marker("").encode())
 
     def marker(self, disk_id: str) -> DiskList:
         """Return the current marker for a disk."""

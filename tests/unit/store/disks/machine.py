@@ -1,14 +1,20 @@
 """A data directory and some directories as disks, opened as a node opens them."""
 
+import itertools
 from pathlib import Path
 
 from p2pfs.core.ipld.multihash import SHA2_256, multihash, shard_of
+from p2pfs.core.protocol.wire import MAX_BLOCK
 from p2pfs.store.blocks.disk import DiskStore
 from p2pfs.store.datadir import prepare_data_dir
+from p2pfs.store.disks.disk import Disk
 from p2pfs.store.disks.disk_set import Copies, DiskSet
 from p2pfs.store.disks.multi_store import MultiDiskStore
 from p2pfs.store.disks.rebalance import Rebalancer
 from p2pfs.store.layout import block_name
+
+_BUFFER = memoryview(bytearray(MAX_BLOCK))
+_NUMBERS = itertools.count()
 
 
 class Machine:
@@ -53,6 +59,21 @@ class Machine:
     def files(self, block: bytes) -> list[Path]:
         name = block_name(block)
         return [file for it in [self.data_dir, *self.paths] if (file := it / "blocks" / name[:3] / name).exists()]
+
+    def disk(self, path: Path) -> Disk:
+        return next(disk for disk in self.disks.disks if disk.path == str(path))
+
+    def read(self, block: bytes) -> bytes:
+        return bytes(_BUFFER[: self.store.read(block, _BUFFER)])
+
+    def assert_readable(self, blocks: dict[bytes, bytes]) -> None:
+        assert {block: self.read(block) for block in blocks} == blocks
+
+    def pull(self, path: Path) -> Path:
+        """Leave an empty mount point, and return where the disk is now."""
+        aside = path.rename(path.with_name(f"pulled-{next(_NUMBERS)}"))
+        path.mkdir()
+        return aside
 
     def states(self) -> list[str]:
         return [row.state for row in self.disks.statuses()]

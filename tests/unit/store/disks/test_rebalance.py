@@ -1,0 +1,110 @@
+"""Moves between disks, interleaved with reads, renewals and removals."""
+
+import pytest
+
+from p2pfs import errors
+from p2pfs.core.ipld.multihash import shard_of
+from p2pfs.store.disks.rebalance import Rebalancer
+
+
+@pytest.fixture
+def draining(start):
+    """A machine with two disks, its only block, and the draining disk that has the block."""
+    machine = start(2)
+    (block,) = machine.put(1)
+    disk = machine.disk(machine.files(block)[0].parents[2])
+    machine.disks.drain(disk.path)
+    return machine, block, disk
+
+
+def once_before(monkeypatch, target, name, action):
+    original = getattr(target, name)
+
+    def call(*args, **kwargs):
+        monkeypatch.setattr(target, name, original)
+        action()
+        return original(*args, **kwargs)
+
+    monkeypatch.setattr(target, name, call)
+
+
+@pytest.mark.parametrize("lookup", ["has", "stat_block", "read"])
+def test_a_block_that_moves_during_a_lookup_is_found(draining, monkeypatch, lookup):
+    machine, block, _ = draining
+    monkeypatch.setattr(machine.store, "_targets", lambda block: [])  # as when it moves to a disk of lower rank
+    once_before(
+        monkeypatch, machine.store, "read_from" if lookup == "read" else "_on_each", lambda: machine.rebalance([block])
+    )
+    assert getattr(machine if lookup == "read" else machine.store, lookup)(block)
+
+
+def test_a_renewal_during_a_move_is_not_lost(draining, monkeypatch):
+    machine, block, _ = draining
+    token = machine.store.stat_block(block).token
+    once_before(monkeypatch, machine.store, "discard_from", lambda: machine.store.has(block, renew=True))
+    machine.rebalance([block])
+    assert not machine.store.discard(block, token)
+    machine.rebalance([block])
+    assert len(machine.files(block)) == 1
+    assert not machine.store.discard(block, token)
+
+
+def test_a_rollback_spares_the_older_copy_also_during_a_move(draining, monkeypatch):
+    machine, block, _ = draining
+    token = machine.store.put(block, memoryview(machine.read(block)))
+    once_before(monkeypatch, machine.store, "discard_from", lambda: machine.store.discard(block, token))
+    machine.rebalance([block])
+    assert machine.read(block)
+
+
+def test_a_corrupt_copy_does_not_replace_a_good_one(draining):
+    machine, block, disk = draining
+    data = machine.read(block)
+    machine.store.put(block, memoryview(data))
+    (copy,) = [path for path in machine.files(block) if str(path.parents[2]) != disk.path]
+    copy.unlink()
+    copy.write_bytes(data[::-1])
+    machine.rebalance([block])
+    assert [path.read_bytes() for path in machine.files(block)] == [data]
+
+
+def test_an_index_entry_without_a_file_does_not_replace_a_good_copy(draining):
+    machine, block, disk = draining
+    for other in machine.disks.disks[1:]:
+        other.store.index.add(block, 7)
+    machine.rebalance([block])
+    assert [str(path.parents[2]) != disk.path for path in machine.files(block)] == [True]
+
+
+def test_a_move_that_cannot_complete_does_not_renew_the_block(start, monkeypatch):
+    def refuse(*args, **kwargs):
+        raise errors.NoSpace("no inodes")
+
+    machine = start(2, copies=2)
+    (block,) = machine.put(1)
+    store = machine.disk(machine.paths[0]).store
+    store.delete(block)
+    monkeypatch.setattr(store, "put", refuse)
+    token = machine.store.stat_block(block).token
+    assert machine.rebalance([block]) == 1
+    assert machine.store.discard(block, token)
+
+
+def test_blocks_stay_on_a_draining_disk_while_the_others_are_full(draining):
+    machine, block, _ = draining
+    machine.store.set_limits(None, 1 << 60)
+    machine.rebalance([block])
+    machine.check()
+    assert machine.rebalance([block]) == 0
+    assert sorted(machine.states()) == ["draining", "full"]
+    assert not Rebalancer(machine.disks, machine.store).plan(shard_of(block)).is_settled
+
+
+def test_a_lookup_that_misses_one_copy_schedules_its_repair(start):
+    machine = start(2, copies=2)
+    (block,) = machine.put(1)
+    machine.files(block)[0].unlink()
+    assert machine.store.has(block)
+    assert machine.store.misplaced_shards == {shard_of(block)}
+    machine.rebalance([block])
+    assert len(machine.files(block)) == 2
