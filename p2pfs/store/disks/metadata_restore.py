@@ -7,7 +7,6 @@ ledger are always restored as incomplete, which blocks garbage collection until 
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import functools
 import os
 import time
@@ -17,6 +16,7 @@ from typing import NamedTuple, TypeVar
 from p2pfs import errors
 from p2pfs.store import datadir, layout
 from p2pfs.store.disks import registry
+from p2pfs.store.disks.directory import Directory
 from p2pfs.store.disks.disk_queue import DiskQueue
 from p2pfs.store.disks.metadata_copy import CATALOG, JOURNALS, LEDGER, SMALL_FILES, Manifest, read_entry, read_manifests
 from p2pfs.store.meta import catalog_dump, ledger_journal
@@ -108,10 +108,10 @@ def _inspect(path: str) -> list[Manifest]:
     manifests = list(read_manifests(path).values())
     if not manifests and not has_marker(path):
         raise errors.Refused("it is not mounted, or is not a disk of a node")
-    with contextlib.suppress(FileNotFoundError), open(os.path.join(path, datadir.LOCK_FILE), "rb") as lock:
+    with contextlib.closing(Directory(path)) as directory:
         try:
-            fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
-        except BlockingIOError:
+            directory.lock()
+        except errors.Refused:
             raise errors.Refused("a running node uses it; stop that node") from None
     return manifests
 
