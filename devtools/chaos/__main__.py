@@ -152,7 +152,7 @@ class Chaos:
     def _final_checks(self, idle: dict[str, int]) -> None:
         """Check the invariants that must hold once all faults have ended."""
         self._ledger_clients.check()
-        if self._injected["full"]:
+        if self._injected["full"] or self._injected["disk-full"]:
             # Blocks that did not fit are on other nodes, so the cluster is healthy. The node fetches them after its
             # next check for free space.
             time.sleep(SPACE_CHECK_S)

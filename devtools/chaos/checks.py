@@ -134,7 +134,7 @@ class ClusterChecker:
     def scan_disk(self, node: Node) -> Disk:
         """Return the current contents of a node's disk."""
         with self._guard:
-            return self._truth.disk(node.data_dir, node.name)
+            return self._truth.disk(node.data_dir, node.name, disks=self._world.drives_of(node))
 
     def disks(self) -> list[Disk]:
         """Return the current contents of all disks."""
@@ -225,6 +225,9 @@ class ClusterChecker:
         for disk in disks:
             if disk.bad or disk.foreign:
                 self._fail("no partial file under a final name", f"{disk.name}: {disk.bad + disk.foreign}")
+        for name, drives in self._world.drives.items():
+            if written := list(drives.mount_point.iterdir()):
+                self._fail("nothing is written under an empty mount point", f"{name}: {written}")
         fewest, live = size, set[Multihash]()
         for name, cid in self._roots(self._world.nodes[0]).items():
             root = count_root(disks, cid)

@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from devtools.chaos import restores
+from devtools.chaos.drives import DRIVES, erase, fill, has_drives
 from devtools.chaos.fork import Forks
 from devtools.chaos.world import RECOVER_S, ChaosCluster
 from devtools.harness.clocks import DAY_S
@@ -28,13 +29,19 @@ from devtools.harness.disk_census import Disk
 from p2pfs import Client, errors
 from p2pfs.core.raft.voter_selection import target_voter_count
 
+DISK_TRANSIENT = ("disk-pull", "disk-full", "disk-hang", "disk-swap")
+SINGLE_DISK = (*DISK_TRANSIENT, "disk-replace")
 TRANSIENT = ("kill", "pause", "split", "oneway", "slow", "full", "clock", "jump", "readonly", "unmount")
-DAMAGE = ("flip", "truncate", "vanish", "catalog", "wipe", "page", "restore", "rollback", "fork")
-ALL = (*TRANSIENT, *DAMAGE)
-NODE_EXCLUSIVE = ("kill", "pause", "full", "clock", "jump", "readonly", "unmount", "catalog", "wipe", "page", "restore")
+DAMAGE = ("flip", "truncate", "vanish", "catalog", "wipe", "page", "restore", "rollback", "fork", "disk-replace")
+ALL = (*TRANSIENT, *DISK_TRANSIENT, *DAMAGE)
+NODE_EXCLUSIVE = (
+    "kill", "pause", "full", "clock", "jump", "readonly", "unmount", "catalog", "wipe", "page", "restore", *SINGLE_DISK
+)
 """Faults that must not overlap with each other on the same node."""
 DETECT_S = 60.0
 """Time limit for members to learn of a failed disk."""
+DISK_TIMEOUT_S = 4.0
+"""The default of `[storage] disk_timeout`, which a hang must outlast."""
 MAX_DAMAGED = 12
 """Maximum number of blocks that one fault damages."""
 JUMP_S = 40 * DAY_S
@@ -81,14 +88,15 @@ def plan(seed: int, track: Sequence[str], size: int) -> Iterator[FaultStep]:
         limit = max_nodes.get(kind, 1)
         # Usually one node, since simultaneous failures are rarer in practice too.
         count = rng.choice((1, 1, 1, min(2, limit), limit))
-        nodes = tuple(sorted(rng.sample(range(size), count)))
+        candidates = [number for number in range(size) if kind not in SINGLE_DISK or has_drives(number)]
+        nodes = tuple(sorted(rng.sample(candidates, count)))
         yield FaultStep(kind, nodes, rng.uniform(1, 4) if rng.random() < 0.6 else rng.uniform(4, 12),
                    rng.uniform(5, 8), rng.random())
 
 
 def tracks(seed: int, kinds: Sequence[str], size: int) -> dict[str, Iterator[FaultStep]]:
     """Return the schedules of both tracks, restricted to the given kinds of faults."""
-    return {"trouble": plan(seed, [kind for kind in TRANSIENT if kind in kinds], size),
+    return {"trouble": plan(seed, [kind for kind in TRANSIENT + DISK_TRANSIENT if kind in kinds], size),
             "damage": plan(seed, [kind for kind in DAMAGE if kind in kinds], size)}
 
 
@@ -104,7 +112,8 @@ class Faults:
             "slow": self._slow, "full": self._full, "clock": self._clock, "readonly": self._disk, "unmount": self._disk,
             "flip": self._blocks, "truncate": self._blocks, "vanish": self._blocks, "catalog": self._catalog,
             "wipe": self._wipe, "jump": self._jump, "page": self._page, "restore": self._restore,
-            "rollback": self._rollback, "fork": self._fork,
+            "rollback": self._rollback, "fork": self._fork, "disk-pull": self._pull_disk, "disk-full": self._fill_disk,
+            "disk-hang": self._hang_disk, "disk-swap": self._swap_disks, "disk-replace": self._replace_disk,
         }
         self._transient_lock = threading.Lock()
         self.forks = Forks(world)
@@ -120,7 +129,9 @@ class Faults:
         elif not world.has_slow_links:
             missing = {"slow": "/dev/net/tun and policy routing"}
         if not world.has_disks:
-            missing |= dict.fromkeys(("readonly", "unmount"), "disks of their own")
+            missing |= dict.fromkeys(("readonly", "unmount", "disk-full"), "disks of their own")
+        if not all(drives.can_hang for drives in world.drives.values()):
+            missing["disk-hang"] = "ext4 on a loop device"
         if not world.has_clocks:
             missing |= dict.fromkeys(("clock", "jump"), "libfaketime")
         for kind in kinds:
@@ -232,6 +243,44 @@ class Faults:
             wait_until(lambda: names <= diskless(observer), DETECT_S, f"{observer.name} hears of the disks of {names}")
             self._hold(step)
 
+    # --- single disks ----------------------------------------------------------------------------------
+
+    def _pull_disk(self, nodes: list[Node], step: FaultStep) -> None:
+        """Take a disk away and bring it back. Half of the time, the node restarts without it."""
+        (node,), drives, rng = nodes, self._world.drives[nodes[0].name], random.Random(step.roll)
+        with drives.pulled(rng.choice(drives.paths)):
+            if rng.random() < 0.5:
+                node.kill()
+                node.start()
+            self._hold(step)
+
+    def _fill_disk(self, nodes: list[Node], step: FaultStep) -> None:
+        drives = self._world.drives[nodes[0].name]
+        with drives.full(drives.drives[int(step.roll * (DRIVES - 1))]):
+            self._hold(step)
+
+    def _hang_disk(self, nodes: list[Node], step: FaultStep) -> None:
+        with self._world.drives[nodes[0].name].hanging():
+            self._hold(step._replace(hold_s=step.hold_s + DISK_TIMEOUT_S))
+
+    def _swap_disks(self, nodes: list[Node], step: FaultStep) -> None:
+        drives = self._world.drives[nodes[0].name]
+        drives.swap(*random.Random(step.roll).sample(drives.paths, 2))
+
+    def _replace_disk(self, nodes: list[Node], step: FaultStep) -> None:
+        """Lose a disk for good, and put a blank one in its place as an operator would."""
+        (node,), drives = nodes, self._world.drives[nodes[0].name]
+        path = drives.paths[int(step.roll * DRIVES)]
+        id = wait_until(lambda: disk_id(node, path, "ok"), DETECT_S, f"{path} works")
+        with drives.pulled(path) as drive:
+            wait_until(lambda: disk_id(node, path, "missing"), DETECT_S, f"{path} is missing")
+            self.damaged += drive.glob("blocks/*/*")
+            erase(drive)
+            self._hold(step)
+            node.cli("disk", "forget", id)
+        node.signal(signal.SIGHUP)
+        wait_until(lambda: disk_id(node, path, "ok"), DETECT_S, f"{path} is a new disk")
+
     # --- damage --------------------------------------------------------------------------------------
 
     def _blocks(self, nodes: list[Node], step: FaultStep) -> None:
@@ -261,9 +310,10 @@ class Faults:
         for node in nodes:
             node.kill()
             self.damaged += self._scan_disk(node).blocks.values()
-            shutil.rmtree(node.data_dir / "blocks")
-            for path in (*node.data_dir.glob("catalog*"), *node.data_dir.glob("usage*")):
-                path.unlink()
+            for folder in (node.data_dir, *self._world.drives_of(node)):
+                shutil.rmtree(folder / "blocks")
+                for path in (*folder.glob("catalog*"), *folder.glob("usage*")):
+                    path.unlink()
             node.start()
 
     def _page(self, nodes: list[Node], step: FaultStep) -> None:
@@ -320,6 +370,13 @@ def diskless(observer: Node) -> set[str]:
         return set()
 
 
+def disk_id(node: Node, path: Path, state: str) -> str:
+    """Return the id of the node's disk at this path if it is in this state, and otherwise an empty string."""
+    with contextlib.suppress(errors.P2pfsError), Client(str(node.control)) as client:
+        return next((it.id for it in client.disks(cluster=False) if (it.path, it.state) == (str(path), state)), "")
+    return ""
+
+
 def damage(path: Path, kind: str, rng: random.Random) -> None:
     """Corrupt or delete a block file without the node's knowledge. Raises FileNotFoundError."""
     if kind == "vanish":
@@ -338,10 +395,3 @@ def damage(path: Path, kind: str, rng: random.Random) -> None:
             file.seek(at)
             file.write(bytes([byte ^ 1 << rng.randrange(8)]))
     path.chmod(0o400)
-
-
-def fill(ballast: Path) -> None:
-    """Write to `ballast` until its disk is full."""
-    with ballast.open("wb", buffering=0) as file, contextlib.suppress(OSError):
-        while True:
-            file.write(bytes(1 << 20))  # the last write takes the remaining space

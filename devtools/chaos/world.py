@@ -17,6 +17,7 @@ from collections.abc import Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+from devtools.chaos.drives import Drives, has_drives
 from devtools.harness import clocks
 from devtools.harness.cluster import Cluster, Node, free_port, wait_until
 from devtools.harness.lifecycle import Started
@@ -87,6 +88,9 @@ class ChaosCluster(Started):
         """Names of the nodes whose clock was ahead. What they stored or dropped then is collected that much later."""
         self._s3_ports = {node.name: free_port() for node in self.nodes}
         self._ledger_users: list[threading.Lock] = []
+        self.drives = {
+            node.name: Drives(folder / f"{node.name}-disks") for node in self.nodes if has_drives(self.number(node))
+        }
         for node in self.nodes:
             self._prepare(node)
 
@@ -113,6 +117,8 @@ class ChaosCluster(Started):
 
     def _prepare(self, node: Node) -> None:
         node.options["s3.listen"] = f"127.0.0.1:{self._s3_ports[node.name]}"
+        if drives := self.drives.get(node.name):
+            node.options["storage.disks"] = ",".join(map(str, drives.paths))
         # Use a configuration file, so that SIGHUP can change the options.
         node.config = self.folder / f"{node.name}.ini"
         self.set_max_size(node, 0)
@@ -237,6 +243,8 @@ class ChaosCluster(Started):
         for node in self.nodes if self.has_disks else []:
             node.data_dir.mkdir(parents=True)
             run("mount", "-t", "tmpfs", "-o", f"size={DISK_BYTES},mode=0700", "p2pfs-chaos", str(node.data_dir))
+        for drives in self.drives.values() if self.has_disks else ():
+            drives.mount()
         self.cluster.start()
 
     def run_only(self, nodes: list[Node]) -> None:
@@ -255,6 +263,8 @@ class ChaosCluster(Started):
                 run("umount", "--lazy", str(node.data_dir))
         if self.has_netns:
             self._network.close()
+        for drives in self.drives.values():
+            drives.close()
 
     def save_evidence(self) -> None:
         """Kill the nodes and copy diagnostic files from the disks before they are unmounted. Logs are kept anyway."""
@@ -262,14 +272,18 @@ class ChaosCluster(Started):
         for node in self.nodes if self.has_disks else []:
             target = self.folder / "evidence" / node.name
             target.mkdir(parents=True, exist_ok=True)
-            for pattern in ("catalog*", "ledger.sqlite*", "ledger.jsonl", "quarantine/*", "superseded/*"):
+            for pattern in ("catalog*", "ledger.sqlite*", "ledger.jsonl", "disks.json", "quarantine/*", "superseded/*"):
                 for path in filter(Path.is_file, node.data_dir.glob(pattern)):
                     shutil.copy(path, target)
-            lines = [f"{path.stat().st_size:>9} {path.stat().st_mtime:.3f} {path.relative_to(node.data_dir)}\n"
-                     for path in sorted(node.data_dir.glob("*/???/*"))]
+            lines = [f"{path.stat().st_size:>9} {path.stat().st_mtime:.3f} {path}\n"
+                     for folder in (node.data_dir, *self.drives_of(node)) for path in sorted(folder.glob("*/???/*"))]
             (target / "files.txt").write_text("".join(lines))
 
     # --- disks ---------------------------------------------------------------------------------------
+
+    def drives_of(self, node: Node) -> list[Path]:
+        """Return the directories other than `data_dir` that hold the node's blocks, also while they are pulled."""
+        return self.drives[node.name].drives if node.name in self.drives else []
 
     def resize_disk(self, node: Node, size_bytes: int = DISK_BYTES) -> None:
         """Resize the node's disk. Raises RuntimeError if more than that is in use."""

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import argparse
 import hashlib
+import json
 import re
 import shutil
 import sqlite3
@@ -35,17 +36,17 @@ _Mark = tuple[int, int, int]
 
 
 class Disk(NamedTuple):
-    """What one data directory holds."""
+    """What one node holds, in its data directory and on its other disks."""
 
     name: str
     blocks: dict[Multihash, Path]
-    """Valid replicas, whose content matches the hash in the file name."""
+    """Valid replicas, whose content matches the hash in the file name. Copies on several disks count once."""
     bad: list[Path]
     """Entries named like a block that are partial, corrupt or not regular files."""
     foreign: list[Path]
     """Any other entries below `blocks`."""
     leftovers: list[Path]
-    """Temporary files: everything in `temp`, and *.temp next to the catalog."""
+    """Temporary files: everything in `temp` and `incoming`, and *.temp next to the catalog."""
     quarantined: int
 
 
@@ -89,10 +90,23 @@ class DiskCensus:
     def __init__(self) -> None:
         self._good: dict[Path, _Mark] = {}
 
-    def disk(self, data_dir: Path, name: str = "", *, rehash: bool = False) -> Disk:
-        """Return the census of one data directory. With `rehash`, every file is read again."""
-        result = Disk(name or data_dir.name, {}, [], [], list(leftovers(data_dir)), _count(data_dir / "quarantine"))
-        root = data_dir / "blocks"
+    def disk(
+        self, data_dir: Path, name: str = "", *, rehash: bool = False, disks: Sequence[Path] | None = None
+    ) -> Disk:
+        """Return the census of one node. With `rehash`, every file is read again.
+
+        `disks` are its other directories with blocks, by default those in its list of disks.
+        """
+        folders = [data_dir, *(listed_disks(data_dir) if disks is None else disks)]
+        result = Disk(
+            name or data_dir.name, {}, [], [], [path for folder in folders for path in leftovers(folder)],
+            sum(_count(folder / "quarantine") for folder in folders),
+        )
+        for folder in folders:
+            self._scan(folder / "blocks", result, rehash)
+        return result
+
+    def _scan(self, root: Path, result: Disk, rehash: bool) -> None:
         for path in _files(root):
             match = _NAME.fullmatch(str(path.relative_to(root)))
             if not match:
@@ -106,7 +120,6 @@ class DiskCensus:
                 result.blocks[_PREFIXES[match[3]] + bytes.fromhex(match[2])] = path
             else:
                 result.bad.append(path)
-        return result
 
     def _is_good(self, path: Path, digest: str, suffix: str | None, rehash: bool) -> bool:
         before = path.lstat()
@@ -175,9 +188,19 @@ def catalog(data_dir: Path) -> dict[tuple[CID, str], CatalogRecord]:
     return {(record.cid, record.name): record for record in records}
 
 
+def listed_disks(data_dir: Path) -> list[Path]:
+    """Return where a node last saw its disks. There are none if its list is missing or unreadable."""
+    try:
+        records = json.loads((data_dir / "disks.json").read_bytes())["records"]
+        return sorted({Path(record["path"]) for record in records if record["mode"] != "forgotten"})
+    except (OSError, ValueError, KeyError, TypeError):
+        return []
+
+
 def leftovers(data_dir: Path) -> Iterator[Path]:
     """Yield temporary files that are being written or were left by a crash."""
     yield from _files(data_dir / "temp")
+    yield from _files(data_dir / "incoming")
     yield from data_dir.glob("*.temp")
 
 

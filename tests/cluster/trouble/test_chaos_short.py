@@ -31,7 +31,7 @@ def test_plan_damages_one_disk_at_a_time_and_covers_all_faults() -> None:
         assert all(len(step.nodes) == 1 for step in itertools.islice(plans["damage"], 200))
         assert all(len(set(step.nodes)) == len(step.nodes) <= 5 for step in itertools.islice(plans["trouble"], 200))
     plans = tracks(1, ALL, 5)
-    assert {step.kind for plan in plans.values() for step in itertools.islice(plan, 10)} == set(ALL)
+    assert {step.kind for plan in plans.values() for step in itertools.islice(plan, 14)} == set(ALL)
 
 
 def test_by_default_five_nodes_vote_and_at_most_two_are_restored_at_once() -> None:

@@ -1,0 +1,199 @@
+"""Real nodes with several disks that are added, lost, moved, read-only, full or frozen."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import random
+import signal
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from devtools.chaos.drives import fill
+from devtools.harness import loop_disk
+from devtools.harness.cluster import Cluster, Node, wait_until
+from devtools.harness.processes import run
+from p2pfs import Client
+
+WAIT_S = 90
+FILES = 40
+OPTIONS = {"cluster__replicas": "2", "storage__disk_timeout": "60s"}
+
+
+def make_disks(folder: Path, count: int) -> list[Path]:
+    disks = [folder / f"disk-{number}" for number in range(count)]
+    for disk in disks:
+        disk.mkdir()
+    return disks
+
+
+def configure(node: Node, disks: list[Path]) -> None:
+    """List the disks in the node's configuration, and reload the node if it runs."""
+    node.config = node.folder / f"{node.name}.ini"
+    node.config.write_text(f"[storage]\ndisks = {', '.join(map(str, disks))}\n")
+    if node.process is not None:
+        node.signal(signal.SIGHUP)
+
+
+def store(node: Node, name: str, count: int = FILES) -> None:
+    folder, rng = node.folder / name, random.Random(name)
+    folder.mkdir()
+    for number in range(count):
+        (folder / str(number)).write_bytes(rng.randbytes(2000))
+    node.cli("store", str(folder))
+
+
+def assert_readable(node: Node, name: str) -> None:
+    output = node.folder / f"{name}-{random.getrandbits(32)}"
+    node.cli("get", name, "-o", str(output))
+    assert all((output / path.name).read_bytes() == path.read_bytes() for path in (node.folder / name).iterdir())
+
+
+def blocks(*disks: Path) -> list[str]:
+    return sorted(path.name for disk in disks for path in disk.glob("blocks/*/*"))
+
+
+def await_state(node: Node, disk: Path, state: str) -> None:
+    def has_state() -> bool:
+        with Client(str(node.control)) as client:
+            return any((row.path, row.state) == (str(disk), state) for row in client.disks(cluster=False))
+
+    wait_until(has_state, WAIT_S, f"{disk} is {state}")
+
+
+def await_healthy(node: Node) -> None:
+    wait_until(lambda: node.cli("status", check=False).returncode == 0, WAIT_S, "the node is healthy")
+
+
+def pull(disk: Path) -> Path:
+    aside = disk.rename(disk.with_suffix(".pulled"))
+    disk.mkdir()
+    return aside
+
+
+@contextlib.contextmanager
+def tmpfs(folder: Path, size: str) -> Iterator[None]:
+    try:
+        run("mount", "-t", "tmpfs", "-o", f"size={size}", "none", str(folder))
+    except (OSError, RuntimeError) as error:
+        pytest.skip(f"a tmpfs cannot be mounted here: {error}")
+    try:
+        yield
+    finally:
+        run("umount", "--lazy", str(folder))
+
+
+def test_one_machine_takes_disks_survives_the_loss_of_one_and_finds_it_at_another_path(tmp_path: Path) -> None:
+    cluster, disks = Cluster(tmp_path, 1, **OPTIONS), make_disks(tmp_path, 3)
+    configure(node := cluster[0], [])
+    with cluster:
+        store(node, "old")
+        twice = sorted(2 * blocks(node.data_dir))
+        configure(node, disks)
+        wait_until(lambda: blocks(*disks) == twice and not blocks(node.data_dir), WAIT_S, "the blocks move")
+        aside = pull(disks[0])
+        assert_readable(node, "old")
+        wait_until(lambda: blocks(*disks) == twice, WAIT_S, "the other disks have every block")
+        await_state(node, disks[0], "missing")
+        store(node, "new")
+        twice = blocks(*disks)
+        assert os.listdir(disks[0]) == []
+        configure(node, disks := [aside, *disks[1:]])
+        await_state(node, aside, "ok")
+        wait_until(lambda: blocks(*disks) == twice, WAIT_S, "the surplus copies are removed")
+        await_healthy(node)
+        assert_readable(node, "new")
+
+
+def test_a_cluster_refills_a_lost_disk(tmp_path: Path) -> None:
+    cluster, disks = Cluster(tmp_path, 3, **OPTIONS), make_disks(tmp_path, 2)
+    configure(node := cluster[0], disks)
+    with cluster:
+        store(node, "files")
+        await_healthy(node)
+        lost = set(blocks(disks[0]))
+        pull(disks[0])
+        others = [other.data_dir for other in cluster.nodes[1:]]
+        wait_until(lambda: all(blocks(disks[1], *others).count(it) >= 2 for it in lost), WAIT_S, "the refill")
+        assert lost & set(blocks(disks[1]))
+
+
+@pytest.mark.slow
+def test_second_copies_stay_until_a_new_member_has_its_replicas(tmp_path: Path) -> None:
+    cluster, disks = Cluster(tmp_path, 2, **OPTIONS), make_disks(tmp_path, 2)
+    first, second = cluster
+    configure(first, disks)
+    second.config = tmp_path / "second.ini"
+    second.config.write_text("[storage]\nmax_size = 1\n")
+    with contextlib.closing(cluster):
+        store(first.start(), "files")
+        twice = blocks(*disks)
+        second.start()
+        cluster.wait_alive()
+        with pytest.raises(TimeoutError):
+            wait_until(lambda: blocks(*disks) != twice, 5, "a copy is removed")
+        configure(second, [])
+        wait_until(lambda: blocks(*disks) == blocks(second.data_dir) == twice[::2], WAIT_S, "one copy on each node")
+
+
+@pytest.mark.slow
+def test_disks_get_their_shares_by_size(tmp_path: Path) -> None:
+    cluster, (small, large) = Cluster(tmp_path, 1, **OPTIONS | {"cluster__replicas": "1"}), make_disks(tmp_path, 2)
+    configure(node := cluster[0], [])
+    with tmpfs(small, "64m"), tmpfs(large, "192m"), cluster:
+        store(node, "files", 400)
+        configure(node, [small, large])
+        wait_until(lambda: not blocks(node.data_dir), WAIT_S, "the blocks move")
+        assert 50 < len(blocks(small)) < 150  # 100 on average; the bounds are over five standard deviations away
+        assert_readable(node, "files")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("state", ["read-only", "full"])
+def test_a_disk_that_takes_no_writes_is_read_also_after_a_restart(tmp_path: Path, state: str) -> None:
+    cluster, disks = Cluster(tmp_path, 1, **OPTIONS | {"cluster__replicas": "1"}), make_disks(tmp_path, 2)
+    configure(node := cluster[0], disks)
+    with tmpfs(disks[0], "16m"), tmpfs(disks[1], "16m"), cluster:
+        store(node, "old")
+        for stop in (node.kill, node.stop):
+            stop()
+            fill(disks[0] / "ballast") if state == "full" else run("mount", "-o", "remount,ro", str(disks[0]))
+            await_state(node.start(), disks[0], state)
+            store(node, stop.__name__)
+            assert_readable(node, "old")
+            (disks[0] / "ballast").unlink() if state == "full" else run("mount", "-o", "remount,rw", str(disks[0]))
+            await_state(node, disks[0], "ok")
+        await_healthy(node)
+
+
+@pytest.mark.slow
+def test_a_frozen_disk_stops_neither_requests_nor_a_reload_nor_a_start(tmp_path: Path) -> None:
+    cluster, disks = Cluster(tmp_path, 1, cluster__replicas="2", storage__disk_timeout="2s"), make_disks(tmp_path, 3)
+    with contextlib.ExitStack() as stack:
+        try:
+            frozen = stack.enter_context(loop_disk.disk(tmp_path, "ext4", 64 << 20))
+        except loop_disk.NoDisk as error:
+            pytest.skip(str(error))
+        for disk in disks:
+            stack.enter_context(tmpfs(disk, "32m"))
+        configure(node := cluster[0], [frozen, *disks[:2]])
+        stack.enter_context(cluster)
+        store(node, "old")
+        for is_restarted in (False, True):
+            if is_restarted:
+                assert node.stop() == 0
+            run("fsfreeze", "--freeze", str(frozen))
+            try:
+                if is_restarted:
+                    node.start()
+                store(node, f"new-{is_restarted}")
+                await_state(node, frozen, "stalled")
+                configure(node, [frozen, *disks])
+                await_state(node, disks[2], "ok")
+                assert_readable(node, "old")
+            finally:
+                run("fsfreeze", "--unfreeze", str(frozen))
+            await_state(node, frozen, "ok")
+        await_healthy(node)
