@@ -14,7 +14,7 @@ from typing import NamedTuple
 from devtools.bench.bench import Bench, cli
 from devtools.bench.machine import random_file
 from devtools.bench.table import BenchRow, Goal
-from devtools.harness.cluster import Cluster, Node
+from devtools.harness.cluster import Cluster, Node, wait_until
 from devtools.harness.processes import MIB, Cost
 from devtools.harness.slow_disk import BYTES_PER_S, SEEK_S, Counts, SlowDisk
 from p2pfs import Client
@@ -22,6 +22,7 @@ from p2pfs import Client
 SLOWDOWN = 4
 """Two cores cannot both simulate and feed four disks at full speed, so `hdds_slow` and `hang` use slower ones."""
 HANG_PROBES = 8
+IDLE_S = 1.0
 
 
 class Run(NamedTuple):
@@ -61,8 +62,15 @@ def _cluster(folder: Path, nodes: int, disks_each: int, slowdown: int) -> Iterat
         yield cluster, disks
 
 
+def _counts_if_idle(disks: Sequence[SlowDisk]) -> list[Counts] | None:
+    """A node writes its metadata to the disks after it starts and after a store. That is no part of a transfer."""
+    counts = [disk.counts() for disk in disks]
+    time.sleep(IDLE_S)
+    return counts if counts == [disk.counts() for disk in disks] else None
+
+
 def _transfer(cluster: Cluster, disks: Sequence[SlowDisk], size: int, *args: str) -> Run:
-    before = [disk.counts() for disk in disks]
+    before = wait_until(lambda: _counts_if_idle(disks), 60, "the disks are idle")
     cost = cli(cluster, 0, *args)
     return Run(size, cost, [disk.counts().since(it) for disk, it in zip(disks, before, strict=True)])
 

@@ -4,8 +4,8 @@ A block is written to `incoming/` under its own name. One writer then makes all 
 renamed into its shard without a further sync. After a power loss, the file system's journal leaves such a file under
 one of its two names. The next start therefore verifies the files in `incoming/`, and keeps the intact ones.
 
-On XFS and on ext4 with a journal, the files and the directory are synced, which takes one commit of the journal. Other
-file systems get a `syncfs`. That also writes every changed directory and inode to its place, at a seek or two a block.
+On XFS and on ext4 with a journal, each file is synced, which takes one commit of the journal for all. Other file
+systems get a `syncfs`. That also writes every changed directory and inode to its place, at up to two seeks a block.
 """
 
 from __future__ import annotations
@@ -138,9 +138,9 @@ class GroupCommit:
             sync_file_system_of(folder)
             return
         # The last file reaches the disk last, so the journal commit that it waits for usually covers all the others.
+        # It also covers their names. A sync of the directory would force a second commit, for the next group's names.
         for fd in reversed(files):
-            os.fdatasync(fd)
-        os.fsync(folder)
+            os.fsync(fd)
 
 
 def start_writeback(fd: int) -> None:

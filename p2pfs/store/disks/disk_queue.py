@@ -16,6 +16,8 @@ MAX_THREADS = 72
 """Enough for a group that is being synced, the next one, and some reads. Threads start on demand."""
 IDLE_S = 30.0
 POLL_S = 0.1
+BUSY_TIMEOUTS = 4
+"""A job that waits behind others, which do finish, may take this many timeouts."""
 
 
 class DiskStalled(Exception):
@@ -75,15 +77,20 @@ class DiskQueue:
         self._pending: collections.deque[Job[Any]] = collections.deque()
         self._started: dict[Job[Any], float] = {}
         """When each running job began, oldest first. Long jobs are not included."""
+        self._advanced_at = 0.0
+        """When a job last ended that was the oldest. Younger ones prove nothing: the page cache may answer them."""
         self._threads = self._idle = 0
 
     @property
     def stalled_s(self) -> float:
-        """How long the oldest job has been running, if that exceeds the timeout; otherwise 0."""
+        """How long the oldest job has been running, if it has been the oldest for the timeout; otherwise 0."""
         with self._changed:
             oldest = next(iter(self._started.values()), None)
-        age_s = 0.0 if oldest is None else time.monotonic() - oldest
-        return age_s if age_s > self.timeout_s else 0.0
+        if oldest is None:
+            return 0.0
+        now = time.monotonic()
+        is_stuck = now - max(oldest, self._advanced_at) > self.timeout_s
+        return now - oldest if is_stuck or now - oldest > BUSY_TIMEOUTS * self.timeout_s else 0.0
 
     def submit(self, call: Callable[[], T], is_long: bool = False) -> Job[T]:
         """Queue a call; on a stalled disk it is not made. One that `is_long` may take any time without being a stall.
@@ -115,6 +122,8 @@ class DiskQueue:
         while (job := self._next()) is not None:
             job.run()
             with self._changed:
+                if job is next(iter(self._started), None):
+                    self._advanced_at = time.monotonic()
                 self._started.pop(job, None)
             del job  # an idle thread must not keep a block alive
 

@@ -38,15 +38,20 @@ class Writers:
 
     def __init__(self, folder, has_journal, monkeypatch, pool):
         monkeypatch.setattr(group_commit, "has_journal", lambda path: has_journal)
-        self.store, self.pool, self.has_journal = open_store(folder), pool, has_journal
+        self.store, self.pool, self.synced = open_store(folder), pool, set()
         self.calls, self.permits, self.error = [], threading.Semaphore(0), None
-        rename = os.rename
-        monkeypatch.setattr(os, "fdatasync", lambda fd: self.calls.append("file"))
+        self._covered, rename = [], os.rename
         monkeypatch.setattr(os, "rename", lambda *paths: (rename(*paths), self.calls.append("rename")))
         monkeypatch.setattr(*((os, "fsync") if has_journal else (group_commit, "sync_file_system_of")), self._sync)
 
     def _sync(self, fd):
-        assert os.readlink(f"/proc/self/fd/{fd}").endswith("/incoming")
+        folder, _, name = os.readlink(f"/proc/self/fd/{fd}").partition("/incoming")
+        is_covered = name[1:] in self._covered  # as by the journal commit of another file
+        self._covered = os.listdir(f"{folder}/incoming")
+        self.synced.update([name[1:]] if name else self._covered)
+        if is_covered:
+            self.calls.append("covered")
+            return
         self.calls.append("sync")
         assert self.permits.acquire(timeout=60)
         if self.error:
@@ -76,11 +81,12 @@ def writers(request, tmp_path, monkeypatch):
 def test_writers_share_a_sync_and_none_is_answered_before_it(writers):
     others = writers.start_group()
     assert not any(it.done() for it in others) and not any(map(writers.store.has, OTHERS))
-    assert writers.calls.count("file") == writers.has_journal * len(BLOCKS) and writers.calls.count("rename") == 1
+    assert writers.calls == ["sync", "rename", "sync"] or writers.calls == ["sync", "sync", "rename"]
     writers.calls.clear()
     writers.permits.release()
     assert all(it.result(60) for it in others) and all(map(writers.store.has, BLOCKS))
-    assert writers.calls == ["rename"] * len(OTHERS)
+    assert writers.synced == {*map(block_name, BLOCKS)} and "sync" not in writers.calls
+    assert writers.calls[-len(OTHERS) :] == ["rename"] * len(OTHERS)
 
 
 def test_a_failed_sync_fails_every_writer_of_its_group_only(writers, tmp_path):

@@ -1,6 +1,7 @@
 """A disk's queue: results, stalls, and its limit of threads."""
 
 import threading
+import types
 
 import pytest
 
@@ -45,3 +46,20 @@ def test_a_long_job_is_no_stall(resumed):
     assert started.wait(60) and not queue.stalled_s
     resumed.set()
     assert job.result()
+
+
+def test_waiting_behind_jobs_that_finish_is_no_stall_but_cached_answers_hide_none(resumed, monkeypatch):
+    now, first_done = [100.0], threading.Event()
+    monkeypatch.setattr(disk_queue, "time", types.SimpleNamespace(monotonic=lambda: now[0]))
+    queue = DiskQueue("test", 4)
+    for count, event in enumerate((first_done, resumed), 1):
+        queue.submit(lambda event=event: event.wait(60))
+        wait_until(lambda count=count: len(queue._started) == count, 60, "it runs")
+    now[0] = 103.0
+    first_done.set()
+    wait_until(lambda: len(queue._started) == 1, 60, "the first job has ended")
+    now[0] = 106.0
+    assert not queue.stalled_s and queue.submit(lambda: 7).result() == 7
+    wait_until(lambda: len(queue._started) == 1, 60, "the quick job has ended")
+    now[0] = 108.0
+    assert queue.stalled_s == 8
