@@ -25,6 +25,7 @@ DATA_DIR_ID = "data_dir"
 HUNG_S = 50.0
 """After a stall of this length, the disk's blocks count as lost and are replaced."""
 RECOUNT_RETRY_S = 60.0
+SHARD_FOLDERS_TTL_S = 1.0
 READ_ONLY = os.strerror(errno.EROFS).lower()
 _STARTING = "it is being opened"
 _UNMOUNTED = "it is not mounted any more"
@@ -72,6 +73,7 @@ class Disk:
         self._recount: Job[None] | None = None
         self._recount_at = 0.0
         self._is_retired = False
+        self._shard_folders = (-SHARD_FOLDERS_TTL_S, frozenset[str]())
 
     @property
     def mode(self) -> str:
@@ -129,6 +131,23 @@ class Disk:
                     self._calls_changed.notify_all()
 
         return self.queue.submit(run, is_long)
+
+    def may_have(self, shard: int) -> bool:
+        """Return False if the disk has no directory and no index entry for a shard, so that listing it is pointless.
+
+        A pass over all shards then lists `blocks` about once a second, instead of queueing a job for every shard.
+        """
+        listed_at, names = self._shard_folders
+        if shard == 0 or time.monotonic() - listed_at > SHARD_FOLDERS_TTL_S:
+            job = self.submit(lambda _: frozenset(os.listdir(os.path.join(self.path, layout.BLOCKS))), is_long=True)
+            try:
+                names = job.result()
+            except (DiskStalled, OSError):
+                return True
+            self._shard_folders = time.monotonic(), names
+        if layout.SHARD_FOLDERS[shard] in names or (store := self.store) is None:
+            return True
+        return store.index.blocks(shard) != set()
 
     # --- periodic checks -----------------------------------------------------------------------------
 
@@ -248,6 +267,7 @@ class Disk:
             self._release(is_clean=False)
             raise
         self.rebuilds += 1
+        self._shard_folders = (-SHARD_FOLDERS_TTL_S, frozenset[str]())
         self._recount, self._recount_at = None, 0.0
         self.start_recount()
 

@@ -93,7 +93,7 @@ class DiskSet:
         listed = dict.fromkeys(map(os.path.abspath, paths))
         new = {path: Disk(path, self._context, timeout_s) for path in listed if path not in previous}
         aliases = self._aliases_of_data_dir(new.values())
-        disks = [previous.pop(path, None) or new[path] for path in listed if path not in aliases]
+        disks = [new.get(path) or previous.pop(path) for path in listed if path not in aliases]
         data_dir.is_listed = not disks or bool(aliases)
         self._closing = (*(it for it in self._closing if not it.is_closed), *previous.values())
         self.disks = (data_dir, *disks)

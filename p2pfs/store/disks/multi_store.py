@@ -209,7 +209,8 @@ class MultiDiskStore:
     def in_disk_order(self, shard: int) -> list[Multihash]:
         """See `BlockStore.in_disk_order`."""
         jobs = [
-            (disk, disk.submit(lambda it: it.in_disk_order(shard), is_long=True)) for disk in self._disks.readable()
+            (disk, disk.submit(lambda it: it.in_disk_order(shard), is_long=True))
+            for disk in self._disks.readable() if disk.may_have(shard)
         ]
         blocks: list[Multihash] = []
         for disk, job in jobs:

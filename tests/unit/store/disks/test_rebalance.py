@@ -108,3 +108,12 @@ def test_a_lookup_that_misses_one_copy_schedules_its_repair(start):
     assert machine.store.misplaced_shards == {shard_of(block)}
     machine.rebalance([block])
     assert len(machine.files(block)) == 2
+
+
+def test_a_listing_finds_blocks_that_the_index_lacks_and_those_in_new_directories(start):
+    machine = start(1)
+    (block,) = machine.put(1)
+    machine.disk(machine.paths[0]).store.index.remove(block)
+    assert machine.store.in_disk_order(shard_of(block)) == [block]
+    (new,) = machine.put(1, first=1)
+    assert machine.store.in_disk_order(shard_of(new)) == [new]
