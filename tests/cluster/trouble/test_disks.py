@@ -125,7 +125,7 @@ def test_second_copies_stay_until_a_new_member_has_its_replicas(tmp_path: Path) 
     cluster, disks = Cluster(tmp_path, 2, **OPTIONS), make_disks(tmp_path, 2)
     first, second = cluster
     configure(first, disks)
-    second.config = tmp_path / "second.ini"
+    second.config = second.folder / f"{second.name}.ini"
     second.config.write_text("[storage]\nmax_size = 1\n")
     with contextlib.closing(cluster):
         store(first.start(), "files")
