@@ -24,6 +24,7 @@ ROWS: dict[str, tuple[tuple[int, ...], Callable[[Path, int], Iterator[ScaleRow]]
     "audit3": (SIZES[2:4], lambda folder, size: blocks.audit(folder, size, 3)),
     "idle": ((100_000, 1_000_000, 10_000_000, 100_000_000), background.idle),
     "loss": ((100_000,), background.loss),
+    "bucket": ((100_000_000,), background.bucket),
     "affected": ((3, 12, 100), lambda _, size: background.affected(size)),
     "catalog": (SIZES, pins.catalog),
     "node": (SIZES, pins.node),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import shutil
 import sqlite3
 import time
@@ -13,7 +14,7 @@ from pathlib import Path
 
 from devtools.harness.cluster import Cluster, Node, wait_until
 from devtools.scale import prefill, synthetic_node
-from devtools.scale.measure import MIB, ScaleRow
+from devtools.scale.measure import MIB, ScaleRow, Span
 from devtools.scale.synthetic_node import COUNTERS, COUNTERS_VARIABLE
 from p2pfs.core.ipld.balanced import BalancedLayout, DagLink
 from p2pfs.core.ipld.cid import CID, RAW
@@ -21,7 +22,9 @@ from p2pfs.core.ipld.import_profile import profile
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.placement import SHARDS, Candidate, Placement
 from p2pfs.core.repair.affected_shards import Conditions, duties
-from p2pfs.core.repair.block_decisions import ShardView
+from p2pfs.core.repair.block_decisions import LiveBlock, ShardView
+from p2pfs.store.blocks.live_index import LiveIndex
+from p2pfs.store.blocks.live_table import PARTITIONS, LiveTable
 from p2pfs.store.layout import INDEX
 
 SLOW_S = 6 * 3600
@@ -73,6 +76,20 @@ def loss(folder: Path, blocks: int) -> Iterator[ScaleRow]:
         yield ScaleRow("lost member: from suspicion to repair", blocks, time.monotonic() - begin, "s", "out_after=1s")
         work = sum(map(_counters, others), Counter[str]()) - before
         yield ScaleRow("lost member: walks and listings", blocks, work["walks"] + work["listings"], "")
+
+
+def bucket(folder: Path, blocks: int) -> Iterator[ScaleRow]:
+    """Measure the memory that grows with the cluster: one of the live set's 256 buckets, and one of its shards."""
+    table, index = LiveTable(folder / "table", MIB), LiveIndex(folder / "live.sqlite")
+    table.add(LiveBlock(PREFIX + b"\0" + os.urandom(31), 2, MIB, False) for _ in range(blocks // PARTITIONS))
+    index.create()
+    with Span() as span:
+        index.replace(0, table.records(0))
+        live, on_disk = index.shard(0), set(index.shard(0))
+    yield ScaleRow("memory for a bucket and a shard", blocks, span.memory_bytes / MIB, "MiB")
+    del live, on_disk
+    index.remove()
+    table.close()
 
 
 def affected(members: int) -> Iterator[ScaleRow]:
