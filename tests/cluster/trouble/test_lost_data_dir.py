@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import io
 import os
 import shutil
@@ -61,7 +62,7 @@ def blocks(disks: list[Path]) -> set[str]:
 
 
 def collect(node: Node) -> None:
-    with Client(str(node.control)) as client:
+    with Client(str(node.control)) as client, contextlib.suppress(errors.Unready):  # while the ledger is rebuilt
         client.gc()
 
 
