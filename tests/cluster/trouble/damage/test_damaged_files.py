@@ -65,8 +65,8 @@ FILE_GROUPS = {
     "first-marker": FileGroup(("DISK/disk.json",), places=DISK_SCOPES),
     "both-markers": FileGroup(("DISK/disk.json", "DISK/disk.copy"), (), places=DISK_SCOPES),
     "disk-expendable": FileGroup((
-        "DISK/disk.copy", "DISK/lock", "DISK/usage", "DISK/usage.old", "DISK/incoming/*", "DISK/recent/*",
-        "DISK/temp/*", "DISK/quarantine/*",
+        "DISK/disk.copy", "DISK/usage", "DISK/usage.old", "DISK/incoming/*", "DISK/recent/*", "DISK/temp/*",
+        "DISK/quarantine/*",
     ), stops=STOPS, places=("all-disks",)),
     "disk-blocks": FileGroup(("DISK/blocks/*",), places=("one-disk",)),
     "metadata-copy": FileGroup(("DISK/metadata/*",), places=("all-disks",)),
