@@ -106,7 +106,8 @@ class SlowDisk(Started):
         _run("losetup", "--detach", self._device)  # takes effect when the device is neither open nor mounted
 
     def _mount(self) -> None:
-        _run("mount", "-t", "ext4", "-o", "noinit_itable", self._device, str(self.path))
+        # Without these options, ext4 keeps the disk busy for minutes after it is mounted.
+        _run("mount", "-t", "ext4", "-o", "noinit_itable,no_prefetch_block_bitmaps", self._device, str(self.path))
 
     def _stop_server(self) -> None:
         try:
