@@ -74,10 +74,10 @@ def world(local: LocalStore, tmp_path: Path) -> Iterator[ScrubHarness]:
     world.scrub.stop()
 
 
-def fail_with(number: int, when: Callable[[str], bool]) -> Callable[[str], list[str]]:
-    real = os.listdir
+def fail_with(number: int, when: Callable[[str], bool]) -> Callable[[str], object]:
+    real = os.scandir
 
-    def fail(path: str) -> list[str]:
+    def fail(path: str) -> object:
         if when(path):
             raise OSError(number, os.strerror(number))
         return real(path)
@@ -132,7 +132,7 @@ def test_unreadable_shard_fails_run(
     world.make_old()
     scrub = world.new()
     shard = world.path(NAMES[0]).parent
-    monkeypatch.setattr(os, "listdir", fail_with(errno.EIO, lambda path: path == str(shard)))
+    monkeypatch.setattr(os, "scandir", fail_with(errno.EIO, lambda path: path == str(shard)))
     scrub.start()
     run = scrub.run_now()
     assert run.finished.wait(30)
