@@ -27,16 +27,17 @@ VERSION = 1
 MAX_PENDING = 1000
 """Changes are written in batches of this size, and by `flush`."""
 _RUNNING = -1
+_MAX_LEAD_NS = 3600 * 10**9
 _SCHEMA = """
     CREATE TABLE blocks (key BLOB PRIMARY KEY, size INTEGER NOT NULL, renewed INTEGER NOT NULL) WITHOUT ROWID;
-    CREATE TABLE state (blocks, bytes, is_complete, all_renewed, generation);
-    INSERT INTO state VALUES (0, 0, 0, 0, -1);
-    CREATE TRIGGER added AFTER INSERT ON blocks
-        BEGIN UPDATE state SET blocks = blocks + 1, bytes = bytes + new.size; END;
-    CREATE TRIGGER removed AFTER DELETE ON blocks
-        BEGIN UPDATE state SET blocks = blocks - 1, bytes = bytes - old.size; END;
-    CREATE TRIGGER resized AFTER UPDATE OF size ON blocks
-        BEGIN UPDATE state SET bytes = bytes + new.size - old.size; END;
+    CREATE TABLE state (blocks, bytes, blocks_plus_bytes, is_complete, all_renewed, generation);
+    INSERT INTO state VALUES (0, 0, 0, 0, 0, -1);
+    CREATE TRIGGER added AFTER INSERT ON blocks BEGIN UPDATE state SET
+        blocks = blocks + 1, bytes = bytes + new.size, blocks_plus_bytes = blocks_plus_bytes + 1 + new.size; END;
+    CREATE TRIGGER removed AFTER DELETE ON blocks BEGIN UPDATE state SET
+        blocks = blocks - 1, bytes = bytes - old.size, blocks_plus_bytes = blocks_plus_bytes - 1 - old.size; END;
+    CREATE TRIGGER resized AFTER UPDATE OF size ON blocks WHEN new.size != old.size BEGIN UPDATE state SET
+        bytes = bytes + new.size - old.size, blocks_plus_bytes = blocks_plus_bytes + new.size - old.size; END;
 """
 _UPSERT = (
     "INSERT INTO blocks VALUES (?, ?, ?)"
@@ -94,7 +95,7 @@ class BlockIndex:
             return
         self.is_complete = bool(is_complete)
         if generation is not None:
-            self._all_renewed = int(all_renewed)
+            self._all_renewed = min(self._all_renewed, int(all_renewed))
         db.execute("UPDATE state SET generation = ?", (_RUNNING,))
 
     def create_if_dropped(self) -> None:
@@ -191,12 +192,14 @@ class BlockIndex:
             return bool(self._query("SELECT 1 FROM blocks WHERE key = ?", _key(block)))
         return False
 
-    def renewed_ns(self, block: Multihash) -> int:
-        """Return the latest time at which the block's lease may have been renewed."""
+    def renewed_ns(self, block: Multihash, mtime_ns: int) -> int:
+        """Return the latest time at which the block, whose file has this mtime, may have been stored or renewed."""
         with self._guarded():
             saved = [int(it) for (it,) in self._query("SELECT renewed FROM blocks WHERE key = ?", _key(block))]
-            return max(self._all_renewed, (self._pending.get(block) or (0, 0))[1], *saved)
-        return self._all_renewed
+            if saved and not 0 <= saved[0] <= max(mtime_ns, stamp_ns()) + _MAX_LEAD_NS:
+                raise ValueError("a lease has an impossible time")
+            return max(mtime_ns, self._all_renewed, (self._pending.get(block) or (0, 0))[1], *saved)
+        return max(mtime_ns, self._all_renewed)
 
     def blocks(self, shard: int) -> set[Multihash] | None:
         """Return the entries of a shard, or None if the index cannot be read."""
@@ -233,7 +236,9 @@ class BlockIndex:
         with self._guarded():
             self.flush()
             if self.is_complete:
-                ((blocks, size),) = self._query("SELECT blocks, bytes FROM state")
+                ((blocks, size, both),) = self._query("SELECT blocks, bytes, blocks_plus_bytes FROM state")
+                if blocks + size != both or min(blocks, size) < 0:
+                    raise ValueError("its totals are inconsistent")
                 return int(blocks), int(size)
         return None
 

@@ -48,4 +48,4 @@ class IndexLeases:
 
     def renewed_ns(self, block: Multihash, info: os.stat_result) -> int:
         """See `Leases.renewed_ns`."""
-        return max(info.st_mtime_ns, self._index.renewed_ns(block))
+        return self._index.renewed_ns(block, info.st_mtime_ns)

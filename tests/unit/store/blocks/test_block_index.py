@@ -1,7 +1,9 @@
 """Tests that the block index follows the disk, and that losing it, damaging it or restoring an old one is harmless."""
 
+import contextlib
 import random
 import shutil
+import sqlite3
 import time
 
 import pytest
@@ -98,6 +100,18 @@ def test_accident_loses_no_block_and_no_lease(store, open_store, tmp_path, accid
     assert not any(store.discard(block, token) for block, token in tokens.items())
     assert store.recount() == (*TOTALS, True)
     assert store.index.totals() == TOTALS and indexed(store) == BLOCKS.keys()
+
+
+@pytest.mark.parametrize("change", [
+    "blocks SET renewed = 1 << 62", "state SET all_renewed = 1 << 62", "state SET blocks = 1 << 30",
+])
+def test_wrong_number_neither_blocks_collection_nor_falsifies_usage(store, open_store, tmp_path, change):
+    store.close()
+    with contextlib.closing(sqlite3.connect(tmp_path / "index")) as db, db:
+        db.execute(f"UPDATE {change}")
+    store = open_store()
+    assert store.stat_block(FIRST).token <= time.time_ns() + 10**9
+    assert store.recount() == (*TOTALS, True)
 
 
 def test_clean_restart_does_not_extend_leases(store, open_store):
