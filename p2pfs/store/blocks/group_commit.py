@@ -27,6 +27,8 @@ FULL_GROUP = 32
 """A group with this many files waits for no more."""
 MAX_LINGER_S = 0.02
 """How long a sync waits for one more writer. It never waits longer than half of the previous sync's duration."""
+MAX_EXPECTED_WAIT_S = 0.1
+"""The same, while a group is much smaller than recent ones. It is at most four times the previous sync's duration."""
 
 
 def is_supported(path: str) -> bool:
@@ -68,7 +70,9 @@ class GroupCommit:
         self._syncing = threading.Lock()
         self._group = _Group()
         self._writers = 0
-        self._linger_s = 0.0
+        self._linger_s = self._sync_s = 0.0
+        self._expected = 0
+        """Three quarters of the most writers that recently waited at one time. It is halved when they do not come."""
         make_folder(folder)
         self._has_journal = has_journal(folder)
 
@@ -111,8 +115,9 @@ class GroupCommit:
         except OSError as error:
             group.error = error
         # A lone writer gains nothing by waiting for others.
-        is_busy = len(group.folders) + len(self._group.folders) > 1
-        self._linger_s = min(MAX_LINGER_S, (time.monotonic() - begin) / 2) if is_busy else 0.0
+        writers, self._sync_s = len(group.folders) + len(self._group.folders), time.monotonic() - begin
+        self._linger_s = min(MAX_LINGER_S, self._sync_s / 2) if writers > 1 else 0.0
+        self._expected = min(FULL_GROUP, max(self._expected, writers * 3 // 4))
         self.syncs += 1
         group.is_done = True
 
@@ -124,14 +129,20 @@ class GroupCommit:
         started = 0
         while group is self._group:
             with self._joined:
-                if len(group.files) == started and self._linger_s:
-                    self._joined.wait(self._linger_s)
+                if len(group.files) == started:
+                    self._await_writer(group)
                 if not started < len(group.files) < FULL_GROUP:
                     self._group = _Group()
                 files = group.files[started:]
             for fd in files:
                 start_writeback(fd)
             started += len(files)
+
+    def _await_writer(self, group: _Group) -> None:
+        if len(group.folders) >= self._expected:
+            self._joined.wait(self._linger_s)
+        elif not self._joined.wait(min(MAX_EXPECTED_WAIT_S, 4 * self._sync_s)):
+            self._expected //= 2
 
     def _sync(self, files: list[int], folder: int) -> None:
         if not self._has_journal:
