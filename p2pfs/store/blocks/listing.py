@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import stat
 from collections.abc import Iterator
 
+from p2pfs import errors
 from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.store import layout
 from p2pfs.store.blocks import blockfile
@@ -50,8 +52,8 @@ class Listing:
         blocks = [block for _, name in names if (block := layout.parse_name(name))]
         if (indexed := self._index.blocks(shard)) is not None:
             for block in [*(it for it in blocks if it not in indexed), *indexed.difference(blocks)]:
-                if not self._locks.is_locked(block):  # otherwise the change in progress updates the index
-                    self.reindex(block)
+                with contextlib.suppress(errors.NoSpace, errors.Refused):  # one damaged inode must not hide the rest
+                    self.note(block, block not in indexed)
         return blocks
 
     def sizes(self, shard: int) -> Iterator[int]:
@@ -59,6 +61,8 @@ class Listing:
         for block in self.blocks(shard):
             if (info := self.stat(block)) and stat.S_ISREG(info.st_mode):
                 yield info.st_size
+            else:
+                self.note(block, False)
 
     def shards(self) -> set[int]:
         """Return the shards that have a directory, or entries in the index."""
@@ -70,7 +74,10 @@ class Listing:
 
     def note(self, block: Multihash, is_present: bool) -> None:
         """Correct the index if it contradicts what the caller has just seen on the disk."""
-        if is_present != (block in self._index) and not self._locks.is_locked(block):
+        if is_present == (block in self._index) or self._locks.is_locked(block):
+            return  # a change in progress updates the index itself
+        # Only a regular file is ever indexed. Locking anything else would make a recount repeat its shard forever.
+        if not is_present or ((info := self.stat(block)) and stat.S_ISREG(info.st_mode)):
             self.reindex(block)
 
     def reindex(self, block: Multihash) -> bool:

@@ -1,6 +1,9 @@
 """Tests that the block index follows the disk, and that losing it, damaging it or restoring an old one is harmless."""
 
 import contextlib
+import errno
+import itertools
+import os
 import random
 import shutil
 import sqlite3
@@ -9,7 +12,7 @@ import time
 import pytest
 
 from p2pfs.core.ipld.multihash import BLAKE3, SHA2_256, multihash, shard_of
-from p2pfs.store.blocks import disk, listing
+from p2pfs.store.blocks import blockfile, disk, listing
 from p2pfs.store.blocks.disk import DiskStore
 from p2pfs.store.layout import block_name
 
@@ -120,3 +123,26 @@ def test_clean_restart_does_not_extend_leases(store, open_store):
     store.close()
     reopened = open_store()
     assert {block: reopened.stat_block(block) for block in BLOCKS} == before
+
+
+@pytest.mark.parametrize("make", [os.mkfifo, os.mkdir, lambda path: os.symlink("nowhere", path)])
+@pytest.mark.parametrize("is_indexed", [False, True])
+def test_recount_ends_although_a_block_is_not_a_regular_file(store, tmp_path, monkeypatch, make, is_indexed):
+    file_of(tmp_path, FIRST).unlink() if is_indexed else store.delete(FIRST)
+    make(file_of(tmp_path, FIRST))
+    retries = itertools.count()
+    monkeypatch.setattr(store._locks, "wait_for_shard", lambda _: next(retries) < 3 or pytest.fail("it never ends"))
+    assert store.recount().blocks == len(BLOCKS) - 1
+    assert store.take_changed_shards(only_losses=True) == ({shard_of(FIRST)} if is_indexed else set())
+    store.has(FIRST)
+    assert not store.take_changed_shards(only_losses=True)
+
+
+def test_damaged_inode_does_not_fail_the_listing_of_its_shard(store, tmp_path, monkeypatch):
+    def stat(path):
+        raise OSError(errno.EIO, os.strerror(errno.EIO))
+
+    store.index.remove(FIRST)
+    store.index.set_complete(False)
+    monkeypatch.setattr(blockfile, "stat_or_none", stat)
+    assert FIRST in store.indexed(shard_of(FIRST)) and FIRST in store.in_disk_order(shard_of(FIRST))
