@@ -14,6 +14,7 @@ import contextlib
 import errno
 import functools
 import itertools
+import logging
 import os
 import stat
 import time
@@ -38,6 +39,8 @@ from p2pfs.store.blocks.reflink import Clone, Reflinks, can_reflink, reflink_ran
 from p2pfs.store.blocks.space_accounting import Space, generation
 from p2pfs.store.blocks.wal import MIN_BLOCKS, WriteAheadLog
 from p2pfs.store.datadir import LIMIT_ADVICE, disk_error, make_folder, sync_file
+
+log = logging.getLogger(__name__)
 
 MAX_LISTED_BLOCKS = 100_000
 """Up to this many blocks, a recount lists the disk. Beyond that it trusts a complete index, which the scrub verifies.
@@ -106,11 +109,21 @@ class DiskStore:
 
     def _recover_incoming(self) -> bool:
         """Move the intact blocks of an interrupted group commit into place. Return whether there were any."""
-        files = list(group_commit.intact_files(self._incoming))
-        for block, path in files:
-            self._shards.ensure(os.path.dirname(self._path(block)))
-            os.rename(path, self._path(block))
+        def skip(block: Multihash, error: OSError) -> None:
+            log.warning("%s/%s is kept for the next start: %s", self._incoming, layout.block_name(block), error)
             self._listing.reindex(block)
+
+        files = list(group_commit.intact_files(self._incoming, skip))
+        for block, path in files:
+            try:
+                self._shards.ensure(os.path.dirname(self._path(block)))
+                os.rename(path, self._path(block))
+            except OSError as error:
+                if error.errno not in (errno.ENOSPC, errno.EDQUOT):
+                    raise
+                skip(block, error)
+            else:
+                self._listing.reindex(block)
         return bool(files)
 
     def _replay_wal(self) -> bool:

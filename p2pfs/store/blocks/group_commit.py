@@ -11,11 +11,12 @@ systems get a `syncfs`. That also writes every changed directory and inode to it
 from __future__ import annotations
 
 import contextlib
+import errno
 import os
 import re
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 
 from p2pfs.core.ipld.multihash import Multihash, matches
@@ -160,13 +161,19 @@ def start_writeback(fd: int) -> None:
         os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_DONTNEED)
 
 
-def intact_files(folder: str) -> Iterator[tuple[Multihash, str]]:
-    """Yield the intact blocks that a crash left in `incoming`, with their paths; delete the rest. Raises OSError."""
+def intact_files(folder: str, on_unreadable: Callable[[Multihash, OSError], None]) -> Iterator[tuple[Multihash, str]]:
+    """Yield the intact blocks that a crash left in `incoming`, with their paths; delete torn ones. Raises OSError."""
     for name in os.listdir(folder) if os.path.isdir(folder) else ():
         path = os.path.join(folder, name)
         if (block := layout.parse_name(name)) is not None and os.path.isfile(path):
-            with open(path, "rb") as file:
-                data = file.read(MAX_BLOCK + 1)
+            try:
+                with open(path, "rb") as file:
+                    data = file.read(MAX_BLOCK + 1)
+            except OSError as error:
+                if error.errno != errno.EIO:
+                    raise
+                on_unreadable(block, error)
+                continue
             if matches(block, memoryview(data)):
                 yield block, path
             else:

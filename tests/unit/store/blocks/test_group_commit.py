@@ -120,3 +120,22 @@ def test_a_start_after_a_kill_keeps_intact_files_and_deletes_torn_ones(tmp_path)
     store = open_store(tmp_path)
     assert FIRST in store.index and [*filter(store.has, BLOCKS)] == [FIRST] and not os.listdir(incoming)
     store.close()
+
+
+@pytest.mark.parametrize("failure", [errno.EIO, errno.ENOSPC])
+def test_a_file_that_cannot_be_recovered_does_not_keep_the_disk_closed(tmp_path, monkeypatch, failure):
+    def fail(*args):
+        raise OSError(failure, os.strerror(failure))
+
+    store, name = open_store(tmp_path), block_name(FIRST)
+    assert put(store, FIRST) and put(store, OTHERS[0])
+    store.abandon()
+    (tmp_path / "disk/blocks" / name[:3] / name).rename(tmp_path / "disk/incoming" / name)
+    with monkeypatch.context() as patch:
+        patch.setattr(*((group_commit, "open") if failure == errno.EIO else (os, "rename")), fail, raising=False)
+        store = open_store(tmp_path)
+    assert store.has(OTHERS[0]) and FIRST not in store.index
+    store.close()
+    store = open_store(tmp_path)
+    assert store.has(FIRST)
+    store.close()
