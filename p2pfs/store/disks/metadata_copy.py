@@ -248,7 +248,9 @@ class MetadataCopy:
         self._newest, self.manifest = name, manifest
 
     def _remove_unlisted(self) -> None:
-        listed = {*MANIFESTS, *_names(self.manifest.files if self.manifest else {})}
+        # Without a manifest of its own, this object may only have failed to read those on the disk.
+        manifests = [self.manifest] if self.manifest else read_manifests(self._disk).values()
+        listed = set(MANIFESTS).union(*(_names(it.files) for it in manifests))
         for name in set(os.listdir(self._folder)) - listed:
             os.unlink(self._path(name))
 

@@ -11,8 +11,9 @@ from pathlib import Path
 import pytest
 
 from p2pfs import errors
-from p2pfs.store.datadir import is_data_dir, lock_data_dir, prepare_data_dir, write_atomically
+from p2pfs.store.datadir import is_data_dir, prepare_data_dir, write_atomically
 from p2pfs.store.disks import registry
+from p2pfs.store.disks.directory import Directory
 from p2pfs.store.disks.metadata_copy import BEFORE_LOSS, CATALOG, FOLDER, LEDGER, MetadataCopy, read_entry
 from p2pfs.store.disks.metadata_restore import Restored, restore
 from p2pfs.store.meta.catalog import INCOMPLETE_KEY
@@ -155,7 +156,8 @@ def test_restore_refuses_doubtful_disks(machine: Machine, tmp_path: Path) -> Non
         machine.restore("other")
     with pytest.raises(errors.Unready, match="may have the newest copy"):
         machine.restore("", tmp_path / "unmounted")
-    lock = lock_data_dir(machine.disk)
+    lock = Directory(str(machine.disk))
+    lock.lock()
     with pytest.raises(errors.Unready, match="a running node"):
         machine.restore()
     lock.close()
@@ -171,3 +173,14 @@ def test_restore_does_not_write_into_an_empty_mount_point(machine: Machine, monk
     with pytest.raises(errors.Unready, match="none is mounted there"):
         machine.restore()
     assert os.listdir(machine.data_dir) == []
+
+
+def test_failed_update_keeps_a_copy_whose_manifests_could_not_be_read(machine: Machine) -> None:
+    folder = machine.disk / FOLDER
+    aside = folder.rename(machine.disk / "aside")
+    machine.copy = MetadataCopy(str(machine.disk), str(machine.data_dir), "node")
+    aside.rename(folder)
+    shutil.rmtree(machine.data_dir)
+    with pytest.raises(OSError, match="holds no data"):
+        machine.update()
+    assert machine.restored_rows() == b"one\n"
