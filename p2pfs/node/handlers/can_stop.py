@@ -35,6 +35,11 @@ def can_stop(services: Services, session: Session, line: Line) -> None:
         quorum=cluster.quorum(services.config.cluster.write_quorum), down=[it.name for it in cluster.dead_members()],
     )
     reasons += ledger_reasons
+    reasons += [
+        f"the disk {disk.path} has failed or does not respond, and may hold the only replicas of some blocks"
+        for disk in services.disk_manager.disks.disks[1:]
+        if disk.store is not None and (disk.queue.stalled_s or not disk.is_readable)
+    ]
     remarks += ledger_remarks
     session.reply(
         wire.dump_json(

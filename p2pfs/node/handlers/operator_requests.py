@@ -162,6 +162,8 @@ def is_drained(services: Services) -> bool:
     That requires its blocks to be on their owners, its pins to be on a write quorum of other nodes, and the node not to
     be a voter. Queries the peers, which takes a few seconds at most.
     """
+    if services.disk_manager.disks.unavailable():  # it may hold the only replicas of some blocks
+        return False
     quorum = services.cluster.cap_replicas(services.config.cluster.write_quorum)
     return services.audit.is_drained and not _is_voter(services) and services.anti_entropy.is_known_elsewhere(quorum)
 
@@ -188,6 +190,8 @@ def _remaining(services: Services) -> dict[str, Any]:
 def _waits_for(services: Services) -> str:
     """Describe what the drain is waiting for, such as members that do not hold its blocks yet, and why."""
     audit, cluster = services.audit, services.cluster
+    if disks := services.disk_manager.disks.unavailable():
+        return f"the unavailable disk {disks[0].path}: bring it back, or run `p2pfs-cli disk forget {disks[0].id}`"
     if audit.is_drained:
         return "the leader to remove it from the voters" if _is_voter(services) else "other members to receive all pins"
     reasons = []

@@ -18,6 +18,7 @@ def draining() -> Mock:
     services = Mock(audit=SimpleNamespace(is_drained=True, surplus=ZERO_AMOUNT, missing_by_owner=Counter()))
     services.cluster.membership.me.drains = True
     services.ledger.status.return_value = RaftStatus()
+    services.disk_manager.disks.unavailable.return_value = []
     return services
 
 
@@ -40,6 +41,14 @@ def test_store_after_last_check_does_not_fail_drain() -> None:
     assert drain_response(services) == {
         "is_draining": True, "is_drained": True, "left_blocks": 0, "left_bytes": 0, "waits_for": "",
     }
+
+
+def test_node_with_an_unavailable_disk_is_not_drained() -> None:
+    services = draining()
+    assert operator_requests.is_drained(services)
+    services.disk_manager.disks.unavailable.return_value = [SimpleNamespace(id="1f", path="/mnt/a")]
+    assert not operator_requests.is_drained(services)
+    assert "disk forget 1f" in operator_requests._waits_for(services)
 
 
 def test_the_wait_ends_when_somebody_else_cancels_the_drain() -> None:
