@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import difflib
+import itertools
 import re
 
 from p2pfs.cli.usage import USAGE
@@ -41,7 +42,7 @@ def explain(argv: list[str], verbs: list[str]) -> str:
     if verb in verbs:
         if digest := next((word for word in words if re.fullmatch("[0-9a-fA-F]{64}", word)), None):
             return f"to name a file by its SHA-256, use one argument: {PROGRAM} {verb} sha256:{digest}"
-        return f"usage: {synopsis(verb)}\n       see {PROGRAM} {verb} --help"
+        return f"usage: {synopsis(verb, words[words.index(verb) + 1 :])}\n       see {PROGRAM} {verb} --help"
     if not words:
         return f"a verb is missing: {', '.join(verbs)}; see {PROGRAM} --help"
     return unknown_verb(verb or words[0], verbs)
@@ -57,9 +58,14 @@ def unknown_verb(word: str, verbs: list[str]) -> str:
     return f"{without_key(word)!r} is not a verb{suggestion}; see {PROGRAM} --help"
 
 
-def synopsis(verb: str) -> str:
-    """Return a command's first usage pattern on one line."""
-    return " ".join([PROGRAM, *verb_usages(verb)[0].split()])
+def synopsis(verb: str, arguments: list[str]) -> str:
+    """Return on one line the usage pattern of the subcommand in `arguments`, or else the command's first pattern."""
+    patterns = [line.split() for line in verb_usages(verb)]
+    return " ".join([PROGRAM, *max(patterns, key=lambda it: _leading_matches(it[it.index(verb) + 1 :], arguments))])
+
+
+def _leading_matches(pattern: list[str], arguments: list[str]) -> int:
+    return sum(itertools.takewhile(bool, map(str.__eq__, pattern, arguments)))
 
 
 def unknown_short_option(argv: list[str]) -> str:

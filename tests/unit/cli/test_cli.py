@@ -129,6 +129,7 @@ def test_version(run: Runner) -> None:
         (["--timeout", "3s", "du"], "did you mean stat?"),
         (["cat", DIGEST, "x"], f"p2pfs-cli cat sha256:{DIGEST}"),
         (["get"], "usage: p2pfs-cli [options] get"),
+        (["disk", "forget"], "usage: p2pfs-cli [options] disk forget"),
         (["ls", "--offset=3"], "usage: p2pfs-cli [options] ls"),
         (["--jason", "ls"], "unknown option --jason, did you mean --json?"),
         (["store", "-photos"], "unknown option -p; a name that begins with - goes after --"),
