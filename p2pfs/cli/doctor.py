@@ -70,12 +70,16 @@ def _health_findings(call: Invocation) -> list[Finding]:
     from p2pfs.client.doctor_findings import Finding
 
     status = call.client.status()
+    full = [
+        Finding(it.node, f"its disk {it.path} is full", "free some space on it, add a disk, or raise its limits")
+        for it in status.disks or [] if it.state == "full"
+    ]
     if status.verdict == "healthy":
-        return []
+        return full
     texts = [problem.text for problem in status.problems or []]
     results = [Finding("", text, "") for text in texts]
     if not status.reasons or status.reasons[0] not in texts:
         reason = f": {status.reasons[0]}" if status.reasons else ""
         advice = "`p2pfs-cli status` shows the details"
         results.insert(0, Finding("", f"stored data is {status.verdict}{reason}", advice))
-    return results
+    return results + full

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import shutil
 import signal
+import subprocess
 import time
 from pathlib import Path
 from typing import Any
@@ -59,6 +60,7 @@ def test_one_machine_drains_loses_and_replaces_a_disk(tmp_path: Path) -> None:
         assert store(node, tmp_path)["disk_replicas"] == 2
         status = wait_for(node, "healthy")
         assert status["replicas_possible"] == 2 and "can hold only" not in str(status["reasons"])
+        assert status["write_quorum"] == 2
         assert [(it["path"], it["state"]) for it in status["disks"]] == [(str(it), "ok") for it in disks]
         (room,) = node.json("df")
         assert room["copies"] == 2 and 0.49 < room["fits"] / room["free"] <= 0.5
@@ -85,6 +87,19 @@ def test_one_machine_drains_loses_and_replaces_a_disk(tmp_path: Path) -> None:
             wait_for(node, "healthy")
             assert sum(len(list(it.glob("blocks/*/*"))) for it in disks) == 50
             assert id not in client.metrics()
+
+
+def test_status_and_doctor_say_that_too_few_disks_have_space(tmp_path: Path) -> None:
+    small, large = make_disks(tmp_path, 2)
+    if subprocess.run(["mount", "-t", "tmpfs", "-o", "size=8m", "disk", small], check=False).returncode:
+        pytest.skip("needs to mount a tmpfs")
+    try:  # the small disk is full, because reserve_free exceeds its size
+        options = {"storage__disks": f"{small},{large}", "storage__reserve_free": "16MiB", **OPTIONS}
+        with Cluster(tmp_path, 1, cluster__replicas="2", **options) as (node,):
+            wait_for(node, "healthy", "stores need 2 disks with free space")
+            assert f"its disk {small} is full" in node.cli("doctor", check=False).stdout
+    finally:
+        subprocess.run(["umount", "--lazy", small], check=True)
 
 
 @pytest.mark.slow

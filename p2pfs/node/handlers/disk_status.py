@@ -37,6 +37,25 @@ def target_copies(services: Services) -> int:
     return copies_on_member(replicas, services.cluster.quorum(replicas), 0)
 
 
+def disk_quorum(services: Services) -> int:
+    """Return how many of this node's disks must take a block. It is more than 1 only on a single machine."""
+    config = services.config.cluster
+    if services.cluster.quorum(config.replicas) > 1:
+        return 1
+    return max(1, min(config.write_quorum, sum(it.is_working for it in own_disks(services))))
+
+
+def full_disk_warnings(services: Services) -> list[str]:
+    """Return a warning if stores fail for lack of disks with free space, although the node has some."""
+    with_space, needed = sum(it.state == "ok" for it in own_disks(services)), disk_quorum(services)
+    if not 0 < with_space < needed:
+        return []
+    return [(
+        f"stores need {needed} disks with free space, and {services.caller.name} has {with_space}; free some space on "
+        "a full disk, or add one"
+    )]
+
+
 def own_disk_problems(services: Services) -> list[Problem]:
     """Return the problems of this node's disks and of the replicas on them."""
     if not (disks := own_disks(services)):

@@ -14,7 +14,7 @@ from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.dag import WalkedBlock
 from p2pfs.core.node_shortage import Shortage, find_shortage
 from p2pfs.node.handlers.disk_requests import cluster_disks
-from p2pfs.node.handlers.disk_status import disk_replicas, refresh_disk_gauges
+from p2pfs.node.handlers.disk_status import disk_quorum, disk_replicas, full_disk_warnings, refresh_disk_gauges
 from p2pfs.node.handlers.health import cluster_health, query_health
 from p2pfs.node.handlers.local_problems import own_problems
 from p2pfs.node.handlers.services import Services
@@ -152,7 +152,7 @@ def status(services: Services) -> dict[str, Any]:
         "uptime_s": round(time.time() - services.started, 1), "is_draining": cluster.membership.me.drains,
         "members": {state: sum(m.state == state for m in members) for state in sorted({m.state for m in members})},
         "replicas": config.cluster.replicas, "replicas_possible": _possible_replicas(services, summary.shortage),
-        "write_quorum": cluster.quorum(config.cluster.write_quorum),
+        "write_quorum": max(cluster.quorum(config.cluster.write_quorum), disk_quorum(services)),
         "scarce_pins": services.audit.low_replica_pins, "pins": counts.live, "tombstones": counts.removed,
         "blocks": usage.blocks, "stored_bytes": usage.bytes, "is_counted": usage.is_exact, "free_bytes": free,
         "quarantined": services.local.run(services.local.store.quarantined),
@@ -172,7 +172,7 @@ def _possible_replicas(services: Services, shortage: Shortage | None) -> int:
 
 def _warnings(services: Services, free: int, counts: RecordCounts) -> list[str]:
     """Return warnings about conditions that do not endanger data yet, but will cause problems."""
-    warnings = []
+    warnings = full_disk_warnings(services)
     for member in services.cluster.members():
         is_self = member.id == services.cluster.id
         left, used = (free, services.local.usage().bytes) if is_self else (member.free_bytes, member.used_bytes)
