@@ -79,6 +79,6 @@ AUDIT_STATUS: dict[str, Any] = {
         "oldest_s": 86400.0 * 3, "period_s": 86400.0 * 30, "blocks": 10, "bytes": 10 * MIB, "bad_blocks": 0,
         "is_running": True, "done": 3, "total": 4096,
     },
-    "is_draining": False, "scarce_pins": 0, "problems": [], "shortage": "", "ledger": None,
+    "is_draining": False, "scarce_pins": 0, "problems": [], "shortage": "", "ledger": None, "disks": [],
 }
 """The additional status fields of a node that has an audit."""
