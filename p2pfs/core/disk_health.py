@@ -41,7 +41,8 @@ def _remedy(disk: DiskReport) -> str:
         "missing": f"mount it at a path in [storage] disks, or, if it is gone, {forget}",
         "failed": f"look at `dmesg` and repair it, or {forget}",
         "stalled": f"look at `dmesg`; if it does not recover, disconnect it and {forget}",
-        "read-only": f"look at `dmesg` and mount it writable, or let rebalancing end, unmount it and {forget}",
+        "read-only": "look at `dmesg` and mount it writable, or let rebalancing end, remove it from [storage] disks, "
+        f"reload and {forget}",
     }.get(disk.state, "")
 
 

@@ -54,6 +54,11 @@ class BlockLocks:
         """Return whether a thread holds the block's lock."""
         return block in self._locks
 
+    @property
+    def is_idle(self) -> bool:
+        """Whether no block is locked."""
+        return not self._locks
+
     def wait_for_shard(self, shard: int) -> None:
         """Wait for the changes in progress in the shard to complete."""
         for block, lock in list(self._locks.items()):

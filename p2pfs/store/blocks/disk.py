@@ -487,7 +487,16 @@ class DiskStore:
             self._sampled_at = time.monotonic()
             if self._listing.has_lost_many():
                 self.index.set_complete(False)
+        if self._listing.has_corrected:
+            self._correct_usage()
         return self.index.is_complete
+
+    def _correct_usage(self) -> None:
+        """Take the usage from the index, at a moment when no change has reached only one of the two."""
+        usage, totals = self._space.usage(), self.index.totals()
+        if totals is not None and usage.is_exact and self._locks.is_idle and usage == self._space.usage():
+            self._listing.has_corrected = False
+            self._space.adopt(*totals)
 
     def stop_recount(self) -> None:
         """See `BlockStore.stop_recount`."""

@@ -25,6 +25,8 @@ class Listing:
         self._folder = folder
         self._index = index
         self._locks = locks
+        self.has_corrected = False
+        """Set whenever the index is corrected, since the usage counters are then wrong too."""
 
     def path(self, block: Multihash) -> str:
         """Return the path of a block's file."""
@@ -83,6 +85,7 @@ class Listing:
     def reindex(self, block: Multihash) -> bool:
         """Set the block's index entry from its file, and return whether there is one."""
         with self._locks.lock_block(block):
+            self.has_corrected = True
             info = self.stat(block)
             if info is None or not stat.S_ISREG(info.st_mode):
                 self._index.remove(block)

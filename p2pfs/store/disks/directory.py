@@ -76,7 +76,10 @@ def accept_marker(marker: DiskList, known: Registry) -> str:
         raise errors.Refused(f"it belongs to the node {marker.node}; empty the directory to use it here")
     known.merge(marker)
     if known.records[marker.disk].mode == FORGOTTEN:
-        raise errors.Refused(f"it holds the forgotten disk {marker.disk}; remove it from [storage] disks")
+        raise errors.Refused(
+            f"it holds the forgotten disk {marker.disk}; remove it from [storage] disks, or use it again with "
+            f"`p2pfs-cli disk drain --cancel {marker.disk}`"
+        )
     return marker.disk
 
 

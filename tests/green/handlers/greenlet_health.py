@@ -38,7 +38,13 @@ class HealthHarness:
     def collect(self) -> ClusterHealth:
         config = SimpleNamespace(cluster=SimpleNamespace(replicas=2), repair=SimpleNamespace(rate=1 << 20))
         caller = SimpleNamespace(name="me")
-        return cluster_health(cast(Any, SimpleNamespace(cluster=self.world.cluster, config=config, caller=caller)))
+        disk_manager = SimpleNamespace(disks=SimpleNamespace(is_used=False))
+        return cluster_health(
+            cast(
+                Any,
+                SimpleNamespace(cluster=self.world.cluster, config=config, caller=caller, disk_manager=disk_manager),
+            )
+        )
 
 
 @pytest.fixture

@@ -59,6 +59,7 @@ def test_listing_and_lookups_correct_the_index(store, tmp_path):
         assert FIRST in indexed(store)
         look()
         assert FIRST not in indexed(store)
+        assert store.check_index() and store.usage().blocks == len(BLOCKS) - 1
         (tmp_path / "aside").rename(path)
         look()
         assert FIRST in indexed(store)
