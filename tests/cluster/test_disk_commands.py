@@ -79,7 +79,8 @@ def test_one_machine_drains_loses_and_replaces_a_disk(tmp_path: Path) -> None:
         reasons = " ".join(wait_for(node, "at-risk", f"25 blocks are on only one disk of {node.name}")["reasons"])
         assert f"p2pfs-cli disk forget {id}" in reasons and str(c) not in reasons
         with Client(node.control) as client:
-            assert f'p2pfs_disk_state{{disk="{id}",path="{b}",state="missing"}} 1' in client.metrics()
+            sample = f'p2pfs_disk_state{{disk="{id}",path="{b}",state="missing"}} 1'
+            wait_until(lambda: sample in client.metrics(), WAIT_S, "the metric shows the missing disk")
             assert client.forget_disk(id).mode == client.forget_disk(str(c)).mode == "forgotten"
             wait_for(node, "degraded", "unused")
             node.signal(signal.SIGHUP)

@@ -11,7 +11,7 @@ from typing import Any, cast
 import pytest
 
 from p2pfs import errors, green
-from p2pfs.core.ipld.multihash import SHA2_256, multihash, shard_of
+from p2pfs.core.ipld.multihash import SHA2_256, multihash
 from p2pfs.core.protocol import wire
 from p2pfs.node.node import Node
 from p2pfs.node.transfer.local_store import LocalStore
@@ -32,12 +32,15 @@ class RecountHarness:
         self.counts, self.counting = 0, threading.Event()
 
         def wait_for(shard: int) -> Iterator[int]:
-            self.counts += shard == shard_of(BLOCK)
             self.counting.set()
             assert self.may_count.wait(30)
             yield from sizes(shard)
 
-        store._recount._sizes = wait_for
+        def begin_count(begin=store._space.begin_count) -> None:
+            self.counts += 1
+            begin()
+
+        store._recount._sizes, store._space.begin_count = wait_for, begin_count
         self.local = LocalStore(store, THREADS)
         self.group = green.Group("puts")
         self.stored = 0
