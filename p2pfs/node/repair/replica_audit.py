@@ -348,7 +348,10 @@ class Audit:
             due.stop == SHARDS or report.unreadable or self._live_set.is_outdated
             or (not blocker and (has_garbage or report.gc_blocker))
         ):
-            self._schedule.walk_when_affordable(time.monotonic())
+            if self._live_set.is_indexed:
+                self._schedule.walk_when_affordable(time.monotonic())
+            else:  # the walk of a small store is cheap, even if a busy machine made the last one long
+                self._schedule.schedule(AuditWork.WALK, time.monotonic())
         if blocker and not report.unreadable:
             report.gc_blocker = blocker
         if not report.gc_blocker:

@@ -16,8 +16,10 @@ import threading
 from collections.abc import Iterator
 from typing import Any
 
+from p2pfs import errors
 from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.core.placement import SHARDS
+from p2pfs.store import layout
 from p2pfs.store.age_clock import stamp_ns
 from p2pfs.store.sqlite_transaction import transaction
 
@@ -43,7 +45,7 @@ _UPSERT = (
     "INSERT INTO blocks VALUES (?, ?, ?)"
     " ON CONFLICT (key) DO UPDATE SET size = excluded.size, renewed = max(renewed, excluded.renewed)"
 )
-_FAILURES = (sqlite3.Error, OSError, TypeError, ValueError)  # damage can also change the type of a value
+_FAILURES = (sqlite3.Error, OSError, TypeError, ValueError, errors.BadCid)  # damage can also change types and keys
 
 
 class BlockIndex:
@@ -209,6 +211,8 @@ class BlockIndex:
                     "SELECT key FROM blocks WHERE key >= ? AND key < ?", _start(shard), _start(shard + 1)
                 )
                 blocks = {_block(key) for (key,) in rows}
+                if any(shard_of(block) != shard for block in blocks):
+                    raise ValueError("a key is out of order")
                 for block, entry in self._pending.items():
                     if shard_of(block) == shard:
                         (blocks.add if entry else blocks.discard)(block)
@@ -250,8 +254,9 @@ def _key(block: Multihash) -> bytes:
 
 def _block(key: bytes) -> Multihash:
     block = key[-2:] + key[:-2]
-    if not isinstance(block, bytes) or len(block) < 4 or len(block) != 2 + block[1]:
+    if not isinstance(block, bytes) or len(block) < 4:
         raise ValueError("a key is not a multihash")
+    layout.block_name(block)
     return block
 
 

@@ -108,6 +108,7 @@ def test_accident_loses_no_block_and_no_lease(store, open_store, tmp_path, accid
 
 @pytest.mark.parametrize("change", [
     "blocks SET renewed = 1 << 62", "state SET all_renewed = 1 << 62", "state SET blocks = 1 << 30",
+    "blocks SET key = CAST(substr(key, 1, 32) || x'1620' AS BLOB)",
 ])
 def test_wrong_number_neither_blocks_collection_nor_falsifies_usage(store, open_store, tmp_path, change):
     store.close()
