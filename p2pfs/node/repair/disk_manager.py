@@ -137,12 +137,13 @@ class DiskManager:
         if (contents := self.disks.contents()) != self._contents:
             self._contents = contents
             self._on_contents_changed()
+        redundancy = self._redundancy()  # read first: a later change of the disks then shows in the topology
         topology = self.disks.topology(), [self._copies(shard) for shard in range(0, SHARDS, SHARDS // 16)]
         if topology != self._topology:
             self._topology = topology
             self._pending, self._are_empty_shards_pending = set(range(SHARDS)), True
         elif not self._pending:
-            self._checked = self._redundancy()
+            self._checked = redundancy
 
     def _log_changes(self) -> None:
         previous, rows = self._states, self.disks.statuses()
@@ -207,6 +208,8 @@ class DiskManager:
             self._plan(rebalancer, shards)
 
     def _plan(self, rebalancer: Rebalancer, shards: list[int]) -> dict[Multihash, list[Disk]]:
+        # A plan for fewer copies erases what was known about the others, as between `disk forget` and a new disk.
+        self._checked = self._checked[0], min(self._checked[1], self._redundancy()[1])
         moves = {}
         for shard, plan in zip(shards, self._local.run(lambda: [*map(rebalancer.plan, shards)]), strict=True):
             moves.update(plan.moves)
