@@ -161,11 +161,19 @@ class BlockIndex:
         """Write the pending changes, so that they survive the process."""
         with self._guarded():
             if self._db is not None and self._pending:
-                changes = sorted((_key(block), entry) for block, entry in self._pending.items())
-                with transaction(self._db):
-                    self._db.executemany(_UPSERT, ((key, *entry) for key, entry in changes if entry))
-                    self._db.executemany("DELETE FROM blocks WHERE key = ?", ((key,) for key, it in changes if not it))
-                self._pending.clear()
+                try:
+                    self._write_pending(self._db)
+                except sqlite3.OperationalError as error:
+                    # A full `data_dir` is no reason to list the disk again, as long as the changes fit into memory.
+                    if error.sqlite_errorcode != sqlite3.SQLITE_FULL or len(self._pending) >= MAX_PENDING:
+                        raise
+
+    def _write_pending(self, db: sqlite3.Connection) -> None:
+        changes = sorted((_key(block), entry) for block, entry in self._pending.items())
+        with transaction(db):
+            db.executemany(_UPSERT, ((key, *entry) for key, entry in changes if entry))
+            db.executemany("DELETE FROM blocks WHERE key = ?", ((key,) for key, entry in changes if not entry))
+        self._pending.clear()
 
     def set_complete(self, is_complete: bool) -> None:
         """Record whether the index covers the whole disk."""
@@ -179,7 +187,7 @@ class BlockIndex:
         with self._guarded():
             self._is_closed = True
             self.flush()
-            if generation is not None:
+            if generation is not None and not self._pending:
                 self._query("UPDATE state SET generation = ?, all_renewed = ?", generation, self._all_renewed)
             db, self._db, self.is_complete = self._db, None, False
             if db is not None:
@@ -236,10 +244,10 @@ class BlockIndex:
         return None
 
     def totals(self) -> tuple[int, int] | None:
-        """Return the number and total size of the blocks, or None if the index is incomplete."""
+        """Return the number and total size of the blocks, or None if the index is incomplete or cannot be written."""
         with self._guarded():
             self.flush()
-            if self.is_complete:
+            if self.is_complete and not self._pending:
                 ((blocks, size, both),) = self._query("SELECT blocks, bytes, blocks_plus_bytes FROM state")
                 if blocks + size != both or min(blocks, size) < 0:
                     raise ValueError("its totals are inconsistent")

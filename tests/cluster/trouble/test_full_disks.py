@@ -97,7 +97,7 @@ def test_full_disk_rejects_only_stores(tmp_path: Path) -> None:
         check_blocks(a)
         get(a, "kept", kept, tmp_path)
         assert [pin["name"] for pin in a.json("ls")] == ["kept"]
-        assert a.json("status", check=False)[0]["free_bytes"] == 0
+        assert a.json("status", check=False)[0]["free_bytes"] < MIB
         a.cli("rm", "kept")
         assert a.json("ls") == []
         a.kill()

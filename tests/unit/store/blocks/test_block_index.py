@@ -119,6 +119,17 @@ def test_wrong_number_neither_blocks_collection_nor_falsifies_usage(store, open_
     assert store.recount() == (*TOTALS, True)
 
 
+def test_index_survives_a_full_data_directory(store):
+    more = {multihash(SHA2_256, data := b"more %d" % n): memoryview(data) for n in range(200)}
+    store.index.flush()
+    store.index._db.execute("PRAGMA max_page_count = 1")
+    store.put_many(list(more.items()))
+    assert store.check_index() and store.index.totals() is None
+    assert all(block in store.index for block in more)
+    store.index._db.execute("PRAGMA max_page_count = 10000")
+    assert store.index.totals()[0] == len(BLOCKS) + len(more)
+
+
 def test_clean_restart_does_not_extend_leases(store, open_store):
     store.has(FIRST, renew=True)
     before = {block: store.stat_block(block) for block in BLOCKS}
