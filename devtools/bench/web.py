@@ -184,5 +184,5 @@ def unused(bench: Bench) -> None:
                 times.append(1000 * node.ready_s)
                 sizes.append(node.memory() / MIB)
                 node.stop()
-    bench.add(BenchRow("start to READY with an HTTP door", "ms", start, None, "without", start_without))
-    bench.add(BenchRow("memory with an HTTP door, unused", "MiB", memory, None, "without", memory_without))
+    bench.add(BenchRow("start to READY with an HTTP gateway", "ms", start, None, "without", start_without))
+    bench.add(BenchRow("memory with an HTTP gateway, unused", "MiB", memory, None, "without", memory_without))

@@ -17,7 +17,7 @@ from devtools.chaos.world import ChaosCluster
 from devtools.harness.linearizability import Operation, is_linear
 from p2pfs import errors
 from p2pfs.core.meta.ledger import ABSENT, RowKey, Txn
-from p2pfs.gateway.common.node_client import NodeClient as Door
+from p2pfs.gateway.common.node_client import NodeClient
 
 USERS = 3
 KEYS = 40
@@ -44,7 +44,7 @@ class LedgerClients:
         count, busy = 0, self._world.new_ledger_user()
         while not stop.wait(rng.uniform(0, PAUSE_S)):
             count += 1
-            client = Door(str(rng.choice(self._world.nodes).control))
+            client = NodeClient(str(rng.choice(self._world.nodes).control))
             operation = Operation(rng.choice(("read", "put", "swap")), f"key{rng.randrange(KEYS)}", time.monotonic())
             operation.value = f"{number}.{count}"
             try:
@@ -60,7 +60,7 @@ class LedgerClients:
             self.history.append(operation)
 
     @staticmethod
-    def _do(client: Door, operation: Operation) -> None:
+    def _do(client: NodeClient, operation: Operation) -> None:
         row_key = RowKey("chaos", "", operation.key)
         change = Txn(((row_key, json.dumps({"v": operation.value})),))
         if operation.kind != "put":
