@@ -206,7 +206,7 @@ class ClusterChecker:
     # --- the end ---------------------------------------------------------------------------------------
 
     def wait_healthy(self) -> float:
-        """Wait until every node reports that it is healthy, and return the seconds taken."""
+        """Wait until every node is healthy and its audit has caught up, and return the seconds taken."""
         begin = time.monotonic()
         try:
             wait_until(self._all_healthy, END_S, "every node says healthy")
@@ -216,7 +216,14 @@ class ClusterChecker:
         return time.monotonic() - begin
 
     def _all_healthy(self) -> bool:
-        return all(node.cli("--timeout=20s", "status", check=False).returncode == 0 for node in self._world.nodes)
+        # A write is acknowledged at the quorum. Until the audits have seen it, `status` is healthy and says so.
+        nodes = self._world.nodes
+        try:
+            for node in nodes:
+                self._objects(node)  # brings its ledger up to date
+        except errors.P2pfsError:
+            return False
+        return all(map(_is_settled, nodes))
 
     def check_disks(self) -> dict[str, int]:
         """Check that all retained content is fully replicated, and that no disk has a corrupt or foreign block file."""
@@ -297,6 +304,14 @@ class ClusterChecker:
             left = self.scan_disk(node).leftovers
             if code or left:
                 self._fail("a clean stop leaves nothing", f"{node.name} exited {code}, left {left}")
+
+
+def _is_settled(node: Node) -> bool:
+    result = node.cli("--timeout=20s", "--json", "status", check=False)
+    if result.returncode:
+        return False
+    status = json.loads(result.stdout)
+    return bool(status["audit"]["is_current"]) and not status["health"]["left_bytes"]
 
 
 def read_ledger(data_dir: Path) -> tuple[str, set[tuple[object, ...]]]:

@@ -76,6 +76,11 @@ class AuditSchedule:
         if is_gc_blocked:  # The changed member may be what blocked it.
             self.walk_when_affordable(now + DEBOUNCE_S)
 
+    def replicas_lost(self, at: float) -> None:
+        """Record that replicas may be gone. The figures are not current until the comparison that is due at `at`."""
+        self._changes += 1
+        self.schedule(AuditWork.COMPARE, at)
+
     def hurry(self, now: float) -> None:
         """Shorten the pause before the next comparison, because replicas may have been lost."""
         self._full_pause_end = min(self._full_pause_end, now + URGENT_S)

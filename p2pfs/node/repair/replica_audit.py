@@ -167,7 +167,7 @@ class Audit:
             self._schedule_for_loss(shards)
 
     def _schedule_for_loss(self, shards: Collection[int]) -> None:
-        self._schedule.schedule(AuditWork.COMPARE, time.monotonic() + DEBOUNCE_S)
+        self._schedule.replicas_lost(time.monotonic() + DEBOUNCE_S)
         if len(shards) >= URGENT_SHARDS:
             self._hurry()
         self._wake.set()
@@ -187,7 +187,7 @@ class Audit:
     def _compare_soon(self) -> None:
         """Schedule a comparison, so that corrupt replicas that could not be replaced are counted as missing."""
         self._suspect |= self._local.store.take_changed_shards()
-        self._schedule.schedule(AuditWork.COMPARE, time.monotonic() + RECHECK_S)
+        self._schedule.replicas_lost(time.monotonic() + RECHECK_S)
         self._wake.set()
 
     def pins_changed(self, pins: list[Pin]) -> None:

@@ -67,6 +67,18 @@ def test_without_changes_there_is_a_walk_in_each_interval() -> None:
     assert sim.now >= 3 * HOUR_S
 
 
+def test_figures_are_not_current_between_a_loss_and_its_comparison() -> None:
+    schedule = AuditSchedule(0.0)
+    schedule.begin(AuditWork.WALK, 1.0)
+    schedule.end(AuditWork.WALK, 1.0, False, 3600.0)
+    schedule.replicas_lost(5.0)
+    for work in (AuditWork.RECENT, AuditWork.SETTLE, AuditWork.COMPARE):
+        assert not schedule.is_current
+        schedule.begin(work, 5.0)
+        schedule.end(work, 5.0, False, 3600.0)
+    assert schedule.is_current
+
+
 def test_member_change_triggers_debounced_compare() -> None:
     sim = settled()
     sim.schedule.members_changed(sim.now, is_gc_blocked=False)
