@@ -2,7 +2,7 @@
 
 A *walk* builds the live set from all pins (`live_set.py`). A *comparison* checks it against the disk, shard by shard
 (`live_set_diff.py`). Missing blocks are then fetched (`resync.py`), surplus replicas dropped (`replica_count.py`) and,
-after a walk, garbage collected (`garbage_collection.py`). `core/repair/block_decisions.py` decides what to do with each
+after a walk, garbage collected (`sweep.py`). `core/repair/block_decisions.py` decides what to do with each
 block; this module decides when, and in which shards: only in those where something has changed (docs/COPIES.md).
 """
 
@@ -37,6 +37,7 @@ from p2pfs.node.repair.loss_watch import LossWatch
 from p2pfs.node.repair.lost_pins import DamagedPin, LostPinFinder
 from p2pfs.node.repair.resync import Resync
 from p2pfs.node.repair.resync_queue import Amount
+from p2pfs.node.repair.sweep import Sweep
 from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.node.transfer.fetch_block import Fetcher
 from p2pfs.node.transfer.local_store import LocalStore
@@ -108,7 +109,7 @@ class Audit:
         """When a long pass must pause for a comparison, because replicas may have been lost."""
         self._checked_at = time.monotonic()
         self._verification = Verification(0, time.time())
-        self._has_checked_catalog = False
+        self._sweep = Sweep(self._gc, self._schedule, self._apply_update, lambda: self._progress_or_repair(self.done))
         self._saved: object = None
         self._fingerprint: tuple[str | None, float] = (None, 0.0)
         """The last `GcRoots.fingerprint`, and when it was first seen."""
@@ -523,64 +524,13 @@ class Audit:
         return self._gc.new_result(self._config().storage.gc_grace)
 
     def _collect(self, gc_result: GcResult, report: AuditReport, is_dry: bool) -> None:
-        """Delete the garbage that is old enough, unless something blocks garbage collection."""
-        assert self._live_set.table is not None
         self._begin_phase("collect", len(gc_result.candidates))
-        report.gc_blocker = self._gc_blocker(gc_result, report)
-        waiting = [gc_result.too_recent, gc_result.deferred]
-        if report.gc_blocker:
-            waiting.append(Amount(len(gc_result.candidates), sum(info.size for _, info in gc_result.candidates)))
-        else:
-            report.collected = self._gc.drop(gc_result.candidates, self._live_set.table, is_dry)
-            if gc_result.deferred.blocks and not is_dry:
-                waiting[1] = self._collect_deferred(gc_result, report)
-            report.has_more_garbage = waiting[1].blocks > 0 and not report.gc_blocker
-            if report.collected.blocks and not is_dry:
-                self.space_freed()
-        for amount in waiting:
-            report.waiting = report.waiting.plus(amount.blocks, amount.bytes)
-        if not report.gc_blocker and not is_dry:
+        self._sweep.run(self._live_set, gc_result, report, is_dry)
+        if is_dry:
+            return
+        if report.collected.blocks:
+            self.space_freed()
+        if not report.gc_blocker:
             self._anti_entropy.purge(self._config().cluster.tombstone_life)
-        if report.has_more_garbage and not is_dry:
+        if report.has_more_garbage:
             self._schedule.walk_when_affordable(time.monotonic())
-
-    def _collect_deferred(self, gc_result: GcResult, report: AuditReport) -> Amount:
-        """Collect what did not fit into memory in further rounds, each with all checks. Returns what is left."""
-        table, left = self._live_set.table, gc_result.deferred
-        assert table is not None
-        while gc_result.deferred_shards:
-            self._progress_or_repair(self.done)
-            gc_result = self._gc.gather(self._live_set.blocks or table, gc_result)
-            report.gc_blocker = self._gc_blocker(gc_result, report)
-            if report.gc_blocker:
-                return left
-            collected = self._gc.drop(gc_result.candidates, table, is_dry=False)
-            report.collected = report.collected.plus(collected.blocks, collected.bytes)
-            left = Amount(max(0, left.blocks - collected.blocks), max(0, left.bytes - collected.bytes))
-            if not collected.blocks and gc_result.deferred_shards:
-                return left
-        return Amount()
-
-    def _gc_blocker(self, gc_result: GcResult, report: AuditReport) -> str:
-        """Return why collection is blocked. If it is not, all catalogs are synced and the live set is current."""
-        if report.unreadable:
-            return (
-                f"{len(report.unreadable)} roots cannot be read, the first is {report.unreadable[0]}: their blocks are "
-                "unknown; bring back the nodes that hold them, or remove their pins"
-            )
-        # This check costs more than the walk. With nothing to collect, once after startup is enough.
-        needs_check, self._has_checked_catalog = gc_result.candidates or not self._has_checked_catalog, True
-        if needs_check and not self._live_set.walked_all_pins():
-            self._schedule.fail(AuditWork.WALK)
-            return "the catalog was damaged, and is rebuilt from its journal: its pins are walked again in a moment"
-        # Check again after the sync, because a member may have gone down during it.
-        collector = self._gc
-        if reason := collector.blocker() or collector.sync_with_all() or collector.blocker():
-            return reason
-        if gc_result.candidates and not self._live_set.walked_all_rows():
-            self._schedule.fail(AuditWork.WALK)
-            return "the ledger was rebuilt during the walk: buckets are walked again in a moment"
-        if not self._live_set.add_new_pins(self._apply_update):
-            self._schedule.fail(AuditWork.RECENT)
-            return "new pins could not be walked yet"
-        return ""

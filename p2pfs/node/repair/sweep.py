@@ -1,0 +1,82 @@
+"""The sweep phase: deletes the garbage that a walk found, once the live set is known to be complete and current."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from p2pfs.core.repair.audit_schedule import AuditSchedule, AuditWork
+from p2pfs.node.repair.audit_report import AuditReport
+from p2pfs.node.repair.garbage_collection import GarbageCollector, GcResult
+from p2pfs.node.repair.live_set import LiveSet, LiveSetUpdate
+from p2pfs.node.repair.resync_queue import Amount
+
+
+class Sweep:
+    """Runs after each walk. If the walk turns out to be incomplete, it deletes nothing and schedules another."""
+
+    def __init__(
+        self, gc: GarbageCollector, schedule: AuditSchedule, on_update: Callable[[LiveSetUpdate], None],
+        between_rounds: Callable[[], None],
+    ) -> None:
+        """`on_update` gets the blocks of pins that arrived during the walk. `between_rounds` may do urgent work."""
+        self._gc = gc
+        self._schedule = schedule
+        self._on_update = on_update
+        self._between_rounds = between_rounds
+        self._has_checked_catalog = False
+
+    def run(self, live_set: LiveSet, gc_result: GcResult, report: AuditReport, is_dry: bool) -> None:
+        """Delete the garbage that is old enough, unless something blocks garbage collection, and fill in `report`."""
+        assert live_set.table is not None
+        report.gc_blocker = self._blocker(live_set, gc_result, report)
+        waiting = [gc_result.too_recent, gc_result.deferred]
+        if report.gc_blocker:
+            waiting.append(Amount(len(gc_result.candidates), sum(info.size for _, info in gc_result.candidates)))
+        else:
+            report.collected = self._gc.drop(gc_result.candidates, live_set.table, is_dry)
+            if gc_result.deferred.blocks and not is_dry:
+                waiting[1] = self._collect_deferred(live_set, gc_result, report)
+            report.has_more_garbage = waiting[1].blocks > 0 and not report.gc_blocker
+        for amount in waiting:
+            report.waiting = report.waiting.plus(amount.blocks, amount.bytes)
+
+    def _collect_deferred(self, live_set: LiveSet, gc_result: GcResult, report: AuditReport) -> Amount:
+        """Collect what did not fit into memory in further rounds, each with all checks. Returns what is left."""
+        table, left = live_set.table, gc_result.deferred
+        assert table is not None
+        while gc_result.deferred_shards:
+            self._between_rounds()
+            gc_result = self._gc.gather(live_set.blocks or table, gc_result)
+            report.gc_blocker = self._blocker(live_set, gc_result, report)
+            if report.gc_blocker:
+                return left
+            collected = self._gc.drop(gc_result.candidates, table, is_dry=False)
+            report.collected = report.collected.plus(collected.blocks, collected.bytes)
+            left = Amount(max(0, left.blocks - collected.blocks), max(0, left.bytes - collected.bytes))
+            if not collected.blocks and gc_result.deferred_shards:
+                return left
+        return Amount()
+
+    def _blocker(self, live_set: LiveSet, gc_result: GcResult, report: AuditReport) -> str:
+        """Return why collection is blocked. If it is not, all catalogs are synced and the live set is current."""
+        if report.unreadable:
+            return (
+                f"{len(report.unreadable)} roots cannot be read, the first is {report.unreadable[0]}: their blocks are "
+                "unknown; bring back the nodes that hold them, or remove their pins"
+            )
+        # This check costs more than the walk. With nothing to collect, once after startup is enough.
+        needs_check, self._has_checked_catalog = gc_result.candidates or not self._has_checked_catalog, True
+        if needs_check and not live_set.walked_all_pins():
+            self._schedule.fail(AuditWork.WALK)
+            return "the catalog was damaged, and is rebuilt from its journal: its pins are walked again in a moment"
+        # Check again after the sync, because a member may have gone down during it.
+        collector = self._gc
+        if reason := collector.blocker() or collector.sync_with_all() or collector.blocker():
+            return reason
+        if gc_result.candidates and not live_set.walked_all_rows():
+            self._schedule.fail(AuditWork.WALK)
+            return "the ledger was rebuilt during the walk: buckets are walked again in a moment"
+        if not live_set.add_new_pins(self._on_update):
+            self._schedule.fail(AuditWork.RECENT)
+            return "new pins could not be walked yet"
+        return ""
