@@ -21,7 +21,7 @@ from p2pfs.core.ipld.directory import check_name, quote_name
 T = TypeVar("T")
 
 MAX_TREE_DEPTH = 256
-"""Maximum nesting of directories, read or created. It is far below the limit of `precedences.ipld.dag`."""
+"""Maximum nesting of directories, read or created. It is far below the limit of `core.ipld.dag`."""
 _READ_FLAGS = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
 DIR_FLAGS = os.O_RDONLY | os.O_NOFOLLOW | os.O_DIRECTORY | os.O_CLOEXEC
 IGNORE_FILE = b".p2pfsignore"

@@ -1,4 +1,4 @@
-"""The former name of `p2pfs.precedences.ipld.cid`, which pickled CIDs refer to."""
+"""The former name of `p2pfs.core.ipld.cid`, which pickled CIDs refer to."""
 
 from p2pfs.core.ipld.cid import CID
 

@@ -2,7 +2,7 @@
 
 Each node has its own catalog and its own, possibly wrong, view of the members. A step is what a node does between two
 requests to other nodes, and `AuditNode.work` yields after each. The decisions come from
-`p2pfs.precedences.repair.audit`.
+`p2pfs.core.repair.block_decisions`.
 """
 
 from __future__ import annotations

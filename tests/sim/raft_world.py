@@ -1,4 +1,4 @@
-"""Simulates a Raft group in one process, acting as the caller of `p2pfs.precedences.raft.state_machine`.
+"""Simulates a Raft group in one process, acting as the caller of `p2pfs.core.raft.state_machine`.
 
 Time is virtual, and each node's clock has its own rate. Disks lose unsynced writes, and the network drops, duplicates
 and delays messages.

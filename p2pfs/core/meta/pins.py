@@ -51,7 +51,7 @@ class Pin(NamedTuple):
     created: int
     """Unix time in whole seconds on the node that stored it."""
     stamp: int
-    """Hybrid logical clock (`precedences.meta.hlc`)."""
+    """Hybrid logical clock (`core.meta.hlc`)."""
     origin: str
     """Id of the node that wrote this record."""
     removed: bool = False

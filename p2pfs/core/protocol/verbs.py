@@ -1,4 +1,4 @@
-"""The table of requests (verbs) that clients and nodes can send. Their encoding is in `precedences.protocol.wire`.
+"""The table of requests (verbs) that clients and nodes can send. Their encoding is in `core.protocol.wire`.
 
 docs/PROTOCOL.md is normative; a test keeps its verb list equal to `VERBS`. A new verb needs one row here and one
 handler in `p2pfs/node/handlers/verb_table.py`.

@@ -22,7 +22,7 @@ from p2pfs.store.meta.ledger_reader import LedgerReader
 
 
 def dump(services: Services, session: Session, line: Line) -> None:
-    """DUMP: stream a snapshot of buckets, access keys, objects and versions in the `precedences.meta.ledger_dump`
+    """DUMP: stream a snapshot of buckets, access keys, objects and versions in the `core.meta.ledger_dump`
     format.
     """
     header = {"source": "export", "created": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())}

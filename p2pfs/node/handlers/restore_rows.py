@@ -1,4 +1,4 @@
-"""Writes backup rows or conflicts to the ledger once their blocks are replicated, as `precedences.restore` plans."""
+"""Writes backup rows or conflicts to the ledger once their blocks are replicated, as `core.restore` plans."""
 
 from __future__ import annotations
 

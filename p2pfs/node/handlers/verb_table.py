@@ -1,4 +1,4 @@
-"""Maps each wire verb to its handler. The server checks the rights listed in `precedences.protocol.verbs.VERBS`."""
+"""Maps each wire verb to its handler. The server checks the rights listed in `core.protocol.verbs.VERBS`."""
 
 from __future__ import annotations
 

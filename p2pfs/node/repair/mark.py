@@ -1,6 +1,6 @@
 """The mark phase: walks the DAGs of pins and adds their blocks to the live set.
 
-The audit uses this instead of `precedences.ipld.dag.walk` for its long walks. Each branch is read, verified and decoded
+The audit uses this instead of `core.ipld.dag.walk` for its long walks. Each branch is read, verified and decoded
 in one native job, leaves are not kept in memory, and the walk sleeps for as long as it works.
 """
 

@@ -1,6 +1,6 @@
 """Scrub: rereads and verifies every block on this disk once per `scrub_period`, or immediately on a SCRUB request.
 
-One worker does both. It verifies the shard that `precedences.repair.scrub_schedule` says is due, with one native job
+One worker does both. It verifies the shard that `core.repair.scrub_schedule` says is due, with one native job
 per block, and interrupts that when a full run is requested. `store.read` quarantines a corrupt replica, and
 `LocalStore.on_corrupt` triggers its repair.
 """

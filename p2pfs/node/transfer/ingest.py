@@ -62,7 +62,7 @@ class Ingest(Work):
         self._sources: list[int] = []
         self.skipped: list[dict[str, str]] = []
         """Files that were not stored as requested, for the client. Each has the fields of
-        `precedences.file_selection.SkippedEntry`.
+        `core.file_selection.SkippedEntry`.
         """
         self._predictor = predictor or DedupPredictor()
         self._renewal = replicator.renewal(replicas, renew_s, self.fail)

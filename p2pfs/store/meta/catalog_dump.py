@@ -2,7 +2,7 @@
 
 The file has one JSON object per line. The first is a header, `{"format": "p2pfs-catalog", "meta": {...}, "records": N,
 "version": 2, ..., "whole": 1}`. The snapshot follows: N records, including tombstones, in the format of
-`precedences.meta.pins` and each with a checksum. Then comes the journal: every record merged since. If an append fails,
+`core.meta.pins` and each with a checksum. Then comes the journal: every record merged since. If an append fails,
 `whole` is 0 until the file is rewritten. A reader may merge the records in any order, since the newest for each key
 wins.
 
