@@ -311,7 +311,7 @@ def _is_settled(node: Node) -> bool:
     if result.returncode:
         return False
     status = json.loads(result.stdout)
-    return bool(status["audit"]["is_current"]) and not status["health"]["left_bytes"]
+    return bool(status["audit"]["is_current"]) and not status["left_bytes"]
 
 
 def read_ledger(data_dir: Path) -> tuple[str, set[tuple[object, ...]]]:

@@ -139,7 +139,7 @@ def restore(call: Invocation) -> int:
 
 
 def for_each_ref(call: Invocation, action: Callable[[str], None]) -> int:
-    """Call `one` for every REF, continuing after errors, and return the highest exit code."""
+    """Call `action` for every REF, continuing after errors, and return the highest exit code."""
     if len(call.refs) == 1:
         action(call.ref)
         return 0

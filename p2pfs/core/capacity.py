@@ -8,7 +8,7 @@ from p2pfs.core.protocol.wire import MAX_BLOCK
 
 
 def usable_bytes(free_bytes: Iterable[int], replicas: int) -> int:
-    """Return the bytes of content that fit in this free space with `copies` replicas on distinct members.
+    """Return the bytes of content that fit in this free space with `replicas` replicas on distinct members.
 
     The largest members may have space that cannot be used: whatever n of them hold, the others must hold the remaining
     copies - n replicas.
@@ -20,5 +20,5 @@ def usable_bytes(free_bytes: Iterable[int], replicas: int) -> int:
 
 
 def write_replicas(free_bytes: Iterable[int], target: int, quorum: int) -> int:
-    """Return the replicas that a write gets now. It accepts fewer than `wanted`, but fails with fewer than `quorum`."""
+    """Return the replicas that a write gets now. It accepts fewer than `target`, but fails with fewer than `quorum`."""
     return max(quorum, min(target, sum(size >= MAX_BLOCK for size in free_bytes)))

@@ -155,9 +155,9 @@ def evaluate(
     """Derive the cluster's health from the nodes' reports.
 
     - `counts` and `problems` come from the nodes that responded; `counts` is keyed by name.
-    - `silent` names live nodes that did not respond, `unaudited` those that have not finished an audit since they
-      started, and `full` those without space for a block.
-    - `replicas` is the configured replication factor, and `wanted` the achievable one.
+    - `unresponsive` names live nodes that did not respond, `unaudited` those that have not finished an audit since
+      they started, and `full` those without space for a block.
+    - `replicas` is the configured replication factor, and `achievable` what the members can hold.
     - `rate` is each node's repair limit in bytes per second.
     - `is_current` says that the audits reflect the latest change of members and pins.
     - `one_way` lists one-way connectivity failures.

@@ -233,9 +233,9 @@ def connect(
 ) -> Connection:
     """Connect to HOST:PORT over TLS or, without a `context`, to the Unix socket at that path.
 
-    With `expect_id`, the peer must be that node. `refusal` can reject any peer. `name` is the TLS server name (SNI).
-    `handshake_s` is a separate timeout for the TLS handshake, which may take longer than connecting. The caller must
-    send HELLO itself.
+    With `expect_id`, the peer must be that node. `peer_filter` can reject any peer. `name` is the TLS server name
+    (SNI). `handshake_s` is a separate timeout for the TLS handshake, which may take longer than connecting. The caller
+    must send HELLO itself.
 
     Raises UsageError, Unreachable (TurnedAway if a retry may succeed), DeadlinePassed, IdentityRefused, and NotFound if
     the server does not know `name`.
@@ -254,7 +254,7 @@ def connect(
 
 
 def _verify_peer(tls_sock: ssl.SSLSocket, address: str, expect_id: str | None, peer_filter: PeerFilter | None) -> None:
-    """Raise IdentityRefused if the peer is not the expected node or `refusal` rejects it."""
+    """Raise IdentityRefused if the peer is not the expected node or `peer_filter` rejects it."""
     if expect_id is None and peer_filter is None:
         return
     from p2pfs.net import tls

@@ -24,7 +24,7 @@ ADMIN_KINDS = ("NODE", "DISK", "ACCESS_KEY")
 
 
 def names(client: NamesApi, kind: str, prefix: str) -> list[str]:
-    """Return the names with the prefix `start`. `kind` is an uppercase placeholder of the usage text."""
+    """Return the names that start with `prefix`. `kind` is an uppercase placeholder of the usage text."""
     lookups: dict[str, Callable[[], Iterable[str]]] = {
         "REF": lambda: _refs(client, prefix),
         "NAME": lambda: client.complete(prefix),

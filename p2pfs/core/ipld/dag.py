@@ -233,8 +233,8 @@ def entries(load: BlockLoader, cid: CID) -> Iterator[DirEntry]:
 def entry_links(load: BlockLoader, cid: CID, expand: ShardExpander | None = None) -> Iterator[PBLink]:
     """Like `entries`, but yield raw links, for callers that need few of the CIDs decoded.
 
-    `below` may supply a HAMT shard's entries from a cache. Otherwise it calls the function that it is given with a
-    Load.
+    `expand` may supply a HAMT shard's entries from a cache. Otherwise it calls the function that it is given with a
+    block loader.
     """
     if branch.is_plain(cid):
         raise errors.UsageError(f"{cid} is a file, not a directory")

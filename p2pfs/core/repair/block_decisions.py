@@ -95,7 +95,7 @@ def is_counter(view: ShardView) -> bool:
 def decide(view: ShardView, live: LiveBlock | None, is_local: bool) -> AuditAction:
     """Return this node's tasks for a block. `live` is None if no current or recently removed pin refers to it.
 
-    The result is the same for all blocks of a shard with equal `copies`, `is_branch` and `is_local`.
+    The result is the same for all blocks of a shard with equal `replicas`, `is_branch` and `is_local`.
     """
     if live is None:
         return AuditAction.COLLECT if is_local else AuditAction.NONE
@@ -112,8 +112,8 @@ def decide(view: ShardView, live: LiveBlock | None, is_local: bool) -> AuditActi
 def count_group(view: ShardView, group: Sequence[LiveBlock], replicas: int, is_certain: bool) -> Figures:
     """Return the audit figures for a group of equivalent blocks in a shard (see `decide`).
 
-    `copies` is the number of members, including this one, that report holding each block. `is_certain` means that every
-    possible holder responded. Only then is a block without replicas lost; otherwise it is silent.
+    `replicas` is the number of members, including this one, that report holding each block. `is_certain` means that
+    every possible holder responded. Only then is a block without replicas lost; otherwise it is silent.
     """
     # A replica for which no node is available cannot be repaired, but still counts as missing.
     target = max(target_replicas(view, group[0]), min(group[0].replicas, view.members)) if group else 0

@@ -23,7 +23,7 @@ LAG_DECAY = 0.9
 def suspicion_timeout_s(confirmations: int, expected: int, min_s: float, max_s: float) -> float:
     """Return how long after its start a suspicion declares the member dead.
 
-    `confirmations` counts the independent accusers after the first. `wanted` is Lifeguard's K, the count at which the
+    `confirmations` counts the independent accusers after the first. `expected` is Lifeguard's K, the count at which the
     timeout reaches `min_s`. It falls logarithmically because the first confirmations carry the most information.
     """
     if confirmations >= expected:

@@ -53,7 +53,7 @@ class CustomerKey(NamedTuple):
         return hmac.compare_digest(self._check(bytes.fromhex(verifier["salt"])), verifier["check"])
 
     def mask(self, verifier: Mapping[str, Any], sums: Mapping[str, str]) -> dict[str, str]:
-        """Encrypt or decrypt a part's checksums. Each part's `mark` has a random salt, so no keystream is reused."""
+        """Encrypt or decrypt a part's checksums. Its `verifier` has a random salt, so no keystream is reused."""
         def masked(name: str, digest: bytes) -> str:
             stream = hkdf(self.key, len(digest), bytes.fromhex(verifier["salt"]), _MASK + name.encode())
             return base64.b64encode(bytes(a ^ b for a, b in zip(digest, stream, strict=True))).decode()
