@@ -108,6 +108,26 @@ def read_entry(disk: str, entry: Entry) -> Iterator[bytes]:
         raise OSError(errno.EIO, f"{entry.file} does not match its checksum")
 
 
+def find_successor(disk: str, entry: Entry) -> Entry | None:
+    """Return the file that replaced a deleted one, with the checksum of its present content. Raises OSError.
+
+    A file is deleted only once its successor is durable. A still later one may be incomplete, so the oldest is chosen.
+    """
+    folder, (name, _, number) = os.path.join(disk, FOLDER), entry.file.rpartition(".")
+    stored = {
+        int(it.rpartition(".")[2]): it for it in os.listdir(folder)
+        if _STORED_NAME.fullmatch(it) and it.rpartition(".")[0] == name
+    }
+    oldest = min((it for it in stored if it >= int(number)), default=None)
+    if oldest is None or oldest == int(number):
+        return None
+    size = crc32 = 0
+    with open(os.path.join(folder, stored[oldest]), "rb") as file:
+        while chunk := file.read(CHUNK_BYTES):
+            size, crc32 = size + len(chunk), zlib.crc32(chunk, crc32)
+    return entry._replace(file=stored[oldest], size=size, crc32=crc32)
+
+
 def _chunks(file: BinaryIO, size: int) -> Iterator[bytes]:
     while size > 0 and (chunk := file.read(min(size, CHUNK_BYTES))):
         size -= len(chunk)

@@ -18,8 +18,17 @@ from p2pfs.store import datadir, layout
 from p2pfs.store.disks import registry
 from p2pfs.store.disks.directory import Directory
 from p2pfs.store.disks.disk_queue import DiskQueue
-from p2pfs.store.disks.metadata_copy import CATALOG, JOURNALS, LEDGER, SMALL_FILES, Manifest, read_entry, read_manifests
-from p2pfs.store.meta import catalog_dump, ledger_journal
+from p2pfs.store.disks.metadata_copy import (
+    CATALOG,
+    JOURNALS,
+    LEDGER,
+    SMALL_FILES,
+    Manifest,
+    find_successor,
+    read_entry,
+    read_manifests,
+)
+from p2pfs.store.meta import catalog_dump, clock_file, ledger_journal
 from p2pfs.store.meta.catalog import INCOMPLETE_KEY
 
 T = TypeVar("T")
@@ -33,7 +42,7 @@ class Restored(NamedTuple):
     disk: str
     manifest: Manifest
     skipped: list[str]
-    """Why each newer copy could not be used."""
+    """Why each newer copy could not be used, or, if none was intact, what was left out of this one."""
 
 
 def is_unused(data_dir: str | os.PathLike[str]) -> bool:
@@ -81,8 +90,34 @@ def restore(data_dir: str, paths: Sequence[str], node_id: str, timeout_s: float)
                 skipped.append(str(error))
             else:
                 return Restored(disk, manifest, skipped)
+        for disk, manifest in copies:
+            with contextlib.suppress(errors.Corrupt):
+                salvaged = _salvage(disk, manifest)
+                _write_files(data_dir, disk, salvaged.manifest)
+                return salvaged
         _remove_files(data_dir)
     raise errors.Corrupt(f"no copy of the metadata is intact: {'; '.join(dict.fromkeys(skipped))}")
+
+
+def _salvage(disk: str, manifest: Manifest) -> Restored:
+    """Replace the deleted files of an outdated manifest by their successors, and leave out a damaged `clock`.
+
+    No manifest vouches for a successor. The node checks it at its start, like any file in `data_dir`.
+    """
+    files, skipped = dict(manifest.files), []
+    for name, entry in manifest.files.items():
+        with contextlib.suppress(OSError):  # reading the listed file reports it
+            if successor := find_successor(disk, entry):
+                files[name] = successor
+                skipped.append(f"the checksum of {name} on {disk}, because that file is newer than the manifest")
+    manifest = manifest._replace(files=files)
+    try:
+        for _ in _read(disk, manifest, clock_file.FILE) if clock_file.FILE in files else ():
+            pass
+    except errors.Corrupt as error:
+        del files[clock_file.FILE]
+        skipped.append(f"{error}; the node starts without it")
+    return Restored(disk, manifest, skipped)
 
 
 def _find_copies(paths: Sequence[str], node_id: str, timeout_s: float) -> list[tuple[str, Manifest]]:

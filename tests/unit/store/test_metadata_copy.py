@@ -117,6 +117,26 @@ def test_damaged_copy_is_not_restored_and_is_replaced(machine: Machine) -> None:
     assert machine.restored_rows() == b"one\n"
 
 
+def test_outdated_manifests_are_restored_with_the_files_that_replaced_theirs(machine: Machine) -> None:
+    old = {path: path.read_bytes() for path in (machine.disk / FOLDER).glob("manifest.*")}
+    for rows in (b"two\n", b"three\n"):
+        machine.rewrite(rows)
+        machine.update()
+    for path in (machine.disk / FOLDER).glob("manifest.*"):
+        path.write_bytes(old.get(path, b""))
+    (machine.disk / FOLDER / f"{LEDGER}.10").write_bytes(b"header\ninterrup")
+    (skipped,) = machine.restore().skipped
+    assert f"the checksum of {LEDGER}" in skipped and machine.restored_rows() == b"three\n"
+
+
+def test_damaged_clock_does_not_prevent_a_restore(machine: Machine) -> None:
+    (machine.data_dir / "clock").write_bytes(b"time")
+    machine.rewrite(b"two\n")
+    machine.update()
+    next((machine.disk / FOLDER).glob("clock.*")).write_bytes(b"tome")
+    assert machine.restored_rows() == b"two\n" and not (machine.new / "clock").exists()
+
+
 def test_losses_in_data_dir_do_not_reach_the_copy(machine: Machine) -> None:
     complete = header_line({}) + b"pin\n"
     for content in (complete, header_line({INCOMPLETE_KEY: "yes"}), b"damaged\n"):
