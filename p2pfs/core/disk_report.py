@@ -10,6 +10,8 @@ MAX_DISKS = 256
 """Limit on the disks that one node reports."""
 MAX_TEXT_CHARS = 512
 UNREADABLE_STATES = ("missing", "failed", "stalled", "starting")
+NO_WRITABLE_DISK = "no disk in [storage] disks accepts writes"
+"""The fault of a member whose `data_dir` works. Members compare this text."""
 
 
 class DiskReport(NamedTuple):

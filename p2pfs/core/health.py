@@ -6,6 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from p2pfs import errors
+from p2pfs.core.disk_report import NO_WRITABLE_DISK
 from p2pfs.core.node_shortage import Shortage
 from p2pfs.units import format_duration, format_size
 
@@ -266,6 +267,8 @@ def _member_reasons(
         else:
             takeover = f"have been reassigned; {'repair it' if one.fault else 'bring it back, or `forget` it'}"
         problem = f"the disk of {one.name} rejects writes, {one.fault}" if one.fault else f"dead: {one.name}"
+        if one.fault == NO_WRITABLE_DISK:
+            problem = f"on {one.name}, {one.fault}"
         yield f"{problem}; its shards {takeover}" if has_takeover else problem
     if unaudited:
         yield f"{', '.join(unaudited)} started recently, and the first audit is still running"

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from p2pfs import errors, green
 from p2pfs.config import Config
 from p2pfs.core.disk_health import shared_devices
+from p2pfs.core.disk_report import NO_WRITABLE_DISK
 from p2pfs.core.swim.member import MAX_CAPACITY
 from p2pfs.core.swim.membership import Membership
 from p2pfs.node.transfer.local_store import LocalStore
@@ -104,14 +105,24 @@ class DiskMonitor:
 
     def _publish(self, fault: str, now: float) -> None:
         config, me = self._config(), self._membership.me
-        if fault and not me.fault:
-            self._failed_at = now
-            log.error("the disk of %s fails: %s; nothing is stored here until it is back", config.node.data_dir, fault)
-        elif me.fault and not fault:
-            self._failed_at = None
-            log.warning("the disk of %s is back", config.node.data_dir)
+        _log_change(me.fault, fault, config)
+        if bool(fault) != bool(me.fault):
+            self._failed_at = now if fault else None
         failed_s = 0.0 if self._failed_at is None else now - self._failed_at
         disks = working_disks(self._disks) if self._disks else 0
         self._membership.report_disk(self._local.usage().bytes, self._free_bytes, fault, int(failed_s), disks)
         is_out = self._failed_at is not None and failed_s >= config.repair.out_after
         self._membership.update_self(capacity=0.0 if is_out else node_weight(config, self._disks))
+
+
+def _log_change(before: str, fault: str, config: Config) -> None:
+    """Log each fault under its cause: `data_dir`, or the listed disks."""
+    data_dir_works, data_dir = ("", NO_WRITABLE_DISK), config.node.data_dir
+    if before in data_dir_works and fault not in data_dir_works:
+        log.error("the disk of %s fails: %s; nothing is stored here until it is back", data_dir, fault)
+    elif before not in data_dir_works and fault in data_dir_works:
+        log.warning("the disk of %s is back", data_dir)
+    if fault == NO_WRITABLE_DISK != before:
+        log.error("%s; nothing is stored here until one does (`p2pfs-cli disk ls`)", fault)
+    elif before == NO_WRITABLE_DISK and not fault:
+        log.warning("a disk in [storage] disks accepts writes again")

@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import TypeVar
 
 from p2pfs import errors, metrics
+from p2pfs.core.disk_report import NO_WRITABLE_DISK
 from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.store import layout
 from p2pfs.store.age_clock import stamp_ns
@@ -382,7 +383,7 @@ class MultiDiskStore:
         """See `BlockStore.fault`. Single disks do not count, as long as `data_dir` and one of them work."""
         if fault := self._primary.fault():
             return fault
-        return "" if any(it.is_writable or it.is_starting for it in self._disks.disks) else "no disk accepts writes"
+        return "" if any(it.is_writable or it.is_starting for it in self._disks.disks) else NO_WRITABLE_DISK
 
     def set_limits(self, max_size: int | None, reserve_free: int) -> None:
         """See `BlockStore.set_limits`."""

@@ -10,6 +10,7 @@ from typing import Any, cast
 import pytest
 
 from p2pfs import errors
+from p2pfs.core.disk_report import NO_WRITABLE_DISK
 from p2pfs.node.node import RECOUNT_RETRY_S, Node
 from p2pfs.node.repair import disk_monitor
 from p2pfs.node.repair.disk_monitor import DiskMonitor
@@ -98,3 +99,12 @@ def test_replaced_disk_stops_node(site: MonitorHarness) -> None:
     site.disk.fault_result = errors.Unready("it is another one")
     site.monitor._step()
     assert site.replacements == [site.disk.fault_result]
+
+
+def test_data_dir_is_not_blamed_for_the_listed_disks(site: MonitorHarness, caplog: pytest.LogCaptureFixture) -> None:
+    for fault in (NO_WRITABLE_DISK, NO_WRITABLE_DISK, ""):
+        site.monitor._publish(fault, 1000.0)
+    assert caplog.text.count("[storage] disks") == 2 and "/srv/disk" not in caplog.text
+    for fault in (NO_WRITABLE_DISK, "input/output error"):
+        site.monitor._publish(fault, 1000.0)
+    assert "the disk of /srv/disk fails" in caplog.text

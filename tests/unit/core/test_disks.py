@@ -7,8 +7,9 @@ import pytest
 from p2pfs import errors
 from p2pfs.core.disk_health import DiskCopies, copy_problems, disk_problems, shared_devices
 from p2pfs.core.disk_replicas import replicas_on_disks, usable_on_disks
-from p2pfs.core.disk_report import MAX_DISKS, DiskReport, disks_from_wire
+from p2pfs.core.disk_report import MAX_DISKS, NO_WRITABLE_DISK, DiskReport, disks_from_wire
 from p2pfs.core.duplicate_members import duplicate_problems
+from p2pfs.core.health import DownMember, evaluate
 from p2pfs.core.node_shortage import find_shortage
 from p2pfs.core.swim.member import Member
 
@@ -79,3 +80,11 @@ def test_only_members_with_one_name_and_one_address_are_duplicates() -> None:
     assert not list(duplicate_problems([old, new._replace(addresses=("10.0.0.2:4801",))]))
     (problem,) = duplicate_problems([new, old])
     assert "`id = old`" in problem.text and [problem] == list(duplicate_problems([old, new]))
+
+
+def test_a_running_member_without_disks_is_asked_for_its_disks() -> None:
+    failed = [it._replace(fault=NO_WRITABLE_DISK) for it in members(0, 0)]
+    shortage = find_shortage(failed, {"id1"}, 2)
+    assert shortage and shortage.text.endswith("bring back node1, the disks of node0, or add a node")
+    (reason,) = evaluate({}, [DownMember("node0", 60, NO_WRITABLE_DISK)], (), 2, 2, 1, True).reasons
+    assert reason.startswith("on node0, no disk in [storage] disks")
