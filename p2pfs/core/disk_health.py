@@ -61,6 +61,16 @@ def copy_problems(node: str, disks: Sequence[DiskReport], copies: DiskCopies) ->
         yield Problem("degraded", f"{node} is still checking that each of its blocks is on enough disks")
 
 
+def space_problems(node: str, disks: Sequence[DiskReport], needed: int) -> Iterator[Problem]:
+    """Yield a problem if stores fail because full disks leave a node with fewer than `needed` that have space."""
+    with_space = sum(it.state == "ok" for it in disks)
+    if with_space < needed and any(it.state == "full" for it in disks):
+        yield Problem("degraded", (
+            f"stores need {needed} disk{'s' * (needed > 1)} with free space on {node}, and it has {with_space}; free "
+            "some space on a full disk, or add one"
+        ))
+
+
 def _blocks_are(count: int) -> str:
     return "1 block is" if count == 1 else f"{count:,} blocks are"
 

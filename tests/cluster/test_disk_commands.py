@@ -97,7 +97,7 @@ def test_status_and_doctor_say_that_too_few_disks_have_space(tmp_path: Path) -> 
     try:  # the small disk is full, because reserve_free exceeds its size
         options = {"storage__disks": f"{small},{large}", "storage__reserve_free": "16MiB", **OPTIONS}
         with Cluster(tmp_path, 1, cluster__replicas="2", **options) as (node,):
-            wait_for(node, "healthy", "stores need 2 disks with free space")
+            wait_for(node, "degraded", "stores need 2 disks with free space")
             assert f"its disk {small} is full" in node.cli("doctor", check=False).stdout
     finally:
         subprocess.run(["umount", "--lazy", small], check=True)

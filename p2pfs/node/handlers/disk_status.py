@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Container
 
 from p2pfs import metrics
-from p2pfs.core.disk_health import DiskCopies, copy_problems, disk_problems
+from p2pfs.core.disk_health import DiskCopies, copy_problems, disk_problems, space_problems
 from p2pfs.core.disk_replicas import replicas_on_disks
 from p2pfs.core.disk_report import MAX_DISKS, DiskReport, printable_text
 from p2pfs.core.health import Problem
@@ -45,15 +45,10 @@ def disk_quorum(services: Services) -> int:
     return max(1, min(config.write_quorum, sum(it.is_working for it in own_disks(services))))
 
 
-def full_disk_warnings(services: Services) -> list[str]:
-    """Return a warning if stores fail for lack of disks with free space, although the node has some."""
-    with_space, needed = sum(it.state == "ok" for it in own_disks(services)), disk_quorum(services)
-    if not 0 < with_space < needed:
-        return []
-    return [(
-        f"stores need {needed} disks with free space, and {services.caller.name} has {with_space}; free some space on "
-        "a full disk, or add one"
-    )]
+def _disks_needed(services: Services) -> int:
+    """Return on how many of this node's disks every store depends. It is 0 if other members can stand in."""
+    cluster, quorum = services.cluster, services.config.cluster.write_quorum
+    return 0 if cluster.is_draining or cluster.quorum(quorum + 1) > quorum else disk_quorum(services)
 
 
 def own_disk_problems(services: Services) -> list[Problem]:
@@ -65,7 +60,11 @@ def own_disk_problems(services: Services) -> list[Problem]:
         target_copies(services), manager.short_blocks, manager.single_blocks if services.cluster.size == 1 else 0,
         manager.has_unchecked_copies,
     )
-    return [*disk_problems(disks), *copy_problems(services.caller.name, disks, copies)]
+    name = services.caller.name
+    return [
+        *disk_problems(disks), *copy_problems(name, disks, copies),
+        *space_problems(name, disks, _disks_needed(services)),
+    ]
 
 
 def disk_replicas(services: Services, unresponsive: Container[str] = ()) -> int | None:

@@ -14,7 +14,7 @@ from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.dag import WalkedBlock
 from p2pfs.core.node_shortage import Shortage, find_shortage
 from p2pfs.node.handlers.disk_requests import cluster_disks
-from p2pfs.node.handlers.disk_status import disk_quorum, disk_replicas, full_disk_warnings, refresh_disk_gauges
+from p2pfs.node.handlers.disk_status import disk_quorum, disk_replicas, refresh_disk_gauges
 from p2pfs.node.handlers.health import cluster_health, query_health
 from p2pfs.node.handlers.local_problems import own_problems
 from p2pfs.node.handlers.services import Services
@@ -172,7 +172,7 @@ def _possible_replicas(services: Services, shortage: Shortage | None) -> int:
 
 def _warnings(services: Services, free: int, counts: RecordCounts) -> list[str]:
     """Return warnings about conditions that do not endanger data yet, but will cause problems."""
-    warnings = full_disk_warnings(services)
+    warnings = []
     for member in services.cluster.members():
         is_self = member.id == services.cluster.id
         left, used = (free, services.local.usage().bytes) if is_self else (member.free_bytes, member.used_bytes)

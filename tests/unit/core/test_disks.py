@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from p2pfs import errors
-from p2pfs.core.disk_health import DiskCopies, copy_problems, disk_problems, shared_devices
+from p2pfs.core.disk_health import DiskCopies, copy_problems, disk_problems, shared_devices, space_problems
 from p2pfs.core.disk_replicas import replicas_on_disks, usable_on_disks
 from p2pfs.core.disk_report import MAX_DISKS, NO_WRITABLE_DISK, DiskReport, disks_from_wire
 from p2pfs.core.duplicate_members import duplicate_problems
@@ -88,3 +88,12 @@ def test_a_running_member_without_disks_is_asked_for_its_disks() -> None:
     assert shortage and shortage.text.endswith("bring back node1, the disks of node0, or add a node")
     (reason,) = evaluate({}, [DownMember("node0", 60, NO_WRITABLE_DISK)], (), 2, 2, 1, True).reasons
     assert reason.startswith("on node0, no disk in [storage] disks")
+
+
+@pytest.mark.parametrize(("states", "needed", "verdicts"), [
+    ("ok full", 2, ["degraded"]), ("full full", 1, ["degraded"]), ("ok ok full", 2, []), ("full full", 0, []),
+    ("missing", 1, []),
+])
+def test_too_few_disks_with_space_are_a_problem(states: str, needed: int, verdicts: list[str]) -> None:
+    disks = [DISK._replace(state=it) for it in states.split()]
+    assert [it.verdict for it in space_problems("node-a", disks, needed)] == verdicts
