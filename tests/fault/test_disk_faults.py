@@ -12,7 +12,7 @@ import pytest
 from p2pfs import errors
 from p2pfs.core.ipld.multihash import SHA2_256, Buffer, multihash
 from p2pfs.core.protocol.wire import MAX_BLOCK
-from p2pfs.store.blocks import disk
+from p2pfs.store.blocks import block_reader
 from p2pfs.store.blocks.disk import DiskStore
 from tests.fault.small_disk import run_on_failing_disk, run_on_small_disk
 
@@ -211,7 +211,7 @@ def test_a_good_copy_that_replaced_a_bad_one_stays(
         return False
 
     with monkeypatch.context() as patch:
-        patch.setattr(disk, "matches", matches_late)
+        patch.setattr(block_reader, "matches", matches_late)
         with pytest.raises(errors.Corrupt, match="replaced meanwhile"):
             store.read(BLOCK, BUFFER)
     assert store.read(BLOCK, BUFFER) == len(DATA) and store.quarantined() == 0

@@ -2,8 +2,8 @@
 
 A block is durable after four steps: write, fsync of the file, rename, fsync of the directory. Small blocks go through
 these steps together (`put_many`), and batches of them are made durable by a write-ahead log (`wal`). A crash leaves at
-most files in `temp`, which the next start removes, and the log, which it replays. A disk that holds only blocks
-uses `group_commit` instead of the four steps. The files are the true state; `block_index` is a cache of their names.
+most files in `temp`, which the next start removes, and the log, which `recovery` replays. A disk that holds only
+blocks uses `group_commit` instead of the four steps. The files are the true state; `block_index` caches their names.
 
 Changes to one block are serialized (`block_locks`) and do not delay other blocks.
 """
@@ -14,20 +14,20 @@ import contextlib
 import errno
 import functools
 import itertools
-import logging
 import os
 import stat
 import time
 from collections.abc import Callable, Iterator, Sequence
 
 from p2pfs import errors
-from p2pfs.core.ipld.multihash import Multihash, matches, shard_of
-from p2pfs.core.protocol.wire import MAX_BLOCK, MAX_SMALL
+from p2pfs.core.ipld.multihash import Multihash, shard_of
+from p2pfs.core.protocol.wire import MAX_SMALL
 from p2pfs.store import layout
-from p2pfs.store.blocks import blockfile, direct_io, folders, group_commit
-from p2pfs.store.blocks.base import BlockStat, PutResult, Usage, check_buffer, invalid_put
+from p2pfs.store.blocks import blockfile, folders, group_commit
+from p2pfs.store.blocks.base import BlockStat, PutResult, Usage, invalid_put
 from p2pfs.store.blocks.block_index import BlockIndex
 from p2pfs.store.blocks.block_locks import BlockLocks
+from p2pfs.store.blocks.block_reader import BlockReader, not_found
 from p2pfs.store.blocks.blockfile import NOT_FOUND_ERRORS, NewFile
 from p2pfs.store.blocks.group_commit import GroupCommit
 from p2pfs.store.blocks.leases import FileLeases, IndexLeases, Leases
@@ -35,18 +35,16 @@ from p2pfs.store.blocks.listing import Listing
 from p2pfs.store.blocks.mount_check import MountCheck
 from p2pfs.store.blocks.quarantine import Quarantine
 from p2pfs.store.blocks.recount import Recount
-from p2pfs.store.blocks.reflink import Clone, Reflinks, can_reflink, reflink_range
+from p2pfs.store.blocks.recovery import Recovery
+from p2pfs.store.blocks.reflink import Clone, Reflinks
 from p2pfs.store.blocks.space_accounting import Space, generation
 from p2pfs.store.blocks.wal import MIN_BLOCKS, WriteAheadLog
-from p2pfs.store.datadir import LIMIT_ADVICE, disk_error, make_folder, sync_file
-
-log = logging.getLogger(__name__)
+from p2pfs.store.datadir import LIMIT_ADVICE, disk_error, make_folder
 
 MAX_LISTED_BLOCKS = 100_000
 """Up to this many blocks, a recount lists the disk. Beyond that it trusts a complete index, which the scrub verifies.
 """
 SAMPLE_INTERVAL_S = 30.0
-_RESOURCE_ERRNOS = {errno.EMFILE, errno.ENFILE, errno.ENOMEM}
 
 
 class DiskStore:
@@ -54,13 +52,13 @@ class DiskStore:
 
     def __init__(
         self, data_dir: str | os.PathLike[str], max_size: int | None = None, reserve_free: int = 0,
-        is_direct: bool = True, index_path: str | None = None, is_read_only: bool = False,
+        is_direct: bool = True, index_path: str | None = None, is_read_only: bool = False, scratch: str | None = None,
     ) -> None:
         """Open or create the store. Sizes are in bytes, and a `max_size` of None is unlimited.
 
         `is_direct` enables `direct_io`. An `index_path` elsewhere is for a disk of `[storage] disks`, which uses group
-        commit and keeps its leases in that index. `is_read_only` skips crash recovery, so such a store is only for
-        reading. Raises NoSpace, Busy, Refused.
+        commit and keeps its leases in that index. A store with `is_read_only` is only for reading; its crash recovery
+        writes to `scratch`, a directory on another disk. Raises NoSpace, Busy, Refused.
         """
         self._data_dir = os.path.abspath(data_dir)
         self._blocks = os.path.join(self._data_dir, layout.BLOCKS)
@@ -71,7 +69,7 @@ class DiskStore:
         self._temp_ids = itertools.count()
         self._locks = BlockLocks()
         self._is_direct = is_direct
-        self._recent_reads = direct_io.RecentReads()
+        self._is_read_only = is_read_only
         try:
             is_new = not os.path.exists(self._blocks)
             if not is_read_only:
@@ -87,64 +85,21 @@ class DiskStore:
             self._quarantine = Quarantine(self._data_dir, self._space, self._locks, self.index)
             self._listing = Listing(self._blocks, self.index, self._locks)
             self._path = self._listing.path
+            self._reader = BlockReader(self._listing, self._quarantine, is_direct)
             self._recount = Recount(self._space, self._locks, self._listing.sizes, self._listing.shards)
             self._reflinks = Reflinks()
             self._wal = WriteAheadLog(os.path.join(self._data_dir, layout.WAL), self._blocks)
+            self._recovery = Recovery(self._data_dir, self._listing, self._shards, self._wal)
             if is_read_only:
                 self.group_commit: GroupCommit | None = None
+                self._recovery.run_read_only(scratch)
                 return
-            has_incoming = self._recover_incoming()
-            if has_incoming or self._wal.needs_replay or (not is_new and not self._space.usage().is_exact):
-                is_replayed = self._replay_wal()
-                # After an unclean shutdown, a block may have been renamed without its directory being synced. `has`
-                # will report it from now on, so it must be made durable.
-                self._shards.sync_all()
-                if is_replayed:
-                    self._wal.clear()
+            if self._recovery.run(is_unclean=not is_new and not self._space.usage().is_exact):
                 self._count_from_index()
             has_groups = index_path is not None and group_commit.is_supported(self._blocks)
             self.group_commit = GroupCommit(self._incoming) if has_groups else None
         except OSError as error:
             raise disk_error(f"cannot open the block store {self._data_dir}", error) from error
-
-    def _recover_incoming(self) -> bool:
-        """Move the intact blocks of an interrupted group commit into place. Return whether there were any."""
-        def skip(block: Multihash, error: OSError) -> None:
-            log.warning("%s/%s is kept for the next start: %s", self._incoming, layout.block_name(block), error)
-            self._listing.reindex(block)
-
-        files = list(group_commit.intact_files(self._incoming, skip))
-        for block, path in files:
-            try:
-                self._shards.ensure(os.path.dirname(self._path(block)))
-                os.rename(path, self._path(block))
-            except OSError as error:
-                if error.errno not in (errno.ENOSPC, errno.EDQUOT):
-                    raise
-                skip(block, error)
-            else:
-                self._listing.reindex(block)
-        return bool(files)
-
-    def _replay_wal(self) -> bool:
-        """Replay the write-ahead log. Return False if some of its blocks could not be written."""
-        is_replayed, scratch = True, memoryview(bytearray(MAX_SMALL))
-        for block, data in self._wal.replay():
-            info = blockfile.stat_or_none(path := self._path(block))
-            if info is not None and stat.S_ISREG(info.st_mode):
-                with open(path, "rb", buffering=0) as file:
-                    length = blockfile.read(file.fileno(), scratch)
-                if length == len(data) and scratch[:length] == data:
-                    if not self._shards.has_full_sync:
-                        sync_file(path)
-                    self.index.add(block, len(data))
-                    continue
-                os.unlink(path)
-            new = NewFile(path, f"{self._temp}/0/{next(self._temp_ids)}", data)
-            blockfile.write_files([new], self._shards, is_durable=self._shards.has_full_sync)  # `sync_all` follows
-            is_replayed &= new.error is None
-            self._listing.reindex(block)
-        return is_replayed
 
     # --- reads ---------------------------------------------------------------------------------------
 
@@ -187,51 +142,16 @@ class DiskStore:
         """See `BlockStore.size`."""
         info = self._listing.stat(block)
         if info is None:
-            raise _not_found(block)
+            raise not_found(block)
         return info.st_size
 
     def read(self, block: Multihash, into: memoryview) -> int:
         """See `BlockStore.read`."""
-        check_buffer(into)
-        path = self._path(block)
-        inode = None
-        try:
-            # O_NONBLOCK keeps a FIFO in place of a block from hanging the thread.
-            fd = os.open(path, os.O_RDONLY | os.O_NONBLOCK)
-            try:
-                info = os.fstat(fd)
-                length = self._read_file(block, fd, info.st_size, into[:MAX_BLOCK])
-                # A FIFO yields no bytes, so it would pass for the empty block.
-                if length is not None and stat.S_ISREG(info.st_mode) and matches(block, into[:length]):
-                    return length
-                inode, reason = info.st_ino, "its content does not match its hash"
-            finally:
-                os.close(fd)
-        except NOT_FOUND_ERRORS:
-            self._listing.note(block, False)
-            raise _not_found(block) from None
-        except OSError as error:
-            if error.errno in _RESOURCE_ERRNOS:
-                raise disk_error(f"cannot read {path}", error) from error
-            reason = f"it cannot be read: {error.strerror}"
-        raise self._quarantine.add_corrupt(block, path, inode, reason)
+        return self._reader.read(block, into)
 
     def read_unchecked(self, block: Multihash, into: memoryview) -> int:
         """See `BlockStore.read_unchecked`."""
-        check_buffer(into)
-        with contextlib.suppress(OSError):
-            fd = os.open(self._path(block), os.O_RDONLY | os.O_NONBLOCK)
-            try:
-                length = self._read_file(block, fd, os.fstat(fd).st_size, into[:MAX_BLOCK])
-            finally:
-                os.close(fd)
-            if length:
-                return length
-        return self.read(block, into)  # `read` diagnoses the problem, if there is one
-
-    def _read_file(self, block: Multihash, fd: int, size: int, into: memoryview) -> int | None:
-        is_direct = self._is_direct and size >= direct_io.MIN_BYTES and not self._recent_reads.is_reread(block)
-        return blockfile.read(fd, into, direct_io.read(fd, into[:size]) if is_direct else 0)
+        return self._reader.read_unchecked(block, into)
 
     def verify(self, block: Multihash, into: memoryview) -> int:
         """See `BlockStore.verify`."""
@@ -252,20 +172,7 @@ class DiskStore:
 
     def reflink_into(self, block: Multihash, fd: int, offset: int, scratch: memoryview | None = None) -> bool:
         """See `BlockStore.reflink_into`."""
-        try:
-            source = os.open(self._path(block), os.O_RDONLY | os.O_NONBLOCK)
-        except OSError:
-            return False
-        try:
-            size = os.fstat(source).st_size
-            is_valid = scratch is None or (
-                size == len(scratch) == self._read_file(block, source, size, scratch) and matches(block, scratch)
-            )
-            return is_valid and can_reflink(offset, size) and reflink_range(source, 0, size, fd, offset)
-        except OSError:  # `read` will report the problem
-            return False
-        finally:
-            os.close(source)
+        return self._reader.reflink_into(block, fd, offset, scratch)
 
     # --- writes --------------------------------------------------------------------------------------
 
@@ -509,7 +416,7 @@ class DiskStore:
     def close(self) -> None:
         """See `BlockStore.close`. Saves the usage counters for the next start."""
         try:
-            if self._mount_check.is_mounted:
+            if self._mount_check.is_mounted and not self._is_read_only:  # else its recovery is still to do
                 self._wal.close()
                 self._space.save()
                 self.index.close(generation(self._data_dir))
@@ -520,7 +427,4 @@ class DiskStore:
         """Release the open files of a disk that has failed or is gone. It is opened again as after a crash."""
         self.index.close(None)
         self._wal.abandon()
-
-
-def _not_found(block: Multihash) -> errors.NotFound:
-    return errors.NotFound(f"block {layout.block_name(block)} is not on this disk")
+        self._recovery.remove_extracted()

@@ -161,8 +161,10 @@ def start_writeback(fd: int) -> None:
         os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_DONTNEED)
 
 
-def intact_files(folder: str, on_unreadable: Callable[[Multihash, OSError], None]) -> Iterator[tuple[Multihash, str]]:
-    """Yield the intact blocks that a crash left in `incoming`, with their paths; delete torn ones. Raises OSError."""
+def intact_files(
+    folder: str, on_unreadable: Callable[[Multihash, OSError], None], delete_torn: bool = True
+) -> Iterator[tuple[Multihash, str]]:
+    """Yield the intact blocks that a crash left in `incoming`, with their paths. Raises OSError."""
     for name in os.listdir(folder) if os.path.isdir(folder) else ():
         path = os.path.join(folder, name)
         if (block := layout.parse_name(name)) is not None and os.path.isfile(path):
@@ -176,5 +178,5 @@ def intact_files(folder: str, on_unreadable: Callable[[Multihash, OSError], None
                 continue
             if matches(block, memoryview(data)):
                 yield block, path
-            else:
+            elif delete_torn:
                 os.unlink(path)

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import contextlib
+import errno
+import logging
 import os
 import stat
 from collections.abc import Iterator
@@ -15,7 +17,12 @@ from p2pfs.store.blocks.block_index import BlockIndex
 from p2pfs.store.blocks.block_locks import BlockLocks
 from p2pfs.store.datadir import disk_error
 
+log = logging.getLogger(__name__)
+
 SAMPLES = 8
+MAX_WARNINGS = 100
+DAMAGE_ERRNOS = (errno.EIO, errno.EBADMSG, getattr(errno, "EUCLEAN", errno.EIO))
+"""What an inode yields that is on a bad sector, fails its checksum, or is inconsistent."""
 
 
 class Listing:
@@ -25,20 +32,38 @@ class Listing:
         self._folder = folder
         self._index = index
         self._locks = locks
+        self._redirected: dict[Multihash, str] = {}
+        self._damaged: set[str] = set()
         self.has_corrected = False
         """Set whenever the index is corrected, since the usage counters are then wrong too."""
 
     def path(self, block: Multihash) -> str:
         """Return the path of a block's file."""
         name = layout.block_name(block)
-        return f"{self._folder}/{name[:3]}/{name}"
+        return self._redirected.get(block) or f"{self._folder}/{name[:3]}/{name}"
+
+    def redirect(self, block: Multihash, path: str) -> None:
+        """Use a file outside the shard directories for this block. Call this only before other threads use the disk."""
+        self._redirected[block] = path
+        self.reindex(block)
 
     def stat(self, block: Multihash) -> os.stat_result | None:
-        """Return the status of whatever is at the block's path."""
+        """Return the status of whatever is at the block's path. A damaged inode counts as absent, so it is repaired."""
         try:
             return blockfile.stat_or_none(path := self.path(block))
         except OSError as error:
-            raise disk_error(f"cannot stat {path}", error) from error
+            if not self._is_damage(path, error):
+                raise disk_error(f"cannot stat {path}", error) from error
+            return None
+
+    def _is_damage(self, path: str, error: BaseException | None) -> bool:
+        """Return whether the error means a damaged inode, and log that once."""
+        if not isinstance(error, OSError) or error.errno not in DAMAGE_ERRNOS:
+            return False
+        if path not in self._damaged and len(self._damaged) < MAX_WARNINGS:
+            self._damaged.add(path)
+            log.warning("%s is unreadable, and counts as lost: %s; check the file system", path, error.strerror)
+        return True
 
     def blocks(self, shard: int) -> list[Multihash]:
         """List a shard in inode order, which approximates the order on the disk."""
@@ -51,7 +76,8 @@ class Listing:
             names = []
         except OSError as error:
             raise disk_error(f"cannot list {path}", error) from error
-        blocks = [block for _, name in names if (block := layout.parse_name(name))]
+        blocks = [block for _, name in names if (block := layout.parse_name(name)) and block not in self._redirected]
+        blocks += [block for block in self._redirected if shard_of(block) == shard]
         if (indexed := self._index.blocks(shard)) is not None:
             for block in [*(it for it in blocks if it not in indexed), *indexed.difference(blocks)]:
                 with contextlib.suppress(errors.NoSpace, errors.Refused):  # one damaged inode must not hide the rest
@@ -59,8 +85,14 @@ class Listing:
         return blocks
 
     def sizes(self, shard: int) -> Iterator[int]:
-        """Yield the size in bytes of each block in a shard."""
-        for block in self.blocks(shard):
+        """Yield the size in bytes of each block in a shard. In a damaged directory, only indexed files are tried."""
+        try:
+            blocks = self.blocks(shard)
+        except (errors.NoSpace, errors.Refused) as error:
+            if not self._is_damage(os.path.join(self._folder, layout.SHARD_FOLDERS[shard]), error.__cause__):
+                raise
+            blocks = list(self._index.blocks(shard) or ())
+        for block in blocks:
             if (info := self.stat(block)) and stat.S_ISREG(info.st_mode):
                 yield info.st_size
             else:
@@ -72,6 +104,7 @@ class Listing:
             names = set(os.listdir(self._folder))
         except OSError as error:
             raise disk_error(f"cannot list {self._folder}", error) from error
+        names.update(layout.SHARD_FOLDERS[shard_of(block)] for block in self._redirected)
         return {shard for shard, name in enumerate(layout.SHARD_FOLDERS) if name in names} | self._index.shards()
 
     def note(self, block: Multihash, is_present: bool) -> None:

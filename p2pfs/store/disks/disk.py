@@ -192,7 +192,7 @@ class Disk:
         if self.mode == FORGOTTEN or self.fault == _UNMOUNTED or not store.is_mounted or not directory.has_blocks():
             return False
         if self._is_open_read_only and not _is_read_only(self.path):
-            return False  # crash recovery was skipped
+            return False  # crash recovery can now repair it in place
         try:
             marker = directory.read_marker()
         except errors.Refused:
@@ -261,6 +261,7 @@ class Disk:
             self.store = DiskStore(
                 self.path, *context.limits(self), is_direct=context.is_direct,
                 index_path=os.path.join(folder, f"{id}.sqlite"), is_read_only=self._is_open_read_only,
+                scratch=os.path.join(context.data_dir, layout.TEMP, layout.TEMP_FOLDERS[0]),
             )
             self._directory.check_mounted()
         except BaseException:

@@ -1,0 +1,98 @@
+"""Reads and verifies the block files of one disk, and quarantines the corrupt ones."""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import os
+import stat
+
+from p2pfs import errors
+from p2pfs.core.ipld.multihash import Multihash, matches
+from p2pfs.core.protocol.wire import MAX_BLOCK
+from p2pfs.store import layout
+from p2pfs.store.blocks import blockfile, direct_io
+from p2pfs.store.blocks.base import check_buffer
+from p2pfs.store.blocks.blockfile import NOT_FOUND_ERRORS
+from p2pfs.store.blocks.listing import Listing
+from p2pfs.store.blocks.quarantine import Quarantine
+from p2pfs.store.blocks.reflink import can_reflink, reflink_range
+from p2pfs.store.datadir import disk_error
+
+_RESOURCE_ERRNOS = {errno.EMFILE, errno.ENFILE, errno.ENOMEM}
+
+
+class BlockReader:
+    """The read path of a `DiskStore`. Thread-safe."""
+
+    def __init__(self, listing: Listing, quarantine: Quarantine, is_direct: bool) -> None:
+        self._listing = listing
+        self._path = listing.path
+        self._quarantine = quarantine
+        self._is_direct = is_direct
+        self._recent_reads = direct_io.RecentReads()
+
+    def read(self, block: Multihash, into: memoryview) -> int:
+        """See `BlockStore.read`."""
+        check_buffer(into)
+        path = self._path(block)
+        inode = None
+        try:
+            # O_NONBLOCK keeps a FIFO in place of a block from hanging the thread.
+            fd = os.open(path, os.O_RDONLY | os.O_NONBLOCK)
+            try:
+                info = os.fstat(fd)
+                length = self._read_file(block, fd, info.st_size, into[:MAX_BLOCK])
+                # A FIFO yields no bytes, so it would pass for the empty block.
+                if length is not None and stat.S_ISREG(info.st_mode) and matches(block, into[:length]):
+                    return length
+                inode, reason = info.st_ino, "its content does not match its hash"
+            finally:
+                os.close(fd)
+        except NOT_FOUND_ERRORS:
+            self._listing.note(block, False)
+            raise not_found(block) from None
+        except OSError as error:
+            if error.errno in _RESOURCE_ERRNOS:
+                raise disk_error(f"cannot read {path}", error) from error
+            reason = f"it cannot be read: {error.strerror}"
+        raise self._quarantine.add_corrupt(block, path, inode, reason)
+
+    def read_unchecked(self, block: Multihash, into: memoryview) -> int:
+        """See `BlockStore.read_unchecked`."""
+        check_buffer(into)
+        with contextlib.suppress(OSError):
+            fd = os.open(self._path(block), os.O_RDONLY | os.O_NONBLOCK)
+            try:
+                length = self._read_file(block, fd, os.fstat(fd).st_size, into[:MAX_BLOCK])
+            finally:
+                os.close(fd)
+            if length:
+                return length
+        return self.read(block, into)  # `read` diagnoses the problem, if there is one
+
+    def _read_file(self, block: Multihash, fd: int, size: int, into: memoryview) -> int | None:
+        is_direct = self._is_direct and size >= direct_io.MIN_BYTES and not self._recent_reads.is_reread(block)
+        return blockfile.read(fd, into, direct_io.read(fd, into[:size]) if is_direct else 0)
+
+    def reflink_into(self, block: Multihash, fd: int, offset: int, scratch: memoryview | None = None) -> bool:
+        """See `BlockStore.reflink_into`."""
+        try:
+            source = os.open(self._path(block), os.O_RDONLY | os.O_NONBLOCK)
+        except OSError:
+            return False
+        try:
+            size = os.fstat(source).st_size
+            is_valid = scratch is None or (
+                size == len(scratch) == self._read_file(block, source, size, scratch) and matches(block, scratch)
+            )
+            return is_valid and can_reflink(offset, size) and reflink_range(source, 0, size, fd, offset)
+        except OSError:  # `read` will report the problem
+            return False
+        finally:
+            os.close(source)
+
+
+def not_found(block: Multihash) -> errors.NotFound:
+    """Return the error for a block that has no file."""
+    return errors.NotFound(f"block {layout.block_name(block)} is not on this disk")
