@@ -59,7 +59,7 @@ def _decode_cid(word: str) -> CID:
 
 
 def _decode_mode(word: str) -> str:
-    if word not in ("check", "renew"):
+    if word not in ("check", "renew", "count"):
         raise errors.ProtocolError(f"{word[:40]!r} is neither check nor renew")
     return word
 
@@ -77,4 +77,4 @@ OPTIONAL_INT = ArgType("number or -", lambda value: "-" if value is None else st
 TEXT = ArgType("text", encode_text, decode_text)
 NAME = ArgType("name", encode_text, decode_bytes)
 CID_WORD = ArgType("CID", str, _decode_cid)
-MODE = ArgType("check|renew", str, _decode_mode)
+MODE = ArgType("check|renew|count", str, _decode_mode)

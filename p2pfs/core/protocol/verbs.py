@@ -53,7 +53,7 @@ VERBS: dict[str, Verb] = table(
     Verb("PINGREQ", (("id", TEXT),), MEMBER, "SWIM indirect probe: ping that member for me", is_control=True),
     Verb("MEMBERS", (), MEMBER, "push/pull of the whole membership table", MAX_MESSAGE, is_control=True),
     Verb("LEND", (), MEMBER, "reverse this connection, because the caller cannot be dialed", is_control=True),
-    Verb("HAVE", (("mode", MODE),), MEMBER, "which of these blocks are here; renew their age or only check",
+    Verb("HAVE", (("mode", MODE),), MEMBER, "which of these blocks are here; only check, renew their age, or count",
          MAX_MESSAGE),
     Verb("PUT", (("cid", CID_WORD),), MEMBER, "store this block, durably", MAX_BLOCK),
     Verb("GET", (("cid", CID_WORD),), MEMBER, "that block's bytes"),

@@ -76,8 +76,11 @@ def members(services: Services, session: Session, line: Line) -> None:
 
 
 def have(services: Services, session: Session, line: Line) -> None:
-    """HAVE: respond with `1` or `0` for each block, depending on whether this node has it."""
+    """HAVE: respond with `1` or `0` for each block, depending on whether this node has it, or with its copies."""
     cids = block_batch.unpack_cids(session.body(), MAX_HAVE_CIDS)
+    if line.args[0] == "count":
+        session.reply(b"".join(b"%d" % min(9, it) for it in services.local.count_copies([it.multihash for it in cids])))
+        return
     flags = services.local.have([cid.multihash for cid in cids], renew=line.args[0] == "renew")
     session.reply(bytes(b"01"[flag] for flag in flags))
 

@@ -288,11 +288,18 @@ class PeerClient:
 
     def have(self, mode: str, cids: list[CID]) -> list[bool]:
         """Return whether the peer has each of up to HAVE_BATCH blocks."""
+        return [flag == ord("1") for flag in self._have(mode, cids)]
+
+    def count_copies(self, cids: list[CID]) -> list[int]:
+        """Return on how many of its disks the peer has each of up to HAVE_BATCH blocks. Older versions refuse."""
+        return [max(0, b"0123456789".find(digit)) for digit in self._have("count", cids)]
+
+    def _have(self, mode: str, cids: list[CID]) -> bytes:
         body = block_batch.pack_cids(cids)
         response = self.call("bulk", lambda it: it.request("HAVE", mode, body=body, first_byte_s=BULK_TIMEOUT_S))
         if len(response) != len(cids):
             raise errors.ProtocolError(f"{self.member.name} answered HAVE of {len(cids)} with {len(response)}")
-        return [flag == ord("1") for flag in response]
+        return response
 
     def renew_if_present(self, cid: CID) -> bool:
         """Report whether the peer has the block, and if so renew its lease. Concurrent calls are batched."""

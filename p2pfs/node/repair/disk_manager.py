@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import collections
 import logging
 import time
 from collections.abc import Callable
@@ -14,8 +13,8 @@ from p2pfs.core.placement import SHARDS, copies_on_member
 from p2pfs.core.protocol.wire import MAX_BLOCK
 from p2pfs.core.repair.rate_limit import RateLimit
 from p2pfs.node.members.cluster_view import Cluster
+from p2pfs.node.repair.disk_remote_copies import count_remote_copies
 from p2pfs.node.transfer.disk_scaling import extra_threads
-from p2pfs.node.transfer.have_queries import query_have
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.store.disks.disk import Disk
 from p2pfs.store.disks.disk_set import Copies, DiskSet
@@ -226,13 +225,7 @@ class DiskManager:
         replicas = self._config().cluster.replicas
         wanted = {shard: rebalancer.wanted_copies(shard) for shard in {*map(shard_of, moves)}}
         surplus = [block for block, disks in moves.items() if wanted[shard_of(block)] < min(replicas, len(disks))]
-        queries: dict[str, list[Multihash]] = collections.defaultdict(list)
-        for block in surplus:
-            for id in [id for id in self._cluster.ranks(shard_of(block)) if id != self._cluster.id][:replicas]:
-                queries[id].append(block)
-        remote: collections.Counter[Multihash] = collections.Counter()
-        for present in query_have(self._cluster, "check", queries).present.values() if queries else ():
-            remote.update(present)
+        remote = count_remote_copies(self._cluster, surplus, replicas)
         disk_count = self.disks.active_count()
         return {block: min(replicas - remote[block], len(moves[block]), disk_count) for block in surplus}
 

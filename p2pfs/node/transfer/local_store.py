@@ -11,6 +11,7 @@ from p2pfs.core.ipld.multihash import Multihash
 from p2pfs.node.transfer.buffers import SMALL
 from p2pfs.store.blocks.base import BlockStore, PutResult, Usage
 from p2pfs.store.blocks.io_jobs import IngestedLeaf, ingest_file_leaf, ingest_leaf, read_small
+from p2pfs.store.disks.multi_store import MultiDiskStore
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -162,6 +163,11 @@ class LocalStore:
         if len(blocks) == 1 and not renew:
             return [self._disk.run(self.store.search, blocks[0])]
         return self._disk.run(lambda: [self.store.has(block, renew) for block in blocks])
+
+    def count_copies(self, blocks: Sequence[Multihash]) -> list[int]:
+        """Return on how many of this node's disks each block is, in one job."""
+        count = self.store.count_copies if isinstance(self.store, MultiDiskStore) else self.store.has
+        return self._disk.run(lambda: [int(count(block)) for block in blocks])
 
     def discard(self, blocks: Sequence[tuple[Multihash, int]]) -> int:
         """Delete the blocks that were not renewed since their tokens were issued, in one job. Returns the number."""

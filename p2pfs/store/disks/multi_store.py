@@ -121,6 +121,10 @@ class MultiDiskStore:
         """See `BlockStore.search`."""
         return self.has(block) or any(self._on_each(self._disks.readable(), lambda store: store.has(block)).values())
 
+    def count_copies(self, block: Multihash) -> int:
+        """Return on how many disks the block's file is."""
+        return sum(self._on_each(self._likely(block), lambda store: store.has(block)).values())
+
     def _stat_copies(self, block: Multihash) -> dict[Disk, BlockStat]:
         for _ in self._attempts(shard_of(block)):
             stats = self._on_each(self._likely(block), lambda store: store.stat_block(block))

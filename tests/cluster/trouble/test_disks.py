@@ -139,6 +139,22 @@ def test_second_copies_stay_until_a_new_member_has_its_replicas(tmp_path: Path) 
 
 
 @pytest.mark.slow
+def test_growing_to_two_nodes_leaves_three_copies(tmp_path: Path) -> None:
+    cluster, disks = Cluster(tmp_path, 2, **OPTIONS | {"cluster__replicas": "3"}), make_disks(tmp_path, 5)
+    first, second = cluster
+    configure(first, disks[:3])
+    configure(second, disks[3:])
+    with contextlib.closing(cluster):
+        store(first.start(), "files")
+        thrice = blocks(*disks)
+        second.start()
+        wait_until(
+            lambda: blocks(*disks) == thrice and {*blocks(*disks[3:])} == {*thrice}, 2 * WAIT_S, "the surplus is gone"
+        )
+        assert {*blocks(*disks[:3])} == {*thrice}
+
+
+@pytest.mark.slow
 def test_disks_get_their_shares_by_size(tmp_path: Path) -> None:
     cluster, (small, large) = Cluster(tmp_path, 1, **OPTIONS | {"cluster__replicas": "1"}), make_disks(tmp_path, 2)
     configure(node := cluster[0], [])
