@@ -6,7 +6,6 @@ import os
 import shutil
 import signal
 import subprocess
-import time
 from pathlib import Path
 from typing import Any
 
@@ -18,7 +17,6 @@ from p2pfs.client.json_parsing import to_plain
 from tests.released.checkout import checkout, is_in_history
 
 WAIT_S = 180
-POLL_S = 0.25
 OPTIONS = {"storage__disk_timeout": "60s"}
 
 
@@ -29,18 +27,23 @@ def make_disks(folder: Path, count: int) -> list[Path]:
     return disks
 
 
-def wait_for(node: Node, verdict: str, text: str = "") -> dict[str, Any]:
-    """Waits until the status has this verdict, and a reason with this text."""
+def wait_for(node: Node, verdict: str, *texts: str) -> dict[str, Any]:
+    """Waits until the status has this verdict, and reasons with these texts. Healthy also needs current audits."""
     def check() -> dict[str, Any] | None:
         with Client(node.control) as client:
             status = client.status()
-        if status.verdict == verdict and text in " ".join(status.reasons):
-            return dict(to_plain(status))
-        time.sleep(POLL_S)
-        return None
+        reasons = " ".join(status.reasons)
+        is_early = verdict == "healthy" and ("has not caught up" in reasons or status.left_bytes)
+        is_reached = status.verdict == verdict and all(text in reasons for text in texts)
+        return dict(to_plain(status)) if is_reached and not is_early else None
 
-    status: dict[str, Any] = wait_until(check, WAIT_S, f"{verdict}: {text}")
+    status: dict[str, Any] = wait_until(check, WAIT_S, f"{verdict}: {texts}")
     return status
+
+
+def weights(node: Node) -> list[float]:
+    with Client(node.control) as client:
+        return [it.capacity for it in client.peers()]
 
 
 def store(node: Node, folder: Path) -> dict[str, Any]:
@@ -62,8 +65,10 @@ def test_one_machine_drains_loses_and_replaces_a_disk(tmp_path: Path) -> None:
         assert status["replicas_possible"] == 2 and "can hold only" not in str(status["reasons"])
         assert status["write_quorum"] == 2
         assert [(it["path"], it["state"]) for it in status["disks"]] == [(str(it), "ok") for it in disks]
-        (room,) = node.json("df")
-        assert room["copies"] == 2 and 0.49 < room["fits"] / room["free"] <= 0.5
+        wait_until(  # other programs change the free space between the node's readings
+            lambda: (room := node.json("df")[0])["copies"] == 2 and 0.49 < room["fits"] / room["free"] <= 0.5,
+            WAIT_S, "half of the free space is usable",
+        )
         assert f"{a} and {b} and {c} are on one device" in node.cli("doctor", check=False).stdout
         assert "are on one device" in node.log()
         assert node.cli("can-stop", check=False).returncode == 1
@@ -76,17 +81,17 @@ def test_one_machine_drains_loses_and_replaces_a_disk(tmp_path: Path) -> None:
         unmount(c)
         id = node.json("disk", "ls")[1]["id"]
         unmount(b)
-        reasons = " ".join(wait_for(node, "at-risk", f"25 blocks are on only one disk of {node.name}")["reasons"])
-        assert f"p2pfs-cli disk forget {id}" in reasons and str(c) not in reasons
+        texts = f"25 blocks are on only one disk of {node.name}", f"p2pfs-cli disk forget {id}"
+        assert str(c) not in " ".join(wait_for(node, "at-risk", *texts)["reasons"])
         with Client(node.control) as client:
             sample = f'p2pfs_disk_state{{disk="{id}",path="{b}",state="missing"}} 1'
             wait_until(lambda: sample in client.metrics(), WAIT_S, "the metric shows the missing disk")
             assert client.forget_disk(id).mode == client.forget_disk(str(c)).mode == "forgotten"
-            wait_for(node, "degraded", "unused")
+            wait_for(node, "degraded", *(f"{it} of {node.name} is unused" for it in (b, c)))
             node.signal(signal.SIGHUP)
             wait_until(lambda: {it.state for it in client.disks()} == {"ok"}, WAIT_S, "the new disks are used")
             wait_for(node, "healthy")
-            assert sum(len(list(it.glob("blocks/*/*"))) for it in disks) == 50
+            wait_until(lambda: sum(len([*it.glob("blocks/*/*")]) for it in disks) == 50, WAIT_S, "the moves end")
             assert id not in client.metrics()
 
 
@@ -115,6 +120,7 @@ def test_other_members_name_a_missing_disk(tmp_path: Path) -> None:
         plain.stop()
         plain.options["node.capacity"] = "0.01"
         plain.start()
+        wait_until(lambda: all(max(weights(it)) <= 0.02 for it in (plain, node)), WAIT_S, "the weights are known")
         wait_for(plain, "healthy")
         store(plain, tmp_path)
         wait_for(plain, "healthy")
@@ -124,8 +130,8 @@ def test_other_members_name_a_missing_disk(tmp_path: Path) -> None:
         ]
         refusal = plain.cli("disk", "drain", rows[1]["id"], check=False)
         assert refusal.returncode == 9 and f"is a disk of {node.name}" in refusal.stderr
-        weights = [it["capacity"] for it in plain.json("peers")]
-        assert 0.01 <= weights[1] <= 0.02
+        before = weights(plain)
+        assert 0.01 <= before[1] <= 0.02
 
         fullest = max(disks, key=lambda it: len(list(it.glob("blocks/*/*"))))
         unmount(fullest)
@@ -133,7 +139,7 @@ def test_other_members_name_a_missing_disk(tmp_path: Path) -> None:
         wait_for(plain, "lost", advice)
         if "no available disk" in (explained := plain.cli("explain", "file", check=False).stdout):
             assert advice in explained  # without its root block, a file cannot be explained
-        assert [it["capacity"] for it in plain.json("peers")] == weights
+        assert weights(plain) == before
         node.kill()
         assert [it["state"] for it in plain.json("disk", "ls")] == ["ok", "unknown"]
 

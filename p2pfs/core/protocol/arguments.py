@@ -60,7 +60,7 @@ def _decode_cid(word: str) -> CID:
 
 def _decode_mode(word: str) -> str:
     if word not in ("check", "renew", "count"):
-        raise errors.ProtocolError(f"{word[:40]!r} is neither check nor renew")
+        raise errors.ProtocolError(f"{word[:40]!r} is not check, renew or count")
     return word
 
 

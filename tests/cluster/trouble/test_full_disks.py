@@ -15,6 +15,7 @@ import pytest
 from devtools.harness.cluster import Cluster, Node, wait_until
 
 MIB = 1024 * 1024
+WAIT_S = 180
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="mounting a small disk takes root")
 
@@ -53,29 +54,42 @@ def new_file(folder: Path, name: str, size: int) -> Path:
 def fill(node: Node) -> Path:
     """Fill the rest of the disk with an unrelated file."""
     path = node.data_dir / "filler"
-    with contextlib.suppress(OSError), path.open("wb", buffering=0) as file:
-        while True:
-            file.write(bytes(4096))
-    assert os.statvfs(node.data_dir).f_bavail == 0
+
+    def is_full() -> bool:  # the node may free some space meanwhile
+        with contextlib.suppress(OSError), path.open("ab", buffering=0) as file:
+            while True:
+                file.write(bytes(4096))
+        return os.statvfs(node.data_dir).f_bavail == 0
+
+    wait_until(is_full, WAIT_S, "the disk is full")
     return path
 
 
 def fill_inodes(node: Node) -> None:
     """Use up the remaining inodes with unrelated files."""
-    folder = node.data_dir / "fillers"
+    folder, numbers = node.data_dir / "fillers", iter(range(100_000))
     folder.mkdir()
-    with contextlib.suppress(OSError):
-        for number in range(100_000):
-            (folder / str(number)).touch()
-    assert os.statvfs(node.data_dir).f_favail == 0
+
+    def is_full() -> bool:
+        with contextlib.suppress(OSError):
+            for number in numbers:
+                (folder / str(number)).touch()
+        return os.statvfs(node.data_dir).f_favail == 0
+
+    wait_until(is_full, WAIT_S, "no inode is free")
 
 
 def check_blocks(node: Node) -> None:
     """Check that every block file is intact, and that rejected writes left no temporary files."""
-    for path in (node.data_dir / "blocks").rglob("*"):
-        if path.is_file() and path.name != "lost+found":
+    for path in (node.data_dir / "blocks").glob("*/*"):
+        with contextlib.suppress(FileNotFoundError):  # repair may drop a surplus replica meanwhile
             assert hashlib.sha256(path.read_bytes()).hexdigest() == path.name
-    assert [path for path in (node.data_dir / "temp").rglob("*") if path.is_file()] == []
+    wait_until(lambda: not any((node.data_dir / "temp").glob("*/*")), WAIT_S, "no temporary file is left")
+
+
+def await_pins(node: Node, *names: str) -> None:
+    """Wait until the node lists exactly these pins. A store is acknowledged before every node has its pin."""
+    wait_until(lambda: {pin["name"] for pin in node.json("ls")} == {*names}, WAIT_S, f"{node.name} lists {names}")
 
 
 def get(node: Node, name: str, path: Path, folder: Path) -> None:
@@ -115,10 +129,12 @@ def test_writes_fall_back_from_a_full_disk(tmp_path: Path) -> None:
         a, b, c = cluster
         first, second = new_file(tmp_path, "first", 30 * MIB), new_file(tmp_path, "second", 10 * MIB)
         assert a.json("store", str(first))[0]["replicas"] == 2
+        await_pins(c, "first")
         fill(c)
         assert a.json("store", str(second))[0]["replicas"] == 2
         check_blocks(c)
         get(c, "first", first, tmp_path)
+        await_pins(b, "first", "second")
         c.kill()
         for name, path in (("first", first), ("second", second)):
             get(b, name, path, tmp_path)
@@ -135,12 +151,14 @@ def test_a_disk_without_inodes(tmp_path: Path) -> None:
             new_file(folder, f"f{number}", 2000)
         assert a.json("store", str(folder))[0]["replicas"] == 2
         check_blocks(c)
+        for node in (b, c):
+            await_pins(node, "many")
         c.cli("get", "many", "-o", str(tmp_path / "back"))
         assert sorted(path.name for path in (tmp_path / "back").iterdir()) == sorted(
             path.name for path in folder.iterdir()
         )
         c.cli("rm", "many")
-        wait_until(lambda: b.json("ls") == [], 60, "the others know")
+        await_pins(b)
 
 
 def test_a_node_starts_on_a_full_disk_and_serves_what_it_has(tmp_path: Path) -> None:
