@@ -38,7 +38,8 @@ def _further_copies(cluster: Cluster, id: str, blocks: Iterable[Multihash], repl
         block: min(disks, copies_on_member(replicas, members, order.index(id)))
         for block in blocks if id in (order := cluster.order(shard_of(block)))
     }
-    asked, further = [block for block, count in wanted.items() if count > 1], {}
+    asked = [block for block, count in wanted.items() if count > 1]
+    further: dict[Multihash, int] = {}
     with contextlib.suppress(errors.P2pfsError):  # the surplus copies stay, and are planned again later
         for start in range(0, len(asked), HAVE_BATCH):
             batch = asked[start : start + HAVE_BATCH]

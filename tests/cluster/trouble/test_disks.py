@@ -145,11 +145,11 @@ def test_growing_to_two_nodes_leaves_three_copies(tmp_path: Path) -> None:
     configure(first, disks[:3])
     configure(second, disks[3:])
     with contextlib.closing(cluster):
-        store(first.start(), "files")
+        store(first.start(), "files", 16)
         thrice = blocks(*disks)
         second.start()
         wait_until(
-            lambda: blocks(*disks) == thrice and {*blocks(*disks[3:])} == {*thrice}, 2 * WAIT_S, "the surplus is gone"
+            lambda: blocks(*disks) == thrice and {*blocks(*disks[3:])} == {*thrice}, 8 * WAIT_S, "the surplus is gone"
         )
         assert {*blocks(*disks[:3])} == {*thrice}
 

@@ -213,8 +213,14 @@ def test_restore_from_a_damaged_copy(case: Case, templates: Templates) -> None:
     assert done.returncode == 0, done.stderr
     with template.cluster, Client(str(node.control)) as client:
         client.gc()
-        assert node.status()["verdict"] == "at-risk"
-        if case.place == "one-disk":
+        status = node.status()
+        if case.place == "all-disks":
+            # The older state has names that were removed since, and their blocks may have been collected.
+            assert status["verdict"] in ("at-risk", "lost")
+            assert status["health"]["lost_blocks"] <= len(template.content.garbage)
+            assert b"".join(client.read("stored-first")) == template.content.pins["stored-first"]
+        else:
+            assert status["verdict"] == "at-risk"
             node.cli("ledger", "accept-loss")
             assert template.content.read_all(node, with_s3=False) == []
     assert not before - template.count_replicas(), "wanted blocks were deleted"
