@@ -6,12 +6,13 @@ also kept in a `LiveIndex`, which serves comparisons and survives a restart.
 
 from __future__ import annotations
 
+import contextlib
 import math
 from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from p2pfs import errors
+from p2pfs import errors, green
 from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.placement import SHARDS
@@ -21,6 +22,7 @@ from p2pfs.node.repair.audit_report import AuditReport
 from p2pfs.node.repair.low_replica_pins import LowReplicaPins
 from p2pfs.node.repair.mark import PAGE, Marker
 from p2pfs.node.repair.mark_cache import MarkCache
+from p2pfs.node.repair.pin_queue import PinQueue
 from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.node.transfer.fetch_block import Fetcher
 from p2pfs.node.transfer.local_store import LocalStore
@@ -35,7 +37,7 @@ MIN_INDEXED_BLOCKS = 50_000
 JOB_BLOCKS = 20_000
 """Blocks to copy to the index in one native job."""
 MAX_NEW_PINS = 10_000
-"""The most new pins to process incrementally. If more arrive at once, a full walk runs instead."""
+"""If more new pins are queued than this, and than the last walk visited, another walk is cheaper than adding them."""
 BATCH_BLOCKS = 1024
 """Blocks of new pins to add in one batch. Each takes a few KiB while it is processed."""
 
@@ -73,9 +75,9 @@ class LiveSet:
         """The ledger's `GcRoots.basis` at the start of the walk."""
         self._since_ms = 0
         """Content removed before this time is no longer retained."""
-        self._new_pins: list[Pin] = []
-        self._has_overflowed = False
-        """Whether new pins overflowed `_new_pins`, so that only a full walk finds their blocks."""
+        self._group = green.Group("live-set")
+        self._new_pins = PinQueue(local, self._group, folder)
+        self._walked_pins = 0
         self.table: LiveTable | None = None
         self._index = LiveIndex(index_path or folder / "live.sqlite")
         self._is_indexed = False
@@ -132,7 +134,7 @@ class LiveSet:
         })
 
     def queue_pins(self, pins: list[Pin]) -> bool:
-        """Queue new records for `add_new_pins`. Returns False if there are too many, and a full walk is needed.
+        """Queue new records for `add_new_pins`. Returns False if a full walk should run instead.
 
         The blocks of removed pins are added too, as retained, because this node may never have seen those pins live.
         """
@@ -140,11 +142,12 @@ class LiveSet:
             counter.update(pins)
         pins = [pin for pin in pins if not pin.removed or pin.removed_ms >= self._since_ms]
         self._note_removals(pins)
-        if len(self._new_pins) + len(pins) > MAX_NEW_PINS:
-            self._has_overflowed = True
-            return False
-        self._new_pins += pins
-        return True
+        self._new_pins.add(pins)
+        return not self._new_pins.has_lost_pins and self._new_pins.count <= max(MAX_NEW_PINS, self._walked_pins)
+
+    def _take_new_pins(self) -> PinQueue:
+        queue, self._new_pins = self._new_pins, PinQueue(self._local, self._group, self._folder)
+        return queue
 
     def _note_removals(self, pins: list[Pin]) -> None:
         self.oldest_removal_ms = min([self.oldest_removal_ms, *(pin.removed_ms for pin in pins if pin.removed)])
@@ -156,11 +159,13 @@ class LiveSet:
         """
         def count(pins: int) -> None:
             report.pins += pins
+            self._walked_pins = report.pins
             progress(report.pins)
 
-        self._since_ms, self._new_pins, self._has_overflowed = since_ms, [], False
+        self._since_ms, obsolete = since_ms, self._take_new_pins()
         self._quarantined, self._basis = self._replicated_catalog.catalog.quarantined, self._gc_roots.basis
         self._next_low_replica_pins, self.oldest_removal_ms = LowReplicaPins(self._replicas()), math.inf
+        obsolete.close()
         generation = 1 - self._generation  # the current live set stays in use until the new one is complete
         table = self._local.run(LiveTable, self._folder / f"inventory-{generation}", MAX_MEMORY_BYTES)
         mark_cache = MarkCache(self._local, self._gc_roots, table)
@@ -222,27 +227,34 @@ class LiveSet:
     def add_new_pins(self, on_update: Callable[[LiveSetUpdate], None]) -> bool:
         """Add the queued pins, and pass their new blocks to `on_update` in batches, since one pin may have millions.
 
-        Returns False if a full walk is needed, because a pin is unreadable or there were too many.
+        Returns False if a full walk is needed, because a pin is unreadable or the queue has lost some. Pins that arrive
+        meanwhile are left for the next call, so it ends at any rate of arrival.
         """
-        pins, self._new_pins = self._new_pins, []
-        if self._has_overflowed:
+        if self._new_pins.has_lost_pins:
             return False
-        if not pins or self.blocks is None:
-            return True
+        with contextlib.closing(self._take_new_pins()) as queue:
+            is_readable = not queue.count or self.blocks is None or self._add(queue, on_update)
+        self._new_pins.has_lost_pins |= queue.has_lost_pins
+        return is_readable and not self._new_pins.has_lost_pins
+
+    def _add(self, queue: PinQueue, on_update: Callable[[LiveSetUpdate], None]) -> bool:
         additions = self._local.run(LiveTable, self._folder / "inventory-recent", MAX_MEMORY_BYTES)
         try:
             with self._buffers.buffer() as view:
                 marker = Marker(self._local, self._fetcher, view, additions.add)
-                marker.mark(pins)
+                for page in queue.pages():
+                    marker.mark(page)
             for partitions in additions.batches(BATCH_BLOCKS):
                 index = self._index if self.is_indexed else None
                 on_update(self._local.run(_merge, self.table, index, additions, partitions))
         finally:
             self._local.run(additions.close)
-        return not (marker.unreadable or self._has_overflowed)  # more pins may have arrived in the meantime
+        return not marker.unreadable
 
     def close(self) -> None:
         """Release the live set's memory and temporary files."""
+        self._group.close()
+        self._new_pins.close()
         self._close_table()
         self._local.run(self._index.close)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, cast
@@ -15,7 +16,7 @@ from p2pfs.core.ipld.multihash import SHA2_256, multihash, shard_of
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.protocol import wire
 from p2pfs.core.repair.block_decisions import LiveBlock
-from p2pfs.node.repair import live_set, mark
+from p2pfs.node.repair import live_set, mark, pin_queue
 from p2pfs.node.repair.audit_report import AuditReport
 from p2pfs.node.repair.live_set import LiveSet, LiveSetUpdate
 from p2pfs.node.repair.mark import Marker
@@ -70,7 +71,7 @@ def pin(number: int) -> Pin:
 def test_too_many_new_pins_force_walk(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, batches: list[int]
 ) -> None:
-    monkeypatch.setattr(live_set, "MAX_NEW_PINS", 2)
+    monkeypatch.setattr(pin_queue, "MAX_BUFFERED_PINS", 2)
     fake, updates = cast(Any, FakeCatalog()), list[LiveSetUpdate]()
     subject = LiveSet(fake, fake, gc_roots_of(fake), BufferPool("test", wire.MAX_BLOCK), tmp_path)
     subject.walk(0, AuditReport(), lambda done: None)
@@ -87,6 +88,59 @@ def test_too_many_new_pins_force_walk(
     assert subject.table is not None
     live_blocks = {block for part in range(256) for block in subject.table.partition(part)}
     assert live_blocks == {one.cid.multihash for one in pins}
+
+
+def walk_while_pins_arrive(folder: Path, monkeypatch: pytest.MonkeyPatch, pins: list[Pin]) -> LiveSet:
+    """Return a live set after a walk during which the pins arrived, five at a time. Ten fit into memory."""
+    monkeypatch.setattr(live_set, "MAX_NEW_PINS", 10)
+    monkeypatch.setattr(pin_queue, "MAX_BUFFERED_PINS", 10)
+    monkeypatch.setattr(pin_queue, "CHUNK_PINS", 4)
+    fake = cast(Any, FakeCatalog())
+    fake.live = [pin(0)]
+    subject = LiveSet(fake, fake, gc_roots_of(fake), BufferPool("test", wire.MAX_BLOCK), folder)
+
+    def arrive(done: int) -> None:
+        while pins:
+            subject.queue_pins(pins[:5])
+            del pins[:5]
+            assert subject._group.join(60)
+
+    subject.walk(0, AuditReport(), arrive)
+    return subject
+
+
+def test_steady_new_pins_do_not_prevent_collection(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    pins = [pin(number)._replace(size=number, replicas=2, removed=number % 3 == 0) for number in range(1, 104)]
+    subject = walk_while_pins_arrive(tmp_path, monkeypatch, list(pins))
+    added: list[LiveBlock] = []
+
+    def on_update(update: LiveSetUpdate) -> None:
+        added.extend(update.new.values())
+        for number in range(1000, 1030):
+            subject.queue_pins([pin(number)])
+            assert subject._group.join(60)
+
+    assert subject.add_new_pins(on_update)
+    assert sorted(added) == sorted(LiveBlock(it.cid.multihash, 0 if it.removed else 2, it.size, False) for it in pins)
+    assert subject.add_new_pins(lambda update: added.extend(update.new.values()))
+    assert len(added) == len(pins) + 30
+    subject.close()
+    assert list(tmp_path.iterdir()) == []
+
+
+@pytest.mark.parametrize("fault", ["flipped bit", "truncated", "unwritable"])
+def test_lost_queue_forces_walk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fault: str) -> None:
+    folder = tmp_path / "missing" / "temp" if fault == "unwritable" else tmp_path
+    subject = walk_while_pins_arrive(folder, monkeypatch, [pin(number) for number in range(1, 30)])
+    if (file := subject._new_pins._file) and fault == "truncated":
+        file.truncate(100)
+    elif file:
+        os.pwrite(file.fileno(), bytes([os.pread(file.fileno(), 1, 30)[0] ^ 1]), 30)
+    assert not subject.add_new_pins(lambda update: None)
+    assert not subject.add_new_pins(lambda update: None)
+    subject.walk(0, AuditReport(), lambda done: None)
+    assert subject.add_new_pins(lambda update: None)
+    subject.close()
 
 
 def test_failed_walk_keeps_live_set_usable(
