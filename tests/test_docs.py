@@ -66,6 +66,8 @@ def test_the_protocol_lists_what_each_right_is_for() -> None:
     assert rows.pop("local") == "FETCH, POUR, ADMIT, ROWS, CHANGE, WRITE, OBJECTS, SIGNER, and the record FD"
     local = [name for name, row in (wire.VERBS | wire.RECORDS).items() if Right.LOCAL in row.needs]
     assert local == ["FETCH", "POUR", "ADMIT", "ROWS", "CHANGE", "WRITE", "OBJECTS", "SIGNER", "FD"]
+    assert rows["administer"] == "the verbs below"
+    rows["administer"] = " ".join(section("PROTOCOL.md", "1.").split("need *administer*:")[1].split(".")[0].split())
     for right, verbs in rows.items():
         assert verbs.split(", ") == [row.name for row in wire.VERBS.values() if RIGHTS[right] in row.needs]
     assert list(rows) == ["store", "administer", "join"]

@@ -66,6 +66,8 @@ VERBS: dict[str, Verb] = table(
     Verb("DIGESTS", (), MEMBER, "digests of the catalog's 256 partitions", is_control=True),
     Verb("BUCKET", (("bucket", INT),), MEMBER, "anti-entropy for one partition of the catalog", MAX_BLOCK,
          is_control=True, streams_out=True),
+    Verb("CATALOG", (), MEMBER, "a page of the whole catalog, for a new node", MAX_MESSAGE, is_control=True,
+         streams_out=True),
     Verb("KEEP", (("from", TEXT), ("to", TEXT)), MEMBER, "a Raft message from one voter to another", MAX_MESSAGE,
          is_control=True),
     Verb("LEARN", (), MEMBER, "what changed in the ledger after some change", MAX_MESSAGE, is_control=True),

@@ -12,6 +12,7 @@ from p2pfs.net.framed_socket import Stream
 from p2pfs.net.server import Session
 from p2pfs.node.handlers.health import node_health
 from p2pfs.node.handlers.services import Services
+from p2pfs.node.meta import catalog_snapshot
 from p2pfs.node.meta.anti_entropy import format_digests
 from p2pfs.node.meta.replicated_catalog import BATCH
 
@@ -137,7 +138,7 @@ def discard(services: Services, session: Session, line: Line) -> None:
 
 
 def pin(services: Services, session: Session, line: Line) -> None:
-    """PIN: merge catalog records durably. An empty request asks for this node's anti-entropy watermarks."""
+    """PIN: merge catalog records durably. An empty request asks for this node's watermarks and catalog size."""
     replicated_catalog = services.replicated_catalog
     records = replicated_catalog.parse_records(session.body())
     refused = sum(map(replicated_catalog.is_too_far_ahead, records))
@@ -146,8 +147,12 @@ def pin(services: Services, session: Session, line: Line) -> None:
     response = {"changed": changed, "refused": refused, "full": full}
     if changed < len(records) and (tombstone := replicated_catalog.outranking_stamp(records)):
         response["outranked_by"] = tombstone
-    seen = {} if records else {"seen": services.anti_entropy.watermarks.snapshot()}
-    session.reply(wire.dump_json(response | seen))
+    anti_entropy = services.anti_entropy
+    summary = {} if records else {
+        "seen": anti_entropy.watermarks.snapshot(), "records": anti_entropy.snapshot.records,
+        "takes_snapshot": anti_entropy.snapshot.is_possible,
+    }
+    session.reply(wire.dump_json(response | summary))
 
 
 def digests(services: Services, session: Session, line: Line) -> None:
@@ -168,6 +173,21 @@ def partition(services: Services, session: Session, line: Line) -> None:
         session.part(wire.dump_json([record.to_wire() for record in records[start : start + BATCH]]))
         green.sleep(0)
     session.reply(b"".join(peer_only))
+
+
+def catalog_page(services: Services, session: Session, line: Line) -> None:
+    """CATALOG: stream a page of the catalog's records in key order, after the given record."""
+    replicated_catalog = services.replicated_catalog
+    last = next(iter(replicated_catalog.parse_records(session.body())), None)
+    records_left, bytes_left = catalog_snapshot.PAGE_RECORDS, catalog_snapshot.PAGE_BYTES
+    while records_left and bytes_left > 0:
+        records = replicated_catalog.run(replicated_catalog.catalog.records_after, last, min(BATCH, records_left))
+        if not records:
+            break
+        part = b"[%s]" % b",".join(record.to_bytes() for record in records)
+        session.part(part)
+        last, records_left, bytes_left = records[-1], records_left - len(records), bytes_left - len(part)
+    session.reply()
 
 
 def health(services: Services, session: Session, line: Line) -> None:

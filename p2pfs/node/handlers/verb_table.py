@@ -53,6 +53,7 @@ HANDLERS: dict[str, Handler] = {
     "PIN": peer_requests.pin,
     "DIGESTS": peer_requests.digests,
     "BUCKET": peer_requests.partition,
+    "CATALOG": peer_requests.catalog_page,
     "KEEP": raft_and_ledger.raft_message,
     "LEARN": raft_and_ledger.catch_up,
     "ENTER": raft_and_ledger.propose_forwarded,

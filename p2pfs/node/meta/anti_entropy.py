@@ -21,6 +21,7 @@ from p2pfs.core.protocol import wire
 from p2pfs.net.client_connection import Connection
 from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.members.peer_client import PeerClient
+from p2pfs.node.meta.catalog_snapshot import SnapshotLoader, is_worthwhile, parse_snapshot_offer
 from p2pfs.node.meta.catalog_watermarks import Watermarks, parse_watermarks
 from p2pfs.node.meta.replicated_catalog import BATCH, ReplicatedCatalog, rejection_error
 from p2pfs.store.meta.catalog import Digests
@@ -60,6 +61,7 @@ class AntiEntropy:
         self._folder = folder
         self._sync_interval_s = sync_interval_s
         self.watermarks = Watermarks(replicated_catalog, cluster.id)
+        self.snapshot = SnapshotLoader(replicated_catalog)
         self._scheduled: set[str] = set()
         self._wake = green.Event()
         self._group = green.Group("anti-entropy")
@@ -77,6 +79,7 @@ class AntiEntropy:
 
     def _on_rebuilt(self) -> None:
         self.watermarks.reset()
+        self.snapshot = SnapshotLoader(self.replicated_catalog)
         for peer in self._cluster.live_peers():
             self.sync_soon(peer.member.id)
 
@@ -95,7 +98,7 @@ class AntiEntropy:
             ids = [random.choice(peers).member.id]
         for peer in peers:
             if peer.member.id in ids:
-                self._try_sync(peer)
+                self._try_sync(peer, may_skip=True)
         return 0.0
 
     def catch_up(self) -> None:
@@ -176,26 +179,34 @@ class AntiEntropy:
             return False
         return True
 
-    def _try_sync(self, peer: PeerClient, cutoff_ms: int = 0) -> str:
+    def _try_sync(self, peer: PeerClient, cutoff_ms: int = 0, may_skip: bool = False) -> str:
         """Sync with a peer. Returns the error message, or an empty string on success."""
         try:
-            self.sync_with(peer, cutoff_ms)
+            self.sync_with(peer, cutoff_ms, may_skip)
         except errors.P2pfsError as error:
             log.warning("cannot compare catalogs with %s: %s", peer.member.name, error)
             return str(error) or type(error).__name__
         return ""
 
-    def sync_with(self, peer: PeerClient, cutoff_ms: int = 0) -> None:
+    def sync_with(self, peer: PeerClient, cutoff_ms: int = 0, may_skip: bool = False) -> None:
         """Exchange missing records with a peer, and read its clock. Raises P2pfsError.
 
         Nodes that were apart for longer than the tombstone lifetime do not resurrect each other's removed pins. If
         either side rejects a record, the sync runs to the end and then raises NoSpace or Refused. It is not an error if
-        a full catalog rejects tombstones older than `cutoff_ms` for pins that it never had.
+        a full catalog rejects tombstones older than `cutoff_ms` for pins that it never had. With `may_skip`, nothing is
+        exchanged with a peer that is going to load a snapshot, and will sync after that.
         """
         deadline, begin_ms, id = time.monotonic() + COMPARE_S, self.replicated_catalog.now_ms(), peer.member.id
         quarantined = self._catalog.quarantined
         peer.read_clock()
-        peer_seen = self._fetch_watermarks(peer)  # first, so that the digests below cover everything the peer has seen
+        # Watermarks come first, so that the digests below cover everything the peer has seen.
+        summary = peer.call("catalog", lambda connection: connection.request("PIN", body=wire.dump_json([])))
+        peer_seen, (peer_records, takes_snapshot) = parse_watermarks(summary), parse_snapshot_offer(summary)
+        if may_skip and takes_snapshot and is_worthwhile(peer_records, self.snapshot.records):
+            return
+        if not self.snapshot.load(peer, peer_records, deadline):
+            self.sync_soon(id)
+            raise errors.DeadlinePassed(f"still loading a snapshot of the catalog after {COMPARE_S:g} s")
         theirs = parse_digests(peer.call("catalog", lambda connection: connection.request("DIGESTS")))
         ours = self.replicated_catalog.run(self._catalog.digests)
         our_marks, their_marks = self.watermarks.for_peer(id, peer_seen)
@@ -231,12 +242,6 @@ class AntiEntropy:
         if in_sync:
             # Use the clock that is behind, so that every later write on either node is newer than this time.
             self.watermarks.record_sync(id, begin_ms + min(0, round(peer.clock_ahead_s * 1000)), peer_seen, quarantined)
-
-    @staticmethod
-    def _fetch_watermarks(peer: PeerClient) -> dict[str, int] | None:
-        return parse_watermarks(
-            peer.call("catalog", lambda connection: connection.request("PIN", body=wire.dump_json([])))
-        )
 
     def _differences(self, peer: PeerClient, partition: int, deadline: float) -> tuple[list[Pin], list[Pin]]:
         """Return a partition's records that only this node has, and those only the peer has. Times out at `deadline`.

@@ -153,8 +153,11 @@ class ReplicatedCatalog:
             return JOURNAL_RETRY_S
         return EXPIRE_S
 
-    def merge(self, records: Iterable[Pin]) -> list[Pin]:
-        """Merge records durably, and return those that changed the catalog. Skips stamps too far in the future."""
+    def merge(self, records: Iterable[Pin], is_bulk: bool = False) -> list[Pin]:
+        """Merge records durably, and return those that changed the catalog. Skips stamps too far in the future.
+
+        `is_bulk` is for a page of a snapshot.
+        """
         accepted = []
         for pin in records:
             try:
@@ -163,7 +166,7 @@ class ReplicatedCatalog:
             except errors.Refused as error:
                 log.warning("catalog record %r of node %s refused: %s", pin.name, pin.origin, error)
         rejected = self.catalog.dropped_records
-        changed = self.run(self.catalog.merge, accepted)
+        changed = self.run(self.catalog.load if is_bulk else self.catalog.merge, accepted)
         if self.catalog.dropped_records != rejected and time.monotonic() - self._full_logged > FULL_LOG_S:
             self._full_logged = time.monotonic()
             log.warning("%s; %d records were left out so far", self.full_message(), self.catalog.dropped_records)

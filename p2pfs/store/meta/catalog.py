@@ -13,7 +13,7 @@ from __future__ import annotations
 import functools
 import logging
 import operator
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import NamedTuple
 
@@ -29,6 +29,11 @@ log = logging.getLogger(__name__)
 
 MERGE_BATCH = 10_000
 """Records per transaction. A longer merge is split, which is equally durable and buffers less."""
+LOAD_CACHE_KIB = 32 * 1024
+"""SQLite's page cache during `load`. A page that does not fit is written to the WAL several times."""
+MAX_IDLE_WAL_BYTES = 16 * 1024 * 1024
+"""The WAL shrinks to this size when it is reused after a `load`."""
+_INTO_PINS = f"INTO pins ({COLUMNS}, bucket, digest) VALUES (?,?,?,?,?,?,?,?,?,?,?,?,?)"
 MAX_RECORDS = 2_000_000
 """The default limit on the number of records."""
 PAGE = 1000
@@ -220,14 +225,36 @@ class Catalog(CatalogReader):
         for pin in pins:
             batch.append(pin)
             if len(batch) == MERGE_BATCH:
-                changed += self._merge(batch)
+                changed += self._merge(batch, self._merge_one)
                 batch = []
-        return changed + (self._merge(batch) if batch else [])
+        return changed + (self._merge(batch, self._merge_one) if batch else [])
 
-    def _merge(self, pins: list[Pin]) -> list[Pin]:
+    def load(self, pins: list[Pin]) -> list[Pin]:
+        """Like `merge`, in one transaction, and faster for thousands of records whose keys are mostly new."""
+        with self._errors():
+            cache_size = self._db.execute("PRAGMA cache_size").fetchone()[0]
+            self._db.execute(f"PRAGMA journal_size_limit = {MAX_IDLE_WAL_BYTES}")
+            self._db.execute(f"PRAGMA cache_size = -{LOAD_CACHE_KIB}")
+            try:
+                return self._merge(pins, self._insert_one)
+            finally:
+                self._db.execute(f"PRAGMA cache_size = {cache_size}")
+
+    def _insert_one(self, pin: Pin, digests: list[int], counts: list[int]) -> bool:
+        """Like `_merge_one`, but without a lookup if the key is new."""
+        if sum(counts) < self.max_records and not is_purgeable(pin, self._purged_ms):
+            bucket, digest = partition_of(pin.key), record_digest(pin)
+            row = (pin.cid.encode(), *pin[1:], bucket, digest.to_bytes(16, "big"))
+            if self._db.execute(f"INSERT OR IGNORE {_INTO_PINS}", row).rowcount:
+                digests[bucket] ^= digest
+                counts[pin.removed] += 1
+                return True
+        return self._merge_one(pin, digests, counts)
+
+    def _merge(self, pins: list[Pin], merge_one: Callable[[Pin, list[int], list[int]], bool]) -> list[Pin]:
         digests, counts = list(self._digests), list(self._counts)
         with self._transaction():
-            changed = [pin for pin in pins if self._merge_one(pin, digests, counts)]
+            changed = [pin for pin in pins if merge_one(pin, digests, counts)]
         self._digests, self._counts = digests, counts
         if changed and self._journal is not None:
             self._journal.append(changed)
@@ -246,10 +273,7 @@ class Catalog(CatalogReader):
         if old:
             counts[old.removed] -= 1
         counts[pin.removed] += 1
-        self._db.execute(
-            f"INSERT OR REPLACE INTO pins ({COLUMNS}, bucket, digest) VALUES (?,?,?,?,?,?,?,?,?,?,?,?,?)",
-            (*key, *pin[2:], bucket, digest.to_bytes(16, "big")),
-        )
+        self._db.execute(f"INSERT OR REPLACE {_INTO_PINS}", (*key, *pin[2:], bucket, digest.to_bytes(16, "big")))
         return True
 
     def expire(self, now_ms: int) -> list[Pin]:
@@ -344,10 +368,10 @@ class Catalog(CatalogReader):
 
     def _pages(self) -> Iterator[list[Pin]]:
         """Yield all records in pages. A record that changes meanwhile may appear in its old state."""
-        last = (b"", "")
-        while page := self._select("(cid, name) > (?, ?) ORDER BY cid, name LIMIT ?", *last, PAGE):
+        last = None
+        while page := self.records_after(last, PAGE):
             yield page
-            last = (page[-1].cid.encode(), page[-1].name)
+            last = page[-1]
 
     def read_snapshot(self, path: Path) -> tuple[int, bool]:
         """Merge whatever is readable of a snapshot and its journal. Raises NotFound, NoSpace.

@@ -177,6 +177,11 @@ class CatalogReader:
             return self._select(f"sha256 = ? AND {order}", sha256)
         return self._select(f"name = ? AND {order}", name) if name and _is_text(name) else []
 
+    def records_after(self, last: Pin | None, limit: int) -> list[Pin]:
+        """Return a page of all records, including tombstones, by binary CID and name. `last` ends the previous page."""
+        key = (b"", "") if last is None else (last.cid.encode(), last.name)
+        return self._select("(cid, name) > (?, ?) ORDER BY cid, name LIMIT ?", *key, limit)
+
     def bucket(self, number: int) -> list[Pin]:
         """Return all records of an anti-entropy partition, including tombstones, by CID and name."""
         return self._select("bucket = ? ORDER BY cid, name", number)

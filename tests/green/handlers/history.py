@@ -76,7 +76,10 @@ class FakeSession:
         return iter(self.parts)
 
 
-VERBS = {"PIN": peer_requests.pin, "DIGESTS": peer_requests.digests, "BUCKET": peer_requests.partition}
+VERBS = {
+    "PIN": peer_requests.pin, "DIGESTS": peer_requests.digests, "BUCKET": peer_requests.partition,
+    "CATALOG": peer_requests.catalog_page,
+}
 
 
 class SimConnection:

@@ -26,7 +26,7 @@ from p2pfs.core.protocol import wire
 from p2pfs.core.swim.member import Member
 from p2pfs.node.handlers import peer_requests
 from p2pfs.node.handlers.replicate_and_pin import publish_pins
-from p2pfs.node.meta import anti_entropy
+from p2pfs.node.meta import anti_entropy, catalog_snapshot
 from p2pfs.node.meta.anti_entropy import AntiEntropy, format_digests, parse_digests
 from p2pfs.node.meta.replicated_catalog import ATTEMPTS, BATCH, ReplicatedCatalog, parse_outranked_by
 from p2pfs.node.meta.resolve_ref import Resolver
@@ -871,6 +871,7 @@ def test_full_catalog_refuses_pins_but_accepts_removals(world: World) -> None:
 
 def test_sync_aborts_after_too_many_rejections(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(anti_entropy, "MAX_REJECTED", 100)
+    monkeypatch.setattr(catalog_snapshot, "MAX_FAILURES", 0)  # use anti-entropy alone
     one, evil = world.nodes["n0"], world.nodes["n1"]
     one.catalog.max_records = 10
     evil.merge(named_pins(3000))
