@@ -961,6 +961,7 @@ def test_purged_tombstones_do_not_fail_a_sync(world: World) -> None:
 
 
 def test_oversized_partition_aborts_sync(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(catalog_snapshot, "MAX_FAILURES", 0)  # use anti-entropy alone
     monkeypatch.setattr(anti_entropy, "BUCKET_BYTES", 1000)
     world.nodes["n1"].merge(named_pins(3000))
     with pytest.raises(errors.TooBig, match="over 1000 bytes of records in catalog partition"):
