@@ -415,7 +415,7 @@ class RaftNode:
         return LedgerUpdate(append, chunk, rows, raft.leader, self.id, raft.term if raft.is_leader else 0, digest)
 
     def learn(self, update: LedgerUpdate) -> None:
-        """Apply the result of another node's `news`."""
+        """Apply the result of another node's `update_after`."""
         if update.append is not None:
             self.enqueue(self.raft.learn(now_s(), update.append))
         if update.chunk is not None:
