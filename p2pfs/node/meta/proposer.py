@@ -169,6 +169,8 @@ class Proposer:
 
         try:
             return call_while(self._raft_node.group, keep_waiting, lambda: leader.call("ledger", request))
+        except errors.IdentityRefused as error:  # a fault between the members, not of the client's credentials
+            raise errors.Unreachable(f"cannot connect to the Raft leader, {leader.member.name}: {error}") from None
         except Abandoned:
             # Otherwise the same request would wait for this peer again when it transfers blocks.
             if time.monotonic() > begin + LEADER_SILENCE_S:

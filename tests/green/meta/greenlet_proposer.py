@@ -52,3 +52,13 @@ def test_batch_waits_for_previous_unknown_outcome(monkeypatch: pytest.MonkeyPatc
     with pytest.raises(errors.Unreachable):
         proposer._commit_batch([[change]])
     assert len(decided) == 2
+
+
+def test_leader_with_a_rejected_certificate_is_unavailable() -> None:
+    def call(pool: str, request: object) -> None:
+        raise errors.IdentityRefused("certificate is not yet valid")
+
+    raft_node = SimpleNamespace(raft=FakeLeader(), group=green.Group("test"))
+    leader = SimpleNamespace(member=SimpleNamespace(id="b", name="node-b"), call=call)
+    with pytest.raises(errors.Unready, match="node-b: certificate is not yet valid"):
+        Proposer(cast(Any, raft_node), lambda: True, str)._forward([Txn(((ROW_KEY, "{}"),), ())], cast(Any, leader))
