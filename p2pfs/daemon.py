@@ -390,3 +390,4 @@ class Daemon:
     def _dump(self) -> None:
         for line in green.dump().splitlines():
             log.info("%s", line)
+        log.info("end of the greenlet dump")

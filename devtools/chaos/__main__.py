@@ -24,7 +24,14 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from devtools.chaos.checks import MAX_EXTRA_GREENLETS, ClusterChecker, ResourceMonitor, check_logs, greenlets
+from devtools.chaos.checks import (
+    MAX_EXTRA_GREENLETS,
+    ClusterChecker,
+    ResourceMonitor,
+    check_logs,
+    greenlets,
+    settled_greenlets,
+)
 from devtools.chaos.faults import ALL, Faults, FaultStep, tracks
 from devtools.chaos.ledger import LedgerClients
 from devtools.chaos.objects import S3Workload
@@ -170,7 +177,7 @@ class Chaos:
         self._objects.kept += self._faults.forks.written
         self._objects.check()
         self.report["voters_at_end"] = len(self.world.await_voters())
-        now = {node.name: greenlets(node) for node in self.world.nodes}
+        now = {node.name: settled_greenlets(node, idle[node.name] + MAX_EXTRA_GREENLETS) for node in self.world.nodes}
         self.report["greenlets"] = {name: f"{count} at first, {now[name]} at the end" for name, count in idle.items()}
         if any(now[name] > count + MAX_EXTRA_GREENLETS for name, count in idle.items()):
             self.fail("no greenlets leak", str(self.report["greenlets"]))

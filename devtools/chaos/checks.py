@@ -43,6 +43,7 @@ MAX_EXTRA_FDS = 40
 """Allowed growth in file descriptors, since connections to members open and close."""
 MAX_EXTRA_GREENLETS = 10
 """Allowed growth in greenlets that serve no connection, since workers have a few short-lived ones."""
+SETTLE_S = 15.0
 MIN_SAMPLES = 60
 PAGE_ROWS = 500
 
@@ -111,10 +112,16 @@ def greenlets(node: Node) -> int:
     def text() -> str:
         return node.log()[before:]
 
-    # The dump is a single multi-line message, so it is complete soon after its first line appears.
-    wait_until(lambda: "Greenlet" in text(), 30, f"{node.name} logs its greenlets")
-    time.sleep(0.5)
+    wait_until(lambda: "end of the greenlet dump" in text(), 60, f"{node.name} logs its greenlets")
     return len(re.findall(r'<(?:gevent\S*\.)?Greenlet (?!"connections/connection"|"reverse-dial/dial-)', text()))
+
+
+def settled_greenlets(node: Node, limit: int) -> int:
+    """Count the greenlets, and again for a while if there are more than `limit`: a leak stays, running work ends."""
+    deadline = time.monotonic() + SETTLE_S
+    while (count := greenlets(node)) > limit and time.monotonic() < deadline:
+        time.sleep(1)
+    return count
 
 
 class ClusterChecker:
