@@ -60,6 +60,8 @@ class AuditSchedule:
         self._started_at = self._walked_at = now
         self._walk_s = 0.0
         """Duration of the last walk."""
+        self._removed_at = math.inf
+        """When the first pin was removed since the last walk began."""
         self._changes_at_start = 0
         self._was_compared = False
         self._needs_walk = False
@@ -108,7 +110,13 @@ class AuditSchedule:
 
     def pins_removed(self, now: float) -> None:
         """Schedule a walk after pins were removed."""
+        self._removed_at = min(self._removed_at, now)
         self.schedule(AuditWork.WALK, max(now + UNPIN_DELAY_S, self._walked_at + UNPIN_PAUSE_FACTOR * self._walk_s))
+
+    def replicas_are_short(self, now: float, grace_s: float) -> None:
+        """Walk at once if other nodes may have collected the blocks, because a removal has not been walked yet."""
+        if now >= self._removed_at + grace_s:
+            self.schedule(AuditWork.WALK, now)
 
     def schedule(self, work: AuditWork, at: float) -> None:
         """Schedule `work` for `at`, unless it is due earlier."""
@@ -135,7 +143,7 @@ class AuditSchedule:
         self._was_compared = math.isinf(self._due[AuditWork.COMPARE])
         if work is AuditWork.WALK:
             self._due[AuditWork.WALK] = self._due[AuditWork.RECENT] = math.inf
-            self._needs_walk = False
+            self._needs_walk, self._removed_at = False, math.inf
         if work in (AuditWork.WALK, AuditWork.COMPARE):
             self._due[AuditWork.COMPARE] = math.inf
         if work is not AuditWork.RECENT:

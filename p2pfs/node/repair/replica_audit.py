@@ -403,6 +403,8 @@ class Audit:
         now = time.monotonic()
         report.seconds = now - begin
         self._schedule.end(work, now, bool(self._diff.unsettled), math.inf)  # `_check` decides on walks
+        if (self.counts.below_blocks or self.counts.missing_blocks) and not self._cluster.dead_members():
+            self._schedule.replicas_are_short(now, self._config().storage.gc_grace)
         return report
 
     def _run_full_pass(self, is_walk: bool, is_dry: bool, is_listing: bool, report: AuditReport) -> None:

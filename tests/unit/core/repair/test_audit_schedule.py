@@ -79,6 +79,17 @@ def test_figures_are_not_current_between_a_loss_and_its_comparison() -> None:
     assert schedule.is_current
 
 
+def test_short_replicas_hasten_the_walk_once_removed_blocks_may_be_collected() -> None:
+    schedule = AuditSchedule(0.0)
+    schedule.begin(AuditWork.WALK, 0.0)
+    schedule.end(AuditWork.WALK, 100.0, False, 3600.0)
+    schedule.pins_removed(400.0)
+    schedule.replicas_are_short(459.0, grace_s=60.0)
+    assert schedule.next(460.0) is None
+    schedule.replicas_are_short(460.0, grace_s=60.0)
+    assert schedule.next(460.0) is AuditWork.WALK
+
+
 def test_member_change_triggers_debounced_compare() -> None:
     sim = settled()
     sim.schedule.members_changed(sim.now, is_gc_blocked=False)
