@@ -10,6 +10,7 @@ from devtools.manual_test.using import write_command
 
 DATA_DIR = "/var/lib/p2pfs"
 CHECK_MOVIE = "p2pfs-cli cat movie.mkv | cmp - ~alice/movie.mkv"
+CHECK_OBJECT = "p2pfs-cli cat s3://notes/kept.jpg | cmp - ~alice/a.jpg"
 
 
 def settle(*machines: Machine) -> None:
@@ -47,6 +48,21 @@ def inspect(page: Pages, a: Machine, b: Machine, c: Machine, _: Machine) -> None
         a.root(page(prefix, FILE="/etc/p2pfs/node.ini"))
     a.root(f"(sleep 3; echo q) | TERM=xterm script -qec '{page('p2pfs-cli top')}' /dev/null | grep node-b")
     a.root("PATH=/opt/p2pfs/bin:$PATH; cd /tmp\n" + page("python3 -c 'from p2pfs"))
+
+
+def ledger(page: Pages, a: Machine, b: Machine, *_: Machine) -> None:
+    """Back up the buckets, restore a deleted object, and run the ledger's commands. There are no conflicts."""
+    a.alice("aws s3 cp a.jpg s3://photos/2024/; aws s3 mb s3://notes; aws s3 cp a.jpg s3://notes/kept.jpg")
+    a.root(page("p2pfs-cli s3 export /mnt"))
+    a.root(page("p2pfs-cli s3 import /mnt"))
+    a.root(page("p2pfs-cli s3 export FOLDER", FOLDER="exported"))
+    a.alice("aws s3 rm s3://notes/kept.jpg")
+    a.root(page("p2pfs-cli s3 import FOLDER", FOLDER="exported", **{"[s3://BUCKET/PREFIX]": "s3://notes/kept"}))
+    a.root(CHECK_OBJECT)
+    for verb in ("conflicts", "restore", "discard"):
+        a.root(page(f"p2pfs-cli ledger {verb}"))
+    a.root(page("p2pfs-cli cat CID", CID=a.alice("p2pfs-cli id movie.mkv").split()[0]) + " | cmp - ~alice/movie.mkv")
+    a.root(page("p2pfs-cli ledger transfer-leader", **{"[NODE]": b.name}) + f" | grep {b.name}")
 
 
 def read_a_disk(page: Pages, a: Machine, *_: Machine) -> None:
@@ -119,15 +135,18 @@ def disks(page: Pages, a: Machine, *_: Machine) -> None:
         mount(name)
     use("abc")
     a.until("! p2pfs-cli status | grep rebalancing && find /mnt/b/p2pfs/blocks -type f | grep .")
+    a.root(f"head -c 30M /dev/urandom > new; p2pfs-cli store new; test -z \"$(find {DATA_DIR}/blocks -type f)\"")
     a.root("p2pfs-cli disk drain /mnt/c/p2pfs; " + page("p2pfs-cli disk drain --cancel", DISK="/mnt/c/p2pfs"))
     a.root(page("p2pfs-cli disk drain --wait").replace("/mnt/b", "/mnt/c"))
     use("ab")
-    a.root("umount /mnt/c; umount --lazy /mnt/b")
+    a.until("umount /mnt/c")  # systemctl returns before the node has reloaded
+    a.root("umount --lazy /mnt/b")
     a.until("p2pfs-cli disk ls | grep ' missing '")
     a.root(page("p2pfs-cli disk forget"))
     mount("b")
     use("ab")
-    a.root(CHECK_MOVIE)
+    a.until("! p2pfs-cli status | grep rebalancing && find /mnt/b/p2pfs/blocks -type f | grep .")
+    a.root(f"{CHECK_MOVIE}; p2pfs-cli cat new | cmp - new")
 
 
 def replace(page: Pages, a: Machine, b: Machine, c: Machine, d: Machine) -> None:
@@ -140,12 +159,21 @@ def replace(page: Pages, a: Machine, b: Machine, c: Machine, d: Machine) -> None
     b.root(page("p2pfs-cli drain --wait"))
     b.root(page("p2pfs-node install --remove"))
     settle(a, c, d)
-    a.root(page("p2pfs-cli snapshot BUCKET", BUCKET="photos"))
     c.close()
     a.until("p2pfs-cli peers | grep dead")
     a.root(page("p2pfs-cli forget NAME", NAME=c.name))
     a.root(page("p2pfs-cli forget --revoke NAME", NAME=d.name))
     a.root(CHECK_MOVIE)
+
+
+def restore_data_dir(page: Pages, a: Machine, *_: Machine) -> None:
+    """STORE: the last node loses its data directory, and restores it from its disks."""
+    a.root(f"systemctl stop p2pfs-node; find {DATA_DIR} -mindepth 1 -delete; ! systemctl start p2pfs-node")
+    a.root("systemctl stop p2pfs-node; " + page("p2pfs-node restore -c"))
+    a.root(f"systemctl start p2pfs-node; {CHECK_MOVIE}")
+    a.root(page("p2pfs-cli ledger accept-loss") + " | grep 'open again'")
+    a.root(f"touch {DATA_DIR}/{page('catalog.accept-loss')}; systemctl restart p2pfs-node")
+    a.until(CHECK_OBJECT)
 
 
 def restore(page: Pages, a: Machine, *_: Machine) -> None:

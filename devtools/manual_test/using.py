@@ -98,7 +98,6 @@ def buckets(page: Pages, a: Machine, _b: Machine, _c: Machine, d: Machine) -> No
     a.alice("aws s3 cp a.jpg s3://photos/public/")
     for prefix in ("put-bucket-versioning", "put-bucket-policy", "create-bucket", "put-bucket-cors"):
         a.alice(page(f"aws s3api {prefix}"))
-    a.alice(page("aws s3 cp --acl") + " a.jpg s3://photos/open.jpg; curl http://127.0.0.1:4881/photos/open.jpg")
     a.alice(page("openssl rand"))
     for prefix in ("s3 key rm", "s3 quota", "ls s3://", "ls s3://photos", "rm s3://", "store a.jpg", "snapshot backups",
                   "snapshot photos"):
