@@ -186,7 +186,9 @@ class RaftCluster:
         def is_lost(voter: str) -> bool:
             member = member_of(voter)
             row = cluster.membership.get(member)
-            return (row is not None and row.state == "left") or self._raft_id_of(member) != voter
+            # After a restart, a revoked member has no row.
+            has_left = member in cluster.membership.revoked or (row is not None and row.state == "left")
+            return has_left or self._raft_id_of(member) != voter
 
         raft.lost = frozenset(filter(is_lost, raft.voters))
         others = (it.id for it in cluster.members() if it.id != cluster.id)
@@ -205,7 +207,7 @@ class RaftCluster:
         voters = {member_of(it) for it in self._raft_node.raft.voters}
         return [
             *(it.name for it in self._raft_node.cluster.members() if not it.is_reachable),
-            *sorted(id for id in voters if membership.get(id) is None),
+            *sorted(id for id in voters if membership.get(id) is None and id not in membership.revoked),
         ]
 
     def _raft_id_of(self, member: str) -> str:

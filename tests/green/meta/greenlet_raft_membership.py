@@ -26,7 +26,7 @@ def make_raft_cluster(*members: str, voters: tuple[str, ...] = VOTERS, struck: s
     rows = [Member(id, f"node-{id}", ("127.0.0.1:9",), "dead" if id in away else "alive", 1) for id in members]
     known = [SimpleNamespace(member=row, state_since=time.monotonic()) for row in rows]
     table = {row.id: row for row in rows} | {id: SimpleNamespace(state="left", is_reachable=False) for id in struck}
-    membership = SimpleNamespace(known=lambda: known, get=table.get)
+    membership = SimpleNamespace(known=lambda: known, get=table.get, revoked=set())
     cluster = SimpleNamespace(id="a", members=lambda: rows, membership=membership, name_of=lambda id: f"node-{id}")
     raft = Raft("a/1", PersistentState(applied=AppliedState(voters=voters)), RaftTiming(), random.Random(1), 0.0)
     raft_node = SimpleNamespace(cluster=cluster, id="a/1", raft=raft, group=green.Group("test"))
@@ -62,6 +62,14 @@ def test_unknown_voter_blocks_recovery() -> None:
     raft_cluster = make_raft_cluster("a", struck="c")
     raft_cluster._note_losses()
     assert not raft_cluster._raft_node.raft.all_reachable, "this node's list of members may be lost"
+
+
+def test_revoked_voter_without_a_row_is_lost() -> None:
+    raft_cluster = make_raft_cluster("a", struck="c")
+    cast(Any, raft_cluster._raft_node.cluster).membership.revoked.add("b")
+    raft_cluster._note_losses()
+    raft = raft_cluster._raft_node.raft
+    assert raft.lost == {"b/1", "c/1"} and raft.all_reachable
 
 
 def test_outage_reason_names_missing_nodes() -> None:
