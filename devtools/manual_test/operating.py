@@ -84,12 +84,22 @@ def read_a_disk(page: Pages, a: Machine, *_: Machine) -> None:
 def change(page: Pages, a: Machine, b: Machine, c: Machine, _: Machine) -> None:
     """Rotate the secret, move a data directory, restart a node, then reboot all machines."""
     old, new = a.root("cat /etc/p2pfs/secret"), a.root(page("p2pfs-node --new-secret"))
-    for lines in ([old, new], [new, old], [new]):
+
+    def accept(*lines: str) -> None:
         for machine in (a, b, c):
             machine.root(
                 write_command("/etc/p2pfs/secret", "\n".join(lines)) + "; " + page("systemctl reload p2pfs-node")
             )
             machine.until(f"test $({page('grep -c BEGIN', DATA_DIR=DATA_DIR)}) = {len(lines)}")
+
+    old_keys = a.root("p2pfs-cli --json s3 key ls | jq -r .access_key").split()
+    accept(old, new)
+    accept(new, old)
+    a.alice(page("p2pfs-cli s3 key new  ") + "export -p | grep AWS_ >> .variables")
+    for key in old_keys:
+        a.root(page("p2pfs-cli s3 key rm", ACCESS_KEY=key))
+    accept(new)
+    a.alice("aws s3 ls s3://notes")
     settle(a, b, c)
     c.root(page("install -d") + "! systemctl is-active p2pfs-node")
     c.configure("node", "data_dir", "/srv/disk/p2pfs")
