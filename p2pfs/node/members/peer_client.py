@@ -134,13 +134,7 @@ class PeerClient:
 
     def fetch_time_ms(self) -> int:
         """Return the peer's wall-clock time. Raises P2pfsError, but unlike `call` does not then avoid the peer."""
-        def query(connection: Connection) -> int:
-            return hello(connection, self._caller).time_ms
-
-        try:
-            return self._call("probe", query, CONNECT_S)
-        except _StaleConnection:
-            return self._call("probe", query, CONNECT_S, is_fresh=True)
+        return self._call_with_retry("probe", lambda connection: hello(connection, self._caller).time_ms, CONNECT_S)
 
     def call(self, pool: str, use: Callable[[Connection], T], wait_s: float = 10.0) -> T:
         """Run `use` with a connection from the named pool.
@@ -149,15 +143,18 @@ class PeerClient:
         once on a new one.
         """
         try:
-            try:
-                return self._call(pool, use, wait_s)
-            except _StaleConnection:
-                return self._call(pool, use, wait_s, is_fresh=True)
+            return self._call_with_retry(pool, use, wait_s)
         except errors.UnknownVerb:
             raise  # an older version, not a failure
         except (errors.Unreachable, errors.DeadlinePassed, errors.IdentityRefused, errors.ProtocolError) as error:
             self.avoid(str(error))
             raise
+
+    def _call_with_retry(self, pool: str, use: Callable[[Connection], T], wait_s: float = 10.0) -> T:
+        try:
+            return self._call(pool, use, wait_s)
+        except _StaleConnection:
+            return self._call(pool, use, wait_s, is_fresh=True)
 
     def _call(self, pool: str, use: Callable[[Connection], T], wait_s: float, is_fresh: bool = False) -> T:
         def attempt(connection: Connection, is_reused: bool) -> T:
@@ -291,12 +288,16 @@ class PeerClient:
         return [flag == ord("1") for flag in self._have(mode, cids)]
 
     def count_copies(self, cids: list[CID]) -> list[int]:
-        """Return on how many of its disks the peer has each of up to HAVE_BATCH blocks. Older versions refuse."""
+        """Return on how many of its disks the peer has each of up to HAVE_BATCH blocks. Raises P2pfsError.
+
+        Older versions refuse, so a failure is no reason to avoid the peer.
+        """
         return [max(0, b"0123456789".find(digit)) for digit in self._have("count", cids)]
 
     def _have(self, mode: str, cids: list[CID]) -> bytes:
         body = block_batch.pack_cids(cids)
-        response = self.call("bulk", lambda it: it.request("HAVE", mode, body=body, first_byte_s=BULK_TIMEOUT_S))
+        call = self._call_with_retry if mode == "count" else self.call
+        response = call("bulk", lambda it: it.request("HAVE", mode, body=body, first_byte_s=BULK_TIMEOUT_S))
         if len(response) != len(cids):
             raise errors.ProtocolError(f"{self.member.name} answered HAVE of {len(cids)} with {len(response)}")
         return response

@@ -1,0 +1,30 @@
+"""Tests `HAVE count` against a member of an older version, which refuses that mode."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from typing import Any, NoReturn, cast
+
+import pytest
+
+from p2pfs import errors, green
+from p2pfs.core.ipld.cid import CID, RAW
+from p2pfs.core.ipld.multihash import SHA2_256, multihash
+from p2pfs.core.swim.member import Member
+from p2pfs.node.members.peer_client import PeerClient
+
+
+@pytest.mark.parametrize("refusal", [errors.ProtocolError, errors.Unreachable])  # it may close the connection
+def test_older_member_is_not_avoided(refusal: type[errors.P2pfsError]) -> None:
+    def refuse(*args: object, **kwargs: object) -> NoReturn:
+        raise refusal("'count' is neither check nor renew")
+
+    peer = PeerClient(Member("old", "old", ()), cast(Any, None), refuse, green.Group("test"))
+    connection, cids = SimpleNamespace(request=refuse), [CID(RAW, multihash(SHA2_256, b"block"))]
+    peer._pools["bulk"] = cast(Any, SimpleNamespace(use=lambda use, wait_s, is_fresh: use(connection, not is_fresh)))
+    with pytest.raises(refusal):
+        peer.count_copies(cids)
+    assert (peer.avoid_until, peer.last_error) == (0.0, "")
+    with pytest.raises(refusal):
+        peer.have("check", cids)
+    assert peer.avoid_until and peer.last_error
