@@ -1,0 +1,111 @@
+"""The redundancy policy, replicas or an erasure code, and how a pin or an object records it."""
+
+from __future__ import annotations
+
+import re
+from typing import NamedTuple
+
+from p2pfs import errors
+from p2pfs.core.ipld.cid import CID, DAG_JSON
+
+MAX_DATA = 8
+MAX_PARITY = 3
+_POLICY = re.compile(r"([1-9][0-9]?)\+([0-9]{1,4})", re.ASCII)
+_PENDING = "pending"
+
+
+class Redundancy(NamedTuple):
+    """Keep `parity` more blocks for every `data` blocks. N replicas are the case 1+(N-1)."""
+
+    data: int
+    parity: int
+
+    @classmethod
+    def of_replicas(cls, replicas: int) -> Redundancy:
+        """Return the policy that keeps this many replicas."""
+        return cls(1, replicas - 1)
+
+    @classmethod
+    def parse(cls, text: str) -> Redundancy:
+        """Parse an erasure code, such as `4+2`. Raises UsageError."""
+        match = _POLICY.fullmatch(text.replace(" ", ""))
+        if not match or not (policy := cls(int(match[1]), int(match[2]))).is_valid_code:
+            raise errors.UsageError(
+                f"{text[:40]!r} is not a parity setting: give K+M, such as 4+2, with 2 to {MAX_DATA} data blocks and "
+                f"1 to {MAX_PARITY} parity blocks"
+            )
+        return policy
+
+    @property
+    def is_coded(self) -> bool:
+        """Whether large leaves form stripes."""
+        return self.data > 1
+
+    @property
+    def is_valid_code(self) -> bool:
+        """Whether this is an erasure code that is supported."""
+        return 2 <= self.data <= MAX_DATA and 1 <= self.parity <= MAX_PARITY
+
+    @property
+    def replicas(self) -> int:
+        """The replicas of a block that is in no stripe. They survive as many losses as a stripe does."""
+        return self.parity + 1
+
+    @property
+    def width(self) -> int:
+        """The number of disks that the policy needs."""
+        return self.data + self.parity
+
+    @property
+    def overhead(self) -> float:
+        """The stored bytes per byte of large content."""
+        return self.width / self.data
+
+    @property
+    def title(self) -> str:
+        """The policy in words."""
+        return f"parity {self}" if self.is_coded else f"{self.replicas} replica{'s' * (self.replicas > 1)}"
+
+    def __str__(self) -> str:
+        return f"{self.data}+{self.parity}"
+
+
+class Coding(NamedTuple):
+    """How the content of a pin, object or part is erasure-coded. Content that only has replicas needs none."""
+
+    policy: Redundancy
+    """The policy that was asked for. It is one of replicas only during a conversion to them."""
+    map: CID | None = None
+    """The root of the stripe map. Leaves that it does not list have replicas."""
+    is_pending: bool = False
+    """Whether the content still has to be converted to `policy`."""
+
+    @classmethod
+    def parse(cls, text: object) -> Coding:
+        """Parse `K+M[,MAP][,pending]`. Raises ProtocolError."""
+        policy, *rest = text.split(",", 3) if isinstance(text, str) else [""]
+        is_pending = rest[-1:] == [_PENDING]
+        try:
+            if match := _POLICY.fullmatch(policy):
+                root = CID.parse(rest[0]) if len(rest) > is_pending else None
+                coding = cls(Redundancy(int(match[1]), int(match[2])), root, is_pending)
+                is_valid = coding.policy.is_valid_code or (not coding.policy.is_coded and is_pending)
+                if is_valid and (root is None or is_map_cid(root)) and str(coding) == text:
+                    return coding
+        except errors.BadCid:
+            pass
+        raise errors.ProtocolError(f"{ascii(text)[:100]} does not describe an erasure coding")
+
+    def __str__(self) -> str:
+        return f"{self.policy}{f',{self.map}' if self.map else ''}{f',{_PENDING}' * self.is_pending}"
+
+
+def is_map_cid(cid: CID) -> bool:
+    """Return whether a CID has the form of a stripe map's."""
+    return cid.codec == DAG_JSON and not cid.is_identity
+
+
+def largest_code(disks: int, parity: int) -> Redundancy | None:
+    """Return the widest code for this many disks with at most `parity` parity blocks, or None if there is none."""
+    parity = min(parity, disks - 2)
+    return Redundancy(min(MAX_DATA, disks - parity), parity) if parity > 0 else None

@@ -1,0 +1,106 @@
+"""Counts stripes by their state, and turns the totals into the problems that `status` reports."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any, NamedTuple
+
+from p2pfs import errors
+from p2pfs.core.health import Problem
+from p2pfs.core.stripes.decisions import Assessment
+from p2pfs.core.stripes.stripe import Stripe
+from p2pfs.core.stripes.survival import Survival, weakest
+from p2pfs.units import format_size
+
+_MAX_COUNT = 2**63 - 1
+
+
+class StripeFigures(NamedTuple):
+    """The state of some live stripes. A stripe is in at most one of `degraded`, `at_risk`, `unreachable` and `lost`."""
+
+    stripes: int = 0
+    content_bytes: int = 0
+    stored_bytes: int = 0
+    """The content and its parity."""
+    degraded: int = 0
+    """Stripes that survive a further loss, but fewer than they should."""
+    at_risk: int = 0
+    """Stripes that can be read, but would not survive the loss of one more disk."""
+    unreachable: int = 0
+    """Stripes with too few blocks, while some member is down or did not respond."""
+    lost: int = 0
+    left_bytes: int = 0
+    """The size of the blocks that are still to be rebuilt or moved."""
+    survival: Survival | None = None
+    """What all of the stripes survive; None if there are none."""
+
+    def to_wire(self) -> dict[str, Any]:
+        """Encode as a JSON object."""
+        return self._asdict() | {"survival": self.survival and self.survival._asdict()}
+
+    @classmethod
+    def from_wire(cls, value: object) -> StripeFigures:
+        """Validate and decode a parsed JSON value, ignoring unknown fields. Raises ProtocolError."""
+        counts = _numbers(value, cls._fields[:-1], 0)
+        survival = value.get("survival") if isinstance(value, dict) else None
+        return _with_survival(counts, None if survival is None else Survival(*_numbers(survival, Survival._fields, -1)))
+
+
+def _numbers(value: object, fields: Sequence[str], minimum: int) -> list[int]:
+    numbers: list[Any] = [value.get(field) if isinstance(value, dict) else None for field in fields]
+    if not all(type(it) is int and minimum <= it <= _MAX_COUNT for it in numbers):
+        raise errors.ProtocolError(f"the figures of stripes must have the numbers {', '.join(fields)}")
+    return numbers
+
+
+def _with_survival(counts: Iterable[int], survival: Survival | None) -> StripeFigures:
+    return StripeFigures._make([*counts, survival])
+
+
+def count_stripe(stripe: Stripe, assessment: Assessment, is_certain: bool) -> StripeFigures:
+    """Return the figures of one stripe. `is_certain` means that every possible holder responded."""
+    survival, sizes = assessment.survival, stripe.sizes
+    is_short = survival.disks < stripe.policy.parity or not survival.covers(assessment.planned)
+    return StripeFigures(
+        1, sum(stripe.leaf_sizes), sum(sizes), degraded=int(is_short and survival.disks > 0),
+        at_risk=int(survival.disks == 0), unreachable=int(survival.disks < 0 and not is_certain),
+        lost=int(survival.disks < 0 and is_certain), left_bytes=sum(sizes[it] for it in assessment.absent),
+        survival=survival,
+    )
+
+
+def total_figures(figures: Iterable[StripeFigures]) -> StripeFigures:
+    """Sum the counts, and take the weakest survival."""
+    rows = [StripeFigures(), *figures]
+    survivals = [it.survival for it in rows if it.survival]
+    counts = [sum(column) for column in zip(*(it[:-1] for it in rows), strict=True)]
+    return _with_survival(counts, weakest(survivals) if survivals else None)
+
+
+def stripe_problems(totals: StripeFigures, absent: Sequence[str], unreadable_disks: Sequence[str]) -> Iterator[Problem]:
+    """Yield the problems in the figures. `absent` names the members that are down or did not respond."""
+    remedy = f"; bring back {', '.join([*absent, *unreadable_disks])}" if absent or unreadable_disks else ""
+    if totals.lost:
+        last_resort = f"{remedy}; failing that," if remedy else ";"
+        yield Problem("lost", f"{_stripes(totals.lost)} cannot be rebuilt{last_resort} store the affected files again")
+    if totals.unreachable:
+        yield Problem("at-risk", f"{_stripes(totals.unreachable)} cannot be read at the moment{remedy}")
+    if totals.at_risk:
+        yield Problem("at-risk", f"{_stripes(totals.at_risk)} would not survive the loss of one more disk")
+    if totals.degraded:
+        yield Problem("degraded", f"{_stripes(totals.degraded)} would survive fewer losses than configured")
+
+
+def summary(totals: StripeFigures) -> str:
+    """Say what the erasure-coded content costs and survives. The result is empty if there is none."""
+    if totals.survival is None:
+        return ""
+    state = "some of it cannot be read" if totals.survival.disks < 0 else f"it survives {totals.survival.text}"
+    return (
+        f"{format_size(totals.content_bytes)} with parity take {format_size(totals.stored_bytes)} "
+        f"({totals.stored_bytes / max(1, totals.content_bytes):.2f} times); {state}"
+    )
+
+
+def _stripes(count: int) -> str:
+    return f"{count:,} stripe{'s' * (count != 1)}"
