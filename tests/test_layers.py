@@ -70,9 +70,9 @@ LAYERS = {
 }
 
 ORDER = {
-    "core": "ipld placement health < meta swim repair < raft auth < protocol < ledger_merge dashboard_stats",
+    "core": "ipld placement health < redundancy < meta swim repair stripes < raft auth < protocol < ledger_merge dashboard_stats",
     "store": "age_clock datadir layout < blocks meta < disks",
-    "node": "members < transfer < meta < repair < gateway_process < handlers < node",
+    "node": "members < transfer < stripes meta < repair < gateway_process < handlers < node",
     "client": "answers reports < rpc < download < encrypted_links < upload < backup < api < client",
     "gateway": "http < common < api ipfs s3 web < anonymous_access < router < main",
     "gateway/s3": "error_codes < rows signing xml_documents < metadata_backend < request < authorization < handlers < "

@@ -157,6 +157,13 @@ class ClusterSection:
         replica on each. Use the same on all nodes.""",
         reloadable=True,
     )
+    parity: str = _option(
+        value_types.word("off, or K+M such as 4+2, with K from 2 to 8 and M from 1 to 3", r"off|[2-8]\+[1-3]"), "off",
+        """The erasure code for new content, such as 4+2: every K blocks get M parity blocks, and survive the loss of
+        any M disks. Small content gets M+1 replicas. It needs K+M disks (docs/PARITY.md). Use the same on all
+        nodes.""",
+        reloadable=True,
+    )
     write_quorum: int = _option(
         value_types.integer(1, 16), "2",
         """The minimum number of replicas on disk before a write is acknowledged, if failures prevent writing all of
@@ -439,6 +446,6 @@ ALL_OPTIONS: dict[str, Option] = {
 
 CLUSTER_WIDE = (
     "cluster.replicas", "cluster.write_quorum", "cluster.tombstone_life", "storage.hash", "storage.chunker",
-    "storage.gc_grace", "repair.probe_interval", "repair.probe_timeout", "repair.suspicion_min",
+    "storage.gc_grace", "repair.probe_interval", "repair.probe_timeout", "repair.suspicion_min", "cluster.parity",
 )
 """Options that should be equal on all nodes of a cluster. A joining node copies them."""

@@ -37,6 +37,7 @@ from p2pfs.node.repair.disk_monitor import DiskMonitor, node_weight, warn_of_sha
 from p2pfs.node.repair.replica_audit import Audit
 from p2pfs.node.repair.scrub import Scrub
 from p2pfs.node.repair.traffic_samples import TrafficLog
+from p2pfs.node.stripes.stripe_store import StripeStore
 from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.node.transfer.disk_scaling import scale_pools
 from p2pfs.node.transfer.fetch_block import Fetcher
@@ -205,7 +206,8 @@ class Node:
         )
         fetcher = Fetcher(local, cluster, own, self._replicas)
         replicator = Replicator(local, cluster, self._data_dir / TEMP)
-        audit = Audit(local, cluster, fetcher, replicator, anti_entropy, gc_roots, lambda: self.config)
+        stripes = StripeStore(local, self._disks, cluster, fetcher, self._data_dir)
+        audit = Audit(local, cluster, fetcher, replicator, anti_entropy, gc_roots, lambda: self.config, stripes)
         return Services(
             config=config,
             caller=caller,
@@ -228,10 +230,11 @@ class Node:
             proposer=ledger.proposer,
             fetcher=fetcher,
             replicator=replicator,
+            stripes=stripes,
             reader=Reader(local, fetcher, own, paced),
             small_reader=SmallReader(local, cluster, fetcher, own, self._replicas),
             audit=audit,
-            disk_manager=DiskManager(local, self._disks, cluster, lambda: self.config, audit.disks_changed),
+            disk_manager=DiskManager(local, self._disks, cluster, lambda: self.config, audit.disks_changed, stripes),
             scrub=Scrub(local, self._data_dir, lambda: self.config, (replicated_catalog.check, ledger.scrub)),
             metadata_copier=MetadataCopier(self._disks),
             traffic=TrafficLog(),
@@ -448,7 +451,7 @@ class Node:
             self._health_monitor.stop, services.http_gateway.stop, services.s3_gateway.stop, self._server.close,
             services.local.store.stop_recount, self._connections.close, self._leave,
             services.audit.stop, services.scrub.stop, services.traffic.stop, self._disk_monitor.stop,
-            services.disk_manager.stop,
+            services.disk_manager.stop, services.stripes.close,
             self._reverse_dialer.stop, services.gossip.stop, self._save_members,
             services.anti_entropy.stop, services.ledger.stop, services.replicated_catalog.stop, services.clock.stop,
             services.reader.close, services.small_reader.close, services.fetcher.close, services.cluster.peers.close,

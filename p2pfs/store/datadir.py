@@ -12,12 +12,14 @@ from pathlib import Path
 
 from p2pfs import errors
 
-FORMAT = 4
+FORMAT = 8
 """The latest layout version of a data directory: 1, plus each feature below that an older node would damage."""
 WITH_LEDGER = 1
 """A node that does not know the ledger would garbage-collect the contents of buckets."""
 WITH_DISKS = 2
 """A node that does not know `[storage] disks` would take the blocks on them for lost."""
+WITH_PARITY = 4
+"""A node that does not know erasure coding would garbage-collect parity blocks and stripe maps."""
 FORMAT_FILE = "format"
 LOCK_FILE = "lock"
 TEMP_SUFFIX = ".temp"

@@ -18,6 +18,7 @@ import xxhash
 from p2pfs import errors
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.meta.hlc import MAX_STAMP, ms_of
+from p2pfs.core.redundancy import Coding
 
 PARTITIONS = 256
 DIGEST_BYTES = 16
@@ -62,6 +63,8 @@ class Pin(NamedTuple):
     """Expiry in Unix milliseconds; None for never. A record without it is encoded exactly as before the field existed,
     so older versions compute the same digest.
     """
+    coding: Coding | None = None
+    """How the content is erasure-coded. It is optional in the same way; an older version then keeps `replicas`."""
 
     @property
     def key(self) -> Key:
@@ -79,7 +82,9 @@ class Pin(NamedTuple):
 
     def to_wire(self) -> dict[str, Any]:
         """Encode as a JSON object."""
-        row = self._asdict() | {"cid": str(self.cid)}
+        row = self._asdict() | {"cid": str(self.cid), "coding": str(self.coding)}
+        if self.coding is None:
+            del row["coding"]
         if self.expires is None:
             del row["expires"]
         else:
@@ -91,10 +96,12 @@ class Pin(NamedTuple):
         """Validate and decode a parsed JSON value, ignoring unknown fields. Raises ProtocolError."""
         if not isinstance(value, dict):
             raise errors.ProtocolError("a catalog record is not a JSON object")
-        missing = [field for field in cls._fields if field not in value and field != "expires"]
+        missing = [field for field in cls._fields if field not in value and field not in ("expires", "coding")]
         if missing:
             raise errors.ProtocolError(f"a catalog record lacks {', '.join(missing)}")
         pin = cls(**{field: check(field, value[field]) for field, check in _CHECKS.items()})
+        if "coding" in value:
+            pin = pin._replace(coding=Coding.parse(value["coding"]))
         expires = value.get("expires")
         if expires is None:
             return pin
@@ -107,21 +114,23 @@ class Pin(NamedTuple):
         times as long.
         """
         expires = "" if self.expires is None else f'"expires":{self.expires},'
+        coding = "" if self.coding is None else f'"coding":"{self.coding}",'
         removed = "true" if self.removed and self.expires is None else "false"
         return (
-            f'{{"blocks":{self.blocks},"cid":"{self.cid}","created":{self.created},{expires}"name":{_quote(self.name)},'
-            f'"origin":{_quote(self.origin)},"removed":{removed},"replicas":{self.replicas},'
+            f'{{"blocks":{self.blocks},"cid":"{self.cid}",{coding}"created":{self.created},{expires}'
+            f'"name":{_quote(self.name)},"origin":{_quote(self.origin)},"removed":{removed},'
+            f'"replicas":{self.replicas},'
             f'"sha256":{"null" if self.sha256 is None else _quote(self.sha256)},"size":{self.size},'
             f'"stamp":{self.stamp}}}'
         ).encode("ascii")
 
 
 def supersedes(a: Pin, b: Pin) -> bool:
-    """Return whether `a` supersedes `b`. Records are ordered by stamp, origin, presence of an expiry, then encoding.
+    """Return whether `a` supersedes `b`. Records are ordered by stamp, origin, optional fields, then encoding.
 
-    The expiry counts because older versions drop it when they forward a record.
+    The optional fields count because older versions drop them when they forward a record.
     """
-    ours, theirs = ((it.stamp, it.origin, it.expires is not None) for it in (a, b))
+    ours, theirs = ((it.stamp, it.origin, it.expires is not None, it.coding is not None) for it in (a, b))
     if ours != theirs:
         return ours > theirs
     return a != b and a.to_bytes() > b.to_bytes()

@@ -12,7 +12,7 @@ all to delete, each would have had to ask before the next one read its token, wh
 from __future__ import annotations
 
 import enum
-from collections.abc import Sequence, Set
+from collections.abc import Iterable, Sequence, Set
 from typing import NamedTuple
 
 from p2pfs.core.health import Figures
@@ -24,10 +24,48 @@ class LiveBlock(NamedTuple):
 
     block: Multihash
     replicas: int
-    """The highest replica count among its pins. If 0, only removed pins refer to it: it is kept but not repaired."""
+    """The highest replica count among its pins. If 0, it is kept, but only a stripe can ask for its repair."""
     size: int
     """Size in bytes."""
     is_branch: bool
+    fallback: int = 0
+    """The replicas that pins with parity ask for, unless the block is in a stripe that survives as many losses."""
+    parity: int = 0
+    """The most parity blocks of a live stripe that contains it."""
+    is_map: bool = False
+    """Whether it is a branch of a stripe map."""
+
+    @property
+    def is_live(self) -> bool:
+        """False if only removed pins refer to the block."""
+        return bool(self.replicas or self.parity)
+
+    def merged(self, other: LiveBlock) -> LiveBlock:
+        """Return the record that satisfies both records of one block."""
+        return LiveBlock._make(map(max, self, other))
+
+    def with_fallback(self) -> LiveBlock:
+        """Raise `replicas` to `fallback` if no stripe protects the block enough. Call this after merging."""
+        is_protected = self.parity >= max(1, self.fallback - 1)
+        return self if is_protected else self._replace(replicas=max(self.replicas, self.fallback))
+
+
+class CodedBlocks(NamedTuple):
+    """What the index of stripes takes from the live set."""
+
+    maps: dict[Multihash, bool]
+    """The blocks of stripe maps, and whether each is live."""
+    replicas: dict[Multihash, int]
+    """The replica counts of the blocks that are in a stripe or belong to a pin with parity."""
+
+    @classmethod
+    def among(cls, live_blocks: Iterable[LiveBlock]) -> CodedBlocks:
+        """Select them from a part of the live set."""
+        coded = [it for it in live_blocks if it.fallback or it.parity or it.is_map]
+        return cls(
+            {it.block: it.is_live for it in coded if it.is_map},
+            {it.block: it.replicas for it in coded if it.replicas and (it.fallback or it.parity)},
+        )
 
 
 class ShardView(NamedTuple):
@@ -95,7 +133,7 @@ def is_counter(view: ShardView) -> bool:
 def decide(view: ShardView, live: LiveBlock | None, is_local: bool) -> AuditAction:
     """Return this node's tasks for a block. `live` is None if no current or recently removed pin refers to it.
 
-    The result is the same for all blocks of a shard with equal `replicas`, `is_branch` and `is_local`.
+    The result is the same for all blocks of a shard with equal `replicas`, `is_branch`, `parity` and `is_local`.
     """
     if live is None:
         return AuditAction.COLLECT if is_local else AuditAction.NONE
@@ -105,8 +143,9 @@ def decide(view: ShardView, live: LiveBlock | None, is_local: bool) -> AuditActi
     holders = owners(view, live)
     if not is_local:
         return task | AuditAction.FETCH if view.me in holders or live.is_branch else task
-    # If all members are draining there are no owners, so our replica is not surplus.
-    return task | AuditAction.DROP if holders and view.me not in holders else task
+    # If all members are draining there are no owners, so our replica is not surplus. A stripe may need it here,
+    # which only the audit of stripes can tell.
+    return task | AuditAction.DROP if holders and view.me not in holders and not live.parity else task
 
 
 def count_group(view: ShardView, group: Sequence[LiveBlock], replicas: int, is_certain: bool) -> Figures:

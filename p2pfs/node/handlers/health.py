@@ -26,6 +26,7 @@ from p2pfs.core.node_shortage import Shortage, find_shortage
 from p2pfs.core.placement import SHARDS
 from p2pfs.core.protocol import wire
 from p2pfs.core.raft.group_view import LedgerReport, LedgerView, ledger_view, raft_from_wire
+from p2pfs.core.stripes.figures import StripeFigures, stripe_problems, total_figures
 from p2pfs.node.handlers.disk_status import disk_replicas, own_disks
 from p2pfs.node.handlers.local_problems import own_problems
 from p2pfs.node.handlers.services import Services
@@ -59,6 +60,7 @@ class NodeHealth(NamedTuple):
     disks: tuple[DiskReport, ...] = ()
     pending_shards: int = 0
     """The shards whose blocks may still have to move between its disks."""
+    stripes: StripeFigures = StripeFigures()
 
     def to_wire(self) -> dict[str, Any]:
         """Return the body of a HEALTH response."""
@@ -67,6 +69,7 @@ class NodeHealth(NamedTuple):
             "lost": [lost._asdict() for lost in self.lost], "problems": [it._asdict() for it in self.problems],
             "raft": self.ledger.raft and self.ledger.raft._asdict(), "is_ledger_failing": self.ledger.is_failing,
             "disks": [it._asdict() for it in self.disks], "pending_shards": self.pending_shards,
+            "stripes": self.stripes.to_wire(),
         }
 
     @classmethod
@@ -89,6 +92,7 @@ class NodeHealth(NamedTuple):
             tuple(problems_from_wire(value.get("problems", []))),
             LedgerReport(raft_from_wire(value.get("raft")), value.get("is_ledger_failing") is True),
             tuple(disks_from_wire(value.get("disks", []))), pending_shards,
+            StripeFigures.from_wire(value["stripes"]) if "stripes" in value else StripeFigures(),
         )
 
 
@@ -108,9 +112,10 @@ def node_health(services: Services) -> NodeHealth:
     lost = [PinLoss(str(it.pin.cid), it.pin.name, it.blocks, it.bytes) for it in audit.lost_pins[:MAX_LOST_PINS]]
     is_failing = any(worker.name.startswith("ledger") for worker in green.failing_workers())
     return NodeHealth(
-        audit.counts, audit.is_current, audit.has_compared, services.scrub.progress()["oldest_s"], lost,
+        audit.counts, audit.is_current, audit.has_compared and audit.stripes.has_checked,
+        services.scrub.progress()["oldest_s"], lost,
         tuple(own_problems(services)), LedgerReport(services.ledger.status(), is_failing),
-        tuple(own_disks(services)), services.disk_manager.pending_shards,
+        tuple(own_disks(services)), services.disk_manager.pending_shards, audit.stripes.figures,
     )
 
 
@@ -124,6 +129,7 @@ class ClusterHealth(NamedTuple):
     ledger: LedgerView | None
     shortage: Shortage | None
     disks: list[DiskReport]
+    stripes: StripeFigures = StripeFigures()
 
 
 def query_health(peers: Iterable[PeerClient]) -> dict[str, NodeHealth]:
@@ -158,6 +164,10 @@ def cluster_health(services: Services) -> ClusterHealth:
     problems = worst_first(it for report in reports.values() for it in report.problems)
     shortage = find_shortage(cluster.members(), unresponsive, config.cluster.replicas)
     disks = [disk for _, report in sorted(reports.items()) for disk in report.disks]
+    stripes = total_figures(report.stripes for report in reports.values())
+    absent = sorted([*(it.name for it in cluster.dead_members()), *unresponsive.values()])
+    unreadable_disks = [it.title for it in disks if it.is_unreadable]
+    problems = worst_first([*stripe_problems(stripes, absent, unreadable_disks), *problems])
     health = evaluate(
         counts={name: report.figures for name, report in reports.items()},
         down=_absent_members(services),
@@ -171,23 +181,24 @@ def cluster_health(services: Services) -> ClusterHealth:
         problems=problems,
         shortage=shortage,
         full=[it.name for it in cluster.members() if it.used_bytes and not it.has_space(wire.MAX_BLOCK)],
-        unreadable_disks=[it.title for it in disks if it.is_unreadable],
+        unreadable_disks=unreadable_disks,
     )
     rebalancing = [
         f"rebalancing the disks of {name}: {report.pending_shards} of {SHARDS} shards to go"
         for name, report in sorted(reports.items()) if report.pending_shards
     ]
-    health = health._replace(reasons=(*health.reasons, *rebalancing))
+    health = health._replace(reasons=(*health.reasons, *rebalancing), left_bytes=health.left_bytes + stripes.left_bytes)
     figures = total([report.figures for report in reports.values()])
     lost = _merge_losses([lost for report in reports.values() for lost in report.lost])
     ledger = ledger_view({it.id: it.name for it in cluster.members()}, {id: it.ledger for id, it in by_id.items()})
-    return ClusterHealth(health, figures, lost, problems, ledger, shortage, disks)
+    return ClusterHealth(health, figures, lost, problems, ledger, shortage, disks, stripes)
 
 
 def local_faults(services: Services) -> list[str]:
     """Return the reasons for an unhealthy verdict that this node knows without querying its peers."""
     unreadable = [it.title for it in own_disks(services) if it.is_unreadable]
     problems = [*own_problems(services), *block_problems(services.audit.counts, (), unreadable)]
+    problems += stripe_problems(services.audit.stripes.figures, (), unreadable)
     no_seed = ["no seed has answered yet; check [cluster] seeds"] if services.cluster.is_undiscovered else []
     shortage = find_shortage(services.cluster.members(), (), services.config.cluster.replicas)
     short = [] if shortage is None else [shortage.text]

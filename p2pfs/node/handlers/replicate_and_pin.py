@@ -111,6 +111,8 @@ def publish_pins(services: Services, ingest: Ingest, pins: list[Pin], rights: Ri
     # Take the timestamp now, however long replication took: peers that synchronized with this node in the meantime have
     # not seen these pins (docs/CATALOG.md).
     may_lower = Right.ADMINISTER in rights
+    if coding := ingest.coding:
+        pins = [pin._replace(coding=coding, replicas=coding.policy.replicas) for pin in pins]
     pins = replicated_catalog.superseding([pin._replace(stamp=replicated_catalog.stamp()) for pin in pins], may_lower)
     # From here on, another node may have the pins even if something fails.
     ingest.commit()

@@ -24,6 +24,7 @@ from p2pfs.node.repair.disk_manager import DiskManager
 from p2pfs.node.repair.replica_audit import Audit
 from p2pfs.node.repair.scrub import Scrub
 from p2pfs.node.repair.traffic_samples import TrafficLog
+from p2pfs.node.stripes.stripe_store import StripeStore
 from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.node.transfer.fetch_block import Fetcher
 from p2pfs.node.transfer.local_store import LocalStore
@@ -69,6 +70,7 @@ class Services:
     proposer: Proposer
     fetcher: Fetcher
     replicator: Replicator
+    stripes: StripeStore
     reader: Reader
     small_reader: SmallReader
     audit: Audit

@@ -14,12 +14,15 @@ from p2pfs.core.ipld.import_profile import profile
 from p2pfs.core.meta.pins import Pin, check_name
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
+from p2pfs.core.redundancy import Redundancy
 from p2pfs.net.server import Session
 from p2pfs.node.handlers import store_retention
 from p2pfs.node.handlers.disk_status import disk_replicas
+from p2pfs.node.handlers.redundancy_policy import may_code_now, requested_policy, require_capacity
 from p2pfs.node.handlers.replicate_and_pin import publish_pins, renew_leases
 from p2pfs.node.handlers.services import Services
 from p2pfs.node.handlers.store_records import RecordParser
+from p2pfs.node.stripes.coded_ingest import CodedIngest
 from p2pfs.node.transfer.block_leases import interval_s
 from p2pfs.node.transfer.ingest import Ingest
 from p2pfs.node.transfer.progress import report_progress
@@ -28,7 +31,7 @@ MAX_REPLICAS = 64
 MAX_CLOCK_SKEW_S = 60
 OPTIONS: dict[str, type] = {
     "name": str, "replicas": int, "chunker": str, "hash": str, "dry_run": bool, "role": str,
-    "pinned": bool, "sha256": bool,
+    "pinned": bool, "sha256": bool, "parity": str,
 }
 """`role`: the end user's role, when a gateway acts for a user with fewer rights than its own.
 `pinned`: false for content that a bucket will reference. `sha256`: false if the whole file's digest is not needed.
@@ -63,21 +66,29 @@ def effective_rights(session: Session, options: dict[str, Any]) -> Right:
     return session.peer.rights & ROLES[options.get("role", "admin")]
 
 
-def new_ingest(services: Services, options: dict[str, Any]) -> Ingest:
-    """Create an ingest with the requested replica count, limited by the number of members."""
+def new_ingest(services: Services, options: dict[str, Any], policy: Redundancy | None = None) -> Ingest:
+    """Create an ingest with this policy, or else the one that the options ask for. Raises UsageError, Refused."""
     config, cluster = services.config, services.cluster
-    replicas: int = options.get("replicas", config.cluster.replicas)
+    policy = policy or requested_policy(services, options)
+    replicas, is_dry = policy.replicas, options.get("dry_run", False)
 
     def quorum() -> int:
         return min(replicas, cluster.quorum(services.config.cluster.write_quorum))
 
-    return Ingest(
-        services.local, services.replicator, services.own_buffers,
-        profile(options.get("chunker", config.storage.chunker), options.get("hash", config.storage.hash)),
-        cluster.cap_replicas(replicas), quorum, options.get("dry_run", False),
-        lambda: interval_s(services.config.storage.gc_grace),
-        None if options.get("pinned", True) else services.replicator.bucket_predictor,
-    )
+    arguments: dict[str, Any] = {
+        "local": services.local, "replicator": services.replicator, "buffers": services.own_buffers,
+        "profile": profile(options.get("chunker", config.storage.chunker), options.get("hash", config.storage.hash)),
+        "replicas": cluster.cap_replicas(replicas), "quorum": quorum, "dry_run": is_dry,
+        "renew_s": lambda: interval_s(services.config.storage.gc_grace),
+        "predictor": None if options.get("pinned", True) else services.replicator.bucket_predictor,
+    }
+    if policy.is_coded and "parity" in options and options.get("pinned", True):
+        require_capacity(services, policy)
+    if not policy.is_coded or is_dry:
+        return Ingest(**arguments)
+    may_code = may_code_now(services)
+    services.stripes.here.record_parity()
+    return CodedIngest(services.stripes, policy, config.cluster.write_quorum, may_code, **arguments)
 
 
 @contextlib.contextmanager
@@ -103,6 +114,7 @@ def store(services: Services, session: Session, line: Line) -> None:
     services.replicated_catalog.check_space()
     ingest = new_ingest(services, options)
     with run_ingest(session, ingest):
+        _preload_previous_version(services, options.get("name", ""))
         paced = services.paced_buffers.share_for(session.quota_key)
         link, sha256 = RecordParser(session, ingest, paced, options.get("sha256", True)).read()
         ingest.join()
@@ -113,7 +125,7 @@ def store(services: Services, session: Session, line: Line) -> None:
             "cid": str(link.cid), "name": options.get("name", ""), "size": link.size, "sha256": sha256,
             "blocks": ingest.blocks, "new_blocks": ingest.new_blocks, "new_bytes": ingest.new_bytes,
             "replicas": ingest.min_replicas, "nodes": [],
-        } | ({"left_out": ingest.skipped} if ingest.skipped else {})
+        } | ({"left_out": ingest.skipped} if ingest.skipped else {}) | coding_fields(ingest)
         if not options.get("pinned", True):
             ingest.commit()
         elif not options.get("dry_run"):
@@ -125,6 +137,21 @@ def store(services: Services, session: Session, line: Line) -> None:
             if replicas := disk_replicas(services):
                 receipt["disk_replicas"] = replicas
     session.reply(wire.dump_json(receipt))
+
+
+def _preload_previous_version(services: Services, name: str) -> None:
+    """Make its stripes available for reuse, even if the audit has not seen it yet."""
+    catalog = services.replicated_catalog
+    last = catalog.run(catalog.catalog.find_name, name) if name and services.stripes.here.has_parity else None
+    if last is not None and last.coding is not None and last.coding.map is not None:
+        services.stripes.preload(last.coding.map)
+
+
+def coding_fields(ingest: Ingest) -> dict[str, Any]:
+    """Return the fields of a receipt that describe the erasure coding, if there is any."""
+    if ingest.coding is None:
+        return {}
+    return {"coding": str(ingest.coding), "survives": ingest.survival and ingest.survival._asdict()}
 
 
 def new_pin(services: Services, link: DagLink, blocks: int, options: dict[str, Any], sha256: str | None) -> Pin:

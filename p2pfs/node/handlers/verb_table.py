@@ -32,6 +32,7 @@ from p2pfs.node.handlers import (
     remove,
     small_objects,
     store_content,
+    stripe_requests,
 )
 from p2pfs.node.handlers.services import Services
 
@@ -45,6 +46,8 @@ HANDLERS: dict[str, Handler] = {
     "LEND": peer_requests.reverse_dial,
     "HAVE": peer_requests.have,
     "PUT": peer_requests.put,
+    "PLACE": stripe_requests.place,
+    "LOCATE": stripe_requests.locate,
     "GET": peer_requests.get,
     "TAKE": peer_requests.get_unverified,
     "PUTS": peer_requests.put_batch,

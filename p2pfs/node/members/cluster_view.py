@@ -47,7 +47,7 @@ class Cluster:
         """Recompute the state derived from the membership table, where it has changed."""
         candidates = tuple(sorted(self.membership.placement_candidates(time.monotonic(), self.out_after_s)))
         self.unreached = {member.id: member for member in self.membership.unreached()}
-        reachable = tuple(sorted(member.id for member in self.members() if self._is_reachable(member)))
+        reachable = tuple(sorted(member.id for member in self.members() if self.is_reachable(member)))
         inputs = (candidates, reachable, self.has_disk_fault)
         if inputs != self._inputs:
             self._inputs = inputs
@@ -61,7 +61,8 @@ class Cluster:
         for state, count in counts.items():
             metrics.MEMBERS.labels(state).set(count)
 
-    def _is_reachable(self, member: Member) -> bool:
+    def is_reachable(self, member: Member) -> bool:
+        """Return whether a member is up, and this node can connect to it."""
         return member.is_reachable and member.id not in self.unreached
 
     def record_reachability(self, id: str, is_unreached: bool, uses_reverse: bool) -> None:
@@ -135,7 +136,7 @@ class Cluster:
     def live_peers(self) -> list[PeerClient]:
         """Return all other members that are believed to be reachable."""
         return [
-            self.peers.get(member) for member in self.members() if self._is_reachable(member) and member.id != self.id
+            self.peers.get(member) for member in self.members() if self.is_reachable(member) and member.id != self.id
         ]
 
     @property
@@ -165,15 +166,20 @@ class Cluster:
 
     def order(self, shard: int) -> tuple[str, ...]:
         """Return all members that may own a shard in rank order, including dead ones until `out_after`."""
+        return self.placement.order(shard)
+
+    @property
+    def placement(self) -> Placement:
+        """The current ranking of the members."""
         assert self._placement is not None, "changed() was not called yet"
-        return self._placement.order(shard)
+        return self._placement
 
     def ranks(self, shard: int) -> tuple[str, ...]:
         """Return the members that can accept a block of the shard now, in rank order. Native threads call it too."""
         cache = self._ranks  # keep this dict: if membership changes meanwhile, our result must not enter the new one
         ranks = cache.get(shard)
         if ranks is None:
-            ranks = cache[shard] = tuple(id for id in self.order(shard) if self._is_reachable(self.member(id)))
+            ranks = cache[shard] = tuple(id for id in self.order(shard) if self.is_reachable(self.member(id)))
         return ranks
 
     def is_avoided(self, id: str) -> bool:

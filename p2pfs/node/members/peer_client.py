@@ -16,7 +16,7 @@ from p2pfs.batcher import Batcher
 from p2pfs.core import peer_window
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.peer_window import PeerWindow
-from p2pfs.core.protocol import block_batch
+from p2pfs.core.protocol import block_batch, stripe_messages
 from p2pfs.core.swim.membership import Member
 from p2pfs.net.client_connection import Connection
 from p2pfs.node.members.connection_pool import ConnectionPool
@@ -202,6 +202,19 @@ class PeerClient:
             return outcome
 
         return self._transfer(metrics.BLOCKS_SENT, 1, put)
+
+    def place_block(self, cid: CID, data: memoryview, earlier: Sequence[CID]) -> tuple[str, int | None]:
+        """Like `put_block`, for a block of a stripe, given its earlier ones on the peer. Also returns the disk."""
+        group = stripe_messages.format_earlier(earlier)
+        return stripe_messages.parse_placed(self._transfer(
+            metrics.BLOCKS_SENT, 1, lambda it: it.request("PLACE", cid, group, body=data, first_byte_s=BULK_TIMEOUT_S)
+        ))
+
+    def locate(self, mode: str, cids: Sequence[CID]) -> list[list[str]]:
+        """Return the disks of the peer that have each of up to `stripe_messages.MAX_LOCATED` blocks."""
+        body = block_batch.pack_cids(cids)
+        response = self.call("bulk", lambda it: it.request("LOCATE", mode, body=body, first_byte_s=BULK_TIMEOUT_S))
+        return stripe_messages.parse_locations(response, len(cids))
 
     def put_blocks(self, blocks: Sequence[SmallBlock]) -> list[PutResult]:
         """Store small blocks durably in one request, and return their outcomes as `BlockStore.put_many` does."""

@@ -17,6 +17,7 @@ from p2pfs.core.ipld.cid import CID
 from p2pfs.core.meta.hlc import stamp_of
 from p2pfs.core.meta.ledger import MAX_SEQ, Row
 from p2pfs.core.meta.pins import Pin
+from p2pfs.core.redundancy import Coding, Redundancy, is_map_cid
 from p2pfs.node.meta.raft_node import RaftNode
 from p2pfs.node.meta.replicated_catalog import ReplicatedCatalog
 from p2pfs.store.meta.ledger_reader import DroppedContent
@@ -136,12 +137,14 @@ def rows_as_pins(rows: Iterable[Row], replicas: int) -> Iterator[Pin]:
             yield Pin(
                 CID.parse(value["cid"]), name, value.get("size", 0), None,
                 max(replicas, value.get("replicas", 1)), value.get("blocks", 1), value.get("at", 0) // 1000, 0, ORIGIN,
+                coding=Coding.parse(value["coding"]) if "coding" in value else None,
             )
-        except (errors.BadCid, KeyError, TypeError) as error:
+        except (errors.BadCid, errors.ProtocolError, KeyError, TypeError) as error:
             raise errors.Corrupt(f"the ledger row of {name!r} has no valid content reference: {error}") from None
 
 
 def dropped_pin(dropped: DroppedContent) -> Pin:
-    """Return a tombstone for content that no row references any more."""
-    stamp = stamp_of(dropped.at_ms)
-    return Pin(CID.parse(dropped.cid), "", 0, None, 1, 1, dropped.at_ms // 1000, stamp, ORIGIN, removed=True)
+    """Return a tombstone for content, or for a stripe map, that no row references any more."""
+    cid, stamp = CID.parse(dropped.cid), stamp_of(dropped.at_ms)
+    coding = Coding(Redundancy.of_replicas(1), cid, is_pending=True) if is_map_cid(cid) else None
+    return Pin(cid, "", 0, None, 1, 1, dropped.at_ms // 1000, stamp, ORIGIN, removed=True, coding=coding)

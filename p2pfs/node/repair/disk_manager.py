@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 
 from p2pfs import errors, green
 from p2pfs.config import Config
@@ -14,8 +14,11 @@ from p2pfs.core.protocol.wire import MAX_BLOCK
 from p2pfs.core.repair.rate_limit import RateLimit
 from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.repair.disk_remote_copies import count_remote_copies
+from p2pfs.node.repair.stripe_surplus import disk_copies
+from p2pfs.node.stripes.stripe_store import StripeStore
 from p2pfs.node.transfer.disk_scaling import extra_threads
 from p2pfs.node.transfer.local_store import LocalStore
+from p2pfs.store.blocks.stripe_index import StripeIndexLost
 from p2pfs.store.disks.disk import Disk
 from p2pfs.store.disks.disk_set import Copies, DiskSet
 from p2pfs.store.disks.multi_store import MultiDiskStore
@@ -50,12 +53,13 @@ class DiskManager:
 
     def __init__(
         self, local: LocalStore, disks: DiskSet, cluster: Cluster, config: Callable[[], Config],
-        on_contents_changed: Callable[[], None],
+        on_contents_changed: Callable[[], None], stripes: StripeStore,
     ) -> None:
         """`on_contents_changed` is called when a disk was lost or has returned, or its index was rebuilt."""
         self.disks = disks
         self.moved_bytes = 0
         self._local = local
+        self._stripes = stripes
         self._cluster = cluster
         self._config = config
         self._on_contents_changed = on_contents_changed
@@ -76,7 +80,8 @@ class DiskManager:
     def start(self) -> None:
         """Start the workers."""
         self._refresh_members()
-        self.disks.copies = self._copies
+        self.disks.copies, self.disks.exceptions = self._copies, self._exceptions
+        self._stripes.loader.on_replicas_changed = self._replan
         self._group.loop("check", self._check)
         self._group.loop("rebalance", self._rebalance)
 
@@ -118,6 +123,20 @@ class DiskManager:
         quorum = settings.write_quorum if members == 1 else 1
         return Copies(copies_on_member(settings.replicas, members, rank), quorum)
 
+    def _exceptions(self, shard: int) -> dict[Multihash, int]:
+        """See `DiskSet.exceptions`. Raises StripeIndexLost, rather than treat blocks of stripes as replicas."""
+        index, order = self._stripes.here.index, self._cluster.order(shard)
+        replicas = index.replicas(shard)
+        copies = {block: max(1, disk_copies(order, self._cluster.id, count)) for block, count in replicas.items()}
+        copies |= dict.fromkeys(index.striped_blocks(shard), 0)
+        if not self._stripes.loader.is_loaded:
+            raise StripeIndexLost("the stripes are being indexed")
+        return copies
+
+    def _replan(self, shards: Collection[int]) -> None:
+        if isinstance(store := self._local.store, MultiDiskStore):
+            store.misplaced_shards.update(shards)
+
     def _refresh_members(self) -> None:
         # Dead members count until they are forgotten, so that a node's failure does not fill the others' disks.
         self._members = self._cluster.quorum(self._config().cluster.replicas)
@@ -156,6 +175,13 @@ class DiskManager:
     # --- rebalancing ---------------------------------------------------------------------------------
 
     def _rebalance(self) -> float:
+        try:
+            return self._rebalance_some() if self._stripes.loader.is_loaded else CHECK_INTERVAL_S
+        except StripeIndexLost:
+            self._topology = None  # all shards are planned again
+            return CHECK_INTERVAL_S
+
+    def _rebalance_some(self) -> float:
         store = self._local.store
         if not isinstance(store, MultiDiskStore) or any(disk.is_starting for disk in self.disks.disks):
             return CHECK_INTERVAL_S
@@ -192,10 +218,10 @@ class DiskManager:
             self._balance(rebalancer, shards[first : first + SHARDS_PER_JOB])
 
     def _balance(self, rebalancer: Rebalancer, shards: list[int]) -> None:
-        planned = self._plan(rebalancer, shards)
-        min_copies = self._min_copies(rebalancer, planned)
+        planned, more_copies = self._plan(rebalancer, shards)
+        min_copies = self._min_copies(rebalancer, {it: disks for it, disks in planned.items() if it not in more_copies})
         moves = [
-            (block, disks, min_copies.get(block, 1)) for block, disks in planned.items()
+            (block, disks, more_copies.get(block) or min_copies.get(block, 1)) for block, disks in planned.items()
             if min_copies.get(block) != len(disks) or not all(disk.is_writable for disk in disks)
         ]
         if moves:
@@ -206,16 +232,20 @@ class DiskManager:
             green.wait(workers)
             self._plan(rebalancer, shards)
 
-    def _plan(self, rebalancer: Rebalancer, shards: list[int]) -> dict[Multihash, list[Disk]]:
+    def _plan(
+        self, rebalancer: Rebalancer, shards: list[int]
+    ) -> tuple[dict[Multihash, list[Disk]], dict[Multihash, int]]:
         # A plan for fewer copies erases what was known about the others, as between `disk forget` and a new disk.
         self._checked = self._checked[0], min(self._checked[1], self._redundancy()[1])
-        moves = {}
+        moves: dict[Multihash, list[Disk]] = {}
+        more_copies: dict[Multihash, int] = {}
         for shard, plan in zip(shards, self._local.run(lambda: [*map(rebalancer.plan, shards)]), strict=True):
             moves.update(plan.moves)
+            more_copies.update(plan.more_copies)
             self._unsettled.pop(shard, None)
             if not plan.is_settled:
-                self._unsettled[shard] = plan._replace(moves={})
-        return moves
+                self._unsettled[shard] = plan._replace(moves={}, more_copies={})
+        return moves, more_copies
 
     def _min_copies(self, rebalancer: Rebalancer, moves: dict[Multihash, list[Disk]]) -> dict[Multihash, int]:
         """Return how many copies must stay, for the blocks that are on more disks than they belong on.

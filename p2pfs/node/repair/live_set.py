@@ -284,9 +284,9 @@ def _merge(
         known = target.find(partition, live_blocks)
         for live in live_blocks.values():
             before = known.get(live.block)
-            if before is None or not before.replicas:
+            if before is None or not before.is_live:
                 new[live.block] = live
-            elif live.replicas > before.replicas or live.is_branch > before.is_branch:
+            elif before.merged(live._replace(size=0)) != before:
                 raised.append(live)
     target.add([*new.values(), *raised])
     return LiveSetUpdate(new, {shard_of(live.block) for live in raised})

@@ -16,12 +16,13 @@ from p2pfs.core.health import Figures, total
 from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.core.placement import SHARDS
 from p2pfs.core.repair.affected_shards import Conditions, duties
-from p2pfs.core.repair.block_decisions import LiveBlock, ShardView, is_counter
+from p2pfs.core.repair.block_decisions import CodedBlocks, LiveBlock, ShardView, is_counter
 from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.repair.audit_report import AuditReport
 from p2pfs.node.repair.garbage_collection import GcResult
 from p2pfs.node.repair.replica_count import DropResult, count_replicas, drop_surplus, sole_replicas
 from p2pfs.node.repair.resync_queue import ZERO_AMOUNT, Amount, ResyncQueue
+from p2pfs.node.stripes.map_loader import MapLoader
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.store.blocks.base import BlockStat
 from p2pfs.store.blocks.live_set_diff import Comparison, LiveBlocks, checksum, compare, compare_blocks
@@ -35,6 +36,7 @@ MAX_LOST = 200
 """Lost blocks remembered per shard, to find the affected pins. All lost blocks are counted."""
 MAX_LOST_TOTAL = 50_000
 _NOTHING = Comparison([], [], [], [], [])
+_NOTHING_CODED = CodedBlocks({}, {})
 
 
 @dataclass(slots=True)
@@ -62,7 +64,8 @@ class _Surplus:
 class DiskDiff:
     """The results of the latest comparison of each shard. Missing blocks go to the resync queue."""
 
-    def __init__(self, local: LocalStore, cluster: Cluster, queue: ResyncQueue) -> None:
+    def __init__(self, local: LocalStore, cluster: Cluster, queue: ResyncQueue, maps: MapLoader) -> None:
+        self._maps = maps
         self._local = local
         self._cluster = cluster
         self._queue = queue
@@ -182,10 +185,12 @@ class DiskDiff:
         bases: dict[int, _Basis] = {}
         size = 0
         while pending:
-            for shard, basis, comparison in self._local.run(
+            results = self._local.run(
                 _compare_some, self._local, live_set, pending, self.placement_lookup(), self._conditions(), is_listing,
                 expected,
-            ):
+            )
+            self._maps.sync({shard: coded for shard, _, _, coded in results})
+            for shard, basis, comparison, _ in results:
                 bases[shard], batch[shard] = basis, comparison
                 self._queue.replace(shard, comparison.missing and self._to_fetch(comparison))
                 if comparison is _NOTHING:
@@ -258,6 +263,7 @@ class DiskDiff:
 
     def add(self, live_blocks: dict[Multihash, LiveBlock]) -> None:
         """Compare blocks that became live after the last comparison."""
+        self._maps.add(CodedBlocks.among(live_blocks.values()))
         placement, conditions = self.placement_lookup(), self._conditions()
         comparison, on_disk = self._local.run(compare_blocks, self._local.store, live_blocks, placement)
         self._queue.add(self._to_fetch(comparison))
@@ -294,7 +300,7 @@ def _is_valid(basis: _Basis | None, view: ShardView, conditions: Conditions) -> 
 def _compare_some(
     local: LocalStore, live_set: LiveBlocks, pending: collections.deque[int], placement: Callable[[int], ShardView],
     conditions: Conditions, is_listing: bool, expected: dict[int, int],
-) -> list[tuple[int, _Basis, Comparison]]:
+) -> list[tuple[int, _Basis, Comparison, CodedBlocks]]:
     """Take some shards from `pending` and compare them. Runs in a native thread."""
     results, size, is_listing = [], 0, is_listing or conditions.is_draining
     for _ in range(min(JOB_SHARDS, len(pending))):
@@ -307,7 +313,8 @@ def _compare_some(
             continue
         live = live_set.shard(shard)
         if not live and not on_disk:  # most shards of a small store
-            results.append((shard, _Basis(placement(shard), conditions, 0, 0, ZERO_AMOUNT, ZERO_AMOUNT), _NOTHING))
+            basis = _Basis(placement(shard), conditions, 0, 0, ZERO_AMOUNT, ZERO_AMOUNT)
+            results.append((shard, basis, _NOTHING, _NOTHING_CODED))
             continue
         size += len(live)
         comparison = compare(local.store, live, on_disk, placement, is_listing)
@@ -315,10 +322,10 @@ def _compare_some(
         basis = _Basis(
             placement(shard), conditions, max((it.replicas for it in live.values()), default=0),
             checksum(on_disk) + checksum(it.block for it in comparison.missing),
-            _amount(it.size for it in live.values() if it.replicas), _amount(waiting),
+            _amount(it.size for it in live.values() if it.is_live), _amount(waiting),
             min((info.token for _, info in comparison.garbage), default=None),
         )
-        results.append((shard, basis, comparison))
+        results.append((shard, basis, comparison, CodedBlocks.among(live.values())))
     return results
 
 

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
+from typing import NamedTuple
 
 from p2pfs import errors, green
 from p2pfs.core.ipld import dag
@@ -16,6 +17,8 @@ from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.multihash import Multihash, digest_of
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.repair.block_decisions import LiveBlock
+from p2pfs.core.stripes import stripe_map
+from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.node.transfer.fetch_block import Fetcher
 from p2pfs.node.transfer.local_store import LocalStore
 
@@ -29,6 +32,34 @@ MAX_VISITED = 100_000
 """The most visited branches to remember, about 15 MB. Beyond that, all are forgotten and may be read again."""
 
 
+class _Need(NamedTuple):
+    """What a pin asks for the blocks below its root, or with `is_map` below its stripe map."""
+
+    replicas: int
+    has_parity: bool = False
+    is_map: bool = False
+
+    def leaf(self, block: Multihash, size: int) -> LiveBlock:
+        if self.has_parity:
+            return LiveBlock(block, 0, size, False, fallback=self.replicas)
+        return LiveBlock(block, self.replicas, size, False)
+
+    def branch(self, block: Multihash, size: int) -> LiveBlock:
+        return LiveBlock(block, self.replicas, size, True, self.replicas * self.has_parity, is_map=self.is_map)
+
+    def stripe(self, stripe: Stripe) -> list[LiveBlock]:
+        parity = stripe.policy.parity if self.replicas else 0
+        return [LiveBlock(it, 0, size, False, 0, parity) for it, size in zip(stripe.blocks, stripe.sizes, strict=True)]
+
+
+def _need_of(pin: Pin) -> _Need:
+    coding = pin.coding
+    if pin.removed or coding is None or not coding.policy.is_coded:
+        return _Need(0 if pin.removed else pin.replicas)
+    # During a conversion, the old stripes or replicas suffice until the new map exists.
+    return _Need(min(pin.replicas, coding.policy.replicas) if coding.map else pin.replicas, has_parity=True)
+
+
 class Marker:
     """One walk over any number of roots. Recently visited branches are not read again."""
 
@@ -40,25 +71,28 @@ class Marker:
         self._fetcher = fetcher
         self._view = view
         self._add = add
-        self._visited: dict[Multihash, int] = {}
+        self._visited: dict[tuple[Multihash, bool, bool], int] = {}
         self.unreadable: list[CID] = []
-        """Roots with an unreadable branch, whose blocks are only partly known."""
+        """Roots with an unreadable branch or stripe map, whose blocks are only partly known."""
 
     def mark(self, pins: Iterable[Pin]) -> None:
-        """Mark all blocks below the pins' roots. Blocks of removed pins are marked as retained, with 0 replicas.
+        """Mark all blocks below the pins' roots and maps. Those of removed pins are retained, with 0 replicas.
 
         An unreadable branch is still marked, and the walk continues with the rest of the root.
         """
         leaves: list[LiveBlock] = []
         for pin in pins:
-            replicas = 0 if pin.removed else pin.replicas
+            if len(self._visited) > MAX_VISITED:
+                self.clear_visited()  # only between roots: within one, the set guards against exponential fan-out
+            need, is_readable = _need_of(pin), True
             if not pin.cid.is_leaf:
-                if len(self._visited) > MAX_VISITED:
-                    self.clear_visited()  # only between roots: within one, the set guards against exponential fan-out
-                if not self._walk(pin.cid, replicas):
-                    self.unreadable.append(pin.cid)
+                is_readable = self._walk(pin.cid, need)
             elif not pin.cid.is_identity:
-                leaves.append(LiveBlock(pin.cid.multihash, replicas, pin.size, False))
+                leaves.append(need.leaf(pin.cid.multihash, pin.size))
+            if pin.coding and pin.coding.map:
+                is_readable &= self._walk(pin.coding.map, need._replace(is_map=True))
+            if not is_readable:
+                self.unreadable.append(pin.cid)
         if leaves:
             self._local.run(self._add, leaves)
 
@@ -66,46 +100,51 @@ class Marker:
         """Forget the visited branches, so that later roots are marked in full even where they share blocks."""
         self._visited.clear()
 
-    def _walk(self, root: CID, replicas: int) -> bool:
+    def _walk(self, root: CID, need: _Need) -> bool:
         """Mark one root. Returns whether every branch was readable."""
         pending, is_readable = [root], True
         while pending:
             cid = pending.pop()
-            if self._visited.get(cid.multihash, -1) >= replicas:
+            key = cid.multihash, need.has_parity, need.is_map
+            if self._visited.get(key, -1) >= need.replicas:
                 continue
-            self._visited[cid.multihash] = replicas
+            self._visited[key] = need.replicas
             begin = time.monotonic()
             try:
-                pending += self._mark_branch(cid, replicas)
+                pending += self._mark_branch(cid, need)
             except errors.P2pfsError as error:
                 log.info("below %s: %s", root, error)
                 is_readable = False
-                self._local.run(self._add, [LiveBlock(cid.multihash, replicas, 0, True)])
+                self._local.run(self._add, [need.branch(cid.multihash, 0)])
             if len(pending) > dag.MAX_PENDING:
                 log.warning("%s has too many pending branches to be walked", root)
                 return False
             green.sleep(SLEEP_RATIO * (time.monotonic() - begin))
         return is_readable
 
-    def _mark_branch(self, cid: CID, replicas: int) -> list[CID]:
+    def _mark_branch(self, cid: CID, need: _Need) -> Sequence[CID]:
         """Mark a branch and its leaves, and return its child branches."""
         if cid.is_identity:
-            return self._local.run(self._mark_children, cid, digest_of(cid.multihash), replicas)
+            return self._local.run(self._mark_children, cid, digest_of(cid.multihash), need)
         try:
-            return self._local.run(self._mark_local, cid, replicas)
+            return self._local.run(self._mark_local, cid, need)
         except (errors.NotFound, errors.Corrupt):
-            return self._local.run(self._mark_children, cid, self._fetcher.branch(cid), replicas)
+            return self._local.run(self._mark_children, cid, self._fetcher.branch(cid), need)
 
-    def _mark_local(self, cid: CID, replicas: int) -> list[CID]:
+    def _mark_local(self, cid: CID, need: _Need) -> Sequence[CID]:
         length = self._local.store.read(cid.multihash, self._view)
         with self._view[:length] as block:
-            return self._mark_children(cid, block, replicas)
+            return self._mark_children(cid, block, need)
 
-    def _mark_children(self, cid: CID, block: bytes | memoryview, replicas: int) -> list[CID]:
-        children = dag.children(cid, block)
-        live_blocks = [LiveBlock(child.multihash, replicas, size, False) for child, size in children
-                 if child.is_leaf and not child.is_identity]
+    def _mark_children(self, cid: CID, block: bytes | memoryview, need: _Need) -> Sequence[CID]:
+        if need.is_map:
+            stripes, branches = stripe_map.decode(cid, block)
+            live_blocks = [live for stripe in stripes for live in need.stripe(stripe)]
+        else:
+            children = dag.children(cid, block)
+            branches = [child for child, _ in children if not child.is_leaf]
+            live_blocks = [need.leaf(it.multihash, size) for it, size in children if it.is_leaf and not it.is_identity]
         if not cid.is_identity:
-            live_blocks.append(LiveBlock(cid.multihash, replicas, len(block), True))
+            live_blocks.append(need.branch(cid.multihash, len(block)))
         self._add(live_blocks)
-        return [child for child, _ in children if not child.is_leaf]
+        return branches

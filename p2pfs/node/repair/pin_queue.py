@@ -16,6 +16,7 @@ import xxhash
 from p2pfs import green
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.meta.pins import Pin
+from p2pfs.core.redundancy import Coding
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.store.datadir import write_all
 
@@ -25,8 +26,8 @@ CHUNK_PINS = 2000
 """Pins per write to the file."""
 MAX_BUFFERED_PINS = 100_000
 """The most pins to hold in memory, about 10 MB. Only a full or stalled disk lets so many accumulate."""
-_HEAD = struct.Struct(">QQ?B")
-"""A record: size, replicas, whether the pin is removed, and the length of the binary CID that follows."""
+_HEAD = struct.Struct(">QQ?BB")
+"""A record: size, replicas, whether the pin is removed, and the lengths of the CID and coding that follow."""
 
 
 class _Chunk(NamedTuple):
@@ -120,8 +121,8 @@ class PinQueue:
 
 
 def _pack(pin: Pin) -> bytes:
-    cid = pin.cid.encode()
-    return _HEAD.pack(_clamp(pin.size), _clamp(pin.replicas), pin.removed, len(cid)) + cid
+    cid, coding = pin.cid.encode(), str(pin.coding or "").encode("ascii")
+    return _HEAD.pack(_clamp(pin.size), _clamp(pin.replicas), pin.removed, len(cid), len(coding)) + cid + coding
 
 
 def _clamp(value: object) -> int:
@@ -131,6 +132,8 @@ def _clamp(value: object) -> int:
 def _unpack(data: bytes) -> Iterable[Pin]:
     end = 0
     while end < len(data):
-        size, replicas, is_removed, length = _HEAD.unpack_from(data, end)
-        end += _HEAD.size + length
-        yield Pin(CID.decode(data[end - length : end]), "", size, None, replicas, 0, 0, 0, "", is_removed)
+        size, replicas, is_removed, cid_length, coding_length = _HEAD.unpack_from(data, end)
+        middle = end + _HEAD.size + cid_length
+        cid, end = CID.decode(data[middle - cid_length : middle]), middle + coding_length
+        coding = Coding.parse(data[middle:end].decode("ascii")) if coding_length else None
+        yield Pin(cid, "", size, None, replicas, 0, 0, 0, "", is_removed, coding=coding)

@@ -9,6 +9,7 @@ block; this module decides when, and in which shards: only in those where someth
 from __future__ import annotations
 
 import contextlib
+import itertools
 import math
 import time
 from collections import Counter
@@ -37,7 +38,9 @@ from p2pfs.node.repair.loss_watch import LossWatch
 from p2pfs.node.repair.lost_pins import DamagedPin, LostPinFinder
 from p2pfs.node.repair.resync import Resync
 from p2pfs.node.repair.resync_queue import Amount
+from p2pfs.node.repair.stripe_audit import StripeAudit
 from p2pfs.node.repair.sweep import Sweep
+from p2pfs.node.stripes.stripe_store import StripeStore
 from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.node.transfer.fetch_block import Fetcher
 from p2pfs.node.transfer.local_store import LocalStore
@@ -69,7 +72,7 @@ class Audit:
 
     def __init__(
         self, local: LocalStore, cluster: Cluster, fetcher: Fetcher, replicator: Replicator, anti_entropy: AntiEntropy,
-        gc_roots: GcRoots, config: Callable[[], Config],
+        gc_roots: GcRoots, config: Callable[[], Config], stripes: StripeStore,
     ) -> None:
         self._local = local
         self._cluster = cluster
@@ -89,7 +92,12 @@ class Audit:
             data_dir / INDEX / "live.sqlite",
         )
         self._loss_watch = LossWatch(local, cluster, self._lost_here, self._lost_on_peer)
-        self._diff = DiskDiff(local, cluster, self.resync.queue)
+        self._diff = DiskDiff(local, cluster, self.resync.queue, stripes.loader)
+        self._maps = stripes.loader
+        self._maps.on_lost = self._compare_all
+        self.stripes = StripeAudit(
+            stripes, config, self._diff.placement_lookup, self.resync.throttle, self._find_lost_pins
+        )
         self._gc = GarbageCollector(local, cluster, anti_entropy, gc_roots.refresh)
         self._group = green.Group("audit")
         self._lost_pin_finder = LostPinFinder(local, fetcher, gc_roots, self._buffers)
@@ -128,6 +136,7 @@ class Audit:
         self.resync.start()
         self._lost_pin_finder.start()
         self._loss_watch.start()
+        self.stripes.start()
         self._group.loop("worker", self._step)
 
     def stop(self) -> None:
@@ -136,6 +145,7 @@ class Audit:
         self.resync.stop()
         self._lost_pin_finder.stop()
         self._loss_watch.stop()
+        self.stripes.stop()
         for request in self._requests:
             request.fail(errors.Interrupted("the node is stopping"))
         self._live_set.close()
@@ -160,9 +170,15 @@ class Audit:
 
     def _lost_here(self, shards: Collection[int]) -> None:
         self._suspect.update(shards)
+        self.stripes.blocks_changed(shards)
         self._schedule_for_loss(shards)
 
+    def _compare_all(self) -> None:
+        self._stale.update(range(SHARDS))
+        self._schedule_for_loss(range(SHARDS))
+
     def _lost_on_peer(self, shards: Collection[int]) -> None:
+        self.stripes.stripes_changed(shards)
         if counted := self._diff.counted_among(shards):
             self._stale |= counted
             self._schedule_for_loss(shards)
@@ -188,12 +204,14 @@ class Audit:
     def _compare_soon(self) -> None:
         """Schedule a comparison, so that corrupt replicas that could not be replaced are counted as missing."""
         self._suspect |= self._local.store.take_changed_shards()
+        self.stripes.blocks_changed(self._suspect)
         self._schedule.replicas_lost(time.monotonic() + RECHECK_S)
         self._wake.set()
 
     def pins_changed(self, pins: list[Pin]) -> None:
         """Schedule work for new or changed records."""
         now = time.monotonic()
+        self._maps.expect(pins)
         are_queued = self._live_set.queue_pins(pins)
         if any(pin.removed for pin in pins):
             self._schedule.pins_removed(now)
@@ -220,7 +238,7 @@ class Audit:
     @property
     def is_current(self) -> bool:
         """Whether the figures reflect every change that this node knows of."""
-        return self._schedule.is_current and self._lost_pin_finder.is_current
+        return self._schedule.is_current and self.stripes.is_current and self._lost_pin_finder.is_current
 
     @property
     def has_compared(self) -> bool:
@@ -240,12 +258,12 @@ class Audit:
     @property
     def missing_shards(self) -> str:
         """The shards in which this node misses blocks, for HEALTH. The members that count them then count again."""
-        return format_shards(self.resync.queue.missing_shards)
+        return format_shards(self.stripes.missing_shards.union(self.resync.queue.missing_shards))
 
     @property
     def surplus(self) -> Amount:
         """Local blocks that belong on other nodes, which did not confirm having them when last asked."""
-        return self._diff.surplus
+        return self._diff.surplus.plus(*self.stripes.surplus)
 
     @property
     def missing_by_owner(self) -> Counter[str]:
@@ -267,7 +285,7 @@ class Audit:
         """Whether this node is draining and all its blocks have reached their new owners."""
         if not self._cluster.membership.me.drains:  # the common case needs no placement, which may not exist yet
             return False
-        is_compared = self._schedule.covers_membership
+        is_compared = self._schedule.covers_membership and self.stripes.covers_membership
         # If all other members are dead or draining, there is no owner: nothing counts as surplus, yet nothing has
         # moved.
         is_owned = bool(self._cluster.order(0))
@@ -388,6 +406,7 @@ class Audit:
         if self._live_set.blocks is None:
             work = AuditWork.WALK
         self._schedule.begin(work, begin)
+        on_indexed = self._maps.take_expected()
         try:
             if work is AuditWork.RECENT:
                 if not self._check_new_pins():
@@ -400,6 +419,8 @@ class Audit:
         except BaseException:
             self._schedule.fail(work)
             raise
+        if work in (AuditWork.WALK, AuditWork.RECENT):
+            on_indexed()
         now = time.monotonic()
         report.seconds = now - begin
         self._schedule.end(work, now, bool(self._diff.unsettled), math.inf)  # `_check` decides on walks
@@ -462,7 +483,10 @@ class Audit:
         except BaseException:
             self._stale.update(set(shards).difference(if_changed))
             raise
-        self._lost_pin_finder.set_lost(self._diff.lost)
+        self._find_lost_pins()
+
+    def _find_lost_pins(self) -> None:
+        self._lost_pin_finder.set_lost(self._diff.lost | self.stripes.lost)
 
     def _progress_or_repair(self, done: int) -> None:
         """Record the progress of a long pass, and compare first if a member or disk was lost meanwhile."""
@@ -486,7 +510,8 @@ class Audit:
         report = AuditReport(unreadable=self.report.unreadable)
         sole_replicas: dict[Multihash, LiveBlock] = {}
         self._begin_phase("ask", SHARDS)
-        for live_blocks in self._diff.sole_replicas(self._live_set.blocks, self._progress):
+        batches = self._diff.sole_replicas(self._live_set.blocks, self._progress)
+        for live_blocks in itertools.chain(batches, self.stripes.needed_here()):
             report.sole_replicas = report.sole_replicas.plus(len(live_blocks), sum(live.size for live in live_blocks))
             if len(sole_replicas) < MAX_SEARCH_BLOCKS:
                 sole_replicas.update((live.block, live) for live in live_blocks)

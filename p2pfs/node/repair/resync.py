@@ -124,7 +124,7 @@ class Resync:
             if self._is_displaced(live, cid):
                 self.queue.set_aside(live, "displaced")
                 return
-            self._throttle()
+            self.throttle()
             with self._buffers.buffer() as view:
                 length = self._fetcher.remote_block(cid, view)
                 self._rate_limit.reserve(time.monotonic(), length)
@@ -192,8 +192,9 @@ class Resync:
             log.warning("there is no good replica of %s here: %s", cid, error)
             self._report_unhealed()
 
-    def _throttle(self) -> None:
-        """Wait for the rate limit, which gives clients priority. Only bytes that were received count against it."""
+    def throttle(self, moved_bytes: int = 0) -> None:
+        """Count bytes that another kind of repair has moved, and wait for the rate limit, which favours clients."""
         self._rate_limit.set_rate(self._rate())
+        self._rate_limit.reserve(time.monotonic(), moved_bytes)
         while (wait_s := self._rate_limit.reserve(time.monotonic(), 0)) > 0:
             green.sleep(wait_s)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import collections
 import logging
 from collections.abc import Callable
+from typing import Protocol
 
 from p2pfs import errors, green
 from p2pfs.core.ipld import multihash
@@ -23,6 +24,16 @@ CACHE_BYTES = 4 * 1024 * 1024
 BRANCH_BUFFERS = 4
 
 
+class StripeSource(Protocol):
+    """Reads the blocks of erasure-coded content (`node/stripes/reader.py`)."""
+
+    def read(self, block: multihash.Multihash, view: memoryview) -> int | None:
+        """Read or rebuild a block into a 2 MiB buffer. Returns None if it is in no known stripe. Raises NotFound."""
+
+    def await_index(self) -> None:
+        """Wait a limited time until the stripes of all pins so far are known."""
+
+
 class Fetcher:
     """Reads blocks from the local disk or from peers.
 
@@ -38,6 +49,7 @@ class Fetcher:
         self._branch_buffers = BufferPool("branch", BRANCH_BUFFERS * wire.MAX_BLOCK)
         self._branches: collections.OrderedDict[bytes, bytes] = collections.OrderedDict()
         self._cached_bytes = 0
+        self.stripes: StripeSource | None = None
 
     def block(self, cid: CID, view: memoryview) -> int:
         """Read a block into a 2 MiB buffer and return its length.
@@ -98,6 +110,26 @@ class Fetcher:
             log.info("a fetched block was not stored locally: %s", error)
 
     def _from_peers(self, cid: CID, view: memoryview, local_corrupt: bool) -> int:
+        stripes = self.stripes if cid.is_leaf else None
+        stripe_error: errors.NotFound | None = None
+        try:
+            if stripes and (length := stripes.read(cid.multihash, view)) is not None:
+                return length
+        except errors.NotFound as error:
+            stripe_error = error
+        try:
+            return self._from_replicas(cid, view, local_corrupt)
+        except (errors.NotFound, errors.Corrupt) as error:
+            if stripe_error is not None:
+                raise type(error)(f"{error}; {stripe_error}") from None
+            if stripes is None:
+                raise
+            stripes.await_index()
+            if (length := stripes.read(cid.multihash, view)) is None:
+                raise
+            return length
+
+    def _from_replicas(self, cid: CID, view: memoryview, local_corrupt: bool) -> int:
         return HedgedRead(self._local, self._cluster, self._buffers, self._replicas(), cid).run(
             self._group, view, local_corrupt
         )

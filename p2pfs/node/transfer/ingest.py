@@ -17,6 +17,8 @@ from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.directory import DirEntry, build_directory, build_symlink
 from p2pfs.core.ipld.import_profile import Profile
 from p2pfs.core.ipld.multihash import multihash
+from p2pfs.core.redundancy import Coding
+from p2pfs.core.stripes.survival import Survival
 from p2pfs.node.transfer.block_leases import MAX_INTERVAL_S
 from p2pfs.node.transfer.buffers import SMALL, BufferPool
 from p2pfs.node.transfer.local_store import LocalStore
@@ -49,6 +51,10 @@ class Ingest(Work):
         self.new_bytes = 0
         self.min_replicas = 0
         self.nodes: set[str] = set()
+        self.coding: Coding | None = None
+        """What the pin or row must record about the content's stripes. It is known after `renew`."""
+        self.survival: Survival | None = None
+        """What those stripes survive."""
         self._replicator = replicator
         self.quorum = quorum()
         self._quorum_now = quorum
@@ -154,6 +160,18 @@ class Ingest(Work):
         """Include an existing block, which already has `replicas` replicas, in this ingest."""
         self._renewal.add(cid)
         self._count_replicas(replicas)
+
+    def is_striped(self, cid: CID, size: int) -> bool:
+        """Return whether a block goes into a stripe. If it exists, use `add_stored_leaf` instead of `add_existing`."""
+        return False
+
+    def add_stored_leaf(self, cid: CID) -> None:
+        """Start including an existing leaf for which `is_striped` holds. It is read only if no stripe can be reused."""
+        raise NotImplementedError
+
+    def add_map(self, root: CID) -> None:
+        """Include the stripes of an existing map, which the caller keeps live. Only for an ingest with parity."""
+        raise NotImplementedError
 
     def _record_write(self, cid: CID, id: str, token: int) -> None:
         written = self._written.setdefault(id, [])

@@ -26,8 +26,8 @@ from p2pfs.store.sqlite_transaction import transaction
 
 log = logging.getLogger(__name__)
 
-VERSION = 1
-_KEYS = {41: struct.Struct(">32sHI?2s"), 73: struct.Struct(">64sHI?2s")}
+VERSION = 2
+_KEYS = {45: struct.Struct(">32sHI?HB?2s"), 77: struct.Struct(">64sHI?HB?2s")}
 """A key, by its length: a record of `live_table.py` with the multihash's prefix moved to the end."""
 _LAST = b"\xff" * 80
 _MODULUS = 2**64
@@ -178,4 +178,4 @@ def _checksum(keys: Iterable[bytes]) -> int:
 
 def _unpack(keys: Iterable[bytes]) -> list[LiveBlock]:
     rows = (_KEYS[len(key)].unpack(key) for key in keys)
-    return [LiveBlock(prefix + digest, replicas, size, is_branch) for digest, replicas, size, is_branch, prefix in rows]
+    return [LiveBlock(row[-1] + row[0], *row[1:-1]) for row in rows]

@@ -82,7 +82,7 @@ def _compare(
     result = Comparison([], [], [], [], [])
     for live_blocks, is_local in _group(live.values(), on_disk):
         task = decide(placement(shard_of(live_blocks[0].block)), live_blocks[0], is_local)
-        if is_local and not live_blocks[0].replicas:
+        if is_local and not live_blocks[0].is_live:
             result.retained.extend(live_blocks)
         if AuditAction.FETCH in task:
             result.missing.extend(live_blocks)
@@ -106,8 +106,7 @@ def _surplus(store: BlockStore, live_blocks: list[LiveBlock]) -> list[tuple[Live
 
 
 def _group(live_blocks: Iterable[LiveBlock], on_disk: set[Multihash]) -> Iterator[BlockGroup]:
-    groups: dict[tuple[int, int, bool, bool], list[LiveBlock]] = collections.defaultdict(list)
+    groups: dict[tuple[int, int, bool, int, bool], list[LiveBlock]] = collections.defaultdict(list)
     for live in live_blocks:
-        block, replicas, _, is_branch = live
-        groups[shard_of(block), replicas, is_branch, block in on_disk].append(live)
-    return (BlockGroup(group, is_local) for (_, _, _, is_local), group in groups.items())
+        groups[shard_of(live.block), live.replicas, live.is_branch, live.parity, live.block in on_disk].append(live)
+    return (BlockGroup(group, key[-1]) for key, group in groups.items())

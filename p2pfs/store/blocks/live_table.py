@@ -1,7 +1,7 @@
 """Collects the live set (the blocks that pins reference) during an audit, spilling to disk if it outgrows memory.
 
 Blocks are partitioned into 256 buckets by the first byte of the digest. A bucket covers 16 shards.
-Records of 41 bytes are buffered in memory up to a limit, and then all are appended to one file per bucket, such as
+Records of 45 bytes are buffered in memory up to a limit, and then all are appended to one file per bucket, such as
 `bucket-3f`. On a full disk they stay in memory beyond the limit, because the audit may be about to free space. Blocks
 with a 64-byte digest have longer records and 256 buffers and files of their own, such as `bucket-13f`.
 
@@ -28,7 +28,7 @@ from p2pfs.store.datadir import write_all
 
 PARTITIONS = 256
 SHARDS_PER_PARTITION = SHARDS // PARTITIONS
-_RECORDS = {34: struct.Struct(">34sHI?"), 66: struct.Struct(">66sHI?")}
+_RECORDS = {34: struct.Struct(">34sHI?HB?"), 66: struct.Struct(">66sHI?HB?")}
 """The packed form of a `LiveBlock`, by the length of its multihash."""
 _FORMATS = tuple(_RECORDS.values())
 _BUFFERS = PARTITIONS * len(_FORMATS)
@@ -262,20 +262,19 @@ class LiveTable:
 
 def pack(live: LiveBlock) -> bytes:
     """Return a block's record, with values that are too large clamped."""
-    block, replicas, size, is_branch = live
-    return _RECORDS[len(block)].pack(block, min(replicas, _MAX_REPLICAS), min(size, _MAX_SIZE), is_branch)
+    clamped = live._replace(
+        replicas=min(live.replicas, _MAX_REPLICAS), size=min(live.size, _MAX_SIZE),
+        fallback=min(live.fallback, _MAX_REPLICAS),
+    )
+    return _RECORDS[len(live.block)].pack(*clamped)
 
 
 def by_block(live_blocks: list[LiveBlock]) -> dict[Multihash, LiveBlock]:
-    """Merge the records of each block."""
+    """Merge the records of each block, and decide whether its fallback replicas apply."""
     result = {live.block: live for live in live_blocks}
     if len(result) < len(live_blocks):
         for live in live_blocks:
-            result[live.block] = _merged(live, result[live.block])
+            if (other := result[live.block]) is not live:
+                result[live.block] = live.merged(other)
+    result.update([(block, live.with_fallback()) for block, live in result.items() if live.fallback])
     return result
-
-
-def _merged(live: LiveBlock, other: LiveBlock) -> LiveBlock:
-    """Merge two records of the same block."""
-    block, replicas, size, is_branch = live
-    return LiveBlock(block, max(replicas, other.replicas), max(size, other.size), is_branch or other.is_branch)

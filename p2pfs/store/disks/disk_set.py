@@ -11,6 +11,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from p2pfs import errors
+from p2pfs.core.ipld.multihash import Multihash
 from p2pfs.core.placement import Candidate, Placement
 from p2pfs.store import layout
 from p2pfs.store.blocks.disk import DiskStore
@@ -59,6 +60,8 @@ class DiskSet:
         self.registry = Registry(data_dir, node_id)
         self.copies: Callable[[int], Copies] = lambda shard: Copies()
         """Returns the copies for a shard. Any thread may call it."""
+        self.exceptions: Callable[[int], Mapping[Multihash, int]] = lambda shard: {}
+        """Returns the blocks of a shard that need more copies, and with 0 those that `stripe_disks.py` moves."""
         self._context = DiskContext(data_dir, self.registry, is_direct, self._claim, self._limits_of)
         self.data_dir = DataDirDisk(store, self._context, 0.0)
         self.disks: tuple[Disk, ...] = (self.data_dir,)

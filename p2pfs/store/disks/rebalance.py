@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import collections
 import contextlib
 import logging
-from collections.abc import Collection
+from collections.abc import Collection, Iterator, Mapping
+from types import MappingProxyType
 from typing import NamedTuple
 
 from p2pfs import errors, metrics
@@ -33,6 +35,8 @@ class ShardPlan(NamedTuple):
     """The number of those that are on only one disk."""
     is_settled: bool
     """False if some blocks wait for free space, or for a disk."""
+    more_copies: Mapping[Multihash, int] = MappingProxyType({})
+    """The copies for those of the moves that need more than the rest of the shard."""
 
 
 class Rebalancer:
@@ -45,9 +49,9 @@ class Rebalancer:
         self._disks = disks
         self._store = store
 
-    def wanted_copies(self, shard: int) -> int:
+    def wanted_copies(self, shard: int, at_least: int = 1) -> int:
         """Return on how many disks the blocks of a shard belong."""
-        return max(1, min(self._disks.copies(shard).target, self._disks.active_count()))
+        return max(1, min(max(at_least, self._disks.copies(shard).target), self._disks.active_count()))
 
     def occupied_shards(self) -> set[int]:
         """Return the shards that may have blocks."""
@@ -60,21 +64,39 @@ class Rebalancer:
 
     def plan(self, shard: int) -> ShardPlan:
         """Compare a shard's blocks with where they belong."""
-        ranked, wanted = self._disks.ranked(shard), self.wanted_copies(shard)
+        ranked = self._disks.ranked(shard)
         readable = set(self._disks.readable())
         has_space = {disk for disk in ranked if disk.free_bytes >= MIN_FREE_BYTES}
         moves: dict[Multihash, list[Disk]] = {}
+        more_copies: dict[Multihash, int] = {}
         short, single, is_settled = 0, 0, True
-        for disks, blocks in self._by_holders(shard, ranked[0] if ranked and wanted == 1 else None).items():
+        for disks, wanted, blocks in self._groups(shard, ranked):
+            if not wanted:
+                is_settled &= all(disk.is_writable for disk in readable.intersection(disks))
+                continue
             targets = {*[it for it in ranked if it in has_space or it in disks][:wanted]}
             removable = {it for it in disks if it in readable and not it.fault}
             if (len(targets) == wanted and removable - targets) or not targets <= {*disks}:
                 moves.update((block, [*disks]) for block in blocks)
+                more_copies.update((block, wanted) for block in blocks if wanted > self.wanted_copies(shard))
             copies = len(readable.intersection(disks))
             short += len(blocks) * (copies < wanted)
             single += len(blocks) * (copies == 1 < wanted)
             is_settled &= {*ranked[:wanted]} == removable and copies >= wanted
-        return ShardPlan(moves, short, single, is_settled)
+        return ShardPlan(moves, short, single, is_settled, more_copies)
+
+    def _groups(self, shard: int, ranked: list[Disk]) -> Iterator[tuple[tuple[Disk, ...], int, Collection[Multihash]]]:
+        """Group a shard's blocks by the disks that have them and the copies they need, which are 0 in a stripe."""
+        wanted, exceptions = self.wanted_copies(shard), self._disks.exceptions(shard)
+        only_target = ranked[0] if ranked and max(wanted, *exceptions.values(), 1) == 1 else None
+        for disks, blocks in self._by_holders(shard, only_target).items():
+            if not exceptions:
+                yield disks, wanted, blocks
+                continue
+            by_copies: dict[int, list[Multihash]] = collections.defaultdict(list)
+            for block in blocks:
+                by_copies[exceptions.get(block, wanted)].append(block)
+            yield from ((disks, count and self.wanted_copies(shard, count), it) for count, it in by_copies.items())
 
     def _by_holders(self, shard: int, only_target: Disk | None) -> dict[tuple[Disk, ...], Collection[Multihash]]:
         """Group a shard's blocks by the disks that have them. The result is empty if only `only_target` has any."""
@@ -118,6 +140,33 @@ class Rebalancer:
                 for disk in surplus:
                     self._store.discard_from(disk, block, tokens[disk])
         return written
+
+    def copy(self, block: Multihash, holders: list[Disk], targets: Collection[Disk]) -> int:
+        """Copy a block to those of these disks that take it, and return the bytes written."""
+        written, buffer = 0, direct_io.new_buffer()
+        if targets and (data := self._read(block, holders, buffer)) is not None:
+            for disk in targets:
+                with contextlib.suppress(*_FAILURES):
+                    written += self._ensure_copy(disk, block, data, buffer)
+        return written
+
+    def keep_only(self, block: Multihash, holders: list[Disk], targets: Collection[Disk], cutoff_ns: int) -> bool:
+        """Verify the copies on `targets`, and remove the others. Returns False if some are left.
+
+        A copy on a disk in use stays if it was renewed after `cutoff_ns`.
+        """
+        tokens = {disk: _token(disk, block) for disk in holders if disk not in targets and not disk.fault}
+        old = {disk: it for disk, it in tokens.items() if it is not None and (it <= cutoff_ns or not disk.is_writable)}
+        buffer = direct_io.new_buffer()
+        if not old or (data := self._read(block, holders, buffer)) is None:
+            return not tokens
+        try:
+            for disk in targets:
+                self._ensure_copy(disk, block, data, buffer)
+        except _FAILURES:
+            return False
+        self._store.note_move(block)
+        return sum(self._store.discard_from(disk, block, token) for disk, token in old.items()) == len(tokens)
 
     def _read(self, block: Multihash, holders: list[Disk], buffer: memoryview) -> memoryview | None:
         for disk in sorted(holders, key=lambda it: not it.is_readable):

@@ -33,7 +33,7 @@ LOAD_CACHE_KIB = 32 * 1024
 """SQLite's page cache during `load`. A page that does not fit is written to the WAL several times."""
 MAX_IDLE_WAL_BYTES = 16 * 1024 * 1024
 """The WAL shrinks to this size when it is reused after a `load`."""
-_INTO_PINS = f"INTO pins ({COLUMNS}, bucket, digest) VALUES (?,?,?,?,?,?,?,?,?,?,?,?,?)"
+_INTO_PINS = f"INTO pins ({COLUMNS}, bucket, digest) VALUES (?,?,?,?,?,?,?,?,?,?,?,?,?,?)"
 MAX_RECORDS = 2_000_000
 """The default limit on the number of records."""
 PAGE = 1000
@@ -244,7 +244,7 @@ class Catalog(CatalogReader):
         """Like `_merge_one`, but without a lookup if the key is new."""
         if sum(counts) < self.max_records and not is_purgeable(pin, self._purged_ms):
             bucket, digest = partition_of(pin.key), record_digest(pin)
-            row = (pin.cid.encode(), *pin[1:], bucket, digest.to_bytes(16, "big"))
+            row = _row(pin, bucket, digest)
             if self._db.execute(f"INSERT OR IGNORE {_INTO_PINS}", row).rowcount:
                 digests[bucket] ^= digest
                 counts[pin.removed] += 1
@@ -261,7 +261,6 @@ class Catalog(CatalogReader):
         return changed
 
     def _merge_one(self, pin: Pin, digests: list[int], counts: list[int]) -> bool:
-        key = (pin.cid.encode(), pin.name)
         old = self.record(pin.key)
         if is_purgeable(pin, self._purged_ms) if old is None else not supersedes(pin, old):
             return False
@@ -273,7 +272,7 @@ class Catalog(CatalogReader):
         if old:
             counts[old.removed] -= 1
         counts[pin.removed] += 1
-        self._db.execute(f"INSERT OR REPLACE {_INTO_PINS}", (*key, *pin[2:], bucket, digest.to_bytes(16, "big")))
+        self._db.execute(f"INSERT OR REPLACE {_INTO_PINS}", _row(pin, bucket, digest))
         return True
 
     def expire(self, now_ms: int) -> list[Pin]:
@@ -476,3 +475,7 @@ class Catalog(CatalogReader):
 def _parse_ms(text: str) -> int:
     """Parse a millisecond value from the journal's header. Return 0 if it is invalid."""
     return int(text) if text.isdigit() and len(text) < 16 else 0
+
+
+def _row(pin: Pin, bucket: int, digest: int) -> tuple[object, ...]:
+    return pin.cid.encode(), *pin[1:-1], pin.coding and str(pin.coding), bucket, digest.to_bytes(16, "big")

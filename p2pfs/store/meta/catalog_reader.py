@@ -18,6 +18,7 @@ from p2pfs import errors
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.meta.hlc import stamp_of
 from p2pfs.core.meta.pins import DIGEST_BYTES, Key, Pin, partition_of, record_digest
+from p2pfs.core.redundancy import Coding
 from p2pfs.store.meta.catalog_schema import IS_HIDDEN, IS_HIDDEN_BY_EXPIRY, SQLITE_ERRORS, catalog_error
 from p2pfs.store.sqlite_transaction import transaction
 
@@ -27,7 +28,7 @@ _LIVE_AND_REMOVED = ("NOT removed", "removed")
 """Conditions for live pins and tombstones. Each has its own index by stamp."""
 CHECK_BATCH = 250
 """Records per step of `check`."""
-COLUMNS = "cid, name, size, sha256, replicas, blocks, created, stamp, origin, removed, expires"
+COLUMNS = "cid, name, size, sha256, replicas, blocks, created, stamp, origin, removed, expires, coding"
 _ROW = f"{COLUMNS}, digest, {IS_HIDDEN_BY_EXPIRY}"
 """The columns that `_verified` expects, for a record aliased as `row`."""
 _NEWEST_FIRST = "ORDER BY stamp DESC, cid, name LIMIT ?"
@@ -248,7 +249,7 @@ class CatalogReader:
     def _verified(self, row: tuple[Any, ...]) -> Pin:
         """Verify and return the record in a row that starts with _ROW. Raises Corrupt."""
         pin = _intact(row)
-        if pin is None or row[12]:
+        if pin is None or row[13]:
             raise self._damage(f"the record {ascii(row[1])[:80]} is corrupt")
         return pin
 
@@ -302,12 +303,13 @@ class CatalogReader:
 
 def _intact(row: tuple[Any, ...]) -> Pin | None:
     """Return the record in a row of COLUMNS and `digest`, or None if it does not match the digest."""
-    name, size, sha256, replicas, blocks, created, stamp, origin, removed, expires, digest = row[1:12]
+    name, size, sha256, replicas, blocks, created, stamp, origin, removed, expires, coding, digest = row[1:13]
     try:
         cid = CID.decode(row[0])
-        pin = Pin(cid, name, size, sha256, replicas, blocks, created, stamp, origin, bool(removed), expires)
+        coding = None if coding is None else Coding.parse(coding)
+        pin = Pin(cid, name, size, sha256, replicas, blocks, created, stamp, origin, bool(removed), expires, coding)
         return pin if removed in (0, 1) and record_digest(pin).to_bytes(DIGEST_BYTES, "big") == digest else None
-    except (errors.BadCid, TypeError, UnicodeEncodeError):  # damage can also change a column's type
+    except (errors.BadCid, errors.ProtocolError, TypeError, UnicodeEncodeError):  # damage can change a column's type
         return None
 
 
@@ -317,7 +319,9 @@ def salvage(path: Path) -> Iterator[Pin]:
         try:
             with closing(sqlite3.connect(f"{path.absolute().as_uri()}?immutable=1", uri=True)) as db:
                 db.text_factory = lambda text: text.decode(errors="replace")
-                rows = db.execute(f"SELECT {COLUMNS}, digest FROM pins ORDER BY {order}")
+                has_coding = any(row[1] == "coding" for row in db.execute("PRAGMA table_info(pins)"))
+                columns = COLUMNS if has_coding else COLUMNS.replace("coding", "NULL")
+                rows = db.execute(f"SELECT {columns}, digest FROM pins ORDER BY {order}")
                 yield from filter(None, map(_intact, rows))
             return
         except SQLITE_ERRORS as error:

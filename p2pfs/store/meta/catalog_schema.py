@@ -96,8 +96,11 @@ def open_database(path: Path) -> tuple[sqlite3.Connection, bool]:
         if is_new:
             _make_tables(db)
         _run(db, _LATER)
-        if "expires" not in {row[1] for row in db.execute("PRAGMA table_info(pins)")}:
+        columns = {row[1] for row in db.execute("PRAGMA table_info(pins)")}
+        if "expires" not in columns:
             _run(db, _EXPIRY)
+        if "coding" not in columns:  # an older version refuses the data directory once a record has it
+            db.execute("ALTER TABLE pins ADD COLUMN coding TEXT")
         if is_new:
             db.execute("INSERT INTO meta VALUES (?, 'yes')", (FRESH_KEY,))
         db.execute("COMMIT")

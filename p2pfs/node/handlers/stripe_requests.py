@@ -1,0 +1,27 @@
+"""Handles PLACE and LOCATE, with which members store and find the blocks of stripes (docs/PROTOCOL.md)."""
+
+from __future__ import annotations
+
+from p2pfs.core.protocol import block_batch, stripe_messages
+from p2pfs.core.protocol.wire import Line
+from p2pfs.net.server import Session
+from p2pfs.node.handlers.peer_requests import BUFFER_WAIT_S
+from p2pfs.node.handlers.services import Services
+
+
+def place(services: Services, session: Session, line: Line) -> None:
+    """PLACE: like PUT, on one disk that has none of the stripe's earlier blocks."""
+    services.local.await_recount(BUFFER_WAIT_S)
+    with services.serve_buffers.share_for(session.quota_key).buffer(BUFFER_WAIT_S) as view, view[: line.length] as data:
+        session.body_into(data)
+        earlier = [cid.multihash for cid in stripe_messages.parse_earlier(line.args[1])]
+        placed = services.stripes.here.put(line.args[0].multihash, data, earlier, is_verified=False)
+    session.reply(stripe_messages.format_placed(*placed))
+
+
+def locate(services: Services, session: Session, line: Line) -> None:
+    """LOCATE: respond with the disks that have each block."""
+    body = session.body()
+    cids = block_batch.unpack_cids(body, stripe_messages.MAX_LOCATED) if body else []
+    locations = services.stripes.here.locate([cid.multihash for cid in cids], renew=line.args[0] == "renew")
+    session.reply(stripe_messages.format_locations(locations))

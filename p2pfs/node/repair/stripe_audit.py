@@ -1,0 +1,278 @@
+"""Checks the live stripes, shard by shard, whenever something has changed for them (docs/PARITY.md).
+
+Every node checks its own blocks against its block index. A stripe's coordinator also asks where all its blocks are,
+counts it, and queues its repair. A node that misses a block says so in HEALTH, which makes the coordinator look.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import time
+from collections.abc import Callable, Collection, Iterator
+from dataclasses import dataclass, field
+
+from p2pfs import errors, green
+from p2pfs.config import Config
+from p2pfs.core.ipld.multihash import Multihash
+from p2pfs.core.repair.audit_schedule import MAX_PAUSE_S, PAUSE_FACTOR, RECHECK_S
+from p2pfs.core.repair.block_decisions import LiveBlock
+from p2pfs.core.stripes.decisions import Assessment, assess
+from p2pfs.core.stripes.figures import StripeFigures, count_stripe, total_figures
+from p2pfs.core.stripes.placement import Topology, place
+from p2pfs.core.stripes.stripe import Stripe
+from p2pfs.core.stripes.survival import Locations, survival_of
+from p2pfs.node.repair.replica_count import PlacementLookup
+from p2pfs.node.repair.resync_queue import ZERO_AMOUNT, Amount
+from p2pfs.node.repair.stripe_repair import StripeRepair
+from p2pfs.node.repair.stripe_surplus import LocalView, StripeSurplus, group_on
+from p2pfs.node.stripes.stripe_store import StripeStore
+from p2pfs.store.blocks.stripe_index import StripeIndexLost
+
+log = logging.getLogger(__name__)
+
+STEP_S = 0.5
+BATCH_STRIPES = 256
+"""The approximate number of stripes that the members are asked about at once."""
+MAX_RECHECK_S = 30.0
+"""The limit of the backoff while nothing changes in shards that are not settled."""
+EXPIRE_S = 600.0
+MAX_LOST_PER_SHARD = 12
+"""Lost leaves remembered to find the affected pins. All lost stripes are counted."""
+
+
+@dataclass(slots=True)
+class _ShardResult:
+    figures: list[StripeFigures] = field(default_factory=list)
+    lost: list[LiveBlock] = field(default_factory=list)
+    surplus: Amount = ZERO_AMOUNT
+    is_missing_here: bool = False
+    is_settled: bool = True
+
+
+class StripeAudit:
+    """The worker that checks stripes. It is idle in a cluster without erasure-coded content."""
+
+    def __init__(
+        self, stripes: StripeStore, config: Callable[[], Config], placement: Callable[[], PlacementLookup],
+        throttle: Callable[[int], None], on_lost_changed: Callable[[], None],
+    ) -> None:
+        """`throttle` waits until some more bytes may be read for repairs."""
+        self._stripes = stripes
+        self._here = stripes.here
+        self._exchange = stripes.exchange
+        self._cluster = stripes.exchange.cluster
+        self._on_lost_changed = on_lost_changed
+        self.repair = StripeRepair(self._exchange, throttle, self._recheck_soon)
+        self._surplus = StripeSurplus(self._exchange, placement, lambda: config().storage.gc_grace, throttle)
+        self._results: dict[int, _ShardResult] = {}
+        self._dirty: set[int] = set()
+        self._changed_block_shards: set[int] = set()
+        self._is_checking_changes = False
+        self._checked_basis: object = None
+        self._rechecked_at, self._recheck_s, self._pause_s = 0.0, RECHECK_S, 0.0
+        self._expire_at = 0.0
+        self._has_checked = False
+        self._group = green.Group("stripe-audit")
+        stripes.loader.on_stripes_changed = self.stripes_changed
+
+    def start(self) -> None:
+        """Start the workers."""
+        self.repair.start()
+        self._group.loop("worker", self._step)
+
+    def stop(self) -> None:
+        """Stop the workers."""
+        self._group.close()
+        self.repair.stop()
+
+    # --- triggers ------------------------------------------------------------------------------------
+
+    def stripes_changed(self, shards: Collection[int]) -> None:
+        """Check the stripes of these shards again."""
+        if self._here.index.is_used:
+            self._dirty.update(shards)
+
+    def blocks_changed(self, shards: Collection[int]) -> None:
+        """Check the stripes that have a block in one of these shards again."""
+        if self._here.index.is_used:
+            self._changed_block_shards.update(shards)
+
+    def _recheck_soon(self) -> None:
+        self._recheck_s = RECHECK_S
+
+    def _basis(self) -> object:
+        return self._exchange.topology(), self._here.disks.topology()
+
+    # --- results -------------------------------------------------------------------------------------
+
+    @property
+    def is_current(self) -> bool:
+        """Whether the figures reflect every change that this node knows of."""
+        if not self._stripes.loader.is_loaded:
+            return False
+        is_busy = self._dirty or self._changed_block_shards or self._is_checking_changes
+        return not self._here.index.is_used or (not is_busy and self._checked_basis == self._basis())
+
+    @property
+    def covers_membership(self) -> bool:
+        """Whether `surplus` is complete, and reflects the current members."""
+        return self.is_current and not self._stripes.loader.unreadable
+
+    @property
+    def has_checked(self) -> bool:
+        """Whether the figures have been complete since the start."""
+        self._has_checked = self._has_checked or (self._stripes.loader.is_loaded and not self._here.index.is_used)
+        return self._has_checked
+
+    @property
+    def figures(self) -> StripeFigures:
+        """The state of the stripes that this node coordinates."""
+        return total_figures(it for result in self._results.values() for it in result.figures)
+
+    @property
+    def surplus(self) -> Amount:
+        """Local blocks that belong on other nodes, and cannot be dropped yet."""
+        amounts = [it.surplus for it in self._results.values()]
+        return Amount(sum(it.blocks for it in amounts), sum(it.bytes for it in amounts))
+
+    @property
+    def missing_shards(self) -> set[int]:
+        """The shards of the stripes of which this node misses a block."""
+        return {shard for shard, it in self._results.items() if it.is_missing_here}
+
+    @property
+    def lost(self) -> dict[Multihash, LiveBlock]:
+        """Leaves that no member has, and that cannot be rebuilt."""
+        return {live.block: live for it in self._results.values() for live in it.lost}
+
+    def needed_here(self) -> Iterator[list[LiveBlock]]:
+        """Yield the leaves of each live stripe that could not be read without this node. Raises Unready, OSError."""
+        if not self._stripes.loader.is_loaded:
+            raise errors.Unready("the stripes are still being indexed; try again in a moment")
+        topology = self._exchange.topology()
+        shards = sorted(self._here.local.run(self._here.index.occupied_shards))
+        while shards:
+            _, views = self._here.local.run(self._local_views, topology, shards)
+            stripes = [it.stripe for it in views if it.is_live and it.local]
+            located = self._exchange.locate(topology, stripes)
+            for stripe in stripes:
+                rest = [{it for it in copies if it.member != self._cluster.id} for copies in located.of(stripe)]
+                if survival_of(topology, stripe.policy, rest).disks < 0:
+                    yield _absent_leaves(stripe, rest)
+
+    # --- the worker ----------------------------------------------------------------------------------
+
+    def _step(self) -> float:
+        loader = self._stripes.loader
+        loader.check()
+        self._stripes.reader.trim_cache()
+        if loader.has_seen_parity:
+            with contextlib.suppress(errors.NoSpace):  # it is tried again
+                self._here.record_parity()
+        if self._here.index.is_used and loader.is_loaded:
+            with contextlib.suppress(StripeIndexLost):  # it is loaded again, which changes all shards
+                self._check_changes()
+                self._has_checked = True
+                self._recheck()
+        return STEP_S
+
+    def _check_changes(self) -> None:
+        index, run = self._here.index, self._here.local.run
+        self._is_checking_changes = True
+        try:
+            if (basis := self._basis()) != self._checked_basis:
+                self._dirty.update(run(index.occupied_shards), self._results)
+                self._checked_basis = basis
+            if block_shards := list(self._changed_block_shards):
+                self._changed_block_shards.clear()
+                self._dirty.update(run(index.shards_with_blocks_in, block_shards))
+            shards, self._dirty = self._dirty, set()
+            if shards:
+                self._check(shards)
+                self._recheck_soon()
+        finally:
+            self._is_checking_changes = False
+
+    def _recheck(self) -> None:
+        begin = time.monotonic()
+        if begin >= self._expire_at:
+            self._here.local.run(self._here.index.expire_placed)
+            self._expire_at = begin + EXPIRE_S
+        if begin >= self._rechecked_at + max(self._recheck_s, self._pause_s):
+            self._recheck_s = min(MAX_RECHECK_S, 2 * self._recheck_s)
+            self._stripes.loader.retry()
+            self._check({shard for shard, it in self._results.items() if not it.is_settled})
+            self._rechecked_at = time.monotonic()
+            self._pause_s = min(MAX_PAUSE_S, PAUSE_FACTOR * (self._rechecked_at - begin))
+
+    def _check(self, shards: Collection[int]) -> None:
+        pending, unchecked = sorted(shards), set(shards)
+        try:
+            while pending and self._checked_basis == self._basis():  # after a change, all shards are checked anyway
+                topology = self._exchange.topology()
+                batch, views = self._here.local.run(self._local_views, topology, pending)
+                results = self._check_batch(topology, views)
+                replaced = [self._results.pop(shard) for shard in batch if shard in self._results]
+                self._results.update(results)
+                unchecked.difference_update(batch)
+                if any(it.lost for it in (*replaced, *results.values())):
+                    self._on_lost_changed()
+        finally:
+            self._dirty |= unchecked
+
+    def _local_views(self, topology: Topology, pending: list[int]) -> tuple[list[int], list[LocalView]]:
+        """Take some shards from `pending`, and return them with their stripes. Runs in a native thread."""
+        shards: list[int] = []
+        views: list[LocalView] = []
+        disks = self._here.several_disks
+        while pending and len(views) < BATCH_STRIPES:
+            shards.append(pending.pop())
+            for stripe, is_live in self._here.index.stripes(shards[-1]):
+                members = place(topology, stripe)
+                local = [position for position, block in enumerate(stripe.blocks) if self._here.is_indexed(block)]
+                group = group_on(self._cluster.id, stripe, members)
+                others = [stripe.blocks[it] for it in local if stripe.blocks[it] not in group]
+                is_arranged = disks is None or not local or disks.is_arranged(group, others)
+                views.append(LocalView(stripe, is_live, members, local, is_arranged))
+        return shards, views
+
+    def _check_batch(self, topology: Topology, views: list[LocalView]) -> dict[int, _ShardResult]:
+        me = self._cluster.id
+        coordinated = {it.stripe for it in views if it.is_live and topology.coordinator(it.stripe.shard) == me}
+        irregular = {
+            it.stripe for it in views
+            if it.is_live and it.local != [position for position, id in enumerate(it.members) if id == me]
+        }
+        located = self._exchange.locate(topology, coordinated | irregular)
+        is_certain = not located.unresponsive and not self._cluster.dead_members()
+        results = {it.stripe.shard: _ShardResult() for it in views}
+        assessments = {it: assess(topology, it, located.of(it)) for it in coordinated | irregular}
+        for stripe in coordinated:
+            result, assessment = results[stripe.shard], assessments[stripe]
+            figures = count_stripe(stripe, assessment, is_certain)
+            result.figures = [total_figures([*result.figures, figures])]
+            if figures.lost and len(result.lost) < MAX_LOST_PER_SHARD:
+                result.lost += _absent_leaves(stripe, located.of(stripe))
+            if assessment.transfers:
+                self.repair.add(stripe, assessment.survival.disks)
+            result.is_settled &= not assessment.absent and assessment.survival.covers(assessment.planned)
+        for view in views:
+            self._tidy(topology, view, assessments.get(view.stripe), results[view.stripe.shard])
+        return results
+
+    def _tidy(self, topology: Topology, view: LocalView, assessment: Assessment | None, result: _ShardResult) -> None:
+        members = assessment.members if assessment else view.members
+        if assessment is not None:
+            is_missing = any(members[position] == self._cluster.id for position in assessment.absent)
+            left = self._surplus.drop(topology, view, assessment, is_allowed=not self._stripes.loader.unreadable)
+            result.surplus = result.surplus.plus(*left)
+            result.is_missing_here |= is_missing
+            result.is_settled &= not is_missing and not left.blocks
+        if view.local and (not view.is_arranged or members != view.members):
+            result.is_settled &= self._surplus.arrange(topology, view, members)
+
+
+def _absent_leaves(stripe: Stripe, locations: Locations) -> list[LiveBlock]:
+    leaves = zip(stripe.leaves, stripe.leaf_sizes, locations, strict=False)
+    return [LiveBlock(leaf, 1, size, False) for leaf, size, copies in leaves if not copies]

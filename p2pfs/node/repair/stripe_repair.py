@@ -1,0 +1,116 @@
+"""Copies and rebuilds the blocks of stripes onto their members, the stripes with the fewest spare blocks first."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+
+from p2pfs import errors, green, metrics
+from p2pfs.core.ipld.cid import CID, RAW
+from p2pfs.core.redundancy import MAX_PARITY
+from p2pfs.core.stripes.decisions import assess
+from p2pfs.core.stripes.stripe import Stripe
+from p2pfs.node.stripes.exchange import StripeExchange
+from p2pfs.node.stripes.rebuild import Blocks, gather, read_block, rebuild
+
+log = logging.getLogger(__name__)
+
+CONCURRENT_REPAIRS = 3
+MAX_QUEUED = 20_000
+"""The least urgent stripes beyond this are left to the next check of their shard."""
+IDLE_S = 5.0
+
+
+class StripeRepair:
+    """The repair queue of the stripes that this node coordinates, and its workers."""
+
+    def __init__(
+        self, exchange: StripeExchange, throttle: Callable[[int], None], on_repaired: Callable[[], None]
+    ) -> None:
+        """`throttle` waits until some more bytes may be read."""
+        self._exchange = exchange
+        self._throttle = throttle
+        self._on_repaired = on_repaired
+        self._queues: list[dict[Stripe, None]] = [{} for _ in range(MAX_PARITY + 1)]
+        """By the number of further losses that the stripes survive."""
+        self._running: set[Stripe] = set()
+        self._work = green.Event()
+        self._group = green.Group("stripe-repair")
+
+    def start(self) -> None:
+        """Start the workers."""
+        for number in range(CONCURRENT_REPAIRS):
+            self._group.loop(f"worker-{number}", self._step)
+
+    def stop(self) -> None:
+        """Stop the workers."""
+        self._group.close()
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether no stripe is queued or being repaired."""
+        return not self._running and not any(self._queues)
+
+    def add(self, stripe: Stripe, losses_survived: int) -> None:
+        """Queue a stripe, or change its urgency."""
+        target = self._queues[max(0, losses_survived)]
+        if stripe in target or stripe in self._running:
+            return
+        for queue in self._queues:
+            queue.pop(stripe, None)
+        target[stripe] = None
+        if sum(map(len, self._queues)) > MAX_QUEUED:
+            next(filter(None, reversed(self._queues))).popitem()
+        self._work.set()
+
+    def _step(self) -> float:
+        queue = next(filter(None, self._queues), None)
+        if queue is None:
+            self._work.clear()
+            self._work.wait(IDLE_S)
+            return 0.0
+        del queue[stripe := next(iter(queue))]
+        self._running.add(stripe)
+        try:
+            self.repair(stripe)
+            self._on_repaired()
+        except errors.P2pfsError as error:
+            log.info("the stripe of %s is not repaired yet: %s", CID(RAW, stripe.blocks[0]), error)
+        finally:
+            self._running.remove(stripe)
+        return 0.0
+
+    def repair(self, stripe: Stripe) -> None:
+        """Put every block that can be had on its member. All lost blocks come from one read. Raises P2pfsError."""
+        exchange, topology = self._exchange, self._exchange.topology()
+        locations = exchange.locate(topology, [stripe]).of(stripe)
+        assessment = assess(topology, stripe, locations)
+        holders = [sorted({it.member for it in copies}, key=exchange.cluster.is_avoided) for copies in locations]
+        blocks = self._read(stripe, holders, assessment.transfers)
+        failure: errors.P2pfsError | None = None
+        for position in assessment.transfers:
+            earlier = dict(zip(stripe.blocks[:position], assessment.members, strict=False))
+            try:
+                rebuild(exchange, stripe, blocks, [position])
+                exchange.put(assessment.members[position], stripe.blocks[position], blocks[position], earlier, True)
+            except errors.P2pfsError as error:
+                failure = error
+            else:
+                metrics.BLOCKS_REPAIRED.inc()
+                metrics.BYTES_REPAIRED.inc(len(blocks[position]))
+        if failure is not None:
+            raise failure
+
+    def _read(self, stripe: Stripe, holders: list[list[str]], wanted: list[int]) -> Blocks:
+        """Read the wanted blocks that exist, and if some do not, enough others to rebuild them."""
+        blocks: Blocks = {}
+        self._throttle(0)
+        for position in wanted:
+            if (data := read_block(self._exchange, stripe, position, holders[position], is_patient=True)) is not None:
+                blocks[position] = data
+        if len(blocks) < len(wanted):
+            gather(self._exchange, stripe, holders, blocks, is_patient=True)
+        size = sum(map(len, blocks.values()))
+        metrics.STRIPE_REPAIR_READ_BYTES.inc(size)
+        self._throttle(size)
+        return blocks

@@ -1,0 +1,126 @@
+"""Tidies this node's own blocks of stripes: drops those that belong elsewhere, and spreads the rest over its disks."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import NamedTuple
+
+from p2pfs import metrics
+from p2pfs.core.ipld.multihash import Multihash, shard_of
+from p2pfs.core.placement import copies_on_member
+from p2pfs.core.repair.block_decisions import LiveBlock, owners
+from p2pfs.core.stripes.decisions import Assessment, assess, may_drop
+from p2pfs.core.stripes.placement import Topology, place
+from p2pfs.core.stripes.stripe import Stripe
+from p2pfs.node.repair.replica_count import PlacementLookup, drop_surplus
+from p2pfs.node.repair.resync_queue import ZERO_AMOUNT, Amount
+from p2pfs.node.stripes.exchange import StripeExchange
+from p2pfs.node.transfer.block_leases import interval_s
+from p2pfs.store import age_clock
+from p2pfs.store.blocks.base import BlockStat
+
+
+class LocalView(NamedTuple):
+    """A stripe as seen from this node, before any member is asked."""
+
+    stripe: Stripe
+    is_live: bool
+    members: list[str]
+    local: list[int]
+    """The positions of the blocks that this node has."""
+    is_arranged: bool
+    """Whether they are on the right disks."""
+
+
+class StripeSurplus:
+    """Removes a copy only if no stripe and no replica count needs it, and no running store may rely on it."""
+
+    def __init__(
+        self, exchange: StripeExchange, placement: Callable[[], PlacementLookup], grace_s: Callable[[], float],
+        throttle: Callable[[int], None],
+    ) -> None:
+        self._exchange = exchange
+        self._here = exchange.here
+        self._me = exchange.cluster.id
+        self._placement = placement
+        self._grace_s = grace_s
+        self._throttle = throttle
+
+    def _cutoff_ns(self) -> int:
+        # A store renews its blocks in this interval until its pin says where they are needed.
+        return age_clock.now_ns() - int(2e9 * interval_s(self._grace_s()))
+
+    def drop(self, topology: Topology, view: LocalView, assessment: Assessment, is_allowed: bool) -> Amount:
+        """Drop this node's blocks of a live stripe that are not needed here. Returns those that have to wait."""
+        left = ZERO_AMOUNT
+        for position in view.local:
+            if assessment.members and assessment.members[position] != self._me:
+                block, size = view.stripe.blocks[position], view.stripe.sizes[position]
+                if not is_allowed or not self._drop_block(topology, block, size, {view.stripe: assessment}):
+                    left = left.plus(1, size)
+        return left
+
+    def _drop_block(self, topology: Topology, block: Multihash, size: int, known: dict[Stripe, Assessment]) -> bool:
+        """Return whether the block is gone, or is needed here after all."""
+        exchange, local, index = self._exchange, self._here.local, self._here.index
+        stripes, replicas = local.run(lambda: (index.containing(block), index.replicas_of(block)))
+        live, placement = LiveBlock(block, replicas, size, False), self._placement()
+        if self._me in owners(placement(shard_of(block)), live):
+            return True
+        if others := [it.stripe for it in stripes if it.is_live and it.stripe not in known]:
+            located = exchange.locate(topology, others)
+            known = known | {it: assess(topology, it, located.of(it)) for it in others}
+        if any(it.members[stripe.blocks.index(block)] == self._me for stripe, it in known.items()):
+            return True
+        if any(it.absent for it in known.values()):
+            return False
+        info = local.run(local.store.stat_block, block)
+        if info is None:
+            return not local.run(self._here.is_indexed, block)  # its disk may not have answered
+        if (info.token > self._cutoff_ns() and not exchange.cluster.is_draining) or not self._confirm(topology, known):
+            return False
+        return self._discard(placement, live, info)
+
+    def _confirm(self, topology: Topology, assessments: Mapping[Stripe, Assessment]) -> bool:
+        pairs = {pair for stripe, it in assessments.items() for pair in zip(it.members, stripe.blocks, strict=True)}
+        confirmed = self._exchange.ask(pairs, "renew")
+        return all(may_drop(topology, stripe, it, confirmed.of(stripe)) for stripe, it in assessments.items())
+
+    def _discard(self, placement: PlacementLookup, live: LiveBlock, info: BlockStat) -> bool:
+        local = self._here.local
+        if live.replicas:
+            return bool(drop_surplus(local, self._exchange.cluster, placement, [(live, info)]).done)
+        dropped = local.discard([(live.block, info.token)])
+        metrics.BLOCKS_RELEASED.inc(dropped)
+        return bool(dropped)
+
+    def arrange(self, topology: Topology, view: LocalView, members: list[str]) -> bool:
+        """Put this node's blocks of a stripe on the right disks. Returns whether nothing is left to do."""
+        if not (disks := self._here.several_disks):
+            return True
+        index, cluster = self._here.index, self._exchange.cluster
+        blocks = [view.stripe.blocks[position] for position in view.local]
+
+        def lookup() -> tuple[list[list[Multihash]], dict[Multihash, int]]:
+            others = {it.stripe for block in blocks for it in index.containing(block) if it.is_live or not view.is_live}
+            placed = {it: place(topology, it) for it in others} | {view.stripe: members}
+            groups = [group_on(self._me, stripe, ids) for stripe, ids in placed.items()]
+            return groups, {block: index.replicas_of(block) for block in blocks}
+
+        groups, replicas = self._here.local.run(lookup)
+        copies = {
+            block: disk_copies(cluster.order(shard_of(block)), self._me, count) for block, count in replicas.items()
+        }
+        arranged = self._here.local.run(disks.arrange, groups, copies, self._cutoff_ns())
+        self._throttle(arranged.written_bytes)
+        return arranged.is_settled
+
+
+def group_on(member: str, stripe: Stripe, members: list[str]) -> list[Multihash]:
+    """Return the blocks of a stripe that belong on one member."""
+    return [block for block, id in zip(stripe.blocks, members, strict=False) if id == member]
+
+
+def disk_copies(order: tuple[str, ...], me: str, replicas: int) -> int:
+    """Return on how many of its disks this node keeps a block with this many replicas."""
+    return copies_on_member(replicas, len(order), order.index(me)) if me in order[:replicas] else 0

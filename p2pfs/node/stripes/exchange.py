@@ -1,0 +1,185 @@
+"""Finds, reads and writes the blocks of stripes on any member, including this node."""
+
+from __future__ import annotations
+
+import collections
+import contextlib
+from collections.abc import Callable, Collection, Iterable, Mapping
+from typing import NamedTuple, TypeVar
+
+from p2pfs import errors, green, metrics
+from p2pfs.core.ipld.cid import CID, RAW
+from p2pfs.core.ipld.multihash import Multihash, matches
+from p2pfs.core.protocol import stripe_messages
+from p2pfs.core.protocol.wire import MAX_BLOCK
+from p2pfs.core.stripes.placement import Host, Topology, place
+from p2pfs.core.stripes.stripe import Stripe
+from p2pfs.core.stripes.survival import Location, Locations
+from p2pfs.core.swim.member import Member
+from p2pfs.node.members.cluster_view import Cluster
+from p2pfs.node.stripes.local_stripes import LocalStripes
+from p2pfs.store.disks.stripe_disks import Placed
+
+T = TypeVar("T")
+LOCATE_TIMEOUT_S = 60.0
+SUPPORT_TIMEOUT_S = 5.0
+PATIENCE_S = 3.0
+PATIENCE_FACTOR = 8
+"""While there is an alternative, a member gets PATIENCE_S for a block, or this many times its usual time if longer."""
+
+
+class Located(NamedTuple):
+    """The answers to LOCATE."""
+
+    copies: dict[Multihash, set[Location]]
+    unresponsive: set[str]
+
+    def of(self, stripe: Stripe) -> Locations:
+        """Return the locations of a stripe's blocks."""
+        return [self.copies[block] for block in stripe.blocks]
+
+
+class Support(NamedTuple):
+    """The members that are not known to support erasure coding, by name."""
+
+    older: list[str]
+    unknown: list[str]
+
+
+class StripeExchange:
+    """Sends PLACE, LOCATE and GET. All blocks that it returns are verified."""
+
+    def __init__(self, here: LocalStripes, cluster: Cluster) -> None:
+        self.here = here
+        self.cluster = cluster
+        self._supports: dict[str, tuple[int, bool]] = {}
+        """Whether each member supports erasure coding, and in which incarnation it said so."""
+
+    def topology(self) -> Topology:
+        """Return the current view of the members."""
+        return Topology({it.id: self._host(it) for it in self.cluster.members()}, self.cluster.placement)
+
+    def _host(self, member: Member) -> Host:
+        disks = self.here.working_disks if member.id == self.cluster.id else member.disks
+        has_reported = bool(member.fault or member.used_bytes or member.free_bytes)
+        return Host(
+            member.id, member.zone or member.id, max(1, disks), self.cluster.is_reachable(member),
+            has_reported and not member.has_space(MAX_BLOCK),
+        )
+
+    def support(self) -> Support:
+        """Ask the members that have not said since their start whether they support erasure coding.
+
+        One that does not answer is assumed to, if parity is already in use: all members supported it then.
+        """
+        others = [it for it in self.cluster.members() if it.id != self.cluster.id]
+
+        def ask(member: Member) -> None:
+            try:
+                self.cluster.peer(member.id).locate("check", [])
+                self._supports[member.id] = member.incarnation, True
+            except errors.UnknownVerb:
+                self._supports[member.id] = member.incarnation, False
+
+        is_due = [it for it in others if self._supports.get(it.id, (-1,))[0] != it.incarnation]
+        _in_parallel(ask, [it for it in is_due if it.is_reachable and not self._is_skipped(it.id)], SUPPORT_TIMEOUT_S)
+        return Support(
+            [it.name for it in others if it.id in self._supports and not self._supports[it.id][1]],
+            [it.name for it in others if it.id not in self._supports and not self.here.has_parity],
+        )
+
+    def _is_skipped(self, id: str) -> bool:
+        return self.here.has_parity and self.cluster.is_avoided(id)
+
+    # --- finding blocks ------------------------------------------------------------------------------
+
+    def locate(
+        self, topology: Topology, stripes: Collection[Stripe], mode: str = "check", timeout_s: float = LOCATE_TIMEOUT_S
+    ) -> Located:
+        """Ask each block's member for it, and all members for the blocks of the stripes that are not in place."""
+        members = {stripe: place(topology, stripe) for stripe in stripes}
+        pairs = {pair for stripe, ids in members.items() for pair in zip(ids, stripe.blocks, strict=False)}
+        reachable = {id for id, host in topology.hosts.items() if host.is_reachable}
+        located = self.ask([pair for pair in pairs if pair[0] in reachable], mode, timeout_s)
+        found = {(it.member, block) for block, copies in located.copies.items() for it in copies}
+        rest = {
+            (id, block) for stripe, ids in members.items()
+            if not ids or not found.issuperset(zip(ids, stripe.blocks, strict=True))
+            for block in stripe.blocks for id in reachable - located.unresponsive
+        }
+        more = self.ask(rest - pairs, mode, timeout_s)
+        for block, copies in more.copies.items():
+            located.copies[block] |= copies
+        return Located(located.copies, located.unresponsive | more.unresponsive)
+
+    def ask(self, pairs: Iterable[tuple[str, Multihash]], mode: str, timeout_s: float = LOCATE_TIMEOUT_S) -> Located:
+        """Ask for each block on the member that it is paired with. With `mode` "renew", its lease is renewed."""
+        queries: dict[str, list[Multihash]] = collections.defaultdict(list)
+        for id, block in pairs:
+            queries[id].append(block)
+        located = Located(collections.defaultdict(set), set(queries))
+
+        def ask_member(id: str) -> None:
+            for first in range(0, len(queries[id]), stripe_messages.MAX_LOCATED):
+                blocks = queries[id][first : first + stripe_messages.MAX_LOCATED]
+                if id == self.cluster.id:
+                    disks = self.here.locate(blocks, mode == "renew")
+                else:
+                    disks = self.cluster.peer(id).locate(mode, [CID(RAW, block) for block in blocks])
+                for block, ids in zip(blocks, disks, strict=True):
+                    located.copies[block].update(Location(id, disk) for disk in ids)
+            located.unresponsive.remove(id)
+
+        _in_parallel(ask_member, list(queries), timeout_s)
+        return located
+
+    # --- moving blocks -------------------------------------------------------------------------------
+
+    def get(self, id: str, block: Multihash, view: memoryview, is_patient: bool) -> int:
+        """Read a block from a member into a 2 MiB buffer, and return its length. Raises P2pfsError."""
+        local, cid = self.here.local, CID(RAW, block)
+        if id == self.cluster.id:
+            return local.read(block, view)
+        peer = self.cluster.peer(id)
+        for verify in (False, True):  # the second request makes the peer quarantine a corrupt copy
+            length = self._limited(id, is_patient, lambda: peer.get_block(cid, view, verify))  # noqa: B023  called now
+            with view[:length] as data:
+                if local.run(matches, block, data):
+                    return length
+        metrics.BLOCKS_CORRUPT.inc()
+        peer.penalize(f"sent wrong bytes for {cid}")
+        raise errors.Corrupt(f"{peer.member.name} sent bytes that are not {cid}")
+
+    def put(
+        self, id: str, block: Multihash, data: memoryview, earlier: Mapping[Multihash, str], is_patient: bool
+    ) -> Placed:
+        """Store a verified block on a member. `earlier` has the members of the blocks before it. Raises P2pfsError."""
+        group = [other for other, member in earlier.items() if member == id]
+        if id == self.cluster.id:
+            return self.here.put(block, data, group, is_verified=True)
+        peer, cids = self.cluster.peer(id), [CID(RAW, it) for it in group]
+        return Placed(*self._limited(id, is_patient, lambda: peer.place_block(CID(RAW, block), data, cids)))
+
+    def _limited(self, id: str, is_patient: bool, transfer: Callable[[], T]) -> T:
+        if is_patient:
+            return transfer()
+        peer = self.cluster.peer(id)
+        try:
+            with green.deadline(max(PATIENCE_S, PATIENCE_FACTOR * peer.mean_transfer_s), "the transfer of a block"):
+                return transfer()
+        except errors.DeadlinePassed as error:
+            peer.avoid(str(error))
+            raise
+
+
+def _in_parallel(call: Callable[[T], None], items: list[T], timeout_s: float) -> None:
+    """Make the calls concurrently. Those that raise P2pfsError or take too long have no further effect."""
+    def run(item: T) -> None:
+        with contextlib.suppress(errors.P2pfsError):
+            call(item)
+
+    if items:
+        with contextlib.closing(green.Group("stripes")) as group:
+            for item in items:
+                group.spawn("ask", run, item)
+            group.join(timeout_s)

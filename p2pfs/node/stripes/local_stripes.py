@@ -1,0 +1,86 @@
+"""Gives greenlets access to the blocks of stripes on this node, whether it has one disk or several."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Sequence
+from pathlib import Path
+
+from p2pfs import metrics
+from p2pfs.core.ipld.multihash import Multihash
+from p2pfs.node.transfer.local_store import LocalStore
+from p2pfs.store.blocks.disk import DiskStore
+from p2pfs.store.blocks.stripe_index import StripeIndex, StripeIndexLost
+from p2pfs.store.datadir import WITH_PARITY, has_feature, upgrade_format
+from p2pfs.store.disks.disk import DATA_DIR_ID
+from p2pfs.store.disks.disk_set import DiskSet
+from p2pfs.store.disks.multi_store import MultiDiskStore
+from p2pfs.store.disks.stripe_disks import Placed, StripeDisks
+from p2pfs.store.layout import TEMP
+
+
+class LocalStripes:
+    """This node's blocks of stripes, and its index of all stripes."""
+
+    def __init__(self, local: LocalStore, disks: DiskSet, data_dir: Path) -> None:
+        self.local = local
+        self.disks = disks
+        self.index = StripeIndex(data_dir / TEMP / "stripes.sqlite")
+        self._data_dir = str(data_dir)
+        self.has_parity = has_feature(data_dir, WITH_PARITY)
+        """Whether this node has ever seen erasure-coded content, so that older versions refuse its data directory."""
+
+    def record_parity(self) -> None:
+        """Set `has_parity` durably. Raises NoSpace."""
+        if not self.has_parity:
+            self.local.run(upgrade_format, self._data_dir, WITH_PARITY)
+            self.has_parity = True
+
+    @property
+    def several_disks(self) -> StripeDisks | None:
+        """The placement on this node's disks, or None if it keeps all blocks in `data_dir`."""
+        store = self.local.store
+        return StripeDisks(self.disks, store) if isinstance(store, MultiDiskStore) else None
+
+    @property
+    def working_disks(self) -> int:
+        """The number of disks that accept blocks. Unlike the gossiped number, it is current."""
+        return sum(disk.is_writable for disk in self.disks.disks) if self.disks.is_used else 1
+
+    def is_indexed(self, block: Multihash) -> bool:
+        """Return whether a block index lists the block. It blocks, but normally without access to the block disks."""
+        store = self.local.store
+        if disks := self.several_disks:
+            return bool(disks.holders(block))
+        return block in store.index if isinstance(store, DiskStore) and store.index.is_complete else store.has(block)
+
+    def locate(self, blocks: Sequence[Multihash], renew: bool) -> list[list[str]]:
+        """Return the ids of the disks that have each block."""
+        if not (disks := self.several_disks):
+            return [[DATA_DIR_ID] * is_here for is_here in self.local.have(blocks, renew)]
+        if renew and self.index.is_used:
+            with contextlib.suppress(StripeIndexLost):
+                self.local.run(self.index.renew_placed, blocks)
+        return self.local.run(disks.locate, blocks, renew)
+
+    def put(self, block: Multihash, data: memoryview, earlier: Sequence[Multihash], is_verified: bool) -> Placed:
+        """Store a block on one disk, avoiding those of this node's `earlier` blocks of the stripe.
+
+        Raises as `LocalStore.put` does.
+        """
+        self.record_parity()
+        if not (disks := self.several_disks):
+            return Placed(DATA_DIR_ID, self.local.put(block, data, is_verified))
+
+        def put() -> Placed:
+            if not disks.holders(block):
+                with contextlib.suppress(StripeIndexLost):  # the rebalancer may then move it; the audit moves it back
+                    self.index.note_placed(block)
+            return disks.put(block, data, earlier, is_verified)
+
+        self.local.await_recount()
+        placed = self.local.run(put)
+        if placed.token is not None:
+            metrics.BLOCKS_WRITTEN.inc()
+            metrics.BYTES_WRITTEN.inc(len(data))
+        return placed

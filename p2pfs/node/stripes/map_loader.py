@@ -1,0 +1,127 @@
+"""Keeps the index of stripes equal to the stripe maps in the live set, which the audit passes in shard by shard."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import time
+from collections.abc import Callable, Collection, Iterable, Mapping
+
+from p2pfs import errors, green
+from p2pfs.core.ipld.cid import CID, DAG_JSON
+from p2pfs.core.ipld.multihash import Multihash, shard_of
+from p2pfs.core.meta.pins import Pin
+from p2pfs.core.placement import SHARDS
+from p2pfs.core.repair.block_decisions import CodedBlocks
+from p2pfs.core.stripes import stripe_map
+from p2pfs.node.stripes.local_stripes import LocalStripes
+from p2pfs.node.transfer.fetch_block import Fetcher
+from p2pfs.store.blocks.stripe_index import StripeIndexLost
+
+log = logging.getLogger(__name__)
+
+LOAD_TIMEOUT_S = 30.0
+"""How long a read waits for the index before it reports a block as missing."""
+POLL_S = 0.1
+MAX_EXPECTED_MAPS = 10_000
+
+
+class MapLoader:
+    """Loads map blocks into the index."""
+
+    def __init__(self, here: LocalStripes, fetcher: Fetcher) -> None:
+        self._here = here
+        self._fetcher = fetcher
+        self._unsynced = set(range(SHARDS))
+        self._occupied: set[int] = set()
+        """The shards that have map blocks or replica counts in the index."""
+        self._resets = 0
+        self._expected: set[Multihash] = set()
+        """The map roots of new pins that the audit has not passed in yet."""
+        self.unreadable: dict[Multihash, bool] = {}
+        """Map blocks that could not be loaded, and whether each is live."""
+        self.has_seen_parity = here.has_parity
+        self.on_stripes_changed: Callable[[Collection[int]], None] = lambda shards: None
+        self.on_replicas_changed: Callable[[Collection[int]], None] = lambda shards: None
+        self.on_lost: Callable[[], None] = lambda: None
+        """Called when the index was lost, so that all shards must be passed in again. No callback may block."""
+
+    @property
+    def is_loaded(self) -> bool:
+        """Whether the index has every readable map that the audit knows of."""
+        return not self.has_seen_parity or (not self._unsynced and self._resets == self._here.index.resets)
+
+    def check(self) -> None:
+        """Notice a lost index. Call this every few seconds."""
+        if self._resets != self._here.index.resets:
+            self._resets, self._unsynced = self._here.index.resets, set(range(SHARDS))
+            self.on_lost()
+
+    def expect(self, pins: Iterable[Pin]) -> None:
+        """Note new records. This does not block."""
+        for pin in pins:
+            self.has_seen_parity |= pin.coding is not None
+            if pin.coding and pin.coding.map and not pin.removed and len(self._expected) < MAX_EXPECTED_MAPS:
+                self._expected.add(pin.coding.map.multihash)
+
+    def take_expected(self) -> Callable[[], None]:
+        """Call this before the audit processes the new pins, and the result afterwards."""
+        expected = set(self._expected)
+        return lambda: self._expected.difference_update(expected)
+
+    def await_index(self) -> None:
+        """Wait until the maps of the pins so far are loaded, but at most LOAD_TIMEOUT_S."""
+        expected, deadline = set(self._expected), time.monotonic() + LOAD_TIMEOUT_S
+        while (not self.is_loaded or not expected.isdisjoint(self._expected)) and time.monotonic() < deadline:
+            green.sleep(POLL_S)
+
+    def sync(self, shards: Mapping[int, CodedBlocks]) -> None:
+        """Replace what the index has from these shards of the live set."""
+        self.check()
+        index, run = self._here.index, self._here.local.run
+        with contextlib.suppress(StripeIndexLost):
+            for shard, coded in shards.items():
+                if coded.maps or coded.replicas or shard in self._occupied:
+                    self.unreadable = {it: live for it, live in self.unreadable.items() if shard_of(it) != shard}
+                    self._occupied.discard(shard)
+                    new, changed = run(index.sync_maps, shard, coded.maps)
+                    run(index.set_replicas, coded.replicas, shard)
+                    self.on_stripes_changed(changed)
+                    self._load(coded._replace(maps={block: coded.maps[block] for block in new}))
+                    self._occupied.update([shard] if coded.maps else [])
+                self._unsynced.discard(shard)
+            if index.is_used:
+                self.on_stripes_changed(run(index.shards_with_blocks_in, list(shards)))
+
+    def add(self, coded: CodedBlocks) -> None:
+        """Add what new pins have added to the live set."""
+        with contextlib.suppress(StripeIndexLost):
+            if coded.replicas:
+                self._here.local.run(self._here.index.set_replicas, coded.replicas)
+            self._load(coded)
+
+    def retry(self) -> None:
+        """Try the unreadable map blocks again."""
+        self.add(CodedBlocks(dict(self.unreadable), {}))
+
+    def _load(self, coded: CodedBlocks) -> None:
+        shards = set(map(shard_of, coded.replicas))
+        self._occupied |= shards
+        self.has_seen_parity |= bool(coded.maps or coded.replicas)
+        self.on_replicas_changed(shards)
+        for block, is_live in coded.maps.items():
+            cid = CID(DAG_JSON, block)
+            try:
+                changed = self.index_block(cid, self._fetcher.branch(cid), is_live)
+            except errors.P2pfsError as error:
+                log.info("the stripe map %s cannot be loaded: %s", cid, error)
+                self.unreadable[block] = is_live
+            else:
+                self.unreadable.pop(block, None)
+                self.on_stripes_changed(changed)
+
+    def index_block(self, cid: CID, data: bytes, is_live: bool) -> set[int]:
+        """Add one map block, and return the shards of its stripes. Raises Malformed, StripeIndexLost."""
+        self._occupied.add(cid.shard)
+        index = self._here.index
+        return self._here.local.run(lambda: index.add_map(cid.multihash, stripe_map.decode(cid, data).stripes, is_live))

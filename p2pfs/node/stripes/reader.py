@@ -1,0 +1,108 @@
+"""Reads a block of a stripe from the member where it belongs, or else rebuilds it."""
+
+from __future__ import annotations
+
+import collections
+import contextlib
+import time
+
+from p2pfs import errors, green
+from p2pfs.core.ipld.multihash import Multihash
+from p2pfs.core.stripes.placement import Topology, place
+from p2pfs.core.stripes.stripe import Stripe
+from p2pfs.node.stripes.exchange import StripeExchange
+from p2pfs.node.stripes.map_loader import MapLoader
+from p2pfs.node.stripes.rebuild import Blocks, gather, rebuild
+from p2pfs.store.blocks.stripe_index import StripeIndexLost
+
+CONCURRENT_REBUILDS = 4
+"""Each holds up to k+m blocks."""
+CACHED_LEAVES = 16
+CACHE_S = 5.0
+"""The leaves of a rebuild are kept this long, because a reader soon wants the others too."""
+LOCATE_TIMEOUT_S = 10.0
+
+
+class StripeReader:
+    """The `StripeSource` of `node/transfer/fetch_block.py`. A healthy read decodes nothing."""
+
+    def __init__(self, exchange: StripeExchange, loader: MapLoader) -> None:
+        self._loader = loader
+        self._exchange = exchange
+        self._slots = green.Semaphore(CONCURRENT_REBUILDS)
+        self._running: dict[Stripe, green.Event] = {}
+        self._cache: collections.OrderedDict[Multihash, tuple[float, memoryview]] = collections.OrderedDict()
+
+    def stripes_of(self, block: Multihash) -> list[Stripe]:
+        """Return the known stripes that contain a block, the live ones first."""
+        here = self._exchange.here
+        with contextlib.suppress(StripeIndexLost):
+            if here.index.is_used:
+                return [it.stripe for it in here.local.run(here.index.containing, block)]
+        return []
+
+    def await_index(self) -> None:
+        """See `StripeSource.await_index`."""
+        self._loader.await_index()
+
+    def read(self, block: Multihash, view: memoryview) -> int | None:
+        """See `StripeSource.read`."""
+        if not (stripes := self.stripes_of(block)):
+            return None
+        topology, failure = self._exchange.topology(), None
+        for stripe in stripes:
+            if stripe in self._running or block in self._cache:
+                break
+            for id in self._expected_holders(topology, stripe)[stripe.blocks.index(block)]:
+                with contextlib.suppress(errors.P2pfsError):
+                    return self._exchange.get(id, block, view, is_patient=False)
+        for stripe in stripes:
+            try:
+                data = self._cached_or_rebuilt(topology, stripe, block)
+            except (errors.NotFound, errors.Corrupt) as error:
+                failure = failure or error
+            else:
+                view[: len(data)] = data
+                return len(data)
+        raise errors.NotFound(str(failure))
+
+    def _expected_holders(self, topology: Topology, stripe: Stripe) -> list[list[str]]:
+        cluster = self._exchange.cluster
+        members = place(topology, stripe) or [cluster.id] * len(stripe.blocks)
+        return [[id] if topology.hosts[id].is_reachable and not cluster.is_avoided(id) else [] for id in members]
+
+    def _cached_or_rebuilt(self, topology: Topology, stripe: Stripe, block: Multihash) -> memoryview:
+        while running := self._running.get(stripe):
+            running.wait()  # a rebuild has timeouts of its own
+        if block in self._cache:
+            return self._cache[block][1]
+        done = self._running[stripe] = green.Event()
+        try:
+            with self._slots:
+                blocks = self._rebuild(topology, stripe, stripe.blocks.index(block))
+            for position, leaf in enumerate(stripe.leaves):
+                if position in blocks:
+                    self._cache[leaf] = time.monotonic() + CACHE_S, blocks[position]
+            self.trim_cache()
+            return blocks[stripe.blocks.index(block)]
+        finally:
+            del self._running[stripe]
+            done.set()
+
+    def _rebuild(self, topology: Topology, stripe: Stripe, position: int) -> Blocks:
+        exchange, holders = self._exchange, self._expected_holders(topology, stripe)
+        blocks = {index: self._cache[it][1] for index, it in enumerate(stripe.blocks) if it in self._cache}
+        holders[position] = []
+        gather(exchange, stripe, holders, blocks, is_patient=False)
+        if len(blocks) < stripe.needed:  # the blocks are not in place, or the members are slow
+            locations = exchange.locate(topology, [stripe], timeout_s=LOCATE_TIMEOUT_S).of(stripe)
+            gather(exchange, stripe, [sorted({it.member for it in copies}) for copies in locations], blocks, True)
+        is_complete = len(blocks) >= stripe.needed
+        rebuild(exchange, stripe, blocks, sorted({position, *range(stripe.needed * is_complete)}))
+        return blocks
+
+    def trim_cache(self) -> None:
+        """Free the leaves that are too old or too many. Call this every few seconds."""
+        cache = self._cache
+        while cache and (len(cache) > CACHED_LEAVES or next(iter(cache.values()))[0] < time.monotonic()):
+            cache.popitem(last=False)

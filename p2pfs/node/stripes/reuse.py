@@ -1,0 +1,71 @@
+"""Finds the existing stripes that new content can take over, so that a new version adds parity only for what changed.
+
+A stripe is taken over once the content has more than half of its leaves. Its other leaves then stay on disk for as
+long as it is used.
+"""
+
+from __future__ import annotations
+
+import collections
+import functools
+from collections.abc import Callable
+from typing import NamedTuple
+
+from p2pfs import green
+from p2pfs.core.ipld.multihash import Multihash
+from p2pfs.core.stripes.stripe import Stripe
+
+MAX_WAITING_LEAVES = 4096
+"""How many leaves may wait for the other leaves of their stripe. The oldest is then coded again."""
+MAX_CHECKED_STRIPES = 1024
+
+
+class Match(NamedTuple):
+    """What to do after a leaf was found in a usable stripe."""
+
+    adopted: Stripe | None
+    """A stripe to add to the map."""
+    given_up: list[Multihash]
+    """Earlier leaves to read back and code again."""
+
+
+class StripeReuse:
+    """The leaves of one store that are in existing stripes."""
+
+    def __init__(self, stripes_of: Callable[[Multihash], list[Stripe]], is_usable: Callable[[Stripe], bool]) -> None:
+        """`is_usable` renews a stripe's leases, and returns whether it is as durable as a new write must be."""
+        self._stripes_of = stripes_of
+        self._waiting: collections.OrderedDict[Multihash, None] = collections.OrderedDict()
+        self._lock_for = functools.lru_cache(MAX_CHECKED_STRIPES)(lambda _: green.Semaphore(1))
+        self._checked = functools.lru_cache(MAX_CHECKED_STRIPES)(is_usable)
+
+    def usable_stripes(self, leaf: Multihash) -> list[Stripe]:
+        """Return the usable stripes that have the leaf. Each is checked once, however many leaves ask."""
+        usable = []
+        for stripe in self._stripes_of(leaf):
+            with self._lock_for(stripe):
+                if leaf in stripe.leaves and self._checked(stripe):
+                    usable.append(stripe)
+        return usable
+
+    def add(self, leaf: Multihash, stripes: list[Stripe]) -> Match:
+        """Count a leaf towards its usable stripes. This does not yield."""
+        self._waiting[leaf] = None
+        best = max(stripes, key=self._share)
+        if self._share(best) <= 0.5:
+            return Match(None, [self._waiting.popitem(last=False)[0] for _ in range(self._excess)])
+        for it in best.leaves:
+            self._waiting.pop(it, None)
+        return Match(best, [])
+
+    @property
+    def _excess(self) -> int:
+        return len(self._waiting) - MAX_WAITING_LEAVES
+
+    def _share(self, stripe: Stripe) -> float:
+        return sum(leaf in self._waiting for leaf in stripe.leaves) / stripe.needed
+
+    def take_waiting(self) -> list[Multihash]:
+        """Give up on the leaves whose stripes were not taken over."""
+        leaves, self._waiting = list(self._waiting), collections.OrderedDict()
+        return leaves

@@ -1,0 +1,49 @@
+"""Bundles the components for erasure-coded content."""
+
+from __future__ import annotations
+
+import contextlib
+from pathlib import Path
+
+from p2pfs import errors, green
+from p2pfs.core.ipld.cid import CID
+from p2pfs.core.stripes import stripe_map
+from p2pfs.node.members.cluster_view import Cluster
+from p2pfs.node.stripes.exchange import StripeExchange
+from p2pfs.node.stripes.local_stripes import LocalStripes
+from p2pfs.node.stripes.map_loader import MapLoader
+from p2pfs.node.stripes.reader import StripeReader
+from p2pfs.node.transfer.fetch_block import Fetcher
+from p2pfs.node.transfer.local_store import LocalStore
+from p2pfs.store.blocks.stripe_index import StripeIndexLost
+from p2pfs.store.disks.disk_set import DiskSet
+
+MAX_OPEN_STRIPES = 32
+"""Stripes that wait for more leaves, in all stores of a node. Each holds m buffers. Further stores write replicas."""
+
+
+class StripeStore:
+    """One node's access to the stripes of the cluster. Creating it makes `fetcher` read and rebuild their blocks."""
+
+    def __init__(self, local: LocalStore, disks: DiskSet, cluster: Cluster, fetcher: Fetcher, data_dir: Path) -> None:
+        self.fetcher = fetcher
+        self.here = LocalStripes(local, disks, data_dir)
+        self.exchange = StripeExchange(self.here, cluster)
+        self.loader = MapLoader(self.here, fetcher)
+        self.reader = fetcher.stripes = StripeReader(self.exchange, self.loader)
+        self.open_stripes = green.Semaphore(MAX_OPEN_STRIPES)
+
+    def add_unpinned_map(self, cid: CID, data: bytes) -> None:
+        """Make the stripes of a map block known before the audit sees its pin, for reads and for reuse."""
+        with contextlib.suppress(StripeIndexLost):
+            self.loader.index_block(cid, data, is_live=False)
+
+    def preload(self, root: CID) -> None:
+        """Like `add_unpinned_map`, for a whole stored map. A part that cannot be read is skipped."""
+        with contextlib.suppress(errors.P2pfsError):
+            for cid, _ in stripe_map.walk(self.fetcher.branch, [root]):
+                self.add_unpinned_map(cid, self.fetcher.branch(cid))
+
+    def close(self) -> None:
+        """Remove the index."""
+        self.here.local.run(self.here.index.close)

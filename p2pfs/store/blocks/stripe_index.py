@@ -1,0 +1,238 @@
+"""An index of the cluster's stripes in SQLite, to look them up by shard or by one of their blocks.
+
+It is derived from the stripe maps in the live set and lasts as long as the process, so no damaged or old file is ever
+read. If its file cannot be written, it starts again in memory.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import logging
+import marshal
+import os
+import sqlite3
+import threading
+import time
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any, NamedTuple
+
+from p2pfs.core.ipld.multihash import Multihash, shard_of
+from p2pfs.core.redundancy import Redundancy
+from p2pfs.core.stripes.stripe import Stripe
+from p2pfs.store.sqlite_transaction import transaction
+
+log = logging.getLogger(__name__)
+
+UNPINNED_S = 2400.0
+"""How long a placed block is expected to become part of a stripe. A running store renews it much sooner."""
+_SCHEMA = """
+PRAGMA locking_mode = EXCLUSIVE; PRAGMA journal_mode = MEMORY; PRAGMA synchronous = OFF; PRAGMA cache_size = -4096;
+PRAGMA temp_store = MEMORY;
+CREATE TABLE maps (shard, block, is_live, PRIMARY KEY (shard, block)) WITHOUT ROWID;
+CREATE TABLE stripes (id PRIMARY KEY, record) WITHOUT ROWID;
+CREATE TABLE listed (shard, block, stripe, PRIMARY KEY (shard, block, stripe)) WITHOUT ROWID;
+CREATE INDEX listed_by_stripe ON listed (stripe);
+CREATE TABLE blocks (shard, block, stripe, PRIMARY KEY (shard, block, stripe)) WITHOUT ROWID;
+CREATE TABLE replicas (shard, block, replicas, PRIMARY KEY (shard, block)) WITHOUT ROWID;
+CREATE TABLE placed (shard, block, at, PRIMARY KEY (shard, block)) WITHOUT ROWID;
+"""
+"""`listed` says which map block lists which stripe, and `blocks` which stripe contains which block."""
+_STRIPES = """
+SELECT record, EXISTS (SELECT 1 FROM listed JOIN maps USING (shard, block) WHERE stripe = id AND is_live) FROM stripes
+"""
+
+
+class IndexedStripe(NamedTuple):
+    """A stripe in the index."""
+
+    stripe: Stripe
+    is_live: bool
+    """False if only removed pins, or a store that is not pinned yet, refer to it. It is then not repaired."""
+
+
+class StripeIndexLost(OSError):
+    """The index could not be read or written, and is now empty."""
+
+
+class StripeIndex:
+    """Thread-safe. All methods block and raise StripeIndexLost. The file is created on first use."""
+
+    def __init__(self, path: str | os.PathLike[str]) -> None:
+        self._path = os.fspath(path)
+        self._lock = threading.Lock()
+        self._db: sqlite3.Connection | None = None
+        self.resets = 0
+        """How often the index was lost."""
+
+    @property
+    def is_used(self) -> bool:
+        """Whether anything was ever added. This does not block."""
+        return self._db is not None or self.resets > 0
+
+    @contextlib.contextmanager
+    def _opened(self) -> Iterator[sqlite3.Connection]:
+        with self._lock:
+            try:
+                with transaction(db := self._db or self._connect()):
+                    yield db
+            except (sqlite3.Error, OSError, ValueError, EOFError, TypeError) as error:
+                log.warning("the index of stripes %s is dropped, and rebuilt in memory: %s", self._path, error)
+                self._close()
+                self.resets += 1
+                raise StripeIndexLost(f"{self._path}: {error}") from error
+
+    def _connect(self) -> sqlite3.Connection:
+        self._close()
+        path = ":memory:" if self.resets else self._path
+        db = self._db = sqlite3.connect(path, isolation_level=None, check_same_thread=False)
+        db.executescript(_SCHEMA)
+        return db
+
+    def _close(self) -> None:
+        db, self._db = self._db, None
+        with contextlib.suppress(sqlite3.Error, OSError):
+            if db is not None:
+                db.close()
+            os.unlink(self._path)
+
+    def close(self) -> None:
+        """Remove the file. Never raises."""
+        with self._lock:
+            self._close()
+
+    def _query(self, sql: str, *args: object) -> list[Any]:
+        if self._db is None:
+            return []
+        with self._opened() as db:
+            return db.execute(sql, args).fetchall()
+
+    # --- changes -------------------------------------------------------------------------------------
+
+    def add_map(self, block: Multihash, stripes: Iterable[Stripe], is_live: bool) -> set[int]:
+        """Add a map block with its stripes, and return their shards. A live block stays live."""
+        key, shards = (shard_of(block), block), set()
+        with self._opened() as db:
+            db.execute("INSERT OR IGNORE INTO maps VALUES (?, ?, 0)", key)
+            db.execute("UPDATE maps SET is_live = max(is_live, ?) WHERE shard = ? AND block = ?", (is_live, *key))
+            for stripe in stripes:
+                id, record = _encode(stripe)
+                db.execute("INSERT OR IGNORE INTO listed VALUES (?, ?, ?)", (*key, id))
+                if db.execute("INSERT OR IGNORE INTO stripes VALUES (?, ?)", (id, record)).rowcount:
+                    db.executemany("INSERT INTO blocks VALUES (?, ?, ?)", _block_rows(stripe, id))
+                shards.add(stripe.shard)
+        return shards
+
+    def sync_maps(self, shard: int, maps: Mapping[Multihash, bool]) -> tuple[list[Multihash], set[int]]:
+        """Make a shard's map blocks equal to `maps`, which says of each whether it is live.
+
+        Returns the blocks that the caller still has to add, and the shards whose stripes have changed.
+        """
+        changed: set[int] = set()
+        with self._opened() as db:
+            known = dict(db.execute("SELECT block, is_live FROM maps WHERE shard = ?", (shard,)).fetchall())
+            for block in [block for block, is_live in known.items() if maps.get(block) != bool(is_live)]:
+                key = shard, block
+                ids = [id for (id,) in db.execute("SELECT stripe FROM listed WHERE shard = ? AND block = ?", key)]
+                changed.update(map(_shard_in, ids))
+                if block in maps:
+                    db.execute("UPDATE maps SET is_live = ? WHERE shard = ? AND block = ?", (maps[block], *key))
+                else:
+                    _remove_map(db, key, ids)
+        return [block for block in maps if block not in known], changed
+
+    def set_replicas(self, replicas: Mapping[Multihash, int], replaced_shard: int | None = None) -> None:
+        """Record how many replicas some blocks need, after forgetting those of `replaced_shard`."""
+        with self._opened() as db:
+            db.execute("DELETE FROM replicas WHERE shard = ?", (replaced_shard,))
+            db.executemany(
+                "INSERT OR REPLACE INTO replicas VALUES (?, ?, ?)",
+                [(shard_of(block), block, count) for block, count in replicas.items()],
+            )
+
+    def note_placed(self, block: Multihash) -> None:
+        """Record that a store put a new block on the disk for its stripe, whose map does not exist yet."""
+        with self._opened() as db:
+            db.execute("INSERT OR REPLACE INTO placed VALUES (?, ?, ?)", (shard_of(block), block, time.monotonic()))
+
+    def renew_placed(self, blocks: Iterable[Multihash]) -> None:
+        """Extend the effect of `note_placed` for those of the blocks that it was called with."""
+        rows = [(time.monotonic(), shard_of(block), block) for block in blocks]
+        with self._opened() as db:
+            db.executemany("UPDATE placed SET at = ? WHERE shard = ? AND block = ?", rows)
+
+    def expire_placed(self) -> None:
+        """Forget the placed blocks that were not renewed."""
+        self._query("DELETE FROM placed WHERE at < ?", time.monotonic() - UNPINNED_S)
+
+    # --- queries -------------------------------------------------------------------------------------
+
+    def stripes(self, shard: int) -> list[IndexedStripe]:
+        """Return the stripes of a shard."""
+        return _decoded(self._query(f"{_STRIPES} WHERE id > ? AND id < ?", shard.to_bytes(2), (shard + 1).to_bytes(2)))
+
+    def containing(self, block: Multihash) -> list[IndexedStripe]:
+        """Return the stripes that contain a block, the live ones first."""
+        where = "WHERE id IN (SELECT stripe FROM blocks WHERE shard = ? AND block = ?) ORDER BY 2 DESC, id"
+        return _decoded(self._query(f"{_STRIPES} {where}", shard_of(block), block))
+
+    def shards_with_blocks_in(self, shards: Iterable[int]) -> set[int]:
+        """Return the shards of the stripes that have a block in one of these shards."""
+        query = "SELECT DISTINCT substr(stripe, 1, 2) FROM blocks WHERE shard = ?"
+        return {_shard_in(id) for shard in shards for (id,) in self._query(query, shard)}
+
+    def occupied_shards(self) -> set[int]:
+        """Return the shards that have stripes."""
+        shards, first = set(), 0
+        while rows := self._query("SELECT id FROM stripes WHERE id > ? ORDER BY id LIMIT 1", first.to_bytes(2)):
+            shards.add(shard := _shard_in(rows[0][0]))
+            first = shard + 1
+        return shards
+
+    def replicas(self, shard: int) -> dict[Multihash, int]:
+        """Return what `set_replicas` has recorded for a shard."""
+        return dict(self._query("SELECT block, replicas FROM replicas WHERE shard = ?", shard))
+
+    def replicas_of(self, block: Multihash) -> int:
+        """Return what `set_replicas` has recorded for a block, or 0."""
+        query = "SELECT replicas FROM replicas WHERE shard = ? AND block = ?"
+        return sum(count for (count,) in self._query(query, shard_of(block), block))
+
+    def striped_blocks(self, shard: int) -> set[Multihash]:
+        """Return the blocks of a shard that are in a stripe, or were placed for one."""
+        query = "SELECT block FROM blocks WHERE shard = ? UNION SELECT block FROM placed WHERE shard = ?"
+        return {block for (block,) in self._query(query, shard, shard)}
+
+
+def _remove_map(db: sqlite3.Connection, key: tuple[int, Multihash], ids: list[bytes]) -> None:
+    db.execute("DELETE FROM maps WHERE shard = ? AND block = ?", key)
+    db.execute("DELETE FROM listed WHERE shard = ? AND block = ?", key)
+    for id in ids:
+        if not db.execute("SELECT 1 FROM listed WHERE stripe = ?", (id,)).fetchone():
+            (record,) = db.execute("SELECT record FROM stripes WHERE id = ?", (id,)).fetchone()
+            rows = _block_rows(_decode(record), id)
+            db.executemany("DELETE FROM blocks WHERE shard = ? AND block = ? AND stripe = ?", rows)
+            db.execute("DELETE FROM stripes WHERE id = ?", (id,))
+
+
+def _block_rows(stripe: Stripe, id: bytes) -> list[tuple[int, Multihash, bytes]]:
+    return [(shard_of(block), block, id) for block in stripe.blocks]
+
+
+def _encode(stripe: Stripe) -> tuple[bytes, bytes]:
+    """Return a stripe's id, which starts with its shard, and its record."""
+    record = marshal.dumps((*stripe.policy, stripe.blocks, stripe.leaf_sizes), 2)  # version 2 is deterministic
+    return stripe.shard.to_bytes(2) + hashlib.sha256(record).digest()[:14], record
+
+
+def _decode(record: bytes) -> Stripe:
+    data, parity, blocks, sizes = marshal.loads(record)  # noqa: S302  this process wrote it
+    return Stripe(Redundancy(data, parity), blocks, sizes)
+
+
+def _decoded(rows: list[Any]) -> list[IndexedStripe]:
+    return [IndexedStripe(_decode(record), bool(is_live)) for record, is_live in rows]
+
+
+def _shard_in(id: bytes) -> int:
+    return int.from_bytes(id[:2])
