@@ -39,7 +39,8 @@ def store(call: Invocation) -> int:
                 source, name=name, replicas=replicas, chunker=call.options["--chunker"], hash=call.options["--hash"],
                 dry_run=call.options["--dry-run"], encrypt=call.encrypt, progress=progress,
                 strict=bool(call.options["--strict"]), preserve=preserve, keep=call.count("--keep"),
-                expires_s=call.duration("--expires"), sha256=not call.options["--no-sha256"], **exclude_options(call),
+                expires_s=call.duration("--expires"), sha256=not call.options["--no-sha256"],
+                parity=call.options["--parity"], **exclude_options(call),
             )
         call.output.result({**jsonable(stored), "path": path}, f"{stored.link or stored.cid}  {path}")
         placement = f"{stored.replicas} replicas on {', '.join(stored.nodes)}" if stored.nodes else "nothing was stored"
@@ -142,7 +143,8 @@ def import_car(call: Invocation) -> int:
     path = call.options["FILE"]
     with call.output.progress(path) as progress, open_source(path) as source:
         imported = call.client.import_car(
-            source, name=call.options["--name"], replicas=call.count("--replicas"), progress=progress
+            source, name=call.options["--name"], replicas=call.count("--replicas"), parity=call.options["--parity"],
+            progress=progress,
         )
     if call.output.is_json:
         call.output.result(jsonable(imported), "")

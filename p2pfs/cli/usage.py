@@ -15,7 +15,7 @@ Usage:
   p2pfs-cli [options] store [--encrypt | --passphrase | --convergent | --plain] [--name=NAME]
                             [--replicas=N] [--chunker=C] [--hash=H] [--dry-run] [--keep=N] [--expires=TIME]
                             [--preserve | --no-preserve] [--strict] [--one-file-system] [--no-sha256]
-                            [--exclude=PATTERN]... [--exclude-from=FILE]... [--] PATH...
+                            [--parity=CODE] [--exclude=PATTERN]... [--exclude-from=FILE]... [--] PATH...
   p2pfs-cli [options] get [--output=PATH] [--force] [--update] [--delete] [--dry-run] [--] REF [TARGET]
   p2pfs-cli [options] cat [--offset=SIZE] [--length=SIZE] [--] REF
   p2pfs-cli [options] ls [--versions] [--sort=COLUMN] [--reverse] [--] [REF]
@@ -27,7 +27,7 @@ Usage:
   p2pfs-cli [options] restore [--dry-run] [--] REF...
   p2pfs-cli [options] id [--chunker=C] [--hash=H] [--one-file-system]
                          [--exclude=PATTERN]... [--exclude-from=FILE]... [--] PATH...
-  p2pfs-cli [options] import [--name=NAME] [--replicas=N] [--] FILE
+  p2pfs-cli [options] import [--name=NAME] [--replicas=N] [--parity=CODE] [--] FILE
   p2pfs-cli [options] export --output=PATH [--force] [--] REF
   p2pfs-cli [options] peers
   p2pfs-cli [options] status
@@ -157,6 +157,8 @@ Options of some verbs:
   --name=NAME        the pin's name, by default the file's; not allowed with several PATHs.
                      s3://BUCKET/KEY stores an object in that bucket instead of a pin
   --replicas=N       number of replicas, instead of the cluster's setting
+  --parity=CODE      erasure code K+M, instead of the cluster's setting: 4+2 survives any two losses
+                     in 1.5 times the space, and needs six disks. "off" stores replicas
   --chunker=C        how files are split: fixed-1MiB, fixed-256KiB, fastcdc-1MiB or fastcdc-256KiB
   --hash=H           hash function for CIDs: sha2-256 or blake3
   --encrypt          encrypt on the client; the key is in the link unless --key-file is given.

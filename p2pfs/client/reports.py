@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 from p2pfs.client.extra_fields import ExtraFields
 from p2pfs.client.notebook import add_notebook_repr
+from p2pfs.client.parity_answers import Stripes
 from p2pfs.core.disk_report import DiskReport
 from p2pfs.core.health import Figures, Problem
 from p2pfs.core.ipld.cid import CID
@@ -367,6 +368,8 @@ class Status(ExtraFields, _Status):
     """Leader, voters and lag; None also until the first bucket or access key is created."""
     disks: list[DiskReport] | None = None
     """The disks of the members that have `[storage] disks` and responded."""
+    stripes: Stripes | None = None
+    """The erasure-coded content of the whole cluster."""
 
 
 class Reach(NamedTuple):

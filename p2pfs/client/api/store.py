@@ -25,13 +25,16 @@ class StoreApi(NamesApi):
         progress: OnProgress | None = None, exclude: str | Sequence[str] = (),
         exclude_from: str | os.PathLike[str] | Sequence[str | os.PathLike[str]] = (), one_file_system: bool = False,
         strict: bool = True, preserve: bool | None = None, keep: int | None = None, expires_s: float | None = None,
-        sha256: bool = True,
+        sha256: bool = True, parity: str | None = None,
     ) -> Stored:
         """Store and pin a file, a directory tree or the rest of a binary file object.
 
         Returns once every block and the pin are durable on write_quorum nodes. `name` defaults to the last component of
         the path. A file object without a descriptor must produce data at least once a minute. With `dry_run`, the
         result only reports what would be new.
+
+        `parity` is an erasure code such as "4+2", or "off" for replicas (docs/PARITY.md). Give it or `replicas`;
+        without either, `[cluster] parity` applies.
 
         The name `s3://BUCKET/KEY` stores a file as an object in an existing bucket instead of pinning it. If the name
         ends with a slash, the last component of the path is appended. If the bucket does not exist but pins named
@@ -64,7 +67,7 @@ class StoreApi(NamesApi):
         selection = build_selection(source, exclude, exclude_from, one_file_system, strict, bool(preserve))
         options = {
             "name": name, "replicas": replicas, "chunker": chunker, "hash": hash, "dry_run": bool(dry_run) or None,
-            "keep": keep, "expires_s": expires_s, "sha256": None if sha256 else False,
+            "keep": keep, "expires_s": expires_s, "sha256": None if sha256 else False, "parity": parity,
         }
         if name is not None and name.startswith(SCHEME) and not self._is_pin_name(name):
             return self._store_object(source, name, options, encrypt, progress)
@@ -100,6 +103,8 @@ class StoreApi(NamesApi):
             raise errors.UsageError("encrypted content cannot be an object: S3 clients could not read it")
         if options["keep"] is not None or options["expires_s"] is not None:
             raise errors.UsageError("expiry and version limits of objects are set by a rule of their bucket")
+        if options["parity"] is not None:
+            raise errors.UsageError("the parity of objects is a setting of their bucket")
         name = send.object_name(source, name)
         # Report a missing bucket before uploading anything.
         next(self._calls.rows(self._deadline(), Entry, "LIST", name), None)
@@ -111,12 +116,13 @@ class StoreApi(NamesApi):
 
     def import_car(
         self, file: str | os.PathLike[str] | IO[bytes], *, name: str | None = None, replicas: int | None = None,
-        progress: OnProgress | None = None,
+        progress: OnProgress | None = None, parity: str | None = None,
     ) -> Imported:
         """Import the blocks of a CARv1 and pin its roots. Raises Malformed, Corrupt and what `store` raises."""
         from p2pfs.client.upload import send
 
-        return send.import_car(self._calls, file, {"name": name, "replicas": replicas}, self._deadline(), progress)
+        options = {"name": name, "replicas": replicas, "parity": parity}
+        return send.import_car(self._calls, file, options, self._deadline(), progress)
 
 
 class _Object(NamedTuple):

@@ -8,6 +8,7 @@ from typing import Any
 from p2pfs.client import answers
 from p2pfs.client.extra_fields import ExtraFields
 from p2pfs.client.json_parsing import parse
+from p2pfs.client.parity_answers import Survives
 from p2pfs.core.file_selection import FileSelection, SkippedEntry
 
 
@@ -22,6 +23,13 @@ class Stored(ExtraFields, answers.Stored):
 
     disk_replicas: int | None = None
     """The replicas that the nodes aim for by using several disks each, if any do. `replicas` then counts nodes."""
+
+    coding: str | None = None
+    """With parity, `K+M[,MAP][,pending]`. MAP is the CID of the stripe map, if any stripe was written. `pending` means
+    that some leaves got replicas instead, and are converted later."""
+
+    survives: Survives | None = None
+    """What the stripes survived when they were written. None if there are none."""
 
 
 def parse_receipt(response: dict[str, Any], selection: FileSelection, top: bytes = b"") -> Stored:

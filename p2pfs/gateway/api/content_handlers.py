@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+from typing import Any
 from urllib.parse import quote
 
 from werkzeug.wrappers import Response
@@ -73,7 +74,7 @@ def put(call: ApiCall) -> Response:
     sha256 = expected_sha256(request, call.query.pop("sha256", None))
     with conditional_write(request, node, name) as check:
         upload = Upload(request.environ["wsgi.input"], sha256, check)
-        stored = node.store_chunks(upload.chunks, {**call.query, "name": name, "role": _role(call)})
+        stored = node.store_chunks(upload.chunks, {**_store_options(call), "name": name})
     return Response(dump_json(to_plain(stored)), 201, {"ETag": f'"{stored.cid}"'}, content_type="application/json")
 
 
@@ -81,7 +82,14 @@ def import_car(call: ApiCall) -> Imported:
     """Import the CAR in the request body."""
     check_plain_body(call.ctx.request)
     upload = Upload(call.ctx.request.environ["wsgi.input"])
-    return call.ctx.node.import_chunks(upload.chunks, {**call.query, "role": _role(call)})
+    return call.ctx.node.import_chunks(upload.chunks, _store_options(call))
+
+
+def _store_options(call: ApiCall) -> dict[str, Any]:
+    options = {**call.query, "role": _role(call)}
+    if "parity" in options:  # in a query, an unescaped plus sign is a space
+        options["parity"] = options["parity"].replace(" ", "+")
+    return options
 
 
 def _role(call: ApiCall) -> str:

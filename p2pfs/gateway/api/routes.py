@@ -29,6 +29,10 @@ from p2pfs.gateway.common.node_client import Page
 READ, STORE, ADMINISTER = Right.READ, Right.STORE, Right.ADMINISTER
 MAX_PINS = 1000
 REPLICAS = Parameter("replicas", int, "number of replicas; overrides the cluster's setting", minimum=1, maximum=64)
+PARITY = Parameter(
+    "parity", str, "erasure code K+M, such as `4+2`, or `off`; overrides the cluster's setting",
+    pattern="off|[0-9]+[+ ][0-9]+",
+)
 RANGE_HEADER = ("Range", "only these bytes, as `bytes=0-99`")
 UPLOAD_HEADERS = (
     ("If-None-Match", "`*`: only if the name does not exist, else 412"),
@@ -125,6 +129,7 @@ ROUTES = (
         Stored,
         (
             REPLICAS,
+            PARITY,
             Parameter("sha256", str, "expected SHA-256 of the body, in hex", pattern="[0-9a-fA-F]{64}"),
             Parameter("chunker", str, "how the body is split into blocks", choices=CHUNKERS),
             Parameter("hash", str, "hash function of the CIDs", choices=tuple(HASHES)),
@@ -156,7 +161,7 @@ ROUTES = (
         content_handlers.import_car,
         "import the CAR in the body and pin its roots",
         Imported,
-        (Parameter("name", str, "the pins' name"), REPLICAS),
+        (Parameter("name", str, "the pins' name"), REPLICAS, PARITY),
         ("application/vnd.ipld.car", "application/octet-stream"),
         201,
     ),
