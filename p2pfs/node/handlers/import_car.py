@@ -12,10 +12,19 @@ from p2pfs.core.ipld.multihash import SHA2_256, SHA2_512, code_of, digest_of
 from p2pfs.core.meta.pins import MAX_COUNT, Pin
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
+from p2pfs.core.redundancy import Redundancy
 from p2pfs.net.server import Session
+from p2pfs.node.handlers.redundancy_policy import requested_policy
 from p2pfs.node.handlers.replicate_and_pin import ensure_replicated, publish_pins, renew_leases
 from p2pfs.node.handlers.services import Services
-from p2pfs.node.handlers.store_content import effective_rights, new_ingest, new_pin, read_options, run_ingest
+from p2pfs.node.handlers.store_content import (
+    coding_fields,
+    effective_rights,
+    new_ingest,
+    new_pin,
+    read_options,
+    run_ingest,
+)
 from p2pfs.node.handlers.store_records import PartReader
 from p2pfs.node.transfer.ingest import Ingest
 
@@ -25,10 +34,13 @@ def import_car(services: Services, session: Session, line: Line) -> None:
     options = read_options(session.body())
     session.title = options.get("name", "")
     services.replicated_catalog.check_space()
-    ingest = new_ingest(services, options)
+    policy = requested_policy(services, options)
+    parts = PartReader(session)
+    reader = car.CarReader(lambda count: _read_exactly(parts, count))
+    if policy.is_coded and not reader.roots:  # no pin would refer to the stripes
+        policy = Redundancy.of_replicas(policy.replicas)
+    ingest = new_ingest(services, options, policy)
     with run_ingest(session, ingest):
-        parts = PartReader(session)
-        reader = car.CarReader(lambda count: _read_exactly(parts, count))
         is_hash_checked = False
         for cid, data in reader:
             ingest.check()
@@ -39,7 +51,7 @@ def import_car(services: Services, session: Session, line: Line) -> None:
                 ingest.add_branches([Block(cid, data)])
             else:
                 _replicate_block(ingest, cid, data)
-        ingest.join()
+        ingest.flush()
         received = ingest.blocks
         pinned = [_pin_for_root(services, ingest, root, options) for root in reader.roots]
         renew_leases(services, ingest)
@@ -47,7 +59,7 @@ def import_car(services: Services, session: Session, line: Line) -> None:
     session.reply(wire.dump_json({
         "roots": [row for _, row in pinned], "blocks": received, "new_blocks": ingest.new_blocks,
         "new_bytes": ingest.new_bytes, "replicas": ingest.min_replicas,
-    }))
+    } | coding_fields(ingest)))
 
 
 def _check_hash_support(services: Services, cid: CID) -> None:

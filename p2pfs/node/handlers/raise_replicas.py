@@ -6,18 +6,24 @@ from collections.abc import Iterator
 from typing import Any
 
 from p2pfs import errors
+from p2pfs.core.conversion import Protection
 from p2pfs.core.meta.pins import MAX_REPLICAS, Pin
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
+from p2pfs.core.redundancy import Redundancy
 from p2pfs.net.server import Session
 from p2pfs.node.handlers.services import Services
+from p2pfs.node.meta import pin_versions
 from p2pfs.node.meta.replicated_catalog import BATCH
 from p2pfs.node.meta.resolve_ref import resolve
 from p2pfs.node.transfer.progress import Work, report_progress
 
 
 def raise_replicas(services: Services, session: Session, line: Line) -> None:
-    """RAISE: publish updated pin records. The audits on all nodes then create the replicas."""
+    """RAISE: publish updated pin records. The audits on all nodes then create the replicas.
+
+    Pins with parity are left as they are.
+    """
     ref, replicas = _parse_options(services, session.body())
     work, scanned, raised = Work(), 0, 0
     total = 1 if ref else services.replicated_catalog.run(services.replicated_catalog.catalog.counts).live
@@ -26,16 +32,20 @@ def raise_replicas(services: Services, session: Session, line: Line) -> None:
         return {"phase": "raise", "done": scanned, "total": total, "fetched_bytes": 0, "left_bytes": 0}
 
     with report_progress(session, progress, work.fail):
-        for page in _pin_pages(services, ref):
+        for page in pin_pages(services, ref):
             work.check()
-            # Advance the timestamp by only one, so that a removal this node has not seen yet still wins.
+            low = [pin for pin in page if pin.replicas < replicas]
             records = [
-                pin._replace(replicas=replicas, stamp=pin.stamp + 1, origin=services.cluster.id)
-                for pin in page if pin.replicas < replicas
+                Protection.of(pin).towards(Redundancy.of_replicas(replicas)).apply(pin)
+                for pin in low if not Protection.of(pin).policy.is_coded
             ]
-            if records:
-                services.replicated_catalog.publish(records, retries=False)
-                raised += len(records)
+            if ref and low and not records:
+                raise errors.Refused(
+                    f"{ref!r} has {Protection.of(low[0]).policy.title}; `p2pfs-cli convert --replicas={replicas}` "
+                    "replaces it with replicas"
+                )
+            pin_versions.amend(services.replicated_catalog, records, services.cluster.id)
+            raised += len(records)
             scanned += len(page)
     session.reply(wire.dump_json({"pins": raised, "replicas": replicas}))
 
@@ -48,7 +58,7 @@ def _parse_options(services: Services, body: bytes) -> tuple[str | None, int]:
     return ref, replicas
 
 
-def _pin_pages(services: Services, ref: str | None) -> Iterator[list[Pin]]:
+def pin_pages(services: Services, ref: str | None) -> Iterator[list[Pin]]:
     """Yield the pin that a REF names, or all pins of its root, or without a REF all pins.
 
     Raises NotFound, UsageError.
@@ -57,7 +67,7 @@ def _pin_pages(services: Services, ref: str | None) -> Iterator[list[Pin]]:
     if ref is not None:
         resolved = resolve(ref, replicated_catalog, services.fetcher, services.config.storage.gc_grace)
         if resolved.path:
-            raise errors.UsageError(f"{ref!r} is inside a root; only a root has a replica count")
+            raise errors.UsageError(f"{ref!r} is inside a root; only a root has a replica count or parity")
         pins = [resolved.pin] if resolved.pin else replicated_catalog.run(
             replicated_catalog.catalog.find_cid, resolved.cid
         )

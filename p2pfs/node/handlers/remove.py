@@ -7,11 +7,13 @@ from itertools import islice
 from typing import Any, NamedTuple
 
 from p2pfs import errors
+from p2pfs.core.conversion import Protection
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.meta.buckets import SCHEME
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
+from p2pfs.core.redundancy import Redundancy
 from p2pfs.net.server import Session
 from p2pfs.node.handlers.read_requests import objects, resolver, send_rows
 from p2pfs.node.handlers.replicate_and_pin import ensure_replicated, publish_pins, renew_leases
@@ -128,10 +130,10 @@ def _write_tombstones(services: Services, request: RemoveRequest, pins: Iterable
 
 def restore(services: Services, session: Session, line: Line) -> None:
     """RESTORE: pin again the newest removed version of a name, or every removed pin of a CID."""
-    records = find_to_restore(services, line.args[0])
+    records = _with_stripes(services, session, find_to_restore(services, line.args[0]))
     ingest = new_ingest(services, {"replicas": max(pin.replicas for pin in records)})
     with run_ingest(session, ingest):
-        for root in {pin.cid for pin in records}:
+        for root in {pin.cid for pin in records if pin.coding is None}:
             ensure_replicated(services, ingest, root)
         renew_leases(services, ingest)
         publish_pins(services, ingest, [
@@ -139,6 +141,25 @@ def restore(services: Services, session: Session, line: Line) -> None:
             for pin in pin_versions.in_original_order(services.replicated_catalog, records)
         ], session.peer.rights)
     session.reply(wire.dump_json({"restored": [{"cid": str(pin.cid), "name": pin.name} for pin in records]}))
+
+
+def _with_stripes(services: Services, session: Session, records: list[Pin]) -> list[Pin]:
+    """Give each record its own policy back. Stripes that are still durable are reused, and the others written again."""
+    coded: dict[tuple[CID, Redundancy], Protection] = {}
+    restored = []
+    for pin in records:
+        old = Protection.of(pin)
+        if old.map is not None:
+            services.stripes.preload(old.map)
+        if old.policy.is_coded and (pin.cid, old.policy) not in coded:
+            ingest = new_ingest(services, {}, old.policy)
+            with run_ingest(session, ingest):
+                ensure_replicated(services, ingest, pin.cid)
+                renew_leases(services, ingest)
+                ingest.commit()
+            coded[pin.cid, old.policy] = Protection(old.policy.replicas, ingest.coding)
+        restored.append(coded.get((pin.cid, old.policy), Protection(pin.replicas)).apply(pin))
+    return restored
 
 
 def find_to_restore(services: Services, ref: str) -> list[Pin]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
 
 from p2pfs import errors
@@ -10,6 +10,7 @@ from p2pfs.core.auth.rights import Right
 from p2pfs.core.ipld import dag
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.meta.pins import Pin
+from p2pfs.core.stripes.survival import survival_of
 from p2pfs.node.handlers.services import Services
 from p2pfs.node.transfer.ingest import Ingest
 
@@ -17,25 +18,29 @@ BATCH_SIZE = 1024
 """Number of blocks in one query to all members."""
 
 
-def ensure_replicated(services: Services, ingest: Ingest, root: CID) -> int:
+def ensure_replicated(
+    services: Services, ingest: Ingest, root: CID, throttle: Callable[[int], None] = lambda size: None
+) -> int:
     """Ensure that every block under `root` has a write quorum of replicas, and return the number of blocks.
 
     This is for roots whose blocks were not all just written. Under-replicated blocks are replicated; every block gets
-    its lease renewed and becomes part of the ingest. Raises NotFound if no reachable member has a block; also
-    TooFewNodes, NoSpace.
+    its lease renewed and becomes part of the ingest. An ingest with parity puts the large leaves into stripes
+    instead, and passes the size of each to `throttle` first. Raises NotFound if a block is on no reachable member and
+    cannot be rebuilt; also TooFewNodes, NoSpace.
     """
     blocks = 0
-    cids = (node.cid for node in services.reader.walk(root))
-    while batch := list(islice(cids, BATCH_SIZE)):
-        holder_sets, _ = services.fetcher.holders(batch, "renew")
-        missing = [cid for cid, holders in zip(batch, holder_sets, strict=True) if not holders]
+    nodes = services.reader.walk(root)
+    while batch := list(islice(nodes, BATCH_SIZE)):
+        holder_sets, missing = _find(services, [node.cid for node in batch])
         if missing:
             raise errors.NotFound(
                 f"{root} is not complete: {len(missing)} blocks or more are missing, the first is {missing[0]}; "
                 "the existing blocks are kept, but the root is not pinned"
             )
-        for cid, holders in zip(batch, holder_sets, strict=True):
-            _ensure_quorum(services, ingest, cid, holders)
+        for node, holders in zip(batch, holder_sets, strict=True):
+            if ingest.is_striped(node.cid, node.size):
+                throttle(node.size)
+            _include(services, ingest, node, holders)
         ingest.join()
         blocks += len(batch)
     return blocks
@@ -47,23 +52,46 @@ def ensure_all_replicated(services: Services, ingest: Ingest, roots: list[CID]) 
     """
     incomplete: dict[CID, str] = {}
 
-    def walk_all() -> Iterator[tuple[CID, CID]]:
+    def walk_all() -> Iterator[tuple[CID, dag.WalkedBlock]]:
         for root in roots:
             try:
-                yield from ((root, node.cid) for node in dag.walk(services.fetcher.branch, root))
+                yield from ((root, node) for node in dag.walk(services.fetcher.branch, root))
             except (errors.NotFound, errors.Corrupt, errors.Malformed) as error:
                 incomplete[root] = str(error)[:300]
 
     blocks = walk_all()
     while batch := list(islice(blocks, BATCH_SIZE)):
-        holder_sets, _ = services.fetcher.holders([cid for _, cid in batch], "renew")
-        for (root, cid), holders in zip(batch, holder_sets, strict=True):
-            if not holders:
-                incomplete.setdefault(root, f"block {cid} is on no reachable node")
+        holder_sets, missing = _find(services, [node.cid for _, node in batch])
+        for (root, node), holders in zip(batch, holder_sets, strict=True):
+            if not holders and node.cid in missing:
+                incomplete.setdefault(root, f"block {node.cid} is on no reachable node")
             elif root not in incomplete:
-                _ensure_quorum(services, ingest, cid, holders)
+                _include(services, ingest, node, holders)
         ingest.join()
     return incomplete
+
+
+def _find(services: Services, cids: Sequence[CID]) -> tuple[list[set[str]], list[CID]]:
+    """Renew the blocks' leases. Returns the holders of each, and the blocks that can be neither read nor rebuilt."""
+    holder_sets, _ = services.fetcher.holders(list(cids), "renew")
+    absent = [cid for cid, holders in zip(cids, holder_sets, strict=True) if not holders]
+    if not absent or services.fetcher.stripes is None:
+        return holder_sets, absent
+    reader, exchange = services.stripes.reader, services.stripes.exchange
+    reader.await_index()
+    stripes = {stripe for cid in absent for stripe in reader.stripes_of(cid.multihash)}
+    topology = exchange.topology()
+    located = exchange.locate(topology, stripes, "renew")
+    readable = [it for it in stripes if survival_of(topology, it.policy, located.of(it)).disks >= 0]
+    rebuildable = {leaf for stripe in readable for leaf in stripe.leaves}
+    return holder_sets, [cid for cid in absent if cid.multihash not in rebuildable]
+
+
+def _include(services: Services, ingest: Ingest, node: dag.WalkedBlock, holders: set[str]) -> None:
+    if ingest.is_striped(node.cid, node.size):
+        ingest.add_stored_leaf(node.cid)
+    else:
+        _ensure_quorum(services, ingest, node.cid, holders)
 
 
 def _ensure_quorum(services: Services, ingest: Ingest, cid: CID, holders: set[str]) -> None:
@@ -101,7 +129,7 @@ def _rereplicate(services: Services, ingest: Ingest, cid: CID) -> None:
 def publish_pins(services: Services, ingest: Ingest, pins: list[Pin], rights: Right) -> None:
     """Publish the catalog records that make the content visible.
 
-    `rights` holds the caller's rights. A caller who may not remove content may not lower replica counts either, so
+    `rights` holds the caller's rights. A caller who may not remove content may not lower its redundancy either, so
     existing pins then keep theirs.
 
     Raises TooFewNodes if too few nodes stored the records durably. Nothing is rolled back in that case: a tombstone

@@ -59,7 +59,12 @@ class GcRoots:
 
     def on_change(self, callback: Callable[[list[Pin]], None]) -> None:
         """Register a callback for added and removed roots. It is called on the hub and must not block."""
-        self.replicated_catalog.on_change = callback
+        catalog = self.replicated_catalog
+        catalog.on_change = callback
+        # Only a walk lowers what the live set asks for, so a replaced record counts as removed.
+        catalog.on_replaced = lambda pins: callback([
+            pin._replace(removed=True, expires=None, stamp=stamp_of(catalog.now_ms())) for pin in pins
+        ])
         self._raft_node.on_change = lambda changed: callback([
             *rows_as_pins(changed.rows, self._replicas()), *map(dropped_pin, changed.dropped),
         ])

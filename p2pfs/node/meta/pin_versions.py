@@ -63,6 +63,23 @@ def remove_versions(replicated_catalog: ReplicatedCatalog, pins: Sequence[Pin], 
         ))
 
 
+def amend(replicated_catalog: ReplicatedCatalog, pins: Iterable[Pin], origin: str) -> None:
+    """Publish changed live pins, which still have the stamps of the records that they replace.
+
+    A stamp advances by only one, so that a removal or store that this node has not seen yet still wins. Later versions
+    of the same name advance too where they would be overtaken.
+    """
+    records = {pin.key: pin._replace(stamp=pin.stamp + 1, origin=origin) for pin in pins}
+    for pin in sorted(records.values(), key=lambda it: it.stamp):
+        stamp = pin.stamp - 1
+        while pin.name and (later := replicated_catalog.run(replicated_catalog.catalog.stamped, pin.name, stamp + 1)):
+            stamp += 1
+            records |= {it.key: it._replace(stamp=stamp + 1, origin=origin) for it in later if it.key not in records}
+    if records:
+        # Newest first, so that the name resolves to the same version throughout.
+        replicated_catalog.publish(sorted(records.values(), key=lambda it: -it.stamp), retries=False)
+
+
 def in_original_order(replicated_catalog: ReplicatedCatalog, restored: Iterable[Pin]) -> list[Pin]:
     """Return the versions to restore, plus the later live versions of the same names, oldest first.
 

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any, ParamSpec, TypeVar
 
 from p2pfs import errors, green, metrics
+from p2pfs.core.conversion import Protection
 from p2pfs.core.meta import hlc, pins
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.protocol import wire
@@ -76,6 +77,14 @@ def _later(one_ms: int | None, other_ms: int | None) -> int | None:
     return None if one_ms is None or other_ms is None else max(one_ms, other_ms)
 
 
+def _replacing(existing: Pin, pin: Pin, may_lower: bool) -> Pin:
+    pin = pin._replace(stamp=max(pin.stamp, existing.stamp + 1), sha256=pin.sha256 or existing.sha256)
+    if existing.removed or pin.removed:
+        return pin
+    pin = Protection.of(existing).stored_again(Protection.of(pin), may_lower).apply(pin)
+    return pin if may_lower else pin._replace(expires=_later(pin.expires, existing.expires))
+
+
 class ReplicatedCatalog:
     """The catalog and its hybrid clock, for use from greenlets. One native thread makes all SQLite calls."""
 
@@ -94,6 +103,8 @@ class ReplicatedCatalog:
         self._merge_locks: weakref.WeakValueDictionary[str, green.Semaphore] = weakref.WeakValueDictionary()
         self.on_change: Callable[[list[Pin]], None] | None = None
         """Called on the hub with the records that a merge changed. Must not block."""
+        self.on_replaced: Callable[[list[Pin]], None] | None = None
+        """Called before that with the live records that were replaced by ones that need other blocks or fewer."""
         self.on_rebuilt: Callable[[], None] | None = None
         """Called on the hub after a damaged database was rebuilt from the journal. Must not block."""
 
@@ -170,6 +181,8 @@ class ReplicatedCatalog:
         if self.catalog.dropped_records != rejected and time.monotonic() - self._full_logged > FULL_LOG_S:
             self._full_logged = time.monotonic()
             log.warning("%s; %d records were left out so far", self.full_message(), self.catalog.dropped_records)
+        if (replaced := self.catalog.take_replaced()) and self.on_replaced:
+            self.on_replaced(replaced)
         if changed:
             self._notify(changed)
         return changed
@@ -205,16 +218,12 @@ class ReplicatedCatalog:
     def superseding(self, records: Iterable[Pin], may_lower: bool = True) -> list[Pin]:
         """Return the records with stamps that supersede the existing ones, which may be ahead of this node's clock.
 
-        Unless `may_lower` is set, an existing pin's replica count and lifetime are not reduced. A known SHA-256 is
-        kept.
+        Unless `may_lower` is set, an existing pin's redundancy and lifetime are not reduced. A known SHA-256 is kept,
+        and so are its stripes until something has replaced them.
         """
         records = list(records)
         return [
-            pin if existing is None else pin._replace(
-                stamp=max(pin.stamp, existing.stamp + 1), sha256=pin.sha256 or existing.sha256,
-                replicas=pin.replicas if may_lower or existing.removed else max(pin.replicas, existing.replicas),
-                expires=pin.expires if may_lower or existing.removed else _later(pin.expires, existing.expires),
-            )
+            pin if existing is None else _replacing(existing, pin, may_lower)
             for pin, existing in zip(records, self._lookup(records), strict=True)
         ]
 

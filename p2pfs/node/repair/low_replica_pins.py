@@ -21,7 +21,7 @@ class LowReplicaPins:
     def update(self, pins: Iterable[Pin]) -> None:
         """Update the count for records that were added to the catalog or replaced others."""
         for pin in pins:
-            if pin.removed or pin.replicas >= self._replicas:
+            if pin.removed or pin.replicas >= self._replicas or (pin.coding and pin.coding.policy.is_coded):
                 self._keys.discard(pin.key)
             elif pin.key not in self._keys and len(self._keys) >= MAX_TRACKED_PINS:
                 self._untracked += 1

@@ -108,6 +108,12 @@ class CodedIngest(Ingest):
         """See `Ingest.add_stored_leaf`."""
         self._in_background(lambda: None if self._is_covered(cid.multihash) else self._read_back(cid.multihash))
 
+    def flush(self) -> None:
+        """See `Ingest.flush`."""
+        self.join()
+        if self._first is not None:
+            self._replicate_leaf(*self._first)
+
     def add_map(self, root: CID) -> None:
         """See `Ingest.add_map`."""
         self._store_map(self._map.link(root))

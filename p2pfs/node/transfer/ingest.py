@@ -108,6 +108,10 @@ class Ingest(Work):
             self.check()
         self.check()
 
+    def flush(self) -> None:
+        """Like `join`, and afterwards every block that was added can be read."""
+        self.join()
+
     # --- blocks --------------------------------------------------------------------------------------
 
     def hash_leaf(self, data: memoryview, source: tuple[int, int] | None = None) -> IngestedLeaf:

@@ -10,6 +10,7 @@ Calls block, and only one native thread may use a catalog at a time.
 # ruff: noqa: S608  SQL is built only from constants; every value is bound.
 from __future__ import annotations
 
+import collections
 import functools
 import logging
 import operator
@@ -18,6 +19,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from p2pfs import errors
+from p2pfs.core.conversion import Protection
 from p2pfs.core.meta.hlc import ms_of, stamp_of
 from p2pfs.core.meta.pins import PARTITIONS, Pin, is_purgeable, partition_of, record_digest, supersedes
 from p2pfs.store.datadir import disk_error
@@ -85,6 +87,7 @@ class Catalog(CatalogReader):
         """At this size, records with new keys are dropped. Existing ones can still change, so `rm` works."""
         self.dropped_records = 0
         """The number of records dropped because of `max_records` since startup."""
+        self._replaced: collections.deque[Pin] = collections.deque(maxlen=PAGE)
         self._journal: CatalogJournal | None = None
         self._is_filling = False
         """`rebuild` has replaced the damaged file but has not yet been able to fill the new one."""
@@ -271,9 +274,15 @@ class Catalog(CatalogReader):
         digests[bucket] ^= digest ^ (record_digest(old) if old else 0)
         if old:
             counts[old.removed] -= 1
+            if not old.removed and Protection.of(pin).frees_blocks_of(Protection.of(old)):
+                self._replaced.append(old)
         counts[pin.removed] += 1
         self._db.execute(f"INSERT OR REPLACE {_INTO_PINS}", _row(pin, bucket, digest))
         return True
+
+    def take_replaced(self) -> list[Pin]:
+        """Return the last live records that merges have replaced, if that may free blocks. Any thread may call this."""
+        return [self._replaced.popleft() for _ in range(len(self._replaced))]
 
     def expire(self, now_ms: int) -> list[Pin]:
         """Turn a batch of expired pins into tombstones. Return the changed pins, or an empty list when done.

@@ -75,6 +75,14 @@ class CatalogReader:
         """Return a page of the live pins with a name, newest first. `after` is as for `pins`."""
         return self._page("name = ? AND NOT removed", (name,), after, limit) if _is_text(name) else []
 
+    def stamped(self, name: str, stamp: int) -> list[Pin]:
+        """Return the live pins with this name and stamp."""
+        return self._select("name = ? AND stamp = ? AND NOT removed", name, stamp)
+
+    def pending(self, number: int) -> list[Pin]:
+        """Return the live pins of an anti-entropy partition that wait for a conversion."""
+        return self._select("bucket = ? AND coding GLOB '*,pending' AND NOT removed", number)
+
     def list_names(
         self, after: Pin | None, count: int, pattern: str = "*", all_versions: bool = False
     ) -> tuple[list[tuple[Pin, int]], Pin | None]:
