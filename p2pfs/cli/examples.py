@@ -115,6 +115,7 @@ EXAMPLES = {
   p2pfs-cli s3 key new --bucket=backups               print credentials for aws, restic and others
   p2pfs-cli s3 key ls
   p2pfs-cli s3 quota backups 500GiB
+  p2pfs-cli s3 parity backups 4+2
   p2pfs-cli s3 export --keep=14 /mnt/backup/buckets   a nightly backup
   p2pfs-cli s3 import /mnt/backup/buckets s3://photos/2024/
 """,

@@ -1,4 +1,4 @@
-"""Implements the bucket commands: `s3 key`, `s3 quota`, `snapshot` and `ls s3://`."""
+"""Implements the bucket commands: `s3 key`, `s3 quota`, `s3 parity`, `snapshot` and `ls s3://`."""
 
 from __future__ import annotations
 
@@ -7,16 +7,19 @@ import time
 from p2pfs import units
 from p2pfs.cli.backup_commands import export_buckets, import_buckets
 from p2pfs.cli.invocation import Invocation, exact_bytes, jsonable, number, plural
+from p2pfs.core.meta.buckets import DEFAULT_PARITY
 
 
 def s3(call: Invocation) -> int:
-    """Run an `s3` subcommand: create, list or remove access keys, manage a quota, or export or import a backup."""
+    """Run an `s3` subcommand: manage access keys, a quota or a parity setting, or export or import a backup."""
     if call.options["export"]:
         return export_buckets(call)
     if call.options["import"]:
         return import_buckets(call)
     if call.options["quota"]:
         return _quota(call)
+    if call.options["parity"]:
+        return _parity(call)
     if call.options["new"]:
         return _new_key(call)
     if call.options["rm"]:
@@ -39,6 +42,17 @@ def _quota(call: Invocation) -> int:
     bucket = call.client.bucket_quota(call.options["BUCKET"], quota)
     limit = f"may hold {exact_bytes(bucket.quota)}" if bucket.quota else "has no quota"
     call.output.result(jsonable(bucket), f"{bucket.name} {limit}, and holds {exact_bytes(bucket.bytes)}")
+    return 0
+
+
+def _parity(call: Invocation) -> int:
+    """Print how a bucket stores new objects, after changing that if SETTING is given."""
+    bucket = call.client.bucket_parity(call.options["BUCKET"], call.options["SETTING"])
+    policy = f"parity {bucket.parity}" if bucket.parity else plural(bucket.replicas, "replica")
+    origin = ", the cluster's default" if bucket.setting == DEFAULT_PARITY else ""
+    call.output.result(jsonable(bucket), f"{bucket.name} stores new objects with {policy}{origin}")
+    if call.options["SETTING"]:
+        call.output.remark("existing objects stay as they are")
     return 0
 
 

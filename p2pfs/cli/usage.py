@@ -52,6 +52,7 @@ Usage:
   p2pfs-cli [options] s3 key ls
   p2pfs-cli [options] s3 key rm [--] ACCESS_KEY
   p2pfs-cli [options] s3 quota [--] BUCKET [SIZE]
+  p2pfs-cli [options] s3 parity [--] BUCKET [SETTING]
   p2pfs-cli [options] s3 export [--metadata-only] [--keep=N] [--verify] [--] BACKUP
   p2pfs-cli [options] s3 import [--force] [--] BACKUP [SCOPE]
   p2pfs-cli [options] ledger conflicts [--history=ID] [SCOPE]
@@ -117,6 +118,8 @@ Verbs for the cluster (work that they start continues on the node if you do not 
   web       print a link that opens the dashboard and logs your browser in; the link contains a token
   s3 key    create, list and remove access keys for S3 clients; they are valid on every node
   s3 quota  show a bucket's quota; SIZE sets it and `none` removes it
+  s3 parity  show how a bucket stores new objects; SETTING is an erasure code such as 4+2, `off` for
+            replicas, or `default` to follow the cluster
   s3 export  write a point-in-time backup of all buckets, with settings, access keys and versions, to
             the directory BACKUP; only content that is not there yet is copied
   s3 import  merge BACKUP, a directory or a ledger.jsonl, into this cluster; nothing is deleted, and newer

@@ -242,6 +242,18 @@ class AccessToken(ExtraFields, _AccessToken):
     """Why the node's HTTP gateway is not running."""
 
 
+class BucketParity(NamedTuple):
+    """How a bucket stores new objects."""
+
+    name: str
+    setting: str
+    """`K+M`, `off` for replicas, or `default` if the bucket follows `[cluster] parity`."""
+    parity: str | None
+    """The code in effect, or None for replicas."""
+    replicas: int
+    """The replicas of each block that is in no stripe."""
+
+
 class BucketQuota(NamedTuple):
     """A bucket's usage and quota."""
 

@@ -18,6 +18,7 @@ from p2pfs.client.reports import (
     AccessToken,
     Audited,
     AuditStep,
+    BucketParity,
     BucketQuota,
     CanStop,
     Collected,
@@ -155,6 +156,14 @@ class AdminApi(ClientBase):
         """
         request = wire.dump_json({"role": role, "seconds": int(_check_finite(expires_s))})
         return parse_line(AccessToken, self._calls.body(self._deadline(), "TOKEN", request))
+
+    def bucket_parity(self, bucket: str, setting: str | None = None) -> BucketParity:
+        """Return how a bucket stores new objects, after changing the setting if given: `K+M`, `off` or `default`.
+
+        Existing objects stay as they are. Raises NotFound, Forbidden, and Refused if the cluster cannot carry the code.
+        """
+        request = wire.dump_json({"bucket": bucket, "setting": setting})
+        return parse_line(BucketParity, self._calls.body(self._deadline(), "PARITY", request))
 
     def bucket_quota(self, bucket: str, quota: int | None = None) -> BucketQuota:
         """Return a bucket's usage and quota, after setting the quota if given (in bytes; 0 means no limit).

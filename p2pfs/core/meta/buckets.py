@@ -18,6 +18,9 @@ from p2pfs.core.meta.ledger import MAX_KEY_BYTES, Row, RowKey
 
 SCHEME = "s3://"
 BUCKET, OBJECT, VERSION, PART = "bucket", "object", "version", "part"
+PARITY = "parity"
+"""The kind of the row with a bucket's parity setting, `K+M` or `off`. A bucket without one has DEFAULT_PARITY."""
+DEFAULT_PARITY = "default"
 _LABEL = "[a-z0-9](?:[a-z0-9-]*[a-z0-9])?"
 _NAME = re.compile(rf"(?=.{{3,63}}\Z){_LABEL}(?:\.{_LABEL})*")
 _IPV4 = re.compile(r"[0-9]+(?:\.[0-9]+){3}")
@@ -29,6 +32,11 @@ OlderVersions = Callable[[], Iterable[Row]]
 def is_bucket_name(name: str) -> bool:
     """Return whether `name` is a valid bucket name."""
     return bool(_NAME.fullmatch(name)) and not _IPV4.fullmatch(name)
+
+
+def parity_row_key(bucket: str) -> RowKey:
+    """Return the key of the row with a bucket's parity setting."""
+    return RowKey(PARITY, bucket)
 
 
 def split_name(name: str) -> tuple[str, str]:

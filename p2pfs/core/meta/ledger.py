@@ -50,8 +50,8 @@ class Row(NamedTuple):
     seq: int
     """The sequence number of the transaction that last wrote it."""
     value: str | None
-    """A JSON object. Its `cid`, `blocks` and `replicas` keep content alive, and `size` counts toward the bucket's
-    usage.
+    """A JSON object. Its `cid`, `blocks`, `replicas` and `coding` keep content alive, and `size` counts toward the
+    bucket's usage.
     """
 
     def to_wire(self) -> list[Any]:

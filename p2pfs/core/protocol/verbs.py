@@ -147,6 +147,7 @@ VERBS: dict[str, Verb] = table(
          streams_out=True),
     Verb("OBJECT", (("ref", TEXT), ("name", TEXT)), STORE, "keep what a REF means in a bucket, too", streams_out=True),
     Verb("SNAPSHOT", (("bucket", TEXT),), STORE, "pin all that is in a bucket as a directory", streams_out=True),
+    Verb("PARITY", (), ADMINISTER, "show or change a bucket's parity setting", MAX_MESSAGE),
     Verb("KEYS", (), ADMINISTER, "make, list or remove access keys for the S3 gateway", MAX_MESSAGE),
     Verb("SIGNER", (), ADMINISTER | LOCAL, "an access key's rights and secret, for the S3 gateway",
          MAX_MESSAGE),

@@ -19,6 +19,7 @@ from p2pfs.core.ipld.cid import CID, begins_with_cid
 from p2pfs.core.meta.cluster_time import prefer_own
 from p2pfs.core.meta.ledger import RowKey, Txn
 from p2pfs.core.protocol import block_batch, wire
+from p2pfs.core.redundancy import Coding, Redundancy
 from p2pfs.gateway.common.ttl_cache import MAX_STALE_S, TtlCache
 from p2pfs.gateway.http.streaming import DirectRange
 
@@ -58,6 +59,16 @@ class DirectSendResult(NamedTuple):
 
     sent: int
     is_gone: bool
+
+
+class ObjectContent(NamedTuple):
+    """Stored content, as the fields of the row that will reference it."""
+
+    cid: str
+    size: int
+    blocks: int
+    replicas: int
+    coding: str = ""
 
 
 class Page(NamedTuple):
@@ -196,13 +207,26 @@ class NodeClient(Client):
         outcome: Any = self._call_json("CHANGE", change.to_wire()).get("outcome")
         return outcome if isinstance(outcome, int) else RowKey(*outcome)
 
-    def compose(self, parts: list[tuple[str, int]]) -> dict[str, Any]:
-        """Concatenate files, each given by its CID and size, into one file."""
+    def store_object(self, source: ChunkSource, bucket: str, **options: Any) -> ObjectContent:
+        """Store content with the bucket's policy, without a pin. The keyword arguments are options of STORE."""
+        with self.open_store({"pinned": False, "sha256": False, "bucket": bucket, **options}) as out:
+            out.record("FILE", b"-")
+            _send(out, source)
+            content = parse(ObjectContent, out.end())
+        return content._replace(replicas=Coding.parse(content.coding).policy.replicas) if content.coding else content
+
+    def bucket_policy(self, bucket: str) -> Redundancy:
+        """Return the redundancy policy for new objects of a bucket."""
+        return Redundancy(*self.rows(policy=bucket, is_old_enough=True)["policy"])
+
+    def compose(self, parts: list[tuple[str, int]], codings: list[str], bucket: str) -> ObjectContent:
+        """Concatenate files, each given by its CID and size and by its coding, into one file for a bucket."""
+        request = {"parts": parts, "codings": [it or None for it in codings], "bucket": bucket}
         with self._calls.pool.connection(self._deadline()) as connection:
-            response = connection.stream("COMPOSE", body=wire.dump_json({"parts": parts}))
+            response = connection.stream("COMPOSE", body=wire.dump_json(request))
             for _ in response:
                 pass  # skip progress records
-            return wire.parse_json(response.result, dict)
+            return parse_line(ObjectContent, response.result)
 
     def signer(self, access_key: str) -> dict[str, Any]:
         """Return the permissions and the secret of an access key. Raises NotFound."""

@@ -244,10 +244,10 @@ class Backend:
                 ((written.row_key(bucket_name), written.value()),), ((bucket_row_key(bucket_name), cached.seq),)
             )
         if content is not None:
-            stored = self._small_objects.write(content, change)
+            stored = self._small_objects.write(bucket_name, content, change)
+            new = new.replace(cid=stored.cid, blocks=1, replicas=stored.replicas, coding=stored.coding)
             if isinstance(stored.outcome, int):
-                return written.replace(cid=stored.cid, blocks=1, replicas=stored.replicas)
-            new = new.replace(cid=stored.cid, blocks=1, replicas=stored.replicas)
+                return new.replace(id=written.id)
         elif change is not None and not isinstance(self._node.change(change), RowKey):
             return written
 

@@ -85,6 +85,8 @@ class Object:
     """The stored size in bytes. `length` is the size that clients see."""
     blocks: int = 0
     replicas: int = 1
+    coding: str = ""
+    """How the content is erasure-coded (`core.redundancy.Coding`), or empty if it only has replicas."""
     etag: str = ""
     is_null: bool = True
     """Whether the version ID is `null`."""

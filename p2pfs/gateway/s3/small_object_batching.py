@@ -26,6 +26,7 @@ class SmallWriteResult(NamedTuple):
 
     cid: str
     replicas: int
+    coding: str
     outcome: int | RowKey | None
     """The result as from `NodeClient.change`, or None if there was no transaction."""
 
@@ -36,7 +37,7 @@ class SmallObjects:
     def __init__(self, node: NodeClient) -> None:
         self._node = node
         group = green.Group("small-objects")
-        self._writes: Batcher[tuple[Txn | None, bytes], SmallWriteResult] = Batcher(
+        self._writes: Batcher[tuple[Txn | str, bytes], SmallWriteResult] = Batcher(
             group, "write", self._write_batch, block_batch.BATCH_BYTES, MAX_BATCHES_IN_FLIGHT, _weight,
             WRITE_BATCH_THRESHOLD
         )
@@ -44,9 +45,9 @@ class SmallObjects:
             group, "read", self._read_batch, MAX_READ_BATCH, MAX_BATCHES_IN_FLIGHT, min_batch=READ_BATCH_THRESHOLD
         )
 
-    def write(self, content: bytes, change: Txn | None) -> SmallWriteResult:
+    def write(self, bucket: str, content: bytes, change: Txn | None) -> SmallWriteResult:
         """Store the content, then commit `change`. The node adds the CID to its first row; the caller sets the size."""
-        return self._writes.submit((change, content), TIMEOUT_S)
+        return self._writes.submit((change or bucket, content), TIMEOUT_S)
 
     def read(self, bucket: str, key: str, with_content: bool) -> tuple[list[Any] | None, bytes | None]:
         """Return the current version's row or None, with the content if `with_content` and it is small and readily
@@ -54,8 +55,8 @@ class SmallObjects:
         """
         return self._reads.submit((bucket, key, with_content), TIMEOUT_S)
 
-    def _write_batch(self, items: list[tuple[Txn | None, bytes]]) -> list[SmallWriteResult | errors.P2pfsError]:
-        body = object_batch.pack([(None if change is None else change.to_wire(), content) for change, content in items])
+    def _write_batch(self, items: list[tuple[Txn | str, bytes]]) -> list[SmallWriteResult | errors.P2pfsError]:
+        body = object_batch.pack([(it.to_wire() if isinstance(it, Txn) else it, content) for it, content in items])
         return [_parse_result(row) for row in wire.parse_json(self._node.call("WRITE", body), list)]
 
     def _read_batch(self, requests: list[tuple[str, str, bool]]) -> list[tuple[list[Any] | None, bytes | None]]:
@@ -63,13 +64,15 @@ class SmallObjects:
         return [(row, None if data is None else bytes(data)) for row, data in results]
 
 
-def _weight(item: tuple[Txn | None, bytes]) -> int:
+def _weight(item: tuple[Txn | str, bytes]) -> int:
     change, content = item
-    return block_batch.weight(len(content) + (0 if change is None else change.weight))
+    return block_batch.weight(len(content) + (change.weight if isinstance(change, Txn) else len(change)))
 
 
 def _parse_result(row: dict[str, Any]) -> SmallWriteResult | errors.P2pfsError:
     if "error" in row:
         return errors.from_wire(*row["error"])
     outcome = row.get("outcome")
-    return SmallWriteResult(row["cid"], row["replicas"], RowKey(*outcome) if isinstance(outcome, list) else outcome)
+    return SmallWriteResult(
+        row["cid"], row["replicas"], row.get("coding", ""), RowKey(*outcome) if isinstance(outcome, list) else outcome
+    )

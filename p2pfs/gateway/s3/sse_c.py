@@ -91,14 +91,12 @@ def check_key(verifier: Mapping[str, Any], key: CustomerKey | None) -> None:
 
 # --- encryption ------------------------------------------------------------------------------------------------------
 
-def store(node: NodeClient, chunks: ChunkSource, template: Object, key: CustomerKey) -> Object:
+def store(node: NodeClient, bucket: str, chunks: ChunkSource, template: Object, key: CustomerKey) -> Object:
     """Encrypt and store content. Return `template` with the content's fields filled in."""
     encryptor = _Encryptor(key.key)
-    stored = node.store_chunks(
-        partial(encryptor.chunks, chunks), {"pinned": False, "sha256": False, "chunker": "fixed-1MiB"}
-    )
+    stored = node.store_object(partial(encryptor.chunks, chunks), bucket, chunker="fixed-1MiB")
     return template.replace(
-        cid=str(stored.cid), size=stored.size, blocks=stored.blocks, replicas=stored.replicas,
+        **stored._asdict(),
         etag=encryptor.md5.hexdigest(), sums={}, seal={**key.new_verifier(), "size": encryptor.length},
     )
 

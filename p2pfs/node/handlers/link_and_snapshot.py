@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from p2pfs import errors
+from p2pfs.core.content_coding import coding_of, redundancy_fields
 from p2pfs.core.ipld import dag
 from p2pfs.core.ipld.balanced import DagLink
 from p2pfs.core.ipld.cid import CID
@@ -18,10 +19,13 @@ from p2pfs.core.meta.ledger import Row, RowKey
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net.handler_session import Session
+from p2pfs.node.handlers.bucket_parity import bucket_policy
 from p2pfs.node.handlers.read_requests import find, objects
+from p2pfs.node.handlers.redundancy_policy import may_code_now
 from p2pfs.node.handlers.replicate_and_pin import ensure_replicated, publish_pins, renew_leases
 from p2pfs.node.handlers.services import Services
 from p2pfs.node.handlers.store_content import new_ingest, new_pin, run_ingest
+from p2pfs.node.stripes.joined_map import JoinedMap
 from p2pfs.node.transfer.ingest import Ingest, PendingDirectory
 from p2pfs.store.meta.ledger_reader import LedgerReader
 
@@ -41,14 +45,15 @@ def put_object(services: Services, session: Session, line: Line) -> None:
     entry = services.reader.entry(cid)
     if entry["type"] != "file":
         raise errors.UsageError(f"{line.args[0]!r} is a {entry['type']}, and an object is a file")
-    ingest = new_ingest(services, {})
+    policy = bucket_policy(services, bucket)
+    ingest = new_ingest(services, {}, policy)
     with run_ingest(session, ingest):
         blocks = ensure_replicated(services, ingest, cid)
         renew_leases(services, ingest)
         ingest.commit()
         content_type = mimetypes.guess_type(key)[0]
         backend.put(bucket, key, {
-            "cid": str(cid), "size": entry["size"], "blocks": blocks, "replicas": services.config.cluster.replicas,
+            "cid": str(cid), "size": entry["size"], "blocks": blocks, **redundancy_fields(policy, ingest.coding),
             # Use the form of a multipart ETag, so that clients know it is not the MD5 of the content.
             "etag": f"{cid.multihash[-16:].hex()}-1", "headers": {"Content-Type": content_type} if content_type else {},
         })
@@ -56,19 +61,29 @@ def put_object(services: Services, session: Session, line: Line) -> None:
 
 
 def snapshot(services: Services, session: Session, line: Line) -> None:
-    """SNAPSHOT: pin a point-in-time view of a bucket as a directory named `BUCKET@DATE`."""
+    """SNAPSHOT: pin a point-in-time view of a bucket as a directory named `BUCKET@DATE`.
+
+    The pin has the bucket's policy, and shares the stripes of its objects.
+    """
     bucket = line.args[0].removeprefix(SCHEME).rstrip("/")
     objects(services).bucket(bucket)
     name = f"{bucket}@{time.strftime(DATE_FORMAT, time.gmtime())}"
     session.title = name
     services.replicated_catalog.check_space()
-    ingest = new_ingest(services, {})
+    policy = bucket_policy(services, bucket)
+    if policy.is_coded:
+        may_code_now(services)  # an older member would drop the pin's coding
+    ingest = new_ingest(services, {"replicas": policy.replicas})
+    joined = JoinedMap(ingest, policy)
     with run_ingest(session, ingest), frozen_ledger(services) as reader:
-        builder = SnapshotBuilder(services, ingest, reader, bucket)
+        builder = SnapshotBuilder(services, ingest, reader, bucket, joined)
         for row in builder.rows():
             ingest.check()
             builder.add(row)
         root = builder.finish()
+        ingest.coding = joined.finish()
+        if ingest.coding is not None:
+            services.stripes.here.record_parity()
         renew_leases(services, ingest)
         pin = new_pin(services, root._replace(size=builder.size), builder.blocks + ingest.blocks, {"name": name}, None)
         publish_pins(services, ingest, [pin], session.peer.rights)
@@ -94,12 +109,16 @@ def frozen_ledger(services: Services, allow_incomplete: bool = False) -> Iterato
 class SnapshotBuilder:
     """Builds a directory tree from a bucket's objects, which must be added in key order."""
 
-    def __init__(self, services: Services, ingest: Ingest, reader: LedgerReader, bucket: str) -> None:
+    def __init__(
+        self, services: Services, ingest: Ingest, reader: LedgerReader, bucket: str, joined: JoinedMap
+    ) -> None:
+        """The objects' stripe maps are added to `joined`."""
         self.size = self.blocks = self.objects = 0
         self._services = services
         self._ingest = ingest
         self._reader = reader
         self._bucket = bucket
+        self._joined = joined
         self._roots: list[DagLink] = []
         self._open_dirs = [PendingDirectory(ingest, self._roots.append)]
         self._path: list[str] = []
@@ -119,7 +138,9 @@ class SnapshotBuilder:
         self._enter(key, folders)
         if name:
             self._check(key, name)
-            self._open_dirs[-1].expect(name.encode())(self._link(value))
+            link = self._link(value)
+            self._open_dirs[-1].expect(name.encode())(link)
+            self._joined.add(link.cid, coding_of(value))
             self.blocks += value.get("blocks", 1)
         elif value.get("size"):
             raise errors.Refused(f"the key {key!r} ends with a slash, like a folder, but has content")

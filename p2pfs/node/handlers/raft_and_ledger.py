@@ -9,6 +9,7 @@ from p2pfs.core.meta.ledger import RowKey, Txn
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net.handler_session import Session
+from p2pfs.node.handlers.bucket_parity import bucket_policy
 from p2pfs.node.handlers.peer_requests import member_id
 from p2pfs.node.handlers.services import Services
 from p2pfs.node.meta import orphaned_uploads
@@ -61,6 +62,7 @@ def rows(services: Services, session: Session, line: Line) -> None:
     - `after`, `limit`, `until`: the next rows of one kind and bucket. The response has `is_cut` if they did not all
       fit.
     - `usage`: the number and total bytes of a bucket's rows of one kind.
+    - `policy`: the redundancy policy for new objects of this bucket, as `[data, parity]`.
     - `is_old_enough`: allow a stale read, without contacting the leader first.
     - `clock`, on its own: the node's `stamp_ms` and `confirmed_ms`.
     """
@@ -72,6 +74,8 @@ def rows(services: Services, session: Session, line: Line) -> None:
     if not request.get("is_old_enough"):
         services.proposer.refresh()
     response = services.raft_node.read(lambda reader: _run_queries(reader, request))
+    if isinstance(request.get("policy"), str):
+        response["policy"] = bucket_policy(services, request["policy"])
     while len(body := wire.dump_json(response)) > wire.MAX_BLOCK and len(page := response.get("rows", ())) > 1:
         response |= {"rows": page[: max(1, len(page) * wire.MAX_BLOCK // len(body))], "is_cut": True}
     session.reply(body)

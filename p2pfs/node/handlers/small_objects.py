@@ -5,26 +5,30 @@ from __future__ import annotations
 from typing import Any
 
 from p2pfs import errors
+from p2pfs.core.content_coding import redundancy_fields
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.import_profile import profile
 from p2pfs.core.ipld.multihash import multihash
-from p2pfs.core.meta.buckets import OBJECT, value_of
+from p2pfs.core.meta.buckets import OBJECT, is_bucket_name, value_of
 from p2pfs.core.meta.ledger import MAX_VALUE_BYTES, RowKey, Txn
 from p2pfs.core.protocol import object_batch, wire
 from p2pfs.core.protocol.wire import Line
+from p2pfs.core.redundancy import Coding, Redundancy
 from p2pfs.net.handler_session import Session
+from p2pfs.node.handlers.bucket_parity import bucket_policies
 from p2pfs.node.handlers.services import Services
 from p2pfs.node.meta.proposer import check_quota
 from p2pfs.node.transfer.replicate import Replicas
 
 MAX_OBJECTS = 32
 """Maximum number of objects in one response."""
+_Stored = tuple[CID, Replicas | errors.P2pfsError]
 
 
 def write(services: Services, session: Session, line: Line) -> None:
     """WRITE: store the contents durably, then commit their transactions with each content's CID in the first row.
 
-    Errors are reported separately for each object.
+    An object without a transaction names its bucket instead. Errors are reported separately for each object.
     """
     writes = object_batch.unpack(session.body())
     contents = [data for _, data in writes if data is not None]
@@ -34,12 +38,18 @@ def write(services: Services, session: Session, line: Line) -> None:
     services.raft_cluster.ensure_ledger()
     results: list[dict[str, Any]] = []
     pending: list[tuple[dict[str, Any], Txn]] = []
-    for (change, _), (cid, stored) in zip(writes, _store_contents(services, contents), strict=True):
+    buckets = [_bucket_of(change) for change, _ in writes]
+    by_bucket = bucket_policies(services, set(buckets))
+    policies = [by_bucket[bucket] for bucket in buckets]
+    stored_contents = _store_by_policy(services, contents, policies)
+    for (change, _), policy, (cid, stored) in zip(writes, policies, stored_contents, strict=True):
         try:
             if isinstance(stored, errors.P2pfsError):
                 raise stored
             result = {"cid": str(cid), "replicas": len(stored.holders)}
-            if change is not None:
+            if policy.is_coded:
+                result |= redundancy_fields(policy, Coding(policy))
+            if not isinstance(change, str | None):
                 pending.append((result, _with_content(Txn.from_wire(change), result)))
         except errors.P2pfsError as error:
             result = {"error": [error.token, str(error)]}
@@ -54,12 +64,28 @@ def write(services: Services, session: Session, line: Line) -> None:
     session.reply(wire.dump_json(results))
 
 
-def _store_contents(services: Services, contents: list[memoryview]) -> list[tuple[CID, Replicas | errors.P2pfsError]]:
+def _bucket_of(change: Any) -> str:
+    """Return the bucket that an entry of WRITE is for, or an empty string if it names none."""
+    match change:
+        case str(bucket) | {"rows": [[_, str(bucket), *_], *_]} if is_bucket_name(bucket):
+            return bucket
+    return ""
+
+
+def _store_by_policy(services: Services, contents: list[memoryview], policies: list[Redundancy]) -> list[_Stored]:
+    stored: dict[int, _Stored] = {}
+    for replicas in {policy.replicas for policy in policies}:
+        indexes = [index for index, policy in enumerate(policies) if policy.replicas == replicas]
+        stored.update(zip(indexes, _store_contents(services, [contents[it] for it in indexes], replicas), strict=True))
+    return [stored[index] for index in range(len(contents))]
+
+
+def _store_contents(services: Services, contents: list[memoryview], replicas: int) -> list[_Stored]:
     config, cluster = services.config, services.cluster
     hash_code = profile(config.storage.chunker, config.storage.hash).hash_code
     blocks = [(CID(RAW, multihash(hash_code, data)), data) for data in contents]
     while True:
-        replicas, members = config.cluster.replicas, cluster.order(0)
+        members = cluster.order(0)
         quorum = min(replicas, cluster.quorum(config.cluster.write_quorum))
         outcomes = services.replicator.put_small(blocks, cluster.cap_replicas(replicas), quorum)
         if cluster.order(0) == members:  # otherwise the owners have changed, or a lone node now has peers

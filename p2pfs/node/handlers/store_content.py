@@ -11,12 +11,14 @@ from p2pfs import errors
 from p2pfs.core.auth.rights import ROLES, Right
 from p2pfs.core.ipld.balanced import DagLink
 from p2pfs.core.ipld.import_profile import profile
+from p2pfs.core.meta.buckets import is_bucket_name
 from p2pfs.core.meta.pins import Pin, check_name
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.core.redundancy import Redundancy
 from p2pfs.net.server import Session
 from p2pfs.node.handlers import store_retention
+from p2pfs.node.handlers.bucket_parity import bucket_policy
 from p2pfs.node.handlers.disk_status import disk_replicas
 from p2pfs.node.handlers.redundancy_policy import may_code_now, requested_policy, require_capacity
 from p2pfs.node.handlers.replicate_and_pin import publish_pins, renew_leases
@@ -108,11 +110,11 @@ def run_ingest(session: Session, ingest: Ingest) -> Iterator[None]:
 
 def store(services: Services, session: Session, line: Line) -> None:
     """STORE: build and replicate the DAG, then pin its root."""
-    options = read_options(session.body(), store_retention.OPTIONS)
+    options = read_options(session.body(), {**store_retention.OPTIONS, "bucket": str})
     store_retention.check(services, effective_rights(session, options), options)
     session.title = options.get("name", "")
     services.replicated_catalog.check_space()
-    ingest = new_ingest(services, options)
+    ingest = new_ingest(services, options, _policy_of_bucket(services, options))
     with run_ingest(session, ingest):
         _preload_previous_version(services, options.get("name", ""))
         paced = services.paced_buffers.share_for(session.quota_key)
@@ -137,6 +139,15 @@ def store(services: Services, session: Session, line: Line) -> None:
             if replicas := disk_replicas(services):
                 receipt["disk_replicas"] = replicas
     session.reply(wire.dump_json(receipt))
+
+
+def _policy_of_bucket(services: Services, options: dict[str, Any]) -> Redundancy | None:
+    """Return the policy of the bucket that will reference the content, if the option `bucket` names one."""
+    if "bucket" not in options:
+        return None
+    if options.get("pinned", True) or options.keys() & {"parity", "replicas"} or not is_bucket_name(options["bucket"]):
+        raise errors.UsageError("bucket must be a bucket's name, with pinned = false and without parity or replicas")
+    return bucket_policy(services, options["bucket"])
 
 
 def _preload_previous_version(services: Services, name: str) -> None:

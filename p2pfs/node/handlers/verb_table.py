@@ -10,6 +10,7 @@ from p2pfs.net.server import Session
 from p2pfs.node.handlers import (
     access_keys,
     backup,
+    bucket_parity,
     can_stop,
     capacity,
     client_certificates,
@@ -110,6 +111,7 @@ HANDLERS: dict[str, Handler] = {
     "COMPOSE": compose.compose,
     "OBJECT": link_and_snapshot.put_object,
     "SNAPSHOT": link_and_snapshot.snapshot,
+    "PARITY": bucket_parity.parity,
     "KEYS": access_keys.keys,
     "SIGNER": access_keys.signer,
     "DUMP": backup.dump,

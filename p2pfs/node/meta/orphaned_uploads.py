@@ -1,4 +1,4 @@
-"""Removes the multipart uploads of deleted buckets, so that they never appear in a new bucket of the same name."""
+"""Removes the uploads and parity settings of deleted buckets, so that a new bucket of the same name has none."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import logging
 from operator import methodcaller
 
 from p2pfs import errors
-from p2pfs.core.meta.buckets import BUCKET, OBJECT, PART, VERSION
+from p2pfs.core.meta.buckets import BUCKET, OBJECT, PARITY, PART, VERSION
 from p2pfs.core.meta.ledger import ABSENT, RowKey, Txn
 from p2pfs.node.meta.proposer import Outcome, Proposer
 from p2pfs.node.meta.raft_node import RaftNode
@@ -14,7 +14,7 @@ from p2pfs.node.meta.raft_node import RaftNode
 log = logging.getLogger(__name__)
 
 UPLOAD = "upload"
-KINDS = (UPLOAD, PART)
+KINDS = (UPLOAD, PART, PARITY)
 PAGE = 500
 
 

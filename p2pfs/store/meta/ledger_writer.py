@@ -11,9 +11,12 @@ from itertools import chain
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from p2pfs import errors
+from p2pfs.core.content_coding import coding_of
 from p2pfs.core.meta.ledger import MIN_VERSION, Overlay, Row, RowKey, Txn
 from p2pfs.core.meta.ledger_dump import DIGEST_MASK, row_checksum
 from p2pfs.core.raft.log import AppliedState
+from p2pfs.core.redundancy import Coding
 from p2pfs.store import age_clock
 from p2pfs.store.meta import ledger_schema as schema
 from p2pfs.store.meta.bucket_quotas import Quotas
@@ -96,8 +99,7 @@ class Ledger(LedgerReader):
                 usage_delta[0] -= 1
                 usage_delta[1] -= old_content.size
                 digest -= row_checksum(old)
-                if old_content.cid not in ("", content.cid):
-                    dropped.append(DroppedContent(old_content.cid, now_ms))
+                dropped += (DroppedContent(root, now_ms) for root in _dropped_roots(old_content, content))
             if row.value is None:
                 records.pop(row.row_key, None)
             else:
@@ -160,9 +162,28 @@ class Ledger(LedgerReader):
 class _Content(NamedTuple):
     cid: str
     size: int
+    coding: Coding | None
 
 
 def _content(value: str | None) -> _Content:
     fields = {} if value is None else json.loads(value)
     cid, size = fields.get("cid", ""), fields.get("size", 0)
-    return _Content(cid if isinstance(cid, str) else "", size if type(size) is int else 0)
+    return _Content(cid if isinstance(cid, str) else "", size if type(size) is int else 0, _coding(fields))
+
+
+def _coding(fields: dict[str, Any]) -> Coding | None:
+    try:
+        return coding_of(fields)
+    except errors.ProtocolError:  # a committed row must be applied; the audit reports it
+        return None
+
+
+def _dropped_roots(old: _Content, new: _Content) -> Iterator[str]:
+    """Yield the content and the stripe map that a write releases.
+
+    Content whose coding changes counts as dropped too, so that the audit finds out which replicas are surplus.
+    """
+    if old.cid and (old.cid, old.coding) != (new.cid, new.coding):
+        yield old.cid
+    if old.coding and old.coding.map and old.coding.map != (new.coding and new.coding.map):
+        yield str(old.coding.map)

@@ -76,6 +76,7 @@ def test_help_is_about_the_verb_that_was_named() -> None:
 
 @pytest.mark.parametrize("words", [
     "s3 key new", "s3 key ls", "s3 key rm KEY", "s3 quota BUCKET 1GiB", "s3 import DIR s3://b", "ledger restore",
+    "s3 parity BUCKET 4+2",
 ])
 def test_a_verb_with_several_lines_is_parsed_by_all_of_them(words: str) -> None:
     assert parsed(grammar(words.split()), words.split()) == parsed(usage.USAGE, words.split()) != "misused"

@@ -8,6 +8,9 @@ from typing import Any, NamedTuple
 from urllib.parse import unquote
 
 from p2pfs.core.auth.rights import Right
+from p2pfs.core.content_coding import shared_coding
+from p2pfs.core.ipld.cid import CID
+from p2pfs.core.redundancy import Coding
 from p2pfs.gateway.common.upload_body import Upload
 from p2pfs.gateway.s3 import acls, authorization, checksums, sse_c
 from p2pfs.gateway.s3.addressing import check_key as check_key_length
@@ -93,10 +96,20 @@ def copy_range(
 
     template = template.replace(parts=[], part_sums=[], sums={})
     if key is not None:
-        stored = sse_c.store(request.node, chunks, template, key)
+        stored = sse_c.store(request.node, request.bucket, chunks, template, key)
     else:
         stored = store_plain(request, chunks, template).replace(etag=hashes["MD5"].digest().hex())
     return stored, {algorithm: encode(hashes[algorithm].digest())} if algorithm else {}
+
+
+def share_content(request: S3Request, obj: Object, template: Object) -> Object:
+    """Return `template` with the source's content and stripe map, under the policy of the request's bucket."""
+    policy = request.node.bucket_policy(request.bucket)
+    coding = shared_coding(CID.parse(obj.cid), Coding.parse(obj.coding) if obj.coding else None, policy)
+    return template.replace(
+        cid=obj.cid, size=obj.size, blocks=obj.blocks, coding=str(coding or ""),
+        replicas=policy.replicas if coding or obj.coding else obj.replicas,
+    )
 
 
 def get_checksums(request: S3Request, obj: Object, key: CustomerKey | None, names: Iterable[str]) -> dict[str, str]:
@@ -130,8 +143,10 @@ def copy(request: S3Request) -> S3Response:
     if copies_data:
         new, sums = copy_range(request, obj, range(obj.length), new, key, algorithm if key is None else "")
         new = new.replace(sums=sums)
-    elif algorithm:
-        new = new.replace(sums=get_checksums(request, obj, None, [algorithm]), part_sums=[])
+    else:
+        new = share_content(request, obj, new)
+        if algorithm:
+            new = new.replace(sums=get_checksums(request, obj, None, [algorithm]), part_sums=[])
     new = new.replace(key=request.key, at=request.node.stamp_ms())
     written = request.backend.put(request.bucket, new, write_check(headers, request.key))
     return xml_response("CopyObjectResult", [

@@ -29,7 +29,14 @@ from p2pfs.gateway.s3.checksums import (
 )
 from p2pfs.gateway.s3.error_codes import S3Error
 from p2pfs.gateway.s3.handlers import part_checksums
-from p2pfs.gateway.s3.handlers.copy_object import SOURCE, copy_range, get_checksums, resolve_source, source_headers
+from p2pfs.gateway.s3.handlers.copy_object import (
+    SOURCE,
+    copy_range,
+    get_checksums,
+    resolve_source,
+    share_content,
+    source_headers,
+)
 from p2pfs.gateway.s3.handlers.objects import (
     check_length,
     iso_time,
@@ -121,9 +128,7 @@ def _copy_part(
         # the MD5 or the encryption differs from the source's
         part, sums = copy_range(request, origin, span, part, key, algorithm)
     else:
-        part = part.replace(
-            cid=origin.cid, size=origin.size, blocks=origin.blocks, replicas=origin.replicas, etag=origin.etag
-        )
+        part = share_content(request, origin, part).replace(etag=origin.etag)
         sums = get_checksums(request, origin, None, [algorithm] if algorithm else [])
     _write_part(request, row_key, part_checksums.with_sums(part, sums, key))
     return xml_response("CopyPartResult", [
@@ -170,10 +175,9 @@ def complete(request: S3Request) -> S3Response:
     sizes = rows.pack_sizes([it.length for it in parts])
     if upload.seal and not sizes:
         raise S3Error("InvalidRequest", "With SSE-C, the parts must have fewer distinct sizes")
-    composed = request.node.compose([(it.cid, it.size) for it in parts])
+    composed = request.node.compose([(it.cid, it.size) for it in parts], [it.coding for it in parts], request.bucket)
     new = upload.replace(
-        at=request.node.stamp_ms(), cid=composed["cid"], size=composed["size"], blocks=composed["blocks"],
-        replicas=composed["replicas"], etag=multipart_etag([bytes.fromhex(it.etag) for it in parts]),
+        **composed._asdict(), at=request.node.stamp_ms(), etag=multipart_etag([bytes.fromhex(it.etag) for it in parts]),
         parts=sizes, sums=sums, part_sums=part_sums, upload=row_key.version,
         seal={**upload.seal, "size": sum(it.length for it in parts)} if upload.seal else {},
     )

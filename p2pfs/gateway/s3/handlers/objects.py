@@ -75,16 +75,13 @@ def store_body(request: S3Request, payload: Payload, template: Object, key: Cust
     """Store the body durably, without a pin or a row yet. Return `template` with the content's fields filled in."""
     upload = Upload(request.body, content=payload)
     if key is not None:
-        return sse_c.store(request.node, upload.chunks, template, key)
+        return sse_c.store(request.node, request.bucket, upload.chunks, template, key)
     return _with_checksums(store_plain(request, upload.chunks, template), payload)
 
 
 def store_plain(request: S3Request, chunks: ChunkSource, template: Object) -> Object:
     """Like `store_body`, for unencrypted content from any source. The ETag and checksums are not set."""
-    stored = request.node.store_chunks(chunks, {"pinned": False, "sha256": False})
-    return template.replace(
-        cid=str(stored.cid), size=stored.size, blocks=stored.blocks, replicas=stored.replicas, seal={}
-    )
+    return template.replace(**request.node.store_object(chunks, request.bucket)._asdict(), seal={})
 
 
 def _with_checksums(obj: Object, payload: Payload) -> Object:

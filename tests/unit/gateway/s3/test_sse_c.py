@@ -13,10 +13,9 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from p2pfs import errors
-from p2pfs.client.answers import Stored
 from p2pfs.core.ipld.cid import CID
 from p2pfs.crypt.segments import HEADER_BYTES, TAG_BYTES, ciphertext_size
-from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.gateway.common.node_client import NodeClient, ObjectContent
 from p2pfs.gateway.s3 import sse_c
 from p2pfs.gateway.s3.error_codes import S3Error
 from p2pfs.gateway.s3.rows import Object
@@ -45,11 +44,11 @@ class FakeNode:
     def __init__(self) -> None:
         self.content = b""
 
-    def store_chunks(self, source: Any, options: dict[str, Any]) -> Stored:
+    def store_object(self, source: Any, bucket: str, **options: Any) -> ObjectContent:
         assert options["chunker"] == "fixed-1MiB", "a segment is a leaf"
         new = b"".join(source(lambda: None))
         self.content += new
-        return Stored(ANY, "", len(new), None, 1, 1, 1, 1, [])
+        return ObjectContent(str(ANY), len(new), 1, 1)
 
     def read(self, cid: CID, offset: int, length: int) -> Iterator[bytes]:
         data = self.content[offset : offset + length]
@@ -61,7 +60,7 @@ def stored(node: FakeNode, key: sse_c.CustomerKey, sizes: list[int]) -> tuple[Ob
     plain = [random.Random(size).randbytes(size) for size in sizes]
     parts = [
         sse_c.store(
-            cast(NodeClient, node), lambda _, it=it: iter([it[:700_000], it[700_000:]]), Object("k", 0, 0, 0), key
+            cast(NodeClient, node), "b", lambda _, it=it: iter([it[:700_000], it[700_000:]]), Object("k", 0, 0, 0), key
         )  # type: ignore[misc,arg-type]
         for it in plain
     ]

@@ -1,0 +1,87 @@
+"""Reads and writes the parity setting of a bucket, and handles PARITY.
+
+The setting is a ledger row of its own, because older versions cannot read a bucket's row that has an unknown field.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Any
+
+from p2pfs import errors
+from p2pfs.core.meta.buckets import BUCKET, DEFAULT_PARITY, SCHEME, is_bucket_name, parity_row_key, value_of
+from p2pfs.core.meta.ledger import EXISTS, RowKey, Txn
+from p2pfs.core.protocol import wire
+from p2pfs.core.protocol.wire import Line
+from p2pfs.core.redundancy import Redundancy
+from p2pfs.net.handler_session import Session
+from p2pfs.node.handlers.redundancy_policy import NO_PARITY, may_code_now, requested_policy, require_capacity
+from p2pfs.node.handlers.services import Services
+
+
+def _read_settings(services: Services, buckets: Collection[str]) -> dict[str, str]:
+    rows = services.raft_node.read(lambda reader: reader.rows_at(map(parity_row_key, buckets)))
+    found = {row_key.bucket: value_of(row).get("parity", DEFAULT_PARITY) for row_key, row in rows.items()}
+    return dict.fromkeys(buckets, DEFAULT_PARITY) | found
+
+
+def _policy_of(services: Services, setting: str) -> Redundancy:
+    return requested_policy(services, {} if setting == DEFAULT_PARITY else {"parity": setting})
+
+
+def bucket_policies(services: Services, buckets: Collection[str]) -> dict[str, Redundancy]:
+    """Return the policy for new objects in each bucket, from this node's ledger replica. Raises Unready."""
+    return {name: _policy_of(services, setting) for name, setting in _read_settings(services, buckets).items()}
+
+
+def bucket_policy(services: Services, bucket: str) -> Redundancy:
+    """Like `bucket_policies`, for one bucket."""
+    return bucket_policies(services, [bucket])[bucket]
+
+
+def check_setting(services: Services, setting: str) -> str:
+    """Return a setting in its canonical form. Raises UsageError, and Refused if the cluster cannot carry it."""
+    if setting in (NO_PARITY, DEFAULT_PARITY):
+        return setting
+    policy = Redundancy.parse(setting)
+    if not may_code_now(services):
+        raise errors.Refused("not all members have answered whether they support parity; try again when they are up")
+    require_capacity(services, policy)
+    return str(policy)
+
+
+def set_bucket_parity(services: Services, bucket: str, setting: str) -> None:
+    """Set `K+M`, `off` or `default` for a bucket's new objects. Raises NotFound, and as `check_setting` does."""
+    setting = check_setting(services, setting)
+    _require_bucket(services, bucket)
+    value = None if setting == DEFAULT_PARITY else wire.dump_json({"parity": setting}).decode()
+    change = Txn(((parity_row_key(bucket), value),), ((RowKey(BUCKET, "", bucket), EXISTS),))
+    services.proposer.commit(change)
+    _require_bucket(services, bucket)  # also brings this node's replica up to date
+
+
+def _require_bucket(services: Services, bucket: str) -> None:
+    services.proposer.refresh()
+    if services.raft_node.read(lambda reader: reader.row(RowKey(BUCKET, "", bucket))) is None:
+        raise errors.NotFound(f"there is no bucket {bucket[:63]!r}")
+
+
+def parity(services: Services, session: Session, line: Line) -> None:
+    """PARITY: return a bucket's parity setting, after changing it if the body has one."""
+    request: dict[str, Any] = wire.parse_json(session.body(), dict)
+    bucket, setting = request.get("bucket"), request.get("setting")
+    if not isinstance(bucket, str) or not isinstance(setting, str | None):
+        raise errors.ProtocolError("bucket and setting must be strings")
+    bucket = bucket.removeprefix(SCHEME).rstrip("/")
+    if not is_bucket_name(bucket):
+        raise errors.NotFound(f"there is no bucket {bucket[:63]!r}")
+    if setting is None:
+        _require_bucket(services, bucket)
+    else:
+        set_bucket_parity(services, bucket, setting)
+    setting = _read_settings(services, [bucket])[bucket]
+    policy = _policy_of(services, setting)
+    session.reply(wire.dump_json({
+        "name": bucket, "setting": setting, "parity": str(policy) if policy.is_coded else None,
+        "replicas": policy.replicas,
+    }))

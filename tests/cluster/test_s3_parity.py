@@ -1,0 +1,134 @@
+"""Erasure-coded buckets on a real node with several disks, used with boto3."""
+
+from __future__ import annotations
+
+import contextlib
+import io
+import json
+import random
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from devtools.harness.cluster import Cluster, Node, free_port
+from devtools.harness.s3 import make_key
+from p2pfs import Client, errors
+from p2pfs.core.meta.buckets import value_of
+from p2pfs.core.redundancy import Coding, Redundancy
+from tests.cluster.buckets import boto, read, rows
+
+MIB = 2**20
+SSE_C = {"SSECustomerAlgorithm": "AES256", "SSECustomerKey": "k" * 32}
+
+
+@contextlib.contextmanager
+def node_with_disks(folder: Path, disks: int, **options: str) -> Iterator[Node]:
+    cluster = Cluster(folder, 1, storage__disk_timeout="60s", **options)
+    paths = [folder / f"disk{index}" for index in range(disks)]
+    for path in paths:
+        path.mkdir(parents=True)
+    cluster[0].options |= {"s3.listen": f"127.0.0.1:{free_port()}", "storage.disks": ",".join(map(str, paths))}
+    with cluster:
+        make_key(cluster[0].control)
+        yield cluster[0]
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
+    with node_with_disks(tmp_path_factory.mktemp("parity"), 6, cluster__replicas="2") as node:
+        yield node
+
+
+def new_bucket(node: Node, name: str, setting: str) -> Any:
+    s3 = boto(node)
+    s3.create_bucket(Bucket=name)
+    with Client(str(node.control)) as client:
+        client.bucket_parity(name, setting)
+    return s3
+
+
+def content(seed: str, size: int) -> bytes:
+    return random.Random(seed).randbytes(size)
+
+
+def values(node: Node, bucket: str, kind: str = "object") -> dict[str, dict[str, Any]]:
+    return {row.row_key.key: value_of(row) for row in rows(node, kind, bucket)}
+
+
+def coding(node: Node, bucket: str, key: str) -> Coding:
+    value = values(node, bucket)[key]
+    parsed = Coding.parse(value["coding"])
+    assert value["replicas"] == parsed.policy.replicas
+    return parsed
+
+
+def is_striped(coding: Coding, policy: str = "4+2") -> bool:
+    return coding.policy == Redundancy.parse(policy) and coding.map is not None and not coding.is_pending
+
+
+def upload(s3: Any, bucket: str, key: str, parts: list[bytes | str]) -> dict[str, Any]:
+    """Upload parts, each its content or the source of a copy, and return the arguments that complete the upload."""
+    name = {"Bucket": bucket, "Key": key, "UploadId": s3.create_multipart_upload(Bucket=bucket, Key=key)["UploadId"]}
+    listed = []
+    for number, part in enumerate(parts, 1):
+        if isinstance(part, bytes):
+            response = s3.upload_part(**name, PartNumber=number, Body=part)
+        else:
+            response = s3.upload_part_copy(**name, PartNumber=number, CopySource=part)["CopyPartResult"]
+        listed.append({"PartNumber": number, "ETag": response["ETag"]})
+    return name | {"MultipartUpload": {"Parts": listed}}
+
+
+def test_the_setting_is_shown_checked_and_removed_with_its_bucket(node: Node) -> None:
+    s3 = new_bucket(node, "setting", "default")
+    assert "2 replicas, the cluster's default" in node.cli("s3", "parity", "setting").stdout
+    shown = json.loads(node.cli("--json", "s3", "parity", "s3://setting", "4+2").stdout)
+    assert shown == {"name": "setting", "setting": "4+2", "parity": "4+2", "replicas": 3}
+    with Client(str(node.control)) as client:
+        with pytest.raises(errors.Refused, match=r"needs 11 disks.*parity 3\+3"):
+            client.bucket_parity("setting", "8+3")
+        with pytest.raises(errors.UsageError):
+            client.bucket_parity("setting", "much")
+        with pytest.raises(errors.NotFound):
+            client.bucket_parity("absent", "off")
+        assert client.bucket_parity("setting").setting == "4+2"
+        s3.delete_bucket(Bucket="setting")
+        s3.create_bucket(Bucket="setting")
+        assert client.bucket_parity("setting").setting == "default"
+
+
+def test_every_write_records_the_coding_and_every_rewrite_keeps_it(node: Node) -> None:
+    s3, data = new_bucket(node, "writes", "4+2"), content("writes", 2 * MIB)
+    s3.put_object(Bucket="writes", Key="plain", Body=data)
+    s3.put_object(Bucket="writes", Key="sealed", Body=data, **SSE_C)
+    s3.put_object(Bucket="writes", Key="small", Body=b"small")
+    s3.put_object(Bucket="writes", Key="conditional", Body=b"small", IfNoneMatch="*")
+    with Client(str(node.control)) as client:
+        client.store(io.BytesIO(content("linked", 2 * MIB)), name="s3://writes/linked")
+    assert all(is_striped(coding(node, "writes", key)) for key in ("plain", "sealed", "linked"))
+    assert coding(node, "writes", "small") == coding(node, "writes", "conditional") == Coding(Redundancy(4, 2))
+    assert (read(s3, "writes", "plain"), read(s3, "writes", "sealed", **SSE_C)) == (data, data)
+
+    before = coding(node, "writes", "plain")
+    s3.put_object_tagging(Bucket="writes", Key="plain", Tagging={"TagSet": [{"Key": "a", "Value": "b"}]})
+    s3.put_object_acl(Bucket="writes", Key="plain", ACL="private")
+    s3.put_bucket_versioning(Bucket="writes", VersioningConfiguration={"Status": "Enabled"})
+    newer = s3.put_object(Bucket="writes", Key="plain", Body=b"newer")["VersionId"]
+    assert values(node, "writes", "version")["plain"]["coding"] == str(before)
+    s3.delete_object(Bucket="writes", Key="plain", VersionId=newer)
+    assert coding(node, "writes", "plain") == before
+
+
+def test_completing_an_upload_joins_the_maps_and_moves_no_data(node: Node) -> None:
+    s3, first, last = new_bucket(node, "parts", "4+2"), content("first", 5 * MIB), content("last", 2 * MIB)
+    s3.put_object(Bucket="parts", Key="source", Body=first)
+    arguments = upload(s3, "parts", "whole", ["parts/source", last])
+    maps = [Coding.parse(value_of(row)["coding"]).map for row in rows(node, "part", "parts")]
+    assert maps[0] == coding(node, "parts", "source").map
+    written = node.metric("p2pfs_bytes_written_total")
+    s3.complete_multipart_upload(**arguments)
+    assert node.metric("p2pfs_bytes_written_total") - written < MIB
+    whole = coding(node, "parts", "whole")
+    assert is_striped(whole) and whole.map not in maps and read(s3, "parts", "whole") == first + last
