@@ -133,16 +133,20 @@ class GcRoots:
 
 
 def rows_as_pins(rows: Iterable[Row], replicas: int) -> Iterator[Pin]:
-    """Yield a pin with at least `replicas` replicas for each row that has content."""
+    """Yield a pin with at least `replicas` replicas for each row that has content, unless it has parity."""
     with_content = [(row.row_key, row.value) for row in rows if row.value is not None and '"cid"' in row.value]
     values = json.loads(f"[{','.join(value for _, value in with_content)}]")  # parsing a page at once is twice as fast
     for (row_key, _), value in zip(with_content, values, strict=True):
+        if "cid" not in value:  # only a tag or user metadata has that name
+            continue
         name = f"{row_key.bucket}/{row_key.key}"
         try:
+            coding = Coding.parse(value["coding"]) if "coding" in value else None
+            least = coding.policy.replicas if coding and not coding.is_pending else replicas
             yield Pin(
                 CID.parse(value["cid"]), name, value.get("size", 0), None,
-                max(replicas, value.get("replicas", 1)), value.get("blocks", 1), value.get("at", 0) // 1000, 0, ORIGIN,
-                coding=Coding.parse(value["coding"]) if "coding" in value else None,
+                max(least, value.get("replicas", 1)), value.get("blocks", 1), value.get("at", 0) // 1000, 0, ORIGIN,
+                coding=coding,
             )
         except (errors.BadCid, errors.ProtocolError, KeyError, TypeError) as error:
             raise errors.Corrupt(f"the ledger row of {name!r} has no valid content reference: {error}") from None

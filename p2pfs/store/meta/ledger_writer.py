@@ -87,7 +87,8 @@ class Ledger(LedgerReader):
         latest: dict[RowKey, Row] = {}
         usage: dict[tuple[str, str], list[int]] = collections.defaultdict(lambda: [0, 0])
         records: dict[RowKey, tuple[object, ...]] = {}
-        written, dropped, digests = [], [], {}
+        dropped: list[DroppedContent] = []
+        written, digests = [], {}
         digest, now_ms = self.digest, age_clock.stamp_ns() // 1_000_000
         for row in rows:
             old, content = latest.get(row.row_key) or before.get(row.row_key), _content(row.value)
