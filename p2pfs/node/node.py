@@ -34,6 +34,7 @@ from p2pfs.node.meta.lifecycle_worker import LifecycleWorker
 from p2pfs.node.meta.replicated_catalog import ReplicatedCatalog
 from p2pfs.node.repair.disk_manager import DiskManager, use_disks
 from p2pfs.node.repair.disk_monitor import DiskMonitor, node_weight, warn_of_shared_devices
+from p2pfs.node.repair.parity_check import ParityCheck
 from p2pfs.node.repair.replica_audit import Audit
 from p2pfs.node.repair.scrub import Scrub
 from p2pfs.node.repair.traffic_samples import TrafficLog
@@ -208,6 +209,8 @@ class Node:
         replicator = Replicator(local, cluster, self._data_dir / TEMP)
         stripes = StripeStore(local, self._disks, cluster, fetcher, self._data_dir)
         audit = Audit(local, cluster, fetcher, replicator, anti_entropy, gc_roots, lambda: self.config, stripes)
+        parity_check = ParityCheck(stripes, lambda: self.config.storage.scrub_period)
+        scrub_checks = replicated_catalog.check, ledger.scrub, parity_check.check_sample
         return Services(
             config=config,
             caller=caller,
@@ -235,7 +238,8 @@ class Node:
             small_reader=SmallReader(local, cluster, fetcher, own, self._replicas),
             audit=audit,
             disk_manager=DiskManager(local, self._disks, cluster, lambda: self.config, audit.disks_changed, stripes),
-            scrub=Scrub(local, self._data_dir, lambda: self.config, (replicated_catalog.check, ledger.scrub)),
+            scrub=Scrub(local, self._data_dir, lambda: self.config, scrub_checks),
+            parity_check=parity_check,
             metadata_copier=MetadataCopier(self._disks),
             traffic=TrafficLog(),
             invitations=self._invitations,
@@ -270,6 +274,7 @@ class Node:
         ).start()
         services.audit.start()
         services.scrub.start()
+        services.parity_check.start()
         services.traffic.start()
         services.http_gateway.start()
         services.s3_gateway.start()
@@ -451,7 +456,7 @@ class Node:
             self._health_monitor.stop, services.http_gateway.stop, services.s3_gateway.stop, self._server.close,
             services.local.store.stop_recount, self._connections.close, self._leave,
             services.audit.stop, services.scrub.stop, services.traffic.stop, self._disk_monitor.stop,
-            services.disk_manager.stop, services.stripes.close,
+            services.parity_check.stop, services.disk_manager.stop, services.stripes.close,
             self._reverse_dialer.stop, services.gossip.stop, self._save_members,
             services.anti_entropy.stop, services.ledger.stop, services.replicated_catalog.stop, services.clock.stop,
             services.reader.close, services.small_reader.close, services.fetcher.close, services.cluster.peers.close,

@@ -15,6 +15,7 @@ def own_problems(services: Services) -> list[Problem]:
     return limit_problems([
         *services.ledger.problems(), *services.clock.problems(), *_catalog_problems(services), *_key_problems(services),
         *_worker_problems(services.caller.name), *_metadata_copy_problems(services),
+        *services.parity_check.problems(),
         *own_disk_problems(services), *duplicate_problems(services.cluster.members()),
     ])
 

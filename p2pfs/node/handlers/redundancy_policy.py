@@ -15,10 +15,10 @@ NO_PARITY = "off"
 
 def requested_policy(services: Services, options: dict[str, Any]) -> Redundancy:
     """Return the policy that the options `parity` and `replicas` ask for, or the cluster's. Raises UsageError."""
-    settings = services.config.cluster
-    parity = options.get("parity", NO_PARITY if "replicas" in options else settings.parity)
+    config = services.config
+    parity = options.get("parity", NO_PARITY if "replicas" in options else config.cluster.parity)
     if parity == NO_PARITY:
-        return Redundancy.of_replicas(options.get("replicas", settings.replicas))
+        return Redundancy.of_replicas(options.get("replicas", config.cluster.replicas))
     if "replicas" in options:
         raise errors.UsageError("give either replicas or parity: content with parity K+M has M+1 replicas where needed")
     return Redundancy.parse(parity)

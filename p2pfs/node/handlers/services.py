@@ -21,6 +21,7 @@ from p2pfs.node.meta.raft_membership import RaftCluster
 from p2pfs.node.meta.raft_node import RaftNode
 from p2pfs.node.meta.replicated_catalog import ReplicatedCatalog
 from p2pfs.node.repair.disk_manager import DiskManager
+from p2pfs.node.repair.parity_check import ParityCheck
 from p2pfs.node.repair.replica_audit import Audit
 from p2pfs.node.repair.scrub import Scrub
 from p2pfs.node.repair.traffic_samples import TrafficLog
@@ -77,6 +78,7 @@ class Services:
     disk_manager: DiskManager
     metadata_copier: MetadataCopier
     scrub: Scrub
+    parity_check: ParityCheck
     traffic: TrafficLog
     invitations: Invitations
     http_gateway: GatewaySupervisor
