@@ -70,7 +70,8 @@ LAYERS = {
 }
 
 ORDER = {
-    "core": "ipld placement health < redundancy < meta swim repair stripes < raft auth < protocol < ledger_merge dashboard_stats",
+    "core": "ipld placement health < redundancy < meta swim repair stripes < raft auth < protocol "
+    "< ledger_merge dashboard_stats",
     "store": "age_clock datadir layout < blocks meta < disks",
     "node": "members < transfer < stripes meta < repair < gateway_process < handlers < node",
     "client": "answers reports < rpc < download < encrypted_links < upload < backup < api < client",

@@ -5,7 +5,8 @@ from __future__ import annotations
 import random
 import ssl
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, TypeVar, cast
 
@@ -22,11 +23,14 @@ from p2pfs.node.members.handshake import Caller
 from p2pfs.node.members.peer_client import PeerClient, SmallBlock
 from p2pfs.node.members.peer_registry import Peers
 from p2pfs.node.meta.gc_roots import GcRoots
+from p2pfs.node.stripes.stripe_store import StripeStore
 from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.node.transfer.fetch_block import Fetcher
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.node.transfer.replicate import Replicator
 from p2pfs.store.blocks.base import PutResult
+from p2pfs.store.datadir import prepare_data_dir
+from p2pfs.store.layout import TEMP
 from p2pfs.store.meta.ledger_reader import DroppedContent, LedgerUsage, WriteResult
 from tests.contract.memory_store import MemoryStore
 
@@ -97,6 +101,12 @@ class ScriptedPeer(PeerClient):
         self._respond()
         return [cid.multihash in self.blocks for cid in cids]
 
+    def place_block(self, cid: CID, data: memoryview, earlier: Sequence[CID]) -> tuple[str, int | None]:
+        return "disk", self.put_block(cid, data)
+
+    def locate(self, mode: str, cids: Sequence[CID]) -> list[list[str]]:
+        return [["disk"] * is_here for is_here in self.have(mode, list(cids))]
+
     def renew_if_present(self, cid: CID) -> bool:
         self.have_queries += 1
         return self.have("renew", [cid])[0]
@@ -121,6 +131,13 @@ class ScriptedCluster:
         self.paced = BufferPool("paced", 4 * MIB)
         self.fetcher = Fetcher(self.local, self.cluster, self.buffers, lambda: replicas)
         self.replicator = Replicator(self.local, self.cluster)
+
+    def stripe_store(self, folder: Path) -> StripeStore:
+        """Return the components for erasure coding, with `folder` as the data directory."""
+        prepare_data_dir(folder)
+        (folder / TEMP).mkdir(exist_ok=True)
+        disks: Any = SimpleNamespace(is_used=False, topology=lambda: None)
+        return StripeStore(self.local, disks, self.cluster, self.fetcher, folder)
 
     def owners(self, cid: CID, copies: int = 2) -> list[str]:
         return list(self.cluster.ranks(cid.shard)[:copies])

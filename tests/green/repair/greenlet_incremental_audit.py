@@ -69,9 +69,10 @@ class Site:
         ledger.applied, ledger.digest_at = SimpleNamespace(seq=0), lambda seq: 0
         world, roots = self.world, GcRoots(replicated, ledger, lambda: None, lambda: 1)
         audit = Audit(
-            world.local, world.cluster, world.fetcher, world.replicator, anti_entropy, roots, lambda: self.config
+            world.local, world.cluster, world.fetcher, world.replicator, anti_entropy, roots, lambda: self.config,
+            world.stripe_store(self.config.node.data_dir),
         )
-        for worker in (audit.resync, audit._lost_pin_finder, audit._loss_watch):
+        for worker in (audit.resync, audit._lost_pin_finder, audit._loss_watch, audit.stripes):
             worker.start = lambda: None
         audit._group.loop = lambda *_: None
         audit.start()

@@ -31,7 +31,8 @@ class DrainHarness:
         self.world = ScriptedCluster(5)
         self.world.cluster.membership.drain()
         self.world.cluster.changed()
-        self.diff = DiskDiff(self.world.local, self.world.cluster, ResyncQueue())
+        maps = self.world.stripe_store(folder).loader
+        self.diff = DiskDiff(self.world.local, self.world.cluster, ResyncQueue(), maps)
         self.table = LiveTable(folder, 1 << 20)
 
     def add_live_block(self, is_branch: bool) -> Multihash:

@@ -59,7 +59,7 @@ class AuditHarness:
         ))
         self.audit = Audit(
             self.world.local, self.world.cluster, self.world.fetcher, self.world.replicator, anti_entropy,
-            gc_roots_of(replicated_catalog), lambda: config,
+            gc_roots_of(replicated_catalog), lambda: config, self.world.stripe_store(folder),
         )
         self.live_set = self.audit._live_set
         self.audit._live_set = cast(Any, self)

@@ -214,7 +214,9 @@ def test_holes_are_neither_read_nor_fetched_and_stay_holes(
 def test_bucket_stores_share_have_statistics(
     world: ScriptedCluster, options: dict[str, bool], is_shared: bool
 ) -> None:
-    settings = SimpleNamespace(replicas=2, write_quorum=2, chunker="fixed-1MiB", hash="sha2-256", gc_grace=3600)
+    settings = SimpleNamespace(
+        replicas=2, parity="off", write_quorum=2, chunker="fixed-1MiB", hash="sha2-256", gc_grace=3600
+    )
     services = SimpleNamespace(
         config=SimpleNamespace(cluster=settings, storage=settings),
         cluster=SimpleNamespace(quorum=int, cap_replicas=int),

@@ -15,10 +15,13 @@ from p2pfs.core.repair.block_decisions import LiveBlock
 from p2pfs.store.blocks import live_table
 from p2pfs.store.blocks.live_table import PARTITIONS, LiveTable
 
-RECORD_BYTES = 41
+RECORD_BYTES = 45
 FEW_BLOCKS = [multihash(code, b"%d" % number) for number in range(6) for code in (SHA2_256, BLAKE3)]
 LIVE_BLOCKS = st.lists(
-    st.builds(LiveBlock, st.sampled_from(FEW_BLOCKS), st.integers(0, 4), st.integers(0, 3), st.booleans()), max_size=40
+    st.tuples(st.sampled_from(FEW_BLOCKS), st.integers(0, 4), st.integers(0, 3), st.booleans()).map(
+        lambda fields: LiveBlock(*fields)
+    ),
+    max_size=40,
 )
 
 
@@ -75,7 +78,7 @@ def test_large_set_spills_and_close_removes_files(tmp_path: Path) -> None:
     table.add(make_blocks(1000))
     sizes = files_in(folder)
     assert all(name.startswith("bucket-") and len(name) == 9 for name in sizes)
-    assert 900 * RECORD_BYTES <= sum(sizes.values()) <= 1000 * RECORD_BYTES, "41 bytes a record"
+    assert 900 * RECORD_BYTES <= sum(sizes.values()) <= 1000 * RECORD_BYTES
     assert all_blocks(table) == merged(make_blocks(1000)) == all_blocks(table), "reading changes nothing"
     table.add(make_blocks(1000, copies=3))
     assert all_blocks(table) == merged(make_blocks(1000, copies=3)), "what was added later counts too"

@@ -1,0 +1,216 @@
+"""Writes and reads erasure-coded content on scripted members that fail, hang or lie."""
+
+from __future__ import annotations
+
+import itertools
+import random
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from p2pfs import errors, metrics
+from p2pfs.core.ipld.cid import CID, DAG_JSON, RAW
+from p2pfs.core.ipld.import_profile import profile
+from p2pfs.core.ipld.multihash import SHA2_256, multihash
+from p2pfs.core.meta.pins import Pin
+from p2pfs.core.redundancy import Coding, Redundancy
+from p2pfs.core.repair.block_decisions import LiveBlock
+from p2pfs.core.stripes import stripe_map
+from p2pfs.core.stripes.stripe import Stripe
+from p2pfs.node.repair.mark import Marker
+from p2pfs.node.repair.parity_check import ParityCheck
+from p2pfs.node.stripes import exchange, reader
+from p2pfs.node.stripes.coded_ingest import CodedIngest
+from p2pfs.store.blocks.direct_io import new_buffer
+from p2pfs.store.blocks.live_table import by_block
+from p2pfs.store.datadir import WITH_PARITY, has_feature
+from tests.green.world import ScriptedCluster
+
+POLICY = Redundancy(4, 2)
+LEAF_BYTES = 70_000
+
+
+class Site(ScriptedCluster):
+    def __init__(self, folder: Path, size: int) -> None:
+        super().__init__(size)
+        self.stripes = self.stripe_store(folder)
+
+    def ingest(self) -> CodedIngest:
+        return CodedIngest(
+            self.stripes, POLICY, 2, True, local=self.local, replicator=self.replicator, buffers=self.buffers,
+            profile=profile(), replicas=3, quorum=lambda: 2, renew_s=lambda: 600.0,
+        )
+
+    def store(self, leaves: list[bytes]) -> CodedIngest:
+        with closing(self.ingest()) as ingest:
+            for data in leaves:
+                ingest.spawn("leaf", ingest.add_block, cid_of(data), memoryview(data))
+            ingest.renew(lambda cid: None)
+        return ingest
+
+    def stripes_of(self, ingest: CodedIngest) -> list[Stripe]:
+        blocks = stripe_map.walk(self.fetcher.branch, [ingest.coding.map] if ingest.coding.map else [])
+        return [stripe for _, content in blocks for stripe in content.stripes]
+
+    def holders(self, block: bytes) -> list[str]:
+        return ["me"] * self.local.store.has(block) + [id for id, it in self.peers.items() if block in it.blocks]
+
+
+def cid_of(data: bytes) -> CID:
+    return CID(RAW, multihash(SHA2_256, data))
+
+
+def new_leaves(count: int, seed: int = 0) -> list[bytes]:
+    return [random.Random(f"{seed} {number}").randbytes(LEAF_BYTES + number) for number in range(count)]
+
+
+@pytest.fixture
+def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
+    monkeypatch.setattr(reader, "CACHED_LEAVES", 0)
+    monkeypatch.setattr(exchange, "PATIENCE_S", 60.0)
+    with closing(Site(tmp_path, 7)) as site:
+        yield site
+
+
+def test_every_block_of_a_stripe_is_stored_once_on_a_member_of_its_own(site: Site, tmp_path: Path) -> None:
+    ingest = site.store(new_leaves(10) * 2)
+    stripes = site.stripes_of(ingest)
+    assert sorted(it.needed for it in stripes) == [2, 4, 4]
+    for stripe in stripes:
+        holders = [id for block in stripe.blocks for id in site.holders(block)]
+        assert len(holders) == len(set(holders)) == len(stripe.blocks)
+    assert (ingest.survival.nodes, ingest.new_blocks, ingest.coding.is_pending) == (2, 10, False)
+    assert len(site.holders(ingest.coding.map.multihash)) == 7
+    assert has_feature(tmp_path, WITH_PARITY)
+
+
+def test_reads_decode_only_after_a_loss_and_survive_any_two(site: Site) -> None:
+    leaves = new_leaves(6)
+    site.store(leaves)
+    decoded = metrics.BLOCKS_DECODED.value
+    assert [site.fetch(cid_of(it)) for it in leaves] == leaves
+    assert metrics.BLOCKS_DECODED.value == decoded
+    for down, lying in itertools.combinations(site.peers.values(), 2):
+        down.refuses, lying.lies = errors.Unreachable("down"), True
+        assert [site.fetch(cid_of(it)) for it in leaves] == leaves
+        down.refuses, lying.lies, lying.avoid_until = None, False, 0.0
+    assert metrics.BLOCKS_DECODED.value > decoded
+
+
+def test_one_loss_too_many_is_an_error_that_says_so(site: Site) -> None:
+    (stripe,) = site.stripes_of(site.store(new_leaves(4)))
+    for block in stripe.blocks[:3]:
+        site.local.store.delete(block)
+        for peer in site.peers.values():
+            peer.blocks.pop(block, None)
+    with pytest.raises(errors.NotFound, match="3 of the 6 blocks of its stripe can be read; 4 are needed"):
+        site.fetch(CID(RAW, stripe.blocks[0]))
+
+
+def test_a_hung_member_delays_neither_writes_nor_reads_for_long(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    before = new_leaves(8)
+    site.store(before)
+    monkeypatch.setattr(exchange, "PATIENCE_S", 0.5)
+    site.peers["n1"].hangs = True
+    assert [site.fetch(cid_of(it)) for it in before] == before
+    site.peers["n1"].avoid_until = 0.0
+    assert site.store(new_leaves(8, seed=1)).survival.nodes >= 1
+
+
+def test_a_failing_member_is_replaced(site: Site) -> None:
+    site.peers["n2"].refuses = errors.NoSpace("full")
+    ingest = site.store(new_leaves(12))
+    assert all(len(site.holders(block)) == 1 for stripe in site.stripes_of(ingest) for block in stripe.blocks)
+    assert ingest.survival.nodes >= 1
+
+
+def test_leaves_get_replicas_if_their_stripe_is_not_durable(site: Site) -> None:
+    for id in ("n0", "n1", "n2", "n3", "n4"):
+        site.peers[id].refuses = errors.Unreachable("down")
+    leaves = new_leaves(4)
+    site.store(leaves)
+    assert [site.holders(cid_of(it).multihash) for it in leaves] == [["me", "n5"]] * 4
+    site.peers["n5"].refuses = errors.Unreachable("down")
+    with pytest.raises(errors.TooFewNodes):
+        site.store(new_leaves(4, seed=1))
+
+
+def test_too_few_members_get_replicas_and_a_pending_conversion(tmp_path: Path) -> None:
+    with closing(Site(tmp_path, 5)) as site:
+        leaves = new_leaves(5)
+        assert str(site.store(leaves).coding) == "4+2,pending"
+        assert [len(site.holders(cid_of(it).multihash)) for it in leaves] == [3] * 5
+
+
+@pytest.mark.parametrize(
+    "leaves", [new_leaves(1), [b"small", b"leaves"], [bytes(LEAF_BYTES), bytes(LEAF_BYTES + 1)]],
+    ids=["one leaf", "small leaves", "parity equal to a leaf"],
+)
+def test_content_that_makes_no_stripe_gets_replicas(site: Site, leaves: list[bytes]) -> None:
+    assert str(site.store(leaves).coding) == "4+2"
+    assert all(len(site.holders(cid_of(it).multihash)) == 3 for it in leaves)
+
+
+def test_a_new_version_takes_over_the_stripes_that_it_mostly_uses(site: Site) -> None:
+    leaves = {cid_of(it).multihash: it for it in new_leaves(12)}
+    whole, most, half = site.stripes_of(site.store(list(leaves.values())))
+    kept = [leaves[it] for it in (*whole.leaves, *most.leaves[:3], *half.leaves[:2])]
+    stripes = site.stripes_of(site.store([*new_leaves(2, seed=1), *kept]))
+    (new,) = set(stripes) - {whole, most}
+    assert len(stripes) == 3
+    assert set(half.leaves[:2]) < set(new.leaves)
+
+
+def test_a_stripe_whose_blocks_are_gone_is_not_reused(site: Site) -> None:
+    leaves = new_leaves(4)
+    (stripe,) = site.stripes_of(site.store(leaves))
+    for block in stripe.blocks:
+        site.local.store.delete(block)
+    for peer in site.peers.values():
+        peer.blocks.clear()
+    assert site.store(leaves).new_blocks == 4
+    assert [site.fetch(cid_of(it)) for it in leaves] == leaves
+
+
+def test_leaves_need_replicas_exactly_when_no_live_stripe_protects_them(site: Site) -> None:
+    leaves = new_leaves(4)
+    coding = site.store(leaves).coding
+    pin = Pin(cid_of(leaves[0]), "", LEAF_BYTES, None, 3, 1, 0, 0, "me", coding=coding)
+
+    def needs(*pins: Pin) -> tuple[int, int, int]:
+        records: list[LiveBlock] = []
+        marker = Marker(site.local, site.fetcher, new_buffer(), records.extend)
+        marker.mark(pins)
+        live = by_block(records)[pin.cid.multihash]
+        return live.replicas, live.parity, len(marker.unreadable)
+
+    unmapped = pin._replace(coding=coding._replace(map=None))
+    assert needs(pin) == needs(pin, unmapped) == (0, 2, 0)
+    assert needs(pin, pin._replace(coding=None, replicas=2)) == (2, 2, 0)
+    assert needs(pin, pin._replace(coding=Coding(Redundancy(4, 3)), replicas=4)) == (4, 2, 0)
+    assert needs(pin._replace(removed=True), unmapped) == (3, 0, 0)
+    assert needs(pin._replace(removed=True)) == (0, 0, 0)
+    lost_map = CID(DAG_JSON, multihash(SHA2_256, b"lost"))
+    assert needs(pin._replace(coding=coding._replace(map=lost_map))) == (3, 0, 1)
+
+
+def test_an_older_member_is_named(site: Site) -> None:
+    site.peers["n1"].refuses = errors.UnknownVerb("LOCATE")
+    site.peers["n2"].refuses = errors.Unreachable("down")
+    assert site.stripes.exchange.support() == (["n1"], ["n2"])
+
+
+@pytest.mark.parametrize("is_wrong", [False, True])
+def test_scrub_finds_parity_that_was_computed_wrongly(
+    site: Site, monkeypatch: pytest.MonkeyPatch, is_wrong: bool
+) -> None:
+    with monkeypatch.context() as patch:
+        if is_wrong:
+            patch.setattr("p2pfs.node.stripes.codec.parity_factors", lambda policy, position: b"\x02\x03")
+        root = site.store(new_leaves(4)).coding.map
+    site.stripes.loader.index_block(root, site.fetcher.branch(root), is_live=True)
+    check = ParityCheck(site.stripes, lambda: 3600.0)
+    check.check_sample()
+    assert [it.verdict for it in check.problems()] == ["at-risk"] * is_wrong
