@@ -13,12 +13,12 @@ from typing import Any, NamedTuple, Protocol
 from p2pfs import errors
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.meta import ledger_conflicts, object_lock
-from p2pfs.core.meta.buckets import BUCKET, OBJECT, PART, SCHEME, VERSION, is_bucket_name, split_name, value_of
+from p2pfs.core.meta.buckets import BUCKET, OBJECT, PARITY, PART, SCHEME, VERSION, is_bucket_name, split_name, value_of
 from p2pfs.core.meta.ledger import ABSENT, INCIDENT, MAX_SEQ, Row, RowKey, Txn
 from p2pfs.core.protocol import wire
 
 KEY, UPLOAD = "key", "upload"
-EXPORTED_KINDS = (BUCKET, KEY, OBJECT, VERSION)
+EXPORTED_KINDS = (BUCKET, KEY, PARITY, OBJECT, VERSION)
 """The kinds of rows in a backup."""
 MIN_VERSION = -(2**63)
 """Sorts before every version."""
@@ -63,6 +63,8 @@ class RestorePlan(NamedTuple):
     """Rows whose values the transaction overwrites or deletes."""
     is_forced: bool = False
     """The displaced rows may be newer than their replacement."""
+    unchanged: Row | None = None
+    """The existing row, if it already equals the one to restore."""
 
 
 class Scope(NamedTuple):
@@ -106,6 +108,7 @@ def describe(row: Row) -> dict[str, str]:
     """Return a row's `kind`, `name` and `version_id` as shown to users."""
     kind, bucket, key, version = row.row_key
     name = f"{SCHEME}{key}" if kind == BUCKET else f"{SCHEME}{bucket}/{key}" if bucket else key
+    name = name.removesuffix("/") if kind == PARITY else name
     version_id = ""
     if kind in (OBJECT, VERSION):
         value = value_of(row)
@@ -143,6 +146,8 @@ def check(row: Row) -> None:
     elif kind == KEY:
         is_valid &= not bucket and not version and "at" in value
         is_valid &= all(isinstance(value.get(name), str) for name in ("role", "bucket", "secret"))
+    elif kind == PARITY:
+        is_valid &= is_bucket_name(bucket) and not key and not version and isinstance(value.get("parity"), str)
     elif kind in (OBJECT, VERSION) and is_valid:
         is_valid = is_bucket_name(bucket) and bool(key) and "at" in value and value.get("id", 0) > 0
         is_valid &= version == -value.get("id", 0) if kind == VERSION else not version and "cid" in value
@@ -158,7 +163,7 @@ def plan_write(table: RestoreTarget, row: Row, policy: MergePolicy) -> RestorePl
         return _write_bucket(table.row(row.row_key), row, policy)
     if kind == KEY:
         return _write_plain(table.row(row.row_key), row, policy)
-    if kind not in (OBJECT, VERSION, UPLOAD, PART):
+    if kind not in (OBJECT, VERSION, UPLOAD, PART, PARITY):
         return RestorePlan(SKIPPED, "this version of p2pfs does not know rows of that kind")
     bucket = table.row(RowKey(BUCKET, "", row.row_key.bucket))
     if bucket is None:
@@ -166,7 +171,8 @@ def plan_write(table: RestoreTarget, row: Row, policy: MergePolicy) -> RestorePl
     if kind in (OBJECT, VERSION):
         plan = _write_version(table, value_of(bucket), row, policy)
     else:
-        plan = _write_plain(table.row(row.row_key), row, policy)
+        may_replace = policy.settings if kind == PARITY else policy.force
+        plan = _write_plain(table.row(row.row_key), row, policy._replace(force=may_replace))
     return plan._replace(change=plan.change._replace(seen=(*plan.change.seen, (bucket.row_key, bucket.seq))))
 
 
@@ -207,11 +213,17 @@ def _put(current: Row | None, row: Row) -> RestorePlan:
 
 
 def _unchanged(current: Row) -> RestorePlan:
-    return RestorePlan(UNCHANGED, "", Txn((), ((current.row_key, current.seq),)))
+    return RestorePlan(UNCHANGED, "", Txn((), ((current.row_key, current.seq),)), unchanged=current)
+
+
+def _is_same(existing: Row, row: Row) -> bool:
+    """Return whether two rows differ at most in how their content is stored, which is up to each cluster."""
+    ignored = {"coding": None, "replicas": None}
+    return value_of(existing) | ignored == value_of(row) | ignored
 
 
 def _write_plain(current: Row | None, row: Row, policy: MergePolicy) -> RestorePlan:
-    if current is not None and value_of(current) == value_of(row):
+    if current is not None and _is_same(current, row):
         return _unchanged(current)
     if current is not None and not policy.force:
         return RestorePlan(KEPT, "the cluster has a different entry of that name; --force replaces it")
@@ -240,7 +252,7 @@ def _write_version(table: RestoreTarget, bucket: dict[str, Any], row: Row, polic
         return RestorePlan(SKIPPED, "it is locked, and the bucket has no object lock; enable it")
     versions = _Versions(table, row.row_key)
     existing = versions.find(value["id"])
-    if existing is not None and value_of(existing) == value:
+    if existing is not None and _is_same(existing, row):
         return _unchanged(existing)
     if existing is not None and all(value_of(existing).get(name) == value.get(name) for name in ("cid", "is_null")):
         if not _keeps_lock(value_of(existing).get("lock", {}), value.get("lock", {})):

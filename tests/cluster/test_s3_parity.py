@@ -12,12 +12,13 @@ from typing import Any
 
 import pytest
 
-from devtools.harness.cluster import Cluster, Node, free_port
+from devtools.harness.cluster import Cluster, Node, free_port, wait_until
 from devtools.harness.s3 import make_key
 from p2pfs import Client, errors
 from p2pfs.core.meta.buckets import value_of
+from p2pfs.core.meta.ledger import RowKey
 from p2pfs.core.redundancy import Coding, Redundancy
-from tests.cluster.buckets import boto, read, rows
+from tests.cluster.buckets import boto, change, read, rows
 
 MIB = 2**20
 SSE_C = {"SSECustomerAlgorithm": "AES256", "SSECustomerKey": "k" * 32}
@@ -132,3 +133,75 @@ def test_completing_an_upload_joins_the_maps_and_moves_no_data(node: Node) -> No
     assert node.metric("p2pfs_bytes_written_total") - written < MIB
     whole = coding(node, "parts", "whole")
     assert is_striped(whole) and whole.map not in maps and read(s3, "parts", "whole") == first + last
+
+
+def test_a_copy_and_a_snapshot_share_the_maps(node: Node) -> None:
+    s3, data = new_bucket(node, "shared", "4+2"), content("shared", 4 * MIB)
+    s3.put_object(Bucket="shared", Key="a", Body=data)
+    written = node.metric("p2pfs_bytes_written_total")
+    s3.copy_object(Bucket="shared", Key="dir/b", CopySource="shared/a")
+    assert coding(node, "shared", "dir/b") == coding(node, "shared", "a")
+    with Client(str(node.control)) as client:
+        name = client.snapshot("shared").name
+        assert b"".join(client.read(f"{name}/dir/b")) == data
+    assert node.metric("p2pfs_bytes_written_total") - written < MIB
+    assert is_striped(Coding.parse(node.json("stat", name)[0]["coding"]))
+
+
+def test_an_import_never_keeps_the_map_that_a_row_names(node: Node, tmp_path: Path) -> None:
+    s3, data = new_bucket(node, "backup", "4+2"), content("backup", 3 * MIB)
+    s3.put_object(Bucket="backup", Key="large", Body=data)
+    s3.put_object(Bucket="backup", Key="small", Body=b"small")
+    before = values(node, "backup")
+    with Client(str(node.control)) as client:
+        client.export_buckets(tmp_path / "backup")
+        written = node.metric("p2pfs_bytes_written_total")
+        assert client.import_buckets(tmp_path / "backup", "s3://backup").unchanged == 4
+        change(node, (RowKey("object", "backup", "large"), None))
+        assert client.import_buckets(tmp_path / "backup", "s3://backup").restored == 1
+    assert values(node, "backup") == before and node.metric("p2pfs_bytes_written_total") - written < MIB
+
+    with node_with_disks(tmp_path / "other", 3, cluster__parity="2+1") as other, Client(str(other.control)) as client:
+        merged = client.import_buckets(tmp_path / "backup", "s3://backup")
+        assert (merged.restored, merged.skipped) == (3, 1), "three disks cannot carry the bucket's setting"
+        assert is_striped(coding(other, "backup", "large"), "2+1")
+        assert coding(other, "backup", "large").map != coding(node, "backup", "large").map
+        assert coding(other, "backup", "small") == Coding(Redundancy(2, 1))
+        assert client.import_buckets(tmp_path / "backup", "s3://backup").unchanged == 3
+        assert read(boto(other), "backup", "large") == data
+
+
+def stored_mib(folder: Path) -> int:
+    """Return the size of the large blocks on all disks."""
+    size = 0
+    for path in folder.glob("disk*/**/*"):
+        with contextlib.suppress(FileNotFoundError):
+            size += MIB * (path.stat().st_size == MIB)
+    return size // MIB
+
+
+@pytest.mark.slow
+def test_overwritten_stripes_are_collected_and_the_others_survive_two_disks(tmp_path: Path) -> None:
+    with node_with_disks(tmp_path, 6, cluster__parity="4+2", storage__gc_grace="8s") as node:
+        s3, new, parts = boto(node), content("new", 4 * MIB), [content("one", 8 * MIB), content("two", 4 * MIB)]
+        s3.create_bucket(Bucket="photos")
+        s3.put_object(Bucket="photos", Key="a", Body=content("old", 8 * MIB))
+        s3.put_object(Bucket="photos", Key="a", Body=new)
+        s3.complete_multipart_upload(**upload(s3, "photos", "b", [*parts]))
+        s3.copy_object(Bucket="photos", Key="copy", CopySource="photos/b")
+        s3.delete_object(Bucket="photos", Key="b")
+        snapshot = node.json("snapshot", "photos")[0]["name"]
+        s3.delete_object(Bucket="photos", Key="a")
+
+        def is_collected() -> bool:
+            node.cli("gc", check=False)
+            return stored_mib(tmp_path) == 24
+
+        wait_until(is_collected, 180, "only the live stripes remain")
+        node.stop()
+        node.start()
+        for index in (0, 1):
+            (tmp_path / f"disk{index}").rename(tmp_path / f"lost{index}")
+        assert read(s3, "photos", "copy") == b"".join(parts)
+        with Client(str(node.control)) as client:
+            assert b"".join(client.read(f"{snapshot}/a")) == new

@@ -21,7 +21,7 @@ from p2pfs.core import ledger_merge
 from p2pfs.core.ipld import car, dag
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ledger_merge import MISSING, Scope
-from p2pfs.core.meta.buckets import BUCKET, SCHEME
+from p2pfs.core.meta.buckets import BUCKET, SCHEME, parity_row_key
 from p2pfs.core.meta.ledger import Row, RowKey
 from p2pfs.core.protocol import wire
 
@@ -70,7 +70,8 @@ class Importer:
         """Import the rows within `scope`. Also raises OSError."""
         with read_dump(self._path) as dump:
             if scope.bucket:
-                bucket = [row for row in dump.rows() if row.row_key == RowKey(BUCKET, "", scope.bucket)]
+                settings = RowKey(BUCKET, "", scope.bucket), parity_row_key(scope.bucket)
+                bucket = [row for row in dump.rows() if row.row_key in settings]
                 if not bucket:
                     raise errors.NotFound(f"{self._path} has no bucket {SCHEME}{scope.bucket}")
                 if scope.prefix:  # create the bucket if necessary, but do not overwrite its settings

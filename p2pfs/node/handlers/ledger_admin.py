@@ -11,7 +11,7 @@ from p2pfs import errors
 from p2pfs.core import ledger_merge
 from p2pfs.core.ledger_merge import KEY, UPLOAD, MergePolicy, Scope
 from p2pfs.core.meta import ledger_conflicts
-from p2pfs.core.meta.buckets import BUCKET, OBJECT, PART, VERSION, value_of
+from p2pfs.core.meta.buckets import BUCKET, OBJECT, PARITY, PART, VERSION, value_of
 from p2pfs.core.meta.ledger import Row, RowKey, Txn
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
@@ -25,7 +25,8 @@ from p2pfs.node.handlers.services import Services
 log = logging.getLogger(__name__)
 
 _RESTORE_ORDER = (
-    (BUCKET, False), (KEY, False), (KEY, True), (OBJECT, True), (VERSION, True), (OBJECT, False), (VERSION, False),
+    (BUCKET, False), (PARITY, False), (PARITY, True), (KEY, False), (KEY, True),
+    (OBJECT, True), (VERSION, True), (OBJECT, False), (VERSION, False),
     (UPLOAD, False), (PART, False), (UPLOAD, True), (PART, True), (BUCKET, True),
 )
 """Restore order, as (kind, is a removal). Buckets are created first and removed last; see `ledger_merge.plan_removal`.

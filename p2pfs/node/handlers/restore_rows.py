@@ -1,4 +1,4 @@
-"""Writes backup rows or conflicts to the ledger once their blocks are replicated, as `core.restore` plans."""
+"""Writes backup rows or conflicts to the ledger once their content is durable, as `core.ledger_merge` plans."""
 
 from __future__ import annotations
 
@@ -8,17 +8,20 @@ from dataclasses import dataclass
 
 from p2pfs import errors
 from p2pfs.core import ledger_merge
+from p2pfs.core.content_coding import coding_of
 from p2pfs.core.ledger_merge import MISSING, NOT_APPLIED, SKIPPED, MergePolicy, RestorePlan, RestoreTarget
 from p2pfs.core.meta import ledger_conflicts
+from p2pfs.core.meta.buckets import PARITY, value_of
 from p2pfs.core.meta.ledger import ABSENT, FULL, Row, RowKey, Txn
 from p2pfs.core.protocol import wire
+from p2pfs.core.redundancy import Redundancy
 from p2pfs.net.handler_session import Session
 from p2pfs.node.handlers import access_keys
-from p2pfs.node.handlers.replicate_and_pin import ensure_all_replicated, renew_leases
+from p2pfs.node.handlers.bucket_parity import bucket_policies, check_setting
+from p2pfs.node.handlers.restore_content import RestoredContent, needs_map, restore_content, with_coding
 from p2pfs.node.handlers.services import Services
-from p2pfs.node.handlers.store_content import new_ingest, run_ingest
 from p2pfs.node.meta.proposer import check_quota
-from p2pfs.node.transfer.ingest import Ingest
+from p2pfs.node.transfer.progress import Work, report_progress
 
 log = logging.getLogger(__name__)
 
@@ -73,18 +76,18 @@ class Restorer:
         """
         for item in items:
             self._prepare(item)
-        ingest = new_ingest(self._services, {})
-        with run_ingest(self._session, ingest):
-            for is_in_bucket in (False, True):
-                stage = [it for it in items if not it.outcome and bool(it.row.row_key.bucket) is is_in_bucket]
+        work = Work()
+        with report_progress(self._session, lambda: {"bytes": 0, "new_bytes": 0}, work.fail):
+            for stage in sorted({_stage(item.row) for item in items}):
                 self._services.proposer.sync()
-                for item, plan in zip(stage, self._plans(stage), strict=True):
-                    if plan.outcome in NOT_APPLIED:
-                        item.outcome, item.reason = plan.outcome, plan.reason
-                self._ensure_replicated(ingest, [it for it in stage if not it.outcome], is_partial)
-                while pending := _first_of_each_key(stage):
-                    ingest.check()
-                    self._write(pending)
+                blocked_keys: set[tuple[str, str]] = set()
+                for policy, batch in self._group([it for it in items if not it.outcome and _stage(it.row) == stage]):
+                    work.check()
+                    with restore_content(self._services, [it.row for it in batch], policy) as content:
+                        _record_content(batch, policy, content, None if is_partial else blocked_keys)
+                        while pending := _first_of_each_key(batch):
+                            work.check()
+                            self._write(pending)
 
     def _prepare(self, item: RestoreItem) -> None:
         try:
@@ -92,23 +95,32 @@ class Restorer:
                 ledger_merge.check(item.row)
                 if item.row.row_key.kind == ledger_merge.KEY:
                     item.row = access_keys.reencrypted(self._services, item.row)
-        except (errors.Malformed, errors.Refused) as error:
+                elif item.row.row_key.kind == PARITY:
+                    check_setting(self._services, value_of(item.row)["parity"])
+        except (errors.Malformed, errors.Refused, errors.UsageError) as error:
             item.outcome, item.reason = SKIPPED, str(error)
 
-    def _ensure_replicated(self, ingest: Ingest, items: list[RestoreItem], is_partial: bool) -> None:
-        roots = [ledger_merge.content_cid(item.row) for item in items]
-        if not any(roots):
-            return
-        incomplete = ensure_all_replicated(self._services, ingest, [root for root in dict.fromkeys(roots) if root])
-        renew_leases(self._services, ingest)
-        ingest.commit()
-        blocked_keys: set[tuple[str, str]] = set()
-        for item, root in zip(items, roots, strict=True):
-            if root in incomplete:
-                item.outcome, item.reason = MISSING, incomplete[root]
-                blocked_keys.add(item.row.row_key[1:3])
-            elif not is_partial and item.row.row_key[1:3] in blocked_keys:
-                item.outcome, item.reason = MISSING, "a newer version lacks blocks"
+    def _group(self, items: list[RestoreItem]) -> list[tuple[Redundancy, list[RestoreItem]]]:
+        """Settle the items that will not be applied, and group adjacent ones whose content can be stored together."""
+        by_bucket = bucket_policies(self._services, {item.row.row_key.bucket for item in items})
+        batches: list[tuple[Redundancy, list[RestoreItem]]] = []
+        open_policy = None
+        for item, plan in zip(items, self._plans(items), strict=True):
+            if plan.outcome in NOT_APPLIED:
+                item.outcome, item.reason = plan.outcome, plan.reason
+                continue
+            policy = self._policy_of(plan.unchanged) if plan.unchanged else by_bucket[item.row.row_key.bucket]
+            is_alone = needs_map(item.row, policy)
+            if is_alone or policy != open_policy:
+                batches.append((policy, []))
+            batches[-1][1].append(item)
+            open_policy = None if is_alone else policy
+        return batches
+
+    def _policy_of(self, existing: Row) -> Redundancy:
+        """Return the policy of a row that stays as it is. Its content is still checked, and restored if it is lost."""
+        coding = coding_of(value_of(existing))
+        return coding.policy if coding else Redundancy.of_replicas(self._services.config.cluster.replicas)
 
     def _plans(self, items: list[RestoreItem]) -> list[RestorePlan]:
         def plan(table: RestoreTarget, item: RestoreItem) -> RestorePlan:
@@ -158,6 +170,30 @@ class Restorer:
     def _preserved(item: RestoreItem, plan: RestorePlan) -> tuple[Row, ...]:
         """Return the displaced rows to keep: all, unless an import merely replays a client's overwrite."""
         return plan.displaced if item.conflict is not None or plan.is_forced else ()
+
+
+def _stage(row: Row) -> int:
+    """Return when to restore a row: buckets first, then their parity settings, which apply to the objects."""
+    return 0 if not row.row_key.bucket else 1 if row.row_key.kind == PARITY else 2
+
+
+def _record_content(
+    items: list[RestoreItem], policy: Redundancy, content: RestoredContent, blocked_keys: set[tuple[str, str]] | None
+) -> None:
+    """Put the coding into the items' rows, or settle them. Keys that lack blocks are added to `blocked_keys`."""
+    for item in items:
+        root, key = ledger_merge.content_cid(item.row), item.row.row_key[1:3]
+        if root in content.incomplete:
+            item.outcome, item.reason = MISSING, content.incomplete[root]
+            if blocked_keys is not None:
+                blocked_keys.add(key)
+        elif blocked_keys and key in blocked_keys:
+            item.outcome, item.reason = MISSING, "a newer version lacks blocks"
+        else:
+            try:
+                item.row = with_coding(item.row, policy, content.coding)
+            except errors.TooBig as error:
+                item.outcome, item.reason = SKIPPED, str(error)
 
 
 def submit(services: Services, changes: list[Txn]) -> Iterator[int | RowKey]:
