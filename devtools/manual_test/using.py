@@ -99,8 +99,8 @@ def buckets(page: Pages, a: Machine, _b: Machine, _c: Machine, d: Machine) -> No
     for prefix in ("put-bucket-versioning", "put-bucket-policy", "create-bucket", "put-bucket-cors"):
         a.alice(page(f"aws s3api {prefix}"))
     a.alice(page("openssl rand"))
-    for prefix in ("s3 key rm", "s3 quota", "ls s3://", "ls s3://photos", "rm s3://", "store a.jpg", "snapshot backups",
-                  "snapshot photos"):
+    for prefix in ("s3 key rm", "s3 quota", "s3 parity", "ls s3://", "ls s3://photos", "rm s3://", "store a.jpg",
+                  "snapshot backups", "snapshot photos"):
         a.alice(page(f"p2pfs-cli {prefix}", ACCESS_KEY=spare))
     a.alice(f"mkdir got; cd got; {page('p2pfs-cli get photos/2024')}")
 

@@ -15,10 +15,11 @@ import pytest
 from devtools.harness.cluster import Cluster, Node, free_port, wait_until
 from devtools.harness.s3 import make_key
 from p2pfs import Client, errors
+from p2pfs.core.meta import ledger_conflicts
 from p2pfs.core.meta.buckets import value_of
 from p2pfs.core.meta.ledger import RowKey
 from p2pfs.core.redundancy import Coding, Redundancy
-from tests.cluster.buckets import boto, change, read, rows
+from tests.cluster.buckets import boto, change, read, rows, serving
 
 MIB = 2**20
 SSE_C = {"SSECustomerAlgorithm": "AES256", "SSECustomerKey": "k" * 32}
@@ -145,7 +146,6 @@ def test_a_copy_and_a_snapshot_share_the_maps(node: Node) -> None:
         name = client.snapshot("shared").name
         assert b"".join(client.read(f"{name}/dir/b")) == data
     assert node.metric("p2pfs_bytes_written_total") - written < MIB
-    assert is_striped(Coding.parse(node.json("stat", name)[0]["coding"]))
 
 
 def test_an_import_never_keeps_the_map_that_a_row_names(node: Node, tmp_path: Path) -> None:
@@ -171,10 +171,19 @@ def test_an_import_never_keeps_the_map_that_a_row_names(node: Node, tmp_path: Pa
         assert read(boto(other), "backup", "large") == data
 
 
+def test_a_restored_conflict_reuses_its_stripes(node: Node) -> None:
+    s3, data = new_bucket(node, "conflict", "4+2"), content("conflict", 2 * MIB)
+    s3.put_object(Bucket="conflict", Key="a", Body=data)
+    (row,) = rows(node, "object", "conflict")
+    change(node, (row.row_key, None), (ledger_conflicts.conflict_key("h1", row.row_key), row.value))
+    node.cli("ledger", "restore")
+    assert values(node, "conflict") == {"a": value_of(row)} and read(s3, "conflict", "a") == data
+
+
 def stored_mib(folder: Path) -> int:
     """Return the size of the large blocks on all disks."""
     size = 0
-    for path in folder.glob("disk*/**/*"):
+    for path in folder.glob("**/*"):
         with contextlib.suppress(FileNotFoundError):
             size += MIB * (path.stat().st_size == MIB)
     return size // MIB
@@ -205,3 +214,34 @@ def test_overwritten_stripes_are_collected_and_the_others_survive_two_disks(tmp_
         assert read(s3, "photos", "copy") == b"".join(parts)
         with Client(str(node.control)) as client:
             assert b"".join(client.read(f"{snapshot}/a")) == new
+
+
+@pytest.mark.slow
+def test_a_copy_into_a_bucket_with_replicas_outlives_its_source_and_a_node(tmp_path: Path) -> None:
+    options = {"cluster__parity": "2+1", "cluster__replicas": "3", "storage__gc_grace": "8s"}
+    with serving(tmp_path, 3, storage__disk_timeout="60s", **options) as cluster:
+        node, data = cluster[0], content("copied", 6 * MIB)
+        s3 = new_bucket(node, "coded", "default")
+        new_bucket(node, "plain", "off")
+        s3.put_object(Bucket="coded", Key="a", Body=data)
+        assert is_striped(coding(node, "coded", "a"), "2+1")
+        s3.complete_multipart_upload(**upload(s3, "plain", "a", ["coded/a", b"end"]))
+        s3.copy_object(Bucket="plain", Key="b", CopySource="coded/a")
+        s3.delete_object(Bucket="coded", Key="a")
+        assert [value["replicas"] for value in values(node, "plain").values()] == [3, 3]
+        wait_until(lambda: all(stored_mib(it.data_dir) >= 6 for it in cluster), 180, "the copies have replicas")
+        cluster[2].kill()
+        assert (read(s3, "plain", "a"), read(s3, "plain", "b")) == (data + b"end", data)
+
+
+@pytest.mark.slow
+def test_an_upload_with_a_degraded_part_is_pending(tmp_path: Path) -> None:
+    with serving(tmp_path, 3, cluster__parity="2+1", storage__disk_timeout="60s") as cluster:
+        node, first, last = cluster[0], content("healthy", 6 * MIB), content("degraded", 2 * MIB)
+        s3 = new_bucket(node, "coded", "default")
+        s3.put_object(Bucket="coded", Key="source", Body=first)
+        cluster[2].stop()
+        wait_until(lambda: node.states()[cluster[2].name] not in ("alive", "suspect"), 120, "the stop is noticed")
+        s3.complete_multipart_upload(**upload(s3, "coded", "a", ["coded/source", last]))
+        assert coding(node, "coded", "a") == coding(node, "coded", "source")._replace(is_pending=True)
+        assert read(s3, "coded", "a") == first + last

@@ -11,6 +11,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from p2pfs import errors
+from p2pfs.core.ipld.cid import CID, DAG_JSON
+from p2pfs.core.ipld.multihash import SHA2_256, multihash
 from p2pfs.core.meta.ledger import ABSENT, FULL, Row, RowKey, Txn
 from p2pfs.core.raft.effects import LogWrite
 from p2pfs.core.raft.log import AppliedState, LogEntry, PersistentState
@@ -116,6 +118,17 @@ def test_raft_state_survives_reopen(tmp_path: Path) -> None:
     reopened.apply([LogEntry(1, 3, b"")], AppliedState(1, 3, ("a/1",)))
     assert [entry.seq for entry in reopened.saved().entries] == [2, 3, 4], "what is applied leaves the log"
     reopened.close()
+
+
+def test_a_replaced_or_removed_stripe_map_is_dropped(kept: RaftStorage) -> None:
+    old, new = (str(CID(DAG_JSON, multihash(SHA2_256, it))) for it in (b"old", b"new"))
+    apply(kept, 1, (row_key(1), json.dumps({"cid": "a", "coding": f"2+1,{old}"})))
+    apply(kept, 2, (row_key(1), json.dumps({"cid": "a", "coding": f"2+1,{old}", "tags": {"b": "c"}})))
+    assert kept.dropped(0, "", 10) == []
+    apply(kept, 3, (row_key(1), json.dumps({"cid": "a", "coding": f"4+2,{new}"})))
+    assert {it.cid for it in kept.dropped(0, "", 10)} == {"a", old}
+    apply(kept, 4, (row_key(1), None))
+    assert {it.cid for it in kept.dropped(0, "", 10)} == {"a", old, new}
 
 
 def test_dropped_content_is_retained_for_grace(kept: RaftStorage) -> None:
