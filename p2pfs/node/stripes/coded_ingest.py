@@ -15,7 +15,7 @@ from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.multihash import Multihash
 from p2pfs.core.redundancy import Coding, Redundancy
 from p2pfs.core.stripes import stripe_map
-from p2pfs.core.stripes.grouping import choose_stripe
+from p2pfs.core.stripes.grouping import Grouping
 from p2pfs.core.stripes.placement import Topology
 from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.core.stripes.survival import Locations, Survival, policy_survival, survival_of, weakest
@@ -51,6 +51,7 @@ class CodedIngest(Ingest):
         self._renew_s: Callable[[], float] = ingest["renew_s"]
         self._seen: collections.OrderedDict[Multihash, None] = collections.OrderedDict()
         self._reuse = StripeReuse(self._stripes_of, self._is_usable)
+        self._grouping = Grouping()
         self._coded_leaves = 0
         self._first: tuple[Multihash, memoryview] | None = None
         """The first leaf, until a second one shows that the content is large enough for a stripe."""
@@ -169,7 +170,7 @@ class CodedIngest(Ingest):
     def _reserve(self, leaf: Multihash, data: memoryview) -> Callable[[], None]:
         """Choose a stripe for a leaf without yielding, and return the function that writes the leaf."""
         budget = self._stripes.open_stripes
-        index = choose_stripe([max(it.sizes) for it in self._open], len(data), self._coded_leaves, not budget.locked())
+        index = self._grouping.choose([max(it.sizes) for it in self._open], len(data), not budget.locked())
         if index is None:
             topology = self._exchange.topology()
             if not (self._may_code and self._judge(topology)[1] and budget.acquire(blocking=False)):
@@ -222,6 +223,8 @@ class CodedIngest(Ingest):
 
     def _finish(self) -> None:
         self.join()
+        for adopted in self._reuse.take_partly_used():
+            self._store_map(self._map.add(adopted))
         for leaf in self._reuse.take_waiting():
             self._in_background(functools.partial(self._read_back, leaf))
         self.join()

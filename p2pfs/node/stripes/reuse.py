@@ -1,7 +1,8 @@
 """Finds the existing stripes that new content can take over, so that a new version adds parity only for what changed.
 
 A stripe is taken over once the content has more than half of its leaves. Its other leaves then stay on disk for as
-long as it is used.
+long as it is used. At the end, a limited number of stripes with fewer are taken over, too: coding their leaves again
+costs a second copy and new parity while the old version is kept. tests/sim/test_stripe_space.py measures both costs.
 """
 
 from __future__ import annotations
@@ -18,6 +19,8 @@ from p2pfs.core.stripes.stripe import Stripe
 MAX_WAITING_LEAVES = 4096
 """How many leaves may wait for the other leaves of their stripe. The oldest is then coded again."""
 MAX_CHECKED_STRIPES = 1024
+MAX_UNUSED_SHARE = 0.25
+"""Limit on the unused leaves of the stripes that are taken over at the end, as a share of all leaves taken over."""
 
 
 class Match(NamedTuple):
@@ -35,7 +38,8 @@ class StripeReuse:
     def __init__(self, stripes_of: Callable[[Multihash], list[Stripe]], is_usable: Callable[[Stripe], bool]) -> None:
         """`is_usable` renews a stripe's leases, and returns whether it is as durable as a new write must be."""
         self._stripes_of = stripes_of
-        self._waiting: collections.OrderedDict[Multihash, None] = collections.OrderedDict()
+        self._waiting: collections.OrderedDict[Multihash, list[Stripe]] = collections.OrderedDict()
+        self._adopted_leaves = 0
         self._lock_for = functools.lru_cache(MAX_CHECKED_STRIPES)(lambda _: green.Semaphore(1))
         self._checked = functools.lru_cache(MAX_CHECKED_STRIPES)(is_usable)
 
@@ -50,13 +54,17 @@ class StripeReuse:
 
     def add(self, leaf: Multihash, stripes: list[Stripe]) -> Match:
         """Count a leaf towards its usable stripes. This does not yield."""
-        self._waiting[leaf] = None
+        self._waiting[leaf] = stripes
         best = max(stripes, key=self._share)
         if self._share(best) <= 0.5:
             return Match(None, [self._waiting.popitem(last=False)[0] for _ in range(self._excess)])
-        for it in best.leaves:
-            self._waiting.pop(it, None)
+        self._adopt(best)
         return Match(best, [])
+
+    def _adopt(self, stripe: Stripe) -> None:
+        self._adopted_leaves += stripe.needed
+        for leaf in stripe.leaves:
+            self._waiting.pop(leaf, None)
 
     @property
     def _excess(self) -> int:
@@ -64,6 +72,18 @@ class StripeReuse:
 
     def _share(self, stripe: Stripe) -> float:
         return sum(leaf in self._waiting for leaf in stripe.leaves) / stripe.needed
+
+    def take_partly_used(self) -> list[Stripe]:
+        """After the last leaf, return more stripes to add to the map, the best used first."""
+        candidates = dict.fromkeys(stripe for stripes in self._waiting.values() for stripe in stripes)
+        adopted, budget = [], MAX_UNUSED_SHARE * self._adopted_leaves
+        for stripe in sorted(candidates, key=self._share, reverse=True):
+            unused = sum(leaf not in self._waiting for leaf in stripe.leaves)
+            if unused < stripe.needed and unused <= budget:
+                budget -= unused
+                adopted.append(stripe)
+                self._adopt(stripe)
+        return adopted
 
     def take_waiting(self) -> list[Multihash]:
         """Give up on the leaves whose stripes were not taken over."""
