@@ -6,7 +6,7 @@ A row has the name, the parser, the allowed errors, the invariant check, the dic
 
 from __future__ import annotations
 
-from devtools.fuzz import backup, content, encrypted, files, gateway, lines, messages, s3
+from devtools.fuzz import backup, content, encrypted, files, gateway, lines, messages, s3, stripes
 from devtools.fuzz.harness import Target
 from p2pfs import errors
 from p2pfs.config.options import ALL_OPTIONS, SECTIONS
@@ -16,7 +16,8 @@ from p2pfs.core.ipld import dagpb, unixfs
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.meta import pins
 from p2pfs.core.meta.pins import Pin
-from p2pfs.core.protocol import block_batch, wire
+from p2pfs.core.protocol import block_batch, stripe_messages, wire
+from p2pfs.core.stripes.figures import StripeFigures
 from p2pfs.core.swim.member import Member
 from p2pfs.crypt.links import MAX_CHARS
 from p2pfs.errors import Malformed, ProtocolError, UsageError
@@ -100,6 +101,19 @@ TARGETS: dict[str, Target] = {
         Target("dag-cbor", content.parse_cbor, (Malformed,), words=("\xd8\x2a\x58\x25\x00", "\xa1\x61a", *_BINARY)),
         Target("dag-json", content.parse_json, (Malformed,), words=('{"/":"', '{"/":{"bytes":"', *_CIDS, *_JSON)),
         Target("chunks", content.chunk, (), content.check_chunking, max_bytes=1024),
+        # erasure coding
+        Target(
+            "stripe-map", stripes.parse_map, (Malformed,), stripes.check_map,
+            ('"k":', '"leaves":', '"parity":', '"maps":', '{"/":"', "bagu", *_CIDS, *_JSON),
+        ),
+        Target("coding", stripes.parse_coding, (ProtocolError,), stripes.check_coding, ("+", ",", ",pending", *_CIDS)),
+        Target("earlier", stripes.parse_earlier, (ProtocolError,), stripes.check_earlier, (",", "-", *_CIDS)),
+        Target("placed", stripe_messages.parse_placed, (ProtocolError,), stripes.check_placed, (" old", " new ")),
+        Target("locations", stripes.parse_locations, (ProtocolError,), stripes.check_locations, (" ", "\n")),
+        Target(
+            "stripe-figures", stripes.parse_figures, (ProtocolError,), stripes.check_figures,
+            (*StripeFigures._fields, "-1", *_JSON),
+        ),
         # encrypted content: links from users, ciphertext from nodes, and indexes from anyone who has the key
         Target(
             "link",

@@ -49,6 +49,7 @@ LASTING = st.builds(
     origin=st.sampled_from(["a", "b"]),
     removed=st.booleans(),
     expires=st.none(),
+    coding=st.none(),
 )
 PINS = LASTING | st.builds(
     lambda pin, ms: pin._replace(removed=False, expires=ms), LASTING, st.integers(0, 3) | st.integers(0, 2**53 - 1)
@@ -105,7 +106,7 @@ def test_a_bad_field_is_refused(field: str, value: object) -> None:
         Pin.from_wire(GOOD.to_wire() | {field: value})
 
 
-@pytest.mark.parametrize("field", Pin._fields[:-1])
+@pytest.mark.parametrize("field", Pin._fields[:-2])
 def test_a_missing_field_is_refused(field: str) -> None:
     row = GOOD.to_wire()
     del row[field]

@@ -1,0 +1,75 @@
+"""Fuzz targets for erasure coding: the stripe map, a record's coding, and the messages about stripes."""
+
+from __future__ import annotations
+
+from p2pfs.core.ipld.cid import CID, DAG_JSON
+from p2pfs.core.ipld.multihash import SHA2_256, multihash
+from p2pfs.core.protocol import stripe_messages, wire
+from p2pfs.core.redundancy import MAX_DATA, MAX_PARITY, Coding
+from p2pfs.core.stripes import figures, stripe_map
+from p2pfs.core.stripes.figures import StripeFigures
+from p2pfs.core.stripes.stripe_map import MapBlock
+
+
+def parse_map(data: bytes) -> MapBlock:
+    """One block of a stripe map."""
+    return stripe_map.decode(CID(DAG_JSON, multihash(SHA2_256, data)), data)
+
+
+def check_map(content: MapBlock) -> None:
+    """Check what the codec and the placement rely on, and that the block round-trips."""
+    for stripe in content.stripes:
+        assert stripe.policy.is_valid_code and 0 < stripe.needed <= stripe.policy.data and stripe.shard >= 0
+        assert len(set(stripe.blocks)) == len(stripe.sizes) and max(stripe.sizes) <= wire.MAX_BLOCK
+    assert stripe_map.decode(*stripe_map.encode(content)) == content
+
+
+def parse_coding(data: bytes) -> tuple[str, Coding]:
+    """Return the text of a record's `coding` and its parsed form."""
+    text = data.decode("utf-8", "replace")
+    return text, Coding.parse(text)
+
+
+def check_coding(parsed: tuple[str, Coding]) -> None:
+    """Check that a coding has one encoding, which `Pin.to_bytes` can put into JSON as it is."""
+    text, coding = parsed
+    assert str(coding) == text and wire.parse_json(f'["{text}"]'.encode("ascii"), list) == [text]
+
+
+def parse_earlier(data: bytes) -> list[CID]:
+    """The argument of PLACE that lists the earlier blocks."""
+    return stripe_messages.parse_earlier(data.decode("utf-8", "surrogateescape"))
+
+
+def check_earlier(cids: list[CID]) -> None:
+    """Check the limit, and that the CIDs round-trip."""
+    assert len(cids) <= MAX_DATA + MAX_PARITY
+    assert stripe_messages.parse_earlier(stripe_messages.format_earlier(cids)) == cids
+
+
+def check_placed(placed: tuple[str, int | None]) -> None:
+    """Check that the response to PLACE round-trips."""
+    assert stripe_messages.parse_placed(stripe_messages.format_placed(*placed)) == placed
+
+
+def parse_locations(body: bytes) -> list[list[str]]:
+    """The response to a LOCATE of one block per line, up to the limit of a request."""
+    return stripe_messages.parse_locations(body, min(body.count(b"\n"), stripe_messages.MAX_LOCATED))
+
+
+def check_locations(locations: list[list[str]]) -> None:
+    """Check that the locations round-trip."""
+    assert parse_locations(stripe_messages.format_locations(locations)) == locations
+
+
+def parse_figures(body: bytes) -> StripeFigures:
+    """The field `stripes` of HEALTH."""
+    return StripeFigures.from_wire(wire.parse_json(body, dict))
+
+
+def check_figures(value: StripeFigures) -> None:
+    """Check that the figures round-trip, and that `status` can add and describe them."""
+    assert parse_figures(wire.dump_json(value.to_wire())) == value
+    totals = figures.total_figures([value, value])
+    assert all(figures.stripe_problems(totals, ["node"], []))
+    assert bool(figures.summary(totals)) == (value.survival is not None)
