@@ -6,6 +6,7 @@ from collections.abc import Callable
 
 from p2pfs.cli.access_commands import forget, grant, invite, token, web
 from p2pfs.cli.backup_commands import ledger
+from p2pfs.cli.convert_command import convert
 from p2pfs.cli.disk_commands import disk
 from p2pfs.cli.doctor import doctor
 from p2pfs.cli.download_commands import cat, export_car, get
@@ -44,7 +45,7 @@ COMMANDS: dict[str, Callable[[Invocation], int]] = {
     "rm": remove, "restore": restore, "id": id_, "import": import_car, "export": export_car, "snapshot": snapshot,
     "peers": peers, "status": status,
     "doctor": doctor, "top": top,
-    "audit": audit, "scrub": scrub, "gc": gc, "raise": raise_copies,
+    "audit": audit, "scrub": scrub, "gc": gc, "raise": raise_copies, "convert": convert,
     "can-stop": can_stop, "drain": drain, "forget": forget, "grant": grant,
     "invite": invite, "token": token, "web": web,
     "completion": completion, "help": help_,

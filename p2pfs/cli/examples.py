@@ -83,6 +83,11 @@ EXAMPLES = {
   p2pfs-cli raise                                     after [cluster] replicas was raised
   p2pfs-cli raise --replicas=5 photos
 """,
+    "convert": """\
+  p2pfs-cli convert --parity=4+2                      everything that is stored
+  p2pfs-cli convert --parity=4+2 --wait photos s3://backups/2025/
+  p2pfs-cli convert --replicas=3 photos
+""",
     "can-stop": """\
   p2pfs-cli can-stop && systemctl restart p2pfs-node
 """,

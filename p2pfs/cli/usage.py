@@ -37,6 +37,7 @@ Usage:
   p2pfs-cli [options] scrub [--wait]
   p2pfs-cli [options] gc [--dry-run]
   p2pfs-cli [options] raise [--replicas=N] [--] [REF]
+  p2pfs-cli [options] convert (--parity=CODE | --replicas=N) [--wait] [--] [REF...]
   p2pfs-cli [options] can-stop
   p2pfs-cli [options] drain [--wait | --cancel]
   p2pfs-cli [options] forget [--revoke] [--] NODE
@@ -101,6 +102,8 @@ Verbs for the cluster (work that they start continues on the node if you do not 
   gc        run garbage collection on this node now instead of within the hour
   raise     raise the replication factor of a REF, or of all pins, to the cluster's setting or to N;
             it is never lowered, and the nodes create the replicas in the background
+  convert   change REFs, s3://BUCKET[/PREFIX], or everything to parity or to replicas, with all
+            versions; the nodes do it in the background, and the CIDs stay the same
   can-stop  check whether this node can be stopped now; exits with 0 if all data stays readable
   drain     move this node's data to the other nodes; with --wait, exit code 0 means it can be stopped
   forget    remove a dead member that will not return, by name or id; with --revoke, permanently

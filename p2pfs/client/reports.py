@@ -165,6 +165,27 @@ class Raised(NamedTuple):
     replicas: int
 
 
+class ConvertStep(NamedTuple):
+    """The progress of a conversion, as passed to a `progress` callback."""
+
+    pending: int
+    """The pins and versions of objects that are still to be converted."""
+    pending_bytes: int
+    waits_for: str
+    """Why one of the cluster's conversions cannot go on now, or empty."""
+
+
+class Converted(NamedTuple):
+    """The result of `convert`. The last three fields are those of `ConvertStep`."""
+
+    policy: str
+    changed: int
+    """The pins and versions of objects that had another policy."""
+    pending: int
+    pending_bytes: int
+    waits_for: str
+
+
 class Forgotten(NamedTuple):
     """A member that was removed from the member list."""
 

@@ -2,11 +2,20 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from collections.abc import Iterable, Sequence, Set
+from typing import Any, NamedTuple
 
+from p2pfs import errors
+from p2pfs.core.disk_report import printable_text
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.meta.pins import Pin
+from p2pfs.core.placement import copies_on_member
 from p2pfs.core.redundancy import Coding, Redundancy
+from p2pfs.core.stripes.placement import Host, Topology
+from p2pfs.core.stripes.survival import Location, policy_survival
+from p2pfs.units import format_size
+
+MAX_REASON_CHARS = 600
 
 
 class Protection(NamedTuple):
@@ -58,3 +67,71 @@ class Protection(NamedTuple):
     def apply(self, pin: Pin) -> Pin:
         """Return the pin with these fields."""
         return pin._replace(replicas=self.replicas, coding=self.coding)
+
+
+class Backlog(NamedTuple):
+    """The pins and objects that wait for a conversion."""
+
+    records: int = 0
+    bytes: int = 0
+    waits_for: str = ""
+    """Why one of them cannot be converted now."""
+
+    @classmethod
+    def of(cls, pins: Iterable[Pin]) -> Backlog:
+        """Count pending records."""
+        records = size = 0
+        for pin in pins:
+            records, size = records + 1, size + pin.size
+        return cls(records, size)
+
+    def explained_by(self, others: Iterable[Backlog]) -> Backlog:
+        """Return these figures with the first reason that the others give."""
+        return self._replace(waits_for=next((it.waits_for for it in others if it.waits_for and self.records), ""))
+
+    @property
+    def text(self) -> str:
+        """The line for `status`; empty if nothing is pending."""
+        if not self.records:
+            return ""
+        return (
+            f"converting {self.records:,} version{'s' * (self.records != 1)} ({format_size(self.bytes)}) to another "
+            f"redundancy policy{f'; waiting: {self.waits_for}' * bool(self.waits_for)}"
+        )
+
+    def to_wire(self) -> dict[str, Any]:
+        """Encode as a JSON object."""
+        return {"pending": self.records, "pending_bytes": self.bytes, "waits_for": self.waits_for[:MAX_REASON_CHARS]}
+
+    @classmethod
+    def from_wire(cls, value: object) -> Backlog:
+        """Validate and decode a parsed JSON value, ignoring unknown fields. Raises ProtocolError."""
+        match value:
+            case {"pending": int(records), "pending_bytes": int(size), "waits_for": str(reason)}:
+                return cls(records, size, printable_text(reason[:MAX_REASON_CHARS]))
+        raise errors.ProtocolError("the figures of conversions must have pending, pending_bytes and waits_for")
+
+
+def why_not_now(topology: Topology, policy: Redundancy, down: Sequence[str]) -> str:
+    """Return why stripes written now would survive less than the policy promises, or an empty string.
+
+    `down` names the dead members. The placement may already exclude them, and would then be content with too little.
+    """
+    planned = policy_survival(topology, policy)._replace(disks=policy.parity)
+    required = planned._replace(nodes=policy.parity) if down else planned
+    if policy_survival(topology, policy, lambda it: it.is_usable).covers(required):
+        return ""
+    remedy = f"bring back or forget {', '.join(down)}" if down else "replace failed disks, or free some space"
+    return f"too few nodes and disks can take blocks for parity {policy}; {remedy}"
+
+
+def has_replicas(
+    topology: Topology, members: Sequence[Host], shard: int, copies: Set[Location], replicas: int, on_disks: int
+) -> bool:
+    """Return whether a block is on as many nodes as `replicas` asks for, and on as many disks as `on_disks` does.
+
+    `members` are those that are to hold blocks, including dead ones. They limit both numbers.
+    """
+    owners = topology.owners(shard)[:on_disks]
+    disks = sum(min(it.disks, copies_on_member(on_disks, len(owners), rank)) for rank, it in enumerate(owners))
+    return len({it.member for it in copies}) >= max(1, min(replicas, len(members))) and len(copies) >= disks

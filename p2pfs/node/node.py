@@ -16,6 +16,7 @@ from p2pfs.net.server import Server
 from p2pfs.net.tls import PeerIdentity
 from p2pfs.node.gateway_process import GatewaySupervisor
 from p2pfs.node.handlers import verb_table
+from p2pfs.node.handlers.conversion_worker import ConversionWorker
 from p2pfs.node.handlers.health_logging import HealthMonitor
 from p2pfs.node.handlers.operator_requests import DRAINING, await_drained
 from p2pfs.node.handlers.services import Services
@@ -31,6 +32,7 @@ from p2pfs.node.meta.cluster_clock import ClusterClock
 from p2pfs.node.meta.gc_roots import GcRoots
 from p2pfs.node.meta.ledger_assembly import ReplicatedLedger
 from p2pfs.node.meta.lifecycle_worker import LifecycleWorker
+from p2pfs.node.meta.pending_records import PendingRecords
 from p2pfs.node.meta.replicated_catalog import ReplicatedCatalog
 from p2pfs.node.repair.disk_manager import DiskManager, use_disks
 from p2pfs.node.repair.disk_monitor import DiskMonitor, node_weight, warn_of_shared_devices
@@ -234,6 +236,9 @@ class Node:
             fetcher=fetcher,
             replicator=replicator,
             stripes=stripes,
+            conversions=PendingRecords(
+                replicated_catalog, ledger.raft_node, ledger.proposer, cluster.id, self._replicas
+            ),
             reader=Reader(local, fetcher, own, paced),
             small_reader=SmallReader(local, cluster, fetcher, own, self._replicas),
             audit=audit,
@@ -273,6 +278,8 @@ class Node:
             services.raft_node, services.proposer, lambda: self.config.storage.gc_grace, services.clock.confirmed_ms
         ).start()
         services.audit.start()
+        self._conversion_worker = ConversionWorker(services)
+        self._conversion_worker.start()
         services.scrub.start()
         services.parity_check.start()
         services.traffic.start()
@@ -454,7 +461,7 @@ class Node:
         services = self.services
         steps: list[Callable[[], object]] = [
             self._health_monitor.stop, services.http_gateway.stop, services.s3_gateway.stop, self._server.close,
-            services.local.store.stop_recount, self._connections.close, self._leave,
+            services.local.store.stop_recount, self._connections.close, self._conversion_worker.stop, self._leave,
             services.audit.stop, services.scrub.stop, services.traffic.stop, self._disk_monitor.stop,
             services.parity_check.stop, services.disk_manager.stop, services.stripes.close,
             self._reverse_dialer.stop, services.gossip.stop, self._save_members,

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import math
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
 from p2pfs import errors
 from p2pfs.client.answers import Peer, Transfer
 from p2pfs.client.api.base import ClientBase
-from p2pfs.client.argument_checks import checks_arguments
+from p2pfs.client.argument_checks import checks_arguments, ref_text
 from p2pfs.client.json_parsing import parse, parse_line
 from p2pfs.client.part_files import local_path
 from p2pfs.client.reports import (
@@ -22,6 +22,8 @@ from p2pfs.client.reports import (
     BucketQuota,
     CanStop,
     Collected,
+    Converted,
+    ConvertStep,
     Drained,
     DrainStep,
     Facts,
@@ -37,7 +39,7 @@ from p2pfs.client.reports import (
 )
 from p2pfs.core.meta.buckets import OBJECT, PART, VERSION
 from p2pfs.core.protocol import wire
-from p2pfs.crypt import is_link
+from p2pfs.crypt import is_link, without_key
 
 
 @checks_arguments
@@ -117,6 +119,22 @@ class AdminApi(ClientBase):
         options = {"ref": ref, "replicas": replicas}
         given = {name: value for name, value in options.items() if value is not None}
         return self._calls.run_task(self._deadline(), "RAISE", given, AuditStep, progress, Raised)
+
+    def convert(
+        self, refs: str | Sequence[str] | None = None, *, parity: str | None = None, replicas: int | None = None,
+        wait: bool = False, progress: Callable[[ConvertStep], None] | None = None,
+    ) -> Converted:
+        """Convert stored content to `parity`, such as "4+2", or to `replicas`. The nodes do it in the background.
+
+        A REF is a name with all its versions, a root, or `s3://BUCKET[/PREFIX]`; None means everything.
+        Returns once the change is recorded or, with `wait`, done. Raises Refused if the cluster cannot carry the code.
+        """
+        names = [without_key(ref_text(it)) for it in ([refs] if isinstance(refs, str) else refs or ())]
+        if refs is not None and not names:
+            raise errors.UsageError("convert: refs is empty; None converts everything")
+        options = {"refs": names, "parity": parity, "replicas": replicas, "wait": bool(wait)}
+        given = {name: value for name, value in options.items() if value is not None}
+        return self._calls.run_task(self._deadline(), "CONVERT", given, ConvertStep, progress, Converted)
 
     def forget(self, member: str) -> Forgotten:
         """Permanently remove a dead member, by name or ID. Raises NotFound, and Refused if the member is alive."""

@@ -132,6 +132,8 @@ VERBS: dict[str, Verb] = table(
     Verb("CANSTOP", (), ADMINISTER, "check whether this node can be stopped safely", MAX_MESSAGE, streams_out=True),
     Verb("RAISE", (), STORE, "raise the replica count of pins to the cluster's setting, or higher", MAX_MESSAGE,
          streams_out=True),
+    Verb("CONVERT", (), ADMINISTER, "convert pins and objects between replicas and parity", MAX_MESSAGE,
+         streams_out=True),
     Verb("FORGET", (("member", TEXT),), ADMINISTER, "remove a dead member"),
     Verb("REVOKE", (("who", TEXT),), ADMINISTER, "refuse a member or a client, for good and on every node"),
     Verb("GRANT", (), ADMINISTER, "sign a certificate for a client", MAX_MESSAGE),

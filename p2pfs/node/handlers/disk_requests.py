@@ -13,6 +13,7 @@ from p2pfs.net.server import Session
 from p2pfs.node.handlers.dashboard_stats import is_cluster_scope, query_peers
 from p2pfs.node.handlers.disk_status import own_disks, target_copies
 from p2pfs.node.handlers.services import Services
+from p2pfs.node.handlers.stripe_capacity import require_disks_for_stripes
 from p2pfs.node.transfer.progress import Work, report_progress
 from p2pfs.store.disks.disk import DATA_DIR_ID
 from p2pfs.store.disks.registry import DRAINED, DRAINING, DiskRecord
@@ -99,7 +100,7 @@ def _is_named(disk: DiskReport, name: str) -> bool:
 
 
 def _require_enough_disks(services: Services, name: str) -> None:
-    """Raise Refused if draining this disk would lower the number of replicas."""
+    """Raise Refused if draining this disk would lower the number of replicas, or leave too few disks for a stripe."""
     disks = own_disks(services)
     if any(_is_named(it, name) and it.is_working and it.id != DATA_DIR_ID for it in disks):
         remaining, target = sum(it.is_working for it in disks) - 1, target_copies(services)
@@ -108,6 +109,7 @@ def _require_enough_disks(services: Services, name: str) -> None:
                 f"this node should keep blocks on {target} disks, and only {remaining} would remain; add a disk "
                 "first, or lower [cluster] replicas on every node"
             )
+        require_disks_for_stripes(services, remaining)
 
 
 def _refuse_foreign_disk(services: Services, name: str) -> None:

@@ -8,6 +8,7 @@ from collections.abc import Iterable
 from typing import Any, NamedTuple
 
 from p2pfs import errors, green
+from p2pfs.core.conversion import Backlog
 from p2pfs.core.disk_report import DiskReport, disks_from_wire
 from p2pfs.core.health import (
     DownMember,
@@ -61,6 +62,7 @@ class NodeHealth(NamedTuple):
     pending_shards: int = 0
     """The shards whose blocks may still have to move between its disks."""
     stripes: StripeFigures = StripeFigures()
+    conversions: Backlog = Backlog()
 
     def to_wire(self) -> dict[str, Any]:
         """Return the body of a HEALTH response."""
@@ -69,7 +71,7 @@ class NodeHealth(NamedTuple):
             "lost": [lost._asdict() for lost in self.lost], "problems": [it._asdict() for it in self.problems],
             "raft": self.ledger.raft and self.ledger.raft._asdict(), "is_ledger_failing": self.ledger.is_failing,
             "disks": [it._asdict() for it in self.disks], "pending_shards": self.pending_shards,
-            "stripes": self.stripes.to_wire(),
+            "stripes": self.stripes.to_wire(), "conversions": self.conversions.to_wire(),
         }
 
     @classmethod
@@ -93,6 +95,7 @@ class NodeHealth(NamedTuple):
             LedgerReport(raft_from_wire(value.get("raft")), value.get("is_ledger_failing") is True),
             tuple(disks_from_wire(value.get("disks", []))), pending_shards,
             StripeFigures.from_wire(value["stripes"]) if "stripes" in value else StripeFigures(),
+            Backlog.from_wire(value["conversions"]) if "conversions" in value else Backlog(),
         )
 
 
@@ -116,6 +119,7 @@ def node_health(services: Services) -> NodeHealth:
         services.scrub.progress()["oldest_s"], lost,
         tuple(own_problems(services)), LedgerReport(services.ledger.status(), is_failing),
         tuple(own_disks(services)), services.disk_manager.pending_shards, audit.stripes.figures,
+        services.conversions.backlog,
     )
 
 
@@ -130,6 +134,7 @@ class ClusterHealth(NamedTuple):
     shortage: Shortage | None
     disks: list[DiskReport]
     stripes: StripeFigures = StripeFigures()
+    conversions: Backlog = Backlog()
 
 
 def query_health(peers: Iterable[PeerClient]) -> dict[str, NodeHealth]:
@@ -187,11 +192,13 @@ def cluster_health(services: Services) -> ClusterHealth:
         f"rebalancing the disks of {name}: {report.pending_shards} of {SHARDS} shards to go"
         for name, report in sorted(reports.items()) if report.pending_shards
     ]
+    conversions = services.conversions.backlog.explained_by(report.conversions for report in reports.values())
+    rebalancing += filter(None, [conversions.text])
     health = health._replace(reasons=(*health.reasons, *rebalancing), left_bytes=health.left_bytes + stripes.left_bytes)
     figures = total([report.figures for report in reports.values()])
     lost = _merge_losses([lost for report in reports.values() for lost in report.lost])
     ledger = ledger_view({it.id: it.name for it in cluster.members()}, {id: it.ledger for id, it in by_id.items()})
-    return ClusterHealth(health, figures, lost, problems, ledger, shortage, disks, stripes)
+    return ClusterHealth(health, figures, lost, problems, ledger, shortage, disks, stripes, conversions)
 
 
 def local_faults(services: Services) -> list[str]:

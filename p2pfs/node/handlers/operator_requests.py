@@ -12,6 +12,7 @@ from p2pfs.core.swim.member import Member
 from p2pfs.core.swim.revocation import ID, MAX_IDS
 from p2pfs.net.server import Session
 from p2pfs.node.handlers.services import Services
+from p2pfs.node.handlers.stripe_capacity import require_disks_for_stripes
 from p2pfs.node.repair.audit_report import AuditRequest
 from p2pfs.node.repair.resync_queue import ZERO_AMOUNT, Amount
 from p2pfs.node.transfer.progress import Work, report_progress
@@ -130,6 +131,7 @@ def drain(services: Services, session: Session, line: Line) -> None:
     should_drain = not flags["cancel"]
     if should_drain and not membership.me.drains:
         require_enough_members(services)
+        require_disks_for_stripes(services, own_disks_left=0)
     replicated_catalog.run(replicated_catalog.catalog.set_meta, DRAINING, "yes" if should_drain else "no")
     membership.drain(should_drain)
     services.cluster.changed()

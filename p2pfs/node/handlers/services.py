@@ -16,6 +16,7 @@ from p2pfs.node.members.invitations import Invitations
 from p2pfs.node.meta.anti_entropy import AntiEntropy
 from p2pfs.node.meta.cluster_clock import ClusterClock
 from p2pfs.node.meta.ledger_assembly import ReplicatedLedger
+from p2pfs.node.meta.pending_records import PendingRecords
 from p2pfs.node.meta.proposer import Proposer
 from p2pfs.node.meta.raft_membership import RaftCluster
 from p2pfs.node.meta.raft_node import RaftNode
@@ -72,6 +73,7 @@ class Services:
     fetcher: Fetcher
     replicator: Replicator
     stripes: StripeStore
+    conversions: PendingRecords
     reader: Reader
     small_reader: SmallReader
     audit: Audit

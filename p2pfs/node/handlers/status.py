@@ -161,7 +161,7 @@ def status(services: Services) -> dict[str, Any]:
             pool.in_use for pool in (services.own_buffers, services.serve_buffers, services.paced_buffers)
         ),
         "memory_bytes": _resident_bytes(), "disks": [it._asdict() for it in summary.disks],
-        "stripes": summary.stripes.to_wire(),
+        "stripes": summary.stripes.to_wire(), "conversions": summary.conversions.to_wire(),
     }
 
 

@@ -68,8 +68,13 @@ def effective_rights(session: Session, options: dict[str, Any]) -> Right:
     return session.peer.rights & ROLES[options.get("role", "admin")]
 
 
-def new_ingest(services: Services, options: dict[str, Any], policy: Redundancy | None = None) -> Ingest:
-    """Create an ingest with this policy, or else the one that the options ask for. Raises UsageError, Refused."""
+def new_ingest(
+    services: Services, options: dict[str, Any], policy: Redundancy | None = None, write_quorum: int = 0
+) -> Ingest:
+    """Create an ingest with this policy, or else the one that the options ask for. Raises UsageError, Refused.
+
+    `write_quorum` replaces the cluster's setting for stripes.
+    """
     config, cluster = services.config, services.cluster
     policy = policy or requested_policy(services, options)
     replicas, is_dry = policy.replicas, options.get("dry_run", False)
@@ -90,7 +95,7 @@ def new_ingest(services: Services, options: dict[str, Any], policy: Redundancy |
         return Ingest(**arguments)
     may_code = may_code_now(services)
     services.stripes.here.record_parity()
-    return CodedIngest(services.stripes, policy, config.cluster.write_quorum, may_code, **arguments)
+    return CodedIngest(services.stripes, policy, write_quorum or config.cluster.write_quorum, may_code, **arguments)
 
 
 @contextlib.contextmanager

@@ -164,12 +164,16 @@ class _Content(NamedTuple):
     cid: str
     size: int
     coding: Coding | None
+    replicas: int
 
 
 def _content(value: str | None) -> _Content:
     fields = {} if value is None else json.loads(value)
-    cid, size = fields.get("cid", ""), fields.get("size", 0)
-    return _Content(cid if isinstance(cid, str) else "", size if type(size) is int else 0, _coding(fields))
+    cid, size, replicas = fields.get("cid", ""), fields.get("size", 0), fields.get("replicas", 0)
+    return _Content(
+        cid if isinstance(cid, str) else "", size if type(size) is int else 0, _coding(fields),
+        replicas if type(replicas) is int else 0,
+    )
 
 
 def _coding(fields: dict[str, Any]) -> Coding | None:
@@ -182,9 +186,9 @@ def _coding(fields: dict[str, Any]) -> Coding | None:
 def _dropped_roots(old: _Content, new: _Content) -> Iterator[str]:
     """Yield the content and the stripe map that a write releases.
 
-    Content whose coding changes counts as dropped too, so that the audit finds out which replicas are surplus.
+    Content with another coding or fewer replicas counts as dropped too, so that the audit finds the surplus.
     """
-    if old.cid and (old.cid, old.coding) != (new.cid, new.coding):
+    if old.cid and ((old.cid, old.coding) != (new.cid, new.coding) or new.replicas < old.replicas):
         yield old.cid
     if old.coding and old.coding.map and old.coding.map != (new.coding and new.coding.map):
         yield str(old.coding.map)

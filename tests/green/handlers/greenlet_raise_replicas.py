@@ -26,7 +26,9 @@ class RaiseHarness:
         self.published: list[Pin] = []
         self.reply: bytes = b""
         pages = {None: PINS[:1], PINS[0]: PINS[1:2], PINS[1]: PINS[2:], PINS[2]: []}
-        catalog = SimpleNamespace(stamped=lambda name, stamp: [], pins=lambda after, most: pages[after], counts=lambda: SimpleNamespace(live=3))
+        catalog = SimpleNamespace(
+            pins=lambda after, most: pages[after], counts=lambda: SimpleNamespace(live=3), stamped=lambda *key: []
+        )
         self.services = SimpleNamespace(
             config=SimpleNamespace(cluster=SimpleNamespace(replicas=2)),
             cluster=SimpleNamespace(id="me"),

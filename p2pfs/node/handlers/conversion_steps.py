@@ -1,0 +1,88 @@
+"""Gives the content of one pending record its new layout, and confirms it. This only adds blocks."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterable, Iterator
+from itertools import islice
+
+from p2pfs import errors
+from p2pfs.core.conversion import Protection, has_replicas, why_not_now
+from p2pfs.core.ipld.cid import CID
+from p2pfs.core.ipld.multihash import Multihash, shard_of
+from p2pfs.core.meta.pins import Pin
+from p2pfs.core.redundancy import Redundancy
+from p2pfs.core.stripes import stripe_map
+from p2pfs.core.stripes.decisions import assess
+from p2pfs.core.stripes.stripe import Stripe
+from p2pfs.node.handlers.redundancy_policy import may_code_now, require_capacity
+from p2pfs.node.handlers.replicate_and_pin import BATCH_SIZE, ensure_replicated, renew_leases
+from p2pfs.node.handlers.services import Services
+from p2pfs.node.handlers.store_content import new_ingest
+
+
+def convert_content(services: Services, pin: Pin) -> Protection:
+    """Return the fields with which the record may drop its old layout. Raises P2pfsError with the reason to wait."""
+    old, policy = Protection.of(pin), Protection.of(pin).policy
+    new = _write_stripes(services, pin, policy) if policy.is_coded else Protection(policy.replicas)
+    unstriped = {leaf for stripes in _stripes(services, old.map) for it in stripes for leaf in it.leaves}
+    for stripes in _stripes(services, new.map):
+        _confirm_stripes(services, stripes)
+        unstriped.difference_update(leaf for it in stripes for leaf in it.leaves)
+    if unstriped:  # a reused stripe also has leaves of other content
+        leaves = (it.cid.multihash for it in services.reader.walk(pin.cid) if it.cid.multihash in unstriped)
+        # Among stripes, single leaves get no more copies on one node than the cluster's setting gives them.
+        on_disks = min(policy.replicas, services.config.cluster.replicas) if policy.is_coded else policy.replicas
+        _confirm_replicas(services, leaves, policy.replicas, on_disks)
+    return new
+
+
+def _write_stripes(services: Services, pin: Pin, policy: Redundancy) -> Protection:
+    down = [it.name for it in services.cluster.dead_members()]
+    if reason := why_not_now(services.stripes.exchange.topology(), policy, down):
+        if not down:
+            require_capacity(services, policy)
+        raise errors.TooFewNodes(reason)
+    if not may_code_now(services):
+        raise errors.TooFewNodes("not every member is known to support parity")
+    if pin.coding and pin.coding.map:
+        services.stripes.preload(pin.coding.map)
+    with contextlib.closing(new_ingest(services, {}, policy, write_quorum=policy.replicas)) as ingest:
+        try:
+            ingest.local.await_recount()
+            ensure_replicated(services, ingest, pin.cid, services.audit.resync.throttle)
+            renew_leases(services, ingest)
+        except errors.NoSpace:
+            ingest.roll_back()
+            raise
+    if ingest.coding is None or ingest.coding.is_pending:
+        raise errors.TooFewNodes("not all of its stripes could be written")
+    return Protection(policy.replicas, ingest.coding)
+
+
+def _stripes(services: Services, root: CID | None) -> Iterator[list[Stripe]]:
+    return (list(it.stripes) for _, it in stripe_map.walk(services.fetcher.branch, [root] if root else []))
+
+
+def _confirm_stripes(services: Services, stripes: list[Stripe]) -> None:
+    exchange = services.stripes.exchange
+    topology = exchange.topology()
+    located = exchange.locate(topology, stripes, "renew")
+    for stripe in stripes:
+        assessment = assess(topology, stripe, located.of(stripe))
+        if not assessment.survival.covers(assessment.planned._replace(disks=stripe.policy.parity)):
+            raise errors.TooFewNodes("some blocks of its new stripes are not confirmed")
+
+
+def _confirm_replicas(services: Services, leaves: Iterable[Multihash], replicas: int, on_disks: int) -> None:
+    exchange, leaves = services.stripes.exchange, iter(leaves)
+    while batch := list(islice(leaves, BATCH_SIZE)):
+        topology = exchange.topology()
+        staying = [topology.hosts[it.id] for it in services.cluster.members() if not it.drains and it.capacity]
+        located = exchange.ask([(it.id, leaf) for it in staying if it.is_reachable for leaf in batch], "renew")
+        for leaf in batch:
+            if not has_replicas(topology, staying, shard_of(leaf), located.copies[leaf], replicas, on_disks):
+                down = ", ".join(it.name for it in services.cluster.dead_members())
+                raise errors.TooFewNodes(
+                    f"the audit has not made all {replicas} replicas yet{f'; bring back {down}' * bool(down)}"
+                )

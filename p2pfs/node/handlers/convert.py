@@ -1,0 +1,159 @@
+"""Handles CONVERT, which marks pins and objects for a conversion. `conversion_worker.py` then converts them."""
+
+from __future__ import annotations
+
+import itertools
+import time
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field
+from operator import methodcaller
+
+from p2pfs import errors, green
+from p2pfs.core.conversion import Backlog, Protection
+from p2pfs.core.meta.buckets import OBJECT, SCHEME, VERSION, prefix_end, split_name
+from p2pfs.core.meta.ledger import MIN_VERSION, Row, RowKey
+from p2pfs.core.meta.pins import Key
+from p2pfs.core.protocol import wire
+from p2pfs.core.protocol.wire import Line
+from p2pfs.core.redundancy import Coding, Redundancy
+from p2pfs.net.server import Session
+from p2pfs.node.handlers.health import query_health
+from p2pfs.node.handlers.read_requests import objects, resolver
+from p2pfs.node.handlers.redundancy_policy import may_code_now, require_capacity
+from p2pfs.node.handlers.services import Services
+from p2pfs.node.handlers.store_content import MAX_REPLICAS
+from p2pfs.node.meta import pin_versions
+from p2pfs.node.meta.bucket_objects import ATTEMPTS
+from p2pfs.node.meta.pending_records import PAGE, Record
+from p2pfs.node.transfer.buffers import SMALL
+from p2pfs.node.transfer.progress import Work, report_progress
+
+POLL_S = 0.5
+PAUSE_FACTOR = 5
+"""A waiting request pauses for this multiple of the time that it took to count."""
+
+
+@dataclass
+class _Selection:
+    """The records that a request names."""
+
+    is_all: bool
+    pins: dict[Key, Record] = field(default_factory=dict)
+    ranges: list[tuple[str, str, str | None]] = field(default_factory=list)
+    """A bucket, its first selected key, and the key after the last."""
+
+    def has(self, record: Record) -> bool:
+        if self.is_all or record.row is None:
+            return self.is_all or record.pin.key in self.pins
+        _, name, key, _ = record.row.row_key
+        return any(name == bucket and first <= key and (end is None or key < end) for bucket, first, end in self.ranges)
+
+
+def convert(services: Services, session: Session, line: Line) -> None:
+    """CONVERT: mark the records. With `wait`, respond once none of them is pending."""
+    policy, refs, should_wait = _read_request(session.body())
+    services.anti_entropy.catch_up()
+    selection = _select(services, refs)
+    if policy.is_coded:
+        require_capacity(services, policy)
+        if not may_code_now(services):
+            raise errors.Refused("not every member is known to support parity; try again when all of them are up")
+        services.stripes.here.record_parity()
+    client, changed, left = Work(), 0, Backlog()
+    with report_progress(session, lambda: left.to_wire(), client.fail):
+        records = _records(services, selection)
+        while page := list(itertools.islice(records, PAGE)):
+            client.check()
+            changed += _mark(services, page, policy)
+        begin = time.monotonic()
+        left = _left(services, selection)
+        while should_wait and left.records:
+            green.sleep(max(POLL_S, PAUSE_FACTOR * (time.monotonic() - begin)))
+            client.check()
+            begin = time.monotonic()
+            left = _left(services, selection)
+    session.reply(wire.dump_json({"policy": policy.title, "changed": changed, **left.to_wire()}))
+
+
+def _read_request(body: bytes) -> tuple[Redundancy, list[str], bool]:
+    request = wire.parse_json(body, dict)
+    refs, should_wait = request.pop("refs", []), request.pop("wait", False)
+    if isinstance(refs, list) and all(isinstance(it, str) for it in refs) and isinstance(should_wait, bool):
+        match list(request.items()):
+            case [("parity", str(code))]:
+                return Redundancy.parse(code), refs, should_wait
+            case [("replicas", count)] if type(count) is int and 1 <= count <= MAX_REPLICAS:
+                return Redundancy.of_replicas(count), refs, should_wait
+    raise errors.UsageError(f"give either parity (K+M) or replicas (1 to {MAX_REPLICAS}); optional: refs, wait")
+
+
+def _select(services: Services, refs: list[str]) -> _Selection:
+    """Resolve all REFs before anything changes. Raises NotFound, UsageError, Unready."""
+    selection, catalog = _Selection(not refs), services.replicated_catalog
+    if not refs:
+        selection.ranges = [(it["name"], "", None) for it in objects(services).buckets()]
+    for ref in refs:
+        if ref.startswith(SCHEME):
+            bucket, prefix = split_name(ref)
+            objects(services).bucket(bucket)
+            selection.ranges.append((bucket, prefix, prefix_end(prefix)))
+            continue
+        resolved = resolver(services).find(ref)
+        if resolved.row_key is not None:
+            selection.ranges.append((resolved.row_key.bucket, resolved.row_key.key, f"{resolved.row_key.key}\0"))
+            continue
+        if resolved.path:
+            raise errors.UsageError(f"{ref!r} is inside a root; only a root can be converted")
+        is_name = resolved.pin is not None and resolved.pin.name == ref
+        pins = list(pin_versions.live(catalog, ref)) if is_name else catalog.run(catalog.catalog.find_cid, resolved.cid)
+        if not pins:
+            raise errors.NotFound(f"{resolved.cid} is not pinned")
+        selection.pins |= {pin.key: Record(pin) for pin in pins}
+    return selection
+
+
+def _records(services: Services, selection: _Selection) -> Iterator[Record]:
+    catalog = services.replicated_catalog
+    yield from filter(None, map(services.conversions.current, selection.pins.values()))
+    last = None
+    while selection.is_all and (page := catalog.run(catalog.catalog.records_after, last, PAGE)):
+        yield from (Record(pin) for pin in page if not pin.removed)
+        last = page[-1]
+    for bucket, first, end in selection.ranges:
+        for kind in (OBJECT, VERSION):  # in this order, because an overwritten object becomes a version
+            yield from services.conversions.of_rows(_rows(services, RowKey(kind, bucket, first, MIN_VERSION), end))
+
+
+def _rows(services: Services, after: RowKey, end: str | None) -> Iterator[Row]:
+    while page := services.raft_node.read(methodcaller("after", after, PAGE, end)):
+        yield from page
+        after = page[-1].row_key
+
+
+def _mark(services: Services, records: Iterable[Record], policy: Redundancy) -> int:
+    """Mark the records that have another policy, and return their number."""
+    conversions, count = services.conversions, 0
+    for _ in range(ATTEMPTS):
+        changes = [(it, new) for it in records if (new := _marked(services, it, policy)) != it.protection]
+        conflicts = conversions.change(changes)
+        count += len(changes) - len(conflicts)
+        if not (records := list(filter(None, map(conversions.current, conflicts)))):
+            return count
+    raise errors.Refused(f"too many concurrent writes to {next(iter(records)).title}; try again")
+
+
+def _marked(services: Services, record: Record, policy: Redundancy) -> Protection:
+    if record.row is not None and not policy.is_coded:
+        policy = Redundancy.of_replicas(max(policy.replicas, services.config.cluster.replicas))
+    old, is_small = record.protection, record.pin.cid.is_leaf or record.pin.size <= SMALL
+    if policy.is_coded and policy != old.policy and is_small and not old.map:
+        return Protection(policy.replicas, Coding(policy))  # it has no stripes under any policy
+    return old.towards(policy)
+
+
+def _left(services: Services, selection: _Selection) -> Backlog:
+    left = Backlog.of(it.pin for it in services.conversions if selection.has(it))
+    if not left.records:
+        return left
+    others = [it.conversions for it in query_health(services.cluster.live_peers()).values()]
+    return left.explained_by([services.conversions.backlog, *others])
