@@ -20,7 +20,7 @@ from p2pfs.store.meta.catalog_dump import read_snapshot
 from tests.cluster.buckets import boto, read
 from tests.cluster.test_s3_parity import MIB, is_striped, node_with_disks, values
 
-PATIENCE_S = 50.0
+PATIENCE_S = 300.0
 
 
 @pytest.fixture

@@ -59,6 +59,10 @@ def convert(services: Services, session: Session, line: Line) -> None:
         if not may_code_now(services):
             raise errors.Refused("not every member is known to support parity; try again when all of them are up")
         services.stripes.here.record_parity()
+    elif policy.replicas > (most := max(services.cluster.size, services.config.cluster.replicas)):
+        raise errors.Refused(
+            f"this cluster keeps at most {most} replicas; add nodes, or raise [cluster] replicas to use more disks"
+        )
     client, changed, left = Work(), 0, Backlog()
     with report_progress(session, lambda: left.to_wire(), client.fail):
         records = _records(services, selection)

@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 
 from p2pfs import errors, green
 from p2pfs.config import Config
-from p2pfs.core.ipld.multihash import Multihash
+from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.core.repair.audit_schedule import MAX_PAUSE_S, PAUSE_FACTOR, RECHECK_S
 from p2pfs.core.repair.block_decisions import LiveBlock
 from p2pfs.core.stripes.decisions import Assessment, assess
@@ -25,7 +25,7 @@ from p2pfs.core.stripes.survival import Locations, survival_of
 from p2pfs.node.repair.replica_count import PlacementLookup
 from p2pfs.node.repair.resync_queue import ZERO_AMOUNT, Amount
 from p2pfs.node.repair.stripe_repair import StripeRepair
-from p2pfs.node.repair.stripe_surplus import LocalView, StripeSurplus, group_on
+from p2pfs.node.repair.stripe_surplus import LocalView, StripeSurplus, disk_copies, group_on
 from p2pfs.node.stripes.stripe_store import StripeStore
 from p2pfs.store.blocks.stripe_index import StripeIndexLost
 
@@ -234,8 +234,15 @@ class StripeAudit:
                 group = group_on(self._cluster.id, stripe, members)
                 others = [stripe.blocks[it] for it in local if stripe.blocks[it] not in group]
                 is_arranged = disks is None or not local or disks.is_arranged(group, others)
+                if is_arranged and disks is not None:  # a pin without parity, or on its way there, needs replicas too
+                    blocks = [stripe.blocks[it] for it in local]
+                    is_arranged = all(self._disk_copies(topology, it) <= len(disks.holders(it)) for it in blocks)
                 views.append(LocalView(stripe, is_live, members, local, is_arranged))
         return shards, views
+
+    def _disk_copies(self, topology: Topology, block: Multihash) -> int:
+        order = topology.placement.order(shard_of(block))
+        return disk_copies(order, self._cluster.id, self._here.index.replicas_of(block))
 
     def _check_batch(self, topology: Topology, views: list[LocalView]) -> dict[int, _ShardResult]:
         me = self._cluster.id
