@@ -133,6 +133,7 @@ class Audit:
         self._gc_roots.on_change(self.pins_changed)
         self._local.on_corrupt = self.resync.heal
         self.resync.on_unhealed = self._compare_soon
+        self.resync.on_healed = self.stripes.block_rewritten
         self.resync.start()
         self._lost_pin_finder.start()
         self._loss_watch.start()

@@ -58,6 +58,8 @@ class Resync:
         self._healing: dict[Multihash, None] = {}
         self.on_unhealed: Callable[[], None] | None = None
         """Called on the hub when a corrupt replica was not replaced, so a comparison must find it. Must not block."""
+        self.on_healed: Callable[[Multihash], None] = lambda block: None
+        """Called on the hub when a corrupt replica was replaced. Must not block."""
         self._group = green.Group("repair")
 
     def start(self) -> None:
@@ -188,6 +190,7 @@ class Resync:
                     self._local.run(self._local.store.read, block, view)
             self._record_fetch(length)
             log.info("the local replica of %s is repaired", cid)
+            self.on_healed(block)
         except errors.P2pfsError as error:
             log.warning("there is no good replica of %s here: %s", cid, error)
             self._report_unhealed()

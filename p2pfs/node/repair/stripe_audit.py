@@ -24,6 +24,7 @@ from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.core.stripes.survival import Locations, survival_of
 from p2pfs.node.repair.replica_count import PlacementLookup
 from p2pfs.node.repair.resync_queue import ZERO_AMOUNT, Amount
+from p2pfs.node.repair.stripe_plan import plan_repair
 from p2pfs.node.repair.stripe_repair import StripeRepair
 from p2pfs.node.repair.stripe_surplus import LocalView, StripeSurplus, disk_copies, group_on
 from p2pfs.node.stripes.stripe_store import StripeStore
@@ -97,6 +98,10 @@ class StripeAudit:
         """Check the stripes that have a block in one of these shards again."""
         if self._here.index.is_used:
             self._changed_block_shards.update(shards)
+
+    def block_rewritten(self, block: Multihash) -> None:
+        """Check the stripes of a block that was written like a replica, and so may be on the wrong disks."""
+        self.blocks_changed([shard_of(block)])
 
     def _recheck_soon(self) -> None:
         self._recheck_s = RECHECK_S
@@ -231,7 +236,8 @@ class StripeAudit:
             for stripe, is_live in self._here.index.stripes(shards[-1]):
                 members = place(topology, stripe)
                 local = [position for position, block in enumerate(stripe.blocks) if self._here.is_indexed(block)]
-                group = group_on(self._cluster.id, stripe, members)
+                # The blocks of a stripe that is not live only have to leave a draining disk.
+                group = group_on(self._cluster.id, stripe, members) if is_live else []
                 others = [stripe.blocks[it] for it in local if stripe.blocks[it] not in group]
                 is_arranged = disks is None or not local or disks.is_arranged(group, others)
                 if is_arranged and disks is not None:  # a pin without parity, or on its way there, needs replicas too
@@ -252,7 +258,8 @@ class StripeAudit:
             if it.is_live and it.local != [position for position, id in enumerate(it.members) if id == me]
         }
         located = self._exchange.locate(topology, coordinated | irregular)
-        is_certain = not located.unresponsive and not self._cluster.dead_members()
+        dead = {it.id for it in self._cluster.dead_members()}
+        is_certain = not located.unresponsive and not dead
         results = {it.stripe.shard: _ShardResult() for it in views}
         assessments = {it: assess(topology, it, located.of(it)) for it in coordinated | irregular}
         for stripe in coordinated:
@@ -261,7 +268,9 @@ class StripeAudit:
             result.figures = [total_figures([*result.figures, figures])]
             if figures.lost and len(result.lost) < MAX_LOST_PER_SHARD:
                 result.lost += _absent_leaves(stripe, located.of(stripe))
-            if assessment.transfers:
+            if assessment.absent and plan_repair(
+                topology, stripe, located.of(stripe), dead, located.unresponsive
+            ).transfers:
                 self.repair.add(stripe, assessment.survival.disks)
             result.is_settled &= not assessment.absent and assessment.survival.covers(assessment.planned)
         for view in views:
@@ -277,7 +286,8 @@ class StripeAudit:
             result.is_missing_here |= is_missing
             result.is_settled &= not is_missing and not left.blocks
         if view.local and (not view.is_arranged or members != view.members):
-            result.is_settled &= self._surplus.arrange(topology, view, members)
+            is_in_place = assessment is None or not assessment.absent
+            result.is_settled &= self._surplus.arrange(topology, view, members, is_in_place)
 
 
 def _absent_leaves(stripe: Stripe, locations: Locations) -> list[LiveBlock]:

@@ -8,10 +8,11 @@ from collections.abc import Callable
 from p2pfs import errors, green, metrics
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.redundancy import MAX_PARITY
-from p2pfs.core.stripes.decisions import assess
 from p2pfs.core.stripes.stripe import Stripe
+from p2pfs.node.repair.stripe_plan import plan_repair
 from p2pfs.node.stripes.exchange import StripeExchange
 from p2pfs.node.stripes.rebuild import Blocks, gather, read_block, rebuild
+from p2pfs.store.blocks.stripe_index import StripeIndexLost
 
 log = logging.getLogger(__name__)
 
@@ -72,20 +73,32 @@ class StripeRepair:
         del queue[stripe := next(iter(queue))]
         self._running.add(stripe)
         try:
-            self.repair(stripe)
-            self._on_repaired()
-        except errors.P2pfsError as error:
+            if self._is_still_due(stripe):
+                self.repair(stripe)
+                self._on_repaired()
+        except (errors.P2pfsError, StripeIndexLost) as error:
             log.info("the stripe of %s is not repaired yet: %s", CID(RAW, stripe.blocks[0]), error)
         finally:
             self._running.remove(stripe)
         return 0.0
 
+    def _is_still_due(self, stripe: Stripe) -> bool:
+        """While a stripe was queued, its pins may have been removed, or its usual coordinator may have returned."""
+        exchange, here = self._exchange, self._exchange.here
+        if exchange.topology().coordinator(stripe.shard) != exchange.cluster.id:
+            return False
+        return (stripe, True) in here.local.run(here.index.containing, stripe.blocks[0])
+
     def repair(self, stripe: Stripe) -> None:
         """Put every block that can be had on its member. All lost blocks come from one read. Raises P2pfsError."""
         exchange, topology = self._exchange, self._exchange.topology()
-        locations = exchange.locate(topology, [stripe]).of(stripe)
-        assessment = assess(topology, stripe, locations)
-        holders = [sorted({it.member for it in copies}, key=exchange.cluster.is_avoided) for copies in locations]
+        cluster, located = exchange.cluster, exchange.locate(topology, [stripe])
+        dead = {it.id for it in cluster.dead_members()}
+        assessment = plan_repair(topology, stripe, located.of(stripe), dead, located.unresponsive)
+        holders = [
+            sorted({it.member for it in copies}, key=lambda id: (cluster.is_avoided(id), id != cluster.id))
+            for copies in located.of(stripe)
+        ]
         blocks = self._read(stripe, holders, assessment.transfers)
         failure: errors.P2pfsError | None = None
         for position in assessment.transfers:

@@ -94,8 +94,12 @@ class StripeSurplus:
         metrics.BLOCKS_RELEASED.inc(dropped)
         return bool(dropped)
 
-    def arrange(self, topology: Topology, view: LocalView, members: list[str]) -> bool:
-        """Put this node's blocks of a stripe on the right disks. Returns whether nothing is left to do."""
+    def arrange(self, topology: Topology, view: LocalView, members: list[str], is_in_place: bool) -> bool:
+        """Put this node's blocks of a stripe on the right disks. Returns whether nothing is left to do.
+
+        Unless all blocks are on their members, copies only leave draining disks: a block could otherwise end up on the
+        same disk as one that still has to move to another node.
+        """
         if not (disks := self._here.several_disks):
             return True
         index, cluster = self._here.index, self._exchange.cluster
@@ -111,7 +115,7 @@ class StripeSurplus:
         copies = {
             block: disk_copies(cluster.order(shard_of(block)), self._me, count) for block, count in replicas.items()
         }
-        arranged = self._here.local.run(disks.arrange, groups, copies, self._cutoff_ns())
+        arranged = self._here.local.run(disks.arrange, groups, copies, self._cutoff_ns() if is_in_place else 0)
         self._throttle(arranged.written_bytes)
         return arranged.is_settled
 

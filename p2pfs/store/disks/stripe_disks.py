@@ -94,6 +94,20 @@ class StripeDisks:
         for block in group:
             if candidates := self._candidates(block, list(targets.values())):
                 targets[block] = candidates[0]
+        if len({*targets.values()}) == len(targets):
+            return targets
+        # Among full disks, a move to a preferred disk can leave another block no disk of its own.
+        return max(targets, self._targets_without_moves(list(targets)), key=lambda it: len({*it.values()}))
+
+    def _targets_without_moves(self, group: Sequence[Multihash]) -> dict[Multihash, Disk]:
+        targets: dict[Multihash, Disk] = {}
+        for block in group:
+            holders = set(self.holders(block)).difference(targets.values())
+            if disk := next((it for it in self._candidates(block, []) if it in holders), None):
+                targets[block] = disk
+        for block in group:
+            if block not in targets and (candidates := self._candidates(block, list(targets.values()))):
+                targets[block] = candidates[0]
         return targets
 
     def is_arranged(self, group: Sequence[Multihash], others: Sequence[Multihash]) -> bool:
@@ -108,7 +122,8 @@ class StripeDisks:
         """Put the blocks of the groups on their disks. Then remove the other copies of the blocks in `copies`.
 
         `groups` must include every group of those blocks, and `copies` says on how many disks each is needed as a
-        replica. A copy on a disk in use is removed only if it was not renewed since `cutoff_ns`.
+        replica. A copy on a disk in use is removed only if it was not renewed since `cutoff_ns`, and no block of
+        the groups is missing: until that is rebuilt, the others may be spread better than on their new disks.
         """
         keep: dict[Multihash, set[Disk]] = collections.defaultdict(set)
         for group in groups:
@@ -125,6 +140,8 @@ class StripeDisks:
         )
         if not all(keep[block] and keep[block].issubset(self.holders(block)) for block in held):
             return Arranged(written, False)
+        if not all(block in held for group in groups for block in group):
+            cutoff_ns = 0
         removed = [
             self._rebalancer.keep_only(block, held[block], keep[block], cutoff_ns) for block in copies if block in held
         ]
