@@ -54,7 +54,8 @@ def _substitute(topology: Topology, stripe: Stripe, members: list[str], position
 def may_drop(topology: Topology, stripe: Stripe, assessment: Assessment, confirmed: Locations) -> bool:
     """Return whether the copies that are not on `assessment.members` are unnecessary.
 
-    `confirmed` are the copies that those members renewed after the caller had read the age token of its own.
+    `confirmed` are the copies that those members renewed after the caller had read the age token of its own. They
+    must survive as much as the stripe does now, or as it would if no member were full: substitutes may share a member.
     """
     if not assessment.members:
         return False
@@ -62,5 +63,5 @@ def may_drop(topology: Topology, stripe: Stripe, assessment: Assessment, confirm
         {it for it in copies if it.member == member}
         for copies, member in zip(confirmed, assessment.members, strict=True)
     ]
-    required = weakest([assessment.planned, assessment.survival])
+    required = weakest([planned_survival(topology, stripe.policy, place(topology, stripe)), assessment.survival])
     return all(in_place) and survival_of(topology, stripe.policy, in_place).covers(required)

@@ -57,14 +57,14 @@ def next_member(
 ) -> str | None:
     """Return the member for a block of this shard, given the members of other blocks; None if none is allowed.
 
-    In order of importance: no disk gets two blocks, no member more than `parity`, and zones and members get equally
-    many.
+    In order of importance: no disk gets two blocks, no member and then no zone more than `parity`, and members and
+    then zones get equally many.
     """
     zones = [*map(topology.zone_of, taken)]
 
-    def load(host: Host) -> tuple[int, bool, int, int]:
-        blocks = taken.count(host.id)
-        return blocks // host.disks, blocks >= parity, zones.count(host.zone), blocks
+    def load(host: Host) -> tuple[int, bool, bool, int, int]:
+        blocks, in_zone = taken.count(host.id), zones.count(host.zone)
+        return blocks // host.disks, blocks >= parity, in_zone >= parity, blocks, in_zone
 
     best = min(filter(is_allowed, topology.owners(shard)), key=load, default=None)
     return best and best.id
