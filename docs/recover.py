@@ -10,6 +10,9 @@ that is named by its sha2-256 is checked; one of blake3 (suffix `.blake3`) only 
 The folder of `p2pfs-cli s3 export` will do as a data directory, and so will each directory of `[storage] disks`: name
 all of them. docs/STORE.md explains the formats.
 
+A missing or damaged block of erasure-coded content is rebuilt from any k blocks of its stripe. The stripe maps are
+found through the catalog and the ledger, or else by reading the start of every block file.
+
 A bucket is read from the newest ledger.sqlite, ledger.jsonl or metadata/ledger.jsonl.* that has it; to choose, name
 such a file among the data directories. Checksums of rows are verified only with the package `xxhash` installed. An
 object whose key cannot be a path (`..`, `a` beside `a/b`), or that is encrypted with a client's key, goes to
@@ -23,6 +26,7 @@ import functools
 import hashlib
 import json
 import os
+import re
 import shutil
 import sqlite3
 import struct
@@ -39,7 +43,11 @@ except ImportError:
 RENAMED = "p2pfs-renamed"
 SUFFIXES = {0x12: "", 0x13: ".sha2-512", 0x1E: ".blake3"}
 LEDGERS = ("ledger.sqlite", "ledger.jsonl", "metadata/ledger.jsonl.*")
+RECORDS = ("catalog.jsonl", "ledger.jsonl", "metadata/*.jsonl.*")
+MAP_START = b'{"code":"rs-cauchy-gf256",'
 FOLDERS = []
+STRIPES = {}
+"""By leaf, the set of its stripes found so far: (k, leaves, their sizes, parity blocks)"""
 
 
 class Lost(Exception):
@@ -97,8 +105,8 @@ def is_block(multihash, data):
     return (hashlib.sha512 if multihash[0] == 0x13 else hashlib.sha256)(data).digest() == multihash[2:]
 
 
-def block(multihash):
-    """The block's bytes, checked"""
+def stored(multihash):
+    """The bytes of a good copy of the block, or None"""
     code, digest = multihash[0], multihash[2:]
     if code == 0:  # identity: the bytes stand in the name
         return digest
@@ -117,7 +125,116 @@ def block(multihash):
     for folder in FOLDERS:
         if multihash in logged(folder) and is_block(multihash, logged(folder)[multihash]):
             return logged(folder)[multihash]
-    raise Lost(f"no good copy of block {name} in {', '.join(map(str, FOLDERS))}")
+    return None
+
+
+def times(a, b):
+    """The product in GF(2^8) with the polynomial 0x11d"""
+    product = 0
+    while b:
+        product ^= a * (b & 1)
+        a, b = a << 1 ^ 0x11D * (a >> 7), b >> 1
+    return product
+
+
+@functools.cache
+def products(factor):
+    """The table with which bytes.translate multiplies by the factor"""
+    return bytes(times(factor, value) for value in range(256))
+
+
+def inverse(a):
+    """1 / a"""
+    return products(a).index(1)
+
+
+def add_multiple(data, factor, other):
+    """data + factor * other, byte by byte; `other` may be shorter"""
+    total = int.from_bytes(data, "little") ^ int.from_bytes(other.translate(products(factor)), "little")
+    return total.to_bytes(len(data), "little")
+
+
+@functools.lru_cache(maxsize=8)
+def decode(stripe):
+    """{multihash: bytes, not checked} of the stripe's missing leaves; empty if too few blocks are left"""
+    k, leaves, sizes, parity = stripe
+    found = [stored(leaf) for leaf in leaves]
+    missing = [j for j, data in enumerate(found) if data is None]
+    rows = []  # equations: the factor of each missing leaf, and then the bytes of their sum
+    for r, data in enumerate(map(stored, parity)):
+        if data is not None:
+            for j, leaf in enumerate(found):
+                data = add_multiple(data, inverse((k + r) ^ j), leaf or b"")
+            rows.append(bytes(inverse((k + r) ^ j) for j in missing) + data)
+    if len(rows) < len(missing):
+        return {}
+    for i in range(len(missing)):  # Gauss-Jordan elimination; in a Cauchy matrix no pivot is 0
+        unit = rows[i].translate(products(inverse(rows[i][i])))
+        rows = [unit if n == i else add_multiple(row, row[i], unit) for n, row in enumerate(rows)]
+    return {leaves[j]: rows[i][len(missing) :][: sizes[j]] for i, j in enumerate(missing)}
+
+
+def read_map(data):
+    """Add the stripes of a map block to STRIPES, and return the blocks of the maps that it links"""
+    def linked(link):
+        return cut(binary(link["/"]))[1]
+
+    try:
+        content = json.loads(data) if data and data.startswith(MAP_START) else {"maps": [], "stripes": []}
+        for it in content["stripes"]:
+            leaves, sizes = zip(*((linked(link), size) for link, size in it["leaves"]), strict=True)
+            for leaf in leaves:
+                STRIPES.setdefault(leaf, set()).add((it["k"], leaves, sizes, tuple(map(linked, it["parity"]))))
+        return [linked(link) for link in content["maps"]]
+    except (ValueError, LookupError, TypeError, RecursionError):  # damaged, or content that only begins like a map
+        return []
+
+
+@functools.cache
+def map_search():
+    """The one search for stripe maps. It pauses after each, and goes on when another stripe is needed."""
+    seen = set()
+    for path in (path for folder in FOLDERS for pattern in RECORDS for path in folder.glob(pattern)):
+        with contextlib.suppress(OSError), path.open("rb") as file:
+            for line in file:
+                pending = [cut(binary(it.decode()))[1] for it in re.findall(rb"\+\d+,(baguqeera[a-z2-7]{52})", line)]
+                while pending:
+                    if (multihash := pending.pop()) not in seen:
+                        seen.add(multihash)
+                        pending += read_map(stored(multihash))
+                        yield True
+    sys.stderr.write("searching all blocks for stripe maps\n")
+    for folder in FOLDERS:
+        for data in logged(folder).values():
+            read_map(data)
+        yield True
+        for path in (path for pattern in ("blocks/*/*", "incoming/*") for path in folder.glob(pattern)):
+            with contextlib.suppress(OSError), path.open("rb") as file:
+                if file.read(len(MAP_START)) == MAP_START:
+                    read_map(MAP_START + file.read())
+                    yield True
+
+
+def rebuilt(multihash):
+    """The bytes of a leaf from the other blocks of one of its stripes, checked; or None"""
+    tried = set()
+    while True:
+        for stripe in STRIPES.get(multihash, set()) - tried:
+            tried.add(stripe)
+            with contextlib.suppress(ValueError, LookupError, TypeError, OverflowError):  # a damaged map
+                if is_block(multihash, data := decode(stripe)[multihash]):
+                    return data
+        if not next(map_search(), False):
+            return None
+
+
+def block(multihash):
+    """The block's bytes, checked"""
+    if (data := stored(multihash)) is None and (data := rebuilt(multihash)) is None:
+        name = multihash[2:].hex() + SUFFIXES[multihash[0]]
+        reason = ", and too few other blocks of its stripe" if multihash in STRIPES else ""
+        raise Lost(f"no good copy of block {name} in {', '.join(map(str, FOLDERS))}{reason}")
+    return data
 
 
 def text(cid):

@@ -1,0 +1,105 @@
+"""docs/recover.py rebuilds erasure-coded files from the disks of a stopped node."""
+
+from __future__ import annotations
+
+import hashlib
+import itertools
+import json
+import random
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+from typing import NamedTuple
+
+import pytest
+
+from devtools.harness.cluster import ROOT, Cluster, wait_until
+from p2pfs.core.ipld.cid import CID
+from p2pfs.core.stripes import stripe_map
+from p2pfs.core.stripes.stripe import Stripe
+
+CONTENT = random.Random(0).randbytes(6 * 256 * 1024 + 100_001)
+"""Seven leaves: a full stripe, and a short one with a short leaf."""
+SEARCH = b"searching all blocks"
+
+
+class Stored(NamedTuple):
+    cid: str
+    map: CID
+    data_dir: Path
+    disks: list[Path]
+
+
+@pytest.fixture(scope="module")
+def stored(tmp_path_factory: pytest.TempPathFactory) -> Stored:
+    folder = tmp_path_factory.mktemp("parity")
+    disks = [folder / f"disk{number}" for number in range(6)]
+    for disk in disks:
+        disk.mkdir()
+    (folder / "file").write_bytes(CONTENT)
+    options = {"storage__disks": ",".join(map(str, disks)), "storage__disk_timeout": "60s", "cluster__replicas": "3"}
+    with Cluster(folder, 1, **options) as nodes:
+        (receipt,) = nodes[0].json("store", "--parity=4+2", "--chunker=fixed-256KiB", str(folder / "file"))
+        cids = CID.parse(receipt["cid"]), CID.parse(receipt["coding"].split(",")[1])
+        wait_until(lambda: all(len(files_of(it.multihash, disks)) >= 3 for it in cids), 120, "copies of root and map")
+        assert nodes[0].stop() == 0
+    return Stored(receipt["cid"], cids[1], nodes[0].data_dir, disks)
+
+
+def files_of(block: bytes, folders: list[Path]) -> list[Path]:
+    name = block[2:].hex()
+    return [path for folder in folders if (path := folder / "blocks" / name[:3] / name).exists()]
+
+
+def only_blocks(stored: Stored, folder: Path) -> list[Stripe]:
+    """Copy the block files and nothing else, and return their stripes."""
+    for path in (path for disk in stored.disks for path in disk.glob("blocks/*/*")):
+        (directory := folder / "blocks" / path.parent.name).mkdir(parents=True, exist_ok=True)
+        shutil.copyfile(path, directory / path.name)
+    return list(stripe_map.decode(stored.map, files_of(stored.map.multihash, [folder])[0].read_bytes()).stripes)
+
+
+def recover(cid: str, *folders: Path) -> subprocess.CompletedProcess[bytes]:
+    """Run docs/recover.py without any installed package."""
+    command = [sys.executable, "-IS", ROOT / "docs" / "recover.py", cid, *folders]
+    return subprocess.run(command, capture_output=True, check=False, timeout=120)
+
+
+def test_any_four_disks_suffice(stored: Stored) -> None:
+    for disks in itertools.combinations(stored.disks, 4):
+        done = recover(stored.cid, stored.data_dir, *disks)
+        assert done.stdout == CONTENT and done.returncode == 0 and SEARCH not in done.stderr, done.stderr
+
+
+def test_the_map_is_found_without_a_catalog_and_damaged_blocks_are_rebuilt(stored: Stored, tmp_path: Path) -> None:
+    stripes = only_blocks(stored, tmp_path)
+    assert sorted(it.needed for it in stripes) == [3, 4]
+    for stripe in stripes:
+        files_of(stripe.leaves[0], [tmp_path])[0].unlink()
+        files_of(stripe.leaves[-1], [tmp_path])[0].write_bytes(b"damaged")
+    done = recover(stored.cid, tmp_path)
+    assert done.stdout == CONTENT and SEARCH in done.stderr, done.stderr
+
+
+def test_too_few_blocks_are_an_error(stored: Stored, tmp_path: Path) -> None:
+    for block in only_blocks(stored, tmp_path)[0].blocks[2:5]:
+        files_of(block, [tmp_path])[0].unlink()
+    done = recover(stored.cid, tmp_path)
+    assert done.returncode == 1 and b"too few other blocks of its stripe" in done.stderr
+    assert CONTENT.startswith(done.stdout) and done.stdout != CONTENT
+
+
+def test_a_wrong_map_gives_no_wrong_bytes(stored: Stored, tmp_path: Path) -> None:
+    files_of(only_blocks(stored, tmp_path)[0].leaves[0], [tmp_path])[0].unlink()
+    (path,) = files_of(stored.map.multihash, [tmp_path])
+    right = path.read_bytes()
+    path.unlink()
+    content = json.loads(right)
+    wrong = [content | {"stripes": [it | {"k": k} for it in content["stripes"]]} for k in (5, 0, 300, "x", None)]
+    for data in (right[:-9], *(json.dumps(it, separators=(",", ":")).encode() for it in wrong)):
+        path.with_name(hashlib.sha256(data).hexdigest()).write_bytes(data)
+    done = recover(stored.cid, tmp_path)
+    assert done.returncode == 1 and CONTENT.startswith(done.stdout) and b"Traceback" not in done.stderr
+    path.write_bytes(right)
+    assert recover(stored.cid, tmp_path).stdout == CONTENT
