@@ -15,9 +15,12 @@ from typing import NamedTuple
 import pytest
 
 from devtools.harness.cluster import ROOT, Cluster, wait_until
-from p2pfs.core.ipld.cid import CID
+from p2pfs.core.ipld.cid import CID, RAW
+from p2pfs.core.redundancy import Redundancy
 from p2pfs.core.stripes import stripe_map
 from p2pfs.core.stripes.stripe import Stripe
+from tests.unit.node.stripes.test_codec import encode
+from tests.vectors.reed_solomon import leaves_of
 
 CONTENT = random.Random(0).randbytes(6 * 256 * 1024 + 100_001)
 """Seven leaves: a full stripe, and a short one with a short leaf."""
@@ -38,7 +41,7 @@ def stored(tmp_path_factory: pytest.TempPathFactory) -> Stored:
     for disk in disks:
         disk.mkdir()
     (folder / "file").write_bytes(CONTENT)
-    options = {"storage__disks": ",".join(map(str, disks)), "storage__disk_timeout": "60s", "cluster__replicas": "3"}
+    options = {"storage__disks": ",".join(map(str, disks)), "storage__disk_timeout": "60s"}
     with Cluster(folder, 1, **options) as nodes:
         (receipt,) = nodes[0].json("store", "--parity=4+2", "--chunker=fixed-256KiB", str(folder / "file"))
         cids = CID.parse(receipt["cid"]), CID.parse(receipt["coding"].split(",")[1])
@@ -103,3 +106,18 @@ def test_a_wrong_map_gives_no_wrong_bytes(stored: Stored, tmp_path: Path) -> Non
     assert done.returncode == 1 and CONTENT.startswith(done.stdout) and b"Traceback" not in done.stderr
     path.write_bytes(right)
     assert recover(stored.cid, tmp_path).stdout == CONTENT
+
+
+@pytest.mark.parametrize(("k", "m", "lost"), [(2, 1, [1]), (8, 3, [0, 4, 7]), (8, 3, [2, 3, 9]), (2, 3, [0, 1, 2])])
+def test_other_codes_and_linked_maps(k: int, m: int, lost: list[int], tmp_path: Path) -> None:
+    stripe, blocks = encode(Redundancy(k, m), leaves_of([1000 + 37 * it for it in range(k)]))
+    part = stripe_map.encode(stripe_map.MapBlock([stripe]))
+    root = stripe_map.encode(stripe_map.MapBlock(maps=[part.cid]))
+    for data in (part.data, root.data, *(it for position, it in enumerate(blocks) if position not in lost)):
+        name = hashlib.sha256(data).hexdigest()
+        (directory := tmp_path / "blocks" / name[:3]).mkdir(parents=True, exist_ok=True)
+        (directory / name).write_bytes(data)
+    (tmp_path / "ledger.jsonl").write_text(json.dumps([json.dumps({"coding": f"{k}+{m},{root.cid}"})]))
+    for position in (it for it in lost if it < k):
+        done = recover(str(CID(RAW, stripe.blocks[position])), tmp_path)
+        assert done.stdout == blocks[position] and done.stderr == b""
