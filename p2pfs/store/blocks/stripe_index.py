@@ -64,6 +64,7 @@ class StripeIndex:
         self._db: sqlite3.Connection | None = None
         self.resets = 0
         """How often the index was lost."""
+        self._close()  # a killed process leaves its file
 
     @property
     def is_used(self) -> bool:
