@@ -30,6 +30,33 @@ groups:
           description: "Repair starts about 10 minutes after a node dies. `p2pfs-cli status` shows what blocks it, usually a full disk or too few nodes."
           runbook: docs/OPERATIONS.md#a-node-dies
 
+      - alert: P2pfsStripesLost
+        expr: sum by (job) (p2pfs_stripes{state="lost"}) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} stripes cannot be rebuilt"
+          description: "`p2pfs-cli status` lists the affected files. Bring back a disk that had their blocks, or store them again."
+          runbook: docs/MONITORING.md#parity
+
+      - alert: P2pfsStripesAtRisk
+        expr: sum by (job) (p2pfs_stripes{state=~"at-risk|unreachable"}) > 0
+        for: 15m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} stripes would not survive another loss, or cannot be read"
+          description: "Bring back the nodes and disks that `p2pfs-cli status` names. Run `p2pfs-cli can-stop` before you stop another node."
+          runbook: docs/MONITORING.md#parity
+
+      - alert: P2pfsStripesDegraded
+        expr: sum by (job) (p2pfs_stripes{state="degraded"}) > 0
+        for: 3h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} stripes have been degraded for hours"
+          description: "`p2pfs-cli status` shows how long repair will take, or that there is no spare disk or node to repair onto."
+          runbook: docs/MONITORING.md#parity
+
       - alert: P2pfsNodeDown
         expr: up{job="p2pfs"} == 0
         for: 5m

@@ -10,9 +10,10 @@ from p2pfs.cli.convert_command import convert
 from p2pfs.cli.disk_commands import disk
 from p2pfs.cli.doctor import doctor
 from p2pfs.cli.download_commands import cat, export_car, get
+from p2pfs.cli.explain_command import explain
 from p2pfs.cli.invocation import Invocation
 from p2pfs.cli.maintenance_commands import audit, can_stop, drain, gc, raise_copies, scrub
-from p2pfs.cli.pin_commands import df, explain, ls, remove, restore, stat
+from p2pfs.cli.pin_commands import df, ls, remove, restore, stat
 from p2pfs.cli.s3_commands import s3, snapshot
 from p2pfs.cli.status_commands import peers, status
 from p2pfs.cli.upload_commands import id_, import_car, store

@@ -70,16 +70,17 @@ def _health_findings(call: Invocation) -> list[Finding]:
     from p2pfs.client.doctor_findings import Finding
 
     status = call.client.status()
-    full = [
+    others = [
         Finding(it.node, f"its disk {it.path} is full", "free some space on it, add a disk, or raise its limits")
         for it in status.disks or [] if it.state == "full"
     ]
+    others += [Finding("", it.what, it.do, it.is_wrong) for it in status.parity_notes or []]
     if status.verdict == "healthy":
-        return full
+        return others
     texts = [problem.text for problem in status.problems or []]
     results = [Finding("", text, "") for text in texts]
     if not status.reasons or status.reasons[0] not in texts:
         reason = f": {status.reasons[0]}" if status.reasons else ""
         advice = "`p2pfs-cli status` shows the details"
         results.insert(0, Finding("", f"stored data is {status.verdict}{reason}", advice))
-    return results + full
+    return results + others

@@ -143,7 +143,7 @@ EXAMPLES = {
 
 EXIT_CODES = {
     "store": (10, "stored, but something was left out; standard error lists it"),
-    "explain": (1, "a block has too few replicas"),
+    "explain": (1, "a block has too few replicas, or a stripe too few blocks"),
     "status": (1, "the cluster is not healthy"),
     "doctor": (1, "a problem was found"),
     "audit": (1, "with --wait: something is missing or cannot be read"),

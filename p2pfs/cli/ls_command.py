@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from p2pfs import errors
-from p2pfs.cli.invocation import Invocation, jsonable, number, size
+from p2pfs.cli.invocation import Invocation, jsonable, number, plural, size
 from p2pfs.cli.s3_commands import list_buckets
 from p2pfs.terminal import printable
 
@@ -23,6 +23,7 @@ RowT = TypeVar("RowT")
 SAMPLE_ROWS = 100
 """Number of rows used to size the name column. With more rows, the column takes all available width."""
 KINDS = {"file": "file", "directory": "dir", "symlink": "link", None: "-"}
+POLICY_WIDTH = 11
 ELLIPSIS = "\u2026"
 SORT_KEYS: dict[str, Callable[[Any], Any]] = {
     "name": lambda row: (row.name.casefold(), row.name),
@@ -91,7 +92,8 @@ def table(rows: Iterator[Listable], columns: int) -> Iterator[str]:
     """Yield lines of name, size, date, type and shortened CID that fit `columns`, without waiting for all rows."""
     first = list(itertools.islice(rows, SAMPLE_ROWS))
     has_dates = any(_row_date(row) is not None for row in first)
-    max_width = max(10, columns - (47 if has_dates else 29))
+    has_parity = any(getattr(row, "coding", None) for row in first)
+    max_width = max(10, columns - (47 if has_dates else 29) - (POLICY_WIDTH + 2) * has_parity)
     width = (
         min(max_width, max((cell_width(_title(row)) for row in first), default=0))
         if len(first) < SAMPLE_ROWS
@@ -99,8 +101,18 @@ def table(rows: Iterator[Listable], columns: int) -> Iterator[str]:
     )
     for row in itertools.chain(first, rows):
         when = f"{date(_row_date(row)):<16}  " if has_dates else ""
+        when += f"{_policy(row):<{POLICY_WIDTH}}  " if has_parity else ""
         kind, cid = KINDS.get(getattr(row, "type", None), "-"), str(row.cid)
         yield f"{fit_width(_title(row), width)}  {size(row.size):>8}  {when}{kind:<4}  {cid[:4]}{ELLIPSIS}{cid[-6:]}"
+
+
+def _policy(row: Listable) -> str:
+    """Return "parity 4+2" or "3 replicas", with a star while the content waits for its conversion to that."""
+    coding, replicas = getattr(row, "coding", None) or "", getattr(row, "replicas", None)
+    policy = "-" if replicas is None else plural(replicas, "replica")
+    if coding and not coding.startswith("1+"):
+        policy = f"parity {coding.partition(',')[0]}"
+    return policy + "*" * coding.endswith(",pending")
 
 
 def _title(row: Listable) -> str:

@@ -1,9 +1,10 @@
-"""Implements the commands for stored names: `stat`, `df`, `explain`, `rm` and `restore`. See `ls_command` for `ls`."""
+"""Implements the commands for stored names: `stat`, `df`, `rm` and `restore`. See `ls_command` for `ls`."""
 
 from __future__ import annotations
 
+import collections
 import shlex
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING
 
 from p2pfs import errors
@@ -12,16 +13,19 @@ from p2pfs.cli.invocation import Invocation, exact_bytes, jsonable, number, plur
 from p2pfs.cli.ls_command import date
 from p2pfs.cli.ls_command import ls as ls
 from p2pfs.cli.output import mentions, one_line
-from p2pfs.crypt import without_key
+from p2pfs.crypt import is_link, without_key
 
 if TYPE_CHECKING:
-    from p2pfs.client.answers import Removed
+    from p2pfs.client.answers import Explanation, Removed, Room, Stat
+
+MAX_LOCATED_BLOCKS = 20_000
 
 
 def stat(call: Invocation) -> int:
     """Print the details of each REF, one field per line."""
     def stat_ref(ref: str) -> None:
         info = call.client.stat(ref)
+        found = _locate(call, ref, info)
         lines = [
             ("cid", str(info.cid)), ("type", info.type),
             ("size", exact_bytes(info.size if info.total_size is None else info.total_size)),
@@ -30,12 +34,36 @@ def stat(call: Invocation) -> int:
             ("mode", "-" if info.mode is None else f"{info.mode & 0o7777:04o}"),
             ("blocks", f"{info.blocks}, {exact_bytes(info.bytes)}"), ("entries", number(info.entries)),
             ("target", one_line(info.target or "-")), ("sha256", info.sha256 or "-"),
-            ("pins", ", ".join(name or "(no name)" for name in info.pins) or "none"),
+            ("pins", ", ".join(name or "(no name)" for name in info.pins) or "none"), *_parity_lines(info, found),
         ]
         text = "\n".join(f"{title:<9}{text}" for title, text in lines if text != "-")
-        call.output.result(jsonable(info), text + "\n" * (len(call.refs) > 1))
+        measured = {} if found is None else {name: jsonable(found)[name] for name in ("survives", "stored_bytes")}
+        call.output.result(jsonable(info) | measured, text + "\n" * (len(call.refs) > 1))
 
     return for_each_ref(call, stat_ref)
+
+
+def _locate(call: Invocation, ref: str, info: Stat) -> Explanation | None:
+    """Find out where the blocks of content with parity are, unless that would take long."""
+    if info.coding is None or info.blocks > MAX_LOCATED_BLOCKS:
+        return None
+    explained = call.client.explain(info.cid if is_link(ref) else ref)
+    collections.deque(explained, maxlen=0)
+    return explained.end
+
+
+def _parity_lines(info: Stat, found: Explanation | None) -> Iterator[tuple[str, str]]:
+    if info.coding is None:
+        return
+    from p2pfs.client.parity_text import coding_text, survives_text
+    from p2pfs.core.stripes.figures import cost_text
+
+    yield "policy", coding_text(info.coding)
+    if found is None or found.survives is None or found.stored_bytes is None:
+        yield "safety", "p2pfs-cli explain shows where its blocks are"
+    else:
+        yield "space", cost_text(found.bytes, found.stored_bytes)
+        yield "safety", survives_text(found.survives)
 
 
 def df(call: Invocation) -> int:
@@ -53,38 +81,25 @@ def df(call: Invocation) -> int:
         call.output.table(("NODE", "DISK", "STATE", "USED", "FREE"), (
             ({}, (disk.node, disk.path, disk.state, *disk_space(disk))) for disk in space.disks
         ))
-    replicas_text = "1 replica" if space.copies == 1 else f"{space.copies} replicas"
-    text = f"{size(space.used)} used, {size(space.free)} free: enough for {size(space.fits)} more with {replicas_text}"
-    if space.shortage:
-        text += f"\n{space.shortage}"
-    if space.until is not None:
-        text += f"\nremoved files hold {size(space.held)} until {date(space.until)}"
-    call.output.result({}, text)
+    call.output.result({}, "\n".join(_room_summary(space)))
     return 0
 
 
-def explain(call: Invocation) -> int:
-    """Print a line for each block, then the totals. Exits with 1 if a block is under-replicated."""
-    explained = call.client.explain(call.ref)
-    call.output.rows(
-        (
-            jsonable(block),
-            f"{block.cid!s:<59}  {block.kind:<6}  {number(block.bytes):>8}  on "
-            + (", ".join(block.holders) or "nobody")
-            + (f"; {block.missing} missing, owners {', '.join(block.owners)}" if block.missing else ""),
-        )
-        for block in explained
-    )
-    end = explained.end
-    silent_note = f"; did not answer: {', '.join(end.unreachable)}" if end.unreachable else ""
-    call.output.result(
-        jsonable(end),
-        f"{end.blocks} blocks, {exact_bytes(end.bytes)}: {end.wanted} replicas wanted, each block has at least "
-        f"{end.fewest}; "
-        f"{end.below_wanted} blocks under-replicated, {end.lost} lost; {end.asked} members "
-        f"asked{silent_note}\n{end.advice}",
-    )
-    return 1 if end.below_wanted or end.lost else 0
+def _room_summary(space: Room) -> Iterator[str]:
+    from p2pfs.client.parity_text import parity_text, stripes_text
+
+    policy = plural(space.copies, "replica")
+    if space.parity is not None and space.parity.survives is not None:
+        policy = f"parity {space.parity.code} (small files get {policy})"
+    yield f"{size(space.used)} used, {size(space.free)} free: enough for {size(space.fits)} more with {policy}"
+    if space.parity is not None:
+        yield f"parity {parity_text(space.parity)}" + ("" if space.parity.survives else "; p2pfs-cli status says why")
+    if stripes := stripes_text(space.stripes):
+        yield f"stored so far: {stripes}"
+    if space.shortage:
+        yield space.shortage
+    if space.until is not None:
+        yield f"removed files hold {size(space.held)} until {date(space.until)}"
 
 
 def remove(call: Invocation) -> int:

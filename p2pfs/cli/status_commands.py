@@ -53,7 +53,9 @@ def _topics(report: Status, now: float) -> Iterator[tuple[str, str]]:
     if report.health is not None:
         # The figures count nodes, so they do not show blocks that are on too few disks of one node.
         has_disk_problem = bool(report.disks and report.problems)
-        yield "blocks", _replication_summary(report.health, may_be_short=bool(report.shortage) or has_disk_problem)
+        summary = _replication_summary(report.health, may_be_short=bool(report.shortage) or has_disk_problem)
+        yield "blocks", f"outside stripes, {summary}" if report.stripes and report.stripes.stripes else summary
+    yield from _parity_topics(report)
     if report.left_bytes:
         eta = (
             "time remaining unknown" if report.time_to_go_s is None else f"{format_seconds(report.time_to_go_s)} to go"
@@ -66,6 +68,7 @@ def _topics(report: Status, now: float) -> Iterator[tuple[str, str]]:
         yield "lost", f"and {len(lost) - MAX_LOST} more pins; --json lists them"
     yield "replicas", (
         f"{report.replicas} wanted, {report.replicas_possible} possible, write quorum {report.write_quorum}"
+        + ("" if report.parity is None else "; for content stored without parity")
     )
     yield "pins", f"{report.pins}, and {report.tombstones} removed"
     if report.scarce_pins:
@@ -100,6 +103,16 @@ def _topics(report: Status, now: float) -> Iterator[tuple[str, str]]:
             "buffers in use"
         ),
     )
+
+
+def _parity_topics(report: Status) -> Iterator[tuple[str, str]]:
+    from p2pfs.client.parity_text import parity_text, stripes_text
+
+    if stripes := stripes_text(report.stripes):
+        yield "stripes", stripes
+    if report.parity is not None:
+        yield "parity", parity_text(report.parity)
+    yield from (("note", f"{it.what}; {it.do}") for it in report.parity_notes or [] if not it.is_wrong)
 
 
 def _replication_summary(figures: Figures, may_be_short: bool) -> str:

@@ -14,6 +14,8 @@ from p2pfs.cli.invocation import Invocation, jsonable, number, plural, size
 from p2pfs.cli.output import mentions
 
 if TYPE_CHECKING:
+    from p2pfs.client.answers import Imported
+    from p2pfs.client.upload.receipts import Stored
     from p2pfs.core.file_selection import SkippedEntry
 
 STDIN = "-"
@@ -43,11 +45,9 @@ def store(call: Invocation) -> int:
                 parity=call.options["--parity"], **exclude_options(call),
             )
         call.output.result({**jsonable(stored), "path": path}, f"{stored.link or stored.cid}  {path}")
-        placement = f"{stored.replicas} replicas on {', '.join(stored.nodes)}" if stored.nodes else "nothing was stored"
-        if stored.nodes and stored.disk_replicas:
-            placement = f"up to {stored.disk_replicas} replicas on separate disks of {', '.join(stored.nodes)}"
         new = f"{stored.new_blocks} of them new ({size(stored.new_bytes)})"
-        call.output.remark(f"{path}: {stored.blocks} blocks, {new}; {placement}")
+        call.output.remark(f"{path}: {stored.blocks} blocks, {new}; {_placement(stored)}")
+        _report_fallback(call, path, stored)
         is_complete &= report_skipped(call, path, stored.left_out)
         lost.update(stored.lost)
 
@@ -57,6 +57,28 @@ def store(call: Invocation) -> int:
         hint = "this is preserved only inside a directory" if preserve else "--preserve keeps it"
         call.output.remark(f"some files are {kinds}, which they will not be when you get them back; {hint}")
     return code or (0 if is_complete else SKIPPED_EXIT)
+
+
+def _report_fallback(call: Invocation, path: str, result: Stored | Imported) -> None:
+    if result.coding is not None and result.coding.endswith(",pending"):
+        call.output.finding(
+            f"{path}: parity {result.coding.partition(',')[0]} is not possible now, so "
+            f"{'part of it' if result.survives else 'it'} got replicas and is converted later"
+        )
+
+
+def _placement(stored: Stored) -> str:
+    nodes = ", ".join(stored.nodes)
+    if not nodes:
+        return "nothing was stored"
+    if stored.coding is not None and stored.survives is not None:
+        from p2pfs.client.parity_text import survives_text
+
+        return f"parity {stored.coding.partition(',')[0]} on {nodes}; {survives_text(stored.survives)}"
+    remark = "; too small for a stripe" if stored.coding and not stored.coding.endswith(",pending") else ""
+    if stored.disk_replicas:
+        return f"up to {stored.disk_replicas} replicas on separate disks of {nodes}{remark}"
+    return f"{stored.replicas} replicas on {nodes}{remark}"
 
 
 @contextlib.contextmanager
@@ -153,6 +175,7 @@ def import_car(call: Invocation) -> int:
     for root in imported.roots:
         if not root.pinned:
             call.output.remark(f"{root.cid}: not pinned, the CAR holds only part of it")
+    _report_fallback(call, path, imported)
     return 0
 
 

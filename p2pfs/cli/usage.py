@@ -78,7 +78,7 @@ Verbs for content:
             with --removed `CID  SIZE  UNTIL  NAME`
   stat      show the size, kind, dates, number of blocks and pins of a REF
   df        show the cluster's free space, and how much removed files still occupy and until when
-  explain   show where each block of a REF is and should be, and how to repair missing replicas
+  explain   show where each block of a REF is and should be, and how to repair missing ones
   rm        remove a name with all its versions, one version by its CID, or an object; restore brings
             pins back until garbage collection deletes their blocks (after gc_grace, one day by default)
   restore   undo rm: restore the newest version of a name, or the version with a given CID;

@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 from p2pfs.client.extra_fields import ExtraFields
 from p2pfs.client.notebook import add_notebook_repr
+from p2pfs.client.parity_answers import Copy, Parity, StripePlacement, Stripes, Survives
 from p2pfs.core.disk_report import DiskReport
 from p2pfs.core.ipld.cid import CID
 
@@ -92,9 +93,7 @@ class Snapshot(NamedTuple):
     objects: int
 
 
-class PinRow(NamedTuple):
-    """A pin: a root that the cluster retains."""
-
+class _PinRow(NamedTuple):
     cid: CID
     name: str
     size: int
@@ -105,9 +104,14 @@ class PinRow(NamedTuple):
     """When it was pinned, as Unix time in seconds."""
 
 
-class Listed(NamedTuple):
-    """A row of a listing: a name with its newest version, or one version of a name."""
+class PinRow(ExtraFields, _PinRow):
+    """A pin: a root that the cluster retains."""
 
+    coding: str | None = None
+    """With parity, `K+M[,MAP][,pending]`, as in `Stored`. `replicas` then applies to blocks outside stripes."""
+
+
+class _Listed(NamedTuple):
     cid: CID
     name: str
     """Empty for an unnamed pin."""
@@ -124,9 +128,15 @@ class Listed(NamedTuple):
     """When it is removed automatically. None if it never expires."""
 
 
-class Version(NamedTuple):
-    """One of the roots pinned under a name."""
+class Listed(ExtraFields, _Listed):
+    """A row of a listing: a name with its newest version, or one version of a name."""
 
+    replicas: int | None = None
+    coding: str | None = None
+    """With parity, `K+M[,MAP][,pending]`, as in `Stored`."""
+
+
+class _Version(NamedTuple):
     cid: CID
     name: str
     size: int
@@ -137,6 +147,13 @@ class Version(NamedTuple):
     shared_blocks: int | None
     """Blocks shared with the previous version. None for the oldest version, or if counting would take too long."""
     shared_bytes: int | None
+
+
+class Version(ExtraFields, _Version):
+    """One of the roots pinned under a name."""
+
+    coding: str | None = None
+    """With parity, `K+M[,MAP][,pending]`, as in `Stored`."""
 
 
 class Transfer(NamedTuple):
@@ -183,6 +200,8 @@ class Stat(ExtraFields, _Stat):
     mode: int | None = None
     """The 12 permission bits, if they were stored."""
     mtime: list[int] | None = None
+    coding: str | None = None
+    """With parity, `K+M[,MAP][,pending]`, as in `Stored`."""
 
 
 class MemberRoom(NamedTuple):
@@ -202,7 +221,7 @@ class _Room(NamedTuple):
     copies: int
     """Replicas of each block that a store would get now."""
     fits: int
-    """How much more content fits with that many replicas."""
+    """How much more content fits with that many replicas, or with `parity` if a store would get it now."""
     held: int
     until: float | None
     """When the last of the `held` blocks may be garbage-collected, as Unix time in seconds."""
@@ -216,11 +235,13 @@ class Room(ExtraFields, _Room):
     """Why blocks get fewer replicas than configured, and what to do. Empty unless required nodes are down."""
     disks: list[DiskReport] | None = None
     """The disks of the members that have `[storage] disks` and responded."""
+    parity: Parity | None = None
+    """None if `[cluster] parity` is off."""
+    stripes: Stripes | None = None
+    """The erasure-coded content of the whole cluster."""
 
 
-class Placement(NamedTuple):
-    """The nodes that should hold a block (`owners`) and those that do (`holders`)."""
-
+class _Placement(NamedTuple):
     cid: CID
     kind: str
     bytes: int | None
@@ -229,9 +250,18 @@ class Placement(NamedTuple):
     missing: int
 
 
-class Explanation(NamedTuple):
-    """A summary of the placement of all blocks of a root."""
+class Placement(ExtraFields, _Placement):
+    """The nodes that should hold a block (`owners`) and those that do (`holders`).
 
+    For a leaf in a stripe, `missing` is the number of replicas that would make up for the stripe's missing blocks.
+    """
+
+    copies: list[Copy] | None = None
+    """The node and disk of each copy. Only for content with parity."""
+    stripe: StripePlacement | None = None
+
+
+class _Explanation(NamedTuple):
     cid: CID
     blocks: int
     bytes: int
@@ -244,6 +274,19 @@ class Explanation(NamedTuple):
     asked: int
     unreachable: list[str]
     advice: str
+
+
+class Explanation(ExtraFields, _Explanation):
+    """A summary of the placement of all blocks of a root. A leaf in a complete stripe counts as fully replicated."""
+
+    coding: str | None = None
+    """With parity, `K+M[,MAP][,pending]`, as in `Stored`."""
+    survives: Survives | None = None
+    """With parity, what all its blocks survive where they are now."""
+    stored_bytes: int | None = None
+    """With `survives`, the space that its blocks and their share of the parity take on all nodes."""
+    stripes: Stripes | None = None
+    """The stripes that its leaves are in, including what they hold of other files."""
 
 
 class ReadEnd(NamedTuple):
@@ -341,15 +384,22 @@ class ImportedRoot(NamedTuple):
     pinned: bool
 
 
-class Imported(NamedTuple):
-    """The result of a CAR import."""
-
+class _Imported(NamedTuple):
     roots: list[ImportedRoot]
     blocks: int
     new_blocks: int
     new_bytes: int
     replicas: int
     """The lowest number of durable replicas of any block below the roots."""
+
+
+class Imported(ExtraFields, _Imported):
+    """The result of a CAR import."""
+
+    coding: str | None = None
+    """With parity, `K+M[,MAP][,pending]`, as in `Stored`."""
+    survives: Survives | None = None
+    """What the stripes survived when they were written. None if there are none."""
 
 
 add_notebook_repr(globals())

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from p2pfs.core.ipld.cid import CID
+
 
 class Survives(NamedTuple):
     """How many disks, or nodes, or zones can be lost, whichever they are. All are -1 if too few blocks are left."""
@@ -29,5 +31,56 @@ class Stripes(NamedTuple):
     lost: int
     left_bytes: int
     """The size of the blocks that are still to be rebuilt or moved."""
+    read_bytes: int
+    """About how much repair has to read for that."""
     survival: Survives | None
     """What all of the stripes survive. None if there are none."""
+
+
+class Parity(NamedTuple):
+    """The cluster's erasure code, `[cluster] parity`."""
+
+    code: str
+    """`K+M`."""
+    survives: Survives | None
+    """What a stripe written now would survive. None while new content cannot get parity."""
+
+
+class ParityNote(NamedTuple):
+    """Something that the operator should know about erasure coding. It does not change the verdict."""
+
+    what: str
+    do: str
+    is_wrong: bool
+    """New content cannot get the configured parity. The note is then also in `reasons`."""
+
+
+class Copy(NamedTuple):
+    """Where a copy of a block is."""
+
+    node: str
+    disk: str
+    """The disk's path. Empty on a node that has only one."""
+
+
+class StripeBlock(NamedTuple):
+    """A block of a stripe."""
+
+    cid: CID
+    kind: str
+    """`leaf` or `parity`. A leaf may belong to another file."""
+    bytes: int
+    owner: str | None
+    """The node that should hold it."""
+    copies: list[Copy]
+
+
+class StripePlacement(NamedTuple):
+    """A stripe, and where its blocks are."""
+
+    number: int
+    """It identifies the stripe within one response."""
+    code: str
+    """`K+M`. A short stripe has fewer than K leaves."""
+    survives: Survives
+    blocks: list[StripeBlock]

@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from p2pfs.client.extra_fields import ExtraFields
 from p2pfs.client.notebook import add_notebook_repr
-from p2pfs.client.parity_answers import Stripes
+from p2pfs.client.parity_answers import Parity, ParityNote, Stripes
 from p2pfs.core.disk_report import DiskReport
 from p2pfs.core.health import Figures, Problem
 from p2pfs.core.ipld.cid import CID
@@ -403,6 +403,9 @@ class Status(ExtraFields, _Status):
     """The disks of the members that have `[storage] disks` and responded."""
     stripes: Stripes | None = None
     """The erasure-coded content of the whole cluster."""
+    parity: Parity | None = None
+    """None if `[cluster] parity` is off."""
+    parity_notes: list[ParityNote] | None = None
 
 
 class Reach(NamedTuple):

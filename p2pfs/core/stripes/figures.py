@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import Any, NamedTuple
 
 from p2pfs import errors
-from p2pfs.core.health import Problem
+from p2pfs.core import dashboard_stats
+from p2pfs.core.health import DownMember, Problem
 from p2pfs.core.stripes.decisions import Assessment
 from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.core.stripes.survival import Survival, weakest
@@ -31,6 +32,8 @@ class StripeFigures(NamedTuple):
     lost: int = 0
     left_bytes: int = 0
     """The size of the blocks that are still to be rebuilt or moved."""
+    read_bytes: int = 0
+    """About how much repair has to read for that."""
     survival: Survival | None = None
     """What all of the stripes survive; None if there are none."""
 
@@ -61,11 +64,12 @@ def count_stripe(stripe: Stripe, assessment: Assessment, is_certain: bool) -> St
     """Return the figures of one stripe. `is_certain` means that every possible holder responded."""
     survival, sizes = assessment.survival, stripe.sizes
     is_short = survival.disks < stripe.policy.parity or not survival.covers(assessment.planned)
+    left_bytes = sum(sizes[it] for it in assessment.absent)
     return StripeFigures(
         1, sum(stripe.leaf_sizes), sum(sizes), degraded=int(is_short and survival.disks > 0),
         at_risk=int(survival.disks == 0), unreachable=int(survival.disks < 0 and not is_certain),
-        lost=int(survival.disks < 0 and is_certain), left_bytes=sum(sizes[it] for it in assessment.absent),
-        survival=survival,
+        lost=int(survival.disks < 0 and is_certain), left_bytes=left_bytes,
+        read_bytes=sum(stripe.leaf_sizes) if is_short and left_bytes else left_bytes, survival=survival,
     )
 
 
@@ -85,21 +89,54 @@ def stripe_problems(totals: StripeFigures, absent: Sequence[str], unreadable_dis
         yield Problem("lost", f"{_stripes(totals.lost)} cannot be rebuilt{last_resort} store the affected files again")
     if totals.unreachable:
         yield Problem("at-risk", f"{_stripes(totals.unreachable)} cannot be read at the moment{remedy}")
+    if not totals.left_bytes:  # repair has done what it can
+        remedy += f"{', or' if remedy else ';'} add a disk or a node to repair onto"
     if totals.at_risk:
-        yield Problem("at-risk", f"{_stripes(totals.at_risk)} would not survive the loss of one more disk")
+        yield Problem("at-risk", f"{_stripes(totals.at_risk)} would not survive the loss of one more disk{remedy}")
     if totals.degraded:
-        yield Problem("degraded", f"{_stripes(totals.degraded)} would survive fewer losses than configured")
+        yield Problem("degraded", f"{_stripes(totals.degraded)} would survive fewer losses than configured{remedy}")
+
+
+def stripe_shard_state(figures: StripeFigures) -> str:
+    """Return the state that a shard's stripes give it in the dashboard's map."""
+    states = {
+        dashboard_stats.LOST: figures.lost, dashboard_stats.UNAVAILABLE: figures.unreachable,
+        dashboard_stats.SINGLE: figures.at_risk, dashboard_stats.DEGRADED: figures.degraded,
+        dashboard_stats.HEALTHY: figures.stripes,
+    }
+    return max((state for state, count in states.items() if count), default=dashboard_stats.UNKNOWN)
+
+
+def repair_time_s(nodes: Collection[StripeFigures], down: Iterable[DownMember], rate: int) -> float | None:
+    """Estimate when all blocks are in place, or return None if some stripe cannot be repaired now.
+
+    Each node repairs the stripes that it counts at `rate`. The blocks of a dead member wait for its takeover.
+    """
+    if any(it.lost or it.unreachable for it in nodes):
+        return None
+    if not (most := max((it.read_bytes for it in nodes), default=0)):
+        return 0.0
+    return max([0.0, *(it.left_s for it in down)]) + most / rate
 
 
 def summary(totals: StripeFigures) -> str:
     """Say what the erasure-coded content costs and survives. The result is empty if there is none."""
     if totals.survival is None:
         return ""
-    state = "some of it cannot be read" if totals.survival.disks < 0 else f"it survives {totals.survival.text}"
     return (
-        f"{format_size(totals.content_bytes)} with parity take {format_size(totals.stored_bytes)} "
-        f"({totals.stored_bytes / max(1, totals.content_bytes):.2f} times); {state}"
+        f"{format_size(totals.content_bytes)} in {_stripes(totals.stripes)} take "
+        f"{cost_text(totals.content_bytes, totals.stored_bytes)}; {survival_text(totals.survival)}"
     )
+
+
+def cost_text(content_bytes: int, stored_bytes: int) -> str:
+    """Say how much space some content takes: "9.0 MiB (1.50 times)"."""
+    return format_size(stored_bytes) + (f" ({stored_bytes / content_bytes:.2f} times)" if content_bytes else "")
+
+
+def survival_text(survival: Survival) -> str:
+    """Say what some content survives, as a clause."""
+    return "some of it cannot be read" if survival.disks < 0 else f"it survives {survival.text}"
 
 
 def _stripes(count: int) -> str:

@@ -16,6 +16,7 @@ from werkzeug.wrappers import Response
 from p2pfs import errors
 from p2pfs.client.answers import PinRow
 from p2pfs.client.json_parsing import to_plain
+from p2pfs.client.parity_text import coding_text, survives_text
 from p2pfs.core.auth.rights import ROLES, Right
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.meta.buckets import BUCKET, OBJECT, SCHEME, value_of
@@ -76,7 +77,7 @@ def objects(node: NodeClient) -> Iterator[PinRow]:
             value = value_of(row)
             yield PinRow(
                 CID.parse(value["cid"]), f"{SCHEME}{row.row_key.bucket}/{row.row_key.key}", value.get("size", 0), None,
-                value.get("replicas", 1), value.get("blocks", 1), value["at"] / 1000,
+                value.get("replicas", 1), value.get("blocks", 1), value["at"] / 1000, coding=value.get("coding"),
             )
 
 
@@ -117,9 +118,18 @@ def explain(ctx: RequestContext) -> Response:
     """Handle GET explain?ref= with the placement summary and the number of blocks that each node holds."""
     rows = ctx.node.explain(_ref(ctx))
     holders: Counter[str] = Counter()
+    stripes = 0
     for row in rows:
         holders.update(row.holders)
-    return _json(ctx, {**to_plain(rows.end), "holders": dict(sorted(holders.items()))})
+        if row.stripe is not None and row.stripe.number > stripes:
+            stripes = row.stripe.number
+            for block in row.stripe.blocks:
+                holders.update({it.node for it in block.copies} if block.kind == "parity" else ())
+    end = rows.end
+    return _json(ctx, {
+        **to_plain(end), "holders": dict(sorted(holders.items())), "policy": end.coding and coding_text(end.coding),
+        "safety": end.survives and survives_text(end.survives),
+    })
 
 
 def download(ctx: RequestContext) -> Response:

@@ -12,6 +12,7 @@ from werkzeug.wrappers import Response
 
 from p2pfs import errors, green
 from p2pfs.client.json_parsing import to_plain
+from p2pfs.client.parity_text import parity_text, stripes_text
 from p2pfs.core.dashboard_stats import STEP_S
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.request_context import RequestContext
@@ -33,7 +34,10 @@ OMITTED_FIELDS = {"uptime_s", "buffers_in_use", "memory_bytes"}
 
 
 def _status(node: NodeClient) -> Any:
-    return {key: value for key, value in to_plain(node.status()).items() if key not in OMITTED_FIELDS}
+    status = node.status()
+    return {key: value for key, value in to_plain(status).items() if key not in OMITTED_FIELDS} | {
+        "stripes_text": stripes_text(status.stripes), "parity_text": status.parity and parity_text(status.parity),
+    }
 
 
 def _peers(node: NodeClient) -> Any:

@@ -8,12 +8,15 @@ from p2pfs import errors
 from p2pfs.core.capacity import usable_bytes, write_replicas
 from p2pfs.core.disk_replicas import usable_on_disks
 from p2pfs.core.disk_report import DiskReport, disks_from_wire
-from p2pfs.core.node_shortage import find_shortage
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
+from p2pfs.core.redundancy import Redundancy
+from p2pfs.core.stripes.figures import StripeFigures, total_figures
+from p2pfs.core.stripes.room import usable_with_parity
 from p2pfs.net.server import Session
 from p2pfs.node.handlers.dashboard_stats import is_cluster_scope, query_peers
 from p2pfs.node.handlers.disk_status import disk_replicas, own_disks
+from p2pfs.node.handlers.parity_status import default_policy, policy_shortage, writable_survival
 from p2pfs.node.handlers.services import Services
 
 
@@ -26,6 +29,8 @@ class NodeCapacity(NamedTuple):
     held: int
     """The part of `used` that no pin references any more, as of the last walk of all pins."""
     disks: list[DiskReport]
+    stripes: StripeFigures | None
+    """None from a version without erasure coding."""
 
     @property
     def free_by_disk(self) -> list[int]:
@@ -40,18 +45,21 @@ class NodeCapacity(NamedTuple):
         sizes = [row.get(field) for field in ("used", "free", "held")]
         if not isinstance(row.get("id"), str) or any(type(size) is not int or abs(size) >= 1 << 63 for size in sizes):
             raise errors.ProtocolError("a ROOM response must have id, used, free and held")
-        return cls(row["id"], row["used"], row["free"], row["held"], disks_from_wire(row.get("disks", [])))
+        stripes = StripeFigures.from_wire(row["stripes"]) if "stripes" in row else None
+        return cls(row["id"], row["used"], row["free"], row["held"], disks_from_wire(row.get("disks", [])), stripes)
 
 
 def capacity(services: Services, session: Session, line: Line) -> None:
     """ROOM: report the disk usage of this node, or that of all members and how much more the cluster can store."""
     local, cluster = services.local, services.cluster
+    stripes = services.audit.stripes.figures
     own = NodeCapacity(
         cluster.id, local.usage().bytes, local.run(local.store.free_bytes), services.audit.report.waiting.bytes,
-        own_disks(services),
+        own_disks(services), stripes,
     )
     if not is_cluster_scope(line):
-        session.reply(wire.dump_json(own._asdict() | {"disks": [it._asdict() for it in own.disks]}))
+        disks = [it._asdict() for it in own.disks]
+        session.reply(wire.dump_json(own._asdict() | {"disks": disks, "stripes": stripes.to_wire()}))
         return
     others, unresponsive = query_peers(services, line.verb.name, NodeCapacity.parse)
     reported = {report.id: report for report in [own, *others]}
@@ -66,32 +74,45 @@ def capacity(services: Services, session: Session, line: Line) -> None:
         row["free"] or 0 for row, member in zip(members, cluster.members(), strict=True)
         if member.is_reachable and not member.drains and not member.fault and member.id not in unresponsive
     ]
-    config = services.config.cluster
-    replicas = write_replicas(writable_free, cluster.cap_replicas(config.replicas), cluster.quorum(config.write_quorum))
+    policy = default_policy(services)
+    quorum = cluster.quorum(services.config.cluster.write_quorum)
+    replicas = write_replicas(writable_free, cluster.cap_replicas(policy.replicas), min(policy.replicas, quorum))
     fits = usable_bytes(writable_free, replicas)
-    if fits and (possible := disk_replicas(services, unresponsive)):
-        holders = [it.id for it in cluster.members() if not it.drains and not it.fault]
-        replicas, fits = _fit_on_disks(services, [reported[id] for id in holders if id in reported], possible)
-    shortage = find_shortage(cluster.members(), unresponsive, config.replicas)
+    holders = [reported[it.id] for it in cluster.members() if it.id in reported and not it.drains and not it.fault]
+    if fits and (possible := disk_replicas(services, unresponsive, policy.replicas)):
+        replicas, fits = _fit_on_disks(services, holders, policy.replicas, possible)
+    coded = _fit_with_parity(services, holders, policy) if policy.is_coded else {}
+    shortage = policy_shortage(services, unresponsive)
     held = sum(row["held"] or 0 for row in members)
     session.reply(wire.dump_json({
         "used": sum(row["used"] or 0 for row in members), "free": sum(writable_free), "copies": replicas,
         "fits": fits, "held": held, "until": _reclaim_time(services) if held else None,
         "members": members, "shortage": shortage.text if shortage else "",
         "disks": [disk._asdict() for it in cluster.members() if it.id in reported for disk in reported[it.id].disks],
-    }))
+        "stripes": total_figures(it.stripes for it in reported.values() if it.stripes).to_wire(),
+    } | coded))
 
 
-def _fit_on_disks(services: Services, nodes: list[NodeCapacity], possible: int) -> tuple[int, int]:
+def _fit_with_parity(services: Services, nodes: list[NodeCapacity], policy: Redundancy) -> dict[str, Any]:
+    """Return the fields for `[cluster] parity`. They replace `fits` only if new content gets parity now."""
+    survival = writable_survival(services, policy) if all(it.stripes for it in nodes) else None
+    if survival is None:
+        return {"parity": {"code": str(policy), "survives": None}}
+    max_per_node = policy.parity if survival.nodes else policy.width
+    fits = usable_with_parity([it.free_by_disk for it in nodes], policy, max_per_node)
+    return {"parity": {"code": str(policy), "survives": survival._asdict()}, "fits": fits}
+
+
+def _fit_on_disks(services: Services, nodes: list[NodeCapacity], wanted: int, possible: int) -> tuple[int, int]:
     """Return the replicas that a write gets and the content that fits, where each node holds every block."""
     config = services.config.cluster
-    members = services.cluster.quorum(config.replicas)
+    members = services.cluster.quorum(wanted)
     if members == 1 and nodes:
         free = nodes[0].free_by_disk
-        replicas = write_replicas(free, possible, min(config.write_quorum, len(free)))
+        replicas = write_replicas(free, possible, min(config.write_quorum, wanted, len(free)))
         return replicas, usable_bytes(free, replicas)
     with_space = [[it for it in node.free_by_disk if it >= wire.MAX_BLOCK] for node in nodes]
-    fits = min((usable_on_disks(free, config.replicas, members) for free in with_space if free), default=0)
+    fits = min((usable_on_disks(free, wanted, members) for free in with_space if free), default=0)
     return max(1, min(possible, sum(map(len, with_space)))), fits
 
 

@@ -9,8 +9,11 @@ from typing import TypeVar
 from p2pfs import errors, green
 from p2pfs.core import dashboard_stats
 from p2pfs.core.node_shortage import find_shortage
+from p2pfs.core.placement import SHARDS
 from p2pfs.core.protocol.wire import Line
+from p2pfs.core.stripes.figures import stripe_shard_state
 from p2pfs.net.server import Session
+from p2pfs.node.handlers.disk_status import needed_replicas
 from p2pfs.node.handlers.services import Services
 from p2pfs.node.members.peer_client import PeerClient
 
@@ -22,11 +25,14 @@ T = TypeVar("T")
 def shards(services: Services, session: Session, line: Line) -> None:
     """SHARDS: return the state of each shard as one character."""
     results = [services.audit.shards]
+    if stripes := services.audit.stripes.figures_by_shard:
+        states = {shard: stripe_shard_state(figures) for shard, figures in stripes.items()}
+        results.append("".join(states.get(shard, dashboard_stats.UNKNOWN) for shard in range(SHARDS)))
     shortage = None
     if is_cluster_scope(line):
         reported, unresponsive = query_peers(services, line.verb.name, dashboard_stats.parse_shards)
         results += reported
-        shortage = find_shortage(services.cluster.members(), unresponsive, services.config.cluster.replicas)
+        shortage = find_shortage(services.cluster.members(), unresponsive, needed_replicas(services))
     merged = dashboard_stats.merge_shard_maps(results)
     if shortage is not None:  # no shard is fully replicated then, even before the audits have recounted
         merged = merged.replace(dashboard_stats.HEALTHY, dashboard_stats.DEGRADED)

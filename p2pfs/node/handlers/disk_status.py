@@ -10,6 +10,7 @@ from p2pfs.core.disk_replicas import replicas_on_disks
 from p2pfs.core.disk_report import MAX_DISKS, DiskReport, printable_text
 from p2pfs.core.health import Problem
 from p2pfs.core.placement import copies_on_member
+from p2pfs.core.redundancy import Redundancy
 from p2pfs.node.handlers.services import Services
 from p2pfs.node.repair.disk_monitor import working_disks
 from p2pfs.store.disks.registry import DRAINED
@@ -35,6 +36,12 @@ def target_copies(services: Services) -> int:
     """Return the most disks on which this node should keep a block."""
     replicas = services.config.cluster.replicas
     return copies_on_member(replicas, services.cluster.quorum(replicas), 0)
+
+
+def needed_replicas(services: Services) -> int:
+    """Return the replicas for which a lack of nodes counts as a shortage. With parity K+M, that is at most M+1."""
+    config = services.config.cluster
+    return config.replicas if config.parity == "off" else min(config.replicas, Redundancy.parse(config.parity).replicas)
 
 
 def disk_quorum(services: Services) -> int:
@@ -67,14 +74,14 @@ def own_disk_problems(services: Services) -> list[Problem]:
     ]
 
 
-def disk_replicas(services: Services, unresponsive: Container[str] = ()) -> int | None:
+def disk_replicas(services: Services, unresponsive: Container[str] = (), wanted: int | None = None) -> int | None:
     """Return the replicas that every block can have now, if the members' disks add any. Otherwise return None."""
     cluster = services.cluster
     if cluster.is_undiscovered:
         return None
     own = working_disks(services.disk_manager.disks)  # the gossiped count is a few seconds old
     members = [it._replace(disks=own) if it.id == cluster.id else it for it in cluster.members()]
-    return replicas_on_disks(members, unresponsive, services.config.cluster.replicas)
+    return replicas_on_disks(members, unresponsive, wanted or services.config.cluster.replicas)
 
 
 def refresh_disk_gauges(services: Services) -> None:

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import contextlib
 import time
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable, Mapping
+from types import MappingProxyType
 from typing import Any, NamedTuple
 
 from p2pfs import errors, green
@@ -27,9 +28,10 @@ from p2pfs.core.node_shortage import Shortage, find_shortage
 from p2pfs.core.placement import SHARDS
 from p2pfs.core.protocol import wire
 from p2pfs.core.raft.group_view import LedgerReport, LedgerView, ledger_view, raft_from_wire
-from p2pfs.core.stripes.figures import StripeFigures, stripe_problems, total_figures
+from p2pfs.core.stripes.figures import StripeFigures, repair_time_s, stripe_problems, total_figures
 from p2pfs.node.handlers.disk_status import disk_replicas, own_disks
 from p2pfs.node.handlers.local_problems import own_problems
+from p2pfs.node.handlers.parity_status import lacks_isal, policy_shortage
 from p2pfs.node.handlers.services import Services
 from p2pfs.node.members.peer_client import PeerClient
 
@@ -63,6 +65,8 @@ class NodeHealth(NamedTuple):
     """The shards whose blocks may still have to move between its disks."""
     stripes: StripeFigures = StripeFigures()
     conversions: Backlog = Backlog()
+    lacks_isal: bool = False
+    supports_parity: bool = True
 
     def to_wire(self) -> dict[str, Any]:
         """Return the body of a HEALTH response."""
@@ -72,6 +76,7 @@ class NodeHealth(NamedTuple):
             "raft": self.ledger.raft and self.ledger.raft._asdict(), "is_ledger_failing": self.ledger.is_failing,
             "disks": [it._asdict() for it in self.disks], "pending_shards": self.pending_shards,
             "stripes": self.stripes.to_wire(), "conversions": self.conversions.to_wire(),
+            "lacks_isal": self.lacks_isal,
         }
 
     @classmethod
@@ -96,6 +101,7 @@ class NodeHealth(NamedTuple):
             tuple(disks_from_wire(value.get("disks", []))), pending_shards,
             StripeFigures.from_wire(value["stripes"]) if "stripes" in value else StripeFigures(),
             Backlog.from_wire(value["conversions"]) if "conversions" in value else Backlog(),
+            lacks_isal=value.get("lacks_isal") is True, supports_parity="stripes" in value,
         )
 
 
@@ -119,7 +125,7 @@ def node_health(services: Services) -> NodeHealth:
         services.scrub.progress()["oldest_s"], lost,
         tuple(own_problems(services)), LedgerReport(services.ledger.status(), is_failing),
         tuple(own_disks(services)), services.disk_manager.pending_shards, audit.stripes.figures,
-        services.conversions.backlog,
+        services.conversions.backlog, lacks_isal=lacks_isal(services),
     )
 
 
@@ -135,6 +141,10 @@ class ClusterHealth(NamedTuple):
     disks: list[DiskReport]
     stripes: StripeFigures = StripeFigures()
     conversions: Backlog = Backlog()
+    reports: Mapping[str, NodeHealth] = MappingProxyType({})
+    """The reports by the members' names."""
+    unresponsive: Collection[str] = ()
+    """The ids of the live members that did not respond."""
 
 
 def query_health(peers: Iterable[PeerClient]) -> dict[str, NodeHealth]:
@@ -167,7 +177,10 @@ def cluster_health(services: Services) -> ClusterHealth:
         reports[_unique_name(reports, cluster.name_of(id))] = report
     no_seed = ["any seed"] if cluster.is_undiscovered else []
     problems = worst_first(it for report in reports.values() for it in report.problems)
-    shortage = find_shortage(cluster.members(), unresponsive, config.cluster.replicas)
+    figures = total([report.figures for report in reports.values()])
+    shortage = policy_shortage(services, unresponsive)
+    if figures.below_blocks:  # they may belong to content without parity
+        shortage = find_shortage(cluster.members(), unresponsive, config.cluster.replicas)
     disks = [disk for _, report in sorted(reports.items()) for disk in report.disks]
     stripes = total_figures(report.stripes for report in reports.values())
     absent = sorted([*(it.name for it in cluster.dead_members()), *unresponsive.values()])
@@ -194,11 +207,21 @@ def cluster_health(services: Services) -> ClusterHealth:
     ]
     conversions = services.conversions.backlog.explained_by(report.conversions for report in reports.values())
     rebalancing += filter(None, [conversions.text])
-    health = health._replace(reasons=(*health.reasons, *rebalancing), left_bytes=health.left_bytes + stripes.left_bytes)
-    figures = total([report.figures for report in reports.values()])
+    health = health._replace(reasons=(*health.reasons, *rebalancing))
+    if stripes.left_bytes:
+        eta_s = repair_time_s([it.stripes for it in reports.values()], _absent_members(services), config.repair.rate)
+        health = _add_work(health, stripes.left_bytes, None if unresponsive else eta_s)
     lost = _merge_losses([lost for report in reports.values() for lost in report.lost])
     ledger = ledger_view({it.id: it.name for it in cluster.members()}, {id: it.ledger for id, it in by_id.items()})
-    return ClusterHealth(health, figures, lost, problems, ledger, shortage, disks, stripes, conversions)
+    return ClusterHealth(
+        health, figures, lost, problems, ledger, shortage, disks, stripes, conversions, reports, unresponsive
+    )
+
+
+def _add_work(health: Health, left_bytes: int, eta_s: float | None) -> Health:
+    if health.left_bytes and eta_s is not None:
+        eta_s = None if health.time_to_go_s is None else max(eta_s, health.time_to_go_s)
+    return health._replace(left_bytes=health.left_bytes + left_bytes, time_to_go_s=eta_s)
 
 
 def local_faults(services: Services) -> list[str]:
@@ -207,7 +230,7 @@ def local_faults(services: Services) -> list[str]:
     problems = [*own_problems(services), *block_problems(services.audit.counts, (), unreadable)]
     problems += stripe_problems(services.audit.stripes.figures, (), unreadable)
     no_seed = ["no seed has answered yet; check [cluster] seeds"] if services.cluster.is_undiscovered else []
-    shortage = find_shortage(services.cluster.members(), (), services.config.cluster.replicas)
+    shortage = policy_shortage(services, ())
     short = [] if shortage is None else [shortage.text]
     dead = [f"dead: {it.name}; bring it back, or `forget` it" for it in services.cluster.dead_members()]
     return [*short, *(it.text for it in problems), *dead, *(it.text for it in _blocked_links(services)), *no_seed]

@@ -25,6 +25,7 @@ from p2pfs.core.protocol.wire import Line
 from p2pfs.net.partial_send import send_partial
 from p2pfs.net.server import Session
 from p2pfs.node.handlers import status as handlers_status
+from p2pfs.node.handlers.explain import ExplainReport, protection_of
 from p2pfs.node.handlers.services import Services
 from p2pfs.node.meta.bucket_objects import Objects
 from p2pfs.node.meta.resolve_ref import ResolvedRef, Resolver
@@ -187,6 +188,7 @@ def pin_row(pin: Pin) -> dict[str, Any]:
         "cid": str(pin.cid), "name": pin.name, "size": pin.size, "sha256": pin.sha256, "replicas": pin.replicas,
         "blocks": pin.blocks, "created": pin.created,
         **({} if pin.expires is None else {"expires": pin.expires / 1000}),
+        **({} if pin.coding is None else {"coding": str(pin.coding)}),
     }
 
 
@@ -228,6 +230,8 @@ def stat(services: Services, session: Session, line: Line) -> None:
         row["sha256"] = row["sha256"] or pin.sha256
     if resolved.row_key is not None:
         row["pins"].append(f"{SCHEME}{resolved.row_key.bucket}/{resolved.row_key.key}")
+    if coding := protection_of(services, resolved, root_pins).coding:
+        row["coding"] = str(coding)
     session.reply(wire.dump_json(row))
 
 
@@ -253,7 +257,8 @@ def export(services: Services, session: Session, line: Line) -> None:
 def explain(services: Services, session: Session, line: Line) -> None:
     """EXPLAIN: list each block with the nodes that should hold it and those that do."""
     resolved = find(services, line)
-    summary = handlers_status.ExplainReport(services, resolved.cid)
+    root_pins = services.replicated_catalog.run(services.replicated_catalog.catalog.find_cid, resolved.cid)
+    summary = ExplainReport(services, resolved.cid, protection_of(services, resolved, root_pins))
     send_rows(session, summary.rows())
     session.reply(wire.dump_json(summary.result()))
 

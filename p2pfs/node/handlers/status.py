@@ -1,4 +1,4 @@
-"""Builds the reports for EXPLAIN, PEERS and STATUS, and updates the gauges for METRICS."""
+"""Builds the reports for PEERS and STATUS, and updates the gauges for METRICS."""
 
 from __future__ import annotations
 
@@ -10,106 +10,24 @@ from typing import Any
 
 from p2pfs import metrics
 from p2pfs.core.health import VERDICTS, Figures
-from p2pfs.core.ipld.cid import CID
-from p2pfs.core.ipld.dag import WalkedBlock
 from p2pfs.core.node_shortage import Shortage, find_shortage
-from p2pfs.node.handlers.disk_requests import cluster_disks
 from p2pfs.node.handlers.disk_status import disk_quorum, disk_replicas, refresh_disk_gauges
-from p2pfs.node.handlers.health import cluster_health, query_health
+from p2pfs.node.handlers.health import ClusterHealth, cluster_health, query_health
 from p2pfs.node.handlers.local_problems import own_problems
+from p2pfs.node.handlers.parity_status import (
+    ParityNote,
+    default_policy,
+    parity_notes,
+    refresh_stripe_gauges,
+    writable_survival,
+)
 from p2pfs.node.handlers.services import Services
 from p2pfs.store.meta.catalog import RecordCounts
 from p2pfs.units import format_size
 from p2pfs.version import VERSION
 
-EXPLAIN_BATCH_SIZE = 512
 LOW_SPACE_FRACTION = 0.1
 """A node counts as nearly full when less than this fraction of its space is free."""
-
-
-class ExplainReport:
-    """Produces the EXPLAIN output for one root: first the rows, then their totals."""
-
-    def __init__(self, services: Services, root: CID) -> None:
-        self._services = services
-        self._root = root
-        self._blocks = 0
-        self._bytes = 0
-        self._min_replicas: int | None = None
-        self._under_replicated = 0
-        self._lost = 0
-        self._unresponsive: set[str] = set()
-        cluster = services.cluster
-        pins = services.replicated_catalog.run(services.replicated_catalog.catalog.find_cid, root)
-        self._replicas = max((pin.replicas for pin in pins), default=services.config.cluster.replicas)
-        # Dead members count until they are forgotten, as in the audit's figures.
-        self._target = max(1, min(self._replicas, sum(not member.drains for member in cluster.members())))
-
-    def rows(self) -> Iterator[dict[str, Any]]:
-        """Yield one row for each distinct block, depth first."""
-        batch: list[WalkedBlock] = []
-        for node in self._services.reader.walk(self._root):
-            batch.append(node)
-            if len(batch) == EXPLAIN_BATCH_SIZE:
-                yield from self._batch(batch)
-                batch = []
-        if batch:
-            yield from self._batch(batch)
-
-    def _batch(self, nodes: list[WalkedBlock]) -> Iterator[dict[str, Any]]:
-        cluster = self._services.cluster
-        holder_sets, unresponsive = self._services.fetcher.holders([node.cid for node in nodes])
-        self._unresponsive.update(unresponsive)
-        for node, holders in zip(nodes, holder_sets, strict=True):
-            owners = cluster.order(node.cid.shard)[: self._target]
-            missing = max(0, self._target - len(holders))
-            self._blocks += 1
-            self._bytes += node.size
-            self._min_replicas = len(holders) if self._min_replicas is None else min(self._min_replicas, len(holders))
-            self._under_replicated += missing > 0
-            self._lost += not holders
-            yield {
-                "cid": str(node.cid), "kind": "branch" if node.is_branch else "leaf", "bytes": node.size,
-                "owners": [cluster.name_of(id) for id in owners],
-                "holders": sorted(cluster.name_of(id) for id in holders), "missing": missing,
-            }
-
-    def result(self) -> dict[str, Any]:
-        """Return the totals. Call this after consuming `rows`."""
-        cluster = self._services.cluster
-        unreachable = [member.name for member in cluster.dead_members()] + [
-            cluster.name_of(id) for id in self._unresponsive
-        ]
-        return {
-            "cid": str(self._root), "blocks": self._blocks, "bytes": self._bytes, "wanted": self._target,
-            "fewest": self._min_replicas or 0, "below_wanted": self._under_replicated, "lost": self._lost,
-            "asked": cluster.size - len(unreachable), "unreachable": sorted(unreachable),
-            "advice": self._advice(unreachable),
-        }
-
-    def _advice(self, unreachable: list[str]) -> str:
-        if not self._under_replicated:
-            if replicas := disk_replicas(self._services):
-                return (
-                    f"every block is on every node. These figures count nodes: their disks hold up to {replicas} "
-                    "replicas, and `p2pfs-cli status` reports blocks on too few disks"
-                )
-            return f"every block has the {self._target} copies wanted"
-        hint = f"bring back {', '.join(sorted(unreachable))}, or " if unreachable else ""
-        if self._lost:
-            if disks := [it.title for it in cluster_disks(self._services) if it.is_unreadable]:
-                return (
-                    f"some blocks are on no available disk; bring back {', '.join([*sorted(unreachable), *disks])}; "
-                    "failing that, store the file again"
-                )
-            return f"some blocks are on no member that answered; {hint}store the file again"
-        if shortage := find_shortage(self._services.cluster.members(), self._unresponsive, self._replicas):
-            return shortage.text
-        return (
-            f"some blocks have fewer than the required {self._target} replicas; {hint}wait for the audit to repair "
-            "them "
-            "(`p2pfs-cli status` says when)"
-        )
 
 
 def peer_rows(services: Services) -> Iterator[dict[str, Any]]:
@@ -141,8 +59,11 @@ def status(services: Services) -> dict[str, Any]:
     counts = services.replicated_catalog.run(services.replicated_catalog.catalog.counts)
     summary = cluster_health(services)
     ledger = summary.ledger and summary.ledger._asdict() | {"nodes": [node._asdict() for node in summary.ledger.nodes]}
+    notes = _parity_notes(services, summary)
+    warnings = [*(f"{it.what}; {it.do}" for it in notes if it.is_wrong), *_warnings(services, free, counts)]
+    shortage = find_shortage(members, summary.unresponsive, config.cluster.replicas)
     return {
-        "verdict": summary.health.verdict, "reasons": [*summary.health.reasons, *_warnings(services, free, counts)],
+        "verdict": summary.health.verdict, "reasons": [*summary.health.reasons, *warnings],
         "problems": [it._asdict() for it in summary.problems], "ledger": ledger,
         "shortage": summary.shortage.text if summary.shortage else "",
         "left_bytes": summary.health.left_bytes, "time_to_go_s": summary.health.time_to_go_s,
@@ -151,7 +72,7 @@ def status(services: Services) -> dict[str, Any]:
         "address": ",".join(cluster.membership.me.addresses),
         "uptime_s": round(time.time() - services.started, 1), "is_draining": cluster.membership.me.drains,
         "members": {state: sum(m.state == state for m in members) for state in sorted({m.state for m in members})},
-        "replicas": config.cluster.replicas, "replicas_possible": _possible_replicas(services, summary.shortage),
+        "replicas": config.cluster.replicas, "replicas_possible": _possible_replicas(services, shortage),
         "write_quorum": max(cluster.quorum(config.cluster.write_quorum), disk_quorum(services)),
         "scarce_pins": services.audit.low_replica_pins, "pins": counts.live, "tombstones": counts.removed,
         "blocks": usage.blocks, "stored_bytes": usage.bytes, "is_counted": usage.is_exact, "free_bytes": free,
@@ -162,7 +83,21 @@ def status(services: Services) -> dict[str, Any]:
         ),
         "memory_bytes": _resident_bytes(), "disks": [it._asdict() for it in summary.disks],
         "stripes": summary.stripes.to_wire(), "conversions": summary.conversions.to_wire(),
+        "parity": _parity(services, notes), "parity_notes": [it._asdict() for it in notes],
     }
+
+
+def _parity_notes(services: Services, summary: ClusterHealth) -> list[ParityNote]:
+    reports = sorted(summary.reports.items())
+    older = [name for name, it in reports if not it.supports_parity]
+    return list(parity_notes(services, older, [name for name, it in reports if it.lacks_isal]))
+
+
+def _parity(services: Services, notes: list[ParityNote]) -> dict[str, Any] | None:
+    if not (policy := default_policy(services)).is_coded:
+        return None
+    survival = None if any(it.is_wrong for it in notes) else writable_survival(services, policy)
+    return {"code": str(policy), "survives": survival and survival._asdict()}
 
 
 def _possible_replicas(services: Services, shortage: Shortage | None) -> int:
@@ -236,6 +171,7 @@ def refresh_gauges(services: Services) -> None:
     )
     _refresh_raft(services)
     refresh_disk_gauges(services)
+    refresh_stripe_gauges(services)
     problems = own_problems(services)
     for verdict in VERDICTS[1:]:
         metrics.PROBLEMS.labels(verdict).set(sum(it.verdict == verdict for it in problems))

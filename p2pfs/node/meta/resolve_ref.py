@@ -13,6 +13,7 @@ from p2pfs.core.ipld.cid import CID, begins_with_cid
 from p2pfs.core.meta.buckets import SCHEME, is_bucket_name, split_name, value_of
 from p2pfs.core.meta.ledger import Row, RowKey
 from p2pfs.core.meta.pins import Pin
+from p2pfs.core.redundancy import Coding
 from p2pfs.node.meta import pin_versions
 from p2pfs.node.meta.anti_entropy import AntiEntropy
 from p2pfs.node.meta.bucket_objects import Objects
@@ -32,6 +33,8 @@ class ResolvedRef(NamedTuple):
     """The root, followed by the CID of each path component."""
     row_key: RowKey | None = None
     """The key of the ledger row, if the REF names an object."""
+    coding: Coding | None = None
+    """How that object is erasure-coded."""
 
 
 class Resolver:
@@ -118,8 +121,12 @@ def _from_object(ref: str, row: Row | None) -> ResolvedRef:
     if row is None:
         bucket = SCHEME + split_name(ref)[0]
         raise errors.NotFound(f"{ref!r}: there is no such object; p2pfs-cli ls {bucket} lists those of the bucket")
-    cid = CID.parse(value_of(row)["cid"])
-    return ResolvedRef(cid, None, (), (cid,), row.row_key)
+    value, coding = value_of(row), None
+    cid = CID.parse(value["cid"])
+    if "coding" in value:
+        with contextlib.suppress(errors.ProtocolError):  # reading the object does not depend on it
+            coding = Coding.parse(value["coding"])
+    return ResolvedRef(cid, None, (), (cid,), row.row_key, coding)
 
 
 def resolve(ref: str, replicated_catalog: ReplicatedCatalog, fetcher: Fetcher, grace_s: float) -> ResolvedRef:

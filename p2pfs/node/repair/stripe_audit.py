@@ -136,6 +136,11 @@ class StripeAudit:
         return total_figures(it for result in self._results.values() for it in result.figures)
 
     @property
+    def figures_by_shard(self) -> dict[int, StripeFigures]:
+        """`figures`, for each shard that has stripes."""
+        return {shard: total_figures(it.figures) for shard, it in self._results.items() if it.figures}
+
+    @property
     def surplus(self) -> Amount:
         """Local blocks that belong on other nodes, and cannot be dropped yet."""
         amounts = [it.surplus for it in self._results.values()]

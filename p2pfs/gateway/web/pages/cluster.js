@@ -7,12 +7,19 @@ const SIGNS = { healthy: "✓", degraded: "!", "at-risk": "!", lost: "✕", trou
 function headline(status) {
   const health = status.health ?? {};
   const dead = (status.members.dead ?? 0) + (status.members["no-disk"] ?? 0);
+  const stripes = status.stripes ?? {};
+  if (status.verdict === "lost" && stripes.lost) return "Lost: some stripes cannot be rebuilt";
+  if (status.verdict === "at-risk" && stripes.unreachable) return "At risk: some stripes are unreachable";
+  if (status.verdict === "at-risk" && stripes.at_risk) return "At risk: some stripes survive no further loss";
+  if (status.verdict === "degraded" && stripes.degraded) return "Degraded: some stripes survive fewer losses";
   // The first reason is the worst.
   if (status.problems?.some((problem) => problem.text === status.reasons[0])) {
     return `${sentence(status.verdict.replace("-", " "))}: a node reports a problem`;
   }
   switch (status.verdict) {
     case "healthy":
+      if (status.parity && !status.parity.survives) return `Healthy, but parity ${status.parity.code} is not possible`;
+      if (stripes.stripes && !full) return "Healthy: all stripes and replicas are complete";
       if (!status.pins) return "Healthy, and nothing is stored yet";
       return full ? `Healthy, but ${many(full, "node is", "nodes are")} nearly full` : "Healthy: all blocks are fully replicated";
     case "lost": return "Lost: some blocks have no replica left";
@@ -34,19 +41,36 @@ function sentence(text) {
 
 export function showStatus(status) {
   const inAll = Object.values(status.members).reduce((sum, number) => sum + number, 0);
-  const summary = `${many(inAll, "node")}, ${many(status.replicas_possible, "replica", "replicas")} of each block`;
+  const policy = status.parity ? `parity ${status.parity.code}`
+    : `${many(status.replicas_possible, "replica", "replicas")} of each block${status.stripes_text ? " outside stripes" : ""}`;
+  const summary = `${many(inAll, "node")}, ${policy}`;
   setVerdict(status.verdict, headline(status), status.reasons.length ? status.reasons.map(sentence) : [summary]);
   write(byId("node"), status.node);
   document.title = `${status.verdict === "healthy" ? "" : `${status.verdict}: `}${status.node} · p2pfs`;
   const left = status.left_bytes ?? 0;
   const going = status.time_to_go_s == null ? "time unknown" : `${duration(status.time_to_go_s)} to go`;
-  const idle = status.shortage ? "Not possible until there is another node" : "Nothing to do";
+  const isStuck = !left && Boolean(status.stripes?.degraded || status.stripes?.at_risk);
+  const idle = status.shortage ? "Not possible until there is another node"
+    : isStuck ? "Not possible until there is another disk or node" : "Nothing to do";
   write(byId("repair"), left ? `${size(left)} to copy, ${going}` : idle);
   showLedger(status.ledger);
+  showParity(status);
   showDisks(status.disks ?? []);
-  nameBelow(status.shortage ? `with ${status.replicas_possible} of ${status.replicas} replicas, no node for more` : BEING_MADE);
+  const below = isStuck ? "degraded, no spare to repair onto" : BEING_MADE;
+  nameKind(3, status.shortage ? `with ${status.replicas_possible} of ${status.replicas} replicas, no node for more` : below);
   write(byId("scrub"), scrub(status.scrub));
   write(byId("stored"), `${size(status.stored_bytes)} in ${many(status.blocks, "block")} on this node`);
+}
+
+function showParity(status) {
+  const notes = (status.parity_notes ?? []).filter((note) => !note.is_wrong).map((note) => `${note.what}; ${note.do}`);
+  const texts = { stripes: status.stripes_text, parity: [status.parity_text, ...notes].filter(Boolean).map(sentence).join(". ") };
+  for (const [id, text] of Object.entries(texts)) {
+    byId(id).parentElement.hidden = !text;
+    write(byId(id), text ?? "");
+  }
+  nameKind(2, status.stripes_text ? "complete" : "fully replicated");
+  nameKind(4, status.stripes_text ? "no further loss survived" : "one replica left");
 }
 
 let ledgerNodes = [];
@@ -161,9 +185,9 @@ const ORDER = [2, 3, 4, 6, 5, 1, 0];
 const ALWAYS = new Set([2, 3, 4, 6]);
 let shards = "";
 
-function nameBelow(text) {
-  if (KINDS[3][1] === text) return;
-  KINDS[3][1] = text;
+function nameKind(kind, text) {
+  if (KINDS[kind][1] === text) return;
+  KINDS[kind][1] = text;
   if (shards) showShards(shards);
 }
 

@@ -16,20 +16,25 @@ export async function explain(pin) {
   const body = byId("dialog-body").firstChild;
   const isStill = () => body.isConnected;
   try {
-    const found = await ask(`/dashboard/explain?${new URLSearchParams({ ref: pin.cid })}`);
+    const found = await ask(`/dashboard/explain?${new URLSearchParams({ ref: pin.coding && pin.name.startsWith("s3://") ? pin.name : pin.cid })}`);
     const versions = pin.versions > 1 ? await ask(`/api/v1/versions/${encodeURIComponent(pin.name)}`) : [];
     if (!isStill()) return;
+    const isWeak = found.below_wanted || found.stripes?.degraded || found.stripes?.at_risk;
+    const most = Math.max(found.blocks, ...Object.values(found.holders));
     open(title,
-      make("p", { class: `advice ${found.lost ? "lost" : found.below_wanted ? "below" : "whole"}` }, sentence(found.advice.replaceAll("`", ""))),
+      make("p", { class: `advice ${found.lost ? "lost" : isWeak ? "below" : "whole"}` }, sentence(found.advice.replaceAll("`", ""))),
       make("dl", { class: "facts" },
         fact("Blocks", `${count(found.blocks)}, ${size(found.bytes)}`),
-        fact("Replicas", `at least ${found.fewest} of ${found.wanted}`),
+        found.policy ? fact("Policy", sentence(found.policy)) : null,
+        found.stripes ? fact("Stripes", count(found.stripes.stripes)) : fact("Replicas", `at least ${found.fewest} of ${found.wanted}`),
+        found.safety && found.safety !== found.advice ? fact("Safety", sentence(found.safety)) : null,
+        found.stored_bytes ? fact("Space", `${size(found.stored_bytes)}, ${(found.stored_bytes / found.bytes).toFixed(2)} times`) : null,
         fact("CID", make("code", {}, pin.cid)),
         pin.sha256 ? fact("SHA-256", make("code", {}, pin.sha256)) : null),
       make("h3", {}, "On these nodes"),
       make("ul", { class: "holders" }, ...Object.entries(found.holders).map(([name, blocks]) => make("li", {},
         make("span", {}, name),
-        meter(blocks / found.blocks, `Share of blocks on ${name}`),
+        meter(blocks / most, `Share of blocks on ${name}`),
         make("span", { class: "quiet" }, many(blocks, "block"))))),
       ...(versions.length ? [make("h3", {}, "Versions"), make("ol", { class: "versions" }, ...versions.map((one) =>
         make("li", {},

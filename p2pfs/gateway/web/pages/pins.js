@@ -10,6 +10,12 @@ let asked = 0;
 
 export const downloadOf = (pin) => `/dashboard/download?${new URLSearchParams({ ref: pin.cid, name: pin.name })}`;
 
+// `coding` is K+M[,MAP][,pending]; 1+M stands for replicas.
+function policy({ coding, replicas }) {
+  const text = coding && !coding.startsWith("1+") ? `parity ${coding.split(",")[0]}` : count(replicas);
+  return coding?.endsWith(",pending") ? `${text}, pending` : text;
+}
+
 function row(pin) {
   const name = pin.name || pin.cid;
   const button = (what, label, run) => make("button", {
@@ -21,7 +27,7 @@ function row(pin) {
     make("td", { class: "number", "data-label": "Size" }, size(pin.size)),
     make("td", { "data-label": "Stored" },
       make("time", { datetime: stored.toISOString(), title: stored.toLocaleString() }, ago(pin.created))),
-    make("td", { class: "number", "data-label": "Replicas" }, count(pin.replicas)),
+    make("td", { class: "number", "data-label": "Replicas" }, policy(pin)),
     make("td", { class: "number", "data-label": "Versions" }, count(pin.versions)),
     make("td", { class: "acts" },
       button("explain", "Explain", explain),

@@ -54,7 +54,8 @@ function send(job) {
 function succeed(job, stored) {
   job.item.dataset.state = "done";
   job.bar.remove();
-  job.state.textContent = `stored, ${many(stored.replicas, "replica", "replicas")}`;
+  const policy = stored.survives ? `parity ${stored.coding.split(",")[0]}` : many(stored.replicas, "replica", "replicas");
+  job.state.textContent = stored.coding?.endsWith(",pending") ? "stored with replicas; parity follows later" : `stored, ${policy}`;
   say(`${job.name} is stored`);
   load({ isFresh: true });
   setTimeout(() => job.item.remove(), 8000);
