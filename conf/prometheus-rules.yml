@@ -40,7 +40,7 @@ groups:
           runbook: docs/MONITORING.md#parity
 
       - alert: P2pfsStripesAtRisk
-        expr: sum by (job) (p2pfs_stripes{state=~"at-risk|unreachable"}) > 0
+        expr: sum by (job) (p2pfs_stripes{state="at-risk"}) + sum by (job) (p2pfs_stripes{state="unreachable"}) > 0
         for: 15m
         labels: {severity: critical}
         annotations:

@@ -57,9 +57,9 @@ def _weak_stripes(end: Explanation) -> int:
 
 
 def _summary(end: Explanation) -> Iterator[str]:
-    totals = f"{end.blocks} blocks, {exact_bytes(end.bytes)}"
+    totals = f"{plural(end.blocks, 'block')}, {exact_bytes(end.bytes)}"
     silent = f"; did not answer: {', '.join(end.unreachable)}" if end.unreachable else ""
-    asked = f"{end.asked} members asked{silent}"
+    asked = f"{plural(end.asked, 'member')} asked{silent}"
     if end.coding is None and end.stripes is None:
         yield (
             f"{totals}: {end.wanted} replicas wanted, each block has at least {end.fewest}; "
@@ -72,7 +72,7 @@ def _summary(end: Explanation) -> Iterator[str]:
 
     policy = "" if end.coding is None else f"{coding_text(end.coding)}; "
     stripes = f"{plural(end.stripes.stripes, 'stripe')}, {_weak_stripes(end)} weakened; " if end.stripes else ""
-    yield f"{totals}: {policy}{stripes}{end.lost} blocks lost; {asked}"
+    yield f"{totals}: {policy}{stripes}{plural(end.lost, 'block')} lost; {asked}"
     state = "" if end.survives is None else survives_text(end.survives)
     if end.stored_bytes is not None:
         yield f"it takes {cost_text(end.bytes, end.stored_bytes)}; {state}"

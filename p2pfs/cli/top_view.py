@@ -14,6 +14,7 @@ from rich.text import Text
 from p2pfs.cli.invocation import format_seconds, plural, size
 from p2pfs.cli.output import one_line
 from p2pfs.cli.status_commands import ledger_lines
+from p2pfs.client.parity_text import stripes_text
 from p2pfs.terminal import printable
 
 if TYPE_CHECKING:
@@ -53,7 +54,7 @@ class TopView:
         status, peers = history.last.status, history.last.peers
         lines: list[RenderableType] = [*_verdict(history, status, peers)]
         max_rows = max(1, console.height - OTHER_LINES - min(MAX_REASONS, len(status.reasons)))
-        max_rows = max(1, max_rows - 2 * (status.ledger is not None))
+        max_rows = max(1, max_rows - 2 * (status.ledger is not None) - bool(stripes_text(status.stripes)))
         lines += [Text(), _nodes(peers, max_rows, console.width), Text(), *_background_work(history, status), Text()]
         lines += _traffic(history.rates, console.width)
         if console.is_terminal:
@@ -127,6 +128,8 @@ def _background_work(history: NodeHistory, status: Status) -> Iterator[Text]:
         yield _line("repair  not possible until there is another node")
     else:
         yield _line("repair  nothing to do")
+    if stripes := stripes_text(status.stripes):
+        yield _line(f"parity  {stripes}")
     if status.ledger is not None:
         yield from (_line(f"{title:<8}{text}") for title, text in ledger_lines(status.ledger))
     scrub = status.scrub

@@ -124,7 +124,7 @@ def summary(totals: StripeFigures) -> str:
     if totals.survival is None:
         return ""
     return (
-        f"{format_size(totals.content_bytes)} in {_stripes(totals.stripes)} take "
+        f"{format_size(totals.content_bytes)} of content in {_stripes(totals.stripes)} takes "
         f"{cost_text(totals.content_bytes, totals.stored_bytes)}; {survival_text(totals.survival)}"
     )
 

@@ -38,7 +38,7 @@ class Survival(NamedTuple):
         """What is survived, in words: "the loss of any 2 disks, or any 1 node"."""
         if self.disks <= 0:
             return "no further loss"
-        zones = self.zones * (self.zones < self.nodes)  # they are equal in every cluster without zones
+        zones = self.zones * (self.zones < self.nodes)  # they are equal if each node is a zone of its own
         counts = {"disk": self.disks * (self.disks > self.nodes), "node": self.nodes, "zone": zones}
         losses = [f"any {count} {kind}{'s' * (count > 1)}" for kind, count in counts.items() if count]
         return f"the loss of {', or '.join(losses)}" + ("" if self.nodes else ", but not of a whole node")

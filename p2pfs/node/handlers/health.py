@@ -179,7 +179,8 @@ def cluster_health(services: Services) -> ClusterHealth:
     problems = worst_first(it for report in reports.values() for it in report.problems)
     figures = total([report.figures for report in reports.values()])
     shortage = policy_shortage(services, unresponsive)
-    if figures.below_blocks:  # they may belong to content without parity
+    if figures.below_blocks > figures.single_blocks + figures.silent_blocks + figures.lost_blocks:
+        # Some blocks have several replicas and still too few, so they may belong to content without parity.
         shortage = find_shortage(cluster.members(), unresponsive, config.cluster.replicas)
     disks = [disk for _, report in sorted(reports.items()) for disk in report.disks]
     stripes = total_figures(report.stripes for report in reports.values())

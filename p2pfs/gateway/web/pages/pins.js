@@ -12,7 +12,7 @@ export const downloadOf = (pin) => `/dashboard/download?${new URLSearchParams({ 
 
 // `coding` is K+M[,MAP][,pending]; 1+M stands for replicas.
 function policy({ coding, replicas }) {
-  const text = coding && !coding.startsWith("1+") ? `parity ${coding.split(",")[0]}` : count(replicas);
+  const text = coding && !coding.startsWith("1+") ? `parity\u00a0${coding.split(",")[0]}` : count(replicas);
   return coding?.endsWith(",pending") ? `${text}, pending` : text;
 }
 

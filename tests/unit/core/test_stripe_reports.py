@@ -1,0 +1,41 @@
+"""What is reported about stripes: the room for them, the time to repair them, and the words."""
+
+from __future__ import annotations
+
+import pytest
+
+from p2pfs.core import dashboard_stats
+from p2pfs.core.health import DownMember
+from p2pfs.core.redundancy import Redundancy
+from p2pfs.core.stripes.figures import StripeFigures, repair_time_s, stripe_problems, stripe_shard_state
+from p2pfs.core.stripes.room import usable_with_parity
+
+
+@pytest.mark.parametrize(("nodes", "max_per_node", "fits"), [
+    ([[100] * 6], 6, 400),
+    ([[100]] * 5, 2, 0),
+    ([[100]] * 5 + [[1000]], 2, 400),  # a disk holds one block of a stripe, however large it is
+    ([[100] * 2, [100] * 2, [100] * 8], 2, 400),
+    ([[100] * 2, [100] * 2, [100] * 8], 6, 800),
+    ([], 2, 0),
+])
+def test_room_for_stripes(nodes: list[list[int]], max_per_node: int, fits: int) -> None:
+    assert usable_with_parity(nodes, Redundancy(4, 2), max_per_node) == fits
+
+
+def test_repair_takes_as_long_as_the_busiest_node_reads() -> None:
+    nodes = [StripeFigures(left_bytes=100, read_bytes=400), StripeFigures(left_bytes=50, read_bytes=200)]
+    assert repair_time_s(nodes, [], 10) == 40
+    assert repair_time_s(nodes, [DownMember("a", 60), DownMember("b", -5)], 10) == 100
+    assert repair_time_s([*nodes, StripeFigures(unreachable=1)], [], 10) is None
+
+
+def test_a_shard_has_the_state_of_its_worst_stripe() -> None:
+    assert stripe_shard_state(StripeFigures(2)) == dashboard_stats.HEALTHY
+    assert stripe_shard_state(StripeFigures(2, degraded=1, at_risk=1)) == dashboard_stats.SINGLE
+    assert stripe_shard_state(StripeFigures(2, degraded=1, lost=1)) == dashboard_stats.LOST
+
+
+def test_more_disks_are_advised_only_when_repair_has_nothing_left_to_do() -> None:
+    (stuck,), (busy,) = (stripe_problems(StripeFigures(1, degraded=1, left_bytes=it), [], []) for it in (0, 1))
+    assert "add a disk" in stuck.text and "add a disk" not in busy.text
