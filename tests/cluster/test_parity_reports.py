@@ -12,9 +12,10 @@ from pathlib import Path
 import pytest
 
 from devtools.harness.cluster import Cluster, Node, wait_until
-from p2pfs import Client, Status, errors
+from p2pfs import Client, errors
 from p2pfs.cli.ls_command import table
 from p2pfs.cli.status_commands import status_lines
+from p2pfs.client import Status
 
 MIB = 2**20
 TWO_DISKS = "the loss of any 2 disks, but not of a whole node"

@@ -101,7 +101,7 @@ class ExplainReport:
 
     def _row(self, node: WalkedBlock, holders: set[str], found: FoundStripe | None) -> dict[str, Any]:
         cluster = self._services.cluster
-        owners, replicas = cluster.order(node.cid.shard)[: self._target], len(holders)
+        owners, replicas = list(cluster.order(node.cid.shard)[: self._target]), len(holders)
         if found is not None and found.survival.disks >= 0:
             if self._protection.leaf_replicas:
                 replicas = max(1, replicas)  # it can be rebuilt
