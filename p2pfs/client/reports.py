@@ -406,6 +406,8 @@ class Status(ExtraFields, _Status):
     parity: Parity | None = None
     """None if `[cluster] parity` is off."""
     parity_notes: list[ParityNote] | None = None
+    conversions: ConvertStep | None = None
+    """The content that waits for a conversion to another redundancy policy."""
 
 
 class Reach(NamedTuple):

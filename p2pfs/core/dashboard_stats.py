@@ -14,6 +14,7 @@ from p2pfs import errors
 from p2pfs.core.health import Figures
 from p2pfs.core.placement import SHARDS
 from p2pfs.core.protocol import wire
+from p2pfs.core.stripes.figures import StripeFigures
 
 UNKNOWN, EMPTY, HEALTHY, DEGRADED, SINGLE, UNAVAILABLE, LOST = "0123456"
 """Shard states, from best to worst. A shard has the state of its worst block, or UNKNOWN if no responding node counts
@@ -38,6 +39,15 @@ def shard_state(counts: Figures) -> str:
     if counts.below_blocks:
         return DEGRADED
     return HEALTHY if counts.live_blocks else EMPTY
+
+
+def stripe_shard_state(figures: StripeFigures) -> str:
+    """Return a shard's state from the audit counts of its stripes."""
+    counts = {
+        LOST: figures.lost, UNAVAILABLE: figures.unreachable, SINGLE: figures.at_risk, DEGRADED: figures.degraded,
+        HEALTHY: figures.stripes,
+    }
+    return max((state for state, count in counts.items() if count), default=UNKNOWN)
 
 
 def parse_shards(body: bytes) -> str:

@@ -1,4 +1,4 @@
-"""What the commands and the HTTP API say about content with parity, on one machine with several disks."""
+"""What the commands and the HTTP API say about content with parity."""
 
 from __future__ import annotations
 
@@ -99,19 +99,24 @@ def test_streams_encryption_and_http(node: Node) -> None:
         assert json.load(response)["coding"].startswith("2+2,")
 
 
-def test_a_leaf_on_a_lost_disk_is_not_lost_while_its_stripe_can_be_read(tmp_path: Path) -> None:
-    with machine(tmp_path, 6) as cluster, Client(cluster[0].control) as client:
-        client.store(content(30, 4 * MIB), name="file")
+def test_a_leaf_on_a_dead_node_is_not_lost_while_its_stripe_can_be_read(tmp_path: Path) -> None:
+    options = {"cluster__parity": "2+1", "repair__out_after": "1h", "storage__disk_timeout": "60s"}
+    with Cluster(tmp_path, 3, **options) as cluster, Client(cluster[0].control) as client:
+        client.store(content(30, 2 * MIB), name="file")
         settled(client, lambda it: it.stripes and it.stripes.stripes)
-        disk = next(row.copies[0].disk for row in client.explain("file") if row.stripe and row.copies)
-        Path(disk).rename(tmp_path / "gone")
-        status = settled(client, lambda it: it.stripes and it.stripes.degraded and not it.left_bytes)
-        assert any("or add a disk or a node to repair onto" in it for it in status.reasons)
-        assert status.parity and status.parity.survives is None
-        assert 'p2pfs_stripes{state="degraded"} 1.0' in client.metrics()
+        holders = {name for row in client.explain("file") if row.stripe for name in row.holders}
+        victim = next(node for node in cluster if node is not cluster[0] and node.name in holders)
+        victim.kill()
+        wait_until(lambda: client.status().members.get("dead"), 180, "the node is dead")
+        status = settled(client, lambda it: it.stripes and it.stripes.at_risk and it.time_to_go_s)
+        assert status.left_bytes and status.time_to_go_s and status.time_to_go_s > 600  # repair waits for out_after
+        assert not status.shortage and status.parity and status.parity.survives is None
+        (survivor,) = (node for node in cluster.running() if node is not cluster[0])
+        with Client(survivor.control) as other:
+            assert 'p2pfs_stripes{state="at-risk"} 1.0' in client.metrics() + other.metrics()
         result = cluster[0].cli("explain", "file", check=False)
         assert result.returncode == 1 and "1 weakened; 0 blocks lost" in result.stdout
-        assert "it survives the loss of any 1 disk" in result.stdout and f"bring back the disk {disk}" in result.stdout
+        assert f"on nobody; owner {victim.name}" in result.stdout and f"bring back {victim.name}" in result.stdout
 
 
 def test_a_code_that_is_too_wide_is_explained(tmp_path: Path) -> None:

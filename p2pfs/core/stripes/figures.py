@@ -6,7 +6,6 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import Any, NamedTuple
 
 from p2pfs import errors
-from p2pfs.core import dashboard_stats
 from p2pfs.core.health import DownMember, Problem
 from p2pfs.core.stripes.decisions import Assessment
 from p2pfs.core.stripes.stripe import Stripe
@@ -95,16 +94,6 @@ def stripe_problems(totals: StripeFigures, absent: Sequence[str], unreadable_dis
         yield Problem("at-risk", f"{_stripes(totals.at_risk)} would not survive the loss of one more disk{remedy}")
     if totals.degraded:
         yield Problem("degraded", f"{_stripes(totals.degraded)} would survive fewer losses than configured{remedy}")
-
-
-def stripe_shard_state(figures: StripeFigures) -> str:
-    """Return the state that a shard's stripes give it in the dashboard's map."""
-    states = {
-        dashboard_stats.LOST: figures.lost, dashboard_stats.UNAVAILABLE: figures.unreachable,
-        dashboard_stats.SINGLE: figures.at_risk, dashboard_stats.DEGRADED: figures.degraded,
-        dashboard_stats.HEALTHY: figures.stripes,
-    }
-    return max((state for state, count in states.items() if count), default=dashboard_stats.UNKNOWN)
 
 
 def repair_time_s(nodes: Collection[StripeFigures], down: Iterable[DownMember], rate: int) -> float | None:

@@ -13,11 +13,11 @@ from p2pfs.client.answers import (
     Removed,
     Restored,
     Stat,
-    Stored,
     Transfer,
     Version,
 )
 from p2pfs.client.reports import Audited, Scrubbed, Status
+from p2pfs.client.upload.receipts import Stored
 from p2pfs.core.auth.rights import Right
 from p2pfs.core.ipld.import_profile import CHUNKERS
 from p2pfs.core.ipld.multihash import HASHES

@@ -10,10 +10,11 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from p2pfs.client import Client
-from p2pfs.client.answers import Imported, PinRow, Stored
+from p2pfs.client.answers import Imported, PinRow
 from p2pfs.client.argument_checks import Ref
 from p2pfs.client.json_parsing import parse, parse_line
 from p2pfs.client.rpc.request_stream import RequestStream, open_request
+from p2pfs.client.upload.receipts import Stored
 from p2pfs.core import dashboard_stats
 from p2pfs.core.ipld.cid import CID, begins_with_cid
 from p2pfs.core.meta.cluster_time import prefer_own

@@ -12,9 +12,9 @@ from typing import Any, cast
 from werkzeug.wrappers import Request
 
 from p2pfs import errors
-from p2pfs.client.answers import Stored
 from p2pfs.client.json_parsing import parse
 from p2pfs.client.rpc.request_stream import RequestStream
+from p2pfs.client.upload.receipts import Stored
 from p2pfs.client.upload.send import SMALL_BYTES
 from p2pfs.core.protocol import wire
 from p2pfs.gateway.common.node_client import NodeClient

@@ -87,21 +87,21 @@ def _spare_note(topology: Topology, policy: Redundancy) -> ParityNote | None:
     if sum(it.disks for it in hosts) <= policy.width:
         kind = "node" if largest.disks == 1 else "disk"
         return ParityNote(
-            f"no spare {kind}: parity {policy} uses all {policy.width}, so if one fails, stripes survive fewer losses "
-            "until it is replaced", f"add a {kind}, and the cluster heals by itself", False,
+            f"no spare {kind}: parity {policy} uses all {policy.width}, so if one fails, stripes may survive fewer "
+            "losses until it is replaced", f"add a {kind}, and the cluster heals by itself", False,
         )
     now = policy_survival(topology, policy, lambda it: it.is_usable)
     after = policy_survival(topology, policy, lambda it: it.is_usable and it.id != largest.id)
     if now.nodes and not after.covers(now._replace(zones=0)):
         return ParityNote(
-            f"no spare node: if one fails, repaired stripes survive {after.text}",
+            "no spare node: if one fails, stripes may survive fewer losses until it is replaced",
             "add a node, and the cluster heals by itself", False,
         )
     return None
 
 
 def refresh_stripe_gauges(services: Services) -> None:
-    """Set the gauges from the stripes that this node counts."""
+    """Set the gauges of the stripes that this node counts, and of conversions."""
     figures = services.audit.stripes.figures
     weak = {
         "degraded": figures.degraded, "at-risk": figures.at_risk, "unreachable": figures.unreachable,
@@ -112,3 +112,4 @@ def refresh_stripe_gauges(services: Services) -> None:
     metrics.STRIPE_CONTENT_BYTES.set(figures.content_bytes)
     metrics.STRIPE_STORED_BYTES.set(figures.stored_bytes)
     metrics.STRIPE_LEFT_BYTES.set(figures.left_bytes)
+    metrics.PENDING_CONVERSIONS.set(services.conversions.backlog.records)

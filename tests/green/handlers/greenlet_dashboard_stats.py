@@ -34,8 +34,9 @@ class StatsHarness:
     def request(self, verb: str, scope: str) -> bytes:
         replies: list[bytes] = []
         services = cast(Any, SimpleNamespace(
-            cluster=self.world.cluster, audit=SimpleNamespace(shards=LOCAL_MAP),
-            config=SimpleNamespace(cluster=SimpleNamespace(replicas=2)),
+            cluster=self.world.cluster,
+            audit=SimpleNamespace(shards=LOCAL_MAP, stripes=SimpleNamespace(figures_by_shard={})),
+            config=SimpleNamespace(cluster=SimpleNamespace(replicas=2, parity="off")),
             traffic=SimpleNamespace(samples=lambda: [TrafficSample(1, 1, 1, 1, 1)]),
         ))
         line = wire.parse_request(f"{verb} {scope}".encode())

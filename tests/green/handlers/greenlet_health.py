@@ -10,6 +10,7 @@ from typing import Any, cast
 import pytest
 
 from p2pfs import errors, green
+from p2pfs.core.conversion import Backlog
 from p2pfs.core.health import Figures, Problem
 from p2pfs.node.handlers import health
 from p2pfs.node.handlers.health import ClusterHealth, NodeHealth, cluster_health
@@ -36,15 +37,14 @@ class HealthHarness:
         self.monkeypatch.setattr(self.world.peers[id], "call", lambda pool, use, wait_s: respond())
 
     def collect(self) -> ClusterHealth:
-        config = SimpleNamespace(cluster=SimpleNamespace(replicas=2), repair=SimpleNamespace(rate=1 << 20))
+        settings = SimpleNamespace(replicas=2, parity="off")
+        config = SimpleNamespace(cluster=settings, repair=SimpleNamespace(rate=1 << 20))
         caller = SimpleNamespace(name="me")
         disk_manager = SimpleNamespace(disks=SimpleNamespace(is_used=False))
-        return cluster_health(
-            cast(
-                Any,
-                SimpleNamespace(cluster=self.world.cluster, config=config, caller=caller, disk_manager=disk_manager),
-            )
-        )
+        return cluster_health(cast(Any, SimpleNamespace(
+            cluster=self.world.cluster, config=config, caller=caller, disk_manager=disk_manager,
+            conversions=SimpleNamespace(backlog=Backlog()),
+        )))
 
 
 @pytest.fixture

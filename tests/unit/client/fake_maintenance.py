@@ -80,5 +80,6 @@ AUDIT_STATUS: dict[str, Any] = {
         "is_running": True, "done": 3, "total": 4096,
     },
     "is_draining": False, "scarce_pins": 0, "problems": [], "shortage": "", "ledger": None, "disks": [],
+    "stripes": None, "parity": None, "parity_notes": [], "conversions": None,
 }
 """The additional status fields of a node that has an audit."""

@@ -5,9 +5,10 @@ from __future__ import annotations
 import pytest
 
 from p2pfs.core import dashboard_stats
+from p2pfs.core.dashboard_stats import stripe_shard_state
 from p2pfs.core.health import DownMember
 from p2pfs.core.redundancy import Redundancy
-from p2pfs.core.stripes.figures import StripeFigures, repair_time_s, stripe_problems, stripe_shard_state
+from p2pfs.core.stripes.figures import StripeFigures, repair_time_s, stripe_problems
 from p2pfs.core.stripes.room import usable_with_parity
 
 
