@@ -110,6 +110,7 @@ def test_pins_and_objects_are_converted_and_the_space_comes_back(node: Node, tmp
     assert read(s3, "bucket", "a/key", VersionId=old) == body
 
 
+@pytest.mark.slow
 def test_import_and_restore_keep_the_policy(tmp_path: Path) -> None:
     with node_with_disks(tmp_path, 6) as node:
         for name, mib in (("one-leaf", 1), ("file", 4)):
@@ -151,6 +152,7 @@ def test_a_conversion_survives_kills_and_a_removal_wins(tmp_path: Path) -> None:
             node.kill()
         cluster[0].start()
         cluster[1].start()
+        cluster.wait_alive()
         assert fetch(cluster[0], "file") == data
         cluster[2].start()
         cluster.wait_alive()
