@@ -114,7 +114,13 @@ class Machine(Started):
 
     def until(self, script: str, seconds: float = 90) -> None:
         """Run a script as root repeatedly until it succeeds."""
-        wait_until(lambda: self._run("root", f"({script}) || {{ sleep 1; false; }}").returncode == 0, seconds, script)
+        retried = f"({script}) || {{ sleep 1; false; }}"
+        try:
+            wait_until(lambda: self._run("root", retried).returncode == 0, seconds, script)
+        except TimeoutError as error:
+            state = self._run("root", "p2pfs-cli status; p2pfs-cli peers; journalctl -u p2pfs-node -n 40")
+            error.add_note(state.stdout)
+            raise
 
     def export(self, **variables: str) -> None:
         """Set environment variables for all later commands of alice."""
