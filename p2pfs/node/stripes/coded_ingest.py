@@ -115,10 +115,6 @@ class CodedIngest(Ingest):
         if self._first is not None:
             self._replicate_leaf(*self._first)
 
-    def add_map(self, root: CID) -> None:
-        """See `Ingest.add_map`."""
-        self._store_map(self._map.link(root))
-
     def _in_background(self, work: Callable[[], None]) -> None:
         def run() -> None:
             try:
@@ -155,7 +151,8 @@ class CodedIngest(Ingest):
         return view[: self._stripes.fetcher.block(CID(RAW, leaf), view)]
 
     def _read_back(self, leaf: Multihash) -> None:
-        self._add_leaf(leaf, self._read(leaf))
+        data = self._read(leaf)  # an imported link may have claimed any size
+        (self._add_leaf if len(data) > SMALL else self._replicate_leaf)(leaf, data)
 
     def _add_leaf(self, leaf: Multihash, data: memoryview) -> None:
         self._coded_leaves += 1

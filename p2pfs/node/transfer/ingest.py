@@ -173,10 +173,6 @@ class Ingest(Work):
         """Start including an existing leaf for which `is_striped` holds. It is read only if no stripe can be reused."""
         raise NotImplementedError
 
-    def add_map(self, root: CID) -> None:
-        """Include the stripes of an existing map, which the caller keeps live. Only for an ingest with parity."""
-        raise NotImplementedError
-
     def _record_write(self, cid: CID, id: str, token: int) -> None:
         written = self._written.setdefault(id, [])
         if len(written) < MAX_ROLLBACK_BLOCKS:
