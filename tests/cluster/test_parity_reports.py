@@ -11,11 +11,13 @@ from pathlib import Path
 
 import pytest
 
-from devtools.harness.cluster import Cluster, Node, wait_until
+from devtools.harness.cluster import Cluster, Node, free_port, wait_until
+from devtools.harness.s3 import make_key
 from p2pfs import Client, errors
 from p2pfs.cli.ls_command import table
 from p2pfs.cli.status_commands import status_lines
 from p2pfs.client import Status
+from tests.cluster.buckets import boto
 
 MIB = 2**20
 TWO_DISKS = "the loss of any 2 disks, but not of a whole node"
@@ -45,7 +47,8 @@ def settled(client: Client, condition: Callable[[Status], object]) -> Status:
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
-    with machine(tmp_path_factory.mktemp("parity"), 6, gateway__listen="127.0.0.1:0") as cluster:
+    listeners = {"gateway__listen": "127.0.0.1:0", "s3__listen": f"127.0.0.1:{free_port()}"}
+    with machine(tmp_path_factory.mktemp("parity"), 6, **listeners) as cluster:
         yield cluster[0]
 
 
@@ -97,6 +100,16 @@ def test_streams_encryption_and_http(node: Node) -> None:
     )
     with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=120) as response:
         assert json.load(response)["coding"].startswith("2+2,")
+
+
+def test_explain_and_stat_of_an_object(node: Node) -> None:
+    make_key(node.control)
+    boto(node).create_bucket(Bucket="videos")
+    with Client(node.control) as client:
+        client.store(content(25, 4 * MIB), name="s3://videos/film")
+    assert "policy   parity 4+2\n" in node.cli("stat", "s3://videos/film").stdout
+    *_, end = node.json("explain", "s3://videos/film")
+    assert (end["stripes"]["stripes"], end["survives"]["disks"], end["below_wanted"]) == (1, 2, 0)
 
 
 def test_a_leaf_on_a_dead_node_is_not_lost_while_its_stripe_can_be_read(tmp_path: Path) -> None:

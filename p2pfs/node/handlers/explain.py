@@ -146,7 +146,8 @@ class ExplainReport:
             "cid": str(self._root), "blocks": self._blocks, "bytes": self._bytes, "wanted": self._target,
             "fewest": self._min_replicas or 0, "below_wanted": self._under_replicated, "lost": self._lost,
             "asked": cluster.size - len(unreachable), "unreachable": unreachable, "advice": self._advice(unreachable),
-            "coding": coding and str(coding), "stripes": stripes.to_wire() if stripes.stripes else None,
+            **({"coding": str(coding)} if coding else {}),
+            **({"stripes": stripes.to_wire()} if stripes.stripes else {}),
         } | self._measurements()
 
     def _advice(self, unreachable: list[str]) -> str:

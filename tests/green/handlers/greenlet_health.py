@@ -106,3 +106,12 @@ def test_problems_of_other_versions_are_understood() -> None:
 def test_malformed_problems_are_refused(problems: object) -> None:
     with pytest.raises(errors.ProtocolError):
         with_problems(problems)
+
+
+def test_members_without_parity_or_isal_are_recognized(site: HealthHarness) -> None:
+    older = {key: value for key, value in HEALTHY.to_wire().items() if key not in ("stripes", "lacks_isal")}
+    site.script("n0", lambda: json.dumps(older).encode())
+    site.script("n1", lambda: json.dumps(HEALTHY._replace(lacks_isal=True).to_wire()).encode())
+    reports = site.collect().reports
+    assert [name for name, it in reports.items() if not it.supports_parity] == [site.world.cluster.name_of("n0")]
+    assert [name for name, it in reports.items() if it.lacks_isal] == [site.world.cluster.name_of("n1")]
