@@ -18,7 +18,7 @@ from p2pfs.core.redundancy import Coding, Redundancy
 from p2pfs.core.stripes.decisions import assess
 from p2pfs.core.stripes.placement import Host, Topology, place
 from p2pfs.core.stripes.stripe import Stripe
-from p2pfs.core.stripes.survival import Survival, weakest
+from p2pfs.core.stripes.survival import Location, Survival, weakest
 from tests.sim.stripe_world import Task, World, map_of, needs_of, pin_of
 from tests.unit.core.stripes.layouts import LAYOUTS, stripe_of
 
@@ -58,8 +58,10 @@ def convert(world: World, policy: Redundancy) -> Task:
         return
     view, stripes = world.views["n0"], stripes_of(policy) if policy.is_coded else []
     for stripe in stripes:
-        for id, block in zip(place(view, stripe), stripe.blocks, strict=True):
-            world.put(id, block, stripe.blocks)
+        members = place(view, stripe)
+        for position, id in enumerate(members):  # PLACE writes to the stripe's disk, even if another has a replica
+            disk = Location(id, str(members[:position].count(id) % view.hosts[id].disks))
+            world.copies[stripe.blocks[position]][disk] = next(world.clock)
             yield
     if policy.is_coded:
         for id in view.placement.owners(shard_of(LEAVES[-1]), policy.replicas):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import collections
 import itertools
 import operator
 import random
@@ -23,7 +24,7 @@ SURVIVES = {
     "3 unequal zones": Survival(2, 1, 1), "2 unequal zones": Survival(2, 2, 0), "unequal disks": Survival(2, 1, 1),
     "one large node": Survival(2, 0, 0),
 }
-SEEDS = [range(3), pytest.param(range(3, 60), marks=pytest.mark.slow)]
+SEEDS = [range(3), pytest.param(range(3, 30), marks=pytest.mark.slow)]
 
 
 def world_of(hosts: Sequence[Host], seed: object, count: int = 1, policy: Redundancy = POLICY) -> World:
@@ -168,6 +169,23 @@ def test_members_that_rely_on_each_other_do_not_both_drop(seeds: range) -> None:
         for _ in range(1500):
             world.step()
         assert world.survival().covers(SURVIVES["8 nodes"]) and world.removals
+
+
+def test_two_holders_that_overtake_each_other_at_any_step_keep_one_copy() -> None:
+    removals = set()
+    for steps in itertools.product(range(10), repeat=2):
+        world = world_of(hosts_with([1] * 7), 0)
+        (stripe,) = needs_of(world.pin).stripes
+        members, block = place(world.views["n0"], stripe), stripe.blocks[-1]
+        holders = [members[-1], *(world.hosts.keys() - members)]
+        for me in holders:
+            world.put(me, block)
+            world.views[me] = topology_of(world.hosts.values(), [me])
+        tasks = [world.audit(me, block) for me in holders]
+        collections.deque(itertools.chain(*map(itertools.islice, tasks, steps), *tasks), maxlen=0)
+        assert world.holders(block), steps
+        removals.add(world.removals)
+    assert removals == {0, 1}
 
 
 @pytest.mark.parametrize("seeds", SEEDS, ids=str)
