@@ -264,7 +264,7 @@ class StripeAudit:
         }
         located = self._exchange.locate(topology, coordinated | irregular)
         dead = {it.id for it in self._cluster.dead_members()}
-        is_certain = not located.unresponsive and not dead
+        is_certain = not located.unresponsive and all(it.is_reachable for it in topology.hosts.values())
         results = {it.stripe.shard: _ShardResult() for it in views}
         assessments = {it: assess(topology, it, located.of(it)) for it in coordinated | irregular}
         for stripe in coordinated:
