@@ -2,12 +2,15 @@
 
 It contacts no node and does not use p2pfs's block store: it lists and hashes the files itself, and walks DAGs over
 them. Nodes may be running, but the result is then not an atomic snapshot. Stop a node before reading its catalog.
+
+It parses stripe maps itself, and finds out what a stripe survives by trying every set of losses.
 """
 
 from __future__ import annotations
 
 import argparse
 import hashlib
+import itertools
 import json
 import re
 import shutil
@@ -15,7 +18,7 @@ import sqlite3
 import sys
 import tempfile
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence, Set
 from pathlib import Path
 from typing import NamedTuple
 
@@ -48,6 +51,8 @@ class Disk(NamedTuple):
     leftovers: list[Path]
     """Temporary files: everything in `temp` and `incoming`, and *.temp next to the catalog."""
     quarantined: int
+    folders: dict[Multihash, list[Path]]
+    """The directories that have a valid copy of each block. Each stands for one disk."""
 
 
 class RootReplicas(NamedTuple):
@@ -67,10 +72,71 @@ class RootReplicas(NamedTuple):
         """The lowest replica count of any block."""
         return min((*self.branches.values(), *self.leaves.values()), default=0)
 
-    def below(self, leaf_copies: int, branch_copies: int) -> int:
-        """Count the blocks with fewer replicas than given."""
-        few = [count for count in self.leaves.values() if count < leaf_copies]
+    def below(self, leaf_copies: int, branch_copies: int, protected: Set[Multihash] = frozenset()) -> int:
+        """Count the blocks with fewer replicas than given, except the leaves that are `protected` by a stripe."""
+        few = [leaf for leaf, count in self.leaves.items() if count < leaf_copies and leaf not in protected]
         return len(few) + len([count for count in self.branches.values() if count < branch_copies])
+
+
+class StripeCopies(NamedTuple):
+    """Where the blocks of one stripe are."""
+
+    leaves: tuple[Multihash, ...]
+    parity: tuple[Multihash, ...]
+    leaf_sizes: tuple[int, ...]
+    places: dict[Multihash, list[tuple[str, Path]]]
+    """The node and the directory of each copy of each block."""
+
+    @property
+    def stored_bytes(self) -> int:
+        """The size of one copy of each block."""
+        return sum(self.leaf_sizes) + len(self.parity) * max(self.leaf_sizes)
+
+    @property
+    def nodes(self) -> set[str]:
+        """The names of the nodes that have a block."""
+        return {node for places in self.places.values() for node, _ in places}
+
+    @property
+    def is_exact(self) -> bool:
+        """Whether each block has exactly one copy."""
+        return all(len(it) == 1 for it in self.places.values())
+
+    @property
+    def disks_survived(self) -> int:
+        """How many disks may be lost, whichever they are, up to the number of parity blocks. -1 if it is lost."""
+        return self._survived([set(it) for it in self.places.values()])
+
+    @property
+    def nodes_survived(self) -> int:
+        """Like `disks_survived`, for whole nodes."""
+        return self._survived([{node for node, _ in it} for it in self.places.values()])
+
+    def _survived(self, holders: Sequence[Set[object]]) -> int:
+        domains = set[object]().union(*holders)
+        for count in range(len(self.parity) + 1):
+            for lost in itertools.combinations(domains, count):
+                if sum(not it <= set(lost) for it in holders) < len(self.leaves):
+                    return count - 1
+        return len(self.parity)
+
+
+class MapCopies(NamedTuple):
+    """The blocks and the distinct stripes of some stripe maps."""
+
+    map_blocks: dict[Multihash, int]
+    """On how many nodes each block of the maps is. The stripes below one that is on none are unknown."""
+    stripes: list[StripeCopies]
+
+    @property
+    def blocks(self) -> set[Multihash]:
+        """Everything that the maps keep from being collected."""
+        return {*self.map_blocks, *(block for it in self.stripes for block in it.places)}
+
+    def protected(self, nodes: int) -> set[Multihash]:
+        """Return the blocks that exist, and are in a stripe that survives the loss of this many nodes."""
+        safe = [it for it in self.stripes if it.nodes_survived >= nodes]
+        return {block for it in safe for block, places in it.places.items() if places}
 
 
 class CatalogRecord(NamedTuple):
@@ -82,6 +148,7 @@ class CatalogRecord(NamedTuple):
     stamp: int
     origin: str
     removed: bool
+    coding: str | None
 
 
 class DiskCensus:
@@ -100,7 +167,7 @@ class DiskCensus:
         folders = [data_dir, *(listed_disks(data_dir) if disks is None else disks)]
         result = Disk(
             name or data_dir.name, {}, [], [], [path for folder in folders for path in leftovers(folder)],
-            sum(_count(folder / "quarantine") for folder in folders),
+            sum(_count(folder / "quarantine") for folder in folders), {},
         )
         for folder in folders:
             self._scan(folder / "blocks", result, rehash)
@@ -117,7 +184,9 @@ class DiskCensus:
             except FileNotFoundError:
                 continue  # garbage-collected or quarantined since it was listed
             if is_good:
-                result.blocks[_PREFIXES[match[3]] + bytes.fromhex(match[2])] = path
+                block = _PREFIXES[match[3]] + bytes.fromhex(match[2])
+                result.blocks[block] = path
+                result.folders.setdefault(block, []).append(root.parent)
             else:
                 result.bad.append(path)
 
@@ -164,6 +233,33 @@ def count_root(disks: Sequence[Disk], root: CID) -> RootReplicas:
     return RootReplicas(root, len(branches) + len(leaves), size, branches, leaves, lost)
 
 
+def maps_of(codings: Iterable[str | None]) -> set[CID]:
+    """Return the stripe maps named by the codings of some pins or objects, which read `K+M[,MAP][,pending]`."""
+    return {CID.parse(word) for text in codings if text for word in text.split(",")[1:] if word != "pending"}
+
+
+def count_stripes(disks: Sequence[Disk], maps: Iterable[CID]) -> MapCopies:
+    """Find the copies of all blocks of these stripe maps, and of their stripes."""
+    map_blocks: dict[Multihash, int] = {}
+    stripes: dict[tuple[Multihash, ...], StripeCopies] = {}
+    pending = list(maps)
+    while pending:
+        if (cid := pending.pop()).multihash in map_blocks:
+            continue
+        map_blocks[cid.multihash] = sum(cid.multihash in disk.blocks for disk in disks)
+        content = json.loads(_load(disks, cid) or '{"maps": [], "stripes": []}')
+        pending += [CID.parse(link["/"]) for link in content["maps"]]
+        for row in content["stripes"]:
+            leaves = tuple(CID.parse(link["/"]).multihash for link, _ in row["leaves"])
+            parity = tuple(CID.parse(link["/"]).multihash for link in row["parity"])
+            places = {
+                block: [(disk.name, folder) for disk in disks for folder in disk.folders.get(block, ())]
+                for block in leaves + parity
+            }
+            stripes[leaves + parity] = StripeCopies(leaves, parity, tuple(size for _, size in row["leaves"]), places)
+    return MapCopies(map_blocks, list(stripes.values()))
+
+
 def _load(disks: Sequence[Disk], cid: CID) -> bytes | None:
     path = next((disk.blocks[cid.multihash] for disk in disks if cid.multihash in disk.blocks), None)
     try:
@@ -180,11 +276,17 @@ def catalog(data_dir: Path) -> dict[tuple[CID, str], CatalogRecord]:
             shutil.copy(path, folder)
         db = sqlite3.connect(Path(folder) / "catalog.sqlite")
         try:
-            rows = db.execute("SELECT cid, name, replicas, stamp, origin, removed FROM pins").fetchall()
+            db.row_factory = sqlite3.Row
+            rows = [dict(row) for row in db.execute("SELECT * FROM pins")]
         finally:
             db.close()
-    records = [CatalogRecord(CID.decode(cid), name, replicas, stamp, origin, bool(removed))
-               for cid, name, replicas, stamp, origin, removed in rows]
+    records = [
+        CatalogRecord(
+            CID.decode(it["cid"]), it["name"], it["replicas"], it["stamp"], it["origin"], bool(it["removed"]),
+            it.get("coding"),  # an older version has no such column
+        )
+        for it in rows
+    ]
     return {(record.cid, record.name): record for record in records}
 
 
@@ -224,6 +326,7 @@ def main() -> int:
     )
     parser.add_argument("data_dirs", type=Path, nargs="+", metavar="DATA_DIR")
     parser.add_argument("--root", action="append", default=[], metavar="CID", help="count the copies of its blocks")
+    parser.add_argument("--map", action="append", default=[], metavar="CID", help="say what its stripes survive")
     args = parser.parse_args()
     census = DiskCensus()
     disks = [census.disk(path, str(path)) for path in args.data_dirs]
@@ -232,12 +335,20 @@ def main() -> int:
               f"{len(disk.leftovers)} left over, {disk.quarantined} in quarantine")
         for path in disk.bad + disk.foreign:
             print(f"  {path}")
-    is_lost = False
+    coded = count_stripes(disks, map(CID.parse, args.map))
+    is_lost = not all(coded.map_blocks.values()) or any(it.disks_survived < 0 for it in coded.stripes)
+    if coded.stripes:
+        print(f"{len(coded.stripes)} stripes, {sum(not it.is_exact for it in coded.stripes)} with missing or surplus "
+              f"blocks, lost {sum(it.disks_survived < 0 for it in coded.stripes)}; all survive the loss of "
+              f"{min(it.disks_survived for it in coded.stripes)} disks or "
+              f"{min(it.nodes_survived for it in coded.stripes)} nodes")
+    rebuildable = {leaf for it in coded.stripes if it.disks_survived >= 0 for leaf in it.leaves}
     for text in args.root:
         root = count_root(disks, CID.parse(text))
-        is_lost |= bool(root.lost)
+        lost = set(root.lost) - rebuildable
+        is_lost |= bool(lost)
         print(f"{root.cid}: {root.blocks} blocks, {root.bytes} bytes, fewest copies {root.fewest}, "
-              f"lost {len(root.lost)}")
+              f"lost {len(lost)}")
     return 1 if is_lost or any(disk.bad or disk.foreign for disk in disks) else 0
 
 
