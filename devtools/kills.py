@@ -1,6 +1,6 @@
 """`make kills`: sends SIGKILL at random moments of stores on three nodes, and checks that acknowledged data survives.
 
-    python -m devtools.kills [--rounds=1000] [--seed=N] [--keep=DIR] [--json=FILE]
+    python -m devtools.kills [--rounds=1000] [--seed=N] [--parity=K+M] [--keep=DIR] [--json=FILE]
 
 Each round stores a file or directory through one of three nodes (2 replicas, quorum 2). At a random moment it kills up
 to three nodes, the client, or both. It restarts the nodes and checks that:
@@ -9,6 +9,9 @@ to three nodes, the client, or both. It restarts the nodes and checks that:
 - the store just acknowledged has two replicas on disk;
 - every block file matches its name;
 - a restart leaves nothing in `temp`.
+
+With --parity there are K+M nodes, at least three. A leaf then needs two replicas, or a stripe in its pin's map that
+survives the loss of any node.
 
 The seed fixes the content, the nodes and the relative time of the kill. How far the store has got by then depends on
 the machine, so a replay repeats the choices but not the exact state.
@@ -34,9 +37,10 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from devtools.harness.cluster import CLI, Cluster, Node
-from devtools.harness.disk_census import MIN_AGE_NS, DiskCensus, count_root
+from devtools.harness.disk_census import MIN_AGE_NS, DiskCensus, catalog, count_root, count_stripes, maps_of
 from p2pfs import Client, errors
 from p2pfs.core.ipld.cid import CID
+from p2pfs.core.redundancy import Redundancy
 
 MIB = 1024 * 1024
 READABLE_S = 60.0
@@ -91,12 +95,15 @@ def make_source(generator: random.Random, path: Path) -> int:
 class Kills:
     """All rounds of one run."""
 
-    def __init__(self, folder: Path, seed: int) -> None:
+    def __init__(self, folder: Path, seed: int, parity: Redundancy | None = None) -> None:
         self.folder = folder
         self.random = random.Random(seed)
         self.read_choices = random.Random(seed)
         """A separate generator, because what can be read depends on timing and must not affect other choices."""
-        self.cluster = Cluster(folder, 3, cluster__replicas="2", cluster__write_quorum="2", repair__sync_interval="1s")
+        self.cluster = Cluster(
+            folder, max(3, parity.width if parity else 0), cluster__replicas="2", cluster__write_quorum="2",
+            repair__sync_interval="1s", cluster__parity=str(parity or "off"),
+        )
         self.acked: list[Acked] = []
         self.census = DiskCensus()
         self.start_s = 0.2
@@ -107,7 +114,7 @@ class Kills:
         """
         self.figures = dict.fromkeys(
             ("rounds", "acknowledged", "not_acknowledged", "killed_nodes", "killed_clients", "reads", "retried_reads",
-             "wrong_bytes", "partial_files", "unreadable", "leftovers"), 0)
+             "wrong_bytes", "partial_files", "unreadable", "leftovers", "stripes"), 0)
 
     def round(self, number: int) -> None:
         """Run one store with kills, and check the invariants. Raises Violation."""
@@ -192,9 +199,13 @@ class Kills:
     def _check_copies(self, cid: str) -> None:
         # Freeze the nodes, or a replica that is moving could be missed on both disks.
         with self.cluster.frozen():
-            root = count_root([self._disk(node) for node in self.cluster], CID.parse(cid))
-        if root.fewest < 2:
-            raise Violation(f"{cid} was acknowledged with 2 copies, and a block of it has {root.fewest}")
+            disks = [self._disk(node) for node in self.cluster]
+            root = count_root(disks, CID.parse(cid))
+            pins = [pin for node in self.cluster for pin in catalog(node.data_dir).values() if pin.cid == root.cid]
+            coded = count_stripes(disks, maps_of(pin.coding for pin in pins))
+        self.figures["stripes"] += len(coded.stripes)
+        if below := root.below(2, 2, coded.protected(nodes=1)) + sum(it < 2 for it in coded.map_blocks.values()):
+            raise Violation(f"{cid} was acknowledged, and {below} of its blocks would not survive the loss of a node")
 
     def _check_disks(self, rehash: bool = False) -> None:
         disks = [self._disk(node, rehash=rehash) for node in self.cluster]
@@ -281,6 +292,7 @@ def main() -> int:
         prog="python -m devtools.kills", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=1000, help="how many (1000; about 25 a minute)")
     parser.add_argument("--seed", type=int, default=secrets.randbelow(10**6), help="repeats the choices of a run")
+    parser.add_argument("--parity", type=Redundancy.parse, metavar="K+M", help="store with this erasure code")
     parser.add_argument("--keep", type=Path, metavar="DIR", help="work in this new folder, and leave it there")
     parser.add_argument("--json", type=Path, metavar="FILE", help="write the figures as JSON, too")
     args = parser.parse_args()
@@ -290,7 +302,7 @@ def main() -> int:
         args.keep.mkdir(parents=True)
     folder = (args.keep or Path(tempfile.mkdtemp(prefix="p2pfs-kills-"))).resolve()
     print(f"kills: {args.rounds} rounds, seed {args.seed}, in {folder}", flush=True)
-    kills, problem, begin = Kills(folder, args.seed), "", time.monotonic()
+    kills, problem, begin = Kills(folder, args.seed, args.parity), "", time.monotonic()
     try:
         kills.run(args.rounds, report_every=25)
     except Violation as violation:
@@ -303,8 +315,9 @@ def main() -> int:
         report = {"seed": args.seed, "seconds": seconds, "problem": problem, **kills.figures}
         args.json.write_text(json.dumps(report, indent=1))
     if problem:
+        again = f"python -m devtools.kills --seed={args.seed}" + (f" --parity={args.parity}" if args.parity else "")
         print(f"BROKEN in round {kills.figures['rounds']}: {problem}\n"
-              f"evidence: {folder} (node-*.log, node-*/); again: python -m devtools.kills --seed={args.seed}")
+              f"evidence: {folder} (node-*.log, node-*/); again: {again}")
         return 1
     if not args.keep:
         shutil.rmtree(folder)

@@ -1,6 +1,7 @@
 """`make chaos`: runs a workload on real nodes under seeded faults. Exits with 1 if an invariant is violated.
 
-    python -m devtools.chaos [--nodes=7] [--minutes=3] [--seed=N] [--faults=LIST] [--loopback|--netns] [--keep=DIR]
+    python -m devtools.chaos [--nodes=7] [--minutes=3] [--seed=N] [--faults=LIST] [--parity=K+M]
+                             [--loopback|--netns] [--keep=DIR]
 
 docs/TESTING.md describes each fault and each check. As root, every node gets its own network namespace and a small
 disk. Otherwise all nodes use loopback, and faults that need more are skipped. The same seed, nodes and faults give the
@@ -37,6 +38,7 @@ from devtools.chaos.ledger import LedgerClients
 from devtools.chaos.objects import S3Workload
 from devtools.chaos.workload import Key, Worker
 from devtools.chaos.world import ChaosCluster, InvariantError
+from p2pfs.core.redundancy import Redundancy
 
 WORKERS = 3
 """Number of client threads."""
@@ -49,7 +51,10 @@ WARM_UP_S = 3.0
 class Chaos:
     """One chaos run. After `run`, `broken` lists the violated invariants and `report` has all figures."""
 
-    def __init__(self, folder: Path, seed: int, size: int, kinds: list[str], use_netns: bool | None = None) -> None:
+    def __init__(
+        self, folder: Path, seed: int, size: int, kinds: list[str], use_netns: bool | None = None,
+        parity: Redundancy | None = None,
+    ) -> None:
         self.folder = folder
         self.seed = seed
         self.violations: list[tuple[str, str]] = []
@@ -59,7 +64,9 @@ class Chaos:
         self._log_file = (folder / "chaos.log").open("a", encoding="utf-8")
         self._begin = time.monotonic()
         self._size = size
-        self.world = ChaosCluster(folder, size, use_netns=use_netns, shifts_clocks=bool({"clock", "jump"} & set(kinds)))
+        self.world = ChaosCluster(
+            folder, size, use_netns=use_netns, shifts_clocks=bool({"clock", "jump"} & set(kinds)), parity=parity
+        )
         self._workers = [Worker(self.world, seed, number, self.fail) for number in range(WORKERS)]
         self._ledger_clients = LedgerClients(self.world, seed, self.fail)
         self._objects = S3Workload(self.world, seed, self.fail)
@@ -219,6 +226,7 @@ def parse(argv: list[str] | None = None) -> argparse.Namespace:
     parser.add_argument("--minutes", type=float, default=3.0, help="of faults (3); healing comes on top")
     parser.add_argument("--seed", type=int, default=secrets.randbelow(10**6), help="of the plan and of the workload")
     parser.add_argument("--faults", default=",".join(ALL), metavar="LIST", help=f"of {','.join(ALL)}; default all")
+    parser.add_argument("--parity", type=Redundancy.parse, metavar="K+M", help="store with this erasure code")
     parser.add_argument("--netns", action="store_const", const=True, dest="netns", help="fail without namespaces")
     parser.add_argument("--loopback", action="store_const", const=False, dest="netns", help="use no namespaces")
     parser.add_argument("--keep", type=Path, metavar="DIR", help="work in this new folder, and leave it there")
@@ -229,6 +237,8 @@ def parse(argv: list[str] | None = None) -> argparse.Namespace:
         parser.error(f"no such fault: {', '.join(sorted(unknown))}")
     if args.nodes < 3:
         parser.error("with fewer than 3 nodes nothing can be lost that is not needed")
+    if args.parity and args.nodes < args.parity.width:
+        parser.error(f"--parity={args.parity} needs at least {args.parity.width} nodes")
     return args
 
 
@@ -246,8 +256,9 @@ def main() -> int:
         args.keep.mkdir(parents=True)
     folder = (args.keep or Path(tempfile.mkdtemp(prefix="p2pfs-chaos-"))).resolve()
     rerun = f"python -m devtools.chaos --nodes={args.nodes} --seed={args.seed} --faults={','.join(args.faults)}"
+    rerun += f" --parity={args.parity}" if args.parity else ""
     print(f"chaos for {args.minutes:g} minutes in {folder}\nagain: {rerun}", flush=True)
-    chaos = Chaos(folder, args.seed, args.nodes, args.faults, args.netns)
+    chaos = Chaos(folder, args.seed, args.nodes, args.faults, args.netns, args.parity)
     chaos.run(60 * args.minutes)
     (folder / "report.json").write_text(json.dumps(chaos.report, indent=1))
     print(format_report(chaos.report))

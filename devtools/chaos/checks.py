@@ -15,13 +15,14 @@ import threading
 import time
 from collections.abc import Callable, Iterable
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from devtools.chaos.objects import BUCKETS
 from devtools.chaos.workload import Key
 from devtools.chaos.world import ChaosCluster
 from devtools.harness.cluster import Node, wait_until
-from devtools.harness.disk_census import Disk, DiskCensus, catalog, count_root
+from devtools.harness.disk_census import Disk, DiskCensus, MapCopies, catalog, count_root, count_stripes, maps_of
+from devtools.harness.parity import pin_maps
 from p2pfs import Client, errors
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.multihash import Multihash
@@ -152,14 +153,23 @@ class ClusterChecker:
 
     def _objects(self, node: Node) -> dict[str, CID]:
         """Return the CIDs of all objects and versions, by a readable name. Raises P2pfsError."""
-        objects: dict[str, CID] = {}
+        return {name: CID.parse(row["cid"]) for name, row in self._object_rows(node).items()}
+
+    def _object_rows(self, node: Node) -> dict[str, dict[str, Any]]:
+        objects: dict[str, dict[str, Any]] = {}
         with LedgerClient(str(node.control)) as client:
             for kind, bucket in itertools.product(("object", "version"), BUCKETS):
                 row_key = [kind, bucket, "", -(2**63)]
                 while rows := client.rows(after=row_key, limit=PAGE_ROWS)["rows"]:
                     row_key = rows[-1][:4]
-                    objects |= {str(row[:4]): CID.parse(json.loads(row[5])["cid"]) for row in rows}
+                    objects |= {str(row[:4]): json.loads(row[5]) for row in rows}
         return objects
+
+    def _maps(self, node: Node) -> set[CID]:
+        """Return the stripe maps of all pins and objects. Raises P2pfsError."""
+        if self._world.parity is None:
+            return set()
+        return pin_maps(node) | maps_of(row.get("coding") for row in self._object_rows(node).values())
 
     def _roots(self, node: Node) -> dict[str, CID]:
         """Return the CIDs of everything that must be retained. Raises P2pfsError."""
@@ -177,7 +187,7 @@ class ClusterChecker:
                 scrubbed_at = time.monotonic()
             try:
                 # This reads the node's ledger, which proves that its replica is current again.
-                blocks = self._unhealed(damaged, self._roots(node).values())
+                blocks = self._unhealed(damaged, self._roots(node).values(), self._maps(node))
             except errors.P2pfsError as error:
                 left = f"its ledger ({error})"
             else:
@@ -189,16 +199,18 @@ class ClusterChecker:
         if not self._is_broken():
             self._fail("damage heals by itself", f"{node.name}: {left} not within {HEAL_S:g} s")
 
-    def _unhealed(self, damaged: list[Path], roots: Iterable[CID]) -> set[Multihash]:
-        """Return the damaged blocks that are still corrupt on disk, or are live and have fewer than two good replicas.
-        """
+    def _unhealed(self, damaged: list[Path], roots: Iterable[CID], maps: Iterable[CID]) -> set[Multihash]:
+        """Return the damaged blocks that are still corrupt on disk, or are live and would be lost with one node."""
         disks = self.disks()
+        coded = count_stripes(disks, maps)
         names = {path.name for path in damaged}
         bad = {path.name for disk in disks for path in disk.bad}
         good = {mh for disk in disks for mh in disk.blocks if sum(mh in other.blocks for other in disks) > 1}
+        good |= coded.protected(nodes=1)
         corrupt = set(map(_multihash, names & bad))
         under_replicated = {mh for mh in map(_multihash, names) if mh not in good}
-        return corrupt | (under_replicated & _reachable_blocks(disks, roots) if under_replicated else under_replicated)
+        live = _reachable_blocks(disks, roots) | coded.blocks if under_replicated else set()
+        return corrupt | (under_replicated & live)
 
     def _has_all_pins(self, node: Node) -> bool:
         kept = self._kept()
@@ -243,18 +255,31 @@ class ClusterChecker:
             if written := list(drives.mount_point.iterdir()):
                 self._fail("nothing is written under an empty mount point", f"{name}: {written}")
         fewest, live = size, set[Multihash]()
+        coded, parity = count_stripes(disks, self._maps(self._world.nodes[0])), self._world.parity
+        protected = self._check_stripes(coded, size)
         for name, cid in self._roots(self._world.nodes[0]).items():
             root = count_root(disks, cid)
             live |= {*root.branches, *root.leaves}
             fewest = min(fewest, root.fewest)
             if root.lost:
                 self._fail("nothing acknowledged is lost", f"{name} {cid}: {[mh.hex() for mh in root.lost]}")
-            elif below := root.below(min(3, size), size):
+            elif below := root.below(min(3, size, parity.replicas if parity else 3), size, protected):
                 copies = f"leaves {sorted(root.leaves.values())}, branches {sorted(root.branches.values())}"
                 self._fail("status tells the truth",
                            f"healthy, but {name} {cid} has {below} blocks with too few copies: {copies}")
         return {"kept_roots": len(self._kept()), "kept_blocks": len(live), "fewest_copies": fewest,
-                "quarantined": sum(disk.quarantined for disk in disks)}
+                "stripes": len(coded.stripes), "quarantined": sum(disk.quarantined for disk in disks)}
+
+    def _check_stripes(self, coded: MapCopies, size: int) -> set[Multihash]:
+        """Check that the maps are on all nodes, and that each stripe survives M of them. Return the stripes' blocks."""
+        if rare := [mh.hex() for mh, copies in coded.map_blocks.items() if copies < size]:
+            self._fail("status tells the truth", f"healthy, but some nodes lack the stripe maps {rare}")
+        for stripe in coded.stripes:
+            if stripe.nodes_survived < len(stripe.parity):
+                places = {mh.hex(): [node for node, _ in copies] for mh, copies in stripe.places.items()}
+                self._fail("status tells the truth",
+                           f"healthy, but a stripe survives the loss of {stripe.nodes_survived} nodes: {places}")
+        return coded.protected(nodes=1)
 
     def wait_collected(self) -> float:
         """Wait until no disk has an unreferenced block, and return the seconds taken."""
@@ -269,6 +294,7 @@ class ClusterChecker:
         disks, node = self.disks(), self._world.nodes[0]
         with Client(str(node.control), timeout_s=20) as client:
             live = _reachable_blocks(disks, [*(pin.cid for pin in client.pins()), *self._objects(node).values()])
+        live |= count_stripes(disks, self._maps(node)).blocks
         disks = [disk for disk in disks if disk.name not in self._world.were_ahead]
         return [f"{disk.name} {path.name}" for disk in disks for mh, path in disk.blocks.items() if mh not in live]
 

@@ -27,6 +27,7 @@ from devtools.harness.s3 import S3Client, S3Response
 from p2pfs import errors
 from p2pfs.core.meta.ledger import RowKey
 from p2pfs.core.raft.voter_selection import target_voter_count
+from p2pfs.core.redundancy import Redundancy
 from p2pfs.gateway.common.node_client import NodeClient as LedgerClient
 from p2pfs.gateway.s3.signing import UNSIGNED_PAYLOAD
 
@@ -61,17 +62,21 @@ def _enter_namespace(descriptor: int) -> None:
 class ChaosCluster(Started):
     """Nodes with short timers. As a context manager, it starts them and cleans up afterward."""
 
-    def __init__(self, folder: Path, size: int, *, use_netns: bool | None = None, shifts_clocks: bool = False) -> None:
+    def __init__(
+        self, folder: Path, size: int, *, use_netns: bool | None = None, shifts_clocks: bool = False,
+        parity: Redundancy | None = None,
+    ) -> None:
         """`use_netns` is None to use namespaces if available, or True to require them. `shifts_clocks` takes effect
-        only if libfaketime is installed.
+        only if libfaketime is installed. `parity` becomes the cluster's default.
         """
         self.folder = folder
+        self.parity = parity
         self.remarks: list[str] = []
         """What could not be tested on this machine, and why."""
         self.cluster = Cluster(
             folder, size, cluster__replicas="3", cluster__write_quorum="2", repair__out_after="5s",
             repair__sync_interval="1s", repair__audit_interval="10s", repair__push_pull_interval="2s",
-            storage__gc_grace=f"{GC_GRACE_S}s", storage__scrub_period="1m",
+            storage__gc_grace=f"{GC_GRACE_S}s", storage__scrub_period="1m", cluster__parity=str(parity or "off"),
         )
         self.nodes = self.cluster.nodes
         self._locks = {node.name: threading.Lock() for node in self.nodes}
