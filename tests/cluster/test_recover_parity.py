@@ -69,10 +69,16 @@ def recover(cid: str, *folders: Path) -> subprocess.CompletedProcess[bytes]:
     return subprocess.run(command, capture_output=True, check=False, timeout=120)
 
 
+@pytest.mark.slow
 def test_any_four_disks_suffice(stored: Stored) -> None:
     for disks in itertools.combinations(stored.disks, 4):
         done = recover(stored.cid, stored.data_dir, *disks)
         assert done.stdout == CONTENT and done.returncode == 0 and SEARCH not in done.stderr, done.stderr
+
+
+def test_the_catalog_leads_to_the_map(stored: Stored) -> None:
+    done = recover(stored.cid, stored.data_dir, *stored.disks[2:])
+    assert done.stdout == CONTENT and done.stderr == b""
 
 
 def test_the_map_is_found_without_a_catalog_and_damaged_blocks_are_rebuilt(stored: Stored, tmp_path: Path) -> None:

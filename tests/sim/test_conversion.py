@@ -134,7 +134,7 @@ def check_crashes(layout: str, old: Redundancy, new: Redundancy) -> None:
 
 @pytest.mark.parametrize(("old", "new"), CONVERSIONS[:3], ids=str)
 def test_a_crash_at_each_step(old: Redundancy, new: Redundancy) -> None:
-    check_crashes("8 nodes", old, new)
+    check_crashes("3 x 2 disks", old, new)
 
 
 @pytest.mark.slow
@@ -144,7 +144,7 @@ def test_a_crash_at_each_step_in_other_layouts(old: Redundancy, new: Redundancy,
     check_crashes(layout, old, new)
 
 
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", [0, 1, *(pytest.param(it, marks=pytest.mark.slow) for it in range(2, 8))])
 def test_conversions_that_interrupt_each_other(seed: int) -> None:
     policies = [THREE, Redundancy(4, 2), Redundancy(3, 2), Redundancy(2, 2)]
     world, floor = world_with(LAYOUTS["8 nodes"], policies[seed % 4], seed), Survival(2, 2, 2)

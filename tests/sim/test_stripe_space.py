@@ -104,9 +104,10 @@ def test_fixed_chunks_leave_at_most_one_short_stripe() -> None:
     assert [it.needed for it in stripes] == [4] * 50 + [3]
 
 
-@pytest.mark.parametrize(
-    ("mib", "places", "limit"), [(256, 1, 1.7), (256, 3, 1.8), (256, 10, 2.05), (1024, 1, 1.7), (1024, 10, 1.7)]
-)
+@pytest.mark.parametrize(("mib", "places", "limit"), [
+    (256, 1, 1.7), (256, 3, 1.8), (256, 10, 2.05),
+    *(pytest.param(1024, places, 1.7, marks=pytest.mark.slow) for places in (1, 10)),
+])
 def test_thirty_versions_with_one_percent_inserted(mib: int, places: int, limit: float) -> None:
     """Each place changes a leaf or two, so ten places in 256 MiB change about 6 % of the leaves."""
     rng, store, versions = random.Random(places), Store(), []

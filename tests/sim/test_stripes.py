@@ -24,7 +24,7 @@ SURVIVES = {
     "3 unequal zones": Survival(2, 1, 1), "2 unequal zones": Survival(2, 2, 0), "unequal disks": Survival(2, 1, 1),
     "one large node": Survival(2, 0, 0),
 }
-SEEDS = [range(3), pytest.param(range(3, 30), marks=pytest.mark.slow)]
+SEEDS = [range(1), pytest.param(range(1, 30), marks=pytest.mark.slow)]
 
 
 def world_of(hosts: Sequence[Host], seed: object, count: int = 1, policy: Redundancy = POLICY) -> World:
