@@ -70,8 +70,9 @@ class StripeExchange:
     def support(self) -> Support:
         """Ask the members that have not said since their start whether they support erasure coding.
 
-        One that does not answer is assumed to, if parity is already in use: all members supported it then.
+        One that does not answer is assumed to, if a stripe was written before: all members supported it then.
         """
+        has_stripes = self.here.has_stripes()
         others = [it for it in self.cluster.members() if it.id != self.cluster.id]
 
         def ask(member: Member) -> None:
@@ -82,14 +83,12 @@ class StripeExchange:
                 self._supports[member.id] = member.incarnation, False
 
         is_due = [it for it in others if self._supports.get(it.id, (-1,))[0] != it.incarnation]
-        _in_parallel(ask, [it for it in is_due if it.is_reachable and not self._is_skipped(it.id)], SUPPORT_TIMEOUT_S)
+        asked = [it for it in is_due if it.is_reachable and not (has_stripes and self.cluster.is_avoided(it.id))]
+        _in_parallel(ask, asked, SUPPORT_TIMEOUT_S)
         return Support(
             [it.name for it in others if it.id in self._supports and not self._supports[it.id][1]],
-            [it.name for it in others if it.id not in self._supports and not self.here.has_parity],
+            [it.name for it in others if it.id not in self._supports and not has_stripes],
         )
-
-    def _is_skipped(self, id: str) -> bool:
-        return self.here.has_parity and self.cluster.is_avoided(id)
 
     # --- finding blocks ------------------------------------------------------------------------------
 

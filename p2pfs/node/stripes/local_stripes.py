@@ -29,6 +29,14 @@ class LocalStripes:
         self._data_dir = str(data_dir)
         self.has_parity = has_feature(data_dir, WITH_PARITY)
         """Whether this node has ever seen erasure-coded content, so that older versions refuse its data directory."""
+        self._has_stripes = False
+
+    def has_stripes(self) -> bool:
+        """Return whether this node knows that a stripe was written. `has_parity` is also set by pending content."""
+        if not self._has_stripes and self.index.is_used:
+            with contextlib.suppress(StripeIndexLost):
+                self._has_stripes |= self.local.run(self.index.has_stripes)
+        return self._has_stripes
 
     def record_parity(self) -> None:
         """Set `has_parity` durably. Raises NoSpace."""
@@ -69,6 +77,7 @@ class LocalStripes:
         Raises as `LocalStore.put` does.
         """
         self.record_parity()
+        self._has_stripes = True
         if not (disks := self.several_disks):
             return Placed(DATA_DIR_ID, self.local.put(block, data, is_verified))
 

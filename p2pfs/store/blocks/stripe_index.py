@@ -168,6 +168,10 @@ class StripeIndex:
 
     # --- queries -------------------------------------------------------------------------------------
 
+    def has_stripes(self) -> bool:
+        """Return whether the index has any stripe."""
+        return bool(self._query("SELECT 1 FROM stripes LIMIT 1"))
+
     def stripes(self, shard: int) -> list[IndexedStripe]:
         """Return the stripes of a shard."""
         return _decoded(self._query(f"{_STRIPES} WHERE id > ? AND id < ?", shard.to_bytes(2), (shard + 1).to_bytes(2)))

@@ -202,6 +202,14 @@ def test_an_older_member_is_named(site: Site) -> None:
     assert site.stripes.exchange.support() == (["n1"], ["n2"])
 
 
+def test_only_a_stripe_shows_that_a_member_that_is_down_supports_parity(site: Site) -> None:
+    site.peers["n2"].refuses = errors.Unreachable("down")
+    site.stripes.here.record_parity()  # as after a store that had to write replicas
+    assert site.stripes.exchange.support() == ([], ["n2"])
+    site.store(new_leaves(4))
+    assert site.stripes.exchange.support() == ([], [])
+
+
 @pytest.mark.parametrize("is_wrong", [False, True])
 def test_scrub_finds_parity_that_was_computed_wrongly(
     site: Site, monkeypatch: pytest.MonkeyPatch, is_wrong: bool
