@@ -60,6 +60,11 @@ def parity_notes(services: Services, older: Sequence[str], without_isal: Sequenc
             )
         elif note := _layout_note(services, policy):
             yield note
+    elif older and services.stripes.here.has_parity:
+        yield ParityNote(
+            f"parity needs a newer p2pfs on {', '.join(older)}, so stores with parity are refused",
+            "upgrade every member", False,
+        )
     if without_isal:
         yield ParityNote(
             f"ISA-L is missing on {', '.join(without_isal)}, so parity is computed much more slowly",

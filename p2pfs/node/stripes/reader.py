@@ -10,6 +10,7 @@ from p2pfs import errors, green
 from p2pfs.core.ipld.multihash import Multihash
 from p2pfs.core.stripes.placement import Topology, place
 from p2pfs.core.stripes.stripe import Stripe
+from p2pfs.core.stripes.survival import Locations
 from p2pfs.node.stripes.exchange import StripeExchange
 from p2pfs.node.stripes.map_loader import MapLoader
 from p2pfs.node.stripes.rebuild import Blocks, gather, rebuild
@@ -21,6 +22,8 @@ CACHED_LEAVES = 16
 CACHE_S = 5.0
 """The leaves of a rebuild are kept this long, because a reader soon wants the others too."""
 LOCATE_TIMEOUT_S = 10.0
+UNREACHABLE_TIMEOUT_S = 3.0
+"""How long a read that would otherwise fail waits for the members that count as down."""
 
 
 class StripeReader:
@@ -96,7 +99,11 @@ class StripeReader:
         gather(exchange, stripe, holders, blocks, is_patient=False)
         if len(blocks) < stripe.needed:  # the blocks are not in place, or the members are slow
             locations = exchange.locate(topology, [stripe], timeout_s=LOCATE_TIMEOUT_S).of(stripe)
-            gather(exchange, stripe, [sorted({it.member for it in copies}) for copies in locations], blocks, True)
+            gather(exchange, stripe, _members_of(locations), blocks, True)
+        if len(blocks) < stripe.needed and position not in blocks:  # a restarted member counts as dead for a moment
+            down = [id for id, host in topology.hosts.items() if not host.is_reachable]
+            located = exchange.ask([(id, it) for id in down for it in stripe.blocks], "check", UNREACHABLE_TIMEOUT_S)
+            gather(exchange, stripe, _members_of(located.of(stripe)), blocks, True)
         is_complete = len(blocks) >= stripe.needed
         rebuild(exchange, stripe, blocks, sorted({position, *range(stripe.needed * is_complete)}))
         return blocks
@@ -106,3 +113,7 @@ class StripeReader:
         cache = self._cache
         while cache and (len(cache) > CACHED_LEAVES or next(iter(cache.values()))[0] < time.monotonic()):
             cache.popitem(last=False)
+
+
+def _members_of(locations: Locations) -> list[list[str]]:
+    return [sorted({it.member for it in copies}) for copies in locations]

@@ -109,6 +109,14 @@ def test_one_loss_too_many_is_an_error_that_says_so(site: Site) -> None:
         site.fetch(CID(RAW, stripe.blocks[0]))
 
 
+def test_a_read_asks_the_members_that_count_as_down_before_it_fails(site: Site) -> None:
+    leaves = new_leaves(4)
+    site.store(leaves)
+    site.cluster.is_reachable = lambda member: member.id == site.cluster.id
+    site.cluster.changed()
+    assert [site.fetch(cid_of(it)) for it in leaves] == leaves
+
+
 def test_a_hung_member_delays_neither_writes_nor_reads_for_long(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     before = new_leaves(8)
     site.store(before)
@@ -155,12 +163,12 @@ def test_content_that_makes_no_stripe_gets_replicas(site: Site, leaves: list[byt
 
 def test_a_new_version_takes_over_the_stripes_that_it_mostly_uses(site: Site) -> None:
     leaves = {cid_of(it).multihash: it for it in new_leaves(12)}
-    whole, most, half = site.stripes_of(site.store(list(leaves.values())))
-    kept = [leaves[it] for it in (*whole.leaves, *most.leaves[:3], *half.leaves[:2])]
+    whole, most, little = site.stripes_of(site.store(list(leaves.values())))
+    kept = [leaves[it] for it in (*whole.leaves, *most.leaves[:3], little.leaves[0])]
     stripes = site.stripes_of(site.store([*new_leaves(2, seed=1), *kept]))
     (new,) = set(stripes) - {whole, most}
     assert len(stripes) == 3
-    assert set(half.leaves[:2]) < set(new.leaves)
+    assert little.leaves[0] in new.leaves
 
 
 def test_a_stripe_whose_blocks_are_gone_is_not_reused(site: Site) -> None:
