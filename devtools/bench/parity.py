@@ -11,11 +11,12 @@ from pathlib import Path
 from devtools.bench.bench import Bench, cli
 from devtools.bench.table import BenchRow, Goal, Series
 from devtools.harness.cluster import Cluster, Node, free_port, wait_until
-from devtools.harness.disk_census import DiskCensus, count_root
+from devtools.harness.disk_census import DiskCensus, count_root, count_stripes
 from devtools.harness.parity import StripeWatch
 from devtools.harness.processes import MIB, Cost
 from devtools.harness.s3 import S3Client, make_key
 from p2pfs import Client
+from p2pfs.core.ipld.cid import CID, DAG_JSON
 
 CODE = "4+2"
 DATA_BLOCKS = 4
@@ -91,13 +92,33 @@ def parity_space(bench: Bench) -> None:
         ratios = []
         for _ in range(bench.runs):
             with bench.run_dir() as run_dir:
-                cluster, port = _cluster(run_dir), free_port()
+                cluster, port = _cluster(run_dir, storage__gc_grace="1m"), free_port()
                 cluster[0].options["s3.listen"] = f"127.0.0.1:{port}"
                 with cluster:
                     content_bytes = job(bench, cluster, port)
                     _await_idle(cluster)
+                    _await_no_surplus(cluster)
                     ratios.append(_block_bytes(cluster.nodes) / content_bytes)
         bench.add(BenchRow(f"space, 4+2: {what}", "times", ratios, goal))
+
+
+def _await_no_surplus(cluster: Cluster) -> None:
+    """Wait for the extra copies to go that a store makes when a member is slow. They stay for half of `gc_grace`."""
+    watch = StripeWatch(cluster, TIMEOUT_S)
+    maps = [CID(DAG_JSON, block) for block, path in watch.disks()[0].blocks.items() if _is_map(path)]
+
+    def is_done() -> bool:
+        stripes = count_stripes(watch.disks(), maps).stripes
+        uses = collections.Counter(block for it in stripes for block in it.places)
+        return all(len(copies) <= uses[block] for it in stripes for block, copies in it.places.items())
+
+    wait_until(is_done, TIMEOUT_S, "the surplus is dropped")
+
+
+def _is_map(path: Path) -> bool:
+    with contextlib.suppress(FileNotFoundError), path.open("rb") as file:
+        return file.read(8) == b'{"code":'
+    return False
 
 
 def _block_bytes(nodes: list[Node]) -> int:
