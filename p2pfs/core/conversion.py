@@ -56,7 +56,7 @@ class Protection(NamedTuple):
         """Return the fields after the same content was stored again with `new`."""
         # With as many parity blocks, a wider stripe may still put more blocks on one node, and so survive less.
         if not may_lower and (new.policy.parity < self.policy.parity or new.policy.data > self.policy.data):
-            return self
+            return self.towards(self.policy._replace(parity=max(self.policy.parity, new.policy.parity)))
         has_stripes = new.map is not None and not new.is_pending
         return self.towards(new.policy) if self.map and not has_stripes else new
 

@@ -197,3 +197,24 @@ def test_a_node_with_stripes_is_drained(tmp_path: Path) -> None:
         cluster[3].stop()
         cluster[2].kill()
         assert fetch(cluster[0], "file") == data
+
+
+@pytest.mark.slow
+def test_replicas_are_repaired_while_the_stripes_of_a_removed_pin_have_their_leaves(tmp_path: Path) -> None:
+    with node_with_disks(tmp_path, 3, cluster__replicas="2") as node, Client(str(node.control)) as client:
+        data = random.Random(1).randbytes(8 * MIB)
+        client.store(io.BytesIO(data), name="coded", parity="2+1")
+        client.store(io.BytesIO(data), name="plain")
+        node.cli("rm", "coded")
+        client.gc()
+        leaves = {data[start : start + MIB] for start in range(0, len(data), MIB)}
+
+        def copies(leaf: bytes) -> list[Path]:
+            return [it for it in tmp_path.glob("disk*/blocks/**/*") if it.is_file() and it.read_bytes() == leaf]
+
+        for leaf in leaves:
+            for path in copies(leaf)[1:]:
+                path.unlink()
+        node.stop()
+        node.start()
+        wait_until(lambda: all(len(copies(it)) >= 2 for it in leaves), PATIENCE_S, "each leaf is on two disks")

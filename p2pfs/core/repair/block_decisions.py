@@ -34,6 +34,8 @@ class LiveBlock(NamedTuple):
     """The most parity blocks of a live stripe that contains it."""
     is_map: bool = False
     """Whether it is a branch of a stripe map."""
+    is_in_stripe: bool = False
+    """Whether a stripe contains it, even one that only removed pins refer to."""
 
     @property
     def is_live(self) -> bool:
@@ -61,10 +63,10 @@ class CodedBlocks(NamedTuple):
     @classmethod
     def among(cls, live_blocks: Iterable[LiveBlock]) -> CodedBlocks:
         """Select them from a part of the live set."""
-        coded = [it for it in live_blocks if it.fallback or it.parity or it.is_map]
+        coded = [it for it in live_blocks if it.fallback or it.parity or it.is_map or it.is_in_stripe]
         return cls(
             {it.block: it.is_live for it in coded if it.is_map},
-            {it.block: it.replicas for it in coded if it.replicas and (it.fallback or it.parity)},
+            {it.block: it.replicas for it in coded if it.replicas and (it.fallback or it.parity or it.is_in_stripe)},
         )
 
 

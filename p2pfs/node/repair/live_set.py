@@ -285,7 +285,7 @@ def _merge(
         for live in live_blocks.values():
             before = known.get(live.block)
             if before is None or not before.is_live:
-                new[live.block] = live
+                new[live.block] = live if before is None else live.merged(before)
             elif before.merged(live._replace(size=0)) != before:
                 raised.append(live)
     target.add([*new.values(), *raised])

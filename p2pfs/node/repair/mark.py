@@ -49,7 +49,8 @@ class _Need(NamedTuple):
 
     def stripe(self, stripe: Stripe) -> list[LiveBlock]:
         parity = stripe.policy.parity if self.replicas else 0
-        return [LiveBlock(it, 0, size, False, 0, parity) for it, size in zip(stripe.blocks, stripe.sizes, strict=True)]
+        blocks = zip(stripe.blocks, stripe.sizes, strict=True)
+        return [LiveBlock(it, 0, size, False, 0, parity, is_in_stripe=True) for it, size in blocks]
 
 
 def _need_of(pin: Pin) -> _Need:

@@ -455,9 +455,11 @@ class Audit:
         self._live_set.walk(since_ms, report, self._progress_or_repair)
         changed: set[int] = set()
         try:
-            self._live_set.update_index(changed.update, lambda: self._progress_or_repair(self.done))
+            with self._maps.updating():
+                self._live_set.update_index(changed.update, lambda: self._progress_or_repair(self.done))
         finally:
             self._stale |= changed
+            self._maps.outdate(changed)
 
     def _compare_changes(
         self, report: AuditReport, gc_result: GcResult, progress: Callable[[int], None], is_listing: bool = False
@@ -523,15 +525,17 @@ class Audit:
 
     def _check_new_pins(self) -> bool:
         """Check only the blocks of pins added since the last walk. Returns False if a full walk is needed."""
-        is_complete = self._live_set.add_new_pins(self._apply_update)
+        with self._maps.updating():
+            is_complete = self._live_set.add_new_pins(self._apply_update)
         self.resync.wake()
         return is_complete
 
     def _apply_update(self, update: LiveSetUpdate) -> None:
-        self._diff.add(update.new)
         if update.raised_shards:
             self._stale |= update.raised_shards
+            self._maps.outdate(update.raised_shards)
             self._schedule.schedule(AuditWork.COMPARE, time.monotonic() + DEBOUNCE_S)
+        self._diff.add(update.new)
 
     def _begin_phase(self, phase: str, total: int) -> None:
         self.phase, self.done, self.total = phase, 0, total
@@ -553,7 +557,8 @@ class Audit:
 
     def _collect(self, gc_result: GcResult, report: AuditReport, is_dry: bool) -> None:
         self._begin_phase("collect", len(gc_result.candidates))
-        self._sweep.run(self._live_set, gc_result, report, is_dry)
+        with self._maps.updating():  # it adds the pins that have arrived
+            self._sweep.run(self._live_set, gc_result, report, is_dry)
         if is_dry:
             return
         if report.collected.blocks:

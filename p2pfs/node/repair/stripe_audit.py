@@ -65,7 +65,9 @@ class StripeAudit:
         self._cluster = stripes.exchange.cluster
         self._on_lost_changed = on_lost_changed
         self.repair = StripeRepair(self._exchange, throttle, self._recheck_soon)
-        self._surplus = StripeSurplus(self._exchange, placement, lambda: config().storage.gc_grace, throttle)
+        self._surplus = StripeSurplus(
+            self._exchange, placement, lambda: config().storage.gc_grace, throttle, stripes.loader.knows_replicas
+        )
         self._results: dict[int, _ShardResult] = {}
         self._dirty: set[int] = set()
         self._changed_block_shards: set[int] = set()

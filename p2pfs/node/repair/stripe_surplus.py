@@ -37,7 +37,7 @@ class StripeSurplus:
 
     def __init__(
         self, exchange: StripeExchange, placement: Callable[[], PlacementLookup], grace_s: Callable[[], float],
-        throttle: Callable[[int], None],
+        throttle: Callable[[int], None], knows_replicas: Callable[[Multihash], bool],
     ) -> None:
         self._exchange = exchange
         self._here = exchange.here
@@ -45,6 +45,7 @@ class StripeSurplus:
         self._placement = placement
         self._grace_s = grace_s
         self._throttle = throttle
+        self._knows_replicas = knows_replicas
 
     def _cutoff_ns(self) -> int:
         # A store renews its blocks in this interval until its pin says where they are needed.
@@ -62,6 +63,8 @@ class StripeSurplus:
 
     def _drop_block(self, topology: Topology, block: Multihash, size: int, known: dict[Stripe, Assessment]) -> bool:
         """Return whether the block is gone, or is needed here after all."""
+        if not self._knows_replicas(block):
+            return False
         exchange, local, index = self._exchange, self._here.local, self._here.index
         stripes, replicas = local.run(lambda: (index.containing(block), index.replicas_of(block)))
         live, placement = LiveBlock(block, replicas, size, False), self._placement()
@@ -111,11 +114,12 @@ class StripeSurplus:
             groups = [group_on(self._me, stripe, ids) for stripe, ids in placed.items()]
             return groups, {block: index.replicas_of(block) for block in blocks}
 
+        may_remove = is_in_place and all(map(self._knows_replicas, blocks))
         groups, replicas = self._here.local.run(lookup)
         copies = {
             block: disk_copies(cluster.order(shard_of(block)), self._me, count) for block, count in replicas.items()
         }
-        arranged = self._here.local.run(disks.arrange, groups, copies, self._cutoff_ns() if is_in_place else 0)
+        arranged = self._here.local.run(disks.arrange, groups, copies, self._cutoff_ns() if may_remove else 0)
         self._throttle(arranged.written_bytes)
         return arranged.is_settled
 

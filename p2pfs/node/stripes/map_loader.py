@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import logging
 import time
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 
 from p2pfs import errors, green
 from p2pfs.core.ipld.cid import CID, DAG_JSON
@@ -35,6 +35,9 @@ class MapLoader:
         self._unsynced = set(range(SHARDS))
         self._occupied: set[int] = set()
         """The shards that have map blocks or replica counts in the index."""
+        self._outdated: set[int] = set()
+        """The shards in which the live set may ask for more replicas than the index has recorded."""
+        self._updates = 0
         self._resets = 0
         self._expected: set[Multihash] = set()
         """The map roots of new pins that the audit has not passed in yet."""
@@ -50,6 +53,23 @@ class MapLoader:
     def is_loaded(self) -> bool:
         """Whether the index has every readable map that the audit knows of."""
         return not self.has_seen_parity or (not self._unsynced and self._resets == self._here.index.resets)
+
+    @contextlib.contextmanager
+    def updating(self) -> Iterator[None]:
+        """Use this while the live set changes. Call `outdate` before any greenlet can see that it has ended."""
+        self._updates += 1
+        try:
+            yield
+        finally:
+            self._updates -= 1
+
+    def outdate(self, shards: Iterable[int]) -> None:
+        """Distrust the replica counts of these shards until they are passed to `sync`."""
+        self._outdated.update(shards)
+
+    def knows_replicas(self, block: Multihash) -> bool:
+        """Return whether the index has the block's replica count. A stripe may be loaded before that."""
+        return self.is_loaded and not self._updates and shard_of(block) not in self._outdated
 
     def check(self) -> None:
         """Notice a lost index. Call this every few seconds."""
@@ -90,6 +110,7 @@ class MapLoader:
                     self._load(coded._replace(maps={block: coded.maps[block] for block in new}))
                     self._occupied.update([shard] if coded.maps else [])
                 self._unsynced.discard(shard)
+                self._outdated.discard(shard)
             if index.is_used:
                 self.on_stripes_changed(run(index.shards_with_blocks_in, list(shards)))
 

@@ -26,8 +26,8 @@ from p2pfs.store.sqlite_transaction import transaction
 
 log = logging.getLogger(__name__)
 
-VERSION = 2
-_KEYS = {45: struct.Struct(">32sHI?HB?2s"), 77: struct.Struct(">64sHI?HB?2s")}
+VERSION = 3
+_KEYS = {46: struct.Struct(">32sHI?HB??2s"), 78: struct.Struct(">64sHI?HB??2s")}
 """A key, by its length: a record of `live_table.py` with the multihash's prefix moved to the end."""
 _LAST = b"\xff" * 80
 _MODULUS = 2**64

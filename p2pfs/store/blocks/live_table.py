@@ -1,7 +1,7 @@
 """Collects the live set (the blocks that pins reference) during an audit, spilling to disk if it outgrows memory.
 
 Blocks are partitioned into 256 buckets by the first byte of the digest. A bucket covers 16 shards.
-Records of 45 bytes are buffered in memory up to a limit, and then all are appended to one file per bucket, such as
+Records of 46 bytes are buffered in memory up to a limit, and then all are appended to one file per bucket, such as
 `bucket-3f`. On a full disk they stay in memory beyond the limit, because the audit may be about to free space. Blocks
 with a 64-byte digest have longer records and 256 buffers and files of their own, such as `bucket-13f`.
 
@@ -28,7 +28,7 @@ from p2pfs.store.datadir import write_all
 
 PARTITIONS = 256
 SHARDS_PER_PARTITION = SHARDS // PARTITIONS
-_RECORDS = {34: struct.Struct(">34sHI?HB?"), 66: struct.Struct(">66sHI?HB?")}
+_RECORDS = {34: struct.Struct(">34sHI?HB??"), 66: struct.Struct(">66sHI?HB??")}
 """The packed form of a `LiveBlock`, by the length of its multihash."""
 _FORMATS = tuple(_RECORDS.values())
 _BUFFERS = PARTITIONS * len(_FORMATS)

@@ -30,6 +30,8 @@ def test_a_conversion_keeps_the_old_layout(old: str, policy: tuple[int, int], ma
     ("3", "2", "2", "3"), ("2", "3", "3", "3"),
     ("3", "2 2+1,{new}", "2 2+1,{new}", "3"),
     ("3", "3 4+2,{new}", "3 4+2,{new}", "3"),
+    ("1", "3 4+2,{new}", "3 4+2,{new}", "3"),
+    ("2 2+1,{old}", "3 4+2,{new}", "3 4+2,{new}", "2 2+2,{old},pending"),
     ("3 4+2,{old}", "2", "2 1+1,{old},pending", "3 4+2,{old}"),
     ("3 4+2,{old}", "3", "3 1+2,{old},pending", "3 1+2,{old},pending"),
     ("3 4+2,{old}", "3 4+2,pending", "3 4+2,{old}", "3 4+2,{old}"),

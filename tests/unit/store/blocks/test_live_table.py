@@ -15,7 +15,7 @@ from p2pfs.core.repair.block_decisions import LiveBlock
 from p2pfs.store.blocks import live_table
 from p2pfs.store.blocks.live_table import PARTITIONS, LiveTable
 
-RECORD_BYTES = 45
+RECORD_BYTES = 46
 FEW_BLOCKS = [multihash(code, b"%d" % number) for number in range(6) for code in (SHA2_256, BLAKE3)]
 LIVE_BLOCKS = st.lists(
     st.tuples(st.sampled_from(FEW_BLOCKS), st.integers(0, 4), st.integers(0, 3), st.booleans()).map(

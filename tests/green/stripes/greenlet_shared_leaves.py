@@ -1,0 +1,75 @@
+"""Leaves that one pin has in a stripe keep the replicas that another pin asks for."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from p2pfs.core.ipld.cid import CID, RAW
+from p2pfs.core.ipld.multihash import Multihash, shard_of
+from p2pfs.core.meta import hlc
+from p2pfs.core.meta.pins import Pin
+from p2pfs.core.redundancy import Coding, Redundancy
+from p2pfs.core.repair.audit_schedule import AuditWork
+from p2pfs.core.stripes import stripe_map
+from p2pfs.core.stripes.stripe import Stripe
+from p2pfs.node.repair.stripe_surplus import StripeSurplus
+from p2pfs.store import age_clock
+from tests.green.repair.greenlet_incremental_audit import Site
+
+POLICY = Redundancy(2, 1)
+
+
+@pytest.fixture
+def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
+    monkeypatch.setattr(StripeSurplus, "_cutoff_ns", lambda _: 2**63)  # every lease has expired
+    site = Site(tmp_path, 3)
+    site.audit.stripes._stripes.loader.has_seen_parity = True
+    with closing(site.world):
+        yield site
+        site.audit.stop()
+
+
+def pin_stripes(site: Site, leaves: list[Multihash], is_removed: bool = False) -> None:
+    """Pin a map with a stripe for every two leaves. All members have all blocks."""
+    pairs = zip(leaves[::2], leaves[1::2], strict=True)
+    stripes = [Stripe(POLICY, (*pair, site.put(f"parity {pair}")), (1, 1)) for pair in pairs]
+    root, data = stripe_map.encode(stripe_map.MapBlock(stripes))
+    site.world.local.put(root.multihash, memoryview(data))
+    stamp = hlc.stamp_of(age_clock.now_ns() // 1_000_000)
+    pin = Pin(CID(RAW, leaves[0]), "coded", 1, None, 2, 1, 1, stamp, "n", is_removed, coding=Coding(POLICY, root))
+    site.pins.append(pin)
+    site.audit.pins_changed([pin])
+
+
+def test_no_replica_is_dropped_before_the_index_of_stripes_has_its_count(site: Site) -> None:
+    leaves = [site.put(f"leaf {number}", replicas=3) for number in range(20)]
+    site.work()
+    pin_stripes(site, leaves)
+    site.audit._run_pass(AuditWork.RECENT, is_dry=False)
+    site.audit.stripes._step()
+    assert all(map(site.world.local.store.has, leaves))
+    site.work()
+    site.audit.stripes._step()
+    assert all(map(site.world.local.store.has, leaves))
+    assert site.audit.stripes.figures.stripes and not site.audit.stripes.surplus.blocks
+
+
+@pytest.mark.parametrize("is_pinned_first", [True, False])
+def test_the_stripes_of_a_removed_pin_do_not_hide_replica_counts(site: Site, is_pinned_first: bool) -> None:
+    """The disk rebalancer leaves the blocks of all stripes to the audit of stripes, which uses these counts."""
+    leaves = [site.put(name, replicas=2 * is_pinned_first) for name in "ab"]
+    site.work()
+    pin_stripes(site, leaves, is_removed=True)
+    site.audit._run_pass(AuditWork.RECENT, is_dry=False)
+    if not is_pinned_first:
+        leaves = [site.put(name, replicas=2) for name in "ab"]
+        site.audit._run_pass(AuditWork.RECENT, is_dry=False)
+    else:
+        site.work()
+    index = site.audit.stripes._here.index
+    assert all(leaf in index.striped_blocks(shard_of(leaf)) for leaf in leaves)
+    assert [index.replicas_of(leaf) for leaf in leaves] == [2, 2]
