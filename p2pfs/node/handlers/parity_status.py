@@ -46,7 +46,8 @@ def writable_survival(services: Services, policy: Redundancy) -> Survival | None
     """Return what a stripe written now would survive, or None if the content would get replicas instead."""
     topology = services.stripes.exchange.topology()
     survival = policy_survival(topology, policy, lambda it: it.is_usable)
-    nodes = min(policy_survival(topology, policy).nodes, services.config.cluster.write_quorum - 1)
+    possible = policy.parity if services.cluster.dead_members() else policy_survival(topology, policy).nodes
+    nodes = min(possible, services.config.cluster.write_quorum - 1)
     return survival if survival.disks == policy.parity and survival.nodes >= nodes else None
 
 

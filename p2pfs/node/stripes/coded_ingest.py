@@ -71,7 +71,9 @@ class CodedIngest(Ingest):
         """Return what a stripe must survive to be acknowledged, and whether new stripes can be written in full."""
         if topology != self._judged[0]:
             required = weakest([policy_survival(topology, self._policy), Survival(self._losses, self._losses, 0)])
-            required = required._replace(disks=self._losses)
+            # The placement may already exclude dead members, and would then be content with too little.
+            nodes = self._losses if self._exchange.cluster.dead_members() else required.nodes
+            required = required._replace(disks=self._losses, nodes=nodes)
             possible = policy_survival(topology, self._policy, lambda it: it.is_usable)
             self._judged = topology, required, possible.covers(required._replace(disks=self._policy.parity))
         return self._judged[1:]

@@ -15,9 +15,11 @@ from p2pfs.core.ipld.cid import CID, DAG_JSON, RAW
 from p2pfs.core.ipld.import_profile import profile
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
 from p2pfs.core.meta.pins import Pin
+from p2pfs.core.placement import Placement
 from p2pfs.core.redundancy import Coding, Redundancy
 from p2pfs.core.repair.block_decisions import LiveBlock
 from p2pfs.core.stripes import stripe_map
+from p2pfs.core.stripes.placement import Topology
 from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.node.repair.mark import Marker
 from p2pfs.node.repair.parity_check import ParityCheck
@@ -230,3 +232,18 @@ def test_scrub_finds_parity_that_was_computed_wrongly(
     check = ParityCheck(site.stripes, lambda: 3600.0)
     check.check_sample()
     assert [it.verdict for it in check.problems()] == ["at-risk"] * is_wrong
+
+
+def test_dead_members_do_not_lower_what_a_write_must_survive(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    """After `out_after`, two nodes with three disks each are left. A stripe on them would not survive either."""
+    hosts, placement = site.stripes.exchange.topology()
+    left = Placement(tuple(it for it in placement.candidates if it.id in ("n0", "n1")))
+    topology = Topology({id: it._replace(disks=3) for id, it in hosts.items()}, left)
+    monkeypatch.setattr(site.stripes.exchange, "topology", lambda: topology)
+    monkeypatch.setattr(site.cluster, "dead_members", lambda: [site.peers["n2"].member])
+    for peer in site.peers.values():
+        monkeypatch.setattr(peer, "place_block", lambda cid, data, earlier, peer=peer: (
+            f"disk{len(earlier)}", peer.put_block(cid, data)
+        ))
+    ingest = site.store(new_leaves(4))
+    assert (ingest.survival, ingest.coding) == (None, Coding(POLICY, is_pending=True))
