@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import collections
 import contextlib
+import functools
 import random
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -83,8 +84,8 @@ def _kill_two(cluster: Cluster) -> None:
 def parity_space(bench: Bench) -> None:
     """Divide the bytes of all block files on six nodes by the distinct content."""
     jobs: list[tuple[str, Callable[[Bench, Cluster, int], int], Goal]] = [
-        ("leaves of 1 MiB", lambda *args: _store_file(*args[:2], "fixed-1MiB"), Goal("<=", 1.52)),
-        ("content-defined chunks", lambda *args: _store_file(*args[:2], CHUNKER), Goal("<=", 1.6)),
+        ("leaves of 1 MiB", functools.partial(_store_file, "fixed-1MiB"), Goal("<=", 1.52)),
+        ("content-defined chunks", functools.partial(_store_file, CHUNKER), Goal("<=", 1.6)),
         ("S3 parts of 8 MiB", _upload_parts, Goal("<=", 1.6)),
         (f"{VERSIONS} versions, 1 % inserted", _store_versions, Goal("<", 1.8)),
     ]
@@ -125,7 +126,7 @@ def _block_bytes(nodes: list[Node]) -> int:
     return sum(path.stat().st_size for node in nodes for path in node.data_dir.glob("blocks/???/*"))
 
 
-def _store_file(bench: Bench, cluster: Cluster, chunker: str) -> int:
+def _store_file(chunker: str, bench: Bench, cluster: Cluster, _port: int) -> int:
     cli(cluster, 0, "store", f"--chunker={chunker}", str(bench.file(cluster.folder)))
     return bench.size
 
