@@ -124,7 +124,7 @@ def test_secrets_are_not_shown_or_logged(host: InvitingNode, caplog: pytest.LogC
 def test_a_guest_may_join_and_nothing_else(host: InvitingNode, name: str) -> None:
     verb = wire.VERBS[name]
     words = {"number": "0", "number or -": "-", "CID": "bafkreiepinbumzepnoln7co5vea4kf3lcctnqolb3u6bvsellgznymt2uq",
-             "check|renew": "check"}
+             "check|renew|count": "check"}
     length = [] if verb.max_body is None else ["0"]
     line = " ".join([name, *(words.get(kind.name, "x") for _, kind in verb.args), *length])
     with contextlib.closing(connect_guest(host.invite())) as connection:

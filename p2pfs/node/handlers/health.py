@@ -75,9 +75,8 @@ class NodeHealth(NamedTuple):
             "lost": [lost._asdict() for lost in self.lost], "problems": [it._asdict() for it in self.problems],
             "raft": self.ledger.raft and self.ledger.raft._asdict(), "is_ledger_failing": self.ledger.is_failing,
             "disks": [it._asdict() for it in self.disks], "pending_shards": self.pending_shards,
-            "stripes": self.stripes.to_wire(), "conversions": self.conversions.to_wire(),
-            "lacks_isal": self.lacks_isal,
-        }
+            "conversions": self.conversions.to_wire(), "lacks_isal": self.lacks_isal,
+        } | ({"stripes": self.stripes.to_wire()} if self.supports_parity else {})
 
     @classmethod
     def from_wire(cls, body: bytes) -> NodeHealth:

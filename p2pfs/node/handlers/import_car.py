@@ -59,7 +59,7 @@ def import_car(services: Services, session: Session, line: Line) -> None:
     session.reply(wire.dump_json({
         "roots": [row for _, row in pinned], "blocks": received, "new_blocks": ingest.new_blocks,
         "new_bytes": ingest.new_bytes, "replicas": ingest.min_replicas,
-    } | coding_fields(ingest)))
+    } | coding_fields(services, ingest)))
 
 
 def _check_hash_support(services: Services, cid: CID) -> None:

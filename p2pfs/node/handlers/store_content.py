@@ -132,7 +132,7 @@ def store(services: Services, session: Session, line: Line) -> None:
             "cid": str(link.cid), "name": options.get("name", ""), "size": link.size, "sha256": sha256,
             "blocks": ingest.blocks, "new_blocks": ingest.new_blocks, "new_bytes": ingest.new_bytes,
             "replicas": ingest.min_replicas, "nodes": [],
-        } | ({"left_out": ingest.skipped} if ingest.skipped else {}) | coding_fields(ingest)
+        } | ({"left_out": ingest.skipped} if ingest.skipped else {}) | coding_fields(services, ingest)
         if not options.get("pinned", True):
             ingest.commit()
         elif not options.get("dry_run"):
@@ -163,11 +163,14 @@ def _preload_previous_version(services: Services, name: str) -> None:
         services.stripes.preload(last.coding.map)
 
 
-def coding_fields(ingest: Ingest) -> dict[str, Any]:
+def coding_fields(services: Services, ingest: Ingest) -> dict[str, Any]:
     """Return the fields of a receipt that describe the erasure coding, if there is any."""
     if ingest.coding is None:
         return {}
-    return {"coding": str(ingest.coding), "survives": ingest.survival and ingest.survival._asdict()}
+    # In a small cluster, the branches and the map get more than [cluster] replicas only from the audit.
+    copies = max(disk_replicas(services) or 0, services.cluster.size)
+    survival = ingest.survival and ingest.survival._replace(disks=min(ingest.survival.disks, copies - 1))
+    return {"coding": str(ingest.coding), "survives": survival and survival._asdict()}
 
 
 def new_pin(services: Services, link: DagLink, blocks: int, options: dict[str, Any], sha256: str | None) -> Pin:

@@ -192,7 +192,8 @@ def test_full_catalog_still_reports_tombstones(history: History) -> None:
     node = history.nodes["n0"]
     pins = [Pin(ROOTS[number], "a", 1, None, 1, 1, 1, 1, "n0") for number in range(2)]
     publish_pins(
-        history.services["n0"], cast(Any, SimpleNamespace(commit=lambda: None, coding=None, quorum=2)), pins, rights.MEMBER_RIGHTS
+        history.services["n0"], cast(Any, SimpleNamespace(commit=lambda: None, coding=None, quorum=2)), pins,
+        rights.MEMBER_RIGHTS
     )
     assert node.catalog.counts() == (2, 0)
     history.heal()
@@ -213,7 +214,8 @@ def test_each_of_many_pins_outranks_its_tombstone(history: History, monkeypatch:
     history.ahead_ms["n1"] = 0
     pins = [Pin(ROOTS[0], name, 1, None, 1, 1, 1, 1, "n0") for name in names]
     publish_pins(
-        history.services["n0"], cast(Any, SimpleNamespace(commit=lambda: None, coding=None, quorum=2)), pins, rights.MEMBER_RIGHTS
+        history.services["n0"], cast(Any, SimpleNamespace(commit=lambda: None, coding=None, quorum=2)), pins,
+        rights.MEMBER_RIGHTS
     )
     history.heal()
     assert [len(history.live(id)) for id in history.ids] == [len(names)] * 3

@@ -64,7 +64,7 @@ class CommitHarness:
         self.replicated_catalog = FakeCatalog(has_space)
         reader = Reader(self.world.local, self.world.fetcher, self.world.buffers, self.world.paced)
         storage = SimpleNamespace(chunker="fixed-1MiB", hash="sha2-256", gc_grace=3600.0)
-        config = SimpleNamespace(storage=storage, cluster=SimpleNamespace(replicas=2, write_quorum=2))
+        config = SimpleNamespace(storage=storage, cluster=SimpleNamespace(replicas=2, parity="off", write_quorum=2))
         self.services = cast(
             Any,
             SimpleNamespace(

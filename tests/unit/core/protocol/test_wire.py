@@ -23,7 +23,7 @@ WORDS: dict[str, st.SearchStrategy[Any]] = {
         st.binary(min_size=32, max_size=32).map(lambda digest: b"\x12\x20" + digest), st.just(1),
     ),
     "number, below 0 before 1970": st.integers(1 - 2**63, 2**63 - 1),
-    "check|renew": st.sampled_from(["check", "renew"]),
+    "check|renew|count": st.sampled_from(["check", "renew"]),
 }
 ROWS = [*wire.VERBS.values(), *wire.RECORDS.values()]
 
