@@ -112,6 +112,7 @@ class MapLoader:
                 self._unsynced.discard(shard)
                 self._outdated.discard(shard)
             if index.is_used:
+                self.on_replicas_changed(run(index.take_released))  # the disk rebalancer has skipped their blocks
                 self.on_stripes_changed(run(index.shards_with_blocks_in, list(shards)))
 
     def add(self, coded: CodedBlocks) -> None:

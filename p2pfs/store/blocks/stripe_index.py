@@ -62,6 +62,7 @@ class StripeIndex:
         self._path = os.fspath(path)
         self._lock = threading.Lock()
         self._db: sqlite3.Connection | None = None
+        self._released: set[int] = set()
         self.resets = 0
         """How often the index was lost."""
         self._close()  # a killed process leaves its file
@@ -139,8 +140,14 @@ class StripeIndex:
                 if block in maps:
                     db.execute("UPDATE maps SET is_live = ? WHERE shard = ? AND block = ?", (maps[block], *key))
                 else:
-                    _remove_map(db, key, ids)
+                    self._released |= _remove_map(db, key, ids)
         return [block for block in maps if block not in known], changed
+
+    def take_released(self) -> set[int]:
+        """Return the shards of the blocks of the stripes that `sync_maps` has removed since the last call."""
+        with self._lock:
+            released, self._released = self._released, set()
+        return released
 
     def set_replicas(self, replicas: Mapping[Multihash, int], replaced_shard: int | None = None) -> None:
         """Record how many replicas some blocks need, after forgetting those of `replaced_shard`."""
@@ -209,7 +216,8 @@ class StripeIndex:
         return {block for (block,) in self._query(query, shard, shard)}
 
 
-def _remove_map(db: sqlite3.Connection, key: tuple[int, Multihash], ids: list[bytes]) -> None:
+def _remove_map(db: sqlite3.Connection, key: tuple[int, Multihash], ids: list[bytes]) -> set[int]:
+    released: set[int] = set()
     db.execute("DELETE FROM maps WHERE shard = ? AND block = ?", key)
     db.execute("DELETE FROM listed WHERE shard = ? AND block = ?", key)
     for id in ids:
@@ -218,6 +226,8 @@ def _remove_map(db: sqlite3.Connection, key: tuple[int, Multihash], ids: list[by
             rows = _block_rows(_decode(record), id)
             db.executemany("DELETE FROM blocks WHERE shard = ? AND block = ? AND stripe = ?", rows)
             db.execute("DELETE FROM stripes WHERE id = ?", (id,))
+            released.update(shard for shard, _, _ in rows)
+    return released
 
 
 def _block_rows(stripe: Stripe, id: bytes) -> list[tuple[int, Multihash, bytes]]:

@@ -73,3 +73,16 @@ def test_the_stripes_of_a_removed_pin_do_not_hide_replica_counts(site: Site, is_
     index = site.audit.stripes._here.index
     assert all(leaf in index.striped_blocks(shard_of(leaf)) for leaf in leaves)
     assert [index.replicas_of(leaf) for leaf in leaves] == [2, 2]
+
+
+def test_the_disks_are_planned_again_when_a_stripe_that_was_never_pinned_is_forgotten(site: Site) -> None:
+    """Until then, the rebalancer skips its leaves, even if one has lost a copy."""
+    leaves = [site.put(name, replicas=2) for name in "ab"]
+    site.work()
+    stripes, replanned = site.audit.stripes._stripes, set()
+    stripes.loader.on_replicas_changed = replanned.update
+    stripe = Stripe(POLICY, (*leaves, site.put("parity")), (1, 1))
+    stripes.add_unpinned_map(*stripe_map.encode(stripe_map.MapBlock([stripe])))
+    site.audit._run_pass(AuditWork.WALK, is_dry=True, is_listing=True)
+    assert not stripes.reader.stripes_of(leaves[0])
+    assert replanned.issuperset(map(shard_of, leaves))
