@@ -87,6 +87,8 @@ class LiveSet:
         self._has_uncounted_pins = False
         self._mark_cache: MarkCache | None = None
         self._replicas = replicas
+        self.while_adding: Callable[[], contextlib.AbstractContextManager[None]] = contextlib.nullcontext
+        """Returns a context that lasts while only a part of some new pins' blocks has been added."""
         self.low_replica_pins = self._next_low_replica_pins = LowReplicaPins(1)  # empty until the first walk
 
     @property
@@ -244,9 +246,10 @@ class LiveSet:
                 marker = Marker(self._local, self._fetcher, view, additions.add)
                 for page in queue.pages():
                     marker.mark(page)
-            for partitions in additions.batches(BATCH_BLOCKS):
-                index = self._index if self.is_indexed else None
-                on_update(self._local.run(_merge, self.table, index, additions, partitions))
+            with self.while_adding():
+                for partitions in additions.batches(BATCH_BLOCKS):
+                    index = self._index if self.is_indexed else None
+                    on_update(self._local.run(_merge, self.table, index, additions, partitions))
         finally:
             self._local.run(additions.close)
         return not marker.unreadable

@@ -95,6 +95,7 @@ class Audit:
         self._diff = DiskDiff(local, cluster, self.resync.queue, stripes.loader)
         self._maps = stripes.loader
         self._maps.on_lost = self._compare_all
+        self._live_set.while_adding = self._maps.updating
         self.stripes = StripeAudit(
             stripes, config, self._diff.placement_lookup, self.resync.throttle, self._find_lost_pins
         )
@@ -525,8 +526,7 @@ class Audit:
 
     def _check_new_pins(self) -> bool:
         """Check only the blocks of pins added since the last walk. Returns False if a full walk is needed."""
-        with self._maps.updating():
-            is_complete = self._live_set.add_new_pins(self._apply_update)
+        is_complete = self._live_set.add_new_pins(self._apply_update)
         self.resync.wake()
         return is_complete
 
@@ -557,8 +557,7 @@ class Audit:
 
     def _collect(self, gc_result: GcResult, report: AuditReport, is_dry: bool) -> None:
         self._begin_phase("collect", len(gc_result.candidates))
-        with self._maps.updating():  # it adds the pins that have arrived
-            self._sweep.run(self._live_set, gc_result, report, is_dry)
+        self._sweep.run(self._live_set, gc_result, report, is_dry)
         if is_dry:
             return
         if report.collected.blocks:
