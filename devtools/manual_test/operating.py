@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import re
 
 from devtools.manual_test.machines import Machine
@@ -130,17 +131,20 @@ def alert(page: Pages, a: Machine, b: Machine, c: Machine, d: Machine) -> None:
     settle(a, b, c)
 
 
+def _mount(page: Pages, machine: Machine, name: str) -> None:
+    machine.root(f"mkdir -p /mnt/{name}; mount -t tmpfs -o mode=0755 disk /mnt/{name}")
+    machine.root(page("mountpoint /mnt/b").replace("/mnt/b", f"/mnt/{name}"))
+
+
+def _use(page: Pages, machine: Machine, names: str) -> None:
+    machine.configure("storage", "disks", ", ".join(f"/mnt/{name}/p2pfs" for name in names))
+    machine.root(page("systemctl reload p2pfs-node"))
+    machine.until(f"test $({page('p2pfs-cli disk ls')} | grep -c ' /mnt/.* ok ') = {len(names)} && p2pfs-cli status")
+
+
 def disks(page: Pages, a: Machine, *_: Machine) -> None:
     """Add disks that were mounted after the service started, drain one, then lose and replace another."""
-    def mount(name: str) -> None:
-        a.root(f"mkdir -p /mnt/{name}; mount -t tmpfs -o mode=0755 disk /mnt/{name}")
-        a.root(page("mountpoint /mnt/b").replace("/mnt/b", f"/mnt/{name}"))
-
-    def use(names: str) -> None:
-        a.configure("storage", "disks", ", ".join(f"/mnt/{name}/p2pfs" for name in names))
-        a.root(page("systemctl reload p2pfs-node"))
-        a.until(f"test $({page('p2pfs-cli disk ls')} | grep -c ' /mnt/.* ok ') = {len(names)} && p2pfs-cli status")
-
+    mount, use = functools.partial(_mount, page, a), functools.partial(_use, page, a)
     for name in "abc":
         mount(name)
     use("abc")
@@ -157,6 +161,19 @@ def disks(page: Pages, a: Machine, *_: Machine) -> None:
     use("ab")
     a.until("! p2pfs-cli status | grep rebalancing && find /mnt/b/p2pfs/blocks -type f | grep .")
     a.root(f"{CHECK_MOVIE}; p2pfs-cli cat new | cmp - new")
+
+
+def parity(page: Pages, a: Machine, *_: Machine) -> None:
+    """With six disks in the cluster, store with parity, convert everything to it, and convert it back."""
+    for name in "de":
+        _mount(page, a, name)
+    _use(page, a, "abde")
+    a.root("mkdir ~/videos; head -c 9M /dev/urandom > ~/videos/one; " + page("p2pfs-cli store --parity=4+2"))
+    a.root(page("p2pfs-cli explain NAME", NAME="videos") + " | grep parity")
+    for prefix in ("--replicas=3 videos", "--parity=4+2 videos", "--parity=4+2 --wait", "--parity=4+2"):
+        a.root(page(f"p2pfs-cli convert {prefix}"))
+    a.root(page("p2pfs-cli convert --replicas=3 s3://") + "; p2pfs-cli convert --replicas=3 --wait")
+    a.root(f"{CHECK_MOVIE}; p2pfs-cli cat videos/one | cmp - ~/videos/one")
 
 
 def replace(page: Pages, a: Machine, b: Machine, c: Machine, d: Machine) -> None:
