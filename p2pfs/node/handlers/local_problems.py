@@ -15,7 +15,7 @@ def own_problems(services: Services) -> list[Problem]:
     return limit_problems([
         *services.ledger.problems(), *services.clock.problems(), *_catalog_problems(services), *_key_problems(services),
         *_worker_problems(services.caller.name), *_metadata_copy_problems(services),
-        *services.parity_check.problems(),
+        *services.parity_check.problems(), *_map_problems(services),
         *own_disk_problems(services), *duplicate_problems(services.cluster.members()),
     ])
 
@@ -46,6 +46,15 @@ def _metadata_copy_problems(services: Services) -> list[Problem]:
     return [Problem("degraded", (
         f"{services.caller.name} cannot copy its metadata to any of its disks ({reason}), so the loss of its data_dir "
         "would lose recent changes; repair a disk, or free some space on one"
+    ))]
+
+
+def _map_problems(services: Services) -> list[Problem]:
+    if not (count := sum(services.stripes.loader.unreadable.values())):
+        return []
+    return [Problem("at-risk", (
+        f"{services.caller.name} cannot read {count} block{'s' * (count > 1)} of stripe maps, so it cannot rebuild the "
+        "leaves in their stripes; bring back the members that are down, or store the affected files again"
     ))]
 
 
