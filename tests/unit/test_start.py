@@ -63,6 +63,7 @@ def test_checked_dependencies_match_setup_cfg() -> None:
     setup.read(ROOT / "setup.cfg")
     required = [re.split(r"[ >]", line)[0] for line in setup["options"]["install_requires"].split("\n") if line]
     modules = {MODULES.get(name, name) for name in required} - {"rich"}  # the one verb that needs it checks for it
+    modules.remove("pyeclib")  # it is not imported, and a node works without its ISA-L
     assert needed("p2pfs-node") == modules
     node_only = {"awscrt", "cbor2", "gevent", "httptools", "prometheus_client", "werkzeug"}
     assert needed("p2pfs-cli") == modules - node_only, "a client needs no node's packages"

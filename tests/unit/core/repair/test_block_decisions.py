@@ -89,7 +89,7 @@ def test_fetch_and_drop_are_exclusive(stand: ShardView, live: LiveBlock, is_here
     task, holders = decide(stand, live, is_here), owners(stand, live)
     is_mine = stand.me in holders or (live.is_branch and live.replicas > 0)
     assert (AuditAction.FETCH in task) == (is_mine and not is_here)
-    assert (AuditAction.DROP in task) == (is_here and bool(holders) and stand.me not in holders)
+    assert (AuditAction.DROP in task) == (is_here and bool(holders) and stand.me not in holders and not live.parity)
     assert AuditAction.COLLECT not in task, "a wanted block is never collected"
     assert (AuditAction.COUNT in task) == (live.replicas > 0 and is_counter(stand))
 
