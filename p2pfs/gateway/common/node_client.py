@@ -93,6 +93,7 @@ class NodeClient(Client):
         self._path_cache: TtlCache[Resolved] = TtlCache(MAX_CACHED_PATHS)
         self._file_cache: TtlCache[bytes] = TtlCache(FILE_CACHE_BYTES)
         self._clock_cache: TtlCache[float] = TtlCache(1)
+        self._supports_parity: bool | None = None
 
     def admit(self, token: str) -> TokenInfo:
         """Validate a token with the node. Raises IdentityRefused or Forbidden."""
@@ -210,15 +211,23 @@ class NodeClient(Client):
 
     def store_object(self, source: ChunkSource, bucket: str, **options: Any) -> ObjectContent:
         """Store content with the bucket's policy, without a pin. The keyword arguments are options of STORE."""
-        with self.open_store({"pinned": False, "sha256": False, "bucket": bucket, **options}) as out:
+        options |= {"bucket": bucket} if self.supports_parity() else {}
+        with self.open_store({"pinned": False, "sha256": False, **options}) as out:
             out.record("FILE", b"-")
             _send(out, source)
             content = parse(ObjectContent, out.end())
         return content._replace(replicas=Coding.parse(content.coding).policy.replicas) if content.coding else content
 
-    def bucket_policy(self, bucket: str) -> Redundancy:
-        """Return the redundancy policy for new objects of a bucket."""
-        return Redundancy(*self.rows(policy=bucket, is_old_enough=True)["policy"])
+    def bucket_policy(self, bucket: str) -> Redundancy | None:
+        """Return the redundancy policy for new objects of a bucket, or None if the node is too old to have one."""
+        policy = self.rows(policy=bucket, is_old_enough=True).get("policy")
+        return None if policy is None else Redundancy(*policy)
+
+    def supports_parity(self) -> bool:
+        """Return False if the node is older than this process, as between an upgrade and the node's restart."""
+        if self._supports_parity is None:
+            self._supports_parity = self.bucket_policy("") is not None
+        return self._supports_parity
 
     def compose(self, parts: list[tuple[str, int]], codings: list[str], bucket: str) -> ObjectContent:
         """Concatenate files, each given by its CID and size and by its coding, into one file for a bucket."""

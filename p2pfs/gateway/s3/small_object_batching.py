@@ -56,7 +56,10 @@ class SmallObjects:
         return self._reads.submit((bucket, key, with_content), TIMEOUT_S)
 
     def _write_batch(self, items: list[tuple[Txn | str, bytes]]) -> list[SmallWriteResult | errors.P2pfsError]:
-        body = object_batch.pack([(it.to_wire() if isinstance(it, Txn) else it, content) for it, content in items])
+        def header(change: Txn | str) -> object:
+            return change.to_wire() if isinstance(change, Txn) else change if self._node.supports_parity() else None
+
+        body = object_batch.pack([(header(change), content) for change, content in items])
         return [_parse_result(row) for row in wire.parse_json(self._node.call("WRITE", body), list)]
 
     def _read_batch(self, requests: list[tuple[str, str, bool]]) -> list[tuple[list[Any] | None, bytes | None]]:

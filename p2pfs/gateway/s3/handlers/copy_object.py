@@ -10,7 +10,7 @@ from urllib.parse import unquote
 from p2pfs.core.auth.rights import Right
 from p2pfs.core.content_coding import shared_coding
 from p2pfs.core.ipld.cid import CID
-from p2pfs.core.redundancy import Coding
+from p2pfs.core.redundancy import Coding, Redundancy
 from p2pfs.gateway.common.upload_body import Upload
 from p2pfs.gateway.s3 import acls, authorization, checksums, sse_c
 from p2pfs.gateway.s3.addressing import check_key as check_key_length
@@ -104,7 +104,7 @@ def copy_range(
 
 def share_content(request: S3Request, obj: Object, template: Object) -> Object:
     """Return `template` with the source's content and stripe map, under the policy of the request's bucket."""
-    policy = request.node.bucket_policy(request.bucket)
+    policy = request.node.bucket_policy(request.bucket) or Redundancy.of_replicas(obj.replicas)
     coding = shared_coding(CID.parse(obj.cid), Coding.parse(obj.coding) if obj.coding else None, policy)
     return template.replace(
         cid=obj.cid, size=obj.size, blocks=obj.blocks, coding=str(coding or ""),
