@@ -40,8 +40,9 @@ class ManualNetwork(Network):
 
 
 def make_image() -> None:
-    """Build the machines' base image, unless it exists. It contains everything that they would download."""
-    if (IMAGE / "made").exists():
+    """Build the machines' base image, unless it is current. It contains everything that they would download."""
+    stamp, requirements = IMAGE / "made", (ROOT / "setup.cfg").read_text()
+    if stamp.exists() and stamp.read_text() == requirements:
         return
     for command in (
         ["rm", "-rf", IMAGE],
@@ -55,7 +56,7 @@ def make_image() -> None:
         ["npm", "install", f"--prefix={IMAGE}/opt/tools", "node@22", "npm@10", "ipfs-car"],
     ):
         subprocess.run(list(map(str, command)), check=True, stdout=subprocess.DEVNULL)
-    (IMAGE / "made").touch()
+    stamp.write_text(requirements)
 
 
 class Machine(Started):
