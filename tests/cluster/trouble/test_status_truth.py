@@ -229,7 +229,7 @@ def test_shared_blocks_count_once_with_the_highest_replica_count(cluster: Cluste
 
 def test_blocks_on_a_stopped_node_are_unreachable_not_lost(cluster: Cluster, tmp_path: Path) -> None:
     a, b, c = cluster
-    stored = [store(a, tmp_path, "one", copies=1)]
+    stored = [store(a, tmp_path, "one", copies=1, size=12_000 * KIB)]  # enough leaves that c is sure to have one
     intact = census(cluster, stored)
     wait_reported([a], intact, "healthy")
     assert c.stop() == 0

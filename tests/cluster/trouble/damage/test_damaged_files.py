@@ -138,6 +138,7 @@ def named_files(paths: list[Path], nodes: list[Node], disks: list[Path]) -> Iter
 
 
 @pytest.mark.parametrize("places", [SCOPES, pytest.param(DISK_SCOPES, marks=pytest.mark.slow)], ids=["nodes", "disks"])
+@pytest.mark.timeout(900)  # it builds the templates
 def test_file_groups_cover_the_data_directory(places: tuple[str, ...], templates: Templates) -> None:
     real = {
         name for template in (templates(place, True) for place in places) for files in template.current.values()
