@@ -117,6 +117,7 @@ class AuditSchedule:
         """Walk at once if other nodes may have collected the blocks, because a removal has not been walked yet."""
         if now >= self._removed_at + grace_s:
             self.schedule(AuditWork.WALK, now)
+            self._pause_ends[AuditWork.WALK] = self._full_pause_end = now
 
     def schedule(self, work: AuditWork, at: float) -> None:
         """Schedule `work` for `at`, unless it is due earlier."""

@@ -83,11 +83,11 @@ def test_short_replicas_hasten_the_walk_once_removed_blocks_may_be_collected() -
     schedule = AuditSchedule(0.0)
     schedule.begin(AuditWork.WALK, 0.0)
     schedule.end(AuditWork.WALK, 100.0, False, 3600.0)
-    schedule.pins_removed(400.0)
-    schedule.replicas_are_short(459.0, grace_s=60.0)
-    assert schedule.next(460.0) is None
-    schedule.replicas_are_short(460.0, grace_s=60.0)
-    assert schedule.next(460.0) is AuditWork.WALK
+    schedule.pins_removed(100.0)
+    schedule.replicas_are_short(159.0, grace_s=60.0)
+    assert schedule.next(160.0) is None
+    schedule.replicas_are_short(160.0, grace_s=60.0)
+    assert schedule.next(160.0) is AuditWork.WALK
 
 
 def test_member_change_triggers_debounced_compare() -> None:
