@@ -4,9 +4,16 @@ import platform
 
 from setuptools import Extension, setup
 
-# Optional: without a C compiler, or on another processor, hashlib does its work.
-FASTER = [
-    Extension("p2pfs.core.ipld._sha256", ["p2pfs/core/ipld/_sha256.c"], optional=True, py_limited_api=True)
-] if platform.machine() == "x86_64" else []
+# Each is optional: if it cannot be compiled, slower code in Python does its work.
+EXTENSIONS = [
+    Extension(
+        "p2pfs.net._bulk_tls", ["p2pfs/net/_bulk_tls.c"], libraries=["ssl", "crypto"], optional=True,
+        py_limited_api=True,
+    ),
+]
+if platform.machine() == "x86_64":
+    EXTENSIONS.append(
+        Extension("p2pfs.core.ipld._sha256", ["p2pfs/core/ipld/_sha256.c"], optional=True, py_limited_api=True)
+    )
 
-setup(ext_modules=FASTER)
+setup(ext_modules=EXTENSIONS)

@@ -16,6 +16,7 @@ from p2pfs.net.timeouts import PollPeer, no_poll
 if TYPE_CHECKING:
     import ssl
 
+    from p2pfs.net.bulk_tls import TlsThreads
     from p2pfs.net.tls import PeerFilter
 
 Buffer = bytes | memoryview
@@ -70,7 +71,7 @@ class Connection:
         with _BreakOnError(self):
             self._send(wire.VERBS[name], args, None, ())
             length = self._final_reply(name, first_byte_s, max_body=len(view)).length
-            self._stream.read_into(view[:length])
+            self._stream.read_into(view[:length], is_alone=True)
             return length
 
     def stream(self, name: str, *args: Any, body: Buffer | None = None, fds: tuple[int, ...] = ()) -> ResponseStream:
@@ -105,7 +106,8 @@ class Connection:
             self._stream.send_with_descriptors(line, fds, poll_peer)
             line = b""
         if line or body:
-            self._stream.send(line, *(() if body is None else (body,)), poll_peer=poll_peer)
+            bodies = () if body is None else (body,)
+            self._stream.send(line, *bodies, poll_peer=poll_peer, is_alone=not self.is_streaming)
 
     def _final_reply(self, name: str, first_byte_s: float | None, max_body: int = wire.MAX_BLOCK) -> wire.Reply:
         wait_s = _response_timeout_s(name, self._stream.limits) if first_byte_s is None else first_byte_s
@@ -229,7 +231,7 @@ def split_address(address: str) -> tuple[str, int]:
 def connect(
     address: str, context: ssl.SSLContext | None, deadline_s: float, expect_id: str | None,
     limits: TimeLimits | None = None, name: str | None = None, peer_filter: PeerFilter | None = None,
-    handshake_s: float | None = None,
+    handshake_s: float | None = None, threads: TlsThreads | None = None,
 ) -> Connection:
     """Connect to HOST:PORT over TLS or, without a `context`, to the Unix socket at that path.
 
@@ -250,7 +252,7 @@ def connect(
     except errors.IdentityRefused:
         tls_sock.close()
         raise
-    return Connection(Stream(tls_sock, address, limits), tls_sock)
+    return Connection(Stream(tls_sock, address, limits, threads=threads), tls_sock)
 
 
 def _verify_peer(tls_sock: ssl.SSLSocket, address: str, expect_id: str | None, peer_filter: PeerFilter | None) -> None:

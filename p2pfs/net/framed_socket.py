@@ -1,7 +1,8 @@
 """Reads and writes lines and bodies on a blocking socket, with a deadline on every wait. It does not interpret verbs.
 
 Bodies are read from the socket directly into the caller's buffer. One greenlet may read while another writes, but two
-may not read or write at once. Native threads must not share a TLS stream, because OpenSSL's object has no lock.
+may not read or write at once. Native threads must not share a TLS stream, because OpenSSL's object has no lock. So a
+body is given to a thread (`bulk_tls.py`) only if the caller says that it `is_alone` on the connection.
 """
 
 from __future__ import annotations
@@ -16,10 +17,14 @@ import select
 import socket
 import time
 from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Any
 
 from p2pfs import errors
 from p2pfs.core.protocol import wire
 from p2pfs.net.timeouts import AckTracker, PollPeer, SendTimer, TimeLimits, has_unacked_data, no_poll
+
+if TYPE_CHECKING:
+    from p2pfs.net.bulk_tls import TlsThreads, Transport
 
 __all__ = ["Stream", "TimeLimits"]
 
@@ -27,6 +32,8 @@ READ_BYTES = 64 * 1024
 """The size of a socket read when looking for a line."""
 COALESCE_BYTES = 64 * 1024
 """A line and its body are sent in one call if they total at most this many bytes."""
+THREAD_BYTES = 128 * 1024
+"""A smaller body takes less time than its handover to a thread."""
 RECORD_BYTES = 16 * 1024
 """The largest payload of a TLS record."""
 PROGRESS_CHECK_S = 1.0
@@ -42,9 +49,13 @@ class Stream:
     """A connected socket, plain or TLS."""
 
     def __init__(
-        self, sock: socket.socket, peer_name: str, limits: TimeLimits | None = None, takes_descriptors: bool = False
+        self, sock: socket.socket, peer_name: str, limits: TimeLimits | None = None, takes_descriptors: bool = False,
+        threads: TlsThreads | None = None,
     ) -> None:
+        """`threads` requires one of gevent's TLS sockets."""
         self._sock = sock
+        self._bulk: tuple[TlsThreads, Transport] | None = threads and (threads, threads.transport(sock))
+        self._is_in_thread = self._is_closed = False
         self._buffer = bytearray()
         self._descriptors: collections.deque[int] = collections.deque()
         self._takes_descriptors = takes_descriptors
@@ -147,13 +158,15 @@ class Stream:
         self._queue_descriptors(ancillary, flags)
         return data
 
-    def read_into(self, view: memoryview) -> None:
+    def read_into(self, view: memoryview, is_alone: bool = False) -> None:
         """Fill the view. Raises DeadlinePassed, Unreachable."""
         size = len(view)
         done = min(size, len(self._buffer))
         if done:
             view[:done] = self._buffer[:done]
             del self._buffer[:done]
+        if is_alone and self._bulk and size - done >= THREAD_BYTES:
+            done += self._in_thread(self._bulk[0], self._bulk[1].receive, view[done:])
         if done == size:
             return
         limits = self.limits
@@ -178,7 +191,7 @@ class Stream:
     def _read_ready(self, view: memoryview) -> int:
         """Read the TLS data that has already arrived, without blocking, and return its length.
 
-        This is the hot path. TLS returns at most 16 KiB per call, or 64 calls for a 1 MiB block, so these calls go
+        TLS returns at most 16 KiB per call, or 64 calls for a 1 MiB block, so these calls go
         directly to OpenSSL. Anything other than data (would block, end of file, an error) is left to the ordinary read
         that follows.
         """
@@ -233,20 +246,26 @@ class Stream:
 
     # --- writing -------------------------------------------------------------------------------------
 
-    def send(self, line: bytes, *bodies: bytes | memoryview, poll_peer: PollPeer = no_poll) -> None:
+    def send(
+        self, line: bytes, *bodies: bytes | memoryview, poll_peer: PollPeer = no_poll, is_alone: bool = False
+    ) -> None:
         """Send a line and its body, copying little of a large body. Raises DeadlinePassed, Unreachable.
 
         `poll_peer` is called periodically while the send is blocked. A peer that sends us something counts as alive.
         """
-        # TCP_CORK with SO_RCVLOWAT at the reader saves a quarter for TLS in isolation, but nothing between busy nodes.
         size = len(line) + sum(map(len, bodies))
         pieces = _pieces(line, bodies) if size > COALESCE_BYTES else [b"".join((line, *bodies))]
+        done = 0
+        if is_alone and self._bulk and len(bodies) == 1 and size >= THREAD_BYTES:
+            done = self._in_thread(self._bulk[0], self._bulk[1].send, *pieces)
+            if done == size:
+                return
         timer = SendTimer(self._sock, self.limits, size, poll_peer)
         for piece in pieces:
             with memoryview(piece) as view:
-                done = 0
                 while done < len(view):
                     done += self._send_some(functools.partial(self._sock.send, view[done:] if done else view), timer)
+                done -= len(view)
 
     def send_with_descriptors(self, line: bytes, fds: Sequence[int], poll_peer: PollPeer = no_poll) -> None:
         """Like `send`, but pass open files along with the line over a Unix socket."""
@@ -275,6 +294,17 @@ class Stream:
     def _send_error(self, error: OSError | ValueError) -> errors.P2pfsError:
         self.is_gone = True
         return self._translate_error(error, "did not read what was sent to it in time")
+
+    def _in_thread(self, threads: TlsThreads, call: Callable[..., int], *args: Any) -> int:
+        if self._is_closed:  # its descriptor may belong to another file by now
+            return 0
+        self._is_in_thread = True
+        try:
+            return threads.try_run(call, *args)
+        finally:
+            self._is_in_thread = False
+            if self._is_closed:
+                self._sock.close()
 
     # --- errors and closing --------------------------------------------------------------------------
 
@@ -312,7 +342,9 @@ class Stream:
             os.close(self._descriptors.popleft())
         with contextlib.suppress(OSError):
             self._shut(socket.SHUT_RDWR)
-        self._sock.close()
+        self._is_closed = True
+        if not self._is_in_thread:  # a thread must not find another file under the same descriptor
+            self._sock.close()
 
     def shutdown(self) -> None:
         """Shut the connection down, waking any thread that is reading or sending. That thread closes it."""

@@ -58,10 +58,10 @@ class Session:
         return self._stream.read_body(length)
 
     def body_into(self, view: memoryview) -> None:
-        """Read the request body into a buffer of exactly its length."""
+        """Read the request body into a buffer of exactly its length. No other greenlet may use the session."""
         self.unread_bytes -= len(view)
         self.traffic.received_bytes += len(view)
-        self._stream.read_into(view)
+        self._stream.read_into(view, is_alone=True)
 
     def next_record(self) -> Line:
         """Read the next record of a streaming request. Read its body with `record_into` or `record_body`."""
@@ -113,4 +113,4 @@ class Session:
         self.has_replied = True
         self.sent_bytes += len(data)
         self.traffic.sent_bytes += len(data)
-        self._stream.send(wire.format_ok(len(data)), data)
+        self._stream.send(wire.format_ok(len(data)), data, is_alone=True)

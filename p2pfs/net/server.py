@@ -21,6 +21,7 @@ from p2pfs.core.auth import rights
 from p2pfs.core.auth.rights import Right
 from p2pfs.core.protocol import wire
 from p2pfs.net import listen, tls
+from p2pfs.net.bulk_tls import TlsThreads
 from p2pfs.net.client_connection import Connection
 from p2pfs.net.connection_limits import ConnectionLimiter, UnauthenticatedClient
 from p2pfs.net.dispatch import Dispatcher, Handler
@@ -72,6 +73,7 @@ class Server:
     def __init__(
         self, spawn: Spawn, semaphore: Callable[[int], Slots], limits: TimeLimits | None = None,
         max_connections: int = 512, peer_filter: PeerFilter = lambda peer: None, supervise: Spawn | None = None,
+        threads: TlsThreads | None = None,
     ) -> None:
         """`spawn(name, fn, *args)` starts a task, and `semaphore(count)` creates a semaphore for such tasks.
 
@@ -79,6 +81,7 @@ class Server:
         before each request, because access can be withdrawn from an open connection. See `close_disallowed`.
         """
         self._spawn = spawn
+        self._threads = threads
         self._supervise = supervise or spawn
         self._limits = limits or TimeLimits()
         self._peer_filter = peer_filter
@@ -196,7 +199,8 @@ class Server:
                 tls_sock, peer = self._authenticate(context, client, address)
             finally:
                 self._limiter.forget(client)
-            stream = Stream(tls_sock, f"{peer.kind} {peer.id} at {peer.address}", self._timeouts(peer))
+            name = f"{peer.kind} {peer.id} at {peer.address}"
+            stream = Stream(tls_sock, name, self._timeouts(peer), threads=self._threads)
             try:
                 self._check_allowed(peer, address[0])
                 with self._limiter.slot(peer):

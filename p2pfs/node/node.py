@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import os
 import random
 import time
 from collections.abc import Callable
@@ -12,6 +13,7 @@ from p2pfs.config import Config
 from p2pfs.core.swim.member import Member, default_zone
 from p2pfs.core.swim.membership import MemberChange, Membership, SwimTiming
 from p2pfs.core.swim.revocation import Revocations
+from p2pfs.net.bulk_tls import TlsThreads
 from p2pfs.net.server import Server
 from p2pfs.net.tls import PeerIdentity
 from p2pfs.node.gateway_process import GatewaySupervisor
@@ -70,6 +72,7 @@ PLACEMENT_INTERVAL_S = 1.0
 HUB_SAMPLE_S = 0.5
 """How often the latency of the gevent hub is sampled."""
 DRAIN_STEP_S = 0.02
+TLS_THREADS = min(32, max(8, os.cpu_count() or 1))
 LEAVE_TIMEOUT_S = 4.0
 """How long a drained node waits at shutdown, in case it has just learned of blocks that others do not have yet."""
 
@@ -111,8 +114,10 @@ class Node:
         catalog = self._open_catalog(bool(usage.blocks or not usage.is_exact or self._disks.unavailable()))
         caller = Caller(self.identity.id, self.config.node.name, new_instance(started))
         self._revoked = self._load_revoked()
-        peers = Peers(caller, self.identity.client_context, self._rejection_reason)
-        self._server = self._bind()
+        self._tls_pool = green.NativePool("tls", TLS_THREADS)
+        tls_threads = TlsThreads(self._tls_pool.run, TLS_THREADS)
+        peers = Peers(caller, self.identity.client_context, self._rejection_reason, tls_threads)
+        self._server = self._bind(tls_threads)
         me = Member(
             id=self.identity.id, name=self.config.node.name, addresses=(self.address,),
             incarnation=int(started * 1000), zone=self.config.node.zone or default_zone(self.address),
@@ -175,11 +180,11 @@ class Node:
             catalog.set_meta(INCOMPLETE_KEY, "yes")
         return catalog
 
-    def _bind(self) -> Server:
+    def _bind(self, tls_threads: TlsThreads) -> Server:
         node = self.config.node
         server = Server(
             self._connections.spawn, green.Semaphore, max_connections=node.max_connections,
-            peer_filter=self._rejection_reason, supervise=self._connections.supervise,
+            peer_filter=self._rejection_reason, supervise=self._connections.supervise, threads=tls_threads,
         )
         self.address = server.listen_tcp(node.listen, self.identity.server_context)
         if node.advertise:
@@ -468,7 +473,8 @@ class Node:
             services.anti_entropy.stop, services.ledger.stop, services.replicated_catalog.stop, services.clock.stop,
             services.reader.close, services.small_reader.close, services.fetcher.close, services.cluster.peers.close,
             self._group.close, lambda: services.local.run(services.metadata_copier.flush),
-            lambda: services.local.run(services.local.store.close), services.local.close, self._lock.close,
+            lambda: services.local.run(services.local.store.close), services.local.close, self._tls_pool.close,
+            self._lock.close,
         ]
         for step in steps:
             try:

@@ -7,6 +7,7 @@ from collections.abc import Callable
 
 from p2pfs import errors, green
 from p2pfs.core.swim.membership import Member
+from p2pfs.net.bulk_tls import TlsThreads
 from p2pfs.net.client_connection import Connection, connect
 from p2pfs.net.tls import PeerFilter
 from p2pfs.node.members.handshake import Caller, Hello, hello
@@ -17,10 +18,12 @@ class Peers:
     """All peers by node ID, kept in step with the membership table."""
 
     def __init__(
-        self, caller: Caller, context: Callable[[], ssl.SSLContext], check_peer: PeerFilter = lambda remote: None
+        self, caller: Caller, context: Callable[[], ssl.SSLContext], check_peer: PeerFilter = lambda remote: None,
+        threads: TlsThreads | None = None,
     ) -> None:
         self.caller = caller
         self._context = context
+        self._threads = threads
         self._check_peer = check_peer
         self._peers: dict[str, PeerClient] = {}
         self._group = green.Group("peers")
@@ -49,7 +52,10 @@ class Peers:
         return connection, response
 
     def _connect(self, address: str, id: str | None, handshake_s: float) -> Connection:
-        return connect(address, self._context(), CONNECT_S, id, peer_filter=self._check_peer, handshake_s=handshake_s)
+        return connect(
+            address, self._context(), CONNECT_S, id, peer_filter=self._check_peer, handshake_s=handshake_s,
+            threads=self._threads,
+        )
 
     def identify(self, address: str) -> Hello:
         """Return the identity of the node at this address. Raises P2pfsError."""
