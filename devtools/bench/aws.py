@@ -8,7 +8,7 @@ from pathlib import Path
 
 from devtools.bench.bench import Bench, pids
 from devtools.bench.table import Goal, Series
-from devtools.competitors.base import NotInstalled, environment
+from devtools.competitors.programs import NotInstalled, environment
 from devtools.competitors.seaweedfs import SeaweedFS
 from devtools.harness.processes import Cost, measure
 from devtools.harness.s3 import ACCESS, SECRET, S3Client, serving
@@ -49,7 +49,7 @@ def aws(bench: Bench) -> None:
             S3Client(ports)("PUT", "/bench")
             ours = round_trip(run_dir, ports, pids(cluster))
         with bench.run_dir() as run_dir, SeaweedFS(run_dir) as seaweedfs:
-            theirs = round_trip(run_dir, [seaweedfs.serve_s3()], [])
+            theirs = round_trip(run_dir, seaweedfs.ports, [])
         for series, cost, reference in zip((put, get), ours, theirs, strict=True):
             series.add(cost, reference.seconds)
     bench.add(put.row())

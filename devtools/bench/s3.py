@@ -12,7 +12,7 @@ from pathlib import Path
 from devtools.bench.bench import Bench, pids
 from devtools.bench.table import BenchRow, Goal
 from devtools.bench.web import wrk
-from devtools.competitors.base import NotInstalled
+from devtools.competitors.programs import NotInstalled
 from devtools.competitors.seaweedfs import SeaweedFS
 from devtools.harness.cluster import Cluster
 from devtools.harness.processes import cpu_s
@@ -50,7 +50,7 @@ def s3(bench: Bench) -> None:
                 rates[method].append(rate)
                 costs[method].append(cost)
         with contextlib.suppress(NotInstalled), bench.run_dir() as run_dir, SeaweedFS(run_dir) as seaweedfs:
-            port = seaweedfs.serve_s3()
+            port = seaweedfs.ports[0]
             for method in MIN_RATES:
                 references[method].append(small(bench, run_dir, [], port, method)[0])
     for method, min_rate in MIN_RATES.items():

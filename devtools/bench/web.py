@@ -16,7 +16,8 @@ from pathlib import Path
 from devtools.bench.bench import Bench, cli
 from devtools.bench.machine import random_file
 from devtools.bench.table import BenchRow, Goal, Series
-from devtools.competitors.base import Competitor, NotInstalled
+from devtools.competitors.base import Competitor
+from devtools.competitors.programs import NotInstalled
 from devtools.competitors.seaweedfs import SeaweedFS
 from devtools.harness.cluster import Cluster, free_port, wait_until
 from devtools.harness.processes import MIB, Cost, measure, peak_mib

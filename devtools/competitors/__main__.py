@@ -1,122 +1,136 @@
-"""`make bench-peers`: runs the same jobs on p2pfs and its alternatives (docs/FIGURES.md).
+"""`make bench-peers`: runs the same S3 jobs on p2pfs and its alternatives (docs/FIGURES.md).
 
-    python -m devtools.competitors [--install] [--runs=N] [--size=MIB] [--files=N] [--json=FILE] [NAME...]
+Each round starts every system anew, with three nodes on this machine. Writes go through the first node and reads
+through the third, with unsigned payloads. The large object is sent in one request by curl, and in parts by rclone.
+Small objects come from 32 connections of wrk, each PUT with a new key and new content. Figures are medians of the
+rounds. CPU time is that of all server processes, without the client.
 
-The jobs store a random file, fetch it from another node, and put and get a directory of 4 KiB files. Each system runs
-on loopback with its default settings, with two replicas if it replicates, in a new directory for each run. Figures are
-medians. For a missing system the install command is printed; `--install` runs it.
+Programs are taken from .peers or PATH. With any system but p2pfs, the run needs root or user namespaces.
 """
 
 from __future__ import annotations
 
 import argparse
-import filecmp
+import http.client
 import json
-import os
-import shutil
 import signal
 import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Collection
 from pathlib import Path
 
 from devtools.bench.bench import WARM_FROM_MIB
-from devtools.bench.machine import empty_big_files, random_file, small_tree, warm_memory
-from devtools.competitors.base import Competitor, NotInstalled
-from devtools.competitors.glusterfs import GlusterFS
-from devtools.competitors.install import install
-from devtools.competitors.libtorrent import Libtorrent
-from devtools.competitors.nginx import Nginx
-from devtools.competitors.p2pfs_cluster import P2pfs
-from devtools.competitors.rsync import Rsync
+from devtools.bench.machine import empty_big_files, warm_memory
+from devtools.competitors import namespace, programs
+from devtools.competitors.base import Competitor
+from devtools.competitors.garage import Garage
+from devtools.competitors.jobs import JOBS, Round
+from devtools.competitors.minio import Minio, MinioTls
+from devtools.competitors.p2pfs_cluster import P2pfs, P2pfsTls
 from devtools.competitors.seaweedfs import SeaweedFS
-from devtools.competitors.syncthing import Syncthing
-from devtools.competitors.table import Result, markdown
-from devtools.competitors.tahoe import Tahoe
+from devtools.competitors.table import Result, markdown, ratios
 from devtools.harness.processes import MIB
-from devtools.scale.measure import seconds_of
 
-PEERS: dict[str, type[Competitor]] = {
-    "p2pfs": P2pfs, "seaweedfs": SeaweedFS, "glusterfs": GlusterFS, "syncthing": Syncthing, "libtorrent": Libtorrent,
-    "tahoe": Tahoe, "rsync": Rsync, "nginx": Nginx,
+SYSTEMS: dict[str, type[Competitor]] = {
+    "p2pfs": P2pfs, "minio": Minio, "p2pfs-tls": P2pfsTls, "minio-tls": MinioTls, "garage": Garage,
+    "seaweedfs": SeaweedFS,
 }
+FAILURES = (RuntimeError, OSError, subprocess.SubprocessError, http.client.HTTPException)
 
 
-def one_run(peer: Competitor, result: Result, run_dir: Path) -> None:
-    """Run each job once. Downloads are compared with the source, so that wrong data yields no figure."""
-    file = random_file(run_dir / "data.bin", result.size)
-    tree = small_tree(run_dir / "tree", result.files)
-    back, back_tree = run_dir / "back" / "data.bin", run_dir / "back" / "the-tree"
-    back.parent.mkdir()
-    stored = peer.store(file)
-    rest_s = seconds_of(os.sync)  # flush dirty pages, so that they do not slow the next job
-    result.add("store", stored)
-    result.add("synced_store", stored and stored._replace(seconds=stored.seconds + rest_s))
-    result.add("fetch", peer.fetch(file, back))
-    if not filecmp.cmp(file, back, shallow=False):
-        raise RuntimeError(f"{peer.name} returned another file")
-    os.sync()
-    result.add("put", peer.put(tree))
-    os.sync()
-    result.add("get", peer.get(tree, back_tree))
-    names = sorted(os.listdir(tree))
-    if filecmp.cmpfiles(tree, back_tree, names, shallow=False)[0] != names:
-        raise RuntimeError(f"{peer.name} returned another directory")
+def parse(arguments: list[str]) -> argparse.Namespace:
+    """Parse the command line."""
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--install", action="store_true", help="install missing programs from conda-forge into .peers")
+    parser.add_argument("--jobs", type=lambda text: text.split(","), default=[*JOBS], help=f"of {','.join(JOBS)}")
+    parser.add_argument("--runs", type=int, default=5, help="rounds (5)")
+    parser.add_argument("--size", type=int, default=256, help="MiB of the large object; less for slow systems (256)")
+    parser.add_argument("--seconds", type=int, default=2, help="duration of each job with small objects (2)")
+    parser.add_argument("--json", type=Path, help="write all samples and the ratios to this file")
+    parser.add_argument("systems", nargs="*", default=[*SYSTEMS], metavar="SYSTEM", help=f"of {', '.join(SYSTEMS)}")
+    args = parser.parse_args(arguments)
+    if unknown := ({*args.jobs} - JOBS.keys()) | ({*args.systems} - SYSTEMS.keys()):
+        parser.error(f"unknown: {', '.join(sorted(unknown))}")
+    if min(args.runs, args.size, args.seconds) < 1:
+        parser.error("--runs, --size and --seconds must be at least 1")
+    return args
 
 
-def compare(kind: type[Competitor], result: Result, folder: Path) -> None:
-    """Do one run in a new directory, and truncate its large files afterwards."""
-    run_dir = Path(tempfile.mkdtemp(dir=folder))
+def run_system(result: Result, jobs: Collection[str], this_round: Round, folder: Path) -> None:
+    """Start a system in a new directory, and add a sample or a failure for each job."""
+    def fail(what: str, error: Exception) -> None:
+        print(f"{result.system.name} failed: {what}: {error}", file=sys.stderr)
+        result.failures.append(f"{what}: {str(error).partition(chr(10))[0]}")
+
+    run_dir, begin = Path(tempfile.mkdtemp(dir=folder)), time.monotonic()
+    needed, done = {*jobs, *(JOBS[name].needs for name in jobs)}, {""}
     try:
-        (run_dir / "daemons").mkdir()
-        with kind(run_dir / "daemons") as peer:
-            one_run(peer, result, run_dir)
+        with result.system(run_dir) as system:
+            for name, job in JOBS.items():
+                if name not in needed or job.needs not in done:
+                    continue
+                try:
+                    sample = this_round.run(system, job)
+                except FAILURES as error:
+                    fail(job.title, error)
+                    continue
+                done.add(name)
+                if name in jobs:
+                    result.samples.setdefault(name, []).append(sample)
+    except FAILURES as error:
+        fail("start", error)
     finally:
         empty_big_files(run_dir)
+    print(f"{result.system.name}: {time.monotonic() - begin:.0f} s", file=sys.stderr)
 
 
-def main(arguments: list[str] | None = None) -> int:
-    """Benchmark the selected systems that are installed."""
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--install", action="store_true", help="install what is missing; of Debian only as root")
-    parser.add_argument("--runs", type=int, default=3, help="runs of each figure (3)")
-    parser.add_argument("--size", type=int, default=1024, help="MiB of the big file (1024)")
-    parser.add_argument("--files", type=int, default=10_000, help="number of small files (10000)")
-    parser.add_argument("--json", type=Path, help="write the table as JSON, too")
-    parser.add_argument("names", nargs="*", choices=[[], *PEERS], metavar="NAME", help=f"of {', '.join(PEERS)}")
-    args = parser.parse_args(arguments)
-    kinds = [PEERS[name] for name in args.names or PEERS]
-    if args.install:
-        install(kinds)
-    results = []
-    for kind in kinds:
-        try:
-            results.append(Result(kind, kind.version(), args.size * MIB, int(args.files * kind.tree_share) or 1))
-        except NotInstalled as missing:
-            print(f"{kind.name} is missing: {missing}", file=sys.stderr)
-    # However the run ends, stop the daemons and print the results so far.
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
-    folder = Path(tempfile.mkdtemp(prefix="p2pfs-peers-"))
+def compare(results: list[Result], args: argparse.Namespace, folder: Path) -> None:
+    """Run the rounds. The systems alternate, so that a noisy minute does not affect only one."""
+    for number in range(args.runs):
+        with tempfile.TemporaryDirectory(dir=folder) as content:
+            this_round = Round(Path(content), args.size * MIB, args.seconds)
+            for result in reversed(results) if number % 2 else results:
+                if len(results) > 1 and args.size >= WARM_FROM_MIB:
+                    warm_memory(folder)
+                run_system(result, args.jobs, this_round, folder)
+
+
+def main(arguments: list[str]) -> int:
+    """Compare the selected systems that are installed. Return 1 if anything was missing or failed."""
+    args = parse(arguments)
+    systems = [SYSTEMS[name] for name in args.systems]
+    clients = {JOBS[name].client for name in args.jobs}
     try:
-        # Interleave the systems, so that a noisy minute does not affect only one.
-        for _ in range(args.runs):
-            for result in results:
-                try:
-                    if args.size >= WARM_FROM_MIB:
-                        warm_memory(folder)
-                    begin = time.monotonic()
-                    compare(result.peer, result, folder)
-                    print(f"{result.peer.name}: a run in {time.monotonic() - begin:.0f} s", file=sys.stderr)
-                except (RuntimeError, OSError, subprocess.SubprocessError) as error:
-                    print(f"{result.peer.name} failed: {error}", file=sys.stderr)
+        if args.install:
+            programs.install(clients | {system.program for system in systems})
+        for client in sorted(clients):
+            programs.find(client)
+    except programs.NotInstalled as missing:
+        print(f"a program is missing: {missing}", file=sys.stderr)
+        return 1
+    results, absent = [], []
+    for system in systems:
+        try:
+            results.append(Result(system, system.version(), args.size * MIB // system.size_divisor))
+        except programs.NotInstalled as missing:
+            absent.append(f"{system.name} is missing: {missing}\n")
+    if any(result.system.program for result in results) and not namespace.is_inside():
+        namespace.enter("-m", "devtools.competitors", *arguments)
+    sys.stderr.writelines(absent)
+    try:
+        with tempfile.TemporaryDirectory(prefix="p2pfs-peers-", ignore_cleanup_errors=True) as folder:
+            compare(results, args, Path(folder))
     finally:
-        shutil.rmtree(folder, ignore_errors=True)
         print(markdown(results), flush=True)
         if args.json:
-            args.json.write_text(json.dumps([result.as_json() for result in results], indent=1))
-    return 0
+            report = {"systems": [it.as_json() for it in results], "ratios": [it._asdict() for it in ratios(results)]}
+            args.json.write_text(json.dumps(report, indent=1))
+    return int(bool(absent) or any(result.failures for result in results))
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    # However the run ends, stop the daemons and print the results so far.
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
+    sys.exit(main(sys.argv[1:]))

@@ -2,51 +2,60 @@
 
 from __future__ import annotations
 
-import sys
 from pathlib import Path
 
-from devtools.bench.bench import far_cluster, pids
-from devtools.competitors.base import Competitor, Features
-from devtools.harness.cluster import CLI
-from devtools.harness.processes import Cost
+from devtools.bench.bench import pids
+from devtools.competitors.base import NODES, Competitor, Features
+from devtools.harness.cluster import Cluster, free_port
+from devtools.harness.s3 import make_key
 from p2pfs.version import VERSION
 
 
 class P2pfs(Competitor):
-    """Three nodes. The node that serves downloads holds no leaves, and fetches all of them."""
+    """Three nodes with parity 2+1."""
 
     name = "p2pfs"
-    does = Features("2", "TLS 1.3", "SHA-256", "yes", "yes")
-    note = "fetched at a third node, which holds no leaf"
+    does = Features("2+1", "yes", "yes")
+    note = "2+1 stores an object of one block, such as those of 256 KiB and 4 KiB, as two replicas"
+
+    def __init__(self, folder: Path) -> None:
+        super().__init__(folder)
+        self._cluster = Cluster(folder, NODES, cluster__parity="2+1", cluster__replicas="2", cluster__write_quorum="2")
 
     @classmethod
     def version(cls) -> str:
         """Return the version of this checkout."""
         return VERSION
 
-    def start(self) -> None:
-        """Start two nodes that own the data and one that only reads."""
-        self.cluster = far_cluster(self.folder).start()
+    def start_nodes(self) -> None:
+        """Start the nodes, and create the access key."""
+        if self.has_tls:
+            self.make_certificate()
+        for node in self._cluster:
+            self.ports.append(free_port())
+            node.options["s3.listen"] = f"127.0.0.1:{self.ports[-1]}"
+            if self.has_tls:
+                node.options |= {"gateway.tls_cert": str(self.certificate), "gateway.tls_key": str(self.private_key)}
+        self._cluster.start()
+        make_key(self._cluster[0].control)
 
-    def stop(self) -> None:
-        """Stop the nodes."""
-        if hasattr(self, "cluster"):
-            self.cluster.close()
+    def close(self) -> None:
+        """Kill the nodes."""
+        self._cluster.close()
 
     def pids(self) -> list[int]:
         """Return the nodes' PIDs."""
-        return pids(self.cluster)
+        return pids(self._cluster)
 
-    def _cli(self, number: int, *args: str) -> Cost:
-        return self.run(sys.executable, str(CLI), f"--node={self.cluster[number].control}", "-q", *args)
+    def main_thread_s(self, method: str) -> float:
+        """Return the CPU seconds so far of the thread that runs the asked node's greenlets."""
+        pid = self.pids()[self.ports.index(self.port(method))]
+        return int(Path(f"/proc/{pid}/task/{pid}/schedstat").read_text().split()[0]) / 1e9
 
-    def store(self, source: Path) -> Cost:
-        """Run `store` on the first node."""
-        return self._cli(0, "store", str(source))
 
-    def fetch(self, source: Path, target: Path) -> Cost:
-        """Run `get` on the last node."""
-        return self._cli(2, "get", source.name, "-o", str(target))
+class P2pfsTls(P2pfs):
+    """The same with HTTPS for clients, like MinIO with TLS."""
 
-    download = store
-    get = fetch
+    name = "p2pfs, HTTPS"
+    note = ""
+    has_tls = True

@@ -1,78 +1,131 @@
-"""The result table of the comparison."""
+"""The results of the comparison: a table of figures, and one of ratios beside the wanted values."""
 
 from __future__ import annotations
 
 import statistics
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, NamedTuple
 
 from devtools.competitors.base import Competitor
-from devtools.harness.processes import Cost
+from devtools.competitors.jobs import JOBS, Sample
+from devtools.competitors.minio import Minio, MinioTls
+from devtools.competitors.p2pfs_cluster import P2pfs, P2pfsTls
+from devtools.harness.processes import MIB
 
-HEAD = ["", "version", "copies", "store MB/s", "with `sync`", "fetch MB/s", "CPU s/GiB store · fetch",
-        "4 KiB files/s put · get", "encrypted", "verified", "synced", "deduplicated", ""]
-BYTE_JOBS = ("store", "synced_store", "fetch")
+WANTED_AGAINST_MINIO = {"put": 1.0, "parts": 1.0}
+WANTED_AGAINST_FASTEST = {"get": 1.2, "put256k": 1.0, "get256k": 1.0, "put4k": 1.5, "get4k": 1.0}
+WANTED_MAIN_THREAD_S = 0.4
+WANTED_PEAK_MIB = 152
 
 
 @dataclass
 class Result:
-    """The costs of one system, per job and run. Unsupported jobs have none."""
+    """The samples of one system, by job."""
 
-    peer: type[Competitor]
+    system: type[Competitor]
     version: str
-    size: int
-    files: int
-    costs: dict[str, list[Cost]] = field(default_factory=dict)
+    size_bytes: int
+    samples: dict[str, list[Sample]] = field(default_factory=dict)
+    failures: list[str] = field(default_factory=list)
 
-    def add(self, job: str, cost: Cost | None) -> None:
-        """Record one run of a job."""
-        if cost is not None:
-            self.costs.setdefault(job, []).append(cost)
+    def values(self, job: str, figure: str) -> list[float]:
+        """Return one field of a job's samples, where it is set."""
+        return [value for sample in self.samples.get(job, []) if (value := getattr(sample, figure)) is not None]
 
-    def _rates(self, job: str) -> list[float]:
-        amount = self.size / 1e6 if job in BYTE_JOBS else self.files
-        return [amount / cost.seconds for cost in self.costs.get(job, [])]
+    def median(self, job: str, figure: str = "rate") -> float | None:
+        """Return the median of `values`, if there are any."""
+        values = self.values(job, figure)
+        return statistics.median(values) if values else None
 
-    def _cpu_s(self, job: str) -> list[float]:
-        """Return CPU seconds per GiB or per 1000 files."""
-        amount = self.size / 2**30 if job in BYTE_JOBS else self.files / 1000
-        return [cost.cpu_s / amount for cost in self.costs.get(job, [])]
+    def peak_mib(self) -> float | None:
+        """Return the peak memory of a node in the job that needs the most."""
+        return max((self.median(job, "peak_mib") or 0 for job in self.samples), default=None)
 
     def as_json(self) -> dict[str, Any]:
-        """Return the result as JSON-compatible data."""
+        """Return the result with every sample."""
         return {
-            "name": self.peer.name, "version": self.version, "files": self.files, **self.peer.does._asdict(),
-            **{job: {"rates": self._rates(job), "cpu_s": self._cpu_s(job)} for job in self.costs},
+            "name": self.system.name, "version": self.version, **self.system.does._asdict(),
+            "https": self.system.has_tls, "size_bytes": self.size_bytes, "failures": self.failures,
+            "jobs": {job: [sample._asdict() for sample in samples] for job, samples in self.samples.items()},
         }
 
-    def cells(self) -> list[str]:
-        """Return the text of each column in `HEAD`."""
-        def both(one: str, other: str) -> str:
-            return f"{one} · {other}".strip()
 
-        return [
-            self.peer.name, self.version, self.peer.does.copies,
-            *(_spread(self._rates(job)) for job in BYTE_JOBS),
-            both(_median_text(self._cpu_s("store")), _median_text(self._cpu_s("fetch"))),
-            both(_median_text(self._rates("put")), _median_text(self._rates("get"))),
-            *self.peer.does[1:], self.peer.note,
-        ]
+class Ratio(NamedTuple):
+    """A figure of p2pfs beside the wanted value."""
+
+    title: str
+    value: float
+    wanted: str
 
 
-def _median_text(values: Sequence[float]) -> str:
-    if not values:
-        return ""
-    median = statistics.median(values)
-    return f"{median:,.0f}" if median >= 20 else f"{median:.1f}"
+def ratios(results: Sequence[Result]) -> Iterator[Ratio]:
+    """Yield the ratios of medians, and the limits, for which the run has figures."""
+    by_system = {result.system: result for result in results}
 
+    def against(job: str, our_system: type[Competitor], their_system: type[Competitor], wanted: str,
+                remark: str = "") -> Iterator[Ratio]:
+        ours, theirs = (by_system[it].median(job) if it in by_system else None for it in (our_system, their_system))
+        if ours and theirs:
+            title = f"{JOBS[job].title}: {our_system.name} against {their_system.name}{remark}"
+            yield Ratio(title, ours / theirs, wanted)
 
-def _spread(values: Sequence[float]) -> str:
-    spread = f" ({min(values):.0f}..{max(values):.0f})" if len(values) > 1 else ""
-    return _median_text(values) + spread
+    for job, wanted in WANTED_AGAINST_MINIO.items():
+        yield from against(job, P2pfsTls, MinioTls, f"≥ {wanted}")
+        yield from against(job, P2pfs, MinioTls, f"≥ {wanted}", " (only MinIO's client uses HTTPS)")
+        yield from against(job, P2pfs, Minio, "")
+    peers = [result for result in results if not issubclass(result.system, P2pfs)]
+    for job, wanted in WANTED_AGAINST_FASTEST.items():
+        if rates := {peer.system: peer.median(job) or 0 for peer in peers}:
+            yield from against(job, P2pfs, max(rates, key=rates.__getitem__), f"≥ {wanted}", " (the fastest peer)")
+    for result in [result for result in results if issubclass(result.system, P2pfs)]:
+        for job in ("put", "get"):
+            if seconds := result.median(job, "main_thread"):
+                title = f"{JOBS[job].title}: main thread of {result.system.name}, CPU s a GiB"
+                yield Ratio(title, seconds, f"≤ {WANTED_MAIN_THREAD_S}")
+        if peak_mib := result.peak_mib():
+            yield Ratio(f"peak memory of a node of {result.system.name}, MiB", peak_mib, f"≤ {WANTED_PEAK_MIB}")
 
 
 def markdown(results: Sequence[Result]) -> str:
-    """Format the table as in docs/FIGURES.md."""
-    rows = [HEAD, ["---"] * len(HEAD), *(result.cells() for result in results)]
-    return "\n".join("| " + " | ".join(row) + " |" for row in rows)
+    """Format the figures, the notes on the systems, and the ratios."""
+    notes = [f"- {it.system.name}: {it.system.note}." for it in results if it.system.note]
+    notes += [f"- {it.system.name} failed: {failure}" for it in results for failure in it.failures]
+    wanted = [[ratio.title, _number(ratio.value), ratio.wanted] for ratio in ratios(results)]
+    return "\n\n".join([
+        _table(["", *(it.system.name for it in results)], [row for row in _figures(results) if any(row[1:])]),
+        "\n".join(notes), _table(["", "measured", "wanted"], wanted),
+    ])
+
+
+def _figures(results: Sequence[Result]) -> Iterator[list[str]]:
+    yield ["version", *(it.version for it in results)]
+    yield ["redundancy", *(it.system.does.redundancy for it in results)]
+    yield ["sync before the answer", *(it.system.does.syncs for it in results)]
+    yield ["encrypted between nodes", *(it.system.does.encrypts_between_nodes for it in results)]
+    yield ["client connection", *("HTTPS" if it.system.has_tls else "HTTP" for it in results)]
+    yield ["large object, MiB", *(f"{it.size_bytes / MIB:g}" for it in results)]
+    for name, job in JOBS.items():
+        rate_unit, cpu_unit = ("a second", "ms a request") if job.object_bytes else ("MB/s", "s a GiB")
+        yield [f"**{job.title}**, {rate_unit}", *(_spread(it.values(name, "rate")) for it in results)]
+        yield [f"CPU {cpu_unit}", *(_number(it.median(name, "cpu")) for it in results)]
+        yield ["of it, the asked node's main thread", *(_number(it.median(name, "main_thread")) for it in results)]
+        yield ["stored bytes for each byte", *(_number(it.median(name, "stored")) for it in results)]
+    yield ["**peak memory** of a node, MiB", *(_number(it.peak_mib()) for it in results)]
+
+
+def _number(value: float | None) -> str:
+    if value is None:
+        return ""
+    return f"{value:,.{0 if value >= 100 else 1 if value >= 10 else 2}f}"
+
+
+def _spread(values: Sequence[float]) -> str:
+    if not values:
+        return ""
+    spread = f" ({min(values):,.0f}..{max(values):,.0f})" if len(values) > 1 else ""
+    return f"{statistics.median(values):,.0f}{spread}"
+
+
+def _table(head: list[str], rows: Iterable[list[str]]) -> str:
+    return "\n".join("| " + " | ".join(row) + " |" for row in [head, ["---"] * len(head), *rows])

@@ -12,6 +12,10 @@ from devtools.harness.cluster import READY_S, free_port, wait_until
 from devtools.harness.s3 import ACCESS, SECRET, S3Client
 
 MISSING = "minio is not on PATH: install MinIO's server, for example the package minio-server of conda-forge"
+SETTINGS = {
+    "MINIO_ROOT_USER": ACCESS, "MINIO_ROOT_PASSWORD": SECRET,
+    "MINIO_UPDATE": "off", "MINIO_BROWSER": "off", "MINIO_CALLHOME_ENABLE": "off",
+}
 
 
 @contextlib.contextmanager
@@ -19,10 +23,7 @@ def running(folder: Path) -> Iterator[int]:
     """Run a server with its data in `folder`, without console or update check, and yield its port."""
     port = free_port()
     folder.mkdir(parents=True, exist_ok=True)
-    environment = {
-        "PATH": os.environ["PATH"], "HOME": str(folder), "MINIO_ROOT_USER": ACCESS, "MINIO_ROOT_PASSWORD": SECRET,
-        "MINIO_UPDATE": "off", "MINIO_BROWSER": "off", "MINIO_CALLHOME_ENABLE": "off",
-    }
+    environment = {"PATH": os.environ["PATH"], "HOME": str(folder), **SETTINGS}
     command = ["minio", "server", f"--address=127.0.0.1:{port}", f"--certs-dir={folder}/certs", f"{folder}/data"]
     log = folder / "minio.log"
     with log.open("ab") as output, subprocess.Popen(command, env=environment, stdout=output, stderr=output) as process:

@@ -1,0 +1,187 @@
+"""The jobs of the comparison. Each checks what it stored or read, so that an error yields no figure."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+from collections.abc import Callable
+from pathlib import Path
+from typing import NamedTuple
+
+from devtools.bench.machine import random_file
+from devtools.competitors.base import BUCKET, Competitor
+from devtools.competitors.programs import find, output
+from devtools.harness.processes import MIB, measure_call
+
+GIB = 1024 * MIB
+CONNECTIONS = 32
+MAX_PUT_RATE = 8000
+"""Requests are signed in advance, enough for this many a second."""
+WRK_SCRIPT = Path(__file__).with_name("small.lua")
+
+
+class Job(NamedTuple):
+    """One row of the table."""
+
+    title: str
+    method: str
+    client: str
+    object_bytes: int = 0
+    """0 for the large object."""
+    needs: str = ""
+    """The job that writes what this one reads."""
+
+
+JOBS = {
+    "put": Job("large PUT", "PUT", "curl"),
+    "get": Job("large GET", "GET", "curl", needs="put"),
+    "parts": Job("large PUT in parts", "PUT", "rclone"),
+    "put256k": Job("256 KiB PUT", "PUT", "wrk", 256 * 1024),
+    "get256k": Job("256 KiB GET", "GET", "wrk", 256 * 1024, "put256k"),
+    "put4k": Job("4 KiB PUT", "PUT", "wrk", 4096),
+    "get4k": Job("4 KiB GET", "GET", "wrk", 4096, "put4k"),
+}
+
+
+class Sample(NamedTuple):
+    """The figures of one run of a job."""
+
+    rate: float
+    """MB/s for the large object, otherwise requests a second."""
+    cpu: float
+    """Of all server processes: seconds a GiB for the large object, otherwise milliseconds a request."""
+    main_thread: float | None
+    """The part of `cpu` that the main thread of the asked node used."""
+    peak_mib: float
+    """Of the largest node, with its child processes."""
+    stored: float | None = None
+    """Bytes on the disks for each byte of a large upload."""
+
+
+class Round:
+    """Runs jobs with content that is new in each round, and the same for all its systems."""
+
+    def __init__(self, folder: Path, size_bytes: int, seconds: int) -> None:
+        self._folder = folder
+        self._size_bytes = size_bytes
+        self._seconds = seconds
+
+    def run(self, system: Competitor, job: Job) -> Sample:
+        """Run a job, after the one that it needs. Raises RuntimeError if a request fails or content differs."""
+        return self._small(system, job) if job.object_bytes else self._large(system, job)
+
+    def _large(self, system: Competitor, job: Job) -> Sample:
+        # A file for each client, or p2pfs would deduplicate the second upload.
+        size = self._size_bytes // system.size_divisor
+        file = self._folder / f"{job.client}-{size}"
+        if not file.exists():
+            random_file(file, size)
+        transfer = _curl if job.client == "curl" else _rclone
+        before = _disk_bytes(system.folder)
+        sample = _measure(system, job, lambda: transfer(system, job.method, file))
+        if job.method == "PUT":
+            sample = sample._replace(stored=(_disk_bytes(system.folder) - before) / size)
+        if job != JOBS["put"]:  # whose object must stay unread until the GET
+            _verify(system, file)
+        return sample
+
+    def _small(self, system: Competitor, job: Job) -> Sample:
+        prefix, is_put = f"{job.object_bytes}/", job.method == "PUT"
+        keys = [f"{prefix}{it}" for it in range(MAX_PUT_RATE * self._seconds)] if is_put else _list(system, prefix)
+        heads = self._folder / "heads"
+        heads.write_bytes("|".join(_head(system, job, f"{BUCKET}/{key}") for key in keys).encode())
+
+        def load() -> tuple[float, float]:
+            printed = output("wrk", "--threads=1", f"--connections={CONNECTIONS}", f"--duration={self._seconds}",
+                             "--timeout=60", f"--script={WRK_SCRIPT}", system.url(job.method), "--",
+                             str(heads), str(job.object_bytes if is_put else 0))
+            return wrk_result(printed, job, len(keys))
+
+        return _measure(system, job, load)
+
+
+def wrk_result(printed: str, job: Job, key_count: int) -> tuple[float, float]:
+    """Return the requests and seconds of a run of wrk. Raises RuntimeError if the figure is void."""
+    summary = json.loads(printed.splitlines()[-1])
+    requests = summary["requests"]
+    if summary["errors"] or not requests:
+        raise RuntimeError(f"requests failed:\n{printed}")
+    if job.method == "PUT" and requests + CONNECTIONS >= key_count:
+        raise RuntimeError("keys were used twice: raise MAX_PUT_RATE")
+    if job.method == "GET" and summary["bytes"] < requests * job.object_bytes:
+        raise RuntimeError(f"responses were too short:\n{printed}")
+    return requests, summary["microseconds"] / 1e6
+
+
+def _measure(system: Competitor, job: Job, work: Callable[[], tuple[float, float | None]]) -> Sample:
+    """Measure `work`, which returns its bytes or requests, and its seconds if the client reports them."""
+    os.sync()  # so that the dirty pages of one job do not slow the next
+    results = []
+    before_s = system.main_thread_s(job.method)
+    cost = measure_call(lambda: results.append(work()), system.pids())
+    after_s = system.main_thread_s(job.method)
+    amount, seconds = results[0]
+    rate_unit, cpu_unit = (1, 1000) if job.object_bytes else (1e6, GIB)
+    main_thread = None if before_s is None or after_s is None else (after_s - before_s) * cpu_unit / amount
+    return Sample(amount / rate_unit / (seconds or cost.seconds), cost.cpu_s * cpu_unit / amount, main_thread,
+                  cost.daemon_mib)
+
+
+def _curl(system: Competitor, method: str, file: Path) -> tuple[int, float]:
+    path = f"{BUCKET}/{file.name}"
+    options = [word for name, value in system.sign(method, path).items() for word in ("--header", f"{name}: {value}")]
+    options += ["--upload-file", str(file)] if method == "PUT" else []
+    options += ["--cacert", str(system.certificate)] if system.has_tls else []
+    status, up, down, seconds = output(
+        "curl", "--disable", "--silent", "--show-error", "--http1.1", "--noproxy", "*", "--output", os.devnull,
+        "--write-out", "%{http_code} %{size_upload} %{size_download} %{time_total}", *options,
+        system.url(method) + path,
+    ).split()
+    size = int(up if method == "PUT" else down)
+    if status != "200" or size != file.stat().st_size:
+        raise RuntimeError(f"status {status} after {size} bytes")
+    return size, float(seconds)
+
+
+def _rclone(system: Competitor, method: str, file: Path) -> tuple[int, None]:
+    """Upload four parts of 5 MiB at a time, its default, but without first reading the whole file for its MD5."""
+    output(
+        "env", "-i", "AWS_EC2_METADATA_DISABLED=true", f"HOME={system.folder}", find("rclone"), "copyto",
+        "--config=", "--retries=1", "--low-level-retries=1", "--no-check-dest", "--s3-no-check-bucket",
+        "--s3-provider=Other", "--s3-region=p2pfs", f"--s3-endpoint={system.url(method)}",
+        f"--s3-access-key-id={system.access}", f"--s3-secret-access-key={system.secret}",
+        "--s3-upload-cutoff=0", "--s3-disable-checksum",
+        *([f"--ca-cert={system.certificate}"] if system.has_tls else []), str(file), f":s3:{BUCKET[1:]}/{file.name}",
+    )
+    return file.stat().st_size, None
+
+
+def _verify(system: Competitor, file: Path) -> None:
+    with system.open("GET", f"{BUCKET}/{file.name}") as response, file.open("rb") as source:
+        while (expected := source.read(MIB)) == response.read(MIB):
+            if not expected:
+                return
+    raise RuntimeError("other content came back")
+
+
+def _head(system: Competitor, job: Job, path: str) -> str:
+    fields = system.sign(job.method, path) | ({"content-length": str(job.object_bytes)} if job.method == "PUT" else {})
+    lines = [f"{job.method} {path} HTTP/1.1", *(f"{name}: {value}" for name, value in fields.items()), "\r\n"]
+    return "\r\n".join(lines)
+
+
+def _list(system: Competitor, prefix: str) -> list[str]:
+    keys = [prefix]
+    while page := system.request("GET", BUCKET, query={"prefix": prefix, "marker": keys[-1]}).texts("}Key"):
+        keys += page
+    return keys[1:]
+
+
+def _disk_bytes(folder: Path) -> int:
+    total = 0
+    for parent, _, names in os.walk(folder):
+        for name in names:
+            with contextlib.suppress(FileNotFoundError):
+                total += 512 * os.lstat(os.path.join(parent, name)).st_blocks
+    return total

@@ -1,0 +1,55 @@
+"""MinIO: three servers with one drive each."""
+
+from __future__ import annotations
+
+import shutil
+
+from devtools.competitors.base import NODES, Competitor, Features
+from devtools.competitors.namespace import ADDRESS
+from devtools.competitors.programs import output
+from devtools.harness.cluster import free_port
+from devtools.harness.minio import SETTINGS
+
+
+class Minio(Competitor):
+    """Its default for three drives is 2+1."""
+
+    name = "MinIO"
+    does = Features("2+1", "its default", "no")
+    program = "minio"
+
+    @classmethod
+    def version(cls) -> str:
+        """Return the date of the release."""
+        return output(cls.program, "--version").split()[2].partition(".")[2][:10]
+
+    def start_nodes(self) -> None:
+        """Start the servers. In a container they refuse loopback addresses for each other."""
+        certificates = self.folder / "certs"
+        (certificates / "CAs").mkdir(parents=True)
+        if self.has_tls:
+            self.make_certificate(ADDRESS)
+            shutil.copy(self.private_key, certificates)
+            shutil.copy(self.certificate, certificates)
+            shutil.copy(self.certificate, certificates / "CAs")
+        self.ports = [free_port() for _ in range(NODES)]
+        scheme = "https" if self.has_tls else "http"
+        drives = [f"{scheme}://{ADDRESS}:{port}{self.folder}/{port}/drive" for port in self.ports]
+        for port in self.ports:
+            self.daemon(str(port), "server", f"--address=:{port}", f"--certs-dir={certificates}", *drives,
+                        MINIO_CI_CD="1", **SETTINGS)  # MINIO_CI_CD allows drives on the root disk
+
+    def stores_probe(self) -> bool:
+        """Also require a shard on each drive: MinIO answers before all are connected, and then writes only two."""
+        return super().stores_probe() and all(
+            any(self.folder.glob(f"{port}/drive/bench/probe/*/part.1")) for port in self.ports
+        )
+
+
+class MinioTls(Minio):
+    """The same with a certificate."""
+
+    name = "MinIO, TLS"
+    does = Minio.does._replace(encrypts_between_nodes="yes")
+    note = "nodes and clients share one port, so TLS between the nodes forces HTTPS on clients"
+    has_tls = True

@@ -1,0 +1,60 @@
+"""Finds and installs the programs that the comparison runs."""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+from collections.abc import Iterable
+
+from devtools.harness.cluster import ROOT
+
+ENVIRONMENTS = ROOT / ".peers"
+"""Holds one environment per package."""
+CONDA_PACKAGES = {"minio": "minio-server", "garage": "garage", "weed": "seaweedfs", "rclone": "rclone"}
+"""The conda-forge package of each program. Other programs are in Debian packages of their own name."""
+
+
+class NotInstalled(Exception):
+    """A program is not installed; the message is the command that installs it."""
+
+
+def find(program: str) -> str:
+    """Return the path of a program in its environment, or else on PATH. Raises `NotInstalled`."""
+    package = CONDA_PACKAGES.get(program)
+    path = shutil.which(program, path=ENVIRONMENTS / (package or program) / "bin") or shutil.which(program)
+    if path is None:
+        raise NotInstalled(" ".join(_conda_command(package)) if package else f"apt-get install {program}")
+    return path
+
+
+def install(programs: Iterable[str]) -> None:
+    """Install those of the programs that are missing and in conda-forge. Raises `NotInstalled` without micromamba."""
+    for program in sorted(CONDA_PACKAGES.keys() & programs):
+        try:
+            find(program)
+        except NotInstalled:
+            if shutil.which("micromamba") is None:
+                raise
+            subprocess.run(_conda_command(CONDA_PACKAGES[program]), check=True)
+
+
+def _conda_command(package: str) -> list[str]:
+    return ["micromamba", "create", "-qy", "-c", "conda-forge", "-p", str(ENVIRONMENTS / package), package]
+
+
+def environment(package: str, program: str) -> str:
+    """Return the path of a program from a PyPI package. Raises `NotInstalled`."""
+    path = ENVIRONMENTS / package / "bin" / program
+    if not path.exists():
+        raise NotInstalled(
+            f"python3 -m venv {ENVIRONMENTS.name}/{package} && {ENVIRONMENTS.name}/{package}/bin/pip install {package}"
+        )
+    return str(path)
+
+
+def output(program: str, *arguments: str) -> str:
+    """Return what a program prints. Raises `NotInstalled`, or RuntimeError if it fails."""
+    done = subprocess.run([find(program), *arguments], capture_output=True, text=True, check=False, timeout=120)
+    if done.returncode:
+        raise RuntimeError(f"{program} exited {done.returncode}: {done.stderr.strip()[-1000:]}")
+    return done.stdout
