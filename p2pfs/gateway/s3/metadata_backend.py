@@ -21,6 +21,7 @@ from p2pfs.gateway.s3 import object_lock_xml, rows
 from p2pfs.gateway.s3.bucket_transaction import BatchTransaction
 from p2pfs.gateway.s3.error_codes import S3Error
 from p2pfs.gateway.s3.preconditions import NO_CONDITIONS, DeleteConditions
+from p2pfs.gateway.s3.read_batching import ObjectReads
 from p2pfs.gateway.s3.rows import BucketInfo, Object, bucket_row_key, to_bucket, to_object, to_objects
 from p2pfs.gateway.s3.small_object_batching import SmallObjects
 
@@ -40,6 +41,7 @@ class Backend:
     def __init__(self, node: NodeClient) -> None:
         self._node: NodeClient | BatchTransaction = node
         self._small_objects = SmallObjects(node)
+        self._object_reads = ObjectReads(node)
         self._policy_cache: TtlCache[str] = TtlCache(MAX_CACHED_BUCKETS)
         self._bucket_cache: TtlCache[BucketInfo] = TtlCache(MAX_CACHED_BUCKETS)
         """Recently read buckets. They may be stale, so a write that relies on one is conditional on its `seq`."""
@@ -143,7 +145,7 @@ class Backend:
         """Return a key's current version, with its content if `with_content` and the content is small and readily
         available.
         """
-        row, content = self._small_objects.read(bucket, key, with_content)
+        row, content = self._object_reads.read(bucket, key, with_content)
         if row is None:
             return self.object(bucket, key), None  # this tells NoSuchBucket from NoSuchKey
         return to_object(row), content

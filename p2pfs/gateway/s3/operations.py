@@ -13,6 +13,7 @@ from p2pfs.gateway.s3.handlers import (
     copy_object,
     cors,
     delete_object,
+    get_object,
     lifecycle,
     list_objects,
     list_uploads,
@@ -149,8 +150,8 @@ OPERATIONS = (
         Operation(f"Put{name}", "PUT", BUCKET, subresource, READ, f"Put{action}", bucket_settings.fixed, _BODY),
     )),
 
-    Operation("GetObject", "GET", OBJECT, "", READ, "GetObject", objects.get, _READ),
-    Operation("HeadObject", "HEAD", OBJECT, "", READ, "GetObject", objects.get, _READ),
+    Operation("GetObject", "GET", OBJECT, "", READ, "GetObject", get_object.get, _READ),
+    Operation("HeadObject", "HEAD", OBJECT, "", READ, "GetObject", get_object.get, _READ),
     Operation("PutObject", "PUT", OBJECT, "", STORE, "PutObject", objects.put, (*_BODY, *_NEW_OBJECT, *_CONDITIONS)),
     Operation("CopyObject", "PUT", OBJECT, "", STORE, "PutObject", copy_object.copy,
               (*_SOURCE, *_NEW_OBJECT, *_CONDITIONS, *_DIRECTIVES, *_amz("checksum-algorithm"))),

@@ -1,4 +1,4 @@
-"""Batches concurrent reads and writes of small objects, so that many S3 requests share one request to the node."""
+"""Batches concurrent writes of small objects, so that many S3 requests share one request to the node."""
 
 from __future__ import annotations
 
@@ -11,13 +11,8 @@ from p2pfs.core.protocol import block_batch, object_batch, wire
 from p2pfs.gateway.common.node_client import NodeClient
 
 MAX_BATCHES_IN_FLIGHT = 4
-"""The maximum number of read batches in flight, and likewise of write batches."""
-READ_BATCH_THRESHOLD = 8
-"""This many queued reads justify sending a batch while another is still in flight."""
 WRITE_BATCH_THRESHOLD = 16
-"""The threshold for writes is higher, because each batch costs every node two fsyncs."""
-MAX_READ_BATCH = 24
-"""This many rows of the maximum size fit in one response along with their content."""
+"""This many queued writes justify another batch in flight, which costs every node two fsyncs."""
 TIMEOUT_S = 60.0
 
 
@@ -32,7 +27,7 @@ class SmallWriteResult(NamedTuple):
 
 
 class SmallObjects:
-    """Batched access to small objects. All greenlets can share an instance. Methods raise P2pfsError."""
+    """Batched writes of small objects. All greenlets can share an instance. Methods raise P2pfsError."""
 
     def __init__(self, node: NodeClient) -> None:
         self._node = node
@@ -41,19 +36,10 @@ class SmallObjects:
             group, "write", self._write_batch, block_batch.BATCH_BYTES, MAX_BATCHES_IN_FLIGHT, _weight,
             WRITE_BATCH_THRESHOLD
         )
-        self._reads: Batcher[tuple[str, str, bool], tuple[list[Any] | None, bytes | None]] = Batcher(
-            group, "read", self._read_batch, MAX_READ_BATCH, MAX_BATCHES_IN_FLIGHT, min_batch=READ_BATCH_THRESHOLD
-        )
 
     def write(self, bucket: str, content: bytes, change: Txn | None) -> SmallWriteResult:
         """Store the content, then commit `change`. The node adds the CID to its first row; the caller sets the size."""
         return self._writes.submit((change or bucket, content), TIMEOUT_S)
-
-    def read(self, bucket: str, key: str, with_content: bool) -> tuple[list[Any] | None, bytes | None]:
-        """Return the current version's row or None, with the content if `with_content` and it is small and readily
-        available.
-        """
-        return self._reads.submit((bucket, key, with_content), TIMEOUT_S)
 
     def _write_batch(self, items: list[tuple[Txn | str, bytes]]) -> list[SmallWriteResult | errors.P2pfsError]:
         def header(change: Txn | str) -> object:
@@ -61,10 +47,6 @@ class SmallObjects:
 
         body = object_batch.pack([(header(change), content) for change, content in items])
         return [_parse_result(row) for row in wire.parse_json(self._node.call("WRITE", body), list)]
-
-    def _read_batch(self, requests: list[tuple[str, str, bool]]) -> list[tuple[list[Any] | None, bytes | None]]:
-        results = object_batch.unpack(self._node.call("OBJECTS", wire.dump_json(requests)))
-        return [(row, None if data is None else bytes(data)) for row, data in results]
 
 
 def _weight(item: tuple[Txn | str, bytes]) -> int:

@@ -16,10 +16,10 @@ from p2pfs.gateway.s3 import acls, authorization, checksums, sse_c
 from p2pfs.gateway.s3.addressing import check_key as check_key_length
 from p2pfs.gateway.s3.checksums import ALGORITHMS, COMPOSITE, encode
 from p2pfs.gateway.s3.error_codes import S3Error
+from p2pfs.gateway.s3.handlers.get_object import reader
 from p2pfs.gateway.s3.handlers.objects import (
     iso_time,
     parse_metadata,
-    reader,
     sse_c_headers,
     store_plain,
     version_header,

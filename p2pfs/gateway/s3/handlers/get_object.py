@@ -1,0 +1,81 @@
+"""The handler for GetObject and HeadObject."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Mapping
+
+from p2pfs.core.ipld.cid import CID
+from p2pfs.gateway.http.streaming import RangeBody, Read
+from p2pfs.gateway.s3 import authorization, object_lock_xml, sse_c
+from p2pfs.gateway.s3.error_codes import S3Error
+from p2pfs.gateway.s3.handlers.objects import (
+    ENCRYPTION,
+    STORAGE_CLASS,
+    STORED_HEADERS,
+    checksum_headers,
+    require_content,
+    sse_c_headers,
+    version_header,
+)
+from p2pfs.gateway.s3.header_text import META, check_value, encode_metadata, is_name
+from p2pfs.gateway.s3.preconditions import check_read
+from p2pfs.gateway.s3.ranges import select_range
+from p2pfs.gateway.s3.request import S3Request
+from p2pfs.gateway.s3.response import S3Response
+from p2pfs.gateway.s3.rows import Object
+from p2pfs.gateway.s3.sse_c import CustomerKey, check_key, read_key
+
+
+def get(request: S3Request) -> S3Response:
+    """Handle GetObject and HeadObject."""
+    query = request.query
+    if ENCRYPTION in request.headers:
+        raise S3Error("InvalidArgument", f"{ENCRYPTION} is only valid on writes", ArgumentName=ENCRYPTION)
+    if version_id := query.get("versionId", ""):
+        obj, data = request.backend.object(request.bucket, request.key, version_id), None
+    else:
+        obj, data = request.backend.read(request.bucket, request.key, request.method == "GET")
+    obj = authorization.redact(request, require_content(request, obj))
+    key = read_key(request.headers)
+    check_key(obj.seal, key)
+    check_read(request.headers, obj)
+    headers = {
+        "Content-Type": "binary/octet-stream", **obj.headers, **obj.validators, "Accept-Ranges": "bytes",
+        **version_header(obj), **object_lock_xml.to_headers(obj.lock), **sse_c_headers(key),
+        **_metadata_headers(obj.meta),
+    }
+    if obj.storage:
+        headers[STORAGE_CLASS] = obj.storage
+    if obj.tags:
+        headers["x-amz-tagging-count"] = str(len(obj.tags))
+    start, stop, status = select_range(request, obj, headers)
+    if request.headers.get("x-amz-checksum-mode", "").upper() == "ENABLED":
+        if "partNumber" in query:
+            headers |= checksum_headers(obj.part_checksums(int(query["partNumber"])))
+        elif status == 200:
+            headers |= checksum_headers(obj.sums)
+    for name, value in query.items():
+        if name.startswith("response-") and name.removeprefix("response-") in STORED_HEADERS:
+            headers[STORED_HEADERS[name.removeprefix("response-")]] = check_value(name, value)
+    if data is not None and key is None:
+        return S3Response(data[start:stop], status, headers)
+    return S3Response(RangeBody(reader(request, obj, key), start, stop - start), status, headers)
+
+
+def _metadata_headers(meta: Mapping[str, str]) -> dict[str, str]:
+    """Return the user metadata headers.
+
+    Older releases stored names from forms that are invalid in a header. As in Amazon S3, those are only counted.
+    """
+    headers = {META + name: encode_metadata(value) for name, value in meta.items() if is_name(META + name)}
+    if len(headers) < len(meta):
+        headers["x-amz-missing-meta"] = str(len(meta) - len(headers))
+    return headers
+
+
+def reader(request: S3Request, obj: Object, key: CustomerKey | None) -> Read:
+    """Return a function that reads ranges of the object, decrypting them if there is an SSE-C key."""
+    if key is None:
+        return functools.partial(request.node.read, CID.parse(obj.cid))
+    return functools.partial(sse_c.read, request.node, obj, key)
