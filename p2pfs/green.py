@@ -32,6 +32,7 @@ import gevent.monkey
 import gevent.pool
 import gevent.queue
 import gevent.signal
+import gevent.socket
 import gevent.util
 
 from p2pfs import errors, metrics
@@ -88,6 +89,12 @@ def _deadline(seconds: float, operation: str) -> Iterator[None]:
         raise errors.DeadlinePassed(f"{operation} timed out after {seconds:g} s") from None
     finally:
         timeout.close()
+
+
+def await_readable(fd: int, seconds: float) -> None:
+    """Wait until a descriptor is readable, or for `seconds`."""
+    with contextlib.suppress(TimeoutError):
+        gevent.socket.wait_read(fd, seconds)
 
 
 class Group:

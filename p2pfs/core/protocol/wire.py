@@ -17,7 +17,7 @@ from typing import Any, NamedTuple, TypeVar
 from urllib.parse import quote, unquote_to_bytes
 
 from p2pfs import errors
-from p2pfs.core.protocol.arguments import BAD_ESCAPE, INT, NAME, OPTIONAL_INT, ArgType
+from p2pfs.core.protocol.arguments import BAD_ESCAPE, INT, NAME, OPTIONAL_INT, TEXT, ArgType
 from p2pfs.core.protocol.verbs import LOCAL, STORE, table
 from p2pfs.core.protocol.verbs import MAX_BLOCK as MAX_BLOCK
 from p2pfs.core.protocol.verbs import MAX_MESSAGE as MAX_MESSAGE
@@ -44,6 +44,8 @@ RECORDS: dict[str, Verb] = table(
     Verb("FILE", (("name", NAME),), STORE, "a file follows: PARTs, then END"),
     Verb("SMALL", (("name", NAME),), STORE, "a small file; the body is all of it", MAX_SMALL),
     Verb("FD", (("name", NAME),), STORE | LOCAL, "a file: the passed descriptor", takes_descriptor=True),
+    Verb("SOCKET", (("size", INT), ("checksums", TEXT)), STORE | LOCAL,
+         "a file: the body, and then bytes from the passed connection", MAX_PART, takes_descriptor=True),
     Verb("DIR", (("name", NAME),), STORE, "a directory follows: its entries, then END"),
     Verb("LINK", (("name", NAME),), STORE, "a symbolic link; the body is its target", 4096),
     Verb("PART", (), STORE, "the next bytes", MAX_PART),

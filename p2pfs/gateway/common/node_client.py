@@ -22,6 +22,7 @@ from p2pfs.core.meta.ledger import RowKey, Txn
 from p2pfs.core.protocol import block_batch, wire
 from p2pfs.core.redundancy import Coding, Redundancy
 from p2pfs.gateway.common.ttl_cache import MAX_STALE_S, TtlCache
+from p2pfs.gateway.http.parser import RawBody
 from p2pfs.gateway.http.streaming import DirectRange
 
 MAX_IDLE = 64
@@ -94,6 +95,7 @@ class NodeClient(Client):
         self._file_cache: TtlCache[bytes] = TtlCache(FILE_CACHE_BYTES)
         self._clock_cache: TtlCache[float] = TtlCache(1)
         self._supports_parity: bool | None = None
+        self._records: list[str] | None = None
 
     def admit(self, token: str) -> TokenInfo:
         """Validate a token with the node. Raises IdentityRefused or Forbidden."""
@@ -211,12 +213,32 @@ class NodeClient(Client):
 
     def store_object(self, source: ChunkSource, bucket: str, **options: Any) -> ObjectContent:
         """Store content with the bucket's policy, without a pin. The keyword arguments are options of STORE."""
-        options |= {"bucket": bucket} if self.supports_parity() else {}
-        with self.open_store({"pinned": False, "sha256": False, **options}) as out:
+        with self._open_object(bucket, options) as out:
             out.record("FILE", b"-")
             _send(out, source)
-            content = parse(ObjectContent, out.end())
-        return content._replace(replicas=Coding.parse(content.coding).policy.replicas) if content.coding else content
+            return _content(out.end())
+
+    def store_connection(
+        self, body: RawBody, bucket: str, algorithms: list[str]
+    ) -> tuple[ObjectContent, dict[str, bytes]]:
+        """Like `store_object`, but the node reads the client's connection itself. Also returns the content's digests.
+
+        This requires `takes_connections`.
+        """
+        with self._open_object(bucket, {}) as out:
+            out.record("SOCKET", body.size, ",".join(algorithms), body=body.head, fds=(body.fd,))
+            receipt = out.end()
+        return _content(receipt), {name: bytes.fromhex(receipt["checksums"][name]) for name in algorithms}
+
+    def _open_object(self, bucket: str, options: dict[str, Any]) -> AbstractContextManager[RequestStream]:
+        options |= {"bucket": bucket} if self.supports_parity() else {}
+        return self.open_store({"pinned": False, "sha256": False, **options})
+
+    def takes_connections(self) -> bool:
+        """Return whether the node knows the record SOCKET. See `supports_parity`."""
+        if self._records is None:
+            self._records = self.rows(records=True, is_old_enough=True).get("records", [])
+        return "SOCKET" in self._records
 
     def bucket_policy(self, bucket: str) -> Redundancy | None:
         """Return the redundancy policy for new objects of a bucket, or None if the node is too old to have one."""
@@ -254,6 +276,11 @@ class NodeClient(Client):
         with open_request(self._calls, "IMPORT", options, self._deadline(), None) as out:
             _send(out, source)
             return parse(Imported, out.end())
+
+
+def _content(receipt: dict[str, Any]) -> ObjectContent:
+    content = parse(ObjectContent, receipt)
+    return content._replace(replicas=Coding.parse(content.coding).policy.replicas) if content.coding else content
 
 
 def _send(out: RequestStream, source: ChunkSource) -> None:

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
 import re
 import socket
+import ssl
 import time
+from collections.abc import Iterator
 from typing import NamedTuple
 
 from httptools import HttpParserError, HttpParserUpgrade, HttpRequestParser
@@ -181,9 +184,26 @@ class RequestReader:
             raise ValueError("a line of the chunked body does not end in CRLF")
         return line[:-2]
 
+    @property
+    def plain_fd(self) -> int | None:
+        """The socket's descriptor, or None with TLS, whose state only this process has."""
+        return None if isinstance(self._sock, ssl.SSLSocket) else self._sock.fileno()
+
+    def take_buffered(self, size: int) -> bytes:
+        """Return up to `size` of the bytes that were already received."""
+        return self.read(size) if self._buffer else b""
+
     def send_continue(self) -> None:
         """Send the interim response to `Expect: 100-continue`."""
         self._sock.sendall(b"HTTP/1.1 100 Continue\r\n\r\n")
+
+
+class RawBody(NamedTuple):
+    """A body of `size` bytes, which begins with `head` and continues on a socket."""
+
+    head: bytes
+    fd: int
+    size: int
 
 
 class Body:
@@ -226,6 +246,21 @@ class Body:
             elif self._reader.line():
                 raise ValueError("a chunk of the body exceeds its declared size")
         return chunk
+
+    @property
+    def can_hand_over(self) -> bool:
+        """Whether another process can read the rest of the body from the socket."""
+        return not self.is_eof and not self._is_chunked and self._reader.plain_fd is not None
+
+    @contextlib.contextmanager
+    def handed_over(self) -> Iterator[RawBody]:
+        """Yield the rest of the body. The `with` block must have it read completely, or raise."""
+        fd = self._reader.plain_fd
+        assert fd is not None
+        self._is_abandoned = True
+        self._send_continue()
+        yield RawBody(self._reader.take_buffered(self._remaining), fd, self._remaining)
+        self._remaining, self.is_eof, self._is_abandoned = 0, True, False
 
     def _begin_chunk(self) -> int:
         match = _CHUNK.fullmatch(self._reader.line())

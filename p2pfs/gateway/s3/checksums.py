@@ -10,11 +10,11 @@ from __future__ import annotations
 import base64
 import hashlib
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import NamedTuple, Protocol
+from typing import NamedTuple
 
-import xxhash
 from awscrt import checksums as crt
 
+from p2pfs.core.checksums import HASHES, Hash
 from p2pfs.gateway.s3.error_codes import S3Error
 
 COMPOSITE, FULL_OBJECT = "COMPOSITE", "FULL_OBJECT"
@@ -22,23 +22,11 @@ PREFIX = "x-amz-checksum-"
 ALGORITHM, TYPE = f"{PREFIX}algorithm", f"{PREFIX}type"
 
 
-class Hash(Protocol):
-    """An incremental hash with the interface of hashlib."""
-
-    def update(self, data: bytes, /) -> None:
-        """Add data to the hash."""
-
-    def digest(self) -> bytes:
-        """Return the checksum of the data added so far."""
-
-
 class Crc(NamedTuple):
     """A cyclic redundancy check."""
 
     size: int
     """The length of the checksum in bytes."""
-    extend: Callable[[bytes, int], int]
-    """Takes more data and the CRC so far, and returns the updated CRC."""
     join: Callable[[int, int, int], int]
     """Takes the CRCs of two pieces and the length of the second, and returns the CRC of their concatenation."""
 
@@ -69,36 +57,12 @@ class Algorithm(NamedTuple):
         return (COMPOSITE, FULL_OBJECT) if self.crc else (COMPOSITE,)
 
 
-class _CrcHash:
-    """Adapts a CRC to the `Hash` interface."""
-
-    def __init__(self, crc: Crc) -> None:
-        self._crc = crc
-        self._value = 0
-
-    def update(self, data: bytes) -> None:
-        self._value = self._crc.extend(data, self._value)
-
-    def digest(self) -> bytes:
-        return self._value.to_bytes(self._crc.size, "big")
-
-
-def _crc(name: str, crc: Crc) -> Algorithm:
-    return Algorithm(name, lambda: _CrcHash(crc), crc)
-
-
-ALGORITHMS: dict[str, Algorithm] = {algorithm.name: algorithm for algorithm in (
-    _crc("CRC32", Crc(4, crt.crc32, crt.combine_crc32)),
-    _crc("CRC32C", Crc(4, crt.crc32c, crt.combine_crc32c)),
-    _crc("CRC64NVME", Crc(8, crt.crc64nvme, crt.combine_crc64nvme)),
-    Algorithm("MD5", lambda: hashlib.md5(usedforsecurity=False)),
-    Algorithm("SHA1", lambda: hashlib.sha1(usedforsecurity=False)),
-    Algorithm("SHA256", hashlib.sha256),
-    Algorithm("SHA512", hashlib.sha512),
-    Algorithm("XXHASH64", xxhash.xxh64),
-    Algorithm("XXHASH3", xxhash.xxh3_64),
-    Algorithm("XXHASH128", xxhash.xxh3_128),
-)}
+_CRCS = {
+    "CRC32": Crc(4, crt.combine_crc32),
+    "CRC32C": Crc(4, crt.combine_crc32c),
+    "CRC64NVME": Crc(8, crt.combine_crc64nvme),
+}
+ALGORITHMS = {name: Algorithm(name, new, _CRCS.get(name)) for name, new in HASHES.items()}
 """All supported algorithms, by name."""
 
 

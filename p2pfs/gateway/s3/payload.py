@@ -16,7 +16,8 @@ import re
 from collections.abc import Collection, Iterator, Mapping
 from typing import NamedTuple, Protocol
 
-from p2pfs.gateway.s3.checksums import ALGORITHMS, Algorithm, Hash, requested_algorithm
+from p2pfs.core.checksums import Hash
+from p2pfs.gateway.s3.checksums import ALGORITHMS, Algorithm, requested_algorithm
 from p2pfs.gateway.s3.error_codes import S3Error
 from p2pfs.gateway.s3.signing import UNSIGNED_PAYLOAD, SigningKey
 
@@ -77,11 +78,17 @@ class Payload:
         self._hashes: dict[str, Hash] = {name: ALGORITHMS[name].new() for name in names}
         self._remaining = self.size
         self._is_verified = False
+        self.digests: Mapping[str, bytes] = {}
+        """The digests of all sent and requested algorithms, by name, once the content has been read."""
 
     @property
-    def digests(self) -> dict[str, bytes]:
-        """The digests of all sent and requested algorithms, by name. They are final once the content has been read."""
-        return {name: hasher.digest() for name, hasher in self._hashes.items()}
+    def algorithms(self) -> list[str]:
+        """The names of the digests that are needed."""
+        return sorted(self._hashes)
+
+    def is_whole(self, body: BodyReader) -> bool:
+        """Return whether the content is exactly this body, so that `verify` can replace reading it."""
+        return isinstance(self._decoder, _PlainDecoder) and self._decoder.source is body
 
     def read(self, size: int) -> bytes:
         """Read up to `size` bytes of content. Returns b"" at EOF. Raises S3Error."""
@@ -96,18 +103,19 @@ class Payload:
                 raise S3Error("IncompleteBody", f"The body ended {self._remaining} bytes early")
             self._remaining -= len(data)
         if self._remaining == 0 or not data:
-            self._check(self._decoder.end())
-            self._is_verified = True
+            self.verify({name: hasher.digest() for name, hasher in self._hashes.items()})
         return data
 
-    def _check(self, trailer: Mapping[str, str]) -> None:
+    def verify(self, digests: Mapping[str, bytes]) -> None:
+        """Compare the digests of the whole content with those that the client sent. Raises S3Error."""
+        trailer = self._decoder.end()
         if trailer.keys() != self._trailers:
             raise S3Error("MalformedTrailerError", f"The trailer has {sorted(trailer)}; x-amz-trailer announced "
                                                    f"{sorted(self._trailers)}")
-        digests = self.digests
         for expected in (*self._expected, *_amz_checksums(trailer)):
             if digests[expected.algorithm] != expected.digest:
                 raise S3Error(expected.code, f"{expected.header} does not match the received content")
+        self.digests, self._is_verified = digests, True
 
 
 # --- header parsing ------------------------------------------------------------------------------------------------
@@ -221,6 +229,7 @@ def _parse_length(headers: Mapping[str, str], name: str) -> int | None:
 
 class _PlainDecoder:
     def __init__(self, source: BodyReader) -> None:
+        self.source = source
         self.read = source.read
 
     def end(self) -> dict[str, str]:

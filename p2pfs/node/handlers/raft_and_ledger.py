@@ -62,6 +62,7 @@ def rows(services: Services, session: Session, line: Line) -> None:
     - `after`, `limit`, `until`: the next rows of one kind and bucket. The response has `is_cut` if they did not all
       fit.
     - `usage`: the number and total bytes of a bucket's rows of one kind.
+    - `records`: the names of the records that STORE accepts.
     - `policy`: the redundancy policy for new objects of this bucket, as `[data, parity]`.
     - `is_old_enough`: allow a stale read, without contacting the leader first.
     - `clock`, on its own: the node's `stamp_ms` and `confirmed_ms`.
@@ -74,6 +75,8 @@ def rows(services: Services, session: Session, line: Line) -> None:
     if not request.get("is_old_enough"):
         services.proposer.refresh()
     response = services.raft_node.read(lambda reader: _run_queries(reader, request))
+    if request.get("records"):
+        response["records"] = list(wire.RECORDS)
     if isinstance(request.get("policy"), str):
         response["policy"] = bucket_policy(services, request["policy"])
     while len(body := wire.dump_json(response)) > wire.MAX_BLOCK and len(page := response.get("rows", ())) > 1:

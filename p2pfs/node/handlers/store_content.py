@@ -123,7 +123,8 @@ def store(services: Services, session: Session, line: Line) -> None:
     with run_ingest(session, ingest):
         _preload_previous_version(services, options.get("name", ""))
         paced = services.paced_buffers.share_for(session.quota_key)
-        link, sha256 = RecordParser(session, ingest, paced, options.get("sha256", True)).read()
+        parser = RecordParser(session, ingest, paced, options.get("sha256", True))
+        link, sha256 = parser.read()
         ingest.join()
         renew_leases(services, ingest)
         # A directory's size is the total size of its files.
@@ -133,6 +134,8 @@ def store(services: Services, session: Session, line: Line) -> None:
             "blocks": ingest.blocks, "new_blocks": ingest.new_blocks, "new_bytes": ingest.new_bytes,
             "replicas": ingest.min_replicas, "nodes": [],
         } | ({"left_out": ingest.skipped} if ingest.skipped else {}) | coding_fields(services, ingest)
+        if parser.checksums:
+            receipt["checksums"] = parser.checksums
         if not options.get("pinned", True):
             ingest.commit()
         elif not options.get("dry_run"):

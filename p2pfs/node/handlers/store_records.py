@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import contextlib
 import io
 import os
+import stat
 from collections.abc import Callable
 
 from p2pfs import errors
@@ -17,6 +19,7 @@ from p2pfs.node.transfer.buffers import Buffers
 from p2pfs.node.transfer.chunking import add_descriptor, add_live_descriptor, add_stream
 from p2pfs.node.transfer.ingest import Ingest, PendingDirectory
 from p2pfs.node.transfer.leaf_ingest import FileIngest
+from p2pfs.node.transfer.socket_source import SocketSource
 
 MAX_DEPTH = 512
 NON_ENTRY_RECORDS = ("PART", "LIVE", "META")
@@ -38,6 +41,8 @@ class RecordParser:
         self._attributes = b""
         """Attributes of the next entry."""
         self._is_dropped = False
+        self.checksums: dict[str, str] = {}
+        """The digests that a SOCKET record asked for."""
 
     def read(self) -> tuple[DagLink, str | None]:
         """Return the root's link and, for a file, its plain SHA-256. Re-raises the error of any entry."""
@@ -65,6 +70,8 @@ class RecordParser:
             self._small(record.args[0], self._session.record_body(record), attributes)
         elif kind == "FD":
             self._descriptor(record.args[0], keeps_attributes=bool(attributes))
+        elif kind == "SOCKET" and not self._folders:
+            self._socket(record, attributes)
         elif kind == "LIVE" and not self._folders:
             self._is_live = True
         elif kind == "LINK":
@@ -107,6 +114,19 @@ class RecordParser:
         file = self._new_file(attributes)
         add_stream(file, io.BytesIO(data).readinto, self._paced)
         self._finish(name, file)
+
+    def _socket(self, record: Line, attributes: bytes) -> None:
+        size, algorithms = record.args
+        file, head = self._new_file(attributes), self._session.record_body(record)
+        fd = self._session.take_descriptor(stat.S_ISSOCK, "a connection")
+        try:
+            with contextlib.closing(SocketSource(self._ingest, fd, head, size, algorithms.split(","))) as source:
+                add_stream(file, source.read_into, self._paced)
+        finally:
+            os.close(fd)
+        self._session.traffic.received_bytes += size - len(head)
+        self.checksums = source.checksums
+        self._finish(b"", file)
 
     def _descriptor(self, name: bytes, keeps_attributes: bool) -> None:
         fd = self._session.take_descriptor()

@@ -70,7 +70,13 @@ def put(request: S3Request) -> S3Response:
 
 def store_body(request: S3Request, payload: Payload, template: Object, key: CustomerKey | None) -> Object:
     """Store the body durably, without a pin or a row yet. Return `template` with the content's fields filled in."""
-    upload = Upload(request.body, content=payload)
+    body, node = request.body, request.node
+    if key is None and payload.is_whole(body) and body.can_hand_over and node.takes_connections():
+        with body.handed_over() as raw:
+            content, digests = node.store_connection(raw, request.bucket, payload.algorithms)
+        payload.verify(digests)
+        return _with_checksums(template.replace(**content._asdict(), seal={}), payload)
+    upload = Upload(body, content=payload)
     if key is not None:
         return sse_c.store(request.node, request.bucket, upload.chunks, template, key)
     return _with_checksums(store_plain(request, upload.chunks, template), payload)
