@@ -21,7 +21,7 @@ import logging
 import math
 import threading
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, NamedTuple, ParamSpec, TypeAlias, TypeVar, cast
 
 import gevent
@@ -237,6 +237,32 @@ _workers: set[_Worker] = set()
 def kill_all(greenlets: Iterable[Greenlet]) -> None:
     """Kill the greenlets and wait until they, and their native jobs, have finished."""
     gevent.killall([greenlet for greenlet in greenlets if not greenlet.dead])
+
+
+def run_all(name: str, calls: Sequence[Callable[[], object]]) -> None:
+    """Make the calls concurrently, one of them in this greenlet. Once all have ended, raise the first error."""
+    failures: list[Exception] = []
+
+    def attempt(call: Callable[[], object]) -> None:
+        try:
+            call()
+        except Exception as error:  # noqa: BLE001  # raised below
+            failures.append(error)
+
+    others = [gevent.Greenlet(attempt, call) for call in calls[1:]]
+    try:
+        for greenlet in others:
+            greenlet.name = name
+            greenlet.start()
+        for call in calls[:1]:
+            attempt(call)
+        for greenlet in others:
+            greenlet.join()
+    except BaseException:
+        kill_all(others)
+        raise
+    if failures:
+        raise failures[0]
 
 
 class NativePool:

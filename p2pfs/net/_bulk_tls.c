@@ -23,6 +23,7 @@
 
 #define RECORD_BYTES (17 * 1024) /* more than a record takes on the wire */
 #define WAKE_BYTES (256 * 1024)  /* a receiver sleeps until this much has arrived */
+#define MAX_PIECES 32            /* further pieces are left to the caller */
 
 /* --- finding a connection ----------------------------------------------------------------------------------------- */
 
@@ -170,29 +171,43 @@ static PyObject *receive(PyObject *Py_UNUSED(module), PyObject *arguments)
     return ssl ? PyLong_FromSize_t(done) : NULL;
 }
 
+static size_t send_views(SSL *ssl, const Py_buffer *views, int count, double deadline)
+{
+    size_t done = 0, due = 0;
+    ERR_clear_error();
+    set_option(ssl, IPPROTO_TCP, TCP_CORK, 1); /* or each record is a packet, and wakes the receiver */
+    for (int i = 0; i < count && done == due; i++) {
+        done += send_all(ssl, views[i].buf, views[i].len, deadline);
+        due += views[i].len;
+    }
+    set_option(ssl, IPPROTO_TCP, TCP_CORK, 0);
+    ERR_clear_error();
+    return done;
+}
+
 static PyObject *send_pieces(PyObject *Py_UNUSED(module), PyObject *arguments)
 {
-    PyObject *capsule;
-    Py_buffer head, rest;
+    PyObject *capsule, *pieces;
+    Py_buffer views[MAX_PIECES];
     double seconds;
     size_t done = 0;
-    if (!PyArg_ParseTuple(arguments, "Oy*y*d:send", &capsule, &head, &rest, &seconds))
+    int count = 0;
+    if (!PyArg_ParseTuple(arguments, "OO!d:send", &capsule, &PyList_Type, &pieces, &seconds))
         return NULL;
     SSL *ssl = PyCapsule_GetPointer(capsule, "SSL");
+    while (ssl && count < MAX_PIECES && count < PyList_Size(pieces)) {
+        if (PyObject_GetBuffer(PyList_GetItem(pieces, count), &views[count], PyBUF_SIMPLE))
+            ssl = NULL;
+        else
+            count++;
+    }
     if (ssl) {
         Py_BEGIN_ALLOW_THREADS
-        double deadline = now_s() + seconds;
-        ERR_clear_error();
-        set_option(ssl, IPPROTO_TCP, TCP_CORK, 1);
-        done = send_all(ssl, head.buf, head.len, deadline);
-        if (done == (size_t)head.len)
-            done += send_all(ssl, rest.buf, rest.len, deadline);
-        set_option(ssl, IPPROTO_TCP, TCP_CORK, 0);
-        ERR_clear_error();
+        done = send_views(ssl, views, count, now_s() + seconds);
         Py_END_ALLOW_THREADS
     }
-    PyBuffer_Release(&head);
-    PyBuffer_Release(&rest);
+    while (count)
+        PyBuffer_Release(&views[--count]);
     return ssl ? PyLong_FromSize_t(done) : NULL;
 }
 

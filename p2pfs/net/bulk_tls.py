@@ -24,8 +24,8 @@ class Transport(NamedTuple):
     """Blocking calls on one TLS connection. Each stops at an error or after the given seconds, and returns a count."""
 
     receive: Callable[[memoryview, float], int]
-    send: Callable[[bytes, memoryview, float], int]
-    """Sends two pieces. TLS requires that the next write is exactly the rest of the piece in which it stopped."""
+    send: Callable[[list[bytes | memoryview], float], int]
+    """Sends pieces in order. TLS requires that the next write is exactly the rest of the piece in which it stopped."""
 
 
 def native_transport(sock: Any) -> Transport | None:
@@ -56,10 +56,13 @@ def python_transport(sock: Any) -> Transport:
     def receive(view: memoryview, seconds: float) -> int:
         return move(lambda rest: tls.read(len(rest), rest), view, time.monotonic() + seconds)
 
-    def send(head: bytes, rest: memoryview, seconds: float) -> int:
-        deadline = time.monotonic() + seconds
-        done = move(tls.write, memoryview(head), deadline)
-        return done + move(tls.write, rest, deadline) if done == len(head) else done
+    def send(pieces: list[bytes | memoryview], seconds: float) -> int:
+        deadline, done = time.monotonic() + seconds, 0
+        for piece in pieces:
+            done += (count := move(tls.write, memoryview(piece), deadline))
+            if count < len(piece):
+                break
+        return done
 
     return Transport(receive, send)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import socket
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 
 from p2pfs import errors
@@ -64,6 +64,13 @@ class Connection:
             self._send(wire.VERBS[name], args, body, ())
             if ack_s is not None:
                 self._stream.await_ack(ack_s)
+            return self._stream.read_body(self._final_reply(name, first_byte_s).length)
+
+    def request_joined(self, name: str, *args: Any, pieces: Sequence[Buffer], first_byte_s: float) -> bytes:
+        """Like `request`, with a body that is sent from several buffers without joining them."""
+        with _BreakOnError(self):
+            line = wire.format_line(wire.VERBS[name], *args, length=sum(map(len, pieces)))
+            self._stream.send(line, *pieces, is_alone=True)
             return self._stream.read_body(self._final_reply(name, first_byte_s).length)
 
     def request_into(self, view: memoryview, name: str, *args: Any, first_byte_s: float | None = None) -> int:

@@ -256,8 +256,8 @@ class Stream:
         size = len(line) + sum(map(len, bodies))
         pieces = _pieces(line, bodies) if size > COALESCE_BYTES else [b"".join((line, *bodies))]
         done = 0
-        if is_alone and self._bulk and len(bodies) == 1 and size >= THREAD_BYTES:
-            done = self._in_thread(self._bulk[0], self._bulk[1].send, *pieces)
+        if is_alone and self._bulk and size >= THREAD_BYTES:
+            done = self._in_thread(self._bulk[0], self._bulk[1].send, pieces)
             if done == size:
                 return
         timer = SendTimer(self._sock, self.limits, size, poll_peer)

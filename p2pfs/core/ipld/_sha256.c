@@ -302,6 +302,40 @@ static PyObject *copy(Sha256 *self, PyObject *Py_UNUSED(nothing))
     return (PyObject *)other;
 }
 
+/* Begin two hashes in one thread, as far as the shorter input goes, and then finish each. */
+static void add_pair(Sha256 *hashes, const Py_buffer *views)
+{
+    size_t blocks = (size_t)(views[0].len < views[1].len ? views[0].len : views[1].len) / BLOCK;
+    Work works[2];
+    for (int i = 0; i < 2; i++) {
+        memcpy(hashes[i].state, START, sizeof START);
+        hashes[i].length = BLOCK * blocks;
+        works[i] = (Work){.state = hashes[i].state, .data = views[i].buf, .blocks = blocks};
+    }
+    if (blocks)
+        advance_two(&works[0], &works[1], blocks);
+    for (int i = 0; i < 2; i++)
+        add(&hashes[i], works[i].data, views[i].len - BLOCK * blocks);
+}
+
+static PyObject *digest_pair(PyObject *Py_UNUSED(module), PyObject *arguments)
+{
+    Py_buffer views[2];
+    Sha256 hashes[2];
+    uint8_t digests[2][32];
+    if (!PyArg_ParseTuple(arguments, "y*y*:digest_pair", &views[0], &views[1]))
+        return NULL;
+    PyThreadState *saved = views[0].len + views[1].len < SHORT ? NULL : PyEval_SaveThread();
+    add_pair(hashes, views);
+    if (saved)
+        PyEval_RestoreThread(saved);
+    for (int i = 0; i < 2; i++) {
+        finish(&hashes[i], digests[i]);
+        PyBuffer_Release(&views[i]);
+    }
+    return Py_BuildValue("y#y#", digests[0], (Py_ssize_t)32, digests[1], (Py_ssize_t)32);
+}
+
 static PyObject *get_name(PyObject *Py_UNUSED(self), void *Py_UNUSED(nothing))
 {
     return PyUnicode_FromString("sha256");
@@ -364,7 +398,11 @@ static PyType_Slot slots[] = {
     {0, NULL},
 };
 static PyType_Spec spec = {"p2pfs.core.ipld._sha256.sha256", sizeof(Sha256), 0, Py_TPFLAGS_DEFAULT, slots};
-static PyModuleDef module = {.m_base = PyModuleDef_HEAD_INIT, .m_name = "_sha256", .m_size = -1};
+static PyMethodDef functions[] = {
+    {"digest_pair", digest_pair, METH_VARARGS, "The digests of two inputs, in the time of one."},
+    {NULL, NULL, 0, NULL},
+};
+static PyModuleDef module = {PyModuleDef_HEAD_INIT, .m_name = "_sha256", .m_size = -1, .m_methods = functions};
 
 PyMODINIT_FUNC PyInit__sha256(void)
 {

@@ -12,13 +12,14 @@ from __future__ import annotations
 
 import functools
 import hashlib
+from collections.abc import Sequence
 from typing import TypeAlias
 
 import blake3
 
 from p2pfs import errors
 from p2pfs.core.ipld import varint
-from p2pfs.core.ipld.sha256 import sha256
+from p2pfs.core.ipld.sha256 import digest_pair, sha256
 
 SHA2_256 = 0x12
 BLAKE3 = 0x1E
@@ -55,6 +56,21 @@ def multihash(code: int, data: Buffer) -> Multihash:
     if code == IDENTITY and len(data) <= MAX_IDENTITY_BYTES:
         return b"\0" + varint.encode(len(data)) + bytes(data)
     raise errors.Malformed(f"no block of {len(data)} bytes can be hashed with {hash_name(code)}")
+
+
+def multihashes(code: int, blocks: Sequence[Buffer]) -> list[Multihash]:
+    """Like `multihash` for each block, but up to twice as fast."""
+    paired = len(blocks) // 2 * 2 if code == SHA2_256 else 0
+    hashes = [_SHA2_256_PREFIX + it for at in range(0, paired, 2) for it in digest_pair(blocks[at], blocks[at + 1])]
+    return hashes + [multihash(code, data) for data in blocks[paired:]]
+
+
+def all_match_sha256(blocks: Sequence[tuple[Multihash, Buffer]]) -> bool:
+    """Return whether all blocks have SHA-256 multihashes that match. This is faster than `matches` for each."""
+    names = [name for name, _ in blocks]
+    return all(it.startswith(_SHA2_256_PREFIX) for it in names) and names == multihashes(
+        SHA2_256, [data for _, data in blocks]
+    )
 
 
 @functools.lru_cache(64)

@@ -1,5 +1,6 @@
-"""Encodes the arguments and responses of PLACE and LOCATE.
+"""Encodes the arguments and responses of PLACE, PLACES and LOCATE.
 
+    blocks     = "-" / CID ":" size *( "," CID ":" size )
     earlier    = "-" / CID *( "," CID )
     placed     = disk SP outcome
     locations  = *( [ disk *( SP disk ) ] LF )
@@ -17,6 +18,9 @@ from p2pfs.core.redundancy import MAX_DATA, MAX_PARITY
 
 MAX_LOCATED = 1024
 """Limit on the blocks of one LOCATE."""
+MAX_PLACED = 16
+"""Limit on the blocks of one PLACES."""
+_SIZED = re.compile(r"([!-9;-~]+):([0-9]{1,7})")
 _DISK = re.compile(rb"[!-~]{1,64}")
 
 
@@ -29,6 +33,21 @@ def parse_earlier(text: str) -> list[CID]:
     """Decode what `format_earlier` wrote. Raises ProtocolError or a subclass."""
     body = text.encode("utf-8", "replace").replace(b",", b"\n")
     return [] if text == "-" else block_batch.unpack_cids(body, MAX_DATA + MAX_PARITY)
+
+
+def format_blocks(blocks: Iterable[tuple[CID, int]]) -> str:
+    """Encode the CIDs and sizes of the blocks in the body of PLACES."""
+    return ",".join(f"{cid}:{size}" for cid, size in blocks) or "-"
+
+
+def parse_blocks(text: str, length: int) -> list[tuple[CID, int]]:
+    """Decode what `format_blocks` wrote for a body of this length. Raises ProtocolError or a subclass."""
+    words = [] if text == "-" else text.split(",")
+    found = [match for word in words if (match := _SIZED.fullmatch(word))]
+    if len(found) < len(words) or sum(int(it[2]) for it in found) != length:
+        raise errors.ProtocolError(f"{text[:80]!r} does not list blocks of {length} bytes in all")
+    cids = block_batch.unpack_cids("\n".join(it[1] for it in found).encode(), MAX_PLACED) if found else []
+    return [(cid, int(it[2])) for cid, it in zip(cids, found, strict=True)]
 
 
 def format_placed(disk: str, token: int | None) -> bytes:

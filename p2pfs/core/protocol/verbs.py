@@ -58,6 +58,8 @@ VERBS: dict[str, Verb] = table(
     Verb("PUT", (("cid", CID_WORD),), MEMBER, "store this block, durably", MAX_BLOCK),
     Verb("PLACE", (("cid", CID_WORD), ("earlier", TEXT)), MEMBER,
          "store this block of a stripe durably, on another disk than the earlier ones", MAX_BLOCK),
+    Verb("PLACES", (("blocks", TEXT),), MEMBER, "store these blocks of stripes durably, on a node with one disk",
+         MAX_BLOCK),
     Verb("LOCATE", (("mode", MODE),), MEMBER, "which disks have these blocks; renew their age or only check",
          MAX_MESSAGE),
     Verb("GET", (("cid", CID_WORD),), MEMBER, "that block's bytes"),

@@ -50,6 +50,7 @@ HANDLERS: dict[str, Handler] = {
     "HAVE": peer_requests.have,
     "PUT": peer_requests.put,
     "PLACE": stripe_requests.place,
+    "PLACES": stripe_requests.place_batch,
     "LOCATE": stripe_requests.locate,
     "GET": peer_requests.get,
     "TAKE": peer_requests.get_unverified,

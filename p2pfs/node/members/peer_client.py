@@ -210,6 +210,19 @@ class PeerClient:
             metrics.BLOCKS_SENT, 1, lambda it: it.request("PLACE", cid, group, body=data, first_byte_s=BULK_TIMEOUT_S)
         ))
 
+    def place_blocks(self, blocks: Sequence[tuple[CID, memoryview]]) -> list[PutResult]:
+        """Like `place_block`, for several on a peer with one disk. Raises Refused if it has more, and UnknownVerb."""
+        listed = stripe_messages.format_blocks((cid, len(data)) for cid, data in blocks)
+
+        def place(connection: Connection) -> bytes:
+            pieces = [data for _, data in blocks]
+            return connection.request_joined("PLACES", listed, pieces=pieces, first_byte_s=BULK_TIMEOUT_S)
+
+        if not blocks:
+            self.call("bulk", place)
+            return []
+        return block_batch.parse_outcomes(self._transfer(metrics.BLOCKS_SENT, len(blocks), place), len(blocks))
+
     def locate(self, mode: str, cids: Sequence[CID]) -> list[list[str]]:
         """Return the disks of the peer that have each of up to `stripe_messages.MAX_LOCATED` blocks."""
         body = block_batch.pack_cids(cids)

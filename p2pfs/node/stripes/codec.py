@@ -2,36 +2,60 @@
 
 from __future__ import annotations
 
+import collections
+import ctypes
+import threading
 from collections.abc import Mapping, Sequence
 
 from p2pfs import errors
 from p2pfs.core.ipld.cid import CID, RAW
-from p2pfs.core.ipld.multihash import Multihash, matches, multihash
+from p2pfs.core.ipld.multihash import matches
 from p2pfs.core.redundancy import Redundancy
 from p2pfs.core.stripes.reed_solomon import parity_factors, rebuild_factors
 from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.node.stripes.isal import fastest_multiply_add
 from p2pfs.store.blocks.direct_io import new_buffer
 
+MAX_SPARE_BUFFERS = 6
+_spare: collections.deque[tuple[memoryview, int]] = collections.deque(maxlen=MAX_SPARE_BUFFERS)
+"""Parity buffers to use again, with their used lengths. A new mapping costs more than the parity itself."""
+
+
+def _zeroed_buffer() -> memoryview:
+    try:
+        buffer, used = _spare.pop()
+    except IndexError:
+        return new_buffer()
+    ctypes.memset((ctypes.c_char * used).from_buffer(buffer), 0, used)  # releases the GIL
+    return buffer
+
 
 class ParityAccumulator:
-    """The parity of a stripe so far. Leaves may come in any order, but from one thread at a time."""
+    """The parity of a stripe so far. Leaves may come in any order, and from any thread."""
 
     def __init__(self, policy: Redundancy) -> None:
         self._policy = policy
+        self._lock = threading.Lock()
         self._buffers: list[memoryview] = []
-        self._length = 0
+        self._length = self._leaves = 0
 
-    def add(self, position: int, leaf: memoryview) -> None:
-        """Add a leaf."""
-        self._buffers = self._buffers or [new_buffer() for _ in range(self._policy.parity)]
-        self._length = max(self._length, len(leaf))
-        fastest_multiply_add()(parity_factors(self._policy, position), leaf, self._buffers)
+    def add(self, position: int, leaf: memoryview) -> bool:
+        """Add a leaf. Returns whether it was the last of a full stripe."""
+        with self._lock:
+            self._buffers = self._buffers or [_zeroed_buffer() for _ in range(self._policy.parity)]
+            self._length = max(self._length, len(leaf))
+            fastest_multiply_add()(parity_factors(self._policy, position), leaf, self._buffers)
+            self._leaves += 1
+            return self._leaves == self._policy.data
 
-    def block(self, row: int, hash_code: int) -> tuple[Multihash, memoryview]:
-        """Return a parity block with its hash, once all leaves were added."""
-        data = self._buffers[row][: self._length]
-        return multihash(hash_code, data), data
+    def blocks(self) -> list[memoryview]:
+        """Return the parity blocks, once all leaves were added."""
+        return [buffer[: self._length] for buffer in self._buffers]
+
+    def recycle(self) -> None:
+        """Let other stripes use the buffers. Nothing may read the blocks any more."""
+        _spare.extend((buffer, self._length) for buffer in self._buffers)
+        self._buffers = []
 
 
 def rebuild(stripe: Stripe, sources: Mapping[int, memoryview], wanted: Sequence[int]) -> dict[int, memoryview]:

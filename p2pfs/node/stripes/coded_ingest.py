@@ -6,7 +6,7 @@ import collections
 import contextlib
 import functools
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any
 
 from p2pfs import errors, green
@@ -18,18 +18,20 @@ from p2pfs.core.stripes import stripe_map
 from p2pfs.core.stripes.grouping import Grouping
 from p2pfs.core.stripes.placement import Topology
 from p2pfs.core.stripes.stripe import Stripe
-from p2pfs.core.stripes.survival import Locations, Survival, policy_survival, survival_of, weakest
-from p2pfs.node.stripes.open_stripe import OpenStripe
+from p2pfs.core.stripes.survival import Location, Locations, Survival, policy_survival, survival_of, weakest
+from p2pfs.node.stripes.batch_write import write_batch
+from p2pfs.node.stripes.open_stripe import OpenStripe, Reserved
 from p2pfs.node.stripes.reuse import StripeReuse
 from p2pfs.node.stripes.stripe_store import StripeStore
 from p2pfs.node.transfer.block_leases import POLL_S
 from p2pfs.node.transfer.buffers import SMALL
 from p2pfs.node.transfer.ingest import Ingest
 from p2pfs.store.blocks.direct_io import new_buffer
-from p2pfs.store.blocks.io_jobs import IngestedLeaf
+from p2pfs.store.blocks.io_jobs import IngestedLeaf, LeafData, hash_leaves
 
 MAX_SEEN_LEAVES = 65536
 """A leaf that repeats after more leaves than this may end up in two stripes."""
+MAX_SURVIVALS = 256
 CONCURRENT_READS = 6
 """How many leaves that are already stored are read back at once."""
 
@@ -37,12 +39,13 @@ CONCURRENT_READS = 6
 class CodedIngest(Ingest):
     """An ingest with an erasure code. `renew` completes the stripes and the map, and sets `coding`."""
 
+    leaves_per_batch = 4
+
     def __init__(
         self, stripes: StripeStore, policy: Redundancy, write_quorum: int, may_code: bool, **ingest: Any
     ) -> None:
         """Unless `may_code`, everything gets replicas and is converted later. `ingest` are the base's arguments."""
         super().__init__(**ingest)
-        self._is_owned = lambda _: False
         self._stripes = stripes
         self._exchange = stripes.exchange
         self._policy = policy
@@ -50,18 +53,21 @@ class CodedIngest(Ingest):
         self._may_code = may_code
         self._renew_s: Callable[[], float] = ingest["renew_s"]
         self._seen: collections.OrderedDict[Multihash, None] = collections.OrderedDict()
-        self._reuse = StripeReuse(self._stripes_of, self._is_usable)
+        self._reuse = StripeReuse(self._is_usable)
         self._grouping = Grouping()
         self._coded_leaves = 0
         self._first: tuple[Multihash, memoryview] | None = None
         """The first leaf, until a second one shows that the content is large enough for a stripe."""
         self._open: list[OpenStripe] = []
+        self._unjudged: set[OpenStripe] = set()
         self._map = stripe_map.MapBuilder()
         self._reads = green.Semaphore(CONCURRENT_READS)
         self._is_pending = self._is_finished = False
         self._started = self._renewed = time.monotonic()
         self._first_topology = self._exchange.topology()
         self._judged: tuple[Topology | None, Survival, bool] = None, Survival(0, 0, 0), False
+        self._survivals: dict[tuple[frozenset[Location], ...], Survival] = {}
+        """What a stripe survives in that topology, by its locations. A small cluster has few combinations."""
         self._lease_worker = green.Group("stripe-leases")
         self._lease_worker.loop("renew", self._renew_when_due)
 
@@ -70,6 +76,7 @@ class CodedIngest(Ingest):
     def _judge(self, topology: Topology) -> tuple[Survival, bool]:
         """Return what a stripe must survive to be acknowledged, and whether new stripes can be written in full."""
         if topology != self._judged[0]:
+            self._survivals.clear()
             required = weakest([policy_survival(topology, self._policy), Survival(self._losses, self._losses, 0)])
             # The placement may already exclude dead members, and would then be content with too little.
             nodes = self._losses if self._exchange.cluster.dead_members() else required.nodes
@@ -79,16 +86,17 @@ class CodedIngest(Ingest):
         return self._judged[1:]
 
     def _is_durable(self, topology: Topology, stripe: Stripe, locations: Locations) -> bool:
-        survival = survival_of(topology, stripe.policy, locations)
-        if not survival.covers(self._judge(topology)[0]):
+        required, key = self._judge(topology)[0], tuple(map(frozenset, locations))
+        if (survival := self._survivals.get(key)) is None:
+            survival = survival_of(topology, stripe.policy, locations)
+            if len(self._survivals) < MAX_SURVIVALS:
+                self._survivals[key] = survival
+        if not survival.covers(required):
             return False
         self.survival = weakest([survival, self.survival or survival])
         self.nodes.update(it.member for copies in locations for it in copies)
         self._count_replicas(survival.disks + 1)
         return True
-
-    def _stripes_of(self, leaf: Multihash) -> list[Stripe]:
-        return [it for it in self._stripes.reader.stripes_of(leaf) if it.policy == self._policy]
 
     def _is_usable(self, stripe: Stripe) -> bool:
         topology = self._exchange.topology()
@@ -96,12 +104,28 @@ class CodedIngest(Ingest):
 
     # --- leaves --------------------------------------------------------------------------------------
 
+    def hash_leaves(self, leaves: Sequence[LeafData]) -> list[IngestedLeaf]:
+        """See `Ingest.hash_leaves`. None is stored yet, because its member depends on its stripe."""
+        return self.local.run(hash_leaves, leaves, self.profile.hash_code)
+
+    def replicate_leaves(self, leaves: Sequence[LeafData], hashed: Sequence[IngestedLeaf]) -> None:
+        """See `Ingest.replicate_leaves`."""
+        self.blocks += len(leaves)
+        self._store([(CID(RAW, it.block), leaf.data) for leaf, it in zip(leaves, hashed, strict=True)])
+
     def replicate(self, cid: CID, data: memoryview, hashed: IngestedLeaf | None = None) -> None:
         """See `Ingest.replicate`."""
-        if not self.is_striped(cid, len(data)) or self._is_finished:
-            super().replicate(cid, data, hashed)
-        elif not self._is_covered(cid.multihash):
-            self._add_leaf(cid.multihash, data)
+        self._store([(cid, data)])
+
+    def _store(self, blocks: Sequence[tuple[CID, memoryview]]) -> None:
+        leaves: dict[Multihash, memoryview] = {}
+        for cid, data in blocks:
+            if self.is_striped(cid, len(data)) and not self._is_finished:
+                leaves[cid.multihash] = data
+            else:
+                super().replicate(cid, data)
+        if leaves:
+            self._add_leaves([(leaf, leaves[leaf]) for leaf in self._uncovered(list(leaves))])
 
     def is_striped(self, cid: CID, size: int) -> bool:
         """See `Ingest.is_striped`."""
@@ -109,7 +133,7 @@ class CodedIngest(Ingest):
 
     def add_stored_leaf(self, cid: CID) -> None:
         """See `Ingest.add_stored_leaf`."""
-        self._in_background(lambda: None if self._is_covered(cid.multihash) else self._read_back(cid.multihash))
+        self._in_background(lambda: self._read_back(cid.multihash) if self._uncovered([cid.multihash]) else None)
 
     def flush(self) -> None:
         """See `Ingest.flush`."""
@@ -128,9 +152,14 @@ class CodedIngest(Ingest):
             self.check()
         self.spawn("stored-leaf", run)
 
-    def _is_covered(self, leaf: Multihash) -> bool:
-        """Return whether the leaf needs no new stripe, because this store or an existing stripe has it."""
-        stripes = [] if leaf in self._seen else self._reuse.usable_stripes(leaf)
+    def _uncovered(self, leaves: list[Multihash]) -> list[Multihash]:
+        """Return the leaves that need a new stripe, because neither this store nor an existing stripe has them."""
+        leaves = [leaf for leaf in leaves if leaf not in self._seen]
+        known = self._stripes.here.stripes_of(leaves)
+        return [leaf for leaf, stripes in zip(leaves, known, strict=True) if not self._is_covered(leaf, stripes)]
+
+    def _is_covered(self, leaf: Multihash, known: list[Stripe]) -> bool:
+        stripes = self._reuse.usable(leaf, [it for it in known if it.policy == self._policy])
         if leaf in self._seen:  # also if its stripe was taken over during the lookup
             return True
         self._remember([leaf])
@@ -154,44 +183,54 @@ class CodedIngest(Ingest):
 
     def _read_back(self, leaf: Multihash) -> None:
         data = self._read(leaf)  # an imported link may have claimed any size
-        (self._add_leaf if len(data) > SMALL else self._replicate_leaf)(leaf, data)
+        if len(data) > SMALL:
+            self._add_leaves([(leaf, data)])
+        else:
+            self._replicate_leaf(leaf, data)
 
-    def _add_leaf(self, leaf: Multihash, data: memoryview) -> None:
-        self._coded_leaves += 1
-        if self._coded_leaves == 1:
-            self._first = leaf, memoryview(bytes(data))
+    def _add_leaves(self, leaves: list[tuple[Multihash, memoryview]]) -> None:
+        if not leaves:
             return
-        first, self._first = self._first, None
-        if first is not None:
-            self.spawn("first-leaf", self._reserve(*first))
-        self._reserve(leaf, data)()
-
-    def _reserve(self, leaf: Multihash, data: memoryview) -> Callable[[], None]:
-        """Choose a stripe for a leaf without yielding, and return the function that writes the leaf."""
-        budget = self._stripes.open_stripes
-        index = self._grouping.choose([max(it.sizes) for it in self._open], len(data), not budget.locked())
-        if index is None:
-            topology = self._exchange.topology()
-            if not (self._may_code and self._judge(topology)[1] and budget.acquire(blocking=False)):
+        self._coded_leaves += len(leaves)
+        if self._coded_leaves == 1:
+            self._first = leaves[0][0], memoryview(bytes(leaves[0][1]))
+            return
+        if self._first is not None:
+            leaves, self._first = [self._first, *leaves], None
+        reserved: list[Reserved] = []
+        uncoded: list[Callable[[], None]] = []
+        topology = self._exchange.topology()
+        for leaf, data in leaves:  # without yielding, so that neighbours share a stripe
+            if (stripe := self._choose_stripe(topology, len(data))) is None:
                 self._is_pending = True
-                return functools.partial(self._replicate_leaf, leaf, data)
-            self._open.append(OpenStripe(self._exchange, topology, self._policy, self._record_write))
-        stripe = self._open[-1 if index is None else index]
-        if leaf in stripe.members:
-            return lambda: None
-        stripe.reserve(leaf, len(data))
-        if len(stripe.sizes) == self._policy.data:
-            self._seal(stripe)
-        return functools.partial(self._write_leaf, stripe, leaf, data)
+                uncoded.append(functools.partial(self._replicate_leaf, leaf, data))
+            elif leaf not in stripe.members:
+                reserved.append(stripe.reserve(leaf, data))
+                if len(stripe.sizes) == self._policy.data:
+                    self._seal(stripe)
+        green.run_all("leaves", [functools.partial(self._write, reserved), *uncoded] if reserved else uncoded)
+
+    def _choose_stripe(self, topology: Topology, size: int) -> OpenStripe | None:
+        """Return an open stripe for a leaf of this size, or None if the leaf must get replicas for now."""
+        budget = self._stripes.open_stripes
+        index = self._grouping.choose([max(it.sizes) for it in self._open], size, not budget.locked())
+        if index is not None:
+            return self._open[index]
+        if not (self._may_code and self._judge(topology)[1] and budget.acquire(blocking=False)):
+            return None
+        self._open.append(OpenStripe(self._exchange, topology, self._policy, self._record_write))
+        self._unjudged.add(self._open[-1])
+        return self._open[-1]
 
     def _replicate_leaf(self, leaf: Multihash, data: memoryview) -> None:
         super().replicate(CID(RAW, leaf), data)
 
-    def _write_leaf(self, stripe: OpenStripe, leaf: Multihash, data: memoryview) -> None:
-        if stripe.write_leaf(leaf, data):
-            self._count_new(len(data))
-        if not stripe.unwritten and stripe not in self._open:
-            self._complete(stripe)
+    def _write(self, leaves: Sequence[Reserved], short: Sequence[OpenStripe] = ()) -> None:
+        write_batch(self._exchange, self.profile.hash_code, leaves, short)
+        for stripe in [*short, *(it.stripe for it in leaves)]:
+            if stripe.is_written and stripe in self._unjudged:
+                self._unjudged.remove(stripe)
+                self._complete(stripe)
 
     # --- stripes and the map -------------------------------------------------------------------------
 
@@ -200,8 +239,11 @@ class CodedIngest(Ingest):
         self._stripes.open_stripes.release()
 
     def _complete(self, sealed: OpenStripe) -> None:
-        """Write the parity. If the stripe is not durable enough, its leaves get replicas until the audit repairs it."""
-        written = sealed.write_parity(self.profile.hash_code)
+        """Add a written stripe to the map. If it is not durable enough, its leaves get replicas until its repair."""
+        sealed.parity.recycle()
+        for size in sealed.new_sizes:
+            self._count_new(size)
+        written = sealed.result()
         if written is None or not self._is_durable(sealed.topology, *written):
             for leaf in list(sealed.members)[: len(sealed.sizes)]:
                 self._replicate_leaf(leaf, self._read(leaf))
@@ -230,10 +272,10 @@ class CodedIngest(Ingest):
         self._is_finished = True
         if self._first is not None:
             self._replicate_leaf(*self._first)
-        for stripe in list(self._open):
-            self._seal(stripe)
-            self.spawn("last-stripe", self._complete, stripe)
-        self.join()
+        if short := list(self._open):
+            for stripe in short:
+                self._seal(stripe)
+            self._write([], short)
         self._lease_worker.close()
         root, blocks = self._map.finish()
         self._store_map(blocks)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import collections
 import contextlib
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import NamedTuple, TypeVar
 
 from p2pfs import errors, green, metrics
@@ -18,6 +18,8 @@ from p2pfs.core.stripes.survival import Location, Locations
 from p2pfs.core.swim.member import Member
 from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.stripes.local_stripes import LocalStripes
+from p2pfs.node.transfer.local_store import Block
+from p2pfs.store.disks.disk import DATA_DIR_ID
 from p2pfs.store.disks.stripe_disks import Placed
 
 T = TypeVar("T")
@@ -47,13 +49,14 @@ class Support(NamedTuple):
 
 
 class StripeExchange:
-    """Sends PLACE, LOCATE and GET. All blocks that it returns are verified."""
+    """Sends PLACE, PLACES, LOCATE and GET. All blocks that it returns are verified."""
 
     def __init__(self, here: LocalStripes, cluster: Cluster) -> None:
         self.here = here
         self.cluster = cluster
         self._supports: dict[str, tuple[int, bool]] = {}
         """Whether each member supports erasure coding, and in which incarnation it said so."""
+        self._knows_places: set[str] = set()
 
     def topology(self) -> Topology:
         """Return the current view of the members."""
@@ -76,11 +79,16 @@ class StripeExchange:
         others = [it for it in self.cluster.members() if it.id != self.cluster.id]
 
         def ask(member: Member) -> None:
+            peer = self.cluster.peer(member.id)
+            self._knows_places.discard(member.id)
             try:
-                self.cluster.peer(member.id).locate("check", [])
-                self._supports[member.id] = member.incarnation, True
+                peer.locate("check", [])
             except errors.UnknownVerb:
                 self._supports[member.id] = member.incarnation, False
+                return
+            self._supports[member.id] = member.incarnation, True
+            peer.place_blocks([])
+            self._knows_places.add(member.id)
 
         is_due = [it for it in others if self._supports.get(it.id, (-1,))[0] != it.incarnation]
         asked = [it for it in is_due if it.is_reachable and not (has_stripes and self.cluster.is_avoided(it.id))]
@@ -158,6 +166,26 @@ class StripeExchange:
             return self.here.put(block, data, group, is_verified=True)
         peer, cids = self.cluster.peer(id), [CID(RAW, it) for it in group]
         return Placed(*self._limited(id, is_patient, lambda: peer.place_block(CID(RAW, block), data, cids)))
+
+    def takes_batches(self, id: str) -> bool:
+        """Return whether to try `put_many`. With several disks, separate requests keep all of them busy."""
+        if id == self.cluster.id:
+            return not self.here.disks.is_used
+        return id in self._knows_places and not self.cluster.is_avoided(id) and not self.cluster.peer(id).member.disks
+
+    def put_many(self, id: str, blocks: Sequence[Block]) -> list[Placed | errors.P2pfsError | None]:
+        """Like `put`, for blocks of up to MAX_BLOCK bytes in all. None means that a block was not tried."""
+        try:
+            if id == self.cluster.id:
+                results = self.here.put_many(blocks, is_verified=True)
+            else:
+                named = [(CID(RAW, block), data) for block, data in blocks]
+                results = self._limited(id, False, lambda: self.cluster.peer(id).place_blocks(named))
+        except (errors.UnknownVerb, errors.Refused):  # it has changed since it was asked
+            return [None] * len(blocks)
+        except errors.P2pfsError as error:
+            return [error] * len(blocks)
+        return [it if isinstance(it, errors.P2pfsError) else Placed(DATA_DIR_ID, it) for it in results]
 
     def _limited(self, id: str, is_patient: bool, transfer: Callable[[], T]) -> T:
         if is_patient:

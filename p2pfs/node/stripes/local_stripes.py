@@ -6,9 +6,11 @@ import contextlib
 from collections.abc import Sequence
 from pathlib import Path
 
-from p2pfs import metrics
+from p2pfs import errors, metrics
 from p2pfs.core.ipld.multihash import Multihash
-from p2pfs.node.transfer.local_store import LocalStore
+from p2pfs.core.stripes.stripe import Stripe
+from p2pfs.node.transfer.local_store import Block, LocalStore
+from p2pfs.store.blocks.base import PutResult
 from p2pfs.store.blocks.disk import DiskStore
 from p2pfs.store.blocks.stripe_index import StripeIndex, StripeIndexLost
 from p2pfs.store.datadir import WITH_PARITY, has_feature, upgrade_format
@@ -37,6 +39,13 @@ class LocalStripes:
             with contextlib.suppress(StripeIndexLost):
                 self._has_stripes |= self.local.run(self.index.has_stripes)
         return self._has_stripes
+
+    def stripes_of(self, blocks: Sequence[Multihash]) -> list[list[Stripe]]:
+        """Return the known stripes that contain each block, the live ones first."""
+        with contextlib.suppress(StripeIndexLost):
+            if blocks and self.index.is_used:
+                return self.local.run(lambda: [[it.stripe for it in self.index.containing(block)] for block in blocks])
+        return [[] for _ in blocks]
 
     def record_parity(self) -> None:
         """Set `has_parity` durably. Raises NoSpace."""
@@ -70,6 +79,14 @@ class LocalStripes:
             with contextlib.suppress(StripeIndexLost):
                 self.local.run(self.index.renew_placed, blocks)
         return self.local.run(disks.locate, blocks, renew)
+
+    def put_many(self, blocks: Sequence[Block], is_verified: bool) -> list[PutResult]:
+        """Store blocks in `data_dir`, as `LocalStore.put_many` does. Raises Refused on a node with several disks."""
+        if self.several_disks:
+            raise errors.Refused("this node has [storage] disks, and takes the blocks of stripes one at a time")
+        self.record_parity()
+        self._has_stripes = True
+        return self.local.put_many(blocks, is_verified)
 
     def put(self, block: Multihash, data: memoryview, earlier: Sequence[Multihash], is_verified: bool) -> Placed:
         """Store a block on one disk, avoiding those of this node's `earlier` blocks of the stripe.

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import contextlib
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from typing import NamedTuple
 
-from p2pfs import errors, green
+from p2pfs import errors
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.core.redundancy import Redundancy
@@ -14,7 +14,18 @@ from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.core.stripes.survival import Location, Locations
 from p2pfs.node.stripes.codec import ParityAccumulator
 from p2pfs.node.stripes.exchange import StripeExchange
+from p2pfs.node.transfer.local_store import Block
 from p2pfs.node.transfer.replicate import OnWrite
+from p2pfs.store.disks.stripe_disks import Placed
+
+
+class Reserved(NamedTuple):
+    """A block that has its position in a stripe, and is not written yet."""
+
+    stripe: OpenStripe
+    position: int
+    block: Multihash
+    data: memoryview
 
 
 class OpenStripe:
@@ -25,46 +36,43 @@ class OpenStripe:
         self.sizes: list[int] = []
         self.members: dict[Multihash, str] = {}
         """The member that has, or is being sent, each block. It is in the order of their positions."""
-        self.unwritten = 0
-        """The number of leaves between `reserve` and the end of `write_leaf`."""
+        self.parity = ParityAccumulator(policy)
+        self.new_sizes: list[int] = []
+        """The sizes of the leaves that their members did not have."""
+        self._unwritten = 0
+        self._has_all_blocks = False
         self._exchange = exchange
         self._policy = policy
         self._on_write = on_write
-        self._parity = ParityAccumulator(policy)
-        self._parity_lock = green.Semaphore(1)
         self._locations: dict[Multihash, set[Location]] = {}
         self._failures: dict[str, errors.P2pfsError] = {}
 
-    def reserve(self, leaf: Multihash, size: int) -> None:
+    def reserve(self, leaf: Multihash, data: memoryview) -> Reserved:
         """Give a leaf the next position. This does not yield."""
-        self.sizes.append(size)
-        self.unwritten += 1
-        self._assign(leaf)
+        self.sizes.append(len(data))
+        return self._reserve(leaf, data)
 
-    def write_leaf(self, leaf: Multihash, data: memoryview) -> bool:
-        """Store a reserved leaf, and return whether it is new. Raises NoSpace, TooFewNodes."""
-        with self._parity_lock:
-            self._exchange.here.local.run(self._parity.add, list(self.members).index(leaf), data)
-        is_new = self._write(leaf, data)
-        self.unwritten -= 1
-        return is_new
+    def reserve_parity(self, parity: Sequence[Block]) -> list[Reserved]:
+        """Like `reserve`. There is no parity, and no stripe, if two blocks would be equal, as with zeros."""
+        self._has_all_blocks = True
+        if len({block for block, _ in parity} - self.members.keys()) < len(parity):
+            return []
+        return [self._reserve(*it) for it in parity]
 
-    def write_parity(self, hash_code: int) -> tuple[Stripe, Locations] | None:
-        """Store the parity of the written leaves. Returns None if two blocks would be equal, as with zeros."""
-        local, rows = self._exchange.here.local, range(self._policy.parity)
-        parity = dict(local.run(lambda: [self._parity.block(row, hash_code) for row in rows]))
-        if len(parity.keys() - self.members.keys()) < len(rows):
+    def _reserve(self, block: Multihash, data: memoryview) -> Reserved:
+        self._unwritten += 1
+        self._assign(block)
+        return Reserved(self, len(self.members) - 1, block, data)
+
+    @property
+    def is_written(self) -> bool:
+        """Whether the parity is known, and the writes of all blocks have ended."""
+        return self._has_all_blocks and not self._unwritten
+
+    def result(self) -> tuple[Stripe, Locations] | None:
+        """Return the written stripe and where its blocks are, or None if it has no parity."""
+        if len(self.members) == len(self.sizes):
             return None
-
-        def write(block: Multihash) -> None:
-            with contextlib.suppress(errors.P2pfsError):  # the caller judges the stripe by its locations
-                self._write(block, parity[block])
-
-        with contextlib.closing(green.Group("parity")) as group:
-            for block in parity:
-                self._assign(block)
-                group.spawn("put", write, block)
-            group.join()  # every write has a timeout
         stripe = Stripe(self._policy, tuple(self.members), tuple(self.sizes))
         return stripe, [self._locations.get(block, set()) for block in stripe.blocks]
 
@@ -79,20 +87,33 @@ class OpenStripe:
         self.members[block] = next(filter(None, members), "")
         return self.members[block]
 
-    def _write(self, block: Multihash, data: memoryview) -> bool:
+    def write(self, reserved: Reserved, outcome: Placed | errors.P2pfsError | None = None) -> None:
+        """Store a block on its member, or on the next best. `outcome` is that of an attempt in a batch.
+
+        Raises NoSpace or TooFewNodes for a leaf. Missing parity shows in the locations, by which the stripe is judged.
+        """
+        _, position, block, data = reserved
         id = self.members[block]
-        while id:
-            earlier = dict(list(self.members.items())[: list(self.members).index(block)])
-            try:
-                placed = self._exchange.put(id, block, data, earlier, self._exchange.cluster.is_avoided(id))
-            except errors.P2pfsError as error:
-                self._failures[id] = error
-                id = self._assign(block)
-                continue
-            self._locations[block] = {Location(id, placed.disk)}
-            if placed.token is not None:
-                self._on_write(CID(RAW, block), id, placed.token)
-            return placed.token is not None
+        while id and isinstance(outcome := outcome or self._try_put(id, reserved), errors.P2pfsError):
+            self._failures[id], outcome = outcome, None
+            id = self._assign(block)
+        if isinstance(outcome, Placed):
+            self._locations[block] = {Location(id, outcome.disk)}
+            if outcome.token is not None:
+                self._on_write(CID(RAW, block), id, outcome.token)
+                self.new_sizes += [len(data)] * (position < len(self.sizes))
+        elif position < len(self.sizes):
+            raise self._error(block)
+        self._unwritten -= 1
+
+    def _try_put(self, id: str, reserved: Reserved) -> Placed | errors.P2pfsError:
+        earlier = dict(list(self.members.items())[: reserved.position])
+        try:
+            return self._exchange.put(id, reserved.block, reserved.data, earlier, self._exchange.cluster.is_avoided(id))
+        except errors.P2pfsError as error:
+            return error
+
+    def _error(self, leaf: Multihash) -> errors.P2pfsError:
         reasons = "; ".join(f"{self._exchange.cluster.name_of(id)}: {error}" for id, error in self._failures.items())
         is_full = any(isinstance(error, errors.NoSpace) for error in self._failures.values())
-        raise (errors.NoSpace if is_full else errors.TooFewNodes)(f"no node took {CID(RAW, block)} ({reasons})")
+        return (errors.NoSpace if is_full else errors.TooFewNodes)(f"no node took {CID(RAW, leaf)} ({reasons})")

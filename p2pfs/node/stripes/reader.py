@@ -14,7 +14,6 @@ from p2pfs.core.stripes.survival import Locations
 from p2pfs.node.stripes.exchange import StripeExchange
 from p2pfs.node.stripes.map_loader import MapLoader
 from p2pfs.node.stripes.rebuild import Blocks, gather, rebuild
-from p2pfs.store.blocks.stripe_index import StripeIndexLost
 
 CONCURRENT_REBUILDS = 4
 """Each holds up to k+m blocks."""
@@ -38,11 +37,7 @@ class StripeReader:
 
     def stripes_of(self, block: Multihash) -> list[Stripe]:
         """Return the known stripes that contain a block, the live ones first."""
-        here = self._exchange.here
-        with contextlib.suppress(StripeIndexLost):
-            if here.index.is_used:
-                return [it.stripe for it in here.local.run(here.index.containing, block)]
-        return []
+        return self._exchange.here.stripes_of([block])[0]
 
     def await_index(self) -> None:
         """See `StripeSource.await_index`."""

@@ -35,18 +35,17 @@ class Match(NamedTuple):
 class StripeReuse:
     """The leaves of one store that are in existing stripes."""
 
-    def __init__(self, stripes_of: Callable[[Multihash], list[Stripe]], is_usable: Callable[[Stripe], bool]) -> None:
+    def __init__(self, is_usable: Callable[[Stripe], bool]) -> None:
         """`is_usable` renews a stripe's leases, and returns whether it is as durable as a new write must be."""
-        self._stripes_of = stripes_of
         self._waiting: collections.OrderedDict[Multihash, list[Stripe]] = collections.OrderedDict()
         self._adopted_leaves = 0
         self._lock_for = functools.lru_cache(MAX_CHECKED_STRIPES)(lambda _: green.Semaphore(1))
         self._checked = functools.lru_cache(MAX_CHECKED_STRIPES)(is_usable)
 
-    def usable_stripes(self, leaf: Multihash) -> list[Stripe]:
-        """Return the usable stripes that have the leaf. Each is checked once, however many leaves ask."""
+    def usable(self, leaf: Multihash, stripes: list[Stripe]) -> list[Stripe]:
+        """Return those of a leaf's stripes that are usable. Each is checked once, however many leaves ask."""
         usable = []
-        for stripe in self._stripes_of(leaf):
+        for stripe in stripes:
             with self._lock_for(stripe):
                 if leaf in stripe.leaves and self._checked(stripe):
                     usable.append(stripe)

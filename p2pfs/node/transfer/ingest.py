@@ -25,7 +25,7 @@ from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.node.transfer.progress import Work
 from p2pfs.node.transfer.replicate import DedupPredictor, Replicas, Replicator
 from p2pfs.node.transfer.small_writes import SmallBlock, SmallWriteBatcher
-from p2pfs.store.blocks.io_jobs import IngestedLeaf
+from p2pfs.store.blocks.io_jobs import IngestedLeaf, LeafData
 
 MAX_ROLLBACK_BLOCKS = 65536
 """New blocks that a store remembers per node, to roll them back if it runs out of space (64 GiB of leaves)."""
@@ -34,6 +34,9 @@ ROLLBACK_WAIT_S = 60.0
 
 class Ingest(Work):
     """One STORE or IMPORT in progress. It stays invisible until the caller creates its pin."""
+
+    leaves_per_batch = 1
+    """How many consecutive leaves of a file should be passed to `hash_leaves` and `replicate_leaves` together."""
 
     def __init__(
         self, local: LocalStore, replicator: Replicator, buffers: BufferPool, profile: Profile,
@@ -121,11 +124,14 @@ class Ingest(Work):
             return self.local.hash_leaf_from(*source, data, hash_code, self._is_owned)
         return self.local.hash_leaf(data, hash_code, self._is_owned)
 
-    def replicate_leaf(self, data: memoryview, hashed: IngestedLeaf) -> CID:
-        """Replicate a leaf to the other members after `hash_leaf`, and return its CID."""
-        cid = CID(RAW, hashed.block)
-        self.add_block(cid, data, hashed)
-        return cid
+    def hash_leaves(self, leaves: Sequence[LeafData]) -> list[IngestedLeaf]:
+        """Like `hash_leaf`, for a batch."""
+        return [self.hash_leaf(*leaf) for leaf in leaves]
+
+    def replicate_leaves(self, leaves: Sequence[LeafData], hashed: Sequence[IngestedLeaf]) -> None:
+        """Replicate leaves to the other members after `hash_leaves`."""
+        for leaf, it in zip(leaves, hashed, strict=True):
+            self.add_block(CID(RAW, it.block), leaf.data, it)
 
     def add_block(self, cid: CID, data: memoryview, hashed: IngestedLeaf | None = None) -> None:
         """Replicate one block to its owners, and count it."""

@@ -1,8 +1,8 @@
 """Ingests the leaves of one file, from a descriptor or a stream. `chunking.py` chooses their boundaries.
 
-Each leaf has its own greenlet, which waits for native threads and peers. The buffers they hold bound the concurrency. A
-leaf is read once, and from the same buffer it is hashed for its CID, written to disk, sent to peers and added to the
-file's plain SHA-256. That last hash must be computed in order, so the leaves of a file form a chain.
+Each batch of leaves has its own greenlet, which waits for native threads and peers. The buffers they hold bound the
+concurrency. A leaf is read once, and from the same buffer it is hashed for its CID, written to disk, sent to peers and
+added to the file's plain SHA-256. That last hash must be computed in order, so the batches of a file form a chain.
 """
 
 from __future__ import annotations
@@ -16,33 +16,39 @@ from p2pfs.core.ipld.multihash import hash_zeros
 from p2pfs.core.ipld.sha256 import sha256
 from p2pfs.local_tree import ReadFailed
 from p2pfs.node.transfer.ingest import Ingest
-from p2pfs.store.blocks.io_jobs import ZEROS, IngestedLeaf, read_range
+from p2pfs.store.blocks.io_jobs import ZEROS, IngestedLeaf, LeafData, read_range
 
 ZEROS_PER_YIELD = 256
 """The number of leaves of a hole to process before yielding to other greenlets."""
 HASH_BATCH_SIZE = 6
 """The most waiting leaves that one job adds to the file's SHA-256. Hashing is idle between jobs."""
+MAX_BATCH_WAIT_S = 0.05
+"""How long a batch waits for more leaves. It holds buffers meanwhile, which a slow client or other stores may need."""
 
 
 class _ChainLink:
-    """One leaf's place in the queue that feeds the file's SHA-256 in order."""
+    """One batch of leaves, and its place in the queue that feeds the file's SHA-256 in order."""
 
     def __init__(self) -> None:
+        self.leaves: list[LeafData] = []
+        self.buffers: list[memoryview] = []
+        self.is_closed = green.Event()
+        """Set once no more leaves are added."""
         self.done = green.Event()
         self.next: _ChainLink | None = None
-        self.unhashed: memoryview | None = None
-        """The data of a stored leaf, until it is added to the file's SHA-256."""
+        self.unhashed: list[memoryview] = []
+        """The data of the stored leaves, until it is added to the file's SHA-256."""
 
     def take_unhashed(self) -> list[memoryview]:
-        """Take the unhashed data of this leaf and of the leaves directly after it.
+        """Take the unhashed data of this batch and of those directly after it.
 
-        A leaf returns its buffer before being hashed only if it has failed, which also fails the file.
+        A batch returns its buffers before being hashed only if it has failed, which also fails the file.
         """
         leaves: list[memoryview] = []
         link: _ChainLink | None = self
-        while link is not None and link.unhashed is not None and len(leaves) < HASH_BATCH_SIZE:
-            leaves.append(link.unhashed)
-            link.unhashed, link = None, link.next
+        while link is not None and link.unhashed and len(leaves) < HASH_BATCH_SIZE:
+            leaves += link.unhashed
+            link.unhashed, link = [], link.next
         return leaves
 
 
@@ -67,6 +73,7 @@ class FileIngest:
         self._layout = BalancedLayout(ingest.profile, attributes)
         self._sha256 = sha256() if wants_sha256 else None
         self._last = _ChainLink()
+        self._last.is_closed.set()
         self._last.done.set()
         self.size = 0
         self.read_counter: metrics.RequestStats | None = None
@@ -81,11 +88,17 @@ class FileIngest:
             self._keep_inline(view, length, source)
             return
         self.size += length
-        self.ingest.spawn("leaf", self._leaf, view, length, source, *self._extend_chain())
+        if self._last.is_closed.is_set():
+            self.ingest.spawn("leaves", self._store_batch, *self._extend_chain())
+        self._last.leaves.append(LeafData(view[:length], source))
+        self._last.buffers.append(view)
+        if len(self._last.leaves) >= self.ingest.leaves_per_batch:
+            self._last.is_closed.set()
 
     def _extend_chain(self) -> tuple[green.Event, _ChainLink]:
         """Extend the chain. Returns the event that the new position waits for, and that position."""
         before = self._last
+        before.is_closed.set()
         self._last = before.next = _ChainLink()
         return before.done, self._last
 
@@ -101,33 +114,36 @@ class FileIngest:
             if self._sha256 is not None:
                 self._sha256.update(self._inline)
 
-    def _leaf(
-        self, view: memoryview, length: int, source: tuple[int, int] | None, previous_done: green.Event,
-        position: _ChainLink
-    ) -> None:
+    def _store_batch(self, previous_done: green.Event, batch: _ChainLink) -> None:
         ingest = self.ingest
         try:
+            if not batch.is_closed.is_set():
+                batch.is_closed.wait(MAX_BATCH_WAIT_S)
+                batch.is_closed.set()
             ingest.check()
-            with view[:length] as data:
-                hashed = self._hash_leaf(data, source)
-                if hashed is not None:
-                    cid = ingest.replicate_leaf(data, hashed)
-                    self._blocks += 1
-                    position.unhashed = data[:]
-                ingest.wait_for(previous_done)
-                if self._read_error is not None:
-                    return
-                if self._sha256 is not None and (leaves := position.take_unhashed()):
-                    ingest.local.run(_hash_all, self._sha256.update, leaves)
-            self._add(DagLink(cid, length, length))
+            if hashed := self._hash_leaves(batch.leaves):
+                ingest.replicate_leaves(batch.leaves, hashed)
+                self._blocks += len(hashed)
+                batch.unhashed = [it.data[:] for it in batch.leaves]
+            ingest.wait_for(previous_done)
+            if self._read_error is not None:
+                return
+            if self._sha256 is not None and (leaves := batch.take_unhashed()):
+                ingest.local.run(_hash_all, self._sha256.update, leaves)
+            for (data, _), it in zip(batch.leaves, hashed, strict=True):
+                self._add(DagLink(CID(RAW, it.block), len(data), len(data)))
         finally:
-            position.done.set()
-            ingest.buffers.release(view)
+            batch.is_closed.set()
+            batch.done.set()
+            for leaf, view in zip(batch.leaves, batch.buffers, strict=True):
+                leaf.data.release()
+                ingest.buffers.release(view)
 
     def repeat_zeros(self, count: int) -> None:
         """Repeat the preceding all-zero leaf of a hole `count` times, without replicating it again."""
         self.size += count * self.ingest.profile.chunk_bytes
         self.ingest.spawn("zeros", self._zeros, count, *self._extend_chain())
+        self._last.is_closed.set()
 
     def _zeros(self, count: int, previous_done: green.Event, position: _ChainLink) -> None:
         ingest, length = self.ingest, self.ingest.profile.chunk_bytes
@@ -146,15 +162,15 @@ class FileIngest:
         finally:
             position.done.set()
 
-    def _hash_leaf(self, data: memoryview, source: tuple[int, int] | None) -> IngestedLeaf | None:
-        """Read and hash a leaf. Returns None on a tolerated read error; later replication errors fail the ingest."""
+    def _hash_leaves(self, leaves: list[LeafData]) -> list[IngestedLeaf]:
+        """Read and hash leaves. Returns none on a tolerated read error; later replication errors fail the ingest."""
         try:
-            return None if self._read_error else self.ingest.hash_leaf(data, source)
+            return [] if self._read_error else self.ingest.hash_leaves(leaves)
         except errors.Refused as error:
-            if source is None or not self._may_fail or isinstance(error, errors.Busy):
+            if not (self._may_fail and any(it.source for it in leaves)) or isinstance(error, errors.Busy):
                 raise
             self._read_error = self._read_error or error
-            return None
+            return []
 
     def _read(self, source: tuple[int, int], data: memoryview) -> None:
         """Read in a separate job, so that an error can be attributed to the source file."""
@@ -179,6 +195,7 @@ class FileIngest:
 
     def wait(self) -> None:
         """Wait until all leaves so far are stored. Raises the first error, or Unread if only this file failed."""
+        self._last.is_closed.set()
         self.ingest.wait_for(self._last.done)
         if self._read_error is not None:
             raise ReadFailed(str(self._read_error)) from self._read_error

@@ -20,7 +20,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 
 from p2pfs import errors
-from p2pfs.core.ipld.multihash import Multihash, shard_of
+from p2pfs.core.ipld.multihash import Multihash, all_match_sha256, shard_of
 from p2pfs.core.protocol.wire import MAX_SMALL
 from p2pfs.store import layout
 from p2pfs.store.blocks import blockfile, folders, group_commit
@@ -206,6 +206,7 @@ class DiskStore:
         mount_error = None if self._mount_check.is_mounted else errors.NoSpace(
             f"{self._data_dir} is not mounted any more"
         )
+        is_verified = is_verified or (len(blocks) > 1 and all_match_sha256(blocks))
         outcomes: list[PutResult] = [invalid_put(block, data, is_verified) or mount_error for block, data in blocks]
         pending = [index for index, failure in enumerate(outcomes) if failure is None]
         while pending:

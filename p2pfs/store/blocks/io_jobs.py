@@ -14,13 +14,21 @@ from typing import NamedTuple, Protocol
 from p2pfs import errors
 from p2pfs.core.ipld.chunker import Chunker
 from p2pfs.core.ipld.directory import quote_name
-from p2pfs.core.ipld.multihash import Multihash, hash_zeros, multihash
+from p2pfs.core.ipld.multihash import Multihash, hash_zeros, multihash, multihashes
 from p2pfs.core.protocol.block_batch import weight
 from p2pfs.core.protocol.wire import MAX_BLOCK, MAX_MESSAGE, MAX_SMALL
 from p2pfs.sparse import is_hole
 from p2pfs.store.blocks.base import BlockStore
 
 ZEROS = memoryview(bytes(MAX_BLOCK))
+
+
+class LeafData(NamedTuple):
+    """The memory of a leaf."""
+
+    data: memoryview
+    source: tuple[int, int] | None
+    """The descriptor and offset from which it has yet to be read, if any."""
 
 
 class IngestedLeaf(NamedTuple):
@@ -129,6 +137,14 @@ def ingest_file_leaf(
         return _ingest(functools.partial(store.put, clone=clone), multihash(hash_code, view), view, is_owned)
     finally:
         clone.drop()
+
+
+def hash_leaves(leaves: Sequence[LeafData], hash_code: int) -> list[IngestedLeaf]:
+    """Read and hash leaves without storing them. Raises Refused."""
+    for data, source in leaves:
+        if source is not None:
+            read_range(*source, data)
+    return [IngestedLeaf(block, False, None, None) for block in multihashes(hash_code, [it.data for it in leaves])]
 
 
 def read_cuts(fd: int, offset: int, view: memoryview, cutter: Chunker, is_end: bool) -> list[int]:

@@ -1,0 +1,61 @@
+"""Writes several leaves of open stripes at once: one job computes the parity, and each member gets one request."""
+
+from __future__ import annotations
+
+import collections
+import functools
+from collections.abc import Sequence
+
+from p2pfs import green
+from p2pfs.core.ipld.multihash import multihashes
+from p2pfs.core.protocol.stripe_messages import MAX_PLACED
+from p2pfs.core.protocol.wire import MAX_BLOCK
+from p2pfs.node.stripes.exchange import StripeExchange
+from p2pfs.node.stripes.open_stripe import OpenStripe, Reserved
+from p2pfs.node.transfer.local_store import Block
+from p2pfs.store.disks.stripe_disks import Placed
+
+
+def write_batch(
+    exchange: StripeExchange, hash_code: int, leaves: Sequence[Reserved], short: Sequence[OpenStripe] = ()
+) -> None:
+    """Store leaves, and the parity of the stripes that they fill or that end `short`. Raises NoSpace, TooFewNodes."""
+    blocks = list(leaves)
+    for stripe, parity in exchange.here.local.run(_encode, hash_code, leaves, short).items():
+        blocks += stripe.reserve_parity(parity)
+    green.run_all("place", [functools.partial(_send, exchange, it) for it in _requests(exchange, blocks)])
+
+
+def _encode(hash_code: int, leaves: Sequence[Reserved], short: Sequence[OpenStripe]) -> dict[OpenStripe, list[Block]]:
+    complete = [*short, *(it.stripe for it in leaves if it.stripe.parity.add(it.position, it.data))]
+    parity = {stripe: stripe.parity.blocks() for stripe in complete}
+    hashes = iter(multihashes(hash_code, [data for blocks in parity.values() for data in blocks]))
+    return {stripe: [(next(hashes), data) for data in blocks] for stripe, blocks in parity.items()}
+
+
+def _requests(exchange: StripeExchange, blocks: Sequence[Reserved]) -> list[list[Reserved]]:
+    """Group the blocks by member, as far as a request can hold them."""
+    by_member: dict[str, list[Reserved]] = collections.defaultdict(list)
+    for it in blocks:
+        by_member[it.stripe.members[it.block]].append(it)
+    requests: list[list[Reserved]] = []
+    for id, own in by_member.items():
+        limit, free = MAX_PLACED if id and exchange.takes_batches(id) else 1, 0
+        for it in own:
+            if len(it.data) > free or len(requests[-1]) == limit:
+                requests.append([])
+                free = MAX_BLOCK
+            requests[-1].append(it)
+            free -= len(it.data)
+    return requests
+
+
+def _send(exchange: StripeExchange, blocks: list[Reserved]) -> None:
+    first = blocks[0]
+    if len(blocks) == 1:
+        first.stripe.write(first)
+        return
+    outcomes = exchange.put_many(first.stripe.members[first.block], [(it.block, it.data) for it in blocks])
+    # Record the written blocks before a failed one can raise, so that a rollback knows them.
+    for it, outcome in sorted(zip(blocks, outcomes, strict=True), key=lambda pair: not isinstance(pair[1], Placed)):
+        it.stripe.write(it, outcome)
