@@ -64,8 +64,8 @@ bench: $(READY)  ## one table of figures, each beside the wanted one and a refer
 bench-dedup: $(READY)  ## stored bytes and time of version series, by chunker and beside restic and borg (docs/DEDUPLICATION.md)
 	$(BIN)/python -m devtools.dedup $(ARGS)
 
-# ARGS: make bench-peers ARGS=--install installs them first: into .peers, and as root by apt-get
-bench-peers: $(READY)  ## p2pfs and what people would use instead, the same jobs in one run (docs/FIGURES.md)
+# ARGS: make bench-peers ARGS='--jobs=put,get p2pfs minio'; --install gets missing programs from conda-forge
+bench-peers: $(READY)  ## the same S3 jobs with p2pfs, MinIO, Garage and SeaweedFS, in one run (docs/FIGURES.md)
 	$(BIN)/python -m devtools.competitors $(ARGS)
 
 # ARGS: make chaos ARGS='--minutes=30 --seed=7'

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import functools
 import secrets
+from pathlib import Path
 
 from devtools.competitors.base import NODES, Competitor, Features
-from devtools.competitors.programs import output
+from devtools.competitors.programs import find, output
 from devtools.harness.cluster import free_port
 
 CONFIG = """
@@ -37,7 +38,9 @@ class Garage(Competitor):
 
     @classmethod
     def version(cls) -> str:
-        """Return the version of `garage`."""
+        """Return the version of its conda package, whose program knows only its commit, or else the program's."""
+        for record in Path(find(cls.program)).parents[1].glob("conda-meta/garage-*.json"):
+            return record.name.split("-")[1]
         return output(cls.program, "--version").split()[1].removeprefix("cargo:").removeprefix("v")
 
     def start_nodes(self) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shutil
 
-from devtools.competitors.base import NODES, Competitor, Features
+from devtools.competitors.base import BUCKET, NODES, Competitor, Features
 from devtools.competitors.namespace import ADDRESS
 from devtools.competitors.programs import output
 from devtools.harness.cluster import free_port
@@ -40,10 +40,16 @@ class Minio(Competitor):
                         MINIO_CI_CD="1", **SETTINGS)  # MINIO_CI_CD allows drives on the root disk
 
     def stores_probe(self) -> bool:
-        """Also require a shard on each drive: MinIO answers before all are connected, and then writes only two."""
-        return super().stores_probe() and all(
-            any(self.folder.glob(f"{port}/drive/bench/probe/*/part.1")) for port in self.ports
-        )
+        """Also require that both asked servers write to all drives: MinIO answers before all are connected."""
+        for _ in range(2):
+            self.ports.reverse()
+            if not super().stores_probe():
+                return False
+            uploads = [{part.parent.name for part in self.folder.glob(f"{port}/drive{BUCKET}/probe/*/part.1")}
+                       for port in self.ports]
+            if not uploads[0] or uploads.count(uploads[0]) != NODES:
+                return False
+        return True
 
 
 class MinioTls(Minio):

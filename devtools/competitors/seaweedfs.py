@@ -5,10 +5,13 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
-from devtools.competitors.base import NODES, Competitor, Features
+from devtools.competitors.base import BUCKET, NODES, Competitor, Features
 from devtools.competitors.programs import output
 from devtools.harness.cluster import free_port
 from devtools.harness.processes import Cost, measure
+
+VOLUME_FILES = 12
+"""A bucket starts with six volumes of two replicas."""
 
 
 class SeaweedFS(Competitor):
@@ -31,6 +34,7 @@ class SeaweedFS(Competitor):
         self._filer = f"127.0.0.1:{filer}"
         here = ("-ip=127.0.0.1", "-ip.bind=127.0.0.1")
         self.daemon("master", "master", f"-port={master}", *here, "-mdir=.", "-defaultReplication=001",
+                    "-peers=none",  # no election to wait for
                     "-telemetry=false")  # otherwise it reports each cluster to its vendor
         for number in range(NODES):
             self.daemon(f"volume{number}", "volume", f"-port={_port()}", *here, "-dir=.",
@@ -42,6 +46,11 @@ class SeaweedFS(Competitor):
         )
         self.daemon("s3", "s3", f"-port={self.ports[0]}", "-ip.bind=127.0.0.1", "-port.iceberg=0",
                     f"-filer={self._filer}", "-config=../s3.json", "-localSocket=s3.sock")
+
+    def start(self) -> None:
+        """Also wait for the bucket's volumes: a new master holds them back for 15 s, and large uploads with them."""
+        super().start()
+        self.until(lambda: len([*self.folder.glob(f"volume*{BUCKET}_*.dat")]) >= VOLUME_FILES, "all volumes exist")
 
     def store(self, source: Path) -> Cost:
         """Upload a file to the filer, without S3."""

@@ -111,7 +111,8 @@ def _figures(results: Sequence[Result]) -> Iterator[list[str]]:
         yield [f"CPU {cpu_unit}", *(_number(it.median(name, "cpu")) for it in results)]
         yield ["of it, the asked node's main thread", *(_number(it.median(name, "main_thread")) for it in results)]
         yield ["stored bytes for each byte", *(_number(it.median(name, "stored")) for it in results)]
-    yield ["**peak memory** of a node, MiB", *(_number(it.peak_mib()) for it in results)]
+        yield ["peak memory of a node, MiB", *(_number(it.median(name, "peak_mib")) for it in results)]
+    yield ["**peak memory** of a node in any job, MiB", *(_number(it.peak_mib()) for it in results)]
 
 
 def _number(value: float | None) -> str:
