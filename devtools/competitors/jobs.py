@@ -18,6 +18,8 @@ GIB = 1024 * MIB
 CONNECTIONS = 32
 MAX_PUT_RATE = 8000
 """Requests are signed in advance, enough for this many a second."""
+DRAIN_S = 30
+"""How long the last PUTs may take to be answered."""
 WRK_SCRIPT = Path(__file__).with_name("small.lua")
 
 
@@ -93,9 +95,10 @@ class Round:
         heads.write_bytes("|".join(_head(system, job, f"{BUCKET}/{key}") for key in keys).encode())
 
         def load() -> tuple[float, float]:
-            printed = output("wrk", "--threads=1", f"--connections={CONNECTIONS}", f"--duration={self._seconds}",
+            limit_s = self._seconds + (DRAIN_S if is_put else 0)
+            printed = output("wrk", "--threads=1", f"--connections={CONNECTIONS}", f"--duration={limit_s}",
                              "--timeout=60", f"--script={WRK_SCRIPT}", system.url(job.method), "--",
-                             str(heads), str(job.object_bytes if is_put else 0))
+                             str(heads), str(job.object_bytes if is_put else 0), str(self._seconds))
             return wrk_result(printed, job, len(keys))
 
         return _measure(system, job, load)
@@ -106,11 +109,11 @@ def wrk_result(printed: str, job: Job, key_count: int) -> tuple[float, float]:
     summary = json.loads(printed.splitlines()[-1])
     requests = summary["requests"]
     if summary["errors"] or not requests:
-        raise RuntimeError(f"requests failed:\n{printed}")
+        raise RuntimeError(f"{summary['errors']} of {requests} requests failed\n{printed}")
     if job.method == "PUT" and requests + CONNECTIONS >= key_count:
         raise RuntimeError("keys were used twice: raise MAX_PUT_RATE")
     if job.method == "GET" and summary["bytes"] < requests * job.object_bytes:
-        raise RuntimeError(f"responses were too short:\n{printed}")
+        raise RuntimeError(f"responses were too short\n{printed}")
     return requests, summary["microseconds"] / 1e6
 
 

@@ -47,7 +47,7 @@ class Minio(Competitor):
                 return False
             uploads = [{part.parent.name for part in self.folder.glob(f"{port}/drive{BUCKET}/probe/*/part.1")}
                        for port in self.ports]
-            if not uploads[0] or uploads.count(uploads[0]) != NODES:
+            if not set.intersection(*uploads):
                 return False
         return True
 

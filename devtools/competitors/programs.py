@@ -54,7 +54,7 @@ def environment(package: str, program: str) -> str:
 
 def output(program: str, *arguments: str) -> str:
     """Return what a program prints. Raises `NotInstalled`, or RuntimeError if it fails."""
-    done = subprocess.run([find(program), *arguments], capture_output=True, text=True, check=False, timeout=120)
+    done = subprocess.run([find(program), *arguments], capture_output=True, text=True, check=False, timeout=3600)
     if done.returncode:
         raise RuntimeError(f"{program} exited {done.returncode}: {done.stderr.strip()[-1000:]}")
     return done.stdout
