@@ -14,7 +14,7 @@ from p2pfs.core.ipld.cid import CID
 from p2pfs.core.protocol import wire
 
 MAX_BLOCKS_PER_BATCH = 128
-"""Limit on the blocks in one body. With their headers they also must fit in `wire.MAX_MESSAGE`."""
+"""Limit on the blocks in one body. With their headers they also must fit in the verb's limit."""
 MAX_TOKENS = 4096
 """Limit on the lines of a DISCARD."""
 BATCH_BYTES = 512 * 1024
@@ -39,8 +39,8 @@ def pack(blocks: Iterable[tuple[CID, bytes | memoryview]]) -> bytes:
     return b"".join(pieces)
 
 
-def unpack(body: memoryview) -> list[tuple[CID, memoryview]]:
-    """Return a body's blocks as unverified views into it. Raises ProtocolError or a subclass."""
+def unpack(body: memoryview, max_bytes: int = wire.MAX_SMALL) -> list[tuple[CID, memoryview]]:
+    """Return a body's blocks, each of at most `max_bytes`, as unverified views. Raises ProtocolError or a subclass."""
     blocks: list[tuple[CID, memoryview]] = []
     pos = 0
     while pos < len(body):
@@ -52,8 +52,8 @@ def unpack(body: memoryview) -> list[tuple[CID, memoryview]]:
             raise errors.TooBig(f"over {MAX_BLOCKS_PER_BATCH} blocks in one body")
         pos += len(header) + 1
         end = pos + int(length)
-        if int(length) > wire.MAX_SMALL or end > len(body):
-            raise errors.TooBig(f"a block of {int(length)} bytes in a body of {len(body)}, at most {wire.MAX_SMALL}")
+        if int(length) > max_bytes or end > len(body):
+            raise errors.TooBig(f"a block of {int(length)} bytes in a body of {len(body)}, at most {max_bytes}")
         blocks.append((parse_cid(word), body[pos:end]))
         pos = end
     return blocks

@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from typing import Any
 
@@ -13,6 +14,7 @@ from p2pfs.core.protocol import wire
 
 MAX_ITEMS = 128
 """Limit on the items in one message."""
+_LINE_END = re.compile(b"\n")
 BatchItem = tuple[Any, bytes | memoryview | None]
 
 
@@ -22,10 +24,10 @@ def pack(items: Sequence[BatchItem]) -> bytes:
     return b"".join((header, b"\n", *(data for _, data in items if data is not None)))
 
 
-def unpack(body: bytes) -> list[tuple[Any, memoryview | None]]:
+def unpack(body: bytes | memoryview) -> list[tuple[Any, memoryview | None]]:
     """Decode a body into items whose bytes are views into it. Raises ProtocolError or TooBig."""
-    pos = body.find(b"\n") + 1
-    rows = wire.parse_json(body[:pos], list)
+    pos = line_end.end() if (line_end := _LINE_END.search(body)) else 0
+    rows = wire.parse_json(bytes(body[:pos]), list)
     if len(rows) > MAX_ITEMS:
         raise errors.TooBig(f"{len(rows)} objects in one message, at most {MAX_ITEMS}")
     items: list[tuple[Any, memoryview | None]] = []

@@ -93,6 +93,7 @@ class NodeClient(Client):
         self._path_cache: TtlCache[Resolved] = TtlCache(MAX_CACHED_PATHS)
         self._file_cache: TtlCache[bytes] = TtlCache(FILE_CACHE_BYTES)
         self._clock_cache: TtlCache[float] = TtlCache(1)
+        self._leaf_cache: TtlCache[int] = TtlCache(1)
         self._supports_parity: bool | None = None
 
     def admit(self, token: str) -> TokenInfo:
@@ -228,6 +229,15 @@ class NodeClient(Client):
         if self._supports_parity is None:
             self._supports_parity = self.bucket_policy("") is not None
         return self._supports_parity
+
+    def leaf_bytes(self) -> int:
+        """Return the size up to which content may be sent with WRITE. It follows the node's chunker within a second."""
+        size = self._leaf_cache.get_or_wait("size")
+        if size is None:
+            with self._leaf_cache.fetching("size"):
+                size = self.rows(leaf_bytes=True, is_old_enough=True).get("leaf_bytes", wire.MAX_SMALL)
+                self._leaf_cache.put("size", size, ttl_s=1.0)
+        return size
 
     def compose(self, parts: list[tuple[str, int]], codings: list[str], bucket: str) -> ObjectContent:
         """Concatenate files, each given by its CID and size and by its coding, into one file for a bucket."""

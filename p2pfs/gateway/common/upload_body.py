@@ -51,8 +51,11 @@ class Upload:
 
     def read(self, size: int) -> bytes:
         """Read up to `size` bytes; b"" at EOF. Raises Interrupted on a disconnect and Corrupt on a SHA-256 mismatch."""
+        return self._read_checked(self._read_buffered, size)
+
+    def _read_checked(self, read: Callable[[int], bytes], size: int) -> bytes:
         try:
-            data = self._read_buffered(size)
+            data = read(size)
         except (OSError, ValueError) as error:
             self._input.abandon()
             raise errors.Interrupted(f"the body ended early, nothing was stored: {error}") from None
@@ -76,7 +79,7 @@ class Upload:
 
     def read_all(self) -> bytes:
         """Read a small body completely. Raises the same errors as `read`."""
-        return b"".join(iter(lambda: self.read(wire.MAX_SMALL), b""))
+        return b"".join(iter(lambda: self._read_checked(self._content.read, wire.MAX_PART), b""))
 
     def chunks(self, keepalive: Callable[[], None]) -> Generator[bytes, None, None]:
         """Yield the body as it arrives, calling the keep-alive `keepalive` every KEEPALIVE_S while idle. Raises like

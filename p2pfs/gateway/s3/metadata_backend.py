@@ -40,7 +40,7 @@ class Backend:
 
     def __init__(self, node: NodeClient) -> None:
         self._node: NodeClient | BatchTransaction = node
-        self._small_objects = SmallObjects(node)
+        self.small_objects = SmallObjects(node)
         self._object_reads = ObjectReads(node)
         self._policy_cache: TtlCache[str] = TtlCache(MAX_CACHED_BUCKETS)
         self._bucket_cache: TtlCache[BucketInfo] = TtlCache(MAX_CACHED_BUCKETS)
@@ -246,7 +246,7 @@ class Backend:
                 ((written.row_key(bucket_name), written.value()),), ((bucket_row_key(bucket_name), cached.seq),)
             )
         if content is not None:
-            stored = self._small_objects.write(bucket_name, content, change)
+            stored = self.small_objects.write(bucket_name, content, change)
             new = new.replace(cid=stored.cid, blocks=1, replicas=stored.replicas, coding=stored.coding)
             if isinstance(stored.outcome, int):
                 return new.replace(id=written.id)

@@ -1,7 +1,9 @@
-"""Batches concurrent writes of small objects, so that many S3 requests share one request to the node."""
+"""Batches concurrent writes of objects of one leaf, so that many S3 requests share one request to the node."""
 
 from __future__ import annotations
 
+import contextlib
+from collections.abc import Iterator
 from typing import Any, NamedTuple
 
 from p2pfs import errors, green
@@ -13,6 +15,10 @@ from p2pfs.gateway.common.node_client import NodeClient
 MAX_BATCHES_IN_FLIGHT = 4
 WRITE_BATCH_THRESHOLD = 16
 """This many queued writes justify another batch in flight, which costs every node two fsyncs."""
+MEDIUM_BATCH_THRESHOLD = 6
+"""The same for objects over `wire.MAX_SMALL`. They have batches of their own, so that they do not delay small ones."""
+MAX_BUFFERED_BYTES = 12 * 1024 * 1024
+"""The total size of such objects in memory. Further ones are streamed to the node, so no upload waits for another."""
 TIMEOUT_S = 60.0
 
 
@@ -36,10 +42,29 @@ class SmallObjects:
             group, "write", self._write_batch, block_batch.BATCH_BYTES, MAX_BATCHES_IN_FLIGHT, _weight,
             WRITE_BATCH_THRESHOLD
         )
+        self._medium_writes: Batcher[tuple[Txn | str, bytes], SmallWriteResult] = Batcher(
+            group, "write", self._write_batch, wire.MAX_BLOCK, MAX_BATCHES_IN_FLIGHT, _weight, MEDIUM_BATCH_THRESHOLD
+        )
+        self._buffered_bytes = 0
+
+    @contextlib.contextmanager
+    def admit(self, size: int) -> Iterator[bool]:
+        """Yield whether content of this size may be read into memory and passed to `write` during the `with` block."""
+        if size <= wire.MAX_SMALL:
+            yield size > 0
+        elif size > wire.MAX_BLOCK or size > min(self._node.leaf_bytes(), MAX_BUFFERED_BYTES - self._buffered_bytes):
+            yield False
+        else:
+            self._buffered_bytes += size
+            try:
+                yield True
+            finally:
+                self._buffered_bytes -= size
 
     def write(self, bucket: str, content: bytes, change: Txn | None) -> SmallWriteResult:
         """Store the content, then commit `change`. The node adds the CID to its first row; the caller sets the size."""
-        return self._writes.submit((change or bucket, content), TIMEOUT_S)
+        writes = self._writes if len(content) <= wire.MAX_SMALL else self._medium_writes
+        return writes.submit((change or bucket, content), TIMEOUT_S)
 
     def _write_batch(self, items: list[tuple[Txn | str, bytes]]) -> list[SmallWriteResult | errors.P2pfsError]:
         def header(change: Txn | str) -> object:
@@ -51,7 +76,7 @@ class SmallObjects:
 
 def _weight(item: tuple[Txn | str, bytes]) -> int:
     change, content = item
-    return block_batch.weight(len(content) + (change.weight if isinstance(change, Txn) else len(change)))
+    return block_batch.weight(len(content) + (2 * change.weight if isinstance(change, Txn) else len(change)))
 
 
 def _parse_result(row: dict[str, Any]) -> SmallWriteResult | errors.P2pfsError:

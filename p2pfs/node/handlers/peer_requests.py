@@ -38,7 +38,7 @@ def hello(services: Services, session: Session, line: Line) -> None:
     caller = services.caller
     session.reply(wire.dump_json({
         "version": wire.VERSION, "id": caller.id, "instance": caller.instance,
-        "time_ms": int(time.time() * 1000), "name": caller.name,
+        "time_ms": int(time.time() * 1000), "name": caller.name, "batches_any_size": True,
     }))
 
 
@@ -112,11 +112,11 @@ def get_unverified(services: Services, session: Session, line: Line) -> None:
 
 
 def put_batch(services: Services, session: Session, line: Line) -> None:
-    """PUTS: like PUT, for a batch of small blocks that are synced together."""
+    """PUTS: like PUT, for a batch of blocks that are synced together."""
     services.local.await_recount(BUFFER_WAIT_S)
     with services.serve_buffers.share_for(session.quota_key).buffer(BUFFER_WAIT_S) as view, view[: line.length] as data:
         session.body_into(data)
-        blocks = [(cid.multihash, block) for cid, block in block_batch.unpack(data)]
+        blocks = [(cid.multihash, block) for cid, block in block_batch.unpack(data, wire.MAX_BLOCK)]
         outcomes = services.local.put_many(blocks)
     session.reply(block_batch.format_outcomes(outcomes))
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from p2pfs import errors
+from p2pfs.core.ipld.import_profile import profile
 from p2pfs.core.meta.ledger import RowKey, Txn
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
@@ -63,6 +64,7 @@ def rows(services: Services, session: Session, line: Line) -> None:
       fit.
     - `usage`: the number and total bytes of a bucket's rows of one kind.
     - `policy`: the redundancy policy for new objects of this bucket, as `[data, parity]`.
+    - `leaf_bytes`: the size up to which content is one leaf with this node's chunker, and so may be sent with WRITE.
     - `is_old_enough`: allow a stale read, without contacting the leader first.
     - `clock`, on its own: the node's `stamp_ms` and `confirmed_ms`.
     """
@@ -76,6 +78,8 @@ def rows(services: Services, session: Session, line: Line) -> None:
     response = services.raft_node.read(lambda reader: _run_queries(reader, request))
     if isinstance(request.get("policy"), str):
         response["policy"] = bucket_policy(services, request["policy"])
+    if request.get("leaf_bytes"):
+        response["leaf_bytes"] = profile(services.config.storage.chunker).min_leaf_bytes
     while len(body := wire.dump_json(response)) > wire.MAX_BLOCK and len(page := response.get("rows", ())) > 1:
         response |= {"rows": page[: max(1, len(page) * wire.MAX_BLOCK // len(body))], "is_cut": True}
     session.reply(body)

@@ -1,7 +1,9 @@
-"""Handles WRITE, which batches the S3 gateway's small objects to share fsyncs and round trips."""
+"""Handles WRITE, which batches the S3 gateway's objects of one leaf to share fsyncs and round trips."""
 
 from __future__ import annotations
 
+import contextlib
+from collections.abc import Iterator
 from typing import Any
 
 from p2pfs import errors
@@ -11,7 +13,7 @@ from p2pfs.core.ipld.import_profile import profile
 from p2pfs.core.ipld.multihash import multihash
 from p2pfs.core.meta.buckets import is_bucket_name
 from p2pfs.core.meta.ledger import MAX_VALUE_BYTES, RowKey, Txn
-from p2pfs.core.protocol import object_batch, wire
+from p2pfs.core.protocol import block_batch, object_batch, wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.core.redundancy import Coding, Redundancy
 from p2pfs.net.handler_session import Session
@@ -28,18 +30,19 @@ def write(services: Services, session: Session, line: Line) -> None:
 
     An object without a transaction names its bucket instead. Errors are reported separately for each object.
     """
-    writes = object_batch.unpack(session.body())
-    contents = [data for _, data in writes if data is not None]
-    if len(contents) < len(writes) or any(len(data) > wire.MAX_SMALL for data in contents):
-        raise errors.ProtocolError(f"WRITE accepts objects of at most {wire.MAX_SMALL} bytes")
-    services.replicated_catalog.check_space()
-    services.raft_cluster.ensure_ledger()
+    with _read_body(services, session, line.length) as body:
+        writes = object_batch.unpack(body)
+        contents = [data for _, data in writes if data is not None]
+        if len(contents) < len(writes):
+            raise errors.ProtocolError("each object of a WRITE must have content")
+        services.replicated_catalog.check_space()
+        services.raft_cluster.ensure_ledger()
+        buckets = [_bucket_of(change) for change, _ in writes]
+        by_bucket = bucket_policies(services, set(buckets))
+        policies = [by_bucket[bucket] for bucket in buckets]
+        stored_contents = _store_by_policy(services, contents, policies)
     results: list[dict[str, Any]] = []
     pending: list[tuple[dict[str, Any], Txn]] = []
-    buckets = [_bucket_of(change) for change, _ in writes]
-    by_bucket = bucket_policies(services, set(buckets))
-    policies = [by_bucket[bucket] for bucket in buckets]
-    stored_contents = _store_by_policy(services, contents, policies)
     for (change, _), policy, (cid, stored) in zip(writes, policies, stored_contents, strict=True):
         try:
             if isinstance(stored, errors.P2pfsError):
@@ -62,6 +65,18 @@ def write(services: Services, session: Session, line: Line) -> None:
     session.reply(wire.dump_json(results))
 
 
+@contextlib.contextmanager
+def _read_body(services: Services, session: Session, length: int) -> Iterator[bytes | memoryview]:
+    """Read the request's body. A small one does not wait for a buffer behind large uploads."""
+    if length <= block_batch.BATCH_BYTES:
+        yield session.body()
+        return
+    services.local.await_recount()  # wait before taking a buffer, which readers also need
+    with services.own_buffers.buffer() as view, view[:length] as body:
+        session.body_into(body)
+        yield body
+
+
 def _bucket_of(change: Any) -> str:
     """Return the bucket that an entry of WRITE is for, or an empty string if it names none."""
     match change:
@@ -81,11 +96,18 @@ def _store_by_policy(services: Services, contents: list[memoryview], policies: l
 def _store_contents(services: Services, contents: list[memoryview], replicas: int) -> list[_Stored]:
     config, cluster = services.config, services.cluster
     hash_code = profile(config.storage.chunker, config.storage.hash).hash_code
-    blocks = [(CID(RAW, multihash(hash_code, data)), data) for data in contents]
+
+    def identify() -> list[tuple[CID, memoryview]]:
+        return [(CID(RAW, multihash(hash_code, data)), data) for data in contents]
+
+    # Hashing a small block takes less than starting a job, and sending it less than asking whether it is needed.
+    is_small = max(map(len, contents)) <= wire.MAX_SMALL
+    blocks = identify() if is_small else services.local.run(identify)
+    predictor = None if is_small else services.replicator.bucket_predictor
     while True:
         members = cluster.order(0)
         quorum = min(replicas, cluster.quorum(config.cluster.write_quorum))
-        outcomes = services.replicator.put_small(blocks, cluster.cap_replicas(replicas), quorum)
+        outcomes = services.replicator.put_small(blocks, cluster.cap_replicas(replicas), quorum, predictor=predictor)
         if cluster.order(0) == members:  # otherwise the owners have changed, or a lone node now has peers
             return [(cid, it) for (cid, _), it in zip(blocks, outcomes, strict=True)]
 

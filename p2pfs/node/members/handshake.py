@@ -37,6 +37,8 @@ class Hello(NamedTuple):
     instance: str
     time_ms: int
     name: str
+    batches_any_size: bool = False
+    """Whether its PUTS accepts blocks of any size. That of older versions accepts only small ones."""
 
 
 def hello(connection: Connection, caller: Caller) -> Hello:
@@ -63,4 +65,4 @@ def parse_hello(body: bytes) -> Hello:
         raise errors.ProtocolError("its HELLO answer has no time_ms")
     if not isinstance(name, str) or len(name) > MAX_TEXT or not name.isprintable():
         raise errors.ProtocolError("its HELLO answer has no name")
-    return Hello(id, instance, time_ms, name)
+    return Hello(id, instance, time_ms, name, response.get("batches_any_size") is True)

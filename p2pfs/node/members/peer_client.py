@@ -89,6 +89,8 @@ class PeerClient:
         self._error_at = -math.inf
         self.clock_ahead_s = 0.0
         """Its wall clock minus ours, as of the last HELLO."""
+        self.batches_any_size = False
+        """Whether `put_blocks` may send blocks that are not small, as of the last HELLO."""
 
     def _open(self, handshake_s: float = CONNECT_S) -> Connection:
         if not self.reverse.should_dial():
@@ -123,6 +125,7 @@ class PeerClient:
     def _handshake(self, connection: Connection) -> None:
         response = hello(connection, self._caller)
         self.clock_ahead_s = response.time_ms / 1000 - time.time()
+        self.batches_any_size = response.batches_any_size
 
     def is_connected(self, pool: str) -> bool:
         """Report whether the named pool has an open connection."""
@@ -217,7 +220,7 @@ class PeerClient:
         return stripe_messages.parse_locations(response, len(cids))
 
     def put_blocks(self, blocks: Sequence[SmallBlock]) -> list[PutResult]:
-        """Store small blocks durably in one request, and return their outcomes as `BlockStore.put_many` does."""
+        """Store blocks durably in one request, and return their outcomes as `BlockStore.put_many` does."""
         body = block_batch.pack(blocks)
         response = self._transfer(
             metrics.BLOCKS_SENT, len(blocks), lambda it: it.request("PUTS", body=body, first_byte_s=BULK_TIMEOUT_S)

@@ -122,7 +122,7 @@ class LocalStore:
         return token
 
     def put_many(self, blocks: Sequence[Block], is_verified: bool = False) -> list[PutResult]:
-        """Like `put`, for several small blocks in one job. Returns the outcome of each. Raises Busy."""
+        """Like `put`, for several blocks in one job. Returns the outcome of each. Raises Busy."""
         self.await_recount()
         if not self._batches.acquire(timeout=DISK_TIMEOUT_S):
             raise errors.Busy(

@@ -17,7 +17,7 @@ from p2pfs import errors, green
 from p2pfs.core.ipld import multihash
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.multihash import Multihash
-from p2pfs.core.protocol import block_batch
+from p2pfs.core.protocol import block_batch, wire
 from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.members.peer_client import PeerClient
 from p2pfs.node.transfer.block_leases import LeaseRenewal
@@ -240,7 +240,7 @@ class Replicator:
         self, blocks: Sequence[tuple[CID, memoryview]], replicas: int, quorum: int,
         on_write: OnWrite | None = None, predictor: DedupPredictor | None = None,
     ) -> list[Replicas | errors.P2pfsError]:
-        """Like `put` or `put_everywhere`, for a batch of blocks of at most SMALL bytes. Returns the outcome of each.
+        """Like `put` or `put_everywhere`, for blocks that fit in one PUTS together. Returns the outcome of each.
 
         With `predictor`, members may first be asked which blocks they are missing. Without `on_write`, this method
         itself rolls back a block that fails for lack of space.
@@ -297,6 +297,8 @@ class Replicator:
         predictor: DedupPredictor | None
     ) -> None:
         """Write one member's blocks. If it hangs it is avoided: they go elsewhere, or to it again as a last resort."""
+        if not self._accepts_batch(id, blocks):
+            return  # `put_small` sends them one by one
         results: Sequence[PutResult]
         try:
             if id == self._cluster.id:
@@ -306,6 +308,8 @@ class Replicator:
         except errors.DeadlinePassed:
             return
         except errors.P2pfsError as error:
+            if not self._accepts_batch(id, blocks):
+                return  # it has just restarted with an older version
             results = [error] * len(blocks)
         for outcome, result in zip(outcomes, results, strict=True):
             if isinstance(result, errors.P2pfsError):
@@ -314,6 +318,12 @@ class Replicator:
             outcome.record(id, result)
             if predictor is not None:
                 predictor.record(id, had=result is None)
+
+    def _accepts_batch(self, id: str, blocks: list[tuple[CID, memoryview]]) -> bool:
+        is_small = all(len(data) <= SMALL for _, data in blocks) and (
+            sum(block_batch.weight(len(data)) for _, data in blocks) <= wire.MAX_MESSAGE
+        )
+        return is_small or id == self._cluster.id or self._cluster.peer(id).batches_any_size
 
     @staticmethod
     def _send_batch(

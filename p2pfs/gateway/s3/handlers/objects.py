@@ -9,7 +9,6 @@ from typing import Any
 from urllib.parse import parse_qsl
 
 from p2pfs.core.meta.ledger import RowKey
-from p2pfs.core.protocol.wire import MAX_SMALL
 from p2pfs.gateway.common.node_client import ChunkSource
 from p2pfs.gateway.common.upload_body import Upload
 from p2pfs.gateway.s3 import acls, authorization, object_lock_xml, rows, sse_c
@@ -57,12 +56,13 @@ def put(request: S3Request) -> S3Response:
     else:
         check(backend.read_rows(request.bucket, RowKey(rows.OBJECT, request.bucket, request.key))[1][0])
     content = None
-    if key is None and 0 < (payload.size or 0) <= MAX_SMALL:
-        content = Upload(request.body, content=payload).read_all()
-        obj = _with_checksums(template.replace(size=len(content)), payload)
-    else:
-        obj = store_body(request, payload, template, key)
-    written = backend.put(request.bucket, obj.replace(key=request.key, at=request.node.stamp_ms()), check, content)
+    with backend.small_objects.admit((payload.size or 0) if key is None else 0) as is_batched:
+        if is_batched:
+            content = Upload(request.body, content=payload).read_all()
+            obj = _with_checksums(template.replace(size=len(content)), payload)
+        else:
+            obj = store_body(request, payload, template, key)
+        written = backend.put(request.bucket, obj.replace(key=request.key, at=request.node.stamp_ms()), check, content)
     return S3Response(status=200, headers={
         "ETag": f'"{written.etag}"', **checksum_headers(written.sums), **version_header(written), **sse_c_headers(key),
     })
