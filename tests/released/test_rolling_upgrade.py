@@ -132,3 +132,13 @@ def test_old_nodes_become_voters_and_learners_of_a_ledger_that_a_new_one_began(t
             for node in cluster.nodes[1:]:
                 restart(cluster, node, tree)
         check_all(cluster, acknowledged)
+
+
+def test_medium_objects_are_written_to_and_through_old_nodes(tree: Path, tmp_path: Path) -> None:
+    with MixedCluster(tmp_path, 3, tree) as cluster:
+        cluster.bootstrap(cluster[0])
+        restart(cluster, cluster[0], None)
+        for number, node in enumerate(cluster):
+            content = bytes([number]) * 300_000
+            assert s3(node)("PUT", f"/bucket/{number}", content).status == 200
+            assert all(s3(reader)("GET", f"/bucket/{number}").body == content for reader in cluster)

@@ -15,6 +15,7 @@ from p2pfs.node.handlers.services import Services
 from p2pfs.node.meta import catalog_snapshot
 from p2pfs.node.meta.anti_entropy import format_digests
 from p2pfs.node.meta.replicated_catalog import BATCH
+from p2pfs.store.blocks import direct_io
 
 MAX_HAVE_CIDS = 4096
 """Maximum number of CIDs in one HAVE."""
@@ -116,8 +117,9 @@ def put_batch(services: Services, session: Session, line: Line) -> None:
     services.local.await_recount(BUFFER_WAIT_S)
     with services.serve_buffers.share_for(session.quota_key).buffer(BUFFER_WAIT_S) as view, view[: line.length] as data:
         session.body_into(data)
-        blocks = [(cid.multihash, block) for cid, block in block_batch.unpack(data, wire.MAX_BLOCK)]
-        outcomes = services.local.put_many(blocks)
+        blocks = block_batch.unpack(data, wire.MAX_BLOCK)
+        contents = direct_io.align(view, line.length, [content for _, content in blocks])
+        outcomes = services.local.put_many([(cid.multihash, it) for (cid, _), it in zip(blocks, contents, strict=True)])
     session.reply(block_batch.format_outcomes(outcomes))
 
 

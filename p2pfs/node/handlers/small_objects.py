@@ -13,7 +13,7 @@ from p2pfs.core.ipld.import_profile import profile
 from p2pfs.core.ipld.multihash import multihash
 from p2pfs.core.meta.buckets import is_bucket_name
 from p2pfs.core.meta.ledger import MAX_VALUE_BYTES, RowKey, Txn
-from p2pfs.core.protocol import block_batch, object_batch, wire
+from p2pfs.core.protocol import object_batch, wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.core.redundancy import Coding, Redundancy
 from p2pfs.net.handler_session import Session
@@ -21,6 +21,7 @@ from p2pfs.node.handlers.bucket_parity import bucket_policies
 from p2pfs.node.handlers.services import Services
 from p2pfs.node.meta.proposer import check_quota
 from p2pfs.node.transfer.replicate import Replicas
+from p2pfs.store.blocks import direct_io
 
 _Stored = tuple[CID, Replicas | errors.P2pfsError]
 
@@ -30,20 +31,16 @@ def write(services: Services, session: Session, line: Line) -> None:
 
     An object without a transaction names its bucket instead. Errors are reported separately for each object.
     """
-    with _read_body(services, session, line.length) as body:
-        writes = object_batch.unpack(body)
-        contents = [data for _, data in writes if data is not None]
-        if len(contents) < len(writes):
-            raise errors.ProtocolError("each object of a WRITE must have content")
+    with _read_objects(services, session, line.length) as (changes, contents):
         services.replicated_catalog.check_space()
         services.raft_cluster.ensure_ledger()
-        buckets = [_bucket_of(change) for change, _ in writes]
+        buckets = list(map(_bucket_of, changes))
         by_bucket = bucket_policies(services, set(buckets))
         policies = [by_bucket[bucket] for bucket in buckets]
         stored_contents = _store_by_policy(services, contents, policies)
     results: list[dict[str, Any]] = []
     pending: list[tuple[dict[str, Any], Txn]] = []
-    for (change, _), policy, (cid, stored) in zip(writes, policies, stored_contents, strict=True):
+    for change, policy, (cid, stored) in zip(changes, policies, stored_contents, strict=True):
         try:
             if isinstance(stored, errors.P2pfsError):
                 raise stored
@@ -66,15 +63,24 @@ def write(services: Services, session: Session, line: Line) -> None:
 
 
 @contextlib.contextmanager
-def _read_body(services: Services, session: Session, length: int) -> Iterator[bytes | memoryview]:
-    """Read the request's body. A small one does not wait for a buffer behind large uploads."""
-    if length <= block_batch.BATCH_BYTES:
-        yield session.body()
+def _read_objects(services: Services, session: Session, length: int) -> Iterator[tuple[list[Any], list[memoryview]]]:
+    """Yield the request's changes and contents. A small request does not wait for a buffer behind large uploads."""
+    if length < direct_io.MIN_BYTES:
+        yield _unpack(session.body())
         return
     services.local.await_recount()  # wait before taking a buffer, which readers also need
     with services.own_buffers.buffer() as view, view[:length] as body:
         session.body_into(body)
-        yield body
+        changes, contents = _unpack(body)
+        yield changes, direct_io.align(view, length, contents)
+
+
+def _unpack(body: bytes | memoryview) -> tuple[list[Any], list[memoryview]]:
+    items = object_batch.unpack(body)
+    contents = [data for _, data in items if data is not None]
+    if len(contents) < len(items):
+        raise errors.ProtocolError("each object of a WRITE must have content")
+    return [change for change, _ in items], contents
 
 
 def _bucket_of(change: Any) -> str:

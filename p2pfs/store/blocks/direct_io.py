@@ -40,6 +40,25 @@ def buffer_in(mapped: mmap.mmap) -> memoryview:
     return memoryview(mapped)[begin : begin + MAX_BLOCK]
 
 
+def align(buffer: memoryview, used_bytes: int, blocks: list[memoryview]) -> list[memoryview]:
+    """Move blocks within their buffer to addresses that allow direct I/O, if that helps, and return their new views.
+
+    The blocks must lie in order in the first `used_bytes`. Everything else in the buffer is overwritten.
+    """
+    if not any(map(_is_eligible, blocks)) or used_bytes + SECTOR_BYTES * len(blocks) > len(buffer):
+        return blocks
+    moved, start = [], len(buffer)
+    for block in reversed(blocks):  # each moves toward the end, and so overwrites none that has yet to move
+        start = (start - len(block)) // SECTOR_BYTES * SECTOR_BYTES
+        moved.append(buffer[start : start + len(block)])
+        moved[-1][:] = block
+    return moved[::-1]
+
+
+def _is_eligible(view: memoryview) -> bool:
+    return len(view) >= MIN_BYTES and not len(view) % SECTOR_BYTES
+
+
 def write(fd: int, data: memoryview) -> int:
     """Write the start of a file with direct I/O and return the byte count, which may be 0. Raises OSError.
 
@@ -54,7 +73,7 @@ def read(fd: int, into: memoryview) -> int:
 
 
 def _transfer(call: Callable[[int, list[memoryview]], int], fd: int, view: memoryview) -> int:
-    if len(view) < MIN_BYTES or len(view) % SECTOR_BYTES:
+    if not _is_eligible(view):
         return 0
     try:
         fcntl.fcntl(fd, fcntl.F_SETFL, os.O_DIRECT)

@@ -187,6 +187,16 @@ def test_small_blocks_take_one_message_to_each_member(world: ScriptedCluster) ->
     assert all(peer.messages <= 1 for peer in world.peers.values())
 
 
+def test_older_member_gets_larger_blocks_one_by_one(world: ScriptedCluster) -> None:
+    for id, peer in world.peers.items():
+        peer.batches_any_size = id != "n0"
+    blocks = [(cid, memoryview(data)) for cid, data in (new_block(SMALL + 1) for _ in range(10))]
+    replicas = world.cluster.size
+    outcomes = world.replicator.put_small(blocks, replicas, replicas)
+    assert all(isinstance(it, replicate.Replicas) for it in outcomes)
+    assert all((peer.messages, peer.puts) == (id != "n0", 10) for id, peer in world.peers.items())
+
+
 @pytest.mark.parametrize("trouble", ["hangs", "is full"])
 def test_small_blocks_bypass_failing_peer(world: ScriptedCluster, trouble: str) -> None:
     peer = world.peers["n0"]

@@ -1,0 +1,35 @@
+"""Objects of one leaf are written in batches, with the same result as a streamed upload."""
+
+from __future__ import annotations
+
+import random
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+
+from devtools.harness.s3 import S3Client
+from p2pfs.core.meta.buckets import value_of
+from p2pfs.gateway.common.node_client import NodeClient
+from tests.cluster.buckets import rows, serving
+
+KIB = 1024
+SIZES = (1, 64 * KIB + 1, *[256 * KIB] * 8, 256 * KIB + 1, 700_001, 1024 * KIB, 1024 * KIB + 1)
+
+
+@pytest.mark.parametrize(("chunker", "parity", "leaf_bytes"), [
+    ("fixed-1MiB", "2+1", 1024 * KIB), ("fastcdc-1MiB", "off", 256 * KIB),
+])
+def test_rows_match_those_of_a_store(tmp_path: Path, chunker: str, parity: str, leaf_bytes: int) -> None:
+    contents = {f"{number:02}": random.Random(number).randbytes(size) for number, size in enumerate(SIZES)}
+    options = {"storage__chunker": chunker, "cluster__parity": parity, "cluster__replicas": "2"}
+    with serving(tmp_path, 3, **options) as cluster, NodeClient(str(cluster[0].control)) as node:
+        s3 = S3Client([int(cluster[0].options["s3.listen"].rpartition(":")[2])])
+        assert s3("PUT", "/bucket").status == 200
+        assert node.leaf_bytes() == leaf_bytes
+        with ThreadPoolExecutor(len(contents)) as threads:
+            assert set(threads.map(lambda key: s3("PUT", f"/bucket/{key}", contents[key]).status, contents)) == {200}
+        for row, (key, data) in zip(rows(cluster[0], "object", "bucket"), contents.items(), strict=True):
+            assert s3("GET", f"/bucket/{key}").body == data
+            stored = node.store_object(lambda _, data=data: (it for it in [data]), "bucket")._asdict()
+            assert {name: value_of(row).get(name, "") for name in stored} == stored
