@@ -31,5 +31,5 @@ def test_rows_match_those_of_a_store(tmp_path: Path, chunker: str, parity: str, 
             assert set(threads.map(lambda key: s3("PUT", f"/bucket/{key}", contents[key]).status, contents)) == {200}
         for row, (key, data) in zip(rows(cluster[0], "object", "bucket"), contents.items(), strict=True):
             assert s3("GET", f"/bucket/{key}").body == data
-            stored = node.store_object(lambda _, data=data: (it for it in [data]), "bucket")._asdict()
-            assert {name: value_of(row).get(name, "") for name in stored} == stored
+            stored = node.store_object(lambda _, data=data: (it for it in (data[:1], data[1:])), "bucket")
+            assert tuple(value_of(row).get(name, "") for name in stored._fields) == stored
