@@ -61,6 +61,7 @@ from p2pfs.version import VERSION
 
 log = logging.getLogger(__name__)
 
+SEND_THREADS = 2
 SAVE_INTERVAL_S = 5.0
 SAVE_DEAD_INTERVAL_S = 30.0
 RECOUNT_RETRY_S = 600.0
@@ -222,6 +223,7 @@ class Node:
             own_buffers=own,
             serve_buffers=BufferPool("serve", config.node.buffers // 4),
             paced_buffers=paced,
+            send_threads=green.NativePool("send", SEND_THREADS),
             cluster=cluster,
             gossip=Gossip(
                 cluster, config.cluster.seeds, self._on_members_changed, self._on_identity_clash, self._on_revoke
@@ -467,7 +469,7 @@ class Node:
             self._reverse_dialer.stop, services.gossip.stop, self._save_members,
             services.anti_entropy.stop, services.ledger.stop, services.replicated_catalog.stop, services.clock.stop,
             services.reader.close, services.small_reader.close, services.fetcher.close, services.cluster.peers.close,
-            self._group.close, lambda: services.local.run(services.metadata_copier.flush),
+            services.send_threads.close, self._group.close, lambda: services.local.run(services.metadata_copier.flush),
             lambda: services.local.run(services.local.store.close), services.local.close, self._lock.close,
         ]
         for step in steps:

@@ -22,7 +22,7 @@ from p2pfs.core.meta.pins import Pin
 from p2pfs.core.meta.tree_size import content_size
 from p2pfs.core.protocol import block_batch, wire
 from p2pfs.core.protocol.wire import Line
-from p2pfs.net.partial_send import send_partial
+from p2pfs.net.partial_send import send_partial_in
 from p2pfs.net.server import Session
 from p2pfs.node.handlers import status as handlers_status
 from p2pfs.node.handlers.explain import ExplainReport, protection_of
@@ -117,7 +117,7 @@ def stream_to_socket(services: Services, session: Session, line: Line) -> None:
         for chunk in services.reader.stream(find(services, line).cid, offset, offset + length, session.quota_key):
             work.check()
             try:
-                accepted = send_partial(client, chunk)
+                accepted = send_partial_in(services.send_threads, client, chunk)
             except OSError:
                 is_gone = True
                 break

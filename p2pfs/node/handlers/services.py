@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from p2pfs import green
 from p2pfs.config import Config
 from p2pfs.net.handler_session import Session
 from p2pfs.node.gateway_process import GatewaySupervisor
@@ -61,6 +62,8 @@ class Services:
     """Buffers for serving members. They are never held while waiting for a peer."""
     paced_buffers: BufferPool
     """Buffers for streams that are paced by a client."""
+    send_threads: green.NativePool
+    """Threads that copy into clients' sockets. They never wait, so a busy disk does not delay a send."""
     cluster: Cluster
     gossip: Gossip
     clock: ClusterClock

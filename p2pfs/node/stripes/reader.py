@@ -5,6 +5,7 @@ from __future__ import annotations
 import collections
 import contextlib
 import time
+from collections.abc import Sequence
 
 from p2pfs import errors, green
 from p2pfs.core.ipld.multihash import Multihash
@@ -47,6 +48,30 @@ class StripeReader:
     def await_index(self) -> None:
         """See `StripeSource.await_index`."""
         self._loader.await_index()
+
+    def holders(self, blocks: Sequence[Multihash]) -> dict[Multihash, str]:
+        """See `StripeSource.holders`."""
+        here = self._exchange.here
+        with contextlib.suppress(StripeIndexLost):
+            if here.index.is_used:
+                return here.local.run(self._find_holders, self._exchange.topology(), blocks)
+        return {}
+
+    def _find_holders(self, topology: Topology, blocks: Sequence[Multihash]) -> dict[Multihash, str]:
+        here = self._exchange.here
+        placed: dict[Multihash, str] = {}
+        missing = [block for block in blocks if not here.is_indexed(block)]
+        for block in missing:
+            if block not in placed and (found := here.index.containing(block)):
+                placed.update(zip(found[0].stripe.blocks, place(topology, found[0].stripe), strict=False))
+        return {block: id for block in missing if (id := placed.get(block)) and topology.hosts[id].is_reachable}
+
+    def read_from(self, id: str, block: Multihash, view: memoryview) -> int | None:
+        """See `StripeSource.read_from`."""
+        if block not in self._cache and not self._running and not self._exchange.cluster.is_avoided(id):
+            with contextlib.suppress(errors.P2pfsError):
+                return self._exchange.get(id, block, view, is_patient=False)
+        return None
 
     def read(self, block: Multihash, view: memoryview) -> int | None:
         """See `StripeSource.read`."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import collections
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Protocol
 
 from p2pfs import errors, green
@@ -29,6 +29,12 @@ class StripeSource(Protocol):
 
     def read(self, block: multihash.Multihash, view: memoryview) -> int | None:
         """Read or rebuild a block into a 2 MiB buffer. Returns None if it is in no known stripe. Raises NotFound."""
+
+    def holders(self, blocks: Sequence[multihash.Multihash]) -> dict[multihash.Multihash, str]:
+        """Return the member that should have each block that is in a stripe and not on this node, in one job."""
+
+    def read_from(self, id: str, block: multihash.Multihash, view: memoryview) -> int | None:
+        """Read a block from the member that `holders` named. Returns None if it takes `read` to get it."""
 
     def await_index(self) -> None:
         """Wait a limited time until the stripes of all pins so far are known."""

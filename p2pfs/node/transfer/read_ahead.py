@@ -15,6 +15,13 @@ PAUSE_S = 1.0
 """A reader that pauses for this long releases its prefetched blocks, if others are waiting for buffers."""
 
 
+class Wanted(NamedTuple):
+    """A block to fetch, and the member to ask first if that is known."""
+
+    cid: CID
+    holder: str | None
+
+
 class Prefetch(NamedTuple):
     """A block being fetched. Wait for `done`; `outcome` then holds its length or an error."""
 
@@ -26,16 +33,16 @@ class Prefetch(NamedTuple):
 class ReadAhead:
     """The blocks that were prefetched for one reader, and those still to fetch."""
 
-    def __init__(self, cids: Iterable[CID], buffers: Buffers) -> None:
+    def __init__(self, blocks: Iterable[Wanted], buffers: Buffers) -> None:
         self.buffers = buffers
-        self._source = iter(cids)
-        self._refetch: list[CID] = []
-        self.window: collections.deque[tuple[CID, Prefetch]] = collections.deque()
+        self._source = iter(blocks)
+        self._refetch: list[Wanted] = []
+        self.window: collections.deque[tuple[Wanted, Prefetch]] = collections.deque()
         self.paused_at = math.inf
         """When the reader was given the block that it is still processing."""
 
-    def next(self) -> CID | None:
-        """Return the next CID to fetch, or None at the end."""
+    def next(self) -> Wanted | None:
+        """Return the next block to fetch, or None at the end."""
         return self._refetch.pop() if self._refetch else next(self._source, None)
 
     def shed(self, now: float) -> list[Prefetch]:
@@ -44,7 +51,7 @@ class ReadAhead:
             return []
         shed = []
         while len(self.window) > 1:
-            cid, prefetch = self.window.pop()
-            self._refetch.append(cid)
+            wanted, prefetch = self.window.pop()
+            self._refetch.append(wanted)
             shed.append(prefetch)
         return shed

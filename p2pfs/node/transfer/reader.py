@@ -7,6 +7,7 @@ can share a pool without deadlock.
 from __future__ import annotations
 
 import collections
+import itertools
 import math
 import os
 import time
@@ -23,7 +24,7 @@ from p2pfs.node.transfer.download_flusher import WriteBehind
 from p2pfs.node.transfer.fetch_block import Fetcher
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.node.transfer.progress import Work
-from p2pfs.node.transfer.read_ahead import Prefetch, ReadAhead
+from p2pfs.node.transfer.read_ahead import Prefetch, ReadAhead, Wanted
 from p2pfs.store.blocks.io_jobs import export_block, file_has_leaf, write_range
 from p2pfs.store.blocks.reflink import can_reflink
 
@@ -31,6 +32,8 @@ READ_AHEAD = 8
 """The read-ahead window of an in-order reader, in blocks."""
 PREFETCH_GROUP = 2
 """Prefetches start in groups of this size, because two threads hash two blocks in the time of one."""
+LOOKUP_BLOCKS = 32
+"""The holders of this many blocks are looked up in one job."""
 CONCURRENT_FETCHES = 12
 """Concurrent block fetches when writing to a file."""
 HOLES_PER_YIELD = 1024
@@ -62,12 +65,21 @@ class Reader:
         self._readers: set[ReadAhead] = set()
         paced.on_pressure = self._shed
 
-    def block(self, cid: CID, view: memoryview) -> int:
-        """Like `Fetcher.block`, and counted as a client read in the metrics."""
-        start = time.monotonic()
-        length = self._fetcher.block(cid, view)
+    def block(self, cid: CID, view: memoryview, holder: str | None = None) -> int:
+        """Like `Fetcher.block`, and counted as a client read in the metrics. `holder` is asked first."""
+        start, stripes = time.monotonic(), self._fetcher.stripes
+        length = stripes.read_from(holder, cid.multihash, view) if stripes and holder else None
+        if length is None:
+            length = self._fetcher.block(cid, view)
         _count_read(start)
         return length
+
+    def _with_holders(self, cids: Iterable[CID]) -> Iterator[Wanted]:
+        source, stripes = iter(cids), self._fetcher.stripes
+        while batch := list(itertools.islice(source, LOOKUP_BLOCKS)):
+            leaves = [cid.multihash for cid in batch if cid.is_leaf and not cid.is_identity]
+            holders = stripes.holders(leaves) if stripes and len(leaves) > 1 else {}
+            yield from (Wanted(cid, holders.get(cid.multihash)) for cid in batch)
 
     # --- in order ------------------------------------------------------------------------------------
 
@@ -76,21 +88,21 @@ class Reader:
 
         `client_key` is passed to `BufferPool.of`.
         """
-        ahead = ReadAhead(cids, self._paced.share_for(client_key))
+        ahead = ReadAhead(self._with_holders(cids), self._paced.share_for(client_key))
         self._readers.add(ahead)
         try:
             while True:
                 self._fill(ahead)
                 if not ahead.window:
                     return
-                cid, prefetch = ahead.window[0]
+                wanted, prefetch = ahead.window[0]
                 prefetch.done.wait()
                 outcome = prefetch.outcome[0]
                 if isinstance(outcome, BaseException):
                     raise outcome
                 with prefetch.view[:outcome] as data:
                     ahead.paused_at = time.monotonic()
-                    yield cid, data
+                    yield wanted.cid, data
                     ahead.paused_at = math.inf
                 ahead.window.popleft()
                 ahead.buffers.release(prefetch.view)
@@ -107,16 +119,16 @@ class Reader:
             if view is None:
                 return
             try:
-                cid = ahead.next()
+                wanted = ahead.next()
             except BaseException:
                 ahead.buffers.release(view)
                 raise
-            if cid is None:
+            if wanted is None:
                 ahead.buffers.release(view)
                 return
             prefetch = Prefetch(view, green.Event(), [])
-            self._group.spawn("read-ahead", self._fetch, cid, prefetch)
-            ahead.window.append((cid, prefetch))
+            self._group.spawn("read-ahead", self._fetch, wanted, prefetch)
+            ahead.window.append((wanted, prefetch))
 
     def _shed(self, contended: Buffers) -> None:
         """Free buffers for a waiter: paused readers that hold buffers of `contended` keep only one each."""
@@ -129,14 +141,14 @@ class Reader:
             # The fetch may still be writing into the buffer, so it can be reused only after the fetch is done.
             self._group.spawn("release", self._release_when_done, buffers, prefetch)
 
-    def _fetch(self, cid: CID, prefetch: Prefetch) -> None:
+    def _fetch(self, wanted: Wanted, prefetch: Prefetch) -> None:
         try:
-            prefetch.outcome.append(self.block(cid, prefetch.view))
+            prefetch.outcome.append(self.block(wanted.cid, prefetch.view, wanted.holder))
         except errors.P2pfsError as error:
             prefetch.outcome.append(error)
         finally:
             if not prefetch.outcome:
-                prefetch.outcome.append(errors.Interrupted(f"{cid}: the read was cancelled"))
+                prefetch.outcome.append(errors.Interrupted(f"{wanted.cid}: the read was cancelled"))
             prefetch.done.set()
 
     @staticmethod
