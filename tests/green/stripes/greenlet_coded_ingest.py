@@ -25,6 +25,7 @@ from p2pfs.node.repair.mark import Marker
 from p2pfs.node.repair.parity_check import ParityCheck
 from p2pfs.node.stripes import exchange, reader
 from p2pfs.node.stripes.coded_ingest import CodedIngest
+from p2pfs.node.transfer.reader import Reader
 from p2pfs.store.blocks.direct_io import new_buffer
 from p2pfs.store.blocks.live_table import by_block
 from p2pfs.store.datadir import WITH_PARITY, has_feature
@@ -51,6 +52,10 @@ class Site(ScriptedCluster):
                 ingest.spawn("leaf", ingest.add_block, cid_of(data), memoryview(data))
             ingest.renew(lambda cid: None)
         return ingest
+
+    def stream(self, leaves: list[bytes]) -> list[bytes]:
+        with closing(Reader(self.local, self.fetcher, self.buffers, self.paced)) as streams:
+            return [bytes(block) for _, block in streams.in_order(map(cid_of, leaves))]
 
     def stripes_of(self, ingest: CodedIngest) -> list[Stripe]:
         blocks = stripe_map.walk(self.fetcher.branch, [ingest.coding.map] if ingest.coding.map else [])
@@ -99,6 +104,24 @@ def test_reads_decode_only_after_a_loss_and_survive_any_two(site: Site) -> None:
         assert [site.fetch(cid_of(it)) for it in leaves] == leaves
         down.refuses, lying.lies, lying.avoid_until = None, False, 0.0
     assert metrics.BLOCKS_DECODED.value > decoded
+
+
+def test_a_stream_asks_each_holder_without_searching_for_its_leaf(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    leaves = new_leaves(40)
+    site.store(leaves)
+    searched: list[CID] = []
+    search = site.fetcher.block
+    monkeypatch.setattr(site.fetcher, "block", lambda cid, view: searched.append(cid) or search(cid, view))
+    site.local.put(cid_of(leaves[0]).multihash, memoryview(leaves[0]))
+    assert site.stream(leaves) == leaves
+    assert searched == [cid for cid in map(cid_of, leaves) if site.local.store.has(cid.multihash)]
+
+
+def test_a_stream_survives_holders_that_fail_or_lie(site: Site) -> None:
+    leaves = new_leaves(40)
+    site.store(leaves)
+    site.peers["n0"].refuses, site.peers["n1"].lies = errors.Unreachable("down"), True
+    assert site.stream(leaves) == leaves
 
 
 def test_one_loss_too_many_is_an_error_that_says_so(site: Site) -> None:
