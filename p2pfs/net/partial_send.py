@@ -6,8 +6,7 @@ import os
 import select
 import socket
 import time
-
-from p2pfs import green
+from collections.abc import Callable
 
 MAX_STALL_S = 0.25
 """A peer that accepts nothing for this long is slow."""
@@ -32,8 +31,8 @@ def send_partial(
     return sent
 
 
-def send_partial_in(threads: green.NativePool, sock: socket.socket, data: memoryview) -> int:
-    """Like `send_partial` for a socket without TLS, but a native thread copies the data into the socket.
+def send_partial_in(run: Callable[..., int], sock: socket.socket, data: memoryview) -> int:
+    """Like `send_partial` for a socket without TLS, but `run(fn, *args)` does the copying in a native thread.
 
     The thread never waits for the peer: it writes what fits, and the calling greenlet waits for more room.
     """
@@ -42,7 +41,7 @@ def send_partial_in(threads: green.NativePool, sock: socket.socket, data: memory
     sent, deadline = 0, time.monotonic() + MAX_SEND_S
     sock.settimeout(MAX_STALL_S)  # a socket with a timeout has a non-blocking descriptor
     while True:
-        sent += threads.run(_write, sock.fileno(), data[sent:])
+        sent += run(_write, sock.fileno(), data[sent:])
         if sent == len(data) or time.monotonic() >= deadline or not is_writable(sock, MAX_STALL_S):
             return sent
 

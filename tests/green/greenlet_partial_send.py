@@ -31,8 +31,8 @@ def test_a_stalled_peer_gets_exactly_the_reported_bytes(thread: green.NativePool
     sender, peer = socket.socketpair()
     with peer:
         with sender:
-            sent = send_partial_in(thread, sender, DATA)
-            assert send_partial_in(thread, sender, DATA[sent:]) == 0
+            sent = send_partial_in(thread.run, sender, DATA)
+            assert send_partial_in(thread.run, sender, DATA[sent:]) == 0
         assert 0 < sent < len(DATA)
         assert receive(peer, -1) == DATA[:sent]
 
@@ -42,10 +42,10 @@ def test_a_stalled_peer_holds_no_thread(thread: green.NativePool, monkeypatch: p
     monkeypatch.setattr(partial_send, "MAX_SEND_S", 600.0)
     (stalled, idle), (sender, peer) = socket.socketpair(), socket.socketpair()
     with stalled, idle, sender, peer, closing(green.Group("test")) as group, green.deadline(60, "the send"):
-        group.spawn("stalled", send_partial_in, thread, stalled, DATA)
+        group.spawn("stalled", send_partial_in, thread.run, stalled, DATA)
         received = group.spawn("receive", receive, peer, len(DATA))
         green.sleep(0)
-        assert send_partial_in(thread, sender, DATA) == len(DATA)
+        assert send_partial_in(thread.run, sender, DATA) == len(DATA)
         assert received.get() == DATA
 
 
@@ -53,4 +53,4 @@ def test_a_closed_peer_is_an_error(thread: green.NativePool) -> None:
     sender, peer = socket.socketpair()
     peer.close()
     with sender, pytest.raises(BrokenPipeError):
-        send_partial_in(thread, sender, DATA)
+        send_partial_in(thread.run, sender, DATA)

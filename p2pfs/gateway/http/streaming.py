@@ -8,13 +8,12 @@ concurrent turns, not on the number of clients.
 from __future__ import annotations
 
 import math
-import select
 import socket
 import ssl
 from collections.abc import Callable, Iterator
 
 from p2pfs import errors, green
-from p2pfs.net.partial_send import send_partial
+from p2pfs.net.partial_send import is_writable, send_partial
 
 STALL_S = 60.0
 """A client that accepts no data for this long is disconnected."""
@@ -42,9 +41,7 @@ def send(sock: socket.socket, data: bytes | bytearray | memoryview, has_more: bo
 
 
 def _await_writable(sock: socket.socket) -> None:
-    poll = select.poll()  # select.select fails for descriptors from 1024 on
-    poll.register(sock, select.POLLOUT)
-    if not poll.poll(1000 * STALL_S):
+    if not is_writable(sock, STALL_S):
         raise TimeoutError("the client stopped reading")
 
 

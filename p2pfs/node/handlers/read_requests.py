@@ -117,7 +117,7 @@ def stream_to_socket(services: Services, session: Session, line: Line) -> None:
         for chunk in services.reader.stream(find(services, line).cid, offset, offset + length, session.quota_key):
             work.check()
             try:
-                accepted = send_partial_in(services.send_threads, client, chunk)
+                accepted = send_partial_in(services.send_threads.run, client, chunk)
             except OSError:
                 is_gone = True
                 break
