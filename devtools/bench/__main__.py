@@ -25,7 +25,7 @@ from devtools.bench.delay import delay
 from devtools.bench.encrypted import encrypted
 from devtools.bench.failover import failover
 from devtools.bench.four_clients import four
-from devtools.bench.growth import doubling, holes, sparse
+from devtools.bench.growth import doubling, holes, large_get, sparse
 from devtools.bench.hard_disks import hang, hdd_nodes, hdds, hdds_slow
 from devtools.bench.healing import heal
 from devtools.bench.inprocess_http import inside
@@ -51,7 +51,7 @@ SLOW: dict[str, Callable[[Bench], None]] = {
     row.__name__: row
     for row in (
         heal, audit, doubling, sparse, holes, attack, delay, workers, http, inside, s3, lists, aws, shared, daily,
-        failover, hdds, hdds_slow, hdd_nodes, hang, parity, parity_space, parity_repair,
+        failover, hdds, hdds_slow, hdd_nodes, hang, parity, parity_space, parity_repair, large_get,
     )
 }
 """Benchmarks that take minutes per run or need extra programs. They run only when named."""

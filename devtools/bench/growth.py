@@ -5,14 +5,15 @@ from __future__ import annotations
 import os
 import statistics
 import subprocess
+import sys
 from itertools import pairwise
 from pathlib import Path
 
 from devtools.bench.bench import Bench, cli
 from devtools.bench.machine import copy_s, random_file
 from devtools.bench.table import BenchRow, Goal
-from devtools.harness.cluster import Cluster
-from devtools.harness.processes import MIB, Cost
+from devtools.harness.cluster import CLI, Cluster
+from devtools.harness.processes import MIB, Cost, measure
 
 DOUBLINGS = 4
 SPARSE_TIMES = 64
@@ -46,6 +47,53 @@ def _costs(bench: Bench, size: int) -> dict[str, Cost]:
         stored = cli(cluster, 0, "store", str(file))
         file.unlink()
         return {"copy": copied, "store": stored, "get": cli(cluster, 0, "get", file.name, "-o", str(run_dir / "back"))}
+
+
+def large_get(bench: Bench) -> None:
+    """Compare the time per byte of a get of 16 times the size with that of twice the size. Needs 34 times the size.
+
+    A thinly provisioned virtual disk is several times slower where it was never written, and a larger file is more
+    likely to get there. So the small file is fetched into eight files, which take the same space, and a first round is
+    not timed. The same ratio for `dd`, writing as much with direct I/O, shows whether the disk kept its speed.
+    """
+    small, large = 2 * bench.size, 16 * bench.size
+    with bench.run_dir() as run_dir, Cluster(run_dir, 1) as cluster:
+        for size in (small, large):
+            _store_generated(cluster, size)
+        _get_costs(cluster, small, large // small)
+        runs = [[_get_costs(cluster, size, large // size) for size in (small, large)] for _ in range(bench.runs)]
+    bench.add(BenchRow(
+        f"one node: get of {large // MIB} MiB over {small // MIB} MiB, per byte", "x time",
+        [two.seconds / one.seconds for (one, _), (two, _) in runs], Goal("<", 1.1), "dd, too:",
+        [two_s / one_s for (_, one_s), (_, two_s) in runs],
+        [two.cpu_s * 2**30 / large for _, (two, _) in runs], "GiB",
+    ))
+
+
+def _store_generated(cluster: Cluster, size: int) -> None:
+    """Store distinct incompressible leaves under the name `size`, without a file that would take as much space."""
+    command = [sys.executable, str(CLI), f"--node={cluster[0].control}", "-q", "store", "--no-sha256"]
+    leaf = bytearray(os.urandom(MIB))
+    with subprocess.Popen([*command, f"--name={size}", "-"], stdin=subprocess.PIPE, stdout=subprocess.DEVNULL) as store:
+        assert store.stdin is not None
+        for number in range(size // MIB):
+            leaf[:8] = number.to_bytes(8)
+            store.stdin.write(leaf)
+    if store.returncode:
+        raise RuntimeError(f"the store exited {store.returncode}")
+
+
+def _get_costs(cluster: Cluster, size: int, count: int) -> tuple[Cost, float]:
+    """Return the cost of getting a file `count` times, and the seconds that `dd` takes to write as many."""
+    files = [cluster.folder / f"back{number}" for number in range(count)]
+    costs = [cli(cluster, 0, "get", str(size), "-o", str(file)) for file in files]
+    for file in files:
+        file.unlink()
+    command = ["dd", "if=/dev/zero", "bs=4M", f"count={size}", "iflag=count_bytes", "oflag=direct", "conv=fdatasync"]
+    dd_s = sum(measure([*command, "status=none", f"of={file}"]).seconds for file in files)
+    for file in files:
+        file.unlink()
+    return Cost(sum(it.seconds for it in costs), sum(it.cpu_s for it in costs), 0.0, 0.0), dd_s
 
 
 def sparse(bench: Bench) -> None:

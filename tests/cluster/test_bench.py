@@ -18,10 +18,12 @@ THRESHOLDS = {
     "http": ["<= 1.67 x ref's time", ">= 1500", "< 80", "< 250", "< 40"],
     "s3": [">= 1000", ">= 2000"], "lists": ["< 20"],
     "audit": [], "workers": [], "doubling": 8 * ["< 2.1"], "sparse": ["< 160", "< 40"],
-    "holes": [*2 * ["< 2 x ref's time"], "< 0.44"],
+    "holes": [*2 * ["< 2 x ref's time"], "< 0.44"], "large_get": ["< 1.1"],
 }
 """The thresholds of each row. `heal` is omitted, because it waits for a member to be marked out at any size."""
-SLOW_ROWS = {"far", "small", "crowd", "four", "audit", "http", "s3", "lists", "workers", "doubling", "sparse"}
+SLOW_ROWS = {
+    "far", "small", "crowd", "four", "audit", "http", "s3", "lists", "workers", "doubling", "large_get", "sparse",
+}
 
 pytestmark = pytest.mark.timeout(600)
 
