@@ -63,6 +63,7 @@ def rows(services: Services, session: Session, line: Line) -> None:
     - `after`, `limit`, `until`: the next rows of one kind and bucket. The response has `is_cut` if they did not all
       fit.
     - `usage`: the number and total bytes of a bucket's rows of one kind.
+    - `records`: the names of the records that STORE accepts.
     - `policy`: the redundancy policy for new objects of this bucket, as `[data, parity]`.
     - `leaf_bytes`: the size up to which content is one leaf with this node's chunker, and so may be sent with WRITE.
     - `is_old_enough`: allow a stale read, without contacting the leader first.
@@ -76,6 +77,8 @@ def rows(services: Services, session: Session, line: Line) -> None:
     if not request.get("is_old_enough"):
         services.proposer.refresh()
     response = services.raft_node.read(lambda reader: _run_queries(reader, request))
+    if request.get("records"):
+        response["records"] = list(wire.RECORDS)
     if isinstance(request.get("policy"), str):
         response["policy"] = bucket_policy(services, request["policy"])
     if request.get("leaf_bytes"):
