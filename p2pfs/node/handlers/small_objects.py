@@ -1,7 +1,9 @@
-"""Handles WRITE, which batches the S3 gateway's small objects to share fsyncs and round trips."""
+"""Handles WRITE, which batches the S3 gateway's objects of one leaf to share fsyncs and round trips."""
 
 from __future__ import annotations
 
+import contextlib
+from collections.abc import Iterator
 from typing import Any
 
 from p2pfs import errors
@@ -19,6 +21,7 @@ from p2pfs.node.handlers.bucket_parity import bucket_policies
 from p2pfs.node.handlers.services import Services
 from p2pfs.node.meta.proposer import check_quota
 from p2pfs.node.transfer.replicate import Replicas
+from p2pfs.store.blocks import direct_io
 
 _Stored = tuple[CID, Replicas | errors.P2pfsError]
 
@@ -28,19 +31,16 @@ def write(services: Services, session: Session, line: Line) -> None:
 
     An object without a transaction names its bucket instead. Errors are reported separately for each object.
     """
-    writes = object_batch.unpack(session.body())
-    contents = [data for _, data in writes if data is not None]
-    if len(contents) < len(writes) or any(len(data) > wire.MAX_SMALL for data in contents):
-        raise errors.ProtocolError(f"WRITE accepts objects of at most {wire.MAX_SMALL} bytes")
-    services.replicated_catalog.check_space()
-    services.raft_cluster.ensure_ledger()
+    with _read_objects(services, session, line.length) as (changes, contents):
+        services.replicated_catalog.check_space()
+        services.raft_cluster.ensure_ledger()
+        buckets = list(map(_bucket_of, changes))
+        by_bucket = bucket_policies(services, set(buckets))
+        policies = [by_bucket[bucket] for bucket in buckets]
+        stored_contents = _store_by_policy(services, contents, policies)
     results: list[dict[str, Any]] = []
     pending: list[tuple[dict[str, Any], Txn]] = []
-    buckets = [_bucket_of(change) for change, _ in writes]
-    by_bucket = bucket_policies(services, set(buckets))
-    policies = [by_bucket[bucket] for bucket in buckets]
-    stored_contents = _store_by_policy(services, contents, policies)
-    for (change, _), policy, (cid, stored) in zip(writes, policies, stored_contents, strict=True):
+    for change, policy, (cid, stored) in zip(changes, policies, stored_contents, strict=True):
         try:
             if isinstance(stored, errors.P2pfsError):
                 raise stored
@@ -62,6 +62,27 @@ def write(services: Services, session: Session, line: Line) -> None:
     session.reply(wire.dump_json(results))
 
 
+@contextlib.contextmanager
+def _read_objects(services: Services, session: Session, length: int) -> Iterator[tuple[list[Any], list[memoryview]]]:
+    """Yield the request's changes and contents. A small request does not wait for a buffer behind large uploads."""
+    if length < direct_io.MIN_BYTES:
+        yield _unpack(session.body())
+        return
+    services.local.await_recount()  # wait before taking a buffer, which readers also need
+    with services.own_buffers.buffer() as view, view[:length] as body:
+        session.body_into(body)
+        changes, contents = _unpack(body)
+        yield changes, direct_io.align(view, length, contents)
+
+
+def _unpack(body: bytes | memoryview) -> tuple[list[Any], list[memoryview]]:
+    items = object_batch.unpack(body)
+    contents = [data for _, data in items if data is not None]
+    if len(contents) < len(items):
+        raise errors.ProtocolError("each object of a WRITE must have content")
+    return [change for change, _ in items], contents
+
+
 def _bucket_of(change: Any) -> str:
     """Return the bucket that an entry of WRITE is for, or an empty string if it names none."""
     match change:
@@ -81,11 +102,18 @@ def _store_by_policy(services: Services, contents: list[memoryview], policies: l
 def _store_contents(services: Services, contents: list[memoryview], replicas: int) -> list[_Stored]:
     config, cluster = services.config, services.cluster
     hash_code = profile(config.storage.chunker, config.storage.hash).hash_code
-    blocks = [(CID(RAW, multihash(hash_code, data)), data) for data in contents]
+
+    def identify() -> list[tuple[CID, memoryview]]:
+        return [(CID(RAW, multihash(hash_code, data)), data) for data in contents]
+
+    # Hashing a small block takes less than starting a job, and sending it less than asking whether it is needed.
+    is_small = max(map(len, contents)) <= wire.MAX_SMALL
+    blocks = identify() if is_small else services.local.run(identify)
+    predictor = None if is_small else services.replicator.bucket_predictor
     while True:
         members = cluster.order(0)
         quorum = min(replicas, cluster.quorum(config.cluster.write_quorum))
-        outcomes = services.replicator.put_small(blocks, cluster.cap_replicas(replicas), quorum)
+        outcomes = services.replicator.put_small(blocks, cluster.cap_replicas(replicas), quorum, predictor=predictor)
         if cluster.order(0) == members:  # otherwise the owners have changed, or a lone node now has peers
             return [(cid, it) for (cid, _), it in zip(blocks, outcomes, strict=True)]
 
