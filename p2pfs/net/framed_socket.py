@@ -54,7 +54,7 @@ class Stream:
     ) -> None:
         """`threads` requires one of gevent's TLS sockets."""
         self._sock = sock
-        self._bulk: tuple[TlsThreads, Transport] | None = threads and (threads, threads.transport(sock))
+        self._bulk: tuple[TlsThreads, Transport] | None = (threads, threads.transport(sock)) if threads else None
         self._is_in_thread = self._is_closed = False
         self._buffer = bytearray()
         self._descriptors: collections.deque[int] = collections.deque()

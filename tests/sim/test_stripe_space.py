@@ -43,14 +43,14 @@ class Store:
         self._index: dict[Multihash, list[Stripe]] = collections.defaultdict(list)
 
     def add(self, leaves: Leaves) -> None:
-        reuse = StripeReuse(self._index.__getitem__, lambda _: True)
+        reuse = StripeReuse(lambda _: True)
         adopted: list[Stripe] = []
         fresh: list[Multihash] = []
         seen: set[Multihash] = set()
         for leaf in leaves:
             if leaf in seen:
                 continue
-            if not (stripes := reuse.usable_stripes(leaf)):
+            if not (stripes := reuse.usable(leaf, self._index[leaf])):
                 fresh.append(leaf)
                 continue
             stripe, given_up = reuse.add(leaf, stripes)

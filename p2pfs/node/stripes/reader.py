@@ -15,6 +15,7 @@ from p2pfs.core.stripes.survival import Locations
 from p2pfs.node.stripes.exchange import StripeExchange
 from p2pfs.node.stripes.map_loader import MapLoader
 from p2pfs.node.stripes.rebuild import Blocks, gather, rebuild
+from p2pfs.store.blocks.stripe_index import StripeIndexLost
 
 CONCURRENT_REBUILDS = 4
 """Each holds up to k+m blocks."""

@@ -37,9 +37,9 @@ def encode(policy: Redundancy, leaves: list[bytes]) -> tuple[Stripe, list[bytes]
     accumulator = codec.ParityAccumulator(policy)
     for position in random.Random(len(leaves)).sample(range(len(leaves)), len(leaves)):
         accumulator.add(position, memoryview(leaves[position]))
-    hashes, parity = zip(*(accumulator.block(row, SHA2_256) for row in range(policy.parity)), strict=True)
-    stripe = Stripe(policy, (*(multihash(SHA2_256, it) for it in leaves), *hashes), tuple(map(len, leaves)))
-    return stripe, [*leaves, *map(bytes, parity)]
+    blocks = [*leaves, *map(bytes, accumulator.blocks())]
+    accumulator.recycle()  # so that later stripes get used buffers
+    return Stripe(policy, tuple(multihash(SHA2_256, it) for it in blocks), tuple(map(len, leaves))), blocks
 
 
 @pytest.mark.usefixtures("_implementation")

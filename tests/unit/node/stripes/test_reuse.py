@@ -15,9 +15,9 @@ STRIPES = [stripe_of(Redundancy(4, 2), seed) for seed in range(4)]
 
 def with_leaves(*counts: int) -> tuple[StripeReuse, list[Match]]:
     """Add this many leaves of each stripe."""
-    it = StripeReuse(lambda _: STRIPES, lambda _: True)
+    it = StripeReuse(lambda _: True)
     leaves = [leaf for stripe, count in zip(STRIPES, counts, strict=False) for leaf in stripe.leaves[:count]]
-    return it, [it.add(leaf, it.usable_stripes(leaf)) for leaf in leaves]
+    return it, [it.add(leaf, it.usable(leaf, STRIPES)) for leaf in leaves]
 
 
 def test_a_stripe_is_taken_over_with_more_than_half_of_its_leaves() -> None:
@@ -38,12 +38,12 @@ def test_a_similar_version_takes_over_the_best_of_the_rest() -> None:
 
 def test_a_weak_stripe_is_checked_once_and_not_used() -> None:
     checked: list[Stripe] = []
-    it = StripeReuse(lambda _: STRIPES[:1], lambda stripe: bool(checked.append(stripe)))
-    assert not any(map(it.usable_stripes, STRIPES[0].leaves)) and checked == STRIPES[:1]
+    it = StripeReuse(lambda stripe: bool(checked.append(stripe)))
+    assert not any(it.usable(leaf, STRIPES[:1]) for leaf in STRIPES[0].leaves) and checked == STRIPES[:1]
 
 
 def test_a_leaf_that_equals_a_parity_block_is_not_covered_by_it() -> None:
-    assert with_leaves()[0].usable_stripes(STRIPES[0].blocks[-1]) == []
+    assert with_leaves()[0].usable(STRIPES[0].blocks[-1], STRIPES) == []
 
 
 def test_the_oldest_waiting_leaf_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
