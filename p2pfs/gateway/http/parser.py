@@ -12,6 +12,10 @@ from typing import NamedTuple
 
 from httptools import HttpParserError, HttpParserUpgrade, HttpRequestParser
 
+from p2pfs.gateway.http.threads import tls_threads
+from p2pfs.net.bulk_tls import Transport
+from p2pfs.net.framed_socket import THREAD_BYTES
+
 HEAD_S = 20.0
 """The timeout for receiving the whole request head."""
 BODY_S = 60.0
@@ -129,6 +133,7 @@ class RequestReader:
         self._sock = sock
         self._buffer = bytearray()
         """Bytes that were received but not yet consumed."""
+        self._transport: Transport | None = None
 
     def wait(self, seconds: float) -> bool:
         """Wait for data. Return False if the client closed the connection."""
@@ -168,9 +173,18 @@ class RequestReader:
         else:
             self._sock.settimeout(BODY_S)
             chunk = self._sock.recv(size)
+            if chunk and size - len(chunk) >= THREAD_BYTES and self.plain_fd is None:
+                chunk = self._with_more_records(chunk, size)
         if not chunk:
             raise ConnectionError("the client disconnected while sending the body")
         return chunk
+
+    def _with_more_records(self, first: bytes, size: int) -> bytes:
+        """Add what a thread can decrypt within a short time. `recv` returns only one record of 16 KiB."""
+        threads = tls_threads()
+        self._transport = self._transport or threads.transport(self._sock)
+        with memoryview(bytearray(size - len(first))) as view:
+            return first + view[: threads.try_run(self._transport.receive, view)]
 
     def line(self) -> bytes:
         """Read a line without its CRLF. Raises ValueError if it is too long or ends in a bare LF (RFC 9112, 7.1)."""
