@@ -335,6 +335,32 @@ static PyObject *new(PyTypeObject *type, PyObject *arguments, PyObject *named)
     return (PyObject *)self;
 }
 
+static PyObject *digest_both(PyObject *Py_UNUSED(module), PyObject *arguments)
+{
+    Py_buffer views[2];
+    if (!PyArg_ParseTuple(arguments, "y*y*:digest_both", &views[0], &views[1]))
+        return NULL;
+    size_t common = (size_t)(views[0].len < views[1].len ? views[0].len : views[1].len) / BLOCK;
+    Sha256 hashes[2];
+    Work works[2];
+    char digests[2][32];
+    Py_BEGIN_ALLOW_THREADS
+    for (int i = 0; i < 2; i++) {
+        hashes[i] = (Sha256){.length = BLOCK * common};
+        memcpy(hashes[i].state, START, sizeof START);
+        works[i] = (Work){.state = hashes[i].state, .data = views[i].buf, .blocks = common};
+    }
+    advance_two(&works[0], &works[1], common);
+    for (int i = 0; i < 2; i++) {
+        add(&hashes[i], works[i].data, views[i].len - BLOCK * common);
+        finish(&hashes[i], (uint8_t *)digests[i]);
+    }
+    Py_END_ALLOW_THREADS
+    PyBuffer_Release(&views[0]);
+    PyBuffer_Release(&views[1]);
+    return Py_BuildValue("y#y#", digests[0], (Py_ssize_t)32, digests[1], (Py_ssize_t)32);
+}
+
 static void drop(PyObject *self)
 {
     PyTypeObject *type = Py_TYPE(self);
@@ -364,7 +390,11 @@ static PyType_Slot slots[] = {
     {0, NULL},
 };
 static PyType_Spec spec = {"p2pfs.core.ipld._sha256.sha256", sizeof(Sha256), 0, Py_TPFLAGS_DEFAULT, slots};
-static PyModuleDef module = {.m_base = PyModuleDef_HEAD_INIT, .m_name = "_sha256", .m_size = -1};
+static PyMethodDef functions[] = {
+    {"digest_both", digest_both, METH_VARARGS, "The digests of two inputs, computed together."},
+    {NULL, NULL, 0, NULL},
+};
+static PyModuleDef module = {PyModuleDef_HEAD_INIT, .m_name = "_sha256", .m_size = -1, .m_methods = functions};
 
 PyMODINIT_FUNC PyInit__sha256(void)
 {

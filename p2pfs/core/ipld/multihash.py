@@ -18,7 +18,7 @@ import blake3
 
 from p2pfs import errors
 from p2pfs.core.ipld import varint
-from p2pfs.core.ipld.sha256 import sha256
+from p2pfs.core.ipld.sha256 import digest_both, sha256
 
 SHA2_256 = 0x12
 BLAKE3 = 0x1E
@@ -69,6 +69,14 @@ def matches(mh: Multihash, data: Buffer) -> bool:
     if code == IDENTITY:
         return digest_of(mh) == data
     return multihash(code, data) == mh
+
+
+def both_match(mh: Multihash, data: memoryview, other_mh: Multihash, other_data: memoryview) -> tuple[bool, bool]:
+    """Like `matches` for two blocks, but faster if both use SHA-256."""
+    if mh[0] != SHA2_256 or other_mh[0] != SHA2_256:
+        return matches(mh, data), matches(other_mh, other_data)
+    digest, other_digest = digest_both(data, other_data)
+    return _SHA2_256_PREFIX + digest == mh, _SHA2_256_PREFIX + other_digest == other_mh
 
 
 def read(buf: bytes, pos: int) -> tuple[Multihash, int]:

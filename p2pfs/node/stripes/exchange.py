@@ -149,6 +149,10 @@ class StripeExchange:
         peer.penalize(f"sent wrong bytes for {cid}")
         raise errors.Corrupt(f"{peer.member.name} sent bytes that are not {cid}")
 
+    def get_unverified(self, id: str, block: Multihash, view: memoryview) -> int:
+        """Like an impatient `get` from another member, but the caller must verify the block."""
+        return self._limited(id, False, lambda: self.cluster.peer(id).get_block(CID(RAW, block), view))
+
     def put(
         self, id: str, block: Multihash, data: memoryview, earlier: Mapping[Multihash, str], is_patient: bool
     ) -> Placed:

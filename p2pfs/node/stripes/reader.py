@@ -64,14 +64,15 @@ class StripeReader:
         for block in missing:
             if block not in placed and (found := here.index.containing(block)):
                 placed.update(zip(found[0].stripe.blocks, place(topology, found[0].stripe), strict=False))
-        return {block: id for block in missing if (id := placed.get(block)) and topology.hosts[id].is_reachable}
+        others = {id for id, host in topology.hosts.items() if host.is_reachable} - {self._exchange.cluster.id}
+        return {block: placed[block] for block in missing if placed.get(block) in others}
 
-    def read_from(self, id: str, block: Multihash, view: memoryview) -> int | None:
+    def read_from(self, id: str, block: Multihash, view: memoryview) -> int:
         """See `StripeSource.read_from`."""
-        if block not in self._cache and not self._running and not self._exchange.cluster.is_avoided(id):
-            with contextlib.suppress(errors.P2pfsError):
-                return self._exchange.get(id, block, view, is_patient=False)
-        return None
+        is_rebuilt = block in self._cache or any(block in stripe.blocks for stripe in self._running)
+        if is_rebuilt or self._exchange.cluster.is_avoided(id):
+            raise errors.NotFound("the block is better read from its stripe")
+        return self._exchange.get_unverified(id, block, view)
 
     def read(self, block: Multihash, view: memoryview) -> int | None:
         """See `StripeSource.read`."""

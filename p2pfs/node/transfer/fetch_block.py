@@ -33,8 +33,8 @@ class StripeSource(Protocol):
     def holders(self, blocks: Sequence[multihash.Multihash]) -> dict[multihash.Multihash, str]:
         """Return the member that should have each block that is in a stripe and not on this node, in one job."""
 
-    def read_from(self, id: str, block: multihash.Multihash, view: memoryview) -> int | None:
-        """Read a block from the member that `holders` named. Returns None if it takes `read` to get it."""
+    def read_from(self, id: str, block: multihash.Multihash, view: memoryview) -> int:
+        """Read a block, unverified, from the member that `holders` named. After a P2pfsError, try `read`."""
 
     def await_index(self) -> None:
         """Wait a limited time until the stripes of all pins so far are known."""
@@ -57,8 +57,10 @@ class Fetcher:
         self._cached_bytes = 0
         self.stripes: StripeSource | None = None
 
-    def block(self, cid: CID, view: memoryview) -> int:
-        """Read a block into a 2 MiB buffer and return its length.
+    def block(
+        self, cid: CID, view: memoryview, read_local: Callable[[multihash.Multihash, memoryview], int] | None = None
+    ) -> int:
+        """Read a block into a 2 MiB buffer and return its length. `read_local` replaces `LocalStore.read`.
 
         Raises NotFound (saying which members were asked), Corrupt (all replicas are damaged), DeadlinePassed.
         """
@@ -67,7 +69,7 @@ class Fetcher:
             view[: len(data)] = data
             return len(data)
         try:
-            return self._local.read(cid.multihash, view)
+            return (read_local or self._local.read)(cid.multihash, view)
         except errors.NotFound:
             return self._from_peers(cid, view, local_corrupt=False)
         except errors.Corrupt as error:

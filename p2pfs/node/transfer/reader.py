@@ -7,6 +7,8 @@ can share a pool without deadlock.
 from __future__ import annotations
 
 import collections
+import contextlib
+import functools
 import itertools
 import math
 import os
@@ -23,6 +25,7 @@ from p2pfs.node.transfer.disk_scaling import read_window
 from p2pfs.node.transfer.download_flusher import WriteBehind
 from p2pfs.node.transfer.fetch_block import Fetcher
 from p2pfs.node.transfer.local_store import LocalStore
+from p2pfs.node.transfer.pair_verifier import PairVerifier
 from p2pfs.node.transfer.progress import Work
 from p2pfs.node.transfer.read_ahead import Prefetch, ReadAhead, Wanted
 from p2pfs.store.blocks.io_jobs import export_block, file_has_leaf, write_range
@@ -31,7 +34,7 @@ from p2pfs.store.blocks.reflink import can_reflink
 READ_AHEAD = 8
 """The read-ahead window of an in-order reader, in blocks."""
 PREFETCH_GROUP = 2
-"""Prefetches start in groups of this size, because two threads hash two blocks in the time of one."""
+"""Prefetches start in groups of this size, because two blocks are verified in the time of one."""
 LOOKUP_BLOCKS = 32
 """The holders of this many blocks are looked up in one job."""
 CONCURRENT_FETCHES = 12
@@ -61,25 +64,17 @@ class Reader:
         self._fetcher = fetcher
         self._buffers = buffers
         self._paced = paced
+        self._verifier = PairVerifier(local)
         self._group = green.Group("read")
         self._readers: set[ReadAhead] = set()
         paced.on_pressure = self._shed
 
-    def block(self, cid: CID, view: memoryview, holder: str | None = None) -> int:
-        """Like `Fetcher.block`, and counted as a client read in the metrics. `holder` is asked first."""
-        start, stripes = time.monotonic(), self._fetcher.stripes
-        length = stripes.read_from(holder, cid.multihash, view) if stripes and holder else None
-        if length is None:
-            length = self._fetcher.block(cid, view)
+    def block(self, cid: CID, view: memoryview) -> int:
+        """Like `Fetcher.block`, and counted as a client read in the metrics."""
+        start = time.monotonic()
+        length = self._fetcher.block(cid, view)
         _count_read(start)
         return length
-
-    def _with_holders(self, cids: Iterable[CID]) -> Iterator[Wanted]:
-        source, stripes = iter(cids), self._fetcher.stripes
-        while batch := list(itertools.islice(source, LOOKUP_BLOCKS)):
-            leaves = [cid.multihash for cid in batch if cid.is_leaf and not cid.is_identity]
-            holders = stripes.holders(leaves) if stripes and len(leaves) > 1 else {}
-            yield from (Wanted(cid, holders.get(cid.multihash)) for cid in batch)
 
     # --- in order ------------------------------------------------------------------------------------
 
@@ -109,6 +104,13 @@ class Reader:
         finally:
             self._readers.discard(ahead)
             self._release(ahead.buffers, [prefetch for _, prefetch in ahead.window])
+
+    def _with_holders(self, cids: Iterable[CID]) -> Iterator[Wanted]:
+        source, stripes = iter(cids), self._fetcher.stripes
+        while batch := list(itertools.islice(source, LOOKUP_BLOCKS)):
+            leaves = [cid.multihash for cid in batch if cid.is_leaf and not cid.is_identity]
+            holders = stripes.holders(leaves) if stripes and len(leaves) > 1 else {}
+            yield from (Wanted(cid, holders.get(cid.multihash)) for cid in batch)
 
     def _fill(self, ahead: ReadAhead) -> None:
         size = read_window(READ_AHEAD, self._local.disks)
@@ -143,13 +145,24 @@ class Reader:
 
     def _fetch(self, wanted: Wanted, prefetch: Prefetch) -> None:
         try:
-            prefetch.outcome.append(self.block(wanted.cid, prefetch.view, wanted.holder))
+            prefetch.outcome.append(self._read_wanted(wanted, prefetch.view))
         except errors.P2pfsError as error:
             prefetch.outcome.append(error)
         finally:
             if not prefetch.outcome:
                 prefetch.outcome.append(errors.Interrupted(f"{wanted.cid}: the read was cancelled"))
             prefetch.done.set()
+
+    def _read_wanted(self, wanted: Wanted, view: memoryview) -> int:
+        """Like `block`, but it asks the holder first, and verifies the block together with another one."""
+        start, cid, length = time.monotonic(), wanted.cid, None
+        if wanted.holder and (stripes := self._fetcher.stripes):
+            with contextlib.suppress(errors.P2pfsError):  # the fetcher tries every way, and reports the error
+                length = self._verifier.read(cid.multihash, view, functools.partial(stripes.read_from, wanted.holder))
+        if length is None:
+            length = self._fetcher.block(cid, view, self._verifier.read_local)
+        _count_read(start)
+        return length
 
     @staticmethod
     def _release_when_done(buffers: Buffers, prefetch: Prefetch) -> None:

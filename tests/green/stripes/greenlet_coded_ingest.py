@@ -111,7 +111,7 @@ def test_a_stream_asks_each_holder_without_searching_for_its_leaf(site: Site, mo
     site.store(leaves)
     searched: list[CID] = []
     search = site.fetcher.block
-    monkeypatch.setattr(site.fetcher, "block", lambda cid, view: searched.append(cid) or search(cid, view))
+    monkeypatch.setattr(site.fetcher, "block", lambda cid, *args: searched.append(cid) or search(cid, *args))
     site.local.put(cid_of(leaves[0]).multihash, memoryview(leaves[0]))
     assert site.stream(leaves) == leaves
     assert searched == [cid for cid in map(cid_of, leaves) if site.local.store.has(cid.multihash)]

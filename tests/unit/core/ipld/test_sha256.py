@@ -14,9 +14,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-sha256 = pytest.importorskip(
+extension = pytest.importorskip(
     "p2pfs.core.ipld._sha256", reason="no compiler, or no SHA instructions: hashlib serves", exc_type=ImportError
-).sha256
+)
+sha256 = extension.sha256
 
 
 @given(st.lists(st.binary(max_size=300)))
@@ -31,6 +32,14 @@ def test_parts_of_any_length(parts):
 def test_boundary_lengths(length):
     data = random.Random(length).randbytes(length)
     assert sha256(data).digest() == sha256(memoryview(data)).digest() == hashlib.sha256(data).digest()
+
+
+@pytest.mark.parametrize("one", [0, 1, 63, 64, 120, 300_001])
+@pytest.mark.parametrize("other", [0, 56, 64, 129, 70_000, 300_001])
+def test_two_inputs_at_once(one, other):
+    rng = random.Random(1)
+    inputs = rng.randbytes(one), rng.randbytes(other)
+    assert extension.digest_both(*inputs) == tuple(hashlib.sha256(it).digest() for it in inputs)
 
 
 def test_non_bytes_are_rejected():
