@@ -175,8 +175,9 @@ class HttpConnection:
         path, _, query = head.target.partition("?")
         environ = {
             **self._server.environ, "REQUEST_METHOD": head.method, "SERVER_PROTOCOL": f"HTTP/{head.version}",
-            "PATH_INFO": unquote_to_bytes(path).decode("latin-1"), "QUERY_STRING": query, "RAW_URI": head.target,
-            FIELDS: head.fields, "wsgi.input": body, **self._server.proxies.origin(self._client, head.fields),
+            "PATH_INFO": unquote_to_bytes(path).decode("latin-1") if "%" in path else path, "QUERY_STRING": query,
+            "RAW_URI": head.target, FIELDS: head.fields, "wsgi.input": body,
+            **self._server.proxies.origin(self._client, head.fields),
         }
         for name, value in head.fields.items():
             if key := _wsgi_key(name):
@@ -210,11 +211,15 @@ class ResponseWriter:
 
     def start(self, status: str, headers: Headers, exc_info: Any = None) -> None:
         """Prepare the status line and headers. This is WSGI's `start_response`."""
-        fields = {name.lower(): value for name, value in headers}
-        self._status, self._length = status, fields.get("content-length", "")
+        names, values = zip(*headers, strict=True) if headers else ((), ())
+        template, positions = _header_template(names)
+        if not ((text := "".join(values)).isascii() and text.isprintable()):
+            values = tuple(map(_field_value, values))
+        self._status = status
+        self._length = values[positions["content-length"]] if "content-length" in positions else ""
         self._has_body = self._head.method != "HEAD" and not status.startswith(("1", "204", "304"))
-        lines = [f"HTTP/1.1 {status}", *[f"{_field_name(name)}: {_field_value(value)}" for name, value in headers]]
-        if "date" not in fields:
+        lines = [f"HTTP/1.1 {status}{template % values}"]
+        if "date" not in positions:
             lines.append(f"Date: {_date(int(time.time()))}")
         if self._has_body and not self._length:
             self._is_chunked = self._head.version == "1.1"
@@ -269,7 +274,13 @@ class ResponseWriter:
                 self._send(b"")
 
 
-@functools.lru_cache(256)
+@functools.lru_cache(64)  # most responses have the same header names
+def _header_template(names: tuple[str, ...]) -> tuple[str, dict[str, int]]:
+    """Return a format string for the header lines, each after a CRLF, and the position of each lowercase name."""
+    template = "".join(f"\r\n{_field_name(name).replace('%', '%%')}: %s" for name in names)
+    return template, {name.lower(): position for position, name in enumerate(names)}
+
+
 def _field_name(name: str) -> str:
     """Escape a header name from the application so that it is a valid token (RFC 9110, 5.1)."""
     return name if _NAME.fullmatch(name) else quote(name, safe="", errors="replace") or "-"
@@ -277,10 +288,8 @@ def _field_name(name: str) -> str:
 
 def _field_value(value: str) -> str:
     """Control characters become spaces (RFC 9110, 5.5). Text that Latin-1 cannot encode is sent as UTF-8."""
-    if value.isascii() and value.isprintable():
-        return value
     value = _CONTROL.sub(" ", value)
-    return value if max(value) <= "\xff" else value.encode("utf-8", "replace").decode("latin-1")
+    return value if max(value, default="") <= "\xff" else value.encode("utf-8", "replace").decode("latin-1")
 
 
 @functools.lru_cache(256)

@@ -15,10 +15,13 @@ from p2pfs.gateway.s3.rows import Object
 T = TypeVar("T")
 _CACHE_HEADERS = ("Cache-Control", "Expires")
 """A 304 response repeats these headers (RFC 9110, 15.4.5)."""
+_READ_CONDITIONS = frozenset(("if-match", "if-none-match", "if-modified-since", "if-unmodified-since"))
 
 
 def check_read(headers: Mapping[str, str], obj: Object, prefix: str = "") -> None:
     """Raise S3Error PreconditionFailed or NotModified if a precondition fails. `prefix` selects copy-source headers."""
+    if not prefix and _READ_CONDITIONS.isdisjoint(headers):
+        return
     failed = failed_precondition(headers, _validators(obj), is_read=True, prefix=prefix)
     if failed in NOT_MODIFIED and not prefix:
         repeated = {name: obj.headers[name] for name in _CACHE_HEADERS if name in obj.headers}

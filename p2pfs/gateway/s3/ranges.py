@@ -22,6 +22,8 @@ def select_range(request: S3Request, obj: Object, headers: dict[str, str]) -> tu
         part: ByteRange | None = _part_range(request.query["partNumber"], obj)
         if obj.part_sizes:
             headers["x-amz-mp-parts-count"] = str(len(obj.part_sizes))
+    elif "range" not in request.headers:
+        part = None
     else:
         try:
             part = single_range(request.headers, Validators(obj.etag, obj.modified), obj.length)

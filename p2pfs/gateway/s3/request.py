@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import functools
-import os
+import random
 from datetime import UTC, datetime
 from typing import Any
 
@@ -66,7 +66,7 @@ class S3Request:
         self.node = node
         self.backend = backend
         self.method: str = environ["REQUEST_METHOD"]
-        self.id = os.urandom(8).hex().upper()
+        self.id = f"{random.getrandbits(64):016X}"
         """Identifies the request in responses and in the log."""
         self._access_keys = access_keys
         self._domains = domains

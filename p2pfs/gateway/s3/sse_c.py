@@ -66,7 +66,7 @@ class CustomerKey(NamedTuple):
 
 def read_key(headers: Mapping[str, str], prefix: str = HEADER_PREFIX) -> CustomerKey | None:
     """Return the request's SSE-C key, or None if it has none. Raises S3Error InvalidArgument."""
-    algorithm, text, md5 = (headers.get(prefix + name) for name in ("algorithm", "key", "key-md5"))
+    algorithm, text, md5 = map(headers.get, (f"{prefix}algorithm", f"{prefix}key", f"{prefix}key-md5"))
     if algorithm is None and text is None and md5 is None:
         return None
     try:
