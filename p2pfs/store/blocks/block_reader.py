@@ -6,6 +6,7 @@ import contextlib
 import errno
 import os
 import stat
+from posix import close  # gevent's os.close makes two more system calls
 
 from p2pfs import errors
 from p2pfs.core.ipld.multihash import Multihash, matches
@@ -48,7 +49,7 @@ class BlockReader:
                     return length
                 inode, reason = info.st_ino, "its content does not match its hash"
             finally:
-                os.close(fd)
+                close(fd)
         except NOT_FOUND_ERRORS:
             self._listing.note(block, False)
             raise not_found(block) from None
@@ -66,14 +67,16 @@ class BlockReader:
             try:
                 length = self._read_file(block, fd, os.fstat(fd).st_size, into[:MAX_BLOCK])
             finally:
-                os.close(fd)
+                close(fd)
             if length:
                 return length
         return self.read(block, into)  # `read` diagnoses the problem, if there is one
 
     def _read_file(self, block: Multihash, fd: int, size: int, into: memoryview) -> int | None:
         is_direct = self._is_direct and size >= direct_io.MIN_BYTES and not self._recent_reads.is_reread(block)
-        return blockfile.read(fd, into, direct_io.read(fd, into[:size]) if is_direct else 0)
+        length = (direct_io.read(fd, into[:size]) if is_direct else 0) or os.readv(fd, [into])
+        # Each system call hands over the GIL, so do not read again only to see the end of the file.
+        return length if length == size else blockfile.read(fd, into, length)
 
     def reflink_into(self, block: Multihash, fd: int, offset: int, scratch: memoryview | None = None) -> bool:
         """See `BlockStore.reflink_into`."""
@@ -90,7 +93,7 @@ class BlockReader:
         except OSError:  # `read` will report the problem
             return False
         finally:
-            os.close(source)
+            close(source)
 
 
 def not_found(block: Multihash) -> errors.NotFound:
