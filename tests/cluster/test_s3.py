@@ -15,6 +15,7 @@ import pytest
 from devtools.harness import s3
 from devtools.harness.cluster import Cluster
 from devtools.harness.s3 import S3Client
+from p2pfs.gateway.common.node_client import NodeClient
 
 MIB = 1024 * 1024
 
@@ -60,6 +61,23 @@ def test_put_get_list_delete(door: S3Client) -> None:
     assert door("DELETE", "/shelf/a b/ü+%.bin").status == 204
     assert door("GET", "/shelf/a b/ü+%.bin").outcome == (404, "NoSuchKey")
     assert door("GET", "/nowhere/a").outcome == (404, "NoSuchBucket")
+
+
+def test_objects_of_one_leaf_are_sent_in_batches(door: S3Client, served: tuple[Cluster, list[int]]) -> None:
+    contents = [random.Random(size).randbytes(size) for size in (65537, 100_000, MIB // 4, MIB - 1, MIB)]
+    for content in contents:
+        door("PUT", f"/shelf/leaf/{len(content)}", content)
+
+    def check(content: bytes) -> None:
+        path = f"/shelf/leaf/{len(content)}"
+        assert door("GET", path).body == content
+        assert door("GET", path, headers={"Range": "bytes=7-65535"}).body == content[7:65536]
+
+    with ThreadPoolExecutor(12) as threads:
+        list(threads.map(check, contents * 6))
+    for node in served[0]:
+        with NodeClient(str(node.control)) as client:
+            assert 'p2pfs_requests_total{outcome="OK",verb="LEAVES"}' in client.metrics()
 
 
 def test_read_after_write_across_nodes(door: S3Client) -> None:

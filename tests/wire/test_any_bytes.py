@@ -147,7 +147,8 @@ BETWEEN_MEMBERS = (
 
 @pytest.mark.parametrize(("kind", "allowed"), [
     ("guest", "JOIN"), ("read", READING), ("store", STORING), ("admin", ALL),
-    ("local", f"{ALL} FETCH POUR ADMIT ROWS CHANGE WRITE OBJECTS SIGNER"), ("member", f"{ALL} {BETWEEN_MEMBERS}"),
+    ("local", f"{ALL} FETCH POUR ADMIT ROWS CHANGE WRITE OBJECTS LEAVES SIGNER"),
+    ("member", f"{ALL} {BETWEEN_MEMBERS}"),
 ])
 def test_authorization_of_every_verb_and_role(kind: str, allowed: str) -> None:
     words = {"mode": "check", "cid": "bafkreiepinbumzepnoln7co5vea4kf3lcctnqolb3u6bvsellgznymt2uq"}

@@ -147,6 +147,8 @@ VERBS: dict[str, Verb] = table(
     Verb("WRITE", (), ADMINISTER | LOCAL, "store contents of one leaf, then change the rows that name them", MAX_BLOCK),
     Verb("OBJECTS", (), ADMINISTER | LOCAL, "newest versions of objects, each with its content if that is small",
          MAX_MESSAGE),
+    Verb("LEAVES", (), ADMINISTER | LOCAL, "send objects of one block each into the passed connections", MAX_MESSAGE,
+         takes_descriptor=True),
     Verb("COMPOSE", (), STORE, "make one file of several, without moving their bytes; nothing is pinned", MAX_MESSAGE,
          streams_out=True),
     Verb("OBJECT", (("ref", TEXT), ("name", TEXT)), STORE, "keep what a REF means in a bucket, too", streams_out=True),

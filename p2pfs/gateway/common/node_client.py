@@ -9,6 +9,7 @@ from contextlib import AbstractContextManager, closing
 from functools import partial
 from typing import Any, NamedTuple
 
+from p2pfs import errors
 from p2pfs.client import Client
 from p2pfs.client.answers import Imported, PinRow
 from p2pfs.client.argument_checks import Ref
@@ -81,6 +82,8 @@ class Page(NamedTuple):
     """The value to pass as `after` to get the next page; null on the last page."""
 
 
+LeafRange = tuple[str, int, int, int]
+"""The CID and size of a raw leaf, and an offset and a length within it."""
 ChunkSource = Callable[[Callable[[], None]], Generator[bytes, None, None]]
 """Yields content as it arrives. While it waits it calls the given keep-alive, since the node drops a silent upload."""
 
@@ -124,12 +127,12 @@ class NodeClient(Client):
         """Like `Client.read`, but a small file that was just resolved is served from the cache."""
         data = self._file_cache.get(str(ref))
         if data is None and length is not None:
-            return DirectRange(super().read(ref, offset, length), partial(self._send_direct, str(ref), offset, length))
+            return DirectRange(super().read(ref, offset, length), partial(self.send_direct, str(ref), offset, length))
         if data is None:
             return super().read(ref, offset, length)
         return iter([data[offset : None if length is None else offset + length]])
 
-    def _send_direct(self, ref: str, offset: int, length: int, client: socket.socket) -> int:
+    def send_direct(self, ref: str, offset: int, length: int, client: socket.socket) -> int:
         """Let the node write to the client's socket for as long as the client keeps up. Return the bytes sent."""
         end = self._calls.parts(
             self._deadline(), DirectSendResult, "POUR", ref, offset, length, fds=(client.fileno(),)
@@ -137,6 +140,19 @@ class NodeClient(Client):
         if end.is_gone:
             raise ConnectionError("the client disconnected")
         return end.sent
+
+    def send_leaves(self, ranges: list[tuple[LeafRange, socket.socket]]) -> list[int]:
+        """Let the node write each range to its client, as far as that takes no waiting. Return the bytes sent."""
+        body = wire.dump_json([leaf for leaf, _ in ranges])
+        with self._calls.pool.connection(self._deadline()) as connection:
+            try:
+                response = connection.stream("LEAVES", body=body, fds=tuple(client.fileno() for _, client in ranges))
+                for _ in response:
+                    pass
+            except errors.P2pfsError:
+                connection.close()  # or its next request could claim sockets that this one left unclaimed
+                raise
+        return wire.parse_json(response.result, list)
 
     def may_show(self, name: str) -> bool:
         """Return whether a listing may contain this name and its CID. See `anonymous_access.GuardedNode`."""

@@ -80,11 +80,12 @@ class RangeBody:
         """Send the body and return its length. Raises OSError if the client is gone, and P2pfsError."""
         begin, window = self._offset, FIRST_WINDOW_BYTES
         while self._offset < self._end:
-            _await_writable(sock)
             before = self._offset
             with _stream_slots:
                 is_done = self._send_window(sock, min(window, self._end - self._offset))
             window = min(4 * window, MAX_WINDOW_BYTES) if is_done else max(MIN_WINDOW_BYTES, self._offset - before)
+            if self._offset < self._end:
+                _await_writable(sock)
         return self._end - begin
 
     def _send_window(self, sock: socket.socket, length: int) -> bool:

@@ -41,7 +41,7 @@ class Backend:
     def __init__(self, node: NodeClient) -> None:
         self._node: NodeClient | BatchTransaction = node
         self.small_objects = SmallObjects(node)
-        self._object_reads = ObjectReads(node)
+        self.reads = ObjectReads(node)
         self._policy_cache: TtlCache[str] = TtlCache(MAX_CACHED_BUCKETS)
         self._bucket_cache: TtlCache[BucketInfo] = TtlCache(MAX_CACHED_BUCKETS)
         """Recently read buckets. They may be stale, so a write that relies on one is conditional on its `seq`."""
@@ -145,7 +145,7 @@ class Backend:
         """Return a key's current version, with its content if `with_content` and the content is small and readily
         available.
         """
-        row, content = self._object_reads.read(bucket, key, with_content)
+        row, content = self.reads.read(bucket, key, with_content)
         if row is None:
             return self.object(bucket, key), None  # this tells NoSuchBucket from NoSuchKey
         return to_object(row), content

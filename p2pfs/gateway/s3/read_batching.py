@@ -2,18 +2,24 @@
 
 from __future__ import annotations
 
+import socket
+from collections.abc import Iterator
 from typing import Any
 
-from p2pfs import green
+from p2pfs import errors, green
 from p2pfs.batcher import Batcher
+from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.protocol import object_batch, wire
-from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.gateway.common.node_client import LeafRange, NodeClient
+from p2pfs.gateway.http.streaming import DirectRange
 
 MAX_BATCHES_IN_FLIGHT = 4
 READ_BATCH_THRESHOLD = 8
 """This many queued reads justify sending a batch while another is still in flight."""
 MAX_READ_BATCH = 24
 """This many rows of the maximum size fit in one response along with their content."""
+MIN_LEAF_WEIGHT = wire.MAX_BLOCK // MAX_READ_BATCH
+"""A batch of leaves fills at most one buffer of the node. This weight also limits their number."""
 TIMEOUT_S = 60.0
 
 
@@ -26,6 +32,11 @@ class ObjectReads:
         self._reads: Batcher[tuple[str, str, bool], tuple[list[Any] | None, bytes | None]] = Batcher(
             group, "read", self._read_batch, MAX_READ_BATCH, MAX_BATCHES_IN_FLIGHT, min_batch=READ_BATCH_THRESHOLD
         )
+        self._leaves: Batcher[tuple[LeafRange, socket.socket], int] = Batcher(
+            group, "leaves", self._send_batch, wire.MAX_BLOCK, MAX_BATCHES_IN_FLIGHT,
+            lambda item: max(MIN_LEAF_WEIGHT, item[0][1]),
+        )
+        self._supports_leaves = True
 
     def read(self, bucket: str, key: str, with_content: bool) -> tuple[list[Any] | None, bytes | None]:
         """Return the current version's row or None, with the content if `with_content` and it is small and readily
@@ -36,3 +47,27 @@ class ObjectReads:
     def _read_batch(self, requests: list[tuple[str, str, bool]]) -> list[tuple[list[Any] | None, bytes | None]]:
         results = object_batch.unpack(self._node.call("OBJECTS", wire.dump_json(requests)))
         return [(row, None if data is None else bytes(data)) for row, data in results]
+
+    def content(self, ref: str, size: int, offset: int, length: int) -> Iterator[bytes]:
+        """Like `NodeClient.read` for the CID of a file of `size` bytes. Files of one leaf are sent in batches."""
+        cid = CID.parse(ref)
+        if cid.codec != RAW or cid.is_identity or not self._supports_leaves:
+            return self._node.read(cid, offset, length)
+
+        def pieces() -> Iterator[bytes]:
+            yield from self._node.read(cid, offset, length)
+
+        def send_to(client: socket.socket) -> int:
+            # A batch waits for no client, so the leaf would be read again for what does not fit in the socket's buffer.
+            fits = length < client.getsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF)
+            sent = self._leaves.submit(((ref, size, offset, length), client), TIMEOUT_S) if fits else 0
+            return sent or self._node.send_direct(ref, offset, length, client)
+
+        return DirectRange(pieces(), send_to)
+
+    def _send_batch(self, ranges: list[tuple[LeafRange, socket.socket]]) -> list[int]:
+        try:
+            return self._node.send_leaves(ranges)
+        except errors.UnknownVerb:  # the node is older than this process
+            self._supports_leaves = False
+            return [0] * len(ranges)

@@ -112,6 +112,7 @@ HANDLERS: dict[str, Handler] = {
     "CHANGE": raft_and_ledger.change,
     "WRITE": small_objects.write,
     "OBJECTS": read_objects.objects,
+    "LEAVES": read_objects.leaves,
     "COMPOSE": compose.compose,
     "OBJECT": link_and_snapshot.put_object,
     "SNAPSHOT": link_and_snapshot.snapshot,

@@ -77,7 +77,7 @@ class Fetcher:
             return length
 
     def remote_block(self, cid: CID, view: memoryview) -> int:
-        """Like `block`, but skips the local disk."""
+        """Like `block`, but skips the local disk. `view` needs only as many bytes as the block has."""
         return self._from_peers(cid, view, local_corrupt=False)
 
     def branch(self, cid: CID) -> bytes:

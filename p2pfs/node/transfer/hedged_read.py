@@ -104,7 +104,7 @@ class HedgedRead:
 
     def _read_moved(self, view: memoryview, local_corrupt: bool) -> int | None:
         """Try the owners once more, since rebalancing may have moved the block to one that was already asked."""
-        if not local_corrupt and self._local.have([self._cid.multihash])[0]:
+        if not local_corrupt and len(view) >= MAX_BLOCK and self._local.have([self._cid.multihash])[0]:
             with contextlib.suppress(errors.NotFound, errors.Corrupt):
                 return self._local.read(self._cid.multihash, view)
         for peer in self._cluster.owner_peers(self._cid.shard, self._replicas):

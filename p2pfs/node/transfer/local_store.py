@@ -10,7 +10,7 @@ from p2pfs.batcher import Batcher
 from p2pfs.core.ipld.multihash import Multihash
 from p2pfs.node.transfer.buffers import SMALL
 from p2pfs.store.blocks.base import BlockStore, PutResult, Usage
-from p2pfs.store.blocks.io_jobs import IngestedLeaf, ingest_file_leaf, ingest_leaf, read_small
+from p2pfs.store.blocks.io_jobs import IngestedLeaf, ingest_file_leaf, ingest_leaf, read_each, read_small
 from p2pfs.store.disks.multi_store import MultiDiskStore
 
 P = ParamSpec("P")
@@ -81,6 +81,19 @@ class LocalStore:
             if isinstance(outcome, errors.Corrupt):
                 self._report_corrupt(block)
         return outcomes
+
+    def read_each(
+        self, blocks: Sequence[Multihash], scratch: memoryview, use: Callable[[int, memoryview], None]
+    ) -> list[int]:
+        """Read and verify blocks in one job, which calls `use` with the index and content of each.
+
+        Returns the indexes of those that could not be read. `scratch` is a pool buffer.
+        """
+        failures = self._disk.run(read_each, self.store, blocks, scratch, use)
+        for index, error in failures.items():
+            if isinstance(error, errors.Corrupt):
+                self._report_corrupt(blocks[index])
+        return list(failures)
 
     def _report_corrupt(self, block: Multihash) -> None:
         metrics.BLOCKS_CORRUPT.inc()

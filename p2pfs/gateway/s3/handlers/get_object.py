@@ -5,7 +5,6 @@ from __future__ import annotations
 import functools
 from collections.abc import Mapping
 
-from p2pfs.core.ipld.cid import CID
 from p2pfs.gateway.http.streaming import RangeBody, Read
 from p2pfs.gateway.s3 import authorization, object_lock_xml, sse_c
 from p2pfs.gateway.s3.error_codes import S3Error
@@ -42,9 +41,12 @@ def get(request: S3Request) -> S3Response:
     check_read(request.headers, obj)
     headers = {
         "Content-Type": "binary/octet-stream", **obj.headers, **obj.validators, "Accept-Ranges": "bytes",
-        **version_header(obj), **object_lock_xml.to_headers(obj.lock), **sse_c_headers(key),
-        **_metadata_headers(obj.meta),
+        **version_header(obj), **sse_c_headers(key),
     }
+    if obj.lock:
+        headers |= object_lock_xml.to_headers(obj.lock)
+    if obj.meta:
+        headers |= _metadata_headers(obj.meta)
     if obj.storage:
         headers[STORAGE_CLASS] = obj.storage
     if obj.tags:
@@ -77,5 +79,5 @@ def _metadata_headers(meta: Mapping[str, str]) -> dict[str, str]:
 def reader(request: S3Request, obj: Object, key: CustomerKey | None) -> Read:
     """Return a function that reads ranges of the object, decrypting them if there is an SSE-C key."""
     if key is None:
-        return functools.partial(request.node.read, CID.parse(obj.cid))
+        return functools.partial(request.backend.reads.content, obj.cid, obj.size)
     return functools.partial(sse_c.read, request.node, obj, key)

@@ -1,0 +1,46 @@
+"""Tests when the S3 gateway falls back from a batch of leaves to a request for one file."""
+
+from __future__ import annotations
+
+import socket
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from p2pfs import errors
+from p2pfs.core.ipld.cid import CID, RAW
+from p2pfs.core.ipld.multihash import SHA2_256, multihash
+from p2pfs.gateway.http.streaming import DirectRange, RangeBody
+from p2pfs.gateway.s3.read_batching import ObjectReads
+
+REF = str(CID(RAW, multihash(SHA2_256, b"leaf")))
+SIZE = 100_000
+
+
+@pytest.mark.parametrize(("case", "expected"), [
+    ("usual", ["LEAVES", "LEAVES"]),
+    ("left out", ["LEAVES", "POUR", "LEAVES", "POUR"]),
+    ("older node", ["LEAVES", "POUR", "POUR"]),
+    ("small socket buffer", ["POUR", "POUR"]),
+])
+def test_requests_for_two_reads(case: str, expected: list[str]) -> None:
+    verbs = []
+
+    def send_leaves(ranges: list[Any]) -> list[int]:
+        verbs.append("LEAVES")
+        if case == "older node":
+            raise errors.UnknownVerb("LEAVES")
+        return [0 if case == "left out" else SIZE]
+
+    def pour(*args: Any) -> int:
+        verbs.append("POUR")
+        return SIZE
+
+    node: Any = SimpleNamespace(send_leaves=send_leaves, send_direct=pour, read=lambda *_: DirectRange(iter(()), pour))
+    reads = ObjectReads(node)
+    with socket.socket() as client:
+        client.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4096 if case == "small socket buffer" else SIZE)
+        for _ in range(2):
+            assert RangeBody(lambda start, length: reads.content(REF, SIZE, start, length), 0, SIZE).send_to(client)
+    assert verbs == expected
