@@ -54,7 +54,7 @@ class Stream:
     ) -> None:
         """`threads` requires one of gevent's TLS sockets."""
         self._sock = sock
-        self._bulk: tuple[TlsThreads, Transport] | None = threads and (threads, threads.transport(sock))
+        self._bulk: tuple[TlsThreads, Transport] | None = (threads, threads.transport(sock)) if threads else None
         self._is_in_thread = self._is_closed = False
         self._buffer = bytearray()
         self._descriptors: collections.deque[int] = collections.deque()
@@ -256,8 +256,8 @@ class Stream:
         size = len(line) + sum(map(len, bodies))
         pieces = _pieces(line, bodies) if size > COALESCE_BYTES else [b"".join((line, *bodies))]
         done = 0
-        if is_alone and self._bulk and len(bodies) == 1 and size >= THREAD_BYTES:
-            done = self._in_thread(self._bulk[0], self._bulk[1].send, *pieces)
+        if is_alone and self._bulk and size >= THREAD_BYTES:
+            done = self._in_thread(self._bulk[0], self._bulk[1].send, pieces)
             if done == size:
                 return
         timer = SendTimer(self._sock, self.limits, size, poll_peer)

@@ -302,6 +302,40 @@ static PyObject *copy(Sha256 *self, PyObject *Py_UNUSED(nothing))
     return (PyObject *)other;
 }
 
+/* Begin two hashes in one thread, as far as the shorter input goes, and then finish each. */
+static void add_pair(Sha256 *hashes, const Py_buffer *views)
+{
+    size_t blocks = (size_t)(views[0].len < views[1].len ? views[0].len : views[1].len) / BLOCK;
+    Work works[2];
+    for (int i = 0; i < 2; i++) {
+        memcpy(hashes[i].state, START, sizeof START);
+        hashes[i].length = BLOCK * blocks;
+        works[i] = (Work){.state = hashes[i].state, .data = views[i].buf, .blocks = blocks};
+    }
+    if (blocks)
+        advance_two(&works[0], &works[1], blocks);
+    for (int i = 0; i < 2; i++)
+        add(&hashes[i], works[i].data, views[i].len - BLOCK * blocks);
+}
+
+static PyObject *digest_pair(PyObject *Py_UNUSED(module), PyObject *arguments)
+{
+    Py_buffer views[2];
+    Sha256 hashes[2];
+    uint8_t digests[2][32];
+    if (!PyArg_ParseTuple(arguments, "y*y*:digest_pair", &views[0], &views[1]))
+        return NULL;
+    PyThreadState *saved = views[0].len + views[1].len < SHORT ? NULL : PyEval_SaveThread();
+    add_pair(hashes, views);
+    if (saved)
+        PyEval_RestoreThread(saved);
+    for (int i = 0; i < 2; i++) {
+        finish(&hashes[i], digests[i]);
+        PyBuffer_Release(&views[i]);
+    }
+    return Py_BuildValue("y#y#", digests[0], (Py_ssize_t)32, digests[1], (Py_ssize_t)32);
+}
+
 static PyObject *get_name(PyObject *Py_UNUSED(self), void *Py_UNUSED(nothing))
 {
     return PyUnicode_FromString("sha256");
@@ -335,32 +369,6 @@ static PyObject *new(PyTypeObject *type, PyObject *arguments, PyObject *named)
     return (PyObject *)self;
 }
 
-static PyObject *digest_both(PyObject *Py_UNUSED(module), PyObject *arguments)
-{
-    Py_buffer views[2];
-    if (!PyArg_ParseTuple(arguments, "y*y*:digest_both", &views[0], &views[1]))
-        return NULL;
-    size_t common = (size_t)(views[0].len < views[1].len ? views[0].len : views[1].len) / BLOCK;
-    Sha256 hashes[2];
-    Work works[2];
-    char digests[2][32];
-    Py_BEGIN_ALLOW_THREADS
-    for (int i = 0; i < 2; i++) {
-        hashes[i] = (Sha256){.length = BLOCK * common};
-        memcpy(hashes[i].state, START, sizeof START);
-        works[i] = (Work){.state = hashes[i].state, .data = views[i].buf, .blocks = common};
-    }
-    advance_two(&works[0], &works[1], common);
-    for (int i = 0; i < 2; i++) {
-        add(&hashes[i], works[i].data, views[i].len - BLOCK * common);
-        finish(&hashes[i], (uint8_t *)digests[i]);
-    }
-    Py_END_ALLOW_THREADS
-    PyBuffer_Release(&views[0]);
-    PyBuffer_Release(&views[1]);
-    return Py_BuildValue("y#y#", digests[0], (Py_ssize_t)32, digests[1], (Py_ssize_t)32);
-}
-
 static void drop(PyObject *self)
 {
     PyTypeObject *type = Py_TYPE(self);
@@ -391,7 +399,7 @@ static PyType_Slot slots[] = {
 };
 static PyType_Spec spec = {"p2pfs.core.ipld._sha256.sha256", sizeof(Sha256), 0, Py_TPFLAGS_DEFAULT, slots};
 static PyMethodDef functions[] = {
-    {"digest_both", digest_both, METH_VARARGS, "The digests of two inputs, computed together."},
+    {"digest_pair", digest_pair, METH_VARARGS, "The digests of two inputs, in the time of one."},
     {NULL, NULL, 0, NULL},
 };
 static PyModuleDef module = {PyModuleDef_HEAD_INIT, .m_name = "_sha256", .m_size = -1, .m_methods = functions};

@@ -2,4 +2,5 @@ import hashlib
 
 sha256 = hashlib.sha256
 
-def digest_both(one: memoryview, other: memoryview, /) -> tuple[bytes, bytes]: ...
+def digest_pair(one: bytes | bytearray | memoryview, other: bytes | bytearray | memoryview, /) -> tuple[bytes, bytes]:
+    ...

@@ -12,13 +12,14 @@ from __future__ import annotations
 
 import functools
 import hashlib
+from collections.abc import Sequence
 from typing import TypeAlias
 
 import blake3
 
 from p2pfs import errors
 from p2pfs.core.ipld import varint
-from p2pfs.core.ipld.sha256 import digest_both, sha256
+from p2pfs.core.ipld.sha256 import digest_pair, sha256
 
 SHA2_256 = 0x12
 BLAKE3 = 0x1E
@@ -57,6 +58,21 @@ def multihash(code: int, data: Buffer) -> Multihash:
     raise errors.Malformed(f"no block of {len(data)} bytes can be hashed with {hash_name(code)}")
 
 
+def multihashes(code: int, blocks: Sequence[Buffer]) -> list[Multihash]:
+    """Like `multihash` for each block, but up to twice as fast."""
+    paired = len(blocks) // 2 * 2 if code == SHA2_256 else 0
+    hashes = [_SHA2_256_PREFIX + it for at in range(0, paired, 2) for it in digest_pair(blocks[at], blocks[at + 1])]
+    return hashes + [multihash(code, data) for data in blocks[paired:]]
+
+
+def all_match_sha256(blocks: Sequence[tuple[Multihash, Buffer]]) -> bool:
+    """Return whether all blocks have SHA-256 multihashes that match. This is faster than `matches` for each."""
+    names = [name for name, _ in blocks]
+    return all(it.startswith(_SHA2_256_PREFIX) for it in names) and names == multihashes(
+        SHA2_256, [data for _, data in blocks]
+    )
+
+
 @functools.lru_cache(64)
 def hash_zeros(code: int, length: int) -> Multihash:
     """Return the multihash of `length` zero bytes, as in the leaves of a sparse file's holes."""
@@ -69,14 +85,6 @@ def matches(mh: Multihash, data: Buffer) -> bool:
     if code == IDENTITY:
         return digest_of(mh) == data
     return multihash(code, data) == mh
-
-
-def both_match(mh: Multihash, data: memoryview, other_mh: Multihash, other_data: memoryview) -> tuple[bool, bool]:
-    """Like `matches` for two blocks, but faster if both use SHA-256."""
-    if mh[0] != SHA2_256 or other_mh[0] != SHA2_256:
-        return matches(mh, data), matches(other_mh, other_data)
-    digest, other_digest = digest_both(data, other_data)
-    return _SHA2_256_PREFIX + digest == mh, _SHA2_256_PREFIX + other_digest == other_mh
 
 
 def read(buf: bytes, pos: int) -> tuple[Multihash, int]:

@@ -8,14 +8,16 @@ from __future__ import annotations
 import contextlib
 import hashlib
 
+sha256 = hashlib.sha256
 
-def _digest_each(one: memoryview, other: memoryview, /) -> tuple[bytes, bytes]:
+
+def digest_pair(one: bytes | bytearray | memoryview, other: bytes | bytearray | memoryview, /) -> tuple[bytes, bytes]:
+    """Return the digests of two inputs. The compiled version takes the time of one."""
     return sha256(one).digest(), sha256(other).digest()
 
 
-sha256, digest_both = hashlib.sha256, _digest_each
-with contextlib.suppress(ImportError, AttributeError):  # a checkout may have an older build
+with contextlib.suppress(ImportError):
     from p2pfs.core.ipld import _sha256
 
     sha256 = _sha256.sha256
-    digest_both = _sha256.digest_both
+    digest_pair = getattr(_sha256, "digest_pair", digest_pair)  # a checkout may still have an older build

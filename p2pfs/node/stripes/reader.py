@@ -39,11 +39,7 @@ class StripeReader:
 
     def stripes_of(self, block: Multihash) -> list[Stripe]:
         """Return the known stripes that contain a block, the live ones first."""
-        here = self._exchange.here
-        with contextlib.suppress(StripeIndexLost):
-            if here.index.is_used:
-                return [it.stripe for it in here.local.run(here.index.containing, block)]
-        return []
+        return self._exchange.here.stripes_of([block])[0]
 
     def await_index(self) -> None:
         """See `StripeSource.await_index`."""

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from p2pfs import green
-from p2pfs.core.ipld.multihash import Multihash, both_match, matches
+from p2pfs.core.ipld.multihash import SHA2_256, Multihash, matches, multihashes
 from p2pfs.node.transfer.buffers import SMALL
 from p2pfs.node.transfer.local_store import LocalStore
 
@@ -54,7 +54,7 @@ class PairVerifier:
         if other := self._waiting:
             self._waiting = None
             try:
-                other.is_valid, is_valid = self._local.run(both_match, other.block, other.data, block, data)
+                other.is_valid, is_valid = self._local.run(_both_match, other.block, other.data, block, data)
             finally:
                 other.done.set()
             return is_valid
@@ -72,3 +72,10 @@ class PairVerifier:
             else:
                 mine.done.wait()  # even if this greenlet was killed: a thread is reading its buffer
         return None if is_alone else mine
+
+
+def _both_match(block: Multihash, data: memoryview, other: Multihash, other_data: memoryview) -> tuple[bool, bool]:
+    if block[0] != SHA2_256 or other[0] != SHA2_256:
+        return matches(block, data), matches(other, other_data)
+    found, other_found = multihashes(SHA2_256, [data, other_data])
+    return found == block, other_found == other

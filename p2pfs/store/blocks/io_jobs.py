@@ -14,13 +14,21 @@ from typing import NamedTuple, Protocol
 from p2pfs import errors
 from p2pfs.core.ipld.chunker import Chunker
 from p2pfs.core.ipld.directory import quote_name
-from p2pfs.core.ipld.multihash import Multihash, hash_zeros, multihash
+from p2pfs.core.ipld.multihash import Multihash, hash_zeros, multihash, multihashes
 from p2pfs.core.protocol.block_batch import weight
 from p2pfs.core.protocol.wire import MAX_BLOCK, MAX_MESSAGE, MAX_SMALL
 from p2pfs.sparse import is_hole
 from p2pfs.store.blocks.base import BlockStore
 
 ZEROS = memoryview(bytes(MAX_BLOCK))
+
+
+class LeafData(NamedTuple):
+    """The memory of a leaf."""
+
+    data: memoryview
+    source: tuple[int, int] | None
+    """The descriptor and offset from which it has yet to be read, if any."""
 
 
 class IngestedLeaf(NamedTuple):
@@ -131,6 +139,14 @@ def ingest_file_leaf(
         clone.drop()
 
 
+def hash_leaves(leaves: Sequence[LeafData], hash_code: int) -> list[IngestedLeaf]:
+    """Read and hash leaves without storing them. Raises Refused."""
+    for data, source in leaves:
+        if source is not None:
+            read_range(*source, data)
+    return [IngestedLeaf(block, False, None, None) for block in multihashes(hash_code, [it.data for it in leaves])]
+
+
 def read_cuts(fd: int, offset: int, view: memoryview, cutter: Chunker, is_end: bool) -> list[int]:
     """Fill the view from a file and return the lengths of the leaves that start in it (see `Chunker.cuts`)."""
     read_range(fd, offset, view)
@@ -156,6 +172,19 @@ def read_small(
         except errors.P2pfsError as error:
             results.append(error)
     return results
+
+
+def read_each(
+    store: BlockStore, blocks: Sequence[Multihash], scratch: memoryview, use: Callable[[int, memoryview], None]
+) -> dict[int, errors.P2pfsError]:
+    """Read and verify blocks, and call `use` with the index and content of each. Returns the errors by index."""
+    failures: dict[int, errors.P2pfsError] = {}
+    for index, block in enumerate(blocks):
+        try:
+            use(index, scratch[: store.read(block, scratch)])
+        except errors.P2pfsError as error:
+            failures[index] = error.with_traceback(None)  # it would form a reference cycle with this frame
+    return failures
 
 
 def file_has_leaf(fd: int, offset: int, view: memoryview, block: Multihash) -> bool:

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from p2pfs import errors, green
-from p2pfs.core.ipld.multihash import BLAKE3, SHA2_256, both_match, multihash
+from p2pfs.core.ipld.multihash import BLAKE3, SHA2_256, multihash
 from p2pfs.node.transfer import pair_verifier
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.node.transfer.pair_verifier import PairVerifier
@@ -46,10 +46,12 @@ def read(
 def test_each_block_of_a_pair_gets_its_own_result(
     local: LocalStore, monkeypatch: pytest.MonkeyPatch, code: int, valid: tuple[bool, bool]
 ) -> None:
-    monkeypatch.delattr(pair_verifier, "matches")  # no block is verified alone
+    jobs, run = [], local.run
+    monkeypatch.setattr(local, "run", lambda *job: jobs.append(job[0]) or run(*job))
     verifier, group = PairVerifier(local), green.Group("test")
     reads = [group.spawn("read", read, verifier, *it) for it in zip(BLOCKS, valid, (SHA2_256, code), strict=True)]
     assert [it.get() for it in reads] == [len(data) if ok else None for data, ok in zip(BLOCKS, valid, strict=True)]
+    assert len(jobs) == 1
 
 
 def test_a_block_waits_neither_alone_nor_for_a_hung_read(local: LocalStore, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -64,7 +66,7 @@ def test_a_block_waits_neither_alone_nor_for_a_hung_read(local: LocalStore, monk
 
 def test_a_killed_read_keeps_its_buffer_while_it_is_hashed(local: LocalStore, monkeypatch: pytest.MonkeyPatch) -> None:
     started, may_end = threading.Event(), threading.Event()
-    monkeypatch.setattr(pair_verifier, "both_match", lambda *it: started.set() or may_end.wait(60) and both_match(*it))
+    monkeypatch.setattr(pair_verifier, "_both_match", lambda *_: started.set() or (may_end.wait(60), True))
     verifier, group = PairVerifier(local), green.Group("test")
     first, second = (group.spawn("read", read, verifier, data) for data in BLOCKS)
     assert local.run(started.wait, 60)
