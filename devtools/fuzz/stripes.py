@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 from p2pfs.core.ipld.cid import CID, DAG_JSON
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
 from p2pfs.core.protocol import stripe_messages, wire
@@ -45,6 +47,18 @@ def check_earlier(cids: list[CID]) -> None:
     """Check the limit, and that the CIDs round-trip."""
     assert len(cids) <= MAX_DATA + MAX_PARITY
     assert stripe_messages.parse_earlier(stripe_messages.format_earlier(cids)) == cids
+
+
+def parse_blocks(data: bytes) -> list[tuple[CID, int]]:
+    """The argument of PLACES, for a body of the length that it claims."""
+    length = sum(map(int, re.findall(rb":([0-9]{1,7})", data)))
+    return stripe_messages.parse_blocks(data.decode("utf-8", "surrogateescape"), length)
+
+
+def check_blocks(blocks: list[tuple[CID, int]]) -> None:
+    """Check the limit, and that the blocks round-trip."""
+    assert len(blocks) <= stripe_messages.MAX_PLACED
+    assert parse_blocks(stripe_messages.format_blocks(blocks).encode()) == blocks
 
 
 def check_placed(placed: tuple[str, int | None]) -> None:

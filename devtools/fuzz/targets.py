@@ -108,6 +108,7 @@ TARGETS: dict[str, Target] = {
         ),
         Target("coding", stripes.parse_coding, (ProtocolError,), stripes.check_coding, ("+", ",", ",pending", *_CIDS)),
         Target("earlier", stripes.parse_earlier, (ProtocolError,), stripes.check_earlier, (",", "-", *_CIDS)),
+        Target("places", stripes.parse_blocks, (ProtocolError,), stripes.check_blocks, (",", ":", ":70000", *_CIDS)),
         Target("placed", stripe_messages.parse_placed, (ProtocolError,), stripes.check_placed, (" old", " new ")),
         Target("locations", stripes.parse_locations, (ProtocolError,), stripes.check_locations, (" ", "\n")),
         Target(

@@ -11,6 +11,7 @@
 #define PY_SSIZE_T_CLEAN
 #include <Python.h>
 
+#include <errno.h>
 #include <netinet/in.h>
 #include <netinet/tcp.h>
 #include <openssl/err.h>
@@ -18,6 +19,7 @@
 #include <poll.h>
 #include <pthread.h>
 #include <stdlib.h>
+#include <string.h>
 #include <sys/socket.h>
 #include <time.h>
 
@@ -93,6 +95,14 @@ static PyObject *find(PyObject *Py_UNUSED(module), PyObject *wrapper)
 
 /* --- moving bytes ------------------------------------------------------------------------------------------------- */
 
+typedef struct {
+    SSL *ssl;
+    double deadline;
+    int is_broken; /* OpenSSL forbids further reads and writes */
+    int system_error;
+    unsigned long tls_error;
+} Job;
+
 static double now_s(void)
 {
     struct timespec now;
@@ -106,18 +116,23 @@ static void set_option(SSL *ssl, int level, int name, int value)
 }
 
 /* After a failed read or write, wait until it can be repeated. Return 0 on any error, or at the deadline. */
-static int await_socket(SSL *ssl, double deadline)
+static int await_socket(Job *job)
 {
+    SSL *ssl = job->ssl;
+    job->system_error = errno;
+    job->tls_error = ERR_peek_last_error();
     int error = SSL_get_error(ssl, 0);
-    double left_s = deadline - now_s();
+    job->is_broken = error == SSL_ERROR_SSL || error == SSL_ERROR_SYSCALL;
+    double left_s = job->deadline - now_s();
     if ((error != SSL_ERROR_WANT_READ && error != SSL_ERROR_WANT_WRITE) || !(left_s > 0))
         return 0;
     struct pollfd socket = {SSL_get_fd(ssl), error == SSL_ERROR_WANT_READ ? POLLIN : POLLOUT, 0};
     return poll(&socket, 1, left_s < 60 ? (int)(1000 * left_s) + 1 : 60000) > 0;
 }
 
-static size_t receive_all(SSL *ssl, char *data, size_t size, double deadline)
+static size_t receive_all(Job *job, char *data, size_t size)
 {
+    SSL *ssl = job->ssl;
     size_t done = 0, count;
     int low_mark = 1;
     while (done < size) {
@@ -131,7 +146,7 @@ static size_t receive_all(SSL *ssl, char *data, size_t size, double deadline)
         int wanted = due < WAKE_BYTES ? (int)due : WAKE_BYTES;
         if (wanted != low_mark)
             set_option(ssl, SOL_SOCKET, SO_RCVLOWAT, low_mark = wanted);
-        if (!await_socket(ssl, deadline))
+        if (!await_socket(job))
             break;
     }
     if (low_mark != 1)
@@ -139,16 +154,27 @@ static size_t receive_all(SSL *ssl, char *data, size_t size, double deadline)
     return done;
 }
 
-static size_t send_all(SSL *ssl, const char *data, size_t size, double deadline)
+static size_t send_all(Job *job, const char *data, size_t size)
 {
     size_t done = 0, count;
     while (done < size) {
-        if (SSL_write_ex(ssl, data + done, size - done, &count))
+        if (SSL_write_ex(job->ssl, data + done, size - done, &count))
             done += count;
-        else if (!await_socket(ssl, deadline))
+        else if (!await_socket(job))
             break;
     }
     return done;
+}
+
+static PyObject *result(const Job *job, size_t done)
+{
+    if (!job->ssl)
+        return NULL;
+    if (!job->is_broken)
+        return PyLong_FromSize_t(done);
+    const char *reason = job->tls_error ? ERR_reason_error_string(job->tls_error) : NULL;
+    PyErr_SetString(PyExc_ConnectionError, reason ? reason : strerror(job->system_error ? job->system_error : EPIPE));
+    return NULL;
 }
 
 static PyObject *receive(PyObject *Py_UNUSED(module), PyObject *arguments)
@@ -159,25 +185,26 @@ static PyObject *receive(PyObject *Py_UNUSED(module), PyObject *arguments)
     size_t done = 0;
     if (!PyArg_ParseTuple(arguments, "Ow*d:receive", &capsule, &view, &seconds))
         return NULL;
-    SSL *ssl = PyCapsule_GetPointer(capsule, "SSL");
-    if (ssl) {
+    Job job = {.ssl = PyCapsule_GetPointer(capsule, "SSL"), .deadline = now_s() + seconds};
+    if (job.ssl) {
         Py_BEGIN_ALLOW_THREADS
         ERR_clear_error();
-        done = receive_all(ssl, view.buf, view.len, now_s() + seconds);
+        done = receive_all(&job, view.buf, view.len);
         ERR_clear_error();
         Py_END_ALLOW_THREADS
     }
     PyBuffer_Release(&view);
-    return ssl ? PyLong_FromSize_t(done) : NULL;
+    return result(&job, done);
 }
 
-static size_t send_views(SSL *ssl, const Py_buffer *views, int count, double deadline)
+static size_t send_views(Job *job, const Py_buffer *views, int count)
 {
+    SSL *ssl = job->ssl;
     size_t done = 0, due = 0;
     ERR_clear_error();
     set_option(ssl, IPPROTO_TCP, TCP_CORK, 1); /* or each record is a packet, and wakes the receiver */
     for (int i = 0; i < count && done == due; i++) {
-        done += send_all(ssl, views[i].buf, views[i].len, deadline);
+        done += send_all(job, views[i].buf, views[i].len);
         due += views[i].len;
     }
     set_option(ssl, IPPROTO_TCP, TCP_CORK, 0);
@@ -194,21 +221,21 @@ static PyObject *send_pieces(PyObject *Py_UNUSED(module), PyObject *arguments)
     int count = 0;
     if (!PyArg_ParseTuple(arguments, "OO!d:send", &capsule, &PyList_Type, &pieces, &seconds))
         return NULL;
-    SSL *ssl = PyCapsule_GetPointer(capsule, "SSL");
-    while (ssl && count < MAX_PIECES && count < PyList_Size(pieces)) {
+    Job job = {.ssl = PyCapsule_GetPointer(capsule, "SSL"), .deadline = now_s() + seconds};
+    while (job.ssl && count < MAX_PIECES && count < PyList_Size(pieces)) {
         if (PyObject_GetBuffer(PyList_GetItem(pieces, count), &views[count], PyBUF_SIMPLE))
-            ssl = NULL;
+            job.ssl = NULL;
         else
             count++;
     }
-    if (ssl) {
+    if (job.ssl) {
         Py_BEGIN_ALLOW_THREADS
-        done = send_views(ssl, views, count, now_s() + seconds);
+        done = send_views(&job, views, count);
         Py_END_ALLOW_THREADS
     }
     while (count)
         PyBuffer_Release(&views[--count]);
-    return ssl ? PyLong_FromSize_t(done) : NULL;
+    return result(&job, done);
 }
 
 /* --- Python module ------------------------------------------------------------------------------------------------ */

@@ -1,13 +1,13 @@
 """Encrypts and decrypts large bodies in native threads, so that TLS is not limited to the hub's core.
 
-A thread moves as much of a body as it can within a short time, and ignores errors. The connection's greenlet then does
-the rest as usual, with its timeouts and error messages. So slow peers tie up no threads.
+A thread moves as much of a body as it can within a short time. The connection's greenlet then does the rest as usual,
+with its timeouts. So slow peers tie up no threads.
 """
 
 from __future__ import annotations
 
-import contextlib
 import functools
+import ssl
 import time
 from collections.abc import Callable
 from typing import Any, NamedTuple
@@ -21,7 +21,10 @@ MAX_JOB_S = 0.05
 
 
 class Transport(NamedTuple):
-    """Blocking calls on one TLS connection. Each stops at an error or after the given seconds, and returns a count."""
+    """Blocking calls on one TLS connection. Each stops waiting after the given seconds, and returns a count.
+
+    They raise ConnectionError if the connection is broken. OpenSSL then forbids any further read or write.
+    """
 
     receive: Callable[[memoryview, float], int]
     send: Callable[[list[bytes | memoryview], float], int]
@@ -42,15 +45,18 @@ def python_transport(sock: Any) -> Transport:
 
     def move(step: Callable[[memoryview], int], view: memoryview, deadline: float) -> int:
         done = 0
-        with contextlib.suppress(OSError):
-            try:
-                plain.settimeout(max(0.0, deadline - time.monotonic()))  # makes `ssl` itself wait, without gevent
-                while done < len(view) and (count := step(view[done:])):
-                    done += count
-                    if time.monotonic() > deadline:
-                        plain.settimeout(0.0)
-            finally:
-                plain.settimeout(0.0)
+        try:
+            plain.settimeout(max(0.0, deadline - time.monotonic()))  # makes `ssl` itself wait, without gevent
+            while done < len(view) and (count := step(view[done:])):
+                done += count
+                if time.monotonic() > deadline:
+                    plain.settimeout(0.0)
+        except (TimeoutError, ssl.SSLWantReadError, ssl.SSLWantWriteError):
+            return done
+        except OSError as error:
+            raise ConnectionError(error.strerror) from None
+        finally:
+            plain.settimeout(0.0)
         return done
 
     def receive(view: memoryview, seconds: float) -> int:

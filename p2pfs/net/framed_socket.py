@@ -55,7 +55,6 @@ class Stream:
         """`threads` requires one of gevent's TLS sockets."""
         self._sock = sock
         self._bulk: tuple[TlsThreads, Transport] | None = (threads, threads.transport(sock)) if threads else None
-        self._is_in_thread = self._is_closed = False
         self._buffer = bytearray()
         self._descriptors: collections.deque[int] = collections.deque()
         self._takes_descriptors = takes_descriptors
@@ -296,15 +295,14 @@ class Stream:
         return self._translate_error(error, "did not read what was sent to it in time")
 
     def _in_thread(self, threads: TlsThreads, call: Callable[..., int], *args: Any) -> int:
-        if self._is_closed:  # its descriptor may belong to another file by now
+        if self.fileno() < 0:  # OpenSSL's descriptor may belong to another file by now
             return 0
-        self._is_in_thread = True
         try:
-            return threads.try_run(call, *args)
-        finally:
-            self._is_in_thread = False
-            if self._is_closed:
-                self._sock.close()
+            with self._sock.makefile("rb", buffering=0):  # whoever closes the socket meanwhile, its descriptor stays
+                return threads.try_run(call, *args)
+        except ConnectionError as error:
+            self.close()
+            raise self._translate_error(error, "") from None
 
     # --- errors and closing --------------------------------------------------------------------------
 
@@ -342,9 +340,7 @@ class Stream:
             os.close(self._descriptors.popleft())
         with contextlib.suppress(OSError):
             self._shut(socket.SHUT_RDWR)
-        self._is_closed = True
-        if not self._is_in_thread:  # a thread must not find another file under the same descriptor
-            self._sock.close()
+        self._sock.close()
 
     def shutdown(self) -> None:
         """Shut the connection down, waking any thread that is reading or sending. That thread closes it."""

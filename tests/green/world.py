@@ -104,6 +104,11 @@ class ScriptedPeer(PeerClient):
     def place_block(self, cid: CID, data: memoryview, earlier: Sequence[CID]) -> tuple[str, int | None]:
         return "disk", self.put_block(cid, data)
 
+    def place_blocks(self, blocks: Sequence[tuple[CID, memoryview]]) -> list[PutResult]:
+        self._respond()
+        self.messages += bool(blocks)
+        return [self.put_block(cid, data) for cid, data in blocks]
+
     def locate(self, mode: str, cids: Sequence[CID]) -> list[list[str]]:
         return [["disk"] * is_here for is_here in self.have(mode, list(cids))]
 

@@ -73,7 +73,7 @@ class FileIngest:
         self._layout = BalancedLayout(ingest.profile, attributes)
         self._sha256 = sha256() if wants_sha256 else None
         self._last = _ChainLink()
-        self._last.is_closed.set()
+        self._close(self._last)
         self._last.done.set()
         self.size = 0
         self.read_counter: metrics.RequestStats | None = None
@@ -92,13 +92,21 @@ class FileIngest:
             self.ingest.spawn("leaves", self._store_batch, *self._extend_chain())
         self._last.leaves.append(LeafData(view[:length], source))
         self._last.buffers.append(view)
-        if len(self._last.leaves) >= self.ingest.leaves_per_batch:
-            self._last.is_closed.set()
+        pool = self.ingest.buffers
+        pool.batched += 1
+        # If waiting batches could hold the whole pool, no further leaf would arrive to fill them.
+        if len(self._last.leaves) >= self.ingest.leaves_per_batch or 2 * pool.batched >= pool.count:
+            self._close(self._last)
+
+    def _close(self, batch: _ChainLink) -> None:
+        if not batch.is_closed.is_set():
+            self.ingest.buffers.batched -= len(batch.buffers)
+            batch.is_closed.set()
 
     def _extend_chain(self) -> tuple[green.Event, _ChainLink]:
         """Extend the chain. Returns the event that the new position waits for, and that position."""
         before = self._last
-        before.is_closed.set()
+        self._close(before)
         self._last = before.next = _ChainLink()
         return before.done, self._last
 
@@ -119,7 +127,7 @@ class FileIngest:
         try:
             if not batch.is_closed.is_set():
                 batch.is_closed.wait(MAX_BATCH_WAIT_S)
-                batch.is_closed.set()
+                self._close(batch)
             ingest.check()
             if hashed := self._hash_leaves(batch.leaves):
                 ingest.replicate_leaves(batch.leaves, hashed)
@@ -133,7 +141,7 @@ class FileIngest:
             for (data, _), it in zip(batch.leaves, hashed, strict=True):
                 self._add(DagLink(CID(RAW, it.block), len(data), len(data)))
         finally:
-            batch.is_closed.set()
+            self._close(batch)
             batch.done.set()
             for leaf, view in zip(batch.leaves, batch.buffers, strict=True):
                 leaf.data.release()
@@ -143,7 +151,7 @@ class FileIngest:
         """Repeat the preceding all-zero leaf of a hole `count` times, without replicating it again."""
         self.size += count * self.ingest.profile.chunk_bytes
         self.ingest.spawn("zeros", self._zeros, count, *self._extend_chain())
-        self._last.is_closed.set()
+        self._close(self._last)
 
     def _zeros(self, count: int, previous_done: green.Event, position: _ChainLink) -> None:
         ingest, length = self.ingest, self.ingest.profile.chunk_bytes
@@ -195,7 +203,7 @@ class FileIngest:
 
     def wait(self) -> None:
         """Wait until all leaves so far are stored. Raises the first error, or Unread if only this file failed."""
-        self._last.is_closed.set()
+        self._close(self._last)
         self.ingest.wait_for(self._last.done)
         if self._read_error is not None:
             raise ReadFailed(str(self._read_error)) from self._read_error

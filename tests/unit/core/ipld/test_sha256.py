@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import hmac
+import itertools
 import os
 import random
 import signal
@@ -14,9 +15,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-sha256 = pytest.importorskip(
+extension = pytest.importorskip(
     "p2pfs.core.ipld._sha256", reason="no compiler, or no SHA instructions: hashlib serves", exc_type=ImportError
-).sha256
+)
+sha256 = extension.sha256
 
 
 @given(st.lists(st.binary(max_size=300)))
@@ -31,6 +33,14 @@ def test_parts_of_any_length(parts):
 def test_boundary_lengths(length):
     data = random.Random(length).randbytes(length)
     assert sha256(data).digest() == sha256(memoryview(data)).digest() == hashlib.sha256(data).digest()
+
+
+def test_pairs_of_uneven_lengths():
+    lengths = (0, 1, 55, 56, 63, 64, 65, 128, 16_383, 65_536, 70_001)
+    inputs = [random.Random(length).randbytes(length) for length in lengths]
+    for one, other in itertools.product(inputs, repeat=2):
+        expected = hashlib.sha256(one).digest(), hashlib.sha256(other[1:]).digest()
+        assert extension.digest_pair(one, memoryview(other)[1:]) == expected
 
 
 def test_non_bytes_are_rejected():

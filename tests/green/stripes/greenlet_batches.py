@@ -1,0 +1,252 @@
+"""Writes the leaves of a stream in batches, to scripted members that fail, hang, fill up or are older."""
+
+from __future__ import annotations
+
+import io
+import random
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from p2pfs import errors, green
+from p2pfs.core.ipld.chunker import Chunker
+from p2pfs.core.ipld.cid import CID, RAW
+from p2pfs.core.ipld.import_profile import profile
+from p2pfs.core.ipld.sha256 import sha256
+from p2pfs.core.protocol import block_batch, stripe_messages
+from p2pfs.core.redundancy import Redundancy
+from p2pfs.node.handlers.stripe_requests import place_batch
+from p2pfs.node.stripes import codec, exchange
+from p2pfs.node.stripes.coded_ingest import CodedIngest
+from p2pfs.node.transfer import leaf_ingest
+from p2pfs.node.transfer.buffers import BufferPool
+from p2pfs.node.transfer.chunking import add_stream
+from p2pfs.node.transfer.leaf_ingest import FileIngest
+from tests.green.stripes.greenlet_coded_ingest import LEAF_BYTES, Site, cid_of
+from tests.green.world import MIB
+
+FIXED = profile().with_chunk(LEAF_BYTES)
+LONG_S = 30.0
+
+
+class BatchSite(Site):
+    def __init__(self, folder: Path, size: int, policy: Redundancy) -> None:
+        super().__init__(folder, size)
+        self.policy, self.profile = policy, FIXED
+        self.buffers, self.paced = BufferPool("own", 32 * MIB), BufferPool("paced", 16 * MIB)
+        self.stripes.exchange.support()
+
+    def ingest(self) -> CodedIngest:
+        return CodedIngest(
+            self.stripes, self.policy, 2, True, local=self.local, replicator=self.replicator, buffers=self.buffers,
+            profile=self.profile, replicas=self.policy.replicas, quorum=lambda: 2, renew_s=lambda: 600.0,
+        )
+
+    def upload(self, content: bytes) -> CodedIngest:
+        with closing(self.ingest()) as ingest, green.deadline(LONG_S, "the upload"):
+            file = FileIngest(ingest, wants_sha256=True)
+            try:
+                add_stream(file, io.BytesIO(content).readinto, self.paced)
+                assert file.finish()[1] == sha256(content).hexdigest()
+                ingest.renew(lambda cid: None)
+            except errors.NoSpace:
+                ingest.roll_back()
+                raise
+        return ingest
+
+    def verified_stripes(self, ingest: CodedIngest) -> list:
+        """Return the stripes, once their stored parity has proved to follow from their stored leaves."""
+        stripes = self.stripes_of(ingest)
+        for stripe in stripes:
+            blocks = [memoryview(self.fetch(CID(RAW, it))) for it in stripe.blocks]
+            codec.rebuild(stripe, dict(enumerate(blocks[: stripe.needed])), range(stripe.needed, len(blocks)))
+        return stripes
+
+    def assert_survives_any_member(self, leaves: list[bytes]) -> None:
+        for peer in self.peers.values():
+            before, peer.refuses = peer.refuses, errors.Unreachable("down")
+            assert [self.fetch(cid_of(it)) for it in leaves] == leaves
+            peer.refuses, peer.avoid_until = before, 0.0
+
+    def close(self) -> None:
+        super().close()
+        assert self.buffers.batched == 0
+
+
+def new_leaves(count: int, seed: int = 0) -> list[bytes]:
+    return [random.Random(f"{seed} {number}").randbytes(LEAF_BYTES) for number in range(count)]
+
+
+@pytest.fixture(params=[(4, "2+1"), (7, "4+2")], ids=["2+1", "4+2"])
+def site(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[BatchSite]:
+    monkeypatch.setattr(exchange, "PATIENCE_S", 60.0)
+    monkeypatch.setattr(leaf_ingest, "MAX_BATCH_WAIT_S", 600.0)  # so a batch that waits for it fails the test
+    with closing(BatchSite(tmp_path, request.param[0], Redundancy.parse(request.param[1]))) as site:
+        yield site
+
+
+@pytest.fixture
+def three(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[BatchSite]:
+    """With 2+1, every member gets a block of each stripe, and so two of a batch."""
+    monkeypatch.setattr(exchange, "PATIENCE_S", 60.0)
+    monkeypatch.setattr(leaf_ingest, "MAX_BATCH_WAIT_S", 600.0)
+    with closing(BatchSite(tmp_path, 3, Redundancy(2, 1))) as site:
+        yield site
+
+
+@pytest.mark.parametrize("count", [2, 11])
+def test_neighbours_share_a_stripe_with_each_block_on_a_member_of_its_own(site: BatchSite, count: int) -> None:
+    leaves = new_leaves(count)
+    ingest = site.upload(b"".join(leaves))
+    stripes = site.verified_stripes(ingest)
+    assert sorted(leaf for it in stripes for leaf in it.leaves) == sorted(cid_of(it).multihash for it in leaves)
+    assert len(stripes) == -(-count // site.policy.data)
+    for stripe in stripes:
+        holders = [id for block in stripe.blocks for id in site.holders(block)]
+        assert len(holders) == len(set(holders)) == len(stripe.blocks)
+
+
+def test_duplicates_zeros_and_a_leaf_that_equals_parity(site: BatchSite) -> None:
+    a, b, c, d = new_leaves(4)
+    parity = codec.ParityAccumulator(site.policy)
+    for position, leaf in enumerate([a, b]):
+        parity.add(position, memoryview(leaf))
+    zeros = bytes(LEAF_BYTES)
+    leaves = [a, b, bytes(parity.blocks()[0]), c, d, d, zeros, zeros, a, zeros, b"tail"]
+    site.verified_stripes(site.upload(b"".join(leaves)))
+    site.assert_survives_any_member(leaves)
+
+
+def test_content_defined_leaves(site: BatchSite) -> None:
+    site.profile = profile("fastcdc-1MiB")
+    content = io.BytesIO(random.Random(1).randbytes(6 * MIB))
+    lengths = Chunker(site.profile).split(content.getbuffer(), True)
+    assert site.verified_stripes(site.upload(content.getvalue()))
+    site.assert_survives_any_member([content.read(length) for length in lengths])
+
+
+@pytest.mark.parametrize(("buffers", "uploads"), [(2, 1), (3, 2), (4, 3), (16, 8)])
+def test_batches_never_wait_for_buffers_that_only_batches_hold(three: BatchSite, buffers: int, uploads: int) -> None:
+    three.buffers = BufferPool("own", buffers * 2 * MIB)
+    with closing(green.Group("uploads")) as group:
+        running = [group.spawn("upload", three.upload, b"".join(new_leaves(9, seed))) for seed in range(uploads)]
+        assert all(it.get() for it in running)
+
+
+def test_parity_buffers_are_reused_only_after_a_slow_member_has_read_them(three: BatchSite) -> None:
+    slow, others_are_done = three.peers["n0"], green.Event()
+    place = slow.place_blocks
+
+    def place_first_late(blocks):
+        monkeypatch.undo()
+        three.upload(b"".join(new_leaves(8, seed=1)))
+        others_are_done.set()
+        return place(blocks)
+
+    with pytest.MonkeyPatch.context() as monkeypatch:
+        monkeypatch.setattr(slow, "place_blocks", place_first_late)
+        ingest = three.upload(b"".join(new_leaves(8)))
+    assert others_are_done.is_set()
+    assert all(cid_of(data).multihash == block for block, data in slow.blocks.items())
+    three.verified_stripes(ingest)
+
+
+@pytest.mark.parametrize("failure", ["dies", "hangs", "is full", "wrong block", "has disks", "is older"])
+def test_a_batch_that_fails_midway_is_written_block_by_block(tmp_path: Path, monkeypatch, failure: str) -> None:
+    monkeypatch.setattr(exchange, "PATIENCE_S", 0.2 if failure == "hangs" else 60.0)
+    monkeypatch.setattr(leaf_ingest, "MAX_BATCH_WAIT_S", 600.0)
+    with closing(BatchSite(tmp_path, 4, Redundancy(2, 1))) as site:
+        peer, refused = site.peers["n1"], []
+
+        def place_blocks(blocks):
+            refused.extend(cid.multihash for cid, _ in blocks[1:])
+            if failure in ("has disks", "is older"):
+                raise errors.Refused("disks") if failure == "has disks" else errors.UnknownVerb("PLACES")
+            if failure == "hangs":
+                green.Event().wait(LONG_S)
+            if failure == "dies":
+                raise errors.Unreachable("reset")
+            error = errors.NoSpace("full") if failure == "is full" else errors.Corrupt("wrong")
+            return [peer.put_block(*blocks[0]), *[error] * (len(blocks) - 1)]
+
+        monkeypatch.setattr(peer, "place_blocks", place_blocks)
+        ingest = site.upload(b"".join(new_leaves(24)))
+        assert refused
+        assert {block in peer.blocks for block in refused} == {failure in ("has disks", "is older")}
+        for stripe in site.verified_stripes(ingest):
+            assert len({id for block in stripe.blocks for id in site.holders(block)}) == 3
+
+
+def test_a_member_gets_one_request_for_a_batch_unless_it_has_disks_or_is_older(three: BatchSite, monkeypatch) -> None:
+    def unknown(blocks):
+        raise errors.UnknownVerb("PLACES")
+
+    here, (one, other) = three.stripes.exchange, three.peers.values()
+    sizes, place = [], one.place_blocks
+    monkeypatch.setattr(one, "place_blocks", lambda blocks: sizes.append(len(blocks)) or place(blocks))
+    monkeypatch.setattr(other, "place_blocks", unknown)
+    here._supports.clear()
+    assert here.support() == ([], [])
+    three.upload(b"".join(new_leaves(8)))
+    assert (sizes, here.takes_batches("n1")) == ([0, 2, 2], False)
+    one.member = one.member._replace(disks=2)
+    monkeypatch.setattr(three.cluster, "peer", three.peers.get)
+    assert not here.takes_batches("n0")
+
+
+def test_a_rollback_knows_the_blocks_before_and_after_one_that_found_no_space(three: BatchSite, monkeypatch) -> None:
+    leaves, rolled_back = new_leaves(8), set()
+    unwanted = cid_of(leaves[4])
+    for peer in three.peers.values():
+        def place_blocks(blocks, peer=peer):
+            return [errors.NoSpace("full") if it[0] == unwanted else peer.put_block(*it) for it in blocks]
+
+        def place_block(cid, data, earlier, peer=peer):
+            if cid == unwanted:
+                raise errors.NoSpace("full")
+            return "disk", peer.put_block(cid, data)
+
+        monkeypatch.setattr(peer, "place_blocks", place_blocks)
+        monkeypatch.setattr(peer, "place_block", place_block)
+
+    def refuse(*args, **kwargs):
+        raise errors.NoSpace("full")
+
+    monkeypatch.setattr(three.stripes.here, "put", refuse)
+    monkeypatch.setattr(three.stripes.here, "put_many", refuse)
+    monkeypatch.setattr(three.replicator, "roll_back", lambda written: rolled_back.update(
+        (id, cid.multihash) for id, blocks in written.items() if id != "me" for cid, _ in blocks
+    ))
+    with pytest.raises(errors.NoSpace):
+        three.upload(b"".join(leaves))
+    assert rolled_back == {(id, block) for id, peer in three.peers.items() for block in peer.blocks} != set()
+
+
+@pytest.mark.parametrize("count", [1, 4, 7])
+def test_an_upload_that_is_cancelled_returns_its_buffers(three: BatchSite, count: int) -> None:
+    three.peers["n0"].hangs = True
+    three.peers["n0"].was_called.clear()
+    with closing(three.ingest()) as ingest:
+        add_stream(FileIngest(ingest, True), io.BytesIO(b"".join(new_leaves(count))).readinto, three.paced)
+        assert count < 4 or three.peers["n0"].was_called.wait(LONG_S)
+    assert three.buffers.in_use == 0
+
+
+def test_places_stores_the_right_blocks_beside_a_wrong_one(three: BatchSite) -> None:
+    first, second, third = new_leaves(3)
+    body, replies = first + bytes(LEAF_BYTES) + third, []
+    listed = stripe_messages.format_blocks((cid_of(it), LEAF_BYTES) for it in (first, second, third))
+    services = SimpleNamespace(local=three.local, serve_buffers=three.buffers, stripes=three.stripes)
+    session = SimpleNamespace(quota_key=None, body_into=io.BytesIO(body).readinto, reply=replies.append)
+    place_batch(services, session, SimpleNamespace(args=[listed], length=len(body)))
+    assert [type(it) for it in block_batch.parse_outcomes(replies[0], 3)] == [int, errors.Corrupt, int]
+    assert [three.local.store.has(cid_of(it).multihash) for it in (first, second, third)] == [True, False, True]
+
+
+@pytest.mark.parametrize("text", ["", "-", "X", "X:", "X:2", "X:1,", "X:-1", "X:1:1", "no:1", "X:0," * 16 + "X:1"])
+def test_malformed_lists_of_blocks(text: str) -> None:
+    with pytest.raises(errors.ProtocolError):
+        stripe_messages.parse_blocks(text.replace("X", str(cid_of(b"x"))), 1)

@@ -1,0 +1,28 @@
+"""Hashing several blocks at once gives the same as hashing each."""
+
+from __future__ import annotations
+
+import hashlib
+import random
+
+import pytest
+
+from p2pfs.core.ipld.multihash import BLAKE3, SHA2_256, all_match_sha256, multihash, multihashes
+
+BLOCKS = [random.Random(length).randbytes(length) for length in (70_001, 64, 0, 131_072, 63)]
+
+
+@pytest.mark.parametrize("count", range(len(BLOCKS) + 1))
+def test_any_number_of_uneven_blocks(count: int) -> None:
+    blocks = BLOCKS[:count]
+    assert multihashes(SHA2_256, blocks) == [b"\x12\x20" + hashlib.sha256(it).digest() for it in blocks]
+    assert multihashes(BLAKE3, blocks) == [multihash(BLAKE3, it) for it in blocks]
+
+
+@pytest.mark.parametrize("index", range(len(BLOCKS)))
+def test_one_wrong_block_or_other_hash_is_no_match(index: int) -> None:
+    named = [(multihash(SHA2_256, it), it) for it in BLOCKS]
+    assert all_match_sha256(named)
+    name, data = named[index]
+    for other in (name, data + b"!"), (multihash(BLAKE3, data), data), (name[:-1], data):
+        assert not all_match_sha256([*named[:index], other, *named[index + 1 :]])
