@@ -117,6 +117,8 @@ class Batcher(Generic[Q, A]):
             self._batch_done()  # an unexpected exception fails only its own batch
 
     def _next_batch(self) -> list[_Request[Q, A]]:
+        if len(self._waiting) == 1:  # it is sent whatever it weighs
+            return [self._waiting.popleft()]
         batch: list[_Request[Q, A]] = []
         weight = 0
         while self._waiting:

@@ -7,8 +7,8 @@ A `Txn` is an atomic transaction that names the rows that must be unchanged sinc
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterable, Mapping
+from json.encoder import encode_basestring_ascii
 from typing import Any, NamedTuple
 
 from p2pfs import errors
@@ -105,7 +105,7 @@ class Txn(NamedTuple):
 
 def weight(row_key: RowKey, value: str | None) -> int:
     """Return an upper bound on a row's size in a message, where an escaped character may take six bytes."""
-    return 64 + len(json.dumps(f"{row_key.kind}{row_key.bucket}{row_key.key}{value}"))
+    return 64 + len(encode_basestring_ascii(f"{row_key.kind}{row_key.bucket}{row_key.key}{value}"))
 
 
 def _keyed_item(value: object) -> tuple[RowKey, object]:

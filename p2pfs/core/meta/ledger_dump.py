@@ -19,6 +19,7 @@ FORMAT, VERSION = "p2pfs-ledger", 1
 MAX_LINE_BYTES = 256 * 1024
 DIGEST_MASK = 2**63 - 1
 """Checksums and digests have 63 bits, so that they are non-negative integers in SQLite."""
+_ENCODER = json.JSONEncoder(separators=(",", ":"))
 
 
 class DumpCheckpoint(NamedTuple):
@@ -84,7 +85,7 @@ def parse_line(line: bytes) -> Row | DumpCheckpoint:
 
 
 def _line(value: object) -> bytes:
-    return json.dumps(value, separators=(",", ":")).encode("ascii") + b"\n"
+    return _ENCODER.encode(value).encode("ascii") + b"\n"
 
 
 def _parse(line: bytes) -> object:

@@ -35,13 +35,10 @@ class Algorithm(NamedTuple):
 
     name: str
     """The name used in the `x-amz-checksum-algorithm` header."""
+    header: str
+    """The name of the header or trailer that carries this checksum."""
     new: Callable[[], Hash]
     crc: Crc | None = None
-
-    @property
-    def header(self) -> str:
-        """The name of the header or trailer that carries this checksum."""
-        return f"{PREFIX}{self.name.lower()}"
 
     @property
     def element(self) -> str:
@@ -61,7 +58,7 @@ _CRCS = {
     "CRC32C": Crc(4, crt.combine_crc32c),
     "CRC64NVME": Crc(8, crt.combine_crc64nvme),
 }
-ALGORITHMS = {name: Algorithm(name, new, _CRCS.get(name)) for name, new in HASHES.items()}
+ALGORITHMS = {name: Algorithm(name, PREFIX + name.lower(), new, _CRCS.get(name)) for name, new in HASHES.items()}
 """All supported algorithms, by name."""
 
 

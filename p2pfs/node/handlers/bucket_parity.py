@@ -20,9 +20,11 @@ from p2pfs.node.handlers.services import Services
 
 
 def _read_settings(services: Services, buckets: Collection[str]) -> dict[str, str]:
-    rows = services.raft_node.read(lambda reader: reader.rows_at(map(parity_row_key, buckets)))
-    found = {row_key.bucket: value_of(row).get("parity", DEFAULT_PARITY) for row_key, row in rows.items()}
-    return dict.fromkeys(buckets, DEFAULT_PARITY) | found
+    rows = services.raft_node.cached_rows(list(map(parity_row_key, buckets)))
+    return {
+        row_key.bucket: DEFAULT_PARITY if row is None else value_of(row).get("parity", DEFAULT_PARITY)
+        for row_key, row in rows.items()
+    }
 
 
 def _policy_of(services: Services, setting: str) -> Redundancy:

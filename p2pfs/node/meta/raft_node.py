@@ -14,7 +14,7 @@ import logging
 import math
 import random
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from pathlib import Path
 from typing import NamedTuple, ParamSpec, TypeVar
 
@@ -48,6 +48,7 @@ RETRY_S = 1.0
 READERS = 2
 MAX_DIGESTS = 4096
 """The number of recent changes for which the table's digest is kept, for comparison with other nodes."""
+MAX_CACHED_ROWS = 1024
 FULL_DISK_MS = 10**6
 """The write latency that a node with a full disk reports, so that another node becomes the leader."""
 
@@ -98,6 +99,8 @@ class RaftNode:
         self._thread = green.NativePool("ledger", 1)
         self._read_pool = green.NativePool("ledger-reads", READERS)
         self._reads = 0
+        self._cached_rows: dict[RowKey, Row | None] = {}
+        self._cached_generation = 0
         self._flushes_ms = collections.deque([1] * 3, maxlen=3)
         self._pending: RaftStep | None = None
         self._chunks: collections.deque[tuple[LedgerUpdate, green.Event]] = collections.deque()
@@ -177,6 +180,20 @@ class RaftNode:
         result = self.read_any(query)
         self.check_complete(generation)
         return result
+
+    def cached_rows(self, row_keys: Collection[RowKey]) -> dict[RowKey, Row | None]:
+        """Look up rows that are read often and rarely change, usually without a job. Raises like `read`."""
+        cache, applied = self._cached_rows, self.applied
+        self.check_complete(self.generation)
+        if self._cached_generation != self.generation or len(cache) > MAX_CACHED_ROWS:
+            self._cached_generation = self.generation
+            cache.clear()
+        if all(row_key in cache for row_key in row_keys):
+            return {row_key: cache[row_key] for row_key in row_keys}
+        rows = dict.fromkeys(row_keys) | self.read(lambda reader: reader.rows_at(row_keys))
+        if self.applied is applied:  # otherwise a change to them may have been applied after the query
+            cache.update(rows)
+        return rows
 
     def check_complete(self, generation: int) -> None:
         """Raise Unready unless the table is complete and still in the generation `generation`."""
@@ -316,6 +333,8 @@ class RaftNode:
             names = (self.cluster.name_of(member_of(id)) for id in applied.voters)
             log.info("the ledger's voters changed", extra={"keepers": ", ".join(sorted(names))})
         self.applied = applied
+        for row in changed.rows:
+            self._cached_rows.pop(row.row_key, None)
         self._digests += changed.digests
         if len(self._digests) > 2 * MAX_DIGESTS:
             del self._digests[:-MAX_DIGESTS]

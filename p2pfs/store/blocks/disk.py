@@ -225,16 +225,20 @@ class DiskStore:
         self, blocks: dict[Multihash, memoryview], clone: Clone | None, mtime_ns: int | None
     ) -> dict[Multihash, PutResult]:
         """Write those blocks that are not stored yet. The caller must hold the locks of all of them."""
-        outcomes: dict[Multihash, PutResult] = {}
+        outcomes: dict[Multihash, PutResult] = dict.fromkeys(blocks)
         absent: dict[Multihash, memoryview] = {}
+        for block, data in blocks.items():
+            try:
+                if not self._renew_if_present(block, len(data)):
+                    absent[block] = data
+            except OSError as error:
+                outcomes[block] = self._write_error(self._path(block), error)
+            except errors.NoSpace as error:
+                outcomes[block] = error
+        for block, refusal in self._reserve(absent).items():
+            del absent[block]
+            outcomes[block] = refusal
         try:
-            for block, data in blocks.items():
-                try:
-                    if self._reserve_if_absent(block, len(data)):
-                        absent[block] = data
-                    outcomes[block] = None
-                except errors.NoSpace as error:
-                    outcomes[block] = error
             for block, file in self._write_files(absent, clone, mtime_ns).items():
                 del absent[block]
                 outcomes[block] = self._finish_write(block, file)
@@ -272,15 +276,21 @@ class DiskStore:
             return self._wal.logged(blocks.items())
         return contextlib.nullcontext(False)
 
-    def _reserve_if_absent(self, block: Multihash, size: int) -> bool:
-        """Reserve space and return True, or renew the block if it exists. Raises NoSpace."""
-        try:
-            if self._renew_if_present(block, size):
-                return False
-            self._space.reserve(size)
-        except OSError as error:
-            raise self._write_error(self._path(block), error) from error
-        return True
+    def _reserve(self, blocks: dict[Multihash, memoryview]) -> dict[Multihash, errors.NoSpace]:
+        """Reserve space for as many blocks as fit, and return the errors of the others."""
+        if len(blocks) > 1:
+            with contextlib.suppress(errors.NoSpace, OSError):
+                self._space.reserve(*map(len, blocks.values()))  # one query of the disk for all
+                return {}
+        refusals: dict[Multihash, errors.NoSpace] = {}
+        for block, data in blocks.items():
+            try:
+                self._space.reserve(len(data))
+            except OSError as error:
+                refusals[block] = self._write_error(self._path(block), error)
+            except errors.NoSpace as error:
+                refusals[block] = error
+        return refusals
 
     def _finish_write(self, block: Multihash, file: NewFile) -> int | errors.NoSpace:
         if file.error is None:

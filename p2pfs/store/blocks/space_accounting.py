@@ -62,9 +62,9 @@ class Space:
                 available = min(available, self._max_size - self._bytes - self._reserved_bytes)
         return max(0, available)
 
-    def reserve(self, size: int) -> None:
-        """Reserve space for one block. The caller must then call `commit` or `release`. Raises NoSpace."""
-        disk_bytes = _on_disk(size)
+    def reserve(self, *sizes: int) -> None:
+        """Reserve space for all of these blocks or none, each until its `commit` or `release`. Raises NoSpace."""
+        size, disk_bytes = sum(sizes), sum(map(_on_disk, sizes))
         with self._lock:
             used = self._bytes + self._reserved_bytes
             if self._max_size is not None and used + size > self._max_size:
@@ -74,7 +74,7 @@ class Space:
                 )
             self._reserved_bytes += size
             self._reserved_disk_bytes += disk_bytes
-            self._reserved_files += 1
+            self._reserved_files += len(sizes)
             reserved_bytes, reserved_files = self._reserved_disk_bytes, self._reserved_files
         # Query the disk after reserving, so that another thread's write shows either in `free` or in the reservations.
         # Two threads may then both be denied the last of the space, but neither can exceed the limit.
@@ -82,7 +82,8 @@ class Space:
             free = os.statvfs(self._data_dir)
             self._check_disk(free, size, reserved_bytes, reserved_files)
         except BaseException:
-            self.release(size)
+            for block_size in sizes:
+                self.release(block_size)
             raise
 
     def _check_disk(

@@ -35,6 +35,16 @@ def test_reservations_count_against_max_size(tmp_path: Path) -> None:
     assert space.usage() == (0, 0, True) and space.free_bytes() == 100
 
 
+def test_several_blocks_are_reserved_together_or_not_at_all(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    set_disk(monkeypatch, free_bytes=100 * 4096, free_files=2)
+    space = make(tmp_path)
+    with pytest.raises(errors.NoSpace, match="inodes"):
+        space.reserve(1, 1, 1)
+    assert space.free_bytes() == 100 * 4096
+    space.reserve(1, 1)
+    assert space.free_bytes() == 96 * 4096
+
+
 def test_reserve_free_is_kept_on_the_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     set_disk(monkeypatch, free_bytes=1_000 * 4096)
     space = make(tmp_path, reserve_free=900 * 4096)
