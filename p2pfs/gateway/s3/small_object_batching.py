@@ -76,7 +76,8 @@ class SmallObjects:
 
 def _weight(item: tuple[Txn | str, bytes]) -> int:
     change, content = item
-    return block_batch.weight(len(content) + (2 * change.weight if isinstance(change, Txn) else len(change)))
+    # With this factor, the transactions of the largest batch still fit in one Raft entry.
+    return block_batch.weight(len(content) + (4 * change.weight if isinstance(change, Txn) else len(change)))
 
 
 def _parse_result(row: dict[str, Any]) -> SmallWriteResult | errors.P2pfsError:
