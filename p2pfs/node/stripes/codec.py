@@ -25,7 +25,7 @@ def _zeroed_buffer() -> memoryview:
     try:
         buffer, used = _spare.pop()
     except IndexError:
-        return new_buffer()
+        return new_buffer(is_huge=False)  # most blocks fill only half of it
     ctypes.memset((ctypes.c_char * used).from_buffer(buffer), 0, used)  # releases the GIL
     return buffer
 

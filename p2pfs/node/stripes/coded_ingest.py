@@ -39,7 +39,7 @@ CONCURRENT_READS = 6
 class CodedIngest(Ingest):
     """An ingest with an erasure code. `renew` completes the stripes and the map, and sets `coding`."""
 
-    leaves_per_batch = 4
+    buffers_per_batch = 4
 
     def __init__(
         self, stripes: StripeStore, policy: Redundancy, write_quorum: int, may_code: bool, **ingest: Any
@@ -253,8 +253,17 @@ class CodedIngest(Ingest):
     def _store_map(self, blocks: list[Block]) -> None:
         for cid, data in blocks:
             self._stripes.add_unpinned_map(cid, data)
-            self._replicator.put_everywhere(cid, memoryview(data), self.quorum, self._record_write, self._predictor)
+            self._put_map_block(cid, memoryview(data))
             self._renewal.add(cid)
+
+    def _put_map_block(self, cid: CID, data: memoryview) -> None:
+        if len(data) > SMALL:
+            self._replicator.put_everywhere(cid, data, self.quorum, self._record_write, self._predictor)
+            return
+        # Send it without asking first whether the members have it.
+        (outcome,) = self._replicator.put_small([(cid, data)], self._renewal.replicas, self.quorum, self._record_write)
+        if isinstance(outcome, errors.P2pfsError):
+            raise outcome
 
     def renew(self, repair: Callable[[CID], None]) -> None:
         """Complete the stripes and the map, and then see `Ingest.renew`."""

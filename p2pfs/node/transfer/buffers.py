@@ -124,6 +124,8 @@ class BufferPool(FifoBuffers):
         self.name = name
         self.count = max(2, total_bytes // wire.MAX_BLOCK)
         super().__init__(self.count)
+        self.batched = 0
+        """The number of buffers in batches that wait for more leaves."""
         self._extra = 0
         self._free: list[mmap.mmap] = []
         self._shares: weakref.WeakValueDictionary[str, PoolShare] = weakref.WeakValueDictionary()

@@ -10,6 +10,7 @@ from p2pfs import errors, metrics
 from p2pfs.core.ipld.balanced import DagLink
 from p2pfs.core.ipld.chunker import Chunker
 from p2pfs.core.ipld.directory import quote_name
+from p2pfs.core.protocol.wire import MAX_BLOCK
 from p2pfs.local_tree import ReadFailed, has_unsized_content, is_unchanged, read_stable
 from p2pfs.node.transfer.buffers import Buffers
 from p2pfs.node.transfer.leaf_ingest import FileIngest
@@ -147,16 +148,24 @@ def add_stream(file: FileIngest, read: Callable[[memoryview], int], paced: Buffe
             else ingest.local.run(chunker.split, window, is_end)
         )
 
+    # A batch takes its leaves in full buffers, so half of the pool holds as many as all of it otherwise would.
+    is_packed = ingest.buffers_per_batch > 1 and ingest.profile.is_fixed
+    window_bytes, share = MAX_BLOCK if is_packed else chunker.window_bytes, ingest.buffers.share_for("packed")
     view = paced.acquire()
     try:
         filled, is_end = 0, False
         while not is_end or filled:
-            while not is_end and filled < chunker.window_bytes:
-                count = read(view[filled : chunker.window_bytes])
+            while not is_end and filled < window_bytes:
+                count = read(view[filled:window_bytes])
                 filled += count
                 is_end = count == 0
-            done = 0
-            for length in cuts(view[:filled], is_end):
+            done, lengths = 0, cuts(view[:filled], is_end)
+            if is_packed and len(lengths) > 1:
+                ingest.check()
+                full, view, filled = view, share.acquire(check=ingest.check), 0  # the pools swap buffers
+                file.add_packed(share, full, lengths)
+                continue
+            for length in lengths:
                 leaf = ingest.buffer()
                 if length == filled:
                     leaf, view = view, leaf  # the pools swap buffers, which avoids a copy

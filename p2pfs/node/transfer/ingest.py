@@ -35,8 +35,8 @@ ROLLBACK_WAIT_S = 60.0
 class Ingest(Work):
     """One STORE or IMPORT in progress. It stays invisible until the caller creates its pin."""
 
-    leaves_per_batch = 1
-    """How many consecutive leaves of a file should be passed to `hash_leaves` and `replicate_leaves` together."""
+    buffers_per_batch = 1
+    """How many buffers with consecutive leaves should be passed to `hash_leaves` and `replicate_leaves` together."""
 
     def __init__(
         self, local: LocalStore, replicator: Replicator, buffers: BufferPool, profile: Profile,

@@ -7,6 +7,7 @@ added to the file's plain SHA-256. That last hash must be computed in order, so 
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Callable
 
 from p2pfs import errors, green, metrics
@@ -15,6 +16,7 @@ from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.multihash import hash_zeros
 from p2pfs.core.ipld.sha256 import sha256
 from p2pfs.local_tree import ReadFailed
+from p2pfs.node.transfer.buffers import Buffers
 from p2pfs.node.transfer.ingest import Ingest
 from p2pfs.store.blocks.io_jobs import ZEROS, IngestedLeaf, LeafData, read_range
 
@@ -31,7 +33,7 @@ class _ChainLink:
 
     def __init__(self) -> None:
         self.leaves: list[LeafData] = []
-        self.buffers: list[memoryview] = []
+        self.buffers: list[tuple[Buffers, memoryview]] = []
         self.is_closed = green.Event()
         """Set once no more leaves are added."""
         self.done = green.Event()
@@ -73,7 +75,7 @@ class FileIngest:
         self._layout = BalancedLayout(ingest.profile, attributes)
         self._sha256 = sha256() if wants_sha256 else None
         self._last = _ChainLink()
-        self._last.is_closed.set()
+        self._close(self._last)
         self._last.done.set()
         self.size = 0
         self.read_counter: metrics.RequestStats | None = None
@@ -87,18 +89,35 @@ class FileIngest:
         if self._attributes and not self.size and length <= INLINE_BYTES:  # a first leaf this short is the whole file
             self._keep_inline(view, length, source)
             return
-        self.size += length
+        self._enqueue([LeafData(view[:length], source)], self.ingest.buffers, view)
+
+    def add_packed(self, owner: Buffers, view: memoryview, lengths: list[int]) -> None:
+        """Like `add`, for several consecutive leaves in one buffer, which is returned to `owner`."""
+        ends = itertools.accumulate(lengths)
+        leaves = [LeafData(view[end - length : end], None) for length, end in zip(lengths, ends, strict=True)]
+        self._enqueue(leaves, owner, view)
+
+    def _enqueue(self, leaves: list[LeafData], owner: Buffers, view: memoryview) -> None:
+        self.size += sum(len(it.data) for it in leaves)
         if self._last.is_closed.is_set():
             self.ingest.spawn("leaves", self._store_batch, *self._extend_chain())
-        self._last.leaves.append(LeafData(view[:length], source))
-        self._last.buffers.append(view)
-        if len(self._last.leaves) >= self.ingest.leaves_per_batch:
-            self._last.is_closed.set()
+        self._last.leaves += leaves
+        self._last.buffers.append((owner, view))
+        pool = self.ingest.buffers
+        pool.batched += 1
+        # If waiting batches could hold the whole pool, no further leaf would arrive to fill them.
+        if len(self._last.buffers) >= self.ingest.buffers_per_batch or 2 * pool.batched >= pool.count:
+            self._close(self._last)
+
+    def _close(self, batch: _ChainLink) -> None:
+        if not batch.is_closed.is_set():
+            self.ingest.buffers.batched -= len(batch.buffers)
+            batch.is_closed.set()
 
     def _extend_chain(self) -> tuple[green.Event, _ChainLink]:
         """Extend the chain. Returns the event that the new position waits for, and that position."""
         before = self._last
-        before.is_closed.set()
+        self._close(before)
         self._last = before.next = _ChainLink()
         return before.done, self._last
 
@@ -119,7 +138,7 @@ class FileIngest:
         try:
             if not batch.is_closed.is_set():
                 batch.is_closed.wait(MAX_BATCH_WAIT_S)
-                batch.is_closed.set()
+                self._close(batch)
             ingest.check()
             if hashed := self._hash_leaves(batch.leaves):
                 ingest.replicate_leaves(batch.leaves, hashed)
@@ -133,17 +152,18 @@ class FileIngest:
             for (data, _), it in zip(batch.leaves, hashed, strict=True):
                 self._add(DagLink(CID(RAW, it.block), len(data), len(data)))
         finally:
-            batch.is_closed.set()
+            self._close(batch)
             batch.done.set()
-            for leaf, view in zip(batch.leaves, batch.buffers, strict=True):
+            for leaf in batch.leaves:
                 leaf.data.release()
-                ingest.buffers.release(view)
+            for owner, view in batch.buffers:
+                owner.release(view)
 
     def repeat_zeros(self, count: int) -> None:
         """Repeat the preceding all-zero leaf of a hole `count` times, without replicating it again."""
         self.size += count * self.ingest.profile.chunk_bytes
         self.ingest.spawn("zeros", self._zeros, count, *self._extend_chain())
-        self._last.is_closed.set()
+        self._close(self._last)
 
     def _zeros(self, count: int, previous_done: green.Event, position: _ChainLink) -> None:
         ingest, length = self.ingest, self.ingest.profile.chunk_bytes
@@ -195,7 +215,7 @@ class FileIngest:
 
     def wait(self) -> None:
         """Wait until all leaves so far are stored. Raises the first error, or Unread if only this file failed."""
-        self._last.is_closed.set()
+        self._close(self._last)
         self.ingest.wait_for(self._last.done)
         if self._read_error is not None:
             raise ReadFailed(str(self._read_error)) from self._read_error
