@@ -7,6 +7,7 @@ added to the file's plain SHA-256. That last hash must be computed in order, so 
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Callable
 
 from p2pfs import errors, green, metrics
@@ -15,6 +16,7 @@ from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.multihash import hash_zeros
 from p2pfs.core.ipld.sha256 import sha256
 from p2pfs.local_tree import ReadFailed
+from p2pfs.node.transfer.buffers import Buffers
 from p2pfs.node.transfer.ingest import Ingest
 from p2pfs.store.blocks.io_jobs import ZEROS, IngestedLeaf, LeafData, read_range
 
@@ -31,7 +33,7 @@ class _ChainLink:
 
     def __init__(self) -> None:
         self.leaves: list[LeafData] = []
-        self.buffers: list[memoryview] = []
+        self.buffers: list[tuple[Buffers, memoryview]] = []
         self.is_closed = green.Event()
         """Set once no more leaves are added."""
         self.done = green.Event()
@@ -87,15 +89,24 @@ class FileIngest:
         if self._attributes and not self.size and length <= INLINE_BYTES:  # a first leaf this short is the whole file
             self._keep_inline(view, length, source)
             return
-        self.size += length
+        self._enqueue([LeafData(view[:length], source)], self.ingest.buffers, view)
+
+    def add_packed(self, owner: Buffers, view: memoryview, lengths: list[int]) -> None:
+        """Like `add`, for several consecutive leaves in one buffer, which is returned to `owner`."""
+        ends = itertools.accumulate(lengths)
+        leaves = [LeafData(view[end - length : end], None) for length, end in zip(lengths, ends, strict=True)]
+        self._enqueue(leaves, owner, view)
+
+    def _enqueue(self, leaves: list[LeafData], owner: Buffers, view: memoryview) -> None:
+        self.size += sum(len(it.data) for it in leaves)
         if self._last.is_closed.is_set():
             self.ingest.spawn("leaves", self._store_batch, *self._extend_chain())
-        self._last.leaves.append(LeafData(view[:length], source))
-        self._last.buffers.append(view)
+        self._last.leaves += leaves
+        self._last.buffers.append((owner, view))
         pool = self.ingest.buffers
         pool.batched += 1
         # If waiting batches could hold the whole pool, no further leaf would arrive to fill them.
-        if len(self._last.leaves) >= self.ingest.leaves_per_batch or 2 * pool.batched >= pool.count:
+        if len(self._last.buffers) >= self.ingest.buffers_per_batch or 2 * pool.batched >= pool.count:
             self._close(self._last)
 
     def _close(self, batch: _ChainLink) -> None:
@@ -143,9 +154,10 @@ class FileIngest:
         finally:
             self._close(batch)
             batch.done.set()
-            for leaf, view in zip(batch.leaves, batch.buffers, strict=True):
+            for leaf in batch.leaves:
                 leaf.data.release()
-                ingest.buffers.release(view)
+            for owner, view in batch.buffers:
+                owner.release(view)
 
     def repeat_zeros(self, count: int) -> None:
         """Repeat the preceding all-zero leaf of a hole `count` times, without replicating it again."""
