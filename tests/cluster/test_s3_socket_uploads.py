@@ -176,13 +176,15 @@ def test_the_body_counts_as_traffic(node: Node, client: Uploader) -> None:
 def test_invalid_records(
     node: Node, folder: bool, size: int, algorithms: str, passes: str, error: type[Exception]
 ) -> None:
-    with socket.socket() as unconnected, open(__file__) as file, NodeClient(str(node.control)) as control:
-        fds = {"socket": (unconnected.fileno(),), "file": (file.fileno(),), "nothing": ()}[passes]
-        with pytest.raises(error), control.open_store({}) as out:
+    def store(fds: tuple[int, ...]) -> None:
+        with NodeClient(str(node.control)) as control, control.open_store({}) as out:
             if folder:
                 out.record("DIR", b"folder")
             out.record("SOCKET", size, algorithms, body=b"body", fds=fds)
             out.end()
+
+    with socket.socket() as unconnected, open(__file__) as file, pytest.raises(error):
+        store({"socket": (unconnected.fileno(),), "file": (file.fileno(),), "nothing": ()}[passes])
 
 
 def test_the_record_is_refused_over_tls(node: Node, tmp_path: Path) -> None:

@@ -46,7 +46,8 @@ class Link:
             with contextlib.suppress(ssl.SSLWantReadError):
                 return call() or b""
             self.wire.sendall(self._outgoing.read())
-            assert (data := self.wire.recv(2**20))
+            data = self.wire.recv(2**20)
+            assert data
             self._incoming.write(data)
 
     def records(self, data: bytes) -> list[bytes]:
@@ -73,7 +74,7 @@ class Link:
     def read(self, size: int) -> bytes:
         data = bytearray()
         while len(data) < size:
-            data += self._retry(lambda: self.peer.read(size - len(data)))
+            data += self._retry(functools.partial(self.peer.read, size - len(data)))
         return bytes(data)
 
     def close(self) -> None:

@@ -105,8 +105,8 @@ class FileIngest:
         self._last.buffers.append((owner, view))
         pool = self.ingest.buffers
         pool.batched += 1
-        # If waiting batches could hold the whole pool, no further leaf would arrive to fill them.
-        if len(self._last.buffers) >= self.ingest.buffers_per_batch or 2 * pool.batched >= pool.count:
+        # If waiting batches could hold a whole share of the pool, no further leaf would arrive to fill them.
+        if len(self._last.buffers) >= self.ingest.buffers_per_batch or pool.batched >= pool.count // 2:
             self._close(self._last)
 
     def _close(self, batch: _ChainLink) -> None:

@@ -21,7 +21,7 @@ from p2pfs.core.redundancy import Redundancy
 from p2pfs.node.handlers.stripe_requests import place_batch
 from p2pfs.node.stripes import codec, exchange
 from p2pfs.node.stripes.coded_ingest import CodedIngest
-from p2pfs.node.transfer import leaf_ingest
+from p2pfs.node.transfer import chunking, leaf_ingest
 from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.node.transfer.chunking import add_stream
 from p2pfs.node.transfer.leaf_ingest import FileIngest
@@ -80,19 +80,22 @@ def new_leaves(count: int, seed: int = 0) -> list[bytes]:
     return [random.Random(f"{seed} {number}").randbytes(LEAF_BYTES) for number in range(count)]
 
 
-@pytest.fixture(params=[(4, "2+1"), (7, "4+2")], ids=["2+1", "4+2"])
-def site(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[BatchSite]:
+@pytest.fixture(autouse=True)
+def small_and_patient(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(chunking, "MAX_BLOCK", 2 * LEAF_BYTES)  # a buffer holds two leaves, as it does by default
     monkeypatch.setattr(exchange, "PATIENCE_S", 60.0)
     monkeypatch.setattr(leaf_ingest, "MAX_BATCH_WAIT_S", 600.0)  # so a batch that waits for it fails the test
+
+
+@pytest.fixture(params=[(4, "2+1"), (7, "4+2")], ids=["2+1", "4+2"])
+def site(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[BatchSite]:
     with closing(BatchSite(tmp_path, request.param[0], Redundancy.parse(request.param[1]))) as site:
         yield site
 
 
 @pytest.fixture
-def three(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[BatchSite]:
-    """With 2+1, every member gets a block of each stripe, and so two of a batch."""
-    monkeypatch.setattr(exchange, "PATIENCE_S", 60.0)
-    monkeypatch.setattr(leaf_ingest, "MAX_BATCH_WAIT_S", 600.0)
+def three(tmp_path: Path) -> Iterator[BatchSite]:
+    """With 2+1, every member gets a block of each stripe, and so four of a batch."""
     with closing(BatchSite(tmp_path, 3, Redundancy(2, 1))) as site:
         yield site
 
@@ -128,7 +131,7 @@ def test_content_defined_leaves(site: BatchSite) -> None:
     site.assert_survives_any_member([content.read(length) for length in lengths])
 
 
-@pytest.mark.parametrize(("buffers", "uploads"), [(2, 1), (3, 2), (4, 3), (16, 8)])
+@pytest.mark.parametrize(("buffers", "uploads"), [(2, 1), (3, 2), (5, 1), (16, 8)])
 def test_batches_never_wait_for_buffers_that_only_batches_hold(three: BatchSite, buffers: int, uploads: int) -> None:
     three.buffers = BufferPool("own", buffers * 2 * MIB)
     with closing(green.Group("uploads")) as group:
@@ -157,7 +160,6 @@ def test_parity_buffers_are_reused_only_after_a_slow_member_has_read_them(three:
 @pytest.mark.parametrize("failure", ["dies", "hangs", "is full", "wrong block", "has disks", "is older"])
 def test_a_batch_that_fails_midway_is_written_block_by_block(tmp_path: Path, monkeypatch, failure: str) -> None:
     monkeypatch.setattr(exchange, "PATIENCE_S", 0.2 if failure == "hangs" else 60.0)
-    monkeypatch.setattr(leaf_ingest, "MAX_BATCH_WAIT_S", 600.0)
     with closing(BatchSite(tmp_path, 4, Redundancy(2, 1))) as site:
         peer, refused = site.peers["n1"], []
 
@@ -191,7 +193,7 @@ def test_a_member_gets_one_request_for_a_batch_unless_it_has_disks_or_is_older(t
     here._supports.clear()
     assert here.support() == ([], [])
     three.upload(b"".join(new_leaves(8)))
-    assert (sizes, here.takes_batches("n1")) == ([0, 2, 2], False)
+    assert (sizes, here.takes_batches("n1")) == ([0, 4], False)
     one.member = one.member._replace(disks=2)
     monkeypatch.setattr(three.cluster, "peer", three.peers.get)
     assert not here.takes_batches("n0")
@@ -225,13 +227,13 @@ def test_a_rollback_knows_the_blocks_before_and_after_one_that_found_no_space(th
     assert rolled_back == {(id, block) for id, peer in three.peers.items() for block in peer.blocks} != set()
 
 
-@pytest.mark.parametrize("count", [1, 4, 7])
+@pytest.mark.parametrize("count", [1, 8, 13])
 def test_an_upload_that_is_cancelled_returns_its_buffers(three: BatchSite, count: int) -> None:
     three.peers["n0"].hangs = True
     three.peers["n0"].was_called.clear()
     with closing(three.ingest()) as ingest:
         add_stream(FileIngest(ingest, True), io.BytesIO(b"".join(new_leaves(count))).readinto, three.paced)
-        assert count < 4 or three.peers["n0"].was_called.wait(LONG_S)
+        assert count < 8 or three.peers["n0"].was_called.wait(LONG_S)
     assert three.buffers.in_use == 0
 
 
