@@ -53,20 +53,19 @@ def large_get(bench: Bench) -> None:
     """Compare the time per byte of a get of 16 times the size with that of twice the size. Needs 34 times the size.
 
     A thinly provisioned virtual disk is several times slower where it was never written, and a larger file is more
-    likely to get there. So the small file is fetched into eight files, which take the same space, and a first round is
-    not timed. The same ratio for `dd`, writing as much with direct I/O, shows whether the disk kept its speed.
+    likely to get there. So the small file is fetched into eight files, which take the same space. The same ratio for
+    `dd`, writing as much with direct I/O, shows whether the disk kept its speed. The CPU column also holds a ratio.
     """
     small, large = 2 * bench.size, 16 * bench.size
     with bench.run_dir() as run_dir, Cluster(run_dir, 1) as cluster:
         for size in (small, large):
             _store_generated(cluster, size)
-        _get_costs(cluster, small, large // small)
         runs = [[_get_costs(cluster, size, large // size) for size in (small, large)] for _ in range(bench.runs)]
     bench.add(BenchRow(
         f"one node: get of {large // MIB} MiB over {small // MIB} MiB, per byte", "x time",
         [two.seconds / one.seconds for (one, _), (two, _) in runs], Goal("<", 1.1), "dd, too:",
         [two_s / one_s for (_, one_s), (_, two_s) in runs],
-        [two.cpu_s * 2**30 / large for _, (two, _) in runs], "GiB",
+        [two.cpu_s / one.cpu_s for (one, _), (two, _) in runs], "CPU of small",
     ))
 
 
