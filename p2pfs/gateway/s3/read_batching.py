@@ -14,8 +14,8 @@ from p2pfs.gateway.common.node_client import LeafRange, NodeClient
 from p2pfs.gateway.http.streaming import DirectRange
 
 MAX_BATCHES_IN_FLIGHT = 4
-READ_BATCH_THRESHOLD = 8
-"""This many queued reads justify sending a batch while another is still in flight."""
+READ_BATCH_THRESHOLD = 16
+"""This many queued reads justify a batch while another is in flight. Each costs a round trip to the Raft leader."""
 MAX_READ_BATCH = 24
 """This many rows of the maximum size fit in one response along with their content."""
 MIN_LEAF_WEIGHT = wire.MAX_BLOCK // MAX_READ_BATCH
