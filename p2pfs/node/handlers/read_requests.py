@@ -8,6 +8,7 @@ import importlib
 import math
 import os
 import socket
+import sys
 import time
 from collections.abc import Iterable
 from stat import S_ISSOCK
@@ -72,14 +73,25 @@ def read(services: Services, session: Session, line: Line) -> None:
     """READ: stream a byte range of a file, block by block."""
     resolved = find(services, line)
     _, offset, length = line.args
-    size = services.reader.file_size(resolved.cid)
-    stop = size if length is None else min(size, offset + length)
+    stop = sys.maxsize if length is None else offset + length
+    if resolved.cid.is_leaf:  # only reading it gives its size
+        with services.paced_buffers.share_for(session.quota_key).buffer() as view:
+            size = services.reader.block(resolved.cid, view)
+            sent = _send_parts(session, [view[:size][offset:stop]])
+    else:
+        size = services.reader.file_size(resolved.cid)
+        chunks = services.reader.stream(resolved.cid, min(offset, size), min(stop, size), session.quota_key)
+        sent = _send_parts(session, chunks)
+    session.reply(wire.dump_json({"cid": str(resolved.cid), "size": size, "sent": sent}))
+
+
+def _send_parts(session: Session, chunks: Iterable[memoryview]) -> int:
     sent = 0
-    for chunk in services.reader.stream(resolved.cid, min(offset, size), stop, session.quota_key):
+    for chunk in chunks:
         for start in range(0, len(chunk), wire.MAX_PART):
             session.part(chunk[start : start + wire.MAX_PART])
         sent += len(chunk)
-    session.reply(wire.dump_json({"cid": str(resolved.cid), "size": size, "sent": sent}))
+    return sent
 
 
 def read_batch(services: Services, session: Session, line: Line) -> None:
