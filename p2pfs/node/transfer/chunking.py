@@ -150,7 +150,8 @@ def add_stream(file: FileIngest, read: Callable[[memoryview], int], paced: Buffe
 
     # A batch takes its leaves in full buffers, so half of the pool holds as many as all of it otherwise would.
     is_packed = ingest.buffers_per_batch > 1 and ingest.profile.is_fixed
-    window_bytes, share = MAX_BLOCK if is_packed else chunker.window_bytes, ingest.buffers.share_for("packed")
+    window_bytes = chunker.window_bytes * (MAX_BLOCK // chunker.window_bytes if is_packed else 1)
+    share = ingest.buffers.share_for("packed")
     view = paced.acquire()
     try:
         filled, is_end = 0, False
