@@ -21,8 +21,7 @@ import time
 from collections.abc import Collection
 from pathlib import Path
 
-from devtools.bench.bench import WARM_FROM_MIB
-from devtools.bench.machine import empty_big_files, warm_memory
+from devtools.bench.machine import empty_big_files
 from devtools.competitors import namespace, programs
 from devtools.competitors.base import Competitor
 from devtools.competitors.garage import Garage
@@ -92,8 +91,6 @@ def compare(results: list[Result], args: argparse.Namespace, folder: Path) -> No
         with tempfile.TemporaryDirectory(dir=folder) as content:
             this_round = Round(Path(content), args.size * MIB, args.seconds)
             for result in reversed(results) if number % 2 else results:
-                if len(results) > 1 and args.size >= WARM_FROM_MIB:
-                    warm_memory(folder)
                 run_system(result, args.jobs, this_round, folder)
 
 
