@@ -33,3 +33,20 @@ def test_rows_match_those_of_a_store(tmp_path: Path, chunker: str, parity: str, 
             assert s3("GET", f"/bucket/{key}").body == data
             stored = node.store_object(lambda _, data=data: (it for it in (data[:1], data[1:])), "bucket")
             assert tuple(value_of(row).get(name, "") for name in stored._fields) == stored
+
+
+def test_a_lost_local_leaf_that_is_also_in_a_stripe(tmp_path: Path) -> None:
+    leaves = [random.Random(number).randbytes(1024 * KIB) for number in range(12)]
+    with serving(tmp_path, 3, cluster__parity="2+1", cluster__replicas="2") as cluster:
+        s3 = S3Client([int(cluster[0].options["s3.listen"].rpartition(":")[2])])
+        assert s3("PUT", "/bucket").status == s3("PUT", "/bucket/all", b"".join(leaves)).status == 200
+        for number, leaf in enumerate(leaves):
+            assert s3("PUT", f"/bucket/{number}", leaf).status == 200
+        files = (cluster[0].data_dir / "blocks").rglob("*")
+        lost = [it for it in files if it.is_file() and it.read_bytes() in leaves]
+        assert lost
+        for file in lost:
+            file.unlink()
+        for number, leaf in enumerate(leaves):
+            assert s3("GET", f"/bucket/{number}", headers={"range": "bytes=5-999"}).body == leaf[5:1000]
+        assert "Traceback" not in cluster[0].log()

@@ -79,8 +79,9 @@ class StripeReader:
             if stripe in self._running or block in self._cache:
                 break
             for id in self._expected_holders(topology, stripe)[stripe.blocks.index(block)]:
-                with contextlib.suppress(errors.P2pfsError):
-                    return self._exchange.get(id, block, view, is_patient=False)
+                if id != self._exchange.cluster.id:  # the caller has tried this node, whose store needs a larger view
+                    with contextlib.suppress(errors.P2pfsError):
+                        return self._exchange.get(id, block, view, is_patient=False)
         for stripe in stripes:
             try:
                 data = self._cached_or_rebuilt(topology, stripe, block)

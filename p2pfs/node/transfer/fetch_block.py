@@ -28,7 +28,7 @@ class StripeSource(Protocol):
     """Reads the blocks of erasure-coded content (`node/stripes/reader.py`)."""
 
     def read(self, block: multihash.Multihash, view: memoryview) -> int | None:
-        """Read or rebuild a block into a 2 MiB buffer. Returns None if it is in no known stripe. Raises NotFound."""
+        """Read a block from its member, or rebuild it. Returns None if it is in no known stripe. Raises NotFound."""
 
     def holders(self, blocks: Sequence[multihash.Multihash]) -> dict[multihash.Multihash, str]:
         """Return the member that should have each block that is in a stripe and not on this node, in one job."""
