@@ -6,6 +6,7 @@ import base64
 import binascii
 import contextlib
 import hashlib
+import io
 import re
 import time
 from collections.abc import Callable, Generator, Iterator
@@ -79,7 +80,10 @@ class Upload:
 
     def read_all(self) -> bytes:
         """Read a small body completely. Raises the same errors as `read`."""
-        return b"".join(iter(lambda: self._read_checked(self._content.read, wire.MAX_PART), b""))
+        content = io.BytesIO()  # a list of tiny pieces would take many times their size
+        while piece := self._read_checked(self._content.read, wire.MAX_PART):
+            content.write(piece)
+        return content.getvalue()
 
     def chunks(self, keepalive: Callable[[], None]) -> Generator[bytes, None, None]:
         """Yield the body as it arrives, calling the keep-alive `keepalive` every KEEPALIVE_S while idle. Raises like
