@@ -203,7 +203,7 @@ class ResponseWriter:
         self._body = body
         self._pending_head = b""
         """The status line and headers, until they are sent."""
-        self._has_body = self._is_chunked = False
+        self._has_body = self._is_chunked = self._has_started = False
         self._status = self._length = ""
         self.must_close = head.wants_close
         self.sent = 0
@@ -253,6 +253,7 @@ class ResponseWriter:
     def _send(self, data: bytes, has_more: bool = False) -> None:
         """Send data. Pending headers go out in the same write."""
         head, self._pending_head = self._pending_head, b""
+        self._has_started = True  # a send that fails may still have sent a part
         send(self._sock, head + data if head else data, has_more)
         self.sent += len(head) + len(data)
 
@@ -263,7 +264,7 @@ class ResponseWriter:
     def fail(self, error: BaseException) -> None:
         """Respond with 500, or reset the connection if the response has started, so that it cannot look complete."""
         self.must_close = True
-        if self.sent:
+        if self._has_started:
             log.info("%s: a response was cut off: %s", self, error)
             with contextlib.suppress(OSError):
                 self._sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))  # close with RST
