@@ -10,6 +10,7 @@ import os
 import random
 import signal
 import socket
+import ssl
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
@@ -38,9 +39,11 @@ def port_of(node: Node) -> int:
 class Uploader:
     """One connection, on which a test sends requests in pieces."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: Node, context: ssl.SSLContext | None = None) -> None:
         self._port = port_of(node)
         self.sock = socket.create_connection(("127.0.0.1", self._port), 30)
+        if context:
+            self.sock = context.wrap_socket(self.sock, server_hostname="127.0.0.1")
         self._file = self.sock.makefile("rb")
 
     def head(

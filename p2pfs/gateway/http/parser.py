@@ -182,6 +182,8 @@ class RequestReader:
     def _with_more_records(self, first: bytes, size: int) -> bytes:
         """Add what a thread can decrypt within a short time. `recv` returns only one record of 16 KiB."""
         threads = tls_threads()
+        if not threads.has_idle:  # clearing a buffer for each record would take longer than decrypting it
+            return first
         self._transport = self._transport or threads.transport(self._sock)
         with memoryview(bytearray(size - len(first))) as view:
             return first + view[: threads.try_run(self._transport.receive, view)]
