@@ -60,7 +60,7 @@ MEMBER_CASES: dict[str, tuple[bytes, type[errors.P2pfsError]]] = {
     "CIDs of HAVE": (message("HAVE check", block_batch.pack_cids(CIDS)), errors.TooBig),
     "lines of DISCARD": (message("DISCARD", b"\n".join(b"%s 1" % str(cid).encode() for cid in CIDS)), errors.TooBig),
     "blocks of PUTS": (message("PUTS", blocks(block_batch.MAX_BLOCKS_PER_BATCH + 1)), errors.TooBig),
-    "a block of PUTS": (message("PUTS", block_batch.pack([(CIDS[0], bytes(wire.MAX_SMALL + 1))])), errors.TooBig),
+    "a block of PUTS": (message("PUTS", block_batch.pack([(CIDS[0], bytes(100))])[:-1]), errors.TooBig),
     "CIDs of GETS": (
         message("GETS", block_batch.pack_cids(CIDS[: block_batch.MAX_BLOCKS_PER_BATCH + 1])),
         errors.TooBig,

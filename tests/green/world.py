@@ -106,7 +106,7 @@ class ScriptedPeer(PeerClient):
 
     def place_blocks(self, blocks: Sequence[tuple[CID, memoryview]]) -> list[PutResult]:
         self._respond()
-        self.messages += bool(blocks)
+        self.messages += 1
         return [self.put_block(cid, data) for cid, data in blocks]
 
     def locate(self, mode: str, cids: Sequence[CID]) -> list[list[str]]:

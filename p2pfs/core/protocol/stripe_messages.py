@@ -1,6 +1,6 @@
 """Encodes the arguments and responses of PLACE, PLACES and LOCATE.
 
-    blocks     = "-" / CID ":" size *( "," CID ":" size )
+    blocks     = CID ":" size *( "," CID ":" size )
     earlier    = "-" / CID *( "," CID )
     placed     = disk SP outcome
     locations  = *( [ disk *( SP disk ) ] LF )
@@ -37,16 +37,16 @@ def parse_earlier(text: str) -> list[CID]:
 
 def format_blocks(blocks: Iterable[tuple[CID, int]]) -> str:
     """Encode the CIDs and sizes of the blocks in the body of PLACES."""
-    return ",".join(f"{cid}:{size}" for cid, size in blocks) or "-"
+    return ",".join(f"{cid}:{size}" for cid, size in blocks)
 
 
 def parse_blocks(text: str, length: int) -> list[tuple[CID, int]]:
     """Decode what `format_blocks` wrote for a body of this length. Raises ProtocolError or a subclass."""
-    words = [] if text == "-" else text.split(",")
+    words = text.split(",")
     found = [match for word in words if (match := _SIZED.fullmatch(word))]
     if len(found) < len(words) or sum(int(it[2]) for it in found) != length:
         raise errors.ProtocolError(f"{text[:80]!r} does not list blocks of {length} bytes in all")
-    cids = block_batch.unpack_cids("\n".join(it[1] for it in found).encode(), MAX_PLACED) if found else []
+    cids = block_batch.unpack_cids("\n".join(it[1] for it in found).encode(), MAX_PLACED)
     return [(cid, int(it[2])) for cid, it in zip(cids, found, strict=True)]
 
 

@@ -22,11 +22,8 @@ def place(services: Services, session: Session, line: Line) -> None:
 
 
 def place_batch(services: Services, session: Session, line: Line) -> None:
-    """PLACES: like PLACE, for several blocks that are hashed and synced together. Without blocks it is a probe."""
+    """PLACES: like PLACE, for several blocks that are hashed and synced together."""
     sized = stripe_messages.parse_blocks(line.args[0], line.length)
-    if not sized:
-        session.reply()
-        return
     services.local.await_recount(BUFFER_WAIT_S)
     with services.serve_buffers.share_for(session.quota_key).buffer(BUFFER_WAIT_S) as view:
         session.body_into(view[: line.length])

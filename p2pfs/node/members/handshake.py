@@ -38,7 +38,7 @@ class Hello(NamedTuple):
     time_ms: int
     name: str
     batches_any_size: bool = False
-    """Whether its PUTS accepts blocks of any size. That of older versions accepts only small ones."""
+    """Whether its PUTS accepts blocks of any size, and it knows PLACES. Older versions take only small blocks."""
 
 
 def hello(connection: Connection, caller: Caller) -> Hello:

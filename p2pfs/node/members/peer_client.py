@@ -221,9 +221,6 @@ class PeerClient:
             pieces = [data for _, data in blocks]
             return connection.request_joined("PLACES", listed, pieces=pieces, first_byte_s=BULK_TIMEOUT_S)
 
-        if not blocks:
-            self.call("bulk", place)
-            return []
         return block_batch.parse_outcomes(self._transfer(metrics.BLOCKS_SENT, len(blocks), place), len(blocks))
 
     def locate(self, mode: str, cids: Sequence[CID]) -> list[list[str]]:

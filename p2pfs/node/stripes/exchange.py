@@ -56,7 +56,6 @@ class StripeExchange:
         self.cluster = cluster
         self._supports: dict[str, tuple[int, bool]] = {}
         """Whether each member supports erasure coding, and in which incarnation it said so."""
-        self._knows_places: set[str] = set()
 
     def topology(self) -> Topology:
         """Return the current view of the members."""
@@ -79,16 +78,11 @@ class StripeExchange:
         others = [it for it in self.cluster.members() if it.id != self.cluster.id]
 
         def ask(member: Member) -> None:
-            peer = self.cluster.peer(member.id)
-            self._knows_places.discard(member.id)
             try:
-                peer.locate("check", [])
+                self.cluster.peer(member.id).locate("check", [])
+                self._supports[member.id] = member.incarnation, True
             except errors.UnknownVerb:
                 self._supports[member.id] = member.incarnation, False
-                return
-            self._supports[member.id] = member.incarnation, True
-            peer.place_blocks([])
-            self._knows_places.add(member.id)
 
         is_due = [it for it in others if self._supports.get(it.id, (-1,))[0] != it.incarnation]
         asked = [it for it in is_due if it.is_reachable and not (has_stripes and self.cluster.is_avoided(it.id))]
@@ -175,7 +169,8 @@ class StripeExchange:
         """Return whether to try `put_many`. With several disks, separate requests keep all of them busy."""
         if id == self.cluster.id:
             return not self.here.disks.is_used
-        return id in self._knows_places and not self.cluster.is_avoided(id) and not self.cluster.peer(id).member.disks
+        peer = self.cluster.peer(id)
+        return peer.batches_any_size and not peer.member.disks and not self.cluster.is_avoided(id)
 
     def put_many(self, id: str, blocks: Sequence[Block]) -> list[Placed | errors.P2pfsError | None]:
         """Like `put`, for blocks of up to MAX_BLOCK bytes in all. None means that a block was not tried."""

@@ -37,7 +37,8 @@ class BatchSite(Site):
         super().__init__(folder, size)
         self.policy, self.profile = policy, FIXED
         self.buffers, self.paced = BufferPool("own", 32 * MIB), BufferPool("paced", 16 * MIB)
-        self.stripes.exchange.support()
+        for peer in self.peers.values():
+            peer.batches_any_size = True
 
     def ingest(self) -> CodedIngest:
         return CodedIngest(
@@ -183,17 +184,12 @@ def test_a_batch_that_fails_midway_is_written_block_by_block(tmp_path: Path, mon
 
 
 def test_a_member_gets_one_request_for_a_batch_unless_it_has_disks_or_is_older(three: BatchSite, monkeypatch) -> None:
-    def unknown(blocks):
-        raise errors.UnknownVerb("PLACES")
-
     here, (one, other) = three.stripes.exchange, three.peers.values()
     sizes, place = [], one.place_blocks
     monkeypatch.setattr(one, "place_blocks", lambda blocks: sizes.append(len(blocks)) or place(blocks))
-    monkeypatch.setattr(other, "place_blocks", unknown)
-    here._supports.clear()
-    assert here.support() == ([], [])
+    other.batches_any_size = False
     three.upload(b"".join(new_leaves(8)))
-    assert (sizes, here.takes_batches("n1")) == ([0, 4], False)
+    assert (sizes, here.takes_batches("n1")) == ([4], False)
     one.member = one.member._replace(disks=2)
     monkeypatch.setattr(three.cluster, "peer", three.peers.get)
     assert not here.takes_batches("n0")
