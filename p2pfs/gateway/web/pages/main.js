@@ -1,86 +1,79 @@
-// Listens to the node, and gives each thing that it tells to whoever shows it.
+// The frame around every page: the navigation, the verdict, and the page that the address names.
 
-import { setVerdict, showPeers, showShards, showStatus, watchMap, watchReasons } from "./cluster.js";
-import { load, watchPins } from "./pins.js";
-import { showTraffic } from "./plots.js";
-import { byId } from "./text.js";
-import { watchUploads } from "./uploads.js";
+import { isLoggedIn, may, useLoad, withQuery } from "./api.js";
+import { Empty, ErrorNote, Loaded, Toasts } from "./components.js";
+import { closeDialogs, Dialogs } from "./dialogs.js";
+import { Icon } from "./icons.js";
+import { html, render, useEffect, useErrorBoundary, useRef } from "./lib.js";
+import { listen, live } from "./live.js";
+import { followLinks, PAGES, route } from "./router.js";
+import { useVerdict, VerdictBadge, VerdictNotice } from "./verdict.js";
 
-const RETRY_MS = 5000;
-// The node's answers are at most 2 s apart, also while it waits for a member that hangs.
-const STALE_MS = 4000;
-let counted = "";
-let last = null;
-let trouble = "";
-let isSilent = false;
-let heardAt = null;
-let silence = 0;
+const ICONS = { files: "folder", shares: "share", buckets: "bucket", keys: "key", cluster: "cluster" };
+const isAllowed = (page) => may(PAGES[page].right ?? "read");
 
-function show() {
-  const isStale = isSilent || Boolean(trouble);
-  document.body.toggleAttribute("data-stale", isStale);
-  if (isStale) {
-    const age = heardAt ? [`Last updated ${heardAt.toLocaleString()}.`] : [];
-    setVerdict("trouble", "The node does not answer", [...age, trouble || "This page keeps trying to reach it."]);
-    document.title = "no answer · p2pfs";
-  } else if (last) showStatus(last);
-}
-
-// Only an answer of the node restarts this timer: an open connection may lead to a node that hangs.
-function awaitBeat() {
-  clearTimeout(silence);
-  silence = setTimeout(() => { isSilent = true; show(); }, STALE_MS);
-}
-
-const SHOW = {
-  status(status) {
-    last = status;
-    show();
-    const count = `${status.pins} ${status.tombstones}`;
-    if (counted && counted !== count) load({ isFresh: true });
-    counted = count;
-  },
-  peers: showPeers,
-  shards: showShards,
-  traffic: showTraffic,
-  trouble(text) {
-    trouble = text;
-    show();
-  },
-  beat() {
-    awaitBeat();
-    if (!trouble) heardAt = new Date();
-    if (isSilent) { isSilent = false; show(); }
-  },
-};
-
-function listen() {
-  const source = new EventSource("/events");
-  for (const [name, handle] of Object.entries(SHOW)) {
-    source.addEventListener(name, (event) => handle(JSON.parse(event.data)));
-  }
-  source.onerror = () => {
-    if (source.readyState === EventSource.CLOSED) setTimeout(checkIn, RETRY_MS);
-  };
-}
-
-// A refusal, unlike a broken connection, ends an EventSource: the token may have expired.
-async function checkIn() {
-  try {
-    if ((await fetch("/", { method: "HEAD" })).status === 401) location.reload();
-  } catch { /* nobody is there; the next try will tell */ }
-  listen();
-}
-
-byId("logout").addEventListener("click", async () => {
+async function logOut() {
   await fetch("/logout", { method: "POST", redirect: "manual" });
   location.assign("/");
-});
+}
 
-watchMap();
-watchReasons();
-watchPins();
-watchUploads();
-awaitBeat();
+function Navigation({ page }) {
+  const role = may("administer") ? "admin" : may("store") ? "store" : "read";
+  return html`<header id="side">
+    <a class="brand" href="/"><img src="/pages/icon.svg" alt="" width="28" height="28" />p2pfs</a>
+    <${VerdictBadge} />
+    <nav aria-label="Pages">${Object.entries(PAGES).filter(([name]) => isAllowed(name)).map(([name, { title }]) => html`
+      <a href="/${name}" aria-current=${name === page ? "page" : null}><${Icon} name=${ICONS[name]} />${title}</a>`)}
+    </nav>
+    <div class="account">
+      <a href="/api/v1/" title="API"><${Icon} name="code" /><span>API</span></a>
+      ${isLoggedIn() ? html`<button id="logout" type="button" title="Log out" onClick=${logOut}>
+          <${Icon} name="logout" /><span>Log out</span><small>${role}</small></button>`
+        : html`<a href=${withQuery("/login", { next: location.pathname + location.search })} title="Log in">
+          <${Icon} name="lock" /><span>Log in</span></a>`}
+    </div>
+  </header>`;
+}
+
+function Title({ page }) {
+  const { verdict } = useVerdict();
+  const node = live.use().status?.node;
+  const warning = { healthy: "", waiting: "", trouble: "no answer: " }[verdict] ?? `${verdict}: `;
+  document.title = warning + [PAGES[page].title, node, "p2pfs"].filter(Boolean).join(" · ");
+}
+
+function Page({ page, rest, query }) {
+  const module = useLoad(PAGES[page].load, []);
+  const [crash] = useErrorBoundary((error) => console.error(error));
+  if (crash) return html`<${ErrorNote} error=${crash} retry=${() => location.reload()} />`;
+  return html`<${Loaded} from=${{ ...module, reload: () => location.reload() }}>
+    ${(data) => html`<${data.default} rest=${rest} query=${query} />`}
+  <//>`;
+}
+
+function Console() {
+  const { page, rest, query } = route.use();
+  const main = useRef(null);
+  const shown = useRef(page);
+  useEffect(() => {
+    if (shown.current !== page) main.current.focus({ preventScroll: true });
+    shown.current = page;
+  }, [page]);
+  return html`
+    <a class="skip" href="#main">Skip to the content</a>
+    <${Title} page=${page} />
+    <${Navigation} page=${page} />
+    <main id="main" ref=${main} tabindex="-1" data-page=${page}>
+      ${page !== "cluster" && html`<${VerdictNotice} />`}
+      ${isAllowed(page) ? html`<${Page} key=${page} page=${page} rest=${rest} query=${query} />`
+        : html`<${Empty} icon="lock" title="Your role does not include this page">
+          <p>On the machine of the node, <code>p2pfs-cli web</code> prints a link that logs you in.</p><//>`}
+    </main>
+    <div id="corner"><${Toasts} /></div>
+    <${Dialogs} />`;
+}
+
+followLinks();
+addEventListener("popstate", closeDialogs);
 listen();
-load();
+render(html`<${Console} />`, document.getElementById("console"));

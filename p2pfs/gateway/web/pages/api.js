@@ -1,0 +1,68 @@
+// Requests to /api/v1/, and the caller's rights.
+
+import { useEffect, useRef, useState } from "./lib.js";
+
+// "read", "store" or "administer"
+export const may = (right) => document.body.dataset.may.split(" ").includes(right);
+export const isLoggedIn = () => may("login");
+
+// Leaves out parameters that are null, undefined, false or empty.
+export function withQuery(path, query = {}) {
+  const given = Object.entries(query).filter(([, value]) => value != null && value !== false && value !== "");
+  const pairs = given.flatMap(([key, value]) => [value].flat().map((one) => [key, one]));
+  return pairs.length ? `${path}?${new URLSearchParams(pairs)}` : path;
+}
+
+export const apiUrl = (path, query) => withQuery(path.startsWith("/") ? path : `/api/v1/${path}`, query);
+
+export function errorOf(status, text) {
+  let answer = { message: text.trim() };
+  try { answer = JSON.parse(text); } catch { /* it was plain text */ }
+  const fallback = status ? `the node answered ${status}` : "the node does not answer";
+  return Object.assign(new Error(answer.message || fallback), { status, token: answer.error });
+}
+
+// Returns the answer's JSON, or throws an Error with the node's message, `status` and `token`.
+export async function api(path, { method = "GET", query, body, signal } = {}) {
+  const json = body === undefined ? {} : { body: JSON.stringify(body), headers: { "Content-Type": "application/json" } };
+  const answer = await fetch(apiUrl(path, query), { method, signal, ...json }).catch(() => { throw errorOf(0, ""); });
+  const text = await answer.text();
+  if (answer.ok) return text ? JSON.parse(text) : null;
+  if (answer.status === 401 && isLoggedIn()) location.reload(); // the login has expired
+  throw errorOf(answer.status, text);
+}
+
+// Calls `load(signal)` when `keys` change, on `reload()`, and `everyMs` after each answer while the tab is visible.
+// `data` stays during a reload and after its failure, but never outlives its keys.
+export function useLoad(load, keys, { everyMs } = {}) {
+  const key = JSON.stringify(keys);
+  const [state, setState] = useState({});
+  const reload = useRef(null);
+  useEffect(() => {
+    let request = null;
+    let timer = 0;
+    async function run() {
+      clearTimeout(timer);
+      request?.abort();
+      const { signal } = request = new AbortController();
+      const result = await load(signal).then((data) => ({ data, error: null }), (error) => ({ error }));
+      if (signal.aborted) return;
+      setState((old) => ({ ...(old.key === key ? old : {}), ...result, key }));
+      if (everyMs) timer = setTimeout(poll, everyMs);
+    }
+    function poll() {
+      if (document.hidden) timer = setTimeout(poll, everyMs);
+      else run();
+    }
+    reload.current = run;
+    run();
+    return () => {
+      clearTimeout(timer);
+      request.abort();
+      reload.current = null;
+    };
+  }, [key]);
+  return { ...(state.key === key ? state : {}), reload: () => reload.current?.() };
+}
+
+export const useApi = (path, query, options) => useLoad((signal) => api(path, { query, signal }), [path, query], options);

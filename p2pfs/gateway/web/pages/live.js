@@ -1,0 +1,55 @@
+// The node's event stream, as one store that every page may read.
+
+import { createStore } from "./lib.js";
+
+const RETRY_MS = 5000;
+// The node's answers are at most 2 s apart, also while it waits for a member that hangs.
+const STALE_MS = 4000;
+const EVENTS = ["status", "peers", "shards", "traffic", "trouble"];
+
+export const live = createStore({
+  status: null, peers: [], shards: "", traffic: null, trouble: "", isSilent: false, isStale: false, heardAt: null,
+});
+let silence = 0;
+let heardAt = null;
+
+function update(fields) {
+  const next = { ...live.get(), ...fields, heardAt };
+  next.isStale = next.isSilent || Boolean(next.trouble);
+  document.body.toggleAttribute("data-stale", next.isStale);
+  live.set(next);
+}
+
+// Only an answer of the node restarts this timer: an open connection may lead to a node that hangs.
+function awaitBeat() {
+  clearTimeout(silence);
+  silence = setTimeout(() => update({ isSilent: true }), STALE_MS);
+}
+
+function onBeat() {
+  awaitBeat();
+  if (!live.get().trouble) heardAt = new Date();
+  if (live.get().isSilent) update({ isSilent: false });
+}
+
+function connect() {
+  const source = new EventSource("/events");
+  for (const name of EVENTS) source.addEventListener(name, (event) => update({ [name]: JSON.parse(event.data) }));
+  source.addEventListener("beat", onBeat);
+  source.onerror = () => {
+    if (source.readyState === EventSource.CLOSED) setTimeout(reconnect, RETRY_MS);
+  };
+}
+
+// A refusal, unlike a broken connection, ends an EventSource: the token may have expired.
+async function reconnect() {
+  try {
+    if ((await fetch("/", { method: "HEAD" })).status === 401) location.reload();
+  } catch { /* the node is down; the next try will tell */ }
+  connect();
+}
+
+export function listen() {
+  awaitBeat();
+  connect();
+}
