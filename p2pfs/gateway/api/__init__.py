@@ -1,6 +1,6 @@
 """The JSON API under /api/v1/, which offers the command line's operations over HTTP.
 
-`routes.py` declares every endpoint. Authorization, parameter validation, the OpenAPI document and the HTML reference
+`routes.py` lists every endpoint. Authorization, parameter validation, the OpenAPI document and the HTML reference
 are all derived from that table.
 """
 

@@ -12,6 +12,7 @@ from p2pfs import errors
 from p2pfs.client.json_parsing import to_plain
 from p2pfs.client.rpc.calls import Answers
 from p2pfs.gateway.api import openapi
+from p2pfs.gateway.api.json_body import read_body
 from p2pfs.gateway.api.route_types import ApiCall, Route, StreamedRows
 from p2pfs.gateway.api.routes import ROUTES
 from p2pfs.gateway.common.error_status import error_response
@@ -26,23 +27,22 @@ _DOC_ENDPOINTS = {"": openapi.page, "openapi.json": openapi.openapi}
 def handle(ctx: RequestContext) -> Response:
     """Handle any request under /api/."""
     version, first, *rest = [*ctx.segments[1:], "", ""][: max(2, len(ctx.segments) - 1)]
-    routes = {
-        route.method: route
-        for route in ROUTES
-        if route.first_segment == first and bool(route.placeholder) == bool(rest)
-    }
+    matches = ((route, route.match([first, *rest])) for route in ROUTES)
+    routes = {route.method: (route, path_arg) for route, path_arg in matches if path_arg is not None}
     if version == "v1" and first in _DOC_ENDPOINTS and not rest:
         text, content_type = _DOC_ENDPOINTS[first](ROUTES)
         return Response(text, content_type=content_type, headers={"Content-Security-Policy": openapi.CSP})
     if version != "v1" or not routes:
         raise errors.NotFound(f"there is nothing at {ctx.request.path[:200]}; /api/v1/ lists the endpoints")
-    method = ctx.request.method
-    route = routes.get("GET" if method == "HEAD" else method)
-    if route is None:
+    method = "GET" if ctx.request.method == "HEAD" else ctx.request.method
+    if method not in routes:
         return _unrouted_method(ctx, [*routes, *(["HEAD"] if "GET" in routes else []), "OPTIONS"])
+    route, path_arg = routes[method]
     ctx.require(route.required)
+    query = _parse_query(route, ctx)
+    body = None if route.json_body is None else read_body(ctx.request, route.json_body)
     try:
-        return _respond(route, route.handler(ApiCall(ctx, "/".join(rest), _parse_query(route, ctx))))
+        return _respond(route, route.handler(ApiCall(ctx, path_arg, query, body)))
     except errors.Corrupt as error:
         # If the corrupt data came in the request body, it is a client error.
         return error_response(error, ctx.request, 400 if route.body_types else None)

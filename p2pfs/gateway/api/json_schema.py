@@ -1,4 +1,4 @@
-"""Generates JSON Schema for the named tuples that nodes return, using field docstrings as descriptions."""
+"""Generates JSON Schema for the named tuples of requests and responses, using field docstrings as descriptions."""
 
 from __future__ import annotations
 
@@ -18,25 +18,32 @@ PRIMITIVES: dict[Any, dict[str, Any]] = {
 }
 
 
-def schema(hint: Any, components: dict[str, Any]) -> dict[str, Any]:
-    """Return the schema of a type. Schemas of named tuples are added to `components` by class name and referenced."""
+def schema(hint: Any, components: dict[str, Any], is_request: bool = False) -> dict[str, Any]:
+    """Return the schema of a type. Schemas of named tuples are added to `components` by class name and referenced.
+
+    A request may omit the fields that have a default, and may have no unknown ones.
+    """
     if hint in PRIMITIVES:
-        return PRIMITIVES[hint]
+        return PRIMITIVES[hint] | ({"minimum": 0} if is_request and hint is int else {})
     origin, inner = typing.get_origin(hint), typing.get_args(hint)
+    if origin is typing.Literal:
+        return {"type": "string", "enum": list(inner)}
     if origin is list:
-        return {"type": "array", "items": schema(inner[0], components)}
+        return {"type": "array", "items": schema(inner[0], components, is_request)}
     if origin is dict:
-        return {"type": "object", "additionalProperties": schema(inner[1], components)}
-    if origin is types.UnionType:
-        return {"anyOf": [schema(inner[0], components), {"type": "null"}]}
-    name = hint.__name__
+        return {"type": "object", "additionalProperties": schema(inner[1], components, is_request)}
+    if origin in (types.UnionType, typing.Union):
+        return {"anyOf": [schema(inner[0], components, is_request), {"type": "null"}]}
+    name = hint.__name__ + ("Input" if is_request else "")
     if name not in components:
         components[name] = {}  # placeholder that stops recursive types
         docs = _field_docs(hint)
-        fields = {field: schema(kind, components) for field, kind in typing.get_type_hints(hint).items()}
+        fields = {field: schema(kind, components, is_request) for field, kind in typing.get_type_hints(hint).items()}
         components[name] = {
-            "type": "object", "description": inspect.cleandoc(hint.__doc__ or ""), "required": list(fields),
+            "type": "object", "description": inspect.cleandoc(hint.__doc__ or ""),
+            "required": [field for field in fields if not (is_request and field in hint._field_defaults)],
             "properties": {field: with_description(sub, docs.get(field)) for field, sub in fields.items()},
+            **({"additionalProperties": False} if is_request else {}),
         }
     return {"$ref": f"#/components/schemas/{name}"}
 

@@ -10,7 +10,7 @@ from typing import Any
 
 from p2pfs.core.auth.rights import ROLES, Right
 from p2pfs.gateway.api.json_schema import schema
-from p2pfs.gateway.api.route_types import Parameter, Route, StreamedRows
+from p2pfs.gateway.api.route_types import REST_PLACEHOLDERS, Parameter, Route, StreamedRows
 
 CSP = "default-src 'none'; style-src 'unsafe-inline'; frame-ancestors 'none'; base-uri 'none'"
 BINARY = {"type": "string", "format": "binary"}
@@ -21,6 +21,7 @@ ERROR = {
         "message": {"type": "string", "description": "the cause and, where known, the remedy"},
     },
 }
+PLACEHOLDERS = {"name": "a pin's name", "ref": "a pin's name; to find it also CID, CID/path, sha256:HEX"}
 PAGE_TEMPLATE = """\
 <!doctype html><html lang="en"><meta charset="utf-8"><meta name="viewport" content="width=device-width">
 <title>p2pfs: API</title>
@@ -85,12 +86,10 @@ def openapi(routes: tuple[Route, ...]) -> tuple[str, str]:
 def _operation(route: Route, components: dict[str, Any]) -> dict[str, Any]:
     path_params = [{
         "name": route.placeholder, "in": "path", "required": True, "schema": {"type": "string", "minLength": 1},
-        "description": "a pin's name" + (
-            "" if route.placeholder == "name" else "; to find it also CID, CID/path, sha256:HEX"
-        ),
+        "description": PLACEHOLDERS.get(route.placeholder, f"the {route.placeholder}"),
     }] if route.placeholder else []
     operation = {
-        "operationId": f"{route.method.lower()}_{route.first_segment}", "summary": route.summary,
+        "operationId": _operation_id(route), "summary": route.summary,
         "description": f"Requires the role {role_for(route.required)} or higher.",
         "parameters": [*path_params, *map(_parameter, route.parameters), *(
             {"name": name, "in": "header", "schema": {"type": "string"}, "description": text}
@@ -109,7 +108,15 @@ def _operation(route: Route, components: dict[str, Any]) -> dict[str, Any]:
     if route.body_types:
         # The body is optional, because HTTP does not distinguish an empty file from no body.
         operation["requestBody"] = {"content": {kind: {"schema": BINARY} for kind in route.body_types}}
+    if route.json_body is not None:
+        body = schema(route.json_body, components, is_request=True)
+        operation["requestBody"] = {"required": True, "content": {"application/json": {"schema": body}}}
     return operation
+
+
+def _operation_id(route: Route) -> str:
+    words = (word.strip("{}") for word in route.path.split("/") if word not in REST_PLACEHOLDERS)
+    return "_".join((route.method.lower(), *words))
 
 
 def _parameter(param: Parameter) -> dict[str, Any]:

@@ -10,6 +10,9 @@ from p2pfs import errors
 from p2pfs.core.auth.rights import Right
 from p2pfs.gateway.common.request_context import RequestContext
 
+REST_PLACEHOLDERS = ("{ref}", "{name}", "{path}")
+"""These end a path and match all that remains of it, including slashes. Any other matches one segment."""
+
 
 class Parameter(NamedTuple):
     """A query parameter, such as `?limit=10`."""
@@ -43,6 +46,9 @@ class Parameter(NamedTuple):
         return text
 
 
+DRY_RUN = Parameter("dry_run", bool, "change nothing, and answer with what would be lost")
+
+
 class StreamedRows(NamedTuple):
     """A streamed response: a JSON array of rows, or an object with that array followed by summary fields."""
 
@@ -56,9 +62,16 @@ class ApiCall(NamedTuple):
 
     ctx: RequestContext
     path_arg: str
-    """The rest of the path, decoded: a REF or a name."""
+    """The decoded value of the path's placeholder, such as a REF or a name."""
     query: dict[str, Any]
     """The parsed query parameters that the request contains."""
+    body: Any = None
+    """The parsed request body, if the route has a `json_body`."""
+
+    @property
+    def is_dry_run(self) -> bool:
+        """Whether the request has `?dry_run=true`."""
+        return bool(self.query.get(DRY_RUN.name))
 
 
 class Route(NamedTuple):
@@ -66,7 +79,7 @@ class Route(NamedTuple):
 
     method: str
     path: str
-    """The path under /api/v1/. A placeholder in braces matches the whole remainder, including slashes."""
+    """The path under /api/v1/. It may have one placeholder in braces; see REST_PLACEHOLDERS."""
     required: Right
     handler: Callable[[ApiCall], Any]
     """The handler. It returns a named tuple from `client/answers.py` or `reports.py`, a list of them, or a Response."""
@@ -81,13 +94,22 @@ class Route(NamedTuple):
     """Other status codes that have the same kind of response body."""
     headers: tuple[tuple[str, str], ...] = ()
     """The supported request headers, each with its description."""
+    json_body: type | None = None
+    """The named tuple that the request body is parsed into (`json_body.py`)."""
 
-    @property
-    def first_segment(self) -> str:
-        """The first path segment. Routes are distinguished by this segment and the method."""
-        return self.path.partition("/")[0]
+    def match(self, segments: list[str]) -> str | None:
+        """Return the placeholder's value ("" without one) if these segments are the route's path, or else None."""
+        pattern = self.path.split("/")
+        if pattern[-1] in REST_PLACEHOLDERS and len(segments) > len(pattern):
+            segments = [*segments[: len(pattern) - 1], "/".join(segments[len(pattern) - 1 :])]
+        if len(segments) != len(pattern):
+            return None
+        pairs = list(zip(pattern, segments, strict=True))
+        if any(expected != given for expected, given in pairs if not expected.startswith("{")):
+            return None
+        return next((given for expected, given in pairs if expected.startswith("{")), "")
 
     @property
     def placeholder(self) -> str:
         """The name of the path's placeholder, or an empty string if it has none."""
-        return self.path.partition("{")[2].rstrip("}")
+        return self.path.partition("{")[2].partition("}")[0]
