@@ -49,6 +49,11 @@ class RequestContext:
         return self._guard(self.node, self.request, lambda: True) if self.is_public else self.node
 
     @property
+    def is_anonymous(self) -> bool:
+        """Whether the request has no valid token. Raises the same errors as `rights`."""
+        return self._authenticator.is_anonymous(self.request)
+
+    @property
     def is_public(self) -> bool:
         """Whether anonymous reads are allowed, in which case shared caches may store the response."""
         return Right.READ in self._authenticator.anonymous_rights
