@@ -1,0 +1,91 @@
+// The dialog about one file or stored folder: its versions, and where its blocks are.
+
+import { api, isLoggedIn, may, useApi, useLoad, withQuery } from "./api.js";
+import { Badge, Button, Facts, IconButton, Loaded, Meter, Time } from "./components.js";
+import { Dialog, openDialog } from "./dialogs.js";
+import { deleteRows, restoreRows } from "./file_actions.js";
+import { html, useState } from "./lib.js";
+import { useFileChanges } from "./live.js";
+import { bucketOf, downloadUrl, folderOf, nameOf, parentOf } from "./paths.js";
+import { count, many, sentence, size } from "./text.js";
+
+const PAGE_ROWS = 20;
+
+function Version({ row, isCurrent, close }) {
+  const when = new Date(1000 * row.modified).toLocaleString([], { dateStyle: "medium", timeStyle: "medium" });
+  const { version } = row;
+  const isMarker = row.removed && !row.cid;
+  const isReadable = !row.removed && !row.encrypted;
+  const address = withQuery("/files", row.type === "folder" ? { path: folderOf(row) }
+    : { path: parentOf(row.path), file: row.path, version });
+  return html`<li>
+    <span>${isReadable ? html`<a href=${address} onClick=${close}>${when}</a>` : when}</span>
+    <span class="quiet">${!isMarker && size(row.size)}</span>
+    ${isCurrent && html`<${Badge} tone="good">current<//>`}
+    ${row.removed && html`<${Badge}>${isMarker ? "delete marker" : "removed"}<//>`}
+    ${row.locked && html`<${Badge} tone="warn">locked<//>`}
+    <span class="tools">
+      ${may("store") && !isCurrent && !isMarker && html`<${IconButton} icon="restore" label="Restore this version" of=${when}
+        onClick=${() => restoreRows([row], { version })} />`}
+      ${isReadable && html`<${IconButton} icon="download" label="Download" of=${when} href=${downloadUrl(row)} download="" />`}
+      ${may("administer") && !row.removed && !row.locked && row.kind !== "entry" && html`
+        <${IconButton} icon="remove" label="Delete this version" of=${when} onClick=${() => deleteRows([row], { version })} />`}
+    </span>
+  </li>`;
+}
+
+function Versions({ path, close }) {
+  const [after, setAfter] = useState(null);
+  const history = useApi("history", { path, after, limit: PAGE_ROWS });
+  useFileChanges(history.reload);
+  return html`<section><h3>Versions</h3><${Loaded} from=${history}>${({ rows, next }) => html`
+    <ol class="versions">${rows.map((row, place) => html`
+      <${Version} key=${row.version} row=${row} isCurrent=${!after && !place && !row.removed} close=${close} />`)}</ol>
+    ${!rows.length && html`<p class="quiet">No version is left.</p>`}
+    <div class="buttons">
+      ${after && html`<${Button} kind="link" onClick=${() => setAfter(null)}>Newest<//>`}
+      ${next && html`<${Button} kind="link" onClick=${() => setAfter(next)}>Older<//>`}
+    </div>`}<//></section>`;
+}
+
+function Placement({ row }) {
+  const ref = row.kind === "object" && !row.version ? row.path : row.cid;
+  const placement = useLoad((signal) => api("/dashboard/explain", { query: { ref }, signal }), [ref]);
+  return html`<section><h3>Where it is stored</h3><${Loaded} from=${placement}>${(found) => {
+    const isWeak = found.below_wanted || found.stripes?.degraded || found.stripes?.at_risk;
+    const most = Math.max(found.blocks, ...Object.values(found.holders));
+    return html`
+      <p class="advice ${found.lost ? "lost" : isWeak ? "below" : ""}">${sentence(found.advice.replaceAll("`", ""))}</p>
+      <${Facts} rows=${[
+        ["Policy", found.policy && sentence(found.policy)],
+        found.stripes ? ["Stripes", count(found.stripes.stripes)] : ["Replicas", `at least ${found.fewest} of ${found.wanted}`],
+        ["Safety", found.safety && found.safety !== found.advice && sentence(found.safety)],
+        ["Space", found.stored_bytes > 0 && `${size(found.stored_bytes)}, ${(found.stored_bytes / found.bytes).toFixed(2)} times`],
+      ]} />
+      <ul class="holders">${Object.entries(found.holders).map(([name, blocks]) => html`<li>
+        <span>${name}</span><${Meter} share=${blocks / most} label="Share of blocks on ${name}" />
+        <span class="quiet number">${many(blocks, "block")}</span>
+      </li>`)}</ul>`;
+  }}<//></section>`;
+}
+
+function Details({ row, close }) {
+  const isObject = Boolean(bucketOf(row.path));
+  const hasHistory = !row.path.startsWith("ipfs://") && (isLoggedIn() || !isObject);
+  const purge = async () => { if (await deleteRows([row], { permanent: true })) close(); };
+  return html`<${Dialog} title=${nameOf(row.path)} size="wide" onClose=${close}>
+    <${Facts} rows=${[
+      ["Path", html`<bdi>${row.path}</bdi>`],
+      ["Size", row.size != null && `${size(row.size)}${row.size > 1023 ? ` (${count(row.size)} bytes)` : ""}`],
+      ["Type", row.content_type],
+      ["Modified", row.modified != null && html`<${Time} at=${row.modified} />`],
+      ["CID", row.cid && html`<code>${row.cid}</code>`],
+    ]} />
+    ${hasHistory && html`<${Versions} path=${row.path} close=${close} />`}
+    ${row.cid && !row.removed && html`<${Placement} row=${row} />`}
+    ${isObject && may("administer") && (row.removed || row.versions > 1) && html`
+      <div class="buttons"><${Button} icon="remove" onClick=${purge}>Delete all versions<//></div>`}
+  <//>`;
+}
+
+export const showDetails = (row) => openDialog(Details, { row });
