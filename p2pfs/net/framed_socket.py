@@ -302,7 +302,7 @@ class Stream:
                 return threads.try_run(call, *args)
         except ConnectionError as error:
             self.close()
-            raise self._translate_error(error, "") from None
+            raise errors.Unreachable(f"a body ended early: the connection to {self.peer_name} broke: {error}") from None
 
     # --- errors and closing --------------------------------------------------------------------------
 
