@@ -1,9 +1,11 @@
 // The last hour: what clients stored and read, and how long a block took.
 
-import { byId, drawn, make, size } from "./text.js";
+import { html } from "./lib.js";
+import { size } from "./text.js";
 
 const POINTS = 120;
 const HEIGHT = 40;
+const NO_TRAFFIC = { step_s: 10, steps: [] };
 
 // The steps of an hour in POINTS places, now at the right; `value` of each, null where there is none.
 function places({ step_s: step, steps }, value) {
@@ -38,38 +40,43 @@ function area(values, top) {
   return first < 0 ? "" : `${line(values, top)}L${POINTS - 1} ${HEIGHT}L${first} ${HEIGHT}Z`;
 }
 
-function show(id, series, top, label) {
-  const picture = byId(id).querySelector("svg");
-  picture.setAttribute("viewBox", `0 0 ${POINTS - 1} ${HEIGHT}`);
-  picture.setAttribute("aria-label", label);
-  picture.replaceChildren(...series.flatMap(({ values, name, isFilled }) => [
-    ...(isFilled ? [drawn("path", { class: `area ${name}`, d: area(values, top) })] : []),
-    drawn("path", { class: `line ${name}`, d: line(values, top) }),
-    drawn("path", { class: `line dots ${name}`, d: dots(values, top) }),
-  ]));
-}
+const Plot = ({ id, title, unit, series, top, peak, label, children }) => html`
+  <section class="card plot" id=${id} aria-labelledby="${id}-title">
+    <h2 id="${id}-title">${title} <span class="count">${unit}</span></h2>
+    <p class="now">${children}</p>
+    <svg role="img" aria-label=${label} viewBox="0 0 ${POINTS - 1} ${HEIGHT}" preserveAspectRatio="none">
+      ${series.map(({ values, name, isFilled }) => html`
+        ${isFilled && html`<path class="area ${name}" d=${area(values, top || 1)} />`}
+        <path class="line ${name}" d=${line(values, top || 1)} />
+        <path class="line dots ${name}" d=${dots(values, top || 1)} />`)}
+    </svg>
+    <p class="scale"><span>1 h ago</span><span>${top ? `peak ${peak}` : "quiet"}</span><span>now</span></p>
+  </section>`;
 
-const figure = (name, value, what) => make("span", { class: name }, make("b", {}, value), ` ${what}`);
+const figure = (name, value, what) => html`<span class=${name}><b>${value}</b> ${what}</span>`;
 const most = (values) => Math.max(0, ...values.filter((value) => value != null));
 const milliseconds = (value) => (value < 9.95 ? value.toFixed(1) : Math.round(value)) + " ms";
 
-export function showTraffic(traffic) {
-  const stored = places(traffic, (sums, seconds) => sums[0] / seconds);
-  const read = places(traffic, (sums, seconds) => sums[1] / seconds);
-  const peak = Math.max(most(stored), most(read));
+export function Throughput({ traffic }) {
+  const stored = places(traffic ?? NO_TRAFFIC, (sums, seconds) => sums[0] / seconds);
+  const read = places(traffic ?? NO_TRAFFIC, (sums, seconds) => sums[1] / seconds);
+  const top = Math.max(most(stored), most(read));
   const now = (values) => `${size(values.at(-1) ?? 0)}/s`;
-  byId("throughput").querySelector(".now").replaceChildren(
-    figure("in", now(stored), "stored"), figure("out", now(read), "read"));
-  byId("throughput").querySelector(".peak").textContent = peak ? `peak ${size(peak)}/s` : "quiet";
-  show("throughput", [{ values: read, name: "out", isFilled: true }, { values: stored, name: "in", isFilled: true }],
-    peak || 1, `Stored now ${now(stored)}, read now ${now(read)}, at most ${size(peak)} a second in the last hour`);
+  return html`<${Plot} id="throughput" title="Throughput" unit="last hour" top=${top} peak="${size(top)}/s"
+    series=${[{ values: read, name: "out", isFilled: true }, { values: stored, name: "in", isFilled: true }]}
+    label="Stored now ${now(stored)}, read now ${now(read)}, at most ${size(top)} a second in the last hour">
+    ${figure("in", now(stored), "stored")}${figure("out", now(read), "read")}
+  <//>`;
+}
 
-  const waits = places(traffic, (sums) => (sums[3] ? sums[4] / sums[3] : null));
-  const slowest = most(waits);
+export function Latency({ traffic }) {
+  const waits = places(traffic ?? NO_TRAFFIC, (sums) => (sums[3] ? sums[4] / sums[3] : null));
+  const top = most(waits);
   const last = waits.findLast((value) => value != null);
-  byId("latency").querySelector(".now").replaceChildren(last == null
-    ? figure("", "–", "nothing was read") : figure("wait", milliseconds(last), waits.at(-1) == null ? "when last read" : "on average"));
-  byId("latency").querySelector(".peak").textContent = slowest ? `peak ${milliseconds(slowest)}` : "quiet";
-  show("latency", [{ values: waits, name: "wait" }], slowest || 1,
-    last == null ? "Nothing was read in the last hour" : `A block took ${milliseconds(last)}, at most ${milliseconds(slowest)}`);
+  return html`<${Plot} id="latency" title="Latency" unit="of a block read" top=${top} peak=${milliseconds(top)}
+    series=${[{ values: waits, name: "wait" }]}
+    label=${last == null ? "Nothing was read in the last hour" : `A block took ${milliseconds(last)}, at most ${milliseconds(top)}`}>
+    ${last == null ? figure("", "–", "nothing was read")
+      : figure("wait", milliseconds(last), waits.at(-1) == null ? "when last read" : "on average")}
+  <//>`;
 }

@@ -1,0 +1,88 @@
+// A bucket's lifecycle rules.
+
+import { may } from "./api.js";
+import { change, confirmChange, FormDialog } from "./changes.js";
+import { Badge, Button, Field, IconButton, Table, toast } from "./components.js";
+import { openDialog } from "./dialogs.js";
+import { html, useState } from "./lib.js";
+import { many } from "./text.js";
+
+const NUMBERS = ["expire_days", "noncurrent_days", "noncurrent_kept", "abort_days"];
+
+const effects = (rule) => [
+  rule.expire_days && `objects after ${many(rule.expire_days, "day")}`,
+  rule.expire_date && `objects from ${rule.expire_date} on`,
+  rule.noncurrent_days && `older versions after ${many(rule.noncurrent_days, "day")}`
+    + (rule.noncurrent_kept ? `, except the newest ${rule.noncurrent_kept}` : ""),
+  rule.expire_markers && "delete markers without versions",
+  rule.abort_days && `unfinished uploads after ${many(rule.abort_days, "day")}`,
+].filter(Boolean).join("; ");
+
+function unusedId(rules) {
+  let number = 1;
+  while (rules.some((rule) => rule.id === `rule-${number}`)) number++;
+  return `rule-${number}`;
+}
+
+function RuleForm({ bucket, old, close }) {
+  const [rule, setRule] = useState(old ?? { id: unusedId(bucket.lifecycle), prefix: "", is_enabled: true });
+  const bind = (name) => ({ name, value: rule[name] ?? "", onValue: (value) => setRule((now) => ({ ...now, [name]: value })) });
+  const number = (name) => ({ ...bind(name), type: "number", min: 1, placeholder: "Never" });
+  function save() {
+    if (!old && bucket.lifecycle.some(({ id }) => id === rule.id)) throw new Error(`There is a rule named ${rule.id} already.`);
+    const body = { ...rule, expire_date: rule.expire_date || null };
+    for (const name of NUMBERS) body[name] = rule[name] ? Number(rule[name]) : null;
+    const request = { path: `buckets/${bucket.name}/lifecycle`, method: "POST", body };
+    return change(request, { title: `Let this rule delete from ${bucket.name}?`, action: "Save the rule" });
+  }
+  const hasVersions = bucket.versioning !== "off" || old?.noncurrent_days || old?.expire_markers;
+  return html`<${FormDialog} title=${old ? `Edit the rule ${old.id}` : "Add a lifecycle rule"} size="wide" save=${save} close=${close}>
+    <div class="fields">
+      ${!old && html`<${Field} label="Name" required ...${bind("id")} />`}
+      <${Field} label="Only keys that begin with" placeholder="All objects" ...${bind("prefix")} />
+    </div>
+    <div class="fields">
+      <${Field} label="Delete objects after (days)" ...${number("expire_days")} />
+      <${Field} label="Or from this date on" type="date" ...${bind("expire_date")} />
+    </div>
+    ${hasVersions && html`<div class="fields">
+      <${Field} label="Delete older versions after (days)" ...${number("noncurrent_days")} />
+      <${Field} label="But keep the newest (versions)" ...${number("noncurrent_kept")} placeholder="None" />
+    </div>`}
+    <div class="fields"><${Field} label="Delete unfinished uploads after (days)" ...${number("abort_days")} placeholder="7" /></div>
+    ${hasVersions && html`<${Field} label="Remove delete markers that have no versions left" type="checkbox" ...${bind("expire_markers")} />`}
+    <${Field} label="Enabled" type="checkbox" ...${bind("is_enabled")} />
+  <//>`;
+}
+
+export function Lifecycle({ bucket, onChange }) {
+  async function report(text, changing) {
+    if (!await changing) return;
+    toast(text);
+    onChange();
+  }
+  const edit = (old) => report("Saved the rule.", openDialog(RuleForm, { bucket, old }));
+  const remove = ({ id }) => report("Removed the rule.", confirmChange(
+    { path: `buckets/${bucket.name}/lifecycle`, method: "DELETE", query: { id } },
+    { title: `Remove the rule ${id}?`, action: "Remove", note: "It then deletes nothing more. No object is lost." },
+  ));
+  const columns = [
+    { title: "Rule", cell: (rule) => html`<bdi>${rule.id}</bdi> ${!rule.is_enabled && html`<${Badge}>Disabled<//>`}` },
+    { title: "Applies to", cell: ({ prefix }) => (prefix ? html`<code><bdi>${prefix}</bdi>…</code>` : "all objects") },
+    { title: "Deletes", cell: effects },
+    may("administer") && { title: "Actions", class: "actions", cell: (rule) => html`
+      <${IconButton} icon="edit" label="Edit" of=${rule.id} onClick=${() => edit(rule)} />
+      <${IconButton} icon="remove" label="Remove" of=${rule.id} onClick=${() => remove(rule)} />` },
+  ].filter(Boolean);
+  return html`<section class="card flush" id="lifecycle" aria-labelledby="lifecycle-title">
+    <div class="card-head">
+      <div>
+        <h2 id="lifecycle-title">Lifecycle</h2>
+        <p class="help">${bucket.lifecycle.length ? "Days end at midnight UTC." : "No rules: nothing expires."}</p>
+      </div>
+      ${may("administer") && html`<${Button} icon="plus" onClick=${() => edit()}>Add rule<//>`}
+    </div>
+    ${bucket.lifecycle.length > 0 && html`
+      <${Table} label="Lifecycle rules" columns=${columns} rows=${bucket.lifecycle} rowKey=${(rule) => rule.id} />`}
+  </section>`;
+}

@@ -1,0 +1,58 @@
+// One bucket: its usage, its settings and its lifecycle rules.
+
+import { may, useApi, withQuery } from "./api.js";
+import { Lifecycle } from "./bucket-lifecycle.js";
+import { Settings } from "./bucket-settings.js";
+import { confirmChange } from "./changes.js";
+import { Button, Loaded, Meter, PageHeader, toast } from "./components.js";
+import { Icon } from "./icons.js";
+import { html } from "./lib.js";
+import { navigate } from "./router.js";
+import { count, date, size } from "./text.js";
+
+const REFRESH_MS = 5000;
+
+export const filesUrl = (name) => withQuery("/files", { path: `s3://${name}/` });
+
+const Figure = ({ label, value, children }) => html`<div class="card"><dt>${label}</dt><dd><b>${value}</b>${children}</dd></div>`;
+
+const Usage = ({ bucket }) => html`<dl id="usage" class="figures">
+  <${Figure} label="Size" value=${size(bucket.bytes)}>${bucket.quota > 0 && html`
+    <span class="quiet"> of ${size(bucket.quota)}</span><${Meter} share=${bucket.bytes / bucket.quota} label="Quota" />`}<//>
+  <${Figure} label="Objects" value=${count(bucket.objects)} />
+  <${Figure} label="Older versions" value=${count(bucket.versions)} />
+  <${Figure} label="Unfinished uploads" value=${count(bucket.uploads)} />
+</dl>`;
+
+function Deletion({ name }) {
+  async function remove() {
+    const question = { title: `Delete the bucket ${name}?`, action: "Delete", note: "It is empty, so no object is lost." };
+    if (!await confirmChange({ path: `buckets/${name}`, method: "DELETE" }, question)) return;
+    toast(`Deleted the bucket ${name}.`);
+    navigate("/buckets", { replace: true });
+  }
+  return html`<section class="card card-head" aria-labelledby="deletion-title">
+    <div>
+      <h2 id="deletion-title">Delete this bucket</h2>
+      <p class="help">It must be empty first: no objects and no older versions.</p>
+    </div>
+    <${Button} kind="risky" icon="remove" onClick=${remove}>Delete bucket<//>
+  </section>`;
+}
+
+export function Bucket({ name }) {
+  const details = useApi(`buckets/${name}`, {}, { everyMs: REFRESH_MS });
+  return html`
+    <a class="back" href="/buckets"><${Icon} name="left" />Buckets</a>
+    <${PageHeader} title=${name} help=${details.data && `Created ${date(details.data.created)}`}>
+      ${details.data && html`
+        ${may("administer") && html`<${Button} icon="key" href=${withQuery("/keys", { bucket: name })}>Create key<//>`}
+        <${Button} kind="primary" icon="folder" href=${filesUrl(name)}>Browse<//>`}
+    <//>
+    <div class="cards"><${Loaded} from=${details}>${(bucket) => html`
+      <${Usage} bucket=${bucket} />
+      <${Settings} bucket=${bucket} onChange=${details.reload} />
+      <${Lifecycle} bucket=${bucket} onChange=${details.reload} />
+      ${may("administer") && html`<${Deletion} name=${name} />`}`}
+    <//></div>`;
+}

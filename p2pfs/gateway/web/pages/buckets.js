@@ -1,0 +1,76 @@
+// The list of buckets. /buckets/NAME is in bucket.js.
+
+import { api, may, useApi, withQuery } from "./api.js";
+import { Bucket, filesUrl } from "./bucket.js";
+import { redundancyText } from "./bucket-settings.js";
+import { FormDialog } from "./changes.js";
+import { Badge, Button, Empty, Field, IconButton, Loaded, Meter, PageHeader, Table, Time, toast } from "./components.js";
+import { openDialog } from "./dialogs.js";
+import { Icon } from "./icons.js";
+import { html, useState } from "./lib.js";
+import { count, many, size } from "./text.js";
+
+const REFRESH_MS = 5000;
+
+function NewBucket({ close }) {
+  const [name, setName] = useState("");
+  const [lock, setLock] = useState(false);
+  const save = () => api("buckets", { method: "POST", body: { name: name.trim(), lock } });
+  return html`<${FormDialog} title="Create a bucket" submit="Create" save=${save} close=${close}>
+    <${Field} label="Name" name="name" required value=${name} onValue=${setName}
+      help="3 to 63 lowercase letters, digits, hyphens and dots. A bucket cannot be renamed." />
+    <${Field} label="Object lock" name="lock" type="checkbox" value=${lock} onValue=${setLock}
+      help="Lets you protect versions from deletion. It turns on versioning, and neither can be turned off again." />
+  <//>`;
+}
+
+const Usage = ({ bucket: { name, bytes, quota } }) => (quota
+  ? html`<span class="usage">${size(bytes)} of ${size(quota)}<${Meter} share=${bytes / quota} label="Quota of ${name}" /></span>`
+  : size(bytes));
+
+const Badges = ({ bucket }) => html`<span class="badges">
+  ${bucket.is_public ? html`<${Badge} tone="warn">Public<//>` : html`<${Badge}>Private<//>`}
+  ${bucket.versioning === "enabled" && html`<${Badge} tone="good">Versioned<//>`}
+  ${bucket.lock && html`<${Badge} tone="good">Object lock<//>`}
+  ${bucket.lifecycle.length > 0 && html`<${Badge}>${many(bucket.lifecycle.length, "lifecycle rule")}<//>`}
+</span>`;
+
+const COLUMNS = [
+  { title: "Name", cell: ({ name }) => html`<a class="named" href="/buckets/${name}"><${Icon} name="bucket" />${name}</a>` },
+  { title: "Objects", class: "number", cell: (bucket) => count(bucket.objects) },
+  { title: "Size", class: "number", cell: (bucket) => html`<${Usage} bucket=${bucket} />` },
+  { title: "Settings", class: "unlabelled spaced", cell: (bucket) => html`<${Badges} bucket=${bucket} />` },
+  { title: "Redundancy", class: "wide nowrap", cell: (bucket) => redundancyText(bucket.redundancy) },
+  { title: "Created", class: "wide widest", cell: (bucket) => html`<${Time} at=${bucket.created} />` },
+  { title: "Actions", class: "actions", cell: ({ name }) => html`
+    <${IconButton} icon="folder" label="Browse" of=${name} href=${filesUrl(name)} />
+    <${IconButton} icon="right" label="Settings" of=${name} href="/buckets/${name}" />` },
+];
+
+function BucketList({ after }) {
+  const list = useApi("buckets", { after }, { everyMs: REFRESH_MS });
+  async function create() {
+    const bucket = await openDialog(NewBucket);
+    if (!bucket) return;
+    toast(`Created the bucket ${bucket.name}.`);
+    list.reload();
+  }
+  const empty = html`<${Empty} icon="bucket" title=${after ? "No more buckets" : "No buckets yet"}>
+    <p>A bucket holds objects for aws, rclone, restic and every other S3 client. All nodes serve the same buckets.</p>
+  <//>`;
+  return html`
+    <${PageHeader} title="Buckets" help="Where S3 clients keep their objects.">
+      ${may("store") && html`<${Button} kind="primary" icon="plus" onClick=${create}>Create bucket<//>`}
+    <//>
+    <section class="card flush" id="buckets"><${Loaded} from=${list}>${({ buckets }) => html`
+      <${Table} label="Buckets" columns=${COLUMNS} rows=${buckets} rowKey=${(bucket) => bucket.name} empty=${empty} />`}
+    <//></section>
+    <nav class="buttons paging" aria-label="More buckets" hidden=${!after && !list.data?.next}>
+      ${after && html`<${Button} href="/buckets">First page<//>`}
+      ${list.data?.next && html`<${Button} href=${withQuery("/buckets", { after: list.data.next })}>Next page<//>`}
+    </nav>`;
+}
+
+export default function Buckets({ rest: [name], query }) {
+  return name ? html`<${Bucket} key=${name} name=${name} />` : html`<${BucketList} after=${query.after} />`;
+}

@@ -1,0 +1,114 @@
+// The nodes and their disks, and how a node is invited, drained and forgotten.
+
+import { api, may, useApi } from "./api.js";
+import { confirmChange } from "./changes.js";
+import { Badge, Button, Copyable, Field, Form, IconButton, Meter, toast, toastError } from "./components.js";
+import { Dialog } from "./dialogs.js";
+import { html, useState } from "./lib.js";
+import { ago, count, many, sentence, size } from "./text.js";
+
+const DRAIN_REFRESH_MS = 2000;
+const COUNTED_DISK_STATES = new Set(["ok", "full", "draining", "drained", "read-only"]);
+const LIFETIMES = [[600, "10 minutes"], [3600, "An hour"], [86400, "A day"]];
+
+export function Invitation({ close }) {
+  const [lifetime, setLifetime] = useState(3600);
+  const [once, setOnce] = useState(true);
+  const [invitation, setInvitation] = useState(null);
+  const create = async () => setInvitation(await api("invitations", { method: "POST", body: { expires_s: Number(lifetime), once } }));
+  if (invitation) {
+    return html`<${Dialog} key="command" title="Invite a node" size="wide" onClose=${close}>
+      <${Copyable} label="Install p2pfs on the new machine, and run this there" text=${invitation.command}
+        help="Keep it secret. It admits ${invitation.once ? "one machine" : "any number of machines"}, and expires ${ago(invitation.expires)}." />
+      ${invitation.note && html`<p class="help">${sentence(invitation.note)}</p>`}
+      <div class="buttons"><${Button} kind="primary" onClick=${close}>Done<//></div>
+    <//>`;
+  }
+  return html`<${Dialog} key="form" title="Invite a node" onClose=${close}>
+    <${Form} submit="Create invitation" onSubmit=${create} onCancel=${close}>
+      <p>Whoever has the invitation can join as a node, and then read and change everything in the cluster.</p>
+      <${Field} label="Valid for" name="lifetime" options=${LIFETIMES} value=${lifetime} onValue=${setLifetime} />
+      <${Field} label="For one machine only" name="once" type="checkbox" value=${once} onValue=${setOnce} />
+    <//>
+  <//>`;
+}
+
+const State = ({ state, normal }) => (state === normal ? html`<span class="unseen">${state}</span>`
+  : html`<${Badge} tone=${/^(drain|suspect|full)/.test(state) ? "warn" : "bad"}>${state}<//>`);
+
+function Disk({ disk }) {
+  const room = COUNTED_DISK_STATES.has(disk.state) ? disk.used_bytes + disk.free_bytes : 0;
+  return html`<li title=${disk.reason ? `${disk.path}: ${disk.reason}` : disk.path}>
+    <span class="path">${disk.path}</span><${State} state=${disk.state} normal="ok" />
+    ${room > 0 && html`<span class="room">${size(disk.used_bytes)} of ${size(room)}</span>`}
+  </li>`;
+}
+
+function RaftRole({ node }) {
+  const detail = { ok: `, lag ${count(node.lag ?? 0)}`, unusable: ", ledger unusable" }[node.state] ?? "";
+  const tone = node.state === "unusable" ? "bad" : node.role === "leader" ? "good" : "";
+  return html`<${Badge} tone=${tone}><span class="unseen">Raft </span>${node.role}${detail}<//>`;
+}
+
+function DrainProgress() {
+  const { data } = useApi("drain", {}, { everyMs: DRAIN_REFRESH_MS });
+  const text = data?.is_drained ? "Drained: the other nodes hold everything. Stop this node, and it leaves the cluster."
+    : data && `${size(data.left_bytes)} in ${many(data.left_blocks ?? 0, "block")} left to move. ${sentence(data.waits_for ?? "")}`;
+  return html`<p class="help" id="drain" role="status">${text}</p>`;
+}
+
+async function drain({ id, name }) {
+  const question = { title: `Drain ${name}?`, action: "Drain", note: "Its data moves to the other nodes." };
+  if (await confirmChange({ path: "drain", method: "POST", query: { node: id } }, question)) toast(`Started to drain ${name}.`);
+}
+
+const cancelDrain = ({ id, name }) => api("drain", { method: "DELETE", query: { node: id } })
+  .then(() => toast(`Cancelled the drain of ${name}.`), toastError);
+
+async function forget({ id, name }) {
+  const question = { title: `Forget ${name}?`, action: "Forget", typed: name, note: "Forget only a machine that is gone for good." };
+  if (await confirmChange({ path: `peers/${id}`, method: "DELETE" }, question)) toast(`Forgot ${name}.`);
+}
+
+// A node drains and scrubs only itself, so another live node gets a link to its own console.
+function Action({ peer, url }) {
+  const button = (label, run) => may("administer") && html`
+    <${Button} kind="small" aria-label="${label}: ${peer.name}" onClick=${() => run(peer)}>${label}<//>`;
+  if (peer.self) return peer.state === "draining" ? button("Cancel drain", cancelDrain) : button("Drain", drain);
+  if (peer.state === "dead") return button("Forget", forget);
+  // The URL is another node's text.
+  return /^https?:\/\//.test(url) && html`<${IconButton} icon="external" label="Open its console" of=${peer.name}
+    href="${url.replace(/\/$/, "")}/cluster" target="_blank" rel="noreferrer" />`;
+}
+
+function Node({ peer, raft, disks, url }) {
+  const room = peer.free == null ? 0 : peer.used + peer.free;
+  return html`<li data-state=${peer.state}>
+    <span class="dot" aria-hidden="true"></span>
+    <div class="badges">
+      <b><bdi>${peer.name}</bdi></b>${peer.self && html`<span class="help">this node</span>`}
+      <${State} state=${peer.state} normal="alive" />${raft && html`<${RaftRole} node=${raft} />`}
+    </div>
+    <div class="action"><${Action} peer=${peer} url=${url} /></div>
+    <${Meter} share=${room ? peer.used / room : 0} label="Used space on ${peer.name}" />
+    <p class="details">
+      <span>${[peer.zone && `zone ${peer.zone}`, peer.version && `version ${peer.version}`].filter(Boolean).join(" · ")}</span>
+      <span class="room">${room ? `${size(peer.used)} of ${size(room)}` : "capacity unknown"}</span>
+    </p>
+    ${disks.length > 0 && html`
+      <ul class="disks" aria-label="Disks of ${peer.name}">${disks.map((disk) => html`<${Disk} disk=${disk} />`)}</ul>`}
+    ${peer.self && peer.state === "draining" && html`<${DrainProgress} />`}
+  </li>`;
+}
+
+export function Nodes({ status, peers, consoles }) {
+  const raftNodes = new Map(status.ledger?.nodes?.map((node) => [node.id, node]));
+  const disks = new Map(peers.map((peer) => [peer.id, []]));
+  for (const disk of status.disks ?? []) disks.get(disk.node_id)?.push(disk);
+  return html`<section class="card" id="nodes" aria-labelledby="nodes-title">
+    <h2 id="nodes-title">Nodes <span class="count">${count(peers.length)}</span></h2>
+    <ul id="node-list" tabindex="0" aria-labelledby="nodes-title">${peers.map((peer) => html`
+      <${Node} key=${peer.id} peer=${peer} raft=${raftNodes.get(peer.id)} disks=${disks.get(peer.id)} url=${consoles[peer.id]} />`)}
+    </ul>
+  </section>`;
+}

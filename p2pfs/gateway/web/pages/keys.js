@@ -1,0 +1,130 @@
+// The access keys of S3 clients.
+
+import { api, useApi } from "./api.js";
+import { Choice, confirmChange, FormDialog } from "./changes.js";
+import { Badge, Button, Copyable, Empty, Field, IconButton, Loaded, PageHeader, SearchBox, Table, Time, toast } from "./components.js";
+import { Dialog, openDialog } from "./dialogs.js";
+import { Icon } from "./icons.js";
+import { html, useEffect, useState } from "./lib.js";
+import { navigate } from "./router.js";
+import { sentence } from "./text.js";
+
+const REFRESH_MS = 10000;
+const DAY_S = 86400;
+const ROLES = [
+  ["read", "Read", "List and download objects."],
+  ["store", "Store", "Also upload and delete objects, and create and delete buckets."],
+  ["admin", "Admin", "Also change the settings of buckets, and bypass governance locks."],
+];
+const LIFETIMES = [["", "Never"], ["1", "In a day"], ["7", "In 7 days"], ["30", "In 30 days"], ["90", "In 90 days"],
+  ["365", "In a year"], ["other", "After a number of days …"]];
+
+const splitNames = (text) => text.split(/[\s,]+/).filter(Boolean);
+
+// The names are typed or picked: a key may be for a bucket that its client has yet to create.
+function BucketNames({ text, onText }) {
+  const names = splitNames(text);
+  const existing = useApi("buckets").data?.buckets ?? [];
+  const toggle = (name) => onText((names.includes(name) ? names.filter((other) => other !== name) : [...names, name]).join(", "));
+  return html`
+    <${Field} label="Bucket names" name="buckets" required placeholder="Separated by commas" value=${text} onValue=${onText} />
+    ${existing.length > 0 && html`<div class="picks" role="group" aria-label="Existing buckets">${existing.map(({ name }) => html`
+      <button type="button" aria-pressed=${names.includes(name)} onClick=${() => toggle(name)}>${name}</button>`)}</div>`}`;
+}
+
+function NewKey({ bucket = "", close }) {
+  const [name, setName] = useState("");
+  const [role, setRole] = useState("store");
+  const [scope, setScope] = useState(bucket ? "some" : "all");
+  const [names, setNames] = useState(bucket);
+  const [lifetime, setLifetime] = useState("");
+  const [days, setDays] = useState("");
+  function save() {
+    const buckets = scope === "some" ? splitNames(names) : [];
+    // To the API, no bucket means all of them.
+    if (scope === "some" && !buckets.length) throw new Error("Name at least one bucket.");
+    const expiry = lifetime && { expires_s: DAY_S * Number(lifetime === "other" ? days : lifetime) };
+    return api("keys", { method: "POST", body: { name: name.trim(), role, buckets, ...expiry } });
+  }
+  return html`<${FormDialog} title="Create a key" submit="Create" save=${save} close=${close}>
+    <${Field} label="Name" name="name" placeholder="What will use it, such as laptop backup" value=${name} onValue=${setName} />
+    <${Choice} label="Role" name="role" options=${ROLES} value=${role} onValue=${setRole} />
+    <div class="fields">
+      <${Field} label="Buckets" name="scope" options=${[["all", "All buckets"], ["some", "Only some …"]]}
+        value=${scope} onValue=${setScope} />
+      <${Field} label="Expires" name="lifetime" options=${LIFETIMES} value=${lifetime} onValue=${setLifetime} />
+    </div>
+    ${scope === "some" && html`<${BucketNames} text=${names} onText=${setNames} />`}
+    ${lifetime === "other" && html`
+      <${Field} label="Days until it expires" name="days" type="number" min="1" required value=${days} onValue=${setDays} />`}
+  <//>`;
+}
+
+function Secret({ created: { key, secret_key: secret, endpoint, note, snippets }, close }) {
+  const [client, setClient] = useState("aws");
+  return html`<${Dialog} title=${key.name ? `The key ${key.name} is ready` : "The key is ready"} size="wide" onClose=${close}>
+    <p class="caution"><${Icon} name="warning" /><span><b>Copy the secret key now.</b> It is not shown again.</span></p>
+    <div class="credentials">
+      <${Copyable} label="Access key" text=${key.access_key} />
+      <${Copyable} label="Secret key" text=${secret} />
+      ${endpoint && html`<${Copyable} label="Endpoint" text=${endpoint} />`}
+    </div>
+    ${note && html`<p class="help">${sentence(note)}</p>`}
+    <div class="picks" role="group" aria-label="Client">${Object.keys(snippets).map((name) => html`
+      <button type="button" aria-pressed=${name === client} onClick=${() => setClient(name)}>${name}</button>`)}</div>
+    <${Copyable} label="Lines to paste for ${client}" text=${snippets[client]} />
+    <div class="buttons"><${Button} kind="primary" onClick=${close}>Done<//></div>
+  <//>`;
+}
+
+const titleOf = (key) => key.name || key.access_key;
+
+const Expiry = ({ of: { is_expired: isExpired, expires } }) => (isExpired ? html`<${Badge} tone="bad">Expired<//>`
+  : expires ? html`<${Time} at=${expires} />` : "never");
+
+export default function Keys({ query }) {
+  const list = useApi("keys", {}, { everyMs: REFRESH_MS });
+  const [search, setSearch] = useState("");
+  async function create(bucket) {
+    const created = await openDialog(NewKey, { bucket });
+    if (!created) return;
+    list.reload();
+    await openDialog(Secret, { created });
+  }
+  async function revoke(key) {
+    const request = { path: `keys/${encodeURIComponent(key.access_key)}`, method: "DELETE" };
+    const question = { title: `Revoke ${titleOf(key)}?`, action: "Revoke", note: "Clients that use it lose their access." };
+    if (!await confirmChange(request, question)) return;
+    toast(`Revoked ${titleOf(key)}.`);
+    list.reload();
+  }
+  // A bucket's page links here, to create a key for that bucket.
+  useEffect(() => {
+    if (!query.bucket) return;
+    navigate("/keys", { replace: true });
+    create(query.bucket);
+  }, [query.bucket]);
+  const columns = [
+    { title: "Name", cell: ({ name }) => html`
+      <span class="named"><${Icon} name="key" />${name ? html`<bdi>${name}</bdi>` : html`<span class="quiet">No name</span>`}</span>` },
+    { title: "Access key", class: "unlabelled nowrap", cell: (key) => html`<code>${key.access_key}</code>` },
+    { title: "Role", class: "unlabelled", cell: ({ role }) => html`<${Badge} tone=${role === "admin" ? "warn" : ""}>${role}<//>` },
+    { title: "Buckets", cell: (key) => key.buckets.join(", ") || "all" },
+    { title: "Created", class: "wide widest", cell: (key) => html`<${Time} at=${key.created} />` },
+    { title: "Expires", cell: (key) => html`<${Expiry} of=${key} />` },
+    { title: "Actions", class: "actions", cell: (key) => html`
+      <${IconButton} icon="remove" label="Revoke" of=${titleOf(key)} onClick=${() => revoke(key)} />` },
+  ];
+  const matches = (key) => [key.name, key.access_key, ...key.buckets].join("\n").toLowerCase().includes(search.toLowerCase());
+  const empty = search ? html`<${Empty} icon="search" title="No key matches" />` : html`<${Empty} icon="key" title="No keys yet">
+    <p>Give each program a key of its own, so that you can revoke one without stopping the others.</p><//>`;
+  const help = html`For S3 clients, on every node.${list.data?.endpoint && html` This node's endpoint is <code>${list.data.endpoint}</code>`}`;
+  return html`
+    <${PageHeader} title="Keys" help=${help}>
+      <${SearchBox} label="Search keys" value=${search} onValue=${setSearch} />
+      <${Button} kind="primary" icon="plus" onClick=${() => create()}>Create key<//>
+    <//>
+    <section class="card flush" id="keys"><${Loaded} from=${list}>${({ keys }) => html`
+      <${Table} label="Keys" columns=${columns} rows=${keys.filter(matches)} rowKey=${(key) => key.access_key} empty=${empty} />`}
+    <//></section>`;
+}
