@@ -1,6 +1,6 @@
 // Requests to /api/v1/, and the caller's rights.
 
-import { useEffect, useRef, useState } from "./lib.js";
+import { useCallback, useEffect, useRef, useState } from "./lib.js";
 
 // "read", "store" or "administer"
 export const may = (right) => document.body.dataset.may.split(" ").includes(right);
@@ -9,8 +9,9 @@ export const isLoggedIn = () => may("login");
 // Leaves out parameters that are null, undefined, false or empty.
 export function withQuery(path, query = {}) {
   const given = Object.entries(query).filter(([, value]) => value != null && value !== false && value !== "");
-  const pairs = given.flatMap(([key, value]) => [value].flat().map((one) => [key, one]));
-  return pairs.length ? `${path}?${new URLSearchParams(pairs)}` : path;
+  // Slashes and colons are valid in a query, and keep an address readable.
+  const text = String(new URLSearchParams(given)).replace(/%2F|%3A/g, decodeURIComponent);
+  return text ? `${path}?${text}` : path;
 }
 
 export const apiUrl = (path, query) => withQuery(path.startsWith("/") ? path : `/api/v1/${path}`, query);
@@ -39,16 +40,20 @@ export function useLoad(load, keys, { everyMs } = {}) {
   const [state, setState] = useState({});
   const reload = useRef(null);
   useEffect(() => {
-    let request = null;
+    const request = new AbortController();
     let timer = 0;
+    let wanted = 0;
+    // A reload waits for the running one: if it replaced it, frequent changes would keep any answer from arriving.
     async function run() {
+      if (wanted++) return;
       clearTimeout(timer);
-      request?.abort();
-      const { signal } = request = new AbortController();
-      const result = await load(signal).then((data) => ({ data, error: null }), (error) => ({ error }));
-      if (signal.aborted) return;
+      const result = await load(request.signal).then((data) => ({ data, error: null }), (error) => ({ error }));
+      if (request.signal.aborted) return;
       setState((old) => ({ ...(old.key === key ? old : {}), ...result, key }));
-      if (everyMs) timer = setTimeout(poll, everyMs);
+      const isOutdated = wanted > 1;
+      wanted = 0;
+      if (isOutdated) run();
+      else if (everyMs) timer = setTimeout(poll, everyMs);
     }
     function poll() {
       if (document.hidden) timer = setTimeout(poll, everyMs);
@@ -62,7 +67,7 @@ export function useLoad(load, keys, { everyMs } = {}) {
       reload.current = null;
     };
   }, [key]);
-  return { ...(state.key === key ? state : {}), reload: () => reload.current?.() };
+  return { ...(state.key === key ? state : {}), reload: useCallback(() => reload.current?.(), []) };
 }
 
 export const useApi = (path, query, options) => useLoad((signal) => api(path, { query, signal }), [path, query], options);

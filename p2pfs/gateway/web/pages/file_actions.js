@@ -6,7 +6,7 @@ import { confirmLoss } from "./dialogs.js";
 import { html } from "./lib.js";
 import { filesChanged } from "./live.js";
 import { nameOf } from "./paths.js";
-import { count, many, size } from "./text.js";
+import { count, dateTime, many, size } from "./text.js";
 
 const SUMS = ["files", "bytes", "versions", "restorable", "lost", "lost_bytes", "locked"];
 
@@ -28,7 +28,7 @@ const subject = (rows) => (rows.length === 1 ? nameOf(rows[0].path) : many(rows.
 function Loss({ loss, rows }) {
   const atLeast = loss.next ? "at least " : "";
   const part = (number) => (number < loss.files ? `${count(number)} of them` : loss.files === 1 && !loss.next ? "It" : "They");
-  const until = loss.until ? ` until ${new Date(1000 * loss.until).toLocaleString([], { dateStyle: "medium", timeStyle: "short" })}` : "";
+  const until = loss.until ? ` until ${dateTime(loss.until)}` : "";
   const where = rows.every((row) => row.kind === "entry") ? "from the folder's earlier versions" : "under Removed";
   const isListed = rows.length > 1 || rows[0].type === "folder";
   return html`

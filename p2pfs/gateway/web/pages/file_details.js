@@ -1,18 +1,18 @@
 // The dialog about one file or stored folder: its versions, and where its blocks are.
 
-import { api, isLoggedIn, may, useApi, useLoad, withQuery } from "./api.js";
+import { isLoggedIn, may, useApi, withQuery } from "./api.js";
 import { Badge, Button, Facts, IconButton, Loaded, Meter, Time } from "./components.js";
 import { Dialog, openDialog } from "./dialogs.js";
 import { deleteRows, restoreRows } from "./file_actions.js";
 import { html, useState } from "./lib.js";
 import { useFileChanges } from "./live.js";
 import { bucketOf, downloadUrl, folderOf, nameOf, parentOf } from "./paths.js";
-import { count, many, sentence, size } from "./text.js";
+import { count, dateTime, many, sentence, size } from "./text.js";
 
 const PAGE_ROWS = 20;
 
 function Version({ row, isCurrent, close }) {
-  const when = new Date(1000 * row.modified).toLocaleString([], { dateStyle: "medium", timeStyle: "medium" });
+  const when = dateTime(row.modified, "medium");
   const { version } = row;
   const isMarker = row.removed && !row.cid;
   const isReadable = !row.removed && !row.encrypted;
@@ -50,7 +50,7 @@ function Versions({ path, close }) {
 
 function Placement({ row }) {
   const ref = row.kind === "object" && !row.version ? row.path : row.cid;
-  const placement = useLoad((signal) => api("/dashboard/explain", { query: { ref }, signal }), [ref]);
+  const placement = useApi("/dashboard/explain", { ref });
   return html`<section><h3>Where it is stored</h3><${Loaded} from=${placement}>${(found) => {
     const isWeak = found.below_wanted || found.stripes?.degraded || found.stripes?.at_risk;
     const most = Math.max(found.blocks, ...Object.values(found.holders));

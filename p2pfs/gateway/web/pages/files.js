@@ -139,7 +139,7 @@ export default function Files({ query }) {
   useEffect(() => setChosen(new Set()), [link({})]);
   useEffect(() => {
     // The link that had the focus is gone with the folder it was in.
-    if (document.activeElement === document.body && history.length > 1 && path) document.querySelector("h1")?.focus();
+    if (document.activeElement === document.body && path) document.querySelector("h1")?.focus();
   }, [path]);
   useEffect(() => {
     if (!view.order || listing.error?.status !== 409) return;

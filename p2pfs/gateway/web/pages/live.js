@@ -1,6 +1,6 @@
 // The node's event stream, as one store that every page may read.
 
-import { createStore } from "./lib.js";
+import { createStore, useEffect } from "./lib.js";
 
 const RETRY_MS = 5000;
 // The node's answers are at most 2 s apart, also while it waits for a member that hangs.
@@ -10,6 +10,7 @@ const EVENTS = ["status", "peers", "shards", "traffic", "trouble"];
 export const live = createStore({
   status: null, peers: [], shards: "", traffic: null, trouble: "", isSilent: false, isStale: false, heardAt: null,
 });
+const fileChanges = new EventTarget();
 let silence = 0;
 let heardAt = null;
 
@@ -32,10 +33,21 @@ function onBeat() {
   if (live.get().isSilent) update({ isSilent: false });
 }
 
+// The node reports that a pin or an object has changed within a second; the page's own changes need not wait for that.
+export const filesChanged = () => fileChanges.dispatchEvent(new Event("change"));
+
+export function useFileChanges(reload) {
+  useEffect(() => {
+    fileChanges.addEventListener("change", reload);
+    return () => fileChanges.removeEventListener("change", reload);
+  }, [reload]);
+}
+
 function connect() {
   const source = new EventSource("/events");
   for (const name of EVENTS) source.addEventListener(name, (event) => update({ [name]: JSON.parse(event.data) }));
   source.addEventListener("beat", onBeat);
+  source.addEventListener("files", filesChanged);
   source.onerror = () => {
     if (source.readyState === EventSource.CLOSED) setTimeout(reconnect, RETRY_MS);
   };

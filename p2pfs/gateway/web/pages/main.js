@@ -7,6 +7,7 @@ import { Icon } from "./icons.js";
 import { html, render, useEffect, useErrorBoundary, useRef } from "./lib.js";
 import { listen, live } from "./live.js";
 import { followLinks, PAGES, route } from "./router.js";
+import { Uploads } from "./uploads.js";
 import { useVerdict, VerdictBadge, VerdictNotice } from "./verdict.js";
 
 const ICONS = { files: "folder", shares: "share", buckets: "bucket", keys: "key", cluster: "cluster" };
@@ -69,7 +70,7 @@ function Console() {
         : html`<${Empty} icon="lock" title="Your role does not include this page">
           <p>On the machine of the node, <code>p2pfs-cli web</code> prints a link that logs you in.</p><//>`}
     </main>
-    <div id="corner"><${Toasts} /></div>
+    <div id="corner"><${Uploads} /><${Toasts} /></div>
     <${Dialogs} />`;
 }
 

@@ -7,7 +7,7 @@ import { showDetails } from "./file_details.js";
 import { html, useState } from "./lib.js";
 import { contentUrl, downloadUrl, iconOf, mediaOf, nameOf } from "./paths.js";
 import { shareRow } from "./shares.js";
-import { size } from "./text.js";
+import { dateTime, size } from "./text.js";
 
 const TEXT_BYTES = 256 * 1024;
 
@@ -85,7 +85,7 @@ export function Preview({ path, version, rows, show }) {
       <${IconButton} icon="external" label="Open in a new tab" href=${contentUrl(row)} target="_blank" rel="noopener" />
       <${IconButton} icon="download" label="Download" href=${downloadUrl(row)} download="" />
       ${may("store") && !version && html`<${IconButton} icon="share" label="Share" onClick=${() => shareRow(row)} />`}`}`;
-  const title = nameOf(path) + (version && row?.modified ? `, as of ${new Date(1000 * row.modified).toLocaleString()}` : "");
+  const title = nameOf(path) + (version && row?.modified ? `, as of ${dateTime(row.modified)}` : "");
   return html`<${Dialog} id="preview" title=${title} size="full" tools=${tools} onClose=${() => show(null)} onKeyDown=${onKeyDown}>
     <div class="stage"><${Loaded} from=${file}>${() => html`<${Content} key=${contentUrl(row)} row=${row} />`}<//></div>
   <//>`;

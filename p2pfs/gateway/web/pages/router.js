@@ -32,6 +32,6 @@ export function followLinks() {
     if (!Object.hasOwn(PAGES, parse(link).page)) return;
     event.preventDefault();
     navigate(link.href, { replace: link.href === location.href });
-    scrollTo(0, 0);
+    if (!link.hasAttribute("data-keeps-scroll")) scrollTo(0, 0);
   });
 }

@@ -1,6 +1,6 @@
 // Share links: the dialog that makes one, and the page that lists and revokes them.
 
-import { api, useApi } from "./api.js";
+import { api, useApi, withQuery } from "./api.js";
 import { Button, Copyable, CopyButton, Empty, Field, Form, IconButton, Loaded, PageHeader, SearchBox, Table, Time, toast }
   from "./components.js";
 import { confirmLoss, Dialog, openDialog } from "./dialogs.js";
@@ -8,7 +8,6 @@ import { Icon } from "./icons.js";
 import { html, useState } from "./lib.js";
 import { addressOf, iconOf, nameOf } from "./paths.js";
 import { navigate } from "./router.js";
-import { withQuery } from "./api.js";
 import { count, dateTime } from "./text.js";
 
 const DAY_S = 86400;

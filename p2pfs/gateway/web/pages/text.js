@@ -24,6 +24,9 @@ export function duration(seconds) {
 export const date = (unixSeconds) =>
   new Date(1000 * unixSeconds).toLocaleDateString(undefined, { year: "numeric", month: "short", day: "numeric" });
 
+export const dateTime = (unixSeconds, timeStyle = "short") =>
+  new Date(1000 * unixSeconds).toLocaleString(undefined, { dateStyle: "medium", timeStyle });
+
 // "3 h ago", "in 2 days", or the date if it is further away.
 export function ago(unixSeconds) {
   const seconds = Date.now() / 1000 - unixSeconds;
