@@ -1,16 +1,21 @@
-"""End-to-end tests of the dashboard in Debian's Chromium."""
+"""End-to-end tests of the console's frame, its Files page and its share links, in Debian's Chromium."""
 
 from __future__ import annotations
 
+import base64
 import io
-import signal
-from collections.abc import Iterator
+import tarfile
+import wave
+from collections.abc import Callable, Iterator
 from pathlib import Path
+from typing import Any
+from urllib.parse import urlencode, urlsplit
 
 import pytest
 
 pytest.importorskip("selenium")
 
+from selenium.common import exceptions
 from selenium.webdriver.common.by import By
 from selenium.webdriver.common.keys import Keys
 from selenium.webdriver.remote.webelement import WebElement
@@ -18,92 +23,198 @@ from selenium.webdriver.support.ui import WebDriverWait
 
 from devtools.harness import browser
 from devtools.harness.browser import Browser
-from devtools.harness.cluster import Cluster, wait_until
-from devtools.harness.s3 import make_key
+from devtools.harness.cluster import Cluster, free_port
+from devtools.harness.s3 import S3Client
 from p2pfs import Client
+from tests.cluster.test_http_api import Api
 
 pytestmark = [
     pytest.mark.slow,
     pytest.mark.skipif(not (browser.CHROMIUM and browser.DRIVER), reason="apt-get install chromium chromium-driver"),
 ]
-HOSTILE = "<img src=x onerror=\"document.title='run'\">.html"
+HOSTILE = "<img src=x onerror=\"document.title='run'\"> #1?&%41.html"
+SCRIPT = "<script>top.document.title = 'run'</script>"
+PIXEL = base64.b64decode(
+    "iVBORw0KGgoAAAANSUhEUgAAAAEAAAABCAYAAAAfFcSJAAAADUlEQVR42mNk+M9QDwADhgGAWjR9awAAAABJRU5ErkJggg=="
+)
+FIRST_PAGE_BYTES = 200_000
+NOT_YET = (
+    exceptions.NoSuchElementException, exceptions.StaleElementReferenceException,
+    exceptions.ElementClickInterceptedException, exceptions.ElementNotInteractableException,
+)
 
 
 class DashboardPage:
-    """The dashboard in a browser."""
+    """The console in a browser. Every method waits for what it needs."""
 
     def __init__(self, cluster: Cluster, driver: Browser) -> None:
         self.cluster, self.driver = cluster, driver
+        self.api = Api(cluster[0])
+        self.url = self.api.url.removesuffix("/api/v1/")
 
-    def log_in(self, role: str) -> None:
-        with Client(self.cluster[0].control) as client:
-            grant = client.token(role=role, expires_s=3600)
-        self.driver.get(f"{grant.url}login?token={grant.token}")
-        self.wait_text("#rows, #nothing:not([hidden])", "")
+    def log_in(self, role: str, address: str = "/files") -> None:
+        self.driver.get(f"{self.url}/login?{urlencode({'token': self.api.tokens[role], 'next': address})}")
+        self.element("main .card")
+
+    def until(self, condition: Callable[[], Any], what: str, seconds: float = 60) -> Any:
+        return WebDriverWait(self.driver, seconds, 0.1, NOT_YET).until(lambda _: condition(), what)
 
     def element(self, selector: str) -> WebElement:
-        return self.driver.find_element(By.CSS_SELECTOR, selector)
+        found: WebElement = self.until(lambda: self.driver.find_element(By.CSS_SELECTOR, selector), selector)
+        return found
 
-    def text(self, selector: str) -> str:
-        return " ".join(str(match.text) for match in self.driver.find_elements(By.CSS_SELECTOR, selector))
+    def texts(self, selector: str) -> list[str]:
+        script = "return [...document.querySelectorAll(arguments[0])].map(one => one.innerText)"
+        return list(self.driver.execute_script(script, selector))
 
     def wait_text(self, selector: str, text: str, seconds: float = 60) -> None:
-        WebDriverWait(self.driver, seconds).until(lambda _: text in self.text(selector), f"{text!r} in {selector}")
+        self.until(lambda: text in " ".join(self.texts(selector)), f"{text!r} in {selector}", seconds)
+
+    def wait_rows(self, *names: str) -> None:
+        self.until(
+            lambda: self.texts("tbody .file-name bdi") == list(names) and not self.texts(".loading"), f"the rows {names}"
+        )
 
     def press(self, label: str) -> None:
-        self.element(f'[aria-label="{label}"]').click()
+        """Click the enabled control whose text or label starts so, preferring an exact match, in the top dialog."""
+        script = """
+            const scope = [...document.querySelectorAll("dialog[open]")].at(-1) ?? document;
+            const controls = [...scope.querySelectorAll("a, button:enabled, input")];
+            const name = (one) => one.ariaLabel ?? one.innerText.trim();
+            return controls.find((one) => name(one) === arguments[0])
+                ?? controls.find((one) => name(one).startsWith(`${arguments[0]}:`));
+        """
+        self.until(lambda: (found := self.driver.execute_script(script, label)) and not found.click(), label)
+
+    def type(self, *keys: str) -> None:
+        self.driver.switch_to.active_element.send_keys(*keys)
+
+    def value(self, label: str) -> str:
+        return str(self.element(f'input[aria-label="{label}"]').get_attribute("value"))
+
+    def upload(self, *paths: Path) -> None:
+        self.element("#pick-folder" if paths[0].is_dir() else "#pick-files").send_keys("\n".join(map(str, paths)))
+
+    def store(self, name: str, data: bytes = b"text") -> None:
+        with Client(self.cluster[0].control) as client:
+            client.store(io.BytesIO(data), name=name)
+
+    def read(self, ref: str) -> bytes:
+        with Client(self.cluster[0].control) as client:
+            return b"".join(client.read(ref))
+
+    def errors(self) -> list[str]:
+        """Return the errors that the browser has logged since the last call."""
+        return [entry["message"] for entry in self.driver.get_log("browser") if entry["level"] == "SEVERE"]
 
 
 @pytest.fixture(scope="module")
-def page(tmp_path_factory: pytest.TempPathFactory) -> Iterator[DashboardPage]:
-    with Cluster(tmp_path_factory.mktemp("page"), 3, gateway__listen="127.0.0.1:0") as cluster:
-        with Client(cluster[0].control) as client:
-            client.store(io.BytesIO(b"older"), name="notes.md")
-            client.store(io.BytesIO(b"newer!"), name="notes.md")
-            client.store(io.BytesIO(b"text"), name=HOSTILE)
-        with Browser() as driver:
-            yield DashboardPage(cluster, driver)
+def driver() -> Iterator[Browser]:
+    with Browser() as started:
+        yield started
 
 
-def test_status_search_explain_and_share(page: DashboardPage) -> None:
-    page.log_in("admin")
-    page.wait_text("#headline", "Healthy")
-    page.wait_text("#node-list", "node-c")
-    page.wait_text("#legend", "fully replicated")
-    page.wait_text("#rows", HOSTILE)  # as text
+@pytest.fixture(scope="module")
+def page(tmp_path_factory: pytest.TempPathFactory, driver: Browser) -> Iterator[DashboardPage]:
+    with Cluster(tmp_path_factory.mktemp("page"), 1, gateway__listen="127.0.0.1:0", cluster__replicas="1") as cluster:
+        opened = DashboardPage(cluster, driver)
+        opened.store("docs/notes.md", b"older")
+        opened.store("docs/notes.md", b"newer!")
+        opened.store(f"docs/{HOSTILE}", SCRIPT.encode())
+        yield opened
+
+
+def write(folder: Path, files: dict[str, bytes]) -> Path:
+    for name, data in files.items():
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
+        (folder / name).write_bytes(data)
+    return folder
+
+
+def test_first_page_is_small_local_and_fits_every_width(page: DashboardPage) -> None:
+    page.driver.execute_cdp_cmd("Network.clearBrowserCache", {})
+    page.errors()
+    page.log_in("admin", "/files?path=docs/")
+    page.wait_rows(HOSTILE, "notes.md")
+    loaded = page.driver.execute_script(
+        "return performance.getEntries().filter(one => 'transferSize' in one)"
+        ".map(one => [one.name, one.decodedBodySize])"
+    )
+    assert all(name.startswith(f"{page.url}/") for name, _ in loaded)
+    assert 50_000 < sum(size for _, size in loaded) < FIRST_PAGE_BYTES  # even without compression
+    for width in (360, 820, 1400):
+        page.driver.resize(width)
+        assert page.driver.execute_script("return document.documentElement.scrollWidth") <= width
+        assert page.element("#health").is_displayed()
+    assert not page.errors()
+
+
+def test_addresses_survive_login_back_and_reload(page: DashboardPage) -> None:
+    page.log_in("read")
+    page.press("Log out")
+    page.wait_text("h1", "requires a token")
+    page.driver.get(f"{page.url}/files?path=docs/&search=notes")
+    page.element("#token").send_keys("mistyped", Keys.ENTER)
+    page.wait_text(".error", "token")
+    page.element("#token").send_keys(page.api.tokens["read"], Keys.ENTER)
+    page.wait_rows("notes.md")
+    page.press("notes.md")
+    page.wait_text("#preview pre", "newer!")
+    page.driver.refresh()
+    page.wait_text("#preview pre", "newer!")
+    page.driver.back()
+    page.until(lambda: not page.texts("dialog"), "the preview closes")
+    page.press("Files")
+    page.wait_text("h1", "Files")
+    page.element("body").send_keys("/")
+    page.type("ONERROR")
+    page.wait_rows(f"docs/{HOSTILE}")
+
+
+def test_controls_follow_the_role(page: DashboardPage) -> None:
+    offered = {}
+    for role in ("read", "store", "admin"):
+        page.log_in(role, "/files?path=docs/")
+        page.wait_rows(HOSTILE, "notes.md")
+        selectors = {"upload": "#pick-files", "share": '[title="Share"]', "delete": '[title="Delete"]'}
+        offered[role] = {name for name, selector in selectors.items() if page.texts(selector)}
+    assert offered == {"read": set(), "store": {"upload", "share"}, "admin": {"upload", "share", "delete"}}
+
+
+def test_previews_decode_and_run_nothing(page: DashboardPage) -> None:
+    sound = io.BytesIO()
+    with wave.open(sound, "wb") as file:
+        file.setparams((1, 1, 8000, 0, "NONE", ""))
+        file.writeframes(bytes(8000))
+    files = {
+        "1.html": SCRIPT.encode(), "2.txt": "Grüße".encode("utf-16"), "3.txt": "café".encode("latin-1"),
+        "4.bin": bytes(100), "5.wav": sound.getvalue(), "6.mp4": bytes(100), "7.pdf": b"%PDF-1.4\n",
+    }
+    for name, data in files.items():
+        page.store(f"media/{name}", data)
+    page.log_in("read", "/files?path=media/")
+    page.press("1.html")
+    for text in (SCRIPT, "Grüße", "café", "No preview"):
+        page.wait_text(".stage", text)
+        page.type(Keys.ARROW_RIGHT)
+    page.until(lambda: page.element("audio").get_property("duration") == 1, "the sound is decoded")
+    page.press("Next file")
+    page.wait_text(".stage", "could not load or decode")
+    page.press("Next file")
+    source = urlsplit(str(page.element(".stage iframe").get_attribute("src")))
+    assert page.api.request("GET", f"content?{source.query}").headers["Content-Security-Policy"].startswith("sandbox")
     assert "run" not in page.driver.title
 
-    page.element("body").send_keys("/")
-    page.driver.switch_to.active_element.send_keys("notes")
-    page.wait_text("#pin-count", "1 match")
-    page.press("Explain: notes.md")
-    page.wait_text("#dialog", "node-b")
-    page.wait_text("#dialog", "Versions")
-    page.driver.switch_to.active_element.send_keys(Keys.ESCAPE)
-    page.press("Share: notes.md")
-    assert "/ipfs/baf" in str(page.element(".copyable input").get_attribute("value"))
-    page.driver.switch_to.active_element.send_keys(Keys.ESCAPE)
-    page.element("#search").clear()
-    page.element("#search").send_keys(" ")
 
-
-def test_a_file_and_a_folder_are_uploaded_and_a_file_is_removed(page: DashboardPage, tmp_path: Path) -> None:
-    page.log_in("admin")
-    (tmp_path / "trip" / "day 1").mkdir(parents=True)
-    (tmp_path / "trip" / "day 1" / "Ä.jpg").write_bytes(b"\xff" * 300_000)
-    (tmp_path / "trip" / "list.txt").write_text("tent")
-    (tmp_path / "alone.txt").write_text("alone")
-    page.element("#pick-folder").send_keys(str(tmp_path / "trip"))
-    page.element("#pick-files").send_keys(str(tmp_path / "alone.txt"))
-    page.wait_text("#rows", "trip")
-    page.wait_text("#rows", "alone.txt")
-    with Client(page.cluster[1].control) as client:
-        assert b"".join(client.read("trip/day 1/Ä.jpg")) == b"\xff" * 300_000
-        assert b"".join(client.read("trip/list.txt")) == b"tent"
-        page.press("Remove: alone.txt")
-        page.element("#dialog .danger").click()
-        wait_until(lambda: "alone.txt" not in page.text("#rows"), 60, "it is gone from the list")
-        assert "alone.txt" not in {pin.name for pin in client.pins()}
+def test_an_old_version_is_restored(page: DashboardPage) -> None:
+    page.store("plans/plan.txt", b"first")
+    page.store("plans/plan.txt", b"second")
+    page.log_in("store", "/files?path=plans/")
+    page.press("Details and versions: plan.txt")
+    page.wait_text(".holders", "node-a")
+    page.press("Restore this version")
+    page.wait_text(".versions li:first-child", "5 bytes")
+    assert page.read("plans/plan.txt") == b"first"
 
 
 DROP = """
@@ -115,81 +226,133 @@ for (const kind of ["dragenter", "dragover", "drop"]) {
 """
 
 
-def test_drag_and_drop_upload_and_logout(page: DashboardPage) -> None:
+def test_a_folder_becomes_a_pin_and_takes_a_dropped_file(page: DashboardPage, tmp_path: Path) -> None:
     page.log_in("store")
+    page.upload(write(tmp_path / "trip", {"day 1/Ä.jpg": b"\xff" * 300_000, "list.txt": b"tent"}))
+    page.press("trip")
+    page.wait_rows("day 1", "list.txt")
     page.driver.execute_script(DROP)
-    page.wait_text("#rows", "dropped #1?.txt")
-    with Client(page.cluster[0].control) as client:
-        assert b"".join(client.read("dropped #1?.txt")) == b"dropped"
-    page.element("#logout").click()
-    page.wait_text("h1", "requires a token")
+    page.wait_rows("day 1", "dropped #1?.txt", "list.txt")
+    assert page.read("trip/day 1/Ä.jpg") == b"\xff" * 300_000
+    assert page.read("trip/dropped #1?.txt") == b"dropped"
 
 
-def test_read_role_sees_no_write_buttons(page: DashboardPage) -> None:
-    page.log_in("read")
-    page.wait_text("#rows", "notes.md")
-    assert not page.element("#add-files").is_displayed()
-    assert not page.driver.find_elements(By.CSS_SELECTOR, '[aria-label^="Remove"]')
+def test_an_upload_asks_before_it_overwrites_and_can_be_retried(page: DashboardPage, tmp_path: Path) -> None:
+    page.api.json("POST", "buckets", b'{"name": "plain"}', 201, **{"Content-Type": "application/json"})
+    page.store("s3://plain/a.txt", b"kept")
+    page.log_in("store", "/files?path=s3://plain/")
+    page.upload(write(tmp_path, {"a.txt": b"new"}) / "a.txt")
+    page.wait_text("#uploads", "exists already")
+    assert page.read("s3://plain/a.txt") == b"kept"
+    page.press("Replace")
+    page.wait_text("#uploads", "Stored")
+    assert page.read("s3://plain/a.txt") == b"new"
+
+    page.api.json("PUT", "buckets/plain/quota", b'{"bytes": 10}', **{"Content-Type": "application/json"})
+    page.upload(write(tmp_path, {"b.txt": bytes(100)}) / "b.txt")
+    page.wait_text("#uploads .failed", "quota")
+    page.api.json("PUT", "buckets/plain/quota", b'{"bytes": 0}', **{"Content-Type": "application/json"})
+    page.press("Retry")
+    page.wait_rows("a.txt", "b.txt")
 
 
-def test_page_is_responsive_without_console_errors(page: DashboardPage) -> None:
-    page.driver.get_log("browser")  # discard the log entries of earlier tests
-    page.log_in("admin")
-    page.wait_text("#rows", "notes.md")
-    for width in (360, 820, 1400):
-        page.driver.resize(width)
-        assert page.driver.execute_script("return document.documentElement.scrollWidth") <= width
-    requested = page.driver.execute_script("return performance.getEntriesByType('resource').map(one => one.name)")
-    origin = page.driver.execute_script("return location.origin")
-    assert requested and all(name.startswith(f"{origin}/") for name in requested)
-    assert not [entry for entry in page.driver.get_log("browser") if entry["level"] == "SEVERE"]
+def test_pages_selection_archive_and_final_deletion(page: DashboardPage, tmp_path: Path) -> None:
+    page.api.json("POST", "buckets", b'{"name": "many"}', 201, **{"Content-Type": "application/json"})
+    names = [f"{number:03}.txt" for number in range(102)]
+    page.log_in("admin", "/files?path=s3://many/")
+    page.upload(write(tmp_path / "logs", dict.fromkeys(names, b"line")))
+    page.wait_text("#uploads", "Stored")
+    page.press("logs")
+    page.wait_rows(*names[:100])
+    page.press("Next")
+    page.wait_rows(*names[100:])
+    page.store("s3://many/logs/new.txt")
+    page.wait_rows(*names[100:], "new.txt")  # without a reload
+
+    page.press("Select: 101.txt")
+    page.press("Select: new.txt")
+    page.wait_text(".selection", "2 selected")
+    link = urlsplit(str(page.element(".selection a[download]").get_attribute("href")))
+    with tarfile.open(fileobj=io.BytesIO(page.api.request("GET", f"archive?{link.query}").body)) as archive:
+        assert [Path(entry.name).name for entry in archive if entry.isfile()] == ["101.txt", "new.txt"]
+
+    page.press("many")
+    page.press("Delete: logs")
+    page.wait_text(".loss", "103 files")
+    page.wait_text(".loss", "cannot be restored")
+    assert not page.element("dialog .danger").is_enabled()
+    page.element("dialog input").send_keys("delete", Keys.ENTER)
+    page.wait_rows()
 
 
-def test_leader_voters_and_lag_are_shown(page: DashboardPage) -> None:
-    page.log_in("read")
-    make_key(page.cluster[0].control)
-    page.wait_text("#ledger", "voters node-a, node-b, node-c")
-    page.wait_text("#node-list", "leader, lag 0")
-    page.wait_text("#node-list", "voter, lag 0")
+def test_a_first_day_without_a_terminal(driver: Browser, tmp_path: Path) -> None:
+    (tmp_path / "nodes").mkdir()
+    cluster, s3_port = Cluster(tmp_path / "nodes", 3, gateway__listen="127.0.0.1:0"), free_port()
+    cluster[0].options["s3.listen"] = f"127.0.0.1:{s3_port}"
+    with cluster:
+        page = DashboardPage(cluster, driver)
+        page.log_in("admin")
+        page.wait_text("#health", "Healthy")
+        page.wait_text("#files", "Nothing is stored yet")
 
+        page.press("Buckets")
+        page.press("Create bucket")
+        page.element('dialog [name="name"]').send_keys("photos", Keys.ENTER)
+        page.press("photos")
+        VERSIONING
 
-def test_frozen_node_is_marked_stale(page: DashboardPage) -> None:
-    page.log_in("read")
-    page.wait_text("#headline", "Healthy")
-    page.cluster[0].signal(signal.SIGSTOP)
-    try:
-        page.wait_text("#reasons", "Last updated", 20)
-        assert page.driver.find_elements(By.CSS_SELECTOR, "body[data-stale]")
-    finally:
-        page.cluster[0].signal(signal.SIGCONT)
-    page.wait_text("#headline", "Healthy")
-    assert not page.driver.find_elements(By.CSS_SELECTOR, "body[data-stale]")
+        page.press("Keys")
+        page.press("Create key")
+        page.element('dialog [name="name"]').send_keys("laptop", Keys.ENTER)
+        s3 = S3Client([s3_port], page.value("Secret key"), page.value("Access key"))
+        page.press("Done")
 
+        page.press("Files")
+        page.press("photos")
+        page.wait_text("#files", "This folder is empty")
+        page.upload(write(tmp_path / "trip", {"beach.png": PIXEL, "list.txt": b"tent and stove"}))
+        page.press("trip")
+        page.wait_rows("beach.png", "list.txt")
+        assert s3("GET", "/photos/trip/beach.png").body == PIXEL
 
-def test_dead_node_is_shown(page: DashboardPage) -> None:
-    page.log_in("read")
-    page.wait_text("#headline", "Healthy")
-    page.cluster[2].kill()
-    page.wait_text("#headline", "Degraded: 2 of 3 replicas")
-    page.wait_text("#node-list", "dead")
-    page.wait_text("#legend", "2 of 3 replicas, no node for more")
-    page.wait_text("#repair", "Not possible")
-    page.cluster[0].kill()
-    page.wait_text("#headline", "The node does not answer", 20)
+        page.press("beach.png")
+        page.until(lambda: page.element(".stage img").get_property("naturalWidth") == 1, "the image is decoded")
+        page.press("Next file")
+        page.wait_text(".stage", "tent and stove")
+        page.press("Share")
+        page.press("Create link")
+        link = page.value("Link")
+        page.press("All links")
+        page.wait_rows("s3://photos/trip/list.txt")
+        with Browser() as guest:
+            guest.get(link)
+            assert "tent and stove" in guest.page_source
+            guest.get(f"{page.url}/files?path=s3://photos/")
+            assert "requires a token" in guest.page_source
+            page.press("Revoke")
+            page.wait_text(".loss", "loses access")
+            page.press("Revoke")
+            page.wait_text("#shares", "Nothing is shared")
+            page.until(lambda: guest.get(link) or "tent and stove" not in guest.page_source, "the link stops working")
 
+        page.driver.get(f"{page.url}/files?path=s3://photos/trip/")
+        page.press("Delete: list.txt")
+        page.wait_text(".loss", "can be restored")
+        page.press("Delete")
+        page.wait_rows("beach.png")
+        assert s3("GET", "/photos/trip/list.txt").status == 404
+        page.press("Removed")
+        page.press("Restore: list.txt")
+        page.wait_text("#files", "Nothing to restore")
+        page.press("Current")
+        page.wait_rows("beach.png", "list.txt")
 
-def test_each_disk_is_shown(page: DashboardPage, tmp_path: Path) -> None:
-    disks = [tmp_path / name for name in "abc"]
-    for disk in disks:
-        disk.mkdir()
-    options = {"storage__disks": ",".join(map(str, disks)), "storage__disk_timeout": "60s", "cluster__replicas": "2"}
-    with Cluster(tmp_path, 1, gateway__listen="127.0.0.1:0", **options) as cluster:
-        single = DashboardPage(cluster, page.driver)
-        with Client(cluster[0].control) as client:
-            client.store(io.BytesIO(b"text"), name="notes.md")
-        single.log_in("read")
-        single.wait_text("#reasons", "1 node, 2 replicas of each block")
-        single.wait_text(".disks", str(disks[2]))
-        disks[1].rename(tmp_path / "away")
-        single.wait_text(".disks", "missing")
-        single.wait_text("#reasons", "p2pfs-cli disk forget")
+        cluster[2].kill()
+        page.wait_text("#health", "Degraded")
+        page.press("list.txt")
+        page.wait_text(".stage", "tent and stove")
+        page.type(Keys.ESCAPE)
+        page.press("Details")
+        page.wait_text("#node-list", "dead")
+        cluster[0].kill()
+        page.wait_text("#health", "No answer")

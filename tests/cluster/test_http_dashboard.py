@@ -1,8 +1,9 @@
-"""Tests the dashboard without a browser: static files, endpoints, permissions and tar uploads of directories."""
+"""Tests the console without a browser: static files, endpoints, permissions and tar uploads of directories."""
 
 from __future__ import annotations
 
 import gzip
+import html
 import io
 import json
 import re
@@ -22,12 +23,12 @@ from p2pfs.core.placement import SHARDS
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.s3.metadata_backend import Backend
 from p2pfs.gateway.s3.rows import BucketInfo
-from p2pfs.gateway.web.assets import FOLDER
+from p2pfs.gateway.web.assets import FOLDER, PAGES, console_address
 from tests.cluster.test_http_access import http_request
 from tests.cluster.test_http_api import Api
 
 MAX_BYTES = 150 * 1024
-"""The limit for the total transfer size of everything that a browser loads."""
+"""The limit for the transfer size of all pages together."""
 
 
 class Dashboard(Api):
@@ -70,10 +71,10 @@ def test_assets_are_small_and_self_contained(dashboard: Dashboard) -> None:
     policy = page.headers["Content-Security-Policy"]
     assert page.status == 200 and "default-src 'self'" in policy and "unsafe" not in policy
     text, total = gzip.decompress(page.body).decode(), len(page.body)
-    assert 'data-may="read store administer"' in text
+    assert 'data-may="read store administer login"' in text
     assert not re.search(r"<script>|<style|\son\w+=|\sstyle=", text)  # the CSP would block them
-    names = {path.name for path in FOLDER.iterdir()} - {"index.html", "entrance.html"}
-    assert set(re.findall(r"/pages/([\w.]+)", text)) <= names
+    names = {str(path.relative_to(FOLDER)) for path in FOLDER.rglob("*.*") if path.suffix not in (".html", ".txt")}
+    assert set(re.findall(r"/pages/([\w./]+)", text)) <= names
     for name in names:
         response = dashboard.request("GET", f"pages/{name}", **{"Accept-Encoding": "gzip"})
         assert response.status == 200
@@ -84,7 +85,7 @@ def test_assets_are_small_and_self_contained(dashboard: Dashboard) -> None:
         assert (again.status, again.body) == (304, b"")
         source = (FOLDER / name).read_text()
         assert set(re.findall(r"https?://[\w.]+", source)) <= {"http://www.w3.org"}  # SVG namespace, never fetched
-        assert "innerHTML" not in source
+        assert name.startswith("vendor/") or "innerhtml" not in source.lower()
     assert total < MAX_BYTES
 
 
@@ -92,8 +93,22 @@ def test_unauthenticated_user_gets_login_hint(dashboard: Dashboard) -> None:
     refused = {"": 401, "events": 401, "dashboard/pins": 401, "nothing": 404, "pages/index.html": 404}
     assert {path: http_request(dashboard.url + path).status for path in refused} == refused
     assert b"p2pfs-cli web" in http_request(dashboard.url).body
-    assert b'data-may="read"' in dashboard.request("GET", "", role="read").body
+    assert b'data-may="read login"' in dashboard.request("GET", "", role="read").body
     assert dashboard.request("POST", "dashboard/folder?name=x", b"", role="read").status == 403
+
+
+def test_each_page_has_an_address_that_a_login_returns_to(dashboard: Dashboard) -> None:
+    assert tuple(re.findall(r"^  (\w+): \{ title", (FOLDER / "router.js").read_text(), re.MULTILINE)) == PAGES
+    for address in (*PAGES, "buckets/my.photos", "files?path=s3://b/%C3%84+x/&file=%22"):
+        assert b'id="console"' in dashboard.request("GET", address).body
+        form = http_request(dashboard.url + address)
+        assert form.status == 401 and f'name="next" value="/{html.escape(address)}"' in form.body.decode()
+        assert console_address(f"/{address}") == f"/{address}"
+
+
+@pytest.mark.parametrize("address", ["", "//host", "http://host/files", "/\\host", "/api/v1/", "/files?a\r\nb", "/filesx"])
+def test_a_login_leads_only_to_the_console(address: str) -> None:
+    assert console_address(address) == "/"
 
 
 def test_events_report_peers_and_traffic(dashboard: Dashboard) -> None:

@@ -9,7 +9,7 @@ const MEDIA = {
 // S3 clients often store everything as application/octet-stream.
 const EXTENSIONS = {
   image: /\.(png|jpe?g|gif|webp|avif|bmp|ico)$/i, video: /\.(mp4|m4v|webm|mov|mkv|ogv)$/i,
-  audio: /\.(mp3|m4a|aac|wav|flac|ogg|oga|opus)$/i, pdf: /\.pdf$/i, text: /\.(txt|md|log|csv|json|ya?ml|toml|ini)$/i,
+  audio: /\.(mp3|m4a|aac|wav|flac|ogg|oga|opus)$/i, text: /\.(txt|md|log|csv|json|ya?ml|toml|ini)$/i,
 };
 
 const firstMatch = (patterns, text) => Object.keys(patterns).find((kind) => patterns[kind].test(text));
