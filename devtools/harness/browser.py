@@ -1,4 +1,4 @@
-"""Headless Chromium from Debian, for testing the dashboard and taking screenshots."""
+"""Headless Chromium from Debian, for testing the console and taking screenshots."""
 
 from __future__ import annotations
 

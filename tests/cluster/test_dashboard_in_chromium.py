@@ -299,7 +299,8 @@ def test_a_first_day_without_a_terminal(driver: Browser, tmp_path: Path) -> None
         page.press("Create bucket")
         page.element('dialog [name="name"]').send_keys("photos", Keys.ENTER)
         page.press("photos")
-        VERSIONING
+        page.press("Enable")
+        page.wait_text("main", "Suspend")
 
         page.press("Keys")
         page.press("Create key")
