@@ -86,13 +86,13 @@ def import_car(call: ApiCall) -> Imported:
 
 
 def _store_options(call: ApiCall) -> dict[str, Any]:
-    options = {**call.query, "role": _role(call)}
+    options = {**call.query, "role": caller_role(call)}
     if "parity" in options:  # in a query, an unescaped plus sign is a space
         options["parity"] = options["parity"].replace(" ", "+")
     return options
 
 
-def _role(call: ApiCall) -> str:
+def caller_role(call: ApiCall) -> str:
     """Return the caller's role for the node to enforce, since the gateway's control socket has more rights."""
     return next(role for role in reversed(ROLES) if ROLES[role] in call.ctx.rights)
 

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 
 from p2pfs import errors
 from p2pfs.client import Client
-from p2pfs.client.answers import Imported, PinRow
+from p2pfs.client.answers import Imported, PinRow, Restored
 from p2pfs.client.argument_checks import Ref
 from p2pfs.client.json_parsing import parse, parse_line
 from p2pfs.client.rpc.request_stream import RequestStream, open_request
@@ -19,6 +19,7 @@ from p2pfs.client.upload.receipts import Stored
 from p2pfs.core import dashboard_stats
 from p2pfs.core.ipld.cid import CID, begins_with_cid
 from p2pfs.core.meta.cluster_time import prefer_own
+from p2pfs.core.meta.folder_scan import Scan
 from p2pfs.core.meta.ledger import RowKey, Txn
 from p2pfs.core.protocol import block_batch, wire
 from p2pfs.core.redundancy import Coding, Redundancy
@@ -158,6 +159,9 @@ class NodeClient(Client):
         """Return whether a listing may contain this name and its CID. See `anonymous_access.GuardedNode`."""
         return True
 
+    def require_token(self, what: str) -> None:
+        """Raise Forbidden if the caller is anonymous. See `anonymous_access.GuardedNode`."""
+
     def shards(self) -> str:
         """Return the state of the cluster's shards, one character per shard (see `core/dashboard_stats.py`)."""
         return dashboard_stats.parse_shards(self._ask("SHARDS", "cluster"))
@@ -185,6 +189,40 @@ class NodeClient(Client):
         """Return a page of pins, optionally only those with the given name."""
         body = wire.dump_json({"limit": limit, "after": after, "name": name})
         return parse_line(Page, self._calls.body(self._deadline(), "PAGE", body))
+
+    def versions_page(
+        self, name: str, limit: int, after: str | None, is_removed: bool
+    ) -> tuple[list[dict[str, Any]], str | None]:
+        """Return a page of a name's live or restorable versions, and the next `after`."""
+        page = self._call_json("PAGE", {"limit": limit, "after": after, "name": name, "removed": is_removed})
+        return page["pins"], page["next"]
+
+    def browse(self, scan: Scan, bucket: str = "", state: str = "live") -> tuple[list[dict[str, Any]], str | None]:
+        """Return a page of a folder of pins, or of a bucket's objects, and the start of the next page."""
+        try:
+            page = self._call_json("BROWSE", {**scan._asdict(), "bucket": bucket, "state": state})
+        except errors.UnknownVerb:
+            raise errors.Unready("the node is older than its gateway; restart it to finish the upgrade") from None
+        return page["entries"], page["next"]
+
+    def files_stamp(self) -> str:
+        """Return a value that changes with every pin and object, or an empty one if the node is too old for that."""
+        try:
+            return str(self._call_json("BROWSE", {})["stamp"])
+        except errors.UnknownVerb:
+            return ""
+
+    def repin(self, name: str, role: str, **fields: Any) -> Restored:
+        """Give a name a new current version. The keyword argument is `version` or `changes` of a REPIN request."""
+        with self._calls.pool.connection(self._deadline()) as connection:
+            response = connection.stream("REPIN", body=wire.dump_json({"name": name, "role": role, **fields}))
+            for _ in response:
+                pass  # skip progress records
+            return parse_line(Restored, response.result)
+
+    def unpin_exactly(self, pins: list[tuple[str, str | None]], is_dry_run: bool) -> float:
+        """Remove pins by name and CID, or all of a name. Return the time until which they can be restored."""
+        return float(self._call_json("UNPINS", {"pins": pins, "dry_run": is_dry_run})["until"])
 
     def store_chunks(self, source: ChunkSource, options: dict[str, Any]) -> Stored:
         """Store a file that arrives in pieces. If `source` raises, nothing is pinned."""

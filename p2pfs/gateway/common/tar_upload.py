@@ -7,6 +7,7 @@ arrives.
 from __future__ import annotations
 
 import tarfile
+from collections.abc import Callable
 from typing import Any, cast
 
 from werkzeug.wrappers import Request
@@ -28,21 +29,38 @@ def store_folder(request: Request, node: NodeClient, name: str, role: str) -> St
     """Store the tar under a name. Raises UsageError if it is invalid or has an entry that a directory cannot hold."""
     if not name:
         raise errors.UsageError("the parameter name is required")
-    upload = Upload(request.environ["wsgi.input"])
-    with node.open_store({"name": name, "role": role}) as out:
+    return store_tar(Upload(request.environ["wsgi.input"]), node, {"name": name, "role": role})
+
+
+def store_tar(upload: Upload, node: NodeClient, options: dict[str, Any]) -> Stored:
+    """Store a tar as a directory, with these options of STORE. Raises like `store_folder`."""
+    with node.open_store(options) as out:
         out.record("DIR", b"-")
         converter = _TarConverter(out)
-        try:
-            with tarfile.open(fileobj=cast(Any, upload), mode="r|", errorlevel=2) as tar:
-                for entry in tar:
-                    converter.add(tar, entry)
-        except (tarfile.TarError, UnicodeError, EOFError, ValueError, OverflowError) as error:
-            raise errors.UsageError(f"the body is not a complete tar archive: {error}") from None
-        while upload.read(DRAIN_BYTES):
-            pass  # drain the padding after the archive, which also detects a disconnect
+        read_tar(upload, converter.add)
         converter.close_dirs(0)
         out.record("END")
         return parse(Stored, out.end())
+
+
+def read_tar(upload: Upload, add: Callable[[tarfile.TarFile, tarfile.TarInfo], None]) -> None:
+    """Call `add` for each entry as it arrives. Raises UsageError if the tar is invalid."""
+    try:
+        with tarfile.open(fileobj=cast(Any, upload), mode="r|", errorlevel=2) as tar:
+            for entry in tar:
+                add(tar, entry)
+    except (tarfile.TarError, UnicodeError, EOFError, ValueError, OverflowError) as error:
+        raise errors.UsageError(f"the body is not a complete tar archive: {error}") from None
+    while upload.read(DRAIN_BYTES):
+        pass  # drain the padding after the archive, which also detects a disconnect
+
+
+def entry_segments(entry: tarfile.TarInfo) -> list[str]:
+    """Return an entry's path. Raises UsageError if it leaves the folder."""
+    segments = [segment for segment in entry.name.split("/") if segment not in ("", ".")]
+    if ".." in segments or entry.name.startswith("/") or len(segments) > MAX_DEPTH or not (segments or entry.isdir()):
+        raise errors.UsageError(f"{entry.name[:200]!r} is not inside the folder")
+    return segments
 
 
 class _TarConverter:
@@ -54,9 +72,7 @@ class _TarConverter:
 
     def add(self, tar: tarfile.TarFile, entry: tarfile.TarInfo) -> None:
         """Send an entry and any parent directories that are not open yet. A directory's entries must be contiguous."""
-        segments = [segment for segment in entry.name.split("/") if segment not in ("", ".")]
-        if ".." in segments or entry.name.startswith("/") or len(segments) > MAX_DEPTH:
-            raise errors.UsageError(f"{entry.name[:200]!r} is not inside the folder")
+        segments = entry_segments(entry)
         parents = segments if entry.isdir() else segments[:-1]
         common = 0
         while common < min(len(parents), len(self._open_dirs)) and parents[common] == self._open_dirs[common]:

@@ -48,7 +48,7 @@ class Upload:
         self._content = content or self._input
         self._expected_sha256 = sha256
         self._digest = hashlib.sha256()
-        self._check = check
+        self.check = check
 
     def read(self, size: int) -> bytes:
         """Read up to `size` bytes; b"" at EOF. Raises Interrupted on a disconnect and Corrupt on a SHA-256 mismatch."""
@@ -118,7 +118,7 @@ class Upload:
     def _finish(self) -> None:
         if self._expected_sha256 is not None and (actual := self._digest.hexdigest()) != self._expected_sha256:
             raise errors.Corrupt(f"the body has the SHA-256 {actual}, not {self._expected_sha256}; nothing was stored")
-        self._check()
+        self.check()
 
 
 def check_plain_body(request: Request) -> None:

@@ -17,15 +17,26 @@ from p2pfs.gateway.ipfs.block_loader import SmallBlock
 
 TarPath = tuple[bytes, ...]
 """The path segments from the root of the archive."""
+Piece = PieceFactory | RangeBody | SmallBlock
 END_OF_ARCHIVE = bytes(2 * tarfile.BLOCKSIZE)
 _MODES = {"file": 0o644, "directory": 0o755, "symlink": 0o777}
 _TYPES = {"file": tarfile.REGTYPE, "directory": tarfile.DIRTYPE, "symlink": tarfile.SYMTYPE}
 
 
-def pieces(node: NodeClient, cid: CID, name: str) -> Iterator[PieceFactory | RangeBody | SmallBlock]:
+def pieces(node: NodeClient, cid: CID, name: str) -> Iterator[Piece]:
     """Yield the archive in pieces. Raises Malformed for a name that would escape the extraction directory."""
-    load = partial(block_loader.load, node)
-    stack: list[Iterator[DirEntry]] = [iter((DirEntry(name.encode("utf-8", "surrogateescape"), cid, 0),))]
+    yield from tree_pieces(node, DirEntry(name.encode("utf-8", "surrogateescape"), cid, 0), set())
+    yield partial(bytes, END_OF_ARCHIVE)
+
+
+def tree_pieces(node: NodeClient, root: DirEntry, links: set[TarPath], mtime: int = 0) -> Iterator[Piece]:
+    """Yield the entries of one tree of an archive. Raises like `pieces`.
+
+    `links` collects the archive's symbolic links, which no later entry may lead through. `mtime` is for entries that
+    have none.
+    """
+    load, cid = partial(block_loader.load, node), root.cid
+    stack: list[Iterator[DirEntry]] = [iter((root,))]
     folders: list[TarPath] = [()]
     has_links = False
     for _ in range(dag.MAX_BLOCKS):
@@ -33,15 +44,18 @@ def pieces(node: NodeClient, cid: CID, name: str) -> Iterator[PieceFactory | Ran
         while entry is None:
             stack.pop()
             if not stack:
-                yield partial(bytes, END_OF_ARCHIVE)
                 return
             folders.pop()
             entry = next(stack[-1], None)
         path = _extract_path(folders[-1], entry.name)
-        if has_links and path[:-1] != folders[-1]:
+        is_below_link = bool(links) and any(path[:length] in links for length in range(1, len(path) + 1))
+        if is_below_link or (has_links and path[:-1] != folders[-1]):
             raise errors.Malformed(f"the name {quote_name(entry.name)} might lead through a symbolic link")
         info = _tar_info(node, load, entry, b"/".join(path))
-        has_links = has_links or info.issym()
+        info.mtime = info.mtime or mtime
+        if info.issym():
+            has_links = True
+            links.add(path)
         if block_loader.is_small(entry.cid, entry.tsize):
             yield SmallBlock(entry.cid, entry.tsize, partial(_small_entry, info))
             continue
@@ -74,6 +88,13 @@ def _extract_path(folder: TarPath, name: bytes) -> TarPath:
             "use format=car instead"
         )
     return path
+
+
+def generated_entry(name: str, kind: bytes, data: bytes = b"") -> bytes:
+    """Return a file or a directory that is not stored. `kind` is a type of `tarfile`."""
+    info = tarfile.TarInfo(name)
+    info.type, info.mode = kind, _MODES["directory" if kind == tarfile.DIRTYPE else "file"]
+    return _small_entry(info, data)
 
 
 def _header(info: tarfile.TarInfo) -> bytes:

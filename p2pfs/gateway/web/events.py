@@ -52,6 +52,7 @@ def _traffic(node: NodeClient) -> Any:
 QUERIES: tuple[tuple[str, float, Callable[[NodeClient], Any]], ...] = (
     ("peers", 1.0, _peers),
     ("status", 1.0, _status),
+    ("files", 1.0, lambda node: node.files_stamp()),
     ("shards", 3.0, lambda node: node.shards()),
     ("traffic", float(STEP_S), _traffic),
 )

@@ -132,17 +132,17 @@ def _unfiltered(services: Services, request: PageRequest) -> Iterator[PageEntry]
             (pin, {}) for pin in replicated_catalog.run(catalog.named, request.name, request.after, request.limit + 1)
         )
     removed = replicated_catalog.run(
-        catalog.removed_since, _grace_start_ms(services), request.after, request.limit + 1, request.name
+        catalog.removed_since, grace_start_ms(services), request.after, request.limit + 1, request.name
     )
-    return ((pin, _restorable_until(services, pin)) for pin in removed)
+    return ((pin, restorable_until(services, pin)) for pin in removed)
 
 
-def _grace_start_ms(services: Services) -> int:
+def grace_start_ms(services: Services) -> int:
     """Return the start of the grace period. Pins removed before it may have been garbage-collected."""
     return services.replicated_catalog.now_ms() - int(services.config.storage.gc_grace * 1000)
 
 
-def _restorable_until(services: Services, pin: Pin) -> dict[str, Any]:
+def restorable_until(services: Services, pin: Pin) -> dict[str, Any]:
     """Return the `until` field of a tombstone's row: the time until which it can be restored."""
     return {"until": pin.removed_ms / 1000 + services.config.storage.gc_grace} if pin.removed else {}
 
@@ -151,7 +151,7 @@ def _to_restore(services: Services, ref: str, after: Pin | None) -> Iterator[Pag
     """Yield what RESTORE would bring back: nothing if the REF is pinned and has no removed version."""
     for pin in remove.find_to_restore(services, ref):
         if pin.removed and (after is None or _sort_key(pin) > _sort_key(after)):
-            yield pin, _restorable_until(services, pin)
+            yield pin, restorable_until(services, pin)
 
 
 def _sort_key(pin: Pin) -> tuple[int, bytes, str]:
@@ -170,14 +170,14 @@ def _scan(services: Services, request: PageRequest) -> tuple[list[PageEntry], Pi
     while True:
         if request.removed:
             matches, cursor = services.replicated_catalog.run(
-                catalog.list_removed_names, _grace_start_ms(services), last, count, pattern
+                catalog.list_removed_names, grace_start_ms(services), last, count, pattern
             )
         else:
             matches, cursor = services.replicated_catalog.run(
                 catalog.list_names, last, count, pattern, not request.newest
             )
         for number, (pin, versions) in enumerate(matches, 1):
-            rows.add(pin, {"versions": versions, "type": _type(services, pin), **_restorable_until(services, pin)})
+            rows.add(pin, {"versions": versions, "type": local_type(services, pin), **restorable_until(services, pin)})
             if rows.is_full:
                 return rows, pin if cursor is not None or number < len(matches) else None
         last = cursor
@@ -185,7 +185,7 @@ def _scan(services: Services, request: PageRequest) -> tuple[list[PageEntry], Pi
             return rows, last
 
 
-def _type(services: Services, pin: Pin) -> str | None:
+def local_type(services: Services, pin: Pin) -> str | None:
     """Return the pin's type if this node's disk can determine it. A listing never waits for another node."""
     if pin.sha256 is not None or pin.cid.is_leaf:
         return "file"

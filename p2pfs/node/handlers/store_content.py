@@ -185,7 +185,7 @@ def new_pin(services: Services, link: DagLink, blocks: int, options: dict[str, A
         sha256=sha256,
         replicas=options.get("replicas", services.config.cluster.replicas),
         blocks=blocks,
-        created=_creation_time(services, options.get("name", "")),
+        created=creation_time(services, options.get("name", "")),
         stamp=0,
         origin=services.cluster.id,
         removed=False,
@@ -195,7 +195,7 @@ def new_pin(services: Services, link: DagLink, blocks: int, options: dict[str, A
     )
 
 
-def _creation_time(services: Services, name: str) -> int:
+def creation_time(services: Services, name: str) -> int:
     """Return the current time, but later than the previous version (of the same second, or a slightly fast clock)."""
     now, last = (
         services.clock.stamp_ms() // 1000,

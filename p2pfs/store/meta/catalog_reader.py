@@ -16,6 +16,7 @@ from typing import Any
 
 from p2pfs import errors
 from p2pfs.core.ipld.cid import CID
+from p2pfs.core.meta.folder_scan import MAX_VERSIONS
 from p2pfs.core.meta.hlc import stamp_of
 from p2pfs.core.meta.pins import DIGEST_BYTES, Key, Pin, partition_of, record_digest
 from p2pfs.core.redundancy import Coding
@@ -115,6 +116,33 @@ class CatalogReader:
         if not all(isinstance(name, str) and self.find_name(name) for name in result):
             raise self._damage("an index has a name that no record has")
         return result
+
+    def names_from(self, start: str, count: int, is_removed: bool = False) -> list[str]:
+        """Return the names of the first `count` named pins or tombstones from `start` on. Only an index is read."""
+        query = f"SELECT name FROM pins WHERE {_LIVE_AND_REMOVED[is_removed]} AND name >= ? ORDER BY name LIMIT ?"
+        with self._errors():
+            names = [name for name, in self._db.execute(query, (start or "\0", count))]
+        if not all(isinstance(name, str) for name in names):
+            raise self._damage("an index has a name that no record has")
+        return names
+
+    def newest_version(self, name: str, removed_since_ms: int | None = None) -> tuple[Pin, int] | None:
+        """Return a name's newest pin and its number of versions, up to MAX_VERSIONS.
+
+        With `removed_since_ms`, do so for a name without live pins, among the versions removed since then.
+        """
+        pin, where = self.find_name(name), "name = ? AND NOT removed"
+        args: tuple[Any, ...] = (name,)
+        if removed_since_ms is not None:
+            where = "name = ? AND removed AND (stamp >= ? OR expires >= ?)"
+            args = (name, stamp_of(removed_since_ms), removed_since_ms)
+            last = [] if pin else self._select(f"{where} ORDER BY created DESC, stamp DESC LIMIT 1", *args)
+            pin = next(iter(last), None)
+        if pin is None:
+            return None
+        with self._errors():
+            query = f"SELECT count(*) FROM (SELECT 1 FROM pins WHERE {where} LIMIT {MAX_VERSIONS})"
+            return pin, self._db.execute(query, args).fetchone()[0]
 
     def removed_since(
         self, ms: int, after: Pin | None = None, limit: int = 1000, name: str | None = None

@@ -1,0 +1,128 @@
+"""The routes that present pins, stored directories and buckets as one tree of folders and files."""
+
+from __future__ import annotations
+
+import gzip
+import hashlib
+from typing import Any
+
+from werkzeug.wrappers import Response
+
+from p2pfs import errors
+from p2pfs.client.json_parsing import to_plain
+from p2pfs.core.auth.rights import Right
+from p2pfs.core.protocol.wire import dump_json
+from p2pfs.gateway.api.content_handlers import caller_role
+from p2pfs.gateway.api.json_body import MAX_BYTES, parse_body
+from p2pfs.gateway.api.route_types import DRY_RUN, ApiCall, Parameter, Route
+from p2pfs.gateway.files import archive, deletion, download, history, listing, lookup, recovery, upload
+from p2pfs.gateway.files.file_rows import FileRow
+from p2pfs.gateway.http.conditional import Validators, matches
+
+PATH = Parameter("path", str, "a pin's name, `s3://BUCKET/KEY` or `ipfs://CID`; a folder's ends with a slash")
+VERSION = Parameter("version", str, "the `version` of a row; default: the current one")
+LIMIT = Parameter("limit", int, "page size; default 100", minimum=1, maximum=listing.MAX_ROWS)
+AFTER = Parameter("after", str, "the `next` value of the previous page")
+SELECT = Parameter("select", str, "a JSON array of paths, each without the folder's; default: the whole folder")
+TAR = "application/x-tar"
+
+
+def _folder(call: ApiCall) -> Response:
+    query = dict(call.query)
+    folder = listing.list_folder(call.ctx.node, query.pop("path", ""), listing.Query(**query))
+    body, request = dump_json(to_plain(folder)), call.ctx.request
+    etag = hashlib.blake2s(body, digest_size=16).hexdigest()
+    headers = {"ETag": f'W/"{etag}"', "Cache-Control": "private, no-cache", "Vary": "Accept-Encoding"}
+    if matches(request.headers.get("If-None-Match", ""), Validators(etag), is_strong=False):
+        return Response(status=304, headers=headers)
+    if request.accept_encodings["gzip"]:
+        body, headers["Content-Encoding"] = gzip.compress(body, 1), "gzip"
+    return Response(body, headers=headers, content_type="application/json")
+
+
+def _path(call: ApiCall) -> str:
+    path: str = call.query.get("path", "")
+    if not path:
+        raise errors.UsageError("the parameter path is required")
+    return path
+
+
+def _file(call: ApiCall) -> FileRow:
+    return lookup.find(call.ctx.node, _path(call), call.query.get("version", ""))
+
+
+def _content(call: ApiCall) -> Response:
+    return download.file_response(call.ctx.request, call.ctx.node, _file(call), call.query.get("download", False))
+
+
+def _archive(call: ApiCall) -> Response:
+    request, text = call.ctx.request, call.query.get("select")
+    if request.method == "POST":
+        request.max_content_length = request.max_form_memory_size = MAX_BYTES
+        if list(request.form) != ["select"]:
+            raise errors.UsageError("the body must be a form with the one field select")
+        text = request.form["select"]
+    strings: Any = list[str]
+    select = None if text is None else parse_body(text.encode("utf-8", "surrogateescape"), strings)
+    return archive.respond(request, call.ctx.node, call.query.get("path", ""), select)
+
+
+def _upload(call: ApiCall) -> upload.Uploaded:
+    ctx = call.ctx
+    if "If-Match" in ctx.request.headers or "If-None-Match" in ctx.request.headers:
+        raise errors.UsageError("conditional headers are not supported here; use replace=false")
+    return upload.upload(ctx.request, ctx.node, _path(call), caller_role(call), call.query.get("replace", True))
+
+
+def _history(call: ApiCall) -> history.History:
+    return history.list_versions(call.ctx.node, _path(call), call.query.get("limit", 100), call.query.get("after"))
+
+
+ROUTES = (
+    Route(
+        "GET", "folder", Right.READ, _folder, "a page of a folder of pins, a stored directory or a bucket",
+        listing.Folder,
+        (
+            PATH, LIMIT, AFTER,
+            Parameter("search", str, "only paths that contain all these words, at any depth", pattern=".{0,200}"),
+            Parameter("begins", str, "only names that begin like this"),
+            Parameter("removed", bool, "list the removed files that can be restored, at any depth"),
+            Parameter(
+                "order", str, f"default: name; the others need a folder of at most {listing.MAX_SORTED_ROWS} rows",
+                choices=("name", *listing.ORDERS),
+            ),
+        ),
+        headers=(("If-None-Match", "an ETag: 304 if the page has not changed"),),
+    ),
+    Route("GET", "file", Right.READ, _file, "the row of one file or stored directory", FileRow, (PATH, VERSION)),
+    Route(
+        "GET", "content", Right.READ, _content, "the bytes of a file with its content type, sandboxed for a browser",
+        "*/*", (PATH, VERSION, Parameter("download", bool, "send it as an attachment")), other_statuses=(206,),
+        headers=(("Range", "only these bytes, as `bytes=0-99`"),),
+    ),
+    Route(
+        "PUT", "content", Right.STORE, _upload, "store a file at a path, or a tar at the path of a folder",
+        upload.Uploaded, (PATH, Parameter("replace", bool, "false: 412 if it exists")),
+        ("application/octet-stream", TAR), 201,
+    ),
+    Route("GET", "archive", Right.READ, _archive, "a folder, or a selection in it, as a tar", TAR, (PATH, SELECT)),
+    Route(
+        "POST", "archive", Right.READ, _archive, "the same, with a long `select` as the field of a form", TAR, (PATH,),
+        ("application/x-www-form-urlencoded",),
+    ),
+    Route(
+        "GET", "history", Right.READ, _history, "the versions of a pin, an object or a file in a stored directory",
+        history.History, (PATH, LIMIT, AFTER),
+    ),
+    Route(
+        "POST", "delete", Right.ADMINISTER, lambda call: deletion.delete(call.ctx.node, call.body, call.is_dry_run),
+        "delete files and folders, and report what can be restored", deletion.Deleted, (DRY_RUN,),
+        json_body=deletion.DeleteRequest,
+    ),
+    Route(
+        "POST", "recover", Right.STORE,
+        lambda call: recovery.recover(call.ctx.node, call.body, caller_role(call), call.is_dry_run),
+        "restore removed files, or make a version the current one", recovery.Recovered, (DRY_RUN,),
+        json_body=recovery.RecoverRequest,
+    ),
+)

@@ -1,0 +1,1 @@
+"""Presents pins, stored directories and buckets as one tree of folders and files."""

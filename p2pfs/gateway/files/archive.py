@@ -1,0 +1,78 @@
+"""Streams selected files and folders as one tar archive, in constant memory."""
+
+from __future__ import annotations
+
+import tarfile
+from collections.abc import Iterator, Sequence
+from functools import partial
+from itertools import chain
+
+from werkzeug.wrappers import Request, Response
+
+from p2pfs import errors
+from p2pfs.core.ipld.directory import DirEntry
+from p2pfs.core.meta.buckets import SCHEME
+from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.gateway.files import lookup, selection
+from p2pfs.gateway.files.cursors import all_rows
+from p2pfs.gateway.files.download import sandboxed
+from p2pfs.gateway.files.file_rows import BY_CID, FileRow, is_folder, last_segment, name_in
+from p2pfs.gateway.http.streaming import CompositeBody
+from p2pfs.gateway.ipfs import block_loader, file_names, tar_response
+from p2pfs.gateway.ipfs.tar_response import Piece, TarPath
+
+NOTE = "NOT-INCLUDED.txt"
+MAX_NOTED = 1000
+
+
+def respond(request: Request, node: NodeClient, folder: str, select: Sequence[str] | None = None) -> Response:
+    """Respond with an archive of a folder, or of the paths in it that end with `select`. Raises NotFound."""
+    if not is_folder(folder):
+        raise errors.UsageError(f"the path of a folder ends with a slash, unlike {folder[:200]!r}")
+    paths = selection.outermost([folder] if select is None else [folder + it for it in select])
+    if folder and any(path.startswith((SCHEME, BY_CID)) != folder.startswith((SCHEME, BY_CID)) for path in paths):
+        raise errors.UsageError(f"the selection is not inside {folder[:200]!r}")
+    for path in paths:  # afterwards, an error can only abort the download
+        if not lookup.in_bucket(node, path) or not is_folder(path):
+            rows, following = selection.expand(node, path)("", 1)
+            if not rows and following is None:
+                raise errors.NotFound(f"there is no {path[:200]!r}")
+    top = last_segment(folder).strip("/.") or "files"
+    rows_found = chain.from_iterable(all_rows(selection.expand(node, path)) for path in paths)
+    pieces = block_loader.batched(node, _pieces(node, rows_found, folder, f"{top}/" if folder in paths else ""))
+    body = CompositeBody(pieces, is_chunked=request.environ["SERVER_PROTOCOL"] != "HTTP/1.0")
+    name = last_segment(paths[0]) if len(paths) == 1 else top
+    response = Response(body, content_type="application/x-tar", direct_passthrough=True)
+    return sandboxed(response, "attachment", f"{name}.tar")
+
+
+def _pieces(node: NodeClient, rows: Iterator[FileRow], folder: str, top: str) -> Iterator[Piece]:
+    links: set[TarPath] = set()
+    notes: list[str] = []
+    omitted = 0
+    for row in rows:
+        name = name_in(row.path)[len(folder) :]
+        name = top + (name if folder else name.removeprefix(SCHEME).removeprefix(BY_CID))
+        if reason := _obstacle(row, name):
+            omitted += 1
+            notes += [f"{file_names.display_name(name)}: {reason}\n"] if omitted <= MAX_NOTED else []
+        elif row.type == "file" and name.endswith("/"):  # an S3 client's mark for a folder
+            yield partial(tar_response.generated_entry, name, tarfile.DIRTYPE)
+        elif row.cid is not None:
+            entry = DirEntry(name.strip("/").encode("utf-8", "surrogateescape"), row.cid, row.size or 0)
+            yield from tar_response.tree_pieces(node, entry, links, int(row.modified or 0))
+    if omitted:
+        notes += [f"and {omitted - MAX_NOTED} more\n"] if omitted > MAX_NOTED else []
+        yield partial(tar_response.generated_entry, NOTE, tarfile.REGTYPE, "".join(notes).encode())
+    yield partial(bytes, tar_response.END_OF_ARCHIVE)
+
+
+def _obstacle(row: FileRow, name: str) -> str:
+    """Return why a file cannot be in an archive, or an empty string."""
+    segments = name.removesuffix("/").split("/")
+    if row.encrypted:
+        return "it is encrypted with SSE-C"
+    is_file_with_slash = row.type != "folder" and name.endswith("/") and bool(row.size)
+    if is_file_with_slash or "\0" in name or not {"", ".", ".."}.isdisjoint(segments):
+        return "its name is not a valid path"
+    return ""

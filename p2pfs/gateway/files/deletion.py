@@ -1,0 +1,143 @@
+"""Deletes a selection, or tells what that would lose. A request handles a bounded number of files."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from typing import NamedTuple
+
+from p2pfs import errors
+from p2pfs.core.meta import object_lock
+from p2pfs.core.meta.buckets import OBJECT, split_name
+from p2pfs.core.meta.ledger import RowKey
+from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.gateway.files import lookup, selection
+from p2pfs.gateway.files.file_rows import BY_CID, FileRow, name_in, pin_name
+from p2pfs.gateway.s3.error_codes import S3Error
+from p2pfs.gateway.s3.handlers.delete_object import DeleteOp, delete_all
+from p2pfs.gateway.s3.metadata_backend import Backend
+
+PINS_PER_REQUEST = 100
+"""This many of the longest names fit into a message."""
+
+
+class DeleteRequest(NamedTuple):
+    """What to delete."""
+
+    paths: list[str]
+    """Files, and folders with all that is below them."""
+    version: str = ""
+    """Delete only this version of a single file."""
+    permanent: bool = False
+    """Delete objects with all their versions, instead of adding delete markers."""
+    after: str | None = None
+    """The `next` value of the previous response."""
+
+
+class Deleted(NamedTuple):
+    """What one request deleted, or would delete."""
+
+    files: int
+    """A stored directory counts as one."""
+    bytes: int
+    versions: int
+    restorable: int
+    lost: int
+    """The files that cannot be restored."""
+    lost_bytes: int
+    locked: int
+    """The files that are left alone because object lock protects a version."""
+    until: float | None
+    """The Unix time until which the pins can be restored."""
+    examples: list[str]
+    next: str | None
+    """If it is not null, more may remain: repeat the request with this as `after`."""
+
+
+def delete(node: NodeClient, request: DeleteRequest, is_dry_run: bool) -> Deleted:
+    """Delete the next files of a selection. What no longer exists is skipped."""
+    state = "any" if request.permanent else "live"
+    rows, following = selection.next_rows(node, request.paths, request.version, state, request.after, is_dry_run)
+    plan = _Plan(node, request.permanent)
+    for row in rows:
+        plan.add(row)
+    until = plan.apply(is_dry_run)
+    deleted = plan.restorable + plan.lost
+    return Deleted(
+        len(deleted), _bytes(deleted), sum(row.versions or 1 for row in deleted), len(plan.restorable), len(plan.lost),
+        _bytes(plan.lost), plan.locked, until, [row.path for row in plan.lost + plan.restorable][: selection.EXAMPLES],
+        following,
+    )
+
+
+def _bytes(rows: list[FileRow]) -> int:
+    return sum(row.size or 0 for row in rows)
+
+
+class _Plan:
+    """Collects the deletions, so that a refusal comes before any of them and a dry run decides the same."""
+
+    def __init__(self, node: NodeClient, is_permanent: bool) -> None:
+        self.restorable: list[FileRow] = []
+        self.lost: list[FileRow] = []
+        self.locked = 0
+        self._node = node
+        self._backend = Backend(node)
+        self._is_permanent = is_permanent
+        self._versioning: dict[str, str] = {}
+        self._objects: defaultdict[str, list[DeleteOp]] = defaultdict(list)
+        self._pins: list[tuple[str, str | None]] = []
+        self._entries: defaultdict[str, list[tuple[str, str | None]]] = defaultdict(list)
+
+    def add(self, row: FileRow) -> None:
+        if row.kind == "object":
+            self._add_object(row, *split_name(name_in(row.path)))
+            return
+        if self._is_permanent:
+            raise errors.UsageError("only objects can be deleted permanently; a removed pin goes after gc_grace")
+        if row.kind == "pin":
+            self._pins.append((pin_name(row), str(row.cid) if row.version or not pin_name(row) else None))
+        elif row.version or row.path.startswith(BY_CID) or (place := lookup.in_pin(self._node, row.path)) is None:
+            raise errors.Refused(f"{row.path[:200]!r} is part of a version, which cannot be changed")
+        else:
+            self._entries[pin_name(place.pin)].append((place.inner, None))
+        self.restorable.append(row)
+
+    def _add_object(self, row: FileRow, bucket: str, key: str) -> None:
+        if bucket not in self._versioning:
+            self._versioning[bucket] = self._backend.bucket(bucket).versioning
+        versioning = self._versioning[bucket]
+        if versioning and (row.version or self._is_permanent):
+            self._add_versions(row, bucket, key)
+            return
+        self._objects[bucket].append(DeleteOp(key))
+        is_kept = versioning == "Enabled" or bool(versioning and not self._backend.object(bucket, key).is_null)
+        (self.restorable if is_kept else self.lost).append(row._replace(versions=1))
+
+    def _add_versions(self, row: FileRow, bucket: str, key: str) -> None:
+        if row.version:
+            versions = [self._backend.object(bucket, key, row.version)]
+        else:
+            current = self._backend.read_rows(bucket, RowKey(OBJECT, bucket, key))[1]
+            versions = [*filter(None, current), *self._backend.versions(bucket, key)]
+        now_ms = self._node.confirmed_ms() if any(it.lock for it in versions) else 0
+        if any(object_lock.is_locked(it.lock, now_ms) for it in versions):
+            self.locked += 1
+            return
+        # Oldest first, so that no older version becomes current on the way.
+        self._objects[bucket] += (DeleteOp(key, it.version_id) for it in reversed(versions))
+        self.lost.append(row._replace(size=sum(it.length for it in versions), versions=len(versions)))
+
+    def apply(self, is_dry_run: bool) -> float | None:
+        """Delete what was added, and return the time until which the pins can be restored."""
+        if is_dry_run:
+            return self._node.unpin_exactly([], is_dry_run=True) if self._pins else None
+        until = None
+        for name, changes in self._entries.items():
+            self._node.repin(name, "admin", changes=changes)
+        for start in range(0, len(self._pins), PINS_PER_REQUEST):
+            until = self._node.unpin_exactly(self._pins[start : start + PINS_PER_REQUEST], is_dry_run=False)
+        for bucket, ops in self._objects.items():
+            for outcome in delete_all(self._node, self._backend, bucket, ops):
+                if isinstance(outcome, S3Error):
+                    raise outcome
+        return until

@@ -1,0 +1,52 @@
+"""Serves a file for a preview or a download, in the sandbox of stored pages."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from werkzeug.wrappers import Request, Response
+
+from p2pfs import errors
+from p2pfs.gateway.common.error_status import ConditionFailed
+from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.gateway.files.file_rows import FileRow, last_segment
+from p2pfs.gateway.http.conditional import NOT_MODIFIED, Validators, failed_precondition
+from p2pfs.gateway.ipfs import file_names, headers
+from p2pfs.gateway.ipfs.file_response import respond
+
+
+def file_response(request: Request, node: NodeClient, row: FileRow, is_download: bool) -> Response:
+    """Respond with a file's bytes, or ranges of them. Raises UsageError unless it is a file, Refused for SSE-C."""
+    if row.type != "file" or row.cid is None:
+        raise errors.UsageError(f"{row.path[:200]!r} is a {row.type}, not a file; it can be downloaded as an archive")
+    if row.encrypted:
+        raise errors.Refused(f"{row.path[:200]!r} is encrypted with SSE-C; read it through S3 with its key")
+    if "Service-Worker" in request.headers:
+        raise errors.UsageError("a service worker for this path would also control other content")
+    cid, etag = row.cid, str(row.cid)
+    size = row.size if row.size is not None else node.resolve(etag).size or 0
+
+    def sniff() -> str:
+        head = b"".join(node.read(cid, 0, file_names.SNIFF_BYTES))
+        return file_names.type_by_content(head, size <= file_names.SNIFF_BYTES)
+
+    failed = failed_precondition(request.headers, Validators(etag), is_read=True)
+    if failed is not None and failed not in NOT_MODIFIED:
+        raise ConditionFailed(f"{failed} does not hold: the ETag is {etag}")
+    if failed:
+        response = Response(status=304)
+    else:
+        response = respond(request, partial(node.read, cid), size, row.content_type or sniff, etag)
+    if row.content_encoding and not is_download and response.status_code == 200:
+        response.headers["Content-Encoding"] = row.content_encoding
+    headers.set_etag(response, etag)
+    return sandboxed(response, "attachment" if is_download else "inline", last_segment(row.path))
+
+
+def sandboxed(response: Response, disposition: str, name: str) -> Response:
+    """Add the headers that all stored content gets."""
+    response.headers.update({
+        "Content-Security-Policy": headers.SANDBOX, "Cache-Control": "private, no-cache",
+        "Content-Disposition": file_names.disposition(disposition, name),
+    })
+    return response

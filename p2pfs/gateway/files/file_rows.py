@@ -1,0 +1,137 @@
+"""The one row shape of pins, objects and directory entries, and the paths that name them.
+
+A folder's path is empty or ends with a slash. `s3://BUCKET/KEY` is an object, and `ipfs://CID[/path]` is content by its
+CID. Any other path is a pin's name, which may continue into the pinned directory. Paths are literal: `..` is a name.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from functools import partial
+from typing import Any, NamedTuple
+
+from p2pfs import errors
+from p2pfs.core.ipld import branch, dag
+from p2pfs.core.ipld.cid import CID, DAG_PB
+from p2pfs.core.meta import object_lock
+from p2pfs.core.meta.buckets import SCHEME
+from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.gateway.ipfs import block_loader, file_names
+from p2pfs.gateway.s3.rows import Object
+
+BY_CID = "ipfs://"
+FILE_MARK = "\0"
+"""Ends the path of a file whose own name ends with a slash, which would otherwise mean the whole folder."""
+UNKNOWN_TYPES = ("", "application/octet-stream", "binary/octet-stream", "application/x-www-form-urlencoded")
+"""The content types that clients send when they know none."""
+
+
+class FileRow(NamedTuple):
+    """A file or a folder."""
+
+    name: str
+    """Relative to the listed folder."""
+    path: str
+    """Names it in other requests. That of a folder ends with a slash, unless it is removed."""
+    type: str
+    """`file`, `folder` or `symlink`."""
+    kind: str
+    """`bucket`, `object`, `pin`, `entry` of a stored directory, or `prefix`: a folder that is only part of names."""
+    size: int | None = None
+    modified: float | None = None
+    """Unix time in seconds."""
+    cid: CID | None = None
+    versions: int | None = None
+    """The number of versions of a pin or an object. Counting stops at 1000."""
+    version: str | None = None
+    """Names this version in other requests."""
+    content_type: str | None = None
+    content_encoding: str | None = None
+    objects: int | None = None
+    """The number of objects in a bucket."""
+    encrypted: bool = False
+    """Whether the object can be read only through S3, with its SSE-C key."""
+    locked: bool = False
+    """Whether object lock protects this version."""
+    removed: bool = False
+    until: float | None = None
+    """For a removed pin, the Unix time until which it can be restored."""
+
+
+def is_folder(path: str) -> bool:
+    """Return whether a path names a folder."""
+    return not path or path.endswith("/")
+
+
+def file_path(name: str) -> str:
+    """Return the path of the file with this full name."""
+    return name + FILE_MARK if name.rstrip(FILE_MARK).endswith("/") else name
+
+
+def name_in(path: str) -> str:
+    """Return the full name in a file's path. The inverse of `file_path`."""
+    return path.removesuffix(FILE_MARK) if path.rstrip(FILE_MARK).endswith("/") else path
+
+
+def last_segment(path: str) -> str:
+    """Return the name of a file or folder without those of its parents."""
+    return name_in(path).rstrip("/").rpartition("/")[2] or "/"
+
+
+def relative_to(folder: str, row: FileRow) -> FileRow:
+    """Return the row with its name relative to a folder that contains it."""
+    return row._replace(name=name_in(row.path)[len(folder) :].removesuffix("/") or "/")
+
+
+def pin_name(row: FileRow) -> str:
+    """Return the name of a row's pin; empty if it is unnamed."""
+    if row.path.startswith(BY_CID):
+        return ""
+    return row.path[:-1] if row.path.endswith("/") else name_in(row.path)
+
+
+def object_row(bucket: str, obj: Object, now_ms: int) -> FileRow:
+    """Return the row of an object's version, or of a delete marker."""
+    path, stored_type = file_path(f"{SCHEME}{bucket}/{obj.key}"), obj.headers.get("Content-Type", "")
+    return FileRow(
+        last_segment(path), path, "file", "object", obj.length, obj.at / 1000, CID.parse(obj.cid) if obj.cid else None,
+        content_type=file_names.type_by_name(obj.key) if stored_type in UNKNOWN_TYPES else stored_type,
+        content_encoding=obj.headers.get("Content-Encoding"), encrypted=bool(obj.seal),
+        locked=object_lock.is_locked(obj.lock, now_ms), removed=not obj.cid,
+    )
+
+
+def pin_row(node: NodeClient, name: str, pin: dict[str, Any]) -> FileRow:
+    """Return the row of a pin, given its fields from PAGE or BROWSE."""
+    cid, is_removed = CID.parse(pin["cid"]), "until" in pin
+    if "type" in pin:
+        kind = pin["type"]
+    else:
+        kind = "file" if pin.get("sha256") else _describe(node, cid).get("type")
+    return _typed(name or f"{BY_CID}{cid}", kind, FileRow(
+        "", "", "", "pin", pin["size"], pin["created"], cid, pin.get("versions"), str(cid) if is_removed else None,
+        removed=is_removed, until=pin.get("until"),
+    ))
+
+
+def entry_row(node: NodeClient, name: str, cid: CID, leaf_size: int | None) -> FileRow:
+    """Return the row of a directory's entry. `leaf_size` is its size if it is a single block."""
+    fields = _describe(node, cid)
+    size, modified = fields.get("size", leaf_size if cid.is_leaf else None), fields.get("mtime", [None])[0]
+    return _typed(name, fields.get("type"), FileRow("", "", "", "entry", size, modified, cid))
+
+
+def _typed(name: str, kind: str | None, row: FileRow) -> FileRow:
+    if kind == "directory":
+        return row._replace(name=last_segment(name), path=file_path(name) if row.removed else f"{name}/", type="folder")
+    return row._replace(
+        name=last_segment(name), path=file_path(name), type=kind or "file", content_type=file_names.type_by_name(name)
+    )
+
+
+def _describe(node: NodeClient, cid: CID) -> dict[str, Any]:
+    """Return what a branch says about itself. A lost block gives nothing, so that the rest can still be listed."""
+    if cid.codec == DAG_PB:
+        with contextlib.suppress(errors.NotFound, errors.Corrupt, errors.Malformed):
+            return dag.describe(cid, branch.fetch(partial(block_loader.load, node), cid))
+    return {}

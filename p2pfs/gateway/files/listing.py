@@ -1,0 +1,136 @@
+"""Lists a folder, a page at a time. The work of a request does not grow with the number of pins or objects."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import NamedTuple
+
+from p2pfs import errors
+from p2pfs.core.meta.buckets import SCHEME
+from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.gateway.files import lookup, sources
+from p2pfs.gateway.files.cursors import Page, Source, decode_cursor, encode_cursor, read_page
+from p2pfs.gateway.files.file_rows import BY_CID, FILE_MARK, FileRow, is_folder, pin_name, relative_to
+from p2pfs.gateway.files.sources import Filter
+
+MAX_ROWS = 1000
+MAX_SORTED_ROWS = 2000
+"""Only names are indexed, so any other order needs the whole folder."""
+MAX_SORTED_PAGES = 8
+ORDERS: dict[str, Callable[[FileRow], float]] = {
+    "modified": lambda row: -(row.modified or 0), "size": lambda row: -(row.size or 0),
+}
+
+Sources = list[tuple[str, Source]]
+
+
+class Query(NamedTuple):
+    """Selects a page of a folder."""
+
+    limit: int = 100
+    after: str | None = None
+    search: str = ""
+    begins: str = ""
+    removed: bool = False
+    order: str = "name"
+
+
+class Folder(NamedTuple):
+    """One page of a folder."""
+
+    path: str
+    kind: str
+    """`top`, `bucket`, a stored `directory`, or a `prefix` of the names of pins."""
+    writable: bool
+    """Whether files can be uploaded into it."""
+    pin: str | None = None
+    """The pin that gets a new version when the folder is changed."""
+    versioning: bool = True
+    """Whether a file that is replaced or deleted can be restored."""
+    rows: list[FileRow] = []  # noqa: RUF012 - never changed
+    next: str | None = None
+    """The value of `after` for the next page; null on the last. A page before the last may be short or empty."""
+    total: int | None = None
+    """The number of rows on all pages, if this request has read them all."""
+
+
+def list_folder(node: NodeClient, path: str, query: Query) -> Folder:
+    """Return a page of a folder. Raises NotFound, Forbidden, and Refused if it is too large for the order."""
+    if not is_folder(path):
+        raise errors.UsageError(f"the path of a folder ends with a slash, unlike {path[:200]!r}")
+    is_recursive = query.removed or bool(query.search.strip())
+    selected = Filter(query.search, query.begins, "removed" if query.removed else "live", is_recursive)
+    folder, found = _open(node, path, selected)
+    if query.order == "name":
+        rows, following = read_page(found, query.after, query.limit)
+        rows = _shown(path, rows)
+        return folder._replace(rows=rows, next=following, total=None if query.after or following else len(rows))
+    name, offset = decode_cursor(query.after or encode_cursor(query.order, "0"))
+    if name != query.order or not (offset.isascii() and offset.isdigit() and len(offset) < 10):
+        raise errors.UsageError("after must be the `next` value of the previous page, in the same order")
+    rows, end = sorted(_shown(path, _read_all(found)), key=ORDERS[query.order]), int(offset) + query.limit
+    following = encode_cursor(name, str(end)) if end < len(rows) else None
+    return folder._replace(rows=rows[int(offset) : end], next=following, total=len(rows))
+
+
+def _shown(path: str, rows: list[FileRow]) -> list[FileRow]:
+    """Name the rows, and omit the empty objects with which S3 clients mark folders."""
+    return [
+        row if row.kind == "bucket" or (not path and row.path.startswith(BY_CID)) else relative_to(path, row)
+        for row in rows if row.size or row.kind != "object" or not row.path.endswith(f"/{FILE_MARK}")
+    ]
+
+
+def _read_all(found: Sources) -> list[FileRow]:
+    rows: list[FileRow] = []
+    cursor = None
+    for _ in range(MAX_SORTED_PAGES):
+        page, cursor = read_page(found, cursor, min(MAX_ROWS, MAX_SORTED_ROWS + 1 - len(rows)))
+        rows += page
+        if len(rows) > MAX_SORTED_ROWS:
+            break
+        if cursor is None:
+            return rows
+    raise errors.Refused(f"this folder is too large for any order but by name; the limit is {MAX_SORTED_ROWS} rows")
+
+
+def _open(node: NodeClient, path: str, selected: Filter) -> tuple[Folder, Sources]:
+    if place := lookup.in_bucket(node, path):
+        if selected.state != "live":
+            node.require_token("removed objects")
+        objects = partial(sources.names, node, place.bucket.name, place.key, selected)
+        return Folder(path, "bucket", True, versioning=place.bucket.versioning == "Enabled"), [("objects", objects)]
+    pins = partial(sources.names, node, "", path, selected)
+    if path in ("", SCHEME):
+        return Folder(path, "top", not path), [*_buckets(node, selected, pins), *(
+            [] if path else [("unnamed", partial(sources.unnamed_pins, node, selected))]
+        )]
+    pinned = lookup.in_pin(node, path)
+    found: Sources = [] if path.startswith(BY_CID) else [("names", pins)]
+    stored = pinned and lookup.entry_at(node, pinned)
+    if stored and stored.type == "folder" and selected.state == "live":
+        found.insert(0, ("entries", partial(sources.directory, node, stored._replace(path=path), selected)))
+    if pinned is None:
+        return Folder(path, "prefix", True), found
+    name = pin_name(pinned.pin)
+    return Folder(path, "directory", bool(name), name or None), found
+
+
+def _buckets(node: NodeClient, selected: Filter, pins: Source) -> Iterator[tuple[str, Source]]:
+    """Yield the buckets and the pins, and in a search the objects of each bucket. Pins outlast a lost ledger."""
+    def buckets(position: str, limit: int) -> Page:
+        with contextlib.suppress(errors.Unready):
+            return sources.buckets(node, selected, position, limit)
+        return [], None
+
+    if selected.state == "live":
+        yield "buckets", buckets
+    yield "names", pins
+    if selected.is_recursive:
+        with contextlib.suppress(errors.Unready, errors.Forbidden):
+            if selected.state != "live":
+                node.require_token("removed objects")
+            for bucket in sources.visible_buckets(node):
+                yield f"objects/{bucket.name}", partial(sources.names, node, bucket.name, "", selected)

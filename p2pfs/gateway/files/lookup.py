@@ -1,0 +1,134 @@
+"""Finds what a path names: an object, a pin, or an entry of a stored directory."""
+
+from __future__ import annotations
+
+import contextlib
+from functools import partial
+from typing import NamedTuple
+
+from p2pfs import errors
+from p2pfs.core.ipld import dag
+from p2pfs.core.ipld.cid import CID
+from p2pfs.core.meta.buckets import SCHEME, is_bucket_name, split_name
+from p2pfs.core.meta.folder_scan import Scan
+from p2pfs.core.meta.pins import MAX_NAME_BYTES
+from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.gateway.files.file_rows import (
+    BY_CID,
+    FileRow,
+    entry_row,
+    is_folder,
+    name_in,
+    object_row,
+    pin_name,
+    pin_row,
+)
+from p2pfs.gateway.ipfs import block_loader
+from p2pfs.gateway.s3.error_codes import S3Error
+from p2pfs.gateway.s3.metadata_backend import Backend
+from p2pfs.gateway.s3.rows import BucketInfo, bucket_row_key, to_bucket
+
+
+class InBucket(NamedTuple):
+    """A path in a bucket."""
+
+    bucket: BucketInfo
+    key: str
+
+
+class InPin(NamedTuple):
+    """A path that is a pin, or continues into a pinned directory. It need not exist there."""
+
+    pin: FileRow
+    inner: str
+    """The path below the root, without a slash at either end."""
+
+
+def in_bucket(node: NodeClient, path: str) -> InBucket | None:
+    """Return the bucket and key of a path, or None if it is that of a pin. Raises NotFound, Forbidden.
+
+    Afterwards, the node's replica has every write that was acknowledged before.
+    """
+    if not path.startswith(SCHEME) or "/" not in path.removeprefix(SCHEME):
+        return None
+    name, key = split_name(name_in(path))
+    if not key.isascii() and any("\ud800" <= char <= "\udfff" for char in key):
+        raise errors.UsageError("a key must be valid UTF-8")
+    if not node.may_show(name_in(path)):
+        raise errors.Forbidden(f"the bucket {name} does not allow this without a token; log in")
+    if is_bucket_name(name) and (row := node.rows(places=[bucket_row_key(name)])["places"][0]):
+        return InBucket(to_bucket(row), key)
+    if node.browse(Scan(f"{SCHEME}{name}/", 1))[0]:  # versions without buckets allowed such names for pins
+        return None
+    raise errors.NotFound(f"there is no bucket {name[:63]!r}")
+
+
+def newest_pin(node: NodeClient, name: str, is_removed: bool = False) -> FileRow | None:
+    """Return the current version of a name, or the one to restore if all are removed."""
+    entries = node.browse(Scan("", 1, begins=name, is_recursive=True), state="removed" if is_removed else "live")[0]
+    return next((pin_row(node, name, it) for it in entries if it["key"] == name), None)
+
+
+def in_pin(node: NodeClient, path: str) -> InPin | None:
+    """Return the pin that a path is, or else the pinned directory with the longest name that contains it."""
+    name = path[:-1] if is_folder(path) else name_in(path)
+    if path.startswith(BY_CID):
+        root, _, inner = name.removeprefix(BY_CID).partition("/")
+        cid = CID.parse(root)
+        size = node.resolve(root).size if cid.is_leaf and not inner else None
+        return InPin(entry_row(node, f"{BY_CID}{cid}", cid, size)._replace(kind="pin"), inner)
+    end = len(name) if len(name) <= MAX_NAME_BYTES else name.rfind("/", 0, MAX_NAME_BYTES + 1)
+    while end > 0:
+        pin = newest_pin(node, name[:end])
+        if pin is not None and (pin.type == "folder" or name[:end] == name_in(path)):
+            return InPin(pin, name[end + 1 :])
+        end = name.rfind("/", 0, end)
+    return None
+
+
+def entry_at(node: NodeClient, place: InPin, root: CID | None = None) -> FileRow | None:
+    """Return what is at a place, optionally in another version of the pin, or None."""
+    if not place.inner:
+        return place.pin
+    root = root or place.pin.cid
+    assert root is not None
+    segments = place.inner.encode("utf-8", "surrogateescape").split(b"/")
+    try:
+        cid = dag.resolve(partial(block_loader.load, node), root, segments)
+    except errors.NotFound:
+        return None
+    return entry_row(node, place.pin.path + place.inner, cid, node.resolve(str(cid)).size if cid.is_leaf else None)
+
+
+def find(node: NodeClient, path: str, version: str = "") -> FileRow:
+    """Return the file or stored directory at a path, or one of its versions. Raises NotFound, Forbidden."""
+    row = None
+    if place := in_bucket(node, path):
+        if version:
+            node.require_token("older versions of objects")
+        with contextlib.suppress(S3Error):
+            obj = Backend(node).object(place.bucket.name, place.key, version)
+            row = object_row(place.bucket.name, obj, node.stamp_ms()) if obj.cid else None
+    elif version:
+        row = _pin_version(node, path, CID.parse(version))
+    elif pinned := in_pin(node, path):
+        row = entry_at(node, pinned)
+    if row is None:
+        raise errors.NotFound(f"there is no {'such version of ' if version else ''}{path[:200]!r}")
+    return row._replace(version=version or None)
+
+
+def _pin_version(node: NodeClient, path: str, root: CID) -> FileRow | None:
+    place = in_pin(node, path)
+    if place is not None and place.inner:
+        return entry_at(node, place, root)
+    name = name_in(path) if place is None else pin_name(place.pin)
+    for is_removed in (False, True):
+        after = None
+        while True:
+            pins, after = node.versions_page(name, 1000, after, is_removed)
+            if found := next((it for it in pins if it["cid"] == str(root)), None):
+                return pin_row(node, name, found)
+            if after is None:
+                break
+    return None

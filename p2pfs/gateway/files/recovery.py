@@ -1,0 +1,63 @@
+"""Restores removed files, and makes earlier versions current again."""
+
+from __future__ import annotations
+
+from itertools import takewhile
+from typing import NamedTuple
+
+from p2pfs import errors
+from p2pfs.core.meta.buckets import split_name
+from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.gateway.files import lookup, selection
+from p2pfs.gateway.files.file_rows import FileRow, name_in, pin_name
+from p2pfs.gateway.s3.metadata_backend import Backend
+
+
+class RecoverRequest(NamedTuple):
+    """What to restore."""
+
+    paths: list[str]
+    """Removed files, and folders with all removed files below them."""
+    version: str = ""
+    """Make this version of a single file the current one."""
+    after: str | None = None
+    """The `next` value of the previous response."""
+
+
+class Recovered(NamedTuple):
+    """What one request restored, or would restore."""
+
+    files: int
+    bytes: int
+    examples: list[str]
+    next: str | None
+    """If it is not null, more may remain: repeat the request with this as `after`."""
+
+
+def recover(node: NodeClient, request: RecoverRequest, role: str, is_dry_run: bool) -> Recovered:
+    """Restore the next files of a selection. Raises NotFound if there is nothing to restore."""
+    rows, following = selection.next_rows(node, request.paths, request.version, "removed", request.after, is_dry_run)
+    if not (rows or following or request.after):
+        raise errors.NotFound("nothing that was selected is removed and can be restored")
+    backend = Backend(node)
+    for row in () if is_dry_run else rows:
+        if row.kind == "object":
+            _recover_object(node, backend, row, is_copy=bool(request.version))
+        elif row.kind == "pin":
+            node.repin(pin_name(row), role, version=str(row.cid))
+        elif (place := lookup.in_pin(node, row.path)) and pin_name(place.pin):
+            node.repin(pin_name(place.pin), role, changes=[(place.inner, None), (place.inner, str(row.cid))])
+        else:
+            raise errors.Refused(f"{row.path[:200]!r} is part of a version, which cannot be changed")
+    examples = [row.path for row in rows[: selection.EXAMPLES]]
+    return Recovered(len(rows), sum(row.size or 0 for row in rows), examples, following)
+
+
+def _recover_object(node: NodeClient, backend: Backend, row: FileRow, is_copy: bool) -> None:
+    bucket, key = split_name(name_in(row.path))
+    if is_copy:  # as CopyObject does, it leaves the lock and the ACL to the bucket
+        old = backend.object(bucket, key, row.version or "")
+        backend.put(bucket, old.replace(at=node.stamp_ms(), lock={}, acl=""), None)
+        return
+    for marker in reversed(list(takewhile(lambda it: not it.cid, backend.versions(bucket, key)))):
+        backend.delete_version(bucket, key, marker.version_id)

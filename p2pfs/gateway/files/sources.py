@@ -1,0 +1,92 @@
+"""The sources of a folder's rows: buckets, names of pins or objects, unnamed pins, and stored directories."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import partial
+from typing import Any, NamedTuple
+
+from p2pfs.core.ipld.directory_pages import entries_from
+from p2pfs.core.meta.buckets import BUCKET, OBJECT, SCHEME
+from p2pfs.core.meta.folder_scan import MAX_WORK, Scan, has_words
+from p2pfs.core.meta.ledger import RowKey
+from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.gateway.files.cursors import Page
+from p2pfs.gateway.files.file_rows import FileRow, entry_row, last_segment, name_in, object_row, pin_row
+from p2pfs.gateway.ipfs import block_loader
+from p2pfs.gateway.s3.rows import BucketInfo, to_bucket, to_object
+
+BUCKETS_PER_READ = 200
+
+
+class Filter(NamedTuple):
+    """Selects rows."""
+
+    search: str = ""
+    begins: str = ""
+    state: str = "live"
+    """`live`, `removed`, or for objects `any`, which includes keys that have only delete markers."""
+    is_recursive: bool = False
+
+    def matches(self, name: str) -> bool:
+        """Return whether a name relative to the folder is selected."""
+        return name.startswith(self.begins) and has_words(name, self.search.casefold().split())
+
+
+def visible_buckets(node: NodeClient, after: str = "") -> Iterator[BucketInfo]:
+    """Yield the buckets that the caller may list, from this node's replica, so that pins never need a Raft leader."""
+    while page := node.rows(after=RowKey(BUCKET, "", after), limit=BUCKETS_PER_READ, is_old_enough=True)["rows"]:
+        yield from (it for it in map(to_bucket, page) if node.may_show(f"{SCHEME}{it.name}/"))
+        after = page[-1][2]
+
+
+def buckets(node: NodeClient, selected: Filter, position: str, limit: int) -> Page:
+    """Return a page of buckets."""
+    rows: list[FileRow] = []
+    for bucket in visible_buckets(node, position):
+        if selected.matches(bucket.name):
+            if len(rows) == limit:
+                return rows, rows[-1].name
+            count, size = node.rows(usage=[OBJECT, bucket.name], is_old_enough=True)["usage"]
+            path = f"{SCHEME}{bucket.name}/"
+            rows.append(FileRow(bucket.name, path, "folder", "bucket", size, bucket.at / 1000, objects=count))
+    return rows, None
+
+
+def names(node: NodeClient, bucket: str, folder: str, selected: Filter, position: str, limit: int) -> Page:
+    """Return a page of a bucket's objects, or without a bucket of pins. `folder` is a prefix of keys or names."""
+    scan = Scan(folder, limit, position, selected.begins, selected.search, selected.is_recursive)
+    entries, following = node.browse(scan, bucket, selected.state)
+    base, now_ms = (f"{SCHEME}{bucket}/", node.stamp_ms()) if bucket else ("", 0)
+
+    def row(entry: dict[str, Any]) -> FileRow:
+        key = entry["key"]
+        if "cid" in entry:
+            return pin_row(node, key, entry)
+        if "value" not in entry:
+            return FileRow(last_segment(key), base + key, "folder", "prefix")
+        obj = to_object([OBJECT, bucket, key, 0, 0, entry["value"]])
+        found = object_row(bucket, obj, now_ms)._replace(versions=entry["versions"])
+        return found._replace(removed=True, version=obj.version_id) if selected.state == "removed" else found
+
+    return [it for it in map(row, entries) if not bucket or node.may_show(name_in(it.path))], following
+
+
+def unnamed_pins(node: NodeClient, selected: Filter, position: str, limit: int) -> Page:
+    """Return a page of the pins without a name, newest first. They are listed by their CIDs."""
+    pins, following = node.versions_page("", limit, position or None, selected.state == "removed")
+    return [pin_row(node, "", it) for it in pins if selected.matches(it["cid"])], following
+
+
+def directory(node: NodeClient, folder: FileRow, selected: Filter, position: str, limit: int) -> Page:
+    """Return a page of a stored directory's own entries."""
+    assert folder.cid is not None
+    rows: list[FileRow] = []
+    entries = entries_from(partial(block_loader.load, node), folder.cid, position.encode("utf-8", "surrogateescape"))
+    for number, entry in enumerate(entries):
+        name = entry.name.decode("utf-8", "surrogateescape")
+        if len(rows) == limit or number == MAX_WORK:
+            return rows, name
+        if selected.matches(name):
+            rows.append(entry_row(node, folder.path + name, entry.cid, entry.tsize))
+    return rows, None

@@ -1,0 +1,118 @@
+"""Stores an uploaded file or folder at a path: as objects, as a pin, or as a new version of a pinned directory."""
+
+from __future__ import annotations
+
+import hashlib
+import tarfile
+from collections.abc import Callable, Generator
+from typing import NamedTuple
+
+from werkzeug.wrappers import Request
+
+from p2pfs import errors
+from p2pfs.core.ipld.cid import CID
+from p2pfs.core.ipld.directory import check_name
+from p2pfs.core.meta.buckets import SCHEME
+from p2pfs.core.protocol import wire
+from p2pfs.gateway.common.error_status import ConditionFailed
+from p2pfs.gateway.common.node_client import ChunkSource, NodeClient
+from p2pfs.gateway.common.tar_upload import entry_segments, read_tar, store_tar
+from p2pfs.gateway.common.upload_body import Upload, check_plain_body, expected_sha256
+from p2pfs.gateway.files import lookup
+from p2pfs.gateway.files.file_rows import BY_CID, UNKNOWN_TYPES, is_folder, name_in, pin_name
+from p2pfs.gateway.ipfs.file_names import type_by_name
+from p2pfs.gateway.s3.addressing import check_key
+from p2pfs.gateway.s3.header_text import check_value
+from p2pfs.gateway.s3.metadata_backend import Backend
+from p2pfs.gateway.s3.rows import Object
+
+
+class Uploaded(NamedTuple):
+    """What an upload stored."""
+
+    path: str
+    files: int
+    """The number of objects, or 1."""
+    size: int
+    cid: CID | None
+    """Null for a folder in a bucket."""
+    pin: str | None = None
+    """The pin that got a new version."""
+
+
+def upload(request: Request, node: NodeClient, path: str, role: str, may_replace: bool) -> Uploaded:
+    """Store the request's body, which is a tar if the path is that of a folder."""
+    check_plain_body(request)
+    if path.startswith(BY_CID) or not path or (path.startswith(SCHEME) and "/" not in path.removeprefix(SCHEME)):
+        raise errors.UsageError(f"nothing can be stored as {path[:200]!r}; give a name, or {SCHEME}BUCKET/KEY")
+    body = Upload(request.environ["wsgi.input"], expected_sha256(request, None))
+    place = lookup.in_bucket(node, path)
+    if place is None:
+        return _into_pins(node, body, path, role, may_replace)
+    backend, bucket = Backend(node), place.bucket.name
+    if not is_folder(path):
+        content_type = check_value("Content-Type", request.headers.get("Content-Type", ""))
+        obj = _put_object(node, backend, bucket, place.key, body.chunks, content_type, may_replace)
+        return Uploaded(path, 1, obj.size, CID.parse(obj.cid))
+    files = size = 0
+
+    def add(tar: tarfile.TarFile, entry: tarfile.TarInfo) -> None:
+        nonlocal files, size
+        key = place.key + "/".join(entry_segments(entry))
+        if entry.isdir():
+            return
+        if not entry.isreg() or (file := tar.extractfile(entry)) is None:
+            raise errors.UsageError(f"{entry.name[:200]!r} is not a file, so it cannot be an object")
+
+        def chunks(_: Callable[[], None]) -> Generator[bytes, None, None]:
+            while chunk := file.read(wire.MAX_PART):
+                yield chunk
+
+        size += _put_object(node, backend, bucket, key, chunks, "", may_replace).size
+        files += 1
+
+    read_tar(body, add)
+    return Uploaded(path, files, size, None)
+
+
+def _put_object(
+    node: NodeClient, backend: Backend, bucket: str, key: str, source: ChunkSource, content_type: str, may_replace: bool
+) -> Object:
+    md5 = hashlib.md5(usedforsecurity=False)
+
+    def chunks(keepalive: Callable[[], None]) -> Generator[bytes, None, None]:
+        for chunk in source(keepalive):
+            md5.update(chunk)
+            yield chunk
+
+    def require_absent(current: Object | None) -> None:
+        if current is not None:
+            raise ConditionFailed(f"{SCHEME}{bucket}/{key} already exists")
+
+    check_key(key)
+    if content_type in UNKNOWN_TYPES:
+        content_type = type_by_name(key) or "application/octet-stream"
+    content = node.store_object(chunks, bucket)
+    obj = Object(key, 0, node.stamp_ms(), 0, etag=md5.hexdigest(), headers={"Content-Type": content_type})
+    return backend.put(bucket, obj.replace(**content._asdict()), None if may_replace else require_absent)
+
+
+def _into_pins(node: NodeClient, body: Upload, path: str, role: str, may_replace: bool) -> Uploaded:
+    def check_absent() -> None:
+        if not may_replace and (found := lookup.in_pin(node, path)) and lookup.entry_at(node, found):
+            raise ConditionFailed(f"{path[:200]!r} already exists")
+
+    check_absent()
+    body.check = check_absent
+    place = lookup.in_pin(node, path)
+    name = path[:-1] if is_folder(path) else name_in(path)
+    if place is not None and place.pin.type != "folder":
+        place = None
+    for segment in place.inner.split("/") if place and place.inner else ():
+        check_name(segment.encode("utf-8", "surrogateescape"))
+    options = {"name": name, "role": role} if place is None else {"pinned": False, "sha256": False}
+    stored = store_tar(body, node, options) if is_folder(path) else node.store_chunks(body.chunks, options)
+    if place is not None:
+        name = pin_name(place.pin)
+        node.repin(name, role, changes=[(place.inner, str(stored.cid))])
+    return Uploaded(path, 1, stored.size, stored.cid, name)

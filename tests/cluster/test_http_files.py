@@ -1,0 +1,232 @@
+"""Tests the routes that present pins, stored directories and buckets as one tree, on a real node."""
+
+from __future__ import annotations
+
+import hashlib
+import io
+import json
+import tarfile
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+from urllib.parse import urlencode
+
+import pytest
+
+from devtools.harness.cluster import Cluster
+from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.gateway.s3.metadata_backend import Backend
+from p2pfs.gateway.s3.rows import BucketInfo, Object
+from tests.cluster.test_http_access import HttpResponse, http_request
+from tests.cluster.test_http_api import Api
+
+
+class Files(Api):
+    """A client for the routes of files, with direct access to the ledger."""
+
+    client: NodeClient
+
+    def get(self, route: str, path: str, **query: Any) -> HttpResponse:
+        return self.request("GET", f"{route}?{urlencode({'path': path, **query})}", role="read")
+
+    def put(self, path: str, body: bytes, status: int = 201, query: str = "", **headers: str) -> Any:
+        return self.json("PUT", f"content?{urlencode({'path': path})}{query}", body, status, **headers)
+
+    def post(self, route: str, *paths: str, status: int = 200, **fields: Any) -> Any:
+        return self.json("POST", route, json.dumps({"paths": paths, **fields}).encode(), status)
+
+    def rows(self, path: str, route: str = "folder", **query: Any) -> list[dict[str, Any]]:
+        rows = []
+        while True:
+            page = self.json("GET", f"{route}?{urlencode({'path': path, **query})}")
+            rows += page["rows"]
+            if (after := page["next"]) is None:
+                return rows
+            query["after"] = after
+
+    def listed(self, path: str, **query: Any) -> list[str]:
+        return [row["name"] for row in self.rows(path, **query)]
+
+    def bucket(self, name: str, **settings: Any) -> str:
+        Backend(self.client).create_bucket(BucketInfo(name, 0, 1000, **settings))
+        return f"s3://{name}/"
+
+
+@pytest.fixture(scope="module")
+def files(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Files]:
+    folder = tmp_path_factory.mktemp("files")
+    with Cluster(folder, 1, gateway__listen="127.0.0.1:0", gateway__anonymous="read") as (node,):
+        api = Files(node)
+        with NodeClient(str(node.control)) as api.client:
+            yield api
+
+
+@pytest.fixture(params=["pins", "bucket", "directory"])
+def top(files: Files, request: pytest.FixtureRequest) -> str:
+    """An empty folder of each kind."""
+    name = f"{request.param}-{hashlib.sha256(request.node.name.encode()).hexdigest()[:8]}"
+    if request.param == "bucket":
+        return files.bucket(name, versioning="Enabled")
+    if request.param == "directory":
+        files.put(f"{name}/", tar_of({}))
+    return f"{name}/"
+
+
+def tar_of(contents: dict[str, bytes]) -> bytes:
+    out = io.BytesIO()
+    with tarfile.open(fileobj=out, mode="w") as tar:
+        for name, data in contents.items():
+            info = tarfile.TarInfo(name)
+            info.size = len(data)
+            tar.addfile(info, io.BytesIO(data))
+    return out.getvalue()
+
+
+def unpacked(response: HttpResponse) -> dict[str, bytes]:
+    assert response.status == 200, response.body
+    with tarfile.open(fileobj=io.BytesIO(response.body)) as tar:
+        return {it.name: file.read() for it in tar if (file := tar.extractfile(it))}
+
+
+def test_every_kind_of_folder_is_listed_and_downloaded_alike(files: Files, top: str) -> None:
+    large = bytes(range(256)) * 9000
+    for name, data in {"a.html": b"<html>", "sub/Räume 1": large, "z": b""}.items():
+        files.put(top + name, data)
+    files.put(f"{top}dropped/", tar_of({"x/1": b"1", "y": b"22"}))
+    files.put(f"{top}dropped/", tar_of({"x/2": b"2"}))
+    assert [(it["name"], it["type"]) for it in files.rows(top, limit=1)] == [
+        ("a.html", "file"), ("dropped", "folder"), ("sub", "folder"), ("z", "file"),
+    ]
+    assert files.listed(f"{top}dropped/x/") == ["1", "2"] and files.listed(top, begins="s") == ["sub"]
+    assert [it["size"] for it in files.rows(f"{top}sub/", search="1 RÄUME")] == [len(large)]
+    page = files.get("content", f"{top}a.html")
+    assert page.body == b"<html>" and page.headers["Content-Type"].startswith("text/html")
+    assert page.headers["Content-Security-Policy"].startswith("sandbox")
+    assert "allow-same-origin" not in page.headers["Content-Security-Policy"]
+    part = files.request("GET", f"content?{urlencode({'path': f'{top}sub/Räume 1'})}", Range="bytes=257-258")
+    assert (part.status, part.body) == (206, b"\1\2")
+    selected = {"dropped/x/1": b"1", "dropped/x/2": b"2", "dropped/y": b"22", "z": b""}
+    assert unpacked(files.get("archive", top, select='["dropped/", "z"]')) == selected
+    form = {"Content-Type": "application/x-www-form-urlencoded"}
+    posted = files.request("POST", f"archive?path={top}", urlencode({"select": '["z"]'}).encode(), "read", **form)
+    assert unpacked(posted) == {"z": b""}
+    assert unpacked(files.get("archive", top))[f"{top.split('/')[-2]}/sub/Räume 1"] == large
+    assert files.get("archive", top, select='["z", "missing"]').status == 404
+    files.put(f"{top}z", b"new", 412, "&replace=false")
+
+
+def test_versions_are_restored_and_deletions_undone(files: Files, top: str) -> None:
+    path = f"{top}d/f"
+    for data in (b"one", b"two!", b"three"):
+        files.put(path, data)
+    files.put(f"{top}d2", b"stays")
+    versions = files.rows(path, "history", limit=2)
+    assert [it["size"] for it in versions if not it["removed"]][-3:] == [5, 4, 3]
+    first = next(it["version"] for it in versions if it["size"] == 3)
+    assert files.get("content", path, version=first).body == b"one"
+    files.post("recover", path, version=first)
+    assert files.get("content", path).body == b"one"
+    planned = files.post("delete?dry_run=true", f"{top}d/", path)
+    assert (planned["files"], planned["restorable"], planned["lost"]) == (1, 1, 0)
+    assert files.listed(top) == ["d", "d2"]
+    assert files.post("delete", f"{top}d/")["files"] == 1
+    assert files.listed(top) == ["d2"] and files.get("content", path).status == 404
+    if top.startswith("directory"):
+        files.post("recover", path, version=first)
+    else:
+        assert files.listed(top, removed="true") == ["d/f"]
+        assert files.post("recover", top)["files"] == 1
+        files.post("recover", top, status=404)
+    assert files.get("content", path).body == b"one"
+
+
+def test_parallel_uploads_into_a_stored_directory_all_arrive(files: Files) -> None:
+    files.put("shared/", tar_of({"sub/old": b"old"}))
+    with ThreadPoolExecutor(6) as pool:
+        list(pool.map(lambda number: files.put(f"shared/sub/{number}", b"%d" % number), range(6)))
+    assert files.listed("shared/sub/") == [*"012345", "old"]
+    (pin,) = files.rows("", begins="shared")
+    assert (pin["versions"], pin["size"]) == (7, 9)
+    files.put("shared/sub", b"a file", 409)
+    files.put("shared/../x", b"", 400)
+    assert files.listed(f"ipfs://{files.rows('shared/', 'history')[-1]['cid']}/sub/") == ["old"]
+
+
+def test_objects_are_sorted_counted_and_updated_as_pins_are(files: Files) -> None:
+    for folder in ("counted/", files.bucket("counted", versioning="Enabled")):
+        for name, data in (("a", b"1"), ("b", b"2"), ("b", b"33"), ("b", b"444")):
+            files.put(folder + name, data)
+        for order in ("size", "modified"):
+            assert [(it["name"], it["versions"]) for it in files.rows(folder, order=order, limit=1)] == [
+                ("b", 3), ("a", 1),
+            ]
+        stamp, unchanged = files.client.files_stamp(), {"If-None-Match": files.get("folder", folder).headers["ETag"]}
+        assert files.request("GET", f"folder?path={folder}", None, "read", **unchanged).status == 304
+        files.put(f"{folder}needle", b"")
+        assert files.request("GET", f"folder?path={folder}", None, "read", **unchanged).status == 200
+        assert files.client.files_stamp() != stamp
+    assert files.listed("", search="NEEDLE") == ["counted/needle", "s3://counted/needle"]
+
+
+def test_bucket_rules_hold(files: Files) -> None:
+    plain = files.bucket("plain", quota=10)
+    files.put(f"{plain}a", b"12345", 201, "", **{"Content-Type": "text/csv"})
+    obj = Backend(files.client).object("plain", "a")
+    assert (obj.etag, obj.headers) == (hashlib.md5(b"12345").hexdigest(), {"Content-Type": "text/csv"})
+    files.put(f"{plain}b", b"123456", 507)
+    files.put("s3://missing/b", b"", 404)
+    planned = files.post("delete?dry_run=true", plain)
+    assert (planned["lost"], planned["lost_bytes"], planned["restorable"]) == (1, 5, 0)
+    locked = files.bucket("locked", versioning="Enabled", lock={"is_on": True, "mode": "GOVERNANCE", "days": 1})
+    files.put(f"{locked}a", b"1")
+    (version,) = files.rows(f"{locked}a", "history")
+    assert version["locked"]
+    assert files.post("delete", f"{locked}a", version=version["version"])["locked"] == 1
+    assert files.post("delete", locked, permanent=True)["locked"] == 1 and files.listed(locked) == ["a"]
+    versioned = files.bucket("emptied", versioning="Enabled")
+    for key in "aab":
+        files.put(versioned + key, b"1")
+    files.post("delete", f"{versioned}b")
+    assert files.post("delete", versioned, permanent=True)["lost_bytes"] == 3
+    Backend(files.client).delete_bucket("emptied")
+
+
+def test_odd_names_affect_only_themselves(files: Files) -> None:
+    odd, backend = files.bucket("odd"), Backend(files.client)
+    cid = files.put(f"{odd}d/good", b"good")["cid"]
+    for key, seal in (("d/", {}), ("d/../../up", {}), ("d/sealed", {"size": 1})):
+        backend.put("odd", Object(key, 0, 1000, 0, cid, 4, seal=seal), None)
+    contents = unpacked(files.get("archive", f"{odd}d/"))
+    assert contents.keys() == {"d/good", "NOT-INCLUDED.txt"} and contents["NOT-INCLUDED.txt"].count(b"\n") == 3
+    assert files.get("content", f"{odd}d/sealed").status == 409
+    assert files.post("delete", files.rows(f"{odd}d/")[0]["path"])["files"] == 1
+    assert files.listed(f"{odd}d/") == ["..", "good", "sealed"]
+    files.put("named", b"good")
+    files.json("PUT", "files/", b"good", 201)
+    assert [it["path"] for it in files.rows("", search=cid)] == [f"ipfs://{cid}"]
+    files.post("delete", f"ipfs://{cid}", "odd/d/good")
+    assert not files.rows("", search=cid) and files.get("content", "named").status == 200
+    assert files.get("content", f"{odd}d/good").status == 200
+    files.post("recover", f"ipfs://{cid}")
+    assert files.rows("", search=cid)
+    files.post("delete", "", status=400)
+    assert files.get("folder", "", after="!").status == 400
+
+
+def test_anonymous_readers_see_no_restricted_bucket_and_no_old_version(files: Files) -> None:
+    hidden, public = files.bucket("hidden", block={"BlockPublicPolicy": True}), files.bucket("public")
+    for folder in (hidden, public):
+        files.put(f"{folder}secret", b"1")
+
+    def get(target: str) -> HttpResponse:
+        return http_request(files.url + target)
+
+    for target in ("folder", "folder?path=s3://", "folder?search=secret"):
+        body = get(target).body
+        assert b"public" in body and b"hidden" not in body
+    for route in ("folder?path=%s", "archive?path=%s", "content?path=%ssecret", "file?path=%ssecret"):
+        assert (get(route % hidden).status, get(route % public).status) == (403, 200)
+    for route in ("history?path=%ssecret", "content?path=%ssecret&version=null", "folder?removed=true&path=%s"):
+        assert get(route % public).status == 403
+    assert files.request("POST", "delete", b'{"paths":["x"]}', "store").status == 403
+    assert files.request("PUT", "content?path=x", b"", "read").status == 403
