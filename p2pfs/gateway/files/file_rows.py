@@ -104,10 +104,7 @@ def object_row(bucket: str, obj: Object, now_ms: int) -> FileRow:
 def pin_row(node: NodeClient, name: str, pin: dict[str, Any]) -> FileRow:
     """Return the row of a pin, given its fields from PAGE or BROWSE."""
     cid, is_removed = CID.parse(pin["cid"]), "until" in pin
-    if "type" in pin:
-        kind = pin["type"]
-    else:
-        kind = "file" if pin.get("sha256") else _describe(node, cid).get("type")
+    kind = pin.get("type", "") if "type" in pin or pin.get("sha256") else _describe(node, cid).get("type")
     return _typed(name or f"{BY_CID}{cid}", kind, FileRow(
         "", "", "", "pin", pin["size"], pin["created"], cid, pin.get("versions"), str(cid) if is_removed else None,
         removed=is_removed, until=pin.get("until"),
