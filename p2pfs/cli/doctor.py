@@ -10,21 +10,17 @@ from p2pfs.cli.output import one_line
 
 if TYPE_CHECKING:
     from p2pfs.client.doctor_findings import Finding
-    from p2pfs.client.reports import Facts
 
 CHECKS = "clocks, disks, limits, connectivity, versions, settings"
 
 
 def doctor(call: Invocation) -> int:
     """Check all members through one node. Exits with 0 only if nothing is wrong."""
-    from p2pfs.client.doctor_findings import Finding, findings
+    from p2pfs.client.doctor_findings import diagnose
 
     call.output.remark("checking all members")
     try:
-        nodes = _facts(call)
-        results = [*findings(nodes), *_health_findings(call)]
-        if nodes[0].is_older:
-            results.append(Finding(nodes[0].name, "it cannot check the other nodes", "use a newer node", False))
+        nodes, results = diagnose(call.client)
     except (errors.Unreachable, errors.DeadlinePassed, errors.IdentityRefused) as error:
         from p2pfs.cli.doctor_offline import diagnose_no_node
 
@@ -51,36 +47,3 @@ def _show(call: Invocation, finding: Finding) -> None:
     print(one_line(call.output.sanitize(f"{'!' if finding.is_wrong else '-'} {prefix}{finding.what}")))
     for line in finding.do.splitlines():
         print(call.output.sanitize(f"    {line}"))
-
-
-def _facts(call: Invocation) -> list[Facts]:
-    from p2pfs.client.reports import Facts
-
-    try:
-        return call.client.facts()
-    except errors.UnknownVerb:
-        # An older node at least knows the members and their clock offsets.
-        return [
-            Facts(row.name, row.id, row.version, state=row.state, is_older=row.self, clock_ahead_s=row.clock_ahead_s)
-            for row in sorted(call.client.peers(), key=lambda row: not row.self)
-        ]
-
-
-def _health_findings(call: Invocation) -> list[Finding]:
-    from p2pfs.client.doctor_findings import Finding
-
-    status = call.client.status()
-    others = [
-        Finding(it.node, f"its disk {it.path} is full", "free some space on it, add a disk, or raise its limits")
-        for it in status.disks or [] if it.state == "full"
-    ]
-    others += [Finding("", it.what, it.do, it.is_wrong) for it in status.parity_notes or []]
-    if status.verdict == "healthy":
-        return others
-    texts = [problem.text for problem in status.problems or []]
-    results = [Finding("", text, "") for text in texts]
-    if not status.reasons or status.reasons[0] not in texts:
-        reason = f": {status.reasons[0]}" if status.reasons else ""
-        advice = "`p2pfs-cli status` shows the details"
-        results.insert(0, Finding("", f"stored data is {status.verdict}{reason}", advice))
-    return results + others

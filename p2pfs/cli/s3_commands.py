@@ -1,12 +1,11 @@
-"""Implements the bucket commands: `s3 key`, `s3 quota`, `s3 parity`, `snapshot` and `ls s3://`."""
+"""Implements the bucket commands: `s3 quota`, `s3 parity`, `snapshot` and `ls s3://`."""
 
 from __future__ import annotations
-
-import time
 
 from p2pfs import units
 from p2pfs.cli.backup_commands import export_buckets, import_buckets
 from p2pfs.cli.invocation import Invocation, exact_bytes, jsonable, number, plural
+from p2pfs.cli.key_commands import key
 from p2pfs.core.meta.buckets import DEFAULT_PARITY
 
 
@@ -20,19 +19,7 @@ def s3(call: Invocation) -> int:
         return _quota(call)
     if call.options["parity"]:
         return _parity(call)
-    if call.options["new"]:
-        return _new_key(call)
-    if call.options["rm"]:
-        removed = call.client.remove_access_key(call.options["ACCESS_KEY"])
-        call.output.result(
-            jsonable(removed), f"{removed.access_key} is removed: all nodes will reject it within a few seconds"
-        )
-        return 0
-    call.output.table(("ACCESS KEY", "ROLE", "BUCKET", "MADE"), (
-        (jsonable(key), (key.access_key, key.role, key.bucket or "all", time.strftime("%F", time.gmtime(key.created))))
-        for key in call.client.access_keys()
-    ))
-    return 0
+    return key(call)
 
 
 def _quota(call: Invocation) -> int:
@@ -53,17 +40,6 @@ def _parity(call: Invocation) -> int:
     call.output.result(jsonable(bucket), f"{bucket.name} stores new objects with {policy}{origin}")
     if call.options["SETTING"]:
         call.output.remark("existing objects stay as they are")
-    return 0
-
-
-def _new_key(call: Invocation) -> int:
-    """Create an access key and print it as environment variables for S3 clients. The secret is shown only once."""
-    key = call.client.new_access_key(role=call.options["--role"] or "store", bucket=call.options["--bucket"])
-    call.output.result(jsonable(key), f"AWS_ACCESS_KEY_ID={key.access_key}\nAWS_SECRET_ACCESS_KEY={key.secret_key}")
-    call.output.remark(
-        f"role {key.role}, {f'bucket {key.bucket}' if key.bucket else 'all buckets'}; the secret is shown once; "
-        f"p2pfs-cli s3 key rm {key.access_key} revokes it"
-    )
     return 0
 
 

@@ -49,7 +49,7 @@ Usage:
   p2pfs-cli [options] token --role=ROLE [--expires=TIME]
   p2pfs-cli [options] web [--role=ROLE] [--expires=TIME]
   p2pfs-cli [options] snapshot [--] BUCKET
-  p2pfs-cli [options] s3 key new [--bucket=BUCKET] [--role=ROLE]
+  p2pfs-cli [options] s3 key new [--name=NAME] [--bucket=BUCKET] [--role=ROLE] [--expires=TIME]
   p2pfs-cli [options] s3 key ls
   p2pfs-cli [options] s3 key rm [--] ACCESS_KEY
   p2pfs-cli [options] s3 quota [--] BUCKET [SIZE]
@@ -161,7 +161,8 @@ Options of all verbs:
 
 Options of some verbs:
   --name=NAME        the pin's name, by default the file's; not allowed with several PATHs.
-                     s3://BUCKET/KEY stores an object in that bucket instead of a pin
+                     s3://BUCKET/KEY stores an object in that bucket instead of a pin.
+                     For an access key, a label that `s3 key ls` shows
   --replicas=N       number of replicas, instead of the cluster's setting
   --parity=CODE      erasure code K+M, instead of the cluster's setting: 4+2 survives any two losses
                      in 1.5 times the space, and needs six disks. "off" stores replicas
@@ -208,9 +209,9 @@ Options of some verbs:
                      another identity, so replace the secret too
   --role=ROLE        read: read data and cluster status; store: also add data, and remove S3 objects;
                      admin: everything, including removing pins. Access keys default to store
-  --bucket=BUCKET    restrict the access key to this bucket
+  --bucket=BUCKET    restrict the access key to this bucket, or to several: photos,backups
   --expires=TIME     lifetime, such as 10m or 90d; defaults to 365d (grant), 1h (invite),
-                     30d (token), 1d (web); stored data does not expire by default
+                     30d (token), 1d (web); stored data and access keys do not expire by default
   --offset=SIZE      first byte, such as 1048576 or 1MiB; defaults to 0
   --length=SIZE      number of bytes; defaults to the rest of the file
 

@@ -285,24 +285,39 @@ class BucketQuota(NamedTuple):
     """The limit in bytes, or 0 for no limit."""
 
 
-class AccessKey(NamedTuple):
-    """An access key for S3 clients."""
-
+class _AccessKey(NamedTuple):
     access_key: str
     role: str
     bucket: str
-    """The bucket that the key is restricted to, or empty for all buckets."""
+    """The buckets that the key is restricted to, separated by commas, or empty for all buckets."""
     created: float
     """Unix time in seconds."""
 
 
-class NewAccessKey(NamedTuple):
-    """A newly created access key, with the secret that signs requests."""
+class AccessKey(ExtraFields, _AccessKey):
+    """An access key for S3 clients."""
 
+    name: str = ""
+    """A label for people."""
+    expires: float | None = None
+    """Unix time in seconds, or None if it does not expire."""
+
+
+class _NewAccessKey(NamedTuple):
     access_key: str
     secret_key: str
     role: str
     bucket: str
+
+
+class NewAccessKey(ExtraFields, _NewAccessKey):
+    """A newly created access key, with the secret that signs requests. The other fields are as in `AccessKey`."""
+
+    name: str = ""
+    created: float | None = None
+    expires: float | None = None
+    endpoint: str = ""
+    """The URL of the node's S3 gateway, or empty if it is not running or the node does not tell."""
 
     def __repr__(self) -> str:
         return f"NewAccessKey({self.access_key!r}, role={self.role!r}, bucket={self.bucket!r})"
@@ -464,6 +479,8 @@ class Facts(ExtraFields, _Facts):
     """Groups of entries in `[storage] disks` that are on one device."""
     on_data_dir_device: list[str] | None = None
     """Entries that are on the device of `data_dir`, if that is not listed."""
+    console_url: str | None = None
+    """The URL of the node's HTTP gateway, or empty if it is not running."""
 
 
 add_notebook_repr(globals())

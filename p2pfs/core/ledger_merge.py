@@ -18,7 +18,12 @@ from p2pfs.core.meta.ledger import ABSENT, INCIDENT, MAX_SEQ, Row, RowKey, Txn
 from p2pfs.core.protocol import wire
 
 KEY, UPLOAD = "key", "upload"
-EXPORTED_KINDS = (BUCKET, KEY, PARITY, OBJECT, VERSION)
+LIMITED_KEY = "limited-key"
+"""An access key with an expiry or several buckets. Older versions would ignore those limits, so they must not find it.
+"""
+KEY_KINDS = (LIMITED_KEY, KEY)
+"""The kinds of access keys. If an older version or a backup gave one name to both, the first one counts."""
+EXPORTED_KINDS = (BUCKET, *KEY_KINDS, PARITY, OBJECT, VERSION)
 """The kinds of rows in a backup."""
 MIN_VERSION = -(2**63)
 """Sorts before every version."""
@@ -114,7 +119,7 @@ def describe(row: Row) -> dict[str, str]:
         value = value_of(row)
         number = value.get("id", -version)
         version_id = "null" if value.get("is_null") else f"{number:016x}" if type(number) is int and number else ""
-    return {"kind": kind, "name": name, "version_id": version_id}
+    return {"kind": KEY if kind in KEY_KINDS else kind, "name": name, "version_id": version_id}
 
 
 def parse_value(row: Row) -> dict[str, Any]:
@@ -143,9 +148,12 @@ def check(row: Row) -> None:
     is_valid = all(type(it) is int and 0 <= it <= MAX_SEQ for it in numbers) and isinstance(lock, dict)
     if kind == BUCKET:
         is_valid &= not bucket and not version and is_bucket_name(key) and "at" in value
-    elif kind == KEY:
+    elif kind in KEY_KINDS:
         is_valid &= not bucket and not version and "at" in value
         is_valid &= all(isinstance(value.get(name), str) for name in ("role", "bucket", "secret"))
+        is_valid &= isinstance(value.get("name", ""), str)
+        expires = value.get("expires", 0)
+        is_valid &= type(expires) is int and 0 <= expires < 2**45 and (kind == LIMITED_KEY or "expires" not in value)
     elif kind == PARITY:
         is_valid &= is_bucket_name(bucket) and not key and not version and isinstance(value.get("parity"), str)
     elif kind in (OBJECT, VERSION) and is_valid:
@@ -161,7 +169,7 @@ def plan_write(table: RestoreTarget, row: Row, policy: MergePolicy) -> RestorePl
     kind = row.row_key.kind
     if kind == BUCKET:
         return _write_bucket(table.row(row.row_key), row, policy)
-    if kind == KEY:
+    if kind in KEY_KINDS:
         return _write_plain(table.row(row.row_key), row, policy)
     if kind not in (OBJECT, VERSION, UPLOAD, PART, PARITY):
         return RestorePlan(SKIPPED, "this version of p2pfs does not know rows of that kind")

@@ -37,7 +37,7 @@ from p2pfs.client.reports import (
     ScrubStep,
     Status,
 )
-from p2pfs.core.meta.buckets import OBJECT, PART, VERSION
+from p2pfs.core.meta.buckets import OBJECT, PART, VERSION, is_bucket_name
 from p2pfs.core.protocol import wire
 from p2pfs.crypt import is_link, without_key
 
@@ -93,16 +93,16 @@ class AdminApi(ClientBase):
         return self._calls.run_task(self._deadline(), "GC", {"dry_run": bool(dry_run)}, AuditStep, progress, Collected)
 
     def drain(
-        self, *, wait: bool = False, cancel: bool = False, progress: Callable[[DrainStep], None] | None = None
+        self, *, wait: bool = False, cancel: bool = False, progress: Callable[[DrainStep], None] | None = None,
+        dry_run: bool = False,
     ) -> Drained:
         """Move the node's shards to the other nodes permanently. `cancel` reverses the drain.
 
         Returns immediately or, with `wait`, when the other nodes have everything. Raises TooFewNodes or Refused if they
-        cannot hold the data.
+        cannot hold the data. `dry_run` only makes these checks and returns the present state; an older node refuses it.
         """
-        return self._calls.run_task(
-            self._deadline(), "DRAIN", {"wait": bool(wait), "cancel": bool(cancel)}, DrainStep, progress, Drained
-        )
+        options = {"wait": bool(wait), "cancel": bool(cancel), **({"dry_run": True} if dry_run else {})}
+        return self._calls.run_task(self._deadline(), "DRAIN", options, DrainStep, progress, Drained)
 
     def can_stop(self, *, progress: Callable[[AuditStep], None] | None = None) -> CanStop:
         """Check whether the node can be stopped safely. It asks its peers about every live block that it holds."""
@@ -205,14 +205,27 @@ class AdminApi(ClientBase):
 
     def new_access_key(
         self, *, role: str = "store", bucket: str | None = None, access_key: str | None = None,
-        secret_key: str | None = None,
+        secret_key: str | None = None, name: str = "", expires_s: float | None = None,
     ) -> NewAccessKey:
-        """Create an S3 access key for one bucket or all buckets. Every node of the cluster accepts it.
+        """Create an S3 access key for all buckets, or for those in `bucket`, which are separated by commas.
 
-        The key and the secret are random unless given. Raises Refused if the key exists; also UsageError, Forbidden.
+        The key and the secret are random unless given. `name` is a label. Nodes of older versions reject a key that
+        expires or has several buckets. Raises Refused if the key exists; also UsageError, Forbidden, Unsupported.
         """
-        request = {"do": "new", "role": role, "bucket": bucket, "access_key": access_key, "secret_key": secret_key}
-        return parse_line(NewAccessKey, self._calls.body(self._deadline(), "KEYS", wire.dump_json(request)))
+        request: dict[str, Any] = {
+            "do": "new", "role": role, "bucket": bucket, "access_key": access_key, "secret_key": secret_key,
+        }
+        if name or expires_s is not None or (bucket and not is_bucket_name(bucket)):
+            # With `new`, an older node would ignore these, and make a key that never expires.
+            request |= {"do": "create", "name": name, "expires_s": expires_s and _check_finite(expires_s)}
+        try:
+            return parse_line(NewAccessKey, self._calls.body(self._deadline(), "KEYS", wire.dump_json(request)))
+        except errors.ProtocolError as error:
+            if "KEYS action" not in str(error):
+                raise
+            raise errors.Unsupported(
+                "this node is too old for keys with a name, an expiry or several buckets; upgrade it"
+            ) from None
 
     def access_keys(self) -> list[AccessKey]:
         """Return all access keys, without their secrets."""

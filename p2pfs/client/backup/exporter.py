@@ -64,7 +64,8 @@ def export(
             else:
                 removed = _prune(folder, keep, warnings)
     return Exported(
-        folder.path, kinds[BUCKET], kinds[ledger_merge.KEY], kinds[OBJECT], kinds[VERSION], copier.new_blocks,
+        folder.path, kinds[BUCKET], sum(kinds[it] for it in ledger_merge.KEY_KINDS),
+        kinds[OBJECT], kinds[VERSION], copier.new_blocks,
         copier.new_bytes, missing, *removed, warnings,
     )
 

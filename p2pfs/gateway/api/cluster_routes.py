@@ -2,47 +2,150 @@
 
 from __future__ import annotations
 
+import shlex
+from typing import NamedTuple
+
+from p2pfs import errors
 from p2pfs.client.answers import Peer, Transfer
-from p2pfs.client.reports import Audited, Scrubbed, Status
+from p2pfs.client.reports import Audited, Drained, Scrubbed, Status
+from p2pfs.config import is_loopback
 from p2pfs.core.auth.rights import Right
-from p2pfs.gateway.api.route_types import Route
+from p2pfs.gateway.api.cluster_overview import ClusterOverview, Diagnosis, doctor, overview
+from p2pfs.gateway.api.route_types import DRY_RUN, ApiCall, Parameter, Route
+from p2pfs.units import format_size
 
 READ, ADMINISTER = Right.READ, Right.ADMINISTER
+NODE = Parameter("node", str, "the ID of the node that is meant; any other node refuses the request")
+
+
+class NewInvitation(NamedTuple):
+    """An invitation to create."""
+
+    expires_s: int = 3600
+    once: bool = False
+    """Admit only one machine."""
+
+
+class Invitation(NamedTuple):
+    """An invitation to join the cluster. Anyone who has the token can join until it expires."""
+
+    token: str
+    command: str
+    """What to run on the new machine."""
+    expires: int
+    once: bool
+    address: str
+    """The address that the new machine connects to."""
+    note: str
+    """Why other machines may not reach that address, or empty."""
+
+
+class DrainState(NamedTuple):
+    """The drain of the node that responds."""
+
+    node: str
+    node_id: str
+    is_draining: bool
+    is_drained: bool
+    """Whether the other nodes have everything, so that this one can be stopped."""
+    left_blocks: int
+    left_bytes: int
+    waits_for: str
+    lost: list[str]
+    dry_run: bool
+
+
+class ForgottenPeer(NamedTuple):
+    """The result of forgetting a member."""
+
+    id: str
+    name: str
+    lost: list[str]
+    dry_run: bool
+
+
+def _this_node(call: ApiCall) -> Peer:
+    """Return the node that an action applies to. Raises Refused if another one was meant, as behind a load balancer."""
+    me = next(it for it in call.ctx.node.peers() if it.self)
+    if call.query.get(NODE.name, me.id) != me.id:
+        raise errors.Refused(f"this request reached {me.name} ({me.id}); send it to the node that it is for")
+    return me
+
+
+def _audit(call: ApiCall) -> Audited:
+    _this_node(call)
+    return call.ctx.node.audit()
+
+
+def _scrub(call: ApiCall) -> Scrubbed:
+    _this_node(call)
+    return call.ctx.node.scrub()
+
+
+def _drain_state(call: ApiCall, me: Peer, state: Drained, *lost: str) -> DrainState:
+    return DrainState(
+        me.name, me.id, state.is_draining, state.is_drained, state.left_blocks, state.left_bytes, state.waits_for,
+        list(lost), call.is_dry_run,
+    )
+
+
+def _get_drain(call: ApiCall) -> DrainState:
+    return _drain_state(call, _this_node(call), call.ctx.node.drain(cancel=True, dry_run=True))
+
+
+def _drain(call: ApiCall) -> DrainState:
+    me = _this_node(call)
+    return _drain_state(
+        call, me, call.ctx.node.drain(dry_run=call.is_dry_run),
+        f"{me.name} will take no new data, and will move its {format_size(me.used or 0)} to the other nodes.",
+        f"The cluster will lose the space of {me.name}, but no data.",
+    )
+
+
+def _cancel_drain(call: ApiCall) -> DrainState:
+    return _drain_state(call, _this_node(call), call.ctx.node.drain(cancel=True))
+
+
+def _invite(call: ApiCall) -> Invitation:
+    invited = call.ctx.node.invite(lasts_s=call.body.expires_s, once=call.body.once)
+    note = f"Only this machine can reach the node at {invited.address}; see [node] listen and advertise."
+    return Invitation(
+        invited.token, f"p2pfs-node join {shlex.quote(invited.token)} --listen=HOST:PORT", invited.expires,
+        invited.once, invited.address, note if is_loopback(invited.address) else "",
+    )
+
+
+def _forget(call: ApiCall) -> ForgottenPeer:
+    peer = next((it for it in call.ctx.node.peers() if it.id == call.path_arg), None)
+    if peer is None:
+        raise errors.NotFound(f"no member has the ID {call.path_arg[:80]!r}")
+    if peer.state != "dead":
+        raise errors.Refused(f"{peer.name} is {peer.state}: only a dead member can be forgotten; stop it first")
+    lost = [f"The cluster will no longer wait for {peer.name}. What only that node holds is lost unless it returns."]
+    if (status := call.ctx.node.status()).verdict != "healthy":
+        lost.append(f"Stored data is {status.verdict} now: {'; '.join(status.reasons[:3])}.")
+    if not call.is_dry_run:
+        call.ctx.node.forget(peer.id)
+    return ForgottenPeer(peer.id, peer.name, lost, call.is_dry_run)
+
 
 ROUTES = (
-    Route(
-        "GET",
-        "status",
-        READ,
-        lambda call: call.ctx.node.status(),
-        "cluster health (lost, at-risk or under-replicated blocks) and repair progress",
-        Status,
-    ),
+    Route("GET", "status", READ, lambda call: call.ctx.node.status(),
+          "cluster health (lost, at-risk or under-replicated blocks) and repair progress", Status),
     Route("GET", "peers", READ, lambda call: call.ctx.node.peers(), "every member of the cluster", list[Peer]),
-    Route(
-        "GET",
-        "transfers",
-        READ,
-        lambda call: call.ctx.node.transfers(),
-        "uploads and downloads in progress on this node",
-        list[Transfer],
-    ),
-    Route(
-        "POST",
-        "audit",
-        ADMINISTER,
-        lambda call: call.ctx.node.audit(),
-        "start an audit: compare the node's disk with the live set",
-        Audited,
-        status=202,
-    ),
-    Route(
-        "POST",
-        "scrub",
-        ADMINISTER,
-        lambda call: call.ctx.node.scrub(),
-        "start a scrub: re-read and verify all of the node's blocks",
-        Scrubbed,
-        status=202,
-    ),
+    Route("GET", "transfers", READ, lambda call: call.ctx.node.transfers(),
+          "uploads and downloads in progress on this node", list[Transfer]),
+    Route("GET", "cluster", READ, overview, "the nodes with their disks, and the Raft leader", ClusterOverview),
+    Route("GET", "doctor", READ, doctor, "check all nodes, and list the findings with advice", Diagnosis),
+    Route("POST", "audit", ADMINISTER, _audit, "start an audit: compare the node's disk with the live set", Audited,
+          (NODE,), status=202),
+    Route("POST", "scrub", ADMINISTER, _scrub, "start a scrub: re-read and verify all of the node's blocks", Scrubbed,
+          (NODE,), status=202),
+    Route("GET", "drain", READ, _get_drain, "the progress of this node's drain", DrainState, (NODE,)),
+    Route("POST", "drain", ADMINISTER, _drain, "start moving this node's data to the other nodes", DrainState,
+          (NODE, DRY_RUN)),
+    Route("DELETE", "drain", ADMINISTER, _cancel_drain, "cancel this node's drain", DrainState, (NODE,)),
+    Route("POST", "invitations", ADMINISTER, _invite, "invite machines to join the cluster", Invitation, status=201,
+          json_body=NewInvitation),
+    Route("DELETE", "peers/{id}", ADMINISTER, _forget, "forget a dead member", ForgottenPeer, (DRY_RUN,)),
 )

@@ -17,11 +17,14 @@ from p2pfs.gateway.api.route_types import ApiCall, Route, StreamedRows
 from p2pfs.gateway.api.routes import ROUTES
 from p2pfs.gateway.common.error_status import error_response
 from p2pfs.gateway.common.request_context import RequestContext
+from p2pfs.gateway.s3.error_codes import S3Error
 
 CHUNK_BYTES = 64 * 1024
 JSON = "application/json"
 _DOC_ENDPOINTS = {"": openapi.page, "openapi.json": openapi.openapi}
 """Endpoints that describe the API itself. They need no authentication."""
+_S3_ERRORS = {400: errors.UsageError, 404: errors.NotFound}
+"""Routes share S3's rules, whose errors are translated by their status."""
 
 
 def handle(ctx: RequestContext) -> Response:
@@ -46,6 +49,8 @@ def handle(ctx: RequestContext) -> Response:
     except errors.Corrupt as error:
         # If the corrupt data came in the request body, it is a client error.
         return error_response(error, ctx.request, 400 if route.body_types else None)
+    except S3Error as error:
+        raise _S3_ERRORS.get(error.status, errors.Refused)(error.message) from None
 
 
 def _unrouted_method(ctx: RequestContext, allowed: list[str]) -> Response:

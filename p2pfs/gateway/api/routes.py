@@ -1,11 +1,15 @@
 """The route table of the API: the routes of all subjects, each of which has a module."""
 
 from p2pfs.gateway.api import (
+    bucket_routes,
     cluster_routes,
     content_routes,
+    key_routes,
 )
 
 ROUTES = (
     *content_routes.ROUTES,
+    *bucket_routes.ROUTES,
+    *key_routes.ROUTES,
     *cluster_routes.ROUTES,
 )

@@ -39,18 +39,21 @@ class AccessKeyCache:
         self._cache: TtlCache[dict[str, Any]] = TtlCache(MAX_CACHED_KEYS)
 
     def find(self, access_key: str) -> dict[str, Any]:
-        """Return the key's role, bucket and secret. Raises S3Error InvalidAccessKeyId."""
+        """Return the key's role, buckets and secret. Raises S3Error InvalidAccessKeyId, also if it has expired."""
         entry = self._cache.get(access_key)
         if entry is None:
             try:
                 entry = self._node.signer(access_key)
             except errors.NotFound:
                 raise S3Error("InvalidAccessKeyId", AWSAccessKeyId=access_key) from None
+            entry.setdefault("buckets", [entry["bucket"]] if entry["bucket"] else [])  # an older node omits it
             self._cache.put(access_key, entry)
+        if entry.get("expires") is not None and entry["expires"] * 1000 <= self._node.stamp_ms():
+            raise S3Error("InvalidAccessKeyId", "This access key has expired", AWSAccessKeyId=access_key)
         return entry
 
 
-ANONYMOUS = {"access_key": "", "role": "", "bucket": "-"}
+ANONYMOUS = {"access_key": "", "role": "", "buckets": ["-"]}
 """The identity of an anonymous caller: it has no role and is limited to an invalid bucket name."""
 
 
@@ -140,10 +143,14 @@ class S3Request:
         return name
 
     @property
-    def bucket_scope(self) -> str:
-        """The bucket to which the access key is restricted, or an empty string if it is unrestricted."""
-        name: str = self._identity[0]["bucket"]
-        return name
+    def bucket_scope(self) -> list[str]:
+        """The buckets to which the access key is restricted, or an empty list if it is unrestricted."""
+        names: list[str] = self._identity[0]["buckets"]
+        return names
+
+    def is_in_scope(self, bucket: str) -> bool:
+        """Return whether the access key is for this bucket."""
+        return not self.bucket_scope or bucket in self.bucket_scope
 
     def may(self, right: Right) -> bool:
         """Return whether the access key's role has this right. Raises S3Error for an invalid signature."""
@@ -155,8 +162,9 @@ class S3Request:
             return S3Error("AccessDenied", "Sign the request: p2pfs-cli s3 key new makes an access key")
         if not self.may(right):
             return S3Error("AccessDenied", f"This access key has the role {self._identity[0]['role']}")
-        if bucket and self.bucket_scope not in ("", bucket):
-            return S3Error("AccessDenied", f"This access key is for the bucket {self.bucket_scope} only")
+        if bucket and not self.is_in_scope(bucket):
+            scope = f"bucket{'s' * (len(self.bucket_scope) > 1)} {', '.join(self.bucket_scope)}"
+            return S3Error("AccessDenied", f"This access key is for the {scope} only")
         return None
 
     def payload(self, *extra: str) -> Payload:

@@ -9,7 +9,6 @@ import os
 import re
 import secrets
 import string
-import time
 from typing import Any
 
 from cryptography.exceptions import InvalidTag
@@ -17,36 +16,37 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from p2pfs import errors
 from p2pfs.core.auth.rights import ROLES
+from p2pfs.core.ledger_merge import KEY, KEY_KINDS, LIMITED_KEY
+from p2pfs.core.meta.buckets import SCHEME, is_bucket_name
 from p2pfs.core.meta.ledger import ABSENT, Row, RowKey, Txn
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net.handler_session import Session
+from p2pfs.node.handlers.gateway_urls import gateway_url
 from p2pfs.node.handlers.services import Services
 
-KIND = "key"
 _ACCESS_KEY_RE = re.compile(r"[A-Za-z0-9._-]{3,128}")
 _SECRET_KEY_RE = re.compile(r"[\x21-\x7e]{8,128}")
 PLAINTEXT_PREFIX = "open:"
 _NONCE_BYTES = 12
 _MAX_KEYS = 1000
+_MAX_BUCKETS = 50
+_MAX_NAME_CHARS = 100
+_MAX_LIFETIME_S = 36500 * 24 * 3600
 
 
 def keys(services: Services, session: Session, line: Line) -> None:
-    """KEYS: create, list or remove access keys; `action` is `new`, `list` or `remove`."""
+    """KEYS: create, list or remove access keys. `create` is `new` under a name that older versions refuse."""
     request = wire.parse_json(session.body(), dict)
-    action = {"new": _create, "list": _list, "remove": _remove}.get(str(request.get("do")))
+    action = {"new": _create, "create": _create, "list": _list, "remove": _remove}.get(str(request.get("do")))
     if action is None:
-        raise errors.ProtocolError("the KEYS action must be new, list or remove")
+        raise errors.ProtocolError("the KEYS action must be new, create, list or remove")
     session.reply(wire.dump_json(action(services, request)))
 
 
 def signer(services: Services, session: Session, line: Line) -> None:
-    """SIGNER: return an access key's permissions and secret to a gateway that has to verify a signature."""
-    name = str(wire.parse_json(session.body(), dict).get("access_key"))
-    services.proposer.refresh()
-    row = services.raft_node.read(lambda reader: reader.row(RowKey(KIND, "", name)))
-    if row is None:
-        raise errors.NotFound(f"there is no access key {name[:128]!r}")
+    """SIGNER: return an access key's permissions and secret to a gateway, which checks the signature and the expiry."""
+    row = _find(services, str(wire.parse_json(session.body(), dict).get("access_key")))
     session.reply(wire.dump_json({**_describe(row), "secret_key": _decrypt(services, row)}))
 
 
@@ -58,8 +58,7 @@ def unusable_keys(services: Services) -> list[str]:
         return True
 
     with contextlib.suppress(errors.Unready):
-        rows = services.raft_node.read(lambda reader: reader.after(RowKey(KIND), _MAX_KEYS))
-        return [row.row_key.key for row in rows if is_unusable(row)]
+        return [row.row_key.key for row in _all_rows(services) if is_unusable(row)]
     return []
 
 
@@ -84,7 +83,7 @@ def reencrypted(services: Services, row: Row) -> Row:
 
 
 def _create(services: Services, request: dict[str, Any]) -> dict[str, Any]:
-    role, bucket = request.get("role") or "store", request.get("bucket") or ""
+    role, label = request.get("role") or "store", request.get("name") or ""
     name = request.get("access_key") or "".join(
         secrets.choice(string.ascii_uppercase + string.digits) for _ in range(20)
     )
@@ -95,38 +94,83 @@ def _create(services: Services, request: dict[str, Any]) -> dict[str, Any]:
         raise errors.UsageError("an access key must have 3 to 128 letters, digits, dots, hyphens and underscores")
     if not isinstance(secret, str) or not _SECRET_KEY_RE.fullmatch(secret):
         raise errors.UsageError("a secret key must have 8 to 128 visible ASCII characters")
-    if not isinstance(bucket, str) or len(bucket) > 63:
-        raise errors.UsageError("a bucket name can have at most 63 characters")
-    value = {
-        "role": role, "bucket": bucket, "at": time.time_ns() // 1_000_000, "secret": _encrypt(services, name, secret)
-    }
-    row_key = RowKey(KIND, "", name)
+    if not isinstance(label, str) or len(label) > _MAX_NAME_CHARS or not label.isprintable():
+        raise errors.UsageError(f"the name of a key can have up to {_MAX_NAME_CHARS} printable characters")
+    buckets, now_ms = _parse_buckets(request.get("bucket") or ""), services.clock.object_stamp_ms()
+    value = {"role": role, "bucket": ",".join(buckets), "at": now_ms, "secret": _encrypt(services, name, secret)}
+    if label:
+        value["name"] = label
+    if (lifetime_s := request.get("expires_s")) is not None:
+        if type(lifetime_s) not in (int, float) or not 1 <= lifetime_s <= _MAX_LIFETIME_S:
+            raise errors.UsageError("a key's lifetime must be from a second to 100 years")
+        value["expires"] = now_ms + int(lifetime_s * 1000)
+    row = Row(RowKey(LIMITED_KEY if "expires" in value or len(buckets) > 1 else KEY, "", name), 0, json.dumps(value))
     services.raft_cluster.ensure_ledger()
-    if services.proposer.commit(Txn(((row_key, json.dumps(value)),), ((row_key, ABSENT),))) == row_key:
+    change = Txn(((row.row_key, row.value),), tuple((it, ABSENT) for it in _row_keys(name)))
+    if isinstance(services.proposer.commit(change), RowKey):
         raise errors.Refused(f"there is an access key {name} already")
-    return {"access_key": name, "secret_key": secret, "role": role, "bucket": bucket}
+    return {**_describe(row), "secret_key": secret, "endpoint": _endpoint(services)}
+
+
+def _parse_buckets(text: object) -> list[str]:
+    """Parse bucket names that are separated by commas or spaces. Only "" means all buckets. Raises UsageError."""
+    if not isinstance(text, str):
+        raise errors.ProtocolError("bucket must be a string")
+    names = sorted({it.removeprefix(SCHEME).rstrip("/") for it in text.replace(",", " ").split()})
+    for name in names or ([text] if text else []):
+        if not is_bucket_name(name):
+            raise errors.UsageError(
+                f"{name[:70]!r} is not a bucket name (3 to 63 lowercase letters, digits, hyphens and dots); "
+                "a key is for whole buckets, such as photos,backups"
+            )
+    if len(names) > _MAX_BUCKETS:
+        raise errors.UsageError(f"a key can be limited to at most {_MAX_BUCKETS} buckets")
+    return names
 
 
 def _list(services: Services, request: dict[str, Any]) -> dict[str, Any]:
     services.proposer.refresh()
-    rows = services.raft_node.read(lambda reader: reader.after(RowKey(KIND), _MAX_KEYS))
-    return {"keys": list(map(_describe, rows))}
+    return {"keys": list(map(_describe, _all_rows(services))), "endpoint": _endpoint(services)}
 
 
 def _remove(services: Services, request: dict[str, Any]) -> dict[str, Any]:
-    row_key = RowKey(KIND, "", str(request.get("access_key")))
-    services.proposer.refresh()
-    row = services.raft_node.read(lambda reader: reader.row(row_key))
-    if row is None:
-        raise errors.NotFound(f"there is no access key {row_key.key[:128]!r}")
-    services.proposer.commit(Txn(((row_key, None),)))
+    row = _find(services, str(request.get("access_key")))
+    services.proposer.commit(Txn(tuple((it, None) for it in _row_keys(row.row_key.key))))
     return _describe(row)
+
+
+def _endpoint(services: Services) -> str:
+    return gateway_url(services, services.s3_gateway).rstrip("/")
+
+
+def _row_keys(name: str) -> list[RowKey]:
+    return [RowKey(kind, "", name) for kind in KEY_KINDS]
+
+
+def _find(services: Services, name: str) -> Row:
+    services.proposer.refresh()
+    row = services.raft_node.read(lambda reader: next(filter(None, map(reader.row, _row_keys(name))), None))
+    if row is None:
+        raise errors.NotFound(f"there is no access key {name[:128]!r}")
+    return row
+
+
+def _all_rows(services: Services) -> list[Row]:
+    """Return the row of each access key, up to _MAX_KEYS of each kind, sorted by key."""
+    rows = services.raft_node.read(
+        lambda reader: {it.row_key.key: it for kind in KEY_KINDS[::-1] for it in reader.after(RowKey(kind), _MAX_KEYS)}
+    )
+    return [rows[name] for name in sorted(rows)]
 
 
 def _describe(row: Row) -> dict[str, Any]:
     value = json.loads(row.value or "{}")
+    # Older versions stored any text as the one bucket. With a comma it granted nothing, and that must not change.
+    buckets = value["bucket"].split(",") if row.row_key.kind == LIMITED_KEY else [value["bucket"]]
     return {
         "access_key": row.row_key.key, "role": value["role"], "bucket": value["bucket"], "created": value["at"] / 1000,
+        "name": value.get("name", ""), "buckets": buckets if value["bucket"] else [],
+        "expires": value["expires"] / 1000 if "expires" in value else None,
     }
 
 

@@ -19,6 +19,7 @@ from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.core.swim.member import Member
 from p2pfs.net.server import Session
+from p2pfs.node.handlers.gateway_urls import gateway_url
 from p2pfs.node.handlers.services import Services
 from p2pfs.node.members.peer_client import PeerClient
 from p2pfs.node.repair.disk_monitor import find_shared_devices
@@ -135,6 +136,7 @@ def _collect_facts(services: Services) -> dict[str, Any]:
         "memory_bytes": _proc_bytes("/proc/self/status", "VmRSS"),
         "available_bytes": _proc_bytes("/proc/meminfo", "MemAvailable"),
         "stored_bytes": services.local.usage().bytes, "disk_fault": me.fault,
+        "console_url": gateway_url(services, services.http_gateway),
     }
     if services.disk_manager.disks.is_used:
         row["shared_devices"], row["on_data_dir_device"] = find_shared_devices(services.disk_manager.disks)

@@ -7,13 +7,12 @@ import os
 import time
 
 from p2pfs import errors
-from p2pfs.config.value_types import is_wildcard
 from p2pfs.core.auth import tokens
 from p2pfs.core.auth.rights import ROLES, Right
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
-from p2pfs.net.client_connection import split_address
 from p2pfs.net.server import Session
+from p2pfs.node.handlers.gateway_urls import gateway_url
 from p2pfs.node.handlers.services import Services
 
 log = logging.getLogger(__name__)
@@ -38,7 +37,8 @@ def issue_token(services: Services, session: Session, line: Line) -> None:
     text, claims = tokens.issue(services.identity.token_keys[0], role, expires, _new_id(session))
     log.info("made a token", extra={"id": claims.id, "role": role})
     session.reply(wire.dump_json({
-        "token": text, **claims._asdict(), "url": _url(services, session),
+        "token": text, **claims._asdict(),
+        "url": gateway_url(services, services.http_gateway, session.peer.kind == "local"),
         "why_closed": services.http_gateway.closed_reason,
     }))
 
@@ -49,17 +49,6 @@ def _new_id(session: Session) -> bytes:
     if caller.kind == "client" and caller.id is not None and Right.ADMINISTER not in caller.rights:
         return tokens.id_bytes(caller.id)
     return os.urandom(tokens.ID_BYTES)
-
-
-def _url(services: Services, session: Session) -> str:
-    """Return the gateway's URL for this caller. A wildcard listen address is replaced with the node's host."""
-    scheme, _, address = services.http_gateway.url.rstrip("/").partition("://")
-    if not address or not is_wildcard(address):
-        return services.http_gateway.url
-    host, port = "127.0.0.1", split_address(address)[1]
-    if session.peer.kind != "local":
-        host = services.cluster.membership.me.addresses[0].rpartition(":")[0]
-    return f"{scheme}://{host}:{port}/"
 
 
 def verify_token(services: Services, session: Session, line: Line) -> None:

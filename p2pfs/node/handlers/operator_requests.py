@@ -125,13 +125,19 @@ def gc(services: Services, session: Session, line: Line) -> None:
 
 
 def drain(services: Services, session: Session, line: Line) -> None:
-    """DRAIN: hand this node's shards over to the others. With `wait`, respond once they hold all of its data."""
-    flags = read_flags(session.body(), "wait", "cancel")
+    """DRAIN: hand this node's shards over to the others. With `wait`, respond once they hold all of its data.
+
+    With `dry_run`, only check whether that is possible, and respond with the present state.
+    """
+    flags = read_flags(session.body(), "wait", "cancel", "dry_run")
     membership, replicated_catalog = services.cluster.membership, services.replicated_catalog
     should_drain = not flags["cancel"]
     if should_drain and not membership.me.drains:
         require_enough_members(services)
         require_disks_for_stripes(services, own_disks_left=0)
+    if flags["dry_run"]:
+        session.reply(wire.dump_json(_drain_status(services)))
+        return
     replicated_catalog.run(replicated_catalog.catalog.set_meta, DRAINING, "yes" if should_drain else "no")
     membership.drain(should_drain)
     services.cluster.changed()

@@ -93,7 +93,7 @@ class Restorer:
         try:
             if item.removed_seq is None:
                 ledger_merge.check(item.row)
-                if item.row.row_key.kind == ledger_merge.KEY:
+                if item.row.row_key.kind in ledger_merge.KEY_KINDS:
                     item.row = access_keys.reencrypted(self._services, item.row)
                 elif item.row.row_key.kind == PARITY:
                     check_setting(self._services, value_of(item.row)["parity"])

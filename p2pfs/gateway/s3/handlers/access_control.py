@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from p2pfs import errors
 from p2pfs.core.auth.rights import Right
-from p2pfs.gateway.s3 import acls, policies
+from p2pfs.gateway.s3 import acls, bucket_rules, policies
 from p2pfs.gateway.s3.authorization import authorize_acl
 from p2pfs.gateway.s3.error_codes import S3Error
 from p2pfs.gateway.s3.handlers.objects import require_content, xml_response
@@ -47,8 +47,7 @@ def policy(request: S3Request) -> S3Response:
             raise S3Error("NoSuchBucketPolicy", BucketName=request.bucket)
         return S3Response(bucket.policy.encode(), content_type="application/json")
     new_policy = _read_policy(request) if request.method == "PUT" else ""
-    if bucket.block.get("BlockPublicPolicy") and policies.is_public(new_policy):
-        raise S3Error("AccessDenied", "The bucket's public access block forbids public policies")
+    bucket_rules.check_policy(bucket, new_policy)
     request.backend.update_bucket(bucket, "block", policy=new_policy)
     return S3Response(status=204)
 
@@ -69,9 +68,9 @@ def _read_policy(request: S3Request) -> str:
 
 
 def policy_status(request: S3Request) -> S3Response:
-    """Handle GetBucketPolicyStatus. A bucket counts as public if it has a non-private ACL or a public policy."""
+    """Handle GetBucketPolicyStatus."""
     bucket = request.backend.bucket(request.bucket)
-    return xml_response("PolicyStatus", [("IsPublic", bool(bucket.acl) or policies.is_public(bucket.policy))])
+    return xml_response("PolicyStatus", [("IsPublic", bucket_rules.is_public(bucket))])
 
 
 def public_access_block(request: S3Request) -> S3Response:

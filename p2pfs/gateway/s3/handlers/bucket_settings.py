@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import Any
 
 from p2pfs.core.auth.rights import Right
-from p2pfs.gateway.s3 import acls
+from p2pfs.gateway.s3 import acls, bucket_rules
 from p2pfs.gateway.s3.addressing import VIRTUAL_HOST_HINT, check_bucket
 from p2pfs.gateway.s3.authorization import authorize, authorize_acl
 from p2pfs.gateway.s3.error_codes import S3Error
@@ -40,7 +40,7 @@ def create(request: S3Request) -> S3Response:
     )
     bucket = replace(bucket, acl=authorize_acl(request, bucket, acls.from_headers(request.headers)))
     if is_locked == "true":
-        bucket = replace(bucket, versioning="Enabled", lock={"is_on": True})
+        bucket = bucket_rules.with_lock(bucket)
     try:
         request.backend.create_bucket(bucket)
     except S3Error as error:
@@ -101,8 +101,7 @@ def versioning(request: S3Request) -> S3Response:
     if request.method == "GET":
         return xml_response("VersioningConfiguration", [("Status", bucket.versioning or None)])
     status = read_versioning(request.document())
-    if bucket.lock and status != "Enabled":
-        raise S3Error("InvalidBucketState", "Versioning cannot be suspended with Object Lock")
+    bucket_rules.check_versioning(bucket, status)
     backend.update_bucket(bucket, "lock", versioning=status)
     return S3Response(status=200)
 

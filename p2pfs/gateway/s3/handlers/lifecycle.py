@@ -39,7 +39,7 @@ def configuration(request: S3Request) -> S3Response:
     if request.method == "GET":
         if not bucket.lifecycle:
             raise S3Error("NoSuchLifecycleConfiguration", BucketName=request.bucket)
-        return xml_response("LifecycleConfiguration", [("Rule", _rule_elements(rule)) for rule in bucket.lifecycle])
+        return xml_response("LifecycleConfiguration", [("Rule", rule_elements(rule)) for rule in bucket.lifecycle])
     rules = read_rules(request.document()) if request.method == "PUT" else []
     request.backend.update_bucket(
         bucket, lifecycle=[{**rule, "id": rule["id"] or os.urandom(16).hex()} for rule in rules]
@@ -78,7 +78,7 @@ def _parse_rule(item: Element) -> dict[str, Any]:
             if not rule[name]:
                 raise S3Error("InvalidArgument", f"{path} must be at least 1", ArgumentName=path)
     if item.find(DATE) is not None:
-        rule["expire_at"] = _parse_midnight(value_at(item, DATE))
+        rule["expire_at"] = parse_midnight(value_at(item, DATE))
     if flag_at(item, DELETE_MARKERS):
         rule["expire_marks"] = True
     if item.find("Filter") is None:
@@ -86,7 +86,7 @@ def _parse_rule(item: Element) -> dict[str, Any]:
     return rule
 
 
-def _parse_midnight(text: str) -> int:
+def parse_midnight(text: str) -> int:
     """Parse a date at midnight UTC into Unix milliseconds."""
     try:
         if match := _DATE.fullmatch(text):
@@ -96,7 +96,8 @@ def _parse_midnight(text: str) -> int:
     raise S3Error("InvalidArgument", "'Date' must be at midnight GMT, as 2030-01-31T00:00:00Z", ArgumentName="Date")
 
 
-def _rule_elements(rule: dict[str, Any]) -> list[tuple[str, Any]]:
+def rule_elements(rule: dict[str, Any]) -> list[tuple[str, Any]]:
+    """Return the XML content of a stored rule."""
     prefix = ("Prefix", rule["prefix"])
     actions: dict[str, list[tuple[str, Any]]] = {}
     values = {path: rule.get(name) for name, path in INT_FIELDS.items()}

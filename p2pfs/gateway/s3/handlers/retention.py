@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from p2pfs.core.meta import object_lock
-from p2pfs.gateway.s3 import object_lock_xml
+from p2pfs.gateway.s3 import bucket_rules, object_lock_xml
 from p2pfs.gateway.s3.authorization import may_bypass_governance
 from p2pfs.gateway.s3.error_codes import S3Error
 from p2pfs.gateway.s3.handlers.objects import require_content, xml_response
@@ -24,8 +24,7 @@ def configuration(request: S3Request) -> S3Response:
         return xml_response("ObjectLockConfiguration", [
             ("ObjectLockEnabled", "Enabled"), ("Rule", [("DefaultRetention", rule)] if rule else None),
         ])
-    if bucket.versioning != "Enabled":
-        raise S3Error("InvalidBucketState", "Versioning must be 'Enabled' on the bucket to apply Object Lock")
+    bucket_rules.check_lock(bucket)
     request.backend.update_bucket(bucket, "versioning", lock=object_lock_xml.read_configuration(request.document()))
     return S3Response(status=200)
 

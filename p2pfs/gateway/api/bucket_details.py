@@ -1,0 +1,107 @@
+"""Describes a bucket's usage and settings for the API."""
+
+from __future__ import annotations
+
+import json
+from typing import Literal, NamedTuple
+
+from p2pfs.core.auth.rights import Right
+from p2pfs.core.meta.buckets import DEFAULT_PARITY, parity_row_key
+from p2pfs.core.redundancy import Redundancy
+from p2pfs.gateway.api.lifecycle_rules import LifecycleRule, from_stored
+from p2pfs.gateway.common.request_context import RequestContext
+from p2pfs.gateway.s3 import bucket_rules
+from p2pfs.gateway.s3.rows import OBJECT, PART, UPLOAD, VERSION, BucketInfo
+
+
+class BucketLock(NamedTuple):
+    """Object Lock, with the default retention of new versions if it has one."""
+
+    mode: Literal["GOVERNANCE", "COMPLIANCE"] | None = None
+    days: int | None = None
+    years: int | None = None
+
+
+class BucketRedundancy(NamedTuple):
+    """How new objects are stored."""
+
+    setting: str
+    """`K+M`, `off` for replicas, or `default` for the cluster's setting."""
+    parity: str | None
+    """The code in effect, or null for replicas."""
+    replicas: int
+
+
+class BucketDetails(NamedTuple):
+    """A bucket's usage and settings."""
+
+    name: str
+    created: float
+    objects: int
+    versions: int
+    """Noncurrent versions and delete markers."""
+    uploads: int
+    """Unfinished multipart uploads."""
+    bytes: int
+    """The size of all versions and parts, which is what the quota counts."""
+    quota: int
+    """In bytes, or 0 for none."""
+    versioning: str
+    """`off`, `enabled` or `suspended`."""
+    lock: BucketLock | None
+    access: str
+    """`private`, `public`, or `custom` if an S3 client set a policy or an ACL."""
+    is_public: bool
+    """Whether the policy or the ACL grants anything to everyone."""
+    access_note: str
+    """What else decides who can read the bucket, or empty."""
+    policy: str | None
+    """The text of the policy; null without one, and for roles below admin."""
+    redundancy: BucketRedundancy
+    lifecycle: list[LifecycleRule]
+
+
+def public_policy(bucket: str) -> str:
+    """Return the policy of a public bucket: anyone may get its objects, but not list them."""
+    return json.dumps({"Version": "2012-10-17", "Statement": [{
+        "Sid": "PublicRead", "Effect": "Allow", "Principal": "*", "Action": "s3:GetObject",
+        "Resource": f"arn:aws:s3:::{bucket}/*",
+    }]})
+
+
+def access_of(bucket: BucketInfo) -> str:
+    """Return `private`, `public` or `custom`."""
+    if bucket.acl or bucket.policy not in ("", public_policy(bucket.name)):
+        return "custom"
+    return "public" if bucket.policy else "private"
+
+
+def describe(ctx: RequestContext, bucket: BucketInfo) -> BucketDetails:
+    """Describe a bucket that was just read, so that this node's replica of the ledger is recent enough."""
+    usage = {
+        kind: ctx.node.rows(usage=[kind, bucket.name], is_old_enough=True)["usage"]
+        for kind in (OBJECT, VERSION, UPLOAD, PART)
+    }
+    return BucketDetails(
+        bucket.name, bucket.at / 1000, usage[OBJECT][0], usage[VERSION][0], usage[UPLOAD][0],
+        sum(usage[kind][1] for kind in (OBJECT, VERSION, PART)), bucket.quota, bucket.versioning.lower() or "off",
+        BucketLock(*map(bucket.lock.get, BucketLock._fields)) if bucket.lock else None,
+        access_of(bucket), bucket_rules.is_public(bucket), _access_note(ctx, bucket),
+        (bucket.policy or None) if Right.ADMINISTER in ctx.rights else None,
+        _redundancy(ctx, bucket.name), list(map(from_stored, bucket.lifecycle)),
+    )
+
+
+def _access_note(ctx: RequestContext, bucket: BucketInfo) -> str:
+    if any(bucket.block.values()):
+        return f"Its public access block has {', '.join(name for name, is_on in bucket.block.items() if is_on)}."
+    if ctx.is_public:
+        return "This node has [gateway] anonymous = read: anyone can read here what no policy denies."
+    return ""
+
+
+def _redundancy(ctx: RequestContext, bucket: str) -> BucketRedundancy:
+    response = ctx.node.rows(places=[parity_row_key(bucket)], policy=bucket, is_old_enough=True)
+    (row,), policy = response["places"], Redundancy(*response["policy"])
+    setting = DEFAULT_PARITY if row is None else json.loads(row[5])["parity"]
+    return BucketRedundancy(setting, str(policy) if policy.is_coded else None, policy.replicas)

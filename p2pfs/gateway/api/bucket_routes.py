@@ -1,0 +1,250 @@
+"""The API's routes for buckets and their settings. They write the same rows as S3, by the same rules."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from typing import Any, Literal, NamedTuple
+
+from p2pfs import errors
+from p2pfs.core.auth.rights import Right
+from p2pfs.core.meta.buckets import SCHEME, is_bucket_name
+from p2pfs.gateway.api import lifecycle_rules
+from p2pfs.gateway.api.bucket_details import BucketDetails, BucketLock, access_of, describe, public_policy
+from p2pfs.gateway.api.lifecycle_rules import LifecycleRule
+from p2pfs.gateway.api.route_types import DRY_RUN, ApiCall, Parameter, Route
+from p2pfs.gateway.s3 import bucket_rules, object_lock_xml
+from p2pfs.gateway.s3.addressing import check_bucket
+from p2pfs.gateway.s3.metadata_backend import Backend
+from p2pfs.gateway.s3.rows import BucketInfo, bucket_row_key, to_bucket
+from p2pfs.gateway.s3.xml_documents import document
+from p2pfs.units import format_size
+
+PAGE_SIZE = 100
+_SETTING_NAMES = {
+    "versioning": "versioning", "lock": "Object Lock", "quota": "quota", "lifecycle": "lifecycle rules",
+    "policy": "policy", "acl": "ACL", "block": "public access block", "ownership": "ownership controls",
+    "cors": "CORS rules", "tags": "tags",
+}
+
+
+class BucketPage(NamedTuple):
+    """One page of buckets, by name."""
+
+    buckets: list[BucketDetails]
+    next: str | None
+    """The value to pass as `after` to get the next page; null on the last page."""
+
+
+class BucketChange(NamedTuple):
+    """The result of changing or deleting a bucket."""
+
+    bucket: BucketDetails
+    """The bucket after the change; after a dry run or a deletion, as it was before."""
+    lost: list[str]
+    """What is lost, exposed or cannot be undone, in sentences."""
+    dry_run: bool
+
+
+class NewBucket(NamedTuple):
+    """A bucket to create."""
+
+    name: str
+    lock: bool = False
+    """Enable Object Lock, and so versioning."""
+
+
+class Quota(NamedTuple):
+    """A bucket's quota."""
+
+    bytes: int
+    """0 removes it."""
+
+
+class Versioning(NamedTuple):
+    """A bucket's versioning."""
+
+    status: Literal["enabled", "suspended"]
+
+
+class Access(NamedTuple):
+    """Whether anyone may get a bucket's objects through S3."""
+
+    access: Literal["public", "private"]
+    replace: bool = False
+    """Discard a policy or an ACL that an S3 client set."""
+
+
+class RedundancySetting(NamedTuple):
+    """How a bucket stores objects."""
+
+    setting: str
+    """`K+M`, `off` for replicas, or `default` for the cluster's setting."""
+    convert: bool = False
+    """Also convert the existing objects, in the background."""
+
+
+def _read(call: ApiCall) -> BucketInfo:
+    """Read the bucket in the path. One that the caller may not see is reported like a missing one."""
+    name = call.path_arg
+    row = call.ctx.node.rows(places=[bucket_row_key(name)])["places"][0] if is_bucket_name(name) else None
+    if row is None or not _may_show(call, name):
+        raise errors.NotFound(f"there is no bucket {name[:63]!r}")
+    return to_bucket(row)
+
+
+def _may_show(call: ApiCall, bucket: str) -> bool:
+    return call.ctx.node.may_show(f"{SCHEME}{bucket}/")
+
+
+def _list(call: ApiCall) -> BucketPage:
+    backend, limit = Backend(call.ctx.node), call.query.get("limit", PAGE_SIZE)
+    after: str = call.query.get("after", "")
+    visible: list[BucketInfo] = []
+    while len(visible) <= limit and (page := backend.buckets(after, limit + 1)):
+        visible += [it for it in page if _may_show(call, it.name)]
+        after = page[-1].name
+    last = visible[limit - 1].name if len(visible) > limit else None
+    return BucketPage([describe(call.ctx, it) for it in visible[:limit]], last)
+
+
+def _create(call: ApiCall) -> BucketDetails:
+    check_bucket(call.body.name)
+    backend, bucket = Backend(call.ctx.node), BucketInfo(call.body.name, 0, call.ctx.node.stamp_ms())
+    backend.create_bucket(bucket_rules.with_lock(bucket) if call.body.lock else bucket)
+    return describe(call.ctx, backend.bucket(bucket.name))
+
+
+def _delete(call: ApiCall) -> BucketChange:
+    bucket = _read(call)
+    details = describe(call.ctx, bucket)
+    if details.objects or details.versions:
+        raise errors.Refused(
+            f"{bucket.name} is not empty (objects: {details.objects}; older versions and delete markers: "
+            f"{details.versions}; {format_size(details.bytes)}); delete those first"
+        )
+    lost = [f"The empty bucket {bucket.name} will be deleted."]
+    if settings := [title for name, title in _SETTING_NAMES.items() if getattr(bucket, name)]:
+        lost.append(f"Its settings will be lost: {', '.join(settings)}.")
+    if details.uploads:
+        lost.append(f"Its unfinished uploads will be lost: {details.uploads}, with {format_size(details.bytes)}.")
+    if not call.is_dry_run:
+        Backend(call.ctx.node).delete_bucket(bucket.name)
+    return BucketChange(details, lost, call.is_dry_run)
+
+
+def _update(call: ApiCall, bucket: BucketInfo, lost: Sequence[str], *depends_on: str, **settings: Any) -> BucketChange:
+    """Change settings, unless this is a dry run. Fails if one of `depends_on` has changed since `bucket` was read."""
+    replace(bucket, **settings).value()  # so that a dry run, too, fails if they do not fit into the row
+    if not call.is_dry_run:
+        Backend(call.ctx.node).update_bucket(bucket, *depends_on, **settings)
+    return BucketChange(describe(call.ctx, _read(call)), list(lost), call.is_dry_run)
+
+
+def _set_quota(call: ApiCall) -> BucketChange:
+    bucket = _read(call)
+    used = describe(call.ctx, bucket).bytes
+    lost = [f"The bucket already holds {format_size(used)}. That stays, but uploads will be refused."]
+    return _update(call, bucket, lost if 0 < call.body.bytes <= used else [], quota=call.body.bytes)
+
+
+def _set_versioning(call: ApiCall) -> BucketChange:
+    bucket, status = _read(call), call.body.status.capitalize()
+    bucket_rules.check_versioning(bucket, status)
+    lost = ["Objects written from now on will be overwritten and deleted permanently. Existing versions stay."]
+    return _update(call, bucket, lost if (bucket.versioning, status) == ("Enabled", "Suspended") else [], "lock",
+                   versioning=status)
+
+
+def _set_lock(call: ApiCall) -> BucketChange:
+    bucket = _read(call)
+    bucket_rules.check_lock(bucket)
+    retention = [(name.capitalize(), value) for name, value in call.body._asdict().items() if value is not None]
+    lock = object_lock_xml.read_configuration(document("ObjectLockConfiguration", [
+        ("ObjectLockEnabled", "Enabled"), ("Rule", [("DefaultRetention", retention)] if retention else None),
+    ]))
+    lost = [] if bucket.lock else ["Object Lock can never be turned off, and versioning can no longer be suspended."]
+    if retention:
+        unit = "days" if "days" in lock else "years"
+        period = f"{lock[unit]} {unit if lock[unit] > 1 else unit[:-1]}"
+        who = "Nobody, not even an admin," if lock["mode"] == "COMPLIANCE" else "Only an admin"
+        lost.append(f"{who} will be able to remove a new version during its first {period}.")
+    elif "mode" in bucket.lock:
+        lost.append("New versions will no longer be locked by default.")
+    return _update(call, bucket, lost, "versioning", lock=lock)
+
+
+def _set_access(call: ApiCall) -> BucketChange:
+    bucket, lost = _read(call), []
+    policy = public_policy(bucket.name) if call.body.access == "public" else ""
+    bucket_rules.check_policy(bucket, policy)
+    if policy and bucket.block.get("RestrictPublicBuckets"):
+        raise errors.Refused("the bucket's public access block has RestrictPublicBuckets, so it would stay private")
+    if access_of(bucket) == "custom":
+        if not call.body.replace:
+            raise errors.Refused(f"{bucket.name} has a policy or an ACL from an S3 client; `replace` discards it")
+        if bucket.policy:
+            lost.append(f"The bucket's policy will be discarded, with all that it allows and denies: {bucket.policy}")
+        if bucket.acl:
+            lost.append(f"The bucket's ACL, {bucket.acl}, will be discarded.")
+    if policy:
+        lost.append(f"Anyone who can reach the S3 endpoint will be able to download every object in {bucket.name}.")
+    elif bucket_rules.is_public(bucket):
+        lost.append("Public URLs will stop working, except for objects that have a public ACL of their own.")
+    return _update(call, bucket, lost, "block", "policy", "acl", policy=policy, acl="")
+
+
+def _set_redundancy(call: ApiCall) -> BucketChange:
+    bucket = _read(call)
+    policy = call.ctx.node.bucket_parity(bucket.name, call.body.setting)
+    if call.body.convert:
+        replicas = None if policy.parity else policy.replicas
+        call.ctx.node.convert(f"{SCHEME}{bucket.name}", parity=policy.parity, replicas=replicas)
+    return BucketChange(describe(call.ctx, bucket), [], False)
+
+
+def _put_rule(call: ApiCall) -> BucketChange:
+    bucket = _read(call)
+    rules = lifecycle_rules.with_rule(bucket.lifecycle, call.body)
+    lost = lifecycle_rules.losses(call.body, bucket.versioning == "Enabled")
+    if len(rules) == len(bucket.lifecycle):
+        lost.append(f"This replaces the rule {call.body.id}.")
+    return _update(call, bucket, lost, "lifecycle", lifecycle=rules)
+
+
+def _delete_rule(call: ApiCall) -> BucketChange:
+    bucket, rule_id = _read(call), call.query.get("id")
+    if rule_id is None:
+        raise errors.UsageError("name the rule with ?id=")
+    rules = [it for it in bucket.lifecycle if it["id"] != rule_id]
+    if len(rules) == len(bucket.lifecycle):
+        raise errors.NotFound(f"{bucket.name} has no lifecycle rule {rule_id[:255]!r}")
+    return _update(call, bucket, [f"The rule {rule_id} will be removed."], "lifecycle", lifecycle=rules)
+
+
+def _change(
+    method: str, path: str, handler: Callable[[ApiCall], BucketChange], summary: str, body: type | None = None,
+    parameters: tuple[Parameter, ...] = (DRY_RUN,),
+) -> Route:
+    path = f"buckets/{{bucket}}{path}"
+    return Route(method, path, Right.ADMINISTER, handler, summary, BucketChange, parameters, json_body=body)
+
+
+ROUTES = (
+    Route("GET", "buckets", Right.READ, _list, "buckets with their usage and settings, paginated", BucketPage, (
+        Parameter("limit", int, f"page size; default {PAGE_SIZE}", minimum=1, maximum=500),
+        Parameter("after", str, "the `next` value of the previous page"),
+    )),
+    Route("POST", "buckets", Right.STORE, _create, "create a bucket", BucketDetails, status=201, json_body=NewBucket),
+    Route("GET", "buckets/{bucket}", Right.READ, lambda call: describe(call.ctx, _read(call)),
+          "a bucket's usage and settings", BucketDetails),
+    _change("DELETE", "", _delete, "delete an empty bucket"),
+    _change("PUT", "/quota", _set_quota, "set or remove the quota", Quota),
+    _change("PUT", "/versioning", _set_versioning, "enable or suspend versioning", Versioning),
+    _change("PUT", "/lock", _set_lock, "enable Object Lock, and set its default retention", BucketLock),
+    _change("PUT", "/access", _set_access, "make the bucket public or private", Access),
+    _change("PUT", "/redundancy", _set_redundancy, "choose parity or replicas", RedundancySetting, ()),
+    _change("POST", "/lifecycle", _put_rule, "add a lifecycle rule, or replace the one with its ID", LifecycleRule),
+    _change("DELETE", "/lifecycle", _delete_rule, "remove a lifecycle rule",
+            parameters=(Parameter("id", str, "the rule's ID"), DRY_RUN)),
+)

@@ -1,0 +1,142 @@
+"""The API's routes for S3 access keys."""
+
+from __future__ import annotations
+
+import shlex
+from typing import Literal, NamedTuple
+
+from p2pfs import errors
+from p2pfs.client.json_parsing import parse
+from p2pfs.client.reports import AccessKey, NewAccessKey
+from p2pfs.config import is_loopback
+from p2pfs.core.auth.rights import Right
+from p2pfs.core.meta.buckets import is_bucket_name
+from p2pfs.core.protocol import wire
+from p2pfs.gateway.api.route_types import DRY_RUN, ApiCall, Route
+from p2pfs.gateway.s3.handlers.bucket_settings import REGION
+
+
+class Key(NamedTuple):
+    """An access key, without its secret."""
+
+    access_key: str
+    name: str
+    role: str
+    buckets: list[str]
+    """Empty if the key is for all buckets."""
+    created: float
+    expires: float | None
+    is_expired: bool
+
+
+class KeyList(NamedTuple):
+    """All access keys."""
+
+    keys: list[Key]
+    endpoint: str
+    """The URL of this node's S3 gateway, or empty if it is not running."""
+    region: str
+
+
+class NewKey(NamedTuple):
+    """An access key to create."""
+
+    name: str = ""
+    """A label for people."""
+    role: Literal["read", "store", "admin"] = "store"
+    buckets: list[str] | None = None
+    """The only buckets that the key is for. They need not exist yet."""
+    expires_s: int | None = None
+    """The key's lifetime."""
+
+
+class Snippets(NamedTuple):
+    """Lines for a POSIX shell that set up a client."""
+
+    aws: str
+    rclone: str
+    restic: str
+
+
+class CreatedKey(NamedTuple):
+    """A new access key. Its secret is never shown again."""
+
+    key: Key
+    secret_key: str
+    endpoint: str
+    region: str
+    note: str
+    """Why clients may not reach the endpoint, or empty."""
+    snippets: Snippets
+
+
+class RevokedKey(NamedTuple):
+    """The result of revoking an access key."""
+
+    key: Key
+    lost: list[str]
+    dry_run: bool
+
+
+def _describe(call: ApiCall, key: AccessKey | NewAccessKey) -> Key:
+    is_expired = key.expires is not None and key.expires * 1000 <= call.ctx.node.stamp_ms()
+    buckets = key.bucket.split(",") if key.bucket else []
+    return Key(key.access_key, key.name, key.role, buckets, key.created or 0, key.expires, is_expired)
+
+
+def _list(call: ApiCall) -> KeyList:
+    response = wire.parse_json(call.ctx.node.call("KEYS", wire.dump_json({"do": "list"})), dict)
+    keys = [_describe(call, parse(AccessKey, it)) for it in response["keys"]]
+    return KeyList(keys, response.get("endpoint", ""), REGION)
+
+
+def _create(call: ApiCall) -> CreatedKey:
+    buckets = call.body.buckets or []
+    for name in buckets:
+        if not is_bucket_name(name):  # an empty one, joined, would mean all buckets
+            raise errors.UsageError(f"{name[:70]!r} is not a bucket name")
+    new = call.ctx.node.new_access_key(
+        role=call.body.role, bucket=",".join(buckets), name=call.body.name, expires_s=call.body.expires_s
+    )
+    note = ""
+    if not new.endpoint:
+        note = "This node's S3 gateway is not running ([s3] listen). Replace ENDPOINT with the URL of another node's."
+    elif is_loopback(new.endpoint.partition("://")[2]):
+        note = "Only programs on the node's machine can reach this endpoint; [s3] listen changes that."
+    key = _describe(call, new)
+    return CreatedKey(key, new.secret_key, new.endpoint, REGION, note, _snippets(new, key.buckets))
+
+
+def _snippets(new: NewAccessKey, buckets: list[str]) -> Snippets:
+    key, secret, endpoint = map(shlex.quote, (new.access_key, new.secret_key, new.endpoint or "ENDPOINT"))
+    bucket = buckets[0] if buckets else ""
+    exports = f"export AWS_ACCESS_KEY_ID={key}\nexport AWS_SECRET_ACCESS_KEY={secret}\n"
+    exports += f"export AWS_DEFAULT_REGION={REGION}\n"
+    repository = shlex.quote(f"s3:{new.endpoint or 'ENDPOINT'}/{bucket or 'backups'}/restic")
+    return Snippets(
+        f"{exports}export AWS_ENDPOINT_URL={endpoint}\naws s3 ls{bucket and f' s3://{bucket}'}",
+        f"rclone config create p2pfs s3 provider=Other region={REGION} endpoint={endpoint} \\\n"
+        f"  access_key_id={key} secret_access_key={secret}\nrclone lsf p2pfs:{bucket}",
+        f"{exports}export RESTIC_REPOSITORY={repository}\n"
+        f"restic {'--no-lock snapshots' if new.role == 'read' else 'init'}",
+    )
+
+
+def _revoke(call: ApiCall) -> RevokedKey:
+    if not call.is_dry_run:
+        key = _describe(call, call.ctx.node.remove_access_key(call.path_arg))
+    elif matches := [it for it in _list(call).keys if it.access_key == call.path_arg]:
+        key = matches[0]
+    else:
+        raise errors.NotFound(f"there is no access key {call.path_arg[:128]!r}")
+    scope = ", ".join(key.buckets) or "all buckets"
+    lost = f"Programs and presigned URLs that use {key.name or key.access_key} will lose access to {scope}."
+    return RevokedKey(key, ["The key has expired already." if key.is_expired else lost], call.is_dry_run)
+
+
+ROUTES = (
+    Route("GET", "keys", Right.ADMINISTER, _list, "S3 access keys, without their secrets", KeyList),
+    Route("POST", "keys", Right.ADMINISTER, _create, "create an access key; only this response has its secret",
+          CreatedKey, status=201, json_body=NewKey),
+    Route("DELETE", "keys/{access_key}", Right.ADMINISTER, _revoke, "revoke an access key", RevokedKey, (DRY_RUN,)),
+)
