@@ -6,6 +6,7 @@ from datetime import UTC, datetime
 from typing import NamedTuple
 
 from p2pfs import errors
+from p2pfs.gateway.api import json_body, lifecycle_rules
 from p2pfs.gateway.http import conditional, proxies
 from p2pfs.gateway.http.parser import Body, Head, RequestReader
 from p2pfs.gateway.ipfs import content_path, file_names, format_negotiation, ranges
@@ -62,6 +63,11 @@ def check_requests(parsed: Requests) -> None:
     """Check that the result does not depend on how the bytes are split into reads."""
     if len(parsed.data) <= 4096:
         assert _requests(parsed.data, 7) == parsed.read
+
+
+def parse_api_body(data: bytes) -> object:
+    """Parse the JSON body of an API request, and convert the lifecycle rule in it."""
+    return lifecycle_rules.with_rule([], json_body.parse_body(data, lifecycle_rules.LifecycleRule))
 
 
 def parse_path(data: bytes) -> ContentPath:

@@ -345,6 +345,7 @@ TARGETS: dict[str, Target] = {
             backup.check_load,
             ("object", "version", "bucket", "key", '\\"is_null\\":true,', '\\"lock\\":{', '\\"until\\":', *_JSON),
         ),
+        Target("api-body", gateway.parse_api_body, (UsageError, S3Error), words=('"abort_days"', '"prefix"', *_JSON)),
         Target(
             "conflicts",
             ConflictsRequest.parse,

@@ -28,14 +28,14 @@ def serving(folder: Path, size: int = 1, with_key: bool = True, **options: str) 
         yield cluster
 
 
-def boto(node: Node, **config: Any) -> Any:
+def boto(node: Node, access_key: str = ACCESS, secret_key: str = SECRET, **config: Any) -> Any:
     """Return a boto3 client that contacts only this node."""
     boto3 = pytest.importorskip("boto3")
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("AWS_EC2_METADATA_DISABLED", "true")
         return boto3.client(
             "s3", endpoint_url=f"http://{node.options['s3.listen']}", region_name="us-east-1",
-            aws_access_key_id=ACCESS, aws_secret_access_key=SECRET, config=Config(**config),
+            aws_access_key_id=access_key, aws_secret_access_key=secret_key, config=Config(**config),
         )
 
 

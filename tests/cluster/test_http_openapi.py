@@ -33,6 +33,16 @@ parameters = { "path.ref" = "folder" }
 include-name = "DELETE /files/{ref}"
 parameters = { "path.ref" = "unwanted" }
 
+# The schema does not have S3's rules for names and settings, nor the limits of lifetimes.
+[[operations]]
+include-path-regex = "^/(buckets|keys|invitations)"
+checks.positive_data_acceptance.enabled = false
+
+# A single node cannot be drained, which is a 503.
+[[operations]]
+include-name = "POST /drain"
+enabled = false
+
 # It makes no CARs.
 [[operations]]
 include-name = "POST /import"

@@ -221,7 +221,7 @@ class AdminApi(ClientBase):
         try:
             return parse_line(NewAccessKey, self._calls.body(self._deadline(), "KEYS", wire.dump_json(request)))
         except errors.ProtocolError as error:
-            if "KEYS action" not in str(error):
+            if "new, list or remove" not in str(error):  # the refusal of every older version
                 raise
             raise errors.Unsupported(
                 "this node is too old for keys with a name, an expiry or several buckets; upgrade it"

@@ -80,7 +80,7 @@ def _respond(route: Route, result: Any) -> Response:
         return result
     if isinstance(route.returns, StreamedRows):
         return Response(_prefetch_first(_json_chunks(route.returns, result)), content_type=JSON)
-    return Response(json.dumps(to_plain(result)), route.status, content_type=JSON)
+    return Response(json.dumps(to_plain(result)), route.status, {"Cache-Control": "no-store"}, content_type=JSON)
 
 
 def _prefetch_first(chunks: Iterator[bytes]) -> Iterator[bytes]:
