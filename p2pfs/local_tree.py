@@ -15,8 +15,9 @@ from typing import Literal, NamedTuple, NoReturn, TypeVar
 
 from p2pfs import errors, ini
 from p2pfs.core.file_selection import FileSelection
-from p2pfs.core.gitignore import IgnoreRules, Patterns
+from p2pfs.core.gitignore import IgnoreRules, Patterns, decode_path
 from p2pfs.core.ipld.directory import check_name, quote_name
+from p2pfs.core.pattern_check import PatternCheck
 
 T = TypeVar("T")
 
@@ -71,6 +72,9 @@ class _OpenDir(NamedTuple):
     name: bytes
     path: bytes
     rules: IgnoreRules
+    checks: list[PatternCheck]
+    shown: bytes
+    """The path, starting as the user gave it."""
 
 
 def scan(path: str | bytes | os.PathLike[str], selection: FileSelection | None = None) -> Iterator[Event]:
@@ -92,8 +96,11 @@ def scan(path: str | bytes | os.PathLike[str], selection: FileSelection | None =
     event = _event(name, root, info)
     if event.kind == "file":
         selection.record_mode(info.st_mode)
-    rules = IgnoreRules.from_patterns(root, selection.patterns)
-    stack = [_enter(event, rules, selection, info.st_dev)] if event.kind == "enter" else []
+    folders = [decode_path(root), decode_path(os.path.abspath(given))]
+    checks = [PatternCheck(it, folders, (decode_path(name), event.kind == "enter")) for it in selection.patterns]
+    selection.checks += checks
+    top = _OpenDir(iter(()), name, root, IgnoreRules.from_patterns(root, selection.patterns), checks, given)
+    stack = [_enter(top, info, selection, info.st_dev)] if event.kind == "enter" else []
     yield event
     while stack:
         folder = stack[-1]
@@ -109,7 +116,8 @@ def scan(path: str | bytes | os.PathLike[str], selection: FileSelection | None =
             try:
                 if len(stack) == MAX_TREE_DEPTH:
                     raise errors.Refused(f"{quote_name(inner.path)}: over {MAX_TREE_DEPTH} nested directories")
-                stack.append(_enter(inner, folder.rules, selection, info.st_dev))
+                below = folder._replace(name=child, path=inner.path, shown=os.path.join(folder.shown, child))
+                stack.append(_enter(below, inner.info, selection, info.st_dev))
             except errors.P2pfsError as error:
                 selection.skip(inner.path, error)
                 continue
@@ -186,9 +194,12 @@ def _scan_entry(name: bytes, folder: _OpenDir, selection: FileSelection, device:
     path, kind = os.path.join(folder.path, name), "unread"
     try:
         info = _lstat(path)
-        if folder.rules.excludes(path, stat.S_ISDIR(info.st_mode)):
-            return None
-        if selection.one_file_system and info.st_dev != device and not stat.S_ISDIR(info.st_mode):
+        is_folder = stat.S_ISDIR(info.st_mode)
+        is_excluded = folder.rules.excludes(path, is_folder)
+        for check in folder.checks:
+            check.see(decode_path(path), is_folder, is_excluded)
+        if is_excluded or (selection.one_file_system and info.st_dev != device and not is_folder):
+            selection.record_excluded(os.path.join(folder.shown, name) + b"/" * is_folder)
             return None
         if stat.S_IFMT(info.st_mode) not in STORABLE_TYPES:
             kind = "special"
@@ -230,20 +241,26 @@ def _event(name: bytes, path: bytes, info: os.stat_result) -> Event:
     )
 
 
-def _enter(event: Event, rules: IgnoreRules, selection: FileSelection, device: int) -> _OpenDir:
-    """List a directory. If that fails, raise instead of treating it as empty."""
-    if selection.one_file_system and event.info is not None and event.info.st_dev != device:
-        return _OpenDir(iter(()), event.name, event.path, rules)  # keep the mount point as an empty directory
-    with reading(event.path):
-        fd = os.open(event.path, DIR_FLAGS)
+def _enter(folder: _OpenDir, info: os.stat_result | None, selection: FileSelection, device: int) -> _OpenDir:
+    """List a directory, and add its ignore file to the rules. If that fails, raise instead of treating it as empty."""
+    if selection.one_file_system and info is not None and info.st_dev != device:
+        selection.record_excluded(os.path.join(folder.shown, b"*"))
+        return folder._replace(names=iter(()))  # keep the mount point as an empty directory
+    with reading(folder.path):
+        fd = os.open(folder.path, DIR_FLAGS)
         try:
             names = sorted(os.fsencode(name) for name in os.listdir(fd))
         finally:
             os.close(fd)
+    rules, checks = folder.rules, [it for it in folder.checks if not it.is_done]
     if IGNORE_FILE in names:
-        path = os.path.join(event.path, IGNORE_FILE)
-        rules = rules.descend(event.path, Patterns(_pattern_lines(path), quote_name(path)))
-    return _OpenDir(iter(names), event.name, event.path, rules)
+        path = os.path.join(folder.path, IGNORE_FILE)
+        patterns = Patterns(_pattern_lines(path), quote_name(path))
+        rules = rules.descend(folder.path, patterns)
+        if not (check := PatternCheck(patterns, [decode_path(folder.path)])).is_done:
+            checks.append(check)
+            selection.checks.append(check)
+    return folder._replace(names=iter(names), rules=rules, checks=checks)
 
 
 def _pattern_lines(path: bytes) -> list[str]:

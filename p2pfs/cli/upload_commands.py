@@ -6,17 +6,19 @@ import contextlib
 import io
 import os
 import sys
+import warnings
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any
 
 from p2pfs import errors
 from p2pfs.cli.invocation import Invocation, jsonable, number, plural, size
-from p2pfs.cli.output import mentions
+from p2pfs.cli.output import mentions, one_line, print_stderr
+from p2pfs.terminal import printable
 
 if TYPE_CHECKING:
     from p2pfs.client.answers import Imported
     from p2pfs.client.upload.receipts import Stored
-    from p2pfs.core.file_selection import SkippedEntry
+    from p2pfs.core.file_selection import FileSelection, SkippedEntry
 
 STDIN = "-"
 SKIPPED_EXIT = 10
@@ -36,7 +38,10 @@ def store(call: Invocation) -> int:
 
     def store_path(path: str) -> None:
         nonlocal is_complete
-        with call.output.progress(path) as progress, open_source(path) as source, resumable(call, path):
+        with (
+            call.output.progress(path) as progress, open_source(path) as source, resumable(call, path),
+            warnings.catch_warnings(action="ignore", category=UserWarning),  # `report_excluded` prints them
+        ):
             stored = call.client.store(
                 source, name=name, replicas=replicas, chunker=call.options["--chunker"], hash=call.options["--hash"],
                 dry_run=call.options["--dry-run"], encrypt=call.encrypt, progress=progress,
@@ -48,6 +53,7 @@ def store(call: Invocation) -> int:
         new = f"{stored.new_blocks} of them new ({size(stored.new_bytes)})"
         call.output.remark(f"{path}: {stored.blocks} blocks, {new}; {_placement(stored)}")
         _report_fallback(call, path, stored)
+        report_excluded(call, path, stored)
         is_complete &= report_skipped(call, path, stored.left_out)
         lost.update(stored.lost)
 
@@ -106,6 +112,21 @@ def warn_name_clashes(call: Invocation, paths: list[str]) -> None:
             if call.options["--keep"] is not None:
                 raise errors.UsageError(f"{clash}, and --keep would remove one for the other; store each with a --name")
             call.output.finding(f"{clash}: it refers to the last of them; to keep them apart, store each with a --name")
+
+
+def report_excluded(call: Invocation, path: str, result: Stored | FileSelection) -> None:
+    """Count what was excluded, list it after a dry run, and name the patterns that matched nothing."""
+    if not call.output.is_json and not call.options["--quiet"]:
+        for excluded in result.excluded_paths or ():
+            print_stderr(f"excluded  {one_line(printable(excluded))}")
+    if result.excluded:
+        entries = "file or directory" if result.excluded == 1 else "files or directories"
+        call.output.remark(f"{path}: excluded {result.excluded} {entries}")
+    unmatched = sorted(result.unmatched, key=lambda it: not it.is_mistake)
+    for pattern in unmatched[:MAX_LISTED]:
+        (call.output.finding if pattern.is_mistake else call.output.remark)(f"{path}: {pattern.reason}")
+    if more := sum(pattern.is_mistake for pattern in unmatched[MAX_LISTED:]):
+        call.output.finding(f"{path}: {more} more like this; --json lists all")
 
 
 def report_skipped(call: Invocation, path: str, skipped: list[SkippedEntry]) -> bool:
@@ -195,7 +216,11 @@ def id_(call: Invocation) -> int:
         with open_source(path) as source:
             selection = build_selection(source, strict=False, **exclude_options(call))
             result = identify(source, dag_profile, selection=selection)
-        call.output.result({"cid": str(result.cid), "size": result.size, "path": path}, f"{result.cid}  {path}")
+        call.output.result({
+            "cid": str(result.cid), "size": result.size, "path": path, "excluded": selection.excluded,
+            "unmatched": jsonable(selection.unmatched),
+        }, f"{result.cid}  {path}")
+        report_excluded(call, path, selection)
         is_complete &= report_skipped(call, path, selection.skipped)
 
     return for_each_path(call, call.options["PATH"], identify_path) or (0 if is_complete else SKIPPED_EXIT)

@@ -6,7 +6,8 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from p2pfs import errors
-from p2pfs.core.gitignore import Patterns
+from p2pfs.core.gitignore import Patterns, decode_path
+from p2pfs.core.pattern_check import PatternCheck, UnmatchedPattern
 
 
 class SkippedEntry(NamedTuple):
@@ -25,22 +26,37 @@ class FileSelection:
 
     def __init__(
         self, patterns: Sequence[Patterns] = (), one_file_system: bool = False, is_strict: bool = True,
-        keeps_attributes: bool = False,
+        keeps_attributes: bool = False, lists_excluded: bool = False,
     ) -> None:
         """`patterns` override ignore files in the tree, and earlier ones win. With `is_strict`, an entry that cannot be
-        stored raises an error.
+        stored raises an error. With `lists_excluded`, excluded entries are listed as well as counted.
         """
         self.keeps_attributes = keeps_attributes
         self.patterns = patterns
         self.one_file_system = one_file_system
         self.is_strict = is_strict
         self.skipped: list[SkippedEntry] = []
+        self.excluded = 0
+        """The number of excluded entries. A directory counts as one, because it is not read."""
+        self.excluded_paths: list[str] | None = [] if lists_excluded else None
+        self.checks: list[PatternCheck] = []
         self._seen_modes = {"executable": False, "private": False}
 
     @property
     def lost_modes(self) -> list[str]:
         """The properties seen in files (`executable`, `private`) that a download will not restore."""
         return [] if self.keeps_attributes else [name for name, is_seen in self._seen_modes.items() if is_seen]
+
+    @property
+    def unmatched(self) -> list[UnmatchedPattern]:
+        """The patterns that the scan found nothing for."""
+        return [pattern for check in self.checks for pattern in check.unmatched()]
+
+    def record_excluded(self, path: bytes) -> None:
+        """Record an entry that a pattern or `one_file_system` excludes."""
+        self.excluded += 1
+        if self.excluded_paths is not None:
+            self.excluded_paths.append(decode_path(path))
 
     def record_mode(self, mode: int) -> None:
         """Record the mode of a regular file that is being stored."""
@@ -53,8 +69,10 @@ class FileSelection:
         """Record an entry that cannot be stored, or raise `error` in strict mode."""
         if self.is_strict:
             raise error
-        self.skipped.append(SkippedEntry(path.decode("utf-8", "surrogateescape"), str(error), kind))
+        self.skipped.append(SkippedEntry(decode_path(path), str(error), kind))
 
     def fresh_copy(self) -> FileSelection:
         """Return a fresh selection with the same options, for another scan."""
-        return FileSelection(self.patterns, self.one_file_system, self.is_strict, self.keeps_attributes)
+        return FileSelection(
+            self.patterns, self.one_file_system, self.is_strict, self.keeps_attributes, self.excluded_paths is not None
+        )

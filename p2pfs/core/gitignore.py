@@ -17,39 +17,57 @@ PARENT_GROUP = "ps_d"
 """The group in pathspec's regular expressions that is set when a parent directory matched."""
 
 
-class _Pattern(NamedTuple):
+class Pattern(NamedTuple):
+    """One compiled pattern."""
+
+    text: str
     regex: re.Pattern[str]
     excludes: bool
     is_dir_only: bool
+
+    def matches(self, path: str, is_folder: bool) -> bool:
+        """Return whether the entry itself matches. `path` is relative to the pattern's directory."""
+        match = self.regex.search(path) if is_folder or not self.is_dir_only else None
+        return match is not None and not match.groupdict().get(PARENT_GROUP)
+
+
+def compile_pattern(line: str) -> Pattern | None:
+    """Compile a line, or return None if it is blank or a comment. Raises ValueError."""
+    from pathspec.patterns.gitignore.spec import GitIgnoreSpecPattern  # imported lazily: few uploads need it
+
+    text = line if line.endswith("\\ ") else line.rstrip()
+    try:
+        pattern = GitIgnoreSpecPattern(text.removesuffix("/"))
+    except re.error as error:  # a range such as [z-a]
+        raise ValueError(str(error)) from None
+    if pattern.regex is None or pattern.include is None:
+        return None
+    return Pattern(text, pattern.regex, pattern.include, text.endswith("/"))
 
 
 class Patterns:
     """The patterns of one file or command line. The last match wins."""
 
-    def __init__(self, lines: Iterable[str], source: str) -> None:
-        """`source` names the source in error messages. Raises UsageError for an invalid pattern."""
-        from pathspec.patterns.gitignore.spec import GitIgnoreSpecPattern  # imported lazily: few uploads need it
-
-        self._patterns: list[_Pattern] = []
+    def __init__(self, lines: Iterable[str], source: str, is_file: bool = True) -> None:
+        """`source` names the source in messages. Raises UsageError for an invalid pattern."""
+        self.source = source
+        self.is_file = is_file
+        self.lines: list[tuple[int, Pattern]] = []
+        """The patterns with their line numbers."""
         for number, line in enumerate(lines, 1):
-            text = line if line.endswith("\\ ") else line.rstrip()
             try:
-                pattern = GitIgnoreSpecPattern(text.removesuffix("/"))
+                if pattern := compile_pattern(line):
+                    self.lines.append((number, pattern))
             except ValueError:
                 raise errors.UsageError(f"{source}, line {number}: {line[:80]!r} is not a valid pattern") from None
-            if pattern.regex is not None and pattern.include is not None:
-                self._patterns.append(_Pattern(pattern.regex, pattern.include, text.endswith("/")))
-        self._patterns.reverse()
 
     def excludes(self, path: str, is_folder: bool) -> bool | None:
         """Return whether an entry is excluded, or None if no pattern matches. `path` is relative to the patterns'
         directory.
         """
-        for line in self._patterns:
-            if is_folder or not line.is_dir_only:
-                match = line.regex.search(path)
-                if match and not match.groupdict().get(PARENT_GROUP):
-                    return line.excludes
+        for _, pattern in reversed(self.lines):
+            if pattern.matches(path, is_folder):
+                return pattern.excludes
         return None
 
 
@@ -74,7 +92,7 @@ class IgnoreRules(NamedTuple):
         """Return whether an entry is excluded."""
         if not self.explicit and not self.from_tree:
             return False
-        text = _decode_path(path)
+        text = decode_path(path)
         for patterns, start in (*self.explicit, *self.from_tree):
             verdict = patterns.excludes(text[start:], is_folder)
             if verdict is not None:
@@ -83,8 +101,9 @@ class IgnoreRules(NamedTuple):
 
 
 def _prefix_length(folder: bytes) -> int:
-    return len(_decode_path(folder).rstrip("/")) + 1
+    return len(decode_path(folder).rstrip("/")) + 1
 
 
-def _decode_path(path: bytes) -> str:
+def decode_path(path: bytes) -> str:
+    """Return a path as the text that patterns are matched against."""
     return path.decode("utf-8", "surrogateescape")

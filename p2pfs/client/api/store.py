@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import glob
 import os
+import warnings
 from collections.abc import Sequence
 from typing import IO, Any, NamedTuple
 
@@ -43,7 +44,8 @@ class StoreApi(NamesApi):
         `exclude` gives patterns in .gitignore syntax, and `exclude_from` gives files of such patterns. A `.p2pfsignore`
         file applies to the directory that contains it. `one_file_system` skips other mounted file systems. With
         `strict=False`, unreadable entries and files that keep changing are not errors: `Stored.left_out` lists them,
-        and the rest is stored.
+        and the rest is stored. A pattern that matches nothing because it has the form of tar, restic or rsync gives a
+        UserWarning, and is in `Stored.unmatched`.
 
         `preserve` stores the modes and times of files, directories and symbolic links, which `get` restores. This
         changes the CIDs. None uses the setting in client.ini.
@@ -64,7 +66,7 @@ class StoreApi(NamesApi):
 
         if preserve is None and isinstance(source, (str, os.PathLike)):
             preserve = getattr(self._secrets.settings, "preserve", False)
-        selection = build_selection(source, exclude, exclude_from, one_file_system, strict, bool(preserve))
+        selection = build_selection(source, exclude, exclude_from, one_file_system, strict, bool(preserve), dry_run)
         options = {
             "name": name, "replicas": replicas, "chunker": chunker, "hash": hash, "dry_run": bool(dry_run) or None,
             "keep": keep, "expires_s": expires_s, "sha256": None if sha256 else False, "parity": parity,
@@ -75,10 +77,15 @@ class StoreApi(NamesApi):
         if key_source is not None:
             from p2pfs.client.upload import encrypt as upload_encrypt
 
-            return upload_encrypt.store(
+            stored = upload_encrypt.store(
                 self._calls, source, options, self._secrets, key_source, self._deadline(), progress, selection
             )
-        return send.store(self._calls, source, options, self._deadline(), progress, selection)
+        else:
+            stored = send.store(self._calls, source, options, self._deadline(), progress, selection)
+        for pattern in stored.unmatched:
+            if pattern.is_mistake:
+                warnings.warn(pattern.reason, stacklevel=3)  # the caller, above the argument checks
+        return stored
 
     def _is_pin_name(self, name: str) -> bool:
         """Return whether an `s3://` name means a pin. Such pins must exist, so a mistyped bucket stays an error."""

@@ -16,7 +16,7 @@ Path = str | os.PathLike[str]
 
 def build_selection(
     source: object, exclude: str | Iterable[str] = (), exclude_from: Path | Iterable[Path] = (),
-    one_file_system: bool = False, strict: bool = True, preserve: bool = False,
+    one_file_system: bool = False, strict: bool = True, preserve: bool = False, dry_run: bool = False,
 ) -> FileSelection:
     """Build a selection from the arguments of `Client.store`.
 
@@ -26,21 +26,23 @@ def build_selection(
     if patterns and isinstance(source, (str, os.PathLike)):
         with local_errors("the current folder"):
             root = os.path.abspath(local_path(source))
-        for origin, lines in patterns if root != "/" else ():
+        for origin, lines, _ in patterns if root != "/" else ():
             _reject_absolute(origin, lines, f"{root}/")
-    given = [Patterns(lines, origin) for origin, lines in patterns]
-    return FileSelection(given, bool(one_file_system), bool(strict), bool(preserve))
+    given = [Patterns(lines, origin, is_file) for origin, lines, is_file in patterns]
+    return FileSelection(given, bool(one_file_system), bool(strict), bool(preserve), bool(dry_run))
 
 
-def _patterns(exclude: str | Iterable[str], exclude_from: Path | Iterable[Path]) -> Iterator[tuple[str, Sequence[str]]]:
-    """Yield each source of patterns with its lines, highest precedence first."""
+def _patterns(
+    exclude: str | Iterable[str], exclude_from: Path | Iterable[Path]
+) -> Iterator[tuple[str, Sequence[str], bool]]:
+    """Yield each source of patterns, its lines and whether it is a file, highest precedence first."""
     if given := [exclude] if isinstance(exclude, str) else list(exclude):
-        yield "exclude", given
+        yield "exclude", given, False
     files = [exclude_from] if isinstance(exclude_from, (str, os.PathLike)) else list(exclude_from)
     for path in map(local_path, reversed(files)):
         with local_errors(path), open(path, "rb") as file:
             data = file.read(MAX_PATTERNS_BYTES + 1)
-        yield path, pattern_lines(data, path)
+        yield path, pattern_lines(data, path), True
 
 
 def _reject_absolute(origin: str, lines: Sequence[str], root: str) -> None:

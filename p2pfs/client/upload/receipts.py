@@ -10,6 +10,7 @@ from p2pfs.client.extra_fields import ExtraFields
 from p2pfs.client.json_parsing import parse
 from p2pfs.client.parity_answers import Survives
 from p2pfs.core.file_selection import FileSelection, SkippedEntry
+from p2pfs.core.pattern_check import UnmatchedPattern
 
 
 class Stored(ExtraFields, answers.Stored):
@@ -31,6 +32,15 @@ class Stored(ExtraFields, answers.Stored):
     survives: Survives | None = None
     """What the stripes survived when they were written. None if there are none."""
 
+    excluded: int = 0
+    """The number of entries that patterns or `one_file_system` excluded. A directory counts as one."""
+
+    excluded_paths: list[str] | None = None
+    """After a dry run, those entries. Directories end with a slash."""
+
+    unmatched: list[UnmatchedPattern] = []  # noqa: RUF012
+    """Exclude patterns that matched nothing. Of those in files, only the ones that seem to be mistakes."""
+
 
 def parse_receipt(response: dict[str, Any], selection: FileSelection, top: bytes = b"") -> Stored:
     """Parse the node's response to a store of the path `top`. Raises ProtocolError."""
@@ -38,4 +48,7 @@ def parse_receipt(response: dict[str, Any], selection: FileSelection, top: bytes
     # The node's paths start with the root's name, so replace that with the local path.
     prefix = os.fsdecode(top)
     node_skipped = [one._replace(path=prefix + "".join(one.path.partition("/")[1:])) for one in stored.left_out]
-    return stored._replace(left_out=[*selection.skipped, *node_skipped], lost=selection.lost_modes)
+    return stored._replace(
+        left_out=[*selection.skipped, *node_skipped], lost=selection.lost_modes, excluded=selection.excluded,
+        excluded_paths=selection.excluded_paths, unmatched=selection.unmatched,
+    )

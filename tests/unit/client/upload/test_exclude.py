@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import os
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from p2pfs import Client, errors, local_tree
 from p2pfs.client.upload.exclude import build_selection
 from p2pfs.core.file_selection import FileSelection
-from tests.unit.cli.runner import Runner
+from tests.unit.cli.runner import Runner, on_terminal
 from tests.unit.client.fake_node import FakeNode
 
 
@@ -63,6 +64,59 @@ def test_ineffective_patterns_are_errors(home: Path) -> None:
     (home.parent / "lines").write_bytes("caf\xe9".encode("latin-1"))
     with pytest.raises(errors.ConfigError, match="lines is not UTF-8 text"):
         build_selection("home", exclude_from="lines")
+
+
+def scanned(path: str | Path, **options: Any) -> FileSelection:
+    selection = build_selection(path, **options)
+    list(local_tree.scan(path, selection))
+    return selection
+
+
+@pytest.mark.parametrize(("pattern", "instead"), [
+    ("home/cache", "/cache"), ("./home/src/main.c", "/src/main.c"), ("./cache/", "/cache/"), ("/home/a.o", "/a.o"),
+    ("../home/cache", "/cache"), ("$HOME/cache", "/cache"), ("~/home/cache", "/cache"), ("**/home/cache", "/cache"),
+    ("home/*.c", "/**/*.c"), ("cache/y", "**/cache/y"), ("*/y", "**/y"), ("- *.o", "*.o"), ("- /home/a.o", "/a.o"),
+    ("- cache/***", "cache/"), ("exclude *.o", "*.o"), ("--exclude=*.o", "*.o"), ("'*.o'", "*.o"), ("  *.o", "*.o"),
+    ("*.o # objects", "*.o"), ("src\\main.c", "src/main.c"),
+])
+def test_patterns_of_other_tools_are_named_with_a_form_that_works(home: Path, pattern: str, instead: str) -> None:
+    (unmatched,) = scanned("home", exclude=pattern).unmatched
+    assert (unmatched.instead, unmatched.is_mistake) == (instead, True)
+    mended = scanned("home", exclude=instead)
+    assert mended.excluded and not mended.unmatched
+
+
+def test_files_of_patterns_report_only_mistakes(home: Path) -> None:
+    (home / "src" / ".p2pfsignore").write_text("*.absent\nno/such\nsrc/main.c\n+ main.o\n- *.tmp\n")
+    (home.parent / "lines").write_text("*.o\n/a.o\nabsent/\nhome/notes.txt\n")
+    unmatched = scanned(home, exclude_from="lines").unmatched
+    assert [it.instead for it in unmatched] == ["/notes.txt", "/main.c", "!main.o", "*.tmp"]
+    assert "line 3: 'src/main.c' matches nothing; write '/main.c', which matches main.c" in unmatched[1].reason
+
+
+def test_overridden_absent_and_named_paths_are_told_apart(home: Path) -> None:
+    unmatched = scanned("home", exclude=["a.o", "*.o", "absent", "home"]).unmatched
+    assert [(it.pattern, it.is_mistake) for it in unmatched] == [("absent", False), ("home", True)]
+    assert "never excluded" in scanned("home/a.o", exclude=["*.o", "*.c"]).unmatched[0].reason
+    with pytest.raises(errors.UsageError, match="not a valid pattern"):
+        scanned("home", exclude="[z-a]")
+
+
+def test_client_warns_of_a_mistaken_pattern(client: Client, home: Path) -> None:
+    with pytest.warns(UserWarning, match="write '/cache'") as caught:
+        result = client.store(home, exclude=["home/cache", "*.o"])
+    assert (result.excluded, result.excluded_paths, caught[0].filename) == (3, None, __file__)
+
+
+def test_commands_name_patterns_and_a_dry_run_lists_what_is_excluded(run: Runner) -> None:
+    (run.folder / "proj" / "cache").mkdir(parents=True)
+    (run.folder / "proj" / "secret").touch()
+    words = ("--exclude=proj/secret", "--exclude=cache", "proj")
+    hint = "p2pfs-cli: proj: the exclude pattern 'proj/secret' matches nothing; write '/secret', which matches secret\n"
+    assert run("store", *words).stderr.decode() == run("id", *words).stderr.decode() == hint
+    assert run("store", "--dry-run", *words).stderr.decode() == f"excluded  proj/cache/\n{hint}"
+    assert run.json("store", "--dry-run", *words)[0]["excluded_paths"] == ["proj/cache/"]
+    assert "proj: excluded 1 file or directory" in on_terminal(run, "store", *words)[1]
 
 
 def test_patterns_that_cannot_be_read_store_nothing(client: Client, node: FakeNode, home: Path) -> None:

@@ -1,0 +1,91 @@
+"""Finds the exclude patterns that match nothing during a scan, and the forms of them that would have matched."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+from p2pfs.core.gitignore import Pattern, Patterns, compile_pattern
+from p2pfs.core.pattern_forms import translations, without_foreign_syntax
+
+
+class UnmatchedPattern(NamedTuple):
+    """An exclude pattern that matched nothing."""
+
+    pattern: str
+    instead: str | None
+    """The same pattern in .gitignore syntax, if it seems to be written for another tool."""
+    reason: str
+    """A sentence for the user."""
+    is_mistake: bool
+    """False if the directory may simply have no such entry."""
+
+
+class _Watched(NamedTuple):
+    number: int
+    pattern: Pattern
+    forms: list[Pattern]
+    """Translations that may still match. A match drops the less likely ones."""
+
+
+class PatternCheck:
+    """Watches one list of patterns while the directory that they apply to is scanned."""
+
+    def __init__(self, patterns: Patterns, folders: Sequence[str], named: tuple[str, bool] | None = None) -> None:
+        """`folders` are the absolute paths of that directory, first the one that is scanned. `named` is the name that
+        the user gave for it, and whether it is a directory.
+        """
+        self._patterns = patterns
+        self._start = len(folders[0].rstrip("/")) + 1
+        self._named = named
+        self._examples: dict[int, tuple[str, str]] = {}
+        """By line: the best translation that matched, and an entry that it matched."""
+        lines = (_Watched(number, it, list(_compile(translations(it.text, folders)))) for number, it in patterns.lines)
+        # Files of patterns are shared between directories, so most of their lines match nothing.
+        self._watched = [it for it in lines if it.forms or not patterns.is_file or self._matches_named(it.pattern)]
+
+    @property
+    def is_done(self) -> bool:
+        """Whether nothing is left to report."""
+        return not self._watched
+
+    def see(self, path: str, is_folder: bool, is_excluded: bool) -> None:
+        """Record an entry, given by its absolute path."""
+        path = path[self._start:]
+        self._watched = [it for it in self._watched if not it.pattern.matches(path, is_folder)]
+        for number, _, forms in self._watched:
+            for at, form in enumerate(forms):
+                if form.excludes != is_excluded and form.matches(path, is_folder):
+                    self._examples[number] = form.text, path
+                    del forms[at:]
+                    break
+
+    def unmatched(self) -> Iterator[UnmatchedPattern]:
+        """Yield the patterns that have matched nothing. Of those in files, only the mistakes."""
+        is_file = self._patterns.is_file
+        is_folder = self._named is None or self._named[1]
+        for number, pattern, _ in self._watched:
+            text = pattern.text
+            start = f"{self._patterns.source}, line {number}:" if is_file else "the exclude pattern"
+            reason = f"{start} {text!r} matches nothing"
+            instead, example = self._examples.get(number, (without_foreign_syntax(text), None))
+            if instead != text and is_folder:
+                reason += f"; write {instead!r}" + (f", which matches {example}" if example else "")
+                if instead.startswith("!") and not text.startswith("!"):
+                    reason += ", after the patterns that it overrides"
+                yield UnmatchedPattern(text, instead, reason, True)
+            elif self._matches_named(pattern):
+                yield UnmatchedPattern(text, None, f"{reason}: a path that you name is never excluded", True)
+            elif is_folder and not is_file:
+                yield UnmatchedPattern(text, None, reason, False)
+
+    def _matches_named(self, pattern: Pattern) -> bool:
+        return self._named is not None and pattern.excludes and pattern.matches(*self._named)
+
+
+def _compile(forms: list[str]) -> Iterator[Pattern]:
+    for form in forms:
+        with contextlib.suppress(ValueError):  # an invalid translation is not worth suggesting
+            if pattern := compile_pattern(form):
+                yield pattern
