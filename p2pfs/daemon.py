@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Any
 
 import docopt
 
-from p2pfs import errors, green, logs, terminal
+from p2pfs import errors, green, ini, logs, terminal
 from p2pfs.config import Config, load, merge_reloadable, new_secret, override_warnings, to_ini
 from p2pfs.core.auth.invitation import MAX_TEXT
 from p2pfs.systemd import Notifier
@@ -36,6 +36,7 @@ GRACE_S = 10.0
 """How long in-flight requests may continue after SIGTERM."""
 STOP_TIMEOUT_S = 15.0
 """How long the rest of the shutdown may take before the process exits anyway."""
+PROVISION_RETRY_S = 5.0
 
 USAGE = """\
 p2pfs-node: run one node of a p2pfs cluster on this machine, in the foreground.
@@ -112,6 +113,7 @@ def main(argv: list[str] | None = None) -> int:
     """Run the command and return its exit code."""
     os.umask(0o077)
     _open_standard_fds()
+    ini.trim_variable_names(os.environ)
     captured = io.StringIO()
     try:
         try:
@@ -212,11 +214,17 @@ def _run_for_s3(folder: str, overrides: list[str]) -> None:
     path = s3_quickstart.ensure_node(folder, overrides)
 
     def on_ready(node: Node) -> None:
-        try:
-            key = s3_quickstart.provision(node.config, requested)
-        except errors.P2pfsError as error:
-            log.error("cannot set up the S3 access key and buckets: %s", error)
-            return
+        while True:
+            try:
+                key = s3_quickstart.provision(node.config, requested)
+                break
+            except (errors.TooFewNodes, errors.Unreachable, errors.DeadlinePassed) as error:
+                # The other members may still be starting.
+                log.warning("cannot set up the S3 access key and buckets yet: %s", error)
+                green.sleep(PROVISION_RETRY_S)
+            except errors.P2pfsError as error:
+                log.error("cannot set up the S3 access key and buckets: %s", error)
+                return
         gateway = node.services.s3_gateway
         if not gateway.url:
             log.error("S3 clients are not served: %s", gateway.closed_reason)

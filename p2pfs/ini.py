@@ -9,7 +9,7 @@ from __future__ import annotations
 import codecs
 import os
 import re
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping, MutableMapping
 from typing import NamedTuple, TypeVar
 
 from p2pfs import errors
@@ -20,6 +20,8 @@ KnownKeys = Mapping[str, Collection[str]]
 
 _SETTING = re.compile(r"([^=:]*)[=:](.*)")
 QUOTES = ('""', "''", "“”", "„“", "\u2018\u2019", "«»")
+PADDING = " \t\r\n\xa0\ufeff"
+"""What editors leave around a name or value, including a byte-order mark."""
 _COMMENT = re.compile(r"\s[#;]")
 _INLINE_COMMENT_HINT = "a comment needs a line of its own; after a value it is part of the value"
 _PATH_MISTAKES = (
@@ -138,9 +140,23 @@ def did_you_mean(name: str, known: Iterable[str]) -> str:
 
 # --- values ------------------------------------------------------------------------------------------
 
+def unquote(text: str) -> str:
+    """Return the text without the quotes around it, if it has only that pair."""
+    is_quoted = len(text) > 1 and text[0] + text[-1] in QUOTES and text[-1] not in text[1:-1]
+    return text[1:-1] if is_quoted else text
+
+
+def trim_variable_names(environ: MutableMapping[str, str]) -> None:
+    """Rename the variables that an env file gave a byte-order mark or a space, so that they are not overlooked."""
+    for name in list(environ):
+        trimmed = name.strip(PADDING)
+        if trimmed != name and trimmed.startswith(("P2PFS_", "MINIO_")):
+            environ.setdefault(trimmed, environ.pop(name))
+
+
 def read_value(text: str, parse: Callable[[str], T]) -> T:
     """Parse a value as written or, failing that, without surrounding quotes. Raises what `parse` raises."""
-    text = text.strip()
+    text = text.strip().strip(PADDING)
     try:
         return parse(text)
     except errors.UsageError:

@@ -17,9 +17,11 @@ def find(given: NodeLocation, cluster: str | None, read: Callable[[], Settings])
     ConfigError.
     """
     def from_environment() -> NodeLocation:
-        node, tls_dir, cluster = (os.environ.get(f"P2PFS_{name}") for name in ("NODE", "TLS_DIR", "CLUSTER"))
+        node, tls_dir, cluster = (
+            os.environ.get(f"P2PFS_{name}", "").strip() for name in ("NODE", "TLS_DIR", "CLUSTER")
+        )
         return _resolve_source(
-            NodeLocation(node or "", tls_dir or None), cluster, ("$P2PFS_NODE", "$P2PFS_CLUSTER"), read
+            NodeLocation(node, tls_dir or None), cluster, ("$P2PFS_NODE", "$P2PFS_CLUSTER"), read
         )
 
     def from_settings() -> NodeLocation:

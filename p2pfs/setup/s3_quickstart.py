@@ -3,22 +3,27 @@
 from __future__ import annotations
 
 import contextlib
+import logging
 import time
 from collections.abc import MutableMapping
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from p2pfs import errors
+from p2pfs import errors, ini
 from p2pfs.config import Config, new_secret
+from p2pfs.core.auth import key_format
 from p2pfs.core.meta.buckets import BUCKET, is_bucket_name
 from p2pfs.core.meta.ledger import ABSENT, RowKey, Txn
 from p2pfs.core.protocol import wire
 from p2pfs.net.client_connection import Connection, connect
 from p2pfs.setup.node_files import NodeFiles, path_exists
 
+log = logging.getLogger(__name__)
+
 CONFIG = "node.ini"
 CONNECT_TIMEOUT_S = 10.0
 ROLE = "admin"
+KEY_VARIABLES = (("P2PFS_S3_ACCESS_KEY", "P2PFS_S3_SECRET_KEY"), ("MINIO_ROOT_USER", "MINIO_ROOT_PASSWORD"))
 
 
 class S3Settings(NamedTuple):
@@ -46,20 +51,33 @@ class S3Credentials(NamedTuple):
 
 def pop_settings(environ: MutableMapping[str, str]) -> S3Settings:
     """Read the settings and remove them from the environment, so no child inherits the secret. Raises ConfigError."""
-    pairs = [
-        [environ.pop(name, "") for name in names]
-        for names in (("P2PFS_S3_ACCESS_KEY", "P2PFS_S3_SECRET_KEY"), ("MINIO_ROOT_USER", "MINIO_ROOT_PASSWORD"))
-    ]
-    access_key, secret_key = next(filter(any, pairs), ["", ""])
-    if bool(access_key) != bool(secret_key):
-        raise errors.ConfigError("P2PFS_S3_ACCESS_KEY and P2PFS_S3_SECRET_KEY must be set together")
-    buckets = tuple(environ.pop("P2PFS_S3_BUCKETS", "").replace(",", " ").split())
+    values = {
+        name: environ.pop(name, "").strip(ini.PADDING) for name in (*sum(KEY_VARIABLES, ()), "P2PFS_S3_BUCKETS")
+    }
+    names = next((pair for pair in KEY_VARIABLES if any(ini.unquote(values[name]) for name in pair)), None)
+    access_key, secret_key = ("", "") if names is None else _read_key(values, *names)
+    buckets = tuple(map(ini.unquote, ini.unquote(values["P2PFS_S3_BUCKETS"]).replace(",", " ").split()))
     for name in buckets:
         if not is_bucket_name(name):
             raise errors.ConfigError(
                 f"P2PFS_S3_BUCKETS: {name[:80]!r} is not a bucket name: 3 to 63 of a-z, 0-9, hyphens and dots"
             )
     return S3Settings(access_key, secret_key, buckets)
+
+
+def _read_key(values: dict[str, str], access_name: str, secret_name: str) -> tuple[str, str]:
+    """Return the access key and its secret. They are checked here, because `provision` removes the key it replaces."""
+    access_key, secret_key = ini.unquote(values[access_name]), values[secret_name]
+    if not access_key or not ini.unquote(secret_key):
+        raise errors.ConfigError(f"{access_name} and {secret_name} must be set together")
+    # Quotes may be part of a secret. Those around an access key cannot, so they show that nothing removed either.
+    if access_key != values[access_name]:
+        secret_key = ini.unquote(secret_key)
+    if not key_format.ACCESS_KEY.fullmatch(access_key):
+        raise errors.ConfigError(f"{access_name}: {key_format.ACCESS_KEY_RULE}")
+    if not key_format.SECRET_KEY.fullmatch(secret_key):
+        raise errors.ConfigError(f"{secret_name}: {key_format.SECRET_KEY_RULE}, without spaces")
+    return access_key, secret_key
 
 
 def ensure_node(folder: str, options: list[str]) -> str:
@@ -74,6 +92,8 @@ def ensure_node(folder: str, options: list[str]) -> str:
 
 def provision(config: Config, settings: S3Settings) -> S3Credentials:
     """Make sure that the running node has an access key and the requested buckets. Raises P2pfsError."""
+    if ini.unquote(settings.secret_key) != settings.secret_key:
+        log.warning("the S3 secret key in the environment is in quotes, which count as part of it")
     with contextlib.closing(connect(str(config.control_path), None, CONNECT_TIMEOUT_S, None)) as connection:
         key = _ensure_key(connection, settings)
         for name in settings.buckets:

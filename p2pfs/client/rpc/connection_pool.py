@@ -38,7 +38,7 @@ def default_address() -> str:
     Only the service socket's directory is checked, because everyone can see it. A user without access therefore gets
     the socket too, and then a permission error.
     """
-    given = os.environ.get("P2PFS_NODE")
+    given = os.environ.get("P2PFS_NODE", "").strip()
     if given:
         return given
     base = os.environ.get("XDG_DATA_HOME", "")

@@ -16,7 +16,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from p2pfs import config, errors
+from p2pfs import config, errors, ini
 from p2pfs.core.auth.invitation import InvitationToken, format_token
 from p2pfs.node.members.identity import Identity, warn_if_id_unset
 from p2pfs.setup import node_files, s3_quickstart
@@ -246,6 +246,21 @@ def test_s3_settings_are_consumed_from_environment() -> None:
     for wrong in ({"P2PFS_S3_ACCESS_KEY": "mine"}, {"P2PFS_S3_BUCKETS": "Photos"}):
         with pytest.raises(errors.ConfigError):
             s3_quickstart.pop_settings(wrong)
+
+
+@pytest.mark.parametrize("line", ["{}={}\r", "\ufeff{}={}", "{} = {} ", '{}="{}"\r', "{}='{}'"])
+def test_s3_settings_are_read_as_env_files_give_them(line: str) -> None:
+    values = {"MINIO_ROOT_USER": "root", "MINIO_ROOT_PASSWORD": "password", "P2PFS_S3_BUCKETS": "one,two"}
+    environ = dict(line.format(*item).split("=") for item in values.items())
+    ini.trim_variable_names(environ)
+    assert s3_quickstart.pop_settings(environ) == ("root", "password", ("one", "two")) and not environ
+
+
+def test_s3_secret_keeps_its_own_quotes_and_is_checked_first() -> None:
+    user = {"MINIO_ROOT_USER": "root"}
+    assert s3_quickstart.pop_settings(user | {"MINIO_ROOT_PASSWORD": '"password"'}).secret_key == '"password"'
+    with pytest.raises(errors.ConfigError, match="MINIO_ROOT_PASSWORD: a secret key must have 8"):
+        s3_quickstart.pop_settings(user | {"MINIO_ROOT_PASSWORD": "short"})
 
 
 def test_secret_is_shown_only_if_new_or_on_terminal() -> None:
