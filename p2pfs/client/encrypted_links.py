@@ -120,7 +120,7 @@ class EncryptedRef:
                 download = EncryptedDirDownload(
                     self._calls, self._deadline, progress, info.bytes, target.key, self.link.path
                 )
-                download.download(self.link.cid, dest, part_key, target.attrs)
+                download.download(self.link.cid, dest, part_key, target.attrs, self._total_size())
             elif target.type == "symlink":
                 download_get.get_symlink(info._replace(target=target.symlink), dest, force, target.attrs)
             else:
@@ -146,7 +146,8 @@ class EncryptedRef:
         part_files.check_target(dest, "directory", force=False)
         download = EncryptedDirDownload(self._calls, self._deadline, progress, info.bytes, *key_and_path)
         part_key = hashlib.sha256(os.fsencode(full_ref)).hexdigest()
-        return Updated(dest, download.download(self.link.cid, dest, part_key, target.attrs), 0, 0, 0, 0)
+        files = download.download(self.link.cid, dest, part_key, target.attrs, self._total_size())
+        return Updated(dest, files, 0, 0, 0, 0)
 
     def _get_file(self, target: LinkTarget, part: str, dest: str, force: bool, progress: OnProgress | None) -> None:
         file = self._file(target)
@@ -185,6 +186,10 @@ class EncryptedRef:
     def _rows(self) -> Iterator[IndexRow]:
         key = self._secrets.root_key(self.link)
         return encrypted_metadata.read_rows(self._calls, self.link.cid, key, self._deadline)
+
+    def _total_size(self) -> int:
+        """Return the size of all files below the directory that the link refers to."""
+        return sum(row.size for _, row in self._rows_inside() if row.kind == "file")
 
     def _rows_inside(self) -> Iterator[tuple[int, IndexRow]]:
         """Return the index rows inside the directory that the link refers to."""

@@ -32,6 +32,7 @@ from p2pfs.core.ipld import branch
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.dagpb import PBLink
 from p2pfs.core.ipld.unixfs import TYPE_DIRECTORY, UnixFs
+from p2pfs.core.meta.pins import MAX_COUNT
 from p2pfs.core.protocol import block_batch, wire
 
 CONCURRENT_FETCHES = 4
@@ -49,7 +50,8 @@ def get_directory(
     attrs: FileAttrs = NO_ATTRS,
 ) -> int:
     """Download a directory tree, resuming any earlier attempt. Return the number of files and symbolic links."""
-    return DirDownload(calls, deadline, progress, info.bytes).download(info.cid, target, str(info.cid), attrs)
+    download = DirDownload(calls, deadline, progress, info.bytes)
+    return download.download(info.cid, target, str(info.cid), attrs, info.total_size)
 
 
 class DirDownload:
@@ -63,6 +65,8 @@ class DirDownload:
         self._deadline = deadline
         self._progress = progress
         self._approx_bytes = approx_bytes
+        """The size of the distinct blocks. Holes take no space, so the download may need no more."""
+        self._total_bytes: int | None = None
         self._jobs: queue.Queue[Batch | None] = queue.Queue(MAX_QUEUED_BATCHES)
         self._small: Batch = []
         """Small files waiting for their batch to fill."""
@@ -74,17 +78,19 @@ class DirDownload:
         self._tag_suffix = b""
         """Tag suffix for files whose mode and time the node may not have reported."""
 
-    def download(self, root: CID, target: str, part_key: str, attrs: FileAttrs = NO_ATTRS) -> int:
+    def download(
+        self, root: CID, target: str, part_key: str, attrs: FileAttrs = NO_ATTRS, total_bytes: int | None = None
+    ) -> int:
         """Download the directory and rename it to `target`. `part_key` identifies its staging directory.
 
-        Returns the number of files and symbolic links.
+        `total_bytes` is the size of all files, if known. Returns the number of files and symbolic links.
         """
-        self._target = target
+        self._target, self._total_bytes = target, total_bytes
         part = part_files.part_path(target, part_key)
         with staging_folder(part):
             # Check again, because another get may have held the lock until now.
             part_files.check_target(target, "directory", force=False)
-            part_files.check_space(part, target, self._approx_bytes or 0)
+            part_files.check_space(part, target, min(self._approx_bytes or 0, total_bytes or MAX_COUNT))
             tree = os.path.join(part, TREE)
             self._hash_cache = HashCache(target)
             self._load = DirectoryCache(DirectoryBlocks(self._worker_calls, self._deadline), target)
@@ -272,8 +278,9 @@ class DirDownload:
         blocks = self._fetch_small(batch) if batch[0].is_small else {}
         for job in batch:
             if (data := blocks.get(job.cid)) is not None:
-                write_small(job.fd, self.decode(job, data))
-                self._advance(len(data))
+                content = self.decode(job, data)
+                write_small(job.fd, content)
+                self._advance(len(content))
             else:
                 self.fetch_one(job)
         for job in batch:
@@ -316,6 +323,5 @@ class DirDownload:
         with self._lock:
             self._done_bytes += count
             if self._progress is not None:
-                # STAT counts identical blocks once, but each occurrence is written.
-                size = None if self._approx_bytes is None else max(self._approx_bytes, self._done_bytes)
+                size = None if self._total_bytes is None else max(self._total_bytes, self._done_bytes)
                 self._progress(Progress(self._done_bytes, size))
