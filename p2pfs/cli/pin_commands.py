@@ -100,6 +100,8 @@ def _room_summary(space: Room) -> Iterator[str]:
         yield space.shortage
     if space.until is not None:
         yield f"removed files hold {size(space.held)} until {date(space.until)}"
+    if space.is_counting:
+        yield "recently removed files are still being counted; p2pfs-cli gc --dry-run waits for that on one node"
 
 
 def remove(call: Invocation) -> int:
@@ -147,7 +149,9 @@ def restore(call: Invocation) -> int:
     def restore_ref(ref: str) -> None:
         restored = call.client.restore(ref, dry_run=dry_run, patterns=True)
         call.output.rows((jsonable(row), f"{row.cid}  {row.name}") for row in restored)
-        if dry_run:
+        if not any(row.was_removed for row in restored):
+            call.output.finding(f"{without_key(ref)}: nothing to restore: it is stored, and has no removed version")
+        elif dry_run:
             call.output.remark(f"{plural(len(restored), 'version')} would be restored")
 
     return for_each_ref(call, restore_ref)

@@ -239,6 +239,8 @@ class Room(ExtraFields, _Room):
     """None if `[cluster] parity` is off."""
     stripes: Stripes | None = None
     """The erasure-coded content of the whole cluster."""
+    is_counting: bool = False
+    """Whether `held` still lacks recent removals."""
 
 
 class _Placement(NamedTuple):
@@ -361,11 +363,16 @@ class Unpinned(NamedTuple):
     removed: list[Removed]
 
 
-class Restored(NamedTuple):
-    """A removed pin that was restored."""
-
+class _Restored(NamedTuple):
     cid: CID
     name: str
+
+
+class Restored(ExtraFields, _Restored):
+    """A removed pin that was restored."""
+
+    was_removed: bool = True
+    """False if there was nothing to restore, and this is the pin that exists."""
 
 
 class Repinned(NamedTuple):

@@ -9,6 +9,7 @@ from typing import NamedTuple
 from p2pfs import errors
 from p2pfs.client.json_parsing import parse, parse_line
 from p2pfs.client.reports import Facts
+from p2pfs.core.duplicate_members import RENAME_ADVICE
 from p2pfs.core.protocol import wire
 from p2pfs.units import format_duration, format_size
 
@@ -52,9 +53,19 @@ def read_facts(line: bytes) -> Facts:
 def findings(nodes: Sequence[Facts]) -> list[Finding]:
     """Return all findings, problems first. `nodes` comes from `Client.facts`, with the connected node first."""
     results = [*_check_clocks(nodes), *_check_settings(nodes), *_check_connectivity(nodes), *_check_versions(nodes)]
+    results += _check_names(nodes)
     for node in nodes:
         results += _check_node(node)
     return sorted(results, key=lambda one: not one.is_wrong)
+
+
+def _check_names(nodes: Sequence[Facts]) -> Iterator[Finding]:
+    ids: dict[str, list[str]] = collections.defaultdict(list)
+    for node in nodes:
+        ids[node.name].append(f"{node.id} ({node.state})")
+    for name, same in sorted(ids.items()):
+        if len(same) > 1:
+            yield Finding("", f"{len(same)} members are called {name}: {', '.join(sorted(same))}", RENAME_ADVICE)
 
 
 def _check_clocks(nodes: Sequence[Facts]) -> Iterator[Finding]:

@@ -1,4 +1,4 @@
-"""Detects two members with one name and address, as after a node started on the mount point of its missing disk."""
+"""Detects members that have the same name."""
 
 from __future__ import annotations
 
@@ -8,9 +8,28 @@ from collections.abc import Iterable, Iterator
 from p2pfs.core.health import Problem
 from p2pfs.core.swim.member import Member
 
+RENAME_ADVICE = "give each its own [node] name and restart it; until then, name them by their ids"
+
+
+def shared_names(members: Iterable[Member]) -> Iterator[str]:
+    """Yield a remark for each name that members at different addresses have. Their data is not at risk."""
+    groups: dict[str, list[Member]] = collections.defaultdict(list)
+    for member in members:
+        groups[member.name].append(member)
+    for name, group in groups.items():
+        if len({it.addresses[:1] for it in group}) > 1:
+            yield f"{len(group)} members are called {name}: {', '.join(map(describe, group))}; {RENAME_ADVICE}"
+
+
+def describe(member: Member) -> str:
+    """Return what tells a member from others of its name."""
+    return f"{member.id} ({', '.join([*member.addresses[:1], member.state])})"
+
 
 def duplicate_problems(members: Iterable[Member]) -> Iterator[Problem]:
-    """Yield a problem for each member that a later one has replaced. Every node produces the same text."""
+    """Yield a problem for each member that a later one with its name and address has replaced, as after a node started
+    on the mount point of its missing disk. Every node produces the same text.
+    """
     groups: dict[tuple[str, str], list[Member]] = collections.defaultdict(list)
     for member in members:
         if member.addresses:

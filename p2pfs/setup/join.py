@@ -39,7 +39,13 @@ def join(text: str, path: str, options: list[str], now: Callable[[], float] = ti
         shared = [f"{name}={ALL_OPTIONS[name].kind.show(value)}" for name, value in response.options.items()]
         config, identity = files.write(response.secrets, [seeds, *shared])
     lines = [f"{config.node.name} {identity.id[:12]} is a node of the cluster {identity.clusters[0][:16]}:"]
-    return [*lines, *files.summary(config)]
+    lines += files.summary(config)
+    if response.is_name_taken:
+        lines += [
+            "", f"Another member is called {config.node.name} too. Before you start this node, change [node] name in "
+            f"{files.file};", "or, if it replaces that member, remove the old one with `p2pfs-cli forget`.",
+        ]
+    return lines
 
 
 def _listen_address(token: InvitationToken) -> str:

@@ -30,6 +30,8 @@ class JoinResponse(NamedTuple):
     seeds: list[str]
     options: dict[str, Any]
     """The parsed cluster-wide options, by `section.key`."""
+    is_name_taken: bool = False
+    """Whether a member has the new node's name already."""
 
     def __repr__(self) -> str:
         return f"Welcome(from {self.seeds})"
@@ -85,6 +87,7 @@ def parse_join_response(body: bytes) -> JoinResponse:
                 value_types.ADDRESS.parse(seed) for seed in seeds
             ],
             {name: ALL_OPTIONS[name].kind.parse(str(options[name])) for name in CLUSTER_WIDE if name in options},
+            document.get("is_name_taken") is True,
         )
     except errors.UsageError as error:
         raise errors.ProtocolError(f"invalid JOIN response: {error}") from None

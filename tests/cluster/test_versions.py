@@ -194,6 +194,24 @@ def test_directory_size_and_cluster_capacity(client: Client, node: Node, tmp_pat
     assert capacity.held >= 10 and capacity.until is not None and capacity.until > time.time()
 
 
+def test_restore_says_when_nothing_was_removed(node: Node, client: Client) -> None:
+    store(client, "present", "content")
+    for flags in ([], ["--dry-run"]):
+        assert "nothing to restore" in node.cli("restore", *flags, "present").stderr
+    client.remove("present")
+    assert node.cli("restore", "present").stderr == ""
+
+
+@pytest.mark.parametrize("encrypt", [False, True])
+def test_progress_of_a_directory_counts_identical_files(client: Client, tmp_path: Path, encrypt: bool) -> None:
+    (tmp_path / "same").mkdir()
+    for number in range(5):
+        (tmp_path / "same" / str(number)).write_bytes(b"x" * 1000)
+    stored, seen = client.store(tmp_path / "same", encrypt=encrypt), []
+    client.get(stored.link or stored.cid, tmp_path / "copy", progress=seen.append)
+    assert [(it.bytes, it.size) for it in seen] == [(done, 5000) for done in range(1000, 5001, 1000)]
+
+
 def store_raw(node: Node, content: str, **options: object) -> dict[str, Any]:
     """Send a raw STORE request with arbitrary options."""
     with closing(connect(str(node.control), None, 10.0, None)) as connection:

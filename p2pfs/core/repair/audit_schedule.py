@@ -62,6 +62,8 @@ class AuditSchedule:
         """Duration of the last walk."""
         self._removed_at = math.inf
         """When the first pin was removed since the last walk began."""
+        self._is_walk_open = False
+        """Whether a walk has begun and not completed."""
         self._changes_at_start = 0
         self._was_compared = False
         self._needs_walk = False
@@ -113,6 +115,13 @@ class AuditSchedule:
         self._removed_at = min(self._removed_at, now)
         self.schedule(AuditWork.WALK, max(now + UNPIN_DELAY_S, self._walked_at + UNPIN_PAUSE_FACTOR * self._walk_s))
 
+    def hurry_removals(self, now: float, within_s: float) -> bool:
+        """Drop the delay of the walk after a removal, if it may end `within_s`. Returns whether it may."""
+        is_quick = self._walk_s < within_s
+        if is_quick and self._removed_at < math.inf:
+            self.schedule(AuditWork.WALK, now)
+        return is_quick
+
     def replicas_are_short(self, now: float, grace_s: float) -> None:
         """Walk at once if other nodes may have collected the blocks, because a removal has not been walked yet."""
         if now >= self._removed_at + grace_s:
@@ -144,7 +153,7 @@ class AuditSchedule:
         self._was_compared = math.isinf(self._due[AuditWork.COMPARE])
         if work is AuditWork.WALK:
             self._due[AuditWork.WALK] = self._due[AuditWork.RECENT] = math.inf
-            self._needs_walk, self._removed_at = False, math.inf
+            self._needs_walk, self._removed_at, self._is_walk_open = False, math.inf, True
         if work in (AuditWork.WALK, AuditWork.COMPARE):
             self._due[AuditWork.COMPARE] = math.inf
         if work is not AuditWork.RECENT:
@@ -178,7 +187,7 @@ class AuditSchedule:
             self._compared_at = self._started_at
             self._pins_checked_at = self._started_at if covers_all else self._pins_checked_at
         if work is AuditWork.WALK:
-            self._walked_at, self._walk_s = now, elapsed_s
+            self._walked_at, self._walk_s, self._is_walk_open = now, elapsed_s, False
             if elapsed_s > SHORT_WALK_S and not self._needs_walk:  # pins were removed during it, say
                 self._due[AuditWork.WALK] = max(self._due[AuditWork.WALK], now + UNPIN_PAUSE_FACTOR * elapsed_s)
             self.schedule(AuditWork.WALK, now + interval_s)
@@ -196,6 +205,11 @@ class AuditSchedule:
     def covers_pins(self) -> bool:
         """Whether no change of the pins is waiting for a pass."""
         return math.isinf(min(self._due[AuditWork.WALK], self._due[AuditWork.RECENT]))
+
+    @property
+    def covers_removals(self) -> bool:
+        """Whether a completed walk has seen every removal."""
+        return math.isinf(self._removed_at) and not self._is_walk_open
 
     @property
     def is_current(self) -> bool:

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import contextlib
 from typing import Any, NamedTuple
 
-from p2pfs import errors
+from p2pfs import errors, green
 from p2pfs.core.capacity import usable_bytes, write_replicas
 from p2pfs.core.disk_replicas import usable_on_disks
 from p2pfs.core.disk_report import DiskReport, disks_from_wire
@@ -19,6 +20,11 @@ from p2pfs.node.handlers.disk_status import disk_replicas, own_disks
 from p2pfs.node.handlers.parity_status import default_policy, policy_shortage, writable_survival
 from p2pfs.node.handlers.services import Services
 
+RECOUNT = "recount"
+"""Like the scope `node`, but first counts recent removals if that is quick."""
+RECOUNT_S = 1.5
+"""Less than the time that a node waits for its peers."""
+
 
 class NodeCapacity(NamedTuple):
     """The disk usage of one node, in bytes."""
@@ -31,6 +37,8 @@ class NodeCapacity(NamedTuple):
     disks: list[DiskReport]
     stripes: StripeFigures | None
     """None from a version without erasure coding."""
+    is_counting: bool = False
+    """Whether `held` lacks recent removals."""
 
     @property
     def free_by_disk(self) -> list[int]:
@@ -46,23 +54,23 @@ class NodeCapacity(NamedTuple):
         if not isinstance(row.get("id"), str) or any(type(size) is not int or abs(size) >= 1 << 63 for size in sizes):
             raise errors.ProtocolError("a ROOM response must have id, used, free and held")
         stripes = StripeFigures.from_wire(row["stripes"]) if "stripes" in row else None
-        return cls(row["id"], row["used"], row["free"], row["held"], disks_from_wire(row.get("disks", [])), stripes)
+        return cls(
+            row["id"], row["used"], row["free"], row["held"], disks_from_wire(row.get("disks", [])), stripes,
+            row.get("is_counting") is True,
+        )
 
 
 def capacity(services: Services, session: Session, line: Line) -> None:
     """ROOM: report the disk usage of this node, or that of all members and how much more the cluster can store."""
-    local, cluster = services.local, services.cluster
-    stripes = services.audit.stripes.figures
-    own = NodeCapacity(
-        cluster.id, local.usage().bytes, local.run(local.store.free_bytes), services.audit.report.waiting.bytes,
-        own_disks(services), stripes,
-    )
-    if not is_cluster_scope(line):
-        disks = [it._asdict() for it in own.disks]
-        session.reply(wire.dump_json(own._asdict() | {"disks": disks, "stripes": stripes.to_wire()}))
+    cluster = services.cluster
+    if (is_recount := line.args[0] == RECOUNT) or not is_cluster_scope(line):
+        if is_recount:
+            services.audit.count_removals(RECOUNT_S)
+        own = _own_capacity(services)
+        disks, stripes = [it._asdict() for it in own.disks], services.audit.stripes.figures.to_wire()
+        session.reply(wire.dump_json(own._asdict() | {"disks": disks, "stripes": stripes}))
         return
-    others, unresponsive = query_peers(services, line.verb.name, NodeCapacity.parse)
-    reported = {report.id: report for report in [own, *others]}
+    reported, unresponsive = _all_capacities(services)
     members: list[dict[str, Any]] = []
     for member in cluster.members():
         report = reported.get(member.id)
@@ -87,10 +95,30 @@ def capacity(services: Services, session: Session, line: Line) -> None:
     session.reply(wire.dump_json({
         "used": sum(row["used"] or 0 for row in members), "free": sum(writable_free), "copies": replicas,
         "fits": fits, "held": held, "until": _reclaim_time(services) if held else None,
+        "is_counting": any(it.is_counting for it in reported.values()),
         "members": members, "shortage": shortage.text if shortage else "",
         "disks": [disk._asdict() for it in cluster.members() if it.id in reported for disk in reported[it.id].disks],
         "stripes": total_figures(it.stripes for it in reported.values() if it.stripes).to_wire(),
     } | coded))
+
+
+def _own_capacity(services: Services) -> NodeCapacity:
+    local, audit = services.local, services.audit
+    return NodeCapacity(
+        services.cluster.id, local.usage().bytes, local.run(local.store.free_bytes), audit.report.waiting.bytes,
+        own_disks(services), audit.stripes.figures, not audit.covers_removals,
+    )
+
+
+def _all_capacities(services: Services) -> tuple[dict[str, NodeCapacity], set[str]]:
+    """Return the members' reports by ID, and the IDs of the live members that did not respond."""
+    others, unresponsive = query_peers(services, "ROOM", NodeCapacity.parse)
+    with contextlib.closing(green.Group("recount")) as group:
+        group.spawn("own", services.audit.count_removals, RECOUNT_S)
+        if any(it.is_counting for it in others):  # an older peer refuses this scope, and its first report stands
+            others += query_peers(services, "ROOM", NodeCapacity.parse, RECOUNT)[0]
+        group.join(RECOUNT_S)
+    return {report.id: report for report in [_own_capacity(services), *others]}, unresponsive
 
 
 def _fit_with_parity(services: Services, nodes: list[NodeCapacity], policy: Redundancy) -> dict[str, Any]:

@@ -54,7 +54,9 @@ def is_cluster_scope(line: Line) -> bool:
     return scope == "cluster"
 
 
-def query_peers(services: Services, verb: str, parse: Callable[[bytes], T]) -> tuple[list[T], set[str]]:
+def query_peers(
+    services: Services, verb: str, parse: Callable[[bytes], T], scope: str = "node"
+) -> tuple[list[T], set[str]]:
     """Query all live peers, and return their responses and the IDs of those that did not respond.
 
     A peer that does not know the verb appears in neither.
@@ -67,7 +69,7 @@ def query_peers(services: Services, verb: str, parse: Callable[[bytes], T]) -> t
         with contextlib.suppress(errors.P2pfsError):
             with contextlib.suppress(errors.UnknownVerb):
                 body = peer.call(
-                    "probe", lambda it: it.request(verb, "node", first_byte_s=PEER_TIMEOUT_S), PEER_TIMEOUT_S
+                    "probe", lambda it: it.request(verb, scope, first_byte_s=PEER_TIMEOUT_S), PEER_TIMEOUT_S
                 )
                 results.append(parse(body))
             unresponsive.remove(peer.member.id)

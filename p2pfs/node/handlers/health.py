@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 from p2pfs import errors, green
 from p2pfs.core.conversion import Backlog
 from p2pfs.core.disk_report import DiskReport, disks_from_wire
+from p2pfs.core.duplicate_members import shared_names
 from p2pfs.core.health import (
     DownMember,
     Figures,
@@ -207,7 +208,7 @@ def cluster_health(services: Services) -> ClusterHealth:
     ]
     conversions = services.conversions.backlog.explained_by(report.conversions for report in reports.values())
     rebalancing += filter(None, [conversions.text])
-    health = health._replace(reasons=(*health.reasons, *rebalancing))
+    health = health._replace(reasons=(*health.reasons, *rebalancing, *shared_names(cluster.members())))
     if stripes.left_bytes:
         eta_s = repair_time_s([it.stripes for it in reports.values()], _absent_members(services), config.repair.rate)
         health = _add_work(health, stripes.left_bytes, None if unresponsive else eta_s)

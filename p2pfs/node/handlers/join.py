@@ -69,7 +69,8 @@ def join(services: Services, session: Session, line: Line) -> None:
     joiner = f"{name} at {session.peer.address}"
     services.local.run(services.invitations.redeem, id, joiner)
     log.info("%s joins by the invitation %s", joiner, id)
-    session.reply(wire.dump_json(join_config(services)))
+    is_name_taken = any(member.name == name for member in services.cluster.members())
+    session.reply(wire.dump_json(join_config(services) | {"is_name_taken": is_name_taken}))
 
 
 def join_config(services: Services) -> dict[str, object]:

@@ -6,6 +6,7 @@ import time
 from typing import Any
 
 from p2pfs import errors, green
+from p2pfs.core.duplicate_members import describe
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.core.swim.member import Member
@@ -226,20 +227,23 @@ def require_enough_members(services: Services) -> None:
 
 def forget(services: Services, session: Session, line: Line) -> None:
     """FORGET: remove a dead member from the membership table of every node."""
-    member = find_member(services, line.args[0])
+    member = find_member(services, line.args[0], prefers_dead=True)
     services.gossip.forget(member.id)
     session.reply(wire.dump_json({"id": member.id, "name": member.name}))
 
 
-def find_member(services: Services, text: str) -> Member:
-    """Return the member with this ID or name. Raises NotFound, or UsageError if the name is ambiguous."""
+def find_member(services: Services, text: str, prefers_dead: bool = False) -> Member:
+    """Return the member with this ID or name. Raises NotFound, or UsageError if the name is ambiguous.
+
+    `prefers_dead` is for requests that apply only to dead members, so that a live one cannot be meant.
+    """
     matches = _matching_members(services, text)
     if not matches:
         names = ", ".join(member.name for member in services.cluster.members())
         raise errors.NotFound(f"no member is called {text[:80]!r}; there are: {names}")
     if len(matches) > 1:
         dead = [member for member in matches if member.state == "dead"]
-        if len(dead) != 1:
+        if len(dead) != 1 or not prefers_dead:
             raise _ambiguous_name_error(text, matches)
         matches = dead
     return matches[0]
@@ -251,7 +255,7 @@ def _matching_members(services: Services, text: str) -> list[Member]:
 
 
 def _ambiguous_name_error(text: str, matches: list[Member]) -> errors.UsageError:
-    ids = ", ".join(f"{member.id} ({member.state})" for member in matches)
+    ids = ", ".join(map(describe, matches))
     return errors.UsageError(f"several members are called {text[:80]!r}; name one by its id: {ids}")
 
 

@@ -140,7 +140,9 @@ def restore(services: Services, session: Session, line: Line) -> None:
             pin._replace(removed=False, origin=services.cluster.id, expires=None if pin.removed else pin.expires)
             for pin in pin_versions.in_original_order(services.replicated_catalog, records)
         ], session.peer.rights)
-    session.reply(wire.dump_json({"restored": [{"cid": str(pin.cid), "name": pin.name} for pin in records]}))
+    session.reply(wire.dump_json({
+        "restored": [{"cid": str(pin.cid), "name": pin.name, "was_removed": pin.removed} for pin in records]
+    }))
 
 
 def _with_stripes(services: Services, session: Session, records: list[Pin]) -> list[Pin]:

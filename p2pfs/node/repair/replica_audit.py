@@ -55,6 +55,7 @@ MEMBERS_TIMEOUT_S = 5.0
 cause needless fetches and drops.
 """
 MEMBERS_POLL_S = 0.5
+REMOVALS_POLL_S = 0.02
 MAX_SEARCH_BLOCKS = 1000
 """The approximate limit on blocks held only by this node for which the affected pins are looked up."""
 MAX_LISTED_ROOTS = 100
@@ -226,6 +227,14 @@ class Audit:
         self.resync.reset_backoff()
         return self._submit(AuditRequest(is_dry, is_walk))
 
+    def count_removals(self, timeout_s: float) -> None:
+        """Wait until `report.waiting` includes all removals, unless a walk takes longer than `timeout_s`."""
+        end = time.monotonic() + timeout_s
+        if self._schedule.hurry_removals(time.monotonic(), timeout_s):
+            self._wake.set()
+            while not self.covers_removals and time.monotonic() < end:
+                green.sleep(REMOVALS_POLL_S)
+
     def find_sole_replicas(self) -> AuditRequest:
         """Request a search for blocks that no other member has; the caller waits for the request's `done`."""
         return self._submit(AuditRequest(is_dry=True, is_walk=False, is_stop_check=True))
@@ -241,6 +250,11 @@ class Audit:
     def is_current(self) -> bool:
         """Whether the figures reflect every change that this node knows of."""
         return self._schedule.is_current and self.stripes.is_current and self._lost_pin_finder.is_current
+
+    @property
+    def covers_removals(self) -> bool:
+        """Whether `report.waiting` includes every removal that this node knows of."""
+        return self.has_compared and self._schedule.covers_removals
 
     @property
     def has_compared(self) -> bool:
@@ -447,6 +461,8 @@ class Audit:
         if is_walk:
             self._collect(gc_result, report, is_dry)
             self._checked_at = time.monotonic()
+        elif not self.has_compared:  # the saved live set replaced the first walk
+            self.report.waiting = self._diff.waiting
         self._publish()
 
     def _walk(self, report: AuditReport) -> None:

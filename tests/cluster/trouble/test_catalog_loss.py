@@ -87,7 +87,7 @@ def test_restore_on_another_node(cluster: Cluster, tmp_path: Path) -> None:
         assert (restored["cid"], restored["name"]) == (row["cid"], "wanted.bin")
         wait_until(lambda: "wanted.bin" in names(c), 60, "it is known again")
     (again,) = b.json("restore", "wanted.bin")
-    assert again == restored
+    assert again == restored | {"was_removed": False}
     (now,) = [row for row in c.json("ls") if row["name"] == "wanted.bin"]
     assert now == row
     c.cli("get", "wanted.bin", "-o", str(tmp_path / "back"))

@@ -6,6 +6,7 @@ from __future__ import annotations
 import itertools
 from collections.abc import Callable
 
+import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
@@ -295,3 +296,15 @@ def test_recheck_skips_pause_after_walk() -> None:
     begin = sim.now
     assert sim.work() is AuditWork.SETTLE
     assert sim.done[-1][0] - begin == RECHECK_S
+
+
+@pytest.mark.parametrize(("walk_s", "is_hurried"), [(0.1, True), (2.0, False)])
+def test_only_a_quick_walk_is_hurried_to_count_removals(walk_s: float, is_hurried: bool) -> None:
+    schedule = AuditSchedule(0.0)
+    schedule.begin(AuditWork.WALK, 0.0)
+    assert not schedule.covers_removals
+    schedule.end(AuditWork.WALK, walk_s, False, 3600.0)
+    assert schedule.covers_removals
+    schedule.pins_removed(100.0)
+    assert not schedule.covers_removals and schedule.hurry_removals(100.0, 1.5) == is_hurried
+    assert (schedule.next(100.0) is AuditWork.WALK) == is_hurried
