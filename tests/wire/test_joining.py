@@ -337,4 +337,6 @@ def test_a_token_of_a_node_that_is_gone_is_unreachable() -> None:
 
 def test_the_answer_is_json_with_these_fields(host: InvitingNode) -> None:
     with contextlib.closing(connect_guest(host.invite())) as connection:
-        assert sorted(json.loads(connection.request("JOIN", wire.VERSION, "b"))) == ["options", "secrets", "seeds"]
+        assert sorted(json.loads(connection.request("JOIN", wire.VERSION, "b"))) == [
+            "is_name_taken", "options", "secrets", "seeds",
+        ]
