@@ -18,6 +18,7 @@ from p2pfs.core.ipld.cid import CID
 from p2pfs.core.meta import pins
 from p2pfs.core.meta.hlc import MAX_STAMP
 from p2pfs.core.meta.pins import Pin
+from p2pfs.core.meta.version_refs import DatedRef, ShortCid
 from p2pfs.core.protocol import arguments, block_batch, wire
 from p2pfs.core.swim.member import Member, gossip_from_wire, gossip_to_wire
 from p2pfs.core.swim.membership import Membership, SwimTiming
@@ -245,6 +246,17 @@ def parse_ref(data: bytes) -> resolve_ref.ResolvedRef:
     """Resolve a REF as it arrives in a request argument."""
     nothing: Any = _NoPins()
     return resolve_ref.resolve(arguments.decode_text(data.decode("latin-1")), nothing, nothing, grace_s=60.0)
+
+
+def parse_version(data: bytes) -> None:
+    """Parse a short CID or a dated REF, and compute what the node searches for."""
+    text = data.decode("utf-8", "surrogateescape")
+    if short := ShortCid.parse(text):
+        low, high = short.bounds()
+        assert (short.start.startswith("Qm") or low <= high) and all(len(it) == 3 for it in short.endings())
+    if dated := DatedRef.parse(text):
+        first_s, last_s = dated.period()
+        assert last_s - first_s in (0, 59, 86399) and dated.head + dated.path == text
 
 
 def check_ref(parsed: resolve_ref.ResolvedRef) -> None:

@@ -89,6 +89,10 @@ TARGETS: dict[str, Target] = {
             ("sha256:", "ipfs://", "/ipfs/", "/", "%2F", *_CIDS),
             limit_bytes=wire.MAX_LINE,
         ),
+        Target(
+            "version", messages.parse_version, (UsageError,), max_bytes=1024,
+            words=("bafy", "Qm", "...", "a@2026-12-24", "T10:15", ":00", "Z", "+01:00", "/", *_CIDS),
+        ),
         # content
         Target("varint", content.parse_varints, (Malformed,), content.check_varints, max_bytes=16),
         Target("cid", CID.decode, (errors.BadCid,), content.check_cid, _BINARY, max_bytes=256),

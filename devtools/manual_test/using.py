@@ -32,6 +32,7 @@ def content(page: Pages, a: Machine, *_: Machine) -> None:
         a.alice(page(f"p2pfs-cli {prefix}", VERB="store"))
     for prefix in ("ls 'photo", "ls photos/"):
         a.alice(f"p2pfs-cli {page(prefix)} | grep .")
+    a.alice(page("p2pfs-cli diff photos"))
     a.alice("diff -r photos /tmp/photos")
     a.alice(page("tar c src"))
     a.alice(page("printf '%s\\n' '.cache"))

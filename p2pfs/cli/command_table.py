@@ -7,6 +7,7 @@ from collections.abc import Callable
 from p2pfs.cli.access_commands import forget, grant, invite, token, web
 from p2pfs.cli.backup_commands import ledger
 from p2pfs.cli.convert_command import convert
+from p2pfs.cli.diff_command import diff
 from p2pfs.cli.disk_commands import disk
 from p2pfs.cli.doctor import doctor
 from p2pfs.cli.download_commands import cat, export_car, get
@@ -44,7 +45,7 @@ COMMANDS: dict[str, Callable[[Invocation], int]] = {
     "s3": s3, "ledger": ledger, "disk": disk,
     "store": store, "get": get, "cat": cat, "ls": ls, "stat": stat, "df": df, "explain": explain,
     "rm": remove, "restore": restore, "id": id_, "import": import_car, "export": export_car, "snapshot": snapshot,
-    "peers": peers, "status": status,
+    "diff": diff, "peers": peers, "status": status,
     "doctor": doctor, "top": top,
     "audit": audit, "scrub": scrub, "gc": gc, "raise": raise_copies, "convert": convert,
     "can-stop": can_stop, "drain": drain, "forget": forget, "grant": grant,

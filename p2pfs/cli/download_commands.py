@@ -5,11 +5,20 @@ from __future__ import annotations
 import re
 import sys
 from collections.abc import Iterable
+from typing import TYPE_CHECKING
 
 from p2pfs import errors
+from p2pfs.cli.diff_command import change_line
 from p2pfs.cli.invocation import Invocation, jsonable
+from p2pfs.cli.output import one_line, print_stderr
+from p2pfs.terminal import printable
+
+if TYPE_CHECKING:
+    from p2pfs.core.ipld.tree_diff import Change
 
 STDOUT = "-"
+ACTIONS = {"added": "create", "changed": "replace", "removed": "delete", "attributes": "attributes"}
+"""What an update does for each kind of change."""
 
 
 def get(call: Invocation) -> int:
@@ -37,6 +46,8 @@ def update(call: Invocation, target: str | None) -> int:
         result = call.client.get(
             call.ref, target, update=True, delete=call.options["--delete"], dry_run=dry_run, progress=progress
         )
+    if not call.output.is_json:
+        list_changes(call, result.changes or [])
     text = f"{result.new} new, {result.changed} changed, {result.same} the same, "
     text += f"{result.deleted} deleted, {result.kept} kept"
     call.output.result(
@@ -44,6 +55,16 @@ def update(call: Invocation, target: str | None) -> int:
         f"{result.path}: {text}{' (dry run)' if dry_run else ''}"
     )
     return 0
+
+
+def list_changes(call: Invocation, changes: Iterable[Change]) -> None:
+    """Name what a dry run would do. Scripts read the counts from a pipe, so the names then go to standard error."""
+    lines = (change_line(change, ACTIONS[change.change]) for change in changes)
+    if sys.stdout.isatty():
+        call.output.rows(({}, line) for line in lines)
+    elif not call.options["--quiet"]:
+        for line in lines:
+            print_stderr(one_line(printable(line)))
 
 
 def chosen_target(call: Invocation) -> str | None:

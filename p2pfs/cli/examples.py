@@ -26,6 +26,10 @@ EXAMPLES = {
   p2pfs-cli ls --removed                              list what can be restored, and until when
   p2pfs-cli --json ls | jq -r .cid                    for scripts
 """,
+    "diff": """\
+  p2pfs-cli diff photos@2026-12-24 photos             what changed since that day
+  p2pfs-cli diff photos ~/photos                      what changed since the last store
+""",
     "stat": """\
   p2pfs-cli stat photos photos/2024/a.jpg
   sha256sum a.jpg | p2pfs-cli stat -                  check whether this exact file is stored
@@ -143,6 +147,7 @@ EXAMPLES = {
 
 EXIT_CODES = {
     "store": (10, "stored, but something was left out; standard error lists it"),
+    "diff": (1, "there are differences"),
     "explain": (1, "a block has too few replicas, or a stripe too few blocks"),
     "status": (1, "the cluster is not healthy"),
     "doctor": (1, "a problem was found"),

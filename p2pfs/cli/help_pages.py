@@ -39,7 +39,7 @@ def page(verb: str) -> str:
     parts.append("Usage:\n" + "\n".join(f"  {PROGRAM} {line.rstrip()}" for line in lines))
     if options := usage_sections.usage_options(lines):
         parts.append("Options:\n" + "\n".join(options))
-    if any("REF" in line for line in lines):
+    if any("REF" in line or "OLD NEW" in line for line in lines):
         parts.append("REF, the name of something stored:\n" + usage_sections.section("REF, "))
     if verb in EXIT_CODES:
         code, meaning = EXIT_CODES[verb]

@@ -93,9 +93,15 @@ class Invocation:
 
     @functools.cached_property
     def refs(self) -> list[str]:
-        """Return the REF arguments. A `-` is replaced by a reference read from standard input."""
+        """Return the REF arguments, as `read_ref` completes them."""
         given = self.options["REF"]
-        return [_read_ref(ref) for ref in (given if isinstance(given, list) else [given])]
+        return [self.read_ref(ref) for ref in (given if isinstance(given, list) else [given])]
+
+    def read_ref(self, ref: str) -> str:
+        """Replace `-` by a line of standard input, and give `NAME@DATE` the time zone in which `ls` shows dates."""
+        if ref == "-" and sys.stdin is not None:
+            ref = sys.stdin.readline(MAX_REF_CHARS).strip()
+        return self.client.with_time_zone(ref) if "@" in ref else ref
 
     @property
     def redacted_ref(self) -> str:
@@ -166,10 +172,6 @@ class Invocation:
         """Close the client, if one was created."""
         if self._client is not None:
             self._client.close()
-
-
-def _read_ref(ref: str) -> str:
-    return sys.stdin.readline(MAX_REF_CHARS).strip() if ref == "-" and sys.stdin is not None else ref
 
 
 def _on_alarm(signum: int, frame: object) -> None:

@@ -20,6 +20,7 @@ Usage:
   p2pfs-cli [options] cat [--offset=SIZE] [--length=SIZE] [--] REF
   p2pfs-cli [options] ls [--versions] [--sort=COLUMN] [--reverse] [--] [REF]
   p2pfs-cli [options] ls --removed [--sort=COLUMN] [--reverse] [--] [PATTERN]...
+  p2pfs-cli [options] diff [--exclude=PATTERN]... [--exclude-from=FILE]... [--] OLD NEW
   p2pfs-cli [options] stat [--] REF...
   p2pfs-cli [options] df
   p2pfs-cli [options] explain [--] REF
@@ -76,11 +77,13 @@ Verbs for content:
   ls        list stored names, or the entries of a directory or bucket; `ls 'photo*'` filters by pattern
             and `ls s3://` lists the buckets. Into a pipe it prints `CID  SIZE  NAME` for each pin, or
             with --removed `CID  SIZE  UNTIL  NAME`
+  diff      list what was added, removed and changed from OLD to NEW. Each is a REF, or one is a local
+            path such as ./photos; exits with 0 only if they are equal
   stat      show the size, kind, dates, number of blocks and pins of a REF
   df        show the cluster's free space, and how much removed files still occupy and until when
   explain   show where each block of a REF is and should be, and how to repair missing ones
-  rm        remove a name with all its versions, one version by its CID, or an object; restore brings
-            pins back until garbage collection deletes their blocks (after gc_grace, one day by default)
+  rm        remove a name with all its versions, one version by its CID or date, or an object; restore
+            brings pins back until garbage collection deletes their blocks (after gc_grace, one day by default)
   restore   undo rm: restore the newest version of a name, or the version with a given CID;
             `restore 'photo*'` restores all matching names that ls --removed lists
   id        print the CID of a file or directory without storing it; needs no node
@@ -217,6 +220,8 @@ Options of some verbs:
 REF, the name of something stored:
   bafy...                   a CID                  bafy.../docs/a.txt   a path inside it
   photos                    a pin's name           photos/2024/a.jpg    a path inside it
+  photos@2026-12-24         the newest version at the end of that day; also @2026-12-24T18:30, and /path
+  bafy...tkabd4             a version as ls prints it, or the start of its CID; /path may follow
   sha256:9f86d081...        the SHA-256 of a stored file; a line of sha256sum output also works
   BUCKET/KEY                an S3 object, unless a pin has that name; s3://BUCKET/KEY is always an object
   ipfs://bafy...            a CID as an IPFS URL

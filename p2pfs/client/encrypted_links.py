@@ -24,6 +24,7 @@ from p2pfs.crypt.links import EncryptedLink
 
 if TYPE_CHECKING:
     from p2pfs.client.download.update_directory import Updated
+    from p2pfs.core.ipld.tree_diff import Change
 
 
 class LinkTarget(NamedTuple):
@@ -147,6 +148,21 @@ class EncryptedRef:
         download = EncryptedDirDownload(self._calls, self._deadline, progress, info.bytes, *key_and_path)
         part_key = hashlib.sha256(os.fsencode(full_ref)).hexdigest()
         return Updated(dest, download.download(self.link.cid, dest, part_key, target.attrs), 0, 0, 0, 0)
+
+    def compare(self, path: str) -> list[Change]:
+        """Return the changes that would make a local directory or file equal to the encrypted one."""
+        from p2pfs.client.download import compare, matching_ranges
+        from p2pfs.client.download.update_directory import EncryptedDirUpdate
+
+        target = self._resolve()
+        compare.check_same_type(target.type, path)
+        if target.type == "directory":
+            update = EncryptedDirUpdate(self._calls, self._deadline, None, None, target.key, self.link.path)
+            return update.compare(self.link.cid, path)
+        file, load = self.open_file(), matching_ranges.loader(self._calls, self._deadline)
+        return compare.compare_file(
+            path, file.size, lambda size: matching_ranges.encrypted_ranges(load, file.cid, size, file.cipher)
+        )
 
     def _get_file(self, target: LinkTarget, part: str, dest: str, force: bool, progress: OnProgress | None) -> None:
         file = self._file(target)

@@ -11,6 +11,7 @@ import errno
 import fcntl
 import hashlib
 import os
+import re
 import stat
 import time
 from collections.abc import Iterator
@@ -74,6 +75,8 @@ def name_for(ref: str, cid: CID, pins: list[str]) -> str:
     option.
     """
     stripped = ref.removeprefix("ipfs://").removeprefix("/ipfs/").rstrip("/")
+    if stripped not in pins and (name := re.sub(r"@\d{4}-\d\d-\d\d[^/@]*$", "", stripped)) in pins:
+        stripped = name  # NAME@DATE
     is_path_or_pin = "/" in stripped or stripped in pins
     candidates = [stripped] if is_path_or_pin else pins
     for candidate in candidates:

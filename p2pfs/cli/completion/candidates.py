@@ -14,13 +14,13 @@ FIXED_VALUES = {
     "SHELL": ("bash", "zsh", "fish"), "VERB": tuple(usage_sections.verbs()),
 }
 """Options and placeholders that have a fixed list of values."""
-NAME_KINDS = {"--name": "NAME", "--cluster": "CLUSTER", "--bucket": "BUCKET"} | {
+NAME_KINDS = {"--name": "NAME", "--cluster": "CLUSTER", "--bucket": "BUCKET", "OLD": "REF", "NEW": "REF"} | {
     word: word for word in ("REF", "NODE", "DISK", "BUCKET", "ACCESS_KEY", "REMOVED")
 }
 """Options and placeholders whose values come from the node or client.ini, mapped to the kind passed to `NameLookup`."""
 LOCAL_PATHS = {
     "--output", "--key-file", "--passphrase-file", "--exclude-from", "--tls-dir", "--node", "PATH", "FILE", "TARGET",
-    "BACKUP",
+    "BACKUP", "OLD", "NEW",
 }
 
 NameLookup = Callable[[str, str], Iterable[str]]
@@ -115,7 +115,7 @@ def _value_candidates(slot: str, current: str, lookup: NameLookup) -> Candidates
     if slot in FIXED_VALUES:
         return _with_prefix(current, FIXED_VALUES[slot])
     if slot in NAME_KINDS:
-        return Candidates(list(lookup(NAME_KINDS[slot], current)))
+        return Candidates(list(lookup(NAME_KINDS[slot], current)), are_files=slot in LOCAL_PATHS)
     return Candidates([], are_files=slot in LOCAL_PATHS)
 
 

@@ -52,7 +52,8 @@ class GetApi(ClientBase):
         to in place, with the bytes from `read`.
 
         `update` synchronizes the directory `path`, which may exist. Only differences are fetched, and each file is
-        replaced atomically. Extra local files are kept unless `delete` is set. `dry_run` only reports the changes.
+        replaced atomically. Extra local files are kept unless `delete` is set. `dry_run` only reports the changes,
+        and lists them in `changes`.
         """
         from pathlib import Path
 

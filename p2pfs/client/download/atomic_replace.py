@@ -19,6 +19,7 @@ from p2pfs import errors
 from p2pfs.client import part_files
 from p2pfs.client.download.attributes import FileAttrs
 from p2pfs.core.ipld.directory import quote_name
+from p2pfs.core.ipld.tree_diff import Change
 from p2pfs.local_tree import DIR_FLAGS
 
 PER_FILE_ERRNOS = (errno.EACCES, errno.EPERM, errno.EROFS, errno.EBUSY, errno.ETXTBSY, errno.ENOTEMPTY)
@@ -51,6 +52,8 @@ class Replacer:
         self.dry_run = dry_run
         self.new = self.changed = self.same = self.deleted = 0
         self.problems: list[str] = []
+        self.changes: list[Change] = []
+        """What a dry run would do, in no order."""
         self._target = os.fsencode(target)
         self._delete = delete
         self._lock = threading.Lock()
@@ -58,7 +61,8 @@ class Replacer:
         if not dry_run or os.path.lexists(target):
             self._root = os.open(target, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
             try:
-                part_files.lock(self._root, target)
+                if not dry_run:
+                    part_files.lock(self._root, target)
             except BaseException:
                 os.close(self._root)
                 raise
@@ -68,8 +72,13 @@ class Replacer:
         with self._lock:
             self.same += 1
 
-    def count_changed(self, dest: Destination) -> None:
-        """Count a new or changed entry."""
+    def count_changed(self, dest: Destination, type: str = "file", change: str = "changed") -> None:
+        """Count a new or changed entry. `type` is that of the stored entry."""
+        if dest.old is None or _type_of(dest.old) != type:
+            change = "added"
+            if self.dry_run and dest.old is not None and (self._delete or not stat.S_ISDIR(dest.old.st_mode)):
+                self.note_removed(dest)
+        self.note(change, dest, type)
         if self.dry_run and self._delete and dest.old is not None and stat.S_ISDIR(dest.old.st_mode):
             self.deleted += self.count_files(dest)
         with self._lock:
@@ -126,7 +135,7 @@ class Replacer:
                 os.fsync(fd)
                 self.count_changed(dest)
         else:
-            self.count_changed(dest)
+            self.count_changed(dest, change="attributes")
 
     def replace(self, dest: Destination, part: bytes, folder: int) -> None:
         """Rename a part over the destination. A non-empty directory there is removed only with `delete`."""
@@ -154,15 +163,27 @@ class Replacer:
 
     def count_files(self, dest: Destination) -> int:
         """Count the files and symbolic links at or below the destination."""
+        return sum(type != "directory" for _, type in self._local_entries(dest))
+
+    def note(self, change: str, dest: Destination, type: str) -> None:
+        """List a change, in a dry run."""
+        if self.dry_run:
+            self.changes.append(Change.of(change, (*dest.folder, dest.name), type))
+
+    def note_removed(self, dest: Destination) -> None:
+        """List everything at or below the destination as removed, in a dry run."""
+        if self.dry_run:
+            self.changes.extend([Change.of("removed", names, type) for names, type in self._local_entries(dest)])
+
+    def _local_entries(self, dest: Destination) -> Iterator[tuple[PathParts, str]]:
         assert dest.old is not None
-        if not stat.S_ISDIR(dest.old.st_mode):
-            return 1
-        with contextlib.suppress(OSError), self.folder(dest.folder) as folder:
-            return sum(
-                len(names) + sum(stat.S_ISLNK(_lstat(name, fd).st_mode) for name in folders)
-                for _, folders, names, fd in os.fwalk(dest.name, dir_fd=folder)
-            )
-        return 0
+        yield (*dest.folder, dest.name), _type_of(dest.old)
+        if stat.S_ISDIR(dest.old.st_mode):
+            with contextlib.suppress(OSError), self.folder(dest.folder) as folder:
+                for path, folders, names, fd in os.fwalk(dest.name, dir_fd=folder):
+                    for name in (*folders, *names):
+                        with contextlib.suppress(FileNotFoundError):
+                            yield (*dest.folder, path, name), _type_of(_lstat(name, fd))
 
     @contextlib.contextmanager
     def folder(self, names: PathParts) -> Iterator[int]:
@@ -201,6 +222,10 @@ def part_name(name: bytes, key: str) -> bytes:
     """Return a part file name that depends only on the name and content, so an interrupted update can resume."""
     tail = b"." + key[-part_files.CID_CHARS :].encode() + PART_SUFFIX
     return b"." + name[: part_files.MAX_NAME_BYTES - 1 - len(tail)] + tail
+
+
+def _type_of(st: os.stat_result) -> str:
+    return {stat.S_IFDIR: "directory", stat.S_IFLNK: "symlink"}.get(stat.S_IFMT(st.st_mode), "file")
 
 
 def _lstat(name: str | bytes, folder: int) -> os.stat_result:

@@ -51,12 +51,17 @@ class DirectoryBlocks:
         return self._last
 
     def _fetch(self, cids: list[CID]) -> None:
-        if len(cids) < 2:
-            return
-        # READS returns small files as raw blocks, so request these as such. Omitted blocks are fetched singly later.
-        body = block_batch.pack_cids(CID(RAW, cid.multihash) for cid in cids)
-        with contextlib.suppress(errors.NotFound, errors.Corrupt, errors.UnknownVerb):
-            blocks = block_batch.unpack(memoryview(self._calls.body(self._deadline, "READS", body)))
-            self._prefetched.update((cid.multihash, bytes(it)) for cid, it in blocks if matches(cid.multihash, it))
+        self._prefetched.update(fetch_batch(self._calls, self._deadline, cids))
         while len(self._prefetched) > MAX_PREFETCHED:
             del self._prefetched[next(iter(self._prefetched))]
+
+
+def fetch_batch(calls: Calls, deadline: Deadline, cids: list[CID]) -> dict[Multihash, bytes]:
+    """Fetch and verify several small blocks in one request. The caller loads those that are omitted singly."""
+    if len(cids) >= 2:
+        # READS returns small files as raw blocks, so request these as such.
+        body = block_batch.pack_cids(CID(RAW, cid.multihash) for cid in cids)
+        with contextlib.suppress(errors.NotFound, errors.Corrupt, errors.UnknownVerb):
+            blocks = block_batch.unpack(memoryview(calls.body(deadline, "READS", body)))
+            return {cid.multihash: bytes(it) for cid, it in blocks if matches(cid.multihash, it)}
+    return {}

@@ -25,6 +25,7 @@ class Resolved(NamedTuple):
 
     cid: CID
     type: str
+    size: int | None = None
 
 
 def get(

@@ -54,15 +54,17 @@ class DirState:
 class TreeUpdater(Replacer):
     """A context manager that takes the entries of a stored directory in order, like TreeWriter."""
 
-    def __init__(self, target: str, hash_cache: HashCache, *, delete: bool, dry_run: bool) -> None:
+    def __init__(self, target: str, hash_cache: HashCache, *, delete: bool, dry_run: bool, may_record: bool) -> None:
+        """`may_record` allows adding to the hash cache, which changes the ctime of `target`."""
         super().__init__(target, delete=delete, dry_run=dry_run)
         self.hash_cache = hash_cache
+        self._may_record = may_record
         self.kept = 0
         self._folders: list[tuple[PathParts, FileAttrs]] = []
         self._extras: list[Destination] = []
         self._count = self._unchanged = 0
         if self._root is not None:
-            hash_cache.load(self._root, may_record=not dry_run)
+            hash_cache.load(self._root, may_record)
         self._stack = [DirState(self._root, ())]
 
     def __enter__(self) -> TreeUpdater:
@@ -144,8 +146,10 @@ class TreeUpdater(Replacer):
         if len(names) > MAX_TREE_DEPTH:
             raise errors.Refused(f"{quote_name(self.path(names))}: over {MAX_TREE_DEPTH} nested directories")
         is_dir = dest is not None and dest.old is not None and stat.S_ISDIR(dest.old.st_mode)
-        if dest is not None and dest.old is not None and not is_dir and self.dry_run:
-            self.count_changed(dest)
+        if dest is not None and dest.old is None:
+            self.note("added", dest, "directory")
+        elif dest is not None and not is_dir and self.dry_run:
+            self.count_changed(dest, "directory")
         if dest is None or (self.dry_run and not is_dir):
             self._stack.append(DirState(None, names, is_denied=dest is None))
             return
@@ -198,7 +202,7 @@ class TreeUpdater(Replacer):
             self.count_unchanged()
             return
         if self.dry_run:
-            self.count_changed(dest)
+            self.count_changed(dest, "symlink")
             return
         assert fd is not None
         part = part_name(name, "link")
@@ -222,6 +226,8 @@ class TreeUpdater(Replacer):
                 self.deleted += 0 if is_part else self.count_files(dest)
                 if not self.dry_run:
                     self.remove(dest)
+                elif not is_part:
+                    self.note_removed(dest)
             else:
                 self.kept += self.count_files(dest)
         if not self.dry_run:
@@ -230,8 +236,11 @@ class TreeUpdater(Replacer):
                     with self.collect_errors(names), self.folder(names) as fd:
                         dir_attrs.apply(fd)
                         os.fsync(fd)
+        if self._may_record:
             self.hash_cache.save()
         if self.problems:
             more = len(self.problems) - MAX_ERRORS_SHOWN
             listed = "; ".join(self.problems[:MAX_ERRORS_SHOWN]) + (f"; and {more} more" if more > 0 else "")
+            if self.dry_run:
+                raise errors.Refused(f"cannot compare {listed}")
             raise errors.Refused(f"everything else is up to date, but this user may not change {listed}")

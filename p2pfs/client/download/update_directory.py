@@ -19,17 +19,17 @@ from p2pfs.client.download.get_directory import DirDownload
 from p2pfs.client.download.hash_cache import ATTRS_UNKNOWN, HashCache, content_tag
 from p2pfs.client.download.matching_ranges import BlockRange
 from p2pfs.client.download.tree_updater import TreeUpdater
+from p2pfs.client.extra_fields import ExtraFields
 from p2pfs.core.ipld import branch, dag
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.dagpb import PBLink
+from p2pfs.core.ipld.tree_diff import Change
 
 Ranges = list[tuple[int, int]]
 """(start, stop) byte ranges of a file."""
 
 
-class Updated(NamedTuple):
-    """Counts of the files and symbolic links that an update handled, or would handle in a dry run."""
-
+class _Updated(NamedTuple):
     path: str
     new: int
     changed: int
@@ -37,6 +37,13 @@ class Updated(NamedTuple):
     deleted: int
     kept: int
     """Local-only entries that were left alone."""
+
+
+class Updated(ExtraFields, _Updated):
+    """Counts of the files and symbolic links that an update handled, or would handle in a dry run."""
+
+    changes: list[Change] | None = None
+    """In a dry run, what would be written and deleted, sorted by path."""
 
 
 def should_update(target: str, delete: bool, dry_run: bool) -> bool:
@@ -57,10 +64,19 @@ class DirUpdate(DirDownload):
 
     def update(self, root: CID, target: str, delete: bool, dry_run: bool, attrs: FileAttrs = NO_ATTRS) -> Updated:
         """Run the update. At the end, raise Refused if there is anything that this user may not change."""
+        return self._update(root, target, delete, dry_run, attrs, may_record=not dry_run)
+
+    def compare(self, root: CID, target: str) -> list[Change]:
+        """Return what an update with `delete` would change. Unlike a dry run, cache what was read for the next time."""
+        return self._update(root, target, True, True, NO_ATTRS, may_record=True).changes or []
+
+    def _update(
+        self, root: CID, target: str, delete: bool, dry_run: bool, attrs: FileAttrs, may_record: bool
+    ) -> Updated:
         self._root_attrs = attrs
         self._target = target
         self._load = DirectoryCache(DirectoryBlocks(self._worker_calls, self._deadline), target)
-        with TreeUpdater(target, HashCache(target), delete=delete, dry_run=dry_run) as updater:
+        with TreeUpdater(target, HashCache(target), delete=delete, dry_run=dry_run, may_record=may_record) as updater:
             self._updater = updater
 
             def walk() -> None:
@@ -73,10 +89,12 @@ class DirUpdate(DirDownload):
                 if not dry_run:
                     error.add_note(f"{target}: each file is unchanged or fully updated; rerun the command to resume")
                 raise
-            if not dry_run:
+            if may_record:
                 self._load.save()
             updater.finish(self._root_attrs)
-            return Updated(target, updater.new, updater.changed, updater.same, updater.deleted, updater.kept)
+            result = Updated(target, updater.new, updater.changed, updater.same, updater.deleted, updater.kept)
+            result.changes = sorted(updater.changes, key=Change.sort_key) if dry_run else None
+            return result
 
     # --- listing: from locally verified blocks, which are fetched only if they are not cached ---------
 
@@ -171,6 +189,8 @@ class DirUpdate(DirDownload):
             if part.is_valid_in(old_fd):
                 first = valid.pop()[0] if valid and valid[-1][1] == part.start else part.start
                 valid.append((first, end))
+            elif self._updater.dry_run:
+                return [], end
             size = end
         return valid, size
 

@@ -160,14 +160,14 @@ def _decode_text(text: str) -> bytes:
     if text.startswith("Qm"):
         if len(text) != 46:
             raise ValueError(f"a CID that begins with Qm has 46 characters, not {len(text)}; copy it again")
-        return _from_base(text, 58, _BASE58_VALUES)
+        return base58_bytes(text)
     base, body = text[:1], text[1:]
     if base in ("b", "B"):
         return _from_base32(body if base == "b" else _lower(body))
     if base in ("k", "K"):
         return _from_base(body if base == "k" else _lower(body), 36, _BASE36_VALUES)
     if base == "z":
-        return _from_base(body, 58, _BASE58_VALUES)
+        return base58_bytes(body)
     if base in ("f", "F"):
         if (body.lower() if base == "f" else body.upper()) != body:
             raise ValueError("mixed case")
@@ -181,12 +181,22 @@ def _lower(body: str) -> str:
     return body.lower()
 
 
+def base32_bits(text: str) -> int:
+    """Return the number that valid base32 digits stand for."""
+    return int(text.encode().translate(_BASE32_DIGITS) or "0", 32)
+
+
+def base58_bytes(text: str) -> bytes:
+    """Decode base58. Raises ValueError."""
+    return _from_base(text, 58, _BASE58_VALUES)
+
+
 def _from_base32(body: str) -> bytes:
     # The standard library's decoder accepts non-canonical input and takes ten times as long.
     if not _BASE32_TEXT.fullmatch(body):
         raise ValueError("it contains a character that is not base32, or has the wrong case")
     size, spare = divmod(5 * len(body), 8)
-    number = int(body.encode().translate(_BASE32_DIGITS) or "0", 32)
+    number = base32_bits(body)
     if spare >= 5 or number & ((1 << spare) - 1):
         raise ValueError("its length is invalid: characters are missing or extra")
     return (number >> spare).to_bytes(size, "big")

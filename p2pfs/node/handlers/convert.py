@@ -110,6 +110,8 @@ def _select(services: Services, refs: list[str]) -> _Selection:
             raise errors.UsageError(f"{ref!r} is inside a root; only a root can be converted")
         is_name = resolved.pin is not None and resolved.pin.name == ref
         pins = list(pin_versions.live(catalog, ref)) if is_name else catalog.run(catalog.catalog.find_cid, resolved.cid)
+        if resolved.pin and resolved.is_dated:
+            pins = [resolved.pin]
         if not pins:
             raise errors.NotFound(f"{resolved.cid} is not pinned")
         selection.pins |= {pin.key: Record(pin) for pin in pins}

@@ -12,6 +12,7 @@ from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.core.redundancy import Redundancy
 from p2pfs.net.server import Session
+from p2pfs.node.handlers.read_requests import resolver
 from p2pfs.node.handlers.services import Services
 from p2pfs.node.meta import pin_versions
 from p2pfs.node.meta.replicated_catalog import BATCH
@@ -65,7 +66,12 @@ def pin_pages(services: Services, ref: str | None) -> Iterator[list[Pin]]:
     """
     replicated_catalog = services.replicated_catalog
     if ref is not None:
-        resolved = resolve(ref, replicated_catalog, services.fetcher, services.config.storage.gc_grace)
+        try:
+            resolved = resolve(ref, replicated_catalog, services.fetcher, services.config.storage.gc_grace)
+        except errors.NotFound:
+            if (version := resolver(services).version(ref)) is None:
+                raise
+            resolved = version
         if resolved.path:
             raise errors.UsageError(f"{ref!r} is inside a root; only a root has a replica count or parity")
         pins = [resolved.pin] if resolved.pin else replicated_catalog.run(

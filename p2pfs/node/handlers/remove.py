@@ -20,6 +20,7 @@ from p2pfs.node.handlers.replicate_and_pin import ensure_replicated, publish_pin
 from p2pfs.node.handlers.services import Services
 from p2pfs.node.handlers.store_content import new_ingest, run_ingest
 from p2pfs.node.meta import pin_versions
+from p2pfs.node.meta.find_version import find_version
 
 GLOB_CHARS = frozenset("*?[")
 MAX_RESPONSE_BYTES = wire.MAX_MESSAGE // 2
@@ -74,7 +75,7 @@ def remove(services: Services, session: Session, line: Line) -> None:
 def _remove(services: Services, request: RemoveRequest) -> Iterator[dict[str, Any]]:
     """Perform the removal and yield a row for each removed pin, newest version of each name first."""
     try:
-        resolved = resolver(services).find(request.ref)
+        resolved = resolver(services).find(request.ref, is_exact=True)
     except errors.NotFound:
         matches = _matching_names(services, request)
         if not matches:
@@ -97,7 +98,8 @@ def _remove(services: Services, request: RemoveRequest) -> Iterator[dict[str, An
         return
     if request.keep_last:
         raise errors.UsageError(f"{request.ref!r} is one version; give a name to keep some of its versions")
-    pins = services.replicated_catalog.run(services.replicated_catalog.catalog.find_cid, resolved.cid)
+    catalog = services.replicated_catalog
+    pins = [resolved.pin] if resolved.pin and resolved.is_dated else catalog.run(catalog.catalog.find_cid, resolved.cid)
     if not pins:
         raise errors.NotFound(f"{resolved.cid} is not pinned")
     yield from _write_tombstones(services, request, pins)
@@ -163,12 +165,20 @@ def _with_stripes(services: Services, session: Session, records: list[Pin]) -> l
 
 
 def find_to_restore(services: Services, ref: str) -> list[Pin]:
-    """Like `to_restore`, but catches up with the other members before raising NotFound."""
+    """Like `to_restore`, but catches up with the other members before it tries a short CID or a date."""
     try:
         return to_restore(services, ref)
     except errors.NotFound:
         services.anti_entropy.catch_up()  # it may have just been removed on another node
+    try:
         return to_restore(services, ref)
+    except errors.NotFound:
+        found = find_version(services.replicated_catalog, ref, is_exact=True, removed=True)
+        if found is None:
+            raise
+    if found.path.strip("/"):
+        raise errors.UsageError(f"{ref!r} is inside a root; only a root can be restored")
+    return [found.pin] if found.pin else to_restore(services, str(found.cid))
 
 
 def to_restore(services: Services, ref: str) -> list[Pin]:

@@ -1,4 +1,4 @@
-"""Resolves a user's reference (REF) to a CID. A REF is a CID, a pin name, or the name of an object in a bucket."""
+"""Resolves a user's reference (REF) to a CID. A REF is a CID, a pin name, an object in a bucket, or a version."""
 
 from __future__ import annotations
 
@@ -13,10 +13,12 @@ from p2pfs.core.ipld.cid import CID, begins_with_cid
 from p2pfs.core.meta.buckets import SCHEME, is_bucket_name, split_name, value_of
 from p2pfs.core.meta.ledger import Row, RowKey
 from p2pfs.core.meta.pins import Pin
+from p2pfs.core.meta.version_refs import ShortCid
 from p2pfs.core.redundancy import Coding
 from p2pfs.node.meta import pin_versions
 from p2pfs.node.meta.anti_entropy import AntiEntropy
 from p2pfs.node.meta.bucket_objects import Objects
+from p2pfs.node.meta.find_version import find_version
 from p2pfs.node.meta.replicated_catalog import ReplicatedCatalog
 from p2pfs.node.transfer.fetch_block import Fetcher
 
@@ -35,6 +37,8 @@ class ResolvedRef(NamedTuple):
     """The key of the ledger row, if the REF names an object."""
     coding: Coding | None = None
     """How that object is erasure-coded."""
+    is_dated: bool = False
+    """Whether a date selected `pin`, so that other pins of the same content are not meant."""
 
 
 class Resolver:
@@ -55,10 +59,11 @@ class Resolver:
         self._objects = objects
         self._grace_s = grace_s
 
-    def find(self, ref: str) -> ResolvedRef:
+    def find(self, ref: str, is_exact: bool = False) -> ResolvedRef:
         """Like `resolve`, but falls back to the object `BUCKET/KEY`. For `s3://BUCKET/KEY` the object comes first.
 
-        Syncs with the other members before reporting that a name does not exist.
+        Syncs with the other members before reporting that a name does not exist, or reading it as a short CID or a
+        date. `is_exact` is as for `find_version`.
         """
         if ref.startswith(SCHEME):
             try:
@@ -78,10 +83,23 @@ class Resolver:
         try:
             return resolve(ref, self._replicated_catalog, self._fetcher, self._grace_s)
         except errors.NotFound:
+            if version := self.version(ref, is_exact):
+                return version
             was_pin = pin_versions.restorable_until(self._replicated_catalog, ref, self._grace_s) is not None
             if not was_pin and self._objects.has_bucket(split_name(ref)[0]):
                 return _from_object(ref, None)
             raise
+
+    def version(self, ref: str, is_exact: bool = False) -> ResolvedRef | None:
+        """Resolve a short CID or `NAME@DATE`, and a path after it. Returns None and raises as `find_version` does."""
+        head = ref.partition("/")[0]
+        if ShortCid.parse(head) and self._objects.has_bucket(head):
+            return None
+        found = find_version(self._replicated_catalog, ref, is_exact=is_exact)
+        if found is None:
+            return None
+        resolved = _follow(self._fetcher, found.cid, found.path.split("/"))
+        return resolved if resolved.path else resolved._replace(pin=found.pin, is_dated=found.pin is not None)
 
     def pin_without_bucket(self, ref: str, error: errors.P2pfsError) -> ResolvedRef:
         """Resolve `s3://BUCKET/...` as a pin name, which versions without buckets allowed.
@@ -148,7 +166,11 @@ def resolve(ref: str, replicated_catalog: ReplicatedCatalog, fetcher: Fetcher, g
         if named:
             return ResolvedRef(named.cid, named, (), (named.cid,))
         cid, rest = _by_name_and_path(ref, replicated_catalog, grace_s, error)
-    path = tuple(part.encode("utf-8", "surrogateescape") for part in rest if part)
+    return _follow(fetcher, cid, rest)
+
+
+def _follow(fetcher: Fetcher, cid: CID, parts: list[str]) -> ResolvedRef:
+    path = tuple(part.encode("utf-8", "surrogateescape") for part in parts if part)
     trail = tuple(dag.resolve_all(fetcher.branch, cid, path))
     return ResolvedRef(trail[-1], None, path, trail)
 

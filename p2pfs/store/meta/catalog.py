@@ -24,8 +24,9 @@ from p2pfs.core.meta.hlc import ms_of, stamp_of
 from p2pfs.core.meta.pins import PARTITIONS, Pin, is_purgeable, partition_of, record_digest, supersedes
 from p2pfs.store.datadir import disk_error
 from p2pfs.store.meta.catalog_dump import CatalogJournal, current_state, read_snapshot
-from p2pfs.store.meta.catalog_reader import COLUMNS, CatalogReader, salvage
+from p2pfs.store.meta.catalog_reader import COLUMNS, salvage
 from p2pfs.store.meta.catalog_schema import mark_loaded, open_database, quarantine
+from p2pfs.store.meta.pin_search import PinSearch
 
 log = logging.getLogger(__name__)
 
@@ -70,7 +71,7 @@ class Digests(NamedTuple):
     """Tombstones older than this (milliseconds since 1970) have been purged. 0 if there has been no purge."""
 
 
-class Catalog(CatalogReader):
+class Catalog(PinSearch):
     """The catalog at `path`, created if it does not exist.
 
     Raises Refused if another process has the file open, or if another program or a newer p2pfs wrote it. Raises NoSpace

@@ -24,7 +24,7 @@ def updater(here: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[TreeUpdater
     monkeypatch.setenv("XDG_CACHE_HOME", str(here / "cache"))
     (here / "copy").mkdir()
     (here / "copy" / "a").write_bytes(b"1")
-    with TreeUpdater("copy", HashCache("copy"), delete=False, dry_run=False) as updater:
+    with TreeUpdater("copy", HashCache("copy"), delete=False, dry_run=False, may_record=True) as updater:
         yield updater
 
 

@@ -1,0 +1,96 @@
+"""Client methods that compare versions, and that say which version a date means."""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Iterator, Sequence
+from typing import TYPE_CHECKING
+
+from p2pfs import errors
+from p2pfs.client.api.base import ClientBase
+from p2pfs.client.argument_checks import Ref, checks_arguments, ref_text
+from p2pfs.client.part_files import local_errors, local_path
+from p2pfs.crypt import is_link
+
+if TYPE_CHECKING:
+    from p2pfs.client.download.get import Resolved
+    from p2pfs.core.ipld.tree_diff import Change
+
+
+def is_local(side: Ref) -> bool:
+    """Return whether an argument of `diff` is written as a local path."""
+    text = str(side)
+    is_path = f"{text}/".startswith(("/", "./", "../")) and not text.startswith("/ipfs/")
+    return isinstance(side, os.PathLike) or (bool(text) and is_path and not is_link(text))
+
+
+@checks_arguments
+class DiffApi(ClientBase):
+    """Compares versions with each other and with local files."""
+
+    def diff(
+        self, old: Ref, new: Ref, *, exclude: str | Sequence[str] = (),
+        exclude_from: str | os.PathLike[str] | Sequence[str | os.PathLike[str]] = (),
+    ) -> Iterator[Change]:
+        """Return the changes from `old` to `new`, sorted by path. Each has `change`, `path` and `type`.
+
+        One side may be local: a `Path`, or text that begins with `/`, `./` or `../`. Local entries that `store` would
+        leave out with the same `exclude` and `exclude_from` do not count as added. Encrypted content can be compared
+        only with a local path. Equal subtrees are not read, nor are local files that are cached as equal.
+        """
+        if is_local(old) and is_local(new):
+            raise errors.UsageError(f"{old} and {new} are both local; one of them must be stored")
+        from p2pfs.client.download import compare
+
+        if not is_local(old) and not is_local(new):
+            if exclude or exclude_from:
+                raise errors.UsageError("exclude patterns apply to a local directory, but both sides are stored")
+            if is_link(old) or is_link(new):
+                raise errors.Unsupported(
+                    "encrypted content can be compared only with a local path, because its CIDs differ with each "
+                    "store; get one of the two, and compare the other with that"
+                )
+            return compare.compare_stored(self._calls, self._root(old).cid, self._root(new).cid, self._deadline())
+        from p2pfs.client.upload.exclude import build_selection
+
+        ref, path = (ref_text(new), local_path(str(old))) if is_local(old) else (ref_text(old), local_path(str(new)))
+        selection = build_selection(path, exclude, exclude_from, strict=False)
+        with local_errors(target=path):
+            if is_link(ref):
+                changes = self._encrypted(ref).compare(path)
+            else:
+                changes = compare.compare_local(self._calls, self._root(ref), path, self._deadline())
+        changes = compare.without_excluded(changes, path, selection)
+        return iter(changes if is_local(old) else compare.reverse(changes))
+
+    def exists(self, ref: Ref) -> bool:
+        """Return whether the REF names something. Only the blocks on its path are read."""
+        try:
+            self._root(self._node_ref(ref))
+        except errors.NotFound:
+            return False
+        return True
+
+    def with_time_zone(self, ref: str) -> str:
+        """Add this machine's time zone to `NAME@DATE`, as other methods require. A name or other REF is unchanged."""
+        if "@" not in ref or is_link(ref):
+            return ref
+        from p2pfs.core.meta.version_refs import DatedRef
+
+        dated = DatedRef.parse(ref)
+        if dated is None or dated.zone:
+            return ref
+        try:
+            self.exists(ref)
+        except errors.UsageError:  # the node has found no such name, and reads it as a date
+            dated._replace(zone="Z").period()
+            year, month, day, hour, minute, second = dated.last_second
+            last_s = time.mktime((year, month, day, hour, minute, second, 0, 0, -1))
+            return dated.with_offset(time.localtime(last_s).tm_gmtoff)
+        return ref
+
+    def _root(self, ref: Ref) -> Resolved:
+        from p2pfs.client.download.get import Resolved
+
+        return self._calls.parts(self._deadline(), Resolved, "RESOLVE", ref_text(ref)).end

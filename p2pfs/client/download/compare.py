@@ -1,0 +1,99 @@
+"""Compares stored content with other stored content or with a local path, for `diff`."""
+
+from __future__ import annotations
+
+import os
+import stat
+from collections import OrderedDict
+from collections.abc import Callable, Iterable, Iterator
+
+from p2pfs import errors, local_tree
+from p2pfs.client.download import matching_ranges
+from p2pfs.client.download.dir_blocks import fetch_batch
+from p2pfs.client.download.get import Resolved
+from p2pfs.client.download.matching_ranges import BlockRange
+from p2pfs.client.download.update_directory import DirUpdate
+from p2pfs.client.rpc.calls import Calls
+from p2pfs.client.rpc.deadline import Deadline
+from p2pfs.core.file_selection import FileSelection
+from p2pfs.core.ipld.cid import CID
+from p2pfs.core.ipld.multihash import Multihash
+from p2pfs.core.ipld.tree_diff import Change, TreeDiff
+
+MAX_CACHED_BLOCKS = 64
+
+
+class RecentBlocks:
+    """A `BlockLoader` that keeps the last blocks, and can fetch several in one request."""
+
+    def __init__(self, calls: Calls, deadline: Deadline) -> None:
+        self._calls = calls
+        self._deadline = deadline
+        self._load = matching_ranges.loader(calls, deadline)
+        self._blocks: OrderedDict[Multihash, bytes] = OrderedDict()
+
+    def __call__(self, cid: CID) -> bytes:
+        """Return a verified block."""
+        block = self._blocks.pop(cid.multihash, None) or self._load(cid)
+        self._keep({cid.multihash: block})
+        return block
+
+    def prefetch(self, cids: list[CID]) -> None:
+        """Fetch branches that are about to be loaded."""
+        missing = [cid for cid in cids if cid.multihash not in self._blocks and not cid.is_identity]
+        self._keep(fetch_batch(self._calls, self._deadline, missing))
+
+    def _keep(self, blocks: dict[Multihash, bytes]) -> None:
+        self._blocks.update(blocks)
+        while len(self._blocks) > MAX_CACHED_BLOCKS:
+            self._blocks.popitem(last=False)
+
+
+def compare_stored(calls: Calls, old: CID, new: CID, deadline: Deadline) -> Iterator[Change]:
+    """Return the changes from one stored tree or file to another."""
+    blocks = RecentBlocks(calls, deadline)
+    return TreeDiff(blocks, blocks.prefetch).changes(old, new)
+
+
+def compare_local(calls: Calls, root: Resolved, path: str, deadline: Deadline) -> list[Change]:
+    """Return the changes that would make a local path equal to stored content."""
+    check_same_type(root.type, path)
+    if root.type == "directory":
+        return DirUpdate(calls, deadline, None, None).compare(root.cid, path)
+    load = matching_ranges.loader(calls, deadline)
+    return compare_file(path, root.size, lambda size: matching_ranges.block_ranges(load, root.cid, size))
+
+
+def check_same_type(stored: str, path: str) -> None:
+    """Raise UsageError unless both are directories or both are files."""
+    local = {stat.S_IFDIR: "directory", stat.S_IFREG: "file"}.get(stat.S_IFMT(os.stat(path).st_mode), "special file")
+    if local != stored:
+        raise errors.UsageError(f"{path} is a {local}, and cannot be compared with a stored {stored}")
+
+
+def compare_file(path: str, size: int | None, ranges: Callable[[int], Iterable[BlockRange]]) -> list[Change]:
+    """Compare a local file's content with the hashes of a stored file, up to the first difference."""
+    with open(path, "rb", buffering=0) as file:
+        fd = file.fileno()
+        is_same = os.fstat(fd).st_size == size and all(part.is_valid_in(fd) for part in ranges(size))
+    return [] if is_same else [Change.of("changed", (), "file")]
+
+
+def without_excluded(changes: list[Change], folder: str, selection: FileSelection) -> list[Change]:
+    """Drop the local-only entries that a store would leave out: excluded ones, sockets and the like."""
+    excluded = {it.path for it in changes if it.change == "removed"}
+    if not excluded:
+        return changes
+    start = len(os.path.join(os.path.realpath(os.fsencode(folder)), b""))
+    for event in local_tree.scan(folder, selection):
+        excluded.discard(event.path[start:].decode("utf-8", "surrogateescape"))
+    # What cannot be read is not stored either, but the user did not ask for that.
+    unread = {os.fsdecode(os.fsencode(it.path)[start:]) for it in selection.skipped if it.kind != "special"}
+    excluded -= unread
+    return [it for it in changes if it.change != "removed" or it.path not in excluded]
+
+
+def reverse(changes: Iterable[Change]) -> list[Change]:
+    """Return the changes in the other direction."""
+    opposite = {"added": "removed", "removed": "added"}
+    return sorted((it._replace(change=opposite.get(it.change, it.change)) for it in changes), key=Change.sort_key)
