@@ -117,6 +117,7 @@ EXAMPLES = {
   xdg-open "$(p2pfs-cli web --role=read)"
 """,
     "s3": """\
+  p2pfs-cli s3 mb backups
   p2pfs-cli s3 key new --bucket=backups               print credentials for aws, restic and others
   p2pfs-cli s3 key ls
   p2pfs-cli s3 quota backups 500GiB

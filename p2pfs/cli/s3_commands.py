@@ -16,6 +16,8 @@ def s3(call: Invocation) -> int:
         return export_buckets(call)
     if call.options["import"]:
         return import_buckets(call)
+    if call.options["mb"] or call.options["rb"]:
+        return _create_or_delete(call)
     if call.options["quota"]:
         return _quota(call)
     if call.options["parity"]:
@@ -32,6 +34,13 @@ def s3(call: Invocation) -> int:
         (jsonable(key), (key.access_key, key.role, key.bucket or "all", time.strftime("%F", time.gmtime(key.created))))
         for key in call.client.access_keys()
     ))
+    return 0
+
+
+def _create_or_delete(call: Invocation) -> int:
+    is_new = call.options["mb"]
+    bucket = (call.client.create_bucket if is_new else call.client.delete_bucket)(call.options["BUCKET"])
+    call.output.result(jsonable(bucket), f"s3://{bucket.name} is {'created' if is_new else 'deleted'}")
     return 0
 
 

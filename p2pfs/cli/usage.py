@@ -49,6 +49,8 @@ Usage:
   p2pfs-cli [options] token --role=ROLE [--expires=TIME]
   p2pfs-cli [options] web [--role=ROLE] [--expires=TIME]
   p2pfs-cli [options] snapshot [--] BUCKET
+  p2pfs-cli [options] s3 mb [--] BUCKET
+  p2pfs-cli [options] s3 rb [--] BUCKET
   p2pfs-cli [options] s3 key new [--bucket=BUCKET] [--role=ROLE]
   p2pfs-cli [options] s3 key ls
   p2pfs-cli [options] s3 key rm [--] ACCESS_KEY
@@ -119,6 +121,8 @@ Verbs for the cluster (work that they start continues on the node if you do not 
   token     print a token for the HTTP API: curl -H "Authorization: Bearer TOKEN"; it is valid on
             every node of the cluster, and forget --revoke revokes it by its id
   web       print a link that opens the dashboard and logs your browser in; the link contains a token
+  s3 mb     create a bucket
+  s3 rb     delete a bucket that has no objects, versions or delete markers
   s3 key    create, list and remove access keys for S3 clients; they are valid on every node
   s3 quota  show a bucket's quota; SIZE sets it and `none` removes it
   s3 parity  show how a bucket stores new objects; SETTING is an erasure code such as 4+2, `off` for

@@ -72,6 +72,18 @@ def _store_path(
         return parse_receipt(out.end(), selection, first.path)
 
 
+def store_scanned(
+    calls: Calls, file: Event, options: dict[str, Any], deadline: Deadline, progress: OnProgress,
+    selection: FileSelection,
+) -> Stored:
+    """Store one file that a scan found. Unlike `store`, it does not follow a link that has replaced the file."""
+    with open_request(calls, "STORE", options, deadline, progress) as out:
+        if not selection.is_strict and calls.pool.is_local:
+            out.record("LIVE")
+        TreeSender(out, selection).send([file])
+        return parse_receipt(out.end(), selection, file.path)
+
+
 def _store_open_file(
     calls: Calls, file: IO[bytes], options: dict[str, Any], deadline: Deadline, progress: OnProgress | None,
     selection: FileSelection, is_live: bool,
@@ -90,7 +102,9 @@ def object_name(source: str | os.PathLike[str] | IO[bytes], name: str) -> str:
     """Return the full object name for a source. Raises UsageError for a directory, or if no key can be derived."""
     path = local_path(source) if isinstance(source, (str, os.PathLike)) else None
     if path is not None and os.path.isdir(path):
-        raise errors.UsageError(f"{quote_name(os.fsencode(path))} is a directory, and an object is a file: name one")
+        raise errors.UsageError(
+            f"{quote_name(os.fsencode(path))} is a directory, and an object is a file; in Python, use store_objects"
+        )
     if "/" in name.removeprefix(SCHEME) and not name.endswith("/"):
         return name
     if path is None:

@@ -14,13 +14,19 @@ from typing import Any
 
 from p2pfs import errors
 from p2pfs.core.meta import object_lock
-from p2pfs.core.meta.ledger import MAX_KEY_BYTES, Row, RowKey
+from p2pfs.core.meta.ledger import ABSENT, MAX_KEY_BYTES, Row, RowKey, Txn
 
 SCHEME = "s3://"
 BUCKET, OBJECT, VERSION, PART = "bucket", "object", "version", "part"
 PARITY = "parity"
 """The kind of the row with a bucket's parity setting, `K+M` or `off`. A bucket without one has DEFAULT_PARITY."""
 DEFAULT_PARITY = "default"
+LOCKED_SETTINGS: dict[str, Any] = {"versioning": "Enabled", "lock": {"is_on": True}}
+"""The settings of a bucket that is created with Object Lock."""
+NAME_RULE = (
+    "use 3 to 63 lowercase letters, digits, hyphens and dots, with a letter or digit at both ends and beside each dot, "
+    "and no IP address"
+)
 _LABEL = "[a-z0-9](?:[a-z0-9-]*[a-z0-9])?"
 _NAME = re.compile(rf"(?=.{{3,63}}\Z){_LABEL}(?:\.{_LABEL})*")
 _IPV4 = re.compile(r"[0-9]+(?:\.[0-9]+){3}")
@@ -32,6 +38,38 @@ OlderVersions = Callable[[], Iterable[Row]]
 def is_bucket_name(name: str) -> bool:
     """Return whether `name` is a valid bucket name."""
     return bool(_NAME.fullmatch(name)) and not _IPV4.fullmatch(name)
+
+
+def creation(name: str, settings: str) -> Txn:
+    """Return the transaction that creates a bucket with these JSON settings, unless it exists."""
+    row_key = RowKey(BUCKET, "", name)
+    return Txn(((row_key, settings),), ((row_key, ABSENT),))
+
+
+def deletion(name: str, seq: int) -> Txn:
+    """Return the transaction that deletes a bucket if it is empty and its row has this `seq`."""
+    row_key = RowKey(BUCKET, "", name)
+    return Txn(((row_key, None),), ((row_key, seq),), ((OBJECT, name), (VERSION, name)))
+
+
+def admin_settings(settings: dict[str, Any], may_create: bool = True) -> list[str]:
+    """Return the names of the settings because of which only an admin may delete a bucket.
+
+    For a caller who may create buckets, those that it could have chosen at creation do not count.
+    """
+    exempt = {"at"}
+    if may_create:
+        exempt |= {"ownership", *(LOCKED_SETTINGS if settings.get("lock") == LOCKED_SETTINGS["lock"] else ())}
+    return [name for name, value in settings.items() if value and name not in exempt]
+
+
+def check_text(name: str) -> str:
+    """Return a name for a bucket or object unchanged. Raises UsageError unless it can be encoded as UTF-8."""
+    try:
+        name.encode()
+    except UnicodeEncodeError:
+        raise errors.UsageError(f"{name[:200]!a} is not UTF-8, as the names of objects must be") from None
+    return name
 
 
 def parity_row_key(bucket: str) -> RowKey:

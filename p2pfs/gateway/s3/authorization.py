@@ -9,6 +9,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from p2pfs.core.auth.rights import Right
+from p2pfs.core.meta.buckets import admin_settings, value_of
 from p2pfs.gateway.s3 import acls, object_lock_xml, policies
 from p2pfs.gateway.s3.error_codes import S3Error
 from p2pfs.gateway.s3.policy_actions import BUCKET_CHANGES
@@ -144,12 +145,7 @@ def _authorize_bucket_deletion(request: S3Request, bucket: BucketInfo) -> None:
         raise S3Error("AccessDenied", "Deleting a bucket with a quota requires an admin key for all buckets")
     if is_admin:
         return
-    default = BucketInfo(bucket.name, bucket.seq, bucket.at)
-    if not request.bucket_scope:  # exempt the settings that such a key could have chosen in CreateBucket
-        default = replace(default, ownership=bucket.ownership)
-        if bucket.lock == {"is_on": True}:
-            default = replace(default, lock=bucket.lock, versioning=bucket.versioning)
-    if settings := [name for name, value in vars(bucket).items() if value != getattr(default, name)]:
+    if settings := admin_settings(value_of(bucket.row()), may_create=not request.bucket_scope):
         raise S3Error("AccessDenied", f"Deleting a bucket with settings ({', '.join(settings)}) needs the role admin")
 
 

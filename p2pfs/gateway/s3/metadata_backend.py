@@ -87,7 +87,7 @@ class Backend:
     def create_bucket(self, bucket: BucketInfo) -> None:
         """Create a bucket. Raises S3Error BucketAlreadyOwnedByYou."""
         row_key = bucket_row_key(bucket.name)
-        if self._node.change(Txn(((row_key, bucket.value()),), ((row_key, ABSENT),))) == row_key:
+        if self._node.change(buckets.creation(bucket.name, bucket.value())) == row_key:
             raise S3Error("BucketAlreadyOwnedByYou", BucketName=bucket.name)
 
     def update_bucket(self, bucket: BucketInfo, *depends_on: str, **settings: Any) -> None:
@@ -109,8 +109,7 @@ class Backend:
     def delete_bucket(self, name: str) -> None:
         """Delete an empty bucket. Raises S3Error NoSuchBucket or BucketNotEmpty."""
         row_key = bucket_row_key(name)
-        empty = ((rows.OBJECT, name), (rows.VERSION, name))
-        outcome = self._node.change(Txn(((row_key, None),), ((row_key, EXISTS),), empty))
+        outcome = self._node.change(buckets.deletion(name, EXISTS))
         if isinstance(outcome, RowKey):
             raise S3Error("NoSuchBucket" if outcome == row_key else "BucketNotEmpty", BucketName=name)
 

@@ -51,13 +51,18 @@ def put_object(services: Services, session: Session, line: Line) -> None:
         blocks = ensure_replicated(services, ingest, cid)
         renew_leases(services, ingest)
         ingest.commit()
-        content_type = mimetypes.guess_type(key)[0]
         backend.put(bucket, key, {
             "cid": str(cid), "size": entry["size"], "blocks": blocks, **redundancy_fields(policy, ingest.coding),
             # Use the form of a multipart ETag, so that clients know it is not the MD5 of the content.
-            "etag": f"{cid.multihash[-16:].hex()}-1", "headers": {"Content-Type": content_type} if content_type else {},
+            "etag": f"{cid.multihash[-16:].hex()}-1", "headers": guess_headers(key),
         })
     session.reply(wire.dump_json({"cid": str(cid), "name": f"{SCHEME}{bucket}/{key}", "size": entry["size"]}))
+
+
+def guess_headers(key: str) -> dict[str, str]:
+    """Return the Content-Type that a key's extension suggests, if any."""
+    content_type = mimetypes.guess_type(key)[0]
+    return {"Content-Type": content_type} if content_type else {}
 
 
 def snapshot(services: Services, session: Session, line: Line) -> None:

@@ -31,7 +31,7 @@ def write(services: Services, session: Session, line: Line) -> None:
 
     An object without a transaction names its bucket instead. Errors are reported separately for each object.
     """
-    with _read_objects(services, session, line.length) as (changes, contents):
+    with read_objects(services, session, line.length) as (changes, contents):
         services.replicated_catalog.check_space()
         services.raft_cluster.ensure_ledger()
         buckets = list(map(_bucket_of, changes))
@@ -63,7 +63,7 @@ def write(services: Services, session: Session, line: Line) -> None:
 
 
 @contextlib.contextmanager
-def _read_objects(services: Services, session: Session, length: int) -> Iterator[tuple[list[Any], list[memoryview]]]:
+def read_objects(services: Services, session: Session, length: int) -> Iterator[tuple[list[Any], list[memoryview]]]:
     """Yield the request's changes and contents. A small request does not wait for a buffer behind large uploads."""
     if length < direct_io.MIN_BYTES:
         yield _unpack(session.body())
@@ -79,7 +79,7 @@ def _unpack(body: bytes | memoryview) -> tuple[list[Any], list[memoryview]]:
     items = object_batch.unpack(body)
     contents = [data for _, data in items if data is not None]
     if len(contents) < len(items):
-        raise errors.ProtocolError("each object of a WRITE must have content")
+        raise errors.ProtocolError("each object of the batch must have content")
     return [change for change, _ in items], contents
 
 
@@ -95,11 +95,12 @@ def _store_by_policy(services: Services, contents: list[memoryview], policies: l
     stored: dict[int, _Stored] = {}
     for replicas in {policy.replicas for policy in policies}:
         indexes = [index for index, policy in enumerate(policies) if policy.replicas == replicas]
-        stored.update(zip(indexes, _store_contents(services, [contents[it] for it in indexes], replicas), strict=True))
+        stored.update(zip(indexes, store_contents(services, [contents[it] for it in indexes], replicas), strict=True))
     return [stored[index] for index in range(len(contents))]
 
 
-def _store_contents(services: Services, contents: list[memoryview], replicas: int) -> list[_Stored]:
+def store_contents(services: Services, contents: list[memoryview], replicas: int) -> list[_Stored]:
+    """Store each content as one leaf, and return its CID with its replicas or its error."""
     config, cluster = services.config, services.cluster
     hash_code = profile(config.storage.chunker, config.storage.hash).hash_code
 

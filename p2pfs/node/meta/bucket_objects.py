@@ -9,12 +9,14 @@ from p2pfs import errors
 from p2pfs.core.meta import buckets
 from p2pfs.core.meta.buckets import BUCKET, OBJECT, VERSION, OlderVersions, Rows
 from p2pfs.core.meta.ledger import ABSENT, EXISTS, Row, RowKey, Txn
-from p2pfs.node.meta.proposer import Proposer
+from p2pfs.node.meta.proposer import Proposer, check_quota
 from p2pfs.node.meta.raft_node import RaftNode
+from p2pfs.store.meta.ledger_reader import LedgerReader
 
 ATTEMPTS = 8
 """Attempts for one change while other writers modify the same key."""
 PAGE = 1000
+MAX_BATCH_WEIGHT = 200 * 1024
 _MIN_VERSION = -(2**63)
 
 
@@ -63,6 +65,26 @@ class Objects:
             yield first
         yield from self._scan(RowKey(OBJECT, name, prefix), buckets.prefix_end(prefix))
 
+    def list_versions(self, name: str, prefix: str = "") -> Iterator[Row]:
+        """Like `list_objects`, with each key's older versions and delete markers, newest first."""
+        self.bucket(name)
+        cursor, until = (prefix, _MIN_VERSION), buckets.prefix_end(prefix)
+
+        def read_pages(reader: LedgerReader) -> list[list[Row]]:
+            # In this order, a version that a write replaces meanwhile is read twice rather than missed.
+            starts = RowKey(OBJECT, name, cursor[0], _MIN_VERSION), RowKey(VERSION, name, *cursor)
+            return [reader.after(start, PAGE, until) for start in starts]
+
+        while True:
+            pages = self._raft_node.read(read_pages)
+            end = min((_position(page[-1]) for page in pages if len(page) == PAGE), default=None)
+            for position, row in sorted((_position(row), row) for page in pages for row in page):
+                if cursor < position and (end is None or position <= end):
+                    cursor = position
+                    yield row
+            if end is None:
+                return
+
     def _scan(self, row_key: RowKey, until: str | None = None) -> Iterator[Row]:
         while rows := self._raft_node.read(lambda it, row_key=row_key: it.after(row_key, PAGE, until)):  # type: ignore[misc]
             yield from rows
@@ -75,30 +97,63 @@ class Objects:
 
     def put(self, name: str, key: str, value: dict[str, Any]) -> None:
         """Write `value` as the current version of a key. Raises NotFound, Refused."""
-        self._change(name, key, lambda bucket, current, older: buckets.put_rows(
-            bucket, key, current, older, {"at": self._stamp_ms(), **value}
+        self.put_all(name, {key: value})
+
+    def put_all(self, name: str, values: dict[str, dict[str, Any]]) -> None:
+        """Like `put` for several keys, each in a transaction of its own."""
+        self._change(name, list(values), lambda key, bucket, current, older: buckets.put_rows(
+            bucket, key, current, older, {"at": self._stamp_ms(), **values[key]}
         ))
 
     def remove(self, name: str, key: str) -> None:
         """Remove a key, or add a delete marker if the bucket is versioned. Raises NotFound, Refused."""
-        def build_rows(bucket: Row, current: Row | None, older: OlderVersions) -> Rows:
+        def build_rows(key: str, bucket: Row, current: Row | None, older: OlderVersions) -> Rows:
             if current is None:
                 raise errors.NotFound(f"there is no {key[:200]!r} in the bucket {name}")
             return buckets.delete_rows(bucket, key, current, older, self._stamp_ms())
 
-        self._change(name, key, build_rows)
+        self._change(name, [key], build_rows)
 
-    def _change(self, name: str, key: str, build_rows: Callable[[Row, Row | None, OlderVersions], Rows]) -> None:
-        def older() -> Iterator[Row]:
-            return self._scan(RowKey(VERSION, name, key, _MIN_VERSION), key + "\0")
+    def _change(
+        self, name: str, keys: list[str], build_rows: Callable[[str, Row, Row | None, OlderVersions], Rows]
+    ) -> None:
+        def transaction(bucket: Row, key: str) -> Txn:
+            def older() -> Iterator[Row]:
+                return self._scan(RowKey(VERSION, name, key, _MIN_VERSION), key + "\0")
 
-        for _ in range(ATTEMPTS):
-            bucket, current = self.bucket(name), self._row(RowKey(OBJECT, name, key))
+            current = self._row(RowKey(OBJECT, name, key))
             preconditions = (
                 (bucket.row_key, EXISTS), (RowKey(OBJECT, name, key), ABSENT if current is None else current.seq)
             )
-            if not isinstance(
-                self._proposer.commit(Txn(tuple(build_rows(bucket, current, older)), preconditions)), RowKey
-            ):
+            return Txn(tuple(build_rows(key, bucket, current, older)), preconditions)
+
+        for _ in range(ATTEMPTS):
+            bucket = self.bucket(name)
+            outcomes = [
+                outcome for batch in _batches([transaction(bucket, key) for key in keys])
+                for outcome in self._proposer.commit_all(batch)
+            ]
+            for outcome in outcomes:
+                check_quota(outcome)
+            keys = [key for key, outcome in zip(keys, outcomes, strict=True) if isinstance(outcome, RowKey)]
+            if not keys:
                 return
-        raise errors.Refused(f"too many concurrent writes to {buckets.SCHEME}{name}/{key[:200]}; try again")
+        raise errors.Refused(f"too many concurrent writes to {buckets.SCHEME}{name}/{keys[0][:200]}; try again")
+
+
+def _batches(changes: list[Txn]) -> Iterator[list[Txn]]:
+    """Split transactions so that each batch fits in a message to the leader. A replaced version may be large."""
+    batch: list[Txn] = []
+    weight = 0
+    for change in changes:
+        if batch and weight + change.weight > MAX_BATCH_WEIGHT:
+            yield batch
+            batch, weight = [], 0
+        batch.append(change)
+        weight += change.weight
+    yield batch
+
+
+def _position(row: Row) -> tuple[str, int]:
+    """Return where a version belongs in a listing: by key, and newest first."""
+    return row.row_key.key, row.row_key.version if row.row_key.kind == VERSION else -buckets.value_of(row).get("id", 0)

@@ -6,6 +6,7 @@ from dataclasses import replace
 from typing import Any
 
 from p2pfs.core.auth.rights import Right
+from p2pfs.core.meta.buckets import LOCKED_SETTINGS
 from p2pfs.gateway.s3 import acls
 from p2pfs.gateway.s3.addressing import VIRTUAL_HOST_HINT, check_bucket
 from p2pfs.gateway.s3.authorization import authorize, authorize_acl
@@ -40,7 +41,7 @@ def create(request: S3Request) -> S3Response:
     )
     bucket = replace(bucket, acl=authorize_acl(request, bucket, acls.from_headers(request.headers)))
     if is_locked == "true":
-        bucket = replace(bucket, versioning="Enabled", lock={"is_on": True})
+        bucket = replace(bucket, **LOCKED_SETTINGS)
     try:
         request.backend.create_bucket(bucket)
     except S3Error as error:

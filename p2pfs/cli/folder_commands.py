@@ -1,0 +1,72 @@
+"""Implements `store` and `get` for the folders of a bucket."""
+
+from __future__ import annotations
+
+import os
+from typing import TYPE_CHECKING, Any
+
+from p2pfs import errors
+from p2pfs.cli.invocation import Invocation, jsonable, plural, size
+from p2pfs.core.meta.buckets import SCHEME, is_folder_name
+
+if TYPE_CHECKING:
+    from p2pfs.client.bucket_answers import StoredObjects
+
+NOT_FOR_OBJECTS = {
+    "--replicas": "redundancy is a setting of the bucket", "--parity": "redundancy is a setting of the bucket",
+    "--keep": "a lifecycle rule of the bucket limits versions", "--expires": "a lifecycle rule of the bucket does that",
+    "--preserve": "objects have no modes and times",
+}
+
+
+def is_store_into_bucket(call: Invocation, path: str) -> bool:
+    """Return whether `store` is to put a directory's files into a bucket."""
+    name = call.options["--name"]
+    return name is not None and path != "-" and os.path.isdir(path) and call.client.is_in_bucket(name)
+
+
+def store_folder(call: Invocation, path: str, **exclusions: Any) -> StoredObjects:
+    """Store each file of a directory as an object, and print how many there are."""
+    options = call.options
+    for option, reason in NOT_FOR_OBJECTS.items():
+        if options[option] not in (None, False):
+            raise errors.UsageError(f"{option} cannot be used with --name={SCHEME}...: {reason}")
+    with call.output.progress(path) as progress:
+        stored = call.client.store_objects(
+            path, options["--name"], chunker=options["--chunker"], hash=options["--hash"], dry_run=options["--dry-run"],
+            encrypt=call.encrypt, progress=progress, strict=bool(options["--strict"]), **exclusions,
+        )
+    text = f"{stored.name}: {plural(stored.objects, 'object')}, {size(stored.size)}"
+    if stored.empty_directories:
+        text += f"; {plural(stored.empty_directories, 'empty folder')} not stored"
+    call.output.result(
+        {**jsonable(stored), "path": path, "dry_run": options["--dry-run"]}, text + " (dry run)" * options["--dry-run"]
+    )
+    return stored
+
+
+def is_get_from_bucket(call: Invocation) -> bool:
+    """Return whether the REF is a bucket or a folder in one."""
+    return is_folder_name(call.ref) and call.client.is_in_bucket(call.ref)
+
+
+def get_folder(call: Invocation, target: str | None) -> int:
+    """Download or update a folder of a bucket, and report the objects that cannot be files."""
+    from p2pfs.cli.upload_commands import SKIPPED_EXIT, report_skipped
+
+    options = call.options
+    if options["--force"]:
+        raise errors.UsageError("--force only replaces a file with a file; --update synchronizes a directory")
+    with call.output.progress(call.ref) as progress:
+        result = call.client.get_objects(
+            call.ref, target, update=options["--update"], delete=options["--delete"], dry_run=options["--dry-run"],
+            progress=progress,
+        )
+    text = result.path
+    if options["--update"]:
+        text += f": {result.new} new, {result.changed} changed, {result.same} the same, {result.deleted} deleted, "
+        text += f"{result.kept} kept" + " (dry run)" * options["--dry-run"]
+    call.output.result({"ref": call.ref, **jsonable(result), "dry_run": options["--dry-run"]}, text)
+    if result.folder_markers:
+        call.output.remark(f"{call.ref}: {plural(result.folder_markers, 'folder marker')} taken as directories")
+    return 0 if report_skipped(call, call.ref, result.left_out) else SKIPPED_EXIT

@@ -1,0 +1,51 @@
+"""Typed results of listing and moving the objects of a bucket."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from p2pfs.core.file_selection import SkippedEntry
+from p2pfs.core.ipld.cid import CID
+
+
+class ObjectVersion(NamedTuple):
+    """A version of an object, or a delete marker."""
+
+    name: str
+    """The full key."""
+    cid: CID | None
+    """The REF of this version's content. None for a delete marker."""
+    size: int
+    created: float
+    """Unix time in seconds."""
+    version: str
+    """The version ID that S3 clients use."""
+    is_latest: bool
+    is_encrypted: bool
+    """Whether it was uploaded with SSE-C. `cid` and `size` then describe the ciphertext."""
+
+
+class StoredObjects(NamedTuple):
+    """The result of storing a directory in a bucket."""
+
+    name: str
+    """`s3://BUCKET/PREFIX/`."""
+    objects: int
+    size: int
+    left_out: list[SkippedEntry]
+    """Entries that cannot be objects or could not be read, and files that kept changing."""
+    empty_directories: int
+    """These are not stored, because a bucket has only objects."""
+
+
+class FetchedObjects(NamedTuple):
+    """The result of downloading a folder of a bucket. The counts are of files, as for an update."""
+
+    path: str
+    new: int
+    changed: int
+    same: int
+    deleted: int
+    kept: int
+    left_out: list[SkippedEntry]
+    """The objects that cannot be files. Each `path` is a key."""

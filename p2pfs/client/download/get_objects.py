@@ -1,0 +1,163 @@
+"""Downloads a folder of a bucket as a directory. Keys are untrusted, and those that cannot be paths are skipped."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import os
+import tempfile
+from collections.abc import Iterable, Iterator
+from typing import IO
+
+from p2pfs import errors
+from p2pfs.client import part_files
+from p2pfs.client.answers import OnProgress
+from p2pfs.client.bucket_answers import FetchedObjects, ObjectVersion
+from p2pfs.client.download.directory_job_types import FileJob, TreeBuilder
+from p2pfs.client.download.get_directory import SPOOL_BYTES, DirDownload
+from p2pfs.client.download.update_directory import DirUpdate, should_update
+from p2pfs.client.rpc.calls import Calls
+from p2pfs.client.rpc.deadline import Deadline
+from p2pfs.core.file_selection import SkippedEntry
+from p2pfs.core.ipld.cid import CID, RAW
+from p2pfs.core.ipld.directory import check_name
+from p2pfs.core.ipld.multihash import SHA2_256, multihash
+from p2pfs.core.meta.buckets import split_name
+from p2pfs.local_tree import MAX_TREE_DEPTH
+
+
+def get_objects(
+    calls: Calls, name: str, objects: Iterable[ObjectVersion], path: str | None, deadline: Deadline,
+    progress: OnProgress | None, *, update: bool, delete: bool, dry_run: bool,
+) -> FetchedObjects:
+    """Download `objects`, the listing of the folder `name`, into a directory."""
+    target = _choose_target(name, path)
+    exists = should_update(target, delete, dry_run)
+    if exists and not update and os.listdir(target):
+        raise errors.Refused(f"{target} is not empty; --update synchronizes it, or give another name")
+    with tempfile.SpooledTemporaryFile(SPOOL_BYTES) as spool:
+        listing = Listing(spool, split_name(name)[1], objects)
+        if listing.is_empty and split_name(name)[1]:
+            raise errors.NotFound(f"there are no objects in {name}")
+        if delete and listing.left_out:
+            raise errors.Refused(f"--delete needs a complete download, but {listing.left_out[0].reason}")
+        if exists:
+            it = _ObjectsUpdate(calls, deadline, progress, listing).update(listing.id, target, delete, dry_run)
+            counts = it.new, it.changed, it.same, it.deleted, it.kept
+        else:
+            part_files.check_target(target, "directory", force=False)
+            download = _ObjectsDownload(calls, deadline, progress, listing)
+            counts = download.download(listing.id, target, str(listing.id)), 0, 0, 0, 0
+    return FetchedObjects(target, *counts, listing.folder_markers, listing.left_out)
+
+
+def _choose_target(name: str, path: str | None) -> str:
+    if path == "":
+        raise errors.UsageError("the output path is empty; give . for the current folder")
+    if path is not None:
+        return path.rstrip("/") or "/"
+    folder = name.removesuffix("/").rpartition("/")[2]
+    if not part_files.is_safe_name(folder):
+        raise errors.UsageError(f"{name} does not end with a name for a directory; give one")
+    return folder
+
+
+class Listing:
+    """The objects of a folder that can be files or directories, kept in a file rather than in memory."""
+
+    def __init__(self, spool: IO[bytes], prefix: str, objects: Iterable[ObjectVersion]) -> None:
+        """Read all `objects`, which are in key order: the node would not wait while their content is fetched."""
+        self.is_empty = True
+        self.size = self.folder_markers = 0
+        self.left_out: list[SkippedEntry] = []
+        self._spool = spool
+        self._clashing: set[str] = set()
+        digest = hashlib.sha256()
+        shorter: list[tuple[str, int]] = []  # files whose paths are prefixes of the current one, with their sizes
+        for it in objects:
+            self.is_empty = False
+            path = it.name.removeprefix(prefix)
+            if problem := _problem(path, it):
+                self._leave_out(it.name, problem)
+                continue
+            while shorter and not path.startswith(shorter[-1][0]):
+                shorter.pop()
+            if shorter and path.startswith(shorter[-1][0] + "/"):
+                file, size = shorter.pop()
+                self._clashing.add(file)
+                self.size -= size
+                self._leave_out(prefix + file, f"it is also the folder of {it.name!r}")
+            if _is_marker(path):
+                self.folder_markers += 1
+            else:
+                shorter.append((path, it.size))
+            self.size += it.size
+            line = json.dumps([path, str(it.cid), it.size]).encode() + b"\n"
+            spool.write(line)
+            digest.update(line)
+        self.id = CID(RAW, multihash(SHA2_256, digest.digest()))
+        """Stands in for the root's CID, so that a download resumes only one of the same objects."""
+
+    def _leave_out(self, key: str, problem: str) -> None:
+        self.left_out.append(SkippedEntry(key, f"the object {key!r} is left out: {problem}", "unread"))
+
+    def __iter__(self) -> Iterator[tuple[list[bytes], bytes, FileJob]]:
+        """Yield each object's directories, file name and content. A folder marker has an empty name."""
+        self._spool.seek(0)
+        for path, cid, size in map(json.loads, self._spool):
+            if path not in self._clashing:
+                *folders, name = path.encode().split(b"/")
+                yield folders, name, FileJob(-1, CID.parse(cid), size)
+
+
+def _is_marker(path: str) -> bool:
+    return not path or path.endswith("/")
+
+
+def _problem(path: str, it: ObjectVersion) -> str | None:
+    """Return why an object cannot be written to this relative path, if it cannot."""
+    if it.is_encrypted:
+        return "it is encrypted with SSE-C; get it with an S3 client and its key"
+    if _is_marker(path) and it.size:
+        return "its key ends with a slash, like a folder, but it has content"
+    names = path.removesuffix("/").split("/") if path else []
+    if len(names) > MAX_TREE_DEPTH:
+        return f"it would be in over {MAX_TREE_DEPTH} nested directories"
+    try:
+        for name in names:
+            check_name(name.encode("utf-8", "surrogateescape"))
+    except errors.UsageError as error:
+        return f"its key is no safe path: {error}"
+    return None
+
+
+class _ObjectsDownload(DirDownload):
+    """Downloads a listing into a new directory."""
+
+    def __init__(self, calls: Calls, deadline: Deadline, progress: OnProgress | None, listing: Listing) -> None:
+        super().__init__(calls, deadline, progress, listing.size)
+        self._listing = listing
+
+    def walk(self, writer: TreeBuilder, cid: CID) -> None:
+        """Create the listing's entries. This relies on keys with a common prefix being adjacent."""
+        current: list[bytes] = []
+
+        def change_to(folders: list[bytes]) -> None:
+            while current != folders[: len(current)]:
+                writer.sync()
+                writer.leave()
+                current.pop()
+            for folder in folders[len(current) :]:
+                writer.enter(folder)
+                current.append(folder)
+
+        for folders, name, job in self._listing:
+            change_to(folders)
+            if name and any(self.filter_stale([(bytes(job.cid), name, 0)])):
+                self._sync_file(writer, name, job)
+        change_to([])
+        writer.sync()
+
+
+class _ObjectsUpdate(_ObjectsDownload, DirUpdate):
+    """Updates an existing directory from a listing."""

@@ -1,0 +1,177 @@
+"""Stores each file of a directory as an object. Small files share requests, and a few requests run at once."""
+
+from __future__ import annotations
+
+import os
+import threading
+from collections.abc import Callable, Iterator
+from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
+from functools import partial
+from typing import Any
+
+from p2pfs import errors
+from p2pfs.client.answers import OnProgress, Progress
+from p2pfs.client.bucket_answers import StoredObjects
+from p2pfs.client.rpc.calls import Calls
+from p2pfs.client.rpc.connection_pool import AbortablePool
+from p2pfs.client.rpc.deadline import Deadline
+from p2pfs.client.upload import send
+from p2pfs.client.upload.changing_files import check_any_readable
+from p2pfs.core.file_selection import FileSelection
+from p2pfs.core.ipld.directory import quote_name
+from p2pfs.core.meta.buckets import SCHEME, split_name
+from p2pfs.core.meta.ledger import MAX_KEY_BYTES
+from p2pfs.core.protocol import block_batch, object_batch, wire
+from p2pfs.local_tree import Event, ReadFailed, is_unchanged, open_file, reading, scan
+
+CONCURRENT_REQUESTS = 4
+MAX_PENDING = 2 * CONCURRENT_REQUESTS
+
+
+class ObjectsUpload:
+    """One upload of a directory. The calling thread scans it and reads the small files."""
+
+    def __init__(
+        self, calls: Calls, name: str, options: dict[str, Any], selection: FileSelection, deadline: Deadline,
+        progress: OnProgress | None,
+    ) -> None:
+        """`name` is `s3://BUCKET/PREFIX/`. `options` are for STORE; with any of them, files are sent one by one."""
+        self._pool = AbortablePool(calls.pool)
+        self._calls = Calls(self._pool)
+        self._name = name
+        self._bucket, self._prefix = split_name(name)
+        self._options = options
+        self._selection = selection
+        self._deadline = deadline
+        self._progress = progress
+        self._lock = threading.Lock()
+        self._objects = self._size = self._sent_bytes = self._empty_directories = 0
+        self._total_bytes: int | None = None
+
+    def run(self, path: str, dry_run: bool) -> StoredObjects:
+        """Store the files below `path`, or only count them. Raises the first error of any request."""
+        if dry_run:
+            for _, event in self._files(path):
+                self._count(1, event.size)
+        else:
+            self._total_bytes = None if self._progress is None else send.total_size(path, self._selection)
+            self._run_requests(self._requests(path))
+        check_any_readable(self._selection, self._objects)
+        return StoredObjects(self._name, self._objects, self._size, self._selection.skipped, self._empty_directories)
+
+    def _run_requests(self, requests: Iterator[Callable[[], None]]) -> None:
+        pending: set[Future[None]] = set()
+
+        def wait_until(max_pending: int) -> None:
+            while len(pending) > max_pending:
+                for future in wait(pending, self._deadline.wait_s(), FIRST_COMPLETED).done:
+                    pending.remove(future)
+                    future.result()
+
+        threads = ThreadPoolExecutor(CONCURRENT_REQUESTS, "store")
+        try:
+            for request in requests:
+                pending.add(threads.submit(request))
+                wait_until(MAX_PENDING)
+            wait_until(0)
+        except BaseException as error:
+            self._pool.abort()
+            if self._objects:
+                error.add_note(f"at least {self._objects} objects were stored in {self._name}, and they stay")
+            raise
+        finally:
+            threads.shutdown(cancel_futures=True)
+
+    def _files(self, path: str) -> Iterator[tuple[str, Event]]:
+        """Yield each file with its key, and record the entries that cannot be objects."""
+        root, last_kind = b"", ""
+        for event in scan(path, self._selection):
+            self._deadline.wait_s()
+            root = root or os.path.join(event.path, b"")
+            if event.kind == "file":
+                key = self._prefix.encode() + event.path.removeprefix(root)
+                if len(key) <= MAX_KEY_BYTES:
+                    yield key.decode(), event
+                else:
+                    self._skip(event, f"its key would have {len(key)} bytes; the limit is {MAX_KEY_BYTES}")
+            elif event.kind == "symlink":
+                self._skip(event, "a symbolic link cannot be an object")
+            elif event.kind == "leave" and last_kind == "enter":
+                self._empty_directories += 1
+            last_kind = event.kind
+
+    def _skip(self, event: Event, reason: str) -> None:
+        self._selection.skip(event.path, errors.Refused(f"{quote_name(event.path)}: {reason}"))
+
+    def _requests(self, path: str) -> Iterator[Callable[[], None]]:
+        batch: dict[str, bytes] = {}
+        batch_bytes = 0
+        for key, event in self._files(path):
+            try:
+                data = None if self._options else _read_small(event)
+            except (ReadFailed, errors.NotFound) as error:
+                self._selection.skip(event.path, error)
+                continue
+            if data is None:
+                yield partial(self._send_file, key, event)
+                continue
+            batch[key] = data
+            batch_bytes += len(data) + len(wire.dump_json(key))
+            if len(batch) == object_batch.MAX_ITEMS or batch_bytes > block_batch.BATCH_BYTES:
+                yield partial(self._send_batch, batch)
+                batch, batch_bytes = {}, 0
+        if batch:
+            yield partial(self._send_batch, batch)
+
+    def _send_batch(self, batch: dict[str, bytes]) -> None:
+        with self._pool.connection(self._deadline) as connection:
+            connection.request("PUTOBJECTS", self._bucket, body=object_batch.pack(list(batch.items())))
+        size = sum(map(len, batch.values()))
+        self._count(len(batch), size)
+        self._advance(size)
+
+    def _send_file(self, key: str, event: Event) -> None:
+        sent = 0
+
+        def on_progress(progress: Progress) -> None:
+            nonlocal sent
+            self._advance(progress.bytes - sent)
+            sent = progress.bytes
+
+        options = {**self._options, "name": "", "pinned": False, "sha256": False}
+        selection = FileSelection(is_strict=self._selection.is_strict)
+        try:
+            stored = send.store_scanned(self._calls, event, options, self._deadline, on_progress, selection)
+        except (ReadFailed, errors.NotFound) as error:
+            self._selection.skip(event.path, error)
+            return
+        name = f"{SCHEME}{self._bucket}/{key}"
+        _ = self._calls.stream(self._deadline, "OBJECT", str(stored.cid), name).end
+        self._selection.skipped.extend(stored.left_out)
+        self._count(1, stored.size)
+        self._advance(stored.size - sent)
+
+    def _count(self, objects: int, size: int) -> None:
+        with self._lock:
+            self._objects += objects
+            self._size += size
+
+    def _advance(self, count: int) -> None:
+        with self._lock:
+            self._sent_bytes += count
+            if self._progress is not None:
+                self._progress(Progress(self._sent_bytes, self._total_bytes))
+
+
+def _read_small(event: Event) -> bytes | None:
+    """Return a file's content, or None if it is too large for a batch or is changing. Raises NotFound, Refused."""
+    if event.size > wire.MAX_SMALL:
+        return None
+    fd = open_file(event.path)
+    try:
+        with reading(event.path):
+            before = os.fstat(fd)
+            data = os.pread(fd, wire.MAX_SMALL, 0)
+            return data if len(data) == before.st_size and is_unchanged(before, os.fstat(fd)) else None
+    finally:
+        os.close(fd)

@@ -1,0 +1,67 @@
+"""Handles CREATEBUCKET and DELETEBUCKET, which follow the rules of the S3 operations of these names."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from p2pfs import errors
+from p2pfs.core.auth.rights import ROLES, Right
+from p2pfs.core.meta import buckets
+from p2pfs.core.meta.buckets import OBJECT, SCHEME, VERSION
+from p2pfs.core.meta.ledger import RowKey
+from p2pfs.core.protocol import wire
+from p2pfs.core.protocol.wire import Line
+from p2pfs.net.handler_session import Session
+from p2pfs.node.handlers.read_requests import objects
+from p2pfs.node.handlers.services import Services
+from p2pfs.node.meta import orphaned_uploads
+
+
+def create(services: Services, session: Session, line: Line) -> None:
+    """CREATEBUCKET: create an empty, private bucket."""
+    name, request = _read_request(session, object_lock=bool)
+    if not buckets.is_bucket_name(name):
+        raise errors.UsageError(f"{name[:80]!r} is not a valid bucket name: {buckets.NAME_RULE}")
+    services.raft_cluster.ensure_ledger()
+    at_ms = services.clock.object_stamp_ms()
+    settings = {"at": at_ms, **(buckets.LOCKED_SETTINGS if request.get("object_lock") else {})}
+    change = buckets.creation(name, wire.dump_json(settings).decode())
+    if isinstance(orphaned_uploads.apply(services.raft_node, services.proposer, change), RowKey):
+        raise errors.Refused(f"there is a bucket {name} already")
+    _reply(session, name, at_ms)
+
+
+def delete(services: Services, session: Session, line: Line) -> None:
+    """DELETEBUCKET: delete an empty bucket. `role` is that of the user for whom a gateway acts."""
+    name, request = _read_request(session, dry_run=bool, role=str)
+    rights = session.peer.rights & ROLES.get(request.get("role", "admin"), Right(0))
+    if Right.STORE not in rights:
+        raise errors.Forbidden("deleting a bucket needs the role store or admin")
+    row = objects(services).bucket(name)
+    settings = buckets.value_of(row)
+    if Right.ADMINISTER not in rights and (names := buckets.admin_settings(settings)):
+        raise errors.Forbidden(f"deleting a bucket with settings ({', '.join(names)}) needs the role admin")
+    current, older = services.raft_node.read(lambda it: [it.usage(kind, name).rows for kind in (OBJECT, VERSION)])
+    if current or older:
+        raise errors.Refused(
+            f"the bucket {name} is not empty (objects: {current}; older versions and delete markers: {older}); "
+            f"p2pfs-cli ls --versions {SCHEME}{name} lists them"
+        )
+    if not request.get("dry_run"):
+        change = buckets.deletion(name, row.seq)
+        if isinstance(orphaned_uploads.apply(services.raft_node, services.proposer, change), RowKey):
+            raise errors.Refused(f"the bucket {name} was changed meanwhile, and is not deleted; try again")
+    _reply(session, name, settings.get("at", 0))
+
+
+def _read_request(session: Session, **options: type) -> tuple[str, dict[str, Any]]:
+    """Return the bucket's name and the options that are not null. Raises ProtocolError."""
+    request = {key: value for key, value in wire.parse_json(session.body(), dict).items() if value is not None}
+    name = request.pop("bucket", None)
+    if not isinstance(name, str) or any(type(value) is not options.get(key) for key, value in request.items()):
+        raise errors.ProtocolError(f"the request must have a bucket, and may have {', '.join(options)}")
+    return name.removeprefix(SCHEME).removesuffix("/"), request
+
+
+def _reply(session: Session, name: str, at_ms: int) -> None:
+    session.reply(wire.dump_json({"name": name, "objects": 0, "bytes": 0, "created": at_ms / 1000}))
