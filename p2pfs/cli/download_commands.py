@@ -7,6 +7,7 @@ import sys
 from collections.abc import Iterable
 
 from p2pfs import errors
+from p2pfs.cli.folder_commands import get_folder, is_get_from_bucket
 from p2pfs.cli.invocation import Invocation, jsonable
 
 STDOUT = "-"
@@ -15,6 +16,8 @@ STDOUT = "-"
 def get(call: Invocation) -> int:
     """Download a file or directory, or write a file to standard output."""
     target = chosen_target(call)
+    if not is_stdout(target) and is_get_from_bucket(call):
+        return get_folder(call, target)
     if call.options["--update"]:
         return update(call, target)
     if bad_option := next((option for option in ("--delete", "--dry-run") if call.options[option]), None):

@@ -7,12 +7,14 @@ EXAMPLES = {
   p2pfs-cli store --name=photos ~/photos              store a directory under a name
   tar c src | p2pfs-cli store --name=src.tar -        store a program's output
   p2pfs-cli store --exclude='*.o' --dry-run src       show what would be stored
+  p2pfs-cli store ~/photos --name=s3://backups/2024/  store each file as an object
   p2pfs-cli store --encrypt ~/diary                   store it encrypted and print its link
 """,
     "get": """\
   p2pfs-cli get photos /tmp/                          download it as /tmp/photos
   p2pfs-cli get photos/2024/a.jpg                     download one file into the current directory
   p2pfs-cli get --update --delete photos ~/photos     synchronize ~/photos; fetch only the differences
+  p2pfs-cli get s3://backups/2024/ photos             download a folder of a bucket
   p2pfs-cli get src.tar -o - | tar x                  pipe it into a program
 """,
     "cat": """\
@@ -22,6 +24,7 @@ EXAMPLES = {
     "ls": """\
   p2pfs-cli ls 'photo*'                               list matching names
   p2pfs-cli ls photos/2024                            list a directory
+  p2pfs-cli ls -r photos                              list everything inside it
   p2pfs-cli ls --versions photos                      list all versions of photos
   p2pfs-cli ls --removed                              list what can be restored, and until when
   p2pfs-cli --json ls | jq -r .cid                    for scripts
@@ -144,6 +147,7 @@ EXAMPLES = {
 
 EXIT_CODES = {
     "store": (10, "stored, but something was left out; standard error lists it"),
+    "get": (10, "some objects of a folder cannot be files; standard error lists them"),
     "explain": (1, "a block has too few replicas, or a stripe too few blocks"),
     "status": (1, "the cluster is not healthy"),
     "doctor": (1, "a problem was found"),

@@ -47,7 +47,7 @@ def store_folder(call: Invocation, path: str, **exclusions: Any) -> StoredObject
 
 def is_get_from_bucket(call: Invocation) -> bool:
     """Return whether the REF is a bucket or a folder in one."""
-    return is_folder_name(call.ref) and call.client.is_in_bucket(call.ref)
+    return call.ref.startswith(SCHEME) and is_folder_name(call.ref) and call.client.is_in_bucket(call.ref)
 
 
 def get_folder(call: Invocation, target: str | None) -> int:
@@ -55,6 +55,9 @@ def get_folder(call: Invocation, target: str | None) -> int:
     from p2pfs.cli.upload_commands import SKIPPED_EXIT, report_skipped
 
     options = call.options
+    for option in ("--delete", "--dry-run"):
+        if options[option] and not options["--update"]:
+            raise errors.UsageError(f"{option} requires --update")
     if options["--force"]:
         raise errors.UsageError("--force only replaces a file with a file; --update synchronizes a directory")
     with call.output.progress(call.ref) as progress:

@@ -11,10 +11,12 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from p2pfs import errors
 from p2pfs.cli.invocation import Invocation, jsonable, number, plural, size
 from p2pfs.cli.s3_commands import list_buckets
+from p2pfs.core.meta.buckets import SCHEME, is_folder_name, split_name
 from p2pfs.terminal import printable
 
 if TYPE_CHECKING:
     from p2pfs.client.answers import Entry, Listed, PinRow
+    from p2pfs.client.bucket_answers import ObjectVersion
 
     Listable = PinRow | Entry | Listed
 
@@ -38,9 +40,13 @@ def ls(call: Invocation) -> int:
     if options["--removed"]:
         return _removed(call)
     ref = call.refs[0] if options["REF"] else None
-    if ref == "s3://":
+    if ref == SCHEME and not options["--recursive"]:
         return list_buckets(call)
     if options["--versions"]:
+        if ref is not None and call.client.is_in_bucket(ref):
+            return _object_versions(call, ref)
+        if options["--recursive"]:
+            raise errors.UsageError("--recursive lists one version; give its CID instead of --versions")
         if ref is None:
             raise errors.UsageError("--versions requires a name: p2pfs-cli ls --versions NAME")
         return _versions(call, ref)
@@ -57,20 +63,33 @@ def ls(call: Invocation) -> int:
 
 def _rows(call: Invocation, ref: str | None, is_interactive: bool) -> Iterator[Listable]:
     """Yield the rows for a REF. A REF that is not found may be a glob pattern."""
+    is_recursive = call.options["--recursive"]
+    if ref == SCHEME:
+        for bucket in [f"{SCHEME}{it.name}" for it in call.client.buckets()]:
+            yield from _contents(call, bucket, bucket)
+        return
     if ref is not None:
         try:
-            yield from call.client.ls(ref)
+            yield from call.client.ls(ref, recursive=is_recursive)
             return
         except errors.NotFound:
             if {*"*?["}.isdisjoint(ref):
                 raise
-    listing: Iterable[Listable] = call.client.names(pattern=ref) if is_interactive else call.client.pins(pattern=ref)
+    by_name = is_interactive or is_recursive
+    listing: Iterable[PinRow | Listed] = call.client.names(pattern=ref) if by_name else call.client.pins(pattern=ref)
     has_match = False
     for row in listing:
         has_match = True
         yield row
+        if is_recursive and (getattr(row, "type", None) or call.client.stat(row.cid).type) == "directory":
+            yield from _contents(call, str(row.cid), row.name or str(row.cid))
     if ref is not None and not has_match:
         raise errors.NotFound(f"no name matches {ref!r}")
+
+
+def _contents(call: Invocation, ref: str, name: str) -> Iterator[Entry]:
+    """Yield everything inside a directory or bucket, with paths that begin with its name."""
+    return (entry._replace(name=f"{name}/{entry.name}") for entry in call.client.ls(ref, recursive=True))
 
 
 def _ordered(call: Invocation, rows: Iterator[RowT]) -> Iterator[RowT]:
@@ -165,6 +184,30 @@ def _versions(call: Invocation, name: str) -> int:
             call.output.result({}, f"removed; restore brings them back, the newest first, until {until}:")
             last_until = until
         call.output.result({}, f"{row.cid!s:<59}  {date(row.created)}" + (f"  {size(row.size):>8}" if is_wide else ""))
+    return 0
+
+
+def _object_versions(call: Invocation, name: str) -> int:
+    """List the versions of an object, or of all with a prefix. `get` and `cat` take the CIDs, S3 clients the IDs."""
+    key, rows = split_name(name)[1], call.client.objects(name, versions=True)
+    first = next(rows, None)
+    if first is None:
+        if key:
+            raise errors.NotFound(f"no object, version or delete marker has a name that begins with {name!r}")
+        return 0
+    rows = itertools.chain([first], rows)
+    if first.name == key and not is_folder_name(name):
+        rows = itertools.takewhile(lambda row: row.name == key, rows)
+
+    def line(row: ObjectVersion) -> str:
+        state = "deleted" if row.cid is None else "current" if row.is_latest else "older"
+        if is_terminal:
+            amount = "-" if row.cid is None else size(row.size)
+            return f"{row.cid or '(delete marker)'!s:<59}  {date(row.created)}  {amount:>8}  {state:<7}  {row.name}"
+        return f"{row.cid or '-'!s:<59}  {row.size:>14}  {_utc(row.created)}  {state:<7}  {row.version:<16}  {row.name}"
+
+    is_terminal = sys.stdout.isatty()
+    call.output.rows((jsonable(row), line(row)) for row in _ordered(call, rows))
     return 0
 
 

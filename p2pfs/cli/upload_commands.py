@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any
 
 from p2pfs import errors
+from p2pfs.cli.folder_commands import is_store_into_bucket, store_folder
 from p2pfs.cli.invocation import Invocation, jsonable, number, plural, size
 from p2pfs.cli.output import mentions
 
@@ -36,6 +37,10 @@ def store(call: Invocation) -> int:
 
     def store_path(path: str) -> None:
         nonlocal is_complete
+        if is_store_into_bucket(call, path):
+            objects = store_folder(call, path, **exclude_options(call))
+            is_complete &= report_skipped(call, path, objects.left_out)
+            return
         with call.output.progress(path) as progress, open_source(path) as source, resumable(call, path):
             stored = call.client.store(
                 source, name=name, replicas=replicas, chunker=call.options["--chunker"], hash=call.options["--hash"],

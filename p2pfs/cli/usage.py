@@ -18,7 +18,7 @@ Usage:
                             [--parity=CODE] [--exclude=PATTERN]... [--exclude-from=FILE]... [--] PATH...
   p2pfs-cli [options] get [--output=PATH] [--force] [--update] [--delete] [--dry-run] [--] REF [TARGET]
   p2pfs-cli [options] cat [--offset=SIZE] [--length=SIZE] [--] REF
-  p2pfs-cli [options] ls [--versions] [--sort=COLUMN] [--reverse] [--] [REF]
+  p2pfs-cli [options] ls [--versions] [--recursive] [--sort=COLUMN] [--reverse] [--] [REF]
   p2pfs-cli [options] ls --removed [--sort=COLUMN] [--reverse] [--] [PATTERN]...
   p2pfs-cli [options] stat [--] REF...
   p2pfs-cli [options] df
@@ -165,7 +165,8 @@ Options of all verbs:
 
 Options of some verbs:
   --name=NAME        the pin's name, by default the file's; not allowed with several PATHs.
-                     s3://BUCKET/KEY stores an object in that bucket instead of a pin
+                     s3://BUCKET/KEY stores an object in that bucket instead of a pin, and
+                     s3://BUCKET/PREFIX/ stores each file of a directory as an object
   --replicas=N       number of replicas, instead of the cluster's setting
   --parity=CODE      erasure code K+M, instead of the cluster's setting: 4+2 survives any two losses
                      in 1.5 times the space, and needs six disks. "off" stores replicas
@@ -195,7 +196,9 @@ Options of some verbs:
   --history=ID       only the conflicts of this history (the first column of ledger conflicts)
   --update           synchronize an existing directory with REF; files that are not in REF stay
   --delete           with --update, delete files that are not in REF
-  --versions         list each version of a name with its date, including restorable removed ones
+  --versions         list each version of a name with its date, including restorable removed ones;
+                     for s3://BUCKET/KEY or a prefix, the versions and delete markers of objects
+  -r --recursive     also list everything inside directories, or with s3:// inside the buckets
   --removed          list removed names, most recent first, and until when each can be restored;
                      PATTERNs filter the list
   --sort=COLUMN      sort by name, size or date; by default the newest come first
@@ -223,6 +226,7 @@ REF, the name of something stored:
   photos                    a pin's name           photos/2024/a.jpg    a path inside it
   sha256:9f86d081...        the SHA-256 of a stored file; a line of sha256sum output also works
   BUCKET/KEY                an S3 object, unless a pin has that name; s3://BUCKET/KEY is always an object
+  s3://BUCKET/PREFIX/       for get: the objects below it, as a directory
   ipfs://bafy...            a CID as an IPFS URL
   p2pfs:bafy...#k=...       a link to encrypted data; p2pfs:bafy.../docs/a.txt#k=... is a path inside it
   -                         read the REF from standard input, because other users can see arguments
@@ -250,7 +254,7 @@ Exit codes:
   1  a check found something wrong   7  cannot reach the node
   2  usage                           8  too few nodes for the required durability
   3  not found                       9  refused: an identity, a limit, an existing file
-  4  deadline passed               10  stored, but something was left out
+  4  deadline passed               10  done, but something was left out
   5  data corrupt                 130  interrupted
 
 Examples:

@@ -47,5 +47,7 @@ class FetchedObjects(NamedTuple):
     same: int
     deleted: int
     kept: int
+    folder_markers: int
+    """Empty objects whose keys end with a slash. They become directories."""
     left_out: list[SkippedEntry]
     """The objects that cannot be files. Each `path` is a key."""

@@ -92,16 +92,18 @@ class EncryptedRef:
             return info._replace(entries=sum(depth == 0 and row.kind != "leave" for depth, row in self._rows_inside()))
         return info
 
-    def ls(self) -> Generator[Entry, None, bytes]:
+    def ls(self, recursive: bool = False) -> Generator[Entry, None, bytes]:
         """Yield the entries of a directory. Raises UsageError if the link does not refer to a directory."""
         target = self._resolve()
         if target.type != "directory":
             raise errors.UsageError(f"{self.link.public} is a {target.type}, not a directory")
+        path: list[str] = []
         for depth, row in self._rows_inside():
-            if depth == 0 and row.kind != "leave":
-                link = self.link._replace(path=(*self.link.path, row.name))
+            if (recursive or depth == 0) and row.kind != "leave":
+                path[depth:] = [row.name]
+                link = self.link._replace(path=(*self.link.path, *path))
                 size = row.size if row.kind == "file" else None
-                yield Entry(row.name, self.link.cid, row.type, size, str(link), **_attr_fields(parse_attrs(row)))
+                yield Entry("/".join(path), self.link.cid, row.type, size, str(link), **_attr_fields(parse_attrs(row)))
         return b""
 
     def get(self, path: str | None, force: bool, progress: OnProgress | None) -> str:

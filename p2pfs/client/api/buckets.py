@@ -1,16 +1,20 @@
-"""Client methods that create and delete buckets, and list their objects."""
+"""Client methods that create and delete buckets, list their objects, and move folders to and from them."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import glob
+import os
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 from p2pfs import errors
-from p2pfs.client.answers import Bucket
+from p2pfs.client.answers import Bucket, OnProgress
 from p2pfs.client.api.list_and_remove import NamesApi
 from p2pfs.client.argument_checks import checks_arguments
-from p2pfs.client.bucket_answers import ObjectVersion
+from p2pfs.client.bucket_answers import FetchedObjects, ObjectVersion, StoredObjects
 from p2pfs.client.json_parsing import parse_line
+from p2pfs.client.part_files import local_errors, local_path
+from p2pfs.core.meta.buckets import SCHEME, check_text, is_folder_name, split_name
 from p2pfs.core.protocol import wire
 
 
@@ -45,3 +49,73 @@ class BucketsApi(NamesApi):
         `versions` adds older versions and delete markers, newest first.
         """
         return self._rows(ObjectVersion, "LISTOBJECTS", {"prefix": prefix, "versions": bool(versions)})
+
+    def store_objects(
+        self, directory: str | os.PathLike[str], name: str, *, chunker: str | None = None, hash: str | None = None,
+        dry_run: bool = False, encrypt: bool | str | None = None, progress: OnProgress | None = None,
+        exclude: str | Sequence[str] = (),
+        exclude_from: str | os.PathLike[str] | Sequence[str | os.PathLike[str]] = (), one_file_system: bool = False,
+        strict: bool = True,
+    ) -> StoredObjects:
+        """Store each file below a directory as an object, named `s3://BUCKET/PREFIX/` plus its relative path.
+
+        Objects appear one by one, and none is removed. The options are those of `store`, but content cannot be
+        encrypted. A symbolic link counts as an entry that cannot be stored. Raises what `store` raises.
+        """
+        from p2pfs.client.upload.exclude import build_selection
+        from p2pfs.client.upload.send_objects import ObjectsUpload
+
+        if self._secrets.key_source(encrypt) is not None:
+            raise errors.UsageError("encrypted content cannot be an object: S3 clients could not read it")
+        path, name = local_path(directory), _folder_name(name)
+        if os.path.exists(path) and not os.path.isdir(path):
+            raise errors.UsageError(f"{path} is not a directory; use store for a file")
+        selection = build_selection(path, exclude, exclude_from, one_file_system, strict)
+        next(self.objects(name), None)  # report a missing bucket or an older node before uploading anything
+        options = {key: value for key, value in (("chunker", chunker), ("hash", hash)) if value is not None}
+        return ObjectsUpload(self._calls, name, options, selection, self._deadline(), progress).run(path, dry_run)
+
+    def get_objects(
+        self, name: str, path: str | os.PathLike[str] | None = None, *, update: bool = False, delete: bool = False,
+        dry_run: bool = False, progress: OnProgress | None = None,
+    ) -> FetchedObjects:
+        """Download the objects below `s3://BUCKET/PREFIX/` into the directory `path`, by default named like the folder.
+
+        The directory must be new or empty unless `update` is set. The options are those of `get`. Objects that cannot
+        be files are skipped and listed in the result. Raises NotFound if no key has the prefix, and what `get` raises.
+        """
+        from p2pfs.client.download.get_objects import get_objects
+
+        if (delete or dry_run) and not update:
+            raise errors.UsageError("delete and dry_run require update=True")
+        name, target = _folder_name(name), None if path is None else local_path(path)
+        with local_errors(target=target):
+            return get_objects(
+                self._calls, name, self.objects(name), target, self._deadline(), progress, update=update, delete=delete,
+                dry_run=dry_run,
+            )
+
+    def is_in_bucket(self, name: str) -> bool:
+        """Return whether a name has the form `s3://BUCKET[/KEY]`, and is not a pin's, as older versions allowed."""
+        return name.startswith(SCHEME) and name != SCHEME and not self._is_pin_name(name)
+
+    def _is_pin_name(self, name: str) -> bool:
+        """Return whether an `s3://` name means a pin. Such pins must exist, so a mistyped bucket stays an error."""
+        bucket = split_name(name)[0]
+        try:
+            if bucket in [it.name for it in self.buckets()]:
+                return False
+        except errors.NotFound:  # the node's version has no buckets
+            return True
+        pattern = f"{SCHEME}{glob.escape(bucket)}*"
+        return any(
+            split_name(pin.name)[0] == bucket for pins in (self.names, self.removed) for pin in [*pins(pattern=pattern)]
+        )
+
+
+def _folder_name(name: str) -> str:
+    """Return `s3://BUCKET/PREFIX/` for a folder or a whole bucket. Raises UsageError for any other name."""
+    bucket, prefix = split_name(check_text(name))
+    if not is_folder_name(name):
+        raise errors.UsageError(f"{name}: the name of a folder ends with a slash: {SCHEME}{bucket}/{prefix}/")
+    return f"{SCHEME}{bucket}/{prefix}"

@@ -46,17 +46,34 @@ def is_pattern(ref: str) -> bool:
 class NamesApi(ClientBase):
     """Operations on pins, versions, directories and buckets."""
 
-    def ls(self, ref: Ref) -> Answers[Entry, bytes]:
+    def ls(self, ref: Ref, *, recursive: bool = False) -> Answers[Entry, bytes]:
         """Stream the entries of a directory. Raises UsageError if the REF is not a directory.
 
-        For `s3://BUCKET/PREFIX`, list the objects with that prefix under their full keys.
+        For `s3://BUCKET/PREFIX`, list the objects with that prefix under their full keys. With `recursive`, each
+        subdirectory is followed by its contents, and names are paths relative to the REF.
         """
         ref = ref_text(ref)
         if ref == SCHEME:
             raise errors.UsageError(f"{SCHEME} names no bucket; use buckets() to list them")
         if is_link(ref):
-            return Answers(self._encrypted(ref).ls())
+            return Answers(self._encrypted(ref).ls(recursive))
+        if recursive:
+            return Answers(self._walk(self._deadline(), ref))
         return self._calls.rows(self._deadline(), Entry, "LIST", ref)
+
+    def _walk(self, deadline: Deadline, ref: str, path: str = "", depth: int = 0) -> Generator[Entry, None, bytes]:
+        from p2pfs.local_tree import MAX_TREE_DEPTH
+
+        if depth > MAX_TREE_DEPTH:
+            raise errors.Refused(f"{path[:200]!r}: over {MAX_TREE_DEPTH} nested directories")
+        entries: Iterator[Entry] = self._calls.rows(deadline, Entry, "LIST", ref)
+        while (entry := next(entries, None)) is not None:
+            yield entry._replace(name=path + entry.name)
+            if entry.type == "directory":
+                if isinstance(entries, Answers):  # the node would not wait while a large subdirectory is listed
+                    entries = iter(list(entries))
+                yield from self._walk(deadline, str(entry.cid), f"{path}{entry.name}/", depth + 1)
+        return b""
 
     def buckets(self) -> Answers[Bucket, bytes]:
         """Stream all buckets, ordered by name."""

@@ -2,21 +2,20 @@
 
 from __future__ import annotations
 
-import glob
 import os
 from collections.abc import Sequence
 from typing import IO, Any, NamedTuple
 
 from p2pfs import errors
 from p2pfs.client.answers import Entry, Imported, OnProgress
-from p2pfs.client.api.list_and_remove import NamesApi
+from p2pfs.client.api.buckets import BucketsApi
 from p2pfs.client.argument_checks import checks_arguments
 from p2pfs.client.upload.receipts import Stored
-from p2pfs.core.meta.buckets import SCHEME, split_name
+from p2pfs.core.meta.buckets import SCHEME
 
 
 @checks_arguments
-class StoreApi(NamesApi):
+class StoreApi(BucketsApi):
     """Stores files, directories and streams."""
 
     def store(
@@ -38,7 +37,8 @@ class StoreApi(NamesApi):
 
         The name `s3://BUCKET/KEY` stores a file as an object in an existing bucket instead of pinning it. If the name
         ends with a slash, the last component of the path is appended. If the bucket does not exist but pins named
-        `s3://BUCKET/...` do (versions without buckets allowed them), the name is used for a pin.
+        `s3://BUCKET/...` do (versions without buckets allowed them), the name is used for a pin. For a directory, see
+        `store_objects`.
 
         `exclude` gives patterns in .gitignore syntax, and `exclude_from` gives files of such patterns. A `.p2pfsignore`
         file applies to the directory that contains it. `one_file_system` skips other mounted file systems. With
@@ -79,19 +79,6 @@ class StoreApi(NamesApi):
                 self._calls, source, options, self._secrets, key_source, self._deadline(), progress, selection
             )
         return send.store(self._calls, source, options, self._deadline(), progress, selection)
-
-    def _is_pin_name(self, name: str) -> bool:
-        """Return whether an `s3://` name means a pin. Such pins must exist, so a mistyped bucket stays an error."""
-        bucket = split_name(name)[0]
-        try:
-            if bucket in [it.name for it in self.buckets()]:
-                return False
-        except errors.NotFound:  # the node's version has no buckets
-            return True
-        pattern = f"{SCHEME}{glob.escape(bucket)}*"
-        return any(
-            split_name(pin.name)[0] == bucket for pins in (self.names, self.removed) for pin in [*pins(pattern=pattern)]
-        )
 
     def _store_object(
         self, source: str | os.PathLike[str] | IO[bytes], name: str, options: dict[str, Any],

@@ -153,7 +153,7 @@ class _ObjectsDownload(DirDownload):
 
         for folders, name, job in self._listing:
             change_to(folders)
-            if name and any(self.filter_stale([(bytes(job.cid), name, 0)])):
+            if name and any(self.filter_stale([(job.cid.encode(), name, 0)])):
                 self._sync_file(writer, name, job)
         change_to([])
         writer.sync()

@@ -27,7 +27,7 @@ from p2pfs.core.file_selection import FileSelection
 from p2pfs.core.ipld.directory import quote_name
 from p2pfs.core.meta.buckets import SCHEME
 from p2pfs.core.protocol import wire
-from p2pfs.local_tree import base_name, has_unsized_content, reading, scan, stat_attributes
+from p2pfs.local_tree import Event, base_name, has_unsized_content, reading, scan, stat_attributes
 
 TOO_OLD = "the node is of an older version, which cannot store modes and times; upgrade it, or omit --preserve"
 

@@ -85,6 +85,11 @@ def split_name(name: str) -> tuple[str, str]:
     return bucket, key
 
 
+def is_folder_name(name: str) -> bool:
+    """Return whether a name has the form `s3://BUCKET` or ends with a slash. The scheme is optional."""
+    return name.endswith("/") or "/" not in name.removeprefix(SCHEME)
+
+
 def prefix_end(prefix: str) -> str | None:
     """Return the first string after all strings with this prefix in UTF-8 byte order, or None if there is none."""
     while prefix:

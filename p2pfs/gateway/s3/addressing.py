@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Collection
 from typing import NamedTuple
 from urllib.parse import unquote_to_bytes
 
+from p2pfs.core.meta.buckets import is_bucket_name
 from p2pfs.gateway.s3.error_codes import S3Error
 
 MAX_KEY_BYTES = 1024
@@ -14,9 +14,6 @@ VIRTUAL_HOST_HINT = (
     "If the client puts the bucket into the host name, add the rest of that name to [s3] domains, "
     "or set the client to path style (forcePathStyle)"
 )
-_LABEL = "[a-z0-9](?:[a-z0-9-]*[a-z0-9])?"
-_BUCKET = re.compile(rf"(?=.{{3,63}}\Z){_LABEL}(?:\.{_LABEL})*")
-_IPV4 = re.compile(r"[0-9]+(?:\.[0-9]+){3}")
 
 
 class S3Address(NamedTuple):
@@ -44,7 +41,7 @@ def parse_address(path: str, host: str = "", domains: Collection[str] = ()) -> S
 
 def check_bucket(name: str) -> None:
     """Raise S3Error InvalidBucketName unless the name is valid for a bucket."""
-    if not _BUCKET.fullmatch(name) or _IPV4.fullmatch(name):
+    if not is_bucket_name(name):
         raise S3Error("InvalidBucketName", BucketName=name)
 
 

@@ -6,8 +6,6 @@ policy overrides all of them.
 
 from __future__ import annotations
 
-from dataclasses import replace
-
 from p2pfs.core.auth.rights import Right
 from p2pfs.core.meta.buckets import admin_settings, value_of
 from p2pfs.gateway.s3 import acls, object_lock_xml, policies
