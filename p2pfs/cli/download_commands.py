@@ -9,6 +9,7 @@ from collections.abc import Iterable
 from p2pfs import errors
 from p2pfs.cli.folder_commands import get_folder, is_get_from_bucket
 from p2pfs.cli.invocation import Invocation, jsonable
+from p2pfs.cli.upload_commands import SKIPPED_EXIT, report_skipped
 
 STDOUT = "-"
 
@@ -17,7 +18,7 @@ def get(call: Invocation) -> int:
     """Download a file or directory, or write a file to standard output."""
     target = chosen_target(call)
     if not is_stdout(target) and is_get_from_bucket(call):
-        return get_folder(call, target)
+        return 0 if report_skipped(call, call.ref, get_folder(call, target).left_out) else SKIPPED_EXIT
     if call.options["--update"]:
         return update(call, target)
     if bad_option := next((option for option in ("--delete", "--dry-run") if call.options[option]), None):

@@ -10,7 +10,7 @@ from p2pfs.cli.invocation import Invocation, jsonable, plural, size
 from p2pfs.core.meta.buckets import SCHEME, is_folder_name
 
 if TYPE_CHECKING:
-    from p2pfs.client.bucket_answers import StoredObjects
+    from p2pfs.client.bucket_answers import FetchedObjects, StoredObjects
 
 NOT_FOR_OBJECTS = {
     "--replicas": "redundancy is a setting of the bucket", "--parity": "redundancy is a setting of the bucket",
@@ -50,10 +50,8 @@ def is_get_from_bucket(call: Invocation) -> bool:
     return call.ref.startswith(SCHEME) and is_folder_name(call.ref) and call.client.is_in_bucket(call.ref)
 
 
-def get_folder(call: Invocation, target: str | None) -> int:
-    """Download or update a folder of a bucket, and report the objects that cannot be files."""
-    from p2pfs.cli.upload_commands import SKIPPED_EXIT, report_skipped
-
+def get_folder(call: Invocation, target: str | None) -> FetchedObjects:
+    """Download or update a folder of a bucket, and print the result."""
     options = call.options
     for option in ("--delete", "--dry-run"):
         if options[option] and not options["--update"]:
@@ -72,4 +70,4 @@ def get_folder(call: Invocation, target: str | None) -> int:
     call.output.result({"ref": call.ref, **jsonable(result), "dry_run": options["--dry-run"]}, text)
     if result.folder_markers:
         call.output.remark(f"{call.ref}: {plural(result.folder_markers, 'folder marker')} taken as directories")
-    return 0 if report_skipped(call, call.ref, result.left_out) else SKIPPED_EXIT
+    return result
