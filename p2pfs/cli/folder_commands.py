@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import warnings
 from typing import TYPE_CHECKING, Any
 
 from p2pfs import errors
@@ -31,7 +32,8 @@ def store_folder(call: Invocation, path: str, **exclusions: Any) -> StoredObject
     for option, reason in NOT_FOR_OBJECTS.items():
         if options[option] not in (None, False):
             raise errors.UsageError(f"{option} cannot be used with --name={SCHEME}...: {reason}")
-    with call.output.progress(path) as progress:
+    # The caller prints the warnings about patterns.
+    with call.output.progress(path) as progress, warnings.catch_warnings(action="ignore", category=UserWarning):
         stored = call.client.store_objects(
             path, options["--name"], chunker=options["--chunker"], hash=options["--hash"], dry_run=options["--dry-run"],
             encrypt=call.encrypt, progress=progress, strict=bool(options["--strict"]), **exclusions,

@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 from p2pfs.core.file_selection import SkippedEntry
 from p2pfs.core.ipld.cid import CID
+from p2pfs.core.pattern_check import UnmatchedPattern
 
 
 class ObjectVersion(NamedTuple):
@@ -36,6 +37,10 @@ class StoredObjects(NamedTuple):
     """Entries that cannot be objects or could not be read, and files that kept changing."""
     empty_directories: int
     """These are not stored, because a bucket has only objects."""
+    excluded: int
+    """This and the next two are as in `Stored`."""
+    excluded_paths: list[str] | None
+    unmatched: list[UnmatchedPattern]
 
 
 class FetchedObjects(NamedTuple):

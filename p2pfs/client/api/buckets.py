@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import glob
 import os
+import warnings
 from collections.abc import Iterator, Sequence
 from typing import Any
 
@@ -70,10 +71,14 @@ class BucketsApi(NamesApi):
         path, name = local_path(directory), _folder_name(name)
         if os.path.exists(path) and not os.path.isdir(path):
             raise errors.UsageError(f"{path} is not a directory; use store for a file")
-        selection = build_selection(path, exclude, exclude_from, one_file_system, strict)
+        selection = build_selection(path, exclude, exclude_from, one_file_system, strict, dry_run=dry_run)
         next(self.objects(name), None)  # report a missing bucket or an older node before uploading anything
         options = {key: value for key, value in (("chunker", chunker), ("hash", hash)) if value is not None}
-        return ObjectsUpload(self._calls, name, options, selection, self._deadline(), progress).run(path, dry_run)
+        stored = ObjectsUpload(self._calls, name, options, selection, self._deadline(), progress).run(path, dry_run)
+        for pattern in stored.unmatched:
+            if pattern.is_mistake:
+                warnings.warn(pattern.reason, stacklevel=3)  # the caller, above the argument checks
+        return stored
 
     def get_objects(
         self, name: str, path: str | os.PathLike[str] | None = None, *, update: bool = False, delete: bool = False,

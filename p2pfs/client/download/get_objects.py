@@ -47,7 +47,7 @@ def get_objects(
         else:
             part_files.check_target(target, "directory", force=False)
             download = _ObjectsDownload(calls, deadline, progress, listing)
-            counts = download.download(listing.id, target, str(listing.id)), 0, 0, 0, 0
+            counts = download.download(listing.id, target, str(listing.id), total_bytes=listing.size), 0, 0, 0, 0
     return FetchedObjects(target, *counts, listing.folder_markers, listing.left_out)
 
 

@@ -57,7 +57,11 @@ class ObjectsUpload:
             self._total_bytes = None if self._progress is None else send.total_size(path, self._selection)
             self._run_requests(self._requests(path))
         check_any_readable(self._selection, self._objects)
-        return StoredObjects(self._name, self._objects, self._size, self._selection.skipped, self._empty_directories)
+        selection = self._selection
+        return StoredObjects(
+            self._name, self._objects, self._size, selection.skipped, self._empty_directories, selection.excluded,
+            selection.excluded_paths, selection.unmatched,
+        )
 
     def _run_requests(self, requests: Iterator[Callable[[], None]]) -> None:
         pending: set[Future[None]] = set()
