@@ -15,6 +15,7 @@ from p2pfs.cli.invocation import Invocation
 from p2pfs.cli.maintenance_commands import audit, can_stop, drain, gc, raise_copies, scrub
 from p2pfs.cli.pin_commands import df, ls, remove, restore, stat
 from p2pfs.cli.s3_commands import s3, snapshot
+from p2pfs.cli.share_command import share
 from p2pfs.cli.status_commands import peers, status
 from p2pfs.cli.upload_commands import id_, import_car, store
 
@@ -41,7 +42,7 @@ def help_(call: Invocation) -> int:
 
 
 COMMANDS: dict[str, Callable[[Invocation], int]] = {
-    "s3": s3, "ledger": ledger, "disk": disk,
+    "s3": s3, "ledger": ledger, "disk": disk, "share": share,
     "store": store, "get": get, "cat": cat, "ls": ls, "stat": stat, "df": df, "explain": explain,
     "rm": remove, "restore": restore, "id": id_, "import": import_car, "export": export_car, "snapshot": snapshot,
     "peers": peers, "status": status,
@@ -51,6 +52,6 @@ COMMANDS: dict[str, Callable[[Invocation], int]] = {
     "invite": invite, "token": token, "web": web,
     "completion": completion, "help": help_,
 }
-"""All commands. A test checks that the usage text names the same ones. `s3`, `ledger` and `disk` come first, because
-their subcommands have the names of other commands.
+"""All commands. A test checks that the usage text names the same ones. Those with subcommands come first, because
+subcommands have the names of other commands.
 """

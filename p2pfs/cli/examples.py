@@ -110,6 +110,11 @@ EXAMPLES = {
     "invite": """\
   p2pfs-cli invite --once | ssh host p2pfs-node join -
 """,
+    "share": """\
+  p2pfs-cli share photos/2024                         a folder, for a week
+  p2pfs-cli share --expires=1h s3://backups/db.sql    an object, for an hour
+  p2pfs-cli share ls
+""",
     "token": """\
   p2pfs-cli token --role=read --expires=7d
 """,

@@ -29,6 +29,9 @@ Usage:
                          [--exclude=PATTERN]... [--exclude-from=FILE]... [--] PATH...
   p2pfs-cli [options] import [--name=NAME] [--replicas=N] [--parity=CODE] [--] FILE
   p2pfs-cli [options] export --output=PATH [--force] [--] REF
+  p2pfs-cli [options] share ls
+  p2pfs-cli [options] share revoke [--] LINK...
+  p2pfs-cli [options] share [--expires=TIME] [--] REF
   p2pfs-cli [options] peers
   p2pfs-cli [options] status
   p2pfs-cli [options] top
@@ -86,6 +89,8 @@ Verbs for content:
   id        print the CID of a file or directory without storing it; needs no node
   import    import a CAR file (`-` for standard input) and pin its roots
   export    write a REF as a CAR file
+  share     print a link that opens one file or folder without a login, on every node; it shows new
+            versions, unless REF is a CID. share ls lists the links; share revoke ends them, by link or id
   snapshot  pin the current contents of a bucket as a directory named BUCKET@DATE; no data is copied
 
 Verbs for the cluster (work that they start continues on the node if you do not wait):
@@ -210,7 +215,7 @@ Options of some verbs:
                      admin: everything, including removing pins. Access keys default to store
   --bucket=BUCKET    restrict the access key to this bucket
   --expires=TIME     lifetime, such as 10m or 90d; defaults to 365d (grant), 1h (invite),
-                     30d (token), 1d (web); stored data does not expire by default
+                     30d (token), 1d (web), 7d (share); stored data does not expire by default
   --offset=SIZE      first byte, such as 1048576 or 1MiB; defaults to 0
   --length=SIZE      number of bytes; defaults to the rest of the file
 

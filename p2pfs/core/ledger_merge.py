@@ -11,6 +11,7 @@ from itertools import islice
 from typing import Any, NamedTuple, Protocol
 
 from p2pfs import errors
+from p2pfs.core.auth import share_links
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.meta import ledger_conflicts, object_lock
 from p2pfs.core.meta.buckets import BUCKET, OBJECT, PARITY, PART, SCHEME, VERSION, is_bucket_name, split_name, value_of
@@ -101,7 +102,7 @@ class Scope(NamedTuple):
 
 def is_transient(kind: str) -> bool:
     """Return whether rows of this kind are specific to one cluster, so that an import skips them."""
-    return kind in (UPLOAD, PART, INCIDENT) or kind.startswith(ledger_conflicts.PREFIX)
+    return kind in (UPLOAD, PART, INCIDENT, share_links.KIND) or kind.startswith(ledger_conflicts.PREFIX)
 
 
 def describe(row: Row) -> dict[str, str]:

@@ -141,6 +141,8 @@ VERBS: dict[str, Verb] = table(
     Verb("GRANT", (), ADMINISTER, "sign a certificate for a client", MAX_MESSAGE),
     Verb("TOKEN", (), READ, "make a token for HTTP, with at most the caller's rights", MAX_MESSAGE),
     Verb("ADMIT", (), READ | LOCAL, "the rights of a token presented to the HTTP gateway", MAX_MESSAGE),
+    Verb("SHARES", (), STORE, "make, list or revoke share links", MAX_MESSAGE, streams_out=True),
+    Verb("SHARED", (), READ, "what a share link opens at a path", MAX_MESSAGE),
     Verb("ROWS", (), ADMINISTER | LOCAL, "linearizable read of ledger rows", MAX_MESSAGE),
     Verb("CHANGE", (), ADMINISTER | LOCAL, "change rows of the ledger, if the rows that were read are unchanged",
          MAX_MESSAGE),

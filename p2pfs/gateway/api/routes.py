@@ -3,9 +3,11 @@
 from p2pfs.gateway.api import (
     cluster_routes,
     content_routes,
+    share_routes,
 )
 
 ROUTES = (
     *content_routes.ROUTES,
+    *share_routes.ROUTES,
     *cluster_routes.ROUTES,
 )

@@ -27,6 +27,19 @@ def cookie_name(request: Request) -> str:
     return f"p2pfs-{request.host.rpartition(':')[2] if ':' in request.host else 'door'}"
 
 
+def token_of(request: Request) -> str | None:
+    """Return the unverified token of the `Authorization` header, or else of the cookie. Raises IdentityRefused."""
+    authorization = request.headers.get("Authorization")  # werkzeug would treat one that it cannot parse as absent
+    if authorization is None:
+        return request.cookies.get(cookie_name(request)) if "Cookie" in request.headers else None
+    scheme, _, token = authorization.strip().partition(" ")
+    if scheme.lower() != "bearer" or not token.strip():
+        raise errors.IdentityRefused(
+            f"{scheme[:20]!r} is not supported; send `Authorization: Bearer TOKEN`; p2pfs-cli token prints one"
+        )
+    return token.strip()
+
+
 class Authenticator:
     """Maps the credentials of a request to rights."""
 
@@ -49,23 +62,15 @@ class Authenticator:
         return self._authenticate(request) is None
 
     def _authenticate(self, request: Request) -> Right | None:
-        authorization = request.headers.get("Authorization")
-        if authorization is not None:  # werkzeug would treat a header that it cannot parse as absent
-            scheme, _, token = authorization.strip().partition(" ")
-            if scheme.lower() != "bearer" or not token.strip():
-                raise errors.IdentityRefused(
-                    f"{scheme[:20]!r} is not supported; send `Authorization: Bearer TOKEN`; p2pfs-cli token "
-                    "prints one"
-                )
-            # browsers never add this header themselves, so there is no CSRF risk
-            return self._token_rights(token.strip())
-        cookie = request.cookies.get(cookie_name(request)) if "Cookie" in request.headers else None
+        token = token_of(request)
+        if token is not None and "Authorization" in request.headers:
+            return self._token_rights(token)  # browsers never add this header themselves, so there is no CSRF risk
         if request.method not in SAFE_METHODS:
-            _check_origin(request, has_cookie=cookie is not None)
-        if cookie is None:
+            _check_origin(request, has_cookie=token is not None)
+        if token is None:
             return None
         try:
-            return self._token_rights(cookie)
+            return self._token_rights(token)
         except errors.IdentityRefused:
             return None  # a stale cookie must not block anonymous access
 

@@ -38,7 +38,7 @@ def issue_token(services: Services, session: Session, line: Line) -> None:
     text, claims = tokens.issue(services.identity.token_keys[0], role, expires, _new_id(session))
     log.info("made a token", extra={"id": claims.id, "role": role})
     session.reply(wire.dump_json({
-        "token": text, **claims._asdict(), "url": _url(services, session),
+        "token": text, **claims._asdict(), "url": gateway_url(services, session),
         "why_closed": services.http_gateway.closed_reason,
     }))
 
@@ -51,7 +51,7 @@ def _new_id(session: Session) -> bytes:
     return os.urandom(tokens.ID_BYTES)
 
 
-def _url(services: Services, session: Session) -> str:
+def gateway_url(services: Services, session: Session) -> str:
     """Return the gateway's URL for this caller. A wildcard listen address is replaced with the node's host."""
     scheme, _, address = services.http_gateway.url.rstrip("/").partition("://")
     if not address or not is_wildcard(address):
@@ -67,7 +67,12 @@ def verify_token(services: Services, session: Session, line: Line) -> None:
     text = wire.parse_json(session.body(), dict).get("token")
     if not isinstance(text, str):
         raise errors.ProtocolError("ADMIT requires token (a string)")
+    session.reply(wire.dump_json(valid_claims(services, text)._asdict()))
+
+
+def valid_claims(services: Services, text: str) -> tokens.Token:
+    """Return the claims of a token. Raises IdentityRefused if it is invalid, expired or revoked."""
     claims = tokens.verify(services.identity.token_keys, text, time.time())
     if claims.id in services.cluster.membership.revoked:
         raise errors.IdentityRefused(f"the token {claims.id} was revoked; p2pfs-cli token makes another one")
-    session.reply(wire.dump_json(claims._asdict()))
+    return claims

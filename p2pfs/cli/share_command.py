@@ -1,0 +1,54 @@
+"""Implements `share`, which makes, lists and revokes share links."""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING
+
+from p2pfs import errors
+from p2pfs.cli.invocation import Invocation, jsonable
+
+if TYPE_CHECKING:
+    from p2pfs.client.api.shares import Share
+
+
+def share(call: Invocation) -> int:
+    """Print a new link alone on standard output, or list or revoke links."""
+    if call.options["ls"]:
+        call.output.table(("ID", "EXPIRES", "REF", "LINK"), (
+            (jsonable(it), (it.id, _until(it), it.ref, it.url or it.path)) for it in call.client.shares()
+        ))
+    elif call.options["revoke"]:
+        _revoke(call)
+    else:
+        _create(call)
+    return 0
+
+
+def _create(call: Invocation) -> None:
+    from p2pfs.config import is_loopback
+
+    if call.ref in ("revoke", "rm") and not call.options["--"]:
+        raise errors.UsageError(f"to revoke a link: share revoke LINK; to share this name: share -- {call.ref}")
+    lifetime_s = call.duration("--expires")
+    made = call.client.share(call.ref) if lifetime_s is None else call.client.share(call.ref, expires_s=lifetime_s)
+    call.output.result(jsonable(made), made.url or made.path)
+    later = "" if not made.follows else ", with later versions" if made.type == "file" else ", with all that is added"
+    call.output.remark(f"anyone with the link can read {made.ref}{later}, until {_until(made)}")
+    call.output.remark(f"p2pfs-cli share revoke {made.id} revokes it")
+    if not made.url:
+        call.output.remark("this node has no HTTP gateway: put the address of one that has before the path")
+    elif is_loopback(made.url.split("/")[2]):
+        call.output.remark("only browsers on the node's machine can reach it ([gateway] listen)")
+
+
+def _revoke(call: Invocation) -> None:
+    for link in call.options["LINK"]:
+        revoked = call.client.revoke_share(link)
+        call.output.result(jsonable(revoked), f"the link {revoked.share.id} to {revoked.share.ref} is revoked")
+        if not revoked.is_permanent:
+            call.output.remark("the revocation list is half full, so a ledger from an old backup would bring it back")
+
+
+def _until(share: Share) -> str:
+    return time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(share.expires))

@@ -1,0 +1,1 @@
+"""Serves share links under /share/, to visitors without a login."""

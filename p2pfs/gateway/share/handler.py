@@ -1,0 +1,103 @@
+"""Handles /share/SECRET[/path]. The link is the only credential: cookies and tokens are not read."""
+
+from __future__ import annotations
+
+import hashlib
+import logging
+from functools import partial
+
+from werkzeug.wrappers import Request, Response
+
+from p2pfs import errors
+from p2pfs.core.auth import share_links
+from p2pfs.gateway.common.error_status import ConditionFailed, error_response
+from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.gateway.common.request_context import RequestContext
+from p2pfs.gateway.http.conditional import NOT_MODIFIED, Validators, failed_precondition
+from p2pfs.gateway.ipfs import file_names, file_response, headers, html_template
+from p2pfs.gateway.ipfs.content_path import escaped
+from p2pfs.gateway.ipfs.format_negotiation import accepts_html
+from p2pfs.gateway.share import folders, pages
+from p2pfs.gateway.share.opened import Opened, open_link
+
+log = logging.getLogger(__name__)
+
+HEADERS = {"Cache-Control": "private, no-store", "X-Robots-Tag": "noindex, nofollow"}
+METHODS = ("GET", "HEAD")
+
+
+def handle(ctx: RequestContext) -> Response:
+    """Serve a shared file, a page of a shared folder, or its archive."""
+    try:
+        response = _respond(ctx)
+    except errors.P2pfsError as error:
+        response = _error_response(ctx.request, error)
+    response.headers.update(HEADERS)
+    response.headers.setdefault("Content-Security-Policy", headers.SANDBOX)
+    return response
+
+
+def _respond(ctx: RequestContext) -> Response:
+    """Unknown query parameters are ignored, because other sites add their own to the links that they show."""
+    request, node = ctx.request, ctx.unguarded_node
+    if request.method not in METHODS:
+        return Response("a share link is read-only\n", 405, headers={"Allow": ", ".join(METHODS)})
+    secret, path = share_links.parse_request(ctx.segments[1:])
+    opened = open_link(node, secret, path)
+    if opened.size is not None:
+        return _file(request, node, opened, path.rpartition("/")[2] or opened.name)
+    if ctx.segments[-1]:  # the relative links in the page need the trailing slash
+        query = request.query_string.decode("latin-1")
+        response = Response(status=302)
+        response.headers["Location"] = f"./{escaped(ctx.segments[-1])}/" + (f"?{query}" if query else "")
+        return response
+    names = [opened.name, *path.split("/")[:-1]]
+    if "archive" in request.args:
+        return folders.archive(request, node, opened, names[-1] or opened.name)
+    after = request.args.get("after")
+    items, next_after = folders.page(node, opened, after)
+    return _page(Response(), pages.listing(names, opened.expires, items, not after, next_after))
+
+
+def _file(request: Request, node: NodeClient, opened: Opened, name: str) -> Response:
+    # Not the CID, which would outlast the link wherever anonymous clients may read /ipfs/.
+    etag = hashlib.sha256(f"share {opened.cid}".encode()).hexdigest()[:32]
+    read, size = partial(node.read, str(opened.cid)), opened.size or 0
+
+    def sniff() -> str:
+        return file_names.type_by_content(b"".join(read(0, file_names.SNIFF_BYTES)), size <= file_names.SNIFF_BYTES)
+
+    failed = failed_precondition(request.headers, Validators(etag), is_read=True)
+    if failed is not None and failed not in NOT_MODIFIED:
+        raise ConditionFailed("The file has changed.")
+    content_type = file_names.type_by_name(name) or sniff
+    response = Response(status=304) if failed else file_response.respond(request, read, size, content_type, etag)
+    headers.set_etag(response, etag)
+    kind = "attachment" if "download" in request.args else "inline"
+    response.headers["Content-Disposition"] = file_names.disposition(kind, name)
+    return response
+
+
+def _error_response(request: Request, error: errors.P2pfsError) -> Response:
+    """Replace the node's messages, which may name members, CIDs and the folders above the link."""
+    response = error_response(error)
+    if isinstance(error, errors.NotFound):
+        is_invalid = str(error) == str(share_links.invalid_link())
+        title = "This link does not work" if is_invalid else "Not found"
+        text = str(error if is_invalid else share_links.no_such_file())
+    elif response.status_code >= 500:
+        log.info("a share link could not be served: %s", error)
+        title, text = "Not available now", "The files cannot be read at the moment. Try again later."
+    else:
+        title = "This request cannot be served"
+        text = str(error) if isinstance(error, ConditionFailed) else "Open the link as you received it."
+    if accepts_html(request.headers.get("Accept", "")):
+        return _page(response, pages.message(title, text))
+    response.data = f"{text}\n".encode()
+    return response
+
+
+def _page(response: Response, html: bytes) -> Response:
+    response.data, response.content_type = html, html_template.HTML
+    response.headers["Content-Security-Policy"] = pages.CSP
+    return response
