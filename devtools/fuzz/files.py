@@ -8,11 +8,12 @@ import tempfile
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from devtools.fuzz.messages import check_pins
+from devtools.fuzz.messages import check_pinsfrom urllib.parse import unquote
+
 from p2pfs import errors, ini
 from p2pfs.config import loading
 from p2pfs.config.options import ALL_OPTIONS, Config
-from p2pfs.core.auth import invitation, tokens
+from p2pfs.core.auth import invitation, share_links, tokens
 from p2pfs.core.auth.invitation import InvitationToken
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.swim import revocation
@@ -121,6 +122,18 @@ def parse_access_token(text: bytes) -> tokens.Token:
 def check_access_token(token: tokens.Token) -> None:
     """Check that only a genuine token is accepted."""
     assert tokens.issue(bytes(32), token.role, token.expires, tokens.id_bytes(token.id))[1] == token
+
+
+def parse_share_path(text: bytes) -> tuple[str, str]:
+    """Parse what follows /share/ in a URL."""
+    return share_links.parse_request([unquote(part) for part in text.decode("latin-1").split("/")])
+
+
+def check_share_path(parsed: tuple[str, str]) -> None:
+    """Check that the path stays below the link, and that a log would not show the secret."""
+    secret, path = parsed
+    assert ".." not in path.split("/")
+    assert not share_links.redacted(f"/share/{secret}/{path}").startswith(f"/share/{secret}")
 
 
 def parse_csr(pem: bytes) -> certificates.PublicKey:

@@ -388,6 +388,10 @@ TARGETS: dict[str, Target] = {
             (tokens.PREFIX, "a" * 69, "=", "\n"),
             max_bytes=256,
         ),
+        Target(
+            "share-path", files.parse_share_path, (errors.NotFound,), files.check_share_path,
+            ("a" * 64, "/", "..", "%2f", "%2e", "%00"),
+        ),
         Target("welcome", parse_join_response, (ProtocolError,), words=("secrets", "seeds", "options", *_JSON)),
         Target(
             "csr",

@@ -11,6 +11,7 @@ from werkzeug.exceptions import HTTPException
 from werkzeug.wrappers import Request, Response
 
 from p2pfs import errors
+from p2pfs.core.auth import share_links
 from p2pfs.core.auth.rights import Right
 from p2pfs.gateway import api
 from p2pfs.gateway.anonymous_access import GuardedNode
@@ -21,6 +22,7 @@ from p2pfs.gateway.common.request_context import RequestContext
 from p2pfs.gateway.common.response_cache import ResponseCache
 from p2pfs.gateway.http import metrics
 from p2pfs.gateway.ipfs import handler as ipfs
+from p2pfs.gateway.share import handler as share
 from p2pfs.gateway.web import assets, dashboard_endpoints, events, health_and_metrics, login
 
 log = logging.getLogger(__name__)
@@ -41,6 +43,7 @@ NO_RIGHTS = Right(0)
 MOUNTS = (
     Mount("/ipfs/", "ipfs", NO_RIGHTS, ipfs.handle),
     Mount("/pins/", "pins", NO_RIGHTS, ipfs.handle_pin),
+    Mount(share_links.URL_PREFIX, "share", NO_RIGHTS, share.handle),
     Mount("/api/", "api", NO_RIGHTS, api.handle),
     Mount("/login", "login", NO_RIGHTS, login.login),
     Mount("/logout", "login", NO_RIGHTS, login.logout),
@@ -101,5 +104,5 @@ class Router:
         except HTTPException as error:  # werkzeug could not parse the body or a header
             return error_response(errors.UsageError(error.description or error.name), ctx.request, error.code)
         except Exception:
-            log.exception("%s %s failed", ctx.request.method, ctx.request.path)
+            log.exception("%s %s failed", ctx.request.method, share_links.redacted(ctx.request.path))
             return error_response(errors.InternalError("internal error; see the node's log"), ctx.request)

@@ -28,6 +28,7 @@ MAX_PATH_CHARS = 4096
 _KEY_CONTEXT = b"p2pfs share link, version 1"
 _MAC_BYTES = 20
 _SECRET = re.compile("([a-z2-7]{32})[a-z2-7]{32}")
+_SECRET_IN_PATH = re.compile("(shares?(?:/|%2f){1,4}[a-z2-7]{32})[a-z2-7]+", re.IGNORECASE)
 
 
 class Target(NamedTuple):
@@ -114,6 +115,11 @@ def id_in(text: str) -> str:
     secret = text.partition(URL_PREFIX)[2].partition("/")[0] or text
     match = _SECRET.match(secret)
     return match[1] if match else text
+
+
+def redacted(path: str) -> str:
+    """Return a URL's path for a log. A secret is cut after its id, also in a link that was mistyped."""
+    return _SECRET_IN_PATH.sub(r"\1...", path)
 
 
 def parse_request(segments: Sequence[str]) -> tuple[str, str]:

@@ -24,6 +24,8 @@ class RequestContext:
     def __init__(self, request: Request, node: NodeClient, authenticator: Authenticator, guard: Guard) -> None:
         self.request = request
         self.node = node
+        self.unguarded_node = node
+        """The client for a request whose credential is not a token, such as a share link."""
         if authenticator.anonymous_rights:
             self.node = guard(node, request, functools.partial(authenticator.is_anonymous, request))
         self._authenticator = authenticator

@@ -24,6 +24,7 @@ from urllib.parse import quote, unquote_to_bytes
 from werkzeug.http import http_date
 
 from p2pfs import green
+from p2pfs.core.auth import share_links
 from p2pfs.gateway.http import metrics
 from p2pfs.gateway.http.parser import READ_BYTES, Body, Head, RequestReader, TargetTooLong
 from p2pfs.gateway.http.proxies import Proxies
@@ -142,7 +143,7 @@ class HttpConnection:
         try:
             head = self._reader.read_head()
         except ValueError as error:
-            log.debug("%s sent a malformed request: %s", self._client, error)
+            log.debug("%s sent a malformed request: %s", self._client, share_links.redacted(str(error)))
             status = "414 URI Too Long" if isinstance(error, TargetTooLong) else "400 Bad Request"
             send(self._sock, _ERROR_TEMPLATE.format(status, len(str(error)) + 1, error).encode("ascii", "replace"))
             self._linger()
@@ -258,8 +259,9 @@ class ResponseWriter:
         self.sent += len(head) + len(data)
 
     def __str__(self) -> str:
-        """Describe the request for the log, omitting the query because it may contain a token."""
-        return f"{self._head.method} {self._head.target[:200].partition('?')[0]} {self._status} {self.sent} bytes"
+        """Describe the request for the log, without a share link's secret, or the query, which may contain a token."""
+        path = share_links.redacted(self._head.target.partition("?")[0])[:200]
+        return f"{self._head.method} {path} {self._status} {self.sent} bytes"
 
     def fail(self, error: BaseException) -> None:
         """Respond with 500, or reset the connection if the response has started, so that it cannot look complete."""

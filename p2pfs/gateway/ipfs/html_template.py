@@ -27,17 +27,23 @@ td.cid{font:.8rem/1.9 ui-monospace,monospace;white-space:nowrap;text-align:right
 code{overflow-wrap:anywhere}ul{list-style:none;margin:0;padding-left:1.5rem}
 @media(max-width:40rem){td.cid{display:none}}
 """
-_STYLE_HASH = base64.b64encode(hashlib.sha256(STYLE.encode()).digest()).decode()
-CSP = f"default-src 'none'; style-src 'sha256-{_STYLE_HASH}'; base-uri 'none'; form-action 'none'"
-"""The Content-Security-Policy of generated pages. Nothing can run or load, whatever a file name contains."""
 HTML = "text/html; charset=utf-8"
 
 
-def page(title: str, body: str) -> bytes:
+def csp(style: str) -> str:
+    """Return the Content-Security-Policy of a generated page. Nothing runs or loads, whatever a file name contains."""
+    digest = base64.b64encode(hashlib.sha256(style.encode()).digest()).decode()
+    return f"default-src 'none'; style-src 'sha256-{digest}'; base-uri 'none'; form-action 'none'"
+
+
+CSP = csp(STYLE)
+
+
+def page(title: str, body: str, style: str = STYLE) -> bytes:
     """Render a complete HTML document. `title` is plain text and `body` is HTML."""
     return (
         f'<!DOCTYPE html>\n<html lang="en">\n<head>\n<meta charset="utf-8">\n<title>{escape(title)}</title>\n'
-        f'<meta name="viewport" content="width=device-width">\n<style>{STYLE}</style>\n</head>\n<body>\n{body}</body>\n'
+        f'<meta name="viewport" content="width=device-width">\n<style>{style}</style>\n</head>\n<body>\n{body}</body>\n'
         "</html>\n"
     ).encode("utf-8", "replace")
 

@@ -308,9 +308,8 @@ class RaftCluster:
         except errors.P2pfsError as error:
             name = self._raft_node.cluster.name_of(id)
             raise errors.Refused(
-                f"creating the first bucket or access key needs every member, and {name} does not answer ({error}): "
-                "bring it "
-                "back, upgrade it, or `p2pfs-cli forget` it"
+                f"creating the first bucket, access key or share link needs every member, and {name} does not answer "
+                f"({error}): bring it back, upgrade it, or `p2pfs-cli forget` it"
             ) from None
         reply = _parse_reply(response)
         if reply.voters:
