@@ -7,9 +7,9 @@ import os
 import tempfile
 from pathlib import Path
 from typing import Any, NamedTuple
+from urllib.parse import unquote
 
-from devtools.fuzz.messages import check_pinsfrom urllib.parse import unquote
-
+from devtools.fuzz.messages import check_pins
 from p2pfs import errors, ini
 from p2pfs.config import loading
 from p2pfs.config.options import ALL_OPTIONS, Config

@@ -82,7 +82,7 @@ def test_a_folder_link_opens_that_folder_and_nothing_else(client: Client, root: 
     assert get(f"{url}sub?archive").headers["Location"] == "./sub/?archive"
     assert archived(url) == {"a.txt": b"0123456789", ODD: b"odd"}
     outside = ("../x", "%2e%2e/x", "..%2Fx", "sub/../../x", "sub%2F", "link", "link/", "x", "a.txt/", "%ff", "%00")
-    for path in (*(url + it for it in outside), url[:-1] + "2/x", url[:-1] + ".txt", url + str(client.stat("tree").cid)):
+    for path in (*(url + it for it in (*outside, str(client.stat("tree").cid))), url[:-1] + "2/x", url[:-1] + ".txt"):
         response = get(path)
         assert response.status == 404, path
         assert not re.search(rb"baf|tree|names|bucket", response.body)

@@ -112,7 +112,7 @@ def _make_room(services: Services, now_s: int) -> None:
 
     def is_full() -> bool:
         services.proposer.refresh()
-        return services.raft_node.read(methodcaller("usage", KIND, "")).rows >= MAX_LINKS
+        return services.raft_node.read(lambda reader: reader.usage(KIND, "")).rows >= MAX_LINKS
 
     was_full = is_full()
     for page in _pages(services, "" if was_full else share_links.encode(os.urandom(ID_BYTES))):
