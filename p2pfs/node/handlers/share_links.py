@@ -19,7 +19,8 @@ from p2pfs.core.protocol.wire import Line
 from p2pfs.core.swim.revocation import ID, MAX_IDS
 from p2pfs.net.server import Session
 from p2pfs.node.handlers import share_targets
-from p2pfs.node.handlers.http_tokens import gateway_url, valid_claims
+from p2pfs.node.handlers.gateway_urls import gateway_url
+from p2pfs.node.handlers.http_tokens import valid_claims
 from p2pfs.node.handlers.read_requests import send_rows
 from p2pfs.node.handlers.services import Services
 
@@ -52,7 +53,7 @@ def shares(services: Services, session: Session, line: Line) -> None:
     action = {"new": _create, "list": _list, "revoke": _revoke}.get(str(request.get("do")))
     if action is None:
         raise errors.ProtocolError("the SHARES action must be new, list or revoke")
-    url = gateway_url(services, session).rstrip("/")
+    url = gateway_url(services, services.http_gateway, False).rstrip("/")  # a link is for other machines
     rows = action(services, _caller(services, session, request.get("token")), request)
     send_rows(session, ({**row, "url": url and url + row["path"]} for row in rows))
     session.reply()
