@@ -11,12 +11,14 @@ from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any
 
 from p2pfs import errors
+from p2pfs.cli.folder_commands import is_store_into_bucket, store_folder
 from p2pfs.cli.invocation import Invocation, jsonable, number, plural, size
 from p2pfs.cli.output import mentions, one_line, print_stderr
 from p2pfs.terminal import printable
 
 if TYPE_CHECKING:
     from p2pfs.client.answers import Imported
+    from p2pfs.client.bucket_answers import StoredObjects
     from p2pfs.client.upload.receipts import Stored
     from p2pfs.core.file_selection import FileSelection, SkippedEntry
 
@@ -38,6 +40,11 @@ def store(call: Invocation) -> int:
 
     def store_path(path: str) -> None:
         nonlocal is_complete
+        if is_store_into_bucket(call, path):
+            objects = store_folder(call, path, **exclude_options(call))
+            report_excluded(call, path, objects)
+            is_complete &= report_skipped(call, path, objects.left_out)
+            return
         with (
             call.output.progress(path) as progress, open_source(path) as source, resumable(call, path),
             warnings.catch_warnings(action="ignore", category=UserWarning),  # `report_excluded` prints them
@@ -114,7 +121,7 @@ def warn_name_clashes(call: Invocation, paths: list[str]) -> None:
             call.output.finding(f"{clash}: it refers to the last of them; to keep them apart, store each with a --name")
 
 
-def report_excluded(call: Invocation, path: str, result: Stored | FileSelection) -> None:
+def report_excluded(call: Invocation, path: str, result: Stored | StoredObjects | FileSelection) -> None:
     """Count what was excluded, list it after a dry run, and name the patterns that matched nothing."""
     if not call.output.is_json and not call.options["--quiet"]:
         for excluded in result.excluded_paths or ():
