@@ -5,11 +5,13 @@ from p2pfs.gateway.api import (
     cluster_routes,
     content_routes,
     key_routes,
+    share_routes,
 )
 
 ROUTES = (
     *content_routes.ROUTES,
     *bucket_routes.ROUTES,
     *key_routes.ROUTES,
+    *share_routes.ROUTES,
     *cluster_routes.ROUTES,
 )
