@@ -21,10 +21,7 @@ def key(call: Invocation) -> int:
             jsonable(removed), f"{removed.access_key} is removed: all nodes will reject it within a few seconds"
         )
     else:
-        call.output.table(
-            ("ACCESS KEY", "ROLE", "BUCKET", "MADE", "EXPIRES", "NAME"),
-            ((jsonable(it), _cells(it)) for it in call.client.access_keys()),
-        )
+        _list(call)
     return 0
 
 
@@ -42,6 +39,15 @@ def _create(call: Invocation) -> None:
     )
     if new.endpoint:
         call.output.remark(f"this node serves S3 at {new.endpoint}")
+
+
+def _list(call: Invocation) -> None:
+    keys = call.client.access_keys()
+    columns = 6 if any(it.name or it.expires for it in keys) else 4  # scripts may rely on the first four alone
+    call.output.table(
+        ("ACCESS KEY", "ROLE", "BUCKET", "MADE", "EXPIRES", "NAME")[:columns],
+        ((jsonable(it), _cells(it)[:columns]) for it in keys),
+    )
 
 
 def _cells(row: AccessKey) -> tuple[str, ...]:

@@ -57,16 +57,16 @@ def _convert(value: Any, hint: Any, where: str) -> Any:
         if value not in inner:
             raise errors.UsageError(f"{where} must be one of: {', '.join(inner)}")
         return value
-    kind = dict if hasattr(hint, "_fields") else origin or hint
+    kind: Any = dict if hasattr(hint, "_fields") else origin or hint
     if type(value) is not kind:
         raise errors.UsageError(f"{where} must be {_KINDS[kind]}")
-    if kind is dict:
+    if hasattr(hint, "_fields"):
         return _record(value, hint, where)
-    if kind is list:
+    if origin is list:
         return [_convert(item, inner[0], f"{where}[{index}]") for index, item in enumerate(value)]
-    if kind is int and not 0 <= value <= MAX_INTEGER:
+    if hint is int and not 0 <= value <= MAX_INTEGER:
         raise errors.UsageError(f"{where} must be from 0 to {MAX_INTEGER}")
-    if kind is str:
+    if hint is str:
         try:
             value.encode("utf-8", "surrogateescape")  # a name may have bytes that are not UTF-8
         except UnicodeEncodeError:
