@@ -18,7 +18,7 @@ Usage:
                             [--parity=CODE] [--exclude=PATTERN]... [--exclude-from=FILE]... [--] PATH...
   p2pfs-cli [options] get [--output=PATH] [--force] [--update] [--delete] [--dry-run] [--] REF [TARGET]
   p2pfs-cli [options] cat [--offset=SIZE] [--length=SIZE] [--] REF
-  p2pfs-cli [options] ls [--versions] [--sort=COLUMN] [--reverse] [--] [REF]
+  p2pfs-cli [options] ls [--versions] [--recursive] [--sort=COLUMN] [--reverse] [--] [REF]
   p2pfs-cli [options] ls --removed [--sort=COLUMN] [--reverse] [--] [PATTERN]...
   p2pfs-cli [options] stat [--] REF...
   p2pfs-cli [options] df
@@ -29,6 +29,9 @@ Usage:
                          [--exclude=PATTERN]... [--exclude-from=FILE]... [--] PATH...
   p2pfs-cli [options] import [--name=NAME] [--replicas=N] [--parity=CODE] [--] FILE
   p2pfs-cli [options] export --output=PATH [--force] [--] REF
+  p2pfs-cli [options] share ls
+  p2pfs-cli [options] share revoke [--] LINK...
+  p2pfs-cli [options] share [--expires=TIME] [--] REF
   p2pfs-cli [options] peers
   p2pfs-cli [options] status
   p2pfs-cli [options] top
@@ -49,6 +52,8 @@ Usage:
   p2pfs-cli [options] token --role=ROLE [--expires=TIME]
   p2pfs-cli [options] web [--role=ROLE] [--expires=TIME]
   p2pfs-cli [options] snapshot [--] BUCKET
+  p2pfs-cli [options] s3 mb [--] BUCKET
+  p2pfs-cli [options] s3 rb [--] BUCKET
   p2pfs-cli [options] s3 key new [--name=NAME] [--bucket=BUCKET] [--role=ROLE] [--expires=TIME]
   p2pfs-cli [options] s3 key ls
   p2pfs-cli [options] s3 key rm [--] ACCESS_KEY
@@ -86,6 +91,8 @@ Verbs for content:
   id        print the CID of a file or directory without storing it; needs no node
   import    import a CAR file (`-` for standard input) and pin its roots
   export    write a REF as a CAR file
+  share     print a link that opens one file or folder without a login, on every node; it shows new
+            versions, unless REF is a CID. share ls lists the links; share revoke ends them, by link or id
   snapshot  pin the current contents of a bucket as a directory named BUCKET@DATE; no data is copied
 
 Verbs for the cluster (work that they start continues on the node if you do not wait):
@@ -119,6 +126,8 @@ Verbs for the cluster (work that they start continues on the node if you do not 
   token     print a token for the HTTP API: curl -H "Authorization: Bearer TOKEN"; it is valid on
             every node of the cluster, and forget --revoke revokes it by its id
   web       print a link that opens the dashboard and logs your browser in; the link contains a token
+  s3 mb     create a bucket
+  s3 rb     delete a bucket that has no objects, versions or delete markers
   s3 key    create, list and remove access keys for S3 clients; they are valid on every node
   s3 quota  show a bucket's quota; SIZE sets it and `none` removes it
   s3 parity  show how a bucket stores new objects; SETTING is an erasure code such as 4+2, `off` for
@@ -161,7 +170,8 @@ Options of all verbs:
 
 Options of some verbs:
   --name=NAME        the pin's name, by default the file's; not allowed with several PATHs.
-                     s3://BUCKET/KEY stores an object in that bucket instead of a pin.
+                     s3://BUCKET/KEY stores an object in that bucket instead of a pin, and
+                     s3://BUCKET/PREFIX/ stores each file of a directory as an object.
                      For an access key, a label that `s3 key ls` shows
   --replicas=N       number of replicas, instead of the cluster's setting
   --parity=CODE      erasure code K+M, instead of the cluster's setting: 4+2 survives any two losses
@@ -192,7 +202,9 @@ Options of some verbs:
   --history=ID       only the conflicts of this history (the first column of ledger conflicts)
   --update           synchronize an existing directory with REF; files that are not in REF stay
   --delete           with --update, delete files that are not in REF
-  --versions         list each version of a name with its date, including restorable removed ones
+  --versions         list each version of a name with its date, including restorable removed ones;
+                     for s3://BUCKET/KEY or a prefix, the versions and delete markers of objects
+  -r --recursive     also list everything inside directories, or with s3:// inside the buckets
   --removed          list removed names, most recent first, and until when each can be restored;
                      PATTERNs filter the list
   --sort=COLUMN      sort by name, size or date; by default the newest come first
@@ -211,7 +223,7 @@ Options of some verbs:
                      admin: everything, including removing pins. Access keys default to store
   --bucket=BUCKET    restrict the access key to this bucket, or to several: photos,backups
   --expires=TIME     lifetime, such as 10m or 90d; defaults to 365d (grant), 1h (invite),
-                     30d (token), 1d (web); stored data and access keys do not expire by default
+                     30d (token), 1d (web), 7d (share); stored data and access keys do not expire by default
   --offset=SIZE      first byte, such as 1048576 or 1MiB; defaults to 0
   --length=SIZE      number of bytes; defaults to the rest of the file
 
@@ -220,6 +232,7 @@ REF, the name of something stored:
   photos                    a pin's name           photos/2024/a.jpg    a path inside it
   sha256:9f86d081...        the SHA-256 of a stored file; a line of sha256sum output also works
   BUCKET/KEY                an S3 object, unless a pin has that name; s3://BUCKET/KEY is always an object
+  s3://BUCKET/PREFIX/       for get: the objects below it, as a directory
   ipfs://bafy...            a CID as an IPFS URL
   p2pfs:bafy...#k=...       a link to encrypted data; p2pfs:bafy.../docs/a.txt#k=... is a path inside it
   -                         read the REF from standard input, because other users can see arguments
@@ -247,7 +260,7 @@ Exit codes:
   1  a check found something wrong   7  cannot reach the node
   2  usage                           8  too few nodes for the required durability
   3  not found                       9  refused: an identity, a limit, an existing file
-  4  deadline passed               10  stored, but something was left out
+  4  deadline passed               10  done, but something was left out
   5  data corrupt                 130  interrupted
 
 Examples:

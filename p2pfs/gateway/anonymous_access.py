@@ -61,9 +61,9 @@ class GuardedNode(NodeClient):
             self._require("GetObject", ref_text(ref))
         return super().explain(ref)
 
-    def ls(self, ref: Ref) -> Answers[Entry, bytes]:
+    def ls(self, ref: Ref, *, recursive: bool = False) -> Answers[Entry, bytes]:
         """List entries, omitting objects that the caller may not read, because a CID gives access to the content."""
-        entries = super().ls(ref)
+        entries = super().ls(ref, recursive=recursive)
         if not self._may_be_object(ref_text(ref)):
             return entries
         self._require("ListBucket", ref_text(ref))
