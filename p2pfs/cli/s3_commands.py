@@ -15,11 +15,20 @@ def s3(call: Invocation) -> int:
         return export_buckets(call)
     if call.options["import"]:
         return import_buckets(call)
+    if call.options["mb"] or call.options["rb"]:
+        return _create_or_delete(call)
     if call.options["quota"]:
         return _quota(call)
     if call.options["parity"]:
         return _parity(call)
     return key(call)
+
+
+def _create_or_delete(call: Invocation) -> int:
+    is_new = call.options["mb"]
+    bucket = (call.client.create_bucket if is_new else call.client.delete_bucket)(call.options["BUCKET"])
+    call.output.result(jsonable(bucket), f"s3://{bucket.name} is {'created' if is_new else 'deleted'}")
+    return 0
 
 
 def _quota(call: Invocation) -> int:

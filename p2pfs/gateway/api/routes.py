@@ -6,6 +6,7 @@ from p2pfs.gateway.api import (
     content_routes,
     file_routes,
     key_routes,
+    share_routes,
 )
 
 ROUTES = (
@@ -13,5 +14,6 @@ ROUTES = (
     *file_routes.ROUTES,
     *bucket_routes.ROUTES,
     *key_routes.ROUTES,
+    *share_routes.ROUTES,
     *cluster_routes.ROUTES,
 )
