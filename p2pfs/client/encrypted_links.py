@@ -24,6 +24,7 @@ from p2pfs.crypt.links import EncryptedLink
 
 if TYPE_CHECKING:
     from p2pfs.client.download.update_directory import Updated
+    from p2pfs.core.ipld.tree_diff import Change
 
 
 class LinkTarget(NamedTuple):
@@ -92,16 +93,18 @@ class EncryptedRef:
             return info._replace(entries=sum(depth == 0 and row.kind != "leave" for depth, row in self._rows_inside()))
         return info
 
-    def ls(self) -> Generator[Entry, None, bytes]:
+    def ls(self, recursive: bool = False) -> Generator[Entry, None, bytes]:
         """Yield the entries of a directory. Raises UsageError if the link does not refer to a directory."""
         target = self._resolve()
         if target.type != "directory":
             raise errors.UsageError(f"{self.link.public} is a {target.type}, not a directory")
+        path: list[str] = []
         for depth, row in self._rows_inside():
-            if depth == 0 and row.kind != "leave":
-                link = self.link._replace(path=(*self.link.path, row.name))
+            if (recursive or depth == 0) and row.kind != "leave":
+                path[depth:] = [row.name]
+                link = self.link._replace(path=(*self.link.path, *path))
                 size = row.size if row.kind == "file" else None
-                yield Entry(row.name, self.link.cid, row.type, size, str(link), **_attr_fields(parse_attrs(row)))
+                yield Entry("/".join(path), self.link.cid, row.type, size, str(link), **_attr_fields(parse_attrs(row)))
         return b""
 
     def get(self, path: str | None, force: bool, progress: OnProgress | None) -> str:
@@ -120,7 +123,7 @@ class EncryptedRef:
                 download = EncryptedDirDownload(
                     self._calls, self._deadline, progress, info.bytes, target.key, self.link.path
                 )
-                download.download(self.link.cid, dest, part_key, target.attrs)
+                download.download(self.link.cid, dest, part_key, target.attrs, self._total_size())
             elif target.type == "symlink":
                 download_get.get_symlink(info._replace(target=target.symlink), dest, force, target.attrs)
             else:
@@ -146,7 +149,23 @@ class EncryptedRef:
         part_files.check_target(dest, "directory", force=False)
         download = EncryptedDirDownload(self._calls, self._deadline, progress, info.bytes, *key_and_path)
         part_key = hashlib.sha256(os.fsencode(full_ref)).hexdigest()
-        return Updated(dest, download.download(self.link.cid, dest, part_key, target.attrs), 0, 0, 0, 0)
+        files = download.download(self.link.cid, dest, part_key, target.attrs, self._total_size())
+        return Updated(dest, files, 0, 0, 0, 0)
+
+    def compare(self, path: str) -> list[Change]:
+        """Return the changes that would make a local directory or file equal to the encrypted one."""
+        from p2pfs.client.download import compare, matching_ranges
+        from p2pfs.client.download.update_directory import EncryptedDirUpdate
+
+        target = self._resolve()
+        compare.check_same_type(target.type, path)
+        if target.type == "directory":
+            update = EncryptedDirUpdate(self._calls, self._deadline, None, None, target.key, self.link.path)
+            return update.compare(self.link.cid, path)
+        file, load = self.open_file(), matching_ranges.loader(self._calls, self._deadline)
+        return compare.compare_file(
+            path, file.size, lambda size: matching_ranges.encrypted_ranges(load, file.cid, size, file.cipher)
+        )
 
     def _get_file(self, target: LinkTarget, part: str, dest: str, force: bool, progress: OnProgress | None) -> None:
         file = self._file(target)
@@ -185,6 +204,10 @@ class EncryptedRef:
     def _rows(self) -> Iterator[IndexRow]:
         key = self._secrets.root_key(self.link)
         return encrypted_metadata.read_rows(self._calls, self.link.cid, key, self._deadline)
+
+    def _total_size(self) -> int:
+        """Return the size of all files below the directory that the link refers to."""
+        return sum(row.size for _, row in self._rows_inside() if row.kind == "file")
 
     def _rows_inside(self) -> Iterator[tuple[int, IndexRow]]:
         """Return the index rows inside the directory that the link refers to."""

@@ -61,9 +61,9 @@ class GuardedNode(NodeClient):
             self._require("GetObject", ref_text(ref))
         return super().explain(ref)
 
-    def ls(self, ref: Ref) -> Answers[Entry, bytes]:
+    def ls(self, ref: Ref, *, recursive: bool = False) -> Answers[Entry, bytes]:
         """List entries, omitting objects that the caller may not read, because a CID gives access to the content."""
-        entries = super().ls(ref)
+        entries = super().ls(ref, recursive=recursive)
         if not self._may_be_object(ref_text(ref)):
             return entries
         self._require("ListBucket", ref_text(ref))
@@ -97,6 +97,11 @@ class GuardedNode(NodeClient):
             return True
         bucket, _, key = name.removeprefix(SCHEME).partition("/")
         return self._allows("ListBucket", bucket, key) and self._allows("GetObject", bucket, key)
+
+    def require_token(self, what: str) -> None:
+        """Raise Forbidden if the caller is anonymous."""
+        if self._is_anonymous():
+            raise errors.Forbidden(f"{what} are not shown without a token; log in")
 
     def _is_guarded(self, ref: str) -> bool:
         return not begins_with_cid(ref) and self._is_anonymous()

@@ -2,21 +2,21 @@
 
 from __future__ import annotations
 
-import glob
 import os
+import warnings
 from collections.abc import Sequence
 from typing import IO, Any, NamedTuple
 
 from p2pfs import errors
 from p2pfs.client.answers import Entry, Imported, OnProgress
-from p2pfs.client.api.list_and_remove import NamesApi
+from p2pfs.client.api.buckets import BucketsApi
 from p2pfs.client.argument_checks import checks_arguments
 from p2pfs.client.upload.receipts import Stored
-from p2pfs.core.meta.buckets import SCHEME, split_name
+from p2pfs.core.meta.buckets import SCHEME
 
 
 @checks_arguments
-class StoreApi(NamesApi):
+class StoreApi(BucketsApi):
     """Stores files, directories and streams."""
 
     def store(
@@ -38,12 +38,14 @@ class StoreApi(NamesApi):
 
         The name `s3://BUCKET/KEY` stores a file as an object in an existing bucket instead of pinning it. If the name
         ends with a slash, the last component of the path is appended. If the bucket does not exist but pins named
-        `s3://BUCKET/...` do (versions without buckets allowed them), the name is used for a pin.
+        `s3://BUCKET/...` do (versions without buckets allowed them), the name is used for a pin. For a directory, see
+        `store_objects`.
 
         `exclude` gives patterns in .gitignore syntax, and `exclude_from` gives files of such patterns. A `.p2pfsignore`
         file applies to the directory that contains it. `one_file_system` skips other mounted file systems. With
         `strict=False`, unreadable entries and files that keep changing are not errors: `Stored.left_out` lists them,
-        and the rest is stored.
+        and the rest is stored. A pattern that matches nothing because it has the form of tar, restic or rsync gives a
+        UserWarning, and is in `Stored.unmatched`.
 
         `preserve` stores the modes and times of files, directories and symbolic links, which `get` restores. This
         changes the CIDs. None uses the setting in client.ini.
@@ -64,7 +66,7 @@ class StoreApi(NamesApi):
 
         if preserve is None and isinstance(source, (str, os.PathLike)):
             preserve = getattr(self._secrets.settings, "preserve", False)
-        selection = build_selection(source, exclude, exclude_from, one_file_system, strict, bool(preserve))
+        selection = build_selection(source, exclude, exclude_from, one_file_system, strict, bool(preserve), dry_run)
         options = {
             "name": name, "replicas": replicas, "chunker": chunker, "hash": hash, "dry_run": bool(dry_run) or None,
             "keep": keep, "expires_s": expires_s, "sha256": None if sha256 else False, "parity": parity,
@@ -75,23 +77,15 @@ class StoreApi(NamesApi):
         if key_source is not None:
             from p2pfs.client.upload import encrypt as upload_encrypt
 
-            return upload_encrypt.store(
+            stored = upload_encrypt.store(
                 self._calls, source, options, self._secrets, key_source, self._deadline(), progress, selection
             )
-        return send.store(self._calls, source, options, self._deadline(), progress, selection)
-
-    def _is_pin_name(self, name: str) -> bool:
-        """Return whether an `s3://` name means a pin. Such pins must exist, so a mistyped bucket stays an error."""
-        bucket = split_name(name)[0]
-        try:
-            if bucket in [it.name for it in self.buckets()]:
-                return False
-        except errors.NotFound:  # the node's version has no buckets
-            return True
-        pattern = f"{SCHEME}{glob.escape(bucket)}*"
-        return any(
-            split_name(pin.name)[0] == bucket for pins in (self.names, self.removed) for pin in [*pins(pattern=pattern)]
-        )
+        else:
+            stored = send.store(self._calls, source, options, self._deadline(), progress, selection)
+        for pattern in stored.unmatched:
+            if pattern.is_mistake:
+                warnings.warn(pattern.reason, stacklevel=3)  # the caller, above the argument checks
+        return stored
 
     def _store_object(
         self, source: str | os.PathLike[str] | IO[bytes], name: str, options: dict[str, Any],
