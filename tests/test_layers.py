@@ -62,7 +62,7 @@ LAYERS = {
     "setup": Layer(LEAVES | {"core", "store", "net", "node", "setup"}, "setup makes a node's files, and runs none"),
     "daemon": Layer(LEAVES | {"core", "green", "node", "setup", "logs", "systemd"},
                     "daemon runs a node, and nothing imports it"),
-    "gateway": Layer({"errors", "core", "client", "crypt", "net", "green", "batcher", "logs", "gateway"},
+    "gateway": Layer({"errors", "units", "config", "core", "client", "crypt", "net", "green", "batcher", "logs", "gateway"},
                      "the gateway serves HTTP and is a client of the node: it knows no disk and no member"),
     "doors": Layer({"gateway"}, "doors only forwards to the gateway, for running nodes of older versions"),
     "__init__": Layer({"client", "core", "errors", "version"}, "the package offers the client and patches nothing"),

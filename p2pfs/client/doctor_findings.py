@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import collections
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from p2pfs import errors
 from p2pfs.client.json_parsing import parse, parse_line
@@ -12,9 +12,6 @@ from p2pfs.client.reports import Facts
 from p2pfs.core.duplicate_members import RENAME_ADVICE
 from p2pfs.core.protocol import wire
 from p2pfs.units import format_duration, format_size
-
-if TYPE_CHECKING:
-    from p2pfs.client.api.admin import AdminApi
 
 MAX_CLOCK_SKEW_S = 10.0
 """The same clock skew as in the alert rule. From one minute of skew, garbage collection stops."""
@@ -51,44 +48,6 @@ def read_facts(line: bytes) -> Facts:
         row = wire.parse_json(line, dict)
         identity: dict[str, object] = {name: row[name] for name in ("name", "id", "version", "state") if name in row}
         return parse(Facts, identity | {"error": f"its response is invalid: {error}"})
-
-
-def diagnose(client: AdminApi) -> tuple[list[Facts], list[Finding]]:
-    """Check all members through one node, and return their facts and all findings."""
-    nodes = _facts(client)
-    results = [*findings(nodes), *_health_findings(client)]
-    if nodes[0].is_older:
-        results.append(Finding(nodes[0].name, "it cannot check the other nodes", "use a newer node", False))
-    return nodes, results
-
-
-def _facts(client: AdminApi) -> list[Facts]:
-    try:
-        return client.facts()
-    except errors.UnknownVerb:
-        # An older node at least knows the members and their clock offsets.
-        return [
-            Facts(row.name, row.id, row.version, state=row.state, is_older=row.self, clock_ahead_s=row.clock_ahead_s)
-            for row in sorted(client.peers(), key=lambda row: not row.self)
-        ]
-
-
-def _health_findings(client: AdminApi) -> list[Finding]:
-    status = client.status()
-    others = [
-        Finding(it.node, f"its disk {it.path} is full", "free some space on it, add a disk, or raise its limits")
-        for it in status.disks or [] if it.state == "full"
-    ]
-    others += [Finding("", it.what, it.do, it.is_wrong) for it in status.parity_notes or []]
-    if status.verdict == "healthy":
-        return others
-    texts = [problem.text for problem in status.problems or []]
-    results = [Finding("", text, "") for text in texts]
-    if not status.reasons or status.reasons[0] not in texts:
-        reason = f": {status.reasons[0]}" if status.reasons else ""
-        advice = "`p2pfs-cli status` shows the details"
-        results.insert(0, Finding("", f"stored data is {status.verdict}{reason}", advice))
-    return results + others
 
 
 def findings(nodes: Sequence[Facts]) -> list[Finding]:

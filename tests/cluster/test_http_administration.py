@@ -152,7 +152,7 @@ def test_lifecycle_rules_change_one_at_a_time(api: Api, s3: Any) -> None:
     theirs = {"ID": "theirs", "Prefix": "x", "Status": "Disabled", "Expiration": {"ExpiredObjectDeleteMarker": True}}
     s3.put_bucket_lifecycle_configuration(Bucket="logs", LifecycleConfiguration={"Rules": [theirs]})
     for wrong in ({}, {"expire_days": 0}, {"expire_days": 1, "expire_date": "2030-01-31"}, {"expire_date": "soon"},
-                  {"expire_days": 1, "prefix": "\0"}):
+                  {"expire_days": 1, "prefix": "\0"}, {"noncurrent_kept": 2}):
         send(api, "POST", path, 400, **wrong)
     added = send(api, "POST", path, id="ours", expire_date="2030-01-31", noncurrent_days=3)["bucket"]["lifecycle"][1]
     assert (added["expire_date"], added["noncurrent_days"]) == ("2030-01-31", 3)

@@ -67,6 +67,8 @@ def _to_stored(rule: LifecycleRule) -> dict[str, Any]:
     actions = {name: value for name, value in fields.items() if value is not None}
     if not actions:
         raise errors.UsageError("the rule does nothing: give it a number of days, a date or expire_markers")
+    if rule.noncurrent_kept is not None and rule.noncurrent_days is None:
+        raise errors.UsageError("noncurrent_kept has no effect without noncurrent_days")
     wanted = {"id": rule.id, "prefix": rule.prefix, "is_enabled": rule.is_enabled, **actions}
     (stored,) = lifecycle.read_rules(document("LifecycleConfiguration", [("Rule", lifecycle.rule_elements(wanted))]))
     if stored != wanted:
@@ -79,11 +81,11 @@ def losses(rule: LifecycleRule, is_versioned: bool) -> list[str]:
     scope = f" under {rule.prefix}" if rule.prefix else ""
     fate = "deleted, and kept as older versions" if is_versioned else "deleted permanently"
     kept = f", except the {rule.noncurrent_kept} newest of each object" if rule.noncurrent_kept else ""
-    age = f" {rule.noncurrent_days} days after they were replaced" if rule.noncurrent_days else ""
+    age = f"{rule.noncurrent_days} days after they were replaced"
     sentences = (
         (rule.expire_days, f"Objects{scope} older than {rule.expire_days} days will be {fate}, existing ones too."),
         (rule.expire_date, f"From {rule.expire_date} on, all objects{scope} will be {fate}."),
-        (age or kept, f"Older versions{scope} will be deleted permanently{age}{kept}."),
+        (rule.noncurrent_days, f"Older versions{scope} will be deleted permanently {age}{kept}."),
         (rule.abort_days, f"Unfinished uploads{scope} will be aborted after {rule.abort_days} days."),
     )
     return [text.replace(" 1 days", " 1 day") for applies, text in sentences if applies and rule.is_enabled]

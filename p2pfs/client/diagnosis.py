@@ -1,0 +1,46 @@
+"""Collects all findings of `doctor` through one node, for the command line and the HTTP API."""
+
+from __future__ import annotations
+
+from p2pfs import errors
+from p2pfs.client.client import Client
+from p2pfs.client.doctor_findings import Finding, findings
+from p2pfs.client.reports import Facts
+
+
+def diagnose(client: Client) -> tuple[list[Facts], list[Finding]]:
+    """Check all members through one node, and return their facts and all findings."""
+    nodes = _facts(client)
+    results = [*findings(nodes), *_health_findings(client)]
+    if nodes[0].is_older:
+        results.append(Finding(nodes[0].name, "it cannot check the other nodes", "use a newer node", False))
+    return nodes, results
+
+
+def _facts(client: Client) -> list[Facts]:
+    try:
+        return client.facts()
+    except errors.UnknownVerb:
+        # An older node at least knows the members and their clock offsets.
+        return [
+            Facts(row.name, row.id, row.version, state=row.state, is_older=row.self, clock_ahead_s=row.clock_ahead_s)
+            for row in sorted(client.peers(), key=lambda row: not row.self)
+        ]
+
+
+def _health_findings(client: Client) -> list[Finding]:
+    status = client.status()
+    others = [
+        Finding(it.node, f"its disk {it.path} is full", "free some space on it, add a disk, or raise its limits")
+        for it in status.disks or [] if it.state == "full"
+    ]
+    others += [Finding("", it.what, it.do, it.is_wrong) for it in status.parity_notes or []]
+    if status.verdict == "healthy":
+        return others
+    texts = [problem.text for problem in status.problems or []]
+    results = [Finding("", text, "") for text in texts]
+    if not status.reasons or status.reasons[0] not in texts:
+        reason = f": {status.reasons[0]}" if status.reasons else ""
+        advice = "`p2pfs-cli status` shows the details"
+        results.insert(0, Finding("", f"stored data is {status.verdict}{reason}", advice))
+    return results + others
