@@ -11,6 +11,7 @@ from p2pfs import errors
 from p2pfs.client.api.base import ClientBase
 from p2pfs.client.argument_checks import Ref, checks_arguments, ref_text
 from p2pfs.client.part_files import local_errors, local_path
+from p2pfs.core.meta.buckets import SCHEME, is_folder_name
 from p2pfs.crypt import is_link
 
 if TYPE_CHECKING:
@@ -93,4 +94,10 @@ class DiffApi(ClientBase):
     def _root(self, ref: Ref) -> Resolved:
         from p2pfs.client.download.get import Resolved
 
-        return self._calls.parts(self._deadline(), Resolved, "RESOLVE", ref_text(ref)).end
+        text = ref_text(ref)
+        try:
+            return self._calls.parts(self._deadline(), Resolved, "RESOLVE", text).end
+        except errors.NotFound as error:
+            if text.startswith(SCHEME) and is_folder_name(text):
+                error.add_note("a folder of a bucket has no CID to compare; p2pfs-cli snapshot BUCKET makes a version")
+            raise
