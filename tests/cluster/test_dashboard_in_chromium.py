@@ -116,7 +116,7 @@ def driver() -> Iterator[Browser]:
 
 @pytest.fixture(scope="module")
 def page(tmp_path_factory: pytest.TempPathFactory, driver: Browser) -> Iterator[DashboardPage]:
-    with Cluster(tmp_path_factory.mktemp("page"), 1, gateway__listen="127.0.0.1:0", cluster__replicas="1") as cluster:
+    with Cluster(tmp_path_factory.mktemp("page"), 1, gateway__listen="127.0.0.1:0") as cluster:
         opened = DashboardPage(cluster, driver)
         opened.store("docs/notes.md", b"older")
         opened.store("docs/notes.md", b"newer!")
