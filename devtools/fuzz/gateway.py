@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 from p2pfs import errors
 from p2pfs.gateway.api import json_body, lifecycle_rules
+from p2pfs.gateway.files.cursors import decode_cursor
 from p2pfs.gateway.http import conditional, proxies
 from p2pfs.gateway.http.parser import Body, Head, RequestReader
 from p2pfs.gateway.ipfs import content_path, file_names, format_negotiation, ranges
@@ -134,3 +135,8 @@ def check_forwarded(data: bytes) -> None:
     assert len(proxies.source_addresses(trusted.origin("10.0.0.1", fields))) == 1
     parsed = proxies.source_addresses(trusted.origin("192.0.2.1", fields))
     assert parsed[0] == "192.0.2.1" and len(parsed) <= 1 + 2 * proxies.MAX_HOPS
+
+
+def parse_cursor(data: bytes) -> tuple[str, str]:
+    """Parse the `after` of a folder's page."""
+    return decode_cursor(data.decode("utf-8", "replace"))

@@ -349,6 +349,7 @@ TARGETS: dict[str, Target] = {
             backup.check_load,
             ("object", "version", "bucket", "key", '\\"is_null\\":true,', '\\"lock\\":{', '\\"until\\":', *_JSON),
         ),
+        Target("cursor", gateway.parse_cursor, (UsageError,), words=("bmFtZXMg", "=", "-", "_")),
         Target("api-body", gateway.parse_api_body, (UsageError, S3Error), words=('"abort_days"', '"prefix"', *_JSON)),
         Target(
             "conflicts",

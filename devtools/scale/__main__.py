@@ -14,7 +14,7 @@ import tempfile
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from devtools.scale import background, blocks, members, messages, objects, pins, real_cluster
+from devtools.scale import background, blocks, folders, members, messages, objects, pins, real_cluster
 from devtools.scale.measure import ScaleRow
 
 SIZES = (10, 1000, 10_000, 100_000, 1_000_000)
@@ -29,6 +29,7 @@ ROWS: dict[str, tuple[tuple[int, ...], Callable[[Path, int], Iterator[ScaleRow]]
     "catalog": (SIZES, pins.catalog),
     "node": (SIZES, pins.node),
     "objects": ((10_000, 1_000_000, 10_000_000), objects.bucket),
+    "folders": ((1_000_000,), folders.open_folders),
     "gossip": (MEMBERS, lambda _, size: members.gossip(size)),
     "orders": (MEMBERS, lambda _, size: members.orders(size)),
     "messages": ((1, 3, 5), messages.per_block),

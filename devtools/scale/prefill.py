@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 from devtools.bench.s3 import key_of
@@ -80,7 +80,7 @@ def small_files(data_dir: Path, count: int) -> list[CID]:
     return roots
 
 
-def fill_objects(data_dir: Path, bucket: str, objects: int) -> None:
+def fill_objects(data_dir: Path, bucket: str, objects: int, key: Callable[[int], str] = key_of) -> None:
     """Add small objects to a bucket of a stopped single node, a thousand per log entry."""
     roots = small_files(data_dir, min(ROOTS, objects))
     values = [Object("", 0, 1, 1, str(root), LEAF_BYTES, 1, etag="0" * 32).value() for root in roots]
@@ -88,7 +88,7 @@ def fill_objects(data_dir: Path, bucket: str, objects: int) -> None:
     applied = ledger.applied
     for first in range(0, objects, 1000):
         applied = applied._replace(seq=applied.seq + 1)
-        rows = (Row(RowKey(OBJECT, bucket, key_of(it)), 0, values[it % ROOTS]) for it in range(first, first + 1000))
+        rows = (Row(RowKey(OBJECT, bucket, key(it)), 0, values[it % ROOTS]) for it in range(first, first + 1000))
         ledger.apply([LogEntry(applied.seq, applied.term, encode_command(rows))], applied)
     ledger.close()
 

@@ -5,20 +5,23 @@ from __future__ import annotations
 import hashlib
 import io
 import json
+import os
 import tarfile
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 from typing import Any
 from urllib.parse import urlencode
 
 import pytest
 
 from devtools.harness.cluster import Cluster
+from p2pfs import Client
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.s3.metadata_backend import Backend
 from p2pfs.gateway.s3.rows import BucketInfo, Object
 from tests.cluster.test_http_access import HttpResponse, http_request
-from tests.cluster.test_http_api import Api
+from tests.cluster.test_http_api import MIB, Api
 
 
 class Files(Api):
@@ -209,6 +212,9 @@ def test_odd_names_affect_only_themselves(files: Files) -> None:
     assert files.get("content", f"{odd}d/good").status == 200
     files.post("recover", f"ipfs://{cid}")
     assert files.rows("", search=cid)
+    files.put("slashes/", tar_of({"a": b"1"}))
+    files.json("PUT", "files/slashes//x", b"1", 201)
+    assert files.post("delete", "slashes//")["examples"] == ["slashes//x"]
     files.post("delete", "", status=400)
     assert files.get("folder", "", after="!").status == 400
 
@@ -230,3 +236,23 @@ def test_anonymous_readers_see_no_restricted_bucket_and_no_old_version(files: Fi
         assert get(route % public).status == 403
     assert files.request("POST", "delete", b'{"paths":["x"]}', "store").status == 403
     assert files.request("PUT", "content?path=x", b"", "read").status == 403
+
+
+@pytest.mark.slow
+def test_a_changed_directory_keeps_its_parity_and_attributes(tmp_path: Path) -> None:
+    source, old, new = tmp_path / "tree", os.urandom(3 * MIB), os.urandom(3 * MIB)
+    (source / "sub").mkdir(parents=True, mode=0o750)
+    (source / "sub" / "old").write_bytes(old)
+    with Cluster(tmp_path / "cluster", 3, gateway__listen="127.0.0.1:0") as cluster, \
+            Client(cluster[0].control) as client:
+        first = client.store(source, parity="2+1", preserve=True)
+        api = Files(cluster[0])
+        api.put("tree/sub/new", new)
+        assert str(client.stat("tree").coding).startswith("2+1,b") and client.stat("tree/sub").mode == 0o750
+        api.post("delete", "tree/")
+        api.post("recover", "tree/")
+        cluster[2].kill()
+        assert unpacked(api.get("archive", "tree/sub/")) == {"sub/old": old, "sub/new": new}
+        assert [(it["cid"] == str(first.cid), it["removed"]) for it in api.rows("tree/", "history")] == [
+            (False, False), (True, True),
+        ]

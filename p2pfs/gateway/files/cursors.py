@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Iterator
 from p2pfs import errors
 from p2pfs.gateway.files.file_rows import FileRow
 
-MAX_SOURCES = 50
+MAX_SOURCES = 10
 """A page ends after this many sources, even if they had no rows."""
 
 Page = tuple[list[FileRow], str | None]

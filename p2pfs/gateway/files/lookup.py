@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-from functools import partial
 from typing import NamedTuple
 
 from p2pfs import errors
@@ -79,7 +78,7 @@ def in_pin(node: NodeClient, path: str) -> InPin | None:
         return InPin(entry_row(node, f"{BY_CID}{cid}", cid, size)._replace(kind="pin"), inner)
     end = len(name) if len(name) <= MAX_NAME_BYTES else name.rfind("/", 0, MAX_NAME_BYTES + 1)
     while end > 0:
-        pin = newest_pin(node, name[:end])
+        pin = newest_pin(node, name[:end]) if name[end:] != "/" else None  # `a//` is not the pin `a`
         if pin is not None and (pin.type == "folder" or name[:end] == name_in(path)):
             return InPin(pin, name[end + 1 :])
         end = name.rfind("/", 0, end)
@@ -93,8 +92,15 @@ def entry_at(node: NodeClient, place: InPin, root: CID | None = None) -> FileRow
     root = root or place.pin.cid
     assert root is not None
     segments = place.inner.encode("utf-8", "surrogateescape").split(b"/")
+
+    def load(cid: CID) -> bytes:
+        try:
+            return block_loader.load(node, cid)
+        except errors.NotFound as error:  # a lost directory must not look like a name that is free
+            raise errors.Unreachable(str(error)) from error
+
     try:
-        cid = dag.resolve(partial(block_loader.load, node), root, segments)
+        cid = dag.resolve(load, root, segments)
     except errors.NotFound:
         return None
     return entry_row(node, place.pin.path + place.inner, cid, node.resolve(str(cid)).size if cid.is_leaf else None)
