@@ -34,8 +34,8 @@ class Mount(NamedTuple):
     path: str
     name: str
     """The route's label in metrics."""
-    required: Right
-    """The right that every request needs. The handler may require more."""
+    required: Right | None
+    """The right that every request needs; the handler may require more. With None, credentials are not even read."""
     handler: Callable[[RequestContext], Response]
 
 
@@ -43,7 +43,7 @@ NO_RIGHTS = Right(0)
 MOUNTS = (
     Mount("/ipfs/", "ipfs", NO_RIGHTS, ipfs.handle),
     Mount("/pins/", "pins", NO_RIGHTS, ipfs.handle_pin),
-    Mount(share_links.URL_PREFIX, "share", NO_RIGHTS, share.handle),
+    Mount(share_links.URL_PREFIX, "share", None, share.handle),
     Mount("/api/", "api", NO_RIGHTS, api.handle),
     Mount("/login", "login", NO_RIGHTS, login.login),
     Mount("/logout", "login", NO_RIGHTS, login.logout),
@@ -97,7 +97,8 @@ class Router:
         try:
             if mount is None:
                 raise errors.NotFound(f"there is nothing at {ctx.request.path}")
-            ctx.require(mount.required)
+            if mount.required is not None:
+                ctx.require(mount.required)
             return mount.handler(ctx)
         except errors.P2pfsError as error:
             return error_response(error, ctx.request)

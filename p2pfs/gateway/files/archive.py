@@ -39,9 +39,16 @@ def respond(request: Request, node: NodeClient, folder: str, select: Sequence[st
                 raise errors.NotFound(f"there is no {path[:200]!r}")
     top = last_segment(folder).strip("/.") or "files"
     rows_found = chain.from_iterable(all_rows(selection.expand(node, path)) for path in paths)
-    pieces = block_loader.batched(node, _pieces(node, rows_found, folder, f"{top}/" if folder in paths else ""))
-    body = CompositeBody(pieces, is_chunked=request.environ["SERVER_PROTOCOL"] != "HTTP/1.0")
     name = last_segment(paths[0]) if len(paths) == 1 else top
+    return respond_with_rows(request, node, rows_found, folder, f"{top}/" if folder in paths else "", name)
+
+
+def respond_with_rows(
+    request: Request, node: NodeClient, rows: Iterator[FileRow], folder: str, top: str, name: str
+) -> Response:
+    """Respond with the archive `name` of these rows, in whose paths `top` replaces `folder`."""
+    pieces = block_loader.batched(node, _pieces(node, rows, folder, top))
+    body = CompositeBody(pieces, is_chunked=request.environ["SERVER_PROTOCOL"] != "HTTP/1.0")
     response = Response(body, content_type="application/x-tar", direct_passthrough=True)
     return sandboxed(response, "attachment", f"{name}.tar")
 

@@ -15,16 +15,16 @@ from p2pfs.gateway.ipfs import file_names, headers
 from p2pfs.gateway.ipfs.file_response import respond
 
 
-def file_response(request: Request, node: NodeClient, row: FileRow, is_download: bool) -> Response:
-    """Respond with a file's bytes, or ranges of them. Raises UsageError unless it is a file, Refused for SSE-C."""
+def file_response(request: Request, node: NodeClient, row: FileRow, is_download: bool, etag: str = "") -> Response:
+    """Respond with a file or ranges of it; `etag` replaces its CID. Raises UsageError, and Refused for SSE-C."""
     if row.type != "file" or row.cid is None:
         raise errors.UsageError(f"{row.path[:200]!r} is a {row.type}, not a file; it can be downloaded as an archive")
     if row.encrypted:
         raise errors.Refused(f"{row.path[:200]!r} is encrypted with SSE-C; read it through S3 with its key")
     if "Service-Worker" in request.headers:
         raise errors.UsageError("a service worker for this path would also control other content")
-    cid, etag = row.cid, str(row.cid)
-    size = row.size if row.size is not None else node.resolve(etag).size or 0
+    cid, etag = row.cid, etag or str(row.cid)
+    size = row.size if row.size is not None else node.resolve(str(cid)).size or 0
 
     def sniff() -> str:
         head = b"".join(node.read(cid, 0, file_names.SNIFF_BYTES))

@@ -1,20 +1,59 @@
-"""Lists and archives shared folders."""
+"""Lists and archives shared folders.
+
+Each has one source of rows. The console's folders merge stored directories with pin names, which here would let a pin
+outside the link add files to it.
+"""
 
 from __future__ import annotations
 
+from functools import partial
+
 from werkzeug.wrappers import Request, Response
 
-from p2pfs import errors
+from p2pfs.core.meta.buckets import split_name
 from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.gateway.files import archive, sources
+from p2pfs.gateway.files.cursors import all_rows, decode_cursor, encode_cursor
+from p2pfs.gateway.files.file_rows import FileRow, name_in
 from p2pfs.gateway.share.opened import Opened
 from p2pfs.gateway.share.pages import Item
 
+ROWS_PER_PAGE = 500
+
 
 def page(node: NodeClient, folder: Opened, after: str | None) -> tuple[list[Item], str | None]:
-    """Return one page of a folder, and the cursor of the next."""
-    raise errors.Unsupported("shared folders have no listing yet")
+    """Return a page of what can be opened, and the next cursor, which does not reveal the folders above the link."""
+    start = decode_cursor(after)[1]
+    if folder.cid is not None:
+        rows, following = sources.directory(node, _directory(folder), sources.Filter(), start, ROWS_PER_PAGE)
+    else:
+        bucket, prefix = _place(folder)
+        rows, following = sources.names(node, bucket, prefix, sources.Filter(), prefix + start, ROWS_PER_PAGE)
+        following = following and following.removeprefix(prefix)
+    items = [item for row in rows if (item := _item(folder, row))]
+    if not after and following is None:
+        items.sort(key=lambda item: (not item.is_folder, item.name.casefold()))
+    return items, None if following is None else encode_cursor("", following)
 
 
-def archive(request: Request, node: NodeClient, folder: Opened, name: str) -> Response:
-    """Respond with the folder as a tar archive."""
-    raise errors.Unsupported("shared folders have no archive yet")
+def as_archive(request: Request, node: NodeClient, folder: Opened, name: str) -> Response:
+    """Respond with the folder as a tar archive that unpacks to `name`."""
+    everything = partial(sources.names, node, *_place(folder), sources.Filter(is_recursive=True))
+    rows = all_rows(everything) if folder.cid is None else iter([_directory(folder)])
+    return archive.respond_with_rows(request, node, rows, folder.prefix, f"{name}/", name)
+
+
+def _directory(folder: Opened) -> FileRow:
+    return FileRow("", folder.prefix, "folder", "entry", cid=folder.cid)
+
+
+def _place(folder: Opened) -> tuple[str, str]:
+    """Return the bucket, which is empty for pins, and the prefix."""
+    return split_name(folder.prefix) if folder.is_bucket else ("", folder.prefix)
+
+
+def _item(folder: Opened, row: FileRow) -> Item | None:
+    name, is_folder = name_in(row.path).removeprefix(folder.prefix), row.type == "folder"
+    name = name.removesuffix("/") if is_folder else name
+    is_reachable = "/" not in name and name not in (".", "..") and (bool(name) or is_folder)
+    return Item(name, is_folder, row.size) if is_reachable and row.type != "symlink" and not row.encrypted else None

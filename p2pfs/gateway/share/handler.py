@@ -4,19 +4,21 @@ from __future__ import annotations
 
 import hashlib
 import logging
-from functools import partial
 
 from werkzeug.wrappers import Request, Response
 
 from p2pfs import errors
 from p2pfs.core.auth import share_links
+from p2pfs.core.meta.buckets import OBJECT
 from p2pfs.gateway.common.error_status import ConditionFailed, error_response
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.request_context import RequestContext
-from p2pfs.gateway.http.conditional import NOT_MODIFIED, Validators, failed_precondition
-from p2pfs.gateway.ipfs import file_names, file_response, headers, html_template
+from p2pfs.gateway.files.download import file_response
+from p2pfs.gateway.files.file_rows import FileRow, object_row
+from p2pfs.gateway.ipfs import file_names, headers, html_template
 from p2pfs.gateway.ipfs.content_path import escaped
 from p2pfs.gateway.ipfs.format_negotiation import accepts_html
+from p2pfs.gateway.s3.rows import to_object
 from p2pfs.gateway.share import folders, pages
 from p2pfs.gateway.share.opened import Opened, open_link
 
@@ -53,7 +55,7 @@ def _respond(ctx: RequestContext) -> Response:
         return response
     names = [opened.name, *path.split("/")[:-1]]
     if "archive" in request.args:
-        return folders.archive(request, node, opened, names[-1] or opened.name)
+        return folders.as_archive(request, node, opened, names[-1] or opened.name)
     after = request.args.get("after")
     items, next_after = folders.page(node, opened, after)
     return _page(Response(), pages.listing(names, opened.expires, items, not after, next_after))
@@ -62,20 +64,10 @@ def _respond(ctx: RequestContext) -> Response:
 def _file(request: Request, node: NodeClient, opened: Opened, name: str) -> Response:
     # Not the CID, which would outlast the link wherever anonymous clients may read /ipfs/.
     etag = hashlib.sha256(f"share {opened.cid}".encode()).hexdigest()[:32]
-    read, size = partial(node.read, str(opened.cid)), opened.size or 0
-
-    def sniff() -> str:
-        return file_names.type_by_content(b"".join(read(0, file_names.SNIFF_BYTES)), size <= file_names.SNIFF_BYTES)
-
-    failed = failed_precondition(request.headers, Validators(etag), is_read=True)
-    if failed is not None and failed not in NOT_MODIFIED:
-        raise ConditionFailed("The file has changed.")
-    content_type = file_names.type_by_name(name) or sniff
-    response = Response(status=304) if failed else file_response.respond(request, read, size, content_type, etag)
-    headers.set_etag(response, etag)
-    kind = "attachment" if "download" in request.args else "inline"
-    response.headers["Content-Disposition"] = file_names.disposition(kind, name)
-    return response
+    row = FileRow(name, name, "file", "entry", opened.size, cid=opened.cid, content_type=file_names.type_by_name(name))
+    if opened.object:
+        row = object_row("", to_object([OBJECT, "", name, 0, 0, opened.object]), 0)
+    return file_response(request, node, row, "download" in request.args, etag)
 
 
 def _error_response(request: Request, error: errors.P2pfsError) -> Response:
@@ -90,7 +82,7 @@ def _error_response(request: Request, error: errors.P2pfsError) -> Response:
         title, text = "Not available now", "The files cannot be read at the moment. Try again later."
     else:
         title = "This request cannot be served"
-        text = str(error) if isinstance(error, ConditionFailed) else "Open the link as you received it."
+        text = "The file has changed." if isinstance(error, ConditionFailed) else "Open the link as you received it."
     if accepts_html(request.headers.get("Accept", "")):
         return _page(response, pages.message(title, text))
     response.data = f"{text}\n".encode()

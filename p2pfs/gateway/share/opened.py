@@ -23,6 +23,10 @@ class Opened(NamedTuple):
     """None for a folder."""
     prefix: str = ""
     """A folder of pin names, or `s3://BUCKET/PREFIX`; it ends in a slash."""
+    is_bucket: bool = False
+    """Whether `prefix` is in a bucket. Old versions allowed pin names that look so."""
+    object: str = ""
+    """The value of an object's ledger row."""
 
 
 def open_link(node: NodeClient, secret: str, path: str) -> Opened:

@@ -21,7 +21,7 @@ from p2pfs.node.handlers.services import Services
 from p2pfs.node.meta.resolve_ref import ResolvedRef
 
 Found = dict[str, Any]
-"""The `cid` and `size` of a file, the `cid` of a stored directory, or the `prefix` of a folder of pins or objects."""
+"""A file, a stored directory, or a folder of pins or objects, in the fields of `gateway.share.opened.Opened`."""
 
 
 def target_of(services: Services, ref: str) -> Target:
@@ -145,11 +145,11 @@ def _in_bucket(services: Services, target: Target, key: str) -> Found:
     if key and not key.endswith("/"):
         row = services.raft_node.read(lambda reader: reader.row(RowKey(OBJECT, bucket, key)))
         if row is not None and not (value := value_of(row)).get("seal"):
-            return {"cid": value["cid"], "size": value.get("size", 0)}
+            return {"cid": value["cid"], "size": value.get("size", 0), "object": row.value}
         key += "/"
     if not target.is_folder or (key != target.path and not _has_objects(services, bucket, key)):
         raise no_such_file()
-    return {"prefix": f"{SCHEME}{bucket}/{key}"}
+    return {"prefix": f"{SCHEME}{bucket}/{key}", "is_bucket": True}
 
 
 def _has_objects(services: Services, bucket: str, prefix: str) -> bool:
