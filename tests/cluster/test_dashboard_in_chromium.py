@@ -95,6 +95,11 @@ class DashboardPage:
     def upload(self, *paths: Path) -> None:
         self.element("#pick-folder" if paths[0].is_dir() else "#pick-files").send_keys("\n".join(map(str, paths)))
 
+    def drop(self, *paths: Path) -> None:
+        data = {"items": [], "files": list(map(str, paths)), "dragOperationsMask": 1}
+        for kind in ("dragEnter", "dragOver", "drop"):
+            self.driver.execute_cdp_cmd("Input.dispatchDragEvent", {"type": kind, "x": 300, "y": 300, "data": data})
+
     def store(self, name: str, data: bytes = b"text") -> None:
         with Client(self.cluster[0].control) as client:
             client.store(io.BytesIO(data), name=name)
@@ -151,7 +156,7 @@ def test_first_page_is_small_local_and_fits_every_width(page: DashboardPage) -> 
 
 def test_addresses_survive_login_back_and_reload(page: DashboardPage) -> None:
     page.log_in("read")
-    page.press("Log out")
+    page.element("#logout").click()
     page.wait_text("h1", "requires a token")
     page.driver.get(f"{page.url}/files?path=docs/&search=notes")
     page.element("#token").send_keys("mistyped", Keys.ENTER)
@@ -217,22 +222,15 @@ def test_an_old_version_is_restored(page: DashboardPage) -> None:
     assert page.read("plans/plan.txt") == b"first"
 
 
-DROP = """
-const transfer = new DataTransfer();
-transfer.items.add(new File(["dropped"], "dropped #1?.txt"));
-for (const kind of ["dragenter", "dragover", "drop"]) {
-  document.body.dispatchEvent(new DragEvent(kind, {dataTransfer: transfer, bubbles: true, cancelable: true}));
-}
-"""
-
-
-def test_a_folder_becomes_a_pin_and_takes_a_dropped_file(page: DashboardPage, tmp_path: Path) -> None:
+def test_a_folder_becomes_a_pin_and_takes_what_is_dropped(page: DashboardPage, tmp_path: Path) -> None:
     page.log_in("store")
     page.upload(write(tmp_path / "trip", {"day 1/Ä.jpg": b"\xff" * 300_000, "list.txt": b"tent"}))
     page.press("trip")
     page.wait_rows("day 1", "list.txt")
-    page.driver.execute_script(DROP)
-    page.wait_rows("day 1", "dropped #1?.txt", "list.txt")
+    write(tmp_path, {"dropped #1?.txt": b"dropped", "maps/north/a.txt": b"map"})
+    page.drop(tmp_path / "dropped #1?.txt", tmp_path / "maps")
+    page.wait_rows("day 1", "maps", "dropped #1?.txt", "list.txt")
+    assert page.read("trip/maps/north/a.txt") == b"map"
     assert page.read("trip/day 1/Ä.jpg") == b"\xff" * 300_000
     assert page.read("trip/dropped #1?.txt") == b"dropped"
 
@@ -249,7 +247,7 @@ def test_an_upload_asks_before_it_overwrites_and_can_be_retried(page: DashboardP
     assert page.read("s3://plain/a.txt") == b"new"
 
     page.api.json("PUT", "buckets/plain/quota", b'{"bytes": 10}', **{"Content-Type": "application/json"})
-    page.upload(write(tmp_path, {"b.txt": bytes(100)}) / "b.txt")
+    page.upload(write(tmp_path, {"b.txt": bytes(20_000_000)}) / "b.txt")
     page.wait_text("#uploads .failed", "quota")
     page.api.json("PUT", "buckets/plain/quota", b'{"bytes": 0}', **{"Content-Type": "application/json"})
     page.press("Retry")

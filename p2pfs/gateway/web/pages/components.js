@@ -157,7 +157,7 @@ export function toast(text, { action, isError = false } = {}) {
 
 export const toastError = (error) => toast(sentence(error.message), { isError: true });
 
-export const Toasts = () => html`<div id="toasts" role="status">${toasts.use().map((entry) => html`
+export const Toasts = () => html`<div class="toasts" role="status">${toasts.use().map((entry) => html`
   <p key=${entry} class=${entry.isError ? "toast failed" : "toast"}>
     <span>${entry.text}</span>
     ${entry.action && html`

@@ -1,7 +1,7 @@
 // Modal dialogs, and the confirmation that says what an action will destroy.
 
 import { useLoad } from "./api.js";
-import { Field, Form, IconButton, Loaded } from "./components.js";
+import { Field, Form, IconButton, Loaded, Toasts } from "./components.js";
 import { createStore, html, useId, useLayoutEffect, useRef, useState } from "./lib.js";
 
 // Open for as long as it is rendered. size: "wide", "full", or none
@@ -11,7 +11,7 @@ export function Dialog({ title, size = "", onClose, tools, children, ...rest }) 
   useLayoutEffect(() => {
     const dialog = element.current;
     dialog.showModal();
-    (dialog.querySelector("[autofocus], .form input, .form select") ?? dialog).focus();
+    (dialog.querySelector("[autofocus], .form input, .form select, .copyable button") ?? dialog).focus();
     return () => dialog.close(); // returns the focus to where it was
   }, []);
   function onCancel(event) {
@@ -22,6 +22,7 @@ export function Dialog({ title, size = "", onClose, tools, children, ...rest }) 
   return html`<dialog ref=${element} class=${size} tabindex="-1" aria-labelledby=${id} onCancel=${onCancel} ...${rest}>
     <header><h2 id=${id}><bdi>${title}</bdi></h2>${tools}<${IconButton} icon="close" label="Close" onClick=${onClose} /></header>
     ${children}
+    <div class="corner"><${Toasts} /></div>
   </dialog>`;
 }
 

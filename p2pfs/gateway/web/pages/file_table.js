@@ -71,8 +71,8 @@ export function FileTable({ rows, view, link, chosen, setChosen }) {
       ...sortable("Size", "size", "descending"), class: "number size",
       cell: (row) => (row.size != null ? size(row.size) : row.objects != null ? many(row.objects, "object") : null),
     },
-    view.removed ? {
-      title: "Gone for good", class: "when", cell: (row) => (row.until ? html`<${Time} at=${row.until} />` : "–"),
+    rows.some((row) => row.until) ? {
+      title: "Expires", class: "when", cell: (row) => (row.until ? html`<${Time} at=${row.until} />` : "–"),
     } : {
       ...sortable("Modified", "modified", "descending"), class: "when",
       cell: (row) => row.modified != null && html`<${Time} at=${row.modified} />`,

@@ -24,12 +24,15 @@ const previousPages = new Map();
 // The node bounds the work of each request, so a search may need several to fill a page.
 async function loadPage({ path, search, order, removed, after }, signal) {
   const deadline = Date.now() + SEARCH_MS;
+  const isFirst = !after;
   const rows = [];
   for (;;) {
     const query = { path, search, order, removed, after, limit: PAGE_ROWS - rows.length };
     const page = await api("folder", { query, signal });
     rows.push(...page.rows);
     after = page.next;
+    // The node lists folders among files. They can come first only if this page has them all.
+    if (isFirst && !after && !order) rows.sort((one, other) => (other.type === "folder") - (one.type === "folder"));
     if (!after || rows.length >= PAGE_ROWS || Date.now() > deadline) return { ...page, rows };
   }
 }
@@ -93,7 +96,7 @@ function Toolbar({ view, link }) {
     ${path && html`<div class="tools">
       <${IconButton} icon="download" label="Download this folder" href=${apiUrl("archive", { path })} download="" />
       ${may("store") && html`<${IconButton} icon="share" label="Share this folder" onClick=${() => shareRow({ path })} />`}
-      ${bucket && html`<${IconButton} icon="bucket" label="Bucket settings" href="/buckets/${bucket}" />`}
+      ${bucket && html`<${IconButton} icon="settings" label="Bucket settings" href="/buckets/${bucket}" />`}
     </div>`}
   </div>`;
 }

@@ -3,6 +3,7 @@
 import { createStore, useEffect } from "./lib.js";
 
 const RETRY_MS = 5000;
+const HIDDEN_MS = 30_000;
 // The node's answers are at most 2 s apart, also while it waits for a member that hangs.
 const STALE_MS = 4000;
 const EVENTS = ["status", "peers", "shards", "traffic", "trouble"];
@@ -11,6 +12,8 @@ export const live = createStore({
   status: null, peers: [], shards: "", traffic: null, trouble: "", isSilent: false, isStale: false, heardAt: null,
 });
 const fileChanges = new EventTarget();
+let source = null;
+let timer = 0;
 let silence = 0;
 let heardAt = null;
 
@@ -44,12 +47,13 @@ export function useFileChanges(reload) {
 }
 
 function connect() {
-  const source = new EventSource("/events");
+  source?.close();
+  source = new EventSource("/events");
   for (const name of EVENTS) source.addEventListener(name, (event) => update({ [name]: JSON.parse(event.data) }));
   source.addEventListener("beat", onBeat);
   source.addEventListener("files", filesChanged);
-  source.onerror = () => {
-    if (source.readyState === EventSource.CLOSED) setTimeout(reconnect, RETRY_MS);
+  source.onerror = ({ target }) => {
+    if (target.readyState === EventSource.CLOSED && !document.hidden) timer = setTimeout(reconnect, RETRY_MS);
   };
 }
 
@@ -61,7 +65,23 @@ async function reconnect() {
   connect();
 }
 
-export function listen() {
+function resume() {
+  clearTimeout(timer);
   awaitBeat();
   connect();
+  if (document.hidden) timer = setTimeout(pause, STALE_MS + 1000);
+}
+
+// A browser opens only six connections to a host, so six tabs with a stream each would block all requests.
+// A hidden tab connects only now and then, for the verdict in its title.
+function pause() {
+  source.close();
+  clearTimeout(silence);
+  clearTimeout(timer);
+  timer = setTimeout(resume, HIDDEN_MS);
+}
+
+export function listen() {
+  document.addEventListener("visibilitychange", () => (document.hidden ? pause() : resume()));
+  resume();
 }

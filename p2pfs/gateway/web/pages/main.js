@@ -70,7 +70,7 @@ function Console() {
         : html`<${Empty} icon="lock" title="Your role does not include this page">
           <p>On the machine of the node, <code>p2pfs-cli web</code> prints a link that logs you in.</p><//>`}
     </main>
-    <div id="corner"><${Uploads} /><${Toasts} /></div>
+    <div class="corner"><${Uploads} /><${Toasts} /></div>
     <${Dialogs} />`;
 }
 

@@ -28,9 +28,10 @@ export const bucketOf = (path) => /^s3:\/\/([^/]+)/.exec(path)?.[1];
 // The folders that lead to a path, and the path itself: [{ name, path }]
 export function ancestors(path) {
   let before = /^(s3|ipfs):\/\//.exec(path)?.[0] ?? "";
-  return (path.slice(before.length).match(/[^/]*\/|[^/]+$/g) ?? []).map((segment) => {
+  // A file whose name ends in "/" has a NUL after it.
+  return (path.slice(before.length).match(/[^/]*\/\0*|[^/]+$/g) ?? []).map((segment) => {
     before += segment;
-    return { name: segment.replace(/\/$/, "") || "/", path: before };
+    return { name: segment.replace(/[/\0]$/, "") || "/", path: before };
   });
 }
 
