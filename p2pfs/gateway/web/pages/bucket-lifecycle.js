@@ -26,20 +26,24 @@ function unusedId(rules) {
 
 function RuleForm({ bucket, old, close }) {
   const [rule, setRule] = useState(old ?? { id: unusedId(bucket.lifecycle), prefix: "", is_enabled: true });
-  const bind = (name) => ({ name, value: rule[name] ?? "", onValue: (value) => setRule((now) => ({ ...now, [name]: value })) });
+  const bind = (name) =>
+    ({ name, value: rule[name] ?? "", onValue: (value) => setRule((now) => ({ ...now, [name]: value })) });
   const number = (name) => ({ ...bind(name), type: "number", min: 1, placeholder: "Never" });
   function save() {
-    if (!old && bucket.lifecycle.some(({ id }) => id === rule.id)) throw new Error(`There is a rule named ${rule.id} already.`);
+    if (!old && bucket.lifecycle.some(({ id }) => id === rule.id)) {
+      throw new Error(`There is a rule named ${rule.id} already.`);
+    }
     const body = { ...rule, expire_date: rule.expire_date || null };
     for (const name of NUMBERS) body[name] = rule[name] ? Number(rule[name]) : null;
     const request = { path: `buckets/${bucket.name}/lifecycle`, method: "POST", body };
     return change(request, { title: `Let this rule delete from ${bucket.name}?`, action: "Save the rule" });
   }
   const hasVersions = bucket.versioning !== "off" || old?.noncurrent_days || old?.expire_markers;
-  return html`<${FormDialog} title=${old ? `Edit the rule ${old.id}` : "Add a lifecycle rule"} size="wide" save=${save} close=${close}>
+  const title = old ? `Edit the rule ${old.id}` : "Add a lifecycle rule";
+  return html`<${FormDialog} title=${title} size="wide" save=${save} close=${close}>
     <div class="fields">
       ${!old && html`<${Field} label="Name" required ...${bind("id")} />`}
-      <${Field} label="Only keys that begin with" placeholder="All objects" ...${bind("prefix")} />
+      <${Field} label="Only names that begin with" placeholder="All objects" ...${bind("prefix")} />
     </div>
     <div class="fields">
       <${Field} label="Delete objects after (days)" ...${number("expire_days")} />
@@ -49,8 +53,11 @@ function RuleForm({ bucket, old, close }) {
       <${Field} label="Delete older versions after (days)" ...${number("noncurrent_days")} />
       <${Field} label="But keep the newest (versions)" ...${number("noncurrent_kept")} placeholder="None" />
     </div>`}
-    <div class="fields"><${Field} label="Delete unfinished uploads after (days)" ...${number("abort_days")} placeholder="7" /></div>
-    ${hasVersions && html`<${Field} label="Remove delete markers that have no versions left" type="checkbox" ...${bind("expire_markers")} />`}
+    <div class="fields">
+      <${Field} label="Delete unfinished uploads after (days)" ...${number("abort_days")} placeholder="7 by default" />
+    </div>
+    ${hasVersions && html`<${Field} label="Remove delete markers that have no versions left" type="checkbox"
+      ...${bind("expire_markers")} />`}
     <${Field} label="Enabled" type="checkbox" ...${bind("is_enabled")} />
   <//>`;
 }
@@ -64,11 +71,12 @@ export function Lifecycle({ bucket, onChange }) {
   const edit = (old) => report("Saved the rule.", openDialog(RuleForm, { bucket, old }));
   const remove = ({ id }) => report("Removed the rule.", confirmChange(
     { path: `buckets/${bucket.name}/lifecycle`, method: "DELETE", query: { id } },
-    { title: `Remove the rule ${id}?`, action: "Remove", note: "It then deletes nothing more. No object is lost." },
+    { title: `Remove the rule ${id}?`, action: "Remove" },
   ));
   const columns = [
     { title: "Rule", cell: (rule) => html`<bdi>${rule.id}</bdi> ${!rule.is_enabled && html`<${Badge}>Disabled<//>`}` },
-    { title: "Applies to", cell: ({ prefix }) => (prefix ? html`<code><bdi>${prefix}</bdi>…</code>` : "all objects") },
+    { title: "Applies to",
+      cell: ({ prefix }) => (prefix ? html`<code><bdi>${prefix}</bdi>…</code>` : "all objects") },
     { title: "Deletes", cell: effects },
     may("administer") && { title: "Actions", class: "actions", cell: (rule) => html`
       <${IconButton} icon="edit" label="Edit" of=${rule.id} onClick=${() => edit(rule)} />

@@ -15,9 +15,7 @@ export const redundancyText = ({ parity, replicas }) => (parity ? `Parity ${pari
 
 function setAccess(bucket, access) {
   const request = put(bucket, "access", { access, replace: bucket.access === "custom" });
-  const question = { title: `Make ${bucket.name} ${access}?`, action: `Make ${access}` };
-  return access === "public" ? confirmChange(request, { ...question, note: "Anyone can then download its objects." })
-    : change(request, question);
+  return confirmChange(request, { title: `Make ${bucket.name} ${access}?`, action: `Make ${access}` });
 }
 
 function access(bucket) {
@@ -49,8 +47,9 @@ function LockForm({ bucket, close }) {
   const [mode, setMode] = useState(bucket.lock?.mode ?? "");
   const [period, setPeriod] = useState(bucket.lock?.years ?? bucket.lock?.days ?? 30);
   const [unit, setUnit] = useState(bucket.lock?.years ? "years" : "days");
+  const verb = bucket.lock ? "Change" : "Turn on";
   const save = () => change(put(bucket, "lock", mode ? { mode, [unit]: Number(period) } : {}), {
-    title: `Change the object lock of ${bucket.name}?`, action: "Change the lock", typed: mode === "COMPLIANCE" && bucket.name,
+    title: `${verb} object lock for ${bucket.name}?`, action: verb, typed: mode === "COMPLIANCE" && bucket.name,
   });
   return html`<${FormDialog} title="Object lock" save=${save} close=${close}>
     <${Choice} label="Retention of new versions" name="mode" value=${mode} onValue=${setMode} options=${[
@@ -60,7 +59,8 @@ function LockForm({ bucket, close }) {
     ]} />
     ${mode && html`<div class="fields">
       <${Field} label="Retain for" name="period" type="number" min="1" required value=${period} onValue=${setPeriod} />
-      <${Field} label="Unit" name="unit" options=${[["days", "days"], ["years", "years"]]} value=${unit} onValue=${setUnit} />
+      <${Field} label="Unit" name="unit" options=${[["days", "days"], ["years", "years"]]}
+        value=${unit} onValue=${setUnit} />
     </div>`}
   <//>`;
 }
@@ -83,14 +83,16 @@ function lock(bucket) {
 
 function QuotaForm({ bucket, close }) {
   // The largest unit that shows the quota exactly, so that saving it again changes nothing.
-  const exact = bucket.quota ? Object.keys(QUOTA_UNITS).findLast((name) => bucket.quota % QUOTA_UNITS[name] === 0) : "GiB";
+  const exact = bucket.quota
+    ? Object.keys(QUOTA_UNITS).findLast((name) => bucket.quota % QUOTA_UNITS[name] === 0) : "GiB";
   const [unit, setUnit] = useState(exact);
   const [amount, setAmount] = useState(bucket.quota ? bucket.quota / QUOTA_UNITS[exact] : "");
   function save() {
     // The API takes 0 for "no limit", which is the opposite of what a typed 0 says.
-    if (amount !== "" && !Number(amount)) throw new Error("A quota must be above 0. Leave the field empty for no limit.");
+    if (amount !== "" && !Number(amount)) throw new Error("A quota must be above 0.");
     const bytes = Math.ceil(Number(amount) * QUOTA_UNITS[unit]);
-    return change(put(bucket, "quota", { bytes }), { title: `Limit ${bucket.name} to ${size(bytes)}?`, action: "Set the quota" });
+    const question = { title: `Limit ${bucket.name} to ${size(bytes)}?`, action: "Set the quota" };
+    return change(put(bucket, "quota", { bytes }), question);
   }
   return html`<${FormDialog} title="Quota" save=${save} close=${close}>
     <div class="fields">
@@ -111,6 +113,9 @@ const quota = (bucket) => ({
 
 const numbers = (from, to) => Array.from({ length: to - from + 1 }, (_, place) => [from + place, from + place]);
 
+const describeCode = (data, parity) => `${data}+${parity} needs ${data + parity} disks, survives the loss of ${parity},`
+  + ` and takes ${Number((1 + parity / data).toFixed(2))} times the size.`;
+
 function RedundancyForm({ bucket, close }) {
   const { setting } = bucket.redundancy;
   const code = setting.includes("+") ? setting.split("+").map(Number) : null;
@@ -118,8 +123,8 @@ function RedundancyForm({ bucket, close }) {
   const [[data, parity], setCode] = useState(code ?? [4, 2]);
   const [convert, setConvert] = useState(false);
   function save() {
-    const { path, ...request } = put(bucket, "redundancy", { setting: kind === "parity" ? `${data}+${parity}` : kind, convert });
-    return api(path, request);
+    const body = { setting: kind === "parity" ? `${data}+${parity}` : kind, convert };
+    return api(`buckets/${bucket.name}/redundancy`, { method: "PUT", body });
   }
   return html`<${FormDialog} title="Redundancy" save=${save} close=${close}>
     <${Choice} label="Store new objects with" name="kind" value=${kind} onValue=${setKind} options=${[
@@ -134,10 +139,9 @@ function RedundancyForm({ bucket, close }) {
         <${Field} label="Parity blocks" name="parity" options=${numbers(1, 3)} value=${parity}
           onValue=${(value) => setCode([data, Number(value)])} />
       </div>
-      <p class="help" role="status">${data}+${parity} needs ${data + parity} disks, survives the loss of ${parity},${
-        " "}and takes ${Number((1 + parity / data).toFixed(2))} times the size.</p>`}
-    <${Field} label="Convert the existing objects too" name="convert" type="checkbox" value=${convert} onValue=${setConvert}
-      help="The nodes do this in the background." />
+      <p class="help" role="status">${describeCode(data, parity)}</p>`}
+    <${Field} label="Convert the existing objects too" name="convert" type="checkbox" value=${convert}
+      onValue=${setConvert} help="The nodes do this in the background." />
   <//>`;
 }
 

@@ -14,11 +14,13 @@ const REFRESH_MS = 5000;
 
 export const filesUrl = (name) => withQuery("/files", { path: `s3://${name}/` });
 
-const Figure = ({ label, value, children }) => html`<div class="card"><dt>${label}</dt><dd><b>${value}</b>${children}</dd></div>`;
+const Figure = ({ label, value, children }) =>
+  html`<div class="card"><dt>${label}</dt><dd><b>${value}</b>${children}</dd></div>`;
 
 const Usage = ({ bucket }) => html`<dl id="usage" class="figures">
   <${Figure} label="Size" value=${size(bucket.bytes)}>${bucket.quota > 0 && html`
-    <span class="quiet"> of ${size(bucket.quota)}</span><${Meter} share=${bucket.bytes / bucket.quota} label="Quota" />`}<//>
+    <span class="quiet">of ${size(bucket.quota)}</span>
+    <${Meter} share=${bucket.bytes / bucket.quota} label="Quota" />`}<//>
   <${Figure} label="Objects" value=${count(bucket.objects)} />
   <${Figure} label="Older versions" value=${count(bucket.versions)} />
   <${Figure} label="Unfinished uploads" value=${count(bucket.uploads)} />
@@ -26,15 +28,15 @@ const Usage = ({ bucket }) => html`<dl id="usage" class="figures">
 
 function Deletion({ name }) {
   async function remove() {
-    const question = { title: `Delete the bucket ${name}?`, action: "Delete", note: "It is empty, so no object is lost." };
+    const question = { title: `Delete the bucket ${name}?`, action: "Delete" };
     if (!await confirmChange({ path: `buckets/${name}`, method: "DELETE" }, question)) return;
     toast(`Deleted the bucket ${name}.`);
     navigate("/buckets", { replace: true });
   }
   return html`<section class="card card-head" aria-labelledby="deletion-title">
     <div>
-      <h2 id="deletion-title">Delete this bucket</h2>
-      <p class="help">It must be empty first: no objects and no older versions.</p>
+      <h2 id="deletion-title">Deletion</h2>
+      <p class="help">The bucket must have no objects and no older versions.</p>
     </div>
     <${Button} kind="risky" icon="remove" onClick=${remove}>Delete bucket<//>
   </section>`;

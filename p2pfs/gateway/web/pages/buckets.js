@@ -4,7 +4,9 @@ import { api, may, useApi, withQuery } from "./api.js";
 import { Bucket, filesUrl } from "./bucket.js";
 import { redundancyText } from "./bucket-settings.js";
 import { FormDialog } from "./changes.js";
-import { Badge, Button, Empty, Field, IconButton, Loaded, Meter, PageHeader, Table, Time, toast } from "./components.js";
+import {
+  Badge, Button, Empty, Field, IconButton, Loaded, Meter, PageHeader, Table, Time, toast,
+} from "./components.js";
 import { openDialog } from "./dialogs.js";
 import { Icon } from "./icons.js";
 import { html, useState } from "./lib.js";
@@ -25,7 +27,8 @@ function NewBucket({ close }) {
 }
 
 const Usage = ({ bucket: { name, bytes, quota } }) => (quota
-  ? html`<span class="usage">${size(bytes)} of ${size(quota)}<${Meter} share=${bytes / quota} label="Quota of ${name}" /></span>`
+  ? html`<span class="usage">${size(bytes)} of ${size(quota)}
+    <${Meter} share=${bytes / quota} label="Quota of ${name}" /></span>`
   : size(bytes));
 
 const Badges = ({ bucket }) => html`<span class="badges">
@@ -36,11 +39,12 @@ const Badges = ({ bucket }) => html`<span class="badges">
 </span>`;
 
 const COLUMNS = [
-  { title: "Name", cell: ({ name }) => html`<a class="named" href="/buckets/${name}"><${Icon} name="bucket" />${name}</a>` },
+  { title: "Name", cell: ({ name }) => html`
+    <a class="named" href="/buckets/${name}"><${Icon} name="bucket" />${name}</a>` },
   { title: "Objects", class: "number", cell: (bucket) => count(bucket.objects) },
   { title: "Size", class: "number", cell: (bucket) => html`<${Usage} bucket=${bucket} />` },
   { title: "Settings", class: "unlabelled spaced", cell: (bucket) => html`<${Badges} bucket=${bucket} />` },
-  { title: "Redundancy", class: "wide nowrap", cell: (bucket) => redundancyText(bucket.redundancy) },
+  { title: "Redundancy", class: "wide widest nowrap", cell: (bucket) => redundancyText(bucket.redundancy) },
   { title: "Created", class: "wide widest", cell: (bucket) => html`<${Time} at=${bucket.created} />` },
   { title: "Actions", class: "actions", cell: ({ name }) => html`
     <${IconButton} icon="folder" label="Browse" of=${name} href=${filesUrl(name)} />

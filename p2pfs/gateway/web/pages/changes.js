@@ -7,11 +7,11 @@ import { html } from "./lib.js";
 
 const sender = ({ path, method, query, body }) => (extra) => api(path, { method, body, query: { ...query, ...extra } });
 
-// Always asks. `note` is shown if the node names no loss. Resolves with the answer, or undefined if the user declines.
-export const confirmChange = (request, { note, ...question }) => confirmLoss({
+// Always asks. Resolves with the answer, or undefined if the user declines.
+export const confirmChange = (request, question) => confirmLoss({
   ...question,
   run: sender(request),
-  describe: ({ lost }) => (lost.length ? lost : [note]).map((text) => html`<p>${text}</p>`),
+  describe: ({ lost }) => lost.map((text) => html`<p>${text}</p>`),
 });
 
 // Asks only if something would be lost.

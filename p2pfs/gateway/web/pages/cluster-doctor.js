@@ -5,13 +5,16 @@ import { html, useState } from "./lib.js";
 import { many } from "./text.js";
 
 // Doctor puts commands between backticks.
-const withCode = (text) => text.split(/`([^`]+)`/).map((part, place) => (place % 2 ? html`<code>${part}</code>` : part));
+const withCode = (text) =>
+  text.split(/`([^`]+)`/).map((part, place) => (place % 2 ? html`<code>${part}</code>` : part));
 
 const Finding = ({ finding }) => html`<li>
   <${Badge} tone=${finding.is_wrong ? "bad" : ""}>${finding.is_wrong ? "Fault" : "Note"}<//>
   <p>${finding.node && html`<b><bdi>${finding.node}</bdi>: </b>`}${withCode(finding.what)}</p>
   ${finding.do && html`<p class="help">${withCode(finding.do)}</p>`}
 </li>`;
+
+const faultsFirst = (findings) => [...findings].sort((one, other) => other.is_wrong - one.is_wrong);
 
 function summary({ findings }) {
   const faults = findings.filter((finding) => finding.is_wrong).length;
@@ -35,6 +38,7 @@ export function Doctor({ report: { data, error, reload } }) {
       <${Button} kind="small" aria-disabled=${isBusy} onClick=${() => isBusy || check()}>Check again<//>
     </div>
     <${ErrorNote} error=${error} />
-    ${data?.findings.length > 0 && html`<ul>${data.findings.map((finding) => html`<${Finding} finding=${finding} />`)}</ul>`}
+    ${data?.findings.length > 0 && html`
+      <ul>${faultsFirst(data.findings).map((finding) => html`<${Finding} finding=${finding} />`)}</ul>`}
   </section>`;
 }

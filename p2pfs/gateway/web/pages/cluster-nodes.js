@@ -5,7 +5,7 @@ import { confirmChange } from "./changes.js";
 import { Badge, Button, Copyable, Field, Form, IconButton, Meter, toast, toastError } from "./components.js";
 import { Dialog } from "./dialogs.js";
 import { html, useState } from "./lib.js";
-import { ago, count, many, sentence, size } from "./text.js";
+import { ago, count, sentence, size } from "./text.js";
 
 const DRAIN_REFRESH_MS = 2000;
 const COUNTED_DISK_STATES = new Set(["ok", "full", "draining", "drained", "read-only"]);
@@ -15,11 +15,13 @@ export function Invitation({ close }) {
   const [lifetime, setLifetime] = useState(3600);
   const [once, setOnce] = useState(true);
   const [invitation, setInvitation] = useState(null);
-  const create = async () => setInvitation(await api("invitations", { method: "POST", body: { expires_s: Number(lifetime), once } }));
+  const body = { expires_s: Number(lifetime), once };
+  const create = async () => setInvitation(await api("invitations", { method: "POST", body }));
   if (invitation) {
+    const machines = invitation.once ? "one machine" : "any number of machines";
     return html`<${Dialog} key="command" title="Invite a node" size="wide" onClose=${close}>
       <${Copyable} label="Install p2pfs on the new machine, and run this there" text=${invitation.command}
-        help="Keep it secret. It admits ${invitation.once ? "one machine" : "any number of machines"}, and expires ${ago(invitation.expires)}." />
+        help="Keep it secret. It admits ${machines}, and expires ${ago(invitation.expires)}." />
       ${invitation.note && html`<p class="help">${sentence(invitation.note)}</p>`}
       <div class="buttons"><${Button} kind="primary" onClick=${close}>Done<//></div>
     <//>`;
@@ -53,20 +55,21 @@ function RaftRole({ node }) {
 function DrainProgress() {
   const { data } = useApi("drain", {}, { everyMs: DRAIN_REFRESH_MS });
   const text = data?.is_drained ? "Drained: the other nodes hold everything. Stop this node, and it leaves the cluster."
-    : data && `${size(data.left_bytes)} in ${many(data.left_blocks ?? 0, "block")} left to move. ${sentence(data.waits_for ?? "")}`;
+    : data && `${size(data.left_bytes)} left to move. ${sentence(data.waits_for ?? "")}`;
   return html`<p class="help" id="drain" role="status">${text}</p>`;
 }
 
 async function drain({ id, name }) {
-  const question = { title: `Drain ${name}?`, action: "Drain", note: "Its data moves to the other nodes." };
-  if (await confirmChange({ path: "drain", method: "POST", query: { node: id } }, question)) toast(`Started to drain ${name}.`);
+  const question = { title: `Drain ${name}?`, action: "Drain" };
+  const request = { path: "drain", method: "POST", query: { node: id } };
+  if (await confirmChange(request, question)) toast(`Started to drain ${name}.`);
 }
 
 const cancelDrain = ({ id, name }) => api("drain", { method: "DELETE", query: { node: id } })
   .then(() => toast(`Cancelled the drain of ${name}.`), toastError);
 
 async function forget({ id, name }) {
-  const question = { title: `Forget ${name}?`, action: "Forget", typed: name, note: "Forget only a machine that is gone for good." };
+  const question = { title: `Forget ${name}?`, action: "Forget", typed: name };
   if (await confirmChange({ path: `peers/${id}`, method: "DELETE" }, question)) toast(`Forgot ${name}.`);
 }
 
@@ -83,6 +86,7 @@ function Action({ peer, url }) {
 
 function Node({ peer, raft, disks, url }) {
   const room = peer.free == null ? 0 : peer.used + peer.free;
+  const facts = [peer.zone && `zone ${peer.zone}`, peer.version && `version ${peer.version}`];
   return html`<li data-state=${peer.state}>
     <span class="dot" aria-hidden="true"></span>
     <div class="badges">
@@ -92,7 +96,7 @@ function Node({ peer, raft, disks, url }) {
     <div class="action"><${Action} peer=${peer} url=${url} /></div>
     <${Meter} share=${room ? peer.used / room : 0} label="Used space on ${peer.name}" />
     <p class="details">
-      <span>${[peer.zone && `zone ${peer.zone}`, peer.version && `version ${peer.version}`].filter(Boolean).join(" · ")}</span>
+      <span>${facts.filter(Boolean).join(" · ")}</span>
       <span class="room">${room ? `${size(peer.used)} of ${size(room)}` : "capacity unknown"}</span>
     </p>
     ${disks.length > 0 && html`
@@ -108,7 +112,8 @@ export function Nodes({ status, peers, consoles }) {
   return html`<section class="card" id="nodes" aria-labelledby="nodes-title">
     <h2 id="nodes-title">Nodes <span class="count">${count(peers.length)}</span></h2>
     <ul id="node-list" tabindex="0" aria-labelledby="nodes-title">${peers.map((peer) => html`
-      <${Node} key=${peer.id} peer=${peer} raft=${raftNodes.get(peer.id)} disks=${disks.get(peer.id)} url=${consoles[peer.id]} />`)}
+      <${Node} key=${peer.id} peer=${peer} raft=${raftNodes.get(peer.id)} disks=${disks.get(peer.id)}
+        url=${consoles[peer.id]} />`)}
     </ul>
   </section>`;
 }

@@ -17,7 +17,7 @@ function draw(canvas, shards) {
   const width = canvas.parentElement.clientWidth;
   if (!shards || width <= 0) return 0;
   const ratio = window.devicePixelRatio || 1;
-  const cell = Math.round(ratio * Math.max(5, width / 90));
+  const cell = Math.round(ratio * Math.max(width < 400 ? 5 : 6, width / 128));
   const columns = Math.floor((width * ratio) / cell);
   const gap = Math.round(ratio);
   canvas.width = cell * columns - gap;
@@ -56,7 +56,8 @@ export function Shards({ shards, labels: special }) {
   const counts = Object.fromEntries(KINDS.map((kind) => [kind, 0]));
   for (const digit of shards) counts[KINDS[digit]]++;
   const listed = Object.keys(LABELS).filter((kind) => counts[kind] || ALWAYS_LISTED.has(kind));
-  const summary = listed.filter((kind) => counts[kind]).map((kind) => `${count(counts[kind])} ${labels[kind]}`).join(", ");
+  const summary = listed.filter((kind) => counts[kind])
+    .map((kind) => `${count(counts[kind])} ${labels[kind]}`).join(", ");
   function nameShard({ currentTarget: map, offsetX, offsetY }) {
     const side = (map.clientWidth + 1) / columns.current;
     const shard = Math.floor(offsetY / side) * columns.current + Math.floor(offsetX / side);
@@ -66,7 +67,8 @@ export function Shards({ shards, labels: special }) {
   return html`<section class="card" id="shards" aria-labelledby="shards-title">
     <h2 id="shards-title">Replicas <span class="count">4,096 shards</span></h2>
     <div class="map">
-      <canvas id="map" ref=${canvas} role="img" aria-label="Shards: ${summary || LABELS.unknown}" onPointerMove=${nameShard} />
+      <canvas id="map" ref=${canvas} role="img" aria-label="Shards: ${summary || LABELS.unknown}"
+        onPointerMove=${nameShard} />
     </div>
     <ul id="legend">${listed.map((kind) => html`<li class=${counts[kind] ? "" : "none"}>
       <span class="swatch" style=${{ background: `var(--${kind})` }} /><b>${count(counts[kind])}</b> ${labels[kind]}

@@ -16,7 +16,8 @@ const isStuck = (status) => !status.left_bytes && Boolean(status.stripes?.degrad
 
 function repairText(status) {
   if (status.left_bytes) {
-    return `${size(status.left_bytes)} to copy, ${status.time_to_go_s == null ? "time unknown" : `${duration(status.time_to_go_s)} to go`}`;
+    const time = status.time_to_go_s == null ? "time unknown" : `${duration(status.time_to_go_s)} to go`;
+    return `${size(status.left_bytes)} to copy, ${time}`;
   }
   if (status.shortage) return "Not possible until there is another node";
   return isStuck(status) ? "Not possible until there is another disk or node" : "Nothing to do";
@@ -25,7 +26,8 @@ function repairText(status) {
 function scrubText(state) {
   if (!state) return "Not known";
   const bad = state.bad_blocks ? `; ${many(state.bad_blocks, "bad block")} found` : "";
-  if (state.is_running) return `Running now${state.total ? `, ${Math.floor((100 * state.done) / state.total)} % done` : ""}${bad}`;
+  const progress = state.total ? `, ${Math.floor((100 * state.done) / state.total)} % done` : "";
+  if (state.is_running) return `Running now${progress}${bad}`;
   if (state.oldest_s == null) return `First round under way, done within ${duration(state.period_s)}${bad}`;
   const left = state.period_s - state.oldest_s;
   const next = left > 0 ? `next round done in ${duration(left)}` : "behind schedule";
@@ -64,7 +66,9 @@ function Maintenance({ status, self }) {
 function shardLabels(status) {
   const labels = status.stripes_text ? { whole: "complete", single: "no further loss survived" } : {};
   if (isStuck(status)) labels.below = "degraded, no spare to repair onto";
-  if (status.shortage) labels.below = `with ${status.replicas_possible} of ${status.replicas} replicas, no node for more`;
+  if (status.shortage) {
+    labels.below = `with ${status.replicas_possible} of ${status.replicas} replicas, no node for more`;
+  }
   return labels;
 }
 
@@ -85,7 +89,8 @@ export default function Cluster() {
   const state = live.use();
   return html`
     <${PageHeader} title="Cluster">
-      ${may("administer") && html`<${Button} kind="primary" icon="plus" onClick=${() => openDialog(Invitation)}>Invite a node<//>`}
+      ${may("administer") && html`
+        <${Button} kind="primary" icon="plus" onClick=${() => openDialog(Invitation)}>Invite a node<//>`}
     <//>
     <${Verdict} />
     ${state.status && html`<${Panels} ...${state} />`}`;

@@ -2,7 +2,9 @@
 
 import { api, useApi } from "./api.js";
 import { Choice, confirmChange, FormDialog } from "./changes.js";
-import { Badge, Button, Copyable, Empty, Field, IconButton, Loaded, PageHeader, SearchBox, Table, Time, toast } from "./components.js";
+import {
+  Badge, Button, Copyable, Empty, Field, IconButton, Loaded, PageHeader, SearchBox, Table, Time, toast,
+} from "./components.js";
 import { Dialog, openDialog } from "./dialogs.js";
 import { Icon } from "./icons.js";
 import { html, useEffect, useState } from "./lib.js";
@@ -25,11 +27,15 @@ const splitNames = (text) => text.split(/[\s,]+/).filter(Boolean);
 function BucketNames({ text, onText }) {
   const names = splitNames(text);
   const existing = useApi("buckets").data?.buckets ?? [];
-  const toggle = (name) => onText((names.includes(name) ? names.filter((other) => other !== name) : [...names, name]).join(", "));
+  const toggle = (name) =>
+    onText((names.includes(name) ? names.filter((other) => other !== name) : [...names, name]).join(", "));
   return html`
-    <${Field} label="Bucket names" name="buckets" required placeholder="Separated by commas" value=${text} onValue=${onText} />
-    ${existing.length > 0 && html`<div class="picks" role="group" aria-label="Existing buckets">${existing.map(({ name }) => html`
-      <button type="button" aria-pressed=${names.includes(name)} onClick=${() => toggle(name)}>${name}</button>`)}</div>`}`;
+    <${Field} label="Bucket names" name="buckets" required placeholder="Separated by commas"
+      value=${text} onValue=${onText} />
+    ${existing.length > 0 && html`<div class="picks" role="group" aria-label="Existing buckets">
+      ${existing.map(({ name }) => html`
+        <button type="button" aria-pressed=${names.includes(name)} onClick=${() => toggle(name)}>${name}</button>`)}
+    </div>`}`;
 }
 
 function NewKey({ bucket = "", close }) {
@@ -47,7 +53,8 @@ function NewKey({ bucket = "", close }) {
     return api("keys", { method: "POST", body: { name: name.trim(), role, buckets, ...expiry } });
   }
   return html`<${FormDialog} title="Create a key" submit="Create" save=${save} close=${close}>
-    <${Field} label="Name" name="name" placeholder="What will use it, such as laptop backup" value=${name} onValue=${setName} />
+    <${Field} label="Name" name="name" placeholder="What will use it, such as laptop backup"
+      value=${name} onValue=${setName} />
     <${Choice} label="Role" name="role" options=${ROLES} value=${role} onValue=${setRole} />
     <div class="fields">
       <${Field} label="Buckets" name="scope" options=${[["all", "All buckets"], ["some", "Only some …"]]}
@@ -56,23 +63,24 @@ function NewKey({ bucket = "", close }) {
     </div>
     ${scope === "some" && html`<${BucketNames} text=${names} onText=${setNames} />`}
     ${lifetime === "other" && html`
-      <${Field} label="Days until it expires" name="days" type="number" min="1" required value=${days} onValue=${setDays} />`}
+      <${Field} label="Days until it expires" name="days" type="number" min="1" required
+        value=${days} onValue=${setDays} />`}
   <//>`;
 }
 
 function Secret({ created: { key, secret_key: secret, endpoint, note, snippets }, close }) {
   const [client, setClient] = useState("aws");
-  return html`<${Dialog} title=${key.name ? `The key ${key.name} is ready` : "The key is ready"} size="wide" onClose=${close}>
+  return html`<${Dialog} title="The key ${key.name} is ready" size="wide" onClose=${close}>
     <p class="caution"><${Icon} name="warning" /><span><b>Copy the secret key now.</b> It is not shown again.</span></p>
     <div class="credentials">
       <${Copyable} label="Access key" text=${key.access_key} />
       <${Copyable} label="Secret key" text=${secret} />
       ${endpoint && html`<${Copyable} label="Endpoint" text=${endpoint} />`}
+      ${note && html`<p class="help">${sentence(note)}</p>`}
     </div>
-    ${note && html`<p class="help">${sentence(note)}</p>`}
     <div class="picks" role="group" aria-label="Client">${Object.keys(snippets).map((name) => html`
       <button type="button" aria-pressed=${name === client} onClick=${() => setClient(name)}>${name}</button>`)}</div>
-    <${Copyable} label="Lines to paste for ${client}" text=${snippets[client]} />
+    <div class="snippet"><${Copyable} label="Lines to paste for ${client}" text=${snippets[client]} /></div>
     <div class="buttons"><${Button} kind="primary" onClick=${close}>Done<//></div>
   <//>`;
 }
@@ -93,7 +101,7 @@ export default function Keys({ query }) {
   }
   async function revoke(key) {
     const request = { path: `keys/${encodeURIComponent(key.access_key)}`, method: "DELETE" };
-    const question = { title: `Revoke ${titleOf(key)}?`, action: "Revoke", note: "Clients that use it lose their access." };
+    const question = { title: `Revoke ${titleOf(key)}?`, action: "Revoke" };
     if (!await confirmChange(request, question)) return;
     toast(`Revoked ${titleOf(key)}.`);
     list.reload();
@@ -105,26 +113,32 @@ export default function Keys({ query }) {
     create(query.bucket);
   }, [query.bucket]);
   const columns = [
-    { title: "Name", cell: ({ name }) => html`
-      <span class="named"><${Icon} name="key" />${name ? html`<bdi>${name}</bdi>` : html`<span class="quiet">No name</span>`}</span>` },
-    { title: "Access key", class: "unlabelled nowrap", cell: (key) => html`<code>${key.access_key}</code>` },
-    { title: "Role", class: "unlabelled", cell: ({ role }) => html`<${Badge} tone=${role === "admin" ? "warn" : ""}>${role}<//>` },
-    { title: "Buckets", cell: (key) => key.buckets.join(", ") || "all" },
+    { title: "Name", cell: ({ name }) => html`<span class="named">
+      <${Icon} name="key" />${name ? html`<bdi>${name}</bdi>` : html`<span class="quiet">No name</span>`}
+    </span>` },
+    { title: "Access key", class: "unlabelled names", cell: (key) => html`<code>${key.access_key}</code>` },
+    { title: "Role", class: "unlabelled",
+      cell: ({ role }) => html`<${Badge} tone=${role === "admin" ? "warn" : ""}>${role}<//>` },
+    { title: "Buckets", class: "names", cell: (key) => key.buckets.join(", ") || "all" },
     { title: "Created", class: "wide widest", cell: (key) => html`<${Time} at=${key.created} />` },
     { title: "Expires", cell: (key) => html`<${Expiry} of=${key} />` },
     { title: "Actions", class: "actions", cell: (key) => html`
       <${IconButton} icon="remove" label="Revoke" of=${titleOf(key)} onClick=${() => revoke(key)} />` },
   ];
-  const matches = (key) => [key.name, key.access_key, ...key.buckets].join("\n").toLowerCase().includes(search.toLowerCase());
-  const empty = search ? html`<${Empty} icon="search" title="No key matches" />` : html`<${Empty} icon="key" title="No keys yet">
+  const matches = (key) =>
+    [key.name, key.access_key, ...key.buckets].join("\n").toLowerCase().includes(search.toLowerCase());
+  const empty = search ? html`<${Empty} icon="search" title="No key matches" />`
+    : html`<${Empty} icon="key" title="No keys yet">
     <p>Give each program a key of its own, so that you can revoke one without stopping the others.</p><//>`;
-  const help = html`For S3 clients, on every node.${list.data?.endpoint && html` This node's endpoint is <code>${list.data.endpoint}</code>`}`;
+  const endpoint = list.data?.endpoint;
+  const help = html`For S3 clients, on every node.${endpoint && html` Endpoint: <code>${endpoint}</code>`}`;
   return html`
     <${PageHeader} title="Keys" help=${help}>
       <${SearchBox} label="Search keys" value=${search} onValue=${setSearch} />
       <${Button} kind="primary" icon="plus" onClick=${() => create()}>Create key<//>
     <//>
     <section class="card flush" id="keys"><${Loaded} from=${list}>${({ keys }) => html`
-      <${Table} label="Keys" columns=${columns} rows=${keys.filter(matches)} rowKey=${(key) => key.access_key} empty=${empty} />`}
+      <${Table} label="Keys" columns=${columns} rows=${keys.filter(matches)} rowKey=${(key) => key.access_key}
+        empty=${empty} />`}
     <//></section>`;
 }

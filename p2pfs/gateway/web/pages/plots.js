@@ -32,7 +32,8 @@ function line(values, top) {
 
 // Alone between gaps, a value is no line: it gets a dot.
 function dots(values, top) {
-  return line(values.map((value, place) => (values[place - 1] == null && values[place + 1] == null ? value : null)), top);
+  const isAlone = (place) => values[place - 1] == null && values[place + 1] == null;
+  return line(values.map((value, place) => (isAlone(place) ? value : null)), top);
 }
 
 function area(values, top) {
@@ -75,7 +76,8 @@ export function Latency({ traffic }) {
   const last = waits.findLast((value) => value != null);
   return html`<${Plot} id="latency" title="Latency" unit="of a block read" top=${top} peak=${milliseconds(top)}
     series=${[{ values: waits, name: "wait" }]}
-    label=${last == null ? "Nothing was read in the last hour" : `A block took ${milliseconds(last)}, at most ${milliseconds(top)}`}>
+    label=${last == null ? "Nothing was read in the last hour"
+      : `A block took ${milliseconds(last)}, at most ${milliseconds(top)}`}>
     ${last == null ? figure("", "–", "nothing was read")
       : figure("wait", milliseconds(last), waits.at(-1) == null ? "when last read" : "on average")}
   <//>`;
