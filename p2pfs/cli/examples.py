@@ -29,6 +29,10 @@ EXAMPLES = {
   p2pfs-cli ls --removed                              list what can be restored, and until when
   p2pfs-cli --json ls | jq -r .cid                    for scripts
 """,
+    "diff": """\
+  p2pfs-cli diff photos@2026-12-24 photos             what changed since that day
+  p2pfs-cli diff photos ~/photos                      what changed since the last store
+""",
     "stat": """\
   p2pfs-cli stat photos photos/2024/a.jpg
   sha256sum a.jpg | p2pfs-cli stat -                  check whether this exact file is stored
@@ -113,6 +117,11 @@ EXAMPLES = {
     "invite": """\
   p2pfs-cli invite --once | ssh host p2pfs-node join -
 """,
+    "share": """\
+  p2pfs-cli share photos/2024                         a folder, for a week
+  p2pfs-cli share --expires=1h s3://backups/db.sql    an object, for an hour
+  p2pfs-cli share ls
+""",
     "token": """\
   p2pfs-cli token --role=read --expires=7d
 """,
@@ -148,6 +157,7 @@ EXAMPLES = {
 
 EXIT_CODES = {
     "store": (10, "stored, but something was left out; standard error lists it"),
+    "diff": (1, "there are differences"),
     "get": (10, "some objects of a folder cannot be files; standard error lists them"),
     "explain": (1, "a block has too few replicas, or a stripe too few blocks"),
     "status": (1, "the cluster is not healthy"),

@@ -20,6 +20,7 @@ Usage:
   p2pfs-cli [options] cat [--offset=SIZE] [--length=SIZE] [--] REF
   p2pfs-cli [options] ls [--versions] [--recursive] [--sort=COLUMN] [--reverse] [--] [REF]
   p2pfs-cli [options] ls --removed [--sort=COLUMN] [--reverse] [--] [PATTERN]...
+  p2pfs-cli [options] diff [--exclude=PATTERN]... [--exclude-from=FILE]... [--] OLD NEW
   p2pfs-cli [options] stat [--] REF...
   p2pfs-cli [options] df
   p2pfs-cli [options] explain [--] REF
@@ -29,6 +30,9 @@ Usage:
                          [--exclude=PATTERN]... [--exclude-from=FILE]... [--] PATH...
   p2pfs-cli [options] import [--name=NAME] [--replicas=N] [--parity=CODE] [--] FILE
   p2pfs-cli [options] export --output=PATH [--force] [--] REF
+  p2pfs-cli [options] share ls
+  p2pfs-cli [options] share revoke [--] LINK...
+  p2pfs-cli [options] share [--expires=TIME] [--] REF
   p2pfs-cli [options] peers
   p2pfs-cli [options] status
   p2pfs-cli [options] top
@@ -78,16 +82,20 @@ Verbs for content:
   ls        list stored names, or the entries of a directory or bucket; `ls 'photo*'` filters by pattern
             and `ls s3://` lists the buckets. Into a pipe it prints `CID  SIZE  NAME` for each pin, or
             with --removed `CID  SIZE  UNTIL  NAME`
+  diff      list what was added, removed and changed from OLD to NEW. Each is a REF, or one is a local
+            path such as ./photos; exits with 0 only if they are equal
   stat      show the size, kind, dates, number of blocks and pins of a REF
   df        show the cluster's free space, and how much removed files still occupy and until when
   explain   show where each block of a REF is and should be, and how to repair missing ones
-  rm        remove a name with all its versions, one version by its CID, or an object; restore brings
-            pins back until garbage collection deletes their blocks (after gc_grace, one day by default)
+  rm        remove a name with all its versions, one version by its CID or date, or an object; restore
+            brings pins back until garbage collection deletes their blocks (after gc_grace, one day by default)
   restore   undo rm: restore the newest version of a name, or the version with a given CID;
             `restore 'photo*'` restores all matching names that ls --removed lists
   id        print the CID of a file or directory without storing it; needs no node
   import    import a CAR file (`-` for standard input) and pin its roots
   export    write a REF as a CAR file
+  share     print a link that opens one file or folder without a login, on every node; it shows new
+            versions, unless REF is a CID. share ls lists the links; share revoke ends them, by link or id
   snapshot  pin the current contents of a bucket as a directory named BUCKET@DATE; no data is copied
 
 Verbs for the cluster (work that they start continues on the node if you do not wait):
@@ -218,13 +226,15 @@ Options of some verbs:
                      admin: everything, including removing pins. Access keys default to store
   --bucket=BUCKET    restrict the access key to this bucket, or to several: photos,backups
   --expires=TIME     lifetime, such as 10m or 90d; defaults to 365d (grant), 1h (invite),
-                     30d (token), 1d (web); stored data and access keys do not expire by default
+                     30d (token), 1d (web), 7d (share); stored data and access keys do not expire by default
   --offset=SIZE      first byte, such as 1048576 or 1MiB; defaults to 0
   --length=SIZE      number of bytes; defaults to the rest of the file
 
 REF, the name of something stored:
   bafy...                   a CID                  bafy.../docs/a.txt   a path inside it
   photos                    a pin's name           photos/2024/a.jpg    a path inside it
+  photos@2026-12-24         the newest version at the end of that day; also @2026-12-24T18:30, and /path
+  bafy...tkabd4             a version as ls prints it, or the start of its CID; /path may follow
   sha256:9f86d081...        the SHA-256 of a stored file; a line of sha256sum output also works
   BUCKET/KEY                an S3 object, unless a pin has that name; s3://BUCKET/KEY is always an object
   s3://BUCKET/PREFIX/       for get: the objects below it, as a directory

@@ -56,7 +56,12 @@ def verify_token(services: Services, session: Session, line: Line) -> None:
     text = wire.parse_json(session.body(), dict).get("token")
     if not isinstance(text, str):
         raise errors.ProtocolError("ADMIT requires token (a string)")
+    session.reply(wire.dump_json(valid_claims(services, text)._asdict()))
+
+
+def valid_claims(services: Services, text: str) -> tokens.Token:
+    """Return the claims of a token. Raises IdentityRefused if it is invalid, expired or revoked."""
     claims = tokens.verify(services.identity.token_keys, text, time.time())
     if claims.id in services.cluster.membership.revoked:
         raise errors.IdentityRefused(f"the token {claims.id} was revoked; p2pfs-cli token makes another one")
-    session.reply(wire.dump_json(claims._asdict()))
+    return claims
