@@ -185,7 +185,7 @@ def test_quota_and_redundancy(page: Page, s3: Any) -> None:
     page.finish()
     page.wait_text("#usage", "of 1.5 KiB")
     s3.put_object(Bucket="small", Key="a", Body=bytes(1000))
-    with pytest.raises(ClientError, match="(?i)quota"):
+    with pytest.raises(ClientError, match=r"(?i)quota"):
         s3.put_object(Bucket="small", Key="b", Body=bytes(1000))
     page.press("Edit: Quota")
     page.fill(amount="")
@@ -362,6 +362,7 @@ def test_a_node_is_invited_drained_and_forgotten(driver: Browser, tmp_path: Path
         page.element('[aria-label="Open its console: node-b"]')
 
         page.press("Scrub now")
+        page.wait_text("#toasts", "Started to verify all blocks on node-a")
         page.wait_text("#scrub", "All blocks verified")
         page.press("Invite a node")
         page.submit()
