@@ -95,7 +95,7 @@ Verbs for content:
   import    import a CAR file (`-` for standard input) and pin its roots
   export    write a REF as a CAR file
   share     print a link that opens one file or folder without a login, on every node; it shows new
-            versions, unless REF is a CID. share ls lists the links; share revoke ends them, by link or id
+            versions, unless REF names one. share ls lists links; share revoke ends them, by link or id
   snapshot  pin the current contents of a bucket as a directory named BUCKET@DATE; no data is copied
 
 Verbs for the cluster (work that they start continues on the node if you do not wait):
@@ -226,7 +226,8 @@ Options of some verbs:
                      admin: everything, including removing pins. Access keys default to store
   --bucket=BUCKET    restrict the access key to this bucket, or to several: photos,backups
   --expires=TIME     lifetime, such as 10m or 90d; defaults to 365d (grant), 1h (invite),
-                     30d (token), 1d (web), 7d (share); stored data and access keys do not expire by default
+                     30d (token), 1d (web), 7d (share); stored data and access keys do not expire
+                     by default
   --offset=SIZE      first byte, such as 1048576 or 1MiB; defaults to 0
   --length=SIZE      number of bytes; defaults to the rest of the file
 

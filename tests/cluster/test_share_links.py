@@ -111,7 +111,9 @@ def test_a_file_link_is_sandboxed_private_and_has_ranges(client: Client, root: s
 def test_a_link_follows_its_name_but_not_a_cid_and_ends_with_the_file(client: Client, tmp_path: Path) -> None:
     first = put(client, "report", b"first")
     by_name, by_cid = client.share("report"), client.share(first.cid)
+    by_date = client.share("report@2200-01-01T00:00Z")
     put(client, "report", b"second")
+    assert get(by_date.url).body == b"first"
     assert (get(by_name.url).body, get(by_cid.url).body, by_cid.follows) == (b"second", b"first", False)
     (tmp_path / "inside").write_bytes(HIDDEN)
     client.store(tmp_path, name="report")
