@@ -63,10 +63,8 @@ def test_buckets_follow_the_rules_of_s3(node: Node, s3: Any, client: Client, rem
     with pytest.raises(errors.Refused, match="delete markers: 1"):
         client.delete_bucket("rules")
     s3.delete_object(Bucket="rules", Key="k", VersionId=marker)
-    for caller, role in ((remote, None), (remote, "admin"), (client, "store"), (client, "read")):
-        with pytest.raises(errors.Forbidden):
-            caller.delete_bucket("rules", role=role)
-    client.delete_bucket("rules", dry_run=True)
+    with pytest.raises(errors.Forbidden, match="versioning"):
+        remote.delete_bucket("rules")
     s3.create_multipart_upload(Bucket="rules", Key="k")
     node.cli("s3", "rb", "rules")
     assert not rows(node, "upload", "rules")

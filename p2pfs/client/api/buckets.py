@@ -30,13 +30,13 @@ class BucketsApi(NamesApi):
         """
         return self._change_bucket("CREATEBUCKET", {"bucket": name, "object_lock": bool(object_lock)})
 
-    def delete_bucket(self, name: str, *, dry_run: bool = False, role: str | None = None) -> Bucket:
-        """Delete an empty bucket with its settings and unfinished uploads. `role` lowers the caller's rights.
+    def delete_bucket(self, name: str) -> Bucket:
+        """Delete an empty bucket with its settings and unfinished uploads.
 
         Raises NotFound, Refused if it has objects, versions or delete markers, and Forbidden if it has settings and the
         role is not admin.
         """
-        return self._change_bucket("DELETEBUCKET", {"bucket": name, "dry_run": bool(dry_run), "role": role})
+        return self._change_bucket("DELETEBUCKET", {"bucket": name})
 
     def _change_bucket(self, verb: str, request: dict[str, Any]) -> Bucket:
         try:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from p2pfs.core.meta.buckets import LOCKED_SETTINGS
 from p2pfs.gateway.s3 import policies
 from p2pfs.gateway.s3.error_codes import S3Error
 from p2pfs.gateway.s3.rows import BucketInfo
@@ -11,7 +12,7 @@ from p2pfs.gateway.s3.rows import BucketInfo
 
 def with_lock(new: BucketInfo) -> BucketInfo:
     """Return a new bucket with Object Lock, which implies versioning."""
-    return replace(new, versioning="Enabled", lock={"is_on": True})
+    return replace(new, **LOCKED_SETTINGS)
 
 
 def is_public(bucket: BucketInfo) -> bool:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from p2pfs import errors
-from p2pfs.core.auth.rights import ROLES, Right
+from p2pfs.core.auth.rights import Right
 from p2pfs.core.meta import buckets
 from p2pfs.core.meta.buckets import OBJECT, SCHEME, VERSION
 from p2pfs.core.meta.ledger import RowKey
@@ -32,14 +32,11 @@ def create(services: Services, session: Session, line: Line) -> None:
 
 
 def delete(services: Services, session: Session, line: Line) -> None:
-    """DELETEBUCKET: delete an empty bucket. `role` is that of the user for whom a gateway acts."""
-    name, request = _read_request(session, dry_run=bool, role=str)
-    rights = session.peer.rights & ROLES.get(request.get("role", "admin"), Right(0))
-    if Right.STORE not in rights:
-        raise errors.Forbidden("deleting a bucket needs the role store or admin")
+    """DELETEBUCKET: delete an empty bucket."""
+    name, _ = _read_request(session)
     row = objects(services).bucket(name)
     settings = buckets.value_of(row)
-    if Right.ADMINISTER not in rights and (names := buckets.admin_settings(settings)):
+    if Right.ADMINISTER not in session.peer.rights and (names := buckets.admin_settings(settings)):
         raise errors.Forbidden(f"deleting a bucket with settings ({', '.join(names)}) needs the role admin")
     current, older = services.raft_node.read(lambda it: [it.usage(kind, name).rows for kind in (OBJECT, VERSION)])
     if current or older:
@@ -47,10 +44,9 @@ def delete(services: Services, session: Session, line: Line) -> None:
             f"the bucket {name} is not empty (objects: {current}; older versions and delete markers: {older}); "
             f"p2pfs-cli ls --versions {SCHEME}{name} lists them"
         )
-    if not request.get("dry_run"):
-        change = buckets.deletion(name, row.seq)
-        if isinstance(orphaned_uploads.apply(services.raft_node, services.proposer, change), RowKey):
-            raise errors.Refused(f"the bucket {name} was changed meanwhile, and is not deleted; try again")
+    change = buckets.deletion(name, row.seq)
+    if isinstance(orphaned_uploads.apply(services.raft_node, services.proposer, change), RowKey):
+        raise errors.Refused(f"the bucket {name} was changed meanwhile, and is not deleted; try again")
     _reply(session, name, settings.get("at", 0))
 
 
@@ -59,7 +55,7 @@ def _read_request(session: Session, **options: type) -> tuple[str, dict[str, Any
     request = {key: value for key, value in wire.parse_json(session.body(), dict).items() if value is not None}
     name = request.pop("bucket", None)
     if not isinstance(name, str) or any(type(value) is not options.get(key) for key, value in request.items()):
-        raise errors.ProtocolError(f"the request must have a bucket, and may have {', '.join(options)}")
+        raise errors.ProtocolError(f"the fields of this request are {', '.join(['bucket', *options])}")
     return name.removeprefix(SCHEME).removesuffix("/"), request
 
 
