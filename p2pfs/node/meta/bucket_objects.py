@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from operator import methodcaller
 from typing import Any
 
 from p2pfs import errors
@@ -117,11 +118,10 @@ class Objects:
     def _change(
         self, name: str, keys: list[str], build_rows: Callable[[str, Row, Row | None, OlderVersions], Rows]
     ) -> None:
-        def transaction(bucket: Row, key: str) -> Txn:
+        def transaction(bucket: Row, key: str, current: Row | None) -> Txn:
             def older() -> Iterator[Row]:
                 return self._scan(RowKey(VERSION, name, key, _MIN_VERSION), key + "\0")
 
-            current = self._row(RowKey(OBJECT, name, key))
             preconditions = (
                 (bucket.row_key, EXISTS), (RowKey(OBJECT, name, key), ABSENT if current is None else current.seq)
             )
@@ -129,10 +129,10 @@ class Objects:
 
         for _ in range(ATTEMPTS):
             bucket = self.bucket(name)
-            outcomes = [
-                outcome for batch in _batches([transaction(bucket, key) for key in keys])
-                for outcome in self._proposer.commit_all(batch)
-            ]
+            row_keys = [RowKey(OBJECT, name, key) for key in keys]
+            current = self._raft_node.read(methodcaller("rows_at", row_keys))
+            changes = [transaction(bucket, it.key, current.get(it)) for it in row_keys]
+            outcomes = [outcome for batch in _batches(changes) for outcome in self._proposer.commit_all(batch)]
             for outcome in outcomes:
                 check_quota(outcome)
             keys = [key for key, outcome in zip(keys, outcomes, strict=True) if isinstance(outcome, RowKey)]
