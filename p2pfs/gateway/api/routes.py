@@ -4,12 +4,14 @@ from p2pfs.gateway.api import (
     bucket_routes,
     cluster_routes,
     content_routes,
+    file_routes,
     key_routes,
     share_routes,
 )
 
 ROUTES = (
     *content_routes.ROUTES,
+    *file_routes.ROUTES,
     *bucket_routes.ROUTES,
     *key_routes.ROUTES,
     *share_routes.ROUTES,
