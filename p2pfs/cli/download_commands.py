@@ -9,13 +9,15 @@ from typing import TYPE_CHECKING
 
 from p2pfs import errors
 from p2pfs.cli.diff_command import change_line
-from p2pfs.cli.folder_commands import get_folder, is_get_from_bucket
-from p2pfs.cli.invocation import Invocation, jsonable
+from p2pfs.cli.invocation import Invocation, jsonable, plural
 from p2pfs.cli.output import one_line, print_stderr
 from p2pfs.cli.upload_commands import SKIPPED_EXIT, report_skipped
+from p2pfs.core.meta.buckets import SCHEME, is_folder_name
 from p2pfs.terminal import printable
 
 if TYPE_CHECKING:
+    from p2pfs.client.bucket_answers import FetchedObjects
+    from p2pfs.client.download.update_directory import Updated
     from p2pfs.core.ipld.tree_diff import Change
 
 STDOUT = "-"
@@ -26,8 +28,6 @@ ACTIONS = {"added": "create", "changed": "replace", "removed": "delete", "attrib
 def get(call: Invocation) -> int:
     """Download a file or directory, or write a file to standard output."""
     target = chosen_target(call)
-    if not is_stdout(target) and is_get_from_bucket(call):
-        return 0 if report_skipped(call, call.ref, get_folder(call, target).left_out) else SKIPPED_EXIT
     if call.options["--update"]:
         return update(call, target)
     if bad_option := next((option for option in ("--delete", "--dry-run") if call.options[option]), None):
@@ -35,6 +35,8 @@ def get(call: Invocation) -> int:
     if is_stdout(target):
         write_file(call)
         return 0
+    if _is_bucket_folder(call):
+        return _get_folder(call, target)
     with call.output.progress(call.redacted_ref) as progress:
         path = call.client.get(call.ref, target, force=call.options["--force"], progress=progress)
     call.output.result({"ref": call.ref, "path": str(path)}, str(path))
@@ -46,10 +48,39 @@ def update(call: Invocation, target: str | None) -> int:
     dry_run = call.options["--dry-run"]
     if call.options["--force"] or is_stdout(target):
         raise errors.UsageError("--update synchronizes a directory; it cannot be used with --force or standard output")
+    if _is_bucket_folder(call):
+        return _get_folder(call, target)
     with call.output.progress(call.redacted_ref) as progress:
         result = call.client.get(
             call.ref, target, update=True, delete=call.options["--delete"], dry_run=dry_run, progress=progress
         )
+    _report_update(call, result)
+    return 0
+
+
+def _is_bucket_folder(call: Invocation) -> bool:
+    return call.ref.startswith(SCHEME) and is_folder_name(call.ref) and call.client.is_in_bucket(call.ref)
+
+
+def _get_folder(call: Invocation, target: str | None) -> int:
+    """Download or update a folder of a bucket, and report the objects that cannot be files."""
+    options = call.options
+    with call.output.progress(call.ref) as progress:
+        result = call.client.get_objects(
+            call.ref, target, update=options["--update"], delete=options["--delete"], dry_run=options["--dry-run"],
+            progress=progress,
+        )
+    if options["--update"]:
+        _report_update(call, result)
+    else:
+        call.output.result({"ref": call.ref, **jsonable(result)}, result.path)
+    if result.folder_markers:
+        call.output.remark(f"{call.ref}: {plural(result.folder_markers, 'folder marker')} taken as directories")
+    return 0 if report_skipped(call, call.ref, result.left_out) else SKIPPED_EXIT
+
+
+def _report_update(call: Invocation, result: Updated | FetchedObjects) -> None:
+    dry_run = call.options["--dry-run"]
     if not call.output.is_json:
         list_changes(call, result.changes or [])
     text = f"{result.new} new, {result.changed} changed, {result.same} the same, "
@@ -58,7 +89,6 @@ def update(call: Invocation, target: str | None) -> int:
         {"ref": call.ref, **jsonable(result), "dry_run": dry_run},
         f"{result.path}: {text}{' (dry run)' if dry_run else ''}"
     )
-    return 0
 
 
 def list_changes(call: Invocation, changes: Iterable[Change]) -> None:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from p2pfs import errors
 from p2pfs.cli.invocation import Invocation, jsonable, number, plural, size
 from p2pfs.cli.s3_commands import list_buckets
-from p2pfs.core.meta.buckets import SCHEME, is_folder_name, split_name
+from p2pfs.core.meta.buckets import SCHEME, is_bucket_name, is_folder_name, split_name
 from p2pfs.terminal import printable
 
 if TYPE_CHECKING:
@@ -49,7 +49,12 @@ def ls(call: Invocation) -> int:
             raise errors.UsageError("--recursive lists one version; give its CID instead of --versions")
         if ref is None:
             raise errors.UsageError("--versions requires a name: p2pfs-cli ls --versions NAME")
-        return _versions(call, ref)
+        try:
+            return _versions(call, ref)
+        except errors.NotFound:
+            if not _is_bucket(call, ref.partition("/")[0]):
+                raise
+        return _object_versions(call, ref)
     is_interactive = sys.stdout.isatty() and not call.output.is_json
     rows = _ordered(call, _rows(call, ref, is_interactive))
     first = next(rows, None)
@@ -185,6 +190,14 @@ def _versions(call: Invocation, name: str) -> int:
             last_until = until
         call.output.result({}, f"{row.cid!s:<59}  {date(row.created)}" + (f"  {size(row.size):>8}" if is_wide else ""))
     return 0
+
+
+def _is_bucket(call: Invocation, name: str) -> bool:
+    """Return whether the bucket is known to exist. Buckets may be unavailable while pins are not."""
+    try:
+        return is_bucket_name(name) and name in [bucket.name for bucket in call.client.buckets()]
+    except (errors.NotFound, errors.Unready):
+        return False
 
 
 def _object_versions(call: Invocation, name: str) -> int:

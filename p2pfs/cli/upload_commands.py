@@ -11,9 +11,9 @@ from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any
 
 from p2pfs import errors
-from p2pfs.cli.folder_commands import is_store_into_bucket, store_folder
 from p2pfs.cli.invocation import Invocation, jsonable, number, plural, size
 from p2pfs.cli.output import mentions, one_line, print_stderr
+from p2pfs.cli.store_folder import is_store_into_bucket, store_folder
 from p2pfs.terminal import printable
 
 if TYPE_CHECKING:

@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 from p2pfs.core.file_selection import SkippedEntry
 from p2pfs.core.ipld.cid import CID
+from p2pfs.core.ipld.tree_diff import Change
 from p2pfs.core.pattern_check import UnmatchedPattern
 
 
@@ -56,3 +57,5 @@ class FetchedObjects(NamedTuple):
     """Empty objects whose keys end with a slash. They become directories."""
     left_out: list[SkippedEntry]
     """The objects that cannot be files. Each `path` is a key."""
+    changes: list[Change] | None
+    """In a dry run, what would be written and deleted."""

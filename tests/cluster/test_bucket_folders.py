@@ -96,6 +96,8 @@ def test_a_directory_goes_to_a_bucket_and_back(node: Node, s3: Any, remote: Clie
     write(back, {"a.txt": b"edit", "extra": b""})
     with pytest.raises(errors.Refused, match="not empty"):
         remote.get_objects("s3://both/p/", back)
+    planned = node.cli("get", "--update", "--delete", "--dry-run", "s3://both/p/", str(back)).stderr
+    assert [line.split()[-1] for line in planned.splitlines()] == ["a.txt", "extra"]
     result = remote.get_objects("s3://both/p/", back, update=True, delete=True)
     assert (result.new, result.changed, result.same, result.deleted) == (0, 1, 152, 1)
     assert files_in(back) == files
@@ -140,6 +142,7 @@ def test_versions_of_objects(node: Node, s3: Any, client: Client, tmp_path: Path
     marker = s3.delete_object(Bucket="versions", Key="k")["VersionId"]
     lines = [line.split() for line in node.cli("ls", "--versions", "s3://versions/k").stdout.splitlines()]
     assert [(line[3], line[5]) for line in lines] == [("deleted", "k"), ("older", "k"), ("older", "k")]
+    assert len(node.json("ls", "--versions", "versions/")) == 5
     assert lines[0][4] == marker
     assert node.cli("cat", lines[2][0]).stdout == "one"
     assert read(s3, "versions", "k", VersionId=lines[1][4]) == b"two"

@@ -15,7 +15,7 @@ from p2pfs.client.answers import OnProgress
 from p2pfs.client.bucket_answers import FetchedObjects, ObjectVersion
 from p2pfs.client.download.directory_job_types import FileJob, TreeBuilder
 from p2pfs.client.download.get_directory import SPOOL_BYTES, DirDownload
-from p2pfs.client.download.update_directory import DirUpdate, should_update
+from p2pfs.client.download.update_directory import DirUpdate, Updated, should_update
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.core.file_selection import SkippedEntry
@@ -43,12 +43,12 @@ def get_objects(
             raise errors.Refused(f"--delete needs a complete download, but {listing.left_out[0].reason}")
         if exists:
             it = _ObjectsUpdate(calls, deadline, progress, listing).update(listing.id, target, delete, dry_run)
-            counts = it.new, it.changed, it.same, it.deleted, it.kept
         else:
             part_files.check_target(target, "directory", force=False)
             download = _ObjectsDownload(calls, deadline, progress, listing)
-            counts = download.download(listing.id, target, str(listing.id), total_bytes=listing.size), 0, 0, 0, 0
-    return FetchedObjects(target, *counts, listing.folder_markers, listing.left_out)
+            files = download.download(listing.id, target, str(listing.id), total_bytes=listing.size)
+            it = Updated(target, files, 0, 0, 0, 0)
+    return FetchedObjects(**it._asdict(), folder_markers=listing.folder_markers, left_out=listing.left_out)
 
 
 def _choose_target(name: str, path: str | None) -> str:

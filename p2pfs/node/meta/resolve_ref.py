@@ -138,7 +138,10 @@ class Resolver:
 def _from_object(ref: str, row: Row | None) -> ResolvedRef:
     if row is None:
         bucket = SCHEME + split_name(ref)[0]
-        raise errors.NotFound(f"{ref!r}: there is no such object; p2pfs-cli ls {bucket} lists those of the bucket")
+        raise errors.NotFound(
+            f"{ref!r}: there is no such object; p2pfs-cli ls {bucket} lists those of the bucket, and get takes a "
+            f"folder as {bucket}/PREFIX/"
+        )
     value, coding = value_of(row), None
     cid = CID.parse(value["cid"])
     if "coding" in value:

@@ -58,7 +58,8 @@ def test_help_page_has_options_and_valid_examples(verb: str) -> None:
     page = help_pages.page(verb)
     assert re.match(rf"{PROGRAM} {verb}( [a-z]+)?: ", page)
     named = re.findall(r"--[a-z][a-z-]+", page.partition("\nUsage:\n")[2].partition("\n\n")[0])
-    explained = re.findall(r"^  (?:-\w \w+ )?(--[a-z-]+)", page.partition("\nOptions:\n")[2].partition("\n\n")[0], re.M)
+    options = page.partition("\nOptions:\n")[2].partition("\n\n")[0]
+    explained = re.findall(r"^  (?:-\w \w* ?)?(--[a-z-]+)", options, re.M)
     assert sorted(set(named)) == sorted(explained)
     assert max(map(len, page.splitlines())) <= 120
     typed = re.findall(rf"{PROGRAM} (.*?)(?:   |$|[|)<]|\|\||&&|2>)", examples.EXAMPLES[verb], re.MULTILINE)

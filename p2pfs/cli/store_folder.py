@@ -1,4 +1,4 @@
-"""Implements `store` and `get` for the folders of a bucket."""
+"""Implements `store` of a directory into a bucket."""
 
 from __future__ import annotations
 
@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING, Any
 
 from p2pfs import errors
 from p2pfs.cli.invocation import Invocation, jsonable, plural, size
-from p2pfs.core.meta.buckets import SCHEME, is_folder_name
+from p2pfs.core.meta.buckets import SCHEME
 
 if TYPE_CHECKING:
-    from p2pfs.client.bucket_answers import FetchedObjects, StoredObjects
+    from p2pfs.client.bucket_answers import StoredObjects
 
 NOT_FOR_OBJECTS = {
     "--replicas": "redundancy is a setting of the bucket", "--parity": "redundancy is a setting of the bucket",
@@ -45,31 +45,3 @@ def store_folder(call: Invocation, path: str, **exclusions: Any) -> StoredObject
         {**jsonable(stored), "path": path, "dry_run": options["--dry-run"]}, text + " (dry run)" * options["--dry-run"]
     )
     return stored
-
-
-def is_get_from_bucket(call: Invocation) -> bool:
-    """Return whether the REF is a bucket or a folder in one."""
-    return call.ref.startswith(SCHEME) and is_folder_name(call.ref) and call.client.is_in_bucket(call.ref)
-
-
-def get_folder(call: Invocation, target: str | None) -> FetchedObjects:
-    """Download or update a folder of a bucket, and print the result."""
-    options = call.options
-    for option in ("--delete", "--dry-run"):
-        if options[option] and not options["--update"]:
-            raise errors.UsageError(f"{option} requires --update")
-    if options["--force"]:
-        raise errors.UsageError("--force only replaces a file with a file; --update synchronizes a directory")
-    with call.output.progress(call.ref) as progress:
-        result = call.client.get_objects(
-            call.ref, target, update=options["--update"], delete=options["--delete"], dry_run=options["--dry-run"],
-            progress=progress,
-        )
-    text = result.path
-    if options["--update"]:
-        text += f": {result.new} new, {result.changed} changed, {result.same} the same, {result.deleted} deleted, "
-        text += f"{result.kept} kept" + " (dry run)" * options["--dry-run"]
-    call.output.result({"ref": call.ref, **jsonable(result), "dry_run": options["--dry-run"]}, text)
-    if result.folder_markers:
-        call.output.remark(f"{call.ref}: {plural(result.folder_markers, 'folder marker')} taken as directories")
-    return result
