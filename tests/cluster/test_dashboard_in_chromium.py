@@ -71,9 +71,7 @@ class DashboardPage:
         self.until(lambda: text in " ".join(self.texts(selector)), f"{text!r} in {selector}", seconds)
 
     def wait_rows(self, *names: str) -> None:
-        self.until(
-            lambda: self.texts("tbody .file-name bdi") == list(names) and not self.texts(".loading"), f"the rows {names}"
-        )
+        self.until(lambda: self.texts("tbody .file-name bdi, main .loading") == list(names), f"the rows {names}")
 
     def press(self, label: str) -> None:
         """Click the enabled control whose text or label starts so, preferring an exact match, in the top dialog."""
@@ -233,6 +231,28 @@ def test_a_folder_becomes_a_pin_and_takes_what_is_dropped(page: DashboardPage, t
     assert page.read("trip/maps/north/a.txt") == b"map"
     assert page.read("trip/day 1/Ä.jpg") == b"\xff" * 300_000
     assert page.read("trip/dropped #1?.txt") == b"dropped"
+
+    page.log_in("admin")
+    page.press("Details and versions: trip")
+    page.element(".versions li:nth-child(2) a").click()
+    page.wait_rows("day 1", "list.txt")  # the drop made one version
+    assert not page.texts('[title="Delete"]')
+    page.log_in("admin", "/files?path=trip/")
+    page.press("Delete: list.txt")
+    page.wait_text(".loss", "earlier versions")
+    page.press("Delete")
+    page.wait_rows("day 1", "maps", "dropped #1?.txt")
+
+
+def test_deleting_a_pin_is_undone(page: DashboardPage) -> None:
+    page.store("drafts/letter.txt")
+    page.log_in("admin", "/files?path=drafts/")
+    page.press("Delete: letter.txt")
+    page.wait_text(".loss", "can be restored under Removed until")
+    page.press("Delete")
+    page.wait_rows()
+    page.press("Undo")
+    page.wait_rows("letter.txt")
 
 
 def test_an_upload_asks_before_it_overwrites_and_can_be_retried(page: DashboardPage, tmp_path: Path) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import gzip
 import html
 import io
 import json
@@ -67,10 +66,10 @@ def dashboard(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Dashboard]:
 
 
 def test_assets_are_small_and_self_contained(dashboard: Dashboard) -> None:
-    page = dashboard.request("GET", "", **{"Accept-Encoding": "gzip"})
+    page = dashboard.request("GET", "")
     policy = page.headers["Content-Security-Policy"]
     assert page.status == 200 and "default-src 'self'" in policy and "unsafe" not in policy
-    text, total = gzip.decompress(page.body).decode(), len(page.body)
+    text, total = page.body.decode(), len(page.body)
     assert 'data-may="read store administer login"' in text
     assert not re.search(r"<script>|<style|\son\w+=|\sstyle=", text)  # the CSP would block them
     names = {str(path.relative_to(FOLDER)) for path in FOLDER.rglob("*.*") if path.suffix not in (".html", ".txt")}
@@ -106,7 +105,7 @@ def test_each_page_has_an_address_that_a_login_returns_to(dashboard: Dashboard) 
         assert console_address(f"/{address}") == f"/{address}"
 
 
-@pytest.mark.parametrize("address", ["", "//host", "http://host/files", "/\\host", "/api/v1/", "/files?a\r\nb", "/filesx"])
+@pytest.mark.parametrize("address", ["", "//host", "http://host/files", "/\\host", "/api/", "/files?\n", "/filesx"])
 def test_a_login_leads_only_to_the_console(address: str) -> None:
     assert console_address(address) == "/"
 

@@ -25,11 +25,12 @@ async function post(route, body, query = {}) {
 
 const subject = (rows) => (rows.length === 1 ? nameOf(rows[0].path) : many(rows.length, "item"));
 
-function Loss({ loss, rows }) {
+function Loss({ loss, rows, version }) {
   const atLeast = loss.next ? "at least " : "";
   const part = (number) => (number < loss.files ? `${count(number)} of them` : loss.files === 1 && !loss.next ? "It" : "They");
   const until = loss.until ? ` until ${dateTime(loss.until)}` : "";
-  const where = rows.every((row) => row.kind === "entry") ? "from the folder's earlier versions" : "under Removed";
+  const where = rows.every((row) => row.kind === "entry") ? "from the folder's earlier versions"
+    : version ? "from the list of versions" : "under Removed";
   const isListed = rows.length > 1 || rows[0].type === "folder";
   return html`
     <p>This deletes <b>${atLeast}${many(loss.files, "file")}</b> (${size(loss.bytes)}${
@@ -51,7 +52,7 @@ export async function deleteRows(rows, options = {}) {
     title: `Delete ${name}${options.permanent ? " for good" : ""}?`,
     action: "Delete",
     run: (query) => post("delete", { paths: rows.map((row) => row.path), ...options }, query),
-    describe: (loss) => html`<${Loss} loss=${loss} rows=${rows} />`,
+    describe: (loss) => html`<${Loss} loss=${loss} rows=${rows} version=${options.version} />`,
     typed: (loss) => ((loss.lost > 1 || loss.next) && rows.some((row) => row.type === "folder") ? "delete" : ""),
   });
   if (!done) return false;
