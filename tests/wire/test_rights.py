@@ -19,7 +19,7 @@ from p2pfs import errors
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.protocol import arguments, wire
 from p2pfs.core.protocol.wire import Line
-from p2pfs.net import tls
+from p2pfs.net import connection_limits, tls
 from p2pfs.net.client_connection import Connection, connect
 from p2pfs.net.server import Server, Session
 from tests.sockets import RunningServer, issue_tls_files, running, semaphore, spawn
@@ -40,6 +40,12 @@ def echo_verb(session: Session, line: Line) -> None:
         while session.next_record().verb.name != "END":
             pass
     session.reply(line.verb.name.encode())
+
+
+@pytest.fixture(autouse=True)
+def _no_handshake_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    """There is a connection for each verb and role, which a fast machine opens faster than a node admits them."""
+    monkeypatch.setattr(connection_limits, "HANDSHAKES_PER_S", 1e6)
 
 
 @pytest.fixture(scope="module")
