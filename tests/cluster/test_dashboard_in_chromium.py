@@ -174,6 +174,21 @@ def test_addresses_survive_login_back_and_reload(page: DashboardPage) -> None:
     page.wait_rows(f"docs/{HOSTILE}")
 
 
+def test_hidden_tabs_leave_connections_free(page: DashboardPage) -> None:
+    first, limit = page.driver.current_window_handle, 6  # of connections to one host
+    page.log_in("read")
+    for _ in range(limit + 1):
+        page.driver.switch_to.new_window("tab")
+        page.driver.get(f"{page.url}/files?path=docs/")
+        page.wait_rows(HOSTILE, "notes.md")
+    for tab in set(page.driver.window_handles) - {first}:
+        page.driver.switch_to.window(tab)
+        page.driver.close()
+    page.driver.switch_to.window(first)
+    page.store("late.txt")
+    page.wait_text("#files", "late.txt")  # the first tab listens again
+
+
 def test_controls_follow_the_role(page: DashboardPage) -> None:
     offered = {}
     for role in ("read", "store", "admin"):
