@@ -98,10 +98,9 @@ class GuardedNode(NodeClient):
         bucket, _, key = name.removeprefix(SCHEME).partition("/")
         return self._allows("ListBucket", bucket, key) and self._allows("GetObject", bucket, key)
 
-    def require_token(self, what: str) -> None:
-        """Raise Forbidden if the caller is anonymous."""
-        if self._is_anonymous():
-            raise errors.Forbidden(f"{what} are not shown without a token; log in")
+    def has_token(self) -> bool:
+        """Return whether the caller is not anonymous."""
+        return not self._is_anonymous()
 
     def _is_guarded(self, ref: str) -> bool:
         return not begins_with_cid(ref) and self._is_anonymous()

@@ -16,6 +16,7 @@ from devtools.harness.cluster import Cluster, wait_until
 from p2pfs.core.meta.ledger import RowKey
 from p2pfs.gateway.api import bucket_routes, cluster_routes, key_routes
 from p2pfs.gateway.api.route_types import Route
+from p2pfs.gateway.api.routes import ROUTES
 from tests.cluster.buckets import boto, change, rows, serving
 from tests.cluster.test_http_access import http_request
 from tests.cluster.test_http_api import Api
@@ -68,6 +69,16 @@ def test_route_needs_its_role(api: Api, route: Route) -> None:
     statuses = [api.request(route.method, path, role=role).status for role in roles]
     assert statuses == [403] * needed + [400] * (3 - needed)
     assert http_request(api.url + path, route.method).status == (403 if needed else 400)
+
+
+def test_a_cookie_changes_nothing_from_another_origin(api: Api) -> None:
+    own = api.url.removesuffix("/api/v1/")
+    cookie = f"p2pfs-{own.rpartition(':')[2]}={api.node.cli('token', '--role=admin').stdout.strip()}"
+    for route in (it for it in ROUTES if it.method != "GET"):
+        url = api.url + re.sub("{.*}", "nothing", route.path) + "?unknown=1"
+        origins = ({"Origin": own}, {}, {"Origin": "null"}, {"Origin": "http://127.0.0.1:1"})
+        statuses = [http_request(url, route.method, Cookie=cookie, **it).status for it in origins]
+        assert statuses == [400, 403, 403, 403], route.path
 
 
 def test_bucket_is_created_counted_and_deleted_only_when_empty(api: Api, s3: Any) -> None:
@@ -189,6 +200,7 @@ def test_key_opens_its_buckets_until_it_is_revoked(api: Api) -> None:
     key, secret = new["key"]["access_key"], new["secret_key"]
     assert new["endpoint"] == f"http://{api.node.options['s3.listen']}"
     assert all(any(word.endswith(f"={secret}") for word in shlex.split(it)) for it in new["snippets"].values())
+    assert '\naws --endpoint-url "$AWS_ENDPOINT_URL" s3 ls' in new["snippets"]["aws"]
     assert [s3_status(api, key, secret, it) for it in ("one", "two", "three")] == ["ok", "ok", "AccessDenied"]
     assert [it["Name"] for it in boto(api.node, key, secret).list_buckets()["Buckets"]] == ["one", "two"]
     assert "Zoë's laptop" in api.json("DELETE", f"keys/{key}?dry_run=true")["lost"][0]
@@ -196,6 +208,27 @@ def test_key_opens_its_buckets_until_it_is_revoked(api: Api) -> None:
     assert new["key"] in listed["keys"] and secret not in json.dumps(listed)
     api.json("DELETE", f"keys/{key}")
     assert new["key"] not in api.json("GET", "keys")["keys"]
+
+
+def test_key_for_several_buckets_copies_and_signs_only_for_them(api: Api, s3: Any) -> None:
+    for name in ("from", "into", "other"):
+        create(api, name)
+        s3.put_object(Bucket=name, Key="a", Body=b"1")
+    new = send(api, "POST", "keys", 201, role="admin", buckets=["from", "into"], expires_s=3600)
+    limited = boto(api.node, new["key"]["access_key"], new["secret_key"])
+    limited.copy_object(Bucket="into", Key="b", CopySource="from/a")
+    upload = limited.create_multipart_upload(Bucket="into", Key="c")["UploadId"]
+    for denied in (
+        lambda: limited.copy_object(Bucket="into", Key="b", CopySource="other/a"),
+        lambda: limited.copy_object(Bucket="other", Key="b", CopySource="from/a"),
+        lambda: limited.upload_part_copy(Bucket="into", Key="c", UploadId=upload, PartNumber=1, CopySource="other/a"),
+        lambda: limited.delete_objects(Bucket="other", Delete={"Objects": [{"Key": "a"}]}),
+        lambda: limited.create_bucket(Bucket="fourth"),
+    ):
+        with pytest.raises(ClientError, match="AccessDenied"):
+            denied()
+    urls = [limited.generate_presigned_url("get_object", {"Bucket": it, "Key": "a"}) for it in ("from", "other")]
+    assert [http_request(it).status for it in urls] == [200, 403]
 
 
 def test_key_expires_while_it_is_cached(api: Api) -> None:

@@ -39,6 +39,16 @@ def has_words(name: str, words: Sequence[str]) -> bool:
     return all(word in folded for word in words)
 
 
+def position_after(name: str, is_subfolder: bool) -> str:
+    """Return the position after a name, or after all names in a subfolder."""
+    return (prefix_end(name) or "") if is_subfolder else name + "\0"
+
+
+def name_before(position: str) -> str:
+    """Return the name or subfolder that a position follows. The inverse of `position_after`."""
+    return position[:-1] + ("" if position.endswith("\0") else "/")
+
+
 def scan_folder(
     scan: Scan, names_from: Callable[[str, int], list[str]], describe: Callable[[str], Entry | None]
 ) -> tuple[list[Entry], str | None]:
@@ -64,9 +74,9 @@ def scan_folder(
             entry: Entry | None = None
             if not scan.is_recursive and (slash := name.find("/", len(scan.folder))) >= 0:
                 entry = {"key": name[: slash + 1]}
-                position = prefix_end(entry["key"]) or ""
+                position = position_after(entry["key"], is_subfolder=True)
             else:
-                position = name + "\0"
+                position = position_after(name, is_subfolder=False)
                 if has_words(name[len(scan.folder) :], words):
                     fields = describe(name)
                     entry = fields and {"key": name, **fields}

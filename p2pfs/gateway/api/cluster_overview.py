@@ -75,6 +75,7 @@ def overview(call: ApiCall) -> ClusterOverview:
 
 def doctor(call: ApiCall) -> Diagnosis:
     """Check all members, which takes a few seconds."""
+    call.ctx.node.require_token("the findings of doctor")  # it writes to every disk, and describes the machines
     nodes, findings = diagnose(call.ctx.node)
     # Another machine's loopback URL would lead the browser to the wrong node.
     here = {it.id for it in call.ctx.node.peers() if it.self or (it.address and is_loopback(it.address))}

@@ -114,7 +114,8 @@ def _snippets(new: NewAccessKey, buckets: list[str]) -> Snippets:
     exports += f"export AWS_DEFAULT_REGION={REGION}\n"
     repository = shlex.quote(f"s3:{new.endpoint or 'ENDPOINT'}/{bucket or 'backups'}/restic")
     return Snippets(
-        f"{exports}export AWS_ENDPOINT_URL={endpoint}\naws s3 ls{bucket and f' s3://{bucket}'}",
+        f"{exports}export AWS_ENDPOINT_URL={endpoint}\n"  # older versions of aws ignore it, and would contact Amazon
+        f'aws --endpoint-url "$AWS_ENDPOINT_URL" s3 ls{bucket and " s3://" + bucket}',
         f"rclone config create p2pfs s3 provider=Other region={REGION} endpoint={endpoint} \\\n"
         f"  access_key_id={key} secret_access_key={secret}\nrclone lsf p2pfs:{bucket}",
         f"{exports}export RESTIC_REPOSITORY={repository}\n"

@@ -159,8 +159,14 @@ class NodeClient(Client):
         """Return whether a listing may contain this name and its CID. See `anonymous_access.GuardedNode`."""
         return True
 
+    def has_token(self) -> bool:
+        """Return whether the caller is not anonymous. See `anonymous_access.GuardedNode`."""
+        return True
+
     def require_token(self, what: str) -> None:
-        """Raise Forbidden if the caller is anonymous. See `anonymous_access.GuardedNode`."""
+        """Raise Forbidden if the caller is anonymous."""
+        if not self.has_token():
+            raise errors.Forbidden(f"{what} are not shown without a token; log in")
 
     def shards(self) -> str:
         """Return the state of the cluster's shards, one character per shard (see `core/dashboard_stats.py`)."""
@@ -204,6 +210,11 @@ class NodeClient(Client):
         except errors.UnknownVerb:
             raise errors.Unready("the node is older than its gateway; restart it to finish the upgrade") from None
         return page["entries"], page["next"]
+
+    def one_pin(self, name: str, cid: CID) -> dict[str, Any] | None:
+        """Return the pin with exactly this name and root, if it is live or can be restored."""
+        pin: dict[str, Any] | None = self._call_json("BROWSE", {"name": name, "cid": str(cid)})["pin"]
+        return pin
 
     def files_stamp(self) -> str:
         """Return a value that changes with every pin and object, or an empty one if the node is too old for that."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections import defaultdict
 from typing import NamedTuple
 
@@ -15,6 +16,7 @@ from p2pfs.gateway.files.file_rows import BY_CID, FileRow, name_in, pin_name
 from p2pfs.gateway.s3.error_codes import S3Error
 from p2pfs.gateway.s3.handlers.delete_object import DeleteOp, delete_all
 from p2pfs.gateway.s3.metadata_backend import Backend
+from p2pfs.gateway.s3.rows import NULL_VERSION, Object
 
 PINS_PER_REQUEST = 100
 """This many of the longest names fit into a message."""
@@ -42,7 +44,7 @@ class Deleted(NamedTuple):
     versions: int
     restorable: int
     lost: int
-    """The files that cannot be restored."""
+    """The files that lose content which cannot be restored."""
     lost_bytes: int
     locked: int
     """The files that are left alone because object lock protects a version."""
@@ -95,12 +97,21 @@ class _Plan:
         if self._is_permanent:
             raise errors.UsageError("only objects can be deleted permanently; a removed pin goes after gc_grace")
         if row.kind == "pin":
+            if not self._is_pinned(row):
+                return
             self._pins.append((pin_name(row), str(row.cid) if row.version or not pin_name(row) else None))
         elif row.version or row.path.startswith(BY_CID) or (place := lookup.in_pin(self._node, row.path)) is None:
             raise errors.Refused(f"{row.path[:200]!r} is part of a version, which cannot be changed")
         else:
             self._entries[pin_name(place.pin)].append((place.inner, None))
         self.restorable.append(row)
+
+    def _is_pinned(self, row: FileRow) -> bool:
+        """Any content can be opened by its CID, but only an unnamed pin is deleted by it."""
+        if row.removed or pin_name(row):
+            return not row.removed
+        pin = row.cid and self._node.one_pin("", row.cid)
+        return pin is not None and "until" not in pin
 
     def _add_object(self, row: FileRow, bucket: str, key: str) -> None:
         if bucket not in self._versioning:
@@ -110,8 +121,18 @@ class _Plan:
             self._add_versions(row, bucket, key)
             return
         self._objects[bucket].append(DeleteOp(key))
-        is_kept = versioning == "Enabled" or bool(versioning and not self._backend.object(bucket, key).is_null)
-        (self.restorable if is_kept else self.lost).append(row._replace(versions=1))
+        row = row._replace(versions=1)
+        if versioning == "Suspended" and (null := self._null_version(bucket, key)):
+            self.lost.append(row._replace(size=null.length))
+        else:
+            (self.restorable if versioning else self.lost).append(row)
+
+    def _null_version(self, bucket: str, key: str) -> Object | None:
+        """Return the content that a delete marker replaces while versioning is suspended. It need not be current."""
+        with contextlib.suppress(S3Error):
+            null = self._backend.object(bucket, key, NULL_VERSION)
+            return null if null.cid else None
+        return None
 
     def _add_versions(self, row: FileRow, bucket: str, key: str) -> None:
         if row.version:

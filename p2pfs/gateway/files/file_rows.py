@@ -104,7 +104,8 @@ def object_row(bucket: str, obj: Object, now_ms: int) -> FileRow:
 def pin_row(node: NodeClient, name: str, pin: dict[str, Any]) -> FileRow:
     """Return the row of a pin, given its fields from PAGE or BROWSE."""
     cid, is_removed = CID.parse(pin["cid"]), "until" in pin
-    kind = pin.get("type", "") if "type" in pin or pin.get("sha256") else _describe(node, cid).get("type")
+    # A node that has just joined may lack the root, and then gives no type.
+    kind = pin.get("type") or ("file" if pin.get("sha256") else _describe(node, cid).get("type"))
     return _typed(name or f"{BY_CID}{cid}", kind, FileRow(
         "", "", "", "pin", pin["size"], pin["created"], cid, pin.get("versions"), str(cid) if is_removed else None,
         removed=is_removed, until=pin.get("until"),

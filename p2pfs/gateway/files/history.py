@@ -37,7 +37,8 @@ def list_versions(node: NodeClient, path: str, limit: int, after: str | None) ->
         found = [("entries", partial(_of_entry, node, pinned))]
     else:
         name = pin_name(pinned.pin) if pinned else name_in(path)
-        found = [(state, partial(_of_pin, node, name, state == "removed")) for state in ("live", "removed") if name]
+        states = ("live", "removed") if node.has_token() else ("live",)
+        found = [(state, partial(_of_pin, node, name, state == "removed")) for state in states if name]
     rows, following = read_page(found, after, limit)
     if not (rows or following or after):
         raise errors.NotFound(f"{path[:200]!r} has no versions")

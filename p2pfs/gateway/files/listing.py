@@ -60,6 +60,8 @@ def list_folder(node: NodeClient, path: str, query: Query) -> Folder:
     """Return a page of a folder. Raises NotFound, Forbidden, and Refused if it is too large for the order."""
     if not is_folder(path):
         raise errors.UsageError(f"the path of a folder ends with a slash, unlike {path[:200]!r}")
+    if query.removed:
+        node.require_token("removed files")
     is_recursive = query.removed or bool(query.search.strip())
     selected = Filter(query.search, query.begins, "removed" if query.removed else "live", is_recursive)
     folder, found = _open(node, path, selected)
@@ -98,8 +100,6 @@ def _read_all(found: Sources) -> list[FileRow]:
 
 def _open(node: NodeClient, path: str, selected: Filter) -> tuple[Folder, Sources]:
     if place := lookup.in_bucket(node, path):
-        if selected.state != "live":
-            node.require_token("removed objects")
         objects = partial(sources.names, node, place.bucket.name, place.key, selected)
         return Folder(path, "bucket", True, versioning=place.bucket.versioning == "Enabled"), [("objects", objects)]
     pins = partial(sources.names, node, "", path, selected)
@@ -129,8 +129,6 @@ def _buckets(node: NodeClient, selected: Filter, pins: Source) -> Iterator[tuple
         yield "buckets", buckets
     yield "names", pins
     if selected.is_recursive:
-        with contextlib.suppress(errors.Unready, errors.Forbidden):
-            if selected.state != "live":
-                node.require_token("removed objects")
+        with contextlib.suppress(errors.Unready):
             for bucket in sources.visible_buckets(node):
                 yield f"objects/{bucket.name}", partial(sources.names, node, bucket.name, "", selected)

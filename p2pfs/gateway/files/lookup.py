@@ -129,12 +129,5 @@ def _pin_version(node: NodeClient, path: str, root: CID) -> FileRow | None:
     if place is not None and place.inner:
         return entry_at(node, place, root)
     name = name_in(path) if place is None else pin_name(place.pin)
-    for is_removed in (False, True):
-        after = None
-        while True:
-            pins, after = node.versions_page(name, 1000, after, is_removed)
-            if found := next((it for it in pins if it["cid"] == str(root)), None):
-                return pin_row(node, name, found)
-            if after is None:
-                break
-    return None
+    pin = node.one_pin(name, root)
+    return pin_row(node, name, pin) if pin and ("until" not in pin or node.has_token()) else None

@@ -6,17 +6,20 @@ from collections.abc import Iterator
 from functools import partial
 from typing import Any, NamedTuple
 
+from p2pfs import errors
 from p2pfs.core.ipld.directory_pages import entries_from
 from p2pfs.core.meta.buckets import BUCKET, OBJECT, SCHEME
-from p2pfs.core.meta.folder_scan import MAX_WORK, Scan, has_words
+from p2pfs.core.meta.folder_scan import MAX_WORK, Entry, Scan, has_words, name_before, position_after
 from p2pfs.core.meta.ledger import RowKey
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.files.cursors import Page
-from p2pfs.gateway.files.file_rows import FileRow, entry_row, last_segment, name_in, object_row, pin_row
+from p2pfs.gateway.files.file_rows import FileRow, entry_row, last_segment, object_row, pin_row
 from p2pfs.gateway.ipfs import block_loader
 from p2pfs.gateway.s3.rows import BucketInfo, to_bucket, to_object
 
 BUCKETS_PER_READ = 200
+MAX_HIDDEN_PAGES, HIDDEN_PAGE_ROWS = 10, 1000
+"""How far a request reads to get past objects that the caller may not see."""
 
 
 class Filter(NamedTuple):
@@ -56,7 +59,7 @@ def buckets(node: NodeClient, selected: Filter, position: str, limit: int) -> Pa
 def names(node: NodeClient, bucket: str, folder: str, selected: Filter, position: str, limit: int) -> Page:
     """Return a page of a bucket's objects, or without a bucket of pins. `folder` is a prefix of keys or names."""
     scan = Scan(folder, limit, position, selected.begins, selected.search, selected.is_recursive)
-    entries, following = node.browse(scan, bucket, selected.state)
+    entries, following = _browse_visible(node, scan, bucket, selected.state)
     base, now_ms = (f"{SCHEME}{bucket}/", node.stamp_ms()) if bucket else ("", 0)
 
     def row(entry: dict[str, Any]) -> FileRow:
@@ -69,7 +72,26 @@ def names(node: NodeClient, bucket: str, folder: str, selected: Filter, position
         found = object_row(bucket, obj, now_ms)._replace(versions=entry["versions"])
         return found._replace(removed=True, version=obj.version_id) if selected.state == "removed" else found
 
-    return [it for it in map(row, entries) if not bucket or node.may_show(name_in(it.path))], following
+    rows = list(map(row, entries))
+    pinned = {it.path for it in rows if it.kind == "pin"}  # the node knows only the directories on its own disk
+    return [it for it in rows if it.kind != "prefix" or it.path not in pinned], following
+
+
+def _browse_visible(node: NodeClient, scan: Scan, bucket: str, state: str) -> tuple[list[Entry], str | None]:
+    """Browse without the objects that the caller may not see. A position names a key, so it must not follow one."""
+    def may_show(key: str) -> bool:
+        return not bucket or node.may_show(f"{SCHEME}{bucket}/{key}")
+
+    limit = scan.limit
+    for _ in range(MAX_HIDDEN_PAGES):
+        entries, following = node.browse(scan, bucket, state)
+        entries = [it for it in entries if may_show(it["key"])]
+        if len(entries) <= limit and (following is None or may_show(name_before(following))):
+            return entries, following
+        if entries := entries[:limit]:
+            return entries, position_after(entries[-1]["key"], is_subfolder="value" not in entries[-1])
+        scan = scan._replace(start=following or "", limit=HIDDEN_PAGE_ROWS)
+    raise errors.Forbidden(f"the bucket {bucket} hides too many objects here to be listed without a token; log in")
 
 
 def unnamed_pins(node: NodeClient, selected: Filter, position: str, limit: int) -> Page:

@@ -8,9 +8,11 @@ from typing import Any
 import xxhash
 
 from p2pfs import errors
+from p2pfs.core.ipld.cid import CID
 from p2pfs.core.meta.buckets import OBJECT, VERSION, value_of
 from p2pfs.core.meta.folder_scan import MAX_VERSIONS, Entry, Scan, scan_folder
 from p2pfs.core.meta.ledger import MIN_VERSION, RowKey
+from p2pfs.core.meta.pins import Pin
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net.server import Session
@@ -29,11 +31,15 @@ Page = tuple[list[Entry], str | None]
 
 
 def browse(services: Services, session: Session, line: Line) -> None:
-    """BROWSE: return a page of this node's replica, or for `{}` a stamp that changes with every pin and ledger row."""
+    """BROWSE: return a page of this node's replica, one pin, or for `{}` a stamp that changes with every row."""
     fields = wire.parse_json(session.body(), dict)
     if not fields:
         session.reply(wire.dump_json({"stamp": _stamp(services)}))
         return
+    match fields:
+        case {"name": str(name), "cid": str(cid)} if len(fields) == 2:
+            session.reply(wire.dump_json({"pin": _one_pin(services, name, CID.parse(cid))}))
+            return
     if fields.keys() != FIELDS.keys() or any(type(fields[name]) is not kind for name, kind in FIELDS.items()):
         raise errors.ProtocolError(f"BROWSE requires {', '.join(FIELDS)}")
     try:
@@ -77,12 +83,25 @@ def _pins(services: Services, is_removed: bool, scan: Scan) -> Page:
     listed: list[dict[str, Any]] = []
     for entry in entries:
         if pin := entry.pop("pin", None):
-            listed.append(entry | restorable_until(services, pin) | {
-                "cid": str(pin.cid), "size": pin.size, "created": pin.created, "type": local_type(services, pin),
-            })
+            listed.append(entry | _pin_fields(services, pin))
         elif (other := entry.pop("same_name")) is None or local_type(services, other) != "directory":
             listed.append(entry)  # otherwise the pinned directory already stands for this subfolder
     return listed, position
+
+
+def _one_pin(services: Services, name: str, cid: CID) -> dict[str, Any] | None:
+    """Return the pin with exactly this name and root, if it is live or can be restored."""
+    catalog = services.replicated_catalog
+    pin = catalog.run(catalog.catalog.record, (cid, name)) if name.encode("utf-8", "ignore").decode() == name else None
+    if pin is None or (pin.removed and pin.removed_ms < grace_start_ms(services)):
+        return None
+    return _pin_fields(services, pin)
+
+
+def _pin_fields(services: Services, pin: Pin) -> dict[str, Any]:
+    return restorable_until(services, pin) | {
+        "cid": str(pin.cid), "size": pin.size, "created": pin.created, "type": local_type(services, pin),
+    }
 
 
 def _objects(reader: LedgerReader, bucket: str, state: str, scan: Scan) -> Page:

@@ -58,6 +58,8 @@ def repin(services: Services, session: Session, line: Line) -> None:
             blocks=blocks, removed=False, origin=services.cluster.id, expires=None if pin.removed else pin.expires
         )
         publish_pins(services, ingest, [pin], effective_rights(session, options))
+        if "changes" in options:
+            _check_no_other_change(services, base, pin)
     session.reply(wire.dump_json({"cid": str(pin.cid), "name": pin.name}))
 
 
@@ -71,6 +73,17 @@ def _base(services: Services, options: dict[str, Any]) -> Pin:
     if pin is None:
         raise errors.NotFound(f"{name[:200]!r} has no such version")
     return pin
+
+
+def _check_no_other_change(services: Services, base: Pin, new: Pin) -> None:
+    """Raise Refused if another node also changed `base`. Both publish before they look, so at least one notices."""
+    catalog = services.replicated_catalog
+    for other in catalog.run(catalog.catalog.named, new.name, None, 2):
+        if other.cid not in (base.cid, new.cid) and other.stamp > base.stamp:
+            raise errors.Refused(
+                f"{new.name!r} was changed through another node at the same time, so its current version may lack one "
+                f"of the changes; both are among its versions: this one is {new.cid}, and the other {other.cid}"
+            )
 
 
 @contextlib.contextmanager
