@@ -76,6 +76,13 @@ def test_deleting_by_cid_counts_only_an_unnamed_pin(files: Files) -> None:
     assert files.listed("named-only/") == ["a"]
 
 
+def test_the_note_in_an_archive_replaces_no_file(files: Files) -> None:
+    files.put("noted/NOT-INCLUDED.txt", b"mine")
+    files.put("noted/../up", b"")
+    contents = unpacked(files.get("archive", "noted/", select='["NOT-INCLUDED.txt", "../up"]'))
+    assert contents["NOT-INCLUDED.txt"] == b"mine" and contents["_NOT-INCLUDED.txt"].startswith(b"../up")
+
+
 def test_a_directory_is_a_folder_on_a_node_that_lacks_its_root(files: Files) -> None:
     pin = {"cid": files.put("elsewhere/", tar_of({"a": b"1"}))["cid"], "size": 1, "created": 1, "type": None}
     assert pin_row(files.client, "elsewhere", pin).path == "elsewhere/"

@@ -56,10 +56,12 @@ def respond_with_rows(
 def _pieces(node: NodeClient, rows: Iterator[FileRow], folder: str, top: str) -> Iterator[Piece]:
     links: set[TarPath] = set()
     notes: list[str] = []
-    omitted = 0
+    omitted, taken = 0, set()
     for row in rows:
         name = name_in(row.path)[len(folder) :]
         name = top + (name if folder else name.removeprefix(SCHEME).removeprefix(BY_CID))
+        if (first := name.partition("/")[0]).lstrip("_") == NOTE:
+            taken.add(first)
         if reason := _obstacle(row, name):
             omitted += 1
             notes += [f"{file_names.display_name(name)}: {reason}\n"] if omitted <= MAX_NOTED else []
@@ -70,7 +72,8 @@ def _pieces(node: NodeClient, rows: Iterator[FileRow], folder: str, top: str) ->
             yield from tar_response.tree_pieces(node, entry, links, int(row.modified or 0))
     if omitted:
         notes += [f"and {omitted - MAX_NOTED} more\n"] if omitted > MAX_NOTED else []
-        yield partial(tar_response.generated_entry, NOTE, tarfile.REGTYPE, "".join(notes).encode())
+        note = "_" + max(taken, key=len) if NOTE in taken else NOTE  # it must not replace a stored file
+        yield partial(tar_response.generated_entry, note, tarfile.REGTYPE, "".join(notes).encode())
     yield partial(bytes, tar_response.END_OF_ARCHIVE)
 
 

@@ -62,9 +62,9 @@ def in_bucket(node: NodeClient, path: str) -> InBucket | None:
     raise errors.NotFound(f"there is no bucket {name[:63]!r}")
 
 
-def newest_pin(node: NodeClient, name: str, is_removed: bool = False) -> FileRow | None:
-    """Return the current version of a name, or the one to restore if all are removed."""
-    entries = node.browse(Scan("", 1, begins=name, is_recursive=True), state="removed" if is_removed else "live")[0]
+def removed_pin(node: NodeClient, name: str) -> FileRow | None:
+    """Return the version to restore if all versions of a name are removed."""
+    entries = node.browse(Scan("", 1, begins=name, is_recursive=True), state="removed")[0]
     return next((pin_row(node, name, it) for it in entries if it["key"] == name), None)
 
 
@@ -76,13 +76,16 @@ def in_pin(node: NodeClient, path: str) -> InPin | None:
         cid = CID.parse(root)
         size = node.resolve(root).size if cid.is_leaf and not inner else None
         return InPin(entry_row(node, f"{BY_CID}{cid}", cid, size)._replace(kind="pin"), inner)
-    end = len(name) if len(name) <= MAX_NAME_BYTES else name.rfind("/", 0, MAX_NAME_BYTES + 1)
-    while end > 0:
-        pin = newest_pin(node, name[:end]) if name[end:] != "/" else None  # `a//` is not the pin `a`
-        if pin is not None and (pin.type == "folder" or name[:end] == name_in(path)):
-            return InPin(pin, name[end + 1 :])
-        end = name.rfind("/", 0, end)
-    return None
+    found = None
+    for end in (it for it in range(1, min(len(name), MAX_NAME_BYTES) + 1) if name[it : it + 1] in ("", "/")):
+        entries = node.browse(Scan("", 1, begins=name[:end], is_recursive=True))[0]
+        if not entries:
+            break  # no longer name exists either, so the work does not grow with the depth of the path
+        if entries[0]["key"] == name[:end] and name[end:] != "/":  # `a//` is not the pin `a`
+            pin = pin_row(node, name[:end], entries[0])
+            if pin.type == "folder" or name[:end] == name_in(path):
+                found = InPin(pin, name[end + 1 :])
+    return found
 
 
 def entry_at(node: NodeClient, place: InPin, root: CID | None = None) -> FileRow | None:

@@ -76,5 +76,5 @@ def _itself(node: NodeClient, path: str, is_removed: bool) -> list[FileRow]:
     elif path.startswith(BY_CID):
         row = lookup.find(node, path, path.removeprefix(BY_CID).removesuffix("/"))
     else:
-        row = lookup.newest_pin(node, path[:-1] if is_folder(path) else name_in(path), is_removed=True)
+        row = lookup.removed_pin(node, path[:-1] if is_folder(path) else name_in(path))
     return [row] if row and row.removed == is_removed and (row.type == "folder" or not is_folder(path)) else []
