@@ -37,7 +37,11 @@ MARKUP = "<b id=markup>x</b>"
 DIALOG = "dialog:last-of-type"
 """The dialog on top."""
 WAIT_S = 60
-IS_LOADED = "return !window.isOld && document.readyState === 'complete'"
+AWAIT_BEATS = """
+const source = new EventSource("/events");
+let beats = 0;
+source.addEventListener("beat", () => { if (++beats === 5) { source.close(); arguments[0](); } });
+"""
 
 
 class Page:
@@ -49,10 +53,8 @@ class Page:
     def open(self, path: str, role: str = "admin") -> None:
         with Client(self.node.control) as client:
             grant = client.token(role=role, expires_s=3600)
-        for url in (f"{grant.url}login?token={grant.token}", f"{grant.url}{path}"):
-            # `replace` keeps no document for the Back button, whose event stream would hold a connection
-            self.driver.execute_script("window.isOld = true; location.replace(arguments[0])", url)
-            self.wait(lambda: self.driver.execute_script(IS_LOADED), url)
+        self.driver.get(f"{grant.url}login?token={grant.token}")
+        self.driver.get(f"{grant.url}{path}")
 
     def text(self, selector: str) -> str:
         script = "return [...document.querySelectorAll(arguments[0])].map((one) => one.innerText).join(' ')"
@@ -104,7 +106,6 @@ class Page:
 @pytest.fixture(scope="module")
 def driver() -> Iterator[Browser]:
     with Browser() as started:
-        started.get("about:blank")
         yield started
 
 
@@ -336,6 +337,7 @@ def test_pages_fit_every_width_without_errors_or_other_hosts(page: Page, s3: Any
 def test_a_frozen_node_is_marked_stale(page: Page) -> None:
     page.open("cluster", "read")
     page.wait_text("#headline", "Healthy")
+    page.driver.execute_async_script(AWAIT_BEATS)  # the first status may be a cached one, which has no time
     page.node.signal(signal.SIGSTOP)
     try:
         page.wait_text("#reasons", "Last updated")
@@ -362,7 +364,7 @@ def test_a_node_is_invited_drained_and_forgotten(driver: Browser, tmp_path: Path
         page.element('[aria-label="Open its console: node-b"]')
 
         page.press("Scrub now")
-        page.wait_text("#toasts", "Started to verify all blocks on node-a")
+        page.wait_text(".toast", "Started to verify all blocks on node-a")
         page.wait_text("#scrub", "All blocks verified")
         page.press("Invite a node")
         page.submit()
