@@ -15,7 +15,9 @@ from p2pfs.config import loading
 from p2pfs.config.options import ALL_OPTIONS, Config
 from p2pfs.core.auth import invitation, share_links, tokens
 from p2pfs.core.auth.invitation import InvitationToken
+from p2pfs.core.gitignore import Patterns
 from p2pfs.core.meta.pins import Pin
+from p2pfs.core.pattern_check import PatternCheck, UnmatchedPattern
 from p2pfs.core.swim import revocation
 from p2pfs.core.swim.member import Member
 from p2pfs.net import certificates
@@ -81,6 +83,20 @@ def check_config(config: Config) -> None:
             assert row.kind.parse(shown) == config.value(row), row.name
     if secret := config.cluster.secret.reveal():
         assert secret not in repr(config) and secret not in str(config.cluster)
+
+
+def parse_patterns(data: bytes) -> list[UnmatchedPattern]:
+    """Parse exclude patterns, and translate those that match nothing in a small tree."""
+    lines = data.decode("utf-8", "surrogateescape").split("\n")
+    check = PatternCheck(Patterns(lines, "exclude", is_file=False), ["/home/proj"], ("proj", True))
+    for path, is_folder in (("a.tmp", False), ("secret", True), ("secret/a.tmp", False)):
+        check.see(f"/home/proj/{path}", is_folder, is_excluded=False)
+    return list(check.unmatched())
+
+
+def check_patterns(unmatched: list[UnmatchedPattern]) -> None:
+    """Check that a suggestion differs from its pattern, and is reported as a mistake."""
+    assert all(it.instead is None or (it.is_mistake and it.instead != it.pattern) for it in unmatched)
 
 
 def parse_key(pem: bytes) -> certificates.Key:

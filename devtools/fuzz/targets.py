@@ -376,6 +376,11 @@ TARGETS: dict[str, Target] = {
                 "MiB",
             ),
         ),
+        Target(
+            "patterns", files.parse_patterns, (UsageError,), files.check_patterns,
+            ("- ", "+ ", "--exclude=", "proj/", "secret", "*.tmp", "**/", "/***", "~/", "./", "!", "[", "]", "\\", "\n"),
+            max_bytes=256,
+        ),
         Target("clock", parse_checkpoint, (), max_bytes=64),
         Target("revoked", files.parse_revoked, (), files.check_revoked),
         Target(

@@ -108,6 +108,8 @@ def test_a_directory_goes_to_a_bucket_and_back(node: Node, s3: Any, remote: Clie
     with pytest.raises(errors.NotFound):
         remote.get_objects("s3://both/none/", back, update=True, delete=True)
     remote.create_bucket("full")
+    with pytest.raises(errors.Refused, match="would remove everything"):
+        remote.get_objects("s3://full", back, update=True, delete=True)
     node.cli("s3", "quota", "full", "10")
     with pytest.raises(errors.NoSpace):
         remote.store_objects(back / "many", "s3://full")

@@ -77,14 +77,18 @@ class DiffApi(ClientBase):
         """Add this machine's time zone to `NAME@DATE`, as other methods require. A name or other REF is unchanged."""
         if "@" not in ref or is_link(ref):
             return ref
-        from p2pfs.core.meta.version_refs import DatedRef
+        from p2pfs.core.meta.version_refs import NEEDS_ZONE, DatedRef
 
         dated = DatedRef.parse(ref)
         if dated is None or dated.zone:
             return ref
         try:
             self.exists(ref)
-        except errors.UsageError:  # the node has found no such name, and reads it as a date
+        except (errors.Unreachable, errors.DeadlinePassed):
+            raise
+        except errors.P2pfsError as error:
+            if NEEDS_ZONE not in str(error):
+                return ref  # the command decides what the error means: a damaged pin can still be removed
             dated._replace(zone="Z").period()
             year, month, day, hour, minute, second = dated.last_second
             last_s = time.mktime((year, month, day, hour, minute, second, 0, 0, -1))

@@ -39,6 +39,8 @@ def get_objects(
         listing = Listing(spool, split_name(name)[1], objects)
         if listing.is_empty and split_name(name)[1]:
             raise errors.NotFound(f"there are no objects in {name}")
+        if delete and listing.is_empty:  # a bucket may have been lost and created again
+            raise errors.Refused(f"there are no objects in {name}, so --delete would remove everything in {target}")
         if delete and listing.left_out:
             raise errors.Refused(f"--delete needs a complete download, but {listing.left_out[0].reason}")
         if exists:

@@ -11,6 +11,9 @@ from p2pfs.core.ipld.cid import CID, MAX_CID_BYTES, base32_bits, base58_bytes
 
 MIN_PREFIX_CHARS = 8
 """The first seven characters are the same in most CIDs."""
+MIN_DISTINCTIVE_CHARS = 13
+"""Six characters more than those, as many as `ls` shows of the end."""
+NEEDS_ZONE = "the date needs a time zone"
 ENDING_BYTES = 3
 _V0_CHARS = 46
 _SHORT_CIDS = [
@@ -38,6 +41,11 @@ class ShortCid(NamedTuple):
             return None
         start, end = match[1], match[2] or ""
         return cls(start, end) if start.startswith("Qm") else cls(start.lower(), end.lower())
+
+    @property
+    def is_distinctive(self) -> bool:
+        """Whether another CID is unlikely to match by chance. `bafkreia` matches one small file in eight."""
+        return bool(self.end) or len(self.start) >= MIN_DISTINCTIVE_CHARS
 
     def matches(self, cid: CID) -> bool:
         """Return whether this is short for the CID."""
@@ -95,7 +103,7 @@ class DatedRef(NamedTuple):
         if not is_day or hour > 23 or minute > 59 or second > 59:
             raise errors.UsageError(f"{self.head!r}: there is no such date; write it as YYYY-MM-DD[THH:MM[:SS]]")
         if not self.zone:  # a node serves users in several time zones
-            raise errors.UsageError(f"{self.head!r}: the date needs a time zone; add Z or an offset such as +01:00")
+            raise errors.UsageError(f"{self.head!r}: {NEEDS_ZONE}; add Z or an offset such as +01:00")
         offset_s = 0 if self.zone == "Z" else int(self.zone[0] + "60") * (int(self.zone[1:3]) * 60 + int(self.zone[4:]))
         return calendar.timegm((*self.fields, 0, 0, 0)) - offset_s, calendar.timegm(self.last_second) - offset_s
 

@@ -43,6 +43,8 @@ def find_version(
         pins = list(islice(_matching(catalog, short, removed), MAX_CANDIDATES + 1))
         if len(pins) > 1:
             raise _ambiguous(f"{head!r} matches several CIDs", pins)
+        if pins and is_exact and not removed and not short.is_distinctive:
+            raise _ambiguous(f"{head!r} is too short for a removal, because it could match by chance", pins)
         if pins:
             return FoundVersion(pins[0].cid, None, path)
         if short.end:
@@ -53,6 +55,8 @@ def find_version(
         return None
     if not catalog.run(catalog.catalog.has_versions, dated.name):
         return None
+    if catalog.run(catalog.catalog.has_dated_names, dated.name):
+        return None  # a script that names its pins NAME@DATE means one that is missing, or a pattern for such names
     pin = _by_date(catalog, dated, is_exact, removed)
     return FoundVersion(pin.cid, pin, dated.path)
 

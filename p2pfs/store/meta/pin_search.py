@@ -14,7 +14,8 @@ from p2pfs.store.meta.catalog_reader import CatalogReader
 MAX_DATED_VERSIONS = 100_000
 """No index has the dates, so all versions of a name are read."""
 _STATES = ("NOT removed", "removed")
-_SNAPSHOT_DATE = "[0-9][0-9][0-9][0-9]-[0-9][0-9]-[0-9][0-9]T[0-9][0-9][0-9][0-9][0-9][0-9]Z"
+_DAY = "[0-9][0-9][0-9][0-9]-[0-9][0-9]-[0-9][0-9]"
+_SNAPSHOT_DATE = f"{_DAY}T[0-9][0-9][0-9][0-9][0-9][0-9]Z"
 _NO_OBJECT = f"name NOT GLOB '{SCHEME}*'"
 """Leaves out old pins with the names of objects, which a bucket's policy may hide."""
 
@@ -48,12 +49,19 @@ class PinSearch(CatalogReader):
 
     def is_known_name(self, name: str) -> bool:
         """Return whether a live pin or a tombstone has this name."""
-        return any(self._select(f"name = ? AND {state} LIMIT 1", name) for state in _STATES)
+        return self._has_record("name = ?", (name,))
 
     def has_versions(self, name: str) -> bool:
         """Return whether there is any record of the name, or of a snapshot of a bucket with this name."""
-        where, args = _snapshots_of(name)
-        return self.is_known_name(name) or any(self._select(f"{where} AND {it} LIMIT 1", *args) for it in _STATES)
+        return self.is_known_name(name) or self._has_record(*_snapshots_of(name))
+
+    def has_dated_names(self, name: str) -> bool:
+        """Return whether any record other than a snapshot has a name that begins with `NAME@` and a date."""
+        where = f"name > ? AND name < ? AND substr(name, ?) GLOB '{_DAY}*' AND substr(name, ?) NOT GLOB ?"
+        return self._has_record(where, (f"{name}@0", f"{name}@:", len(name) + 2, len(name) + 2, _SNAPSHOT_DATE))
+
+    def _has_record(self, where: str, args: tuple[object, ...]) -> bool:
+        return any(self._select(f"{where} AND {state} LIMIT 1", *args) for state in _STATES)
 
     def stored_until(self, name: str, last_s: int, removed: bool, limit: int) -> tuple[list[Pin], list[Pin]]:
         """Return the last versions of a name, and the last snapshots of such a bucket, up to a time; newest first.

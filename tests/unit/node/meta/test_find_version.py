@@ -54,6 +54,25 @@ def test_an_ambiguous_prefix_lists_candidates_and_a_removed_name_wins(catalog: A
     assert find_version(catalog, prefix) is None
 
 
+def test_a_removal_needs_a_prefix_that_does_not_match_by_chance(catalog: Any) -> None:
+    cid = MANY[0].cid
+    assert find_version(catalog, str(cid)[:12]) == (cid, None, "")
+    with pytest.raises(errors.UsageError, match=f"too short.*\n  {cid}"):
+        find_version(catalog, str(cid)[:12], is_exact=True)
+    for short in (str(cid)[:13], f"bafk...{str(cid)[-6:]}"):
+        assert find_version(catalog, short, is_exact=True) == (cid, None, "")
+
+
+@pytest.mark.parametrize("is_removed", [False, True])
+@pytest.mark.parametrize("name", ["a@1969-12-31", "a@1970-01-01/log", "a@1969-12-31T10:15:00Z"])
+def test_a_date_is_no_version_where_names_have_dates(catalog: Any, name: str, is_removed: bool) -> None:
+    catalog.catalog.merge([pin(5, "a@1st"), pin(6, "ab@1970-01-01")])
+    assert find_version(catalog, "a@1970-01-01Z", is_exact=True)
+    catalog.catalog.merge([pin(7, name)._replace(removed=is_removed)])
+    for ref in ("a@1970-01-01", "a@1970-01-01Z", "a@1970-01-01/*"):
+        assert find_version(catalog, ref, is_exact=True) is None
+
+
 def test_a_long_search_is_refused(catalog: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "MAX_SCANNED", 7)
     monkeypatch.setattr("p2pfs.store.meta.pin_search.MAX_DATED_VERSIONS", 2)
