@@ -378,7 +378,7 @@ TARGETS: dict[str, Target] = {
         ),
         Target(
             "patterns", files.parse_patterns, (UsageError,), files.check_patterns,
-            ("- ", "+ ", "--exclude=", "proj/", "secret", "*.tmp", "**/", "/***", "~/", "./", "!", "[", "]", "\\", "\n"),
+            ("- ", "+ ", "--exclude=", "proj/", "secret", "*.tmp", "**/", "/***", "~/", "!", "[", "]", "\\", "\n"),
             max_bytes=256,
         ),
         Target("clock", parse_checkpoint, (), max_bytes=64),
