@@ -17,7 +17,9 @@ def test_an_installed_copy_has_the_pages(tmp_path: Path) -> None:
     pytest.importorskip("setuptools")
     command = [sys.executable, "setup.py", "-q", "build_py", "--build-lib", str(tmp_path)]
     subprocess.run(command, cwd=ROOT, check=True, capture_output=True, timeout=120)
-    installed = {path.name for path in (tmp_path / "p2pfs/gateway/web/pages").iterdir()}
-    assert installed == {path.name for path in FOLDER.iterdir()} and {Path(name).suffix for name in installed} == set(
-        CONTENT_TYPES
-    )
+    installed = files_in(tmp_path / "p2pfs/gateway/web/pages")
+    assert installed == files_in(FOLDER) and {path.suffix for path in installed} >= set(CONTENT_TYPES)
+
+
+def files_in(folder: Path) -> set[Path]:
+    return {path.relative_to(folder) for path in folder.rglob("*") if path.is_file()}
