@@ -18,7 +18,7 @@ from p2pfs.client.upload.receipts import Stored
 from p2pfs.core.auth.rights import Right
 from p2pfs.core.ipld.import_profile import CHUNKERS
 from p2pfs.core.ipld.multihash import HASHES
-from p2pfs.gateway.api import content_handlers
+from p2pfs.gateway.api import content_handlers, placement_summary
 from p2pfs.gateway.api.content_handlers import path_ref
 from p2pfs.gateway.api.route_types import ApiCall, Parameter, Route, StreamedRows
 from p2pfs.gateway.common.node_client import Page
@@ -88,6 +88,15 @@ ROUTES = (
         lambda call: call.ctx.node.explain(path_ref(call)),
         "expected and actual placement of each block, and how to restore missing replicas",
         StreamedRows(Placement, "placements", Explanation),
+    ),
+    Route(
+        "GET",
+        "placement",
+        READ,
+        placement_summary.get,
+        "the totals of `explain` for `?ref=`, and the number of blocks on each node",
+        placement_summary.PlacementSummary,
+        (Parameter("ref", str, "a REF; required"),),
     ),
     Route(
         "GET",

@@ -1,4 +1,4 @@
-"""The endpoints under /dashboard/, which only the dashboard uses and which are not part of the API."""
+"""The endpoints under /dashboard/, kept for the programs that used them before /api/v1/ had their equivalents."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ from werkzeug.wrappers import Response
 from p2pfs import errors
 from p2pfs.client.answers import PinRow
 from p2pfs.client.json_parsing import to_plain
-from p2pfs.client.parity_text import coding_text, survives_text
 from p2pfs.core.auth.rights import ROLES, Right
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.meta.buckets import BUCKET, OBJECT, SCHEME, value_of
 from p2pfs.core.meta.ledger import Row, RowKey
 from p2pfs.core.protocol.wire import dump_json
+from p2pfs.gateway.api.placement_summary import summarize
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.request_context import RequestContext
 from p2pfs.gateway.common.tar_upload import store_folder
@@ -116,20 +116,8 @@ def pins(ctx: RequestContext) -> Response:
 
 def explain(ctx: RequestContext) -> Response:
     """Handle GET explain?ref= with the placement summary and the number of blocks that each node holds."""
-    rows = ctx.node.explain(_ref(ctx))
-    holders: Counter[str] = Counter()
-    stripes = 0
-    for row in rows:
-        holders.update(row.holders)
-        if row.stripe is not None and row.stripe.number > stripes:
-            stripes = row.stripe.number
-            for block in row.stripe.blocks:
-                holders.update({it.node for it in block.copies} if block.kind == "parity" else ())
-    end = rows.end
-    return _json(ctx, {
-        **to_plain(end), "holders": dict(sorted(holders.items())), "policy": end.coding and coding_text(end.coding),
-        "safety": end.survives and survives_text(end.survives),
-    })
+    summary = to_plain(summarize(ctx.node, _ref(ctx)))
+    return _json(ctx, summary.pop("totals") | summary)
 
 
 def download(ctx: RequestContext) -> Response:

@@ -1,8 +1,8 @@
 // One bucket: its usage, its settings and its lifecycle rules.
 
 import { may, useApi, withQuery } from "./api.js";
-import { Lifecycle } from "./bucket-lifecycle.js";
-import { Settings } from "./bucket-settings.js";
+import { Lifecycle } from "./bucket_lifecycle.js";
+import { Settings } from "./bucket_settings.js";
 import { confirmChange } from "./changes.js";
 import { Button, Loaded, Meter, PageHeader, toast } from "./components.js";
 import { Icon } from "./icons.js";

@@ -2,7 +2,7 @@
 
 import { api, may, useApi, withQuery } from "./api.js";
 import { Bucket, filesUrl } from "./bucket.js";
-import { redundancyText } from "./bucket-settings.js";
+import { redundancyText } from "./bucket_settings.js";
 import { FormDialog } from "./changes.js";
 import {
   Badge, Button, Empty, Field, IconButton, Loaded, Meter, PageHeader, Table, Time, toast,

@@ -1,9 +1,9 @@
 // The cluster as this node sees it: the verdict, the nodes, the shards, maintenance, traffic, and what doctor finds.
 
 import { api, may, useLoad } from "./api.js";
-import { Doctor } from "./cluster-doctor.js";
-import { Invitation, Nodes } from "./cluster-nodes.js";
-import { Shards } from "./cluster-shards.js";
+import { Doctor } from "./cluster_doctor.js";
+import { Invitation, Nodes } from "./cluster_nodes.js";
+import { Shards } from "./cluster_shards.js";
 import { Button, PageHeader, toast, toastError } from "./components.js";
 import { openDialog } from "./dialogs.js";
 import { html } from "./lib.js";

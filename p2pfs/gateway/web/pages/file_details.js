@@ -50,8 +50,9 @@ function Versions({ path, close }) {
 
 function Placement({ row }) {
   const ref = row.kind === "object" && !row.version ? row.path : row.cid;
-  const placement = useApi("/dashboard/explain", { ref });
-  return html`<section><h3>Where it is stored</h3><${Loaded} from=${placement}>${(found) => {
+  const placement = useApi("placement", { ref });
+  return html`<section><h3>Where it is stored</h3><${Loaded} from=${placement}>${({ totals, ...rest }) => {
+    const found = { ...totals, ...rest };
     const isWeak = found.below_wanted || found.stripes?.degraded || found.stripes?.at_risk;
     const most = Math.max(found.blocks, ...Object.values(found.holders));
     return html`
