@@ -251,6 +251,11 @@ def test_other_nodes_no_majority_and_a_new_secret(tmp_path: Path) -> None:
         client.revoke_share(revoked.id)
         assert get(there + revoked.path).status == 404
 
+        def all_vote() -> bool:
+            ledger = client.status().ledger
+            return ledger is not None and [it.role in ("leader", "voter") for it in ledger.nodes] == [True] * 3
+
+        wait_until(all_vote, 60, "three voters")  # the only voter would remain a majority
         for node in cluster.nodes[1:]:
             node.kill()
         wait_until(lambda: get(kept.url).status == 503, 60, "no majority")
