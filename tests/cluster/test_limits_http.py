@@ -24,7 +24,7 @@ from devtools.harness.cluster import Cluster, Node, free_port
 from devtools.harness.s3 import S3Client, S3Response, send
 from p2pfs import Client
 from p2pfs.core.meta.ledger import MAX_VALUE_BYTES
-from p2pfs.gateway.api.routes import MAX_PINS
+from p2pfs.gateway.api.content_routes import MAX_PINS
 from p2pfs.gateway.common import tar_upload
 from p2pfs.gateway.http import parser, server, streaming
 from p2pfs.gateway.ipfs import listing, ranges
