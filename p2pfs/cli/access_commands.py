@@ -88,7 +88,7 @@ def token(call: Invocation) -> int:
 
 
 def web(call: Invocation) -> int:
-    """Print a link that opens the dashboard and logs the browser in."""
+    """Print a link that opens the console and logs the browser in."""
     from p2pfs.config import is_loopback
 
     lifetime_s = call.duration("--expires")

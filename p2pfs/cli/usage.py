@@ -128,7 +128,7 @@ Verbs for the cluster (work that they start continues on the node if you do not 
             the token can join while it is valid
   token     print a token for the HTTP API: curl -H "Authorization: Bearer TOKEN"; it is valid on
             every node of the cluster, and forget --revoke revokes it by its id
-  web       print a link that opens the dashboard and logs your browser in; the link contains a token
+  web       print a link that opens the console and logs your browser in; the link contains a token
   s3 mb     create a bucket
   s3 rb     delete a bucket that has no objects, versions or delete markers
   s3 key    create, list and remove access keys for S3 clients; they are valid on every node

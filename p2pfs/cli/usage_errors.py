@@ -21,7 +21,7 @@ SYNONYMS = {
     "info": "stat", "du": "stat", "space": "df", "usage": "df", "disks": "disk ls", "drives": "disk ls",
     "health": "status", "nodes": "peers", "members": "peers", "hash": "id", "cid": "id",
     "verify": "scrub", "fsck": "scrub", "check": "audit", "repair": "audit", "prune": "gc", "monitor": "top",
-    "dashboard": "web", "ui": "web", "man": "help", "version": "--version",
+    "dashboard": "web", "console": "web", "ui": "web", "man": "help", "version": "--version",
     "init": "p2pfs-node init", "join": "p2pfs-node join", "serve": "p2pfs-node -c FILE", "start": "p2pfs-node -c FILE",
     "daemon": "p2pfs-node -c FILE",
 }

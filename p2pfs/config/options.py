@@ -307,7 +307,7 @@ class RepairSection:
 
 @dataclass(frozen=True)
 class GatewaySection:
-    """The HTTP gateway: dashboard, IPFS gateway, API and metrics."""
+    """The HTTP gateway: console, IPFS gateway, API and metrics."""
 
     listen: str = _option(
         value_types.OPTIONAL_LISTEN, "127.0.0.1:4880",
