@@ -138,6 +138,9 @@ def test_pin_search(dashboard: Dashboard) -> None:
     assert dashboard.request("GET", "dashboard/pins?order=colour").status == 400
     explained = dashboard.json("GET", f"dashboard/explain?ref={found['pins'][0]['cid']}")
     assert explained["holders"] == {"node-a": 1, "node-b": 1}
+    summary = dashboard.json("GET", f"api/v1/placement?ref={found['pins'][0]['cid']}")
+    assert (summary["holders"], summary["totals"]["blocks"]) == (explained["holders"], 1)
+    assert dashboard.request("GET", "api/v1/placement").status == 400
 
 
 def test_objects_are_listed_and_deleted(dashboard: Dashboard) -> None:

@@ -16,6 +16,7 @@ from p2pfs.core.protocol.wire import dump_json
 from p2pfs.crypt import is_link
 from p2pfs.gateway.api.route_types import ApiCall
 from p2pfs.gateway.common.error_status import ConditionFailed, error_response
+from p2pfs.gateway.common.placement_summary import PlacementSummary, summarize
 from p2pfs.gateway.common.upload_body import Upload, check_plain_body, conditional_write, expected_sha256
 from p2pfs.gateway.http.conditional import NOT_MODIFIED, Unsatisfiable, Validators, failed_precondition, single_range
 from p2pfs.gateway.http.streaming import RangeBody
@@ -26,6 +27,13 @@ def path_ref(call: ApiCall) -> str:
     if is_link(call.path_arg):
         raise errors.UsageError("encrypted links are not accepted over HTTP; use p2pfs-cli to decrypt")
     return call.path_arg
+
+
+def placement(call: ApiCall) -> PlacementSummary:
+    """Summarize the REF in the query, where a browser leaves `..` in an object's key alone."""
+    if not call.query.get("ref"):
+        raise errors.UsageError("the parameter ref is required")
+    return summarize(call.ctx.node, path_ref(call._replace(path_arg=call.query["ref"])))
 
 
 def get(call: ApiCall) -> Response:

@@ -18,10 +18,11 @@ from p2pfs.client.upload.receipts import Stored
 from p2pfs.core.auth.rights import Right
 from p2pfs.core.ipld.import_profile import CHUNKERS
 from p2pfs.core.ipld.multihash import HASHES
-from p2pfs.gateway.api import content_handlers, placement_summary
+from p2pfs.gateway.api import content_handlers
 from p2pfs.gateway.api.content_handlers import path_ref
 from p2pfs.gateway.api.route_types import ApiCall, Parameter, Route, StreamedRows
 from p2pfs.gateway.common.node_client import Page
+from p2pfs.gateway.common.placement_summary import PlacementSummary
 
 READ, STORE, ADMINISTER = Right.READ, Right.STORE, Right.ADMINISTER
 MAX_PINS = 1000
@@ -93,9 +94,9 @@ ROUTES = (
         "GET",
         "placement",
         READ,
-        placement_summary.get,
+        content_handlers.placement,
         "the totals of `explain` for `?ref=`, and the number of blocks on each node",
-        placement_summary.PlacementSummary,
+        PlacementSummary,
         (Parameter("ref", str, "a REF; required"),),
     ),
     Route(

@@ -21,8 +21,8 @@ from p2pfs.core.ipld.cid import CID
 from p2pfs.core.meta.buckets import BUCKET, OBJECT, SCHEME, value_of
 from p2pfs.core.meta.ledger import Row, RowKey
 from p2pfs.core.protocol.wire import dump_json
-from p2pfs.gateway.api.placement_summary import summarize
 from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.gateway.common.placement_summary import summarize
 from p2pfs.gateway.common.request_context import RequestContext
 from p2pfs.gateway.common.tar_upload import store_folder
 from p2pfs.gateway.web.assets import MIN_GZIP_BYTES

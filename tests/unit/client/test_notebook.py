@@ -45,14 +45,15 @@ def test_html_and_pretty_repr() -> None:
     add_notebook_repr(globals())
     shown: Any = LocalResponse(*RESTORED)
     assert shown._repr_html_() == (
-        f"<table><tr><th>cid</th><td>{TEXT}</td></tr><tr><th>name</th><td>&lt;b&gt;</td></tr></table>"
+        f"<table><tr><th>cid</th><td>{TEXT}</td></tr><tr><th>name</th><td>&lt;b&gt;</td></tr>"
+        "<tr><th>was_removed</th><td>True</td></tr></table>"
     )
     printer = Printer()
     shown._repr_pretty_(printer, False)
-    assert printer.seen == f"LocalResponse(cid='{TEXT}', name='<b>')"
+    assert printer.seen == f"LocalResponse(cid='{TEXT}', name='<b>', was_removed=True)"
 
 
 def test_answers_become_json() -> None:
-    row = {"cid": TEXT, "name": "<b>"}
+    row = {"cid": TEXT, "name": "<b>", "was_removed": True}
     assert json.loads(json.dumps(as_json(iter([RESTORED])))) == [row]
     assert as_json(Repinned([RESTORED])) == {"restored": [row]}

@@ -5,11 +5,8 @@ from __future__ import annotations
 from collections import Counter
 from typing import NamedTuple
 
-from p2pfs import errors
 from p2pfs.client.answers import Explanation
 from p2pfs.client.parity_text import coding_text, survives_text
-from p2pfs.gateway.api.content_handlers import path_ref
-from p2pfs.gateway.api.route_types import ApiCall
 from p2pfs.gateway.common.node_client import NodeClient
 
 
@@ -23,13 +20,6 @@ class PlacementSummary(NamedTuple):
     """Its erasure code in words, or null with replicas."""
     safety: str | None
     """What its stripes survive, in words."""
-
-
-def get(call: ApiCall) -> PlacementSummary:
-    """Summarize the REF in the query, where a browser leaves `..` in an object's key alone."""
-    if not call.query.get("ref"):
-        raise errors.UsageError("the parameter ref is required")
-    return summarize(call.ctx.node, path_ref(call._replace(path_arg=call.query["ref"])))
 
 
 def summarize(node: NodeClient, ref: str) -> PlacementSummary:
