@@ -26,9 +26,10 @@ def content(page: Pages, a: Machine, *_: Machine) -> None:
     a.alice(f"truncate -s 64G backup.img; {page('p2pfs-cli store --no-sha256')}; rm backup.img")
     a.alice("p2pfs-cli store --name=logs/a build.log")
     for prefix in ("store --name=photos", "store --keep", "store --expires", "store --encrypt ~", "get photos /tmp/",
-                  "get --update", "get photos ~", "cat backup", "ls", "ls --versions", "stat photos", "explain photos",
-                  "rm photos", "ls --removed", "restore photos", "rm 'logs", "ls --removed '", "restore 'logs",
-                  "rm --keep-last", "rm --older-than", "df", "id movie", "export photos", "import photos", "help VERB"):
+                  "get --update", "get photos ~", "cat backup", "ls", "ls --versions photos", "stat photos",
+                  "explain photos", "rm photos", "ls --removed", "restore photos", "rm 'logs", "ls --removed '",
+                  "restore 'logs", "rm --keep-last", "rm --older-than", "df", "id movie", "export photos",
+                  "import photos", "help VERB"):
         a.alice(page(f"p2pfs-cli {prefix}", VERB="store"))
     for prefix in ("ls 'photo", "ls photos/"):
         a.alice(f"p2pfs-cli {page(prefix)} | grep .")
@@ -79,6 +80,19 @@ def clients(page: Pages, a: Machine, b: Machine, *_: Machine) -> None:
     b.alice("rm -r .config; mkdir authority; cd authority\n" + page("umask 077"))
 
 
+def folders_and_links(page: Pages, a: Machine) -> None:
+    """S3 and USING: move folders to and from the buckets `photos` and `backups`, and share them."""
+    for prefix in ("s3 mb", "s3 rb", "ls --versions s3://", "store DIR --name=s3://", "store ~/photos --name=s3://"):
+        a.alice(page(f"p2pfs-cli {prefix}", DIR="photos"))
+    for bucket in ("photos", "backups"):
+        a.alice("cd $(mktemp -d); " + page(f"p2pfs-cli get s3://{bucket}/2024/"))
+    a.alice("p2pfs-cli store --name=backup/a a.jpg")
+    names = {"CID/path": a.alice("p2pfs-cli store photos").split()[0] + "/a.txt", "BUCKET/KEY": "photos/2024/a.jpg"}
+    links = [a.alice(page(f"p2pfs-cli share {it}", **names)) for it in ("--expires", "CID", "backup/", "photos/")]
+    a.alice(page("p2pfs-cli share ls"))
+    a.alice(page("p2pfs-cli share revoke", LINK=links[0].split()[0]))
+
+
 def buckets(page: Pages, a: Machine, _b: Machine, _c: Machine, d: Machine) -> None:
     """S3: run a standalone server, migrate from it to the cluster, and use the cluster's buckets."""
     d.alice(FILES)
@@ -104,6 +118,7 @@ def buckets(page: Pages, a: Machine, _b: Machine, _c: Machine, d: Machine) -> No
                   "snapshot backups", "snapshot photos"):
         a.alice(page(f"p2pfs-cli {prefix}", ACCESS_KEY=spare))
     a.alice(f"mkdir got; cd got; {page('p2pfs-cli get photos/2024')}")
+    folders_and_links(page, a)
 
     a.alice(f"mv photos photos.old; ({page('mkdir -p ~/photos')}) &> mount.log &")
     a.until("su alice -c 'cmp ~/a.jpg ~/photos/public/a.jpg'")
