@@ -216,6 +216,7 @@ class Node:
         fetcher = Fetcher(local, cluster, own, self._replicas)
         replicator = Replicator(local, cluster, self._data_dir / TEMP)
         stripes = StripeStore(local, self._disks, cluster, fetcher, self._data_dir)
+        stripes.here.on_upgrade = ledger.raft_node.format_upgraded
         audit = Audit(local, cluster, fetcher, replicator, anti_entropy, gc_roots, lambda: self.config, stripes)
         parity_check = ParityCheck(stripes, lambda: self.config.storage.scrub_period)
         scrub_checks = replicated_catalog.check, ledger.scrub, parity_check.check_sample
@@ -426,6 +427,8 @@ class Node:
         self.services.replicated_catalog.catalog.max_records = config.storage.max_pins
         self.services.local.store.set_limits(config.storage.max_size or None, config.storage.reserve_free)
         use_disks(self.services.local, self._disks, config)
+        if self._disks.is_used:
+            self.services.raft_node.format_upgraded()
         warn_of_shared_devices(self._disks)
         self._scale_to_disks()
         self.services.audit.space_freed()

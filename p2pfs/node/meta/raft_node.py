@@ -173,6 +173,13 @@ class RaftNode:
         """Run a job in the ledger's writer thread. Raises Unready while the ledger is being replaced."""
         return self.guarded(lambda: self._thread.run(job, *args, **kwargs))
 
+    def format_upgraded(self) -> None:
+        """Call after `upgrade_format`. If this fails, the node does not vote after a restart until it has caught up."""
+        try:
+            self.run(lambda: self.ledger.renew_fingerprint())
+        except errors.P2pfsError as error:
+            log.warning("the ledger cannot record the data directory's new format: %s", error)
+
     def read(self, query: Callable[[LedgerReader], T]) -> T:
         """Query the local table without waiting for writes. Raises Unready unless the table is complete."""
         generation = self.generation

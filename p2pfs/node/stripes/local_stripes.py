@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from p2pfs import errors, metrics
@@ -31,6 +31,8 @@ class LocalStripes:
         self._data_dir = str(data_dir)
         self.has_parity = has_feature(data_dir, WITH_PARITY)
         """Whether this node has ever seen erasure-coded content, so that older versions refuse its data directory."""
+        self.on_upgrade: Callable[[], None] = lambda: None
+        """Called after the data directory's format has changed."""
         self._has_stripes = False
 
     def has_stripes(self) -> bool:
@@ -51,6 +53,7 @@ class LocalStripes:
         """Set `has_parity` durably. Raises NoSpace."""
         if not self.has_parity:
             self.local.run(upgrade_format, self._data_dir, WITH_PARITY)
+            self.on_upgrade()
             self.has_parity = True
 
     @property

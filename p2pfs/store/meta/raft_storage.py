@@ -86,11 +86,16 @@ class RaftStorage(Ledger):
         return PersistentState(term, vote, applied, entries, self.is_partial)
 
     def fingerprint(self) -> str:
-        """Return a value that no copy of the directory shares: `format` is never rewritten, and ctime cannot be set."""
+        """Return a value that no copy of the directory shares: ctime cannot be set. See `renew_fingerprint`."""
         try:
             return f"{self.path.with_name(FORMAT_FILE).stat().st_ctime_ns} {self.path.stat().st_ino}"
         except OSError as error:
             raise disk_error(f"cannot stat {error.filename}", error) from error
+
+    def renew_fingerprint(self) -> None:
+        """Record the fingerprint again after this process has rewritten `format`, or the next start suspects a copy."""
+        if self.get_meta(FINGERPRINT_KEY) not in (None, fingerprint := self.fingerprint()):
+            self.commit_meta({FINGERPRINT_KEY: fingerprint})
 
     def commit_meta(self, meta: dict[str, str]) -> None:
         """Durably set metadata values."""
