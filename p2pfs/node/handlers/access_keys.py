@@ -6,7 +6,6 @@ import base64
 import contextlib
 import json
 import os
-import re
 import secrets
 import string
 from typing import Any
@@ -15,6 +14,7 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from p2pfs import errors
+from p2pfs.core.auth.key_format import ACCESS_KEY, ACCESS_KEY_RULE, SECRET_KEY, SECRET_KEY_RULE
 from p2pfs.core.auth.rights import ROLES
 from p2pfs.core.ledger_merge import KEY, KEY_KINDS, LIMITED_KEY
 from p2pfs.core.meta.buckets import SCHEME, is_bucket_name
@@ -25,8 +25,6 @@ from p2pfs.net.handler_session import Session
 from p2pfs.node.handlers.gateway_urls import gateway_url
 from p2pfs.node.handlers.services import Services
 
-_ACCESS_KEY_RE = re.compile(r"[A-Za-z0-9._-]{3,128}")
-_SECRET_KEY_RE = re.compile(r"[\x21-\x7e]{8,128}")
 PLAINTEXT_PREFIX = "open:"
 _NONCE_BYTES = 12
 _MAX_KEYS = 1000
@@ -65,7 +63,7 @@ def unusable_keys(services: Services) -> list[str]:
 def reencrypted(services: Services, row: Row) -> Row:
     """Re-encrypt an access key from a backup for this cluster. Raises Refused if it is invalid or undecryptable."""
     value, name = json.loads(row.value or "{}"), row.row_key.key
-    if value["role"] not in ROLES or not _ACCESS_KEY_RE.fullmatch(name):
+    if value["role"] not in ROLES or not ACCESS_KEY.fullmatch(name):
         raise errors.Refused("its name or role is invalid")
     try:
         secret = _decrypt(services, row)
@@ -90,10 +88,10 @@ def _create(services: Services, request: dict[str, Any]) -> dict[str, Any]:
     secret = request.get("secret_key") or base64.b64encode(os.urandom(30)).decode()
     if role not in ROLES:
         raise errors.UsageError(f"{str(role)[:40]!r} is not a role; choose from: {', '.join(ROLES)}")
-    if not isinstance(name, str) or not _ACCESS_KEY_RE.fullmatch(name):
-        raise errors.UsageError("an access key must have 3 to 128 letters, digits, dots, hyphens and underscores")
-    if not isinstance(secret, str) or not _SECRET_KEY_RE.fullmatch(secret):
-        raise errors.UsageError("a secret key must have 8 to 128 visible ASCII characters")
+    if not isinstance(name, str) or not ACCESS_KEY.fullmatch(name):
+        raise errors.UsageError(ACCESS_KEY_RULE)
+    if not isinstance(secret, str) or not SECRET_KEY.fullmatch(secret):
+        raise errors.UsageError(SECRET_KEY_RULE)
     if not isinstance(label, str) or len(label) > _MAX_NAME_CHARS or not label.isprintable():
         raise errors.UsageError(f"the name of a key can have up to {_MAX_NAME_CHARS} printable characters")
     buckets, now_ms = _parse_buckets(request.get("bucket") or ""), services.clock.object_stamp_ms()
