@@ -73,6 +73,7 @@ class FakeConnection:
     def __init__(self, node: FakeNode, sock: socket.socket) -> None:
         self.node = node
         self.sock = sock
+        self.stored_bytes = 0
         self._buffer = b""
         self._fds: list[int] = []
 
@@ -268,11 +269,11 @@ class FakeNode:
 
     def _store(self, conn: FakeConnection, line: wire.Line) -> None:
         self.options = json.loads(conn.body(line.length))
-        self._count = 0
+        conn.stored_bytes = 0
         tree = self._node(conn, conn.record())
         cid = self.put(tree) if self.options.get("dry_run") else self.put(tree, self.options.get("name", ""))
         conn.ok({
-            "cid": cid, "name": self.options.get("name", ""), "size": self._count,
+            "cid": cid, "name": self.options.get("name", ""), "size": conn.stored_bytes,
             "sha256": hashlib.sha256(tree).hexdigest() if isinstance(tree, bytes) else None, "blocks": 3,
             "new_blocks": 2, "new_bytes": 100, "replicas": 2, "nodes": ["a", "b"], "of a later version": 1,
         })
@@ -313,11 +314,11 @@ class FakeNode:
                 self._advance(conn, record.length)
 
     def _advance(self, conn: FakeConnection, count: int, report_progress: bool = True) -> None:
-        self._count += count
-        if self.refuse_store_after is not None and self._count > self.refuse_store_after:
+        conn.stored_bytes += count
+        if self.refuse_store_after is not None and conn.stored_bytes > self.refuse_store_after:
             raise errors.NoSpace("max_size leaves no room")
         if report_progress:
-            conn.part({"bytes": self._count, "new_bytes": self._count})
+            conn.part({"bytes": conn.stored_bytes, "new_bytes": conn.stored_bytes})
 
     def _read(self, conn: FakeConnection, line: wire.Line) -> None:
         ref, offset, length = line.args
