@@ -13,8 +13,10 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
+from p2pfs import errors
 from p2pfs.core.meta import buckets, object_lock
 from p2pfs.core.meta.ledger import ABSENT, EXISTS, MAX_SEQ, Row, RowKey, Txn
+from p2pfs.core.swim.versions import BUCKET_SERVICES, require_version
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.ttl_cache import TtlCache
 from p2pfs.gateway.s3 import object_lock_xml, rows
@@ -40,6 +42,7 @@ class Backend:
 
     def __init__(self, node: NodeClient) -> None:
         self._node: NodeClient | BatchTransaction = node
+        self._client = node
         self.small_objects = SmallObjects(node)
         self.reads = ObjectReads(node)
         self._policy_cache: TtlCache[str] = TtlCache(MAX_CACHED_BUCKETS)
@@ -105,6 +108,13 @@ class Backend:
             if any(getattr(current, name) != getattr(bucket, name) for name in depends_on):
                 break
         raise S3Error("OperationAborted", BucketName=bucket.name)
+
+    def require_upgraded(self, feature: str) -> None:
+        """Raise S3Error NotImplemented while a member is too old for a bucket setting, named by `feature`."""
+        try:
+            require_version(self._client.peers(), BUCKET_SERVICES, feature)
+        except errors.Refused as error:
+            raise S3Error("NotImplemented", str(error)) from None
 
     def delete_bucket(self, name: str) -> None:
         """Delete an empty bucket. Raises S3Error NoSuchBucket or BucketNotEmpty."""

@@ -59,6 +59,13 @@ class BucketInfo:
     """The CORS rules (`gateway/s3/handlers/cors.py`)."""
     lock: dict[str, Any] = field(default_factory=dict)
     """The Object Lock configuration (`core/meta/object_lock.py`), or empty if Object Lock is off."""
+    # Version 0.1 cannot read a row with one of the next fields: call `Backend.require_upgraded` before setting one.
+    encryption: dict[str, Any] = field(default_factory=dict)
+    """The default server-side encryption of new objects."""
+    website: dict[str, Any] = field(default_factory=dict)
+    """The static website configuration."""
+    notifications: list[dict[str, Any]] = field(default_factory=list)
+    """The event notification rules."""
 
     def value(self) -> str:
         """Serialize the settings as the row's JSON value."""
