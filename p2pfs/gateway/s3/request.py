@@ -143,6 +143,11 @@ class S3Request:
         return name
 
     @property
+    def verified_access_key(self) -> str:
+        """Like `access_key`, but never raises: empty unless a signature has been verified already."""
+        return self.access_key if "_identity" in vars(self) else ""
+
+    @property
     def bucket_scope(self) -> list[str]:
         """The buckets to which the access key is restricted, or an empty list if it is unrestricted."""
         names: list[str] = self._identity[0]["buckets"]
