@@ -9,7 +9,7 @@ BIN = .venv/bin
 READY = .venv/.ready
 SOURCES = p2pfs tests setup.py bin/p2pfs-node bin/p2pfs-cli devtools
 
-.PHONY: help venv demo test test-trouble test-damage test-slow test-minio properties bench bench-peers bench-dedup bench-scale soak fuzz chaos kills lowest audit-deps lint format reference deb test-deb test-manual clean
+.PHONY: help venv demo test test-trouble test-damage test-slow test-minio properties bench bench-peers bench-dedup bench-scale soak fuzz chaos kills lowest audit-deps lint format reference deb test-deb test-manual image test-image clean
 
 help:  ## this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-11s %s\n", $$1, $$2}' Makefile
@@ -94,6 +94,14 @@ test-deb: deb  ## the package and its service in a Debian that systemd boots; ro
 
 test-manual: deb  ## every command of the pages for users, on four such machines; the same needs, and npm
 	$(BIN)/python -m devtools.manual_test "$$(ls -t dist/p2pfs_*.deb | head -n 1)"
+
+# BASE: make image BASE=debian:bookworm-slim. Without it, debootstrap makes one, which needs root.
+image:  ## dist/p2pfs_VERSION_ARCH.oci.tar and .docker.tar: the container image, built by buildah (docs/CONTAINERS.md)
+	conf/container/build dist $(BASE)
+
+# ARGS: make test-image ARGS='one chart'
+test-image: image $(READY)  ## the image, started as the compose files and the chart say; root, docker-compose and helm
+	$(BIN)/python -m devtools.image_test "$$(ls -t dist/p2pfs_*.oci.tar | head -n 1)" $(ARGS)
 
 soak: $(READY)  ## an hour of full load on three nodes: nobody is taken for dead, nothing grows
 	$(BIN)/python -m devtools.soak $(ARGS)

@@ -13,6 +13,7 @@ import gc
 import io
 import logging
 import os
+import random
 import resource
 import signal
 import sys
@@ -36,7 +37,10 @@ GRACE_S = 10.0
 """How long in-flight requests may continue after SIGTERM."""
 STOP_TIMEOUT_S = 15.0
 """How long the rest of the shutdown may take before the process exits anyway."""
-PROVISION_RETRY_S = 5.0
+PROVISION_RETRY_S = (0.5, 2.0)
+"""The range of the pause. It is random because two nodes that create the ledger at the same moment both fail."""
+PROVISION_RETRY_ERRORS = errors.TooFewNodes, errors.Unreachable, errors.DeadlinePassed, errors.Refused, errors.NotFound
+"""The other members may still be starting, or be creating or replacing the same key."""
 
 USAGE = """\
 p2pfs-node: run one node of a p2pfs cluster on this machine, in the foreground.
@@ -214,14 +218,15 @@ def _run_for_s3(folder: str, overrides: list[str]) -> None:
     path = s3_quickstart.ensure_node(folder, overrides)
 
     def on_ready(node: Node) -> None:
+        reported = ""
         while True:
             try:
                 key = s3_quickstart.provision(node.config, requested)
                 break
-            except (errors.TooFewNodes, errors.Unreachable, errors.DeadlinePassed) as error:
-                # The other members may still be starting.
-                log.warning("cannot set up the S3 access key and buckets yet: %s", error)
-                green.sleep(PROVISION_RETRY_S)
+            except PROVISION_RETRY_ERRORS as error:
+                if str(error) != reported:
+                    log.warning("cannot set up the S3 access key and buckets yet: %s", reported := str(error))
+                green.sleep(random.uniform(*PROVISION_RETRY_S))
             except errors.P2pfsError as error:
                 log.error("cannot set up the S3 access key and buckets: %s", error)
                 return

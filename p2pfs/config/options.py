@@ -151,6 +151,12 @@ class ClusterSection:
         Empty on the first node.""",
         reloadable=True,
     )
+    bootstrap_expect: int = _option(
+        value_types.integer(1, 1000), "1",
+        """How many members, itself included, a node must know before it creates the first bucket or access key. For
+        nodes that start at once, set it to their number, so that they cannot form separate clusters.""",
+        reloadable=True,
+    )
     replicas: int = _option(
         value_types.integer(1, 16), "3",
         """The replication factor; `store --replicas` overrides it for one file. A cluster with fewer members keeps one

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import textwrap
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 
 from p2pfs import units
 from p2pfs.config import value_types
@@ -30,23 +30,26 @@ HEADER = """\
 """
 
 
-def to_ini(config: Config | None = None) -> str:
+def to_ini(config: Config | None = None, omit: Container[str] = ()) -> str:
     """Render `config` as a valid INI file, or without it the defaults, identically on every machine.
 
     Machine-dependent defaults and secrets are commented out. Loading the output gives the same configuration, apart
-    from secrets.
+    from secrets and the options named in `omit`, which are left unset.
     """
     parts = [HEADER]
     for section, cls in SECTIONS.items():
         parts.append(f"\n[{section}]\n# {cls.__doc__}\n")
-        parts += [_option(option, config) for option in ALL_OPTIONS.values() if option.section == section]
+        parts += [
+            _option(option, f"# {option.key} =" if option.name in omit else _line(option, config))
+            for option in ALL_OPTIONS.values() if option.section == section
+        ]
     return "".join(parts)
 
 
-def _option(option: Option, config: Config | None) -> str:
+def _option(option: Option, line: str) -> str:
     comment = textwrap.wrap(option.help, WIDTH, initial_indent="# ", subsequent_indent="# ")
     default = f"# Default: {_default(option)}{'; changes on SIGHUP' if option.reloadable else ''}"
-    return "\n" + "\n".join([*comment, default, _line(option, config)]) + "\n"
+    return "\n" + "\n".join([*comment, default, line]) + "\n"
 
 
 def _line(option: Option, config: Config | None) -> str:

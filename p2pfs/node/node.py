@@ -128,6 +128,7 @@ class Node:
         if catalog.get_meta(DRAINING) == "yes":
             membership.drain()
         cluster = Cluster(membership, peers, self.config.repair.out_after, bool(self.config.cluster.seeds))
+        cluster.expected_size = self.config.cluster.bootstrap_expect
         if is_list_lost(self._data_dir) and catalog.get_meta_prefix(SYNCED_PREFIX):
             cluster.has_lost_members = True
             log.error(
@@ -422,6 +423,7 @@ class Node:
                 self._server.close_disallowed(),
             )
         self.services.cluster.out_after_s = config.repair.out_after
+        self.services.cluster.expected_size = config.cluster.bootstrap_expect
         self.services.gossip.set_seeds(config.cluster.seeds)
         self.services.cluster.changed()
         self.services.replicated_catalog.catalog.max_records = config.storage.max_pins

@@ -13,7 +13,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 from p2pfs import errors, ini
-from p2pfs.config import Config, load, new_secret, to_ini
+from p2pfs.config import ALL_OPTIONS, Config, load, new_secret, to_ini
 from p2pfs.node.members.identity import CLUSTER_FILE, Identity, check_disks_unused
 from p2pfs.setup.service_user import UNIT, is_service_config, switch_to_service_user
 from p2pfs.store.datadir import disk_error, lock_data_dir, prepare_data_dir, write_atomically
@@ -26,8 +26,11 @@ _GENERATED_OPTIONS = ("cluster.secret", "cluster.secret_file", "cluster.tls_")
 class NodeFiles:
     """The location of a new node's files. Constructing it changes nothing on disk."""
 
-    def __init__(self, path: str, options: Iterable[str]) -> None:
+    def __init__(self, path: str, options: Iterable[str], follows_environment: bool = False) -> None:
         """`path` is the configuration file, and `options` have the form `section.key=value`.
+
+        A node that `follows_environment` gets its variables at every start, as in a container. They are not saved, so
+        that removing one takes effect, and they may supply the secret.
 
         Raises Refused if the file already exists, and ConfigError for unusable options.
         """
@@ -35,6 +38,12 @@ class NodeFiles:
         self.options = list(options)
         self.file = Path(ini.absolute(os.path.expanduser(path)))
         self.secret_file = self.file.parent / SECRET_FILE
+        variables = {name for name, option in ALL_OPTIONS.items() if option.variable in os.environ}
+        given = {option.partition("=")[0].strip() for option in self.options}
+        self._unsaved = variables - given if follows_environment else set()
+        self._needs_secret = not any(
+            name.startswith(_GENERATED_OPTIONS) and os.environ[ALL_OPTIONS[name].variable] for name in self._unsaved
+        )
         if path_exists(self.file):
             raise errors.Refused(
                 f"{path} already exists: p2pfs-node -c {shlex.quote(path)} starts its node; for another node, "
@@ -47,7 +56,7 @@ class NodeFiles:
 
     def draft(self) -> Config:
         """Return a preview of the configuration, with a throwaway secret. Raises ConfigError."""
-        return load(None, [*self.options, f"cluster.secret={new_secret()}"])
+        return load(None, [*self.options, *[f"cluster.secret={new_secret()}"] * self._needs_secret])
 
     @contextlib.contextmanager
     def locked(self) -> Iterator[None]:
@@ -64,7 +73,7 @@ class NodeFiles:
             raise errors.ConfigError(
                 "paths in a configuration file must be valid UTF-8; choose another path"
             ) from None
-        if path_exists(data_dir / CLUSTER_FILE) and not path_exists(self.secret_file):
+        if self._needs_secret and path_exists(data_dir / CLUSTER_FILE) and not path_exists(self.secret_file):
             raise errors.Refused(
                 f"{data_dir} belongs to a cluster already: put its secret into {self.secret_file} to keep using it, "
                 "or name another folder with -o node.data_dir=DIR"
@@ -86,12 +95,15 @@ class NodeFiles:
 
         Raises ConfigError, NoSpace, and Refused if the data directory belongs to another cluster.
         """
-        if not path_exists(self.secret_file):
-            write_atomically(self.secret_file, "".join(f"{secret}\n" for secret in secrets).encode("utf-8"))
-        config = load(None, [*options, *self.options, f"cluster.secret_file={self.secret_file}"])
+        options = [*options, *self.options]
+        if self._needs_secret:
+            if not path_exists(self.secret_file):
+                write_atomically(self.secret_file, "".join(f"{secret}\n" for secret in secrets).encode("utf-8"))
+            options.append(f"cluster.secret_file={self.secret_file}")
+        config = load(None, options)
         identity = Identity(config.node.data_dir, config)
         config = dataclasses.replace(config, node=dataclasses.replace(config.node, id=identity.id))
-        write_atomically(self.file, to_ini(config).encode("utf-8"))
+        write_atomically(self.file, to_ini(config, omit=self._unsaved).encode("utf-8"))
         return config, identity
 
     def summary(self, config: Config) -> list[str]:

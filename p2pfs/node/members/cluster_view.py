@@ -28,6 +28,8 @@ class Cluster:
         self.peers = peers
         self.out_after_s = out_after_s
         self.has_seeds = has_seeds
+        self.expected_size = 1
+        """`[cluster] bootstrap_expect`."""
         self.id = membership.me.id
         self._placement: Placement | None = None
         self._ranks: dict[int, tuple[str, ...]] = {}
@@ -115,6 +117,13 @@ class Cluster:
         """Whether other members should exist, but none has been met or is listed, even as left or forgotten."""
         has_others = self.has_seeds or self.has_lost_members
         return has_others and not self.has_gossiped and len(self.membership.snapshot()) == 1
+
+    @property
+    def incomplete_reason(self) -> str:
+        """Why there may be members that this node has never heard of, or empty."""
+        if self.size < self.expected_size:
+            return f"it knows {self.size} of the {self.expected_size} members that [cluster] bootstrap_expect asks for"
+        return "it has met no other member yet; check [cluster] seeds" if self.is_undiscovered else ""
 
     def dead_members(self) -> list[Member]:
         """Return the members that are dead but not forgotten."""

@@ -48,9 +48,9 @@ class SeedDiscovery:
         self._seeds, self._backoff_s = seeds, RETRY_S
 
     def discover(self) -> float:
-        """Contact the seeds if this node is alone or a member is dead. Returns the seconds until the next try."""
+        """Contact the seeds if this node is alone or a member is dead or missing. Returns the seconds to wait."""
         dead, is_alone = self._cluster.dead_members(), not self._cluster.live_peers()
-        if not is_alone and not dead:
+        if not is_alone and not dead and self._cluster.size >= self._cluster.expected_size:
             self._backoff_s = RETRY_S
             return RETRY_S
         known = [address for member in dead for address in member.addresses] if is_alone else []

@@ -261,7 +261,7 @@ class RaftCluster:
     # --- bootstrap -----------------------------------------------------------------------------------
 
     def find_ledger(self) -> bool:
-        """Ask the members whether a ledger exists. Raises Unready if none is found and a member does not respond."""
+        """Ask the members whether a ledger exists. Raises Unready if none is found and not all could be asked."""
         cluster = self._raft_node.cluster
         silent = [it.name for it in cluster.members() if it.id != cluster.id]
         for peer in cluster.live_peers():
@@ -276,6 +276,8 @@ class RaftCluster:
                 f"this node does not know whether there are buckets, and {', '.join(silent)} cannot be asked; bring "
                 "back dead members, or `p2pfs-cli forget` those that are gone for good"
             )
+        if reason := cluster.incomplete_reason:
+            raise errors.Unready(f"this node does not know whether there are buckets: {reason}")
         return False
 
     def ensure_ledger(self) -> None:

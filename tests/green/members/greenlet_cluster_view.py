@@ -10,11 +10,13 @@ from typing import Any, cast
 
 import pytest
 
+from p2pfs import errors
 from p2pfs.core.swim.member import Member
 from p2pfs.core.swim.membership import Membership, SwimTiming
 from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.members.handshake import Caller
 from p2pfs.node.members.peer_registry import Peers
+from p2pfs.node.meta.raft_membership import RaftCluster
 from p2pfs.node.repair.garbage_collection import GarbageCollector
 
 
@@ -56,6 +58,15 @@ def test_undiscovered_cluster_blocks_quorum_and_gc() -> None:
     cluster = cluster_of_one(has_seeds=True)
     assert cluster.quorum(2) == 2
     assert "seeds" in gc_blocker(cluster)
+
+
+@pytest.mark.parametrize(("has_seeds", "expected", "reason"), [(True, 1, "seeds"), (False, 3, "1 of the 3 members")])
+def test_no_ledger_is_created_before_the_others_are_met(has_seeds: bool, expected: int, reason: str) -> None:
+    cluster = cluster_of_one(has_seeds)
+    cluster.expected_size = expected
+    raft_node = SimpleNamespace(cluster=cluster, raft=SimpleNamespace(voters=()))
+    with pytest.raises(errors.Unready, match=reason):
+        RaftCluster(cast(Any, raft_node), 600.0).ensure_ledger()
 
 
 def test_forgetting_last_peer_lowers_quorum() -> None:

@@ -154,6 +154,25 @@ def test_a_seed_that_answers_is_found_behind_many_that_are_silent(
     assert received == ["other"] and time.monotonic() - started < 2
 
 
+def test_seeds_are_tried_until_the_expected_members_are_known(gossip: Gossip, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise two pairs of nodes that started at once would never meet."""
+    tried: list[str] = []
+
+    def identify(address: str) -> Any:
+        tried.append(address)
+        raise errors.Unreachable("not started yet")
+
+    monkeypatch.setattr(gossip.cluster.peers, "identify", identify)
+    monkeypatch.setattr(gossip.cluster, "live_peers", lambda: ["partner"])
+    monkeypatch.setattr(gossip.cluster, "dead_members", list)
+    discovery = members_seeds.SeedDiscovery(gossip.cluster, ("third:1",), bytes, gossip.receive_table)
+    discovery.discover()
+    assert not tried
+    gossip.cluster.expected_size = gossip.cluster.size + 1
+    discovery.discover()
+    assert tried == ["third:1"]
+
+
 def test_seeds_added_by_reload_raise_quorum(
     gossip: Gossip, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -1,0 +1,25 @@
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ include "p2pfs.name" . }}
+  labels: {{- include "p2pfs.labels" . | nindent 4 }}
+  annotations: {{- toYaml .Values.service.annotations | nindent 4 }}
+spec:
+  type: {{ .Values.service.type }}
+  selector: {{- include "p2pfs.selector" . | nindent 4 }}
+  ports:
+    - {name: s3, port: {{ .Values.service.s3Port }}, targetPort: s3}
+    - {name: console, port: {{ .Values.service.consolePort }}, targetPort: console}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ include "p2pfs.name" . }}-nodes
+  labels: {{- include "p2pfs.labels" . | nindent 4 }}
+spec:
+  clusterIP: None
+  # A node becomes ready only after it has found the others by these names.
+  publishNotReadyAddresses: true
+  selector: {{- include "p2pfs.selector" . | nindent 4 }}
+  ports:
+    - {name: node, port: 4801, targetPort: node}

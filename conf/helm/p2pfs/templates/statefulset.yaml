@@ -1,0 +1,109 @@
+{{- $name := include "p2pfs.name" . }}
+{{- $domain := printf "%s-nodes.%s.svc" $name .Release.Namespace }}
+{{- $count := int .Values.replicaCount }}
+{{- $env := dict "P2PFS_NODE_NAME" "$(POD_NAME)" "P2PFS_NODE_ADVERTISE" (printf "$(POD_NAME).%s:4801" $domain) }}
+{{- $_ := set $env "P2PFS_S3_BUCKETS" (join "," .Values.buckets) }}
+{{- if gt $count 1 }}
+  {{- /* Three seeds and a majority suffice, and change less often than the count, which would restart every pod. */}}
+  {{- $seeds := list }}
+  {{- range until 3 }}{{ $seeds = append $seeds (printf "%s-%d.%s:4801" $name . $domain) }}{{ end }}
+  {{- $_ := set $env "P2PFS_CLUSTER_SEEDS" (join "," $seeds) }}
+  {{- $_ := set $env "P2PFS_CLUSTER_BOOTSTRAP_EXPECT" (max 3 (add1 (div $count 2)) | toString) }}
+{{- end }}
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ $name }}
+  labels: {{- include "p2pfs.labels" . | nindent 4 }}
+spec:
+  serviceName: {{ $name }}-nodes
+  replicas: {{ $count }}
+  # No node is ready without a majority, so they cannot start in turn. Updates still replace one at a time.
+  podManagementPolicy: Parallel
+  minReadySeconds: 10
+  selector:
+    matchLabels: {{- include "p2pfs.selector" . | nindent 6 }}
+  template:
+    metadata:
+      labels: {{- include "p2pfs.labels" . | nindent 8 }}
+      annotations: {{- toYaml .Values.podAnnotations | nindent 8 }}
+    spec:
+      automountServiceAccountToken: false
+      # A service named p2pfs-node or p2pfs-s3 would set variables that look like options.
+      enableServiceLinks: false
+      terminationGracePeriodSeconds: 40
+      securityContext: {{- toYaml .Values.podSecurityContext | nindent 8 }}
+      {{- with .Values.image.pullSecrets }}
+      imagePullSecrets:
+        {{- range . }}
+        - name: {{ quote . }}
+        {{- end }}
+      {{- end }}
+      nodeSelector: {{- toYaml .Values.nodeSelector | nindent 8 }}
+      tolerations: {{- toYaml .Values.tolerations | nindent 8 }}
+      affinity:
+        podAntiAffinity:
+          {{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (dict "matchLabels" (include "p2pfs.selector" . | fromYaml)) }}
+          {{- if eq .Values.antiAffinity "required" }}
+          requiredDuringSchedulingIgnoredDuringExecution: [{{ toJson $term }}]
+          {{- else }}
+          preferredDuringSchedulingIgnoredDuringExecution: [{weight: 100, podAffinityTerm: {{ toJson $term }}}]
+          {{- end }}
+      initContainers:
+        # To apply fsGroup, a storage driver may open every file to the group. A node refuses such private keys.
+        - name: private-files
+          {{- include "p2pfs.container" . | nindent 10 }}
+          args:
+            - sh
+            - -c
+            - find /data /keys -maxdepth 2 ! -readable -prune -o -type f -uid "`id -u`" -perm /077 -exec chmod go= {} +
+      containers:
+        - name: p2pfs
+          {{- include "p2pfs.container" . | nindent 10 }}
+          args: [p2pfs-node, s3, --data=/data]
+          env:
+            - name: POD_NAME
+              valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            {{- range $variable, $key := dict "P2PFS_CLUSTER_SECRET" "clusterSecret" "P2PFS_S3_ACCESS_KEY" "accessKey" "P2PFS_S3_SECRET_KEY" "secretKey" }}
+            - name: {{ $variable }}
+              valueFrom: {secretKeyRef: {name: {{ include "p2pfs.secret" $ | quote }}, key: {{ $key }}}}
+            {{- end }}
+            {{- range $variable, $value := mergeOverwrite $env .Values.env }}
+            - name: {{ quote $variable }}
+              value: {{ quote $value }}
+            {{- end }}
+          ports:
+            - {name: node, containerPort: 4801}
+            - {name: console, containerPort: 4880}
+            - {name: s3, containerPort: 4881}
+          # Startup and liveness depend on this node alone, so a lost majority restarts nothing.
+          startupProbe:
+            httpGet: {path: /readyz, port: console}
+            periodSeconds: 5
+            timeoutSeconds: 5
+            failureThreshold: 360
+          livenessProbe:
+            httpGet: {path: /readyz, port: console}
+            periodSeconds: 20
+            timeoutSeconds: 10
+            failureThreshold: 6
+          readinessProbe:
+            httpGet: {path: /minio/health/cluster/read, port: s3}
+            periodSeconds: 5
+            timeoutSeconds: 5
+          lifecycle:
+            # The service needs a moment to stop sending requests here.
+            preStop: {exec: {command: [sleep, "5"]}}
+      volumes:
+        - {name: tmp, emptyDir: {}}
+  volumeClaimTemplates:
+    {{- range $volume, $claim := .Values.persistence }}
+    - metadata:
+        name: {{ $volume }}
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with $claim.storageClass }}
+        storageClassName: {{ quote . }}
+        {{- end }}
+        resources: {requests: {storage: {{ quote $claim.size }}}}
+    {{- end }}

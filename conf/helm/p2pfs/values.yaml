@@ -1,0 +1,68 @@
+image:
+  # No image is published: push the one of `make image` to your registry, and name it here.
+  repository: localhost/p2pfs
+  # Empty: the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+  pullSecrets: []
+
+# The number of nodes: 1, or 3 and more. Before you lower it, drain the nodes that go away.
+replicaCount: 3
+
+# A Secret with the keys clusterSecret, accessKey and secretKey. Empty: the chart generates one and keeps it. Tools that
+# only render the chart, such as Argo CD, would generate another each time, so they need this.
+existingSecret: ""
+
+# Buckets to create.
+buckets: []
+
+# More options, as environment variables (docs/CONFIGURATION.md): {P2PFS_CLUSTER_PARITY: 4+2}
+env: {}
+
+# Kubernetes does not let an upgrade change these.
+persistence:
+  data:
+    size: 100Gi
+    # Empty: the default class.
+    storageClass: ""
+  # Master keys for encryption by the server. They protect a disk of blocks only if they are on another.
+  keys:
+    size: 1Gi
+    storageClass: ""
+
+service:
+  type: ClusterIP
+  annotations: {}
+  s3Port: 4881
+  consolePort: 4880
+
+# required: at most one node on a machine. preferred: also runs on fewer machines, which may then hold all replicas.
+antiAffinity: required
+
+podDisruptionBudget:
+  enabled: true
+
+resources:
+  requests:
+    cpu: 250m
+    memory: 512Mi
+
+# On OpenShift, set runAsUser, runAsGroup and fsGroup to null.
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 10001
+  runAsGroup: 10001
+  fsGroup: 10001
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile:
+    type: RuntimeDefault
+
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities:
+    drop: [ALL]
+
+podAnnotations: {}
+nodeSelector: {}
+tolerations: []

@@ -1,0 +1,222 @@
+"""Runs the scenarios: python -m devtools.image_test OCI_ARCHIVE [SCENARIO]... As root; the network is its own."""
+
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+import json
+import os
+import random
+import re
+import secrets
+import signal
+import sys
+import tempfile
+import time
+from pathlib import Path
+from typing import Any
+
+import boto3
+from botocore.config import Config
+
+from devtools.harness.cluster import wait_until
+from devtools.image_test.containers import Container, Engine, unpacked
+from devtools.image_test.specs import Spec, from_chart, from_compose, render
+
+START_S = 180.0
+VOLUMES = "/data", "/keys"
+INSIDE = "IMAGE_TEST_HAS_NAMESPACES"
+BUCKETS = ["backups", "photos"]
+VARIABLES = {
+    "P2PFS_CLUSTER_SECRET": secrets.token_hex(24), "P2PFS_S3_ACCESS_KEY": "tester",
+    "P2PFS_S3_SECRET_KEY": secrets.token_hex(16), "P2PFS_S3_BUCKETS": ",".join(BUCKETS),
+}
+CHART_BUCKETS = "buckets={" + ",".join(BUCKETS) + "}"
+
+
+def client(container: Container, port: int = 4881) -> Any:
+    variables = VARIABLES | container.spec.environment
+    return boto3.client(
+        "s3", endpoint_url=f"http://{container.ip}:{port}", region_name="us-east-1",
+        aws_access_key_id=variables["P2PFS_S3_ACCESS_KEY"], aws_secret_access_key=variables["P2PFS_S3_SECRET_KEY"],
+        config=Config(proxies={}, retries={"mode": "standard", "max_attempts": 8}),
+    )
+
+
+def healthy(containers: list[Container]) -> list[Container]:
+    for container in containers:
+        wait_until(container.is_healthy, START_S, f"{container.spec.name} is healthy")
+    return containers
+
+
+def put(container: Container, objects: dict[str, bytes], port: int = 4881) -> None:
+    """Add a plain and an encrypted object."""
+    for options in ({}, {"ServerSideEncryption": "AES256"}):
+        key, body = str(len(objects)), random.randbytes(3_000_000)
+        client(container, port).put_object(Bucket="photos", Key=key, Body=body, **options)
+        objects[key] = body
+
+
+def check(containers: list[Container], objects: dict[str, bytes], port: int = 4881) -> None:
+    for container in containers:
+        s3 = client(container, port)
+        assert [it["Name"] for it in s3.list_buckets()["Buckets"]] == BUCKETS
+        for key, body in objects.items():
+            assert s3.get_object(Bucket="photos", Key=key)["Body"].read() == body, f"{key} on {container.spec.name}"
+
+
+def stop(container: Container) -> None:
+    started = time.monotonic()
+    assert (code := container.stop()) == 0, f"{container.spec.name} ended with {code}"
+    print(f"  {container.spec.name} stopped in {time.monotonic() - started:.1f} s")
+
+
+def wait_for_status(container: Container) -> None:
+    """Wait until the cluster is healthy: no member is dead, and nothing lacks replicas."""
+    wait_until(lambda: container.run("p2pfs-cli", "status").returncode == 0, START_S, "the status is healthy")
+
+
+def run_nodes(engine: Engine, specs: list[Spec]) -> None:
+    """Start the nodes at once, replace each in turn, kill one, and replace all, always at new addresses."""
+    objects: dict[str, bytes] = {}
+    nodes = healthy(engine.start(*random.sample(specs, len(specs))))
+    wait_until(lambda: all("AWS_ACCESS_KEY_ID=" in it.log.read_text() for it in nodes), START_S, "all print the key")
+    put(nodes[0], objects)
+    check(nodes, objects)
+    for number, node in enumerate(nodes):
+        wait_until(lambda node=node: node.run("p2pfs-cli", "can-stop").returncode == 0 or len(nodes) == 1, START_S,
+                   "it can stop")
+        stop(node)
+        if len(nodes) > 1:
+            put(nodes[number - 1], objects)
+        (nodes[number],) = healthy(engine.start(node.spec))
+    check(nodes, objects)
+    wait_for_status(nodes[0])
+    nodes.pop().stop(signal.SIGKILL)
+    check(nodes, objects)
+    for node in nodes:
+        stop(node)
+    nodes = healthy(engine.start(*specs))
+    put(nodes[-1], objects)
+    check(nodes, objects)
+    wait_for_status(nodes[0])
+    assert len(nodes[0].run("p2pfs-cli", "--json", "peers").stdout.splitlines()) == len(specs)
+    logs = "".join(it.log.read_text() for it in nodes)
+    assert logs.count("is creating the ledger for") == 1, "there must be one Raft group"
+    assert "Traceback" not in logs
+    for node in nodes:
+        variables, (data, keys) = node.spec.environment, (engine.folder / node.spec.volumes[it] for it in VOLUMES)
+        assert any(keys.glob("master-keys*")) and not any(data.glob("master-keys*"))
+        on_disk = b"".join(it.read_bytes() for it in data.iterdir() if it.is_file())
+        for secret in filter(None, map(variables.get, ("P2PFS_CLUSTER_SECRET", "P2PFS_S3_SECRET_KEY"))):
+            assert secret not in logs and secret.encode() not in on_disk
+        stop(node)
+
+
+def contents(engine: Engine) -> None:
+    """The image has no compiler, and nothing of the machine that built it."""
+    root, config = engine.image.root, engine.image.config
+    assert not config["config"]["User"].startswith(("0:", "root"))
+    for pattern in ("usr/bin/*gcc*", "usr/bin/cc", "usr/local/share/ca-certificates/*", "etc/pip.conf", "root/.c*",
+                    "run/secrets/*", "src", "var/lib/apt/lists/*"):
+        assert not any(root.glob(pattern)), pattern
+    settings = [it.read_text(errors="replace") for it in (root / "etc/apt").rglob("*") if it.is_file()]
+    assert not re.search(r"(?i)_proxy|::proxy|PIP_", json.dumps(config) + "".join(settings))
+    assert not (root / "etc/resolv.conf").read_text()
+    assert any(root.glob("opt/p2pfs/lib/*/site-packages/p2pfs/net/_bulk_tls*.so"))
+
+
+def one(engine: Engine) -> None:
+    """compose.yaml."""
+    run_nodes(engine, from_compose("compose.yaml", VARIABLES))
+
+
+def three(engine: Engine) -> None:
+    """compose.cluster.yaml."""
+    run_nodes(engine, from_compose("compose.cluster.yaml", VARIABLES))
+
+
+def late(engine: Engine) -> None:
+    """Nodes that start in turn wait for the last, and one that lost its volumes does not begin a second cluster."""
+    *early, last = from_compose("compose.cluster.yaml", VARIABLES)[::-1]
+    nodes: list[Container] = []
+    for known, spec in enumerate(early, 1):
+        nodes += engine.start(spec)
+        wait_until(lambda known=known: f"knows {known} of the 3" in nodes[-1].log.read_text(), START_S, "it waits")
+        assert not nodes[-1].is_healthy()
+    objects: dict[str, bytes] = {}
+    nodes = healthy([*nodes, *engine.start(last)])
+    put(nodes[0], objects)
+    wait_until(lambda: nodes[-1].run("p2pfs-cli", "can-stop").returncode == 0, START_S, "it can stop")
+    nodes.pop().stop(signal.SIGKILL)
+    nodes += healthy(engine.start(dataclasses.replace(last, volumes={"/data": "new-data", "/keys": "new-keys"})))
+    check(nodes, objects)
+    wait_until(lambda: nodes[0].run("p2pfs-cli", "forget", last.name).returncode == 0, START_S, "it is forgotten")
+    wait_for_status(nodes[0])
+
+
+def chart(engine: Engine) -> None:
+    """The chart's pods, with its defaults."""
+    run_nodes(engine, from_chart(CHART_BUCKETS))
+
+
+def chart_of_one(engine: Engine) -> None:
+    """The chart with other values."""
+    kinds = [it["kind"] for it in render("existingSecret=ours", "replicaCount=7", "antiAffinity=preferred")]
+    assert "Secret" not in kinds and "PodDisruptionBudget" in kinds
+    run_nodes(engine, from_chart(CHART_BUCKETS, "replicaCount=1", "podSecurityContext.runAsUser=1000680000"))
+
+
+def minio(engine: Engine) -> None:
+    """MinIO's command, variables and health check, as a user that the image does not know."""
+    spec = Spec(
+        "minio", ["server", "/data", "--console-address", ":9001"],
+        {"MINIO_ROOT_USER": "tester", "MINIO_ROOT_PASSWORD": VARIABLES["P2PFS_S3_SECRET_KEY"],
+         "MINIO_DEFAULT_BUCKETS": ",".join(BUCKETS)},
+        {"/data": "data"}, user="4711:0",
+        checks=[["curl", "-f", f"http://localhost:{it}"] for it in ("9000/minio/health/live", "9001/readyz")],
+    )
+    (node,) = healthy(engine.start(spec))
+    wait_until(lambda: "AWS_ACCESS_KEY_ID=" in node.log.read_text(), START_S, "it prints the key")
+    put(node, objects := {}, 9000)
+    check([node], objects, 9000)
+    stop(node)
+
+
+def init(engine: Engine) -> None:
+    """With the image's own command, PID 1 reaps orphans, and stops a node that is still starting."""
+    spec = Spec("plain", [], {}, {"/data": "data"})
+    assert engine.start(spec)[0].stop() in (0, 128 + signal.SIGTERM)
+    (node,) = healthy(engine.start(spec))
+    orphan = int(node.run("sh", "-c", "sleep 0.1 & echo $!").stdout)
+    wait_until(lambda: node.run("test", "-e", f"/proc/{orphan}").returncode, 30, "the orphan is reaped")
+    assert "Read-only" in node.run("touch", "/var/tmp/file").stderr
+    stop(node)
+
+
+SCENARIOS = {it.__name__: it for it in (contents, init, minio, one, three, late, chart, chart_of_one)}
+
+
+def main(archive: str, *names: str) -> None:
+    if os.geteuid() or set(names) - SCENARIOS.keys():
+        sys.exit(f"{__doc__}\nScenarios: {', '.join(SCENARIOS)}")
+    if not os.environ.get(INSIDE):
+        variables = os.environ | {INSIDE: "yes", "AWS_EC2_METADATA_DISABLED": "true"}
+        os.execvpe("unshare", ["unshare", "--net", "--mount", *sys.orig_argv], variables)
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # so that the containers are stopped
+    Engine.make_bridge()
+    with unpacked(archive) as image:
+        for name in names or SCENARIOS:
+            print(f"{name}: {SCENARIOS[name].__doc__}", flush=True)
+            with tempfile.TemporaryDirectory() as folder, contextlib.closing(Engine(image, Path(folder))) as engine:
+                try:
+                    SCENARIOS[name](engine)
+                except BaseException:
+                    for log in sorted(engine.folder.glob("*.log")):
+                        print(f"--- {log.name}", *log.read_text().splitlines()[-40:], sep="\n")
+                    raise
+    print("all passed")
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])
