@@ -51,12 +51,13 @@ from p2pfs.node.transfer.reader import Reader
 from p2pfs.node.transfer.replicate import Replicator
 from p2pfs.node.transfer.small_reads import SmallReader
 from p2pfs.store.blocks.disk import DiskStore
-from p2pfs.store.datadir import lock_data_dir, prepare_data_dir
+from p2pfs.store.datadir import WITH_DISKS, lock_data_dir, prepare_data_dir
 from p2pfs.store.disks.disk_set import DiskSet
 from p2pfs.store.disks.metadata_copier import STEP_S, MetadataCopier
 from p2pfs.store.layout import TEMP
 from p2pfs.store.meta.catalog import INCOMPLETE_KEY, SYNCED_PREFIX, Catalog
 from p2pfs.store.meta.clock_file import load_checkpoint, save_checkpoint
+from p2pfs.store.meta.ledger_recovery import keeping_vote
 from p2pfs.store.meta.members_file import COPIES, is_list_lost, load_members, save_members
 from p2pfs.store.meta.revoked_file import load_revoked, repair_revoked, save_revoked
 from p2pfs.version import VERSION
@@ -108,7 +109,9 @@ class Node:
         store = self._open_store()
         local = LocalStore(store, self.config.node.disk_threads)
         self._disks = DiskSet(str(self._data_dir), store, self.identity.id, self.config.storage.page_cache == "reread")
-        use_disks(local, self._disks, self.config)
+        feature = WITH_DISKS if self.config.storage.disks else 0
+        with keeping_vote(self._data_dir / "ledger.sqlite", self.identity.id, feature):
+            use_disks(local, self._disks, self.config)
         warn_of_shared_devices(self._disks)
         usage = local.usage()
         checkpoint = load_checkpoint(self._data_dir)  # before the catalog is written

@@ -17,7 +17,7 @@ from p2pfs.core.meta.ledger import MAX_ROWS, Row
 from p2pfs.core.raft.effects import LogWrite
 from p2pfs.core.raft.log import AppliedState, Log, PersistentState
 from p2pfs.store import layout
-from p2pfs.store.datadir import TEMP_SUFFIX, disk_error, make_folder, sync_folder
+from p2pfs.store.datadir import TEMP_SUFFIX, disk_error, has_feature, make_folder, sync_folder
 from p2pfs.store.meta.catalog_schema import quarantine
 from p2pfs.store.meta.ledger_journal import JournalState, LedgerJournal
 from p2pfs.store.meta.ledger_reader import PURGED_KEY
@@ -55,6 +55,19 @@ def open_ledger(path: Path, member: str, damage: str = "") -> RaftStorage:
         except errors.NoSpace:
             if not reserve.release():
                 raise
+
+
+@contextlib.contextmanager
+def keeping_vote(path: Path, member: str, feature: int) -> Iterator[None]:
+    """Wrap a step before `open_ledger` that may add `feature` to the format, which would look like a copy."""
+    if not feature or has_feature(path.parent, feature) or not has_had_ledger(path.parent):
+        yield
+        return
+    with contextlib.closing(open_ledger(path, member)) as ledger:
+        try:
+            yield
+        finally:
+            ledger.renew_fingerprint()
 
 
 def _open_or_rebuild(path: Path, member: str, damage: str) -> RaftStorage:

@@ -1,4 +1,4 @@
-"""The first use of parity rewrites the file `format`, by which a voter recognizes a copied data directory."""
+"""The first use of parity or disks rewrites `format`, by which a voter recognizes a copied data directory."""
 
 from __future__ import annotations
 
@@ -22,6 +22,23 @@ def test_voters_keep_their_votes_when_all_restart_after_the_first_stripe(tmp_pat
         for node in cluster:
             node.kill()
         for node in cluster:
+            node.start()
+        assert [node.name for node in cluster if "copied or restored" in node.log()] == []
+        wait_until(lambda: s3("PUT", "/bucket/key", b"after").status == 200, 60, "a write succeeds")
+
+
+def test_voters_keep_their_votes_when_all_restart_with_their_first_disks(tmp_path: Path) -> None:
+    with serving(tmp_path) as (cluster, ports):
+        s3 = S3Client(ports)
+        assert s3("PUT", "/bucket").status == 200
+        for _ in ports:
+            wait_until(lambda: s3("HEAD", "/bucket").status == 200, 60, "the bucket is known")
+        for node in cluster:
+            node.kill()
+        for node in cluster:
+            disk = tmp_path / f"disk-{node.name}"
+            disk.mkdir()
+            node.options |= {"storage.disks": str(disk), "storage.disk_timeout": "60s"}
             node.start()
         assert [node.name for node in cluster if "copied or restored" in node.log()] == []
         wait_until(lambda: s3("PUT", "/bucket/key", b"after").status == 200, 60, "a write succeeds")
