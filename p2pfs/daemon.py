@@ -58,7 +58,8 @@ Usage:
          for standard input, which keeps it out of the process list (ps); prints what to do next
   s3     start the node in DIR, and create it first if there is none; prints endpoint, access key and secret for S3
          clients (docs/S3.md). The environment can set them: P2PFS_S3_ACCESS_KEY, P2PFS_S3_SECRET_KEY (or MinIO's
-         MINIO_ROOT_USER, MINIO_ROOT_PASSWORD), and P2PFS_S3_BUCKETS, a comma-separated list of buckets to create
+         MINIO_ROOT_USER, MINIO_ROOT_PASSWORD), and P2PFS_S3_BUCKETS, a comma-separated list of buckets to create.
+         docs/MIGRATION.md lists MinIO's other variables
   restore  rebuild an empty data_dir from the copy of the metadata on [storage] disks; prints what to do next
   install  install the service, man pages and shell completion; see install --help
 
@@ -214,6 +215,9 @@ def _run_for_s3(folder: str, overrides: list[str]) -> None:
     path = s3_quickstart.ensure_node(folder, overrides)
 
     def on_ready(node: Node) -> None:
+        for line in requested.warnings:
+            log.warning("%s", line)
+        node.services.is_provisioning = True
         while True:
             try:
                 key = s3_quickstart.provision(node.config, requested)
@@ -225,6 +229,7 @@ def _run_for_s3(folder: str, overrides: list[str]) -> None:
             except errors.P2pfsError as error:
                 log.error("cannot set up the S3 access key and buckets: %s", error)
                 return
+        node.services.is_provisioning = False
         gateway = node.services.s3_gateway
         if not gateway.url:
             log.error("S3 clients are not served: %s", gateway.closed_reason)

@@ -4,18 +4,19 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import re
 import time
-from collections.abc import MutableMapping
+from collections.abc import Mapping, MutableMapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from p2pfs import errors, ini
 from p2pfs.config import Config, new_secret
 from p2pfs.core.auth import key_format
-from p2pfs.core.meta.buckets import BUCKET, is_bucket_name
-from p2pfs.core.meta.ledger import ABSENT, RowKey, Txn
+from p2pfs.core.meta.buckets import creation, is_bucket_name
 from p2pfs.core.protocol import wire
 from p2pfs.net.client_connection import Connection, connect
+from p2pfs.setup import minio_variables
 from p2pfs.setup.node_files import NodeFiles, path_exists
 
 log = logging.getLogger(__name__)
@@ -23,7 +24,14 @@ log = logging.getLogger(__name__)
 CONFIG = "node.ini"
 CONNECT_TIMEOUT_S = 10.0
 ROLE = "admin"
-KEY_VARIABLES = (("P2PFS_S3_ACCESS_KEY", "P2PFS_S3_SECRET_KEY"), ("MINIO_ROOT_USER", "MINIO_ROOT_PASSWORD"))
+KEY_VARIABLES = (
+    ("P2PFS_S3_ACCESS_KEY", "P2PFS_S3_SECRET_KEY"), ("MINIO_ROOT_USER", "MINIO_ROOT_PASSWORD"),
+    ("MINIO_ACCESS_KEY", "MINIO_SECRET_KEY"),
+)
+"""The first pair that is set counts."""
+SECRETS_DIR = "/run/secrets"
+"""Where a relative NAME_FILE is, as in MinIO. Docker and Podman mount secrets there."""
+MAX_SECRET_FILE_CHARS = 4096
 
 
 class S3Settings(NamedTuple):
@@ -32,10 +40,12 @@ class S3Settings(NamedTuple):
     access_key: str = ""
     """Empty to use an existing admin key or generate one."""
     secret_key: str = ""
-    buckets: tuple[str, ...] = ()
+    buckets: Mapping[str, str] = {}
+    """The policy that each bucket is created with, or an empty string."""
+    warnings: Sequence[str] = ()
 
     def __repr__(self) -> str:
-        return f"Wanted({self.access_key!r}, buckets={self.buckets})"
+        return f"Wanted({self.access_key!r}, buckets={tuple(self.buckets)})"
 
 
 class S3Credentials(NamedTuple):
@@ -51,18 +61,45 @@ class S3Credentials(NamedTuple):
 
 def pop_settings(environ: MutableMapping[str, str]) -> S3Settings:
     """Read the settings and remove them from the environment, so no child inherits the secret. Raises ConfigError."""
-    values = {
-        name: environ.pop(name, "").strip(ini.PADDING) for name in (*sum(KEY_VARIABLES, ()), "P2PFS_S3_BUCKETS")
-    }
-    names = next((pair for pair in KEY_VARIABLES if any(ini.unquote(values[name]) for name in pair)), None)
-    access_key, secret_key = ("", "") if names is None else _read_key(values, *names)
-    buckets = tuple(map(ini.unquote, ini.unquote(values["P2PFS_S3_BUCKETS"]).replace(",", " ").split()))
-    for name in buckets:
+    access_key = secret_key = ""
+    for names in KEY_VARIABLES:
+        if not access_key:
+            values = {name: _pop_value(environ, name) for name in names}
+            if any(map(ini.unquote, values.values())):
+                access_key, secret_key = _read_key(values, *names)
+    buckets = _pop_buckets(environ, "MINIO_DEFAULT_BUCKETS")
+    buckets |= {name: "" for name in _pop_buckets(environ, "P2PFS_S3_BUCKETS") if name not in buckets}
+    minio_variables.translate_domain(environ)
+    return S3Settings(access_key, secret_key, buckets, minio_variables.pop_ignored(environ))
+
+
+def _pop_value(environ: MutableMapping[str, str], name: str) -> str:
+    """Return a variable, or the content of the file that NAME_FILE names. The file takes precedence, as in MinIO."""
+    value = environ.pop(name, "")
+    if path := ini.unquote(environ.pop(f"{name}_FILE", "").strip(ini.PADDING)):
+        try:
+            with open(Path(SECRETS_DIR, path), encoding="utf-8-sig", errors="replace") as file:
+                value = file.read(MAX_SECRET_FILE_CHARS).strip()
+        except OSError as error:  # the path is not shown, in case it is the secret itself
+            raise errors.ConfigError(f"{name}_FILE: cannot read that file: {error.strerror}") from None
+        if not value:
+            raise errors.ConfigError(f"{name}_FILE: that file is empty")
+    return value.strip(ini.PADDING)
+
+
+def _pop_buckets(environ: MutableMapping[str, str], variable: str) -> dict[str, str]:
+    """Return the policy of each bucket in a list. Only Bitnami's variable has items of the form NAME:POLICY."""
+    buckets = {}
+    for item in re.findall(r"[^,;\s]+", ini.unquote(environ.pop(variable, "").strip(ini.PADDING))):
+        name, policy = ini.unquote(item), ""
+        if variable.startswith(minio_variables.PREFIX):
+            name, _, policy = name.partition(":")
         if not is_bucket_name(name):
             raise errors.ConfigError(
-                f"P2PFS_S3_BUCKETS: {name[:80]!r} is not a bucket name: 3 to 63 of a-z, 0-9, hyphens and dots"
+                f"{variable}: {name[:80]!r} is not a bucket name: 3 to 63 of a-z, 0-9, hyphens and dots"
             )
-    return S3Settings(access_key, secret_key, buckets)
+        buckets[name] = minio_variables.anonymous_policy(name, policy or "none")
+    return buckets
 
 
 def _read_key(values: dict[str, str], access_name: str, secret_name: str) -> tuple[str, str]:
@@ -96,9 +133,9 @@ def provision(config: Config, settings: S3Settings) -> S3Credentials:
         log.warning("the S3 secret key in the environment is in quotes, which count as part of it")
     with contextlib.closing(connect(str(config.control_path), None, CONNECT_TIMEOUT_S, None)) as connection:
         key = _ensure_key(connection, settings)
-        for name in settings.buckets:
-            row_key = RowKey(BUCKET, "", name)
-            transaction = Txn(((row_key, f'{{"at":{time.time_ns() // 1_000_000}}}'),), ((row_key, ABSENT),))
+        for name, policy in settings.buckets.items():
+            value = {"at": time.time_ns() // 1_000_000, **({"policy": policy} if policy else {})}
+            transaction = creation(name, wire.dump_json(value).decode())
             # an existing bucket is left unchanged
             connection.request("CHANGE", body=wire.dump_json(transaction.to_wire()))
         return key

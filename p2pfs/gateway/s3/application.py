@@ -10,7 +10,7 @@ from typing import Any
 from p2pfs import errors
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.http import metrics
-from p2pfs.gateway.s3 import authorization, routing, xml_documents
+from p2pfs.gateway.s3 import authorization, minio_endpoints, routing, xml_documents
 from p2pfs.gateway.s3.addressing import VIRTUAL_HOST_HINT
 from p2pfs.gateway.s3.error_codes import S3Error
 from p2pfs.gateway.s3.handlers import cors, post_object
@@ -38,6 +38,7 @@ class S3Application:
         self._backend = Backend(node)
         self._access_keys = AccessKeyCache(node)
         self._domains: list[str] = []
+        self._minio = minio_endpoints.MinioEndpoints()
 
     def configure(self, config: dict[str, Any]) -> None:
         """Apply the configuration sent by the node."""
@@ -55,9 +56,10 @@ class S3Application:
         metrics.record_request(ROUTE, request.method, response.status_code, time.monotonic() - started)
         return response(environ, start_response)
 
-    @staticmethod
-    def _respond(request: S3Request) -> S3Response:
+    def _respond(self, request: S3Request) -> S3Response:
         try:
+            if request.path.startswith(minio_endpoints.PREFIX) and (response := self._minio.respond(request)):
+                return response
             return _handle(request)
         except S3Error as error:
             return _error_response(request, _with_hint(request, error))

@@ -12,6 +12,7 @@ from p2pfs.core.protocol.wire import Line
 from p2pfs.net.handler_session import Session
 from p2pfs.node.handlers.bucket_parity import bucket_policy
 from p2pfs.node.handlers.peer_requests import member_id
+from p2pfs.node.handlers.readiness import readiness
 from p2pfs.node.handlers.services import Services
 from p2pfs.node.meta import orphaned_uploads
 from p2pfs.store.meta.ledger_reader import LedgerReader
@@ -66,6 +67,7 @@ def rows(services: Services, session: Session, line: Line) -> None:
     - `records`: the names of the records that STORE accepts.
     - `policy`: the redundancy policy for new objects of this bucket, as `[data, parity]`.
     - `leaf_bytes`: the size up to which content is one leaf with this node's chunker, and so may be sent with WRITE.
+    - `readiness`: whether writes would succeed, with and without this node.
     - `is_old_enough`: allow a stale read, without contacting the leader first.
     - `clock`, on its own: the node's `stamp_ms` and `confirmed_ms`.
     """
@@ -81,6 +83,8 @@ def rows(services: Services, session: Session, line: Line) -> None:
         response["records"] = list(wire.RECORDS)
     if isinstance(request.get("policy"), str):
         response["policy"] = bucket_policy(services, request["policy"])
+    if request.get("readiness"):
+        response["readiness"] = readiness(services)
     if request.get("leaf_bytes"):
         response["leaf_bytes"] = profile(services.config.storage.chunker).min_leaf_bytes
     while len(body := wire.dump_json(response)) > wire.MAX_BLOCK and len(page := response.get("rows", ())) > 1:

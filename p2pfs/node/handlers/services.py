@@ -90,3 +90,5 @@ class Services:
     s3_gateway: GatewaySupervisor
     transfers: dict[Session, ActiveTransfer] = field(default_factory=dict)
     """The transfers in progress, for TRANSFERS."""
+    is_provisioning: bool = False
+    """Whether `p2pfs-node s3` has yet to create its key and buckets. Health checks fail until it has."""

@@ -1,0 +1,53 @@
+"""Tests what `p2pfs-node s3` makes of the environment of a MinIO container."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from p2pfs import errors
+from p2pfs.gateway.s3 import policies
+from p2pfs.setup import s3_quickstart
+from p2pfs.setup.s3_quickstart import pop_settings
+
+
+def test_default_buckets_get_their_policies() -> None:
+    environ = {"MINIO_DEFAULT_BUCKETS": "aaa:download; bbb,ccc:none ddd:public", "P2PFS_S3_BUCKETS": "aaa,eee"}
+    buckets = pop_settings(environ).buckets
+    assert {name: policies.is_public(it) for name, it in buckets.items()} == {
+        "aaa": True, "bbb": False, "ccc": False, "ddd": True, "eee": False,
+    }
+    assert "PutObject" in buckets["ddd"] and "PutObject" not in buckets["aaa"]
+
+
+@pytest.mark.parametrize("environ", [
+    {"MINIO_DEFAULT_BUCKETS": "aaa:readonly"}, {"MINIO_DEFAULT_BUCKETS": "A:public"},
+    {"P2PFS_S3_BUCKETS": "aaa:public"}, {"MINIO_DOMAIN": "http://s3.example"}, {"MINIO_ROOT_USER_FILE": "/dev/null"},
+    {"MINIO_ROOT_PASSWORD_FILE": "/missing/hunter22"}, {"MINIO_ACCESS_KEY": "alone"},
+])
+def test_wrong_values_are_refused_by_name(environ: dict[str, str]) -> None:
+    with pytest.raises(errors.ConfigError, match=next(iter(environ))) as caught:
+        pop_settings(dict(environ))
+    assert "hunter22" not in str(caught.value)
+
+
+def test_files_and_old_names(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(s3_quickstart, "SECRETS_DIR", str(tmp_path))
+    (tmp_path / "user").write_text("root\r\n")
+    (tmp_path / "secret").write_text("password\n")
+    old = {"MINIO_ACCESS_KEY": "old", "MINIO_SECRET_KEY": "old-secret"}
+    assert pop_settings(dict(old))[:2] == ("old", "old-secret")
+    files = {"MINIO_ROOT_USER_FILE": "user", "MINIO_ROOT_PASSWORD_FILE": str(tmp_path / "secret")}
+    settings = pop_settings(files | old | {"MINIO_ROOT_USER": "other"})
+    assert settings[:2] == ("root", "password")
+    assert settings.warnings == ["MINIO_ACCESS_KEY is ignored", "MINIO_SECRET_KEY is ignored"]
+
+
+def test_other_variables_are_named_without_their_values() -> None:
+    environ = {"MINIO_DOMAIN": "S3.example,b.example", "MINIO_KMS_SECRET_KEY": "hunter22", "MINIO_X": "hunter22"}
+    kms, other = pop_settings(environ).warnings
+    assert kms.startswith("MINIO_KMS_SECRET_KEY is ignored: UNSAFE") and "hunter22" not in kms
+    assert other == "MINIO_X is ignored"
+    assert environ == {"P2PFS_S3_DOMAINS": "s3.example b.example"}
+    assert pop_settings(environ | {"MINIO_DOMAIN": "c.example"}).warnings == ["MINIO_DOMAIN is ignored"]
