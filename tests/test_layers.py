@@ -71,7 +71,7 @@ LAYERS = {
 }
 
 ORDER = {
-    "core": "ipld placement health < redundancy < meta swim repair stripes < raft auth < protocol "
+    "core": "ipld placement health < redundancy < meta swim repair stripes < raft auth master_keys < protocol "
     "< ledger_merge dashboard_stats",
     "store": "age_clock datadir layout < blocks meta < disks",
     "node": "members < transfer < stripes meta < repair < gateway_process < handlers < node",

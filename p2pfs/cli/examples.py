@@ -133,6 +133,8 @@ EXAMPLES = {
   p2pfs-cli s3 key new --bucket=backups               print credentials for aws, restic and others
   p2pfs-cli s3 key new --name=laptop --bucket=photos,mail --expires=90d
   p2pfs-cli s3 key ls
+  p2pfs-cli s3 kms export --passphrase master-keys.txt
+  p2pfs-cli s3 kms rotate --wait default
   p2pfs-cli s3 quota backups 500GiB
   p2pfs-cli s3 parity backups 4+2
   p2pfs-cli s3 export --keep=14 /mnt/backup/buckets   a nightly backup

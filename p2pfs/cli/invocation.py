@@ -125,7 +125,7 @@ class Invocation:
         return True if self.options["--encrypt"] else None
 
     def _passphrase(self) -> str | bytes:
-        """Read the passphrase from a file, the environment or the terminal. The prompt is repeated for `store`."""
+        """Read the passphrase from a file, the environment or the terminal. A new one is asked for twice."""
         path = self.options["--passphrase-file"]
         if path is not None:
             from p2pfs.client.encryption_secrets import read_secret_file
@@ -138,7 +138,8 @@ class Invocation:
 
         try:
             entered = getpass.getpass("passphrase: ")
-            if self.options["store"] and getpass.getpass("again: ") != entered:
+            is_new = self.options["store"] or (self.options["kms"] and self.options["export"])
+            if is_new and getpass.getpass("again: ") != entered:
                 raise errors.UsageError("the passphrases do not match; nothing was stored")
         except EOFError:  # Ctrl-D
             raise errors.UsageError("no passphrase was entered") from None

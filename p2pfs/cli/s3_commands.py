@@ -6,11 +6,14 @@ from p2pfs import units
 from p2pfs.cli.backup_commands import export_buckets, import_buckets
 from p2pfs.cli.invocation import Invocation, exact_bytes, jsonable, number, plural
 from p2pfs.cli.key_commands import key
+from p2pfs.cli.kms_commands import kms
 from p2pfs.core.meta.buckets import DEFAULT_PARITY
 
 
 def s3(call: Invocation) -> int:
-    """Run an `s3` subcommand: manage access keys, a quota or a parity setting, or export or import a backup."""
+    """Run an `s3` subcommand: manage keys, a quota or a parity setting, or export or import a backup."""
+    if call.options["kms"]:
+        return kms(call)
     if call.options["export"]:
         return export_buckets(call)
     if call.options["import"]:

@@ -58,6 +58,12 @@ Usage:
   p2pfs-cli [options] s3 key new [--name=NAME] [--bucket=BUCKET] [--role=ROLE] [--expires=TIME]
   p2pfs-cli [options] s3 key ls
   p2pfs-cli [options] s3 key rm [--] ACCESS_KEY
+  p2pfs-cli [options] s3 kms new [--] NAME
+  p2pfs-cli [options] s3 kms ls
+  p2pfs-cli [options] s3 kms rotate [--wait] [--] NAME
+  p2pfs-cli [options] s3 kms export [--passphrase] [--force] [--] FILE
+  p2pfs-cli [options] s3 kms import [--] FILE
+  p2pfs-cli [options] s3 kms rm [--] NAME [KEY_VERSION]
   p2pfs-cli [options] s3 quota [--] BUCKET [SIZE]
   p2pfs-cli [options] s3 parity [--] BUCKET [SETTING]
   p2pfs-cli [options] s3 export [--metadata-only] [--keep=N] [--verify] [--] BACKUP
@@ -132,6 +138,9 @@ Verbs for the cluster (work that they start continues on the node if you do not 
   s3 mb     create a bucket
   s3 rb     delete a bucket that has no objects, versions or delete markers
   s3 key    create, list and remove access keys for S3 clients; they are valid on every node
+  s3 kms    manage the master keys of server-side encryption. rotate makes a new version and rewraps the
+            objects' keys; export saves all keys to FILE, as no other backup has them; rm removes an
+            unused key, or one earlier version
   s3 quota  show a bucket's quota; SIZE sets it and `none` removes it
   s3 parity  show how a bucket stores new objects; SETTING is an erasure code such as 4+2, `off` for
             replicas, or `default` to follow the cluster
@@ -184,7 +193,7 @@ Options of some verbs:
   --encrypt          encrypt on the client; the key is in the link unless --key-file is given.
                      Names and structure are encrypted too; nodes see sizes and the number of
                      files. The pin has no name unless --name is given
-  --passphrase       encrypt with a key derived from a passphrase; the link does not contain it
+  --passphrase       encrypt with a key derived from a passphrase; the link or export does not contain it
   --convergent       encrypt each file with a key derived from its content and the --key-file.
                      Identical files are stored once, so nodes see which are identical, and anyone
                      with the key file can test whether you store a known file

@@ -9,11 +9,12 @@ from p2pfs.client.api.diff import DiffApi
 from p2pfs.client.api.disks import DisksApi
 from p2pfs.client.api.get import GetApi
 from p2pfs.client.api.list_and_remove import NamesApi
+from p2pfs.client.api.master_keys import MasterKeysApi
 from p2pfs.client.api.shares import SharesApi
 from p2pfs.client.api.store import StoreApi
 
 
-class Client(StoreApi, GetApi, BucketsApi, DiffApi, NamesApi, AdminApi, DisksApi, RecoveryApi, SharesApi):
+class Client(StoreApi, GetApi, BucketsApi, DiffApi, NamesApi, AdminApi, DisksApi, RecoveryApi, SharesApi, MasterKeysApi):
     """A client of a p2pfs node, reached over its control socket or at HOST:PORT.
 
     Methods raise only subclasses of `p2pfs.errors.P2pfsError`. A REF is a CID (object or text), CID/path, a pin's name,

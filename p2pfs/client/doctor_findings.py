@@ -134,6 +134,7 @@ def _check_node(node: Facts) -> Iterator[Finding]:
     yield from _check_disk(node)
     yield from _check_devices(node)
     yield from _check_limits(node)
+    yield from (Finding(*warning, is_wrong=False) for warning in node.key_warnings or [])
 
 
 def _check_disk(node: Facts) -> Iterator[Finding]:

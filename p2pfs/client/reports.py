@@ -425,6 +425,15 @@ class Status(ExtraFields, _Status):
     """The content that waits for a conversion to another redundancy policy."""
 
 
+class KeyWarning(NamedTuple):
+    """Something that endangers master keys, with advice."""
+
+    node: str
+    """Empty if it concerns the cluster."""
+    what: str
+    do: str
+
+
 class Reach(NamedTuple):
     """Whether a node could just reach another member over a connection that it opened itself."""
 
@@ -479,6 +488,8 @@ class Facts(ExtraFields, _Facts):
     """Groups of entries in `[storage] disks` that are on one device."""
     on_data_dir_device: list[str] | None = None
     """Entries that are on the device of `data_dir`, if that is not listed."""
+    key_warnings: list[KeyWarning] | None = None
+    """The warnings about the cluster's master keys. Only the connected node has them."""
     console_url: str | None = None
     """The URL of the node's HTTP gateway, or empty if it is not running."""
 

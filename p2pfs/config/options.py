@@ -359,6 +359,11 @@ class S3Section:
         "Domains for virtual-hosted-style requests: BUCKET.s3.example.org. Path-style requests always work.",
         reloadable=True,
     )
+    master_key_file: Path | None = _option(
+        value_types.OPTIONAL_PATH, "",
+        """Where this node keeps the master keys of server-side encryption; its folder must exist and be writable. Put
+        it on a disk without blocks. Empty: master-keys in data_dir, from where the keys are moved once this is set.""",
+    )
 
 
 @dataclass(frozen=True)

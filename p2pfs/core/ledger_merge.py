@@ -13,6 +13,7 @@ from typing import Any, NamedTuple, Protocol
 from p2pfs import errors
 from p2pfs.core.auth import share_links
 from p2pfs.core.ipld.cid import CID
+from p2pfs.core.master_keys import registry, wrapping
 from p2pfs.core.meta import ledger_conflicts, object_lock
 from p2pfs.core.meta.buckets import BUCKET, OBJECT, PARITY, PART, SCHEME, VERSION, is_bucket_name, split_name, value_of
 from p2pfs.core.meta.ledger import ABSENT, INCIDENT, MAX_SEQ, Row, RowKey, Txn
@@ -172,6 +173,8 @@ def plan_write(table: RestoreTarget, row: Row, policy: MergePolicy) -> RestorePl
         return _write_bucket(table.row(row.row_key), row, policy)
     if kind in KEY_KINDS:
         return _write_plain(table.row(row.row_key), row, policy)
+    if kind in registry.KINDS:
+        return RestorePlan(UNCHANGED, "a master key is registered again with the first object that uses it")
     if kind not in (OBJECT, VERSION, UPLOAD, PART, PARITY):
         return RestorePlan(SKIPPED, "this version of p2pfs does not know rows of that kind")
     bucket = table.row(RowKey(BUCKET, "", row.row_key.bucket))
@@ -226,9 +229,13 @@ def _unchanged(current: Row) -> RestorePlan:
 
 
 def _is_same(existing: Row, row: Row) -> bool:
-    """Return whether two rows differ at most in how their content is stored, which is up to each cluster."""
-    ignored = {"coding": None, "replicas": None}
-    return value_of(existing) | ignored == value_of(row) | ignored
+    """Return whether two rows differ at most in how their content is stored and their key is wrapped."""
+    def compared(value: dict[str, Any]) -> dict[str, Any]:
+        if isinstance(seal := value.get("seal"), dict):
+            value["seal"] = seal | dict.fromkeys(wrapping.FIELDS)
+        return value | {"coding": None, "replicas": None}
+
+    return compared(value_of(existing)) == compared(value_of(row))
 
 
 def _write_plain(current: Row | None, row: Row, policy: MergePolicy) -> RestorePlan:

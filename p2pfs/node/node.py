@@ -20,6 +20,7 @@ from p2pfs.node.gateway_process import GatewaySupervisor
 from p2pfs.node.handlers import verb_table
 from p2pfs.node.handlers.conversion_worker import ConversionWorker
 from p2pfs.node.handlers.health_logging import HealthMonitor
+from p2pfs.node.handlers.master_key_worker import MasterKeyWorker
 from p2pfs.node.handlers.operator_requests import DRAINING, await_drained
 from p2pfs.node.handlers.services import Services
 from p2pfs.node.members.cluster_view import Cluster
@@ -32,8 +33,10 @@ from p2pfs.node.members.reverse_dial import ReverseDialer
 from p2pfs.node.meta.anti_entropy import AntiEntropy
 from p2pfs.node.meta.cluster_clock import ClusterClock
 from p2pfs.node.meta.gc_roots import GcRoots
+from p2pfs.node.meta.keyring import Keyring
 from p2pfs.node.meta.ledger_assembly import ReplicatedLedger
 from p2pfs.node.meta.lifecycle_worker import LifecycleWorker
+from p2pfs.node.meta.master_keys import MasterKeys
 from p2pfs.node.meta.pending_records import PendingRecords
 from p2pfs.node.meta.replicated_catalog import ReplicatedCatalog
 from p2pfs.node.repair.disk_manager import DiskManager, use_disks
@@ -244,6 +247,7 @@ class Node:
             raft_node=ledger.raft_node,
             raft_cluster=ledger.raft_cluster,
             proposer=ledger.proposer,
+            master_keys=MasterKeys(Keyring(cluster, local, lambda: self.config), ledger, clock.object_stamp_ms),
             fetcher=fetcher,
             replicator=replicator,
             stripes=stripes,
@@ -291,6 +295,8 @@ class Node:
         services.audit.start()
         self._conversion_worker = ConversionWorker(services)
         self._conversion_worker.start()
+        self._master_key_worker = MasterKeyWorker(services)
+        self._master_key_worker.start()
         services.scrub.start()
         services.parity_check.start()
         services.traffic.start()
@@ -476,7 +482,7 @@ class Node:
             self._health_monitor.stop, services.http_gateway.stop, services.s3_gateway.stop, self._server.close,
             services.local.store.stop_recount, self._connections.close, self._conversion_worker.stop, self._leave,
             services.audit.stop, services.scrub.stop, services.traffic.stop, self._disk_monitor.stop,
-            services.parity_check.stop, services.disk_manager.stop, services.stripes.close,
+            self._master_key_worker.stop, services.parity_check.stop, services.disk_manager.stop, services.stripes.close,
             self._reverse_dialer.stop, services.gossip.stop, self._save_members,
             services.anti_entropy.stop, services.ledger.stop, services.replicated_catalog.stop, services.clock.stop,
             services.reader.close, services.small_reader.close, services.fetcher.close, services.cluster.peers.close,

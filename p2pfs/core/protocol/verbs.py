@@ -83,6 +83,7 @@ VERBS: dict[str, Verb] = table(
     Verb("FOUND", (), MEMBER, "promise not to bootstrap a ledger, because the caller does", is_control=True),
     Verb("RAFT", (), MEMBER, "this node's Raft leader, the digest of its ledger, and what stops garbage collection",
          MAX_MESSAGE, is_control=True),
+    Verb("KEYRING", (), MEMBER, "save these master keys durably, or send those that the caller lacks", MAX_MESSAGE),
     Verb("HEALTH", (), MEMBER, "what this node's audit found: under-replicated blocks and remaining work",
          is_control=True),
     # For users, over the control socket or with a client certificate.
@@ -168,6 +169,7 @@ VERBS: dict[str, Verb] = table(
     Verb("KEYS", (), ADMINISTER, "make, list or remove access keys for the S3 gateway", MAX_MESSAGE),
     Verb("SIGNER", (), ADMINISTER | LOCAL, "an access key's rights and secret, for the S3 gateway",
          MAX_MESSAGE),
+    Verb("KMS", (), ADMINISTER, "manage master keys, or get one for the S3 gateway", MAX_MESSAGE, streams_out=True),
     Verb("DUMP", (), ADMINISTER, "buckets, access keys, objects and versions as of one moment", streams_out=True),
     Verb("LOAD", (), ADMINISTER, "merge rows of a backup into the ledger", MAX_MESSAGE, streams_out=True),
     Verb("CONFLICTS", (), ADMINISTER, "list, restore or discard what only a discarded history had", MAX_MESSAGE,

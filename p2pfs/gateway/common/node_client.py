@@ -23,6 +23,7 @@ from p2pfs.core.meta.folder_scan import Scan
 from p2pfs.core.meta.ledger import RowKey, Txn
 from p2pfs.core.protocol import block_batch, wire
 from p2pfs.core.redundancy import Coding, Redundancy
+from p2pfs.gateway.common.master_keys import MasterKeyCache
 from p2pfs.gateway.common.ttl_cache import MAX_STALE_S, TtlCache
 from p2pfs.gateway.http.parser import RawBody
 from p2pfs.gateway.http.streaming import DirectRange
@@ -101,6 +102,7 @@ class NodeClient(Client):
         self._leaf_cache: TtlCache[int] = TtlCache(1)
         self._supports_parity: bool | None = None
         self._records: list[str] | None = None
+        self.master_keys = MasterKeyCache(lambda **request: self._ask_kms(self._deadline(), **request))
 
     def admit(self, token: str) -> TokenInfo:
         """Validate a token with the node. Raises IdentityRefused or Forbidden."""

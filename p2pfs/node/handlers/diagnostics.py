@@ -20,6 +20,7 @@ from p2pfs.core.protocol.wire import Line
 from p2pfs.core.swim.member import Member
 from p2pfs.net.server import Session
 from p2pfs.node.handlers.gateway_urls import gateway_url
+from p2pfs.node.handlers.master_key_status import cluster_warnings
 from p2pfs.node.handlers.services import Services
 from p2pfs.node.members.peer_client import PeerClient
 from p2pfs.node.repair.disk_monitor import find_shared_devices
@@ -70,10 +71,10 @@ def gather(services: Services) -> list[dict[str, Any]]:
 
     own: dict[str, Any] = {}
     reachable = [member for member in others if member.is_reachable]
-    _run_parallel(
-        [lambda: own.update(own_facts(services)), *(functools.partial(query, member) for member in reachable)],
-        PEER_TIMEOUT_S,
-    )
+    _run_parallel([
+        lambda: own.update(own_facts(services)), lambda: own.update(key_warnings=cluster_warnings(services)),
+        *(functools.partial(query, member) for member in reachable),
+    ], PEER_TIMEOUT_S)
     identity = {"name": services.caller.name, "id": cluster.id, "version": VERSION}
     rows = [{**own, **identity, "state": cluster.membership.me.shown_state, "clock_ahead_s": 0.0}]
     for member in others:

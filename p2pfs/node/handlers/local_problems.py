@@ -7,6 +7,7 @@ from p2pfs.core.duplicate_members import duplicate_problems
 from p2pfs.core.health import Problem, limit_problems
 from p2pfs.node.handlers.access_keys import unusable_keys
 from p2pfs.node.handlers.disk_status import own_disk_problems
+from p2pfs.node.handlers.master_key_status import master_key_problems
 from p2pfs.node.handlers.services import Services
 
 
@@ -15,7 +16,7 @@ def own_problems(services: Services) -> list[Problem]:
     return limit_problems([
         *services.ledger.problems(), *services.clock.problems(), *_catalog_problems(services), *_key_problems(services),
         *_worker_problems(services.caller.name), *_metadata_copy_problems(services),
-        *services.parity_check.problems(), *_map_problems(services),
+        *services.parity_check.problems(), *_map_problems(services), *master_key_problems(services),
         *own_disk_problems(services), *duplicate_problems(services.cluster.members()),
     ])
 

@@ -10,6 +10,7 @@ from p2pfs import errors
 from p2pfs.core import ledger_merge
 from p2pfs.core.content_coding import coding_of
 from p2pfs.core.ledger_merge import MISSING, NOT_APPLIED, SKIPPED, MergePolicy, RestorePlan, RestoreTarget
+from p2pfs.core.master_keys import registry, wrapping
 from p2pfs.core.meta import ledger_conflicts
 from p2pfs.core.meta.buckets import PARITY, value_of
 from p2pfs.core.meta.ledger import ABSENT, FULL, Row, RowKey, Txn
@@ -66,6 +67,8 @@ class Restorer:
         self._session = session
         self._policy = policy
         self._history = history
+        self._key_errors: dict[str, str] = {}
+        """Why a master key cannot be used, or empty, by fingerprint."""
 
     def apply(self, items: list[RestoreItem], is_partial: bool = True) -> None:
         """Apply the items and set their outcomes, keeping the order within each key.
@@ -109,6 +112,9 @@ class Restorer:
             if plan.outcome in NOT_APPLIED:
                 item.outcome, item.reason = plan.outcome, plan.reason
                 continue
+            if not plan.unchanged and (reason := self._master_key_error(item.row)):
+                item.outcome, item.reason = SKIPPED, reason
+                continue
             policy = self._policy_of(plan.unchanged) if plan.unchanged else by_bucket[item.row.row_key.bucket]
             is_alone = needs_map(item.row, policy)
             if is_alone or policy != open_policy:
@@ -116,6 +122,18 @@ class Restorer:
             batches[-1][1].append(item)
             open_policy = None if is_alone else policy
         return batches
+
+    def _master_key_error(self, row: Row) -> str:
+        """Register the master key that a row needs, if any. Return why it cannot be used, or ""."""
+        for _, value in registry.seals([row]):
+            if (fingerprint := value["seal"]["master"]) not in self._key_errors:
+                try:
+                    self._services.master_keys.adopt(wrapping.master_of(value["seal"]))
+                    self._key_errors[fingerprint] = ""
+                except (errors.Refused, errors.Corrupt) as error:
+                    self._key_errors[fingerprint] = str(error)
+            return self._key_errors[fingerprint]
+        return ""
 
     def _policy_of(self, existing: Row) -> Redundancy:
         """Return the policy of a row that stays as it is. Its content is still checked, and restored if it is lost."""

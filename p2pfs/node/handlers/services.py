@@ -17,6 +17,7 @@ from p2pfs.node.members.invitations import Invitations
 from p2pfs.node.meta.anti_entropy import AntiEntropy
 from p2pfs.node.meta.cluster_clock import ClusterClock
 from p2pfs.node.meta.ledger_assembly import ReplicatedLedger
+from p2pfs.node.meta.master_keys import MasterKeys
 from p2pfs.node.meta.pending_records import PendingRecords
 from p2pfs.node.meta.proposer import Proposer
 from p2pfs.node.meta.raft_membership import RaftCluster
@@ -73,6 +74,7 @@ class Services:
     raft_node: RaftNode
     raft_cluster: RaftCluster
     proposer: Proposer
+    master_keys: MasterKeys
     fetcher: Fetcher
     replicator: Replicator
     stripes: StripeStore

@@ -1,0 +1,181 @@
+"""Client methods for the master keys of server-side encryption (docs/ENCRYPTION.md). They need the role admin."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import time
+from typing import Any, NamedTuple
+
+from p2pfs import errors
+from p2pfs.client import part_files
+from p2pfs.client.api.base import ClientBase
+from p2pfs.client.argument_checks import checks_arguments
+from p2pfs.client.json_parsing import parse
+from p2pfs.client.part_files import local_errors, local_path
+from p2pfs.client.reports import KeyWarning
+from p2pfs.client.rpc.deadline import Deadline
+from p2pfs.core.protocol import wire
+
+POLL_S = 0.5
+
+
+class MasterKey(NamedTuple):
+    """One version of a master key, without its secret."""
+
+    name: str
+    version: int
+    fingerprint: str
+    """Identifies the version in every cluster."""
+    state: str
+    """`current` for new objects, `earlier`, `rewrapping` while objects move to the current one, or `removed`."""
+    created: float
+    is_exported: bool
+    members: list[str]
+    """The members that responded and have it in their key files."""
+    erased_after: float | None = None
+    """For a removed version, the Unix time after which the members erase it."""
+
+
+class MasterKeys(NamedTuple):
+    """The versions that an operation concerns, and the warnings about all keys."""
+
+    versions: list[MasterKey]
+    warnings: list[KeyWarning]
+
+
+class ExportedKeys(NamedTuple):
+    """The result of exporting the master keys."""
+
+    path: str
+    versions: int
+    missing: list[str]
+    """The versions that no reachable member has, and that the file therefore lacks."""
+
+
+class ImportedKeys(NamedTuple):
+    """The result of importing master keys."""
+
+    added: list[MasterKey]
+    unchanged: int
+    """The number of versions that the cluster knew. Members that lacked them have them now."""
+    is_damaged: bool
+    """Whether the file is damaged, so that it may have had more keys."""
+
+
+class _Export(NamedTuple):
+    keys: str
+    missing: list[str]
+
+
+@checks_arguments
+class MasterKeysApi(ClientBase):
+    """Creates, lists, rotates, exports, imports and removes master keys."""
+
+    def list_master_keys(self) -> MasterKeys:
+        """Return all versions of all master keys."""
+        return parse(MasterKeys, self._ask_kms(self._deadline(), do="list"))
+
+    def new_master_key(self, name: str, *, material: bytes | None = None) -> MasterKey:
+        """Create a master key, at random or from 32 given bytes.
+
+        Raises Refused if it exists, unless it has that material, and Unready if too few members can save it.
+        """
+        from p2pfs.core.master_keys import key_text, wrapping
+
+        request = {"do": "new", "name": wrapping.key_name(name)}
+        if material is not None:
+            if len(material) != wrapping.KEY_BYTES:
+                raise errors.UsageError(f"a master key has {wrapping.KEY_BYTES} bytes, not {len(material)}")
+            request["keys"] = key_text.encode([key_text.Key(request["name"], 1, material)]).decode()
+        return self._one_version(self._deadline(), **request)
+
+    def rotate_master_key(self, name: str, *, wait: bool = False) -> MasterKey:
+        """Give a key a new version, to which the cluster rewraps all objects. `wait` waits for that. Raises NotFound.
+        """
+        deadline = self._deadline()
+        new = self._one_version(deadline, do="rotate", name=name)
+        while wait:
+            deadline.wait_s()
+            time.sleep(POLL_S)
+            versions = parse(MasterKeys, self._ask_kms(deadline, do="list")).versions
+            wait = any((it.name, it.state) == (new.name, "rewrapping") for it in versions)
+        return new
+
+    def remove_master_key(self, name: str, *, version: int | None = None) -> list[MasterKey]:
+        """Remove a key or an earlier version of it, which backups may still need. It is erased after `gc_grace`.
+
+        Raises NotFound, and Refused while an object uses it or a bucket names it.
+        """
+        number = None if version is None else int(version)
+        return parse(MasterKeys, self._ask_kms(self._deadline(), do="remove", name=name, version=number)).versions
+
+    def export_master_keys(
+        self, path: str | os.PathLike[str], *, encrypt: bool = False, force: bool = False
+    ) -> ExportedKeys:
+        """Write all master keys to a private file; with `encrypt`, under the client's passphrase.
+
+        Raises NotFound if there are none, and Refused if the file exists, unless `force` is set.
+        """
+        from p2pfs.core.master_keys import key_text
+        from p2pfs.crypt import key_export
+
+        target = local_path(path)
+        with local_errors(target):
+            part_files.check_target(target, "file", force)
+        passphrase = self._secrets.passphrase() if encrypt else None
+        deadline = self._deadline()
+        export = parse(_Export, self._ask_kms(deadline, do="export"))
+        keys = key_text.parse(export.keys.encode()).keys
+        if not keys:
+            raise errors.NotFound("no reachable member has a master key; nothing was written")
+        text = key_text.encode(keys)
+        _write_private(target, text if passphrase is None else key_export.encrypt(text, passphrase), force)
+        with contextlib.suppress(errors.Unreachable):  # without a majority, the warning to export merely stays
+            self._ask_kms(deadline, do="exported", fingerprints=[key.fingerprint for key in keys])
+        return ExportedKeys(target, len(keys), export.missing)
+
+    def import_master_keys(self, path: str | os.PathLike[str]) -> ImportedKeys:
+        """Add the keys of an export, or of a node's key file. An existing key keeps its current version.
+
+        Raises NotFound, and Corrupt if the file has no intact key or the passphrase is wrong.
+        """
+        from p2pfs.core.master_keys import key_text
+        from p2pfs.crypt import key_export
+
+        source = local_path(path)
+        with local_errors(source), open(source, "rb") as file:
+            data = file.read(key_text.MAX_BYTES)
+        if data.startswith((b"\xff\xfe", b"\xfe\xff")):
+            data = data.decode("utf-16", "replace").encode()
+        if key_export.is_encrypted(data):
+            data = key_export.decrypt(data, self._secrets.passphrase())
+        keys, is_intact = key_text.parse(data)
+        if not keys:
+            raise errors.Corrupt(f"{source} has no intact master key; is it from `p2pfs-cli s3 kms export`?")
+        response = self._ask_kms(self._deadline(), do="import", keys=key_text.encode(keys).decode())
+        added = parse(MasterKeys, response).versions
+        return ImportedKeys(added, len({key.fingerprint for key in keys}) - len(added), not is_intact)
+
+    def _one_version(self, deadline: Deadline, **request: Any) -> MasterKey:
+        versions = parse(MasterKeys, self._ask_kms(deadline, **request)).versions
+        if not versions:
+            raise errors.ProtocolError("the response to KMS has no master key")
+        return versions[0]
+
+    def _ask_kms(self, deadline: Deadline, **request: Any) -> dict[str, Any]:
+        try:
+            return wire.parse_json(self._calls.stream(deadline, "KMS", body=wire.dump_json(request)).end, dict)
+        except errors.UnknownVerb:
+            raise errors.UnknownVerb("the node is of an older version, which has no master keys; upgrade it") from None
+
+
+def _write_private(target: str, data: bytes, force: bool) -> None:
+    part = part_files.part_path(target, "keys")
+    with local_errors(part, target), part_files.part_file(part, is_private=True) as fd:
+        os.fchmod(fd, 0o600)
+        os.ftruncate(fd, 0)
+        with open(fd, "wb", closefd=False) as file:
+            file.write(data)
+        os.fsync(fd)
+        part_files.publish(part, target, force)

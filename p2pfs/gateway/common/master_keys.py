@@ -1,0 +1,53 @@
+"""Wraps and unwraps the keys of objects in the gateway, with master keys that it gets from the node and caches."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any
+
+from p2pfs import errors
+from p2pfs.core.master_keys import wrapping
+from p2pfs.core.master_keys.registry import MAX_VERSIONS
+from p2pfs.core.master_keys.wrapping import DEFAULT_KEY
+from p2pfs.gateway.common.ttl_cache import TtlCache
+
+CURRENT_TTL_S = 1.0
+"""How long after a rotation new objects may still get the previous version."""
+MATERIAL_TTL_S = 60.0
+
+
+class MasterKeyCache:
+    """The gateway's view of the master keys.
+
+    Methods raise NotFound for an unknown name, Refused while a node is too old, and Unready if no reachable member has
+    the key.
+    """
+
+    def __init__(self, call: Callable[..., dict[str, Any]]) -> None:
+        """`call` sends a KMS request with its keyword arguments."""
+        self._call = call
+        self._cache: TtlCache[bytes] = TtlCache(2 * MAX_VERSIONS)
+
+    def check(self, name: str = DEFAULT_KEY) -> None:
+        """Raise unless `wrap` works with this key now. The default key is created on first use."""
+        self._material("current", name, CURRENT_TTL_S)
+
+    def wrap(self, object_key: bytes, name: str = DEFAULT_KEY) -> dict[str, str]:
+        """Return the fields of a `seal` that hold `object_key`. Call it just before the row is written."""
+        return wrapping.wrap(self._material("current", name, CURRENT_TTL_S), object_key)
+
+    def unwrap(self, seal: Mapping[str, Any]) -> bytes:
+        """Return an object's key. Also raises Corrupt."""
+        return wrapping.unwrap(self._material("material", wrapping.master_of(seal), MATERIAL_TTL_S), seal)
+
+    def _material(self, action: str, name: str, ttl_s: float) -> bytes:
+        entry = f"{action} {name}"
+        material = self._cache.get_or_wait(entry)
+        if material is None:
+            with self._cache.fetching(entry):
+                try:
+                    material = bytes.fromhex(self._call(do=action, name=name)["material"])
+                except errors.UnknownVerb:
+                    raise errors.Refused("the node is older than its gateway; restart it to use encryption") from None
+                self._cache.put(entry, material, ttl_s=ttl_s)
+        return material

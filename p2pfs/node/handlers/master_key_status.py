@@ -1,0 +1,77 @@
+"""Reports on master keys: the faults for `status`, and the warnings for `s3 kms ls` and `doctor`."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator, Mapping, Sequence
+
+from p2pfs import errors
+from p2pfs.core.health import Problem
+from p2pfs.core.master_keys.registry import Registry, Version
+from p2pfs.node.handlers.services import Services
+from p2pfs.node.meta.keyring import KeyringState
+from p2pfs.node.meta.master_keys import RESTORE_ADVICE
+
+MAX_NAMED = 3
+
+
+def master_key_problems(services: Services) -> list[Problem]:
+    """Return this node's faults, without querying other nodes; none if the ledger is not readable now."""
+    keys, node = services.master_keys, services.caller.name
+    lacking: list[Version] = []
+    if services.cluster.has_disk_fault:
+        return []
+    with contextlib.suppress(errors.Unready):
+        lacking = [it for it in keys.registry().in_use() if it.fingerprint not in keys.keyring.keys]
+    problems = []
+    if missing := [it for it in lacking if it.fingerprint in keys.unavailable]:
+        is_complete = len(services.cluster.live_peers()) + 1 == services.cluster.size
+        problems.append(Problem("lost" if is_complete else "at-risk", (
+            f"no reachable member has the master key {_labels(missing)}, so the objects that use it cannot be read; "
+            f"put a key file back, {RESTORE_ADVICE}. To give it up: `s3 kms rotate`, delete the objects, `s3 kms rm`"
+        )))
+    elif lacking:
+        problems.append(Problem("degraded", f"{node} is fetching the master key {_labels(lacking)}"))
+    if keys.keyring.error and keys.keyring.keys:
+        problems.append(Problem("degraded", f"{node} cannot save its master keys: {keys.keyring.error}"))
+    return problems
+
+
+def cluster_warnings(services: Services) -> list[dict[str, str]]:
+    """Like `warnings`, after asking the members; none if there are no keys, or the ledger is not readable now."""
+    with contextlib.suppress(errors.Unready):
+        if (registry := services.master_keys.registry()).in_use():
+            return list(warnings(services, registry, services.master_keys.keyring.share()))
+    return []
+
+
+def warnings(services: Services, registry: Registry, states: Mapping[str, KeyringState]) -> Iterator[dict[str, str]]:
+    """Yield what endangers the keys, as `node`, `what` and `do`. `states` has the members that responded."""
+    versions, cluster = registry.in_use(), services.cluster
+    if unexported := [it for it in versions if not it.is_exported]:
+        yield {
+            "node": "", "what": f"the master key {_labels(unexported)} was never exported, and no backup has it",
+            "do": "run `p2pfs-cli s3 kms export FILE`, and keep the file apart from the disks and their backups",
+        }
+    if rare := [it for it in versions if len(holders(it, states)) <= cluster.size // 2]:
+        yield {
+            "node": "", "what": f"the master key {_labels(rare)} is saved on too few of the members that respond",
+            "do": RESTORE_ADVICE,
+        }
+    for id, state in sorted(states.items()) if versions else ():
+        if state.shared_with:
+            yield {
+                "node": cluster.name_of(id),
+                "what": f"its master keys ({state.path}) are on the same file system as its blocks "
+                        f"({state.shared_with[0]}), so whoever gets that disk can decrypt them",
+                "do": "set [s3] master_key_file to a file on another disk (docs/ENCRYPTION.md), restart, and rotate",
+            }
+
+
+def holders(version: Version, states: Mapping[str, KeyringState]) -> list[str]:
+    """Return the ids of the members that have a version in their files."""
+    return [id for id, state in states.items() if version.fingerprint in state.saved]
+
+
+def _labels(versions: Sequence[Version]) -> str:
+    return ", ".join(it.label for it in versions[:MAX_NAMED]) + " and more" * (len(versions) > MAX_NAMED)
