@@ -36,7 +36,7 @@ def _rotate(call: Invocation) -> int:
 
 
 def _list(call: Invocation) -> int:
-    keys = call.client.master_keys()
+    keys = call.client.list_master_keys()
     call.output.table(("NAME", "VERSION", "STATE", "MADE", "MEMBERS", "EXPORTED", "FINGERPRINT"), (
         (jsonable(it), (
             it.name, str(it.version), it.state, time.strftime("%F", time.gmtime(it.created)), str(len(it.members)),
