@@ -13,8 +13,8 @@ x-environment: &environment
 x-node: &node
   image: ${P2PFS_IMAGE:-localhost/p2pfs:0.2.0}
   command: [p2pfs-node, s3, --data=/data]
-  healthcheck:  # a majority is up, and the access key and buckets exist
-    test: [CMD-SHELL, p2pfs-cli --json --timeout=10s s3 key ls | grep -q access_key]
+  healthcheck:  # writes succeed, and the access key and buckets exist
+    test: [CMD, curl, -fsS, "http://127.0.0.1:4881/minio/health/cluster"]
     interval: 10s
     timeout: 15s
     start_period: 60s

@@ -16,8 +16,8 @@ services:
     volumes:
       - data:/data
       - keys:/keys  # master keys: put this volume on another disk, and back it up
-    healthcheck:  # the node is up, and its access key and buckets exist
-      test: [CMD-SHELL, p2pfs-cli --json --timeout=10s s3 key ls | grep -q access_key]
+    healthcheck:  # writes succeed, and the access key and buckets exist
+      test: [CMD, curl, -fsS, "http://127.0.0.1:4881/minio/health/cluster"]
       interval: 10s
       timeout: 15s
       start_period: 60s

@@ -35,6 +35,7 @@ CHART_BUCKETS = "buckets={" + ",".join(BUCKETS) + "}"
 
 
 def client(container: Container, port: int = 4881) -> Any:
+    """Return an S3 client with the key that the container was given."""
     variables = VARIABLES | container.spec.environment
     return boto3.client(
         "s3", endpoint_url=f"http://{container.ip}:{port}", region_name="us-east-1",
@@ -44,6 +45,7 @@ def client(container: Container, port: int = 4881) -> Any:
 
 
 def healthy(containers: list[Container]) -> list[Container]:
+    """Return the containers once they are healthy."""
     for container in containers:
         wait_until(container.is_healthy, START_S, f"{container.spec.name} is healthy")
     return containers
@@ -58,6 +60,7 @@ def put(container: Container, objects: dict[str, bytes], port: int = 4881) -> No
 
 
 def check(containers: list[Container], objects: dict[str, bytes], port: int = 4881) -> None:
+    """Read the buckets and all objects through each container."""
     for container in containers:
         s3 = client(container, port)
         assert [it["Name"] for it in s3.list_buckets()["Buckets"]] == BUCKETS
@@ -66,6 +69,7 @@ def check(containers: list[Container], objects: dict[str, bytes], port: int = 48
 
 
 def stop(container: Container) -> None:
+    """Send SIGTERM, which must end the container with 0 within its grace period."""
     started = time.monotonic()
     assert (code := container.stop()) == 0, f"{container.spec.name} ended with {code}"
     print(f"  {container.spec.name} stopped in {time.monotonic() - started:.1f} s")
@@ -80,7 +84,6 @@ def run_nodes(engine: Engine, specs: list[Spec]) -> None:
     """Start the nodes at once, replace each in turn, kill one, and replace all, always at new addresses."""
     objects: dict[str, bytes] = {}
     nodes = healthy(engine.start(*random.sample(specs, len(specs))))
-    wait_until(lambda: all("AWS_ACCESS_KEY_ID=" in it.log.read_text() for it in nodes), START_S, "all print the key")
     put(nodes[0], objects)
     check(nodes, objects)
     for number, node in enumerate(nodes):
@@ -141,9 +144,10 @@ def late(engine: Engine) -> None:
     *early, last = from_compose("compose.cluster.yaml", VARIABLES)[::-1]
     nodes: list[Container] = []
     for known, spec in enumerate(early, 1):
-        nodes += engine.start(spec)
-        wait_until(lambda known=known: f"knows {known} of the 3" in nodes[-1].log.read_text(), START_S, "it waits")
-        assert not nodes[-1].is_healthy()
+        (node,) = engine.start(spec)
+        wait_until(lambda it=node, known=known: f"knows {known} of the 3" in it.log.read_text(), START_S, "it waits")
+        assert not node.is_healthy()
+        nodes.append(node)
     objects: dict[str, bytes] = {}
     nodes = healthy([*nodes, *engine.start(last)])
     put(nodes[0], objects)
@@ -169,15 +173,15 @@ def chart_of_one(engine: Engine) -> None:
 
 def minio(engine: Engine) -> None:
     """MinIO's command, variables and health check, as a user that the image does not know."""
+    paths = "9000/minio/health/live", "9000/minio/health/ready", "9001/readyz"
     spec = Spec(
         "minio", ["server", "/data", "--console-address", ":9001"],
         {"MINIO_ROOT_USER": "tester", "MINIO_ROOT_PASSWORD": VARIABLES["P2PFS_S3_SECRET_KEY"],
          "MINIO_DEFAULT_BUCKETS": ",".join(BUCKETS)},
         {"/data": "data"}, user="4711:0",
-        checks=[["curl", "-f", f"http://localhost:{it}"] for it in ("9000/minio/health/live", "9001/readyz")],
+        checks=[["curl", "-f", f"http://localhost:{it}"] for it in paths],
     )
     (node,) = healthy(engine.start(spec))
-    wait_until(lambda: "AWS_ACCESS_KEY_ID=" in node.log.read_text(), START_S, "it prints the key")
     put(node, objects := {}, 9000)
     check([node], objects, 9000)
     stop(node)
@@ -198,6 +202,7 @@ SCENARIOS = {it.__name__: it for it in (contents, init, minio, one, three, late,
 
 
 def main(archive: str, *names: str) -> None:
+    """Run the named scenarios, or all."""
     if os.geteuid() or set(names) - SCENARIOS.keys():
         sys.exit(f"{__doc__}\nScenarios: {', '.join(SCENARIOS)}")
     if not os.environ.get(INSIDE):

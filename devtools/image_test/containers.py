@@ -33,6 +33,8 @@ exec chroot "$root" "$@" < /dev/null
 
 
 class Image(NamedTuple):
+    """An unpacked image."""
+
     root: Path
     config: dict[str, Any]
     """The configuration in the OCI archive, with the history."""
@@ -42,6 +44,7 @@ class Image(NamedTuple):
 
 @contextlib.contextmanager
 def unpacked(archive: str) -> Iterator[Image]:
+    """Mount the file system of an OCI archive. The archive in Docker's format must be beside it."""
     with tarfile.open(archive.replace(".oci.", ".docker.")) as tar:
         docker = json.load(tar.extractfile(json.load(tar.extractfile("manifest.json"))[0]["Config"]))
     with tempfile.TemporaryDirectory() as store:  # not buildah's own, so that all files come from the archive
@@ -70,6 +73,7 @@ class Engine:
 
     @staticmethod
     def make_bridge() -> None:
+        """Create the network, once in a process."""
         output("ip", "-batch", "-", input=f"link add hub up type bridge\naddress add {SUBNET}.1/24 dev hub\n")
 
     def write_hosts(self) -> None:
@@ -100,6 +104,7 @@ class Engine:
             output("cp", "-a", f"{self.image.root}{path}", volume)
 
     def close(self) -> None:
+        """Kill what still runs."""
         for container in list(self.running):
             container.stop(signal.SIGKILL)
 
@@ -135,6 +140,7 @@ class Container:
         engine.write_hosts()
 
     def release(self) -> None:
+        """Let the command start, and wait for the entry point, so that a signal reaches it."""
         self._process.stdin.write(b"\n")
         self._process.stdin.close()
         wait_until(self._has_started, 30, "the entry point runs")
@@ -155,6 +161,7 @@ class Container:
         )
 
     def is_healthy(self) -> bool:
+        """Run the checks of the description, and that of the image."""
         return all(self.run(*it).returncode == 0 for it in (*self.spec.checks, self.engine.image.health_check))
 
     def stop(self, number: int = signal.SIGTERM) -> int:

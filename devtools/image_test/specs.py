@@ -39,17 +39,19 @@ class Spec:
 
 
 def output(*command: object, **options: Any) -> str:
+    """Run a command that must succeed, and return its standard output."""
     return subprocess.run([*map(str, command)], check=True, stdout=subprocess.PIPE, text=True, timeout=300,
                           **options).stdout
 
 
 def from_compose(file: str, variables: dict[str, str]) -> list[Spec]:
+    """Validate a file in conf/ with these variables, and return its services."""
     program = ["docker-compose"] if shutil.which("docker-compose") else ["docker", "compose"]
     text = output(*program, "-f", ROOT / "conf" / file, "config", "--format=json", env=os.environ | variables)
     return [
         Spec(
             name, service["command"], service["environment"], {it["target"]: it["source"] for it in service["volumes"]},
-            checks=[["sh", "-c", service["healthcheck"]["test"][1]]],
+            checks=[service["healthcheck"]["test"][1:]],
             grace_s=float(service["stop_grace_period"].removesuffix("s")),
         )
         for name, service in json.loads(text)["services"].items()
@@ -64,6 +66,7 @@ def render(*settings: str) -> list[dict[str, Any]]:
 
 
 def from_chart(*settings: str) -> list[Spec]:
+    """Return the pods of the chart with these values."""
     objects = {(it["kind"], it["metadata"]["name"]): it for it in render(*settings)}
     ((name, stateful),) = ((name, it["spec"]) for (kind, name), it in objects.items() if kind == "StatefulSet")
     assert objects["Service", stateful["serviceName"]]["spec"]["publishNotReadyAddresses"]
