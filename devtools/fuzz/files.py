@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import logging
 import os
 import tempfile
@@ -13,7 +14,7 @@ from devtools.fuzz.messages import check_pins
 from p2pfs import errors, ini
 from p2pfs.config import loading
 from p2pfs.config.options import ALL_OPTIONS, Config
-from p2pfs.core.auth import invitation, share_links, tokens
+from p2pfs.core.auth import credentials_file, invitation, share_links, tokens
 from p2pfs.core.auth.invitation import InvitationToken
 from p2pfs.core.gitignore import Patterns
 from p2pfs.core.meta.pins import Pin
@@ -166,3 +167,9 @@ def parse_certificate(der: bytes) -> certificates.CertInfo:
         return certificates.read(der)
     except ValueError as error:
         raise errors.IdentityRefused(str(error)) from None
+
+
+def check_credentials(parsed: credentials_file.Credentials) -> None:
+    """A key that was accepted is read the same from JSON."""
+    again = json.dumps({"accessKey": parsed.access_key, "secretKey": parsed.secret_key})
+    assert credentials_file.parse(again.encode(), "-")[:2] == parsed[:2]

@@ -11,7 +11,7 @@ from devtools.fuzz.harness import Target
 from p2pfs import errors
 from p2pfs.config.options import ALL_OPTIONS, SECTIONS
 from p2pfs.core import dashboard_stats
-from p2pfs.core.auth import invitation, tokens
+from p2pfs.core.auth import credentials_file, invitation, tokens
 from p2pfs.core.ipld import dagpb, unixfs
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.meta import pins
@@ -380,6 +380,11 @@ TARGETS: dict[str, Target] = {
             "patterns", files.parse_patterns, (UsageError,), files.check_patterns,
             ("- ", "+ ", "--exclude=", "proj/", "secret", "*.tmp", "**/", "/***", "~/", "!", "[", "]", "\\", "\n"),
             max_bytes=256,
+        ),
+        Target(
+            "credentials", lambda data: credentials_file.parse(data, "-"), (UsageError,), files.check_credentials,
+            ("AWS_ACCESS_KEY_ID=", "aws_secret_access_key = ", "export ", "[default]\n", '"accessKey":', '"secretKey":',
+             '"expiration":"', "2030-01-31T12:00:00Z", "'", "\r\n", "\xff\xfe", *_JSON),
         ),
         Target("clock", parse_checkpoint, (), max_bytes=64),
         Target("revoked", files.parse_revoked, (), files.check_revoked),

@@ -132,6 +132,8 @@ EXAMPLES = {
   p2pfs-cli s3 mb backups
   p2pfs-cli s3 key new --bucket=backups               print credentials for aws, restic and others
   p2pfs-cli s3 key new --name=laptop --bucket=photos,mail --expires=90d
+  p2pfs-cli s3 key new --role=backup --bucket=backups --prefix=laptop/
+  p2pfs-cli s3 key import --name=loki --bucket=logs loki.env
   p2pfs-cli s3 key ls
   p2pfs-cli s3 quota backups 500GiB
   p2pfs-cli s3 parity backups 4+2

@@ -1,20 +1,25 @@
-"""Implements `s3 key`, which creates, lists and removes access keys."""
+"""Implements `s3 key`, which creates, imports, lists and removes access keys."""
 
 from __future__ import annotations
 
+import sys
 import time
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
+from p2pfs import errors
 from p2pfs.cli.invocation import Invocation, jsonable
 
 if TYPE_CHECKING:
-    from p2pfs.client.reports import AccessKey
+    from p2pfs.client.reports import AccessKey, NewAccessKey
+    from p2pfs.core.auth.credentials_file import Credentials
 
 
 def key(call: Invocation) -> int:
     """Run an `s3 key` subcommand."""
     if call.options["new"]:
         _create(call)
+    elif call.options["import"]:
+        _import(call)
     elif call.options["rm"]:
         removed = call.client.remove_access_key(call.options["ACCESS_KEY"])
         call.output.result(
@@ -25,35 +30,98 @@ def key(call: Invocation) -> int:
     return 0
 
 
+def _limits(call: Invocation) -> dict[str, Any]:
+    return {
+        "role": call.options["--role"] or "store", "bucket": call.options["--bucket"],
+        "prefix": call.options["--prefix"], "name": call.options["--name"] or "",
+        "expires_s": call.duration("--expires"),
+    }
+
+
 def _create(call: Invocation) -> None:
     """Create an access key and print it as environment variables for S3 clients. The secret is shown only once."""
-    new = call.client.new_access_key(
-        role=call.options["--role"] or "store", bucket=call.options["--bucket"], name=call.options["--name"] or "",
-        expires_s=call.duration("--expires"),
-    )
+    new = call.client.new_access_key(**_limits(call))
     call.output.result(jsonable(new), f"AWS_ACCESS_KEY_ID={new.access_key}\nAWS_SECRET_ACCESS_KEY={new.secret_key}")
+    _print_endpoint(call, new)
+    call.output.remark(f"{_summary(new)}; the secret is shown once; p2pfs-cli s3 key rm {new.access_key} revokes it")
+
+
+def _print_endpoint(call: Invocation, new: NewAccessKey) -> None:
+    """Print to standard error: standard output gets exported, and the node cannot know how a client reaches it."""
+    from p2pfs.config.value_types import is_loopback
+
+    if new.endpoint:
+        call.output.remark(f"AWS_ENDPOINT_URL={new.endpoint}")
+    if new.region:
+        call.output.remark(f"AWS_DEFAULT_REGION={new.region}")
+    if not new.endpoint:
+        call.output.remark("this node does not serve S3 ([s3] listen); use the endpoint of another node")
+    elif is_loopback(new.endpoint.partition("://")[2]):
+        call.output.remark("only programs on the node's machine can reach that endpoint; [s3] listen changes it")
+
+
+def _import(call: Invocation) -> None:
+    """Add a key that applications already have. Options override the name and the expiry in its file."""
+    limits, given = _limits(call), _read_credentials(call)
+    limits["name"] = limits["name"] or given.name
+    if limits["expires_s"] is None and given.expires is not None:
+        limits["expires_s"] = given.expires - time.time()
+        if limits["expires_s"] < 1:
+            raise errors.UsageError(f"this key expired at {_time(given.expires)}; --expires gives it a new lifetime")
+    new = call.client.new_access_key(access_key=given.access_key, secret_key=given.secret_key, **limits)
+    fields = {name: value for name, value in jsonable(new).items() if name != "secret_key"}
+    call.output.result(fields, f"{new.access_key} is imported: {_summary(new)}")
+    _print_endpoint(call, new)
+
+
+def _read_credentials(call: Invocation) -> Credentials:
+    from p2pfs.core.auth import credentials_file
+
+    path = call.options["FILE"] or "-"
+    if path == "-" and sys.stdin is not None and sys.stdin.isatty():
+        import getpass
+
+        try:  # neither is echoed, in case both are pasted at once
+            entered = getpass.getpass("access key (not shown): "), getpass.getpass("secret key (not shown): ")
+        except (EOFError, UnicodeError):
+            raise errors.UsageError("no key was entered") from None
+        if not all(it.strip() for it in entered):
+            raise errors.UsageError("both the access key and the secret key are needed")
+        return credentials_file.Credentials(entered[0].strip(), entered[1].strip())
+    try:
+        with open(0 if path == "-" else path, "rb", closefd=path != "-") as file:
+            data = file.read(credentials_file.MAX_BYTES + 1)
+    except OSError as error:  # the path is not quoted, since a user may have typed the secret there
+        raise errors.UsageError(
+            f"cannot read the file: {error.strerror}; a key comes from a file or standard input, not from an argument"
+        ) from None
+    return credentials_file.parse(data, "standard input" if path == "-" else path, call.options["--profile"])
+
+
+def _summary(new: NewAccessKey) -> str:
     scope = f"bucket{'s' * (',' in new.bucket)} {new.bucket}" if new.bucket else "all buckets"
     until = "" if new.expires is None else f", until {_time(new.expires)}"
-    call.output.remark(
-        f"role {new.role}, {scope}{until}; the secret is shown once; p2pfs-cli s3 key rm {new.access_key} revokes it"
-    )
-    if new.endpoint:
-        call.output.remark(f"this node serves S3 at {new.endpoint}")
+    return f"role {new.role}, {scope}{new.prefix and ', prefix ' + new.prefix}{until}"
 
 
 def _list(call: Invocation) -> None:
     keys = call.client.access_keys()
-    columns = 6 if any(it.name or it.expires for it in keys) else 4  # scripts may rely on the first four alone
+    is_wide = sys.stdout.isatty() or any(it.name or it.expires or it.prefix for it in keys)
+    columns = None if is_wide else 4  # scripts may rely on the first four alone
     call.output.table(
-        ("ACCESS KEY", "ROLE", "BUCKET", "MADE", "EXPIRES", "NAME")[:columns],
+        ("ACCESS KEY", "ROLE", "BUCKET", "MADE", "EXPIRES", "NAME", "LAST USED")[:columns],
         ((jsonable(it), _cells(it)[:columns]) for it in keys),
     )
+    if any(it.last_used for it in keys):
+        call.output.remark("a key's use is recorded once an hour, so the last one may be up to an hour later")
 
 
 def _cells(row: AccessKey) -> tuple[str, ...]:
     expires = "never" if row.expires is None else "expired" if row.expires <= time.time() else _time(row.expires)
     made = time.strftime("%F", time.gmtime(row.created))
-    return row.access_key, row.role, row.bucket or "all", made, expires, row.name
+    scope = ",".join(f"{it}/{row.prefix}" for it in row.bucket.split(",")) if row.prefix else row.bucket or "all"
+    used = "never" if row.last_used is None else _time(row.last_used)
+    return row.access_key, row.role, scope, made, expires, row.name or "-", used
 
 
 def _time(seconds: float) -> str:

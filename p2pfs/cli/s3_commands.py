@@ -11,6 +11,8 @@ from p2pfs.core.meta.buckets import DEFAULT_PARITY
 
 def s3(call: Invocation) -> int:
     """Run an `s3` subcommand: manage access keys, a quota or a parity setting, or export or import a backup."""
+    if call.options["key"]:
+        return key(call)
     if call.options["export"]:
         return export_buckets(call)
     if call.options["import"]:
@@ -19,9 +21,7 @@ def s3(call: Invocation) -> int:
         return _create_or_delete(call)
     if call.options["quota"]:
         return _quota(call)
-    if call.options["parity"]:
-        return _parity(call)
-    return key(call)
+    return _parity(call)
 
 
 def _create_or_delete(call: Invocation) -> int:

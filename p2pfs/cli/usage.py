@@ -56,6 +56,9 @@ Usage:
   p2pfs-cli [options] s3 mb [--] BUCKET
   p2pfs-cli [options] s3 rb [--] BUCKET
   p2pfs-cli [options] s3 key new [--name=NAME] [--bucket=BUCKET] [--role=ROLE] [--expires=TIME]
+                                 [--prefix=PREFIX]
+  p2pfs-cli [options] s3 key import [--name=NAME] [--bucket=BUCKET] [--role=ROLE] [--expires=TIME]
+                                    [--prefix=PREFIX] [--profile=NAME] [--] [FILE]
   p2pfs-cli [options] s3 key ls
   p2pfs-cli [options] s3 key rm [--] ACCESS_KEY
   p2pfs-cli [options] s3 quota [--] BUCKET [SIZE]
@@ -131,7 +134,9 @@ Verbs for the cluster (work that they start continues on the node if you do not 
   web       print a link that opens the console and logs your browser in; the link contains a token
   s3 mb     create a bucket
   s3 rb     delete a bucket that has no objects, versions or delete markers
-  s3 key    create, list and remove access keys for S3 clients; they are valid on every node
+  s3 key    create, list and remove access keys for S3 clients; they are valid on every node. `import`
+            adds a key that applications already have, from FILE, standard input or a prompt: an env file,
+            an AWS credentials file, or the JSON of mc. The last use in `ls` is recorded once an hour
   s3 quota  show a bucket's quota; SIZE sets it and `none` removes it
   s3 parity  show how a bucket stores new objects; SETTING is an erasure code such as 4+2, `off` for
             replicas, or `default` to follow the cluster
@@ -223,8 +228,11 @@ Options of some verbs:
   --revoke           make every node reject it; anyone who knows the cluster secret can return with
                      another identity, so replace the secret too
   --role=ROLE        read: read data and cluster status; store: also add data, and remove S3 objects;
-                     admin: everything, including removing pins. Access keys default to store
+                     admin: everything, including removing pins. Access keys default to store, and can be
+                     backup: read and add S3 objects, but not delete or overwrite them
   --bucket=BUCKET    restrict the access key to this bucket, or to several: photos,backups
+  --prefix=PREFIX    restrict the access key to this folder in each of its buckets, such as loki/
+  --profile=NAME     the section of an AWS credentials file that has several keys
   --expires=TIME     lifetime, such as 10m or 90d; defaults to 365d (grant), 1h (invite),
                      30d (token), 1d (web), 7d (share); stored data and access keys do not expire
                      by default

@@ -301,6 +301,10 @@ class AccessKey(ExtraFields, _AccessKey):
     """A label for people."""
     expires: float | None = None
     """Unix time in seconds, or None if it does not expire."""
+    prefix: str = ""
+    """The folder in each of its buckets that the key is restricted to, or empty."""
+    last_used: float | None = None
+    """Unix time in seconds, up to an hour before the real last use. None if no use is recorded."""
 
 
 class _NewAccessKey(NamedTuple):
@@ -318,6 +322,9 @@ class NewAccessKey(ExtraFields, _NewAccessKey):
     expires: float | None = None
     endpoint: str = ""
     """The URL of the node's S3 gateway, or empty if it is not running or the node does not tell."""
+    region: str = ""
+    """The region to give to clients, or empty if the node does not tell."""
+    prefix: str = ""
 
     def __repr__(self) -> str:
         return f"NewAccessKey({self.access_key!r}, role={self.role!r}, bucket={self.bucket!r})"

@@ -12,6 +12,7 @@ from typing import Any, NamedTuple, Protocol
 
 from p2pfs import errors
 from p2pfs.core.auth import share_links
+from p2pfs.core.auth.rights import BACKUP
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.meta import ledger_conflicts, object_lock
 from p2pfs.core.meta.buckets import BUCKET, OBJECT, PARITY, PART, SCHEME, VERSION, is_bucket_name, split_name, value_of
@@ -22,8 +23,12 @@ KEY, UPLOAD = "key", "upload"
 LIMITED_KEY = "limited-key"
 """An access key with an expiry or several buckets. Older versions would ignore those limits, so they must not find it.
 """
-KEY_KINDS = (LIMITED_KEY, KEY)
-"""The kinds of access keys. If an older version or a backup gave one name to both, the first one counts."""
+RESTRICTED_KEY = "restricted-key"
+"""An access key with a prefix or the role `backup`, which the versions that know LIMITED_KEY must not find either."""
+KEY_USE = "key-use"
+"""When an access key was last used. In a backup, the key's own row has that time, as `used`."""
+KEY_KINDS = (RESTRICTED_KEY, LIMITED_KEY, KEY)
+"""The kinds of access keys. If an older version or a backup gave one name to several, the first one counts."""
 EXPORTED_KINDS = (BUCKET, *KEY_KINDS, PARITY, OBJECT, VERSION)
 """The kinds of rows in a backup."""
 MIN_VERSION = -(2**63)
@@ -107,7 +112,12 @@ class Scope(NamedTuple):
 
 def is_transient(kind: str) -> bool:
     """Return whether rows of this kind are specific to one cluster, so that an import skips them."""
-    return kind in (UPLOAD, PART, INCIDENT, share_links.KIND) or kind.startswith(ledger_conflicts.PREFIX)
+    return kind in (UPLOAD, PART, INCIDENT, KEY_USE, share_links.KIND) or kind.startswith(ledger_conflicts.PREFIX)
+
+
+def is_restricted(key: dict[str, Any]) -> bool:
+    """Return whether an access key with this value is of the kind RESTRICTED_KEY."""
+    return bool(key.get("prefix")) or key.get("role") == BACKUP
 
 
 def describe(row: Row) -> dict[str, str]:
@@ -152,9 +162,10 @@ def check(row: Row) -> None:
     elif kind in KEY_KINDS:
         is_valid &= not bucket and not version and "at" in value
         is_valid &= all(isinstance(value.get(name), str) for name in ("role", "bucket", "secret"))
-        is_valid &= isinstance(value.get("name", ""), str)
-        expires = value.get("expires", 0)
-        is_valid &= type(expires) is int and 0 <= expires < 2**45 and (kind == LIMITED_KEY or "expires" not in value)
+        is_valid &= all(isinstance(value.get(name, ""), str) for name in ("name", "prefix"))
+        is_valid &= all(type(it) is int and 0 <= it < 2**45 for it in (value.get("expires", 0), value.get("used", 0)))
+        is_valid &= kind != KEY or "expires" not in value
+        is_valid &= (kind == RESTRICTED_KEY) == is_restricted(value)
     elif kind == PARITY:
         is_valid &= is_bucket_name(bucket) and not key and not version and isinstance(value.get("parity"), str)
     elif kind in (OBJECT, VERSION) and is_valid:
@@ -226,8 +237,8 @@ def _unchanged(current: Row) -> RestorePlan:
 
 
 def _is_same(existing: Row, row: Row) -> bool:
-    """Return whether two rows differ at most in how their content is stored, which is up to each cluster."""
-    ignored = {"coding": None, "replicas": None}
+    """Return whether two rows differ at most in how their content is stored, or in an access key's last use."""
+    ignored = {"coding": None, "replicas": None, "used": None}
     return value_of(existing) | ignored == value_of(row) | ignored
 
 

@@ -244,7 +244,7 @@ def test_key_of_the_command_line_keeps_its_limits_in_a_backup(api: Api, tmp_path
     assert api.node.cli("s3", "key", "new", "--bucket=,", check=False).returncode == 2
     (new,) = api.node.json("s3", "key", "new", "--name=nightly", "--bucket=s3://bbb/, aaa", "--expires=9d")
     before = api.node.json("s3", "key", "ls")
-    assert re.search(r"store +aaa,bbb +\S+ +\d{4}\S+Z +nightly\n", api.node.cli("s3", "key", "ls").stdout)
+    assert re.search(r"store +aaa,bbb +\S+ +\d{4}\S+Z +nightly +never\n", api.node.cli("s3", "key", "ls").stdout)
     api.node.cli("s3", "export", "--metadata-only", str(tmp_path / "backup"))
     api.node.cli("s3", "key", "rm", new["access_key"])
     api.node.cli("s3", "import", str(tmp_path / "backup"))

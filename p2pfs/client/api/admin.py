@@ -37,6 +37,7 @@ from p2pfs.client.reports import (
     ScrubStep,
     Status,
 )
+from p2pfs.core.auth.rights import BACKUP
 from p2pfs.core.meta.buckets import OBJECT, PART, VERSION, is_bucket_name
 from p2pfs.core.protocol import wire
 from p2pfs.crypt import is_link, without_key
@@ -205,12 +206,13 @@ class AdminApi(ClientBase):
 
     def new_access_key(
         self, *, role: str = "store", bucket: str | None = None, access_key: str | None = None,
-        secret_key: str | None = None, name: str = "", expires_s: float | None = None,
+        secret_key: str | None = None, name: str = "", expires_s: float | None = None, prefix: str | None = None,
     ) -> NewAccessKey:
         """Create an S3 access key for all buckets, or for those in `bucket`, which are separated by commas.
 
-        The key and the secret are random unless given. `name` is a label. Nodes of older versions reject a key that
-        expires or has several buckets. Raises Refused if the key exists; also UsageError, Forbidden, Unsupported.
+        The key and the secret are random unless given. `name` is a label. `prefix` restricts the key to one folder of
+        its buckets. The role `backup` is `store` without deleting and overwriting. Nodes of older versions reject a key
+        with a limit that they do not know. Raises Refused if the key exists; also UsageError, Forbidden, Unsupported.
         """
         request: dict[str, Any] = {
             "do": "new", "role": role, "bucket": bucket, "access_key": access_key, "secret_key": secret_key,
@@ -218,14 +220,15 @@ class AdminApi(ClientBase):
         if name or expires_s is not None or (bucket and not is_bucket_name(bucket)):
             # With `new`, an older node would ignore these, and make a key that never expires.
             request |= {"do": "create", "name": name, "expires_s": expires_s and _check_finite(expires_s)}
+        if prefix is not None or role == BACKUP:
+            request |= {"do": "create-restricted", "prefix": prefix}
         try:
             return parse_line(NewAccessKey, self._calls.body(self._deadline(), "KEYS", wire.dump_json(request)))
         except errors.ProtocolError as error:
-            if "new, list or remove" not in str(error):  # the refusal of every older version
+            if "list or remove" not in str(error):  # the refusal of every older version
                 raise
-            raise errors.Unsupported(
-                "this node is too old for keys with a name, an expiry or several buckets; upgrade it"
-            ) from None
+            limits = "a name, an expiry or several buckets" if request["do"] == "create" else "a prefix or this role"
+            raise errors.Unsupported(f"this node is too old for keys with {limits}; upgrade it") from None
 
     def access_keys(self) -> list[AccessKey]:
         """Return all access keys, without their secrets."""

@@ -9,11 +9,13 @@ from p2pfs import errors
 from p2pfs.client.json_parsing import parse
 from p2pfs.client.reports import AccessKey, NewAccessKey
 from p2pfs.config import is_loopback
-from p2pfs.core.auth.rights import Right
+from p2pfs.core.auth.key_format import REGION
+from p2pfs.core.auth.rights import BACKUP, Right
 from p2pfs.core.meta.buckets import is_bucket_name
 from p2pfs.core.protocol import wire
 from p2pfs.gateway.api.route_types import DRY_RUN, ApiCall, Route
-from p2pfs.gateway.s3.handlers.bucket_settings import REGION
+
+_RESTIC_LOCKS = "# restic deletes its locks: allow this key s3:DeleteObject on restic/locks/* in the bucket's policy\n"
 
 
 class Key(NamedTuple):
@@ -27,6 +29,10 @@ class Key(NamedTuple):
     created: float
     expires: float | None
     is_expired: bool
+    prefix: str
+    """The folder in each of its buckets that the key is restricted to, or empty."""
+    last_used: float | None
+    """Up to an hour before the real last use. Null if no use is recorded."""
 
 
 class KeyList(NamedTuple):
@@ -43,11 +49,17 @@ class NewKey(NamedTuple):
 
     name: str = ""
     """A label for people."""
-    role: Literal["read", "store", "admin"] = "store"
+    role: Literal["read", "backup", "store", "admin"] = "store"
+    """`backup` is `store` without deleting and overwriting."""
     buckets: list[str] | None = None
     """The only buckets that the key is for. They need not exist yet."""
     expires_s: int | None = None
     """The key's lifetime."""
+    prefix: str | None = None
+    """The only folder, in each of `buckets`, that the key is for."""
+    access_key: str | None = None
+    """With `secret_key`, imports a key that applications already have."""
+    secret_key: str | None = None
 
 
 class Snippets(NamedTuple):
@@ -81,7 +93,10 @@ class RevokedKey(NamedTuple):
 def _describe(call: ApiCall, key: AccessKey | NewAccessKey) -> Key:
     is_expired = key.expires is not None and key.expires * 1000 <= call.ctx.node.stamp_ms()
     buckets = key.bucket.split(",") if key.bucket else []
-    return Key(key.access_key, key.name, key.role, buckets, key.created or 0, key.expires, is_expired)
+    last_used = key.last_used if isinstance(key, AccessKey) else None
+    return Key(
+        key.access_key, key.name, key.role, buckets, key.created or 0, key.expires, is_expired, key.prefix, last_used
+    )
 
 
 def _list(call: ApiCall) -> KeyList:
@@ -95,8 +110,12 @@ def _create(call: ApiCall) -> CreatedKey:
     for name in buckets:
         if not is_bucket_name(name):  # an empty one, joined, would mean all buckets
             raise errors.UsageError(f"{name[:70]!r} is not a bucket name")
+    given = call.body.access_key, call.body.secret_key
+    if given != (None, None) and not all(given):
+        raise errors.UsageError("to import a key, give both access_key and secret_key")
     new = call.ctx.node.new_access_key(
-        role=call.body.role, bucket=",".join(buckets), name=call.body.name, expires_s=call.body.expires_s
+        role=call.body.role, bucket=",".join(buckets), name=call.body.name, expires_s=call.body.expires_s,
+        prefix=call.body.prefix, access_key=call.body.access_key, secret_key=call.body.secret_key,
     )
     note = ""
     if not new.endpoint:
@@ -110,15 +129,17 @@ def _create(call: ApiCall) -> CreatedKey:
 def _snippets(new: NewAccessKey, buckets: list[str]) -> Snippets:
     key, secret, endpoint = map(shlex.quote, (new.access_key, new.secret_key, new.endpoint or "ENDPOINT"))
     bucket = buckets[0] if buckets else ""
+    folder = f"{bucket}/{new.prefix}" if new.prefix else bucket
     exports = f"export AWS_ACCESS_KEY_ID={key}\nexport AWS_SECRET_ACCESS_KEY={secret}\n"
     exports += f"export AWS_DEFAULT_REGION={REGION}\n"
-    repository = shlex.quote(f"s3:{new.endpoint or 'ENDPOINT'}/{bucket or 'backups'}/restic")
+    repository = shlex.quote(f"s3:{new.endpoint or 'ENDPOINT'}/{folder.removesuffix('/') or 'backups'}/restic")
     return Snippets(
         f"{exports}export AWS_ENDPOINT_URL={endpoint}\n"  # older versions of aws ignore it, and would contact Amazon
-        f'aws --endpoint-url "$AWS_ENDPOINT_URL" s3 ls{bucket and " s3://" + bucket}',
+        f'aws --endpoint-url "$AWS_ENDPOINT_URL" s3 ls{folder and " " + shlex.quote("s3://" + folder)}',
         f"rclone config create p2pfs s3 provider=Other region={REGION} endpoint={endpoint} \\\n"
-        f"  access_key_id={key} secret_access_key={secret}\nrclone lsf p2pfs:{bucket}",
+        f"  access_key_id={key} secret_access_key={secret}\nrclone lsf {shlex.quote('p2pfs:' + folder)}",
         f"{exports}export RESTIC_REPOSITORY={repository}\n"
+        f"{_RESTIC_LOCKS if new.role == BACKUP else ''}"
         f"restic {'--no-lock snapshots' if new.role == 'read' else 'init'}",
     )
 
@@ -130,14 +151,14 @@ def _revoke(call: ApiCall) -> RevokedKey:
         key = matches[0]
     else:
         raise errors.NotFound(f"there is no access key {call.path_arg[:128]!r}")
-    scope = ", ".join(key.buckets) or "all buckets"
+    scope = ", ".join(f"{it}/{key.prefix}" if key.prefix else it for it in key.buckets) or "all buckets"
     lost = f"Programs and presigned URLs that use {key.name or key.access_key} will lose access to {scope}."
     return RevokedKey(key, ["The key has expired already." if key.is_expired else lost], call.is_dry_run)
 
 
 ROUTES = (
     Route("GET", "keys", Right.ADMINISTER, _list, "S3 access keys, without their secrets", KeyList),
-    Route("POST", "keys", Right.ADMINISTER, _create, "create an access key; only this response has its secret",
+    Route("POST", "keys", Right.ADMINISTER, _create, "create or import an access key; only this response has a secret",
           CreatedKey, status=201, json_body=NewKey),
     Route("DELETE", "keys/{access_key}", Right.ADMINISTER, _revoke, "revoke an access key", RevokedKey, (DRY_RUN,)),
 )

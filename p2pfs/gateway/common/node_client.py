@@ -337,7 +337,11 @@ class NodeClient(Client):
 
     def signer(self, access_key: str) -> dict[str, Any]:
         """Return the permissions and the secret of an access key. Raises NotFound."""
-        return self._call_json("SIGNER", {"access_key": access_key})
+        return self._call_json("SIGNER", {"access_key": access_key, "restricted": True})
+
+    def record_key_use(self, access_key: str) -> None:
+        """Record that an access key has signed a request."""
+        self._call_json("KEYS", {"do": "used", "access_key": access_key})
 
     def _call_json(self, verb: str, fields: dict[str, Any]) -> dict[str, Any]:
         return wire.parse_json(self.call(verb, wire.dump_json(fields)), dict)

@@ -1,15 +1,16 @@
 """Authorizes S3 requests.
 
-An access key's role grants permissions. ACLs and the bucket policy grant more, also to anonymous callers. A Deny in the
-policy overrides all of them.
+An access key's role grants permissions, within its buckets and its prefix. ACLs and the bucket policy grant more, also
+to anonymous callers. A Deny in the policy overrides all of them.
 """
 
 from __future__ import annotations
 
 from p2pfs.core.auth.rights import Right
 from p2pfs.core.meta.buckets import admin_settings, value_of
-from p2pfs.gateway.s3 import acls, object_lock_xml, policies
+from p2pfs.gateway.s3 import acls, key_limits, object_lock_xml, policies
 from p2pfs.gateway.s3.error_codes import S3Error
+from p2pfs.gateway.s3.paging import ListRequest
 from p2pfs.gateway.s3.policy_actions import BUCKET_CHANGES
 from p2pfs.gateway.s3.policy_context import AccessCheck, decide_for, upload_tags
 from p2pfs.gateway.s3.request import S3Request
@@ -54,7 +55,7 @@ def _make_check(request: S3Request, action: str, bucket: str, key: str, version_
 
 def _enforce(check: AccessCheck, right: Right) -> None:
     request, action = check.request, check.action
-    denial = request.denial(right, check.bucket)
+    denial = request.denial(right, check.bucket) or key_limits.denial(check, right)
     if denial is None:
         is_exempt = not check.bucket or (action in POLICY_ACTIONS and request.may(Right.ADMINISTER))
         if not is_exempt and _decide(check, request.backend.policy(check.bucket)) is False:
@@ -70,10 +71,13 @@ def _enforce(check: AccessCheck, right: Right) -> None:
 def authorize_inputs(request: S3Request, action: str) -> None:
     """Check the permissions that a request needs in addition to that of its operation, `action`. Raises S3Error.
 
-    An input without effect, such as a private ACL, needs none.
+    An input without effect, such as a private ACL, needs none. Whether an upload overwrites is known only when it is
+    committed, so a caller who may not do that gets a backend that refuses it.
     """
     headers = request.headers
     if action == "PutObject":
+        if request.is_write_once and not _policy_allows(request, "DeleteObject"):
+            request.backend = request.backend.without_overwrites()
         if acls.from_headers(headers):
             authorize(request, Right.STORE, "PutObjectAcl", request.bucket, request.key)
         if upload_tags(headers):
@@ -94,6 +98,27 @@ def authorize_inputs(request: S3Request, action: str) -> None:
             authorize(request, Right.STORE, "PutBucketVersioning", request.bucket)
     elif action == "DeleteBucket":
         _authorize_bucket_deletion(request, request.backend.bucket(request.bucket))
+
+
+def authorize_upload_change(request: S3Request, upload: Object) -> None:
+    """Check that the caller may add parts to a multipart upload, complete it or abort it. Raises S3Error."""
+    is_foreign = request.is_write_once and upload.initiator != request.access_key
+    if is_foreign and not _policy_allows(request, "AbortMultipartUpload"):
+        raise S3Error("AccessDenied", "This access key has the role backup, and another key started this upload")
+
+
+def narrow_listing(request: S3Request, action: str, params: ListRequest) -> ListRequest:
+    """Limit a listing that starts above the access key's prefix to that prefix, unless the bucket grants it all."""
+    if params.prefix.startswith(request.key_prefix) or _is_granted(
+        AccessCheck(request, action, request.bucket), request.backend.bucket(request.bucket)
+    ):
+        return params
+    return params._replace(within=request.key_prefix)
+
+
+def _policy_allows(request: S3Request, action: str) -> bool:
+    check = AccessCheck(request, action, request.bucket, request.key)
+    return bool(_decide(check, request.backend.policy(request.bucket)))
 
 
 def authorize_copied_tags(request: S3Request, bucket: str, source: Object, version_id: str) -> None:

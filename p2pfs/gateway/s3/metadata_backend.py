@@ -19,7 +19,7 @@ from p2pfs.core.meta.ledger import ABSENT, EXISTS, MAX_SEQ, Row, RowKey, Txn
 from p2pfs.core.swim.versions import BUCKET_SERVICES, require_version
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.ttl_cache import TtlCache
-from p2pfs.gateway.s3 import object_lock_xml, rows
+from p2pfs.gateway.s3 import object_lock_xml, rows, write_once
 from p2pfs.gateway.s3.bucket_transaction import BatchTransaction
 from p2pfs.gateway.s3.error_codes import S3Error
 from p2pfs.gateway.s3.preconditions import NO_CONDITIONS, DeleteConditions
@@ -43,6 +43,7 @@ class Backend:
     def __init__(self, node: NodeClient) -> None:
         self._node: NodeClient | BatchTransaction = node
         self._client = node
+        self._may_overwrite = True
         self.small_objects = SmallObjects(node)
         self.reads = ObjectReads(node)
         self._policy_cache: TtlCache[str] = TtlCache(MAX_CACHED_BUCKETS)
@@ -53,6 +54,12 @@ class Backend:
         """Return a view for deletions that reads through a transaction and stages its writes there."""
         view = copy.copy(self)
         view._node = transaction
+        return view
+
+    def without_overwrites(self) -> Backend:
+        """Return a view whose `put` never replaces an object (`write_once.find_repeated`)."""
+        view = copy.copy(self)
+        view._may_overwrite = False
         return view
 
     # --- buckets -------------------------------------------------------------------------------------
@@ -250,7 +257,7 @@ class Backend:
         cached = self.cached_bucket(bucket_name)
         change: Txn | None = None
         written = new.replace(id=new.at * 1000)
-        if check is None and not cached.versioning and not new.lock:
+        if check is None and self._may_overwrite and not cached.versioning and not new.lock:
             change = Txn(
                 ((written.row_key(bucket_name), written.value()),), ((bucket_row_key(bucket_name), cached.seq),)
             )
@@ -266,12 +273,16 @@ class Backend:
             object_lock_xml.check_bucket(bucket, new.lock)
             if check is not None:
                 check(latest)
+            if not self._may_overwrite and (
+                repeated := write_once.find_repeated(bucket, new, latest, self.versions(bucket_name, new.key))
+            ):
+                return [], repeated, ()
             older = functools.partial(self._noncurrent_rows, bucket, new.key)
             writes = buckets.put_rows(bucket.row(), new.key, _to_row(bucket, latest), older, json.loads(new.value()))
             return writes, _parse_object(new.key, writes[0][1]), ()
 
         result = self.update_key(bucket_name, new.key, decide)
-        assert result is not None, "a put always writes"
+        assert result is not None, "a put always has a result"
         return result
 
     def delete(self, bucket_name: str, key: str, conditions: DeleteConditions = NO_CONDITIONS) -> Object | None:

@@ -50,6 +50,12 @@ class ListRequest(NamedTuple):
     marker: str = ""
     """Only entries after the marker are listed."""
     max_entries: int = MAX_ENTRIES
+    within: str = ""
+    """Keys that do not start with this are treated as absent. Unlike `prefix`, it does not affect common prefixes."""
+
+    def includes(self, key: str) -> bool:
+        """Return whether the listing covers a key."""
+        return key.startswith(self.prefix) and key.startswith(self.within)
 
 
 class ListPage(NamedTuple, Generic[AnyRow]):
@@ -73,7 +79,7 @@ def list_page(fetch: RowSource[AnyRow], params: ListRequest) -> ListPage[AnyRow]
     if not params.max_entries:
         return ListPage(rows, prefixes, "")
     last = ""
-    cursor = max(_lower_bound(params.prefix), _resume_key(params.marker, params))
+    cursor = max(_lower_bound(params.prefix), _lower_bound(params.within), _resume_key(params.marker, params))
     expected = params.max_entries if params.marker else 1  # a continued listing is likely to be long
     while True:
         count_before = len(rows) + len(prefixes)
@@ -82,7 +88,7 @@ def list_page(fetch: RowSource[AnyRow], params: ListRequest) -> ListPage[AnyRow]
         for row in batch:
             if row.key <= cursor:
                 continue  # inside a common prefix that is already on the page
-            if not row.key.startswith(params.prefix):
+            if not params.includes(row.key):
                 return ListPage(rows, prefixes, "")
             if len(rows) + len(prefixes) == params.max_entries:
                 return ListPage(rows, prefixes, last)

@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import functools
+import logging
 import random
 from datetime import UTC, datetime
 from typing import Any
 
 from werkzeug.wrappers import Request
 
-from p2pfs import errors
-from p2pfs.core.auth.rights import ROLES, Right
+from p2pfs import errors, green
+from p2pfs.core.auth.rights import BACKUP, KEY_ROLES, Right
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.ttl_cache import TtlCache
 from p2pfs.gateway.http.parser import Body
@@ -23,6 +24,8 @@ from p2pfs.gateway.s3.metadata_backend import Backend
 from p2pfs.gateway.s3.payload import Payload
 from p2pfs.gateway.s3.signing import SignatureClaim, SigningKey, parse_signature
 from p2pfs.gateway.s3.xml_documents import MAX_BYTES
+
+log = logging.getLogger(__name__)
 
 MAX_CACHED_KEYS = 1024
 NO_RIGHTS = Right(0)
@@ -37,6 +40,7 @@ class AccessKeyCache:
     def __init__(self, node: NodeClient) -> None:
         self._node = node
         self._cache: TtlCache[dict[str, Any]] = TtlCache(MAX_CACHED_KEYS)
+        self._group = green.Group("key-use")
 
     def find(self, access_key: str) -> dict[str, Any]:
         """Return the key's role, buckets and secret. Raises S3Error InvalidAccessKeyId, also if it has expired."""
@@ -51,6 +55,17 @@ class AccessKeyCache:
         if entry.get("expires") is not None and entry["expires"] * 1000 <= self._node.stamp_ms():
             raise S3Error("InvalidAccessKeyId", "This access key has expired", AWSAccessKeyId=access_key)
         return entry
+
+    def note_use(self, entry: dict[str, Any]) -> None:
+        """Record a valid signature in the background, if the node asked for that when `find` fetched the entry."""
+        if entry.pop("is_use_due", False):
+            self._group.spawn("record", self._record_use, entry["access_key"])
+
+    def _record_use(self, access_key: str) -> None:
+        try:
+            self._node.record_key_use(access_key)
+        except errors.P2pfsError as error:  # the node asks again when the entry has expired
+            log.info("cannot record the use of the access key %s: %s", access_key, error)
 
 
 ANONYMOUS = {"access_key": "", "role": "", "buckets": ["-"]}
@@ -128,12 +143,15 @@ class S3Request:
         if self.claim is None:
             return ANONYMOUS, None
         signer = self._access_keys.find(self.claim.access_key)
-        return signer, self.claim.check(signer["secret_key"])
+        signing_key = self.claim.check(signer["secret_key"])
+        self._access_keys.note_use(signer)
+        return signer, signing_key
 
     def authenticate(self, claim: SignatureClaim) -> None:
         """Verify a form's signature and make its signer the caller. Raises S3Error SignatureDoesNotMatch."""
         signer = self._access_keys.find(claim.access_key)
         claim.verify(signer["secret_key"])
+        self._access_keys.note_use(signer)
         self.claim, self._identity = claim, (signer, None)
 
     @property
@@ -153,13 +171,25 @@ class S3Request:
         names: list[str] = self._identity[0]["buckets"]
         return names
 
+    @property
+    def key_prefix(self) -> str:
+        """The prefix of the object keys to which the access key is restricted, or an empty string."""
+        prefix: str = self._identity[0].get("prefix", "")
+        return prefix
+
+    @property
+    def is_write_once(self) -> bool:
+        """Whether the access key has the role that cannot delete or overwrite."""
+        role: str = self._identity[0]["role"]
+        return role == BACKUP
+
     def is_in_scope(self, bucket: str) -> bool:
         """Return whether the access key is for this bucket."""
         return not self.bucket_scope or bucket in self.bucket_scope
 
     def may(self, right: Right) -> bool:
         """Return whether the access key's role has this right. Raises S3Error for an invalid signature."""
-        return right in ROLES.get(self._identity[0]["role"], NO_RIGHTS)
+        return right in KEY_ROLES.get(self._identity[0]["role"], NO_RIGHTS)
 
     def denial(self, right: Right, bucket: str) -> S3Error | None:
         """Return the error if the access key does not have this right on the bucket, or None. Raises like `may`."""

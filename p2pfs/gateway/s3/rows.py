@@ -109,6 +109,8 @@ class Object:
     """The checksums of the parts, if they fit in the row."""
     upload: int = 0
     """The number of the multipart upload that produced this object."""
+    initiator: str = ""
+    """For a multipart upload in progress, the access key that started it, if that has the role `backup`."""
     acl: str = ""
     """The canned ACL, as for a bucket."""
     lock: dict[str, Any] = field(default_factory=dict)

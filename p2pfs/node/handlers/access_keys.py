@@ -14,14 +14,15 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from p2pfs import errors
-from p2pfs.core.auth.key_format import ACCESS_KEY, ACCESS_KEY_RULE, SECRET_KEY, SECRET_KEY_RULE
-from p2pfs.core.auth.rights import ROLES
-from p2pfs.core.ledger_merge import KEY, KEY_KINDS, LIMITED_KEY
+from p2pfs.core.auth.key_format import ACCESS_KEY, ACCESS_KEY_RULE, REGION, SECRET_KEY, SECRET_KEY_RULE
+from p2pfs.core.auth.rights import KEY_ROLES
+from p2pfs.core.ledger_merge import KEY, KEY_KINDS, LIMITED_KEY, RESTRICTED_KEY, is_restricted
 from p2pfs.core.meta.buckets import SCHEME, is_bucket_name
-from p2pfs.core.meta.ledger import ABSENT, Row, RowKey, Txn
+from p2pfs.core.meta.ledger import ABSENT, MAX_KEY_BYTES, Row, RowKey, Txn
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net.handler_session import Session
+from p2pfs.node.handlers import key_usage
 from p2pfs.node.handlers.gateway_urls import gateway_url
 from p2pfs.node.handlers.services import Services
 
@@ -34,18 +35,31 @@ _MAX_LIFETIME_S = 36500 * 24 * 3600
 
 
 def keys(services: Services, session: Session, line: Line) -> None:
-    """KEYS: create, list or remove access keys. `create` is `new` under a name that older versions refuse."""
+    """KEYS: create, list or remove access keys, or record a use.
+
+    `create` and `create-restricted` are `new` under names that the versions which would ignore a limit refuse.
+    """
     request = wire.parse_json(session.body(), dict)
-    action = {"new": _create, "create": _create, "list": _list, "remove": _remove}.get(str(request.get("do")))
+    action = {
+        "new": _create, "create": _create, "create-restricted": _create,
+        "list": _list, "remove": _remove, "used": _used,
+    }.get(str(request.get("do")))
     if action is None:
-        raise errors.ProtocolError("the KEYS action must be new, create, list or remove")
+        raise errors.ProtocolError("the KEYS action must be new, create, create-restricted, list, remove or used")
     session.reply(wire.dump_json(action(services, request)))
 
 
 def signer(services: Services, session: Session, line: Line) -> None:
     """SIGNER: return an access key's permissions and secret to a gateway, which checks the signature and the expiry."""
-    row = _find(services, str(wire.parse_json(session.body(), dict).get("access_key")))
-    session.reply(wire.dump_json({**_describe(row), "secret_key": _decrypt(services, row)}))
+    request = wire.parse_json(session.body(), dict)
+    row = _find(services, str(request.get("access_key")))
+    if row.row_key.kind == RESTRICTED_KEY and not request.get("restricted"):  # a gateway process after a downgrade
+        raise errors.NotFound(f"the access key {row.row_key.key} has a prefix or the role backup")
+    used_ms = _last_use_ms(services, row)
+    session.reply(wire.dump_json({
+        **_describe(row, used_ms), "secret_key": _decrypt(services, row),
+        "is_use_due": key_usage.is_due(services, used_ms),
+    }))
 
 
 def unusable_keys(services: Services) -> list[str]:
@@ -63,7 +77,7 @@ def unusable_keys(services: Services) -> list[str]:
 def reencrypted(services: Services, row: Row) -> Row:
     """Re-encrypt an access key from a backup for this cluster. Raises Refused if it is invalid or undecryptable."""
     value, name = json.loads(row.value or "{}"), row.row_key.key
-    if value["role"] not in ROLES or not ACCESS_KEY.fullmatch(name):
+    if value["role"] not in KEY_ROLES or not ACCESS_KEY.fullmatch(name):
         raise errors.Refused("its name or role is invalid")
     try:
         secret = _decrypt(services, row)
@@ -86,8 +100,8 @@ def _create(services: Services, request: dict[str, Any]) -> dict[str, Any]:
         secrets.choice(string.ascii_uppercase + string.digits) for _ in range(20)
     )
     secret = request.get("secret_key") or base64.b64encode(os.urandom(30)).decode()
-    if role not in ROLES:
-        raise errors.UsageError(f"{str(role)[:40]!r} is not a role; choose from: {', '.join(ROLES)}")
+    if not isinstance(role, str) or role not in KEY_ROLES:
+        raise errors.UsageError(f"{str(role)[:40]!r} is not a role; choose from: {', '.join(KEY_ROLES)}")
     if not isinstance(name, str) or not ACCESS_KEY.fullmatch(name):
         raise errors.UsageError(ACCESS_KEY_RULE)
     if not isinstance(secret, str) or not SECRET_KEY.fullmatch(secret):
@@ -98,16 +112,19 @@ def _create(services: Services, request: dict[str, Any]) -> dict[str, Any]:
     value = {"role": role, "bucket": ",".join(buckets), "at": now_ms, "secret": _encrypt(services, name, secret)}
     if label:
         value["name"] = label
+    if (prefix := request.get("prefix")) is not None:
+        value["prefix"] = _parse_prefix(prefix, buckets)
     if (lifetime_s := request.get("expires_s")) is not None:
         if type(lifetime_s) not in (int, float) or not 1 <= lifetime_s <= _MAX_LIFETIME_S:
             raise errors.UsageError("a key's lifetime must be from a second to 100 years")
         value["expires"] = now_ms + int(lifetime_s * 1000)
-    row = Row(RowKey(LIMITED_KEY if "expires" in value or len(buckets) > 1 else KEY, "", name), 0, json.dumps(value))
+    kind = RESTRICTED_KEY if is_restricted(value) else LIMITED_KEY if "expires" in value or len(buckets) > 1 else KEY
+    row = Row(RowKey(kind, "", name), 0, json.dumps(value))
     services.raft_cluster.ensure_ledger()
     change = Txn(((row.row_key, row.value),), tuple((it, ABSENT) for it in _row_keys(name)))
     if isinstance(services.proposer.commit(change), RowKey):
-        raise errors.Refused(f"there is an access key {name} already")
-    return {**_describe(row), "secret_key": secret, "endpoint": _endpoint(services)}
+        raise errors.Refused(f"there is an access key {name} already; to replace it, remove it first")
+    return {**_describe(row, None), "secret_key": secret, "endpoint": _endpoint(services), "region": REGION}
 
 
 def _parse_buckets(text: object) -> list[str]:
@@ -119,22 +136,50 @@ def _parse_buckets(text: object) -> list[str]:
         if not is_bucket_name(name):
             raise errors.UsageError(
                 f"{name[:70]!r} is not a bucket name (3 to 63 lowercase letters, digits, hyphens and dots); "
-                "a key is for whole buckets, such as photos,backups"
+                "give whole buckets, such as photos,backups, and a prefix apart from them"
             )
     if len(names) > _MAX_BUCKETS:
         raise errors.UsageError(f"a key can be limited to at most {_MAX_BUCKETS} buckets")
     return names
 
 
+def _parse_prefix(text: object, buckets: list[str]) -> str:
+    """Return a prefix with a final slash, so that `app` does not include `app2/`. Raises UsageError."""
+    if not isinstance(text, str):
+        raise errors.ProtocolError("prefix must be a string")
+    if not buckets:
+        raise errors.UsageError("a key with a prefix needs one or more buckets")
+    prefix = text.removesuffix("/") + "/"
+    if prefix.startswith(("/", SCHEME)) or "*" in prefix or text != text.strip() or not prefix.isprintable():
+        raise errors.UsageError(
+            f"{text[:70]!r} is not a prefix; give a folder such as logs/loki/, without the bucket, a leading slash or *"
+        )
+    if len(prefix.encode()) >= MAX_KEY_BYTES:
+        raise errors.UsageError(f"a prefix must be shorter than {MAX_KEY_BYTES} bytes")
+    return prefix
+
+
 def _list(services: Services, request: dict[str, Any]) -> dict[str, Any]:
     services.proposer.refresh()
-    return {"keys": list(map(_describe, _all_rows(services))), "endpoint": _endpoint(services)}
+    rows = _all_rows(services)
+    uses = services.raft_node.read(lambda reader: [key_usage.last_use_ms(reader, it) for it in rows])
+    return {"keys": list(map(_describe, rows, uses)), "endpoint": _endpoint(services)}
 
 
 def _remove(services: Services, request: dict[str, Any]) -> dict[str, Any]:
     row = _find(services, str(request.get("access_key")))
-    services.proposer.commit(Txn(tuple((it, None) for it in _row_keys(row.row_key.key))))
-    return _describe(row)
+    name, used_ms = row.row_key.key, _last_use_ms(services, row)
+    services.proposer.commit(Txn(tuple((it, None) for it in (*_row_keys(name), key_usage.use_row_key(name)))))
+    return _describe(row, used_ms)
+
+
+def _used(services: Services, request: dict[str, Any]) -> dict[str, Any]:
+    key_usage.record(services, _find(services, str(request.get("access_key"))))
+    return {}
+
+
+def _last_use_ms(services: Services, row: Row) -> int | None:
+    return services.raft_node.read(lambda reader: key_usage.last_use_ms(reader, row))
 
 
 def _endpoint(services: Services) -> str:
@@ -161,14 +206,15 @@ def _all_rows(services: Services) -> list[Row]:
     return [rows[name] for name in sorted(rows)]
 
 
-def _describe(row: Row) -> dict[str, Any]:
+def _describe(row: Row, used_ms: int | None) -> dict[str, Any]:
     value = json.loads(row.value or "{}")
     # Older versions stored any text as the one bucket. With a comma it granted nothing, and that must not change.
-    buckets = value["bucket"].split(",") if row.row_key.kind == LIMITED_KEY else [value["bucket"]]
+    buckets = [value["bucket"]] if row.row_key.kind == KEY else value["bucket"].split(",")
     return {
         "access_key": row.row_key.key, "role": value["role"], "bucket": value["bucket"], "created": value["at"] / 1000,
         "name": value.get("name", ""), "buckets": buckets if value["bucket"] else [],
         "expires": value["expires"] / 1000 if "expires" in value else None,
+        "prefix": value.get("prefix", ""), "last_used": None if used_ms is None else used_ms / 1000,
     }
 
 

@@ -15,6 +15,7 @@ from p2pfs.core.meta.ledger import Row, RowKey
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net.handler_session import Session
+from p2pfs.node.handlers.key_usage import with_last_use
 from p2pfs.node.handlers.link_and_snapshot import frozen_ledger
 from p2pfs.node.handlers.restore_rows import RestoreItem, Restorer
 from p2pfs.node.handlers.services import Services
@@ -50,7 +51,7 @@ def _pages(services: Services, reader: LedgerReader) -> Iterator[list[Row]]:
             continue
         cursor, count = RowKey(kind, bucket, "", ledger_merge.MIN_VERSION), 0
         while page := services.local.run(reader.after, cursor, ledger_merge.PAGE_ROWS):
-            yield page
+            yield services.local.run(with_last_use, reader, page) if kind in ledger_merge.KEY_KINDS else page
             cursor, count = page[-1].row_key, count + len(page)
         if count != usage.rows:
             raise errors.Corrupt(

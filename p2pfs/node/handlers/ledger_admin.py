@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 from p2pfs import errors
 from p2pfs.core import ledger_merge
-from p2pfs.core.ledger_merge import KEY, LIMITED_KEY, UPLOAD, MergePolicy, Scope
+from p2pfs.core.ledger_merge import KEY_KINDS, UPLOAD, MergePolicy, Scope
 from p2pfs.core.meta import ledger_conflicts
 from p2pfs.core.meta.buckets import BUCKET, OBJECT, PARITY, PART, VERSION, value_of
 from p2pfs.core.meta.ledger import Row, RowKey, Txn
@@ -25,8 +25,8 @@ from p2pfs.node.handlers.services import Services
 log = logging.getLogger(__name__)
 
 _RESTORE_ORDER = (
-    (BUCKET, False), (PARITY, False), (PARITY, True), (KEY, False), (KEY, True),
-    (LIMITED_KEY, False), (LIMITED_KEY, True),
+    (BUCKET, False), (PARITY, False), (PARITY, True),
+    *((kind, is_removal) for kind in KEY_KINDS for is_removal in (False, True)),
     (OBJECT, True), (VERSION, True), (OBJECT, False), (VERSION, False),
     (UPLOAD, False), (PART, False), (UPLOAD, True), (PART, True), (BUCKET, True),
 )

@@ -9,6 +9,7 @@ from itertools import islice
 from pathlib import Path
 
 from p2pfs import errors
+from p2pfs.core.ledger_merge import KEY_USE
 from p2pfs.core.meta import ledger_conflicts
 from p2pfs.core.meta.ledger import INCIDENT, Row, RowKey, Txn
 from p2pfs.node.meta.ledger_checks import LedgerChecks
@@ -87,7 +88,8 @@ def _conflicts(
 ) -> Iterator[tuple[RowKey, str | None]]:
     """Yield the rows of a discarded history that the current one has neither as a row nor as a conflict."""
     histories = {kind.split(":")[1] for kind, _ in reader.usage_by_bucket() if kind.startswith(ledger_conflicts.PREFIX)}
-    for row in (row for row in rows if discarded.is_conflict(row, reader)):
+    # When a key was last used is nothing that an operator should have to resolve.
+    for row in (row for row in rows if row.row_key.kind != KEY_USE and discarded.is_conflict(row, reader)):
         current, value = reader.row(row.row_key), row.value
         if row.row_key.kind.startswith((ledger_conflicts.PREFIX, INCIDENT)):
             if value is not None and current is None:

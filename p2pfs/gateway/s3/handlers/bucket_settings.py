@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
+from p2pfs.core.auth.key_format import REGION
 from p2pfs.core.auth.rights import Right
 from p2pfs.gateway.s3 import acls, bucket_rules
 from p2pfs.gateway.s3.addressing import VIRTUAL_HOST_HINT, check_bucket
@@ -17,8 +18,6 @@ from p2pfs.gateway.s3.response import S3Response
 from p2pfs.gateway.s3.rows import BucketInfo
 from p2pfs.gateway.s3.xml_documents import MAX_BUCKET_TAGS, read_bucket_configuration, read_tagging, read_versioning
 
-REGION = "p2pfs"
-"""With this region name, boto3 presigns URLs with Signature Version 4."""
 LOCK_ENABLED, NAMESPACE = "x-amz-bucket-object-lock-enabled", "x-amz-bucket-namespace"
 
 

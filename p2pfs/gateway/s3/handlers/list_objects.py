@@ -6,11 +6,12 @@ import functools
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
+from p2pfs.core.auth.key_format import REGION
 from p2pfs.gateway.s3 import rows
 from p2pfs.gateway.s3.acls import OWNER
+from p2pfs.gateway.s3.authorization import narrow_listing
 from p2pfs.gateway.s3.checksums import FULL_OBJECT, stored_algorithm
 from p2pfs.gateway.s3.error_codes import S3Error
-from p2pfs.gateway.s3.handlers.bucket_settings import REGION
 from p2pfs.gateway.s3.handlers.objects import iso_time, xml_response
 from p2pfs.gateway.s3.paging import (
     ListRequest,
@@ -56,7 +57,7 @@ def objects(request: S3Request) -> S3Response:
     backend, query = request.backend, request.query
     backend.bucket(request.bucket)
     is_v2 = _choice(query, "list-type", "1", "2") == "2"
-    params = parse_list_v2(query) if is_v2 else parse_list_v1(query)
+    params = narrow_listing(request, "ListBucket", parse_list_v2(query) if is_v2 else parse_list_v1(query))
     result = list_page(backend.row_source(rows.OBJECT, request.bucket), params)
     encode = key_encoder(query.get("encoding-type", ""))
     has_owner = _choice(query, "fetch-owner", "false", "true") == "true" or not is_v2

@@ -7,6 +7,7 @@ from itertools import groupby, islice
 
 from p2pfs.gateway.s3 import rows
 from p2pfs.gateway.s3.acls import OWNER
+from p2pfs.gateway.s3.authorization import narrow_listing
 from p2pfs.gateway.s3.handlers.list_objects import PAGE, common_prefixes
 from p2pfs.gateway.s3.handlers.multipart import parse_count, upload_fields, upload_id, upload_number
 from p2pfs.gateway.s3.handlers.objects import iso_time, xml_response
@@ -25,8 +26,9 @@ def listing(request: S3Request) -> S3Response:
     encode = key_encoder(query.get("encoding-type", ""))
     max_uploads = min(parse_count(query.get("max-uploads") or str(PAGE), "max-uploads"), PAGE)
     params = ListRequest(query.get("prefix", ""), query.get("delimiter", ""), query.get("key-marker", ""), max_uploads)
+    params = narrow_listing(request, "ListBucketMultipartUploads", params)
     marker, rest = query.get("upload-id-marker", ""), KeyEntries(params.marker, [])
-    if marker and params.marker.startswith(params.prefix) and not is_rolled_up(params.marker, params):
+    if marker and params.includes(params.marker) and not is_rolled_up(params.marker, params):
         later = backend.uploads(request.bucket, params.marker, upload_number(marker))
         rest = KeyEntries(params.marker, list(islice(later, PAGE + 1)))
     result = list_page(lambda key, limit: list(islice(_keys_after(backend, request.bucket, key, limit), limit)), params)

@@ -8,6 +8,7 @@ from typing import Any
 
 from p2pfs.gateway.s3 import rows
 from p2pfs.gateway.s3.acls import OWNER
+from p2pfs.gateway.s3.authorization import narrow_listing
 from p2pfs.gateway.s3.handlers.list_objects import PAGE, Fields, checksum_fields, common_fields, common_prefixes
 from p2pfs.gateway.s3.handlers.objects import iso_time, xml_response
 from p2pfs.gateway.s3.metadata_backend import Backend
@@ -23,7 +24,7 @@ def listing(request: S3Request) -> S3Response:
     """List one page of versions, starting after `key-marker` and `version-id-marker`."""
     backend, query = request.backend, request.query
     backend.bucket(request.bucket)
-    params = parse_list_versions(query)
+    params = narrow_listing(request, "ListBucketVersions", parse_list_versions(query))
     rest = _remaining_versions(backend, request.bucket, params, query.get("version-id-marker", ""))
     result = list_page(lambda key, limit: list(islice(_keys_after(backend, request.bucket, key, limit), limit)), params)
     listed, prefixes, last = cut_page(rest, result, params.max_entries)
@@ -41,7 +42,7 @@ def listing(request: S3Request) -> S3Response:
 def _remaining_versions(backend: Backend, bucket: str, params: ListRequest, version_id: str) -> KeyEntries:
     """Return the versions of the marker's key that follow the given version."""
     key = params.marker
-    if not version_id or not key.startswith(params.prefix) or is_rolled_up(key, params):
+    if not version_id or not params.includes(key) or is_rolled_up(key, params):
         return KeyEntries(key, [], has_latest=False)
     items, has_latest = backend.history(bucket, key, backend.marker_position(bucket, key, version_id), PAGE + 1)
     return KeyEntries(key, items, has_latest)

@@ -16,6 +16,7 @@ from werkzeug.http import parse_date
 from p2pfs.core.meta.ledger import ABSENT, EXISTS, RowKey, Txn
 from p2pfs.gateway.s3 import object_lock_xml, rows, sse_c
 from p2pfs.gateway.s3.acls import OWNER
+from p2pfs.gateway.s3.authorization import authorize_upload_change
 from p2pfs.gateway.s3.checksums import (
     ALGORITHM,
     ALGORITHMS,
@@ -74,6 +75,8 @@ def create(request: S3Request) -> S3Response:
     upload = requested.replace(
         key=request.key, at=request.node.stamp_ms(), id=number, sums=sums, seal=key.new_verifier() if key else {}
     )
+    if request.is_write_once:
+        upload = upload.replace(initiator=request.access_key)
     row_key = _upload_row_key(request, number)
     bucket = rows.bucket_row_key(request.bucket)
     if request.node.change(Txn(((row_key, upload.value()),), ((bucket, EXISTS), (row_key, ABSENT)))) == bucket:
@@ -301,7 +304,9 @@ def _find_upload(request: S3Request) -> tuple[RowKey, Object]:
     _, (upload,) = request.backend.read_rows(request.bucket, row_key)
     if upload is None:
         raise S3Error("NoSuchUpload", UploadId=text)
-    return row_key, upload
+    if request.method != "GET":
+        authorize_upload_change(request, upload)
+    return row_key, upload.replace(initiator="")  # the completed object does not keep it
 
 
 def _read_parts(request: S3Request, upload: RowKey) -> list[Object]:

@@ -15,7 +15,8 @@ const REFRESH_MS = 10000;
 const DAY_S = 86400;
 const ROLES = [
   ["read", "Read", "List and download objects."],
-  ["store", "Store", "Also upload and delete objects, and create and delete buckets."],
+  ["backup", "Backup", "Also upload new objects and create buckets, but not delete or overwrite."],
+  ["store", "Store", "Also overwrite and delete objects, and delete buckets."],
   ["admin", "Admin", "Also change the settings of buckets, and bypass governance locks."],
 ];
 const LIFETIMES = [["", "Never"], ["1", "In a day"], ["7", "In 7 days"], ["30", "In 30 days"], ["90", "In 90 days"],
@@ -38,21 +39,32 @@ function BucketNames({ text, onText }) {
     </div>`}`;
 }
 
-function NewKey({ bucket = "", close }) {
+function NewKey({ bucket = "", isImport = false, close }) {
   const [name, setName] = useState("");
   const [role, setRole] = useState("store");
   const [scope, setScope] = useState(bucket ? "some" : "all");
   const [names, setNames] = useState(bucket);
   const [lifetime, setLifetime] = useState("");
   const [days, setDays] = useState("");
+  const [prefix, setPrefix] = useState("");
+  const [accessKey, setAccessKey] = useState("");
+  const [secret, setSecret] = useState("");
   function save() {
     const buckets = scope === "some" ? splitNames(names) : [];
     // To the API, no bucket means all of them.
     if (scope === "some" && !buckets.length) throw new Error("Name at least one bucket.");
     const expiry = lifetime && { expires_s: DAY_S * Number(lifetime === "other" ? days : lifetime) };
-    return api("keys", { method: "POST", body: { name: name.trim(), role, buckets, ...expiry } });
+    const folder = scope === "some" && prefix && { prefix: prefix.trim() };
+    const given = isImport && { access_key: accessKey.trim(), secret_key: secret.trim() };
+    return api("keys", { method: "POST", body: { name: name.trim(), role, buckets, ...expiry, ...folder, ...given } });
   }
-  return html`<${FormDialog} title="Create a key" submit="Create" save=${save} close=${close}>
+  const action = isImport ? "Import" : "Create";
+  return html`<${FormDialog} title="${action} a key" submit=${action} save=${save} close=${close}>
+    ${isImport && html`<div class="fields">
+      <${Field} label="Access key" name="access_key" required value=${accessKey} onValue=${setAccessKey} />
+      <${Field} label="Secret key" name="secret_key" type="password" autocomplete="new-password" required
+        value=${secret} onValue=${setSecret} />
+    </div>`}
     <${Field} label="Name" name="name" placeholder="What will use it, such as laptop backup"
       value=${name} onValue=${setName} />
     <${Choice} label="Role" name="role" options=${ROLES} value=${role} onValue=${setRole} />
@@ -61,14 +73,17 @@ function NewKey({ bucket = "", close }) {
         value=${scope} onValue=${setScope} />
       <${Field} label="Expires" name="lifetime" options=${LIFETIMES} value=${lifetime} onValue=${setLifetime} />
     </div>
-    ${scope === "some" && html`<${BucketNames} text=${names} onText=${setNames} />`}
+    ${scope === "some" && html`
+      <${BucketNames} text=${names} onText=${setNames} />
+      <${Field} label="Prefix (optional)" name="prefix" placeholder="The only folder for this key, such as loki/"
+        value=${prefix} onValue=${setPrefix} />`}
     ${lifetime === "other" && html`
       <${Field} label="Days until it expires" name="days" type="number" min="1" required
         value=${days} onValue=${setDays} />`}
   <//>`;
 }
 
-function Secret({ created: { key, secret_key: secret, endpoint, note, snippets }, close }) {
+function Secret({ created: { key, secret_key: secret, endpoint, region, note, snippets }, close }) {
   const [client, setClient] = useState("aws");
   return html`<${Dialog} title="The key ${key.name} is ready" size="wide" onClose=${close}>
     <p class="caution"><${Icon} name="warning" /><span><b>Copy the secret key now.</b> It is not shown again.</span></p>
@@ -76,6 +91,7 @@ function Secret({ created: { key, secret_key: secret, endpoint, note, snippets }
       <${Copyable} label="Access key" text=${key.access_key} />
       <${Copyable} label="Secret key" text=${secret} />
       ${endpoint && html`<${Copyable} label="Endpoint" text=${endpoint} />`}
+      <${Copyable} label="Region" text=${region} />
       ${note && html`<p class="help">${sentence(note)}</p>`}
     </div>
     <div class="picks" role="group" aria-label="Client">${Object.keys(snippets).map((name) => html`
@@ -86,6 +102,7 @@ function Secret({ created: { key, secret_key: secret, endpoint, note, snippets }
 }
 
 const titleOf = (key) => key.name || key.access_key;
+const scopeOf = ({ buckets, prefix }) => buckets.map((name) => (prefix ? `${name}/${prefix}` : name)).join(", ");
 
 const Expiry = ({ of: { is_expired: isExpired, expires } }) => (isExpired ? html`<${Badge} tone="bad">Expired<//>`
   : expires ? html`<${Time} at=${expires} />` : "never");
@@ -98,6 +115,12 @@ export default function Keys({ query }) {
     if (!created) return;
     list.reload();
     await openDialog(Secret, { created });
+  }
+  async function importKey() {
+    const imported = await openDialog(NewKey, { isImport: true });
+    if (!imported) return;
+    toast(`Imported ${titleOf(imported.key)}.`);
+    list.reload();
   }
   async function revoke(key) {
     const request = { path: `keys/${encodeURIComponent(key.access_key)}`, method: "DELETE" };
@@ -119,14 +142,17 @@ export default function Keys({ query }) {
     { title: "Access key", class: "unlabelled names", cell: (key) => html`<code>${key.access_key}</code>` },
     { title: "Role", class: "unlabelled",
       cell: ({ role }) => html`<${Badge} tone=${role === "admin" ? "warn" : ""}>${role}<//>` },
-    { title: "Buckets", class: "names", cell: (key) => key.buckets.join(", ") || "all" },
+    { title: "Buckets", class: "names", cell: (key) => scopeOf(key) || "all" },
     { title: "Created", class: "wide widest", cell: (key) => html`<${Time} at=${key.created} />` },
+    { title: "Last used",
+      cell: (key) => (key.last_used ? html`<span title="Recorded once an hour"><${Time} at=${key.last_used} /></span>`
+        : "never") },
     { title: "Expires", cell: (key) => html`<${Expiry} of=${key} />` },
     { title: "Actions", class: "actions", cell: (key) => html`
       <${IconButton} icon="remove" label="Revoke" of=${titleOf(key)} onClick=${() => revoke(key)} />` },
   ];
   const matches = (key) =>
-    [key.name, key.access_key, ...key.buckets].join("\n").toLowerCase().includes(search.toLowerCase());
+    [key.name, key.access_key, scopeOf(key)].join("\n").toLowerCase().includes(search.toLowerCase());
   const empty = search ? html`<${Empty} icon="search" title="No key matches" />`
     : html`<${Empty} icon="key" title="No keys yet">
     <p>Give each program a key of its own, so that you can revoke one without stopping the others.</p><//>`;
@@ -135,6 +161,7 @@ export default function Keys({ query }) {
   return html`
     <${PageHeader} title="Keys" help=${help}>
       <${SearchBox} label="Search keys" value=${search} onValue=${setSearch} />
+      <${Button} onClick=${importKey}>Import key<//>
       <${Button} kind="primary" icon="plus" onClick=${() => create()}>Create key<//>
     <//>
     <section class="card flush" id="keys"><${Loaded} from=${list}>${({ keys }) => html`

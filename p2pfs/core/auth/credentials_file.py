@@ -1,0 +1,160 @@
+"""Reads an S3 access key and its secret from the files in which other programs keep them.
+
+No message quotes a value, since any of them may be a secret.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterator
+from datetime import UTC, datetime
+from typing import Any, NamedTuple
+
+from p2pfs import errors, ini
+from p2pfs.core.auth import key_format
+
+MAX_BYTES = 256 * 1024
+_PAIRS = (
+    ("aws_access_key_id", "aws_secret_access_key"), ("minio_root_user", "minio_root_password"),
+    ("minio_access_key", "minio_secret_key"), ("p2pfs_s3_access_key", "p2pfs_s3_secret_key"),
+    ("access_key_id", "secret_access_key"), ("access_key", "secret_key"),
+    ("accesskey", "secretkey"), ("accesskeyid", "secretaccesskey"),
+)
+"""The names of an access key and of its secret, in lowercase. The last two pairs are those in JSON."""
+_TOKENS = ("aws_session_token", "session_token", "sessiontoken")
+_NAMES = "|".join((*(name for pair in _PAIRS for name in pair), *_TOKENS))
+_START = re.compile(r"(?:-\s+|(?:export|set|declare -x)\s+|\$env:)?", re.IGNORECASE)
+_QUOTED = "|".join(f"{start}[^{end}]*{end}" for start, end in ini.QUOTES)
+_SETTING = re.compile(rf"([\w.]+)\s*[=:]\s*({_QUOTED}|\S*)(?:\s+|$)")
+_SECTION = re.compile(r"\[([^]]*)\]\s*(?:[#;].*)?")
+_FORMS = "lines such as AWS_ACCESS_KEY_ID=… and AWS_SECRET_ACCESS_KEY=…, an AWS credentials file, or mc's --json output"
+
+
+class Credentials(NamedTuple):
+    """An access key, with the name and the expiry that its file gives it."""
+
+    access_key: str
+    secret_key: str
+    name: str = ""
+    expires: float | None = None
+    """Unix time in seconds."""
+
+    def __repr__(self) -> str:
+        return f"Credentials({self.access_key!r})"
+
+
+def parse(data: bytes, source: str, profile: str | None = None) -> Credentials:
+    """Return the one key in a file, or in its section `profile`. `source` names it in messages. Raises UsageError."""
+    if len(data) > MAX_BYTES:
+        raise errors.UsageError(f"{source} has over {MAX_BYTES} bytes; is it the right file?")
+    try:
+        text = ini.decode(data, "input from", source).strip(ini.PADDING)
+        is_json = re.match(r'\{|\[\s*\{', text)
+        return _select(list(_json_records(text)) if is_json else list(_sections(text).items()), profile)
+    except errors.ConfigError as error:
+        raise errors.UsageError(str(error)) from None
+    except errors.UsageError as error:
+        raise errors.UsageError(f"{source}: {error}") from None
+
+
+def _select(records: list[tuple[str, dict[str, Any]]], profile: str | None) -> Credentials:
+    sections = ", ".join(name[:40] for name, _ in records[:20] if name)
+    chosen = [fields for name, fields in records if profile in (None, name)]
+    if profile is not None and not chosen:
+        raise errors.UsageError(f"there is no key in a profile {profile[:40]!r}; profiles: {sections or 'none'}")
+    if len(chosen) > 1 and sections:
+        raise errors.UsageError(f"there are several profiles; choose one with --profile: {sections}")
+    found = {it for fields in chosen for it in _credentials(fields)}
+    if not found:
+        raise errors.UsageError(f"no access key found; expected {_FORMS}")
+    if len(found) > 1:
+        raise errors.UsageError(f"there are {len(found)} different keys; import one at a time")
+    return found.pop()
+
+
+def _credentials(fields: dict[str, Any]) -> Iterator[Credentials]:
+    if any(map(fields.get, _TOKENS)):
+        raise errors.UsageError("this is a temporary key with a session token, which cannot be imported")
+    if fields.get("accountstatus") in ("disabled", "off") or fields.get("status") == "Inactive":
+        raise errors.UsageError("this key is disabled")
+    for access_name, secret_name in _PAIRS:
+        access_key, secret_key = fields.get(access_name), fields.get(secret_name)
+        if not access_key and not secret_key:
+            continue
+        if not access_key or not secret_key:
+            raise errors.UsageError(f"{(secret_name if access_key else access_name).upper()} is missing or empty")
+        if not isinstance(access_key, str) or not key_format.ACCESS_KEY.fullmatch(access_key):
+            raise errors.UsageError(key_format.ACCESS_KEY_RULE)
+        if not isinstance(secret_key, str) or not key_format.SECRET_KEY.fullmatch(secret_key):
+            raise errors.UsageError(f"{key_format.SECRET_KEY_RULE}, without spaces")
+        yield Credentials(access_key, secret_key, str(fields.get("name") or ""), _expiry(fields.get("expiration")))
+
+
+def _expiry(text: object) -> float | None:
+    if not text:
+        return None
+    try:
+        time = datetime.fromisoformat(str(text))
+    except ValueError:
+        raise errors.UsageError("the expiration must be a time such as 2030-01-31T12:00:00Z") from None
+    seconds = time.replace(tzinfo=time.tzinfo or UTC).timestamp()
+    return seconds if seconds > 0 else None  # MinIO writes the year 1970 or 1 for "never"
+
+
+def _json_records(text: str) -> Iterator[tuple[str, dict[str, Any]]]:
+    """Yield the objects of a JSON document, or of several in a row, with their names in lowercase."""
+    decoder, position = json.JSONDecoder(), 0
+    while start := re.compile(r"\S").search(text, position):
+        try:
+            document, position = decoder.raw_decode(text, start.start())
+        except json.JSONDecodeError as error:
+            raise errors.UsageError(f"line {error.lineno} is not valid JSON") from None
+        except (ValueError, RecursionError):
+            raise errors.UsageError("this is not valid JSON") from None
+        for item in document if isinstance(document, list) else [document]:
+            if isinstance(item, dict):
+                fields = item["AccessKey"] if isinstance(item.get("AccessKey"), dict) else item  # aws iam wraps it
+                yield "", {name.lower(): value for name, value in fields.items()}
+
+
+def _sections(text: str) -> dict[str, dict[str, Any]]:
+    """Return the settings of interest by section, which is "" in an env file. Other lines are skipped."""
+    sections: dict[str, dict[str, Any]] = {}
+    section = ""
+    for number, line in enumerate(text.split("\n"), 1):
+        line = line.strip(ini.PADDING)
+        if header := _SECTION.fullmatch(line):
+            section = header[1].strip().removeprefix("profile ")
+            continue
+        try:
+            for name, value in _settings(line, is_literal=bool(section)):
+                if sections.setdefault(section, {}).setdefault(name, value) != value:
+                    raise errors.UsageError(f"{name.upper()} is set twice; import one key at a time")
+        except errors.UsageError as error:
+            raise errors.UsageError(f"line {number}: {error}") from None
+    return sections
+
+
+def _settings(line: str, is_literal: bool) -> Iterator[tuple[str, str]]:
+    """Yield the known names and their values. A line may have several, as after `export`."""
+    line = ini.unquote(_START.sub("", line, count=1))  # a compose file's list may quote the whole item
+    position, name = 0, ""
+    while match := _SETTING.match(line, position):
+        position, name = match.end(), match[1].lower() if re.fullmatch(_NAMES, match[1].lower()) else ""
+        if name:
+            yield name, _value(name, match[2], is_literal)
+    if name and line[position : position + 1] not in ("", "#", ";", "\\"):
+        raise errors.UsageError(f"the value of {name.upper()} has a space")
+
+
+def _value(name: str, text: str, is_literal: bool) -> str:
+    value = ini.unquote(text)
+    if value == text and any(text.startswith(start) for start, _ in ini.QUOTES):
+        raise errors.UsageError(f"the quotes in the value of {name.upper()} do not match")
+    # A shell and compose expand these, and `docker run --env-file` does not: the file does not tell which one read it.
+    if not is_literal and not text.startswith("'") and re.search(r"[$\\`]", value):
+        raise errors.UsageError(
+            f"the value of {name.upper()} has $, ` or \\; put the value that applications use in single quotes"
+        )
+    return value
