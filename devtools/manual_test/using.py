@@ -111,6 +111,8 @@ def buckets(page: Pages, a: Machine, _b: Machine, _c: Machine, d: Machine) -> No
     a.alice(f"{script}\n{migration.replace('old:9000', 'old:4881')}")
     d.alice(f"kill {server_pid}")
     a.alice("aws s3 cp a.jpg s3://photos/public/")
+    a.alice(write_command("app.env", "AWS_ACCESS_KEY_ID=app\nAWS_SECRET_ACCESS_KEY=the-secret-of-app\n"))
+    a.alice(page("p2pfs-cli s3 key import") + page("p2pfs-cli s3 key new --role=backup"))
     for prefix in ("put-bucket-versioning", "put-bucket-policy", "create-bucket", "put-bucket-cors"):
         a.alice(page(f"aws s3api {prefix}"))
     a.alice(page("openssl rand"))

@@ -280,6 +280,19 @@ def test_a_limited_key_is_shown_once_and_revoked(page: Page, s3: Any) -> None:
     wait_until(lambda: client("GET", "/mine").status == 403, WAIT_S, "the key is refused")
 
 
+def test_a_key_is_imported_with_a_prefix(page: Page, s3: Any) -> None:
+    s3.create_bucket(Bucket="shared")
+    page.open("keys")
+    page.press("Import key")
+    page.fill(access_key="kept", secret_key="the-old-secret", role="backup", scope="some")
+    page.fill(buckets="shared", prefix="app")
+    page.submit()
+    page.wait_text("#keys", "kept backup shared/app/")
+    client = S3Client([s3_port(page.node)], "the-old-secret", "kept")
+    requests = ("PUT", "/shared/app/a"), ("DELETE", "/shared/app/a"), ("PUT", "/shared/a")
+    assert [client(*it).status for it in requests] == [200, 403, 403]
+
+
 @pytest.mark.parametrize("program", ["rclone", "restic"])
 def test_the_pasted_lines_work(page: Page, s3: Any, tmp_path: Path, program: str) -> None:
     if not shutil.which(program):

@@ -65,7 +65,7 @@ def _enforce(check: AccessCheck, right: Right) -> None:
     if action in ROLE_ONLY_ACTIONS or (explicit_only and action not in LOCK_BYPASS_ACTIONS):
         raise denial
     if not _is_granted(check, request.backend.bucket(check.bucket), explicit_only):
-        raise S3Error("AccessDenied", f"s3:{action} is not allowed. {denial.message}")
+        raise S3Error(denial.code, f"s3:{action} is not allowed. {denial.message}")
 
 
 def authorize_inputs(request: S3Request, action: str) -> None:
