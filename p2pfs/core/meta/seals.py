@@ -1,11 +1,11 @@
 """The `seal` of an object row, which says how its content is encrypted. A row without one has plaintext content.
 
     SSE-C       {"salt": HEX, "check": HEX, "size": N}
-    managed     {"sse": "AES256" or "aws:kms", "key": the wrapped data key, "size": N}
+    managed     {"sse": "AES256" or "aws:kms", "master": HEX, "wrapped": BASE64, "size": N}
 
 `size` is that of the plaintext. The content is one encrypted stream for each part, all under one key. The row of a
-multipart upload has no `size`, and those of its parts have no `key`. Version 0.1 takes every seal for SSE-C, and so
-refuses to read a managed object.
+multipart upload has no `size`, and those of its parts have no wrapped key. Version 0.1 takes every seal for SSE-C,
+and so refuses to read a managed object.
 """
 
 from __future__ import annotations

@@ -10,6 +10,7 @@ from p2pfs.core.meta.buckets import split_name
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.files import lookup, selection
 from p2pfs.gateway.files.file_rows import FileRow, name_in, pin_name
+from p2pfs.gateway.files.upload import store_content
 from p2pfs.gateway.s3.metadata_backend import Backend
 
 
@@ -57,6 +58,9 @@ def _recover_object(node: NodeClient, backend: Backend, row: FileRow, is_copy: b
     bucket, key = split_name(name_in(row.path))
     if is_copy:  # as CopyObject does, it leaves the lock and the ACL to the bucket
         old = backend.object(bucket, key, row.version or "")
+        if not old.seal and "sse" in backend.cached_bucket(bucket).encryption:
+            cid, whole = old.cid, old.replace(parts=[], part_sums=[], sums={}, upload=0)
+            old = store_content(node, backend, bucket, lambda _: (it for it in node.read(cid)), whole)
         backend.put(bucket, old.replace(at=node.stamp_ms(), lock={}, acl=""), None)
         return
     for marker in reversed(list(takewhile(lambda it: not it.cid, backend.versions(bucket, key)))):

@@ -21,6 +21,7 @@ from p2pfs.gateway.common.upload_body import Upload, check_plain_body, expected_
 from p2pfs.gateway.files import lookup
 from p2pfs.gateway.files.file_rows import BY_CID, UNKNOWN_TYPES, is_folder, name_in, pin_name
 from p2pfs.gateway.ipfs.file_names import type_by_name
+from p2pfs.gateway.s3 import sse
 from p2pfs.gateway.s3.addressing import check_key
 from p2pfs.gateway.s3.header_text import check_value
 from p2pfs.gateway.s3.metadata_backend import Backend
@@ -53,7 +54,7 @@ def upload(request: Request, node: NodeClient, path: str, role: str, may_replace
     if not is_folder(path):
         content_type = check_value("Content-Type", request.headers.get("Content-Type", ""))
         obj = _put_object(node, backend, bucket, place.key, body.chunks, content_type, may_replace)
-        return Uploaded(path, 1, obj.size, CID.parse(obj.cid))
+        return Uploaded(path, 1, obj.length, CID.parse(obj.cid))
     files = size = 0
 
     def add(tar: tarfile.TarFile, entry: tarfile.TarInfo) -> None:
@@ -68,16 +69,15 @@ def upload(request: Request, node: NodeClient, path: str, role: str, may_replace
             while chunk := file.read(wire.MAX_PART):
                 yield chunk
 
-        size += _put_object(node, backend, bucket, key, chunks, "", may_replace).size
+        size += _put_object(node, backend, bucket, key, chunks, "", may_replace).length
         files += 1
 
     read_tar(body, add)
     return Uploaded(path, files, size, None)
 
 
-def _put_object(
-    node: NodeClient, backend: Backend, bucket: str, key: str, source: ChunkSource, content_type: str, may_replace: bool
-) -> Object:
+def store_content(node: NodeClient, backend: Backend, bucket: str, source: ChunkSource, template: Object) -> Object:
+    """Store an object's content, encrypted if that is the bucket's default. Return `template` with that content."""
     md5 = hashlib.md5(usedforsecurity=False)
 
     def chunks(keepalive: Callable[[], None]) -> Generator[bytes, None, None]:
@@ -85,6 +85,13 @@ def _put_object(
             md5.update(chunk)
             yield chunk
 
+    stored = sse.store(node, bucket, chunks, template, sse.new_key(node, backend.cached_bucket(bucket), {}))
+    return stored.replace(etag=md5.hexdigest(), at=node.stamp_ms())
+
+
+def _put_object(
+    node: NodeClient, backend: Backend, bucket: str, key: str, source: ChunkSource, content_type: str, may_replace: bool
+) -> Object:
     def require_absent(current: Object | None) -> None:
         if current is not None:
             raise ConditionFailed(f"{SCHEME}{bucket}/{key} already exists")
@@ -92,9 +99,8 @@ def _put_object(
     check_key(key)
     if content_type in UNKNOWN_TYPES:
         content_type = type_by_name(key) or "application/octet-stream"
-    content = node.store_object(chunks, bucket)
-    obj = Object(key, 0, node.stamp_ms(), 0, etag=md5.hexdigest(), headers={"Content-Type": content_type})
-    return backend.put(bucket, obj.replace(**content._asdict()), None if may_replace else require_absent)
+    obj = store_content(node, backend, bucket, source, Object(key, 0, 0, 0, headers={"Content-Type": content_type}))
+    return backend.put(bucket, obj, None if may_replace else require_absent)
 
 
 def _into_pins(node: NodeClient, body: Upload, path: str, role: str, may_replace: bool) -> Uploaded:

@@ -86,6 +86,7 @@ ERROR_CODES: dict[str, ErrorCode] = {
     "InvalidStorageClass": ErrorCode(400, "There is no such storage class"),
     "InvalidPolicyDocument": ErrorCode(400, "The policy of the form is malformed"),
     "InvalidTag": ErrorCode(400, "A tag is invalid, or there are too many"),
+    "KMS.NotFoundException": ErrorCode(400, "There is no such master key"),
     "MalformedPOSTRequest": ErrorCode(400, "The body is not a form with a file"),
     "MalformedTrailerError": ErrorCode(400, "The trailer is malformed, or is not the declared one"),
     "MalformedPolicy": ErrorCode(400, "The policy is malformed"),

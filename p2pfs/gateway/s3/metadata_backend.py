@@ -9,11 +9,12 @@ import copy
 import functools
 import json
 import re
+import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
-from p2pfs import errors
+from p2pfs import errors, green
 from p2pfs.core.meta import buckets, object_lock
 from p2pfs.core.meta.ledger import ABSENT, EXISTS, MAX_SEQ, Row, RowKey, Txn
 from p2pfs.core.swim.versions import BUCKET_SERVICES, require_version
@@ -31,6 +32,8 @@ MAX_ATTEMPTS = 8
 """The maximum number of attempts at a write that conflicts with other writers."""
 MAX_CACHED_BUCKETS = 1024
 POLICY_TTL_S = 1.0
+BUCKET_TTL_S = 1.5
+"""Counted from the start of the read. It exceeds POLICY_TTL_S, so that reads of the policy keep a bucket cached."""
 _VERSION_ID = re.compile("[0-7][0-9a-f]{15}")
 RowWrites = list[tuple[RowKey, str | None]]
 Decide = Callable[[BucketInfo, Object | None], tuple[RowWrites, Object | None, Sequence[Object]]]
@@ -63,11 +66,13 @@ class Backend:
 
     def read_rows(self, name: str, *row_keys: RowKey) -> tuple[BucketInfo, list[Object | None]]:
         """Read a bucket and the given rows from one consistent snapshot."""
+        expires_s = time.monotonic() + BUCKET_TTL_S
         fetched = self._node.rows(places=[bucket_row_key(name), *row_keys])["places"]
         if fetched[0] is None:
             raise S3Error("NoSuchBucket", BucketName=name)
         bucket = to_bucket(fetched[0])
-        self._bucket_cache.put(name, bucket)
+        if self._node is self._client:  # a transaction may have read the row long ago
+            self._bucket_cache.put(name, bucket, ttl_s=expires_s - time.monotonic())
         return bucket, [None if row is None else to_object(row) for row in fetched[1:]]
 
     def policy(self, name: str) -> str:
@@ -108,6 +113,10 @@ class Backend:
             if any(getattr(current, name) != getattr(bucket, name) for name in depends_on):
                 break
         raise S3Error("OperationAborted", BucketName=bucket.name)
+
+    def outlast_caches(self) -> None:
+        """Wait until no gateway has bucket settings cached that were replaced before this call."""
+        green.sleep(BUCKET_TTL_S * 1.01)  # clocks run at slightly different rates
 
     def require_upgraded(self, feature: str) -> None:
         """Raise S3Error NotImplemented while a member is too old for a bucket setting, named by `feature`."""
@@ -248,6 +257,7 @@ class Backend:
         needs no prior read. `content` is the data of a small object that has not been stored yet.
         """
         cached = self.cached_bucket(bucket_name)
+        _check_encrypted(cached, new)
         change: Txn | None = None
         written = new.replace(id=new.at * 1000)
         if check is None and not cached.versioning and not new.lock:
@@ -264,6 +274,7 @@ class Backend:
 
         def decide(bucket: BucketInfo, latest: Object | None) -> tuple[RowWrites, Object | None, Sequence[Object]]:
             object_lock_xml.check_bucket(bucket, new.lock)
+            _check_encrypted(bucket, new)
             if check is not None:
                 check(latest)
             older = functools.partial(self._noncurrent_rows, bucket, new.key)
@@ -339,6 +350,11 @@ class Backend:
 
     def _noncurrent_rows(self, bucket: BucketInfo, key: str) -> Iterator[Row]:
         return (Row(it.version_row_key(bucket.name), it.seq, it.value()) for it in self.versions(bucket.name, key))
+
+
+def _check_encrypted(bucket: BucketInfo, new: Object) -> None:
+    if "sse" in bucket.encryption and not new.seal:
+        raise S3Error("ServiceUnavailable", "The bucket got default encryption during this upload: try again")
 
 
 def requested_version(query: Mapping[str, str]) -> str:

@@ -6,9 +6,11 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from p2pfs.core.auth.rights import Right
+from p2pfs.gateway.s3 import sse
 from p2pfs.gateway.s3.checksums import ALGORITHMS
 from p2pfs.gateway.s3.handlers import (
     access_control,
+    bucket_encryption,
     bucket_settings,
     copy_object,
     cors,
@@ -64,9 +66,8 @@ _CHECKSUMS = tuple(algorithm.header for algorithm in ALGORITHMS.values())
 _BODY = (*_CHECKSUMS, *_amz("sdk-checksum-algorithm checksum-algorithm checksum-type decoded-content-length trailer"))
 _ACL = _amz("acl grant-read grant-write grant-read-acp grant-write-acp grant-full-control")
 _CUSTOMER_KEY = tuple(f"x-amz-server-side-encryption-customer-{name}" for name in ("algorithm", "key", "key-md5"))
-_NEW_OBJECT = (*_ACL, *_CUSTOMER_KEY, *_amz(
-    "meta-* storage-class tagging object-lock-mode object-lock-retain-until-date object-lock-legal-hold "
-    "server-side-encryption server-side-encryption-aws-kms-key-id"  # `objects.reject_managed_sse` explains these two
+_NEW_OBJECT = (*_ACL, *_CUSTOMER_KEY, *sse.HEADERS, *_amz(
+    "meta-* storage-class tagging object-lock-mode object-lock-retain-until-date object-lock-legal-hold"
 ))
 _SOURCE = (
     *(name.replace("x-amz-", "x-amz-copy-source-") for name in _CUSTOMER_KEY),
@@ -79,7 +80,7 @@ _VERSION = _query("versionId")
 _BYPASS = _amz("bypass-governance-retention")
 _LISTING = _query("prefix delimiter encoding-type")
 _READ = (*_VERSION, *_query("partNumber response-*"), *_CONDITIONS, *_CUSTOMER_KEY, *_amz("checksum-mode"))
-_PART = (*_query("partNumber"), *_CUSTOMER_KEY, *multipart.REPEATED_HEADERS)
+_PART = (*_query("partNumber"), *_CUSTOMER_KEY, *sse.HEADERS, *multipart.REPEATED_HEADERS)
 
 OPERATIONS = (
     Operation("ListBuckets", "GET", SERVICE, "", READ, "ListAllMyBuckets", list_objects.buckets,
@@ -124,6 +125,7 @@ OPERATIONS = (
         ("BucketOwnershipControls", "ownershipControls", "BucketOwnershipControls", access_control.ownership),
         ("BucketTagging", "tagging", "BucketTagging", bucket_settings.tagging),
         ("BucketLifecycle", "lifecycle", "LifecycleConfiguration", lifecycle.configuration),
+        ("BucketEncryption", "encryption", "EncryptionConfiguration", bucket_encryption.configuration),
         ("BucketCors", "cors", "BucketCORS", cors.configuration),
     ) for operation in (
         Operation(f"Get{name}", "GET", BUCKET, subresource, READ, f"Get{action}", handler),
@@ -134,7 +136,6 @@ OPERATIONS = (
     *(operation for name, subresource, action, delete_action in (
         ("BucketWebsite", "website", "BucketWebsite", "DeleteBucketWebsite"),
         ("BucketReplication", "replication", "ReplicationConfiguration", "PutReplicationConfiguration"),
-        ("BucketEncryption", "encryption", "EncryptionConfiguration", "PutEncryptionConfiguration"),
     ) for operation in (
         Operation(f"Get{name}", "GET", BUCKET, subresource, READ, f"Get{action}", bucket_settings.unsupported),
         Operation(f"Put{name}", "PUT", BUCKET, subresource, READ, f"Put{action}", bucket_settings.unsupported, _BODY),
@@ -188,7 +189,8 @@ OPERATIONS = (
     Operation("ListParts", "GET", OBJECT, "uploadId", READ, "ListMultipartUploadParts", multipart.parts,
               (*_query("max-parts part-number-marker"), *_CUSTOMER_KEY)),
     Operation("CompleteMultipartUpload", "POST", OBJECT, "uploadId", STORE, "PutObject", multipart.complete,
-              (*_BODY, *_CONDITIONS, *_CUSTOMER_KEY, *multipart.REPEATED_HEADERS, *_amz("mp-object-size"))),
+              (*_BODY, *_CONDITIONS, *_CUSTOMER_KEY, *sse.HEADERS, *multipart.REPEATED_HEADERS,
+               *_amz("mp-object-size"))),
     Operation("AbortMultipartUpload", "DELETE", OBJECT, "uploadId", STORE, "AbortMultipartUpload", multipart.abort,
               _amz("if-match-initiated-time")),
 )

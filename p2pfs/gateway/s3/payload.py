@@ -17,12 +17,11 @@ from collections.abc import Collection, Iterator, Mapping
 from typing import NamedTuple, Protocol
 
 from p2pfs.core.checksums import Hash
-from p2pfs.gateway.http.threads import hash_pool
+from p2pfs.gateway.http.threads import compute
 from p2pfs.gateway.s3.checksums import ALGORITHMS, Algorithm, requested_algorithm
 from p2pfs.gateway.s3.error_codes import S3Error
 from p2pfs.gateway.s3.signing import UNSIGNED_PAYLOAD, SigningKey
 
-HASH_IN_THREAD_BYTES = 512 * 1024
 MAX_LINE_BYTES = 1024
 MAX_TRAILER_BYTES = 8192
 _READ_AHEAD_BYTES = 4096
@@ -98,10 +97,7 @@ class Payload:
             return b""
         count = size if self._remaining is None else min(size, self._remaining)
         data = self._decoder.read(count) if count else b""
-        if len(data) >= HASH_IN_THREAD_BYTES:
-            hash_pool().run(self._hash, data)
-        else:
-            self._hash(data)
+        compute(len(data), self._hash, data)
         if self._remaining is not None:
             if count and not data:
                 raise S3Error("IncompleteBody", f"The body ended {self._remaining} bytes early")

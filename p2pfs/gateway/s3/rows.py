@@ -15,6 +15,7 @@ from typing import Any
 
 from werkzeug.http import http_date
 
+from p2pfs.core.meta import seals
 from p2pfs.core.meta.ledger import MAX_VALUE_BYTES, Row, RowKey
 from p2pfs.core.protocol import wire
 from p2pfs.gateway.s3.error_codes import S3Error
@@ -114,7 +115,7 @@ class Object:
     lock: dict[str, Any] = field(default_factory=dict)
     """The retention and legal hold of this version (`core/meta/object_lock.py`)."""
     seal: dict[str, Any] = field(default_factory=dict)
-    """For SSE-C content, the salt and check value that verify the key, and the plaintext `size`."""
+    """How the content is encrypted (`core/meta/seals.py`), or empty for plaintext."""
     storage: str = ""
     """The storage class that the client named, or empty for STANDARD. It is a label and does not affect placement."""
 
@@ -142,7 +143,7 @@ class Object:
     @property
     def part_sizes(self) -> list[int]:
         """The size of each part, or an empty list if the object was not uploaded in parts."""
-        return [size for it in self.parts for size in ([it] if isinstance(it, int) else [it[0]] * it[1])]
+        return seals.unpack_sizes(self.parts)
 
     def part_checksums(self, number: int) -> dict[str, str]:
         """Return one part's checksums in the format of `sums`, or an empty dict if they are not stored."""
@@ -153,7 +154,7 @@ class Object:
 
     @property
     def length(self) -> int:
-        """The content length that clients see, which for SSE-C is the plaintext size."""
+        """The content length that clients see, which for encrypted content is the plaintext size."""
         length: int = self.seal.get("size", 0) if self.seal else self.size
         return length
 

@@ -10,18 +10,19 @@ from urllib.parse import unquote
 from p2pfs.core.auth.rights import Right
 from p2pfs.core.content_coding import shared_coding
 from p2pfs.core.ipld.cid import CID
+from p2pfs.core.meta import seals
 from p2pfs.core.redundancy import Coding, Redundancy
 from p2pfs.gateway.common.upload_body import Upload
-from p2pfs.gateway.s3 import acls, authorization, checksums, sse_c
+from p2pfs.gateway.http.threads import compute
+from p2pfs.gateway.s3 import acls, authorization, checksums, sse, sse_c
 from p2pfs.gateway.s3.addressing import check_key as check_key_length
 from p2pfs.gateway.s3.checksums import ALGORITHMS, COMPOSITE, encode
 from p2pfs.gateway.s3.error_codes import S3Error
 from p2pfs.gateway.s3.handlers.get_object import reader
 from p2pfs.gateway.s3.handlers.objects import (
     iso_time,
+    new_key,
     parse_metadata,
-    sse_c_headers,
-    store_plain,
     version_header,
     xml_response,
 )
@@ -81,24 +82,26 @@ def source_headers(obj: Object) -> dict[str, str]:
     return {} if obj.is_null else {f"{SOURCE}-version-id": obj.version_id}
 
 
+def _source_key(request: S3Request, obj: Object) -> sse.Key | None:
+    return sse.stored_key(request.node, obj, read_key(request.headers, sse_c.SOURCE_PREFIX))
+
+
 def copy_range(
-    request: S3Request, obj: Object, span: range, template: Object, key: CustomerKey | None, algorithm: str
+    request: S3Request, obj: Object, span: range, template: Object, key: sse.Key | None, algorithm: str
 ) -> tuple[Object, dict[str, str]]:
     """Store a range of the source as new content. Return `template` with that content, and the requested checksum."""
-    read = reader(request, obj, read_key(request.headers, sse_c.SOURCE_PREFIX))
+    read = reader(request, obj, _source_key(request, obj))
     hashes = {name: ALGORITHMS[name].new() for name in ("MD5", algorithm) if name}
 
     def chunks(_: Any) -> Generator[bytes, None, None]:
         for chunk in read(span.start, len(span)) if span else ():
             for hasher in hashes.values():
-                hasher.update(chunk)
+                compute(len(chunk), hasher.update, chunk)
             yield bytes(chunk)
 
-    template = template.replace(parts=[], part_sums=[], sums={})
-    if key is not None:
-        stored = sse_c.store(request.node, request.bucket, chunks, template, key)
-    else:
-        stored = store_plain(request, chunks, template).replace(etag=hashes["MD5"].digest().hex())
+    stored = sse.store(request.node, request.bucket, chunks, template.replace(parts=[], part_sums=[], sums={}), key)
+    if not isinstance(key, CustomerKey):
+        stored = stored.replace(etag=hashes["MD5"].digest().hex())
     return stored, {algorithm: encode(hashes[algorithm].digest())} if algorithm else {}
 
 
@@ -112,7 +115,7 @@ def share_content(request: S3Request, obj: Object, template: Object) -> Object:
     )
 
 
-def get_checksums(request: S3Request, obj: Object, key: CustomerKey | None, names: Iterable[str]) -> dict[str, str]:
+def get_checksums(request: S3Request, obj: Object, key: sse.Key | None, names: Iterable[str]) -> dict[str, str]:
     """Return checksums of a whole object or part. The content is read only for those that are not stored."""
     stored = {} if obj.sums.get("type") == COMPOSITE else obj.sums
     sums = {name: stored.get(name, "") for name in names}
@@ -122,14 +125,19 @@ def get_checksums(request: S3Request, obj: Object, key: CustomerKey | None, name
 
 
 def copy(request: S3Request) -> S3Response:
-    """Handle CopyObject by writing a new row for the same content. Only an SSE-C source or target copies data."""
+    """Handle CopyObject by writing a new row for the same content. Data is copied only to encrypt or decrypt it."""
     origin, obj = resolve_source(request)
     headers = request.headers
     replaces_meta, replaces_tags = (_has_directive(headers, it, "REPLACE") for it in ("metadata", "tagging"))
     _has_directive(headers, "object-annotation", "EXCLUDE")  # either value is fine, since no object has annotations
-    key, algorithm = read_key(headers), checksums.requested_algorithm(headers)
-    copies_data = bool(obj.seal) or key is not None
-    is_changed = replaces_meta or copies_data or algorithm or "x-amz-storage-class" in headers
+    key, algorithm = new_key(request), checksums.requested_algorithm(headers)
+    rewraps = seals.is_managed(obj.seal) and isinstance(key, sse.ManagedKey)
+    copies_data = (bool(obj.seal) or key is not None) and not rewraps
+    # That a request names no encryption does not mean that it asks to decrypt.
+    changes_key = sse.ALGORITHM in headers or isinstance(key, CustomerKey) or (
+        copies_data and not seals.is_managed(obj.seal)
+    )
+    is_changed = replaces_meta or changes_key or algorithm or "x-amz-storage-class" in headers
     if origin == (request.bucket, request.key, "") and not is_changed:
         raise S3Error("InvalidRequest", "This copy of an object onto itself changes nothing")
     template = parse_metadata(request, headers)
@@ -141,18 +149,21 @@ def copy(request: S3Request) -> S3Response:
     else:
         authorization.authorize_copied_tags(request, origin.bucket, obj, origin.version_id)
     if copies_data:
-        new, sums = copy_range(request, obj, range(obj.length), new, key, algorithm if key is None else "")
+        algorithm = "" if isinstance(key, CustomerKey) else algorithm or checksums.stored_algorithm(obj.sums)
+        new, sums = copy_range(request, obj, range(obj.length), new, key, algorithm)
         new = new.replace(sums=sums)
     else:
-        new = share_content(request, obj, new)
+        new, source_key = share_content(request, obj, new), _source_key(request, obj)
         if algorithm:
-            new = new.replace(sums=get_checksums(request, obj, None, [algorithm]), part_sums=[])
+            new = new.replace(sums=get_checksums(request, obj, source_key, [algorithm]), part_sums=[])
+        if key is not None and source_key is not None:
+            new = sse.sealed(request.node, new, key._replace(key=source_key.key), obj.length)
     new = new.replace(key=request.key, at=request.node.stamp_ms())
     written = request.backend.put(request.bucket, new, write_check(headers, request.key))
     return xml_response("CopyObjectResult", [
         ("LastModified", iso_time(written.at)), ("ETag", f'"{written.etag}"'),
         *checksums.elements_with_type(written.sums),
-    ], {**version_header(written), **sse_c_headers(key), **source_headers(obj)})
+    ], {**version_header(written), **sse.response_headers(written.seal, key, has_context=True), **source_headers(obj)})
 
 
 def _has_directive(headers: Mapping[str, str], subject: str, alternative: str) -> bool:

@@ -6,15 +6,13 @@ import functools
 from collections.abc import Mapping
 
 from p2pfs.gateway.http.streaming import RangeBody, Read
-from p2pfs.gateway.s3 import authorization, object_lock_xml, sse_c
+from p2pfs.gateway.s3 import authorization, encrypted_content, object_lock_xml, sse
 from p2pfs.gateway.s3.error_codes import S3Error
 from p2pfs.gateway.s3.handlers.objects import (
-    ENCRYPTION,
     STORAGE_CLASS,
     STORED_HEADERS,
     checksum_headers,
     require_content,
-    sse_c_headers,
     version_header,
 )
 from p2pfs.gateway.s3.header_text import META, check_value, encode_metadata, is_name
@@ -23,26 +21,27 @@ from p2pfs.gateway.s3.ranges import select_range
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response
 from p2pfs.gateway.s3.rows import Object
-from p2pfs.gateway.s3.sse_c import CustomerKey, check_key, read_key
+from p2pfs.gateway.s3.sse_c import check_key, read_key
 
 
 def get(request: S3Request) -> S3Response:
     """Handle GetObject and HeadObject."""
     query = request.query
-    if ENCRYPTION in request.headers:
-        raise S3Error("InvalidArgument", f"{ENCRYPTION} is only valid on writes", ArgumentName=ENCRYPTION)
+    sse.reject_on_read(request.headers)
     if version_id := query.get("versionId", ""):
         obj, data = request.backend.object(request.bucket, request.key, version_id), None
     else:
         obj, data = request.backend.read(request.bucket, request.key, request.method == "GET")
     obj = authorization.redact(request, require_content(request, obj))
-    key = read_key(request.headers)
-    check_key(obj.seal, key)
+    customer = read_key(request.headers)
+    check_key(obj.seal, customer)
     check_read(request.headers, obj)
     headers = {
         "Content-Type": "binary/octet-stream", **obj.headers, **obj.validators, "Accept-Ranges": "bytes",
-        **version_header(obj), **sse_c_headers(key),
+        **version_header(obj),
     }
+    if obj.seal:
+        headers |= sse.response_headers(obj.seal, customer)
     if obj.lock:
         headers |= object_lock_xml.to_headers(obj.lock)
     if obj.meta:
@@ -60,7 +59,9 @@ def get(request: S3Request) -> S3Response:
     for name, value in query.items():
         if name.startswith("response-") and name.removeprefix("response-") in STORED_HEADERS:
             headers[STORED_HEADERS[name.removeprefix("response-")]] = check_value(name, value)
-    if data is not None and key is None:
+    key = sse.stored_key(request.node, obj, customer) if obj.seal else None
+    if data is not None:
+        data = data if key is None else encrypted_content.decrypt(data, obj, key.key)
         return S3Response(data[start:stop], status, headers)
     return S3Response(RangeBody(reader(request, obj, key), start, stop - start), status, headers)
 
@@ -76,8 +77,8 @@ def _metadata_headers(meta: Mapping[str, str]) -> dict[str, str]:
     return headers
 
 
-def reader(request: S3Request, obj: Object, key: CustomerKey | None) -> Read:
-    """Return a function that reads ranges of the object, decrypting them if there is an SSE-C key."""
+def reader(request: S3Request, obj: Object, key: sse.Key | None) -> Read:
+    """Return a function that reads ranges of the object, decrypting them if there is a key."""
     if key is None:
         return functools.partial(request.backend.reads.content, obj.cid, obj.size)
-    return functools.partial(sse_c.read, request.node, obj, key)
+    return functools.partial(encrypted_content.read, request.node, obj, key.key)

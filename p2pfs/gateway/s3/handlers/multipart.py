@@ -13,8 +13,9 @@ from urllib.parse import quote
 
 from werkzeug.http import parse_date
 
+from p2pfs.core.meta import seals
 from p2pfs.core.meta.ledger import ABSENT, EXISTS, RowKey, Txn
-from p2pfs.gateway.s3 import object_lock_xml, rows, sse_c
+from p2pfs.gateway.s3 import object_lock_xml, rows, sse, sse_c
 from p2pfs.gateway.s3.acls import OWNER
 from p2pfs.gateway.s3.checksums import (
     ALGORITHM,
@@ -40,8 +41,8 @@ from p2pfs.gateway.s3.handlers.copy_object import (
 from p2pfs.gateway.s3.handlers.objects import (
     check_length,
     iso_time,
+    new_key,
     parse_metadata,
-    sse_c_headers,
     store_body,
     version_header,
     xml_response,
@@ -70,15 +71,16 @@ def create(request: S3Request) -> S3Response:
     requested = parse_metadata(request, request.headers)
     object_lock_xml.check_bucket(request.backend.bucket(request.bucket), requested.lock)
     sums = part_checksums.declared(request.headers)
-    number, key = int.from_bytes(os.urandom(7), "big"), read_key(request.headers)
+    number, key = int.from_bytes(os.urandom(7), "big"), new_key(request)
     upload = requested.replace(
-        key=request.key, at=request.node.stamp_ms(), id=number, sums=sums, seal=key.new_verifier() if key else {}
+        key=request.key, at=request.node.stamp_ms(), id=number, sums=sums, seal=sse.new_seal(request.node, key)
     )
     row_key = _upload_row_key(request, number)
     bucket = rows.bucket_row_key(request.bucket)
     if request.node.change(Txn(((row_key, upload.value()),), ((bucket, EXISTS), (row_key, ABSENT)))) == bucket:
         raise S3Error("NoSuchBucket", BucketName=request.bucket)
-    headers = {**({ALGORITHM: stored_algorithm(sums), TYPE: sums["type"]} if sums else {}), **sse_c_headers(key)}
+    headers = {ALGORITHM: stored_algorithm(sums), TYPE: sums["type"]} if sums else {}
+    headers |= sse.response_headers(upload.seal, key, has_context=True)
     return xml_response("InitiateMultipartUploadResult", [
         ("Bucket", request.bucket), ("Key", request.key), ("UploadId", upload_id(number)),
     ], headers)
@@ -88,25 +90,28 @@ def put_part(request: S3Request) -> S3Response:
     """Handle UploadPart and UploadPartCopy."""
     part = Object("", 0, request.node.stamp_ms(), _part_number(request))
     row_key, upload = _find_upload(request)
-    _check_repeated(request, upload)
-    key, declared = read_key(request.headers), stored_algorithm(upload.sums)
-    check_key(upload.seal, key)
+    _check_continuation(request, upload)
+    key, declared = sse.stored_key(request.node, upload, read_key(request.headers)), stored_algorithm(upload.sums)
     if SOURCE in request.headers:
-        return _copy_part(request, row_key, part, key, declared)
+        return _copy_part(request, row_key, upload, part, key)
     payload = request.payload("MD5", declared or "MD5")
     part_checksums.check_declared(upload, request.headers, payload.sent, "InvalidRequest")
     check_length(request.headers, payload)
     part = store_body(request, payload, part, key)
     # Clients echo this checksum on completion, when they need not send the SSE-C key unless an algorithm was declared.
-    name = declared or (payload.algorithm.name if payload.algorithm and key is None else "")
+    name = declared or (payload.algorithm.name if payload.algorithm and not isinstance(key, CustomerKey) else "")
     sums = {name: encode(payload.digests[name])} if name else {}
     _write_part(request, row_key, part_checksums.with_sums(part, sums, key))
     headers = {ALGORITHMS[name].header: value for name, value in sums.items()}
-    return S3Response(status=200, headers={"ETag": f'"{part.etag}"', **headers, **sse_c_headers(key)})
+    headers |= sse.response_headers(upload.seal, key)
+    return S3Response(status=200, headers={"ETag": f'"{part.etag}"', **headers})
 
 
-def _check_repeated(request: S3Request, upload: Object) -> None:
-    """Raise S3Error InvalidRequest if a header in REPEATED would change the upload."""
+def _check_continuation(request: S3Request, upload: Object) -> None:
+    """Raise S3Error InvalidRequest if a repeated header would change the upload, or its bucket no longer takes it."""
+    if not upload.seal and "sse" in request.backend.cached_bucket(request.bucket).encryption:
+        raise S3Error("InvalidRequest", "The upload began before the bucket had default encryption: start it again")
+    sse.check_repeated(request.headers, upload)
     names = {
         "x-amz-meta-*" if name.startswith("x-amz-meta-") else name for name in request.headers
     } & REPEATED_HEADERS.keys()
@@ -119,9 +124,8 @@ def _check_repeated(request: S3Request, upload: Object) -> None:
             raise S3Error("InvalidRequest", f"{name} differs from what the upload was created with")
 
 
-def _copy_part(
-    request: S3Request, row_key: RowKey, part: Object, key: CustomerKey | None, algorithm: str
-) -> S3Response:
+def _copy_part(request: S3Request, row_key: RowKey, upload: Object, part: Object, key: sse.Key | None) -> S3Response:
+    algorithm = stored_algorithm(upload.sums)
     _, origin = resolve_source(request)
     span = _source_range(request.headers, origin.length)
     if len(span) != origin.length or "-" in origin.etag or origin.seal or key is not None:
@@ -133,7 +137,7 @@ def _copy_part(
     _write_part(request, row_key, part_checksums.with_sums(part, sums, key))
     return xml_response("CopyPartResult", [
         ("LastModified", iso_time(part.at)), ("ETag", f'"{part.etag}"'), *elements(sums),
-    ], {**sse_c_headers(key), **source_headers(origin)})
+    ], {**sse.response_headers(upload.seal, key), **source_headers(origin)})
 
 
 def _source_range(headers: Mapping[str, str], length: int) -> range:
@@ -167,20 +171,26 @@ def complete(request: S3Request) -> S3Response:
         _check_size(request.headers, written.length)
         part_checksums.verify_retry(request.headers, written)
         return _completed_response(request, written)
-    _check_repeated(request, upload)
+    _check_continuation(request, upload)
     parts = _resolve_parts(listed, {it.id: it for it in _read_parts(request, row_key)})
     backend, check = request.backend, write_check(request.headers, request.key)
     _check_size(request.headers, sum(it.length for it in parts))
-    sums, part_sums = part_checksums.verify(request, upload, listed, parts, _optional_key(request, upload))
+    key: sse.Key | None = _optional_key(request, upload)
+    if seals.is_managed(upload.seal):
+        key = sse.stored_key(request.node, upload, None)
+    sums, part_sums = part_checksums.verify(request, upload, listed, parts, key)
     sizes = rows.pack_sizes([it.length for it in parts])
     if upload.seal and not sizes:
-        raise S3Error("InvalidRequest", "With SSE-C, the parts must have fewer distinct sizes")
+        raise S3Error("InvalidRequest", f"The size of an encrypted upload's parts may change at most "
+                                        f"{rows.MAX_PLAIN_PARTS - 1} times: use parts of equal size")
     composed = request.node.compose([(it.cid, it.size) for it in parts], [it.coding for it in parts], request.bucket)
     new = upload.replace(
         **composed._asdict(), at=request.node.stamp_ms(), etag=multipart_etag([bytes.fromhex(it.etag) for it in parts]),
         parts=sizes, sums=sums, part_sums=part_sums, upload=row_key.version,
         seal={**upload.seal, "size": sum(it.length for it in parts)} if upload.seal else {},
     )
+    if isinstance(key, sse.ManagedKey):  # the master key may have been rotated since the upload's row was read
+        new = sse.sealed(request.node, new, sse.ManagedKey(key.key, upload.seal), new.length)
     written = backend.put(request.bucket, new, check)
     _delete_upload(request, row_key)
     return _completed_response(request, written)
@@ -198,7 +208,7 @@ def _completed_response(request: S3Request, written: Object) -> S3Response:
     return xml_response("CompleteMultipartUploadResult", [
         ("Location", f"{request.wsgi.scheme}://{request.headers.get('host', '')}/{path}"), ("Bucket", request.bucket),
         ("Key", request.key), ("ETag", f'"{written.etag}"'), *elements_with_type(written.sums),
-    ], version_header(written))
+    ], {**version_header(written), **sse.response_headers(written.seal)})
 
 
 def _optional_key(request: S3Request, upload: Object) -> CustomerKey | None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from itertools import islice
 from typing import Any
 
+from p2pfs.gateway.s3 import sse
 from p2pfs.gateway.s3.checksums import elements, elements_with_type
 from p2pfs.gateway.s3.error_codes import S3Error
 from p2pfs.gateway.s3.handlers.multipart import parse_count
@@ -21,6 +22,7 @@ MAX_PARTS = 1000
 
 def attributes(request: S3Request) -> S3Response:
     """Return the attributes that the `x-amz-object-attributes` header selects."""
+    sse.reject_on_read(request.headers)
     obj = request.backend.object(request.bucket, request.key, requested_version(request.query))
     require_content(request, obj)
     check_key(obj.seal, read_key(request.headers))

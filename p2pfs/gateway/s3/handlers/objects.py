@@ -9,10 +9,11 @@ from typing import Any
 from urllib.parse import parse_qsl
 
 from p2pfs.core.meta.ledger import RowKey
-from p2pfs.gateway.common.node_client import ChunkSource
+from p2pfs.crypt.segments import ciphertext_size
 from p2pfs.gateway.common.upload_body import Upload
-from p2pfs.gateway.s3 import acls, authorization, object_lock_xml, rows, sse_c
+from p2pfs.gateway.s3 import acls, authorization, object_lock_xml, rows, sse
 from p2pfs.gateway.s3.checksums import ALGORITHMS, encode
+from p2pfs.gateway.s3.encrypted_content import Encryptor
 from p2pfs.gateway.s3.error_codes import S3Error
 from p2pfs.gateway.s3.header_text import META, check_value, is_name
 from p2pfs.gateway.s3.payload import Payload, stored_encoding
@@ -20,15 +21,12 @@ from p2pfs.gateway.s3.preconditions import write_check
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response
 from p2pfs.gateway.s3.rows import Object
-from p2pfs.gateway.s3.sse_c import CustomerKey, read_key
+from p2pfs.gateway.s3.sse_c import CustomerKey
 from p2pfs.gateway.s3.xml_documents import check_tags, document
 
 MAX_META_BYTES = 2048
 MAX_OBJECT_TAGS = 10
 MAX_BYTES = 5 * 1024**4
-ENCRYPTION = "x-amz-server-side-encryption"
-ENCRYPTIONS = ("AES256", "aws:kms", "aws:kms:dsse")
-"""The encryption modes with server-managed keys. None of them is supported."""
 STORAGE_CLASS = "x-amz-storage-class"
 STORAGE_CLASSES = frozenset((
     "STANDARD", "REDUCED_REDUNDANCY", "STANDARD_IA", "ONEZONE_IA", "INTELLIGENT_TIERING", "GLACIER", "GLACIER_IR",
@@ -48,27 +46,43 @@ _BLANK = Object("", 0, 0, 0)
 def put(request: S3Request) -> S3Response:
     """Handle PutObject."""
     backend, check = request.backend, write_check(request.headers, request.key)
-    template, key = parse_metadata(request, request.headers), read_key(request.headers)
+    template = parse_metadata(request, request.headers)
     payload = request.payload("MD5")
     check_length(request.headers, payload)
-    if check is None:
-        backend.cached_bucket(request.bucket)  # fail on a missing bucket before reading a long body
-    else:
+    key = new_key(request)  # also fails on a missing bucket, before a long body is read
+    if check is not None:
         check(backend.read_rows(request.bucket, RowKey(rows.OBJECT, request.bucket, request.key))[1][0])
     content = None
-    with backend.small_objects.admit((payload.size or 0) if key is None else 0) as is_batched:
+    with backend.small_objects.admit(_batched_size(payload, key)) as is_batched:
         if is_batched:
             content = Upload(request.body, content=payload).read_all()
             obj = _with_checksums(template.replace(size=len(content)), payload)
+            if key is not None:
+                obj = sse.sealed(request.node, obj, key, len(content))
+                content = Encryptor(key.key).encrypt(content, is_last=True)
+                obj = obj.replace(size=len(content))
         else:
             obj = store_body(request, payload, template, key)
         written = backend.put(request.bucket, obj.replace(key=request.key, at=request.node.stamp_ms()), check, content)
     return S3Response(status=200, headers={
-        "ETag": f'"{written.etag}"', **checksum_headers(written.sums), **version_header(written), **sse_c_headers(key),
+        "ETag": f'"{written.etag}"', **checksum_headers(written.sums), **version_header(written),
+        **sse.response_headers(written.seal, key, has_context=True),
     })
 
 
-def store_body(request: S3Request, payload: Payload, template: Object, key: CustomerKey | None) -> Object:
+def new_key(request: S3Request) -> sse.Key | None:
+    """Return the key with which to encrypt the request's new object, or None. Raises S3Error."""
+    return sse.new_key(request.node, request.backend.cached_bucket(request.bucket), request.headers)
+
+
+def _batched_size(payload: Payload, key: sse.Key | None) -> int:
+    """Return the size that the content will have when stored, or 0 if it cannot be written in a batch."""
+    if payload.size is None or isinstance(key, CustomerKey):
+        return 0
+    return payload.size if key is None else ciphertext_size(payload.size)
+
+
+def store_body(request: S3Request, payload: Payload, template: Object, key: sse.Key | None) -> Object:
     """Store the body durably, without a pin or a row yet. Return `template` with the content's fields filled in."""
     body, node = request.body, request.node
     if key is None and payload.is_whole(body) and body.can_hand_over and node.takes_connections():
@@ -76,15 +90,8 @@ def store_body(request: S3Request, payload: Payload, template: Object, key: Cust
             content, digests = node.store_connection(raw, request.bucket, payload.algorithms)
         payload.verify(digests)
         return _with_checksums(template.replace(**content._asdict(), seal={}), payload)
-    upload = Upload(body, content=payload)
-    if key is not None:
-        return sse_c.store(request.node, request.bucket, upload.chunks, template, key)
-    return _with_checksums(store_plain(request, upload.chunks, template), payload)
-
-
-def store_plain(request: S3Request, chunks: ChunkSource, template: Object) -> Object:
-    """Like `store_body`, for unencrypted content from any source. The ETag and checksums are not set."""
-    return template.replace(**request.node.store_object(chunks, request.bucket)._asdict(), seal={})
+    stored = sse.store(node, request.bucket, Upload(body, content=payload).chunks, template, key)
+    return stored if isinstance(key, CustomerKey) else _with_checksums(stored, payload)
 
 
 def _with_checksums(obj: Object, payload: Payload) -> Object:
@@ -92,11 +99,6 @@ def _with_checksums(obj: Object, payload: Payload) -> Object:
     algorithm, digests = payload.algorithm, payload.digests
     sums = {} if algorithm is None else {algorithm.name: encode(digests[algorithm.name])}
     return obj.replace(etag=digests["MD5"].hex(), sums=sums)
-
-
-def sse_c_headers(key: CustomerKey | None) -> dict[str, str]:
-    """Return the SSE-C response headers, if the request has a key."""
-    return {} if key is None else key.headers()
 
 
 def check_length(headers: Mapping[str, str], payload: Payload) -> None:
@@ -109,7 +111,6 @@ def check_length(headers: Mapping[str, str], payload: Payload) -> None:
 
 def parse_metadata(request: S3Request, headers: Mapping[str, str]) -> Object:
     """Build an object's metadata from the request headers. Raises S3Error."""
-    reject_managed_sse(headers)
     acl = acls.from_headers(headers)
     if acl:
         authorization.authorize_acl(request, request.backend.bucket(request.bucket), acl)
@@ -151,19 +152,6 @@ def _storage_class(headers: Mapping[str, str]) -> str:
     if name and name not in STORAGE_CLASSES:
         raise S3Error("InvalidStorageClass", StorageClassRequested=headers[STORAGE_CLASS])
     return "" if name == "STANDARD" else name
-
-
-def reject_managed_sse(headers: Mapping[str, str]) -> None:
-    """Raise S3Error for SSE-S3 and SSE-KMS, so that data the client believes encrypted is never stored in plaintext."""
-    sse_headers = {name: value for name, value in headers.items()
-            if name.startswith(ENCRYPTION) and not name.startswith(sse_c.HEADER_PREFIX)}
-    if not sse_headers:
-        return
-    kind, has_key = sse_headers.pop(ENCRYPTION, ""), any(name.startswith(sse_c.HEADER_PREFIX) for name in headers)
-    if kind not in ENCRYPTIONS or has_key or (kind == "AES256" and sse_headers):
-        raise S3Error("InvalidArgument", f"{ENCRYPTION} is one of {', '.join(ENCRYPTIONS)}, and comes with its own "
-                                         "headers only", ArgumentName=ENCRYPTION, ArgumentValue=kind)
-    raise S3Error("NotImplemented", "Only SSE-C encryption is supported; nothing was stored")
 
 
 # --- reading -----------------------------------------------------------------------------------------

@@ -9,6 +9,7 @@ from __future__ import annotations
 import base64
 from collections.abc import Collection, Mapping, Sequence
 
+from p2pfs.core.meta import seals
 from p2pfs.gateway.s3 import rows
 from p2pfs.gateway.s3.checksums import (
     ALGORITHM,
@@ -23,6 +24,7 @@ from p2pfs.gateway.s3.error_codes import S3Error
 from p2pfs.gateway.s3.handlers.copy_object import get_checksums
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.rows import Object
+from p2pfs.gateway.s3.sse import Key
 from p2pfs.gateway.s3.sse_c import CustomerKey
 from p2pfs.gateway.s3.xml_documents import CompletedPart
 
@@ -49,21 +51,21 @@ def check_declared(upload: Object, headers: Mapping[str, str], sent: Collection[
         raise S3Error(code, f"The upload was created with a {upload.sums['type']} checksum of the algorithm {name}")
 
 
-def with_sums(part: Object, sums: Sums, key: CustomerKey | None) -> Object:
+def with_sums(part: Object, sums: Sums, key: Key | None) -> Object:
     """Return the part with these checksums of its plaintext, encrypted if there is an SSE-C key."""
-    if key is None:
+    if not isinstance(key, CustomerKey):
         return part.replace(sums=sums)
     return part.replace(sums={}, seal={**part.seal, "sums": key.mask(part.seal, sums)})
 
 
-def get_sums(part: Object, key: CustomerKey | None) -> Sums:
-    """The inverse of `with_sums`. Without its key, an encrypted part has no checksums."""
-    return part.sums if key is None else key.mask(part.seal, part.seal.get("sums", {}))
+def get_sums(part: Object, key: Key | None) -> Sums:
+    """The inverse of `with_sums`. Without its key, an SSE-C part has no checksums."""
+    return key.mask(part.seal, part.seal.get("sums", {})) if isinstance(key, CustomerKey) else part.sums
 
 
 def verify(
     request: S3Request, upload: Object, listed: Sequence[CompletedPart], parts: Sequence[Object],
-    key: CustomerKey | None
+    key: Key | None
 ) -> tuple[Sums, list[str]]:
     """Check every checksum of a CompleteMultipartUpload; return the object's `sums` and `part_sums`.
 
@@ -72,7 +74,7 @@ def verify(
     expected = _header_checksums(request.headers)
     check_declared(upload, request.headers, expected, "BadDigest")
     name = stored_algorithm(upload.sums) or requested_algorithm(request.headers) or next(iter(expected), "")
-    needed = {*expected, name} - {""} if not upload.seal else set(expected)
+    needed = set(expected) if seals.is_customer(upload.seal) else {*expected, name} - {""}
     per_part = [_verify_part(request, it, part, needed, key) for it, part in zip(listed, parts, strict=True)]
     name = name or stored_algorithm(per_part[0])
     kind = upload.sums.get("type") or request.headers.get(TYPE, "").upper()
@@ -85,7 +87,7 @@ def verify(
         return [{name: combine(ALGORITHMS[name], it, digests), "type": it} for it in types]
 
     verified = {it: _find_match(it, value, candidates(it)) for it, value in expected.items()}
-    if upload.seal or not all(name in it for it in per_part):
+    if seals.is_customer(upload.seal) or not all(name in it for it in per_part):
         return {}, []
     part_sums = [it[name] for it in per_part]
     fits = sum(map(len, part_sums)) <= rows.MAX_PART_SUMS
@@ -119,7 +121,7 @@ def _find_match(name: str, value: str, candidates: list[Sums]) -> Sums:
 
 
 def _verify_part(
-    request: S3Request, listed: CompletedPart, part: Object, needed: set[str], key: CustomerKey | None
+    request: S3Request, listed: CompletedPart, part: Object, needed: set[str], key: Key | None
 ) -> Sums:
     """Verify the client's checksums of a part. Return the part's checksums, including those in `needed`."""
     expected = {name: value for name, value in listed.checksums.items() if value}

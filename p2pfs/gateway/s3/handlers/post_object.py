@@ -13,17 +13,16 @@ from datetime import UTC, datetime
 from typing import Any, NamedTuple
 from urllib.parse import quote, urlencode
 
-from p2pfs.gateway.s3 import inputs, signing
+from p2pfs.gateway.s3 import inputs, signing, sse
 from p2pfs.gateway.s3.addressing import check_key
 from p2pfs.gateway.s3.error_codes import S3Error
 from p2pfs.gateway.s3.form_parser import Form
-from p2pfs.gateway.s3.handlers.objects import MAX_BYTES, parse_metadata, store_body, version_header
+from p2pfs.gateway.s3.handlers.objects import MAX_BYTES, new_key, parse_metadata, store_body, version_header
 from p2pfs.gateway.s3.header_text import check_value
 from p2pfs.gateway.s3.payload import Payload
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response
 from p2pfs.gateway.s3.rows import Object
-from p2pfs.gateway.s3.sse_c import read_key
 from p2pfs.gateway.s3.xml_documents import document
 
 EXEMPT_FIELDS = frozenset(("awsaccesskeyid", "file", "policy", "signature", "x-amz-signature"))
@@ -71,14 +70,13 @@ def post(request: S3Request) -> S3Response:
     if fields.get("bucket", request.bucket) != request.bucket:
         raise S3Error("InvalidArgument", "The form names a different bucket than its URL", ArgumentName="bucket")
     redirect = check_value("redirect", fields.get("success_action_redirect") or fields.get("redirect", ""))
-    template, key = parse_metadata(request, request.headers), read_key(request.headers)
-    request.backend.bucket(request.bucket)
+    template, key = parse_metadata(request, request.headers), new_key(request)
     sums = {name: value for name, value in request.headers.items() if name.startswith((CHECKSUM, "content-md5"))}
     stored = store_body(request, Payload(_LimitedReader(request.form, limits), sums, None, ("MD5",)), template, key)
     written = request.backend.put(
         request.bucket, stored.replace(key=request.key, at=request.node.stamp_ms()), lambda latest: None
     )
-    return _respond(request, written, redirect, fields.get("success_action_status", ""))
+    return _respond(request, written, key, redirect, fields.get("success_action_status", ""))
 
 
 class _LimitedReader:
@@ -142,10 +140,10 @@ def _parse_condition(item: Any) -> tuple[str, Any, Any]:
     return kind, name[1:].lower(), value
 
 
-def _respond(request: S3Request, written: Object, redirect: str, status: str) -> S3Response:
+def _respond(request: S3Request, written: Object, key: sse.Key | None, redirect: str, status: str) -> S3Response:
     bucket_url = f"{request.wsgi.scheme}://{request.headers.get('host', '')}{request.path.rstrip('/')}"
     etag, location = written.validators["ETag"], f"{bucket_url}/{quote(request.key)}"
-    headers = {"ETag": etag, "Location": location, **version_header(written)}
+    headers = {"ETag": etag, "Location": location, **version_header(written), **sse.response_headers(written.seal, key)}
     if redirect:
         url, hash, fragment = quote(redirect, safe=string.punctuation).partition("#")
         query = urlencode({"bucket": request.bucket, "key": request.key, "etag": etag})

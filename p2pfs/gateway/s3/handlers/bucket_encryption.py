@@ -1,0 +1,21 @@
+"""Handles GetBucketEncryption, PutBucketEncryption and DeleteBucketEncryption."""
+
+from __future__ import annotations
+
+from p2pfs.gateway.s3 import default_encryption
+from p2pfs.gateway.s3.error_codes import S3Error
+from p2pfs.gateway.s3.handlers.objects import xml_response
+from p2pfs.gateway.s3.request import S3Request
+from p2pfs.gateway.s3.response import S3Response
+
+
+def configuration(request: S3Request) -> S3Response:
+    """Read, set or remove a bucket's default encryption."""
+    bucket = request.backend.bucket(request.bucket)
+    if request.method == "GET":
+        if not bucket.encryption:
+            raise S3Error("ServerSideEncryptionConfigurationNotFoundError", BucketName=request.bucket)
+        return xml_response(default_encryption.ROOT, default_encryption.to_xml(bucket.encryption))
+    setting = default_encryption.from_xml(request.document()) if request.method == "PUT" else {}
+    default_encryption.apply(request.node, request.backend, bucket, setting)
+    return S3Response(status=200 if request.method == "PUT" else 204)
