@@ -25,6 +25,7 @@ FOLDER = "empty/"
 """Only in buckets without versioning: see known.AVOIDED."""
 PAST, FUTURE = "Mon, 01 Jan 2001 00:00:00 GMT", "Fri, 01 Jan 2100 00:00:00 GMT"
 MIN_PART_BYTES = 5 * 1024 * 1024
+SSE, MASTER_KEY = "x-amz-server-side-encryption", "default"
 BAD_SHARE = 0.04
 """The probability that an argument is invalid."""
 DIGESTS: dict[str, Callable[[bytes], bytes]] = {
@@ -80,6 +81,8 @@ def sequence(seed: int, steps: int) -> list[Request]:
         draw.versioning: 0.5, draw.multipart: 1, draw.attributes: 0.5, draw.lock: 3 if draw.has_lock else 0.2,
         draw.bucket: 0.5,
     }
+    if draw.has_encryption:
+        weights[draw.encryption] = 2
     while len(draw.requests) < steps:
         draw.random.choices(list(weights), list(weights.values()))[0]()
     return draw.requests
@@ -92,6 +95,7 @@ class _Generator:
         self.random = random.Random(seed)
         self.requests: list[Request] = []
         self.has_lock = seed % 3 == 2
+        self.has_encryption = seed % 5 == 4
         self._is_versioned = seed % 3 != 0
         self._keys = KEYS if self._is_versioned else (*KEYS, FOLDER)
         self._writes: list[int] = []
@@ -116,6 +120,15 @@ class _Generator:
     def versioning(self) -> None:
         if self._is_versioned:
             self._set_versioning(self._value(["Enabled", "Enabled", "Suspended"], ["On"]))
+
+    def encryption(self) -> None:
+        algorithm, key = element("SSEAlgorithm", "aws:kms"), element("KMSMasterKeyID", MASTER_KEY)
+        default = self._value([element("SSEAlgorithm", "AES256"), algorithm + key], [element("SSEAlgorithm", "DES")])
+        rule = element("Rule", element("ApplyServerSideEncryptionByDefault", default))
+        operation, method, body = self._one(
+            ("PutBucketEncryption", "PUT", element("ServerSideEncryptionConfiguration", rule)),
+            ("GetBucketEncryption", "GET", ""), ("DeleteBucketEncryption", "DELETE", ""))
+        self._add(operation, method, "", {"encryption": ""}, {}, body)
 
     def put(self) -> None:
         key, size = self._one(*self._keys), self._one(0, 1, 10, 11, 1000, 70_000, 1_100_000)
@@ -328,6 +341,9 @@ class _Generator:
             headers |= self._one({"x-amz-object-lock-legal-hold": self._one("ON", "OFF")}, {
                 "x-amz-object-lock-mode": self._one("GOVERNANCE", "COMPLIANCE"),
                 "x-amz-object-lock-retain-until-date": self._retain_until()})
+        if self.has_encryption and self._chance(0.6):
+            headers |= self._value([{SSE: "AES256"}, {SSE: "aws:kms", f"{SSE}-aws-kms-key-id": MASTER_KEY}],
+                                   [{SSE: "DES"}])
         return headers
 
     def _retain_until(self) -> str:

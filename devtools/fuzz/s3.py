@@ -7,7 +7,17 @@ import io
 from collections.abc import Callable
 from datetime import UTC, datetime
 
-from p2pfs.gateway.s3 import addressing, form_parser, inputs, object_lock_xml, policies, signing, xml_documents
+from p2pfs.gateway.s3 import (
+    addressing,
+    default_encryption,
+    form_parser,
+    inputs,
+    object_lock_xml,
+    policies,
+    signing,
+    sse,
+    xml_documents,
+)
 from p2pfs.gateway.s3.error_codes import S3Error
 from p2pfs.gateway.s3.handlers import copy_object, cors, lifecycle, post_object
 from p2pfs.gateway.s3.payload import Payload
@@ -22,6 +32,7 @@ READERS: dict[bytes, Callable[[bytes], object]] = {
     b"<Versioning": xml_documents.read_versioning,
     b"<Tagging": xml_documents.read_tagging,
     b"<Lifecycle": lifecycle.read_rules,
+    b"<ServerSide": default_encryption.from_xml,
     b"<CORS": cors.read_rules,
     b"<ObjectLock": object_lock_xml.read_configuration,
     b"<Retention": lambda body: object_lock_xml.read_retention(body, 0),
@@ -38,7 +49,7 @@ def parse_request(data: bytes) -> signing.SignatureClaim | None:
     addressing.parse_address(path, headers.get("host", ""), ["s3.example"])
     if copy_object.SOURCE in headers:
         copy_object.parse_source(headers[copy_object.SOURCE])
-    inputs.from_query(method, query, headers)
+    sse.requested_settings(inputs.from_query(method, query, headers)[1], {})
     return signing.parse_signature(method, path, query, headers, NOW)
 
 

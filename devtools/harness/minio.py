@@ -15,6 +15,7 @@ MISSING = "minio is not on PATH: install MinIO's server, for example the package
 SETTINGS = {
     "MINIO_ROOT_USER": ACCESS, "MINIO_ROOT_PASSWORD": SECRET,
     "MINIO_UPDATE": "off", "MINIO_BROWSER": "off", "MINIO_CALLHOME_ENABLE": "off",
+    "MINIO_KMS_SECRET_KEY": f"default:{'A' * 43}=",
 }
 
 

@@ -113,6 +113,7 @@ def buckets(page: Pages, a: Machine, _b: Machine, _c: Machine, d: Machine) -> No
     a.alice("aws s3 cp a.jpg s3://photos/public/")
     for prefix in ("put-bucket-versioning", "put-bucket-policy", "create-bucket", "put-bucket-cors"):
         a.alice(page(f"aws s3api {prefix}"))
+    a.alice(page("aws s3 cp diary.txt s3://photos/ --sse AES256"))
     a.alice(page("openssl rand"))
     for prefix in ("s3 key rm", "s3 quota", "s3 parity", "ls s3://", "ls s3://photos", "rm s3://", "store a.jpg",
                   "snapshot backups", "snapshot photos"):

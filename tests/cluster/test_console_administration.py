@@ -204,6 +204,18 @@ def test_quota_and_redundancy(page: Page, s3: Any) -> None:
         assert client.bucket_parity("small").setting == "off"
 
 
+def test_default_encryption(page: Page, s3: Any) -> None:
+    s3.create_bucket(Bucket="secret")
+    page.open("buckets/secret")
+    page.press("Edit: Encryption")
+    page.fill(algorithm="aws:kms")
+    page.fill(key="default")
+    page.submit()
+    page.confirm("back those up")
+    page.wait_text("#encryption", "SSE-KMS with the key default")
+    assert s3.put_object(Bucket="secret", Key="a", Body=b"a")["ServerSideEncryption"] == "aws:kms"
+
+
 def test_a_compliance_lock_needs_the_name_typed(page: Page, s3: Any) -> None:
     s3.create_bucket(Bucket="vault")
     page.open("buckets/vault")

@@ -107,6 +107,23 @@ def test_malformed_body_is_refused(api: Api, body: bytes) -> None:
     api.json("POST", "buckets", body, 400)
 
 
+def test_uploads_and_restored_versions_follow_the_default_encryption(api: Api, s3: Any) -> None:
+    path = create(api, "secret", lock=True)
+    old = s3.put_object(Bucket="secret", Key="old", Body=b"old")["VersionId"]
+    send(api, "PUT", f"{path}/encryption", 400, algorithm="AES256", key="default")
+    assert "master key" in send(api, "PUT", f"{path}/encryption", 400, algorithm="aws:kms", key="missing")["message"]
+    planned = send(api, "PUT", f"{path}/encryption?dry_run=true", algorithm="AES256")
+    assert planned["lost"] and planned["bucket"]["encryption"] == {"algorithm": "off", "key": None}
+    assert send(api, "PUT", f"{path}/encryption", algorithm="AES256")["bucket"]["encryption"]["algorithm"] == "AES256"
+    assert api.json("PUT", "content?path=s3://secret/new", b"new", 201)["size"] == 3
+    send(api, "POST", "recover", paths=["s3://secret/old"], version=old)
+    for key in ("old", "new"):
+        got = s3.get_object(Bucket="secret", Key=key)
+        assert (got["ServerSideEncryption"], got["Body"].read()) == ("AES256", key.encode())
+    assert send(api, "PUT", f"{path}/encryption", algorithm="off")["lost"]
+    assert "ServerSideEncryption" not in s3.put_object(Bucket="secret", Key="plain")
+
+
 def test_versioning_and_lock_follow_the_rules_of_s3(api: Api, s3: Any) -> None:
     path = create(api, "locked")
     send(api, "PUT", f"{path}/lock", 409)

@@ -276,7 +276,6 @@ def test_sse_c(
     assert door("GET", "/shelf/plain").body == content
     assert door("GET", "/shelf/plain").headers["ETag"] == f'"{hashlib.md5(content).hexdigest()}"'
     ours = {"x-amz-server-side-encryption": "AES256"}
-    assert door("PUT", "/shelf/ours", b"x", headers=ours).outcome == (501, "NotImplemented")
     assert door("GET", "/shelf/plain", headers=ours).outcome == (400, "InvalidArgument")
 
 

@@ -77,3 +77,21 @@ def test_versions_tags_and_locks(mc: Mc, tmp_path: Path) -> None:
     assert json.loads(mc("legalhold", "info", "--json", "n1/locked/copy"))["legalhold"] == "ON"
     mc("undo", "n1/locked/key")
     assert mc("cat", "n2/locked/key") == "old"
+
+
+def test_encryption(mc: Mc, tmp_path: Path) -> None:
+    content = random.Random(0).randbytes(17 * MIB)
+    (tmp_path / "file").write_bytes(content)
+    mc("mb", "n0/encrypted")
+    mc("cp", "--enc-s3=n1/encrypted", tmp_path / "file", "n1/encrypted/s3")
+    mc("cp", "--enc-kms=n2/encrypted=default", tmp_path / "file", "n2/encrypted/kms")
+    mc("encrypt", "set", "sse-kms", "default", "n0/encrypted")
+    assert "sse-kms" in mc("encrypt", "info", "n1/encrypted")
+    mc("encrypt", "set", "sse-s3", "n0/encrypted")
+    mc("pipe", "--part-size=16MiB", "n2/encrypted/default", input=content)
+    mc("encrypt", "clear", "n1/encrypted")
+    mc("cp", tmp_path / "file", "n2/encrypted/plain")
+    for key, kind in {"s3": "SSE-S3", "kms": "SSE-KMS", "default": "SSE-S3", "plain": "SSE"}.items():
+        assert (kind in mc("stat", f"n0/encrypted/{key}")) == (key != "plain")
+        mc("cp", f"n0/encrypted/{key}", tmp_path / key)
+        assert (tmp_path / key).read_bytes() == content

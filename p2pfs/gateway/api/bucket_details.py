@@ -6,7 +6,9 @@ import json
 from typing import Literal, NamedTuple
 
 from p2pfs.core.auth.rights import Right
+from p2pfs.core.master_keys.wrapping import DEFAULT_KEY
 from p2pfs.core.meta.buckets import DEFAULT_PARITY, parity_row_key
+from p2pfs.core.meta.seals import SSE_KMS
 from p2pfs.core.redundancy import Redundancy
 from p2pfs.gateway.api.lifecycle_rules import LifecycleRule, from_stored
 from p2pfs.gateway.common.request_context import RequestContext
@@ -30,6 +32,15 @@ class BucketRedundancy(NamedTuple):
     parity: str | None
     """The code in effect, or null for replicas."""
     replicas: int
+
+
+class BucketEncryption(NamedTuple):
+    """How new objects are encrypted if their upload names no encryption."""
+
+    algorithm: Literal["off", "AES256", "aws:kms"]
+    """`AES256` is SSE-S3, and `aws:kms` is SSE-KMS."""
+    key: str | None = None
+    """The name of the master key for `aws:kms`."""
 
 
 class BucketDetails(NamedTuple):
@@ -59,6 +70,7 @@ class BucketDetails(NamedTuple):
     """The text of the policy; null without one, and for roles below admin."""
     redundancy: BucketRedundancy
     lifecycle: list[LifecycleRule]
+    encryption: BucketEncryption
 
 
 def public_policy(bucket: str) -> str:
@@ -88,8 +100,13 @@ def describe(ctx: RequestContext, bucket: BucketInfo) -> BucketDetails:
         BucketLock(*map(bucket.lock.get, BucketLock._fields)) if bucket.lock else None,
         access_of(bucket), bucket_rules.is_public(bucket), _access_note(ctx, bucket),
         (bucket.policy or None) if Right.ADMINISTER in ctx.rights else None,
-        _redundancy(ctx, bucket.name), list(map(from_stored, bucket.lifecycle)),
+        _redundancy(ctx, bucket.name), list(map(from_stored, bucket.lifecycle)), _encryption(bucket),
     )
+
+
+def _encryption(bucket: BucketInfo) -> BucketEncryption:
+    algorithm = bucket.encryption.get("sse", "off")
+    return BucketEncryption(algorithm, bucket.encryption.get("key", DEFAULT_KEY) if algorithm == SSE_KMS else None)
 
 
 def _access_note(ctx: RequestContext, bucket: BucketInfo) -> str:

@@ -10,10 +10,17 @@ from p2pfs import errors
 from p2pfs.core.auth.rights import Right
 from p2pfs.core.meta.buckets import SCHEME, is_bucket_name
 from p2pfs.gateway.api import lifecycle_rules
-from p2pfs.gateway.api.bucket_details import BucketDetails, BucketLock, access_of, describe, public_policy
+from p2pfs.gateway.api.bucket_details import (
+    BucketDetails,
+    BucketEncryption,
+    BucketLock,
+    access_of,
+    describe,
+    public_policy,
+)
 from p2pfs.gateway.api.lifecycle_rules import LifecycleRule
 from p2pfs.gateway.api.route_types import DRY_RUN, ApiCall, Parameter, Route
-from p2pfs.gateway.s3 import bucket_rules, object_lock_xml
+from p2pfs.gateway.s3 import bucket_rules, default_encryption, object_lock_xml
 from p2pfs.gateway.s3.addressing import check_bucket
 from p2pfs.gateway.s3.metadata_backend import Backend
 from p2pfs.gateway.s3.rows import BucketInfo, bucket_row_key, to_bucket
@@ -24,7 +31,7 @@ PAGE_SIZE = 100
 _SETTING_NAMES = {
     "versioning": "versioning", "lock": "Object Lock", "quota": "quota", "lifecycle": "lifecycle rules",
     "policy": "policy", "acl": "ACL", "block": "public access block", "ownership": "ownership controls",
-    "cors": "CORS rules", "tags": "tags",
+    "cors": "CORS rules", "tags": "tags", "encryption": "default encryption",
 }
 
 
@@ -203,6 +210,24 @@ def _set_redundancy(call: ApiCall) -> BucketChange:
     return BucketChange(describe(call.ctx, bucket), [], False)
 
 
+def _set_encryption(call: ApiCall) -> BucketChange:
+    bucket, (algorithm, key), lost = _read(call), call.body, []
+    kept = ("blocks_sse_c",) if algorithm == "off" else ("blocks_sse_c", "bucket_key")
+    setting = {name: value for name, value in bucket.encryption.items() if name in kept}
+    if algorithm != "off":
+        setting |= default_encryption.new_default(algorithm, key or "")
+        if "sse" not in bucket.encryption:
+            lost.append("New objects can be read only with the cluster's master keys: back those up. They are not "
+                        "deduplicated. Existing objects stay as they are, and unfinished uploads must start again.")
+    elif key:
+        raise errors.UsageError("a master key can be named only for aws:kms")
+    elif "sse" in bucket.encryption:
+        lost.append("New objects will be stored unencrypted, unless their client asks for encryption.")
+    if not call.is_dry_run:
+        default_encryption.apply(call.ctx.node, Backend(call.ctx.node), bucket, setting)
+    return BucketChange(describe(call.ctx, _read(call)), lost, call.is_dry_run)
+
+
 def _put_rule(call: ApiCall) -> BucketChange:
     bucket = _read(call)
     rules = lifecycle_rules.with_rule(bucket.lifecycle, call.body)
@@ -244,6 +269,7 @@ ROUTES = (
     _change("PUT", "/lock", _set_lock, "enable Object Lock, and set its default retention", BucketLock),
     _change("PUT", "/access", _set_access, "make the bucket public or private", Access),
     _change("PUT", "/redundancy", _set_redundancy, "choose parity or replicas", RedundancySetting, ()),
+    _change("PUT", "/encryption", _set_encryption, "set or remove the default encryption", BucketEncryption),
     _change("POST", "/lifecycle", _put_rule, "add a lifecycle rule, or replace the one with its ID", LifecycleRule),
     _change("DELETE", "/lifecycle", _delete_rule, "remove a lifecycle rule",
             parameters=(Parameter("id", str, "the rule's ID"), DRY_RUN)),

@@ -16,6 +16,8 @@ from decimal import Decimal
 from ipaddress import ip_address, ip_network
 from typing import Any, NamedTuple
 
+from p2pfs.core.master_keys.wrapping import DEFAULT_KEY
+
 Context = Callable[[str], str | list[str] | None]
 """Returns a request's value for a condition key normalized by `normalize_key`, or None if it has none."""
 
@@ -23,6 +25,9 @@ ACCOUNT_ARN = "arn:aws:iam::p2pfs:"
 """There is one account. Any account ID in a policy stands for it."""
 TAG_KEYS = "s3:requestobjecttagkeys"
 """The only key with several values."""
+MASTER_KEY = "s3:x-amz-server-side-encryption-aws-kms-key-id"
+MASTER_KEY_ARN = "arn:aws:kms:p2pfs:p2pfs:key/"
+"""A master key has several spellings. Requests and policies are compared in this one."""
 _KEYS = re.compile(
     "aws:(sourceip|securetransport|referer|useragent|username|userid|principalarn|principaltype|currenttime|epochtime)"
     "|s3:(prefix|delimiter|max-keys|versionid|(existing|request)objecttag/.+|requestobjecttagkeys"
@@ -213,6 +218,8 @@ class Condition(NamedTuple):
             texts = [re.sub("^arn:aws:iam::[^:]*:", ACCOUNT_ARN, text) for text in texts]
         elif key == "s3:x-amz-copy-source":  # clients send it with or without the slash
             texts = [text.removeprefix("/") for text in texts]
+        elif key == MASTER_KEY and match[2] != "Null":
+            texts = list(map(_master_key_arn, texts))
         return cls(match[1] or "", match[2].replace("Not", "") if is_negated else match[2], is_negated, bool(match[3]),
                    key, tuple(PolicyValue(text, has_variables) for text in texts))
 
@@ -259,6 +266,14 @@ class Condition(NamedTuple):
         if self.key == "aws:sourceip":
             return all(_is_narrow(it.text) for it in self.values)
         return self.key in _IDENTITY_KEYS and all(it.text.lower() != "anonymous" for it in self.values)
+
+
+def _master_key_arn(text: str) -> str:
+    """Convert a master key's name or ARN, which may have wildcards, to the form of MASTER_KEY_ARN."""
+    if text.startswith("*"):
+        return text
+    name = re.sub("^(arn:[^/]*:(key|alias|\\*)/|arn:[^/]*:|alias/)", "", text)
+    return MASTER_KEY_ARN + (DEFAULT_KEY if name == "aws/s3" else name)
 
 
 def _is_narrow(text: str) -> bool:

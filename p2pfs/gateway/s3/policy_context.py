@@ -13,12 +13,13 @@ from urllib.parse import parse_qsl, unquote
 
 from werkzeug.wrappers import Request
 
+from p2pfs.core.meta.ledger import RowKey
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.http.proxies import source_addresses
-from p2pfs.gateway.s3 import acls, object_lock_xml, policies
+from p2pfs.gateway.s3 import acls, object_lock_xml, policies, rows, sse
 from p2pfs.gateway.s3.error_codes import S3Error
 from p2pfs.gateway.s3.policy_actions import LISTINGS
-from p2pfs.gateway.s3.policy_conditions import ACCOUNT_ARN, TAG_KEYS, Context
+from p2pfs.gateway.s3.policy_conditions import ACCOUNT_ARN, MASTER_KEY, MASTER_KEY_ARN, TAG_KEYS, Context
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.xml_documents import read_tagging
 
@@ -90,6 +91,11 @@ class AccessCheck(NamedTuple):
             return request.headers.get(detail)
         if not self.action.startswith(("Put", "Create", "Bypass")):
             return None
+        if detail == sse.ALGORITHM:
+            return self._upload_seal().get("sse") or request.headers.get(detail)
+        if name == MASTER_KEY:
+            key_id = self._upload_seal().get("kms") or request.headers.get(detail)
+            return None if key_id is None else MASTER_KEY_ARN + sse.parse_key_id(key_id, detail)
         if name == TAG_KEYS:
             return list(self._new_tags())
         if detail.startswith("requestobjecttag/"):
@@ -103,6 +109,19 @@ class AccessCheck(NamedTuple):
             if not error.code.startswith("NoSuch"):
                 raise
             return {}
+
+    def _upload_seal(self) -> Mapping[str, Any]:
+        """Return the seal of the request's multipart upload, if any: only its first request names the encryption."""
+        if "uploadId" not in self.request.query:
+            return {}
+        text, backend = self.request.query["uploadId"], self.request.backend
+        _, (upload, latest) = backend.read_rows(
+            self.bucket, RowKey(rows.UPLOAD, self.bucket, self.key, rows.upload_number(text)),
+            RowKey(rows.OBJECT, self.bucket, self.key),
+        )
+        if upload is None and latest is not None and rows.upload_id(latest.upload) == text:
+            upload = latest  # a retry of CompleteMultipartUpload
+        return {} if upload is None else upload.seal
 
     def _is_put_to(self, subresource: str) -> bool:
         return self.request.method == "PUT" and subresource in self.request.query

@@ -9,6 +9,7 @@ from __future__ import annotations
 import functools
 import itertools
 import json
+import re
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from typing import Any
@@ -27,6 +28,17 @@ MAX_PART_SUMS = 2000
 """The checksums of an object's parts are stored only if they total at most this many characters."""
 NULL_VERSION = "null"
 """The version ID of an object that was written while versioning was off or suspended."""
+_UPLOAD_ID = re.compile("[0-9a-f]{14}")
+
+
+def upload_id(number: int) -> str:
+    """Format an upload's number as the UploadId that clients see."""
+    return f"{number:014x}"
+
+
+def upload_number(text: str) -> int:
+    """The inverse of `upload_id`. Any other text becomes 0, which sorts before all uploads."""
+    return int(text, 16) if _UPLOAD_ID.fullmatch(text) else 0
 
 
 def bucket_row_key(name: str) -> RowKey:

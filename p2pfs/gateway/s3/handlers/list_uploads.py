@@ -8,7 +8,7 @@ from itertools import groupby, islice
 from p2pfs.gateway.s3 import rows
 from p2pfs.gateway.s3.acls import OWNER
 from p2pfs.gateway.s3.handlers.list_objects import PAGE, common_prefixes
-from p2pfs.gateway.s3.handlers.multipart import parse_count, upload_fields, upload_id, upload_number
+from p2pfs.gateway.s3.handlers.multipart import parse_count, upload_fields
 from p2pfs.gateway.s3.handlers.objects import iso_time, xml_response
 from p2pfs.gateway.s3.metadata_backend import Backend
 from p2pfs.gateway.s3.paging import ListRequest, is_rolled_up, list_page

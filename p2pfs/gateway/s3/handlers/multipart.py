@@ -50,13 +50,12 @@ from p2pfs.gateway.s3.handlers.objects import (
 from p2pfs.gateway.s3.preconditions import write_check
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response
-from p2pfs.gateway.s3.rows import Object, to_objects
+from p2pfs.gateway.s3.rows import Object, to_objects, upload_id, upload_number
 from p2pfs.gateway.s3.sse_c import CustomerKey, check_key, read_key
 from p2pfs.gateway.s3.xml_documents import MAX_PARTS, CompletedPart, read_complete
 
 MIN_PART_BYTES = 5 * 1024 * 1024
 _RANGE = re.compile("bytes=([0-9]{1,15})-([0-9]{1,15})")
-_UPLOAD_ID = re.compile("[0-9a-f]{14}")
 SIZE = "x-amz-mp-object-size"
 INITIATED = "x-amz-if-match-initiated-time"
 REPEATED_HEADERS = {
@@ -321,16 +320,6 @@ def _read_parts(request: S3Request, upload: RowKey) -> list[Object]:
         result += to_objects(page)
         after = RowKey(*page[-1][:4])
     return result
-
-
-def upload_id(number: int) -> str:
-    """Format an upload's number as the UploadId that clients see."""
-    return f"{number:014x}"
-
-
-def upload_number(text: str) -> int:
-    """The inverse of `upload_id`. Any other text becomes 0, which sorts before all uploads."""
-    return int(text, 16) if _UPLOAD_ID.fullmatch(text) else 0
 
 
 def _part_number(request: S3Request) -> int:

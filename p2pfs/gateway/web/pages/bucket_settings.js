@@ -1,4 +1,4 @@
-// A bucket's access, versioning, lock, quota and redundancy: what each is now, and how it is changed.
+// A bucket's access, versioning, lock, quota, redundancy and encryption: what each is now, and how it is changed.
 
 import { api, may } from "./api.js";
 import { change, Choice, confirmChange, FormDialog } from "./changes.js";
@@ -151,10 +151,38 @@ const redundancy = (bucket) => ({
   actions: [["Edit", () => openDialog(RedundancyForm, { bucket })]],
 });
 
+function EncryptionForm({ bucket, close }) {
+  const [algorithm, setAlgorithm] = useState(bucket.encryption.algorithm);
+  const [key, setKey] = useState(bucket.encryption.key ?? "");
+  const question = algorithm === "off" ? { title: `Stop encrypting ${bucket.name}?`, action: "Turn off" }
+    : { title: `Encrypt new objects in ${bucket.name}?`, action: "Turn on" };
+  const save = () => change(put(bucket, "encryption", algorithm === "aws:kms" ? { algorithm, key } : { algorithm }),
+    question);
+  return html`<${FormDialog} title="Encryption" save=${save} close=${close}>
+    <${Choice} label="Encrypt new objects with" name="algorithm" value=${algorithm} onValue=${setAlgorithm} options=${[
+      ["off", "Nothing", "An object is encrypted only if the client asks for it."],
+      ["AES256", "The default master key", "SSE-S3. The key is created when it is first used."],
+      ["aws:kms", "A named master key", "SSE-KMS."],
+    ]} />
+    ${algorithm === "aws:kms" && html`<${Field} label="Master key" name="key" required value=${key} onValue=${setKey}
+      help="p2pfs-cli s3 kms new NAME creates one." />`}
+  <//>`;
+}
+
+function encryption(bucket) {
+  const { algorithm, key } = bucket.encryption;
+  return {
+    value: { off: "Off", AES256: "SSE-S3", "aws:kms": `SSE-KMS with the key ${key}` }[algorithm],
+    help: algorithm === "off" ? "An object is encrypted only if the client asks for it."
+      : "New objects are encrypted before they reach the disks.",
+    actions: [["Edit", () => openDialog(EncryptionForm, { bucket })]],
+  };
+}
+
 // Each gives { value, help, more, actions: [label, run] }. `run` resolves with nothing if the user declines.
 const SETTINGS = [
   ["access", "Access", access], ["versioning", "Versioning", versioning], ["lock", "Object lock", lock],
-  ["quota", "Quota", quota], ["redundancy", "Redundancy", redundancy],
+  ["quota", "Quota", quota], ["redundancy", "Redundancy", redundancy], ["encryption", "Encryption", encryption],
 ];
 
 function Setting({ id, title, value, help, more, actions, onChange }) {

@@ -35,6 +35,7 @@ const Badges = ({ bucket }) => html`<span class="badges">
   ${bucket.is_public ? html`<${Badge} tone="warn">Public<//>` : html`<${Badge}>Private<//>`}
   ${bucket.versioning === "enabled" && html`<${Badge} tone="good">Versioned<//>`}
   ${bucket.lock && html`<${Badge} tone="good">Object lock<//>`}
+  ${bucket.encryption.algorithm !== "off" && html`<${Badge} tone="good">Encrypted<//>`}
   ${bucket.lifecycle.length > 0 && html`<${Badge}>${many(bucket.lifecycle.length, "lifecycle rule")}<//>`}
 </span>`;
 

@@ -16,7 +16,7 @@ from p2pfs import errors
 from p2pfs.core.ipld.cid import CID
 from p2pfs.crypt.segments import HEADER_BYTES, TAG_BYTES, ciphertext_size
 from p2pfs.gateway.common.node_client import NodeClient, ObjectContent
-from p2pfs.gateway.s3 import sse_c
+from p2pfs.gateway.s3 import encrypted_content, sse, sse_c
 from p2pfs.gateway.s3.error_codes import S3Error
 from p2pfs.gateway.s3.rows import Object
 
@@ -59,7 +59,7 @@ def stored(node: FakeNode, key: sse_c.CustomerKey, sizes: list[int]) -> tuple[Ob
     """Store an object with parts of these sizes. Return it and its plaintext."""
     plain = [random.Random(size).randbytes(size) for size in sizes]
     parts = [
-        sse_c.store(
+        sse.store(
             cast(NodeClient, node), "b", lambda _, it=it: iter([it[:700_000], it[700_000:]]), Object("k", 0, 0, 0), key
         )  # type: ignore[misc,arg-type]
         for it in plain
@@ -67,6 +67,10 @@ def stored(node: FakeNode, key: sse_c.CustomerKey, sizes: list[int]) -> tuple[Ob
     assert [part.length for part in parts] == sizes
     obj = Object("k", 0, 0, 0, cid=str(ANY), parts=sizes, seal={**parts[0].seal, "size": sum(sizes)})
     return obj, b"".join(plain)
+
+
+def read(node: FakeNode, obj: Object, key: sse_c.CustomerKey, start: int, length: int) -> Iterator[bytes]:
+    return encrypted_content.read(cast(NodeClient, node), obj, key.key, start, length)
 
 
 @settings(max_examples=30)
@@ -79,7 +83,7 @@ def test_any_range_decrypts(sizes: list[int], begin: float, end: float) -> None:
     obj, plain = stored(node, key, sizes)
     assert len(node.content) == sum(map(ciphertext_size, sizes))
     start, stop = sorted((int(begin * len(plain)), int(end * len(plain))))
-    assert b"".join(sse_c.read(cast(NodeClient, node), obj, key, start, stop - start)) == plain[start:stop]
+    assert b"".join(read(node, obj, key, start, stop - start)) == plain[start:stop]
 
 
 def test_missing_or_wrong_key() -> None:
@@ -92,7 +96,7 @@ def test_missing_or_wrong_key() -> None:
         with pytest.raises(S3Error, match="InvalidRequest"):
             sse_c.check_key(verifier, other)
     with pytest.raises(errors.Corrupt):
-        list(sse_c.read(cast(NodeClient, node), obj, make_key(b"b"), 0, 100))
+        list(read(node, obj, make_key(b"b"), 0, 100))
 
 
 @pytest.mark.parametrize("wrong", [
