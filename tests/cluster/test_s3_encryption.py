@@ -21,6 +21,7 @@ from devtools.harness.cluster import Cluster
 from devtools.harness.s3 import S3Client, S3Response
 from p2pfs.core.meta.ledger import RowKey, Txn
 from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.gateway.s3.default_encryption import ROOT
 from p2pfs.gateway.s3.rows import MAX_PLAIN_PARTS, PART
 from p2pfs.gateway.s3.sse import ALGORITHM, BUCKET_KEY, CONTEXT, KEY_ID
 from tests.unit.gateway.s3.test_sse_c import FULL, MIB
@@ -83,14 +84,16 @@ def reported(response: S3Response) -> dict[str, str]:
 
 def rule(default: str, rest: str = "") -> bytes:
     default = default and f"<ApplyServerSideEncryptionByDefault>{default}</ApplyServerSideEncryptionByDefault>"
-    return f"<ServerSideEncryptionConfiguration><Rule>{default}{rest}</Rule></ServerSideEncryptionConfiguration>".encode()
+    return f"<{ROOT}><Rule>{default}{rest}</Rule></{ROOT}>".encode()
 
 
 def begin(send: S3Client, path: str, headers: Mapping[str, str]) -> dict[str, str]:
     return {"uploadId": send("POST", path, query={"uploads": ""}, headers=headers).texts("UploadId")[0]}
 
 
-def complete(send: S3Client, path: str, upload: dict[str, str], count: int, headers: Mapping[str, str] = {}) -> S3Response:
+def complete(
+    send: S3Client, path: str, upload: dict[str, str], count: int, headers: Mapping[str, str] = {}
+) -> S3Response:
     parts = "".join(f"<Part><PartNumber>{number + 1}</PartNumber></Part>" for number in range(count))
     return send("POST", path, f"<CompleteMultipartUpload>{parts}</CompleteMultipartUpload>".encode(), upload, headers)
 
@@ -191,9 +194,10 @@ def test_parts_whose_sizes_do_not_fit_are_refused(served: Served, send: S3Client
     with NodeClient(str(served.cluster[0].control)) as node:  # real parts would take 3.4 GiB
         first = RowKey(PART, "shelf", upload["uploadId"], 1)
         value = json.loads(node.rows(places=[first])["places"][0][5])
+        seal = value["seal"]
         for start in range(1, count + 1, 250):
             node.change(Txn(tuple(
-                (first._replace(version=it), json.dumps(value | {"id": it, "seal": value["seal"] | {"size": 5 * MIB + it}}))
+                (first._replace(version=it), json.dumps(value | {"id": it, "seal": seal | {"size": 5 * MIB + it}}))
                 for it in range(start, min(start + 250, count + 1))
             )))
     done = complete(send, "/shelf/uneven", upload, count)

@@ -78,8 +78,8 @@ def _read(read_stored: Read, obj: Object, key: bytes, start: int, length: int) -
 def _read_stream(read_stored: Read, stream: Stream, key: bytes) -> Iterator[bytes]:
     first, last = (next(segments.segments(stream.size, at, at + 1)) for at in (stream.start, stream.stop - 1))
     cipher = Cipher(key, b"".join(read_stored(stream.offset, HEADER_BYTES))) if first.number else None
-    chunks = read_stored(stream.offset + first.cipher_start, last.cipher_start + last.cipher_length - first.cipher_start)
-    buffer = bytearray()
+    length = last.cipher_start + last.cipher_length - first.cipher_start
+    chunks, buffer = read_stored(stream.offset + first.cipher_start, length), bytearray()
     for segment in segments.segments(stream.size, stream.start, stream.stop):
         while len(buffer) < segment.cipher_length:
             if not (chunk := next(chunks, b"")):

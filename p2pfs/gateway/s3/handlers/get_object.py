@@ -7,7 +7,6 @@ from collections.abc import Mapping
 
 from p2pfs.gateway.http.streaming import RangeBody, Read
 from p2pfs.gateway.s3 import authorization, encrypted_content, object_lock_xml, sse
-from p2pfs.gateway.s3.error_codes import S3Error
 from p2pfs.gateway.s3.handlers.objects import (
     STORAGE_CLASS,
     STORED_HEADERS,
@@ -59,7 +58,8 @@ def get(request: S3Request) -> S3Response:
     for name, value in query.items():
         if name.startswith("response-") and name.removeprefix("response-") in STORED_HEADERS:
             headers[STORED_HEADERS[name.removeprefix("response-")]] = check_value(name, value)
-    key = sse.stored_key(request.node, obj, customer) if obj.seal else None
+    # HEAD needs no master key, so that clients can still look at and delete an object whose key is lost.
+    key = sse.stored_key(request.node, obj, customer) if obj.seal and request.method == "GET" else None
     if data is not None:
         data = data if key is None else encrypted_content.decrypt(data, obj, key.key)
         return S3Response(data[start:stop], status, headers)

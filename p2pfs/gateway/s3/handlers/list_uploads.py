@@ -14,6 +14,7 @@ from p2pfs.gateway.s3.metadata_backend import Backend
 from p2pfs.gateway.s3.paging import ListRequest, is_rolled_up, list_page
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response
+from p2pfs.gateway.s3.rows import upload_id, upload_number
 from p2pfs.gateway.s3.version_paging import KeyEntries, cut_page
 from p2pfs.gateway.s3.xml_documents import key_encoder
 
