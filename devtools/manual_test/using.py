@@ -115,6 +115,7 @@ def buckets(page: Pages, a: Machine, _b: Machine, _c: Machine, d: Machine) -> No
     a.alice(page("p2pfs-cli s3 key import") + page("p2pfs-cli s3 key new --role=backup"))
     for prefix in ("put-bucket-versioning", "put-bucket-policy", "create-bucket", "put-bucket-cors"):
         a.alice(page(f"aws s3api {prefix}"))
+    a.alice(page("aws s3 cp diary.txt s3://photos/ --sse AES256"))
     a.alice(page("openssl rand"))
     for prefix in ("s3 key rm", "s3 quota", "s3 parity", "ls s3://", "ls s3://photos", "rm s3://", "store a.jpg",
                   "snapshot backups", "snapshot photos"):

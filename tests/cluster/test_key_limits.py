@@ -166,6 +166,13 @@ def test_a_backup_key_keeps_a_null_version_behind_a_delete_marker(node: Node, ad
     assert read(admin, bucket, "a", VersionId="null") == b"old"
 
 
+def test_a_backup_key_retries_an_encrypted_upload(node: Node, bucket: str) -> None:
+    _, s3 = new_key(node, role="backup")
+    name = {"Bucket": bucket, "Key": "a"}
+    codes = [code(s3.put_object, **name, Body=it, ServerSideEncryption="AES256") for it in (b"one", b"one", b"two")]
+    assert [*codes, code(s3.put_object, **name, Body=b"one")] == ["OK", "OK", DENIED, DENIED]
+
+
 def test_one_of_racing_backup_writers_succeeds(node: Node, bucket: str) -> None:
     _, s3 = new_key(node, role="backup")
     with ThreadPoolExecutor(8) as threads:

@@ -9,12 +9,14 @@ from __future__ import annotations
 import functools
 import itertools
 import json
+import re
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from typing import Any
 
 from werkzeug.http import http_date
 
+from p2pfs.core.meta import seals
 from p2pfs.core.meta.ledger import MAX_VALUE_BYTES, Row, RowKey
 from p2pfs.core.protocol import wire
 from p2pfs.gateway.s3.error_codes import S3Error
@@ -26,6 +28,17 @@ MAX_PART_SUMS = 2000
 """The checksums of an object's parts are stored only if they total at most this many characters."""
 NULL_VERSION = "null"
 """The version ID of an object that was written while versioning was off or suspended."""
+_UPLOAD_ID = re.compile("[0-9a-f]{14}")
+
+
+def upload_id(number: int) -> str:
+    """Format an upload's number as the UploadId that clients see."""
+    return f"{number:014x}"
+
+
+def upload_number(text: str) -> int:
+    """The inverse of `upload_id`. Any other text becomes 0, which sorts before all uploads."""
+    return int(text, 16) if _UPLOAD_ID.fullmatch(text) else 0
 
 
 def bucket_row_key(name: str) -> RowKey:
@@ -116,7 +129,7 @@ class Object:
     lock: dict[str, Any] = field(default_factory=dict)
     """The retention and legal hold of this version (`core/meta/object_lock.py`)."""
     seal: dict[str, Any] = field(default_factory=dict)
-    """For SSE-C content, the salt and check value that verify the key, and the plaintext `size`."""
+    """How the content is encrypted (`core/meta/seals.py`), or empty for plaintext."""
     storage: str = ""
     """The storage class that the client named, or empty for STANDARD. It is a label and does not affect placement."""
 
@@ -144,7 +157,7 @@ class Object:
     @property
     def part_sizes(self) -> list[int]:
         """The size of each part, or an empty list if the object was not uploaded in parts."""
-        return [size for it in self.parts for size in ([it] if isinstance(it, int) else [it[0]] * it[1])]
+        return seals.unpack_sizes(self.parts)
 
     def part_checksums(self, number: int) -> dict[str, str]:
         """Return one part's checksums in the format of `sums`, or an empty dict if they are not stored."""
@@ -155,7 +168,7 @@ class Object:
 
     @property
     def length(self) -> int:
-        """The content length that clients see, which for SSE-C is the plaintext size."""
+        """The content length that clients see, which for encrypted content is the plaintext size."""
         length: int = self.seal.get("size", 0) if self.seal else self.size
         return length
 

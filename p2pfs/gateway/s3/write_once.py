@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import Any
 
+from p2pfs.core.master_keys import wrapping
+from p2pfs.core.meta import seals
 from p2pfs.gateway.s3.error_codes import S3Error
 from p2pfs.gateway.s3.rows import BucketInfo, Object
 
@@ -26,6 +29,11 @@ def find_repeated(bucket: BucketInfo, new: Object, latest: Object | None, older:
 
 
 def _is_same(new: Object, latest: Object) -> bool:
-    return new.lock.items() <= latest.lock.items() and all(
-        getattr(latest, name, None) == value for name, value in vars(new).items() if name not in _PER_WRITE
-    )
+    return new.lock.items() <= latest.lock.items() and _compared(new) == _compared(latest)
+
+
+def _compared(obj: Object) -> dict[str, Any]:
+    fields = vars(obj) | dict.fromkeys(_PER_WRITE)
+    if seals.is_managed(obj.seal):  # each write has its own data key, so the ETag and checksums stand for the content
+        fields |= {"cid": None, "seal": obj.seal | dict.fromkeys(wrapping.FIELDS)}
+    return fields

@@ -29,7 +29,8 @@ def test_forms(text: str, encoding: str) -> None:
 
 
 def test_name_expiry_profile_and_literal_values() -> None:
-    assert parse((JSON % ',"name":"logs","expiration":"1970-01-02T01:00:00+01:00"').encode(), "f")[2:] == ("logs", 86400)
+    text = JSON % ',"name":"logs","expiration":"1970-01-02T01:00:00+01:00"'
+    assert parse(text.encode(), "f")[2:] == ("logs", 86400)
     assert parse(PROFILES.encode(), "f", "logs").access_key == "loki"
     assert parse(ENV.replace(SECRET, "'pa$$word'").encode(), "f").secret_key == "pa$$word"
 
