@@ -76,7 +76,7 @@ ORDER = {
     "store": "age_clock datadir layout < blocks meta < disks",
     "node": "members < transfer < stripes meta < repair < gateway_process < handlers < node",
     "client": "answers reports < rpc < download < encrypted_links < upload < backup < api < client",
-    "gateway": "http < common < ipfs s3 < files < api web < share < anonymous_access < router < main",
+    "gateway": "http < common < ipfs s3 < files website < api web < share < anonymous_access < router < main",
     "gateway/s3": "error_codes < rows signing xml_documents < metadata_backend < request < authorization < handlers < "
     "operations "
     "< routing < application",

@@ -11,6 +11,7 @@ from p2pfs.gateway.s3 import addressing, form_parser, inputs, object_lock_xml, p
 from p2pfs.gateway.s3.error_codes import S3Error
 from p2pfs.gateway.s3.handlers import copy_object, cors, lifecycle, post_object
 from p2pfs.gateway.s3.payload import Payload
+from p2pfs.gateway.s3.website_config import read_website
 
 NOW = datetime(2026, 1, 2, 3, 4, 5, tzinfo=UTC)
 KEY = signing.SigningKey(b"key", "20260102T030405Z", "20260102/p2pfs/s3/aws4_request", "0" * 64)
@@ -23,6 +24,7 @@ READERS: dict[bytes, Callable[[bytes], object]] = {
     b"<Tagging": xml_documents.read_tagging,
     b"<Lifecycle": lifecycle.read_rules,
     b"<CORS": cors.read_rules,
+    b"<Website": read_website,
     b"<ObjectLock": object_lock_xml.read_configuration,
     b"<Retention": lambda body: object_lock_xml.read_retention(body, 0),
     b"<LegalHold": object_lock_xml.read_hold,

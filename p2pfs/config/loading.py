@@ -196,6 +196,14 @@ def _check_consistency(config: Config, settings: Mapping[str, Setting]) -> None:
     if (gateway.tls_cert is None) != (gateway.tls_key is None):
         given, absent = ("tls_key", "tls_cert") if gateway.tls_cert is None else ("tls_cert", "tls_key")
         reject(f"gateway.{given}", f"gateway.tls_cert and gateway.tls_key go together; gateway.{absent} is missing")
+    if website := config.s3.website_listen:
+        if website in (gateway.listen, config.s3.listen) and not website.endswith(":0"):
+            reject("s3.website_listen", f"s3.website_listen = {website} is taken: websites need a port of their own")
+        suffixes = tuple(f".{domain.strip('.')}" for domain in config.s3.website_domains.split())
+        if shared := [name for name in gateway.names.split() if name.rstrip(".").endswith(suffixes)]:
+            reject("s3.website_domains", (
+                f"{shared[0]} of gateway.names is below s3.website_domains: a site would share the console's cookies"
+            ))
     if len(os.fsencode(config.control_path)) > MAX_SOCKET_PATH:
         reject("node.control", (
             f"the control socket's path is longer than {MAX_SOCKET_PATH} bytes: {config.control_path}; "

@@ -338,7 +338,7 @@ class GatewaySection:
     )
     trusted_proxies: tuple[str, ...] = _option(
         value_types.NETWORKS, "",
-        """The reverse proxies in front of this port and of [s3] listen. Only their X-Forwarded-For and
+        """The reverse proxies in front of this port and those of [s3]. Only their X-Forwarded-For and
         X-Forwarded-Proto set aws:SourceIp and aws:SecureTransport for bucket policies. docs/PROXY.md""",
         reloadable=True,
     )
@@ -357,6 +357,19 @@ class S3Section:
     domains: str = _option(
         value_types.word("names such as s3.example.org, with a space between two; or empty", "([a-z0-9. -]+)?"), "",
         "Domains for virtual-hosted-style requests: BUCKET.s3.example.org. Path-style requests always work.",
+        reloadable=True,
+    )
+    website_listen: str = _option(
+        value_types.OPTIONAL_LISTEN, "",
+        """The address that serves buckets as static websites, such as 127.0.0.1:4882; HTTPS if [gateway] has a
+        certificate. Empty: disabled. docs/WEBSITES.md""",
+        reloadable=True,
+    )
+    website_domains: str = _option(
+        value_types.word("names such as sites.example.net, with a space between two; or empty", "([a-z0-9. -]+)?"),
+        "localhost",
+        """Domains for websites: BUCKET.sites.example.net. A bucket such as www.example.net is also served under its
+        own name.""",
         reloadable=True,
     )
 

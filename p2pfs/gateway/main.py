@@ -20,6 +20,7 @@ from p2pfs.gateway.web.events import FEED
 if TYPE_CHECKING:
     from p2pfs.gateway.router import Router
     from p2pfs.gateway.s3.application import S3Application
+    from p2pfs.gateway.website.application import WebsiteApplication
 
 log = logging.getLogger(__name__)
 
@@ -73,12 +74,16 @@ def main() -> None:
     sys.exit(0)
 
 
-def _create_app(section: str, node: NodeClient) -> Router | S3Application:
+def _create_app(section: str, node: NodeClient) -> Router | S3Application | WebsiteApplication:
     """Create the WSGI application for a configuration section, importing only that application."""
     if section == "s3":
         from p2pfs.gateway.s3.application import S3Application
 
         return S3Application(node)
+    if section == "website":
+        from p2pfs.gateway.website.application import WebsiteApplication
+
+        return WebsiteApplication(node)
     from p2pfs.gateway.router import Router
 
     return Router(node)

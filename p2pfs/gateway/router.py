@@ -20,6 +20,7 @@ from p2pfs.gateway.common.error_status import error_response
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.request_context import RequestContext
 from p2pfs.gateway.common.response_cache import ResponseCache
+from p2pfs.gateway.common.session_cookie import isolate
 from p2pfs.gateway.http import metrics
 from p2pfs.gateway.ipfs import handler as ipfs
 from p2pfs.gateway.share import handler as share
@@ -77,6 +78,7 @@ class Router:
         """Handle one request, from the response cache if possible."""
         request = Request(environ)
         started = time.monotonic()
+        start_response = isolate(request, start_response)
         ctx = RequestContext(request, self._node, self.authenticator, GuardedNode)
         if (cached := self._cache.get(ctx)) is not None:
             environ[metrics.ROUTE_KEY] = cached.route

@@ -36,13 +36,16 @@ PROGRAM = (
     "import sys; sys.path.insert(0, sys.argv[1]); import p2pfs.patched; "
     "from p2pfs.gateway.main import main; main()"
 )
+Section = Literal["gateway", "s3", "website"]
+LISTEN_OPTIONS = {"gateway": "[gateway] listen", "s3": "[s3] listen", "website": "[s3] website_listen"}
+AUDIENCES = {"gateway": "browsers and programs", "s3": "S3 clients", "website": "websites"}
 
 
 class GatewaySupervisor:
     """One gateway: owns its listening socket, and starts and stops the process that serves it."""
 
-    def __init__(self, config: Config, section: Literal["gateway", "s3"] = "gateway") -> None:
-        """`section` names the configuration section. The S3 gateway uses the certificate from `[gateway]`."""
+    def __init__(self, config: Config, section: Section = "gateway") -> None:
+        """`section` names the gateway. All of them use the certificate from `[gateway]`."""
         self._section = section
         self.url = ""
         """The gateway's URL, or empty while it is not listening."""
@@ -55,12 +58,13 @@ class GatewaySupervisor:
         self._has_warned = False
 
     def _address(self, config: Config) -> str:
-        return config.s3.listen if self._section == "s3" else config.gateway.listen
+        addresses = {"gateway": config.gateway.listen, "s3": config.s3.listen, "website": config.s3.website_listen}
+        return addresses[self._section]
 
     def start(self) -> None:
         """Start listening. A port that is in use is not an error: the bind is retried."""
         address = self._address(self._config)
-        self.closed_reason = "" if address else f"[{self._section}] listen is empty"
+        self.closed_reason = "" if address else f"{LISTEN_OPTIONS[self._section]} is empty"
         if address:
             if self._listener is None:
                 self._listen()
@@ -80,7 +84,7 @@ class GatewaySupervisor:
         raise errors.Unready(f"the process that serves [{self._section}] has ended; the next request starts another")
 
     def _listen(self) -> bool:
-        option = f"[{self._section}] listen"
+        option = LISTEN_OPTIONS[self._section]
         try:
             self._listener, address = listen_tcp(self._address(self._config), option)
         except errors.P2pfsError as error:
@@ -91,15 +95,14 @@ class GatewaySupervisor:
             return False
         self._has_warned, self.closed_reason = False, ""
         self.url = f"{'https' if self._config.gateway.tls_cert else 'http'}://{address}/"
-        audience = "S3 clients" if self._section == "s3" else "browsers and programs"
-        log.info("%s are served", audience, extra={"url": self.url})
+        log.info("%s are served", AUDIENCES[self._section], extra={"url": self.url})
         return True
 
     def _settings(self) -> bytes:
         config = self._config
         return json.dumps({
             "section": self._section, "control": str(config.control_path), "anonymous": config.gateway.anonymous,
-            "names": config.gateway.names, "domains": config.s3.domains,
+            "names": config.gateway.names, "domains": config.s3.domains, "website_domains": config.s3.website_domains,
             "trusted_proxies": config.gateway.trusted_proxies,
             "tls_cert": str(config.gateway.tls_cert or ""), "tls_key": str(config.gateway.tls_key or ""),
             "log_level": config.log.level, "log_format": config.log.format,

@@ -258,6 +258,7 @@ class Node:
             invitations=self._invitations,
             http_gateway=GatewaySupervisor(config),
             s3_gateway=GatewaySupervisor(config, "s3"),
+            website_gateway=GatewaySupervisor(config, "website"),
         )
 
     def _scale_to_disks(self) -> None:
@@ -293,6 +294,7 @@ class Node:
         services.traffic.start()
         services.http_gateway.start()
         services.s3_gateway.start()
+        services.website_gateway.start()
         self._disk_monitor = DiskMonitor(
             services.local, services.cluster.membership, lambda: self.config, lambda error: self._fail("disk", error),
             self._disks,
@@ -436,6 +438,7 @@ class Node:
             self.services.audit.replicas_changed()
         self.services.http_gateway.reload(config)
         self.services.s3_gateway.reload(config)
+        self.services.website_gateway.reload(config)
 
     def wait(self) -> None:
         """Block until the node has stopped. Raises the error of an essential component that failed."""
@@ -451,7 +454,7 @@ class Node:
         The gateways drain first, because one HTTP download makes many requests to this node.
         """
         deadline = time.monotonic() + grace_s
-        gateways = (self.services.http_gateway, self.services.s3_gateway)
+        gateways = (self.services.http_gateway, self.services.s3_gateway, self.services.website_gateway)
         for gateway in gateways:
             gateway.drain()
         while any(gateway.is_busy() for gateway in gateways) and time.monotonic() < deadline:
@@ -470,7 +473,8 @@ class Node:
         """
         services = self.services
         steps: list[Callable[[], object]] = [
-            self._health_monitor.stop, services.http_gateway.stop, services.s3_gateway.stop, self._server.close,
+            self._health_monitor.stop, services.http_gateway.stop, services.s3_gateway.stop,
+            services.website_gateway.stop, self._server.close,
             services.local.store.stop_recount, self._connections.close, self._conversion_worker.stop, self._leave,
             services.audit.stop, services.scrub.stop, services.traffic.stop, self._disk_monitor.stop,
             services.parity_check.stop, services.disk_manager.stop, services.stripes.close,

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from typing import Literal, NamedTuple
+from typing import Any, Literal, NamedTuple
 
 from p2pfs.core.auth.rights import Right
 from p2pfs.core.meta.buckets import DEFAULT_PARITY, parity_row_key
@@ -30,6 +30,17 @@ class BucketRedundancy(NamedTuple):
     parity: str | None
     """The code in effect, or null for replicas."""
     replicas: int
+
+
+class BucketWebsite(NamedTuple):
+    """The static website configuration."""
+
+    index_document: str | None
+    error_document: str | None
+    redirect_to: str | None
+    """The host to which all requests are redirected, with the protocol if one is set."""
+    routing_rules: int
+    """The number of redirect rules."""
 
 
 class BucketDetails(NamedTuple):
@@ -59,6 +70,7 @@ class BucketDetails(NamedTuple):
     """The text of the policy; null without one, and for roles below admin."""
     redundancy: BucketRedundancy
     lifecycle: list[LifecycleRule]
+    website: BucketWebsite | None
 
 
 def public_policy(bucket: str) -> str:
@@ -88,7 +100,18 @@ def describe(ctx: RequestContext, bucket: BucketInfo) -> BucketDetails:
         BucketLock(*map(bucket.lock.get, BucketLock._fields)) if bucket.lock else None,
         access_of(bucket), bucket_rules.is_public(bucket), _access_note(ctx, bucket),
         (bucket.policy or None) if Right.ADMINISTER in ctx.rights else None,
-        _redundancy(ctx, bucket.name), list(map(from_stored, bucket.lifecycle)),
+        _redundancy(ctx, bucket.name), list(map(from_stored, bucket.lifecycle)), _website(bucket.website),
+    )
+
+
+def _website(stored: dict[str, Any]) -> BucketWebsite | None:
+    if not stored:
+        return None
+    target = stored.get("RedirectAllRequestsTo", {})
+    return BucketWebsite(
+        stored.get("IndexDocument", {}).get("Suffix"), stored.get("ErrorDocument", {}).get("Key"),
+        "://".join(target[name] for name in ("Protocol", "HostName") if name in target) or None,
+        len(stored.get("RoutingRules", ())),
     )
 
 

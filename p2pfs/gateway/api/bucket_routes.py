@@ -24,7 +24,7 @@ PAGE_SIZE = 100
 _SETTING_NAMES = {
     "versioning": "versioning", "lock": "Object Lock", "quota": "quota", "lifecycle": "lifecycle rules",
     "policy": "policy", "acl": "ACL", "block": "public access block", "ownership": "ownership controls",
-    "cors": "CORS rules", "tags": "tags",
+    "cors": "CORS rules", "tags": "tags", "website": "website configuration",
 }
 
 

@@ -13,6 +13,7 @@ from werkzeug.wrappers import Request
 from p2pfs import errors
 from p2pfs.core.auth.rights import ROLES, Right
 from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.gateway.common.session_cookie import session_token
 from p2pfs.gateway.common.ttl_cache import MAX_STALE_S, TtlCache
 
 log = logging.getLogger(__name__)
@@ -22,16 +23,11 @@ LOCAL_SUFFIXES = (".localhost", ".local", ".internal", ".home.arpa")
 SAFE_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
 
 
-def cookie_name(request: Request) -> str:
-    """Return a cookie name that includes the port, because browsers send a cookie to every port of a host."""
-    return f"p2pfs-{request.host.rpartition(':')[2] if ':' in request.host else 'door'}"
-
-
 def token_of(request: Request) -> str | None:
     """Return the unverified token of the `Authorization` header, or else of the cookie. Raises IdentityRefused."""
     authorization = request.headers.get("Authorization")  # werkzeug would treat one that it cannot parse as absent
     if authorization is None:
-        return request.cookies.get(cookie_name(request)) if "Cookie" in request.headers else None
+        return session_token(request)
     scheme, _, token = authorization.strip().partition(" ")
     if scheme.lower() != "bearer" or not token.strip():
         raise errors.IdentityRefused(

@@ -34,9 +34,9 @@ def parse_address(path: str, host: str = "", domains: Collection[str] = ()) -> S
     name = host.lower().partition(":")[0].rstrip(".")
     for domain in domains:
         if name.endswith("." + domain.lower()):
-            return S3Address(name[: -len(domain) - 1], _decode_key(path[1:]), True)
+            return S3Address(name[: -len(domain) - 1], decode_key(path[1:]), True)
     bucket, _, key = path[1:].partition("/")
-    return S3Address(_unquote(bucket), _decode_key(key))
+    return S3Address(_unquote(bucket), decode_key(key))
 
 
 def check_bucket(name: str) -> None:
@@ -45,7 +45,8 @@ def check_bucket(name: str) -> None:
         raise S3Error("InvalidBucketName", BucketName=name)
 
 
-def _decode_key(raw: str) -> str:
+def decode_key(raw: str) -> str:
+    """Percent-decode a key. Raises S3Error InvalidURI or KeyTooLongError."""
     return check_key(_unquote(raw))
 
 

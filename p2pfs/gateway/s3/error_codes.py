@@ -81,6 +81,8 @@ ERROR_CODES: dict[str, ErrorCode] = {
     "InvalidPart": ErrorCode(400, "A part was not uploaded, or its ETag does not match"),
     "InvalidPartNumber": ErrorCode(416, "The object has no such part"),
     "InvalidPartOrder": ErrorCode(400, "The parts are not in ascending order"),
+    "InvalidRedirectLocation": ErrorCode(
+        400, "A website redirect starts with /, http:// or https://, and has at most 2048 characters"),
     "InvalidRetentionPeriod": ErrorCode(400, "The retention period must be between 1 day and 100 years"),
     "InvalidRequest": ErrorCode(400, "The request is invalid"),
     "InvalidStorageClass": ErrorCode(400, "There is no such storage class"),

@@ -23,9 +23,11 @@ from p2pfs.gateway.s3.handlers import (
     objects,
     post_object,
     retention,
+    website,
 )
 from p2pfs.gateway.s3.request import NO_RIGHTS, S3Request
 from p2pfs.gateway.s3.response import S3Response
+from p2pfs.gateway.s3.website_config import REDIRECT_LOCATION
 
 READ, STORE, ADMINISTER = Right.READ, Right.STORE, Right.ADMINISTER
 SERVICE, BUCKET, OBJECT = "service", "bucket", "object"
@@ -64,7 +66,7 @@ _CHECKSUMS = tuple(algorithm.header for algorithm in ALGORITHMS.values())
 _BODY = (*_CHECKSUMS, *_amz("sdk-checksum-algorithm checksum-algorithm checksum-type decoded-content-length trailer"))
 _ACL = _amz("acl grant-read grant-write grant-read-acp grant-write-acp grant-full-control")
 _CUSTOMER_KEY = tuple(f"x-amz-server-side-encryption-customer-{name}" for name in ("algorithm", "key", "key-md5"))
-_NEW_OBJECT = (*_ACL, *_CUSTOMER_KEY, *_amz(
+_NEW_OBJECT = (*_ACL, *_CUSTOMER_KEY, REDIRECT_LOCATION, *_amz(
     "meta-* storage-class tagging object-lock-mode object-lock-retain-until-date object-lock-legal-hold "
     "server-side-encryption server-side-encryption-aws-kms-key-id"  # `objects.reject_managed_sse` explains these two
 ))
@@ -118,6 +120,11 @@ OPERATIONS = (
               retention.configuration),
     Operation("PutObjectLockConfiguration", "PUT", BUCKET, "object-lock", ADMINISTER,
               "PutBucketObjectLockConfiguration", retention.configuration, _BODY),
+    Operation("GetBucketWebsite", "GET", BUCKET, "website", READ, "GetBucketWebsite", website.configuration),
+    Operation("PutBucketWebsite", "PUT", BUCKET, "website", ADMINISTER, "PutBucketWebsite", website.configuration,
+              _BODY),
+    Operation("DeleteBucketWebsite", "DELETE", BUCKET, "website", ADMINISTER, "DeleteBucketWebsite",
+              website.configuration),
     # Settings with Get, Put and Delete. At Amazon, the Put action also covers Delete.
     *(operation for name, subresource, action, handler in (
         ("PublicAccessBlock", "publicAccessBlock", "BucketPublicAccessBlock", access_control.public_access_block),
@@ -132,7 +139,6 @@ OPERATIONS = (
     )),
     # Settings that no bucket has, or that are the same for all. Clients read them; a Put gets 501.
     *(operation for name, subresource, action, delete_action in (
-        ("BucketWebsite", "website", "BucketWebsite", "DeleteBucketWebsite"),
         ("BucketReplication", "replication", "ReplicationConfiguration", "PutReplicationConfiguration"),
         ("BucketEncryption", "encryption", "EncryptionConfiguration", "PutEncryptionConfiguration"),
     ) for operation in (

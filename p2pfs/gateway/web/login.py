@@ -7,8 +7,8 @@ import time
 from werkzeug.wrappers import Response
 
 from p2pfs import errors
-from p2pfs.gateway.common.authentication import cookie_name
 from p2pfs.gateway.common.request_context import RequestContext
+from p2pfs.gateway.common.session_cookie import cookie_name, is_embedded
 from p2pfs.gateway.web.assets import console_address, login_page
 
 MAX_FORM_BYTES = 4096
@@ -30,6 +30,8 @@ def login(ctx: RequestContext) -> Response:
     token, destination = fields.get("token", "").strip(), console_address(fields.get("next", ""))
     if not token:
         return login_page(200, destination)
+    if is_embedded(request):
+        raise errors.Forbidden("a page of another origin may link to the login, but not load it")
     try:
         token_info = ctx.node.admit(token)
     except errors.IdentityRefused as error:

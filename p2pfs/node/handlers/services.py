@@ -88,5 +88,6 @@ class Services:
     invitations: Invitations
     http_gateway: GatewaySupervisor
     s3_gateway: GatewaySupervisor
+    website_gateway: GatewaySupervisor
     transfers: dict[Session, ActiveTransfer] = field(default_factory=dict)
     """The transfers in progress, for TRANSFERS."""

@@ -137,7 +137,7 @@ def _tags_response(tags: dict[str, str], headers: dict[str, str] | None = None) 
 
 
 UNSUPPORTED = {
-    "website": "NoSuchWebsiteConfiguration", "replication": "ReplicationConfigurationNotFoundError",
+    "replication": "ReplicationConfigurationNotFoundError",
     "encryption": "ServerSideEncryptionConfigurationNotFoundError",
 }
 """Unsupported settings, each with the error code that clients expect when it is not configured."""

@@ -30,6 +30,7 @@ from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response
 from p2pfs.gateway.s3.rows import Object
 from p2pfs.gateway.s3.sse_c import CustomerKey, check_key, read_key
+from p2pfs.gateway.s3.website_config import REDIRECT_LOCATION, with_redirect_of
 
 SOURCE = "x-amz-copy-source"
 SOURCE_OWNER = "x-amz-source-expected-bucket-owner"
@@ -130,12 +131,14 @@ def copy(request: S3Request) -> S3Response:
     key, algorithm = read_key(headers), checksums.requested_algorithm(headers)
     copies_data = bool(obj.seal) or key is not None
     is_changed = replaces_meta or copies_data or algorithm or "x-amz-storage-class" in headers
-    if origin == (request.bucket, request.key, "") and not is_changed:
+    if origin == (request.bucket, request.key, "") and not is_changed and REDIRECT_LOCATION not in headers:
         raise S3Error("InvalidRequest", "This copy of an object onto itself changes nothing")
     template = parse_metadata(request, headers)
     new = obj.replace(upload=0, lock=template.lock, acl=template.acl, storage=template.storage)
     if replaces_meta:
         new = new.replace(headers=template.headers, meta=template.meta)
+    else:
+        new = new.replace(headers=with_redirect_of(headers, obj.headers))
     if replaces_tags:
         new = new.replace(tags=template.tags)
     else:

@@ -21,6 +21,7 @@ from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response
 from p2pfs.gateway.s3.rows import Object
 from p2pfs.gateway.s3.sse_c import CustomerKey, read_key
+from p2pfs.gateway.s3.website_config import redirect_header
 from p2pfs.gateway.s3.xml_documents import check_tags, document
 
 MAX_META_BYTES = 2048
@@ -116,7 +117,7 @@ def parse_metadata(request: S3Request, headers: Mapping[str, str]) -> Object:
     stored = {name: check_value(name, headers.get(key, "")) for key, name in STORED_HEADERS.items()}
     stored["Content-Encoding"] = stored_encoding(headers)
     return _BLANK.replace(
-        headers={name: value for name, value in stored.items() if value},
+        headers={name: value for name, value in stored.items() if value} | redirect_header(headers),
         meta=_user_metadata(headers),
         tags=_tags(headers),
         lock=object_lock_xml.from_headers(headers, request.node.stamp_ms()),

@@ -1,4 +1,4 @@
-// A bucket's access, versioning, lock, quota and redundancy: what each is now, and how it is changed.
+// A bucket's access, versioning, lock, quota, redundancy and website: what each is now, and how it is changed.
 
 import { api, may } from "./api.js";
 import { change, Choice, confirmChange, FormDialog } from "./changes.js";
@@ -151,10 +151,21 @@ const redundancy = (bucket) => ({
   actions: [["Edit", () => openDialog(RedundancyForm, { bucket })]],
 });
 
+function website({ website: site, is_public: isPublic }) {
+  if (!site) return { value: "Off", help: "aws s3 website makes a bucket a static website.", actions: [] };
+  const parts = site.redirect_to ? [`Redirects to ${site.redirect_to}`] : [
+    `Index ${site.index_document}`, site.error_document && `error page ${site.error_document}`,
+    site.routing_rules && many(site.routing_rules, "redirect rule"),
+  ];
+  const reach = isPublic || site.redirect_to ? "" : " The bucket is private: visitors get only public objects.";
+  const help = `Served by nodes with [s3] website_listen.${reach}`;
+  return { value: parts.filter(Boolean).join(", "), help, actions: [] };
+}
+
 // Each gives { value, help, more, actions: [label, run] }. `run` resolves with nothing if the user declines.
 const SETTINGS = [
   ["access", "Access", access], ["versioning", "Versioning", versioning], ["lock", "Object lock", lock],
-  ["quota", "Quota", quota], ["redundancy", "Redundancy", redundancy],
+  ["quota", "Quota", quota], ["redundancy", "Redundancy", redundancy], ["website", "Website", website],
 ];
 
 function Setting({ id, title, value, help, more, actions, onChange }) {
