@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import shutil
 import tempfile
+from collections.abc import Iterable
 from pathlib import Path
 
 from selenium import webdriver
@@ -21,12 +22,12 @@ OFFLINE_FLAGS = (
 class Browser(webdriver.Chrome):
     """A browser with a temporary profile. Leaving the `with` block quits it and removes its files."""
 
-    def __init__(self, width: int = 1400, height: int = 1000, is_dark: bool = False) -> None:
+    def __init__(self, width: int = 1400, height: int = 1000, is_dark: bool = False, flags: Iterable[str] = ()) -> None:
         assert CHROMIUM and DRIVER, "apt-get install chromium chromium-driver"
         self._folder = tempfile.mkdtemp(prefix="p2pfs-browser-")
         options = webdriver.ChromeOptions()
         options.binary_location = CHROMIUM
-        for flag in (*OFFLINE_FLAGS, f"--user-data-dir={self._folder}", f"--window-size={width},{height}"):
+        for flag in (*OFFLINE_FLAGS, *flags, f"--user-data-dir={self._folder}", f"--window-size={width},{height}"):
             options.add_argument(flag)
         if os.geteuid() == 0:
             options.add_argument("--no-sandbox")  # required when running as root

@@ -40,12 +40,14 @@ class Proxy(NamedTuple):
     https: str
     http: str
     gateway: str
+    website: str
     certificate: Path
 
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
     options = {"gateway__trusted_proxies": "127.0.0.1", "gateway__listen": f"127.0.0.1:{free_port()}"}
+    options["s3__website_listen"] = f"127.0.0.1:{free_port()}"
     with serving(tmp_path_factory.mktemp("proxied"), 1, True, **options) as cluster:
         s3 = boto(cluster[0])
         s3.create_bucket(Bucket="private")
@@ -57,9 +59,10 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
         yield cluster[0]
 
 
-def nginx(text: str, folder: Path, https: int, plain: int, gateway: int) -> list[str]:
+def nginx(text: str, folder: Path, https: int, plain: int, gateway: int, website: int) -> list[str]:
     text = text.replace("listen 443 ssl;", f"listen 127.0.0.1:{https} ssl; listen 127.0.0.1:{plain};", 1)
-    text = text.replace("listen 443 ssl;", f"listen 127.0.0.1:{gateway} ssl;").replace("/etc/ssl/p2pfs", str(folder))
+    text = text.replace("listen 443 ssl;", f"listen 127.0.0.1:{gateway} ssl;", 1)
+    text = text.replace("listen 443 ssl;", f"listen 127.0.0.1:{website} ssl;").replace("/etc/ssl/p2pfs", str(folder))
     kinds = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
     temporary = "".join(f"{kind}_temp_path {folder}/{kind};" for kind in kinds)
     user = "user root;" * (os.geteuid() == 0)  # the default group may not exist
@@ -70,11 +73,12 @@ def nginx(text: str, folder: Path, https: int, plain: int, gateway: int) -> list
     return ["nginx", "-e", "stderr", "-p", str(folder), "-c", str(folder / "nginx.conf")]
 
 
-def caddy(text: str, folder: Path, https: int, plain: int, gateway: int) -> list[str]:
+def caddy(text: str, folder: Path, https: int, plain: int, gateway: int, website: int) -> list[str]:
     tls = f"\n\ttls {folder}/fullchain.pem {folder}/privkey.pem"
     s3 = text.partition("\ns3.example.org {")[2].partition("}")[0]
     text = text.replace("\ns3.example.org {", f"\nhttps://127.0.0.1:{https} {{{tls}")
     text = text.replace("\nfiles.example.org {", f"\nhttps://127.0.0.1:{gateway} {{{tls}")
+    text = text.replace("\nblog.sites.example.net {", f"\nhttps://:{website} {{{tls}")
     options = "{\n\tadmin off\n\tauto_https off\n\tocsp_stapling off\n\tdefault_bind 127.0.0.1\n}\n"
     (folder / "Caddyfile").write_text(f"{options}{text}\nhttp://127.0.0.1:{plain} {{{s3}}}\n")
     return ["caddy", "run", "--config", str(folder / "Caddyfile")]
@@ -88,19 +92,23 @@ def proxy(node: Node, request: pytest.FixtureRequest, tmp_path_factory: pytest.T
     for program in (configure.__name__, "openssl"):
         if not shutil.which(program):
             pytest.skip(f"{program} is not installed")
-    folder, ports = tmp_path_factory.mktemp(configure.__name__), [free_port() for _ in range(3)]
+    folder, ports = tmp_path_factory.mktemp(configure.__name__), [free_port() for _ in range(4)]
     subprocess.run([
         "openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=127.0.0.1", "-addext",
         "subjectAltName=IP:127.0.0.1", "-keyout", "privkey.pem", "-out", "fullchain.pem",
     ], cwd=folder, check=True, capture_output=True)
     text = (CONF / name).read_text().replace("127.0.0.1:4881", node.options["s3.listen"])
+    text = text.replace("127.0.0.1:4882", node.options["s3.website_listen"])
     command = configure(text.replace("127.0.0.1:4880", node.options["gateway.listen"]), folder, *ports)
     with subprocess.Popen(command, env={"PATH": os.environ["PATH"], "HOME": str(folder)}) as process:
         try:
             wait_until(lambda: process.poll() is not None or all(map(is_open, ports)), 60, "the proxy listens")
             assert process.poll() is None
-            https, plain, gateway = (f"127.0.0.1:{port}" for port in ports)
-            yield Proxy(f"https://{https}", f"http://{plain}", f"https://{gateway}", folder / "fullchain.pem")
+            https, plain, gateway, website = (f"127.0.0.1:{port}" for port in ports)
+            yield Proxy(
+                f"https://{https}", f"http://{plain}", f"https://{gateway}", f"https://{website}",
+                folder / "fullchain.pem",
+            )
         finally:
             process.kill()
 
@@ -197,3 +205,14 @@ def test_api_and_ipfs_gateway(proxy: Proxy, node: Node) -> None:
     stored = fetch(f"{proxy.gateway}/api/v1/files/zeros", INSIDE, token, data, proxy.certificate)
     url = f"{proxy.gateway}/ipfs/{json.loads(stored.body)['cid']}"
     assert fetch(url, INSIDE, token, certificate=proxy.certificate).body == data
+
+
+def test_website(proxy: Proxy, node: Node) -> None:
+    boto(node).put_bucket_website(Bucket="tls", WebsiteConfiguration={
+        "IndexDocument": {"Suffix": "k"},
+        "RoutingRules": [{"Condition": {"KeyPrefixEquals": "old"}, "Redirect": {"ReplaceKeyWith": "k"}}],
+    })
+    host = {"Host": "tls.localhost"}
+    assert fetch(f"{proxy.website}/", INSIDE, host, certificate=proxy.certificate).body == b"x"
+    moved = fetch(f"{proxy.website}/old", INSIDE, host, certificate=proxy.certificate)
+    assert moved.headers["Location"] == "https://tls.localhost/k"

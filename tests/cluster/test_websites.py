@@ -5,7 +5,8 @@ from __future__ import annotations
 import gzip
 import json
 import random
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
+from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
@@ -14,6 +15,7 @@ from botocore.exceptions import ClientError
 
 from devtools.harness.cluster import Node, free_port
 from devtools.harness.s3 import S3Client, S3Response, make_key, post_form, send
+from p2pfs import Client
 from tests.cluster import buckets
 
 INDEX = {"IndexDocument": {"Suffix": "index.html"}}
@@ -41,10 +43,10 @@ class Sites:
         allow = {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": f"arn:aws:s3:::{bucket}/*"}
         self.s3.put_bucket_policy(Bucket=bucket, Policy=json.dumps({"Statement": [allow | it for it in ({}, *more)]}))
 
-    def get(self, bucket: str, target: str, headers: dict[str, str] = {}, method: str = "GET") -> S3Response:
+    def get(self, bucket: str, target: str, headers: Mapping[str, str] = {}, method: str = "GET") -> S3Response:
         return send(self.port, method, target, headers={"Host": f"{bucket}.sites.test:81", **headers})
 
-    def see(self, bucket: str, target: str, headers: dict[str, str] = {}) -> tuple[int, str]:
+    def see(self, bucket: str, target: str, headers: Mapping[str, str] = {}) -> tuple[int, str]:
         """Return the status with the Location, the code of a generated error page, or the body."""
         response = self.get(bucket, target, headers)
         is_generated = "Content-Security-Policy" in response.headers
@@ -221,3 +223,15 @@ def test_cors(sites: Sites) -> None:
         response = sites.get("fonts", "/a", asking, method)
         assert (response.status, response.headers["Access-Control-Allow-Origin"]) == (200, "http://app.test")
     assert sites.get("fonts", "/a", asking | {"Origin": "http://other.test"}, "OPTIONS").status == 403
+
+
+def test_a_backup_keeps_the_site(sites: Sites, tmp_path: Path) -> None:
+    sites.make("kept", INDEX)
+    sites.s3.put_object(Bucket="kept", Key="index.html", WebsiteRedirectLocation="/a")
+    with Client(sites.node.control) as client:
+        client.export_buckets(tmp_path / "backup")
+        sites.s3.delete_object(Bucket="kept", Key="index.html")
+        sites.s3.delete_bucket(Bucket="kept")
+        assert sites.see("kept", "/") == (404, "NoSuchBucket")
+        client.import_buckets(tmp_path / "backup", "s3://kept")
+    assert sites.see("kept", "/") == (301, "/a")

@@ -176,6 +176,8 @@ def test_unreadable_files(tmp_path: Path) -> None:
         (["node.listen=0.0.0.0:1", "cluster.secret=" + "s" * 40], "set node.advertise"),
         (["node.advertise=0.0.0.0:1"], "not an address that peers can connect to"),
         (["cluster.secret=" + "s" * 40, "cluster.secret_file=/x"], "not both"),
+        (["s3.website_listen=127.0.0.1:4880"], "a port of their own"),
+        (["s3.website_listen=127.0.0.1:4882", "s3.website_domains=a.test", "gateway.names=b.a.test"], "cookies"),
         (["cluster.tls_key=/x"], "missing: cluster.tls_cert, cluster.tls_ca"),
         (["repair.probe_timeout=2s"], "not be longer than repair.probe_interval"),
         (["node.data_dir=/" + "d" * 100], "set node.control to a shorter one"),

@@ -56,8 +56,11 @@ class WebsiteApplication:
         request.headers = {name: value for name, value in request.headers.items() if name in VISITOR_HEADERS}
         try:
             response = self._respond(request, environ)
-        except Exception as error:
+        except errors.P2pfsError as error:
             response = _error_page(request, _to_s3_error(request, error))
+        except Exception:
+            log.exception("request %s: %s %s failed", request.id, request.method, request.path[:200])
+            response = _error_page(request, S3Error("InternalError"))
         response.headers.update({"x-amz-request-id": request.id, "Server": "p2pfs", **cors.headers(request)})
         environ[metrics.ROUTE_KEY] = ROUTE
         metrics.record_request(ROUTE, request.method, response.status_code, time.monotonic() - started)
@@ -86,13 +89,10 @@ class WebsiteApplication:
         return response
 
 
-def _to_s3_error(request: S3Request, error: Exception) -> S3Error:
+def _to_s3_error(request: S3Request, error: errors.P2pfsError) -> S3Error:
     """Log a failure of the node. Visitors get only its code, as its message may name members and paths."""
     if isinstance(error, S3Error):
         return error
-    if not isinstance(error, errors.P2pfsError):
-        log.error("request %s: %s %s failed", request.id, request.method, request.path[:200], exc_info=error)
-        return S3Error("InternalError")
     log.warning("request %s: %s", request.id, error)
     return S3Error(next(NODE_ERROR_CODES[kind] for kind in type(error).__mro__ if kind in NODE_ERROR_CODES))
 

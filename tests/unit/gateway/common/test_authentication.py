@@ -113,3 +113,11 @@ def test_revoked_token_expires_from_cache(monkeypatch: pytest.MonkeyPatch) -> No
     monkeypatch.setattr(ttl_cache.time, "monotonic", lambda: now + ttl_cache.MAX_STALE_S + 1)
     with pytest.raises(errors.IdentityRefused):
         authenticator.rights(request)
+
+
+def test_a_cookie_does_not_count_for_other_pages_of_the_same_site() -> None:
+    assert rights(Cookie=COOKIE, Sec_Fetch_Site="same-site", Sec_Fetch_Dest="document") == ROLES["admin"], "a link"
+    assert rights(Cookie=COOKIE, Sec_Fetch_Site="same-site", Sec_Fetch_Dest="script") == ROLES["read"]
+    assert rights(Cookie=f"{COOKIE}; p2pfs-4880=other") == ROLES["read"]
+    assert rights(scheme="https", Cookie=COOKIE) == ROLES["read"], "a sibling host may have set it"
+    assert rights(scheme="https", Cookie=f"__Host-{COOKIE}") == ROLES["admin"]
