@@ -12,9 +12,10 @@ from urllib.parse import unquote
 
 from devtools.fuzz.messages import check_pins
 from p2pfs import errors, ini
+from p2pfs.client import credentials_file
 from p2pfs.config import loading
 from p2pfs.config.options import ALL_OPTIONS, Config
-from p2pfs.core.auth import credentials_file, invitation, share_links, tokens
+from p2pfs.core.auth import invitation, share_links, tokens
 from p2pfs.core.auth.invitation import InvitationToken
 from p2pfs.core.gitignore import Patterns
 from p2pfs.core.meta.pins import Pin

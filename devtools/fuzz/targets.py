@@ -9,9 +9,10 @@ from __future__ import annotations
 from devtools.fuzz import backup, content, encrypted, files, gateway, lines, messages, s3, stripes
 from devtools.fuzz.harness import Target
 from p2pfs import errors
+from p2pfs.client import credentials_file
 from p2pfs.config.options import ALL_OPTIONS, SECTIONS
 from p2pfs.core import dashboard_stats
-from p2pfs.core.auth import credentials_file, invitation, tokens
+from p2pfs.core.auth import invitation, tokens
 from p2pfs.core.ipld import dagpb, unixfs
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.meta import pins

@@ -10,8 +10,8 @@ from p2pfs import errors
 from p2pfs.cli.invocation import Invocation, jsonable
 
 if TYPE_CHECKING:
+    from p2pfs.client.credentials_file import Credentials
     from p2pfs.client.reports import AccessKey, NewAccessKey
-    from p2pfs.core.auth.credentials_file import Credentials
 
 
 def key(call: Invocation) -> int:
@@ -65,8 +65,8 @@ def _import(call: Invocation) -> None:
     limits, given = _limits(call), _read_credentials(call)
     limits["name"] = limits["name"] or given.name
     if limits["expires_s"] is None and given.expires is not None:
-        limits["expires_s"] = given.expires - time.time()
-        if limits["expires_s"] < 1:
+        limits["expires_s"] = remaining_s = given.expires - time.time()
+        if remaining_s < 1:
             raise errors.UsageError(f"this key expired at {_time(given.expires)}; --expires gives it a new lifetime")
     new = call.client.new_access_key(access_key=given.access_key, secret_key=given.secret_key, **limits)
     fields = {name: value for name, value in jsonable(new).items() if name != "secret_key"}
@@ -75,7 +75,7 @@ def _import(call: Invocation) -> None:
 
 
 def _read_credentials(call: Invocation) -> Credentials:
-    from p2pfs.core.auth import credentials_file
+    from p2pfs.client import credentials_file
 
     path = call.options["FILE"] or "-"
     if path == "-" and sys.stdin is not None and sys.stdin.isatty():

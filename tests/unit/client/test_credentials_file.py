@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from p2pfs import errors
-from p2pfs.core.auth.credentials_file import MAX_BYTES, parse
+from p2pfs.client.credentials_file import MAX_BYTES, parse
 
 SECRET = "abc/def+g#i="
 ENV = f"AWS_ACCESS_KEY_ID=loki\nAWS_SECRET_ACCESS_KEY={SECRET}\n"

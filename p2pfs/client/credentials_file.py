@@ -25,7 +25,7 @@ _PAIRS = (
 _TOKENS = ("aws_session_token", "session_token", "sessiontoken")
 _NAMES = "|".join((*(name for pair in _PAIRS for name in pair), *_TOKENS))
 _START = re.compile(r"(?:-\s+|(?:export|set|declare -x)\s+|\$env:)?", re.IGNORECASE)
-_QUOTED = "|".join(f"{start}[^{end}]*{end}" for start, end in ini.QUOTES)
+_QUOTED = "|".join(f"{pair[0]}[^{pair[1]}]*{pair[1]}" for pair in ini.QUOTES)
 _SETTING = re.compile(rf"([\w.]+)\s*[=:]\s*({_QUOTED}|\S*)(?:\s+|$)")
 _SECTION = re.compile(r"\[([^]]*)\]\s*(?:[#;].*)?")
 _FORMS = "lines such as AWS_ACCESS_KEY_ID=… and AWS_SECRET_ACCESS_KEY=…, an AWS credentials file, or mc's --json output"
@@ -150,7 +150,7 @@ def _settings(line: str, is_literal: bool) -> Iterator[tuple[str, str]]:
 
 def _value(name: str, text: str, is_literal: bool) -> str:
     value = ini.unquote(text)
-    if value == text and any(text.startswith(start) for start, _ in ini.QUOTES):
+    if value == text and any(text.startswith(pair[0]) for pair in ini.QUOTES):
         raise errors.UsageError(f"the quotes in the value of {name.upper()} do not match")
     # A shell and compose expand these, and `docker run --env-file` does not: the file does not tell which one read it.
     if not is_literal and not text.startswith("'") and re.search(r"[$\\`]", value):
