@@ -204,6 +204,18 @@ def test_quota_and_redundancy(page: Page, s3: Any) -> None:
         assert client.bucket_parity("small").setting == "off"
 
 
+def test_default_encryption(page: Page, s3: Any) -> None:
+    s3.create_bucket(Bucket="secret")
+    page.open("buckets/secret")
+    page.press("Edit: Encryption")
+    page.fill(algorithm="aws:kms")
+    page.fill(key="default")
+    page.submit()
+    page.confirm("back those up")
+    page.wait_text("#encryption", "SSE-KMS with the key default")
+    assert s3.put_object(Bucket="secret", Key="a", Body=b"a")["ServerSideEncryption"] == "aws:kms"
+
+
 def test_a_compliance_lock_needs_the_name_typed(page: Page, s3: Any) -> None:
     s3.create_bucket(Bucket="vault")
     page.open("buckets/vault")
@@ -278,6 +290,19 @@ def test_a_limited_key_is_shown_once_and_revoked(page: Page, s3: Any) -> None:
     page.press(f"Revoke: {MARKUP}")
     page.confirm("lose access to mine")
     wait_until(lambda: client("GET", "/mine").status == 403, WAIT_S, "the key is refused")
+
+
+def test_a_key_is_imported_with_a_prefix(page: Page, s3: Any) -> None:
+    s3.create_bucket(Bucket="shared")
+    page.open("keys")
+    page.press("Import key")
+    page.fill(access_key="kept", secret_key="the-old-secret", role="backup", scope="some")
+    page.fill(buckets="shared", prefix="app")
+    page.submit()
+    page.wait_text("#keys", "kept backup shared/app/")
+    client = S3Client([s3_port(page.node)], "the-old-secret", "kept")
+    requests = ("PUT", "/shared/app/a"), ("DELETE", "/shared/app/a"), ("PUT", "/shared/a")
+    assert [client(*it).status for it in requests] == [200, 403, 403]
 
 
 @pytest.mark.parametrize("program", ["rclone", "restic"])

@@ -107,6 +107,23 @@ def test_malformed_body_is_refused(api: Api, body: bytes) -> None:
     api.json("POST", "buckets", body, 400)
 
 
+def test_uploads_and_restored_versions_follow_the_default_encryption(api: Api, s3: Any) -> None:
+    path = create(api, "secret", lock=True)
+    old = s3.put_object(Bucket="secret", Key="old", Body=b"old")["VersionId"]
+    send(api, "PUT", f"{path}/encryption", 400, algorithm="AES256", key="default")
+    assert "master key" in send(api, "PUT", f"{path}/encryption", 400, algorithm="aws:kms", key="missing")["message"]
+    planned = send(api, "PUT", f"{path}/encryption?dry_run=true", algorithm="AES256")
+    assert planned["lost"] and planned["bucket"]["encryption"] == {"algorithm": "off", "key": None}
+    assert send(api, "PUT", f"{path}/encryption", algorithm="AES256")["bucket"]["encryption"]["algorithm"] == "AES256"
+    assert api.json("PUT", "content?path=s3://secret/new", b"new", 201)["size"] == 3
+    send(api, "POST", "recover", paths=["s3://secret/old"], version=old)
+    for key in ("old", "new"):
+        got = s3.get_object(Bucket="secret", Key=key)
+        assert (got["ServerSideEncryption"], got["Body"].read()) == ("AES256", key.encode())
+    assert send(api, "PUT", f"{path}/encryption", algorithm="off")["lost"]
+    assert "ServerSideEncryption" not in s3.put_object(Bucket="secret", Key="plain")
+
+
 def test_versioning_and_lock_follow_the_rules_of_s3(api: Api, s3: Any) -> None:
     path = create(api, "locked")
     send(api, "PUT", f"{path}/lock", 409)
@@ -244,7 +261,7 @@ def test_key_of_the_command_line_keeps_its_limits_in_a_backup(api: Api, tmp_path
     assert api.node.cli("s3", "key", "new", "--bucket=,", check=False).returncode == 2
     (new,) = api.node.json("s3", "key", "new", "--name=nightly", "--bucket=s3://bbb/, aaa", "--expires=9d")
     before = api.node.json("s3", "key", "ls")
-    assert re.search(r"store +aaa,bbb +\S+ +\d{4}\S+Z +nightly\n", api.node.cli("s3", "key", "ls").stdout)
+    assert re.search(r"store +aaa,bbb +\S+ +\d{4}\S+Z +nightly +never\n", api.node.cli("s3", "key", "ls").stdout)
     api.node.cli("s3", "export", "--metadata-only", str(tmp_path / "backup"))
     api.node.cli("s3", "key", "rm", new["access_key"])
     api.node.cli("s3", "import", str(tmp_path / "backup"))
