@@ -10,6 +10,9 @@ services:
       P2PFS_S3_ACCESS_KEY: ${P2PFS_S3_ACCESS_KEY:?choose an access key}
       P2PFS_S3_SECRET_KEY: ${P2PFS_S3_SECRET_KEY:?choose its secret key}
       P2PFS_S3_BUCKETS: ${P2PFS_S3_BUCKETS:-}
+      P2PFS_S3_MASTER_KEY_FILE: /keys/master-keys
+      # P2PFS_LOG_ACCESS: "-"  # a line for each request
+      # P2PFS_S3_WEBSITE_LISTEN: 0.0.0.0:4882  # static websites; publish that port too
     ports:  # plain HTTP, so for this machine only
       - 127.0.0.1:4881:4881  # S3
       - 127.0.0.1:4880:4880  # console and metrics

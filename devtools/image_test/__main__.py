@@ -168,7 +168,13 @@ def chart_of_one(engine: Engine) -> None:
     """The chart with other values."""
     kinds = [it["kind"] for it in render("existingSecret=ours", "replicaCount=7", "antiAffinity=preferred")]
     assert "Secret" not in kinds and "PodDisruptionBudget" in kinds
-    run_nodes(engine, from_chart(CHART_BUCKETS, "replicaCount=1", "podSecurityContext.runAsUser=1000680000"))
+    (spec,) = from_chart(
+        CHART_BUCKETS, "replicaCount=1", "podSecurityContext.runAsUser=1000680000", "accessLog=true",
+        "website.enabled=true", "website.domains={sites.example.net}",
+    )
+    spec.checks.append(["curl", "-sS", "http://127.0.0.1:4882/"])
+    run_nodes(engine, [spec])
+    assert '"PutObject"' in (engine.folder / f"{spec.name}.log").read_text()
 
 
 def minio(engine: Engine) -> None:

@@ -58,6 +58,7 @@ def test_compose_files(file: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatc
         assert service["image"].endswith(f":{VERSION}}}")
         assert int(service["stop_grace_period"][:-1]) > daemon.GRACE_S + daemon.STOP_TIMEOUT_S
         assert all(":?" in value for name, value in service["environment"].items() if "SECRET" in name), "no default"
+        assert config.s3.master_key_file == Path("/keys/master-keys") and service["volumes"][1].endswith(":/keys")
         assert config.cluster.bootstrap_expect == len(nodes)
         assert config.cluster.seeds == (addresses if len(nodes) > 1 else ())
     assert len(nodes) == 1 or tuple(it.node.advertise for it in configs) == addresses

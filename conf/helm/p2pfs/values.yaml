@@ -16,6 +16,15 @@ existingSecret: ""
 # Buckets to create.
 buckets: []
 
+# Static websites (docs/WEBSITES.md), through a service of their own.
+website:
+  enabled: false
+  domains: []
+  port: 80
+
+# A JSON line for each request, on standard output.
+accessLog: false
+
 # More options, as environment variables (docs/CONFIGURATION.md): {P2PFS_CLUSTER_PARITY: 4+2}
 env: {}
 

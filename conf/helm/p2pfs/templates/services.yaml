@@ -23,3 +23,15 @@ spec:
   selector: {{- include "p2pfs.selector" . | nindent 4 }}
   ports:
     - {name: node, port: 4801, targetPort: node}
+{{- if .Values.website.enabled }}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ include "p2pfs.name" . }}-website
+  labels: {{- include "p2pfs.labels" . | nindent 4 }}
+spec:
+  selector: {{- include "p2pfs.selector" . | nindent 4 }}
+  ports:
+    - {name: website, port: {{ .Values.website.port }}, targetPort: website}
+{{- end }}

@@ -3,6 +3,12 @@
 {{- $count := int .Values.replicaCount }}
 {{- $env := dict "P2PFS_NODE_NAME" "$(POD_NAME)" "P2PFS_NODE_ADVERTISE" (printf "$(POD_NAME).%s:4801" $domain) }}
 {{- $_ := set $env "P2PFS_S3_BUCKETS" (join "," .Values.buckets) }}
+{{- $_ := set $env "P2PFS_S3_MASTER_KEY_FILE" "/keys/master-keys" }}
+{{- if .Values.accessLog }}{{ $_ := set $env "P2PFS_LOG_ACCESS" "-" }}{{ end }}
+{{- if .Values.website.enabled }}
+  {{- $_ := set $env "P2PFS_S3_WEBSITE_LISTEN" "0.0.0.0:4882" }}
+  {{- $_ := set $env "P2PFS_S3_WEBSITE_DOMAINS" (join " " .Values.website.domains) }}
+{{- end }}
 {{- if gt $count 1 }}
   {{- /* Three seeds and a majority suffice, and change less often than the count, which would restart every pod. */}}
   {{- $seeds := list }}
@@ -76,6 +82,9 @@ spec:
             - {name: node, containerPort: 4801}
             - {name: console, containerPort: 4880}
             - {name: s3, containerPort: 4881}
+            {{- if .Values.website.enabled }}
+            - {name: website, containerPort: 4882}
+            {{- end }}
           # Startup and liveness depend on this node alone, so a lost majority restarts nothing.
           startupProbe:
             httpGet: {path: /readyz, port: console}
