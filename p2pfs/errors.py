@@ -143,6 +143,12 @@ class Forbidden(Refused):
     token = "FORBIDDEN"
 
 
+class Encrypted(Refused):
+    """The request would give the ciphertext of an encrypted object in place of its content."""
+
+    token = "ENCRYPTED"
+
+
 class IdentityRefused(Refused):
     """The peer does not have the expected identity."""
 

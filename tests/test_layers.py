@@ -51,9 +51,9 @@ LAYERS = {
     "batcher": Layer({"errors", "green"}, "batcher knows how questions wait, and not what they are"),
     "local_tree": Layer(LEAVES | {"core"}, "local_tree walks local files, with or without a node"),
     "compute_cid": Layer(LEAVES | {"core", "local_tree"}, "compute_cid needs no node"),
-    "crypt": Layer({"errors", "core", "crypt"}, "crypt is formats and keys for the client: nodes see neither"),
+    "crypt": Layer({"errors", "core", "crypt"}, "crypt is formats and keys: bytes in, bytes out"),
     "node": Layer(
-        LEAVES | {"core", "store", "net", "green", "batcher", "node", "local_tree"}, "nothing imports the tops"
+        LEAVES | {"core", "crypt", "store", "net", "green", "batcher", "node", "local_tree"}, "nothing imports the tops"
     ),
     "client": Layer({"errors", "units", "ini", "sparse", "version", "core", "crypt", "net", "client", "local_tree"},
                     "client is for anyone's Python: no gevent, no node, no store"),

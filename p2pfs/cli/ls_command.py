@@ -201,7 +201,7 @@ def _is_bucket(call: Invocation, name: str) -> bool:
 
 
 def _object_versions(call: Invocation, name: str) -> int:
-    """List the versions of an object, or of all with a prefix. `get` and `cat` take the CIDs, S3 clients the IDs."""
+    """List the versions of an object, or of all with a prefix. `get` and `cat` take the REFs, S3 clients the IDs."""
     key, rows = split_name(name)[1], call.client.objects(name, versions=True)
     first = next(rows, None)
     if first is None:
@@ -213,11 +213,12 @@ def _object_versions(call: Invocation, name: str) -> int:
         rows = itertools.takewhile(lambda row: row.name == key, rows)
 
     def line(row: ObjectVersion) -> str:
+        ref = row.ref or row.cid
         state = "deleted" if row.cid is None else "current" if row.is_latest else "older"
         if is_terminal:
             amount = "-" if row.cid is None else size(row.size)
-            return f"{row.cid or '(delete marker)'!s:<59}  {date(row.created)}  {amount:>8}  {state:<7}  {row.name}"
-        return f"{row.cid or '-'!s:<59}  {row.size:>14}  {_utc(row.created)}  {state:<7}  {row.version:<16}  {row.name}"
+            return f"{ref or '(delete marker)'!s:<59}  {date(row.created)}  {amount:>8}  {state:<7}  {row.name}"
+        return f"{ref or '-'!s:<59}  {row.size:>14}  {_utc(row.created)}  {state:<7}  {row.version:<16}  {row.name}"
 
     is_terminal = sys.stdout.isatty()
     call.output.rows((jsonable(row), line(row)) for row in _ordered(call, rows))

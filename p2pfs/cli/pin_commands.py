@@ -34,6 +34,7 @@ def stat(call: Invocation) -> int:
             ("mode", "-" if info.mode is None else f"{info.mode & 0o7777:04o}"),
             ("blocks", f"{info.blocks}, {exact_bytes(info.bytes)}"), ("entries", number(info.entries)),
             ("target", one_line(info.target or "-")), ("sha256", info.sha256 or "-"),
+            ("sse", "-" if info.encryption is None else f"{info.encryption}; the CID gives the ciphertext"),
             ("pins", ", ".join(name or "(no name)" for name in info.pins) or "none"), *_parity_lines(info, found),
         ]
         text = "\n".join(f"{title:<9}{text}" for title, text in lines if text != "-")

@@ -202,6 +202,8 @@ class Stat(ExtraFields, _Stat):
     mtime: list[int] | None = None
     coding: str | None = None
     """With parity, `K+M[,MAP][,pending]`, as in `Stored`."""
+    encryption: str | None = None
+    """For an encrypted object, `AES256`, `aws:kms` or `SSE-C`. `cid` and `bytes` then describe the ciphertext."""
 
 
 class MemberRoom(NamedTuple):

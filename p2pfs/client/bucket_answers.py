@@ -4,27 +4,36 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from p2pfs.client.extra_fields import ExtraFields
 from p2pfs.core.file_selection import SkippedEntry
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.tree_diff import Change
 from p2pfs.core.pattern_check import UnmatchedPattern
 
 
-class ObjectVersion(NamedTuple):
-    """A version of an object, or a delete marker."""
-
+class _ObjectVersion(NamedTuple):
     name: str
     """The full key."""
     cid: CID | None
     """The REF of this version's content. None for a delete marker."""
     size: int
+    """The size of the plaintext."""
     created: float
     """Unix time in seconds."""
     version: str
     """The version ID that S3 clients use."""
     is_latest: bool
     is_encrypted: bool
-    """Whether it was uploaded with SSE-C. `cid` and `size` then describe the ciphertext."""
+    """Whether `cid` gives ciphertext."""
+
+
+class ObjectVersion(ExtraFields, _ObjectVersion):
+    """A version of an object, or a delete marker."""
+
+    encryption: str | None = None
+    """`AES256`, `aws:kms` or `SSE-C`."""
+    ref: str | None = None
+    """For an encrypted version, the REF to use in place of `cid`."""
 
 
 class StoredObjects(NamedTuple):

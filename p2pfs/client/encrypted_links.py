@@ -13,12 +13,12 @@ from p2pfs.client.answers import Entry, OnProgress, Stat
 from p2pfs.client.download import decrypt, encrypted_metadata
 from p2pfs.client.download import get as download_get
 from p2pfs.client.download.attributes import NO_ATTRS, FileAttrs, parse_attrs
-from p2pfs.client.download.decrypt import EncryptedFile
 from p2pfs.client.encryption_secrets import Secrets
 from p2pfs.client.json_parsing import parse
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.crypt import directory_index
+from p2pfs.crypt.encrypted_content import EncryptedContent
 from p2pfs.crypt.directory_index import IndexRow
 from p2pfs.crypt.links import EncryptedLink
 
@@ -64,21 +64,21 @@ class EncryptedRef:
             )
         return target.node_ref
 
-    def file(self) -> EncryptedFile:
+    def file(self) -> EncryptedContent:
         """Return the encrypted file. Raises UsageError if the link does not refer to a file."""
         target = self._resolve()
         if target.type != "file":
             raise errors.UsageError(f"{self.link.public} is a {target.type}, not a file")
         return self._file(target)
 
-    def open_file(self) -> EncryptedFile:
+    def open_file(self) -> EncryptedContent:
         """Like `file`, but also authenticate the file's size."""
         file = self.file()
         for _ in decrypt.read(self._calls, file, file.size, 0, self._deadline):
             pass
         return file
 
-    def _file(self, target: LinkTarget) -> EncryptedFile:
+    def _file(self, target: LinkTarget) -> EncryptedContent:
         return decrypt.find_file(self._calls, target.node_ref, target.key, self._deadline, target.size)
 
     def stat(self) -> Stat:
@@ -164,7 +164,7 @@ class EncryptedRef:
             return update.compare(self.link.cid, path)
         file, load = self.open_file(), matching_ranges.loader(self._calls, self._deadline)
         return compare.compare_file(
-            path, file.size, lambda size: matching_ranges.encrypted_ranges(load, file.cid, size, file.cipher)
+            path, file.size, lambda _: decrypt.block_ranges(self._calls, file, load, self._deadline)
         )
 
     def _get_file(self, target: LinkTarget, part: str, dest: str, force: bool, progress: OnProgress | None) -> None:

@@ -17,7 +17,7 @@ from p2pfs.client.argument_checks import Ref, ref_text
 from p2pfs.client.reports import Status
 from p2pfs.client.rpc.calls import Answers
 from p2pfs.core.ipld.cid import begins_with_cid
-from p2pfs.core.meta.buckets import BUCKET, OBJECT, SCHEME, is_bucket_name, split_name
+from p2pfs.core.meta.buckets import BUCKET, OBJECT, SCHEME, is_bucket_name, split_name, split_version
 from p2pfs.core.meta.ledger import RowKey
 from p2pfs.gateway.common.node_client import NodeClient, Resolved
 from p2pfs.gateway.s3 import policies
@@ -114,6 +114,8 @@ class GuardedNode(NodeClient):
             return True
 
     def _require(self, action: str, ref: str) -> None:
+        if split_version(ref)[1] is not None:
+            self.require_token("older versions of objects")
         bucket, _, key = ref.removeprefix(SCHEME).partition("/")
         if not self._allows(action, bucket, key):
             raise errors.Forbidden(f"the public access block or the policy of the bucket {bucket} denies anonymous "

@@ -19,6 +19,7 @@ from p2pfs.crypt import is_link
 
 if TYPE_CHECKING:
     from p2pfs.client.encrypted_links import EncryptedRef
+    from p2pfs.crypt.encrypted_content import EncryptedContent
 
 
 @checks_arguments
@@ -60,6 +61,12 @@ class ClientBase:
     def address(self) -> str:
         """The node's socket path or HOST:PORT."""
         return self._calls.pool.address
+
+    def _encrypted_object(self, ref: str) -> EncryptedContent:
+        """Return the content of an object for which the node raised Encrypted."""
+        from p2pfs.client.download import decrypt
+
+        return decrypt.find_object(self._calls, ref, self._deadline())
 
     def _encrypted(self, link: str) -> EncryptedRef:
         from p2pfs.client.encrypted_links import EncryptedRef

@@ -5,7 +5,7 @@ from __future__ import annotations
 import glob
 import os
 import warnings
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 from p2pfs import errors
@@ -60,8 +60,8 @@ class BucketsApi(NamesApi):
     ) -> StoredObjects:
         """Store each file below a directory as an object, named `s3://BUCKET/PREFIX/` plus its relative path.
 
-        Objects appear one by one, and none is removed. The options are those of `store`, but content cannot be
-        encrypted. A symbolic link counts as an entry that cannot be stored. Raises what `store` raises.
+        Objects appear one by one, and none is removed. The options are those of `store`, but only the bucket's
+        default encryption can apply. A symbolic link counts as an entry that cannot be stored. Raises as `store` does.
         """
         from p2pfs.client.upload.exclude import build_selection
         from p2pfs.client.upload.send_objects import ObjectsUpload
@@ -72,13 +72,25 @@ class BucketsApi(NamesApi):
         if os.path.exists(path) and not os.path.isdir(path):
             raise errors.UsageError(f"{path} is not a directory; use store for a file")
         selection = build_selection(path, exclude, exclude_from, one_file_system, strict, dry_run=dry_run)
-        next(self.objects(name), None)  # report a missing bucket or an older node before uploading anything
+        encrypts = self._encrypts(name, chunker, lambda: next(self.objects(name), None))
         options = {key: value for key, value in (("chunker", chunker), ("hash", hash)) if value is not None}
-        stored = ObjectsUpload(self._calls, name, options, selection, self._deadline(), progress).run(path, dry_run)
+        upload = ObjectsUpload(self._calls, name, options, selection, self._deadline(), progress, encrypts)
+        stored = upload.run(path, dry_run)
         for pattern in stored.unmatched:
             if pattern.is_mistake:
                 warnings.warn(pattern.reason, stacklevel=3)  # the caller, above the argument checks
         return stored
+
+    def _encrypts(self, name: str, chunker: str | None, check_on_older_node: Callable[[], object]) -> bool:
+        """Return whether the bucket in a name takes only encrypted objects. Raises NotFound before any upload."""
+        try:
+            encrypts = self._calls.object(self._deadline(), "ENCRYPTS", split_name(name)[0]).get("encrypts") is not False
+        except errors.UnknownVerb:
+            check_on_older_node()
+            return False
+        if encrypts and chunker is not None:
+            raise errors.UsageError("the bucket encrypts its objects, whose blocks have a fixed size; give no chunker")
+        return encrypts
 
     def get_objects(
         self, name: str, path: str | os.PathLike[str] | None = None, *, update: bool = False, delete: bool = False,
@@ -96,8 +108,7 @@ class BucketsApi(NamesApi):
         name, target = _folder_name(name), None if path is None else local_path(path)
         with local_errors(target=target):
             return get_objects(
-                self._calls, name, self.objects(name), target, self._deadline(), progress, update=update, delete=delete,
-                dry_run=dry_run,
+                self._calls, name, target, self._deadline(), progress, update=update, delete=delete, dry_run=dry_run
             )
 
     def is_in_bucket(self, name: str) -> bool:

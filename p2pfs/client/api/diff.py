@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 
 from p2pfs import errors
-from p2pfs.client.api.base import ClientBase
+from p2pfs.client.api.get import GetApi
 from p2pfs.client.argument_checks import Ref, checks_arguments, ref_text
 from p2pfs.client.part_files import local_errors, local_path
 from p2pfs.core.meta.buckets import SCHEME, is_folder_name
@@ -27,7 +27,7 @@ def is_local(side: Ref) -> bool:
 
 
 @checks_arguments
-class DiffApi(ClientBase):
+class DiffApi(GetApi):
     """Compares versions with each other and with local files."""
 
     def diff(
@@ -37,8 +37,8 @@ class DiffApi(ClientBase):
         """Return the changes from `old` to `new`, sorted by path. Each has `change`, `path` and `type`.
 
         One side may be local: a `Path`, or text that begins with `/`, `./` or `../`. Local entries that `store` would
-        leave out with the same `exclude` and `exclude_from` do not count as added. Encrypted content can be compared
-        only with a local path. Equal subtrees are not read, nor are local files that are cached as equal.
+        leave out with the same `exclude` and `exclude_from` do not count as added. A link to encrypted content can be
+        compared only with a local path. Equal subtrees are not read, nor are local files that are cached as equal.
         """
         if is_local(old) and is_local(new):
             raise errors.UsageError(f"{old} and {new} are both local; one of them must be stored")
@@ -52,7 +52,11 @@ class DiffApi(ClientBase):
                     "encrypted content can be compared only with a local path, because its CIDs differ with each "
                     "store; get one of the two, and compare the other with that"
                 )
-            return compare.compare_stored(self._calls, self._root(old).cid, self._root(new).cid, self._deadline())
+            try:
+                return compare.compare_stored(self._calls, self._root(old).cid, self._root(new).cid, self._deadline())
+            except errors.Encrypted:
+                with self.open(old) as old_file, self.open(new) as new_file:
+                    return iter(compare.compare_content(old_file, new_file))
         from p2pfs.client.upload.exclude import build_selection
 
         ref, path = (ref_text(new), local_path(str(old))) if is_local(old) else (ref_text(old), local_path(str(new)))
@@ -61,9 +65,17 @@ class DiffApi(ClientBase):
             if is_link(ref):
                 changes = self._encrypted(ref).compare(path)
             else:
-                changes = compare.compare_local(self._calls, self._root(ref), path, self._deadline())
+                changes = self._compare_local(ref, path)
         changes = compare.without_excluded(changes, path, selection)
         return iter(changes if is_local(old) else compare.reverse(changes))
+
+    def _compare_local(self, ref: str, path: str) -> list[Change]:
+        from p2pfs.client.download import compare
+
+        try:
+            return compare.compare_local(self._calls, self._root(ref), path, self._deadline())
+        except errors.Encrypted:
+            return compare.compare_encrypted(self._calls, self._encrypted_object(ref), path, self._deadline())
 
     def exists(self, ref: Ref) -> bool:
         """Return whether the REF names something. Only the blocks on its path are read."""
@@ -71,6 +83,8 @@ class DiffApi(ClientBase):
             self._root(self._node_ref(ref))
         except errors.NotFound:
             return False
+        except errors.Encrypted:
+            return True
         return True
 
     def with_time_zone(self, ref: str) -> str:

@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from p2pfs.client.download.update_directory import Updated
+    from p2pfs.crypt.encrypted_content import EncryptedContent
 
 BUFFER_BYTES = 128 * 1024
 
@@ -93,15 +94,20 @@ class GetApi(ClientBase):
 
         ref = ref_text(ref)
         if is_link(ref):
-            from p2pfs.client.download import decrypt
-
             file = self._encrypted(ref).open_file()
-            read = partial(decrypt.read, self._calls, file)
-            plain = RemoteFile(file.cid, file.size, lambda offset, length: read(offset, length, self._deadline()))
-            return io.BufferedReader(plain, BUFFER_BYTES)
-        info = self._calls.parts(self._deadline(), ReadEnd, "READ", ref, 0, 0).end
-        raw = RemoteFile(info.cid, info.size, lambda offset, length: self.read(info.cid, offset, length))
-        return io.BufferedReader(raw, BUFFER_BYTES)
+        else:
+            try:
+                info = self._calls.parts(self._deadline(), ReadEnd, "READ", ref, 0, 0).end
+            except errors.Encrypted:
+                file = self._encrypted_object(ref)
+            else:
+                return io.BufferedReader(RemoteFile(info.cid, info.size, partial(self.read, info.cid)), BUFFER_BYTES)
+        return io.BufferedReader(RemoteFile(file.cid, file.size, partial(self._decrypt, file)), BUFFER_BYTES)
+
+    def _decrypt(self, file: EncryptedContent, offset: int, length: int | None) -> Iterator[memoryview]:
+        from p2pfs.client.download import decrypt
+
+        return decrypt.read(self._calls, file, offset, length, self._deadline())
 
     def read(self, ref: Ref, offset: int = 0, length: int | None = None) -> Iterator[bytes]:
         """Yield `length` verified bytes of a file from `offset` (by default all the rest), in chunks of at most 1 MiB.
@@ -114,11 +120,14 @@ class GetApi(ClientBase):
             raise errors.UsageError(f"offset {offset}, length {length}: both must be 0 or more; omit length for all")
         ref = ref_text(ref)
         if is_link(ref):
-            from p2pfs.client.download import decrypt
-
-            file = self._encrypted(ref).file()
-            yield from map(bytes, decrypt.read(self._calls, file, offset, length, self._deadline()))
+            yield from map(bytes, self._decrypt(self._encrypted(ref).file(), offset, length))
             return
+        try:
+            yield from self._read_plain(ref, offset, length)
+        except errors.Encrypted:  # it comes before any part
+            yield from map(bytes, self._decrypt(self._encrypted_object(ref), offset, length))
+
+    def _read_plain(self, ref: str, offset: int, length: int | None) -> Iterator[bytes]:
         parts = self._calls.parts(self._deadline(), ReadEnd, "READ", ref, offset, length)
         sha256 = Sha256.from_ref(ref) if not offset and length is None else None
         sent = 0

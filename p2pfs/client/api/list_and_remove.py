@@ -161,7 +161,10 @@ class NamesApi(ClientBase):
         ref = ref_text(ref)
         if is_link(ref):
             return self._encrypted(ref).stat()
-        return parse(Stat, self._calls.object(self._deadline(), "STAT", ref))
+        try:
+            return parse(Stat, self._calls.object(self._deadline(), "STAT", ref))
+        except errors.Encrypted:
+            return parse(Stat, self._calls.object(self._deadline(), "STATOBJECT", ref))
 
     def room(self) -> Room:
         """Return the cluster's used and free space, and the space still taken by removed files."""

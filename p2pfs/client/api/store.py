@@ -12,6 +12,7 @@ from p2pfs.client.answers import Entry, Imported, OnProgress
 from p2pfs.client.api.buckets import BucketsApi
 from p2pfs.client.argument_checks import checks_arguments
 from p2pfs.client.upload.receipts import Stored
+from p2pfs.core.file_selection import FileSelection
 from p2pfs.core.meta.buckets import SCHEME
 
 
@@ -39,7 +40,7 @@ class StoreApi(BucketsApi):
         The name `s3://BUCKET/KEY` stores a file as an object in an existing bucket instead of pinning it. If the name
         ends with a slash, the last component of the path is appended. If the bucket does not exist but pins named
         `s3://BUCKET/...` do (versions without buckets allowed them), the name is used for a pin. For a directory, see
-        `store_objects`.
+        `store_objects`. A bucket's default encryption applies, and `Stored.cid` is then that of the ciphertext.
 
         `exclude` gives patterns in .gitignore syntax, and `exclude_from` gives files of such patterns. A `.p2pfsignore`
         file applies to the directory that contains it. `one_file_system` skips other mounted file systems. With
@@ -100,9 +101,12 @@ class StoreApi(BucketsApi):
         if options["parity"] is not None:
             raise errors.UsageError("the parity of objects is a setting of their bucket")
         name = send.object_name(source, name)
-        # Report a missing bucket before uploading anything.
-        next(self._calls.rows(self._deadline(), Entry, "LIST", name), None)
+        listing = self._calls.rows(self._deadline(), Entry, "LIST", name)
         options |= {"name": "", "pinned": False}
+        if self._encrypts(name, options["chunker"], lambda: next(listing, None)):
+            from p2pfs.client.upload.encrypt import store_object
+
+            return store_object(self._calls, source, name, options, self._deadline(), progress, FileSelection())
         stored = send.store(self._calls, source, options, self._deadline(), progress)
         if not options["dry_run"]:
             name = self._calls.parts(self._deadline(), _Object, "OBJECT", str(stored.cid), name).end.name

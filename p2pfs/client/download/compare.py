@@ -6,9 +6,10 @@ import os
 import stat
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator
+from typing import IO
 
 from p2pfs import errors, local_tree
-from p2pfs.client.download import matching_ranges
+from p2pfs.client.download import decrypt, matching_ranges
 from p2pfs.client.download.dir_blocks import fetch_batch
 from p2pfs.client.download.get import Resolved
 from p2pfs.client.download.matching_ranges import BlockRange
@@ -19,6 +20,8 @@ from p2pfs.core.file_selection import FileSelection
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.multihash import Multihash
 from p2pfs.core.ipld.tree_diff import Change, TreeDiff
+from p2pfs.client.download.remote_file import MAX_WINDOW_BYTES
+from p2pfs.crypt.encrypted_content import EncryptedContent
 
 MAX_CACHED_BLOCKS = 64
 
@@ -62,6 +65,23 @@ def compare_local(calls: Calls, root: Resolved, path: str, deadline: Deadline) -
         return DirUpdate(calls, deadline, None, None).compare(root.cid, path)
     load = matching_ranges.loader(calls, deadline)
     return compare_file(path, root.size, lambda size: matching_ranges.block_ranges(load, root.cid, size))
+
+
+def compare_encrypted(calls: Calls, file: EncryptedContent, path: str, deadline: Deadline) -> list[Change]:
+    """Like `compare_local`, for an encrypted file."""
+    check_same_type("file", path)
+    load = matching_ranges.loader(calls, deadline)
+    return compare_file(path, file.size, lambda _: decrypt.block_ranges(calls, file, load, deadline))
+
+
+def compare_content(old: IO[bytes], new: IO[bytes]) -> list[Change]:
+    """Compare two files by reading them up to the first difference, for when their CIDs say nothing."""
+    is_same = old.seek(0, os.SEEK_END) == new.seek(0, os.SEEK_END)
+    old.seek(0)
+    new.seek(0)
+    while is_same and (chunk := old.read(MAX_WINDOW_BYTES)):
+        is_same = chunk == new.read(MAX_WINDOW_BYTES)
+    return [] if is_same else [Change.of("changed", (), "file")]
 
 
 def check_same_type(stored: str, path: str) -> None:

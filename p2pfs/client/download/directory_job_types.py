@@ -13,6 +13,7 @@ from p2pfs.core.protocol import wire
 if TYPE_CHECKING:
     from p2pfs.client.download.atomic_replace import Destination
     from p2pfs.crypt.directory_index import IndexRow
+    from p2pfs.crypt.encrypted_content import EncryptedContent
 
 
 class TreeBuilder(Protocol):
@@ -43,6 +44,8 @@ class FileJob(NamedTuple):
     attrs: FileAttrs = NO_ATTRS
     dest: Destination | None = None
     """The destination in an update. `fd` is then opened only if the file differs."""
+    encrypted: EncryptedContent | None = None
+    """Set for an encrypted object. `size` is then that of the plaintext."""
 
     @property
     def is_small(self) -> bool:

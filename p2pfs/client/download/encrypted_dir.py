@@ -16,6 +16,7 @@ from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.core.ipld.cid import CID
 from p2pfs.crypt import directory_index
+from p2pfs.crypt.encrypted_content import EncryptedContent
 from p2pfs.crypt.directory_index import GROUP, IndexRow
 
 
@@ -73,7 +74,7 @@ class EncryptedDirDownload(DirDownload):
     def decode(self, job: FileJob, data: memoryview) -> memoryview:
         """Decrypt a small file."""
         assert job.row is not None
-        return decrypt.decrypt_small(data, job.row.key, job.row.size)
+        return memoryview(EncryptedContent.of(job.cid, [job.row.size], job.row.key).decrypt_all(data))
 
     def fetch_one(self, job: FileJob) -> None:
         """Fetch and decrypt one file in a single thread, since several files are fetched concurrently."""

@@ -10,11 +10,11 @@ from p2pfs import errors
 from p2pfs.client.answers import Entry
 from p2pfs.client.download import decrypt
 from p2pfs.client.download.attributes import NO_ATTRS, FileAttrs
-from p2pfs.client.download.decrypt import EncryptedFile
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.core.ipld.cid import CID
 from p2pfs.crypt import attributes, segments
+from p2pfs.crypt.encrypted_content import EncryptedContent
 from p2pfs.crypt.directory_index import IndexRow
 from p2pfs.crypt.segments import Cipher, Segment
 
@@ -84,7 +84,7 @@ def read_rows(calls: Calls, root: CID, key: bytes, deadline: Deadline) -> Iterat
             yield row if attrs is None else row._replace(mode=attrs.mode, mtime=attrs.mtime)
 
 
-def _find_attributes(calls: Calls, root: CID, key: bytes, deadline: Deadline) -> EncryptedFile | None:
+def _find_attributes(calls: Calls, root: CID, key: bytes, deadline: Deadline) -> EncryptedContent | None:
     try:
         return decrypt.find_file(calls, f"{root}/{attributes.NAME}", attributes.derive_key(key), deadline)
     except errors.NotFound:

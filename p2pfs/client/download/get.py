@@ -14,10 +14,12 @@ from p2pfs.client.json_parsing import parse
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.core.ipld.cid import CID
+from p2pfs.core.meta.buckets import split_version
 from p2pfs.core.protocol import wire
 
 if TYPE_CHECKING:
     from p2pfs.client.download.update_directory import Updated
+    from p2pfs.crypt.encrypted_content import EncryptedContent
 
 
 class Resolved(NamedTuple):
@@ -32,12 +34,19 @@ def get(
     calls: Calls, ref: str, path: str | None, force: bool, deadline: Deadline, progress: OnProgress | None
 ) -> str:
     """Download a REF and return its local path."""
-    row = calls.object(deadline, "STAT", ref)
-    info, attrs = parse(Stat, row), parse_attrs(row)
+    encrypted = None
+    try:
+        row = calls.object(deadline, "STAT", ref)
+        info, attrs = parse(Stat, row), parse_attrs(row)
+    except errors.Encrypted:
+        from p2pfs.client.download import decrypt
+
+        encrypted, attrs = decrypt.find_object(calls, ref, deadline), NO_ATTRS
+        info = Stat(encrypted.cid, "file", encrypted.size, 0, encrypted.size, None, None, None, [])
     sha256 = part_files.Sha256.from_ref(ref)
     if sha256 is not None and info.type != "file":
         raise errors.Corrupt(f"{ref}: the catalog maps this SHA-256 to a {info.type}, not to a file")
-    target = choose_target(ref, info, path)
+    target = choose_target(split_version(ref)[0], info, path)
     with part_files.local_errors(target=target):
         part_files.check_target(target, info.type, force)
         if info.type == "directory":
@@ -48,7 +57,7 @@ def get(
         elif info.type == "symlink":
             get_symlink(info, target, force, attrs)
         else:
-            get_file(calls, info, target, force, deadline, progress, sha256, attrs)
+            get_file(calls, info, target, force, deadline, progress, sha256, attrs, encrypted)
     return target
 
 
@@ -64,6 +73,8 @@ def update(
         root = calls.parts(deadline, Resolved, "RESOLVE", ref).end
     except errors.UnknownVerb:
         raise errors.UnknownVerb("the node is too old for updates; upgrade it, or get it under another name") from None
+    except errors.Encrypted:
+        raise errors.UsageError(f"{ref} is a file; only directories are updated, --force overwrites a file") from None
     if root.type != "directory":
         raise errors.UsageError(f"{ref} is a {root.type}; only directories are updated, --force overwrites a file")
     if path is not None and should_update(path, delete, dry_run):
@@ -92,14 +103,18 @@ def choose_target(ref: str, info: Stat, path: str | None) -> str:
 
 def get_file(
     calls: Calls, info: Stat, target: str, force: bool, deadline: Deadline, progress: OnProgress | None,
-    sha256: part_files.Sha256 | None = None, attrs: FileAttrs = NO_ATTRS,
+    sha256: part_files.Sha256 | None = None, attrs: FileAttrs = NO_ATTRS, encrypted: EncryptedContent | None = None,
 ) -> None:
     """Download a file into its part file, then rename it into place."""
     part = part_files.part_path(target, str(info.cid))
     with part_files.part_file(part, attrs.mode is not None) as fd:
         # A sparse or repetitive file takes fewer stored bytes than its size.
         part_files.check_space(part, target, min(info.size or 0, info.bytes))
-        if calls.pool.is_local:
+        if encrypted is not None:
+            from p2pfs.client.download import decrypt
+
+            decrypt.read_into(calls, encrypted, fd, deadline, progress)
+        elif calls.pool.is_local:
             fetch_into(calls, fd, info.cid, target, deadline, progress)
         else:
             read_into(calls, fd, info.cid, info.size, deadline, progress)

@@ -23,20 +23,29 @@ from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.directory import check_name
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
 from p2pfs.core.meta.buckets import split_name
+from p2pfs.client.download import decrypt
+from p2pfs.client.download.hash_cache import content_tag
+from p2pfs.client.download.matching_ranges import BlockRange
+from p2pfs.client.json_parsing import parse
+from p2pfs.core.protocol import wire
+from p2pfs.crypt.encrypted_content import EncryptedContent
 from p2pfs.local_tree import MAX_TREE_DEPTH
+
+Listed = tuple[ObjectVersion, object]
+"""An object, and its `EncryptedContent` as JSON if the cluster has its key."""
 
 
 def get_objects(
-    calls: Calls, name: str, objects: Iterable[ObjectVersion], path: str | None, deadline: Deadline,
-    progress: OnProgress | None, *, update: bool, delete: bool, dry_run: bool,
+    calls: Calls, name: str, path: str | None, deadline: Deadline, progress: OnProgress | None, *, update: bool,
+    delete: bool, dry_run: bool,
 ) -> FetchedObjects:
-    """Download `objects`, the listing of the folder `name`, into a directory."""
+    """Download the folder `name` into a directory."""
     target = _choose_target(name, path)
     exists = should_update(target, delete, dry_run)
     if exists and not update and os.listdir(target):
         raise errors.Refused(f"{target} is not empty; --update synchronizes it, or give another name")
     with tempfile.SpooledTemporaryFile(SPOOL_BYTES) as spool:
-        listing = Listing(spool, split_name(name)[1], objects)
+        listing = Listing(spool, split_name(name)[1], _list(calls, name, deadline))
         if listing.is_empty and split_name(name)[1]:
             raise errors.NotFound(f"there are no objects in {name}")
         if delete and listing.is_empty:  # a bucket may have been lost and created again
@@ -53,6 +62,17 @@ def get_objects(
     return FetchedObjects(**it._asdict(), folder_markers=listing.folder_markers, left_out=listing.left_out)
 
 
+def _list(calls: Calls, name: str, deadline: Deadline) -> Iterator[Listed]:
+    request = wire.dump_json({"prefix": name, "versions": False, "keys": True})
+    try:
+        for part in calls.stream(deadline, "LISTOBJECTS", body=request):
+            for line in part.splitlines():
+                row = wire.parse_json(line, dict)
+                yield parse(ObjectVersion, row), row.get("content")
+    except errors.UnknownVerb:
+        raise errors.UnknownVerb("the node is of an older version without LISTOBJECTS; upgrade it") from None
+
+
 def _choose_target(name: str, path: str | None) -> str:
     if path == "":
         raise errors.UsageError("the output path is empty; give . for the current folder")
@@ -67,7 +87,7 @@ def _choose_target(name: str, path: str | None) -> str:
 class Listing:
     """The objects of a folder that can be files or directories, kept in a file rather than in memory."""
 
-    def __init__(self, spool: IO[bytes], prefix: str, objects: Iterable[ObjectVersion]) -> None:
+    def __init__(self, spool: IO[bytes], prefix: str, objects: Iterable[Listed]) -> None:
         """Read all `objects`, which are in key order: the node would not wait while their content is fetched."""
         self.is_empty = True
         self.size = self.folder_markers = 0
@@ -76,10 +96,10 @@ class Listing:
         self._clashing: set[str] = set()
         digest = hashlib.sha256()
         shorter: list[tuple[str, int]] = []  # files whose paths are prefixes of the current one, with their sizes
-        for it in objects:
+        for it, content in objects:
             self.is_empty = False
             path = it.name.removeprefix(prefix)
-            if problem := _problem(path, it):
+            if problem := _problem(path, it, has_key=content is not None):
                 self._leave_out(it.name, problem)
                 continue
             while shorter and not path.startswith(shorter[-1][0]):
@@ -94,7 +114,7 @@ class Listing:
             else:
                 shorter.append((path, it.size))
             self.size += it.size
-            line = json.dumps([path, str(it.cid), it.size]).encode() + b"\n"
+            line = json.dumps([path, str(it.cid), it.size, *([] if content is None else [content])]).encode() + b"\n"
             spool.write(line)
             digest.update(line)
         self.id = CID(RAW, multihash(SHA2_256, digest.digest()))
@@ -106,19 +126,20 @@ class Listing:
     def __iter__(self) -> Iterator[tuple[list[bytes], bytes, FileJob]]:
         """Yield each object's directories, file name and content. A folder marker has an empty name."""
         self._spool.seek(0)
-        for path, cid, size in map(json.loads, self._spool):
+        for path, cid, size, *content in map(json.loads, self._spool):
             if path not in self._clashing:
                 *folders, name = path.encode().split(b"/")
-                yield folders, name, FileJob(-1, CID.parse(cid), size)
+                encrypted = EncryptedContent.from_wire(content[0]) if content else None
+                yield folders, name, FileJob(-1, CID.parse(cid), size, encrypted=encrypted)
 
 
 def _is_marker(path: str) -> bool:
     return not path or path.endswith("/")
 
 
-def _problem(path: str, it: ObjectVersion) -> str | None:
+def _problem(path: str, it: ObjectVersion, has_key: bool) -> str | None:
     """Return why an object cannot be written to this relative path, if it cannot."""
-    if it.is_encrypted:
+    if it.is_encrypted and not has_key:
         return "it is encrypted with SSE-C; get it with an S3 client and its key"
     if _is_marker(path) and it.size:
         return "its key ends with a slash, like a folder, but it has content"
@@ -155,11 +176,36 @@ class _ObjectsDownload(DirDownload):
 
         for folders, name, job in self._listing:
             change_to(folders)
-            if name and any(self.filter_stale([(job.cid.encode(), name, 0)])):
+            if name and any(self.filter_stale([(self.tag(job) if job.encrypted else job.cid.encode(), name, 0)])):
                 self._sync_file(writer, name, job)
         change_to([])
         writer.sync()
 
+    def tag(self, job: FileJob) -> bytes:
+        """Return the hash cache tag. A decrypted file must not pass for the ciphertext that its CID names."""
+        return super().tag(job) if job.encrypted is None else content_tag(job.cid, b"decrypted")
+
+    def decode(self, job: FileJob, data: memoryview) -> memoryview:
+        """Decrypt a small object if it is encrypted."""
+        return data if job.encrypted is None else memoryview(job.encrypted.decrypt_all(data))
+
+    def fetch_one(self, job: FileJob) -> None:
+        """Fetch one object. It is decrypted in a single thread, since several are fetched concurrently."""
+        if job.encrypted is None:
+            super().fetch_one(job)
+        else:
+            decrypt.read_into(self._worker_calls, job.encrypted, job.fd, self._deadline, self.file_progress(), 1)
+
 
 class _ObjectsUpdate(_ObjectsDownload, DirUpdate):
     """Updates an existing directory from a listing."""
+
+    def is_up_to_date(self, name: bytes, job: FileJob) -> bool:
+        """Leave an encrypted object to the workers, because its CID is not the hash of the file."""
+        return job.encrypted is None and super().is_up_to_date(name, job)
+
+    def block_ranges(self, job: FileJob, old_fd: int) -> Iterator[BlockRange]:
+        """Return the ranges of the plaintext."""
+        if job.encrypted is None:
+            return super().block_ranges(job, old_fd)
+        return decrypt.block_ranges(self._worker_calls, job.encrypted, self._load, self._deadline)

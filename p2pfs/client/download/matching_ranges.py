@@ -14,7 +14,8 @@ from p2pfs.core.ipld import branch, dag
 from p2pfs.core.ipld.branch import BlockLoader
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.multihash import Buffer, matches
-from p2pfs.crypt.segments import SEGMENT_BYTES, Cipher, Segment, ciphertext_size, segments
+from p2pfs.crypt.encrypted_content import EncryptedContent, ReadStored
+from p2pfs.crypt.segments import SEGMENT_BYTES, Cipher, Segment, segments
 
 MAX_OFFSET = 1 << 63
 
@@ -59,12 +60,15 @@ def block_ranges(load: BlockLoader, cid: CID, size: int) -> Iterator[BlockRange]
             yield BlockRange(span.offset, span.length, partial(_equals, dag.span_payload(span, load(span.cid))))
 
 
-def encrypted_ranges(load: BlockLoader, cid: CID, size: int, cipher: Cipher) -> Iterator[BlockRange]:
+def encrypted_ranges(load: BlockLoader, file: EncryptedContent, read: ReadStored) -> Iterator[BlockRange]:
     """Yield the plaintext ranges of an encrypted file. A range is correct if it encrypts to the stored block."""
-    leaves = block_ranges(load, cid, ciphertext_size(size))
-    for segment in segments(size):
-        leaf = next(leaves, None)
-        yield BlockRange(segment.start, segment.length, partial(_encrypts_to, leaf, segment, cipher))
+    leaves = block_ranges(load, file.cid, file.stored_size)
+    for stream in file.streams():
+        cipher = file.cipher(read, stream)
+        for segment in segments(stream.size):
+            leaf = next(leaves, None)
+            leaf = leaf and leaf._replace(start=leaf.start - stream.offset)
+            yield BlockRange(stream.start + segment.start, segment.length, partial(_encrypts_to, leaf, segment, cipher))
 
 
 def missing_ranges(

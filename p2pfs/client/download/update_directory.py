@@ -230,7 +230,7 @@ class EncryptedDirUpdate(DirUpdate, EncryptedDirDownload):
         """Return the plaintext ranges by which an encrypted file can be compared."""
         assert job.row is not None
         file = decrypt.find_file(self._worker_calls, str(job.cid), job.row.key, self._deadline, job.row.size)
-        return matching_ranges.encrypted_ranges(self._load, file.cid, file.size, file.cipher)
+        return decrypt.block_ranges(self._worker_calls, file, self._load, self._deadline)
 
 
 def copy_ranges(old_fd: int, new_fd: int, ranges: Ranges) -> None:

@@ -90,6 +90,26 @@ def store(
         return _finish(out, sent, selection)
 
 
+def store_object(
+    calls: Calls, source: str | os.PathLike[str] | IO[bytes] | Event, name: str, options: dict[str, Any],
+    deadline: Deadline, progress: OnProgress | None, selection: FileSelection,
+) -> Stored:
+    """Encrypt a file with a new key and store it as the object `name`. The node wraps the key with a master key."""
+    root = RootKey(os.urandom(KEY_BYTES))
+    file = next(scan(local_path(source), selection)) if isinstance(source, (str, os.PathLike)) else source
+    with open_request(calls, "STORE", {**options, "chunker": CHUNKER, "sha256": False}, deadline, progress) as out:
+        sender = EncryptingSender(out, None, selection)
+        if isinstance(file, Event):
+            out.size = file.size
+            sent = sender.path(file.path, root)
+        else:
+            sent = sender.send_file_object(file, root)
+        stored = _finish(out, sent, selection)
+    if not options.get("dry_run"):
+        _ = calls.stream(deadline, "OBJECTWITHKEY", stored.cid, name, body=root.key).end
+    return stored._replace(name=name, link=None)
+
+
 def _finish(out: RequestStream, sent: tuple[RootKey, int], selection: FileSelection) -> Stored:
     stored = parse_receipt(out.end(), selection)
     root, size = sent

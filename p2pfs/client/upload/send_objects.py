@@ -33,14 +33,18 @@ class ObjectsUpload:
 
     def __init__(
         self, calls: Calls, name: str, options: dict[str, Any], selection: FileSelection, deadline: Deadline,
-        progress: OnProgress | None,
+        progress: OnProgress | None, encrypts: bool = False,
     ) -> None:
-        """`name` is `s3://BUCKET/PREFIX/`. `options` are for STORE; with any of them, files are sent one by one."""
+        """`name` is `s3://BUCKET/PREFIX/`. `options` are for STORE; with any of them, files are sent one by one.
+
+        With `encrypts`, those files are encrypted here. The node encrypts the ones in a batch.
+        """
         self._pool = AbortablePool(calls.pool)
         self._calls = Calls(self._pool)
         self._name = name
         self._bucket, self._prefix = split_name(name)
         self._options = options
+        self._encrypts = encrypts
         self._selection = selection
         self._deadline = deadline
         self._progress = progress
@@ -144,13 +148,19 @@ class ObjectsUpload:
 
         options = {**self._options, "name": "", "pinned": False, "sha256": False}
         selection = FileSelection(is_strict=self._selection.is_strict)
+        name = f"{SCHEME}{self._bucket}/{key}"
         try:
-            stored = send.store_scanned(self._calls, event, options, self._deadline, on_progress, selection)
+            if self._encrypts:
+                from p2pfs.client.upload.encrypt import store_object
+
+                stored = store_object(self._calls, event, name, options, self._deadline, on_progress, selection)
+            else:
+                stored = send.store_scanned(self._calls, event, options, self._deadline, on_progress, selection)
         except (ReadFailed, errors.NotFound) as error:
             self._selection.skip(event.path, error)
             return
-        name = f"{SCHEME}{self._bucket}/{key}"
-        _ = self._calls.stream(self._deadline, "OBJECT", str(stored.cid), name).end
+        if not self._encrypts:
+            _ = self._calls.stream(self._deadline, "OBJECT", str(stored.cid), name).end
         self._selection.skipped.extend(stored.left_out)
         self._count(1, stored.size)
         self._advance(stored.size - sent)

@@ -11,6 +11,7 @@ import json
 import re
 from collections.abc import Callable, Iterable
 from typing import Any
+from urllib.parse import quote, unquote
 
 from p2pfs import errors
 from p2pfs.core.meta import object_lock
@@ -30,6 +31,7 @@ NAME_RULE = (
 _LABEL = "[a-z0-9](?:[a-z0-9-]*[a-z0-9])?"
 _NAME = re.compile(rf"(?=.{{3,63}}\Z){_LABEL}(?:\.{_LABEL})*")
 _IPV4 = re.compile(r"[0-9]+(?:\.[0-9]+){3}")
+_VERSION_NAME = re.compile(rf"{SCHEME}([^/@]+)@([0-7][0-9a-f]{{15}})/(.+)", re.DOTALL)
 Rows = list[tuple[RowKey, str | None]]
 OlderVersions = Callable[[], Iterable[Row]]
 """Yields a key's `version` rows, newest first. There may be very many, so they are read lazily."""
@@ -83,6 +85,17 @@ def split_name(name: str) -> tuple[str, str]:
     if len(key.encode("utf-8", "surrogateescape")) > MAX_KEY_BYTES:
         raise errors.UsageError(f"a key may have up to {MAX_KEY_BYTES} bytes")
     return bucket, key
+
+
+def version_name(bucket: str, key: str, id: int) -> str:
+    """Return `s3://BUCKET@ID/KEY`, the REF of one version. The key is percent-encoded, so that the REF is one word."""
+    return f"{SCHEME}{bucket}@{id:016x}/{quote(key)}"
+
+
+def split_version(name: str) -> tuple[str, int | None]:
+    """Split the result of `version_name` into the object's name and the ID. Any other name has no ID."""
+    found = _VERSION_NAME.fullmatch(name)
+    return (f"{SCHEME}{found[1]}/{unquote(found[3])}", int(found[2], 16)) if found else (name, None)
 
 
 def is_folder_name(name: str) -> bool:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import functools
 from typing import Any
 from urllib.parse import quote
 
@@ -64,7 +63,7 @@ def get(call: ApiCall) -> Response:
     if byte_range is not None:
         (start, stop), status = byte_range, 206
         headers["Content-Range"] = byte_range.content_range(resolved.size)
-    content = RangeBody(functools.partial(node.read, resolved.cid), start, stop - start)
+    content = RangeBody(node.reader(resolved), start, stop - start)
     response = Response(content, status, headers, content_type="application/octet-stream", direct_passthrough=True)
     response.content_length = stop - start
     return response

@@ -25,7 +25,9 @@ from p2pfs.core.protocol import block_batch, wire
 from p2pfs.core.redundancy import Coding, Redundancy
 from p2pfs.gateway.common.ttl_cache import MAX_STALE_S, TtlCache
 from p2pfs.gateway.http.parser import RawBody
-from p2pfs.gateway.http.streaming import DirectRange
+from p2pfs.gateway.http.streaming import DirectRange, Read
+from p2pfs.crypt.encrypted_content import EncryptedContent
+from p2pfs.client.rpc.calls import Answers
 
 MAX_IDLE = 64
 """The maximum number of idle connections to the node that are kept between requests."""
@@ -56,6 +58,8 @@ class Resolved(NamedTuple):
     """The root CID, followed by the CID of each path segment."""
     is_object: bool = False
     """Whether the REF names an object in a bucket."""
+    encrypted: EncryptedContent | None = None
+    """Set if `cid` is ciphertext. `size` is then that of the plaintext."""
 
 
 class DirectSendResult(NamedTuple):
@@ -101,6 +105,8 @@ class NodeClient(Client):
         self._leaf_cache: TtlCache[int] = TtlCache(1)
         self._supports_parity: bool | None = None
         self._records: list[str] | None = None
+        self._verbs: list[list[str]] = []
+        """Holds the node's verbs once they are known, for every `GuardedNode` too."""
 
     def admit(self, token: str) -> TokenInfo:
         """Validate a token with the node. Raises IdentityRefused or Forbidden."""
@@ -119,7 +125,11 @@ class NodeClient(Client):
 
     def _resolve(self, ref: str) -> Resolved:
         response = self._calls.parts(self._deadline(), Resolved, "RESOLVE", ref)
-        data = b"".join(response)
+        try:
+            data = b"".join(response)
+        except errors.Encrypted:
+            content = self._encrypted_object(ref)
+            return Resolved(content.cid, "file", content.size, [content.cid], True, content)
         if len(data) == response.end.size:
             self._file_cache.put(str(response.end.cid), data, len(data) + ENTRY_OVERHEAD_BYTES)
         return response.end
@@ -133,14 +143,36 @@ class NodeClient(Client):
             return super().read(ref, offset, length)
         return iter([data[offset : None if length is None else offset + length]])
 
+    def reader(self, resolved: Resolved) -> Read:
+        """Return a function that reads ranges of a file's plaintext."""
+        if resolved.encrypted is None:
+            return partial(self.read, resolved.cid)
+        return partial(self.read_plain, resolved.encrypted)
+
+    def read_plain(self, content: EncryptedContent, offset: int, length: int) -> Iterator[bytes]:
+        """Like `read` for encrypted content, which the node decrypts unless it is too old. Raises Corrupt."""
+        def request(verb: str, *fds: int) -> Answers[bytes, bytes]:
+            body = wire.dump_json(content.to_wire())
+            return self._calls.stream(self._deadline(), verb, offset, length, body=body, fds=fds)
+
+        def send_to(client: socket.socket) -> int:
+            return _sent(parse_line(DirectSendResult, request("POURPLAIN", client.fileno()).end))
+
+        if not self._knows("READPLAIN"):
+            return map(bytes, content.decrypt(partial(self.read, content.cid), offset, offset + length))
+        return DirectRange(request("READPLAIN"), send_to)
+
+    def _knows(self, verb: str) -> bool:
+        """Return whether the node knows a verb that version 0.1 lacks. See `supports_parity`."""
+        if not self._verbs:
+            self._verbs.append(self.rows(verbs=True, is_old_enough=True).get("verbs", []))
+        return verb in self._verbs[0]
+
     def send_direct(self, ref: str, offset: int, length: int, client: socket.socket) -> int:
         """Let the node write to the client's socket for as long as the client keeps up. Return the bytes sent."""
-        end = self._calls.parts(
+        return _sent(self._calls.parts(
             self._deadline(), DirectSendResult, "POUR", ref, offset, length, fds=(client.fileno(),)
-        ).end
-        if end.is_gone:
-            raise ConnectionError("the client disconnected")
-        return end.sent
+        ).end)
 
     def send_leaves(self, ranges: list[tuple[LeafRange, socket.socket]]) -> list[int]:
         """Let the node write each range to its client, as far as that takes no waiting. Return the bytes sent."""
@@ -351,6 +383,12 @@ class NodeClient(Client):
         with open_request(self._calls, "IMPORT", options, self._deadline(), None) as out:
             _send(out, source)
             return parse(Imported, out.end())
+
+
+def _sent(end: DirectSendResult) -> int:
+    if end.is_gone:
+        raise ConnectionError("the client disconnected")
+    return end.sent
 
 
 def _content(receipt: dict[str, Any]) -> ObjectContent:

@@ -16,7 +16,7 @@ from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.files import lookup, selection
 from p2pfs.gateway.files.cursors import all_rows
 from p2pfs.gateway.files.download import sandboxed
-from p2pfs.gateway.files.file_rows import BY_CID, FileRow, is_folder, last_segment, name_in
+from p2pfs.gateway.files.file_rows import BY_CID, EncryptedRow, FileRow, is_folder, last_segment, name_in
 from p2pfs.gateway.http.streaming import CompositeBody
 from p2pfs.gateway.ipfs import block_loader, file_names, tar_response
 from p2pfs.gateway.ipfs.tar_response import Piece, TarPath
@@ -67,6 +67,8 @@ def _pieces(node: NodeClient, rows: Iterator[FileRow], folder: str, top: str) ->
             notes += [f"{file_names.display_name(name)}: {reason}\n"] if omitted <= MAX_NOTED else []
         elif row.type == "file" and name.endswith("/"):  # an S3 client's mark for a folder
             yield partial(tar_response.generated_entry, name, tarfile.DIRTYPE)
+        elif isinstance(row, EncryptedRow):
+            yield from tar_response.decrypted_pieces(node, name.encode(), row.content(node), int(row.modified or 0))
         elif row.cid is not None:
             entry = DirEntry(name.strip("/").encode("utf-8", "surrogateescape"), row.cid, row.size or 0)
             yield from tar_response.tree_pieces(node, entry, links, int(row.modified or 0))

@@ -9,7 +9,7 @@ from werkzeug.wrappers import Request, Response
 from p2pfs import errors
 from p2pfs.gateway.common.error_status import ConditionFailed
 from p2pfs.gateway.common.node_client import NodeClient
-from p2pfs.gateway.files.file_rows import FileRow, last_segment
+from p2pfs.gateway.files.file_rows import EncryptedRow, FileRow, last_segment
 from p2pfs.gateway.http.conditional import NOT_MODIFIED, Validators, failed_precondition
 from p2pfs.gateway.ipfs import file_names, headers
 from p2pfs.gateway.ipfs.file_response import respond
@@ -25,9 +25,10 @@ def file_response(request: Request, node: NodeClient, row: FileRow, is_download:
         raise errors.UsageError("a service worker for this path would also control other content")
     cid, etag = row.cid, etag or str(row.cid)
     size = row.size if row.size is not None else node.resolve(str(cid)).size or 0
+    read = partial(node.read_plain, row.content(node)) if isinstance(row, EncryptedRow) else partial(node.read, cid)
 
     def sniff() -> str:
-        head = b"".join(node.read(cid, 0, file_names.SNIFF_BYTES))
+        head = b"".join(read(0, file_names.SNIFF_BYTES))
         return file_names.type_by_content(head, size <= file_names.SNIFF_BYTES)
 
     failed = failed_precondition(request.headers, Validators(etag), is_read=True)
@@ -36,7 +37,7 @@ def file_response(request: Request, node: NodeClient, row: FileRow, is_download:
     if failed:
         response = Response(status=304)
     else:
-        response = respond(request, partial(node.read, cid), size, row.content_type or sniff, etag)
+        response = respond(request, read, size, row.content_type or sniff, etag)
     if row.content_encoding and not is_download and response.status_code == 200:
         response.headers["Content-Encoding"] = row.content_encoding
     headers.set_etag(response, etag)

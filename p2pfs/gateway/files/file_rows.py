@@ -13,8 +13,9 @@ from typing import Any, NamedTuple
 from p2pfs import errors
 from p2pfs.core.ipld import branch, dag
 from p2pfs.core.ipld.cid import CID, DAG_PB
-from p2pfs.core.meta import object_lock
+from p2pfs.core.meta import object_lock, seals
 from p2pfs.core.meta.buckets import SCHEME
+from p2pfs.crypt.encrypted_content import EncryptedContent
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.ipfs import block_loader, file_names
 from p2pfs.gateway.s3.rows import Object
@@ -56,6 +57,28 @@ class FileRow(NamedTuple):
     removed: bool = False
     until: float | None = None
     """For a removed pin, the Unix time until which it can be restored."""
+    encryption: str | None = None
+    """For an encrypted object, `AES256`, `aws:kms` or `SSE-C`. `cid` then gives the ciphertext."""
+
+
+class EncryptedRow(FileRow):
+    """The row of an object whose key the cluster holds. The object is no field, so that responses omit its seal."""
+
+    obj: Object
+
+    def _replace(self, /, **changes: Any) -> EncryptedRow:  # type: ignore[override]
+        return self.of(super()._replace(**changes), self.obj)
+
+    @classmethod
+    def of(cls, row: FileRow, obj: Object) -> EncryptedRow:
+        """Attach an object to its row."""
+        result = cls(*row)
+        result.obj = obj
+        return result
+
+    def content(self, node: NodeClient) -> EncryptedContent:
+        """Return the content with its key."""
+        return self.obj.content(node.master_keys.unwrap(self.obj.seal))
 
 
 def is_folder(path: str) -> bool:
@@ -93,12 +116,14 @@ def pin_name(row: FileRow) -> str:
 def object_row(bucket: str, obj: Object, now_ms: int) -> FileRow:
     """Return the row of an object's version, or of a delete marker."""
     path, stored_type = file_path(f"{SCHEME}{bucket}/{obj.key}"), obj.headers.get("Content-Type", "")
-    return FileRow(
+    row = FileRow(
         last_segment(path), path, "file", "object", obj.length, obj.at / 1000, CID.parse(obj.cid) if obj.cid else None,
         content_type=file_names.type_by_name(obj.key) if stored_type in UNKNOWN_TYPES else stored_type,
-        content_encoding=obj.headers.get("Content-Encoding"), encrypted=bool(obj.seal),
+        content_encoding=obj.headers.get("Content-Encoding"), encrypted=seals.is_customer(obj.seal),
         locked=object_lock.is_locked(obj.lock, now_ms), removed=not obj.cid,
+        encryption=seals.mode(obj.seal) if obj.seal else None,
     )
+    return EncryptedRow.of(row, obj) if seals.is_managed(obj.seal) else row
 
 
 def pin_row(node: NodeClient, name: str, pin: dict[str, Any]) -> FileRow:

@@ -7,6 +7,7 @@ from urllib.parse import quote
 
 from p2pfs import errors
 from p2pfs.core.ipld.cid import CID
+from p2pfs.crypt.encrypted_content import EncryptedContent
 
 
 class ContentPath(NamedTuple):
@@ -20,6 +21,8 @@ class ContentPath(NamedTuple):
     """Whether the path ends in a slash."""
     root_name: str = ""
     """The name of the root itself, if it has one."""
+    encrypted: EncryptedContent | None = None
+    """Set if the path names an encrypted object, whose ciphertext is the root."""
 
     @property
     def path(self) -> str:

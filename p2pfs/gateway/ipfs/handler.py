@@ -90,7 +90,9 @@ def _find_pin(ctx: RequestContext) -> ContentPath:
     resolved = ctx.node.resolve("/".join(segments))
     count = len(segments) - (len(resolved.trail) - 1)  # pin names may contain slashes
     base = "/".join(("/pins", *map(content_path.escaped, segments[:count])))
-    return ContentPath(base, resolved.trail[0], tuple(segments[count:]), is_folder, segments[count - 1])
+    return ContentPath(
+        base, resolved.trail[0], tuple(segments[count:]), is_folder, segments[count - 1], resolved.encrypted
+    )
 
 
 class _Draft(NamedTuple):
@@ -113,6 +115,8 @@ def _respond(req: _IpfsRequest) -> Response:
     request = ctx.request
     if "Service-Worker" in request.headers and not (address.names or address.is_folder):
         raise errors.UsageError("a service worker for this path would also control other content")
+    if address.encrypted and requested.format in ("raw", "car"):
+        raise errors.Encrypted(f"the object is encrypted, so format={requested.format} would give ciphertext")
     draft = _FORMAT_HANDLERS.get(requested.format or "", _default_format)(req)
     if isinstance(draft, Response):
         return draft
@@ -128,7 +132,8 @@ def _respond(req: _IpfsRequest) -> Response:
     headers.add_disposition(response, request, draft.disposition, draft.name)
     headers.add_location(response, request, address, requested)
     path = "/".join(("", *ctx.segments)) if is_immutable else "/".join((f"/ipfs/{address.root}", *address.names))
-    headers.add_address(response, address, draft.trail, path)
+    if not address.encrypted:  # IPFS clients follow these headers, and would get ciphertext
+        headers.add_address(response, address, draft.trail, path)
     response.headers["Vary"] = "Accept"
     if not is_immutable or response.status_code == 416:
         response.headers["Cache-Control"] = "no-cache"
@@ -168,6 +173,8 @@ def _raw(req: _IpfsRequest) -> _Draft:
 
 
 def _resolve(req: _IpfsRequest, *more: str) -> Resolved:
+    if content := req.address.encrypted:
+        return Resolved(content.cid, "file", content.size, [content.cid], True, content)
     return req.ctx.node.resolve("/".join((str(req.address.root), *req.address.names, *more)))
 
 
@@ -176,7 +183,7 @@ def _tar(req: _IpfsRequest) -> _Draft:
     name = _last_name(req.address) or str(resolved.cid)
     is_chunked = req.ctx.request.environ["SERVER_PROTOCOL"] != "HTTP/1.0"
     node = req.ctx.node
-    pieces = block_loader.batched(node, tar_response.pieces(node, resolved.cid, name))
+    pieces = block_loader.batched(node, tar_response.pieces(node, resolved.cid, name, resolved.encrypted))
     response = Response(CompositeBody(pieces, is_chunked), content_type=MEDIA_TYPES["tar"], direct_passthrough=True)
     return _Draft(
         response, resolved.trail, f"{resolved.cid}.x-tar", is_weak=True, disposition="attachment", name=f"{name}.tar"
@@ -235,16 +242,14 @@ def _preview(req: _IpfsRequest, resolved: Resolved) -> _Draft:
 
 
 def _file(req: _IpfsRequest, resolved: Resolved) -> _Draft:
-    request, node = req.ctx.request, req.ctx.node
+    request, read = req.ctx.request, req.ctx.node.reader(resolved)
     name, size = request.args.get("filename") or _last_name(req.address), resolved.size or 0
 
     def sniff() -> str:
-        return file_names.type_by_content(
-            b"".join(node.read(resolved.cid, 0, file_names.SNIFF_BYTES)), size <= file_names.SNIFF_BYTES
-        )
+        return file_names.type_by_content(b"".join(read(0, file_names.SNIFF_BYTES)), size <= file_names.SNIFF_BYTES)
 
     content_type = (file_names.type_by_name(name) if name else None) or sniff
-    response = file_response.respond(request, partial(node.read, resolved.cid), size, content_type, str(resolved.cid))
+    response = file_response.respond(request, read, size, content_type, str(resolved.cid))
     return _Draft(response, resolved.trail, str(resolved.cid))
 
 

@@ -10,6 +10,7 @@ from p2pfs import errors
 from p2pfs.core.ipld import branch, dag
 from p2pfs.core.ipld.cid import CID, DAG_PB
 from p2pfs.core.ipld.directory import DirEntry, quote_name
+from p2pfs.crypt.encrypted_content import EncryptedContent
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.http.streaming import PieceFactory, RangeBody
 from p2pfs.gateway.ipfs import block_loader
@@ -23,10 +24,20 @@ _MODES = {"file": 0o644, "directory": 0o755, "symlink": 0o777}
 _TYPES = {"file": tarfile.REGTYPE, "directory": tarfile.DIRTYPE, "symlink": tarfile.SYMTYPE}
 
 
-def pieces(node: NodeClient, cid: CID, name: str) -> Iterator[Piece]:
+def pieces(node: NodeClient, cid: CID, name: str, encrypted: EncryptedContent | None = None) -> Iterator[Piece]:
     """Yield the archive in pieces. Raises Malformed for a name that would escape the extraction directory."""
-    yield from tree_pieces(node, DirEntry(name.encode("utf-8", "surrogateescape"), cid, 0), set())
+    root = DirEntry(name.encode("utf-8", "surrogateescape"), cid, 0)
+    yield from tree_pieces(node, root, set()) if encrypted is None else decrypted_pieces(node, root.name, encrypted)
     yield partial(bytes, END_OF_ARCHIVE)
+
+
+def decrypted_pieces(node: NodeClient, name: bytes, content: EncryptedContent, mtime: int = 0) -> Iterator[Piece]:
+    """Yield the entry of an encrypted object. Raises like `pieces`."""
+    info = tarfile.TarInfo(b"/".join(_extract_path((), name)).decode("utf-8", "surrogateescape"))
+    info.size, info.mode, info.mtime = content.size, _MODES["file"], mtime
+    yield partial(_header, info)
+    yield RangeBody(partial(node.read_plain, content), 0, info.size)
+    yield partial(bytes, -info.size % tarfile.BLOCKSIZE)
 
 
 def tree_pieces(node: NodeClient, root: DirEntry, links: set[TarPath], mtime: int = 0) -> Iterator[Piece]:

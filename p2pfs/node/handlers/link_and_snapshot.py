@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import mimetypes
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any
 
 from p2pfs import errors
@@ -14,17 +14,20 @@ from p2pfs.core.ipld import dag
 from p2pfs.core.ipld.balanced import DagLink
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.directory import check_name
+from p2pfs.core.meta import seals
 from p2pfs.core.meta.buckets import OBJECT, SCHEME, split_name, value_of
 from p2pfs.core.meta.ledger import Row, RowKey
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
+from p2pfs.crypt.segments import KEY_BYTES
 from p2pfs.net.handler_session import Session
 from p2pfs.node.handlers.bucket_parity import bucket_policy
-from p2pfs.node.handlers.read_requests import find, objects
+from p2pfs.node.handlers.read_requests import find_plain, objects
 from p2pfs.node.handlers.redundancy_policy import may_code_now
 from p2pfs.node.handlers.replicate_and_pin import ensure_replicated, publish_pins, renew_leases
 from p2pfs.node.handlers.services import Services
 from p2pfs.node.handlers.store_content import new_ingest, new_pin, run_ingest
+from p2pfs.node.handlers.write_encrypted import check_key, new_seal
 from p2pfs.node.stripes.joined_map import JoinedMap
 from p2pfs.node.transfer.ingest import Ingest, PendingDirectory
 from p2pfs.store.meta.ledger_reader import LedgerReader
@@ -36,15 +39,27 @@ DATE_FORMAT = "%Y-%m-%dT%H%M%SZ"
 
 def put_object(services: Services, session: Session, line: Line) -> None:
     """OBJECT: also store the file at a REF as `s3://BUCKET/KEY`. Its blocks are replicated before it appears."""
-    bucket, key = split_name(line.args[1])
+    _put(services, session, line.args[1], lambda: find_plain(services, line).cid, None)
+
+
+def put_encrypted_object(services: Services, session: Session, line: Line) -> None:
+    """OBJECTWITHKEY: like OBJECT, for a stream that the caller encrypted. The body is its key."""
+    if len(key := session.body()) != KEY_BYTES:
+        raise errors.ProtocolError(f"the body of OBJECTWITHKEY is a key of {KEY_BYTES} bytes")
+    _put(services, session, line.args[1], lambda: line.args[0], key)
+
+
+def _put(services: Services, session: Session, name: str, find: Callable[[], CID], object_key: bytes | None) -> None:
+    bucket, key = split_name(name)
     if not key:
-        raise errors.UsageError(f"{line.args[1]!r}: an object name must have the form {SCHEME}BUCKET/KEY")
+        raise errors.UsageError(f"{name!r}: an object name must have the form {SCHEME}BUCKET/KEY")
     backend = objects(services)
     backend.bucket(bucket)
-    cid = find(services, line).cid
+    cid = find()
     entry = services.reader.entry(cid)
     if entry["type"] != "file":
-        raise errors.UsageError(f"{line.args[0]!r} is a {entry['type']}, and an object is a file")
+        raise errors.UsageError(f"{cid} is a {entry['type']}, and an object is a file")
+    size = entry["size"] if object_key is None else check_key(services, session, cid, entry["size"], object_key)
     policy = bucket_policy(services, bucket)
     ingest = new_ingest(services, {}, policy)
     with run_ingest(session, ingest):
@@ -55,8 +70,9 @@ def put_object(services: Services, session: Session, line: Line) -> None:
             "cid": str(cid), "size": entry["size"], "blocks": blocks, **redundancy_fields(policy, ingest.coding),
             # Use the form of a multipart ETag, so that clients know it is not the MD5 of the content.
             "etag": f"{cid.multihash[-16:].hex()}-1", "headers": guess_headers(key),
+            **({} if object_key is None else {"seal": new_seal(services, backend.bucket(bucket), object_key, size)}),
         })
-    session.reply(wire.dump_json({"cid": str(cid), "name": f"{SCHEME}{bucket}/{key}", "size": entry["size"]}))
+    session.reply(wire.dump_json({"cid": str(cid), "name": f"{SCHEME}{bucket}/{key}", "size": size}))
 
 
 def guess_headers(key: str) -> dict[str, str]:
@@ -137,19 +153,24 @@ class SnapshotBuilder:
             cursor = page[-1].row_key
 
     def add(self, row: Row) -> None:
-        """Add the next object. Raises Refused if its key is not a valid path."""
+        """Add the next object. Raises Refused if it is encrypted, or its key is not a valid path."""
         key, value = row.row_key.key, value_of(row)
         *folders, name = key.split("/")
         self._enter(key, folders)
         if name:
             self._check(key, name)
+            if value.get("seal"):
+                raise errors.Refused(
+                    f"the object {key!r} is encrypted, and a snapshot has no keys, so it would hold only ciphertext; "
+                    "use p2pfs-cli s3 export, or versioning"
+                )
             link = self._link(value)
             self._open_dirs[-1].expect(name.encode())(link)
             self._joined.add(link.cid, coding_of(value))
             self.blocks += value.get("blocks", 1)
-        elif value.get("size"):
+        elif seals.plain_size(value):
             raise errors.Refused(f"the key {key!r} ends with a slash, like a folder, but has content")
-        self.size += value.get("size", 0)
+        self.size += seals.plain_size(value)
         self.objects += 1
 
     def finish(self) -> DagLink:

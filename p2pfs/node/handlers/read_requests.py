@@ -10,13 +10,14 @@ import os
 import socket
 import sys
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from stat import S_ISSOCK
 from typing import Any
 
 from p2pfs import errors, green, metrics
 from p2pfs.core.ipld import dag
 from p2pfs.core.ipld.cid import RAW
+from p2pfs.core.meta import seals
 from p2pfs.core.meta.buckets import SCHEME, split_name, value_of
 from p2pfs.core.meta.ledger import Row
 from p2pfs.core.meta.pins import Pin
@@ -41,6 +42,17 @@ FLUSH_BYTES = 64 * 1024
 def find(services: Services, line: Line) -> ResolvedRef:
     """Resolve the REF in the request's first argument."""
     return resolver(services).find(line.args[0])
+
+
+def find_plain(services: Services, line: Line) -> ResolvedRef:
+    """Like `find`, for a request whose caller takes the CID for the content. Raises Encrypted."""
+    resolved = find(services, line)
+    if resolved.encrypted is None:
+        return resolved
+    way = "p2pfs-cli get 0.2 or later, or an S3 client" if seals.is_managed(resolved.encrypted["seal"]) else (
+        "an S3 client and its key (SSE-C)"
+    )
+    raise errors.Encrypted(f"{line.args[0][:200]!r} is encrypted, and its blocks are ciphertext; read it with {way}")
 
 
 def resolver(services: Services) -> Resolver:
@@ -71,21 +83,22 @@ def send_rows(session: Session, rows: Iterable[dict[str, Any]]) -> None:
 
 def read(services: Services, session: Session, line: Line) -> None:
     """READ: stream a byte range of a file, block by block."""
-    resolved = find(services, line)
+    resolved = find_plain(services, line)
     _, offset, length = line.args
     stop = sys.maxsize if length is None else offset + length
     if resolved.cid.is_leaf:  # only reading it gives its size
         with services.paced_buffers.share_for(session.quota_key).buffer() as view:
             size = services.reader.block(resolved.cid, view)
-            sent = _send_parts(session, [view[:size][offset:stop]])
+            sent = send_parts(session, [view[:size][offset:stop]])
     else:
         size = services.reader.file_size(resolved.cid)
         chunks = services.reader.stream(resolved.cid, min(offset, size), min(stop, size), session.quota_key)
-        sent = _send_parts(session, chunks)
+        sent = send_parts(session, chunks)
     session.reply(wire.dump_json({"cid": str(resolved.cid), "size": size, "sent": sent}))
 
 
-def _send_parts(session: Session, chunks: Iterable[memoryview]) -> int:
+def send_parts(session: Session, chunks: Iterable[memoryview]) -> int:
+    """Send chunks as parts, and return their total length."""
     sent = 0
     for chunk in chunks:
         for start in range(0, len(chunk), wire.MAX_PART):
@@ -107,7 +120,7 @@ def fetch(services: Services, session: Session, line: Line) -> None:
     fd = session.take_descriptor()
     transfer = FileDownload()
     try:
-        resolved = find(services, line)
+        resolved = find_plain(services, line)
         with report_progress(session, lambda: {"bytes": transfer.bytes, "size": transfer.size}, transfer.fail):
             services.reader.fetch_into(resolved.cid, fd, transfer)
     finally:
@@ -122,11 +135,20 @@ def stream_to_socket(services: Services, session: Session, line: Line) -> None:
     `{sent, is_gone}`; `sent` is less than requested if the client was slow or disconnected.
     """
     _, offset, length = line.args
+
+    def chunks() -> Iterator[memoryview]:
+        yield from services.reader.stream(find_plain(services, line).cid, offset, offset + length, session.quota_key)
+
+    pour(services, session, chunks(), length)
+
+
+def pour(services: Services, session: Session, chunks: Iterable[memoryview], length: int) -> None:
+    """Write `length` bytes to the socket that came with the request, and respond as POUR does."""
     sent, is_gone, work = 0, False, Work()
     # Close the socket before responding: the gateway can only reset the connection if it holds the last descriptor.
     with socket.socket(fileno=session.take_descriptor(S_ISSOCK, "a connection")) as client, \
             report_progress(session, lambda: {"bytes": sent, "size": length}, work.fail):
-        for chunk in services.reader.stream(find(services, line).cid, offset, offset + length, session.quota_key):
+        for chunk in chunks:
             work.check()
             try:
                 accepted = send_partial_in(services.send_threads.run, client, chunk)
@@ -142,7 +164,7 @@ def stream_to_socket(services: Services, session: Session, line: Line) -> None:
 
 def resolve_ref(services: Services, session: Session, line: Line) -> None:
     """RESOLVE: resolve a REF, reading only the blocks along its path. A small file's content is sent inline."""
-    resolved = find(services, line)
+    resolved = find_plain(services, line)
     if resolved.cid.codec == RAW:
         with services.paced_buffers.share_for(session.quota_key).buffer() as view:
             size = services.reader.block(resolved.cid, view)
@@ -191,7 +213,7 @@ def _entries(services: Services, line: Line) -> Iterable[dict[str, Any]]:
 
 def _object_row(row: Row) -> dict[str, Any]:
     value = value_of(row)
-    return {"name": row.row_key.key, "cid": value["cid"], "type": "file", "size": value.get("size", 0)}
+    return {"name": row.row_key.key, "cid": value["cid"], "type": "file", "size": seals.plain_size(value)}
 
 
 def pin_row(pin: Pin) -> dict[str, Any]:
@@ -218,7 +240,11 @@ def pins(services: Services, session: Session, line: Line) -> None:
 
 def stat(services: Services, session: Session, line: Line) -> None:
     """STAT: return the size, block count and other details of a root or of a path inside it."""
-    resolved = find(services, line)
+    session.reply(wire.dump_json(describe(services, find_plain(services, line))))
+
+
+def describe(services: Services, resolved: ResolvedRef) -> dict[str, Any]:
+    """Return the response to STAT."""
     reader = services.reader
     entry = reader.entry(resolved.cid)
     blocks, total = reader.totals(resolved.cid)
@@ -244,12 +270,12 @@ def stat(services: Services, session: Session, line: Line) -> None:
         row["pins"].append(f"{SCHEME}{resolved.row_key.bucket}/{resolved.row_key.key}")
     if coding := protection_of(services, resolved, root_pins).coding:
         row["coding"] = str(coding)
-    session.reply(wire.dump_json(row))
+    return row
 
 
 def export(services: Services, session: Session, line: Line) -> None:
     """EXPORT: stream a DAG as a CAR file."""
-    resolved = find(services, line)
+    resolved = find_plain(services, line)
     pending: list[bytes] = []
     blocks = -1
     for chunk in services.reader.export(resolved.cid, session.quota_key):

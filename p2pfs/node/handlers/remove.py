@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 from p2pfs import errors
 from p2pfs.core.conversion import Protection
 from p2pfs.core.ipld.cid import CID
-from p2pfs.core.meta.buckets import SCHEME
+from p2pfs.core.meta.buckets import SCHEME, split_version
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
@@ -85,6 +85,8 @@ def _remove(services: Services, request: RemoveRequest) -> Iterator[dict[str, An
         return
     if resolved.row_key is not None:
         name = f"{SCHEME}{resolved.row_key.bucket}/{resolved.row_key.key}"
+        if split_version(request.ref)[1] is not None:
+            raise errors.UsageError(f"a single version of {name} can be removed only with an S3 client")
         if request.keep_last or request.older_than_s:
             raise errors.UsageError(f"{name} is an object: its bucket's rules say which versions are kept")
         if not request.dry_run:

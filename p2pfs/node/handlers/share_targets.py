@@ -13,6 +13,7 @@ from p2pfs import errors
 from p2pfs.core.auth.share_links import BUCKET, CONTENT, NAMES, PIN, Target, no_such_file
 from p2pfs.core.ipld import dag
 from p2pfs.core.ipld.cid import CID, begins_with_cid
+from p2pfs.core.meta import seals
 from p2pfs.core.meta.buckets import OBJECT, SCHEME, prefix_end, split_name, value_of
 from p2pfs.core.meta.ledger import RowKey
 from p2pfs.core.meta.pins import Pin
@@ -144,8 +145,8 @@ def _in_bucket(services: Services, target: Target, key: str) -> Found:
         raise no_such_file()
     if key and not key.endswith("/"):
         row = services.raft_node.read(lambda reader: reader.row(RowKey(OBJECT, bucket, key)))
-        if row is not None and not (value := value_of(row)).get("seal"):
-            return {"cid": value["cid"], "size": value.get("size", 0), "object": row.value}
+        if row is not None and not seals.is_customer((value := value_of(row)).get("seal", {})):
+            return {"cid": value["cid"], "size": seals.plain_size(value), "object": row.value}
         key += "/"
     if not target.is_folder or (key != target.path and not _has_objects(services, bucket, key)):
         raise no_such_file()

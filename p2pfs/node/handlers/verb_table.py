@@ -34,6 +34,7 @@ from p2pfs.node.handlers import (
     peer_requests,
     raft_and_ledger,
     raise_replicas,
+    read_encrypted,
     read_objects,
     read_requests,
     remove,
@@ -41,6 +42,7 @@ from p2pfs.node.handlers import (
     small_objects,
     store_content,
     stripe_requests,
+    write_encrypted,
 )
 from p2pfs.node.handlers.services import Services
 
@@ -91,6 +93,10 @@ HANDLERS: dict[str, Handler] = {
     "UNPIN": remove.unpin,
     "REMOVE": remove.remove,
     "RESTORE": remove.restore,
+    "READPLAIN": read_encrypted.read_plain,
+    "POURPLAIN": read_encrypted.pour_plain,
+    "OBJECTKEY": read_encrypted.object_key,
+    "STATOBJECT": read_encrypted.stat_object,
     "RESOLVE": read_requests.resolve_ref,
     "BLOCK": read_requests.block,
     "IMPORT": import_car.import_car,
@@ -125,6 +131,8 @@ HANDLERS: dict[str, Handler] = {
     "LEAVES": read_objects.leaves,
     "COMPOSE": compose.compose,
     "OBJECT": link_and_snapshot.put_object,
+    "OBJECTWITHKEY": link_and_snapshot.put_encrypted_object,
+    "ENCRYPTS": write_encrypted.bucket_encrypts,
     "SNAPSHOT": link_and_snapshot.snapshot,
     "CREATEBUCKET": create_and_delete_bucket.create,
     "DELETEBUCKET": create_and_delete_bucket.delete,

@@ -7,7 +7,7 @@ from operator import methodcaller
 from typing import Any
 
 from p2pfs import errors
-from p2pfs.core.meta import buckets
+from p2pfs.core.meta import buckets, seals
 from p2pfs.core.meta.buckets import BUCKET, OBJECT, VERSION, OlderVersions, Rows
 from p2pfs.core.meta.ledger import ABSENT, EXISTS, Row, RowKey, Txn
 from p2pfs.node.meta.proposer import Proposer, check_quota
@@ -46,6 +46,13 @@ class Objects:
         """Return an object's current version, or None. Raises NotFound if the bucket does not exist."""
         self.bucket(name)
         return self._row(RowKey(OBJECT, name, key))
+
+    def find_version(self, name: str, key: str, id: int) -> Row | None:
+        """Like `find` for the version with this ID, which may be the current one. A delete marker gives None."""
+        row = self.find(name, key)
+        if row is None or buckets.value_of(row).get("id") != id:
+            row = self._row(RowKey(VERSION, name, key, -id))
+        return row if row is not None and "cid" in buckets.value_of(row) else None
 
     def buckets(self) -> Iterator[dict[str, Any]]:
         """Yield all buckets in name order, with their usage. The byte count includes older versions."""
@@ -102,9 +109,15 @@ class Objects:
 
     def put_all(self, name: str, values: dict[str, dict[str, Any]]) -> None:
         """Like `put` for several keys, each in a transaction of its own."""
-        self._change(name, list(values), lambda key, bucket, current, older: buckets.put_rows(
-            bucket, key, current, older, {"at": self._stamp_ms(), **values[key]}
-        ))
+        def build_rows(key: str, bucket: Row, current: Row | None, older: OlderVersions) -> Rows:
+            if "seal" not in values[key] and seals.requires_encryption(buckets.value_of(bucket)):
+                raise errors.Refused(
+                    f"the bucket {name} takes only encrypted objects; store {key[:200]!r} again with p2pfs-cli 0.2 "
+                    "or later, or with an S3 client"
+                )
+            return buckets.put_rows(bucket, key, current, older, {"at": self._stamp_ms(), **values[key]})
+
+        self._change(name, list(values), build_rows)
 
     def remove(self, name: str, key: str) -> None:
         """Remove a key, or add a delete marker if the bucket is versioned. Raises NotFound, Refused."""

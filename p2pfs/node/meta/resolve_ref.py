@@ -5,12 +5,12 @@ from __future__ import annotations
 import contextlib
 import shlex
 import time
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from p2pfs import errors
 from p2pfs.core.ipld import dag
 from p2pfs.core.ipld.cid import CID, begins_with_cid
-from p2pfs.core.meta.buckets import SCHEME, is_bucket_name, split_name, value_of
+from p2pfs.core.meta.buckets import SCHEME, is_bucket_name, split_name, split_version, value_of
 from p2pfs.core.meta.ledger import Row, RowKey
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.meta.version_refs import ShortCid
@@ -39,6 +39,8 @@ class ResolvedRef(NamedTuple):
     """How that object is erasure-coded."""
     is_dated: bool = False
     """Whether a date selected `pin`, so that other pins of the same content are not meant."""
+    encrypted: dict[str, Any] | None = None
+    """The value of the object's row, if `cid` is ciphertext."""
 
 
 class Resolver:
@@ -66,10 +68,14 @@ class Resolver:
         date. `is_exact` is as for `find_version`.
         """
         if ref.startswith(SCHEME):
+            name, id = split_version(ref)
+            bucket, key = split_name(name)
             try:
-                row = self._objects.find(*split_name(ref))
+                row = self._objects.find(bucket, key) if id is None else self._objects.find_version(bucket, key, id)
             except (errors.NotFound, errors.Unready) as error:
                 return self.pin_without_bucket(ref, error)
+            if row is None and id is not None:
+                raise errors.NotFound(f"{ref!r}: there is no such version; p2pfs-cli ls --versions lists them")
             return _from_object(ref, row)
         try:
             return resolve(ref, self._replicated_catalog, self._fetcher, self._grace_s)
@@ -147,7 +153,7 @@ def _from_object(ref: str, row: Row | None) -> ResolvedRef:
     if "coding" in value:
         with contextlib.suppress(errors.ProtocolError):  # reading the object does not depend on it
             coding = Coding.parse(value["coding"])
-    return ResolvedRef(cid, None, (), (cid,), row.row_key, coding)
+    return ResolvedRef(cid, None, (), (cid,), row.row_key, coding, encrypted=value if value.get("seal") else None)
 
 
 def resolve(ref: str, replicated_catalog: ReplicatedCatalog, fetcher: Fetcher, grace_s: float) -> ResolvedRef:

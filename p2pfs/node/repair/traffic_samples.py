@@ -8,7 +8,9 @@ from p2pfs import green, metrics
 from p2pfs.core.dashboard_stats import STEP_S, STEPS, TrafficSample
 
 WRITE_VERBS = {"STORE", "IMPORT", "WRITE"}
-READ_VERBS = {"READ", "READS", "OBJECTS", "LEAVES", "FETCH", "POUR", "RESOLVE", "BLOCK", "EXPORT"}
+READ_VERBS = {
+    "READ", "READS", "OBJECTS", "LEAVES", "FETCH", "POUR", "RESOLVE", "BLOCK", "EXPORT", "READPLAIN", "POURPLAIN",
+}
 WIDTH = len(TrafficSample._fields)
 
 

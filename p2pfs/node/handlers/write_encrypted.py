@@ -1,0 +1,55 @@
+"""Encrypts the objects that are written without the S3 gateway into a bucket with default encryption."""
+
+from __future__ import annotations
+
+import os
+from typing import Any
+
+from p2pfs import errors
+from p2pfs.core.ipld.cid import CID
+from p2pfs.core.master_keys.wrapping import DEFAULT_KEY
+from p2pfs.core.meta import seals
+from p2pfs.core.meta.buckets import value_of
+from p2pfs.core.meta.ledger import Row
+from p2pfs.core.protocol import wire
+from p2pfs.core.protocol.wire import Line
+from p2pfs.crypt import segments
+from p2pfs.crypt.encrypted_content import EncryptedContent
+from p2pfs.net.handler_session import Session
+from p2pfs.node.handlers.read_requests import objects
+from p2pfs.node.handlers.services import Services
+
+
+def bucket_encrypts(services: Services, session: Session, line: Line) -> None:
+    """ENCRYPTS: return whether a bucket takes only encrypted objects. Raises NotFound, also for its master key."""
+    bucket = objects(services).bucket(line.args[0])
+    if encrypts := seals.requires_encryption(value_of(bucket)):
+        new_seal(services, bucket, os.urandom(segments.KEY_BYTES), 0)  # fail before the upload, not after it
+    session.reply(wire.dump_json({"encrypts": encrypts}))
+
+
+def new_seal(services: Services, bucket: Row, key: bytes, size: int) -> dict[str, Any]:
+    """Return the seal for `size` bytes under `key`. The bucket's default may have been removed during the upload."""
+    default = {"sse": seals.SSE_S3, **value_of(bucket).get("encryption", {})}
+    return seals.new_seal(default, services.master_keys.wrap(key, default.get("key", DEFAULT_KEY)), size)
+
+
+def encrypt_small(key: bytes, data: memoryview) -> memoryview:
+    """Return the stream for content of one segment."""
+    cipher = segments.Cipher(key, segments.new_header(os.urandom(segments.SALT_BYTES + segments.PREFIX_BYTES)))
+    out = memoryview(bytearray(segments.ciphertext_size(len(data))))
+    return cipher.encrypt(next(segments.segments(len(data))), data, out)
+
+
+def check_key(services: Services, session: Session, cid: CID, stored_size: int, key: bytes) -> int:
+    """Return the plaintext size of a stream that a client encrypted. Raises Refused unless its end decrypts."""
+    def read(start: int, count: int) -> Any:
+        return services.reader.stream(cid, start, start + count, session.quota_key)
+
+    try:
+        size = segments.plaintext_size(stored_size)
+        for _ in EncryptedContent.of(cid, [size], key).decrypt(read, size, size, services.send_threads.run):
+            pass
+    except errors.Corrupt as error:
+        raise errors.Refused(f"{cid} is not encrypted with the given key: {error}") from None
+    return size
