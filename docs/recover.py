@@ -4,6 +4,7 @@
     python3 recover.py CID DATA_DIR... > FILE       a file: its bytes
     python3 recover.py CID DATA_DIR...              a directory: a line `CID NAME` for each entry
     python3 recover.py s3://BUCKET[/PREFIX] FOLDER DATA_DIR...    the current objects, as files in a new FOLDER
+    python3 recover.py --master-keys=FILE s3://... the same, and decrypts; FILE is from `p2pfs-cli s3 kms export`
 
 Several data directories (of several nodes, copied or mounted here) are searched in turn for each block. Every block
 that is named by its sha2-256 is checked; one of blake3 (suffix `.blake3`) only with the package `blake3` installed.
@@ -15,9 +16,9 @@ found through the catalog and the ledger, or else by reading the start of every 
 
 A bucket is read from the newest ledger.sqlite, ledger.jsonl or metadata/ledger.jsonl.* that has it; to choose, name
 such a file among the data directories. Checksums of rows are verified only with the package `xxhash` installed. An
-object whose key cannot be a path (`..`, `a` beside `a/b`), or that is encrypted with a client's key, goes to
-FOLDER/p2pfs-renamed/; a line of JSON on standard output tells its key. The exit code is 1 if an object could not be
-recovered.
+object whose key cannot be a path (`..`, `a` beside `a/b`), or that stays encrypted, goes to FOLDER/p2pfs-renamed/; a line of
+JSON on standard output tells its key. The exit code is 1 if an object could not be recovered. `--master-keys` needs the
+package `cryptography`; a node's file `master-keys` will do as FILE. Objects with SSE-C always stay encrypted.
 """
 
 import base64
@@ -45,6 +46,7 @@ SUFFIXES = {0x12: "", 0x13: ".sha2-512", 0x1E: ".blake3"}
 LEDGERS = ("ledger.sqlite", "ledger.jsonl", "metadata/ledger.jsonl.*")
 RECORDS = ("catalog.jsonl", "ledger.jsonl", "metadata/*.jsonl.*")
 MAP_START = b'{"code":"rs-cauchy-gf256",'
+MASTER_KEYS = {}
 FOLDERS = []
 STRIPES = {}
 """By leaf, the set of its stripes found so far: (k, leaves, their sizes, parity blocks)"""
@@ -366,6 +368,42 @@ def move_to_key(part, target, key):
     return True
 
 
+def read_master_keys(path):
+    for material, fingerprint in re.findall(rb"([0-9a-f]{64}) ([0-9a-f]{32})", Path(path).read_bytes()):
+        MASTER_KEYS[fingerprint.decode()] = bytes.fromhex(material.decode())
+    if not MASTER_KEYS:
+        raise Lost(f"{path} has no master keys")
+
+
+def decrypt(part, value):
+    """Replace the ciphertext with the plaintext: a stream in Tink's AES256_GCM_HKDF_1MB for each part of the object"""
+    from cryptography.exceptions import InvalidTag
+    from cryptography.hazmat.primitives import hashes, keywrap
+    from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+    from cryptography.hazmat.primitives.kdf.hkdf import HKDF
+
+    seal, plain = value["seal"], part.with_name("plain")
+    if seal["master"] not in MASTER_KEYS:
+        raise Lost(f"the file lacks its master key, {seal['master']}")
+    runs = [[it, 1] if isinstance(it, int) else it for it in value.get("parts") or [seal.get("size", 0)]]
+    try:
+        key = keywrap.aes_key_unwrap(MASTER_KEYS[seal["master"]], base64.b64decode(seal["wrapped"]))
+        with part.open("rb") as source, plain.open("wb") as file:
+            for left in (size for size, count in runs for _ in range(count)):
+                header, number = source.read(40), 0
+                cipher = AESGCM(HKDF(hashes.SHA256(), 32, header[1:33], b"").derive(key))
+                while left or not number:
+                    length = min(left, 2**20 - 16 - (0 if number else 40))
+                    nonce = header[33:] + number.to_bytes(4, "big") + bytes([length == left])
+                    file.write(cipher.decrypt(nonce, source.read(length + 16), None))
+                    left, number = left - length, number + 1
+        plain.replace(part)
+    except (InvalidTag, keywrap.InvalidUnwrap):
+        raise Lost("it cannot be decrypted: its row or its master key is damaged") from None
+    finally:
+        plain.unlink(missing_ok=True)
+
+
 def recover_object(target, key, value):
     """A file appears only when it is complete"""
     part = target / RENAMED / "part"
@@ -374,12 +412,17 @@ def recover_object(target, key, value):
             write(binary(value["cid"]), file)
         if part.stat().st_size != value.get("size", 0):
             raise Lost(f"its content has {part.stat().st_size} bytes, and its row says {value.get('size', 0)}")
+        seal, reason = value.get("seal"), ""
+        if seal and "master" in seal and MASTER_KEYS:
+            decrypt(part, value)
+        elif seal:
+            reason = "encrypted; see --master-keys" if "master" in seal else "encrypted with the client's key (SSE-C)"
         os.utime(part, (value["at"] / 1000,) * 2)
-        if value.get("seal") or not move_to_key(part, target, key):
+        if reason or not move_to_key(part, target, key):
             name = key.encode("utf-8", "surrogatepass")
             unique = hashlib.sha256(name).hexdigest()[:32]
             path = part.replace(part.with_name(f"{unique}-{quote(name, safe='')[-150:]}"))
-            reason = "encrypted with the client's key (SSE-C)" if value.get("seal") else "the key cannot be a path"
+            reason = reason or "the key cannot be a path"
             sys.stdout.write(json.dumps({"key": key, "path": str(path), "reason": reason}) + "\n")
     finally:
         part.unlink(missing_ok=True)
@@ -414,6 +457,9 @@ def recover_bucket(name, target, sources):
 def main(what="", *paths):
     """The exit code, or a message"""
     try:
+        if what.startswith("--master-keys=") and paths:
+            read_master_keys(os.path.expanduser(what.partition("=")[2]))
+            what, *paths = paths
         if what.startswith("s3://") and len(paths) > 1:
             return 1 if recover_bucket(what, Path(paths[0]), [Path(path) for path in paths[1:]]) else 0
         if not what or what.startswith(("s3://", "-")):

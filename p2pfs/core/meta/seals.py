@@ -45,3 +45,8 @@ def stream_sizes(value: Mapping[str, Any]) -> list[int]:
 def requires_encryption(settings: Mapping[str, Any]) -> bool:
     """Return whether a bucket with these settings takes no new plaintext."""
     return "sse" in settings.get("encryption", ())
+
+
+def mode(seal: Mapping[str, Any]) -> str:
+    """Return the kind of encryption as users see it."""
+    return str(seal.get("sse", "SSE-C"))

@@ -105,8 +105,7 @@ class NodeClient(Client):
         self._leaf_cache: TtlCache[int] = TtlCache(1)
         self._supports_parity: bool | None = None
         self._records: list[str] | None = None
-        self._verbs: list[list[str]] = []
-        """Holds the node's verbs once they are known, for every `GuardedNode` too."""
+        self._verbs: set[str] = set()
 
     def admit(self, token: str) -> TokenInfo:
         """Validate a token with the node. Raises IdentityRefused or Forbidden."""
@@ -165,8 +164,8 @@ class NodeClient(Client):
     def _knows(self, verb: str) -> bool:
         """Return whether the node knows a verb that version 0.1 lacks. See `supports_parity`."""
         if not self._verbs:
-            self._verbs.append(self.rows(verbs=True, is_old_enough=True).get("verbs", []))
-        return verb in self._verbs[0]
+            self._verbs.update(self.rows(verbs=True, is_old_enough=True).get("verbs", ["ROWS"]))
+        return verb in self._verbs
 
     def send_direct(self, ref: str, offset: int, length: int, client: socket.socket) -> int:
         """Let the node write to the client's socket for as long as the client keeps up. Return the bytes sent."""

@@ -18,6 +18,7 @@ from p2pfs.core.meta.buckets import SCHEME
 from p2pfs.crypt.encrypted_content import EncryptedContent
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.ipfs import block_loader, file_names
+from p2pfs.gateway.s3.encrypted_content import content_of
 from p2pfs.gateway.s3.rows import Object
 
 BY_CID = "ipfs://"
@@ -78,7 +79,7 @@ class EncryptedRow(FileRow):
 
     def content(self, node: NodeClient) -> EncryptedContent:
         """Return the content with its key."""
-        return self.obj.content(node.master_keys.unwrap(self.obj.seal))
+        return content_of(self.obj, node.master_keys.unwrap(self.obj.seal))
 
 
 def is_folder(path: str) -> bool:

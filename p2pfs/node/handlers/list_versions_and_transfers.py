@@ -20,8 +20,7 @@ MAX_COMPARED_BLOCKS = 256 * 1024
 """Versions with more blocks than this are not compared. A comparison of this size takes about 30 MB."""
 TRANSFER_KINDS = {
     "STORE": "store", "IMPORT": "import", "RESTORE": "restore", "READ": "get", "FETCH": "get", "POUR": "get",
-    "READPLAIN": "get", "POURPLAIN": "get",
-    "EXPORT": "export",
+    "READPLAIN": "get", "POURPLAIN": "get", "EXPORT": "export",
 }
 """The kind that TRANSFERS reports for each verb."""
 

@@ -81,6 +81,8 @@ def rows(services: Services, session: Session, line: Line) -> None:
     response = services.raft_node.read(lambda reader: _run_queries(reader, request))
     if request.get("records"):
         response["records"] = list(wire.RECORDS)
+    if request.get("verbs"):
+        response["verbs"] = list(wire.VERBS)
     if isinstance(request.get("policy"), str):
         response["policy"] = bucket_policy(services, request["policy"])
     if request.get("readiness"):

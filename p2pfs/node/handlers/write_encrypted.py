@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Iterator
 from typing import Any
 
 from p2pfs import errors
@@ -30,8 +31,11 @@ def bucket_encrypts(services: Services, session: Session, line: Line) -> None:
 
 def new_seal(services: Services, bucket: Row, key: bytes, size: int) -> dict[str, Any]:
     """Return the seal for `size` bytes under `key`. The bucket's default may have been removed during the upload."""
-    default = {"sse": seals.SSE_S3, **value_of(bucket).get("encryption", {})}
-    return seals.new_seal(default, services.master_keys.wrap(key, default.get("key", DEFAULT_KEY)), size)
+    default = value_of(bucket).get("encryption", {})
+    name, settings = default.get("key") or DEFAULT_KEY, {"sse": default.get("sse", seals.SSE_S3)}
+    if settings["sse"] == seals.SSE_KMS:
+        settings |= {"kms": name, "kms_id": default.get("key_id"), "bucket_key": default.get("bucket_key")}
+    return {field: it for field, it in settings.items() if it} | services.master_keys.wrap(key, name) | {"size": size}
 
 
 def encrypt_small(key: bytes, data: memoryview) -> memoryview:
@@ -43,7 +47,7 @@ def encrypt_small(key: bytes, data: memoryview) -> memoryview:
 
 def check_key(services: Services, session: Session, cid: CID, stored_size: int, key: bytes) -> int:
     """Return the plaintext size of a stream that a client encrypted. Raises Refused unless its end decrypts."""
-    def read(start: int, count: int) -> Any:
+    def read(start: int, count: int) -> Iterator[memoryview]:
         return services.reader.stream(cid, start, start + count, session.quota_key)
 
     try:
