@@ -69,8 +69,8 @@ def test_the_protocol_lists_what_each_right_is_for() -> None:
     )
     local = [name for name, row in (wire.VERBS | wire.RECORDS).items() if Right.LOCAL in row.needs]
     assert local == [
-        "FETCH", "POUR", "BROWSE", "REPIN", "UNPINS", "ADMIT", "ROWS", "CHANGE", "WRITE", "OBJECTS", "LEAVES", "SIGNER",
-        "FD", "SOCKET",
+        "FETCH", "POUR", "READPLAIN", "POURPLAIN", "BROWSE", "REPIN", "UNPINS", "ADMIT", "ROWS", "CHANGE", "WRITE",
+        "OBJECTS", "LEAVES", "SIGNER", "FD", "SOCKET",
     ]
     assert rows["administer"] == "the verbs below"
     rows["administer"] = " ".join(section("PROTOCOL.md", "1.").split("need *administer*:")[1].split(".")[0].split())

@@ -36,6 +36,7 @@ from devtools.bench.parity import parity, parity_repair, parity_space
 from devtools.bench.references import ids, loopback
 from devtools.bench.reflink import shared
 from devtools.bench.s3 import lists, s3
+from devtools.bench.s3_encryption import sse
 from devtools.bench.small_files import small
 from devtools.bench.starting import overhead, ready
 from devtools.bench.table import HEAD, line
@@ -50,8 +51,8 @@ ROWS: dict[str, Callable[[Bench], None]] = {
 SLOW: dict[str, Callable[[Bench], None]] = {
     row.__name__: row
     for row in (
-        heal, audit, doubling, sparse, holes, attack, delay, workers, http, inside, s3, lists, aws, shared, daily,
-        failover, hdds, hdds_slow, hdd_nodes, hang, parity, parity_space, parity_repair, large_get,
+        heal, audit, doubling, sparse, holes, attack, delay, workers, http, inside, s3, sse, lists, aws, shared,
+        daily, failover, hdds, hdds_slow, hdd_nodes, hang, parity, parity_space, parity_repair, large_get,
     )
 }
 """Benchmarks that take minutes per run or need extra programs. They run only when named."""

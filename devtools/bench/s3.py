@@ -71,17 +71,18 @@ def lists(bench: Bench) -> None:
     bench.add(BenchRow("S3: list their folders, 1000 keys in each", "ms", folders))
 
 
-def small(bench: Bench, run_dir: Path, daemons: list[int], port: int, method: str) -> tuple[float, float]:
+def small(
+    bench: Bench, run_dir: Path, daemons: list[int], port: int, method: str, bucket: str = "bench"
+) -> tuple[float, float]:
     """Return requests per second, and the nodes' CPU seconds per thousand requests.
 
     Each PUT has a new key and new content. The GETs cycle through the objects that the PUTs created.
     """
     client, seconds = S3Client([port]), bench.scaled(20)
-    keys = (
-        [f"small/{number}" for number in range(MAX_PUTS * seconds)] if method == "PUT" else list_keys(client, "small/")
-    )
+    new_keys = (f"small/{number}" for number in range(MAX_PUTS * seconds))
+    keys = new_keys if method == "PUT" else list_keys(client, "small/", bucket)
     heads, script = run_dir / "heads", run_dir / "small.lua"
-    heads.write_bytes("|".join(head(client, port, method, f"/bench/{key}") for key in keys).encode())
+    heads.write_bytes("|".join(head(client, port, method, f"/{bucket}/{key}") for key in keys).encode())
     script.write_text(SCRIPT.format(heads=heads, body=BODY if method == "PUT" else '""'))
     bench.warm()
     before = cpu_s(daemons)
@@ -95,10 +96,10 @@ def head(client: S3Client, port: int, method: str, path: str) -> str:
     return "\r\n".join([f"{method} {path} HTTP/1.1", *(f"{name}: {value}" for name, value in fields.items()), "\r\n"])
 
 
-def list_keys(client: S3Client, prefix: str) -> list[str]:
+def list_keys(client: S3Client, prefix: str, bucket: str = "bench") -> list[str]:
     """Return all keys with this prefix."""
     keys = [prefix]
-    while page := client("GET", "/bench", query={"prefix": prefix, "marker": keys[-1]}).texts("}Key"):
+    while page := client("GET", f"/{bucket}", query={"prefix": prefix, "marker": keys[-1]}).texts("}Key"):
         keys += page
     return keys[1:]
 

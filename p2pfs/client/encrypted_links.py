@@ -18,8 +18,8 @@ from p2pfs.client.json_parsing import parse
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.crypt import directory_index
-from p2pfs.crypt.encrypted_content import EncryptedContent
 from p2pfs.crypt.directory_index import IndexRow
+from p2pfs.crypt.encrypted_content import EncryptedContent
 from p2pfs.crypt.links import EncryptedLink
 
 if TYPE_CHECKING:

@@ -16,13 +16,14 @@ THRESHOLDS = {
     "three": [">= 250", "< 7"], "far": [">= 400", "< 10"], "small": [">= 3000", ">= 1200", ">= 2500"],
     "unused": [], "crowd": ["<= 1.25 x ref's time", "< 160"], "four": [],
     "http": ["<= 1.67 x ref's time", ">= 1500", "< 80", "< 250", "< 40"],
-    "s3": [">= 1000", ">= 2000"], "lists": ["< 20"],
+    "s3": [">= 1000", ">= 2000"], "sse": 2 * ["<= 1.43 x ref's time"], "lists": ["< 20"],
     "audit": [], "workers": [], "doubling": 8 * ["< 2.1"], "sparse": ["< 160", "< 40"],
     "holes": [*2 * ["< 2 x ref's time"], "< 0.44"], "large_get": ["< 1.1"],
 }
 """The thresholds of each row. `heal` is omitted, because it waits for a member to be marked out at any size."""
 SLOW_ROWS = {
     "far", "small", "crowd", "four", "audit", "http", "s3", "lists", "workers", "doubling", "large_get", "sparse",
+    "sse",
 }
 
 pytestmark = pytest.mark.timeout(600)

@@ -13,6 +13,7 @@ from p2pfs.client.download import decrypt, matching_ranges
 from p2pfs.client.download.dir_blocks import fetch_batch
 from p2pfs.client.download.get import Resolved
 from p2pfs.client.download.matching_ranges import BlockRange
+from p2pfs.client.download.remote_file import MAX_WINDOW_BYTES
 from p2pfs.client.download.update_directory import DirUpdate
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
@@ -20,7 +21,6 @@ from p2pfs.core.file_selection import FileSelection
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.multihash import Multihash
 from p2pfs.core.ipld.tree_diff import Change, TreeDiff
-from p2pfs.client.download.remote_file import MAX_WINDOW_BYTES
 from p2pfs.crypt.encrypted_content import EncryptedContent
 
 MAX_CACHED_BLOCKS = 64

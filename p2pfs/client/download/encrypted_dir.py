@@ -16,8 +16,8 @@ from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.core.ipld.cid import CID
 from p2pfs.crypt import directory_index
-from p2pfs.crypt.encrypted_content import EncryptedContent
 from p2pfs.crypt.directory_index import GROUP, IndexRow
+from p2pfs.crypt.encrypted_content import EncryptedContent
 
 
 class EncryptedDirDownload(DirDownload):

@@ -13,9 +13,13 @@ from p2pfs import errors
 from p2pfs.client import part_files
 from p2pfs.client.answers import OnProgress
 from p2pfs.client.bucket_answers import FetchedObjects, ObjectVersion
+from p2pfs.client.download import decrypt
 from p2pfs.client.download.directory_job_types import FileJob, TreeBuilder
 from p2pfs.client.download.get_directory import SPOOL_BYTES, DirDownload
+from p2pfs.client.download.hash_cache import content_tag
+from p2pfs.client.download.matching_ranges import BlockRange
 from p2pfs.client.download.update_directory import DirUpdate, Updated, should_update
+from p2pfs.client.json_parsing import parse
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.core.file_selection import SkippedEntry
@@ -23,10 +27,6 @@ from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.directory import check_name
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
 from p2pfs.core.meta.buckets import split_name
-from p2pfs.client.download import decrypt
-from p2pfs.client.download.hash_cache import content_tag
-from p2pfs.client.download.matching_ranges import BlockRange
-from p2pfs.client.json_parsing import parse
 from p2pfs.core.protocol import wire
 from p2pfs.crypt.encrypted_content import EncryptedContent
 from p2pfs.local_tree import MAX_TREE_DEPTH

@@ -14,6 +14,7 @@ from p2pfs.client import Client
 from p2pfs.client.answers import Imported, PinRow, Restored
 from p2pfs.client.argument_checks import Ref
 from p2pfs.client.json_parsing import parse, parse_line
+from p2pfs.client.rpc.calls import Answers
 from p2pfs.client.rpc.request_stream import RequestStream, open_request
 from p2pfs.client.upload.receipts import Stored
 from p2pfs.core import dashboard_stats
@@ -23,11 +24,10 @@ from p2pfs.core.meta.folder_scan import Scan
 from p2pfs.core.meta.ledger import RowKey, Txn
 from p2pfs.core.protocol import block_batch, wire
 from p2pfs.core.redundancy import Coding, Redundancy
+from p2pfs.crypt.encrypted_content import EncryptedContent
 from p2pfs.gateway.common.ttl_cache import MAX_STALE_S, TtlCache
 from p2pfs.gateway.http.parser import RawBody
 from p2pfs.gateway.http.streaming import DirectRange, Read
-from p2pfs.crypt.encrypted_content import EncryptedContent
-from p2pfs.client.rpc.calls import Answers
 
 MAX_IDLE = 64
 """The maximum number of idle connections to the node that are kept between requests."""

@@ -24,6 +24,7 @@ from p2pfs.node.handlers.redundancy_policy import may_code_now, requested_policy
 from p2pfs.node.handlers.replicate_and_pin import publish_pins, renew_leases
 from p2pfs.node.handlers.services import Services
 from p2pfs.node.handlers.store_records import RecordParser
+from p2pfs.node.handlers.write_encrypted import check_pin_name
 from p2pfs.node.stripes.coded_ingest import CodedIngest
 from p2pfs.node.transfer.block_leases import interval_s
 from p2pfs.node.transfer.ingest import Ingest
@@ -118,6 +119,7 @@ def store(services: Services, session: Session, line: Line) -> None:
     options = read_options(session.body(), {**store_retention.OPTIONS, "bucket": str})
     store_retention.check(services, effective_rights(session, options), options)
     session.title = options.get("name", "")
+    check_pin_name(services, session.title)
     services.replicated_catalog.check_space()
     ingest = new_ingest(services, options, _policy_of_bucket(services, options))
     with run_ingest(session, ingest):

@@ -10,7 +10,7 @@ from p2pfs import errors
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.master_keys.wrapping import DEFAULT_KEY
 from p2pfs.core.meta import seals
-from p2pfs.core.meta.buckets import value_of
+from p2pfs.core.meta.buckets import SCHEME, value_of
 from p2pfs.core.meta.ledger import Row
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
@@ -27,6 +27,16 @@ def bucket_encrypts(services: Services, session: Session, line: Line) -> None:
     if encrypts := seals.requires_encryption(value_of(bucket)):
         new_seal(services, bucket, os.urandom(segments.KEY_BYTES), 0)  # fail before the upload, not after it
     session.reply(wire.dump_json({"encrypts": encrypts}))
+
+
+def check_pin_name(services: Services, name: str) -> None:
+    """Raise Refused for a pin that is named like an object which would be encrypted, because a pin is not."""
+    bucket = name.removeprefix(SCHEME).partition("/")[0]
+    if name.startswith(SCHEME) and objects(services).encrypts(bucket):
+        raise errors.Refused(
+            f"the bucket {bucket} takes only encrypted objects, and this would be an unencrypted pin; use an S3 "
+            "client, p2pfs-cli store, or PUT /api/v1/content"
+        )
 
 
 def new_seal(services: Services, bucket: Row, key: bytes, size: int) -> dict[str, Any]:

@@ -34,6 +34,11 @@ class Objects:
         """Return whether the bucket exists in the local ledger. Always true after a loss of metadata, since it may."""
         return bool(self._proposer.loss_reason) or self._row(RowKey(BUCKET, "", name)) is not None
 
+    def encrypts(self, name: str) -> bool:
+        """Return whether the local ledger has this bucket, with default encryption."""
+        row = self._row(RowKey(BUCKET, "", name))
+        return row is not None and seals.requires_encryption(buckets.value_of(row))
+
     def bucket(self, name: str) -> Row:
         """Return the bucket's row. Raises NotFound."""
         self._proposer.refresh()

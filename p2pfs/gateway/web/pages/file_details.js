@@ -80,7 +80,8 @@ function Details({ row, close }) {
       ["Size", row.size != null && `${size(row.size)}${row.size > 1023 ? ` (${count(row.size)} bytes)` : ""}`],
       ["Type", row.content_type],
       ["Modified", row.modified != null && html`<${Time} at=${row.modified} />`],
-      ["CID", row.cid && html`<code>${row.cid}</code>`],
+      ["Encryption", row.encryption && { AES256: "SSE-S3", "aws:kms": "SSE-KMS", "SSE-C": "SSE-C" }[row.encryption]],
+      [row.encryption ? "CID of the ciphertext" : "CID", row.cid && html`<code>${row.cid}</code>`],
     ]} />
     ${hasHistory && html`<${Versions} path=${row.path} close=${close} />`}
     ${row.cid && !row.removed && html`<${Placement} row=${row} />`}
