@@ -16,9 +16,11 @@ found through the catalog and the ledger, or else by reading the start of every 
 
 A bucket is read from the newest ledger.sqlite, ledger.jsonl or metadata/ledger.jsonl.* that has it; to choose, name
 such a file among the data directories. Checksums of rows are verified only with the package `xxhash` installed. An
-object whose key cannot be a path (`..`, `a` beside `a/b`), or that stays encrypted, goes to FOLDER/p2pfs-renamed/; a line of
-JSON on standard output tells its key. The exit code is 1 if an object could not be recovered. `--master-keys` needs the
-package `cryptography`; a node's file `master-keys` will do as FILE. Objects with SSE-C always stay encrypted.
+object whose key cannot be a path (`..`, `a` beside `a/b`), or that stays encrypted, goes to FOLDER/p2pfs-renamed/; a
+line of JSON on standard output tells its key. The exit code is 1 if an object could not be recovered.
+
+`--master-keys` needs the package `cryptography`; a node's file `master-keys` will do as FILE. Objects with SSE-C always
+stay encrypted.
 """
 
 import base64
@@ -369,6 +371,7 @@ def move_to_key(part, target, key):
 
 
 def read_master_keys(path):
+    """Each line has a key and its fingerprint"""
     for material, fingerprint in re.findall(rb"([0-9a-f]{64}) ([0-9a-f]{32})", Path(path).read_bytes()):
         MASTER_KEYS[fingerprint.decode()] = bytes.fromhex(material.decode())
     if not MASTER_KEYS:

@@ -83,8 +83,9 @@ class BucketsApi(NamesApi):
 
     def _encrypts(self, name: str, chunker: str | None, check_on_older_node: Callable[[], object]) -> bool:
         """Return whether the bucket in a name takes only encrypted objects. Raises NotFound before any upload."""
+        bucket = split_name(name)[0]
         try:
-            encrypts = self._calls.object(self._deadline(), "ENCRYPTS", split_name(name)[0]).get("encrypts") is not False
+            encrypts = self._calls.object(self._deadline(), "ENCRYPTS", bucket).get("encrypts") is not False
         except errors.UnknownVerb:
             check_on_older_node()
             return False

@@ -62,10 +62,7 @@ class DiffApi(GetApi):
         ref, path = (ref_text(new), local_path(str(old))) if is_local(old) else (ref_text(old), local_path(str(new)))
         selection = build_selection(path, exclude, exclude_from, strict=False)
         with local_errors(target=path):
-            if is_link(ref):
-                changes = self._encrypted(ref).compare(path)
-            else:
-                changes = self._compare_local(ref, path)
+            changes = self._encrypted(ref).compare(path) if is_link(ref) else self._compare_local(ref, path)
         changes = compare.without_excluded(changes, path, selection)
         return iter(changes if is_local(old) else compare.reverse(changes))
 

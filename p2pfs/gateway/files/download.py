@@ -34,10 +34,7 @@ def file_response(request: Request, node: NodeClient, row: FileRow, is_download:
     failed = failed_precondition(request.headers, Validators(etag), is_read=True)
     if failed is not None and failed not in NOT_MODIFIED:
         raise ConditionFailed(f"{failed} does not hold: the ETag is {etag}")
-    if failed:
-        response = Response(status=304)
-    else:
-        response = respond(request, read, size, row.content_type or sniff, etag)
+    response = Response(status=304) if failed else respond(request, read, size, row.content_type or sniff, etag)
     if row.content_encoding and not is_download and response.status_code == 200:
         response.headers["Content-Encoding"] = row.content_encoding
     headers.set_etag(response, etag)

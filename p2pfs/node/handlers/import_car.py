@@ -17,6 +17,7 @@ from p2pfs.net.server import Session
 from p2pfs.node.handlers.redundancy_policy import requested_policy
 from p2pfs.node.handlers.replicate_and_pin import ensure_replicated, publish_pins, renew_leases
 from p2pfs.node.handlers.services import Services
+from p2pfs.node.handlers.write_encrypted import check_pin_name
 from p2pfs.node.handlers.store_content import (
     coding_fields,
     effective_rights,
@@ -33,6 +34,7 @@ def import_car(services: Services, session: Session, line: Line) -> None:
     """IMPORT: send each verified block to its owners, then pin the roots, whose DAGs must be complete."""
     options = read_options(session.body())
     session.title = options.get("name", "")
+    check_pin_name(services, session.title)
     services.replicated_catalog.check_space()
     policy = requested_policy(services, options)
     parts = PartReader(session)
