@@ -1,6 +1,7 @@
-"""Client-side encryption formats and key derivation, without I/O. docs/ENCRYPTION.md is normative.
+"""Encryption formats and key derivation, without I/O. docs/ENCRYPTION.md is normative.
 
     segments    an encrypted stream (Tink's AES256_GCM_HKDF_1MB), segment by segment
+    encrypted_content   reads ranges of one or several such streams
     keys        key derivation from a key file, a passphrase or the content
     links       `p2pfs:CID/path#k=...`, which names encrypted content and says where its key is
     index       the names and structure of an encrypted directory

@@ -95,7 +95,7 @@ class EncryptedContent:
         offset = position = 0
         for number, (size, count) in enumerate(self.runs, 1):
             stored = ciphertext_size(size)
-            first = max(0, (start - position) // size) if size else 0 if start <= position else count
+            first = max(0, (start - position) // size) if size else 0 if start < position else count
             for index in range(min(first, count - 1) if number == len(self.runs) else first, count):
                 yield Stream(offset + index * stored, position + index * size, size)
             offset, position = offset + count * stored, position + count * size

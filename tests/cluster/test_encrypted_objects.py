@@ -66,7 +66,7 @@ def client(node: Node) -> Iterator[Client]:
 @pytest.fixture(scope="module")
 def url(node: Node) -> str:
     with Client(node.control) as client:
-        return client.token(role="read").url.rstrip("/")
+        return client.token(role="read", expires_s=600).url.rstrip("/")
 
 
 def files_in(folder: Path) -> dict[str, bytes]:
@@ -98,7 +98,7 @@ def test_plaintext_is_refused(node: Node, client: Client, url: str) -> None:
             _ = client._calls.stream(client._deadline(), verb, str(cid), "s3://vault/plain", body=body).end
     with pytest.raises(errors.UsageError, match="chunker"):
         client.store(io.BytesIO(b""), name="s3://vault/plain", chunker="fixed-256KiB")
-    token = f"Bearer {client.token(role='store').token}"
+    token = f"Bearer {client.token(role='store', expires_s=600).token}"
     assert get(f"{url}/api/v1/files/s3://vault/plain", "PUT", b"plain", Authorization=token).status == 409
     assert not client.exists("s3://vault/plain")
 
@@ -155,7 +155,7 @@ def test_an_old_version_has_a_ref(node: Node, client: Client, url: str, tmp_path
         client.remove(old)
     target = f"{url}/api/v1/files/{middle.replace('%', '%25')}"
     assert get(target).status == 403
-    assert get(target, Authorization=f"Bearer {client.token(role='read').token}").body == b"more"
+    assert get(target, Authorization=f"Bearer {client.token(role='read', expires_s=600).token}").body == b"more"
 
 
 @pytest.mark.parametrize("ref", ["s3://vault/d/parts", "vault/customer"])

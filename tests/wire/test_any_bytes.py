@@ -150,7 +150,8 @@ BETWEEN_MEMBERS = (
 
 @pytest.mark.parametrize(("kind", "allowed"), [
     ("guest", "JOIN"), ("read", READING), ("store", STORING), ("admin", ALL),
-    ("local", f"{ALL} FETCH POUR READPLAIN POURPLAIN ADMIT ROWS CHANGE WRITE OBJECTS LEAVES SIGNER BROWSE REPIN UNPINS"),
+    ("local", f"{ALL} FETCH POUR READPLAIN POURPLAIN ADMIT ROWS CHANGE WRITE OBJECTS LEAVES SIGNER "
+              "BROWSE REPIN UNPINS"),
     ("member", f"{ALL} {BETWEEN_MEMBERS}"),
 ])
 def test_authorization_of_every_verb_and_role(kind: str, allowed: str) -> None:

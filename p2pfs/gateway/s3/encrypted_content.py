@@ -7,16 +7,14 @@ Nodes store the same as for `p2pfs-cli store --encrypt`: each part of an object 
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Generator
 
-from p2pfs import errors
 from p2pfs.core.checksums import Hash
 from p2pfs.core.ipld.cid import CID
 from p2pfs.crypt import segments
-from p2pfs.crypt.segments import HEADER_BYTES, PREFIX_BYTES, SALT_BYTES, Cipher, Segment
 from p2pfs.crypt.encrypted_content import EncryptedContent
-from p2pfs.gateway.common.node_client import ChunkSource, NodeClient
-from p2pfs.gateway.http.streaming import Read
+from p2pfs.crypt.segments import PREFIX_BYTES, SALT_BYTES, Cipher, Segment
+from p2pfs.gateway.common.node_client import ChunkSource
 from p2pfs.gateway.http.threads import compute
 from p2pfs.gateway.s3.rows import Object
 

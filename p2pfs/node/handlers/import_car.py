@@ -17,7 +17,6 @@ from p2pfs.net.server import Session
 from p2pfs.node.handlers.redundancy_policy import requested_policy
 from p2pfs.node.handlers.replicate_and_pin import ensure_replicated, publish_pins, renew_leases
 from p2pfs.node.handlers.services import Services
-from p2pfs.node.handlers.write_encrypted import check_pin_name
 from p2pfs.node.handlers.store_content import (
     coding_fields,
     effective_rights,
@@ -27,6 +26,7 @@ from p2pfs.node.handlers.store_content import (
     run_ingest,
 )
 from p2pfs.node.handlers.store_records import PartReader
+from p2pfs.node.handlers.write_encrypted import check_pin_name
 from p2pfs.node.transfer.ingest import Ingest
 
 

@@ -70,7 +70,8 @@ def stored(node: FakeNode, key: sse_c.CustomerKey, sizes: list[int]) -> tuple[Ob
 
 
 def read(node: FakeNode, obj: Object, key: sse_c.CustomerKey, start: int, length: int) -> Iterator[bytes]:
-    return encrypted_content.read(cast(NodeClient, node), obj, key.key, start, length)
+    content = encrypted_content.content_of(obj, key.key)
+    return map(bytes, content.decrypt(lambda *span: node.read(ANY, *span), start, start + length))
 
 
 @settings(max_examples=30)
