@@ -34,7 +34,8 @@ class Stream(NamedTuple):
     """Its plaintext size."""
 
 
-class Decryption(NamedTuple):
+@dataclass(slots=True)
+class Decryption:
     """The job of decrypting one segment. It is thread-safe."""
 
     cipher: Cipher

@@ -197,7 +197,7 @@ def test_folders_over_http(client: Client, url: str) -> None:
     assert rows == {key: (len(data), "AES256") for key, data in OBJECTS.items() if "/" not in key}
     assert b"wrapped" not in listed
     assert unpacked(get(f"{url}/api/v1/archive?path=s3://vault/d/").body) == {f"d/{k}": v for k, v in OBJECTS.items()}
-    assert sorted(archived(client.share("s3://vault/d/").url + "/").values()) == sorted(OBJECTS.values())
+    assert sorted(archived(client.share("s3://vault/d/").url.rstrip("/") + "/").values()) == sorted(OBJECTS.values())
 
 
 @pytest.mark.parametrize("node_decrypts", [True, False])

@@ -67,7 +67,7 @@ class EncryptedRow(FileRow):
 
     obj: Object
 
-    def _replace(self, /, **changes: Any) -> EncryptedRow:  # type: ignore[override]
+    def _replace(self, /, **changes: Any) -> EncryptedRow:
         return self.of(super()._replace(**changes), self.obj)
 
     @classmethod

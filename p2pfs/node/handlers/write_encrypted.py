@@ -62,7 +62,7 @@ def check_key(services: Services, session: Session, cid: CID, stored_size: int, 
 
     try:
         size = segments.plaintext_size(stored_size)
-        for _ in EncryptedContent.of(cid, [size], key).decrypt(read, size, size, services.send_threads.run):
+        for _ in EncryptedContent.of(cid, [size], key).decrypt(read, size, size):
             pass
     except errors.Corrupt as error:
         raise errors.Refused(f"{cid} is not encrypted with the given key: {error}") from None
