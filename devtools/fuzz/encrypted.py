@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from p2pfs.core.master_keys import key_text
 from p2pfs.crypt import directory_index, is_link, segments, without_key
 from p2pfs.crypt.directory_index import IndexRow
 from p2pfs.crypt.links import EncryptedLink
@@ -75,3 +76,8 @@ def check_index(rows: list[IndexRow]) -> None:
     assert len(list(directory_index.descendants(rows))) == len(rows)
     if rows and rows[0].kind != "leave":
         assert directory_index.find(rows, (rows[0].name,)) == rows[0]
+
+
+def check_master_keys(parsed: key_text.Parsed) -> None:
+    """Check that whatever was recovered from a key file makes an intact one."""
+    assert key_text.parse(key_text.encode(parsed.keys)) == (parsed.keys, True)

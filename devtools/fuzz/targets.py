@@ -14,6 +14,7 @@ from p2pfs.core import dashboard_stats
 from p2pfs.core.auth import invitation, tokens
 from p2pfs.core.ipld import dagpb, unixfs
 from p2pfs.core.ipld.cid import CID
+from p2pfs.core.master_keys import key_text
 from p2pfs.core.meta import pins
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.protocol import block_batch, stripe_messages, wire
@@ -382,6 +383,7 @@ TARGETS: dict[str, Target] = {
             max_bytes=256,
         ),
         Target("clock", parse_checkpoint, (), max_bytes=64),
+        Target("master-keys", key_text.parse, (), encrypted.check_master_keys, ("p2pfs master keys 1 ", " ", "\n")),
         Target("revoked", files.parse_revoked, (), files.check_revoked),
         Target(
             "invitation",

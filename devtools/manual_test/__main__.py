@@ -22,8 +22,8 @@ from devtools.manual_test.pages import Pages
 MACHINES = 4
 STEPS: tuple[Callable[..., None], ...] = (
     operating.install, using.content, using.encryption, using.http, using.clients, using.buckets, operating.inspect,
-    operating.ledger, operating.read_a_disk, operating.change, operating.alert, operating.disks, operating.parity,
-    operating.replace, operating.restore_data_dir, operating.restore,
+    operating.ledger, operating.master_keys, operating.read_a_disk, operating.change, operating.alert, operating.disks,
+    operating.parity, operating.replace, operating.restore_data_dir, operating.restore,
 )
 
 

@@ -193,6 +193,14 @@ def replace(page: Pages, a: Machine, b: Machine, c: Machine, d: Machine) -> None
     a.root(CHECK_MOVIE)
 
 
+def master_keys(page: Pages, a: Machine, b: Machine, *_: Machine) -> None:
+    """ENCRYPTION: manage master keys, which the service keeps beside its configuration."""
+    a.root("set -e\n" + page("p2pfs-cli s3 kms new payroll"))
+    a.root(page("p2pfs-cli s3 kms new NAME", NAME="mail"))
+    b.until("grep -q payroll /etc/p2pfs/keys/master-keys")
+    a.root(page("p2pfs-cli s3 kms import") + " | grep 'added  payroll version 1'")
+
+
 def restore_data_dir(page: Pages, a: Machine, *_: Machine) -> None:
     """STORE: the last node loses its data directory, and restores it from its disks."""
     a.root(f"systemctl stop p2pfs-node; find {DATA_DIR} -mindepth 1 -delete; ! systemctl start p2pfs-node")

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import time
 from typing import TYPE_CHECKING
 
+from p2pfs import errors
 from p2pfs.cli.invocation import Invocation, jsonable, plural, size
 
 if TYPE_CHECKING:
@@ -31,7 +33,20 @@ def export_buckets(call: Invocation) -> int:
         call.output.finding(f"the backup is missing the content of {plural(result.missing, 'object')}")
     for warning in result.warnings:
         call.output.finding(warning)
+    if result.master_keys:
+        _advise_on_master_keys(call, set(result.master_keys))
     return int(bool(result.missing or result.warnings))
+
+
+def _advise_on_master_keys(call: Invocation, needed: set[str]) -> None:
+    """Say that the backup needs master keys; to a nightly job only if one was never exported."""
+    with contextlib.suppress(errors.Unreachable, errors.DeadlinePassed):
+        needed = needed - {it.fingerprint for it in call.client.list_master_keys().versions if it.is_exported}
+    text = "its encrypted objects cannot be restored without the master keys, which are not in the backup"
+    if needed:
+        call.output.finding(f"warning: {text}; save them: p2pfs-cli s3 kms export FILE")
+    else:
+        call.output.remark(f"{text}; keep your export of them")
 
 
 def import_buckets(call: Invocation) -> int:

@@ -28,11 +28,16 @@ def _create(call: Invocation) -> int:
 
 
 def _rotate(call: Invocation) -> int:
+    """Make a new version. Exits with 1 if an earlier one is missing, so that its objects cannot be rewrapped."""
     new = call.client.rotate_master_key(call.options["NAME"], wait=call.options["--wait"])
     others = "existing ones are rewrapped" + ("" if call.options["--wait"] else " in the background")
     call.output.result(jsonable(new), f"new objects use {_label(new)}; {others}")
     call.output.remark(EXPORT_ADVICE)
-    return 0
+    versions = call.client.list_master_keys().versions
+    missing = [_label(it) for it in versions if it.name == new.name and it.state != "removed" and not it.members]
+    if missing:
+        call.output.finding(f"no reachable member has {', '.join(missing)}; its objects are not rewrapped")
+    return int(bool(missing))
 
 
 def _list(call: Invocation) -> int:

@@ -374,8 +374,8 @@ class S3Section:
     )
     master_key_file: Path | None = _option(
         value_types.OPTIONAL_PATH, "",
-        """Where this node keeps the master keys of server-side encryption; its folder must exist and be writable. Put
-        it on a disk without blocks. Empty: master-keys in data_dir, from where the keys are moved once this is set.""",
+        """The file that this node writes the master keys of server-side encryption to. Its folder must exist, on a disk
+        without blocks. Empty: master-keys in data_dir, from where the keys are moved once this is set.""",
     )
 
 

@@ -15,7 +15,7 @@ import docopt
 
 from p2pfs import errors
 from p2pfs.setup import service_user, system_files
-from p2pfs.setup.service_user import CONFIG_DIR, DATA_DIR, UNIT, USER
+from p2pfs.setup.service_user import CONFIG_DIR, DATA_DIR, KEYS_FOLDER, UNIT, USER
 from p2pfs.store.datadir import disk_error
 
 USAGE = """\
@@ -33,7 +33,7 @@ Options:
 """
 COMMAND_TIMEOUT_S = 60.0
 REMOVAL_NOTES = {
-    False: f"The user {USER}, {CONFIG_DIR} and {DATA_DIR} stay: they hold the node's data and identity.",
+    False: f"The user {USER}, {CONFIG_DIR} and {DATA_DIR} stay: they hold the node's data and keys.",
     True: "Configuration and data stay.",
 }
 NEXT_STEPS = {
@@ -90,7 +90,7 @@ def _installation(files: Mapping[Path, bytes | Path], per_user: bool) -> Iterato
         if not service_user.has_user():
             shell = "/usr/sbin/nologin"
             yield _command("useradd", "--system", "--user-group", "--home-dir", DATA_DIR, "--shell", shell, USER)
-        for folder, mode in ((CONFIG_DIR, "0750"), (DATA_DIR, "0700")):
+        for folder, mode in ((CONFIG_DIR, "0750"), (f"{CONFIG_DIR}/{KEYS_FOLDER}", "0700"), (DATA_DIR, "0700")):
             yield _command("install", "-d", "-o", USER, "-g", USER, "-m", mode, folder)
     yield from _systemctl(per_user, "daemon-reload")
 

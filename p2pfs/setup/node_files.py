@@ -15,8 +15,9 @@ from pathlib import Path
 from p2pfs import errors, ini
 from p2pfs.config import Config, load, new_secret, to_ini
 from p2pfs.node.members.identity import CLUSTER_FILE, Identity, check_disks_unused
-from p2pfs.setup.service_user import UNIT, is_service_config, switch_to_service_user
-from p2pfs.store.datadir import disk_error, lock_data_dir, prepare_data_dir, write_atomically
+from p2pfs.setup.service_user import KEYS_FOLDER, UNIT, is_service_config, switch_to_service_user
+from p2pfs.store import master_key_file
+from p2pfs.store.datadir import disk_error, lock_data_dir, make_folder, prepare_data_dir, sync_folder, write_atomically
 
 SECRET_FILE = "secret"
 LISTEN = "node.listen"
@@ -89,17 +90,31 @@ class NodeFiles:
         if not path_exists(self.secret_file):
             write_atomically(self.secret_file, "".join(f"{secret}\n" for secret in secrets).encode("utf-8"))
         config = load(None, [*options, *self.options, f"cluster.secret_file={self.secret_file}"])
+        if config.s3.master_key_file is None:
+            config = dataclasses.replace(config, s3=dataclasses.replace(config.s3, master_key_file=self._key_file()))
         identity = Identity(config.node.data_dir, config)
         config = dataclasses.replace(config, node=dataclasses.replace(config.node, id=identity.id))
         write_atomically(self.file, to_ini(config).encode("utf-8"))
         return config, identity
 
+    def _key_file(self) -> Path:
+        """Create the folder for master keys beside the configuration, which is often on a disk without blocks."""
+        folder = self.file.parent / KEYS_FOLDER
+        try:
+            make_folder(str(folder))
+            sync_folder(str(folder.parent))
+        except OSError as error:
+            raise disk_error(f"cannot make {folder}", error) from error
+        return folder / master_key_file.FILE
+
     def summary(self, config: Config) -> list[str]:
         """Return lines that describe the written files and how to start the node."""
-        width = max(len(str(path)) for path in (self.file, self.secret_file, config.node.data_dir)) + 2
+        key_file = config.s3.master_key_file
+        width = max(len(str(path)) for path in (self.file, self.secret_file, key_file, config.node.data_dir)) + 2
         lines = [
             f"  {self.file!s:<{width}}configuration, every option explained",
             f"  {self.secret_file!s:<{width}}the cluster's secret: anyone who can read it can join",
+            f"  {key_file!s:<{width}}master keys, once an S3 client asks for encryption",
             f"  {config.node.data_dir!s:<{width}}data, and this node's identity",
         ]
         if os.geteuid() == 0:

@@ -39,7 +39,8 @@ def restore(path: str, options: list[str]) -> list[str]:
     if any(member.state in ("alive", "suspect", "dead") for member in load_members(data_dir)):
         return lines
     return [
-        *lines, "It knows no other member. Once it runs, and you have checked `p2pfs-cli ls`, accept what it has:",
+        *lines, "The disks have no master keys: if `p2pfs-cli status` misses them, run `p2pfs-cli s3 kms import FILE`.",
+        "It knows no other member. Once it runs, and you have checked `p2pfs-cli ls`, accept what it has:",
         *(["  p2pfs-cli ledger accept-loss    # buckets are closed until then"] if LEDGER in manifest.files else []),
         f"  touch {shlex.quote(str(data_dir / ACCEPT_LOSS))}    # and restart the node",
     ]

@@ -9,6 +9,8 @@ from pathlib import Path
 UNIT = "p2pfs-node"
 USER = "p2pfs"
 CONFIG_DIR = "/etc/p2pfs"
+KEYS_FOLDER = "keys"
+"""The folder for master keys, beside a configuration file. The service can write nothing else in CONFIG_DIR."""
 DATA_DIR = "/var/lib/p2pfs"
 
 

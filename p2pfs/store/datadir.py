@@ -82,6 +82,18 @@ def has_full_sync(path: str) -> bool:
     return statfs[0] & 0xFFFFFFFF in _FULL_SYNC
 
 
+def file_system_type(path: str) -> str | None:
+    """Return the file system type from mountinfo (see proc(5)), or None if it is unavailable."""
+    with contextlib.suppress(OSError, IndexError):
+        device = os.stat(path).st_dev
+        device_id = f"{os.major(device)}:{os.minor(device)}"
+        with open("/proc/self/mountinfo", encoding="utf-8", errors="replace") as mounts:
+            for mount in mounts:
+                if mount.split()[2] == device_id:
+                    return mount.partition(" - ")[2].split()[0]
+    return None
+
+
 def sync_file_system(path: str) -> None:
     """Make all writes to the file system at `path` durable, provided that it `has_full_sync`. Raises OSError."""
     fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY)

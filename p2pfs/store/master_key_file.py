@@ -17,7 +17,7 @@ from pathlib import Path
 from p2pfs import errors
 from p2pfs.core.master_keys import key_text
 from p2pfs.core.master_keys.key_text import Key
-from p2pfs.store.datadir import disk_error, sync_folder, write_atomically
+from p2pfs.store.datadir import disk_error, file_system_type, sync_folder, write_atomically
 
 log = logging.getLogger(__name__)
 
@@ -42,6 +42,9 @@ def save(path: Path, added: Iterable[Key], erased: Collection[str] = ()) -> dict
     with _locked(path.parent):
         contents = {copy: _read(copy) for copy in _copies(path)}
         parsed = {data: key_text.parse(data) for data in set(contents.values()) if data is not None}
+        own, spare = contents.values()
+        if own and spare is None and key_text.HEADER not in own and not parsed[own].keys:
+            raise _foreign(path)
         found = (key for it in parsed.values() for key in it.keys)
         keys = {key.fingerprint: key for key in (*found, *added) if key.fingerprint not in erased}
         text = key_text.encode(sorted(keys.values(), key=lambda key: (key.name, key.version, key.material)))
@@ -72,15 +75,16 @@ def move(old: Path, new: Path) -> None:
     log.warning("moved the master keys from %s to %s; the old disk may keep traces, so rotate them", old, new)
 
 
-def shared_file_systems(path: Path, folders: Iterable[Path]) -> list[str]:
-    """Return those of `folders` that are on the file system of the key file."""
+def placement(path: Path, folders: Iterable[Path]) -> tuple[str, list[str]]:
+    """Return the type of the key file's file system, and those of `folders` that are on it too."""
     def device(folder: Path) -> int | None:
         with contextlib.suppress(OSError):
             return folder.stat().st_dev
         return None
 
-    own = device(Path(os.path.realpath(path)).parent)
-    return [str(folder) for folder in folders if own is not None and device(folder) == own]
+    parent = _copies(path)[0].parent
+    own = device(parent)
+    return file_system_type(str(parent)) or "", [str(it) for it in folders if own is not None and device(it) == own]
 
 
 def _copies(path: Path) -> tuple[Path, Path]:
@@ -97,8 +101,12 @@ def _read(path: Path) -> bytes | None:
     except OSError as error:
         raise disk_error(f"cannot read {path}", error) from error
     if data is None or len(data) > key_text.MAX_BYTES:
-        raise errors.Refused(f"{path} is not a file of master keys; move it away, or set [s3] master_key_file")
+        raise _foreign(path)
     return data
+
+
+def _foreign(path: Path) -> errors.Refused:
+    return errors.Refused(f"{path} is not a file of master keys; move it away, and the node writes its own")
 
 
 def _is_private(path: Path) -> bool:

@@ -47,6 +47,7 @@ VERBS: dict[str, tuple[str, int]] = {
     "store --name=more FILE": ("store", 0), "restore none": ("store", 3), "import FILE": ("store", 5),
     "rm none": ("admin", 3), "audit": ("admin", 0), "scrub": ("admin", 0), "gc --dry-run": ("admin", 0),
     "ls s3://": ("read", 0), "snapshot none": ("store", 3), "s3 key ls": ("admin", 0),
+    "s3 kms ls": ("admin", 0), "s3 kms export OUT": ("admin", 3),
     "s3 mb X": ("store", 2), "s3 rb none": ("store", 3),
     "share ls": ("store", 0), "share none": ("store", 3),
     "drain": ("admin", 8), "forget none": ("admin", 3), "grant --role=read -o OUT x": ("admin", 0),

@@ -28,7 +28,7 @@ def test_service_is_unprivileged() -> None:
     settings = dict(line.split("=", 1) for line in UNIT.read_text().splitlines() if re.match("[A-Za-z]+=", line))
     assert settings["User"] == settings["Group"] == "p2pfs"
     assert settings["UMask"] == "0077"
-    assert settings["ProtectSystem"] == "full" and "ReadWritePaths" not in settings
+    assert settings["ProtectSystem"] == "full" and settings["ReadWritePaths"] == "-/etc/p2pfs/keys"
     assert settings["SyslogLevel"] == "err", "what has no level says why a node could not start"
     assert settings["CapabilityBoundingSet"] == settings["AmbientCapabilities"] == ""
 
@@ -49,5 +49,6 @@ def test_disks_are_writable_and_none_is_required() -> None:
     text = UNIT.read_text()
     settings = dict(line.split("=", 1) for line in text.splitlines() if "=" in line and not line.startswith("#"))
     assert settings["ProtectSystem"] == "full"  # `strict` makes /mnt and /srv read-only
-    assert not {"RequiresMountsFor", "ReadWritePaths", "MountFlags"} & set(settings)
+    assert not {"RequiresMountsFor", "MountFlags"} & set(settings)
+    assert all(path.startswith("-/etc/") for path in settings["ReadWritePaths"].split())
     assert int(settings["TasksMax"]) > 2 * 24 * 72

@@ -131,7 +131,7 @@ class MasterKeysApi(ClientBase):
             raise errors.NotFound("no reachable member has a master key; nothing was written")
         text = key_text.encode(keys)
         _write_private(target, text if passphrase is None else key_export.encrypt(text, passphrase), force)
-        with contextlib.suppress(errors.Unreachable):  # without a majority, the warning to export merely stays
+        with contextlib.suppress(errors.Unreachable, errors.DeadlinePassed):  # no majority: only the warning stays
             self._ask_kms(deadline, do="exported", fingerprints=[key.fingerprint for key in keys])
         return ExportedKeys(target, len(keys), export.missing)
 

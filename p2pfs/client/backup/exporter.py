@@ -20,6 +20,7 @@ from p2pfs.core import ledger_merge
 from p2pfs.core.ipld import dag
 from p2pfs.core.ipld.branch import BlockLoader
 from p2pfs.core.ipld.cid import CID
+from p2pfs.core.master_keys.registry import seals
 from p2pfs.core.meta.buckets import BUCKET, OBJECT, VERSION, value_of
 from p2pfs.core.meta.ledger import Row
 from p2pfs.core.protocol import block_batch, wire
@@ -43,7 +44,7 @@ def export(
         copier = _Copier(calls, deadline, folder, verify, progress)
         missing = 0
         with read_dump(folder.new_dump) as dump:
-            kinds = collections.Counter(row.row_key.kind for row in dump.rows())
+            kinds, master_keys = _survey(dump)
             warning = dump.header.get("warning") or _regression_warning(dump, folder)
             for row, reason in copier.copy(dump) if content else ():
                 missing += 1
@@ -66,8 +67,17 @@ def export(
     return Exported(
         folder.path, kinds[BUCKET], sum(kinds[it] for it in ledger_merge.KEY_KINDS),
         kinds[OBJECT], kinds[VERSION], copier.new_blocks,
-        copier.new_bytes, missing, *removed, warnings,
+        copier.new_bytes, missing, *removed, warnings, master_keys=sorted(master_keys),
     )
+
+
+def _survey(dump: Dump) -> tuple[collections.Counter[str], set[str]]:
+    """Return the number of rows of each kind, and the fingerprints of the master keys that they need."""
+    kinds, master_keys = collections.Counter[str](), set[str]()
+    for row in dump.rows():
+        kinds[row.row_key.kind] += 1
+        master_keys.update(value["seal"]["master"] for _, value in seals([row]))
+    return kinds, master_keys
 
 
 def _regression_warning(dump: Dump, folder: BackupFolder) -> str:

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
+from p2pfs.client.extra_fields import ExtraFields
+
 
 class RowResult(NamedTuple):
     """The outcome for one bucket, access key, object or version."""
@@ -22,9 +24,7 @@ class RowResult(NamedTuple):
 OnRow = Callable[[RowResult], None]
 
 
-class Exported(NamedTuple):
-    """The result of exporting all buckets."""
-
+class _Exported(NamedTuple):
     path: str
     buckets: int
     access_keys: int
@@ -38,6 +38,13 @@ class Exported(NamedTuple):
     removed_exports: int
     removed_bytes: int
     warnings: list[str]
+
+
+class Exported(ExtraFields, _Exported):
+    """The result of exporting all buckets."""
+
+    master_keys: list[str] | None = None
+    """The fingerprints of the master keys that its encrypted objects need. The backup does not have these keys."""
 
 
 class Merged(NamedTuple):

@@ -24,7 +24,7 @@ from p2pfs.node.handlers.master_key_status import cluster_warnings
 from p2pfs.node.handlers.services import Services
 from p2pfs.node.members.peer_client import PeerClient
 from p2pfs.node.repair.disk_monitor import find_shared_devices
-from p2pfs.store.datadir import TEMP_SUFFIX
+from p2pfs.store.datadir import TEMP_SUFFIX, file_system_type
 from p2pfs.version import VERSION
 
 PROBE_TIMEOUT_S = 3.0
@@ -174,7 +174,7 @@ def _collect_facts(services: Services) -> dict[str, Any]:
 
 def _disk_facts(data_dir: str) -> dict[str, Any]:
     """Return the file system type, free inodes and the latency of a synced write. Runs in a native thread."""
-    result: dict[str, Any] = {"file_system": _file_system(data_dir)}
+    result: dict[str, Any] = {"file_system": file_system_type(data_dir)}
     with contextlib.suppress(OSError):
         fs_stat = os.statvfs(data_dir)
         result["free_files"] = fs_stat.f_favail if fs_stat.f_files else None
@@ -185,18 +185,6 @@ def _disk_facts(data_dir: str) -> dict[str, Any]:
         os.fsync(file.fileno())
         result["write_s"] = round(time.monotonic() - start, 3)
     return result
-
-
-def _file_system(path: str) -> str | None:
-    """Return the file system type from mountinfo (see proc(5)), or None if it is unavailable."""
-    with contextlib.suppress(OSError, IndexError):
-        device = os.stat(path).st_dev
-        device_id = f"{os.major(device)}:{os.minor(device)}"
-        with open("/proc/self/mountinfo", encoding="utf-8", errors="replace") as mounts:
-            for mount in mounts:
-                if mount.split()[2] == device_id:
-                    return mount.partition(" - ")[2].split()[0]
-    return None
 
 
 def _proc_bytes(path: str, name: str) -> int | None:

@@ -69,7 +69,7 @@ def _list(services: Services, request: Fields) -> Fields:
 def _export(services: Services, request: Fields) -> Fields:
     """Return every key that can be had, also without a majority and without its registration. Current ones are last."""
     keys, registry = services.master_keys, Registry()
-    with contextlib.suppress(errors.Unreachable):
+    with contextlib.suppress(errors.Unreachable, errors.DeadlinePassed):
         services.proposer.sync()
     with contextlib.suppress(errors.Unready):
         registry = keys.sync()

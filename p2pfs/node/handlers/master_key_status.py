@@ -13,6 +13,7 @@ from p2pfs.node.meta.keyring import KeyringState
 from p2pfs.node.meta.master_keys import RESTORE_ADVICE
 
 MAX_NAMED = 3
+VOLATILE_FS = ("tmpfs", "ramfs", "overlay")
 
 
 def master_key_problems(services: Services) -> list[Problem]:
@@ -59,7 +60,13 @@ def warnings(services: Services, registry: Registry, states: Mapping[str, Keyrin
             "do": RESTORE_ADVICE,
         }
     for id, state in sorted(states.items()) if versions else ():
-        if state.shared_with:
+        if state.file_system in VOLATILE_FS and not state.shared_with:
+            yield {
+                "node": cluster.name_of(id),
+                "what": f"its master keys ({state.path}) are on {state.file_system}, which may not survive a restart",
+                "do": "mount a volume there, and copy the file to it",
+            }
+        elif state.shared_with:
             yield {
                 "node": cluster.name_of(id),
                 "what": f"its master keys ({state.path}) are on the same file system as its blocks "

@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import logging
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -35,10 +35,11 @@ class KeyringState(NamedTuple):
     """The fingerprints of the keys in its file."""
     keys: list[Key]
     """The keys that were asked for, as far as it has them."""
-    path: str
-    error: str
+    path: str = ""
+    error: str = ""
     """Why it cannot write its file, if so."""
-    shared_with: list[str]
+    file_system: str = ""
+    shared_with: Sequence[str] = ()
     """Its folders of blocks that are on the same file system as the file."""
 
     def to_wire(self) -> bytes:
@@ -49,10 +50,8 @@ class KeyringState(NamedTuple):
     def from_wire(cls, body: bytes) -> KeyringState:
         """Decode a response. Raises ProtocolError."""
         fields = wire.parse_json(body, dict)
-        return cls(
-            texts(fields, "saved"), keys_in(fields), str(fields.get("path")), str(fields.get("error", "")),
-            texts(fields, "shared_with"),
-        )
+        path, error, file_system = (str(fields.get(name, "")) for name in ("path", "error", "file_system"))
+        return cls(texts(fields, "saved"), keys_in(fields), path, error, file_system, texts(fields, "shared_with"))
 
 
 class Keyring:
@@ -110,12 +109,12 @@ class Keyring:
     def handle(self, added: Collection[Key], wanted: Collection[str]) -> KeyringState:
         """Respond to KEYRING: save the keys that were sent, and return those that are wanted."""
         if wanted and not added:  # without the disk, which may hang
-            return KeyringState([], [self.keys[it] for it in wanted if it in self.keys], str(self.path), self.error, [])
+            return KeyringState([], [self.keys[it] for it in wanted if it in self.keys])
         self.save(added)
         config = self._config()
-        folders = map(Path, config.storage.disks or [config.node.data_dir])
-        shared_with = self._local.run(master_key_file.shared_file_systems, self.path, folders)
-        return KeyringState(self._saved, [], str(self.path), self.error, shared_with)
+        block_folders = config.storage.disks or [config.node.data_dir]
+        placement = self._local.run(master_key_file.placement, self.path, block_folders)
+        return KeyringState(self._saved, [], str(self.path), self.error, *placement)
 
     def _ask_peers(self, request: dict[str, Any]) -> dict[str, KeyringState]:
         body, states = wire.dump_json(request), {}

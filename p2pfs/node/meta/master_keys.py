@@ -41,8 +41,8 @@ class MasterKeys:
         self._cluster = ledger.raft_node.cluster
         self._stamp_ms = stamp_ms
         self._lock = green.Semaphore(1)
-        self._unregistered = b""
-        """A new key that too few members saved. The next attempt uses it, so that failures do not fill the files."""
+        self._next_default = os.urandom(KEY_BYTES)
+        """It stays the same while too few members can save it, so that failing requests do not fill the key files."""
 
     # --- for objects ---------------------------------------------------------------------------------
 
@@ -71,7 +71,9 @@ class MasterKeys:
             with self._lock:
                 self._ledger.proposer.refresh()
                 if name == DEFAULT_KEY and not self._current(name):
-                    self._generate(name, lambda named: not named.current)
+                    if wrapping.fingerprint_of(self._next_default) in self.registry().versions:
+                        self._next_default = os.urandom(KEY_BYTES)
+                    self._generate(name, lambda named: not named.current, self._next_default)
             if not (fingerprint := self._current(name)):
                 raise no_such_key(name)
         return self.key(fingerprint)
@@ -87,7 +89,7 @@ class MasterKeys:
         """Create a key, at random or from `material`. Raises Refused if it exists, unless it has that material."""
         with self._lock:
             if material is None:
-                version = self._generate(name, lambda named: not named.current)
+                version = self._generate(name, lambda named: not named.current, os.urandom(KEY_BYTES))
             else:
                 key = Key(name, 1, material)
                 version = self._register(key, lambda named: not named.current, is_exported=True)
@@ -102,7 +104,7 @@ class MasterKeys:
         """Give a key a new current version, to which the leader then rewraps all rows. Raises NotFound."""
         with self._lock:
             self.fresh_registry().existing(name)
-            version = self._generate(name, lambda named: bool(named.current))
+            version = self._generate(name, lambda named: bool(named.current), os.urandom(KEY_BYTES))
         if version is None:
             raise no_such_key(name)
         return version
@@ -147,16 +149,14 @@ class MasterKeys:
                 return True
         raise errors.Unready("the change of the master key was not accepted; check `p2pfs-cli status`, and try again")
 
-    def _generate(self, name: str, is_wanted: Callable[[NamedKey], bool]) -> Version | None:
-        """Make a random key the current version of a name, provided that `is_wanted` holds for the name's state."""
+    def _generate(self, name: str, is_wanted: Callable[[NamedKey], bool], material: bytes) -> Version | None:
+        """Make a new, random key the current version of a name, provided that `is_wanted` holds for the name's state."""
         registry = self._prepare()
         if not is_wanted(registry.named(name)):
             return None
         registry.check_room(1)
-        self._unregistered = self._unregistered or os.urandom(KEY_BYTES)
-        key = Key(name, registry.named(name).last + 1, self._unregistered)
+        key = Key(name, registry.named(name).last + 1, material)
         self._distribute([key])
-        self._unregistered = b""
         if (version := self._make_current(key, is_wanted, is_exported=False)) is None:  # another node was first
             unused = Version(key.fingerprint, name, 0, self._stamp_ms(), removed_at=self._stamp_ms(), is_erased=True)
             self.change(lambda it: it.named(name).change(unused, new=[key.fingerprint]))
@@ -231,7 +231,7 @@ class MasterKeys:
         self.keyring.fetch(kept)
         self.unavailable = kept - self.keyring.keys.keys()
         if (registry.versions.keys() - kept) & self.keyring.keys.keys():
-            with contextlib.suppress(errors.Unreachable):  # only the leader's word is a reason to erase
+            with contextlib.suppress(errors.Unreachable, errors.DeadlinePassed):  # an old ledger is no reason to erase
                 self.keyring.save(erased=erased)
         return registry
 

@@ -45,6 +45,8 @@ def test_init_writes_a_configuration_that_can_be_used(tmp_path: Path) -> None:
     loaded = config.load(file, [], {})
     assert (loaded.node.listen, loaded.node.zone, len(loaded.secrets)) == ("10.0.0.1:4801", "r1", 1)
     assert loaded.cluster.secret_file == tmp_path / "new" / "secret"
+    assert loaded.s3.master_key_file == tmp_path / "new" / "keys" / "master-keys"
+    assert stat.S_IMODE((tmp_path / "new" / "keys").stat().st_mode) == 0o700
     assert file.read_text() == config.to_ini(loaded)
     for path in (file, tmp_path / "new" / "secret", tmp_path / "data" / "identity.pem"):
         assert stat.S_IMODE(path.stat().st_mode) == 0o600

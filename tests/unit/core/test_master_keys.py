@@ -1,0 +1,80 @@
+"""Master keys: wrapping, names, the text form, its encryption, and the rows in the ledger."""
+
+from __future__ import annotations
+
+import base64
+
+import pytest
+
+from p2pfs import errors
+from p2pfs.core.master_keys import key_text, registry, wrapping
+from p2pfs.core.master_keys.key_text import Key
+from p2pfs.core.master_keys.registry import Registry
+from p2pfs.core.meta.ledger import Row, Txn
+from p2pfs.crypt import key_export, keys
+
+A, B, C = Key("default", 1, bytes(range(32))), Key("app", 2, b"b" * 32), Key("default", 1, b"c" * 32)
+
+
+def test_wrapping_is_rfc_3394() -> None:
+    object_key = bytes.fromhex("00112233445566778899AABBCCDDEEFF000102030405060708090A0B0C0D0E0F")  # section 4.6
+    seal = wrapping.wrap(A.material, object_key)
+    assert base64.b64decode(seal["wrapped"]).hex().upper() == (
+        "28C9F404C4B810F4CBCCB35CFB87F8263F5786E2D80ED326CBC7F0E71A99F43BFB988B9B7A02DD21"
+    )
+    assert seal["master"] == "acbabed653f5c1a9ddfda81d7bbd3e9a"  # from `openssl dgst -mac HMAC`
+    assert wrapping.unwrap(A.material, seal) == object_key
+    for material, damaged in ((B.material, seal), *((A.material, {"wrapped": it}) for it in ("", "!", 1, "QUFB"))):
+        with pytest.raises(errors.Corrupt):
+            wrapping.unwrap(material, damaged)
+
+
+@pytest.mark.parametrize(("key_id", "name"), [
+    ("app", "app"), ("arn:aws:kms:app", "app"), ("arn:aws:kms:us-east-1:123:key/app", "app"), ("alias/a/b", "a/b"),
+    ("arn:aws:kms:us-east-1:123:alias/app", "app"), ("alias/aws/s3", "default"),
+    *((it, None) for it in ("", "a b", "a\n", "ü", "-a", "a" * 129, "alias/alias/a", "arn:aws:s3:::a")),
+])
+def test_key_ids(key_id: str, name: str | None) -> None:
+    if name is None:
+        with pytest.raises(errors.UsageError):
+            wrapping.key_name(key_id)
+    else:
+        assert wrapping.key_name(key_id) == wrapping.key_name(name) == name
+
+
+def test_a_changed_byte_costs_at_most_one_key() -> None:
+    text = key_text.encode([A, B])
+    assert key_text.parse(text) == key_text.parse(b"\xef\xbb\xbf" + text.replace(b"\n", b"\r\n")) == ([A, B], True)
+    for index in range(len(text)):
+        parsed = key_text.parse(text[:index] + b"\0" + text[index + 1 :])
+        assert not parsed.is_intact and parsed.keys and {it.material for it in parsed.keys} <= {A.material, B.material}
+        assert not key_text.parse(text[: min(index, len(text) - 2)]).is_intact
+    assert repr(B.material) not in repr(B)
+
+
+def test_an_export_needs_its_passphrase(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(keys, "SCRYPT_LOG_N", keys.MIN_SCRYPT_LOG_N)
+    text = key_text.encode([A])
+    data = key_export.encrypt(text, b"right")
+    assert key_export.is_encrypted(data) and not key_export.is_encrypted(text) and not key_text.parse(data).keys
+    assert key_export.decrypt(data.replace(b"\n", b"\r\n"), b"right") == text
+    for damaged, passphrase in ((data, b"wrong"), (data[:-9], b"right"), (data.replace(b" 14 ", b" 99 "), b"right")):
+        with pytest.raises(errors.Corrupt):
+            key_export.decrypt(damaged, passphrase)
+
+
+def applied(*changes: Txn) -> Registry:
+    rows = {row_key: Row(row_key, 1, value) for change in changes for row_key, value in change.rows}.values()
+    return Registry(*([it for it in rows if it.row_key.kind == kind] for kind in reversed(registry.KINDS)))
+
+
+def test_an_imported_version_does_not_displace_the_current_one(monkeypatch: pytest.MonkeyPatch) -> None:
+    first = Registry().addition(A, 5, is_current=True, is_exported=False)
+    second = applied(first).addition(C, 6, is_current=False, is_exported=True)
+    both = applied(first, second)
+    assert [(it.fingerprint, it.number) for it in both.kept()] == [(A.fingerprint, 1), (C.fingerprint, 2)]
+    assert both.existing("default")[2:] == (A.fingerprint, 2, False)
+    assert A.material.hex() not in str(first)
+    monkeypatch.setattr(registry, "MAX_VERSIONS", 2)
+    with pytest.raises(errors.Refused, match="can have 2 versions"):
+        both.addition(B, 7, is_current=True, is_exported=False)
