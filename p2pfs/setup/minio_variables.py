@@ -2,13 +2,19 @@
 
 from __future__ import annotations
 
+import base64
+import contextlib
+import hmac
 import json
 import re
 from collections.abc import MutableMapping
 
 from p2pfs import errors, ini
+from p2pfs.core.master_keys import wrapping
+from p2pfs.core.master_keys.key_text import Key
 
 PREFIX = "MINIO_"
+KMS_KEY = "MINIO_KMS_SECRET_KEY"
 DOMAINS = "P2PFS_S3_DOMAINS"
 _DOWNLOAD = ({"GetBucketLocation", "ListBucket"}, {"GetObject"})
 _UPLOAD = (
@@ -23,7 +29,7 @@ _POLICIES: dict[str, tuple[set[str], set[str]]] = {
 _TLS = "UNSAFE: requests are not encrypted unless [gateway] tls_cert and tls_key are set"
 _ADVICE = {
     "KMS_AUTO_ENCRYPTION": "UNSAFE: objects are stored unencrypted until their bucket has a default (mc encrypt set)",
-    "KMS_": "UNSAFE: this key or key server is not used; back up the cluster's own master keys (p2pfs-cli s3 kms)",
+    "KMS_": "UNSAFE: no key server is used; back up the cluster's own master keys (p2pfs-cli s3 kms)",
     "SCHEME|CERT|OPTS": f"{_TLS}; the address is P2PFS_S3_LISTEN",
     "API_ROOT_ACCESS": "UNSAFE: the root key stays valid; leave it out of the environment, then p2pfs-cli s3 key rm",
     "POLICY_|ACCESS_MANAGEMENT": "UNSAFE: no external service is asked; only roles and bucket policies decide",
@@ -55,6 +61,22 @@ def anonymous_policy(bucket: str, name: str) -> str:
         for actions, resource in zip(_POLICIES[name], (bucket, f"{bucket}/*"), strict=True) if actions
     ]
     return json.dumps({"Version": "2012-10-17", "Statement": statements}) if statements else ""
+
+
+def master_keys(text: str) -> list[Key]:
+    """Return the master keys for a value of KMS_KEY, `NAME:BASE64`. Raises ConfigError.
+
+    MinIO uses that key for SSE-S3 too. So the default key is derived from it, and the variable is a backup of both.
+    """
+    if not text:
+        return []
+    name, _, encoded = text.rpartition(":")
+    with contextlib.suppress(ValueError, errors.UsageError):
+        key = Key(wrapping.key_name(name), 1, base64.b64decode(encoded, validate=True))
+        if len(key.material) == wrapping.KEY_BYTES:
+            default = Key(wrapping.DEFAULT_KEY, 1, hmac.digest(key.material, b"p2pfs 1 default master key", "sha256"))
+            return [key] if key.name == default.name else [key, default]
+    raise errors.ConfigError(f"{KMS_KEY}: expected a name, a colon and {wrapping.KEY_BYTES} bytes in base64")
 
 
 def translate_domain(environ: MutableMapping[str, str]) -> None:

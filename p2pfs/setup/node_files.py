@@ -90,7 +90,7 @@ class NodeFiles:
         if not path_exists(self.secret_file):
             write_atomically(self.secret_file, "".join(f"{secret}\n" for secret in secrets).encode("utf-8"))
         config = load(None, [*options, *self.options, f"cluster.secret_file={self.secret_file}"])
-        if config.s3.master_key_file is None:
+        if config.s3.master_key_file is None and not self.file.is_relative_to(config.node.data_dir):
             config = dataclasses.replace(config, s3=dataclasses.replace(config.s3, master_key_file=self._key_file()))
         identity = Identity(config.node.data_dir, config)
         config = dataclasses.replace(config, node=dataclasses.replace(config.node, id=identity.id))
@@ -109,7 +109,7 @@ class NodeFiles:
 
     def summary(self, config: Config) -> list[str]:
         """Return lines that describe the written files and how to start the node."""
-        key_file = config.s3.master_key_file
+        key_file = config.s3.master_key_file or config.node.data_dir / master_key_file.FILE
         width = max(len(str(path)) for path in (self.file, self.secret_file, key_file, config.node.data_dir)) + 2
         lines = [
             f"  {self.file!s:<{width}}configuration, every option explained",

@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 from p2pfs import errors, ini
 from p2pfs.config import Config, new_secret
 from p2pfs.core.auth import key_format
+from p2pfs.core.master_keys import key_text
 from p2pfs.core.meta.buckets import creation, is_bucket_name
 from p2pfs.core.protocol import wire
 from p2pfs.net.client_connection import Connection, connect
@@ -43,6 +44,7 @@ class S3Settings(NamedTuple):
     buckets: Mapping[str, str] = {}
     """The policy that each bucket is created with, or an empty string."""
     warnings: Sequence[str] = ()
+    master_keys: Sequence[key_text.Key] = ()
 
     def __repr__(self) -> str:
         return f"Wanted({self.access_key!r}, buckets={tuple(self.buckets)})"
@@ -70,7 +72,8 @@ def pop_settings(environ: MutableMapping[str, str]) -> S3Settings:
     buckets = _pop_buckets(environ, "MINIO_DEFAULT_BUCKETS")
     buckets |= {name: "" for name in _pop_buckets(environ, "P2PFS_S3_BUCKETS") if name not in buckets}
     minio_variables.translate_domain(environ)
-    return S3Settings(access_key, secret_key, buckets, minio_variables.pop_ignored(environ))
+    master_keys = minio_variables.master_keys(ini.unquote(_pop_value(environ, minio_variables.KMS_KEY)))
+    return S3Settings(access_key, secret_key, buckets, minio_variables.pop_ignored(environ), master_keys)
 
 
 def _pop_value(environ: MutableMapping[str, str], name: str) -> str:
@@ -132,6 +135,8 @@ def provision(config: Config, settings: S3Settings) -> S3Credentials:
     if ini.unquote(settings.secret_key) != settings.secret_key:
         log.warning("the S3 secret key in the environment is in quotes, which count as part of it")
     with contextlib.closing(connect(str(config.control_path), None, CONNECT_TIMEOUT_S, None)) as connection:
+        for master_key in settings.master_keys:  # first, before a client can cause a random default key
+            _ensure_master_key(connection, master_key)
         key = _ensure_key(connection, settings)
         for name, policy in settings.buckets.items():
             value = {"at": time.time_ns() // 1_000_000, **({"policy": policy} if policy else {})}
@@ -153,6 +158,18 @@ def _ensure_key(connection: Connection, settings: S3Settings) -> S3Credentials:
         _request(connection, "KEYS", do="remove", access_key=name)
     created = _request(connection, "KEYS", do="new", role=ROLE, access_key=name, secret_key=settings.secret_key)
     return S3Credentials(created["access_key"], created["secret_key"], is_generated=not settings.secret_key)
+
+
+def _ensure_master_key(connection: Connection, key: key_text.Key) -> None:
+    try:
+        _request(connection, "KMS", do="new", name=key.name, keys=key_text.encode([key]).decode())
+    except errors.Refused as error:
+        if error.is_retryable:
+            raise
+        log.warning(
+            "UNSAFE: %s is no backup of the master key %s (%s); use p2pfs-cli s3 kms export",
+            minio_variables.KMS_KEY, key.name, error,
+        )
 
 
 def _request(connection: Connection, verb: str, **fields: Any) -> dict[str, Any]:

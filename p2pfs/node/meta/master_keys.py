@@ -86,16 +86,15 @@ class MasterKeys:
     # --- changes -------------------------------------------------------------------------------------
 
     def create(self, name: str, material: bytes | None = None) -> Version:
-        """Create a key, at random or from `material`. Raises Refused if it exists, unless it has that material."""
+        """Create a key, at random or from `material`. Raises Refused if it exists, unless it has that material.
+
+        Members that have lost that material get it back.
+        """
         with self._lock:
             if material is None:
                 version = self._generate(name, lambda named: not named.current, os.urandom(KEY_BYTES))
             else:
-                key = Key(name, 1, material)
-                version = self._register(key, lambda named: not named.current, is_exported=True)
-                version = version or next(
-                    (it for it in self.registry().in_use(name) if it.fingerprint == key.fingerprint), None
-                )
+                version = self._register(Key(name, 1, material))
         if version is None:
             raise errors.Refused(f"there is a master key {name} already")
         return version
@@ -150,7 +149,7 @@ class MasterKeys:
         raise errors.Unready("the change of the master key was not accepted; check `p2pfs-cli status`, and try again")
 
     def _generate(self, name: str, is_wanted: Callable[[NamedKey], bool], material: bytes) -> Version | None:
-        """Make a new, random key the current version of a name, provided that `is_wanted` holds for the name's state."""
+        """Make new material the current version of a name, provided that `is_wanted` holds for its state."""
         registry = self._prepare()
         if not is_wanted(registry.named(name)):
             return None
@@ -162,14 +161,16 @@ class MasterKeys:
             self.change(lambda it: it.named(name).change(unused, new=[key.fingerprint]))
         return version
 
-    def _register(self, key: Key, is_wanted: Callable[[NamedKey], bool], is_exported: bool) -> Version | None:
+    def _register(self, key: Key) -> Version | None:
+        """Create a key from given material. Return its version, or None if the name exists without that material."""
         registry = self._prepare()
-        if not is_wanted(registry.named(key.name)):
-            return None
-        if (known := registry.versions.get(key.fingerprint)) and known.name != key.name:
+        known = registry.versions.get(key.fingerprint)
+        if known and known.name != key.name:
             raise errors.Refused(f"this key is known as {known.label} already")
-        self._distribute([key])
-        return self._make_current(key, is_wanted, is_exported)
+        if known in registry.in_use() or not registry.named(key.name).current:
+            self._distribute([key])
+            self._make_current(key, lambda named: not named.current, is_exported=True)
+        return next((it for it in self.registry().in_use() if it.fingerprint == key.fingerprint), None)
 
     def _make_current(self, key: Key, is_wanted: Callable[[NamedKey], bool], is_exported: bool) -> Version | None:
         def plan(registry: Registry) -> Txn | None:

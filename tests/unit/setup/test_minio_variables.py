@@ -45,9 +45,21 @@ def test_files_and_old_names(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
 
 
 def test_other_variables_are_named_without_their_values() -> None:
-    environ = {"MINIO_DOMAIN": "S3.example,b.example", "MINIO_KMS_SECRET_KEY": "hunter22", "MINIO_X": "hunter22"}
+    environ = {"MINIO_DOMAIN": "S3.example,b.example", "MINIO_KMS_KES_API_KEY": "hunter22", "MINIO_X": "hunter22"}
     kms, other = pop_settings(environ).warnings
-    assert kms.startswith("MINIO_KMS_SECRET_KEY is ignored: UNSAFE") and "hunter22" not in kms
+    assert kms.startswith("MINIO_KMS_KES_API_KEY is ignored: UNSAFE") and "hunter22" not in kms
     assert other == "MINIO_X is ignored"
     assert environ == {"P2PFS_S3_DOMAINS": "s3.example b.example"}
     assert pop_settings(environ | {"MINIO_DOMAIN": "c.example"}).warnings == ["MINIO_DOMAIN is ignored"]
+
+
+def test_the_kms_key_gives_a_named_and_a_default_key() -> None:
+    encoded = "a2tr" * 10 + "a2s="
+    environ = {"MINIO_KMS_SECRET_KEY": f'"my-key:{encoded}"'}
+    settings = pop_settings(environ)
+    named, default = settings.master_keys
+    assert (named.name, named.material, default.name) == ("my-key", b"k" * 32, "default")
+    assert default.material != named.material and not environ and not settings.warnings
+    for value in (encoded, f"a b:{encoded}", "my-key:a2tr", f"my-key:{encoded}ü"):
+        with pytest.raises(errors.ConfigError, match=r"32 bytes in base64$"):
+            pop_settings({"MINIO_KMS_SECRET_KEY": value})
