@@ -15,7 +15,7 @@ from p2pfs.client.api.store import StoreApi
 
 
 class Client(
-    StoreApi, GetApi, BucketsApi, DiffApi, NamesApi, AdminApi, DisksApi, RecoveryApi, SharesApi, MasterKeysApi
+    StoreApi, DiffApi, GetApi, BucketsApi, NamesApi, AdminApi, DisksApi, RecoveryApi, SharesApi, MasterKeysApi
 ):
     """A client of a p2pfs node, reached over its control socket or at HOST:PORT.
 
