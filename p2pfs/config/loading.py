@@ -8,7 +8,7 @@ from __future__ import annotations
 import dataclasses
 import os
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -45,7 +45,10 @@ def load(
     settings |= _from_environment(environ)
     settings |= _from_overrides(overrides)
     config = build_config(settings, environ)
-    return dataclasses.replace(config, secrets=_load_secrets(config, settings, environ))
+    return dataclasses.replace(
+        config, secrets=_load_secrets(config, settings, environ),
+        webhook_tokens=tuple(_load_webhook_tokens(config, settings, environ)),
+    )
 
 
 def merge_reloadable(old: Config, new: Config) -> tuple[Config, list[Option], list[Option]]:
@@ -64,11 +67,13 @@ def merge_reloadable(old: Config, new: Config) -> tuple[Config, list[Option], li
         )
         for section in SECTIONS
     }
-    merged = dataclasses.replace(old, secrets=new.secrets, **sections)
+    merged = dataclasses.replace(old, secrets=new.secrets, webhook_tokens=new.webhook_tokens, **sections)
     _check_consistency(merged, {})
     applied = [option for option in differing if option.reloadable]
     if old.secrets != new.secrets and not any(option.name.startswith("cluster.secret") for option in applied):
         applied.append(ALL_OPTIONS["cluster.secret_file"])  # The same file has new content.
+    if old.webhook_tokens != new.webhook_tokens and ALL_OPTIONS["s3.webhooks"] not in applied:
+        applied.append(ALL_OPTIONS["s3.webhooks"])
     return merged, applied, [option for option in differing if not option.reloadable]
 
 
@@ -217,6 +222,21 @@ def _load_secrets(config: Config, settings: Mapping[str, Setting], environ: Mapp
     if cluster.secret_file is None:
         return value_types.spellings(cluster.secret) if cluster.secret else ()
     return _read_secrets(cluster.secret_file, environ)
+
+
+def _load_webhook_tokens(
+    config: Config, settings: Mapping[str, Setting], environ: Mapping[str, str]
+) -> Iterator[tuple[str, Secret]]:
+    for webhook in config.s3.webhooks:
+        if webhook.ca_file is not None:
+            _read(str(webhook.ca_file), "certificate file")
+        if (path := webhook.token_file) is not None:
+            _require_file(path, f"the token_file of {webhook.name}", settings["s3.webhooks"].location)
+            _require_private(str(path), environ)
+            token = _read(str(path), "token file").strip(ini.PADDING)
+            if not re.fullmatch("[!-~]{1,8192}( [!-~]{1,8192})?", token):
+                raise errors.ConfigError(f"{path} must hold one line of ASCII: a token, or a scheme and a token")
+            yield webhook.name, Secret(token)
 
 
 def _require_file(path: Path, name: str, location: str) -> None:

@@ -19,6 +19,7 @@ from typing import Any, NamedTuple, TypeVar
 
 from p2pfs.config import value_types
 from p2pfs.config.value_types import Kind, Secret
+from p2pfs.config.webhooks import WEBHOOKS, Webhook
 
 T = TypeVar("T")
 NAME_PATTERN = r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}"
@@ -359,6 +360,21 @@ class S3Section:
         "Domains for virtual-hosted-style requests: BUCKET.s3.example.org. Path-style requests always work.",
         reloadable=True,
     )
+    webhooks: tuple[Webhook, ...] = _option(
+        WEBHOOKS, "",
+        """The targets that buckets may send events to (docs/EVENTS.md). token_file holds a bearer token, readable by
+        its owner only. `discard` as the URL deletes a target's events. Use the same on all nodes.""",
+        reloadable=True,
+    )
+    webhook_backlog: int = _option(
+        value_types.integer(1, 1_000_000), "100000",
+        "The limit on undelivered events for each webhook. Further ones are dropped. Use the same on all nodes.",
+        reloadable=True,
+    )
+    webhook_timeout: float = _option(
+        value_types.duration("100ms", "5m"), "10s",
+        "How long a webhook may take to accept one event before it is sent again.", reloadable=True,
+    )
 
 
 @dataclass(frozen=True)
@@ -390,6 +406,8 @@ class Config:
     log: LogSection = dataclasses.field(default_factory=LogSection)
     secrets: tuple[Secret, ...] = ()
     """The accepted cluster secrets from `secret` or `secret_file`, if any. This node uses the first."""
+    webhook_tokens: tuple[tuple[str, Secret], ...] = ()
+    """The content of each webhook's `token_file`, with the webhook's name."""
 
     @property
     def control_path(self) -> Path:

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple, Protocol
 from p2pfs import errors
 from p2pfs.core.auth import share_links
 from p2pfs.core.ipld.cid import CID
-from p2pfs.core.meta import ledger_conflicts, object_lock
+from p2pfs.core.meta import event_rules, events, ledger_conflicts, object_lock
 from p2pfs.core.meta.buckets import BUCKET, OBJECT, PARITY, PART, SCHEME, VERSION, is_bucket_name, split_name, value_of
 from p2pfs.core.meta.ledger import ABSENT, INCIDENT, MAX_SEQ, Row, RowKey, Txn
 from p2pfs.core.protocol import wire
@@ -107,7 +107,7 @@ class Scope(NamedTuple):
 
 def is_transient(kind: str) -> bool:
     """Return whether rows of this kind are specific to one cluster, so that an import skips them."""
-    return kind in (UPLOAD, PART, INCIDENT, share_links.KIND) or kind.startswith(ledger_conflicts.PREFIX)
+    return kind in (UPLOAD, PART, INCIDENT, share_links.KIND, *events.KINDS) or kind.startswith(ledger_conflicts.PREFIX)
 
 
 def describe(row: Row) -> dict[str, str]:
@@ -149,6 +149,7 @@ def check(row: Row) -> None:
     is_valid = all(type(it) is int and 0 <= it <= MAX_SEQ for it in numbers) and isinstance(lock, dict)
     if kind == BUCKET:
         is_valid &= not bucket and not version and is_bucket_name(key) and "at" in value
+        event_rules.rules_of(value)
     elif kind in KEY_KINDS:
         is_valid &= not bucket and not version and "at" in value
         is_valid &= all(isinstance(value.get(name), str) for name in ("role", "bucket", "secret"))

@@ -34,6 +34,7 @@ from p2pfs.node.meta.cluster_clock import ClusterClock
 from p2pfs.node.meta.gc_roots import GcRoots
 from p2pfs.node.meta.ledger_assembly import ReplicatedLedger
 from p2pfs.node.meta.lifecycle_worker import LifecycleWorker
+from p2pfs.node.meta.notifier import prepare_senders
 from p2pfs.node.meta.pending_records import PendingRecords
 from p2pfs.node.meta.replicated_catalog import ReplicatedCatalog
 from p2pfs.node.repair.disk_manager import DiskManager, use_disks
@@ -213,6 +214,7 @@ class Node:
         replicated_catalog = ReplicatedCatalog(catalog, cluster, self._data_dir / "catalog.jsonl", clock)
         anti_entropy = AntiEntropy(replicated_catalog, cluster, self._data_dir, config.repair.sync_interval)
         ledger = ReplicatedLedger(self._data_dir, cluster, config.repair.out_after)
+        ledger.notifier.configure(local.run(prepare_senders, config), config.s3.webhook_backlog)
         gc_roots = GcRoots(
             replicated_catalog, ledger.raft_node, ledger.check_collectable, self._replicas, ledger.checks.check_complete
         )
@@ -410,6 +412,7 @@ class Node:
         """Apply the settings that can change at runtime. Raises P2pfsError, in which case nothing has changed."""
         clusters, role = self.identity.clusters, self.config.node.control_rights
         replicas = self.config.cluster.replicas
+        senders = self.services.local.run(prepare_senders, config)
         self.services.local.run(self.identity.prepare, config)()
         if set(clusters) - set(self.identity.clusters):
             # Connections that were authenticated with a removed secret must reconnect, in both directions.
@@ -425,6 +428,7 @@ class Node:
                 self._server.close_disallowed(),
             )
         self.services.cluster.out_after_s = config.repair.out_after
+        self.services.ledger.notifier.configure(senders, config.s3.webhook_backlog)
         self.services.gossip.set_seeds(config.cluster.seeds)
         self.services.cluster.changed()
         self.services.replicated_catalog.catalog.max_records = config.storage.max_pins

@@ -7,7 +7,7 @@ A `Txn` is an atomic transaction that names the rows that must be unchanged sinc
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from json.encoder import encode_basestring_ascii
 from typing import Any, NamedTuple
 
@@ -17,6 +17,7 @@ MAX_ROWS = 1100
 """Limit for one transaction: a page of 1,000 rows plus related rows."""
 MAX_KEY_BYTES = 1024
 MAX_VALUE_BYTES = 16 * 1024
+MAX_ORIGIN_CHARS = 128
 MAX_SEQ = 2**63 - 1
 """The largest sequence number."""
 MIN_VERSION = -(2**63)
@@ -66,6 +67,15 @@ class Row(NamedTuple):
         return cls(_row_key(value[:4]), _number(value[4]), _row_value(value[5]))
 
 
+class Origin(NamedTuple):
+    """Who asked for a transaction, for the events that it causes (`core/meta/events.py`)."""
+
+    operation: str
+    access_key: str = ""
+    address: str = ""
+    request: str = ""
+
+
 class Txn(NamedTuple):
     """A transaction: rows to write or delete if all preconditions hold."""
 
@@ -74,38 +84,49 @@ class Txn(NamedTuple):
     """Preconditions: the expected `seq` of each row, or ABSENT, or THERE."""
     empty: tuple[tuple[str, str], ...] = ()
     """Preconditions: pairs of kind and bucket that must have no rows."""
+    origin: Origin | None = None
 
     @property
     def weight(self) -> int:
         """The larger of the encoded sizes of the rows and of the preconditions. A message needs at most twice this."""
         rows = sum(weight(*row) for row in self.rows)
-        return max(rows, sum(weight(row_key, None) for row_key, _ in self.seen))
+        seen = sum(weight(row_key, None) for row_key, _ in self.seen)
+        return max(rows, seen + (weight(RowKey(""), "".join(self.origin)) if self.origin else 0))
 
     def to_wire(self) -> dict[str, Any]:
         """Encode as a JSON object."""
         return {
             "rows": [[*row_key, value] for row_key, value in self.rows],
             "seen": [[*row_key, seq] for row_key, seq in self.seen], "empty": [list(pair) for pair in self.empty],
-        }
+        } | ({"origin": list(self.origin)} if self.origin else {})
 
     @classmethod
     def from_wire(cls, value: object) -> Txn:
         """Validate and decode a parsed JSON object. Raises ProtocolError, or TooBig for too many rows."""
-        rows, seen, empty = map(value.get, cls._fields) if isinstance(value, dict) else (None, None, None)
+        rows, seen, empty, origin = map(value.get, cls._fields) if isinstance(value, dict) else [None] * 4
         if not (isinstance(rows, list) and isinstance(seen, list) and isinstance(empty, list)):
-            raise errors.ProtocolError(f"a ledger transaction must have lists of {', '.join(cls._fields)}")
+            raise errors.ProtocolError("a ledger transaction must have lists of rows, seen, empty")
         if max(len(rows), len(seen), len(empty)) > MAX_ROWS:
             raise errors.TooBig(f"a transaction cannot have more than {MAX_ROWS} rows")
         return cls(
             tuple((row_key, _row_value(text)) for row_key, text in map(_keyed_item, rows)),
             tuple((row_key, _number(seq, EXISTS)) for row_key, seq in map(_keyed_item, seen)),
             tuple((row_key.kind, row_key.bucket) for row_key in map(_row_key, empty)),
+            None if origin is None else _origin(origin),
         )
 
 
 def weight(row_key: RowKey, value: str | None) -> int:
     """Return an upper bound on a row's size in a message, where an escaped character may take six bytes."""
     return 64 + len(encode_basestring_ascii(f"{row_key.kind}{row_key.bucket}{row_key.key}{value}"))
+
+
+def _origin(value: object) -> Origin:
+    if not isinstance(value, list) or len(value) != len(Origin._fields) or not all(
+        isinstance(it, str) and len(it) <= MAX_ORIGIN_CHARS for it in value
+    ):
+        raise errors.ProtocolError("a transaction's origin must be an operation, access key, address and request ID")
+    return Origin(*value)
 
 
 def _keyed_item(value: object) -> tuple[RowKey, object]:
@@ -160,6 +181,13 @@ class Overlay:
         if row_key in self._pending:
             return ABSENT if self._pending[row_key] is None else self._seq
         return self._before.get(row_key, ABSENT)
+
+    def current_value(self, row_key: RowKey, stored: Callable[[RowKey], Row | None]) -> str | None:
+        """Return the row's value, or None. `stored` looks a row up as it was before the batch."""
+        if row_key in self._pending:
+            return self._pending[row_key]
+        row = stored(row_key)
+        return None if row is None else row.value
 
     def try_apply(self, change: Txn, non_empty: Iterable[tuple[str, str]] = ()) -> RowKey | None:
         """Apply a transaction and return None, or change nothing and return the key of a failed precondition.

@@ -19,6 +19,7 @@ from p2pfs.gateway.s3.handlers import (
     list_uploads,
     list_versions,
     multipart,
+    notifications,
     object_attributes,
     objects,
     post_object,
@@ -118,6 +119,10 @@ OPERATIONS = (
               retention.configuration),
     Operation("PutObjectLockConfiguration", "PUT", BUCKET, "object-lock", ADMINISTER,
               "PutBucketObjectLockConfiguration", retention.configuration, _BODY),
+    Operation("GetBucketNotificationConfiguration", "GET", BUCKET, "notification", READ, "GetBucketNotification",
+              notifications.configuration),
+    Operation("PutBucketNotificationConfiguration", "PUT", BUCKET, "notification", ADMINISTER, "PutBucketNotification",
+              notifications.configuration, (*_BODY, notifications.SKIP_VALIDATION)),
     # Settings with Get, Put and Delete. At Amazon, the Put action also covers Delete.
     *(operation for name, subresource, action, handler in (
         ("PublicAccessBlock", "publicAccessBlock", "BucketPublicAccessBlock", access_control.public_access_block),
@@ -143,7 +148,6 @@ OPERATIONS = (
     *(operation for name, subresource, action in (
         ("BucketAccelerateConfiguration", "accelerate", "AccelerateConfiguration"),
         ("BucketLogging", "logging", "BucketLogging"),
-        ("BucketNotificationConfiguration", "notification", "BucketNotification"),
         ("BucketRequestPayment", "requestPayment", "BucketRequestPayment"),
     ) for operation in (
         Operation(f"Get{name}", "GET", BUCKET, subresource, READ, f"Get{action}", bucket_settings.fixed),

@@ -68,6 +68,7 @@ def rows(services: Services, session: Session, line: Line) -> None:
     - `policy`: the redundancy policy for new objects of this bucket, as `[data, parity]`.
     - `leaf_bytes`: the size up to which content is one leaf with this node's chunker, and so may be sent with WRITE.
     - `readiness`: whether writes would succeed, with and without this node.
+    - `webhooks`: the names in this node's `[s3] webhooks`.
     - `is_old_enough`: allow a stale read, without contacting the leader first.
     - `clock`, on its own: the node's `stamp_ms` and `confirmed_ms`.
     """
@@ -87,6 +88,8 @@ def rows(services: Services, session: Session, line: Line) -> None:
         response["readiness"] = readiness(services)
     if request.get("leaf_bytes"):
         response["leaf_bytes"] = profile(services.config.storage.chunker).min_leaf_bytes
+    if request.get("webhooks"):
+        response["webhooks"] = [webhook.name for webhook in services.config.s3.webhooks]
     while len(body := wire.dump_json(response)) > wire.MAX_BLOCK and len(page := response.get("rows", ())) > 1:
         response |= {"rows": page[: max(1, len(page) * wire.MAX_BLOCK // len(body))], "is_cut": True}
     session.reply(body)

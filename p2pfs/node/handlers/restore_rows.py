@@ -10,7 +10,7 @@ from p2pfs import errors
 from p2pfs.core import ledger_merge
 from p2pfs.core.content_coding import coding_of
 from p2pfs.core.ledger_merge import MISSING, NOT_APPLIED, SKIPPED, MergePolicy, RestorePlan, RestoreTarget
-from p2pfs.core.meta import ledger_conflicts
+from p2pfs.core.meta import events, ledger_conflicts
 from p2pfs.core.meta.buckets import PARITY, value_of
 from p2pfs.core.meta.ledger import ABSENT, FULL, Row, RowKey, Txn
 from p2pfs.core.protocol import wire
@@ -164,7 +164,7 @@ class Restorer:
             row_key = ledger_conflicts.conflict_key(self._history, row.row_key)
             rows.append((row_key, row.value))
             preconditions.append((row_key, ABSENT))
-        return Txn(tuple(rows), tuple(preconditions), plan.change.empty)
+        return Txn(tuple(rows), tuple(preconditions), plan.change.empty, events.RESTORE)
 
     @staticmethod
     def _preserved(item: RestoreItem, plan: RestorePlan) -> tuple[Row, ...]:

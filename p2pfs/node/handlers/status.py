@@ -170,6 +170,7 @@ def refresh_gauges(services: Services) -> None:
         _possible_replicas(services, find_shortage(members, suspects, services.config.cluster.replicas))
     )
     _refresh_raft(services)
+    services.ledger.notifier.refresh_metrics()
     refresh_disk_gauges(services)
     refresh_stripe_gauges(services)
     problems = own_problems(services)

@@ -9,7 +9,7 @@ from itertools import islice
 from pathlib import Path
 
 from p2pfs import errors
-from p2pfs.core.meta import ledger_conflicts
+from p2pfs.core.meta import events, ledger_conflicts
 from p2pfs.core.meta.ledger import INCIDENT, Row, RowKey, Txn
 from p2pfs.node.meta.ledger_checks import LedgerChecks
 from p2pfs.node.meta.proposer import Proposer, check_quota
@@ -87,7 +87,7 @@ def _conflicts(
 ) -> Iterator[tuple[RowKey, str | None]]:
     """Yield the rows of a discarded history that the current one has neither as a row nor as a conflict."""
     histories = {kind.split(":")[1] for kind, _ in reader.usage_by_bucket() if kind.startswith(ledger_conflicts.PREFIX)}
-    for row in (row for row in rows if discarded.is_conflict(row, reader)):
+    for row in (row for row in rows if row.row_key.kind not in events.KINDS and discarded.is_conflict(row, reader)):
         current, value = reader.row(row.row_key), row.value
         if row.row_key.kind.startswith((ledger_conflicts.PREFIX, INCIDENT)):
             if value is not None and current is None:

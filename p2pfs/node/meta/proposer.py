@@ -22,6 +22,7 @@ from p2pfs.net.client_connection import Connection
 from p2pfs.node.members.peer_client import PeerClient
 from p2pfs.node.meta.raft_node import LedgerUpdate, RaftNode, now_s
 from p2pfs.node.meta.raft_transport import Abandoned, call_while, member_of
+from p2pfs.store.meta.event_outbox import MAX_BACKLOG
 from p2pfs.store.meta.raft_storage import encode_command
 
 T = TypeVar("T")
@@ -54,6 +55,8 @@ class Proposer:
         known.
         """
         self.leader_is_silent = green.Event()
+        self.max_backlog = MAX_BACKLOG
+        """The limit on each webhook's undelivered events while this node leads."""
         self._raft_node = raft_node
         self._find_ledger = find_ledger
         self._outage = outage
@@ -220,16 +223,26 @@ class Proposer:
 
     def _commit_batch(self, parts: list[list[Txn]]) -> list[list[Outcome]]:
         """Commit one batch. Batches run serially, so each is checked against a table that has all earlier ones."""
+        changes = [commit for part in parts for commit in part]
+        outcomes = self._commit_entry(changes)
+        try:
+            while len(outcomes) < len(changes):
+                outcomes += self._commit_entry(changes[len(outcomes) :])
+        except errors.Unready as error:  # that would promise that nothing changed
+            raise errors.Unreachable(f"{error}; the change may or may not have been applied") from None
+        return _split_outcomes(outcomes, parts)
+
+    def _commit_entry(self, changes: list[Txn]) -> list[Outcome]:
+        """Commit as many of the changes as fit in one entry with their events, and return their outcomes."""
         raft_node, raft, term = self._raft_node, self._raft_node.raft, self._raft_node.raft.term
         before = self._proposed.seq if self._proposed.term == term else 0
         if not raft_node.wait_for(max(self.read_index(), before), COMMIT_S):
             raise errors.Unready("the previous change is not committed: voters do not answer, or a disk is slow")
-        changes = [commit for part in parts for commit in part]
-        rows, failed_keys = raft_node.run(raft_node.ledger.decide, changes, raft.applied.seq + 1)
+        rows, failed_keys = raft_node.run(raft_node.ledger.decide, changes, raft.applied.seq + 1, self.max_backlog)
         if raft is not raft_node.raft or raft.term != term:
             raise errors.Unready("the leader changed")
         seq = self._propose(encode_command(rows)) if rows else 0
-        return _split_outcomes([seq if row_key is None else row_key for row_key in failed_keys], parts)
+        return [seq if row_key is None else row_key for row_key in failed_keys]
 
     def _propose(self, body: bytes) -> int:
         raft = self._raft_node.raft

@@ -84,6 +84,8 @@ class RaftNode:
         self.on_change: Callable[[WriteResult], None] = lambda changed: None
         self.on_apply: Callable[[Sequence[LogEntry], AppliedState], None] = lambda entries, applied: None
         """Called on the hub after log entries were applied, with the entries and the new applied state."""
+        self.on_events: Callable[[], None] = lambda: None
+        """Called on the hub after a change, once any webhook has had an event."""
         self.group = green.Group("ledger")
         self.generation = 0
         """The table's generation. After it changes, the same sequence numbers may denote different changes."""
@@ -348,6 +350,8 @@ class RaftNode:
         self.on_apply(entries, applied)
         if changed.rows:
             self.on_change(changed)
+        if self.ledger.backlogs:
+            self.on_events()
         self._wake_waiters()
 
     def _wake_waiters(self) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import collections
 import json
+import time
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from itertools import chain
@@ -13,6 +14,7 @@ from typing import Any, NamedTuple
 
 from p2pfs import errors
 from p2pfs.core.content_coding import coding_of
+from p2pfs.core.meta.events import EVENT
 from p2pfs.core.meta.ledger import MIN_VERSION, Overlay, Row, RowKey, Txn
 from p2pfs.core.meta.ledger_dump import DIGEST_MASK, row_checksum
 from p2pfs.core.raft.log import AppliedState
@@ -20,6 +22,7 @@ from p2pfs.core.redundancy import Coding
 from p2pfs.store import age_clock
 from p2pfs.store.meta import ledger_schema as schema
 from p2pfs.store.meta.bucket_quotas import Quotas
+from p2pfs.store.meta.event_outbox import MAX_BACKLOG, Outbox
 from p2pfs.store.meta.ledger_reader import PURGED_KEY, STATEMENT_ROWS, DroppedContent, LedgerReader, WriteResult, values
 from p2pfs.store.meta.ledger_schema import KEY_COLUMNS, with_checksum
 from p2pfs.store.sqlite_transaction import transaction
@@ -68,17 +71,39 @@ class Ledger(LedgerReader):
             {"level": json.dumps(applied[:-1])} | ({"terms": json.dumps(applied.terms)} if with_terms else {})
         )
 
-    def decide(self, changes: Sequence[Txn], seq: int) -> tuple[list[Row], list[RowKey | None]]:
-        """Evaluate changes in order as entry `seq`. Return the resulting rows, and why each was rejected, or None."""
+    def decide(
+        self, changes: Sequence[Txn], seq: int, max_backlog: int = MAX_BACKLOG
+    ) -> tuple[list[Row], list[RowKey | None]]:
+        """Evaluate changes in order as entry `seq`. Return the resulting rows, and why each was rejected, or None.
+
+        The rows include events. If these fill the entry, the remaining changes get no result. A change that is too
+        large even alone is rejected like one that conflicts, so that its writer splits it.
+        """
         row_keys = {row_key for change in changes for row_key, _ in change.seen}
-        before = {row_key: row.seq for row_key, row in self.rows_at(row_keys).items()}
-        overlay, quotas = Overlay(before, seq), Quotas(self.row, lambda *group: self.usage(*group).bytes)
+        existing = self.rows_at(row_keys)
+        known: dict[RowKey, Row | None] = dict.fromkeys(row_keys) | existing
+
+        def stored(row_key: RowKey) -> Row | None:
+            if row_key not in known:
+                known[row_key] = self.row(row_key)
+            return known[row_key]
+
+        overlay = Overlay({row_key: row.seq for row_key, row in existing.items()}, seq)
+        quotas = Quotas(stored, lambda *group: self.usage(*group).bytes)
+        outbox = Outbox(self, lambda row_key: overlay.current_value(row_key, stored), max_backlog, time.time_ns())
 
         def evaluate(change: Txn) -> RowKey | None:
             return overlay.try_apply(change, [it for it in change.empty if self.after(RowKey(*it, "", MIN_VERSION), 1)])
 
-        rejections = [quotas.decide(change, evaluate) for change in changes]
-        return overlay.rows, rejections
+        rejections: list[RowKey | None] = []
+        for change in changes:
+            events = outbox.events(change)
+            if not outbox.reserve(change, events):
+                return overlay.rows + outbox.rows(seq), rejections or [RowKey(EVENT)]
+            rejections.append(quotas.decide(change, evaluate))
+            if rejections[-1] is None:
+                outbox.add(events)
+        return overlay.rows + outbox.rows(seq), rejections
 
     def write_rows(self, rows: Iterable[Row]) -> WriteResult:
         """Write rows, which must be ordered oldest first. Call this inside `writing`."""

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import NamedTuple, TypeVar
 
 from p2pfs import errors
-from p2pfs.core.meta import ledger_conflicts
+from p2pfs.core.meta import events, ledger_conflicts
 from p2pfs.core.meta.buckets import BUCKET
 from p2pfs.core.meta.ledger import FULL, INCIDENT, MAX_ROWS, Row, RowKey, Txn
 from p2pfs.core.raft.effects import LogWrite
@@ -25,6 +25,7 @@ from p2pfs.store.datadir import (
     is_data_dir,
     upgrade_format,
 )
+from p2pfs.store.meta.event_outbox import MAX_BACKLOG, Backlog, read_backlog
 from p2pfs.store.meta.ledger_journal import JournalDraft, JournalState, LedgerJournal
 from p2pfs.store.meta.ledger_reader import WriteResult
 from p2pfs.store.meta.ledger_reserve import RESERVE_BYTES, TERM_RESERVE_BYTES, LedgerReserve
@@ -58,6 +59,8 @@ class RaftStorage(Ledger):
         self.id = ""
         """Changes when the file is recreated or copied, since it may have lost votes and acknowledged entries."""
         self.alerts = Alerts()
+        self.backlogs: dict[str, Backlog] = {}
+        """The queue of each webhook that ever had an event. It is replaced, never changed, so any thread may read it."""
         self.clear_count = 0
         self._terms: object = None
         self._is_dir_marked = False
@@ -70,7 +73,7 @@ class RaftStorage(Ledger):
     def reload(self) -> None:
         """Refresh the cached attributes from the database."""
         self.id, self.is_partial = self.get_meta("id") or "", self.get_meta(PARTIAL_KEY) == "yes"
-        self._read_alerts()
+        self._read_summaries()
 
     def close(self) -> None:
         """Close the journal and the database."""
@@ -150,7 +153,7 @@ class RaftStorage(Ledger):
                 self.set_meta({FULL_TRANSFER_KEY: "yes" if applied.snapshot_seq else "no"})
 
         changed = self._change(rows, applied, write, prepare)
-        self._read_alerts()
+        self._read_summaries()
         return changed
 
     def mark_partial(self) -> None:
@@ -184,7 +187,9 @@ class RaftStorage(Ledger):
         if not self._is_dir_marked and applied.voters:
             self.mark_data_dir()
         if any(row.row_key.kind.startswith((INCIDENT, ledger_conflicts.PREFIX)) for row in changed.rows):
-            self._read_alerts()
+            self._read_summaries()
+        elif targets := {row.row_key.bucket for row in changed.rows if row.row_key.kind in events.KINDS}:
+            self.backlogs = self.backlogs | {target: read_backlog(self, target) for target in targets}
         return changed
 
     def mark_data_dir(self) -> None:
@@ -201,11 +206,10 @@ class RaftStorage(Ledger):
         self._is_dir_marked = True
         self.reserve.refill()
 
-    def _read_alerts(self) -> None:
-        count = sum(
-            usage.rows for (kind, _), usage in self.usage_by_bucket().items()
-            if kind.startswith(ledger_conflicts.PREFIX)
-        )
+    def _read_summaries(self) -> None:
+        groups = self.usage_by_bucket()
+        count = sum(usage.rows for (kind, _), usage in groups.items() if kind.startswith(ledger_conflicts.PREFIX))
+        self.backlogs = {target: read_backlog(self, target) for kind, target in groups if kind in events.KINDS}
         self.alerts = Alerts(tuple(self.after(RowKey(INCIDENT), MAX_ROWS)), count)
 
     # --- the journal ---------------------------------------------------------------------------------
@@ -219,7 +223,9 @@ class RaftStorage(Ledger):
 
     # --- a full disk ---------------------------------------------------------------------------------
 
-    def decide(self, changes: Sequence[Txn], seq: int) -> tuple[list[Row], list[RowKey | None]]:
+    def decide(
+        self, changes: Sequence[Txn], seq: int, max_backlog: int = MAX_BACKLOG
+    ) -> tuple[list[Row], list[RowKey | None]]:
         """Like `Ledger.decide`, but on a full disk keep the rest of the reserve for changes that free space."""
         writable_bytes = self.reserve.writable_bytes()
         fits = [
@@ -227,10 +233,11 @@ class RaftStorage(Ledger):
             for change in changes
         ]
         rows, rejections = super().decide(
-            [change for change, has_space in zip(changes, fits, strict=True) if has_space], seq
+            [change for change, has_space in zip(changes, fits, strict=True) if has_space], seq, max_backlog
         )
+        undecided = [index for index, has_space in enumerate(fits) if has_space][len(rejections) :]
         outcomes = iter(rejections)
-        return rows, [next(outcomes) if has_space else RowKey(FULL) for has_space in fits]
+        return rows, [next(outcomes) if it else RowKey(FULL) for it in fits[: min(undecided, default=None)]]
 
     def _commit(self, job: Callable[[], T], is_synced: bool = True) -> T:
         """Run `job` in a transaction. On a full disk, first reuse SQLite's WAL and then draw on the reserve."""

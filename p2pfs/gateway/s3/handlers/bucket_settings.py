@@ -156,7 +156,6 @@ def unsupported(request: S3Request) -> S3Response:
 
 FIXED: dict[str, tuple[str, list[tuple[str, Any]]]] = {
     "accelerate": ("AccelerateConfiguration", []), "logging": ("BucketLoggingStatus", []),
-    "notification": ("NotificationConfiguration", []),
     "requestPayment": ("RequestPaymentConfiguration", [("Payer", "BucketOwner")]),
 }
 """Settings that are the same for every bucket, each with its response document."""

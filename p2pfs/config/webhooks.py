@@ -1,0 +1,67 @@
+"""The value of `[s3] webhooks`: the named targets of event notifications."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+from typing import NamedTuple
+from urllib.parse import urlsplit
+
+from p2pfs import errors
+from p2pfs.config.value_types import PATH, Kind
+
+DISCARD = "discard"
+"""In place of a URL: delete this webhook's events."""
+MAX_WEBHOOKS = 64
+ALLOWED = "NAME URL [token_file=PATH] [ca_file=PATH], separated by commas or lines; or empty"
+_FILES = ("token_file", "ca_file")
+
+
+class Webhook(NamedTuple):
+    """A target of event notifications."""
+
+    name: str
+    url: str
+    token_file: Path | None = None
+    ca_file: Path | None = None
+
+    def __str__(self) -> str:
+        return " ".join([self.name, self.url, *(f"{it}={getattr(self, it)}" for it in _FILES if getattr(self, it))])
+
+
+def _parse_all(text: str) -> tuple[Webhook, ...]:
+    webhooks = tuple(_parse(*entry.split()) for entry in re.split("[,\n]", text) if entry.strip())
+    if not len(webhooks) == len({it.name for it in webhooks}) <= MAX_WEBHOOKS:
+        raise errors.UsageError(f"there may be up to {MAX_WEBHOOKS} webhooks, with different names")
+    return webhooks
+
+
+def _parse(name: str, url: str = "", *options: str) -> Webhook:
+    # Messages quote only a valid name: a token may have been written anywhere else.
+    if not re.fullmatch(r"\w[\w.-]{0,62}", name, re.ASCII) or not url:
+        raise errors.UsageError(f"a webhook needs a name of letters, digits and _.-, then a URL; allowed: {ALLOWED}")
+    if url != DISCARD and not _is_url(url):
+        raise errors.UsageError(
+            f"the URL of {name} must be http:// or https://, in ASCII, without a user, password or fragment"
+        )
+    files = {key: path for key, _, path in (option.partition("=") for option in options)}
+    if len(files) < len(options) or not all(key in _FILES and path for key, path in files.items()):
+        raise errors.UsageError(f"the URL of {name} may only be followed by token_file=PATH and ca_file=PATH")
+    if "ca_file" in files and not url.lower().startswith("https:"):
+        raise errors.UsageError(f"{name} has a ca_file, so its URL must be https://")
+    return Webhook(name, url, **{key: PATH.parse(path) for key, path in files.items()})
+
+
+def _is_url(text: str) -> bool:
+    try:
+        url = urlsplit(text)
+        return (
+            url.scheme in ("http", "https") and bool(re.fullmatch(r"[\w.:-]{1,253}", url.hostname or ""))
+            and bool((url.hostname or "").encode("idna")) and url.port != 0 and "@" not in url.netloc
+            and bool(re.fullmatch("[!-~]+", text)) and "#" not in text
+        )
+    except ValueError:
+        return False
+
+
+WEBHOOKS = Kind[tuple[Webhook, ...]]("webhooks", ALLOWED, _parse_all, lambda webhooks: ", ".join(map(str, webhooks)))

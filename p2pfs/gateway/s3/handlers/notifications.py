@@ -1,0 +1,120 @@
+"""Handles a bucket's notification configuration. Its rules can only name webhooks that the operator configured."""
+
+from __future__ import annotations
+
+import itertools
+import uuid
+from collections.abc import Collection
+from typing import Any
+from xml.etree.ElementTree import Element
+
+from p2pfs.core.meta.event_rules import MAX_ID_CHARS, MAX_RULES, MAX_TARGETS, SERVICES, Rule, is_arn
+from p2pfs.core.meta.ledger import MAX_KEY_BYTES
+from p2pfs.gateway.s3.error_codes import S3Error
+from p2pfs.gateway.s3.handlers.objects import xml_response
+from p2pfs.gateway.s3.request import S3Request
+from p2pfs.gateway.s3.response import S3Response
+from p2pfs.gateway.s3.xml_documents import read, value_at
+
+SKIP_VALIDATION = "x-amz-skip-destination-validation"
+MC_DEFAULT = {"s3:ObjectCreated:*", "s3:ObjectRemoved:*", "s3:ObjectAccessed:*"}
+"""What `mc event add` sends without `--event`. Only this set may name reads, which are never reported."""
+_FILTER = "Filter/S3Key/FilterRule"
+_ELEMENTS = " ".join(
+    f"{kind}Configuration{path}" for kind in SERVICES for path in (
+        "*", "/Id", f"/{kind}", "/Event*", "/Filter", "/Filter/S3Key", f"/{_FILTER}*", f"/{_FILTER}/Name",
+        f"/{_FILTER}/Value",
+    )
+)
+
+
+def configuration(request: S3Request) -> S3Response:
+    """Handle GetBucketNotificationConfiguration and PutBucketNotificationConfiguration."""
+    bucket = request.backend.bucket(request.bucket)
+    if request.method == "GET":
+        return xml_response("NotificationConfiguration", [_element(Rule(**it)) for it in bucket.notifications])
+    if request.headers.get(SKIP_VALIDATION, "false").lower() not in ("true", "false"):
+        raise _invalid(f"{SKIP_VALIDATION} must be true or false", SKIP_VALIDATION, request.headers[SKIP_VALIDATION])
+    rules = read_rules(request.document())
+    if rules:
+        request.backend.require_upgraded("event notification")
+        _check_targets(rules, request.node.rows(webhooks=True, is_old_enough=True).get("webhooks", ()))
+    request.backend.update_bucket(bucket, notifications=[rule._asdict() for rule in rules])
+    return S3Response(status=200)
+
+
+def _check_targets(rules: list[Rule], known: Collection[str]) -> None:
+    for rule in rules:
+        if rule.target not in known:
+            raise _invalid(
+                f"Unable to validate the following destination configurations: this node has no webhook "
+                f"{rule.target} in [s3] webhooks", rule.kind, rule.arn,
+            )
+
+
+def read_rules(body: bytes) -> list[Rule]:
+    """Parse a NotificationConfiguration. Raises S3Error MalformedXML, InvalidArgument or NotImplemented."""
+    items = read(body, "NotificationConfiguration", _ELEMENTS)
+    if len(items) > MAX_RULES:
+        raise S3Error("InvalidArgument", f"A bucket may have up to {MAX_RULES} notification configurations")
+    rules = list(map(_read_rule, items))
+    if len({rule.target for rule in rules}) > MAX_TARGETS:
+        raise S3Error("InvalidArgument", f"A bucket may notify up to {MAX_TARGETS} webhooks")
+    for one, other in itertools.combinations(rules, 2):
+        if one.id == other.id:
+            raise _invalid("Same ID used for multiple configurations. IDs must be unique", "Id", one.id)
+        if one.overlaps(other):
+            raise S3Error("InvalidArgument", (
+                "Configuration is ambiguously defined. Cannot have overlapping suffixes in two rules if the prefixes "
+                "are overlapping for the same event type and webhook"
+            ))
+    return rules
+
+
+def _read_rule(item: Element) -> Rule:
+    kind = item.tag.removesuffix("Configuration")
+    events = [(it.text or "").strip() for it in item.findall("Event")]
+    rule = Rule(value_at(item, "Id") or str(uuid.uuid4()), kind, value_at(item, kind), events, **_read_filter(item))
+    if not rule.arn or not events:
+        raise S3Error("MalformedXML", f"A {item.tag} must have a {kind} and an Event")
+    if len(rule.id) > MAX_ID_CHARS:
+        raise _invalid(f"An ID may have up to {MAX_ID_CHARS} characters", "Id", rule.id)
+    if not is_arn(rule.arn):
+        raise _invalid(
+            "The ARN is not well formed: use arn:p2pfs:sqs::NAME:webhook or arn:minio:sqs::NAME:webhook", kind, rule.arn
+        )
+    for event in () if set(events) == MC_DEFAULT else dict.fromkeys(events):
+        if not rule.emits(event):
+            raise _invalid(f"The event is not supported for notifications: {event[:80]}", "Event", event)
+    return rule
+
+
+def _read_filter(item: Element) -> dict[str, str]:
+    filters: dict[str, str] = {}
+    for it in item.iterfind(_FILTER):
+        name, value = value_at(it, "Name").lower(), it.findtext("Value", "")
+        if name not in ("prefix", "suffix"):
+            raise _invalid("filter rule name must be either prefix or suffix", "Name", name)
+        if name in filters:
+            raise _invalid(f"Cannot specify more than one {name} rule in a filter", "Name", name)
+        if len(value.encode()) > MAX_KEY_BYTES:
+            raise _invalid(f"Size of filter rule value cannot exceed {MAX_KEY_BYTES} bytes in UTF-8", "Value", value)
+        if "*" in value:  # MinIO takes it for a wildcard
+            raise _invalid("A filter has no wildcards: write the prefix or suffix without *", "Value", value)
+        filters[name] = value
+    return filters
+
+
+def _element(rule: Rule) -> tuple[str, Any]:
+    filters = [
+        ("FilterRule", [("Name", name), ("Value", value)])
+        for name, value in (("prefix", rule.prefix), ("suffix", rule.suffix)) if value
+    ]
+    return f"{rule.kind}Configuration", [
+        ("Id", rule.id), (rule.kind, rule.arn), *(("Event", event) for event in rule.events),
+        ("Filter", [("S3Key", filters)] if filters else None),
+    ]
+
+
+def _invalid(message: str, name: str, value: str) -> S3Error:
+    return S3Error("InvalidArgument", message, ArgumentName=name, ArgumentValue=value[:256])

@@ -1,0 +1,142 @@
+"""Keeps undelivered events in the ledger. The leader adds them to the Raft entry of the change that causes them.
+
+A webhook's events are rows of the kind `event`, with its name as their bucket and a slot of a ring as their version.
+Slots are reused so that the tombstones of delivered events are bounded. Its row of the kind `outbox` has the next slot.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import json
+from collections.abc import Callable, Iterable, Sequence
+from typing import NamedTuple
+
+from p2pfs import errors
+from p2pfs.core.meta import event_messages, event_rules
+from p2pfs.core.meta.buckets import BUCKET, OBJECT, VERSION, value_of
+from p2pfs.core.meta.event_messages import QueuedEvent
+from p2pfs.core.meta.event_rules import Rule
+from p2pfs.core.meta.events import EVENT, OUTBOX, events_of
+from p2pfs.core.meta.ledger import Row, RowKey, Txn, weight
+from p2pfs.core.raft.messages import MAX_BODY_BYTES
+from p2pfs.store.meta.ledger_reader import LedgerReader
+
+SLOTS = 2**20
+MAX_BACKLOG = 100_000
+"""The default limit on a webhook's undelivered events."""
+_COUNTER_BYTES = 512
+"""An upper bound on the weight of an `outbox` row."""
+_SEQUENCER_BYTES = 40
+
+Addressed = list[tuple[str, QueuedEvent]]
+"""Events with the names of their webhooks."""
+
+
+class Backlog(NamedTuple):
+    """The state of one webhook's queue. All but `pending` is the value of its `outbox` row."""
+
+    pending: int = 0
+    slot: int = 0
+    """The slot of the next event. The oldest event is in the first occupied slot from here on."""
+    sequencer: int = 0
+    """That of the newest event: the time in nanoseconds, but always increasing."""
+    dropped: int = 0
+    """The events that were ever dropped because the backlog was full."""
+    dropped_lately: int = 0
+    """Those since the backlog was last empty."""
+
+
+def read_backlog(reader: LedgerReader, target: str) -> Backlog:
+    """Return the state of a webhook's queue."""
+    row = reader.row(RowKey(OUTBOX, target))
+    fields = {name: field for name, field in value_of(row).items() if name in Backlog._fields} if row else {}
+    return Backlog(reader.usage(EVENT, target).rows, **fields)
+
+
+def oldest(reader: LedgerReader, target: str, limit: int) -> list[Row]:
+    """Return a webhook's oldest undelivered events, in order."""
+    with reader.read_transaction():
+        slot = read_backlog(reader, target).slot
+        rows = reader.after(RowKey(EVENT, target, "", slot - 1), limit)
+        wrapped = reader.after(RowKey(EVENT, target, "", -1), limit - len(rows))
+    return rows + [row for row in wrapped if row.row_key.version < slot]
+
+
+@functools.lru_cache(256)
+def bucket_rules(value: str | None) -> Sequence[Rule]:
+    """Return the rules in the value of a bucket's row. Invalid ones emit nothing, and must not stop writes."""
+    with contextlib.suppress(errors.Malformed):
+        return event_rules.rules_of(json.loads(value or "{}"))
+    return ()
+
+
+class Outbox:
+    """Collects the events of a batch of changes that are evaluated in order."""
+
+    def __init__(
+        self, reader: LedgerReader, current: Callable[[RowKey], str | None], max_backlog: int, now_ns: int
+    ) -> None:
+        """`current` returns a row's value after the changes that were accepted so far."""
+        self._reader = reader
+        self._current = current
+        self._max_backlog = max_backlog
+        self._now_ns = now_ns
+        self._backlogs: dict[str, Backlog] = {}
+        self._free_slots: dict[str, int] = {}
+        self._rows: list[tuple[RowKey, str]] = []
+        self._unweighed: list[Txn] = []
+        self._weight = 0
+
+    def events(self, change: Txn) -> Addressed:
+        """Return the events that a change would cause. Call this before it is applied."""
+        names = {row_key.bucket for row_key, _ in change.rows if row_key.kind in (OBJECT, VERSION)}
+        rules = {name: it for name in names if (it := bucket_rules(self._current(RowKey(BUCKET, "", name))))}
+        return [
+            (rule.target, event_messages.queued(event, rule, name, change.origin, self._now_ns // 1_000_000))
+            for event in events_of(change, rules, self._current)
+            for rule, name in event_rules.matching(rules[event.bucket], event.name, event.key)
+        ] if rules else []
+
+    def reserve(self, change: Txn, events: Addressed) -> bool:
+        """Take room in the Raft entry for a change and its events, or return False if there is too little."""
+        if not (events or self._weight):  # without events a batch always fits, and weighing takes time
+            self._unweighed.append(change)
+            return True
+        needed = sum(weight(*row) for it in (*self._unweighed, change) for row in it.rows)
+        needed += sum(weight(RowKey(EVENT, target), it.value()) + _SEQUENCER_BYTES for target, it in events)
+        needed += _COUNTER_BYTES * len({target for target, _ in events} - self._backlogs.keys())
+        if self._weight + needed > MAX_BODY_BYTES:
+            return False
+        self._weight += needed
+        self._unweighed.clear()
+        return True
+
+    def add(self, events: Iterable[tuple[str, QueuedEvent]]) -> None:
+        """Queue the events of an accepted change. Those for a webhook with a full backlog are only counted."""
+        for target, event in events:
+            pending, slot, sequencer, dropped, lately = self._backlogs.get(target) or self._load(target)
+            if pending < self._max_backlog and self._free_slots[target]:
+                sequencer = max(sequencer + 1, self._now_ns)
+                self._rows.append((RowKey(EVENT, target, "", slot), event._replace(sequencer=sequencer).value()))
+                self._free_slots[target] -= 1
+                backlog = Backlog(pending + 1, (slot + 1) % SLOTS, sequencer, dropped, lately if pending else 0)
+            else:
+                backlog = Backlog(pending, slot, sequencer, dropped + 1, lately + 1)
+            self._backlogs[target] = backlog
+
+    def _load(self, target: str) -> Backlog:
+        backlog = read_backlog(self._reader, target)
+        # An event that keeps being refused stays while later ones go, so the next slot may be taken below the limit.
+        starts = (backlog.slot - 1, -1) if backlog.pending else ()
+        first = next((row for it in starts for row in self._reader.after(RowKey(EVENT, target, "", it), 1)), None)
+        self._free_slots[target] = SLOTS if first is None else (first.row_key.version - backlog.slot) % SLOTS
+        return backlog
+
+    def rows(self, seq: int) -> list[Row]:
+        """Return the rows to add to the entry `seq`."""
+        counters = [
+            (RowKey(OUTBOX, target), json.dumps(dict(zip(Backlog._fields[1:], backlog[1:], strict=True))))
+            for target, backlog in self._backlogs.items()
+        ]
+        return [Row(row_key, seq, value) for row_key, value in (*self._rows, *counters)]
