@@ -83,6 +83,8 @@ def _handle(request: S3Request) -> S3Response:
         version_id = request.query.get("versionId", "")
         authorization.authorize(request, operation.right, operation.action, request.bucket, request.key, version_id)
         authorization.authorize_inputs(request, operation.action)
+    if request.method in ("PUT", "POST", "DELETE"):
+        request.backend = request.backend.for_origin(request.origin(operation.name))
     return operation.handler(request)
 
 

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Sequence
 from typing import Any
 
 from p2pfs.core.meta.buckets import OBJECT
-from p2pfs.core.meta.ledger import ABSENT, EXISTS, MAX_ROWS, MIN_VERSION, RowKey, Txn, weight
+from p2pfs.core.meta.ledger import ABSENT, EXISTS, MAX_ROWS, MIN_VERSION, Origin, RowKey, Txn, weight
 from p2pfs.gateway.common.node_client import NodeClient
 
 MAX_WEIGHT = 200 * 1024
@@ -38,6 +38,7 @@ class BatchTransaction:
         self._reads: dict[RowKey, int] = {}
         self._writes: dict[RowKey, str | None] = {}
         self._read_weight = self._write_weight = 0
+        self._origin: Origin | None = None
         self._is_synced = False
         self.stamp_ms = node.stamp_ms
         self.confirmed_ms = functools.cache(lambda: node.confirmed_ms())  # an earlier time ends no retention early
@@ -66,6 +67,7 @@ class BatchTransaction:
 
     def change(self, change: Txn) -> int:
         """Stage a change that is based on rows read through this transaction."""
+        self._origin = change.origin
         for row_key, _ in change.seen:
             self._read(row_key)
         for row_key, value in change.rows:
@@ -79,7 +81,7 @@ class BatchTransaction:
         if not self._writes:
             self._is_synced = False
             return list(map(_seq, self._fetch(list(self._reads)))) == list(self._reads.values())
-        outcome = self._node.change(Txn(tuple(self._writes.items()), tuple(self._reads.items())))
+        outcome = self._node.change(Txn(tuple(self._writes.items()), tuple(self._reads.items()), origin=self._origin))
         return not isinstance(outcome, RowKey)
 
     def _read(self, row_key: RowKey) -> WireRow | None:

@@ -15,7 +15,7 @@ from typing import Any
 
 from p2pfs import errors
 from p2pfs.core.meta import buckets, object_lock
-from p2pfs.core.meta.ledger import ABSENT, EXISTS, MAX_SEQ, Row, RowKey, Txn
+from p2pfs.core.meta.ledger import ABSENT, EXISTS, MAX_SEQ, Origin, Row, RowKey, Txn
 from p2pfs.core.swim.versions import BUCKET_SERVICES, require_version
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.ttl_cache import TtlCache
@@ -43,6 +43,7 @@ class Backend:
     def __init__(self, node: NodeClient) -> None:
         self._node: NodeClient | BatchTransaction = node
         self._client = node
+        self._origin: Origin | None = None
         self.small_objects = SmallObjects(node)
         self.reads = ObjectReads(node)
         self._policy_cache: TtlCache[str] = TtlCache(MAX_CACHED_BUCKETS)
@@ -54,6 +55,17 @@ class Backend:
         view = copy.copy(self)
         view._node = transaction
         return view
+
+    def for_origin(self, origin: Origin) -> Backend:
+        """Return a view whose writes tell the leader who made them, in buckets with notification rules."""
+        view = Backend.__new__(Backend)  # copy.copy takes five times as long
+        view.__dict__ = vars(self) | {"_origin": origin}
+        return view
+
+    def _transaction(
+        self, bucket: BucketInfo, writes: Iterable[tuple[RowKey, str | None]], *seen: tuple[RowKey, int]
+    ) -> Txn:
+        return Txn(tuple(writes), seen, (), self._origin if bucket.notifications else None)
 
     # --- buckets -------------------------------------------------------------------------------------
 
@@ -230,7 +242,7 @@ class Backend:
                 (bucket_row_key(bucket_name), EXISTS), (row_key, ABSENT if latest is None else latest.seq),
                 *((it.version_row_key(bucket_name), it.seq) for it in older),
             )
-            if not isinstance(self._node.change(Txn(tuple(writes), read_set)), RowKey):
+            if not isinstance(self._node.change(self._transaction(bucket, writes, *read_set)), RowKey):
                 return result
         raise S3Error("ConditionalRequestConflict", Key=key)
 
@@ -251,8 +263,8 @@ class Backend:
         change: Txn | None = None
         written = new.replace(id=new.at * 1000)
         if check is None and not cached.versioning and not new.lock:
-            change = Txn(
-                ((written.row_key(bucket_name), written.value()),), ((bucket_row_key(bucket_name), cached.seq),)
+            change = self._transaction(
+                cached, [(written.row_key(bucket_name), written.value())], (bucket_row_key(bucket_name), cached.seq)
             )
         if content is not None:
             stored = self.small_objects.write(bucket_name, content, change)
@@ -325,10 +337,10 @@ class Backend:
         """Update a version's metadata with the function `update`, whether or not the version is still current."""
         row_key = obj.row_key(bucket) if self._is_latest(bucket, obj) else obj.version_row_key(bucket)
         for _ in range(MAX_ATTEMPTS):
-            _, (current,) = self.read_rows(bucket, row_key)
+            settings, (current,) = self.read_rows(bucket, row_key)
             if current is None or current.id != obj.id:
                 raise S3Error("NoSuchKey", Key=obj.key)
-            change = Txn(((row_key, update(current).value()),), ((row_key, current.seq),))
+            change = self._transaction(settings, [(row_key, update(current).value())], (row_key, current.seq))
             if not isinstance(self._node.change(change), RowKey):
                 return
         raise S3Error("OperationAborted", Key=obj.key)

@@ -11,6 +11,7 @@ from werkzeug.wrappers import Request
 
 from p2pfs import errors
 from p2pfs.core.auth.rights import ROLES, Right
+from p2pfs.core.meta.ledger import MAX_ORIGIN_CHARS, Origin
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.ttl_cache import TtlCache
 from p2pfs.gateway.http.parser import Body
@@ -171,6 +172,10 @@ class S3Request:
             scope = f"bucket{'s' * (len(self.bucket_scope) > 1)} {', '.join(self.bucket_scope)}"
             return S3Error("AccessDenied", f"This access key is for the {scope} only")
         return None
+
+    def origin(self, operation: str) -> Origin:
+        """Return what events say about this request. Raises S3Error for an invalid signature."""
+        return Origin(operation, self.access_key, self._environ.get("REMOTE_ADDR", "")[:MAX_ORIGIN_CHARS], self.id)
 
     def payload(self, *extra: str) -> Payload:
         """Return the body as a verifying stream that also computes the checksums named in `extra`."""

@@ -15,8 +15,8 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from p2pfs import errors
-from p2pfs.core.meta import object_lock
-from p2pfs.core.meta.buckets import BUCKET, OBJECT, PART, VERSION, delete_rows, value_of
+from p2pfs.core.meta import events, object_lock
+from p2pfs.core.meta.buckets import BUCKET, OBJECT, PART, VERSION, Rows, delete_rows, value_of
 from p2pfs.core.meta.ledger import Row, RowKey, Txn
 from p2pfs.node.meta import orphaned_uploads
 from p2pfs.node.meta.proposer import Proposer
@@ -103,7 +103,7 @@ class LifecycleWorker:
             if days is None or due_ms(value_of(row)["at"], days) <= now_ms:
                 older = functools.partial(self._rows, VERSION, bucket.row_key.key, row.row_key.key)
                 changed = delete_rows(bucket, row.row_key.key, row, older, now_ms)
-                self._proposer.commit(Txn(tuple(changed), ((row.row_key, row.seq), (bucket.row_key, bucket.seq))))
+                self._commit(bucket, row, changed)
                 count += 1
         return count
 
@@ -139,8 +139,12 @@ class LifecycleWorker:
             yield self._raft_node.read(lambda it, key=key: it.row(RowKey(OBJECT, name, key))), older  # type: ignore[misc]
 
     def _drop(self, bucket: Row, row: Row) -> int:
-        self._proposer.commit(Txn(((row.row_key, None),), ((row.row_key, row.seq), (bucket.row_key, bucket.seq))))
+        self._commit(bucket, row, [(row.row_key, None)])
         return 1
+
+    def _commit(self, bucket: Row, expired: Row, changed: Rows) -> None:
+        seen = (expired.row_key, expired.seq), (bucket.row_key, bucket.seq)
+        self._proposer.commit(Txn(tuple(changed), seen, origin=events.EXPIRY))
 
     def _abort_uploads(self, bucket: str, rules: list[dict[str, Any]], now_ms: int) -> int:
         """Abort uploads that are too old, then remove parts that belong to no upload."""
