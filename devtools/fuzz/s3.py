@@ -7,10 +7,21 @@ import io
 from collections.abc import Callable
 from datetime import UTC, datetime
 
-from p2pfs.gateway.s3 import addressing, form_parser, inputs, object_lock_xml, policies, signing, xml_documents
+from p2pfs.gateway.s3 import (
+    addressing,
+    default_encryption,
+    form_parser,
+    inputs,
+    object_lock_xml,
+    policies,
+    signing,
+    sse,
+    xml_documents,
+)
 from p2pfs.gateway.s3.error_codes import S3Error
-from p2pfs.gateway.s3.handlers import copy_object, cors, lifecycle, post_object
+from p2pfs.gateway.s3.handlers import copy_object, cors, lifecycle, notifications, post_object
 from p2pfs.gateway.s3.payload import Payload
+from p2pfs.gateway.s3.website_config import read_website
 
 NOW = datetime(2026, 1, 2, 3, 4, 5, tzinfo=UTC)
 KEY = signing.SigningKey(b"key", "20260102T030405Z", "20260102/p2pfs/s3/aws4_request", "0" * 64)
@@ -22,7 +33,10 @@ READERS: dict[bytes, Callable[[bytes], object]] = {
     b"<Versioning": xml_documents.read_versioning,
     b"<Tagging": xml_documents.read_tagging,
     b"<Lifecycle": lifecycle.read_rules,
+    b"<ServerSide": default_encryption.from_xml,
     b"<CORS": cors.read_rules,
+    b"<Notification": notifications.read_rules,
+    b"<Website": read_website,
     b"<ObjectLock": object_lock_xml.read_configuration,
     b"<Retention": lambda body: object_lock_xml.read_retention(body, 0),
     b"<LegalHold": object_lock_xml.read_hold,
@@ -38,7 +52,7 @@ def parse_request(data: bytes) -> signing.SignatureClaim | None:
     addressing.parse_address(path, headers.get("host", ""), ["s3.example"])
     if copy_object.SOURCE in headers:
         copy_object.parse_source(headers[copy_object.SOURCE])
-    inputs.from_query(method, query, headers)
+    sse.requested_settings(inputs.from_query(method, query, headers)[1], {})
     return signing.parse_signature(method, path, query, headers, NOW)
 
 

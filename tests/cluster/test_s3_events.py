@@ -155,7 +155,8 @@ def test_a_thousand_long_keys_deleted_at_once_for_two_webhooks(site: Site) -> No
     assert len(response["Deleted"]) == 1000
     site.s3.delete_bucket(Bucket=bucket)  # its events are still delivered
     site.settle()
-    assert names_by_key(site.main.of(bucket)) == names_by_key(site.other.of(bucket)) == dict.fromkeys(keys, [DELETE])
+    for receiver in (site.main, site.other):
+        assert names_by_key(receiver.of(bucket)) == {key: [DELETE] for key in keys}
 
 
 def test_configuration_is_returned_and_removed(site: Site) -> None:

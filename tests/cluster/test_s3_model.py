@@ -41,6 +41,7 @@ HARMLESS = {
     r"PutBucketPolicy\.ConfirmRemoveSelfBucketAccess": "no policy keeps the role admin from replacing it",
     r".*\.TransitionDefaultMinimumObjectSize": "rules with transitions are refused",
     r".*\.OptionalObjectAttributes": "it asks for the restore status, and no object is archived",
+    r".*\.SkipDestinationValidation": "no test message is ever sent",
     r"CopyObject\.AnnotationDirective": "no object has annotations",
     r"Put\w+Acl\..*(DisplayName|EmailAddress|Type)": "the ID or the URI beside it says who is meant",
     r"(CompleteMultipartUpload|ListParts)\.SSECustomer(Algorithm|Key)":

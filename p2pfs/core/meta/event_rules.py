@@ -12,7 +12,7 @@ MAX_RULES = 100
 MAX_TARGETS = 8
 """Limit for one bucket, so that a write and its events always fit in one Raft entry."""
 MAX_ID_CHARS = 255
-SERVICES = {"Queue": "sqs", "Topic": "sns", "CloudFunction": "lambda"}
+KINDS = ("Queue", "Topic", "CloudFunction")
 """The kinds of rules in S3's XML. They all lead to a webhook."""
 NAMES = (
     *(f"ObjectCreated:{how}" for how in ("Put", "Post", "Copy", "CompleteMultipartUpload")),
@@ -27,7 +27,7 @@ MINIO_NAMES = {
     "ObjectRetention:Put": "ObjectCreated:PutRetention",
 }
 """The names that MinIO reports instead. They apply to rules with an ARN in its form."""
-_ARN = re.compile(rf"arn:(?:minio|p2pfs):(?:{'|'.join(SERVICES.values())}):[\w-]{{0,63}}:([\w.-]{{1,63}}):webhook", re.A)
+_ARN = re.compile(r"arn:(minio|p2pfs):(sqs|sns|lambda):[\w-]{0,63}:[\w.-]{1,63}:webhook", re.ASCII)
 
 
 class Rule(NamedTuple):
@@ -35,7 +35,7 @@ class Rule(NamedTuple):
 
     id: str
     kind: str
-    """A key of SERVICES."""
+    """One of KINDS."""
     arn: str
     events: list[str]
     """Event types as the client wrote them, such as `s3:ObjectCreated:*`."""
@@ -93,7 +93,7 @@ def _is_valid(rule: Rule) -> bool:
     return (
         isinstance(rule.events, list)
         and all(isinstance(it, str) for it in (rule.id, rule.kind, rule.arn, rule.prefix, rule.suffix, *rule.events))
-        and rule.kind in SERVICES and is_arn(rule.arn) and len(rule.id) <= MAX_ID_CHARS
+        and rule.kind in KINDS and is_arn(rule.arn) and len(rule.id) <= MAX_ID_CHARS
     )
 
 

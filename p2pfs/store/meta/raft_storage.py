@@ -60,7 +60,7 @@ class RaftStorage(Ledger):
         """Changes when the file is recreated or copied, since it may have lost votes and acknowledged entries."""
         self.alerts = Alerts()
         self.backlogs: dict[str, Backlog] = {}
-        """The queue of each webhook that ever had an event. It is replaced, never changed, so any thread may read it."""
+        """The queue of each webhook that ever had an event. Replaced as a whole, so any thread may read it."""
         self.clear_count = 0
         self._terms: object = None
         self._is_dir_marked = False

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import itertools
-import uuid
+import secrets
 from collections.abc import Collection
 from typing import Any
 from xml.etree.ElementTree import Element
 
-from p2pfs.core.meta.event_rules import MAX_ID_CHARS, MAX_RULES, MAX_TARGETS, SERVICES, Rule, is_arn
+from p2pfs.core.meta.event_rules import KINDS, MAX_ID_CHARS, MAX_RULES, MAX_TARGETS, Rule, is_arn
 from p2pfs.core.meta.ledger import MAX_KEY_BYTES
 from p2pfs.gateway.s3.error_codes import S3Error
 from p2pfs.gateway.s3.handlers.objects import xml_response
@@ -21,7 +21,7 @@ MC_DEFAULT = {"s3:ObjectCreated:*", "s3:ObjectRemoved:*", "s3:ObjectAccessed:*"}
 """What `mc event add` sends without `--event`. Only this set may name reads, which are never reported."""
 _FILTER = "Filter/S3Key/FilterRule"
 _ELEMENTS = " ".join(
-    f"{kind}Configuration{path}" for kind in SERVICES for path in (
+    f"{kind}Configuration{path}" for kind in KINDS for path in (
         "*", "/Id", f"/{kind}", "/Event*", "/Filter", "/Filter/S3Key", f"/{_FILTER}*", f"/{_FILTER}/Name",
         f"/{_FILTER}/Value",
     )
@@ -74,7 +74,7 @@ def read_rules(body: bytes) -> list[Rule]:
 def _read_rule(item: Element) -> Rule:
     kind = item.tag.removesuffix("Configuration")
     events = [(it.text or "").strip() for it in item.findall("Event")]
-    rule = Rule(value_at(item, "Id") or str(uuid.uuid4()), kind, value_at(item, kind), events, **_read_filter(item))
+    rule = Rule(value_at(item, "Id") or secrets.token_hex(8), kind, value_at(item, kind), events, **_read_filter(item))
     if not rule.arn or not events:
         raise S3Error("MalformedXML", f"A {item.tag} must have a {kind} and an Event")
     if len(rule.id) > MAX_ID_CHARS:
