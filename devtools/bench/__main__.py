@@ -23,6 +23,7 @@ from devtools.bench.aws import aws
 from devtools.bench.bench import FULL_MIB, Bench
 from devtools.bench.delay import delay
 from devtools.bench.encrypted import encrypted
+from devtools.bench.events import events
 from devtools.bench.failover import failover
 from devtools.bench.four_clients import four
 from devtools.bench.growth import doubling, holes, large_get, sparse
@@ -51,7 +52,7 @@ SLOW: dict[str, Callable[[Bench], None]] = {
     row.__name__: row
     for row in (
         heal, audit, doubling, sparse, holes, attack, delay, workers, http, inside, s3, lists, aws, shared, daily,
-        failover, hdds, hdds_slow, hdd_nodes, hang, parity, parity_space, parity_repair, large_get,
+        failover, hdds, hdds_slow, hdd_nodes, hang, parity, parity_space, parity_repair, large_get, events,
     )
 }
 """Benchmarks that take minutes per run or need extra programs. They run only when named."""

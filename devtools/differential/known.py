@@ -127,6 +127,20 @@ KNOWN = (
           "", "Which of the general codes a malformed checksum or date gets."),
 )
 
+EVENT_FIELDS = {
+    "eventTime": "It differs between any two requests.",
+    "s3.object.sequencer": "The same.",
+    "s3.object.versionId": "The same; only its presence is compared.",
+    "responseElements.": "The request ID differs, and the other fields describe MinIO's deployment.",
+    "awsRegion": "MinIO has no region unless one is set.",
+    "s3.configurationId": "MinIO always says Config, and not the rule's ID.",
+    "s3.bucket.ownerIdentity": "MinIO names the caller, and not the bucket's owner.",
+    "requestParameters.principalId": "MinIO's own; userIdentity has the same.",
+    "requestParameters.region": "MinIO's own.",
+    "source.": "MinIO's own: the client's address again, and its User-Agent.",
+}
+"""The fields in which events may differ, by their prefix. tests/cluster/test_s3_events_minio.py compares the rest."""
+
 AVOIDED = {
     "A copy inherits the source's storage class.":
         "The copy uses the destination bucket's default storage class and does not inherit the storage class of the "

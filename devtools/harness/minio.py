@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 
 from devtools.harness.cluster import READY_S, free_port, wait_until
@@ -20,11 +20,11 @@ SETTINGS = {
 
 
 @contextlib.contextmanager
-def running(folder: Path) -> Iterator[int]:
+def running(folder: Path, settings: Mapping[str, str] = {}) -> Iterator[int]:
     """Run a server with its data in `folder`, without console or update check, and yield its port."""
     port = free_port()
     folder.mkdir(parents=True, exist_ok=True)
-    environment = {"PATH": os.environ["PATH"], "HOME": str(folder), **SETTINGS}
+    environment = {"PATH": os.environ["PATH"], "HOME": str(folder), **SETTINGS, **settings}
     command = ["minio", "server", f"--address=127.0.0.1:{port}", f"--certs-dir={folder}/certs", f"{folder}/data"]
     log = folder / "minio.log"
     with log.open("ab") as output, subprocess.Popen(command, env=environment, stdout=output, stderr=output) as process:

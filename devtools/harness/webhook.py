@@ -81,3 +81,12 @@ def names_by_key(messages: list[Message]) -> dict[str, list[str]]:
     for message in messages:
         names.setdefault(object_of(message)["key"], []).append(message["EventName"].removeprefix("s3:"))
     return names
+
+
+def rules_document(*targets: str, partition: str = "p2pfs") -> bytes:
+    """Return a NotificationConfiguration that sends creations and removals to these webhooks."""
+    rules = "".join(
+        f"<QueueConfiguration><Id>{target}</Id><Queue>arn:{partition}:sqs::{target}:webhook</Queue>"
+        "<Event>s3:ObjectCreated:*</Event><Event>s3:ObjectRemoved:*</Event></QueueConfiguration>" for target in targets
+    )
+    return f"<NotificationConfiguration>{rules}</NotificationConfiguration>".encode()

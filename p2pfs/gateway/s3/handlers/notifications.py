@@ -64,9 +64,9 @@ def read_rules(body: bytes) -> list[Rule]:
         if one.id == other.id:
             raise _invalid("Same ID used for multiple configurations. IDs must be unique", "Id", one.id)
         if one.overlaps(other):
-            raise S3Error("InvalidArgument", (
-                "Configuration is ambiguously defined. Cannot have overlapping suffixes in two rules if the prefixes "
-                "are overlapping for the same event type and webhook"
+            raise S3Error("InvalidArgument", (  # `mc event add --ignore-existing` looks for this text
+                "An object key name filtering rule defined with overlapping prefixes, overlapping suffixes, or "
+                "overlapping combinations of prefixes and suffixes for the same event types."
             ))
     return rules
 

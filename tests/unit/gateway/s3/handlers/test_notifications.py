@@ -1,0 +1,52 @@
+"""Validation of a bucket's notification configuration."""
+
+from __future__ import annotations
+
+import pytest
+
+from p2pfs.gateway.s3.error_codes import S3Error
+from p2pfs.gateway.s3.handlers.notifications import read_rules
+
+
+def rule(events: str = "ObjectCreated:*", *filters: str, target: str = "p2pfs:sqs::a", more: str = "") -> str:
+    pairs = "".join(
+        "<FilterRule><Name>{}</Name><Value>{}</Value></FilterRule>".format(*it.split("=")) for it in filters
+    )
+    types = "".join(f"<Event>s3:{it}</Event>" for it in events.split())
+    return (
+        f"<QueueConfiguration><Queue>arn:{target}:webhook</Queue>{types}<Filter><S3Key>{pairs}</S3Key></Filter>{more}"
+        "</QueueConfiguration>"
+    )
+
+
+@pytest.mark.parametrize(("rules", "code"), [
+    (rule("ObjectCreated:* ObjectRemoved:* ObjectAccessed:*"), ""),
+    (rule("ObjectCreated:* ObjectAccessed:*"), "InvalidArgument"),
+    (rule("ObjectRestore:*"), "InvalidArgument"),
+    (rule("ObjectCreated:PutTagging"), "InvalidArgument"),
+    (rule("ObjectCreated:PutTagging", target="minio:sqs:eu-1:_"), ""),
+    (rule(""), "MalformedXML"),
+    (rule(target="aws:sqs::a"), "InvalidArgument"),
+    (rule("ObjectCreated:*", "Prefix=a", "Suffix=b"), ""),
+    (rule("ObjectCreated:*", "prefix=a", "Prefix=b"), "InvalidArgument"),
+    (rule("ObjectCreated:*", "regex=a"), "InvalidArgument"),
+    (rule("ObjectCreated:*", "suffix=*.jpg"), "InvalidArgument"),
+    (rule("ObjectCreated:*", "prefix=" + "ü" * 513), "InvalidArgument"),
+    (rule("ObjectCreated:*", "prefix=a") + rule("ObjectCreated:Put", "prefix=ab"), "InvalidArgument"),
+    (rule("ObjectCreated:*", "prefix=a") + rule("ObjectCreated:Put", "suffix=b"), "InvalidArgument"),
+    (rule("ObjectCreated:*", "suffix=.a") + rule("ObjectCreated:*", "suffix=.b") + rule("ObjectRemoved:*"), ""),
+    (rule() + rule(target="p2pfs:sqs::b"), ""),
+    (rule(more="<Id>x</Id>") + rule("ObjectRemoved:*", more="<Id>x</Id>"), "InvalidArgument"),
+    (rule(more=f"<Id>{'x' * 256}</Id>"), "InvalidArgument"),
+    ("".join(rule(target=f"p2pfs:sqs::t{number}") for number in range(9)), "InvalidArgument"),
+    ("".join(rule("ObjectCreated:*", f"prefix={number}/") for number in range(101)), "InvalidArgument"),
+    ("<EventBridgeConfiguration/>", "NotImplemented"),
+], ids=lambda it: it[-15:])
+def test_validation(rules: str, code: str) -> None:
+    body = f"<NotificationConfiguration>{rules}</NotificationConfiguration>".encode()
+    if code:
+        with pytest.raises(S3Error) as raised:
+            read_rules(body)
+        assert raised.value.code == code
+    else:
+        assert len(read_rules(body)) == rules.count("<Queue>")

@@ -1,0 +1,86 @@
+"""Posting to webhooks that misbehave, and to those with TLS."""
+
+from __future__ import annotations
+
+import contextlib
+import datetime
+import ipaddress
+import socket
+import ssl
+import threading
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+
+from devtools.harness.webhook import receiving
+from p2pfs import errors
+from p2pfs.net.webhook_client import WebhookClient, tls_context
+
+OK = b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n"
+
+
+@contextlib.contextmanager
+def answering(*responses: bytes) -> Iterator[WebhookClient]:
+    """Yield a client of a server that gives each connection one of the responses, and closes it."""
+    def serve() -> None:
+        for response in responses:
+            with listener.accept()[0] as connection, contextlib.suppress(OSError):
+                received = b""
+                while not received.endswith(b"{}"):
+                    received += connection.recv(4096)
+                connection.sendall(response)
+
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        threading.Thread(target=serve, daemon=True).start()
+        url = f"http://127.0.0.1:{listener.getsockname()[1]}/secret"
+        with contextlib.closing(WebhookClient(url, "secret", None, 30)) as client:
+            yield client
+
+
+@pytest.mark.parametrize("first", [
+    OK, b"HTTP/1.1 200 OK\r\nContent-Length: 999999999999\r\n\r\n",
+    b"HTTP/1.1 202 OK\r\nTransfer-Encoding: chunked\r\n\r\nffffffffff\r\n" + bytes(70_000),
+], ids=["closed", "long", "chunked"])
+def test_a_connection_that_cannot_be_reused_is_replaced(first: bytes) -> None:
+    with answering(first, OK) as client:
+        client.post(b"{}")
+        client.post(b"{}")
+
+
+@pytest.mark.parametrize(("response", "reason"), [
+    (b"HTTP/1.1 307 secret\r\nLocation: /elsewhere\r\nContent-Length: 0\r\n\r\n", "status 307; redirects are not"),
+    (b"HTTP/1.1 401 secret\r\nContent-Length: 6\r\n\r\nsecret", "status 401"),
+    (b"Bearer secret\r\n", "not valid HTTP"), (b"", "closed"),
+    (b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n-5\r\nsecret", "not valid HTTP"),
+])
+def test_a_failure_quotes_nothing(response: bytes, reason: str) -> None:
+    with answering(response) as client, pytest.raises(errors.Unreachable, match=reason) as raised:
+        client.post(b"{}")
+    assert "secret" not in str(raised.value)
+
+
+def test_only_the_named_authority_and_host_are_trusted(tmp_path: Path) -> None:
+    key, name = ec.generate_private_key(ec.SECP256R1()), x509.Name.from_rfc4514_string("CN=a")
+    validity = datetime.datetime(2000, 1, 1), datetime.datetime(2200, 1, 1)
+    certificate = x509.CertificateBuilder(name, name, key.public_key(), 1, *validity).add_extension(
+        x509.SubjectAlternativeName([x509.IPAddress(ipaddress.ip_address("127.0.0.1"))]), critical=False
+    ).sign(key, hashes.SHA256())
+    pem, path = serialization.Encoding.PEM, tmp_path / "server.pem"
+    private = key.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
+    path.write_bytes(certificate.public_bytes(pem) + private)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(path)
+    with receiving(context) as receiver:
+        for url, ca_file in ((receiver.url, None), (receiver.url.replace("127.0.0.1", "localhost"), path)):
+            with pytest.raises(errors.Unreachable, match="CERTIFICATE_VERIFY_FAILED"):
+                WebhookClient(url, "", tls_context(ca_file), 30).post(b"{}")
+        with contextlib.closing(WebhookClient(receiver.url, "Basic abc", tls_context(path), 30)) as client:
+            client.post(b"{}")
+        assert (receiver.messages, receiver.authorization) == ([{}], "Basic abc")
+    path.write_text("no certificate")
+    with pytest.raises(errors.ConfigError):
+        tls_context(path)

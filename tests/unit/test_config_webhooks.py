@@ -1,0 +1,50 @@
+"""The option `[s3] webhooks`, and its tokens."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from p2pfs import errors
+from p2pfs.config import Config, load, merge_reloadable, to_ini
+
+TOKEN = "very-secret"
+
+
+def with_webhooks(text: str) -> Config:
+    return load(environ={"P2PFS_S3_WEBHOOKS": text})
+
+
+def test_tokens_are_reloaded_and_never_shown(tmp_path: Path) -> None:
+    token = tmp_path / "token"
+    token.write_text(f"{TOKEN}\r\n")
+    text = f"_ https://[::1]:8/a?b=c token_file={token}, Old discard\n c http://c"
+    token.chmod(0o644)
+    with pytest.raises(errors.ConfigError, match="chmod 600"):
+        with_webhooks(text)
+    token.chmod(0o600)
+    config = with_webhooks(text)
+    assert [(name, it.reveal()) for name, it in config.webhook_tokens] == [("_", TOKEN)]
+    assert TOKEN not in to_ini(config) + repr(config)
+    (tmp_path / "node.ini").write_text(to_ini(config))
+    assert load(tmp_path / "node.ini", environ={}) == config
+
+    token.write_text("Basic other")
+    merged, applied, _ = merge_reloadable(config, with_webhooks(text))
+    assert merged.webhook_tokens[0][1].reveal() == "Basic other" and [it.name for it in applied] == ["s3.webhooks"]
+    for content in ("", f"{TOKEN}\nX-Other: header"):
+        token.write_text(content)
+        with pytest.raises(errors.ConfigError, match="one line"):
+            with_webhooks(text)
+
+
+@pytest.mark.parametrize("text", [
+    "a", f"http://a/{TOKEN}", "a:b http://a", f"a http://user:{TOKEN}@a", f"a http://a {TOKEN}", "a ftp://a",
+    f"a http://a token={TOKEN}", f"a http://a token_file={TOKEN}", "a http://a:99999", "a http://", "a http://a/ü",
+    "a http://a..b", "a http://a, a http://b", "a http://a ca_file=/ca.pem", "a https://a ca_file=/absent/ca.pem",
+])
+def test_mistakes_are_refused_without_quoting_a_token(text: str) -> None:
+    with pytest.raises(errors.ConfigError) as raised:
+        with_webhooks(text)
+    assert TOKEN not in str(raised.value)
