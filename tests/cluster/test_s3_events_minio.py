@@ -104,7 +104,7 @@ def test_mc_adds_lists_and_removes_rules(ours: Server, tmp_path: Path) -> None:
         mc("event", "add", "n/managed", ARN, "--event=get", "--prefix=c/")
     S3Client([ours.port])("PUT", "/managed/a/key")
     assert ours.receiver.wait("managed", 1)[0]["Key"] == "managed/a/key"
-    mc("event", "rm", "n/managed", ARN)
+    mc("event", "rm", "n/managed", ARN, "--prefix=a/")
     assert len(mc("event", "ls", "n/managed")) == 1
     mc("event", "rm", "--force", "n/managed")
     assert not mc("event", "ls", "n/managed")
