@@ -254,6 +254,21 @@ def test_editing_a_lifecycle_rule_keeps_its_other_parts_and_other_rules(page: Pa
     page.press(f"Remove: {MARKUP}")
     page.confirm("removed")
     assert rules() == [new]
+    tags = [{"Key": MARKUP, "Value": ""}]
+    conditions = {"Prefix": "tmp/", "Tags": tags, "ObjectSizeGreaterThan": 0}
+    s3.put_bucket_lifecycle_configuration(
+        Bucket="logs", LifecycleConfiguration={"Rules": [new | {"Filter": {"And": conditions}}]}
+    )
+    page.open("buckets")
+    page.open("buckets/logs")
+    page.press("Edit: tmp")
+    page.press("Filter by tag")
+    page.fill(tag_key_1="a", tag_value_1="b", smaller_than_bytes="9")
+    page.submit()
+    page.confirm("tagged a=b, larger than 0 bytes, smaller than 9 bytes")
+    conditions |= {"Tags": [*tags, {"Key": "a", "Value": "b"}], "ObjectSizeLessThan": 9}
+    assert rules() == [new | {"Filter": {"And": conditions}}]
+    assert not page.all("#markup")
 
 
 def test_a_limited_key_is_shown_once_and_revoked(page: Page, s3: Any) -> None:

@@ -9,12 +9,14 @@ from typing import Any, Literal, NamedTuple
 from p2pfs import errors
 from p2pfs.core.auth.rights import Right
 from p2pfs.core.meta.buckets import SCHEME, is_bucket_name
+from p2pfs.core.swim.versions import BUCKET_SERVICES, require_version
 from p2pfs.gateway.api import lifecycle_rules
 from p2pfs.gateway.api.bucket_details import BucketDetails, BucketLock, access_of, describe, public_policy
 from p2pfs.gateway.api.lifecycle_rules import LifecycleRule
 from p2pfs.gateway.api.route_types import DRY_RUN, ApiCall, Parameter, Route
 from p2pfs.gateway.s3 import bucket_rules, object_lock_xml
 from p2pfs.gateway.s3.addressing import check_bucket
+from p2pfs.gateway.s3.handlers.lifecycle import FILTER_FEATURE
 from p2pfs.gateway.s3.metadata_backend import Backend
 from p2pfs.gateway.s3.rows import BucketInfo, bucket_row_key, to_bucket
 from p2pfs.gateway.s3.xml_documents import document
@@ -206,6 +208,8 @@ def _set_redundancy(call: ApiCall) -> BucketChange:
 def _put_rule(call: ApiCall) -> BucketChange:
     bucket = _read(call)
     rules = lifecycle_rules.with_rule(bucket.lifecycle, call.body)
+    if call.body.is_filtered:
+        require_version(call.ctx.node.peers(), BUCKET_SERVICES, FILTER_FEATURE)
     lost = lifecycle_rules.losses(call.body, bucket.versioning == "Enabled")
     if len(rules) == len(bucket.lifecycle):
         lost.append(f"This replaces the rule {call.body.id}.")

@@ -6,6 +6,7 @@ import os
 from typing import Any, NamedTuple
 
 from p2pfs import errors
+from p2pfs.core.meta.lifecycle import FIELDS, pack, unpack
 from p2pfs.gateway.s3.handlers import lifecycle
 from p2pfs.gateway.s3.handlers.objects import iso_time
 from p2pfs.gateway.s3.xml_documents import document
@@ -15,7 +16,13 @@ _NUMBERS = {
     "abort_days": "abort_days",
 }
 """The stored name of each integer field."""
-_STORED_FIELDS = {"id", "prefix", "is_enabled", "is_older", "expire_at", "expire_marks", *_NUMBERS.values()}
+
+
+class Tag(NamedTuple):
+    """A tag that an object must have."""
+
+    key: str
+    value: str = ""
 
 
 class LifecycleRule(NamedTuple):
@@ -37,14 +44,28 @@ class LifecycleRule(NamedTuple):
     """Keep this many of the newest noncurrent versions."""
     abort_days: int | None = None
     """Abort unfinished uploads of this age."""
+    tags: list[Tag] = []  # noqa: RUF012 - never changed
+    """Only objects and versions with all of these tags."""
+    larger_than_bytes: int | None = None
+    """Only objects and versions above this size."""
+    smaller_than_bytes: int | None = None
+    """Only objects and versions below this size."""
+
+    @property
+    def is_filtered(self) -> bool:
+        """Whether the rule filters by tag or size."""
+        return bool(self.tags) or self.larger_than_bytes is not None or self.smaller_than_bytes is not None
 
 
 def from_stored(stored: dict[str, Any]) -> LifecycleRule:
     """Convert a stored rule."""
+    stored = unpack(stored)
     numbers: dict[str, Any] = {name: stored.get(field) for name, field in _NUMBERS.items()}
     return LifecycleRule(
         stored["id"], stored["prefix"], stored["is_enabled"], expire_markers=bool(stored.get("expire_marks")),
         expire_date=iso_time(stored["expire_at"])[:10] if "expire_at" in stored else None, **numbers,
+        tags=[Tag(*it) for it in stored.get("tags", {}).items()], larger_than_bytes=stored.get("size_above"),
+        smaller_than_bytes=stored.get("size_below"),
     )
 
 
@@ -52,7 +73,7 @@ def with_rule(rules: list[dict[str, Any]], rule: LifecycleRule) -> list[dict[str
     """Add a rule to the stored ones, or replace the one with its ID. Raises UsageError, Refused, S3Error."""
     new = _to_stored(rule._replace(id=rule.id or os.urandom(16).hex()))
     old = next((it for it in rules if it["id"] == new["id"]), None)
-    if old is not None and old.keys() - _STORED_FIELDS:
+    if old is not None and unpack(old).keys() - FIELDS:
         raise errors.Refused("this rule has parts that this version does not know; change it with an S3 client")
     if old is None and len(rules) >= lifecycle.MAX_RULES:
         raise errors.Refused(f"a bucket can have up to {lifecycle.MAX_RULES} rules")
@@ -69,16 +90,26 @@ def _to_stored(rule: LifecycleRule) -> dict[str, Any]:
         raise errors.UsageError("the rule does nothing: give it a number of days, a date or expire_markers")
     if rule.noncurrent_kept is not None and rule.noncurrent_days is None:
         raise errors.UsageError("noncurrent_kept has no effect without noncurrent_days")
+    tags = {tag.key: tag.value for tag in rule.tags}
+    if len(tags) < len(rule.tags):
+        raise errors.UsageError("two tags have the same key")
+    filters = {"tags": tags or None, "size_above": rule.larger_than_bytes, "size_below": rule.smaller_than_bytes}
     wanted = {"id": rule.id, "prefix": rule.prefix, "is_enabled": rule.is_enabled, **actions}
+    wanted |= {name: value for name, value in filters.items() if value is not None}
     (stored,) = lifecycle.read_rules(document("LifecycleConfiguration", [("Rule", lifecycle.rule_elements(wanted))]))
     if stored != wanted:
-        raise errors.UsageError("the id or the prefix has characters that XML lacks, or the id has outer spaces")
-    return stored
+        raise errors.UsageError("the id, the prefix or a tag has characters that XML lacks, or the id has outer spaces")
+    return pack(stored)
 
 
 def losses(rule: LifecycleRule, is_versioned: bool) -> list[str]:
     """Say what a rule will delete."""
-    scope = f" under {rule.prefix}" if rule.prefix else ""
+    conditions = [
+        *([f"under {rule.prefix}"] if rule.prefix else []), *(f"tagged {it.key}={it.value}" for it in rule.tags),
+        *(f"{word} than {size:,} bytes" for word, size in (
+            ("larger", rule.larger_than_bytes), ("smaller", rule.smaller_than_bytes)) if size is not None),
+    ]
+    scope = f" {', '.join(conditions)}{',' * rule.is_filtered}" if conditions else ""
     fate = "deleted, and kept as older versions" if is_versioned else "deleted permanently"
     kept = f", except the {rule.noncurrent_kept} newest of each object" if rule.noncurrent_kept else ""
     age = f"{rule.noncurrent_days} days after they were replaced"

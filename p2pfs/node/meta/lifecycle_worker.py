@@ -18,6 +18,7 @@ from p2pfs import errors
 from p2pfs.core.meta import object_lock
 from p2pfs.core.meta.buckets import BUCKET, OBJECT, PART, VERSION, delete_rows, value_of
 from p2pfs.core.meta.ledger import Row, RowKey, Txn
+from p2pfs.core.meta.lifecycle import DAY_MS, active_rules, due_ms, expiry_ms, selects
 from p2pfs.node.meta import orphaned_uploads
 from p2pfs.node.meta.proposer import Proposer
 from p2pfs.node.meta.raft_node import RaftNode
@@ -28,16 +29,10 @@ SCAN_INTERVAL_S = 600.0
 """Interval between passes. A pass also runs after midnight UTC, and when this node becomes the leader."""
 TICK_S = 2.0
 PAGE = 500
-DAY_MS = 24 * 3600 * 1000
 ABORT_DAYS = 7
 """Days after which a multipart upload is aborted, unless a rule of its bucket says otherwise."""
 TOMBSTONE_DAYS = 7
 """Days for which row deletions are remembered. A node that was down for longer refetches all rows."""
-
-
-def due_ms(at_ms: int, days: int) -> int:
-    """Return the time `days` after `at_ms`, rounded up to the next midnight UTC as Amazon S3 does."""
-    return (at_ms // DAY_MS + days + 1) * DAY_MS
 
 
 class LifecycleWorker:
@@ -83,12 +78,11 @@ class LifecycleWorker:
         for bucket in self._rows(BUCKET, ""):
             if (now_ms := self._confirmed_ms()) is None:
                 break
-            rules = value_of(bucket).get("lifecycle", [])
+            rules = active_rules(value_of(bucket).get("lifecycle", []))
             for rule in rules:
-                if rule.get("is_enabled"):
-                    count += self._expire_objects(bucket, rule, now_ms)
-                    count += self._expire_versions(bucket, rule, now_ms)
-                    count += self._expire_markers(bucket, rule)
+                count += self._expire_objects(bucket, rule, now_ms)
+                count += self._expire_versions(bucket, rule, now_ms)
+                count += self._expire_markers(bucket, rule)
             count += self._abort_uploads(bucket.row_key.key, rules, now_ms)
         if count:
             log.info("removed expired items from buckets", extra={"rows": count})
@@ -96,11 +90,11 @@ class LifecycleWorker:
 
     def _expire_objects(self, bucket: Row, rule: dict[str, Any], now_ms: int) -> int:
         """Expire the objects older than the rule's days, or all matching objects once its date has passed."""
-        count, days = 0, rule.get("expire_days")
-        if days is None and not 0 < rule.get("expire_at", 0) <= now_ms:
+        count = 0
+        if "expire_days" not in rule and not 0 < rule.get("expire_at", 0) <= now_ms:
             return 0
         for row in self._with_prefix(OBJECT, bucket.row_key.key, rule["prefix"]):
-            if days is None or due_ms(value_of(row)["at"], days) <= now_ms:
+            if (at_ms := expiry_ms(rule, row.row_key.key, value_of(row))) is not None and at_ms <= now_ms:
                 older = functools.partial(self._rows, VERSION, bucket.row_key.key, row.row_key.key)
                 changed = delete_rows(bucket, row.row_key.key, row, older, now_ms)
                 self._proposer.commit(Txn(tuple(changed), ((row.row_key, row.seq), (bucket.row_key, bucket.seq))))
@@ -118,7 +112,7 @@ class LifecycleWorker:
                 value = value_of(row)
                 # The successor may have been stamped by an older version whose clock was behind.
                 is_due = due_ms(max(value_of(successor)["at"], value["at"]), days) <= now_ms
-                if is_due and not object_lock.is_locked(value.get("lock", {}), now_ms):
+                if is_due and selects(rule, value) and not object_lock.is_locked(value.get("lock", {}), now_ms):
                     count += self._drop(bucket, row)
         return count
 
@@ -148,7 +142,7 @@ class LifecycleWorker:
         for row in self._rows(orphaned_uploads.UPLOAD, bucket):
             days = min((
                 rule["abort_days"] for rule in rules
-                if rule.get("is_enabled") and rule.get("abort_days") and row.row_key.key.startswith(rule["prefix"])
+                if rule.get("abort_days") and row.row_key.key.startswith(rule["prefix"])
             ), default=ABORT_DAYS)
             if due_ms(value_of(row)["at"], days) <= now_ms:
                 self._proposer.commit(Txn(((row.row_key, None),), ((row.row_key, row.seq),)))

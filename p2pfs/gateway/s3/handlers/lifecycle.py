@@ -10,13 +10,19 @@ from datetime import UTC, datetime
 from typing import Any
 from xml.etree.ElementTree import Element
 
+from p2pfs.core.meta.lifecycle import is_filtered, pack, unpack
 from p2pfs.gateway.s3.error_codes import S3Error
 from p2pfs.gateway.s3.handlers.objects import iso_time, xml_response
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response
-from p2pfs.gateway.s3.xml_documents import flag_at, number_at, read, value_at
+from p2pfs.gateway.s3.xml_documents import check_tags, flag_at, number_at, read, value_at
 
 MAX_RULES = 1000
+MAX_TAGS = 10
+"""An object has no more, so a filter with more would match nothing."""
+MAX_SIZE_BYTES = 1000 * 2**40
+FILTER_FEATURE = "a lifecycle rule with a filter by tag or size"
+SIZES = {"size_above": "ObjectSizeGreaterThan", "size_below": "ObjectSizeLessThan"}
 INT_FIELDS = {
     "expire_days": "Expiration/Days",
     "old_days": "NoncurrentVersionExpiration/NoncurrentDays",
@@ -29,6 +35,8 @@ PREFIXES = ("Filter/Prefix", "Filter/And/Prefix", "Prefix")
 _ELEMENTS = "Rule* " + " ".join(f"Rule/{path}" for path in (
     "ID", "Status", "Filter", "Filter/And", *PREFIXES, DATE, DELETE_MARKERS, *INT_FIELDS.values(),
     *(path.partition("/")[0] for path in INT_FIELDS.values()),
+    "Filter/Tag", "Filter/And/Tag*",
+    *(f"{parent}/{name}" for parent in ("Filter", "Filter/And") for name in ("Tag/Key", "Tag/Value", *SIZES.values())),
 ))
 _DATE = re.compile(r"(\d{4}-\d\d-\d\d)(T00:00:00(\.0+)?(Z|\+00:00)?)?")
 
@@ -39,16 +47,20 @@ def configuration(request: S3Request) -> S3Response:
     if request.method == "GET":
         if not bucket.lifecycle:
             raise S3Error("NoSuchLifecycleConfiguration", BucketName=request.bucket)
-        return xml_response("LifecycleConfiguration", [("Rule", rule_elements(rule)) for rule in bucket.lifecycle])
+        elements = [("Rule", rule_elements(unpack(rule))) for rule in bucket.lifecycle]
+        return xml_response("LifecycleConfiguration", elements)
     rules = read_rules(request.document()) if request.method == "PUT" else []
+    if any(map(is_filtered, rules)):
+        request.backend.require_upgraded(FILTER_FEATURE)
     request.backend.update_bucket(
-        bucket, lifecycle=[{**rule, "id": rule["id"] or os.urandom(16).hex()} for rule in rules]
+        bucket, lifecycle=[pack({**rule, "id": rule["id"] or os.urandom(16).hex()}) for rule in rules]
     )
+    request.backend.bucket(request.bucket)  # refreshes the cached rules, which x-amz-expiration uses
     return S3Response(status=200 if rules else 204)
 
 
 def read_rules(body: bytes) -> list[dict[str, Any]]:
-    """Parse a LifecycleConfiguration. Raises S3Error MalformedXML, InvalidArgument or NotImplemented.
+    """Parse a LifecycleConfiguration. Raises S3Error.
 
     Unsupported elements are rejected, because a rule whose filter was ignored would delete more than intended.
     """
@@ -81,9 +93,37 @@ def _parse_rule(item: Element) -> dict[str, Any]:
         rule["expire_at"] = parse_midnight(value_at(item, DATE))
     if flag_at(item, DELETE_MARKERS):
         rule["expire_marks"] = True
-    if item.find("Filter") is None:
-        rule["is_older"] = True
+    if (element := item.find("Filter")) is None:
+        return rule | {"is_older": True}
+    rule |= _parse_filter(element)
+    if is_filtered(rule):
+        if item.findtext("Prefix"):
+            raise S3Error("MalformedXML", "A rule has either a Prefix or a Filter")
+        for name, action in (("abort_days", "AbortIncompleteMultipartUpload"), ("expire_marks", DELETE_MARKERS)):
+            if name in rule:
+                raise S3Error("InvalidRequest", f"{action} cannot be specified with tags or an object size")
     return rule
+
+
+def _parse_filter(element: Element) -> dict[str, Any]:
+    """Return the fields for a Filter's tags and sizes."""
+    if sum(it.tag != "Prefix" or bool(it.text) for it in element) > 1:
+        raise S3Error("MalformedXML", "A Filter has one condition; combine several with And")
+    parent = next(element.iterfind("And"), element)
+    fields: dict[str, Any] = {
+        name: number_at(parent, path) for name, path in SIZES.items() if parent.find(path) is not None
+    }
+    if fields.get("size_below") == 0 or any(size > MAX_SIZE_BYTES for size in fields.values()):
+        raise S3Error("InvalidRequest", f"An object size is at most {MAX_SIZE_BYTES}, and an upper bound at least 1")
+    if len(fields) == 2 and fields["size_above"] >= fields["size_below"]:
+        raise S3Error("InvalidRequest", "ObjectSizeLessThan must be greater than ObjectSizeGreaterThan")
+    if pairs := [(tag.findtext("Key", ""), tag.findtext("Value", "")) for tag in parent.iterfind("Tag")]:
+        if len(dict(pairs)) < len(pairs):
+            raise S3Error("InvalidRequest", "Duplicate tag keys are not allowed")
+        fields["tags"] = check_tags(pairs, MAX_TAGS)
+    if fields and element.findtext("And/Prefix") == "":  # Terraform waits until it reads back what it has written
+        fields["has_empty_prefix"] = True
+    return fields
 
 
 def parse_midnight(text: str) -> int:
@@ -97,8 +137,15 @@ def parse_midnight(text: str) -> int:
 
 
 def rule_elements(rule: dict[str, Any]) -> list[tuple[str, Any]]:
-    """Return the XML content of a stored rule."""
+    """Return the XML content of a rule."""
     prefix = ("Prefix", rule["prefix"])
+    conditions: list[tuple[str, Any]] = [
+        *(("Tag", [("Key", key), ("Value", value)]) for key, value in rule.get("tags", {}).items()),
+        *((path, rule[name]) for name, path in SIZES.items() if name in rule),
+    ]
+    if rule["prefix"] or rule.get("has_empty_prefix") or not conditions:
+        conditions.insert(0, prefix)
+    selection = ("Filter", [("And", conditions)] if len(conditions) > 1 else conditions)
     actions: dict[str, list[tuple[str, Any]]] = {}
     values = {path: rule.get(name) for name, path in INT_FIELDS.items()}
     values |= {
@@ -109,6 +156,6 @@ def rule_elements(rule: dict[str, Any]) -> list[tuple[str, Any]]:
             action, _, name = path.partition("/")
             actions.setdefault(action, []).append((name, value))
     return [
-        ("ID", rule["id"]), prefix if rule.get("is_older") else ("Filter", [prefix]),
+        ("ID", rule["id"]), prefix if rule.get("is_older") else selection,
         ("Status", "Enabled" if rule["is_enabled"] else "Disabled"), *actions.items(),
     ]

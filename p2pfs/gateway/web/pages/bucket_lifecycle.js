@@ -5,9 +5,34 @@ import { change, confirmChange, FormDialog } from "./changes.js";
 import { Badge, Button, Field, IconButton, Table, toast } from "./components.js";
 import { openDialog } from "./dialogs.js";
 import { html, useState } from "./lib.js";
-import { many } from "./text.js";
+import { count, many } from "./text.js";
 
 const NUMBERS = ["expire_days", "noncurrent_days", "noncurrent_kept", "abort_days"];
+const SIZES = ["larger_than_bytes", "smaller_than_bytes"];
+
+function Scope({ rule }) {
+  const parts = [
+    rule.prefix && html`<code><bdi>${rule.prefix}</bdi>…</code>`,
+    ...rule.tags.map(({ key, value }) => html`tagged <code><bdi>${key}</bdi>=<bdi>${value}</bdi></code>`),
+    rule.larger_than_bytes !== null && `larger than ${count(rule.larger_than_bytes)} bytes`,
+    rule.smaller_than_bytes !== null && `smaller than ${count(rule.smaller_than_bytes)} bytes`,
+  ].filter(Boolean);
+  return parts.length ? parts.map((part, index) => html`${index > 0 && ", "}${part}`) : "all objects";
+}
+
+function Tags({ tags, onValue }) {
+  const bind = (index, name) => ({
+    name: `tag_${name}_${index}`, value: tags[index][name],
+    onValue: (text) => onValue((now) => now.with(index, { ...now[index], [name]: text })),
+  });
+  return html`${tags.map((tag, index) => html`<div class="fields">
+      <${Field} label="Only objects with the tag" required ...${bind(index, "key")} />
+      <${Field} label="Whose value is" ...${bind(index, "value")} />
+      <${IconButton} icon="remove" label="Remove the tag" of=${tag.key}
+        onClick=${() => onValue((now) => now.toSpliced(index, 1))} />
+    </div>`)}
+    <p><${Button} icon="plus" onClick=${() => onValue((now) => [...now, { key: "", value: "" }])}>Filter by tag<//></p>`;
+}
 
 const effects = (rule) => [
   rule.expire_days && `objects after ${many(rule.expire_days, "day")}`,
@@ -25,16 +50,18 @@ function unusedId(rules) {
 }
 
 function RuleForm({ bucket, old, close }) {
-  const [rule, setRule] = useState(old ?? { id: unusedId(bucket.lifecycle), prefix: "", is_enabled: true });
+  const [rule, setRule] = useState(old ?? { id: unusedId(bucket.lifecycle), prefix: "", is_enabled: true, tags: [] });
   const bind = (name) =>
     ({ name, value: rule[name] ?? "", onValue: (value) => setRule((now) => ({ ...now, [name]: value })) });
   const number = (name) => ({ ...bind(name), type: "number", min: 1, placeholder: "Never" });
+  const bytes = (name, min) => ({ ...number(name), min, placeholder: "Any size" });
   function save() {
     if (!old && bucket.lifecycle.some(({ id }) => id === rule.id)) {
       throw new Error(`There is a rule named ${rule.id} already.`);
     }
     const body = { ...rule, expire_date: rule.expire_date || null };
     for (const name of NUMBERS) body[name] = rule[name] ? Number(rule[name]) : null;
+    for (const name of SIZES) body[name] = (rule[name] ?? "") === "" ? null : Number(rule[name]);
     const request = { path: `buckets/${bucket.name}/lifecycle`, method: "POST", body };
     return change(request, { title: `Let this rule delete from ${bucket.name}?`, action: "Save the rule" });
   }
@@ -45,6 +72,11 @@ function RuleForm({ bucket, old, close }) {
       ${!old && html`<${Field} label="Name" required ...${bind("id")} />`}
       <${Field} label="Only names that begin with" placeholder="All objects" ...${bind("prefix")} />
     </div>
+    <div class="fields">
+      <${Field} label="Only objects larger than (bytes)" ...${bytes("larger_than_bytes", 0)} />
+      <${Field} label="Only objects smaller than (bytes)" ...${bytes("smaller_than_bytes", 1)} />
+    </div>
+    <${Tags} tags=${rule.tags} onValue=${(update) => setRule((now) => ({ ...now, tags: update(now.tags) }))} />
     <div class="fields">
       <${Field} label="Delete objects after (days)" ...${number("expire_days")} />
       <${Field} label="Or from this date on" type="date" ...${bind("expire_date")} />
@@ -75,8 +107,7 @@ export function Lifecycle({ bucket, onChange }) {
   ));
   const columns = [
     { title: "Rule", cell: (rule) => html`<bdi>${rule.id}</bdi> ${!rule.is_enabled && html`<${Badge}>Disabled<//>`}` },
-    { title: "Applies to",
-      cell: ({ prefix }) => (prefix ? html`<code><bdi>${prefix}</bdi>…</code>` : "all objects") },
+    { title: "Applies to", cell: (rule) => html`<${Scope} rule=${rule} />` },
     { title: "Deletes", cell: effects },
     may("administer") && { title: "Actions", class: "actions", cell: (rule) => html`
       <${IconButton} icon="edit" label="Edit" of=${rule.id} onClick=${() => edit(rule)} />

@@ -10,9 +10,10 @@ from typing import Any, TypeVar, cast
 import pytest
 
 from p2pfs.core.meta.ledger import ABSENT, EXISTS, Row, RowKey, Txn
+from p2pfs.core.meta.lifecycle import DAY_MS, pack
 from p2pfs.core.raft.log import AppliedState, LogEntry
 from p2pfs.node.meta import orphaned_uploads
-from p2pfs.node.meta.lifecycle_worker import DAY_MS, LifecycleWorker
+from p2pfs.node.meta.lifecycle_worker import LifecycleWorker
 from p2pfs.store.datadir import prepare_data_dir
 from p2pfs.store.meta.raft_storage import RaftStorage, encode_command
 
@@ -213,3 +214,49 @@ def test_uploads_go_with_their_bucket_and_are_not_inherited(
     assert orphaned_uploads.remove_orphans(*parts, "b") == 0
     assert isinstance(orphaned_uploads.apply(*parts, delete), int)
     assert not site.ledger.usage_by_bucket()
+
+
+FILTERED = pack({
+    "id": "r", "prefix": "", "is_enabled": True, "expire_days": 1, "old_days": 1, "tags": {"a": "b", "c": ""},
+    "size_above": 10, "size_below": 20,
+})
+MATCH: dict[str, Any] = {"size": 11, "tags": {"a": "b", "c": "", "other": "x"}}
+
+
+@pytest.mark.parametrize("kind", ["object", "version"])
+def test_filters_by_tag_and_size(site: FakeRaftNode, kind: str) -> None:
+    site.put("bucket", "b", 99, lifecycle=[FILTERED])
+    kept: dict[str, dict[str, Any]] = {
+        "10": {"size": 10}, "20": {"size": 20}, "one tag": {"tags": {"a": "b"}},
+        "sealed": {"seal": {"size": 5}}, "value": {"tags": {"a": "B", "c": ""}},
+    }
+    for key, changes in (kept | {"match": {}, "sealed match": {"size": 99, "seal": {"size": 19}}}).items():
+        site.put("object", key, 5)
+        site.put(kind, key, 9, -1 if kind == "version" else 0, **MATCH | changes)
+    assert site.worker.expire() == 2
+    assert site.keys(kind) == list(kept)
+
+
+@pytest.mark.parametrize("kind", ["object", "version"])
+def test_tag_removed_after_the_scan_saves_the_object(
+    site: FakeRaftNode, kind: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    version = -1 if kind == "version" else 0
+    site.put("bucket", "b", 99, lifecycle=[FILTERED])
+    site.put("object", "a", 5)
+    site.put(kind, "a", 9, version, **MATCH)
+
+    def untag_first(change: Txn) -> int | RowKey:
+        monkeypatch.undo()
+        site.put(kind, "a", 9, version, size=11)
+        return site.commit(change)
+
+    monkeypatch.setattr(site, "commit", untag_first)
+    site.worker.expire()
+    assert site.keys(kind) == ["a"] and "commit" not in vars(site)
+
+
+def test_rule_of_a_later_version_deletes_nothing(site: FakeRaftNode) -> None:
+    site.put("bucket", "b", 99, lifecycle=[RULE | {"owner": "x"}])
+    site.put("object", "tmp/old", 31)
+    assert site.worker.expire() == 0

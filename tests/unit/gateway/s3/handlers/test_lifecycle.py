@@ -4,10 +4,14 @@ from __future__ import annotations
 
 import pytest
 
+from p2pfs.core.meta.lifecycle import pack, unpack
 from p2pfs.gateway.s3.error_codes import S3Error
-from p2pfs.gateway.s3.handlers.lifecycle import read_rules
+from p2pfs.gateway.s3.handlers.lifecycle import read_rules, rule_elements
+from p2pfs.gateway.s3.xml_documents import document
 
 DAYS = "<Expiration><Days>30</Days></Expiration>"
+ON, TAG = "<Status>Enabled</Status>", "<Tag><Key>a</Key><Value>b</Value></Tag>"
+ABOVE, BELOW = "<ObjectSizeGreaterThan>0</ObjectSizeGreaterThan>", "<ObjectSizeLessThan>9</ObjectSizeLessThan>"
 
 
 def body(*rules: str) -> bytes:
@@ -34,8 +38,20 @@ def test_valid_rules() -> None:
 
 
 @pytest.mark.parametrize(("rule", "code"), [
-    ("<Filter><Tag><Key>a</Key><Value>b</Value></Tag></Filter>", "NotImplemented"),
-    ("<Filter><And><Prefix>a</Prefix><ObjectSizeLessThan>9</ObjectSizeLessThan></And></Filter>", "NotImplemented"),
+    (f"{ON}<Filter><Prefix>a</Prefix>{TAG}</Filter>", "MalformedXML"),
+    (f"{ON}<Filter>{TAG}<And>{ABOVE}{BELOW}</And></Filter>", "MalformedXML"),
+    (f"{ON}<Filter>{TAG}{TAG}</Filter>", "MalformedXML"),
+    (f"{ON}<Prefix>a</Prefix><Filter>{TAG}</Filter>", "MalformedXML"),
+    (f"{ON}<Filter>{ABOVE.replace('0', '-1')}</Filter>", "MalformedXML"),
+    (f"{ON}<Filter><And>{TAG}{TAG}</And></Filter>", "InvalidRequest"),
+    (f"{ON}<Filter><And>{ABOVE.replace('0', '9')}{BELOW}</And></Filter>", "InvalidRequest"),
+    (f"{ON}<Filter>{BELOW.replace('9', '0')}</Filter>", "InvalidRequest"),
+    (f"{ON}<Filter><Tag/></Filter>", "InvalidTag"),
+    (f"{ON}<Filter><And><And>{TAG}</And></And></Filter>", "NotImplemented"),
+    (f"{ON}<Filter>{TAG}</Filter><Expiration><ExpiredObjectDeleteMarker>true</ExpiredObjectDeleteMarker></Expiration>",
+     "InvalidRequest"),
+    (f"{ON}<Filter>{BELOW}</Filter><AbortIncompleteMultipartUpload><DaysAfterInitiation>1</DaysAfterInitiation>"
+     "</AbortIncompleteMultipartUpload>", "InvalidRequest"),
     ("<Transition><Days>1</Days></Transition>", "NotImplemented"),
     ("<Status>enabled</Status>", "MalformedXML"),
     ("<Status>Enabled</Status><Expiration><Days>0</Days></Expiration>", "InvalidArgument"),
@@ -48,3 +64,13 @@ def test_valid_rules() -> None:
 def test_invalid_or_unsupported_rules(rule: str, code: str) -> None:
     with pytest.raises(S3Error, match=code):
         read_rules(body(rule))
+
+
+@pytest.mark.parametrize("conditions", [
+    TAG, ABOVE, BELOW, f"<And>{ABOVE}{BELOW}</And>", f"<And><Prefix></Prefix>{TAG}</And>",
+    f"<And><Prefix>p</Prefix>{TAG}{TAG.replace('>a<', '>c<')}{ABOVE}{BELOW}</And>",
+])
+def test_filters_come_back_as_written(conditions: str) -> None:
+    (rule,) = read_rules(body(f"<Filter>{conditions}</Filter>{ON}{DAYS}"))
+    text = document("Rule", rule_elements(unpack(pack(rule)))).decode()
+    assert f"<Filter>{conditions}</Filter>{ON}{DAYS}" in text
