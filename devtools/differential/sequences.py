@@ -78,7 +78,7 @@ def sequence(seed: int, steps: int) -> list[Request]:
     weights = {
         draw.put: 7, draw.get: 8, draw.copy: 3, draw.delete: 2, draw.delete_many: 1, draw.tag: 2, draw.listing: 4,
         draw.versioning: 0.5, draw.multipart: 1, draw.attributes: 0.5, draw.lock: 3 if draw.has_lock else 0.2,
-        draw.bucket: 0.5,
+        draw.bucket: 0.5, draw.lifecycle: 0.5,
     }
     while len(draw.requests) < steps:
         draw.random.choices(list(weights), list(weights.values()))[0]()
@@ -112,6 +112,19 @@ class _Generator:
             ("GetBucketTagging", "GET", "", {"tagging": ""}), ("DeleteBucketTagging", "DELETE", "", {"tagging": ""}),
             ("PutBucketTagging", "PUT", "", {"tagging": ""}, {}, self._tag_set()), ("DeleteBucket", "DELETE"),
         ))
+
+    def lifecycle(self) -> None:
+        tag = element("Tag", element("Key", "k"), element("Value", "v"))
+        above, below = element("ObjectSizeGreaterThan", 10), element("ObjectSizeLessThan", 1000)
+        conditions = self._one(tag, above, below, element("And", element("Prefix", "dir/"), tag, above, below))
+        rule = element(
+            "Rule", element("ID", "rule"), element("Filter", conditions), element("Status", "Enabled"),
+            element("Expiration", element("Date", "2100-01-01T00:00:00Z")),
+        )
+        body = element("LifecycleConfiguration", rule)
+        headers = {"content-md5": encoded(hashlib.md5(body.encode()).digest())}
+        self._add("PutBucketLifecycleConfiguration", "PUT", "", {"lifecycle": ""}, headers, body)
+        self._add("GetBucketLifecycleConfiguration", "GET", "", {"lifecycle": ""})
 
     def versioning(self) -> None:
         if self._is_versioned:

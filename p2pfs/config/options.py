@@ -368,7 +368,7 @@ class S3Section:
 
 @dataclass(frozen=True)
 class LogSection:
-    """Logging to standard error."""
+    """Logging to standard error, and the access log."""
 
     level: str = _option(
         value_types.choice("debug", "info", "warning", "error", warn="warning", err="error"), "info",
@@ -378,6 +378,12 @@ class LogSection:
     format: str = _option(
         value_types.choice("text", "json"), "text",
         "text for people and the journal, json for programs: one object per line.",
+        reloadable=True,
+    )
+    access: str = _option(
+        value_types.OUTPUT, "",
+        """The access log, with a JSON line for each S3 and HTTP request: a file, or - for standard output. Empty: off.
+        docs/MONITORING.md""",
         reloadable=True,
     )
 

@@ -254,5 +254,9 @@ PATHS = Kind[tuple[Path, ...]](
 OPTIONAL_PATH = Kind[Path | None](
     "path", PATH_ALLOWED + "; or empty", lambda text: _parse_path(text) if text else None, lambda path: str(path or "")
 )
+OUTPUT = Kind[str](
+    "path", PATH_ALLOWED + "; - for standard output; or empty",
+    lambda text: text if text in ("", "-") else str(_parse_path(text)),
+)
 MODE = Kind[int]("octal mode", MODE_ALLOWED, _parse_mode, lambda mode: f"{mode:04o}")
 SECRET = Kind[Secret]("secret", SECRET_ALLOWED, _parse_secret, repr)

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from p2pfs import green, logs
 from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.gateway.http.access_log import ACCESS_LOG
 from p2pfs.gateway.http.proxies import Proxies
 from p2pfs.gateway.http.server import HttpServer, tls_context
 from p2pfs.gateway.web.events import FEED
@@ -40,6 +41,7 @@ def main() -> None:
 
     def configure(config: dict[str, Any]) -> None:
         logs.set_up(config["log_level"], config["log_format"])
+        ACCESS_LOG.configure(config.get("access_log", ""))
         app.configure(config)
         server.proxies = Proxies(config.get("trusted_proxies", ()))  # an older node may start a newer process
         if tls is not None:
@@ -51,6 +53,7 @@ def main() -> None:
     def drain() -> None:
         FEED.close()  # open dashboard streams would use up the whole grace period
         server.drain()
+        ACCESS_LOG.close()
 
     def terminate() -> None:
         drain()

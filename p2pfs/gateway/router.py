@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any, NamedTuple
 
 from werkzeug.exceptions import HTTPException
@@ -15,12 +15,12 @@ from p2pfs.core.auth import share_links
 from p2pfs.core.auth.rights import Right
 from p2pfs.gateway import api
 from p2pfs.gateway.anonymous_access import GuardedNode
-from p2pfs.gateway.common.authentication import Authenticator
-from p2pfs.gateway.common.error_status import error_response
+from p2pfs.gateway.common.authentication import TOKEN_ID, Authenticator
+from p2pfs.gateway.common.error_status import ERROR_TOKEN, error_response
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.request_context import RequestContext
 from p2pfs.gateway.common.response_cache import ResponseCache
-from p2pfs.gateway.http import metrics
+from p2pfs.gateway.http import access_log, metrics
 from p2pfs.gateway.ipfs import handler as ipfs
 from p2pfs.gateway.share import handler as share
 from p2pfs.gateway.web import assets, dashboard_endpoints, events, health_and_metrics, login
@@ -77,6 +77,8 @@ class Router:
         """Handle one request, from the response cache if possible."""
         request = Request(environ)
         started = time.monotonic()
+        if access_log.ACCESS_LOG.is_on:
+            environ[access_log.DETAILS] = _describe(request)
         ctx = RequestContext(request, self._node, self.authenticator, GuardedNode)
         if (cached := self._cache.get(ctx)) is not None:
             environ[metrics.ROUTE_KEY] = cached.route
@@ -107,3 +109,13 @@ class Router:
         except Exception:
             log.exception("%s %s failed", ctx.request.method, share_links.redacted(ctx.request.path))
             return error_response(errors.InternalError("internal error; see the node's log"), ctx.request)
+
+
+def _describe(request: Request) -> Iterator[dict[str, Any]]:
+    """Yield the request's fields for the access log. Some routes name their file in a parameter, not in the path."""
+    environ = request.environ
+    name = next(filter(None, map(request.args.get, ("path", "ref", "name"))), "")
+    yield {
+        "operation": environ.get(metrics.ROUTE_KEY), "token_id": environ.get(TOKEN_ID),
+        "object": access_log.redacted(name), "version": request.args.get("version"), "error": environ.get(ERROR_TOKEN),
+    }

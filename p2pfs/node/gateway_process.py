@@ -102,7 +102,7 @@ class GatewaySupervisor:
             "names": config.gateway.names, "domains": config.s3.domains,
             "trusted_proxies": config.gateway.trusted_proxies,
             "tls_cert": str(config.gateway.tls_cert or ""), "tls_key": str(config.gateway.tls_key or ""),
-            "log_level": config.log.level, "log_format": config.log.format,
+            "log_level": config.log.level, "log_format": config.log.format, "access_log": config.log.access,
         }).encode()
 
     def reload(self, config: Config) -> None:

@@ -262,7 +262,7 @@ def test_editing_a_lifecycle_rule_keeps_its_other_parts_and_other_rules(page: Pa
     page.open("buckets")
     page.open("buckets/logs")
     page.press("Edit: tmp")
-    page.press("Filter by tag")
+    page.press("Filter by tag", DIALOG)
     page.fill(tag_key_1="a", tag_value_1="b", smaller_than_bytes="9")
     page.submit()
     page.confirm("tagged a=b, larger than 0 bytes, smaller than 9 bytes")

@@ -12,12 +12,14 @@ from werkzeug.wrappers import Request
 
 from p2pfs import errors
 from p2pfs.core.auth.rights import ROLES, Right
-from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.gateway.common.node_client import NodeClient, TokenInfo
 from p2pfs.gateway.common.ttl_cache import MAX_STALE_S, TtlCache
 
 log = logging.getLogger(__name__)
 
 MAX_TOKENS = 1024
+TOKEN_ID = "p2pfs.token_id"
+"""The WSGI environ key for the ID of the request's token, once that is verified."""
 LOCAL_SUFFIXES = (".localhost", ".local", ".internal", ".home.arpa")
 SAFE_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
 
@@ -50,7 +52,7 @@ class Authenticator:
         self._has_warned = False
         self.anonymous_rights = ROLES.get(anonymous, Right(0))
         """The rights of an anonymous caller."""
-        self._token_cache: TtlCache[Right] = TtlCache(MAX_TOKENS)
+        self._token_cache: TtlCache[TokenInfo] = TtlCache(MAX_TOKENS)
 
     def rights(self, request: Request) -> Right:
         """Return the caller's rights. Raises IdentityRefused for an invalid token, Forbidden for a cross-site write."""
@@ -64,13 +66,13 @@ class Authenticator:
     def _authenticate(self, request: Request) -> Right | None:
         token = token_of(request)
         if token is not None and "Authorization" in request.headers:
-            return self._token_rights(token)  # browsers never add this header themselves, so there is no CSRF risk
+            return self._token_rights(request, token)  # browsers never add this header, so there is no CSRF risk
         if request.method not in SAFE_METHODS:
             _check_origin(request, has_cookie=token is not None)
         if token is None:
             return None
         try:
-            return self._token_rights(token)
+            return self._token_rights(request, token)
         except errors.IdentityRefused:
             return None  # a stale cookie must not block anonymous access
 
@@ -84,13 +86,13 @@ class Authenticator:
             self._has_warned = True
         return Right(0)
 
-    def _token_rights(self, token: str) -> Right:
-        rights = self._token_cache.get(token)
-        if rights is None:
-            token_info = self._node.admit(token)
-            rights = ROLES[token_info.role]
-            self._token_cache.put(token, rights, ttl_s=min(MAX_STALE_S, token_info.expires - time.time()))
-        return rights
+    def _token_rights(self, request: Request, token: str) -> Right:
+        info = self._token_cache.get(token)
+        if info is None:
+            info = self._node.admit(token)
+            self._token_cache.put(token, info, ttl_s=min(MAX_STALE_S, info.expires - time.time()))
+        request.environ[TOKEN_ID] = info.id
+        return ROLES[info.role]
 
 
 def _host(request: Request) -> str:

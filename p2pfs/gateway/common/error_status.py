@@ -33,6 +33,8 @@ STATUS: dict[type[errors.P2pfsError], int] = {
     errors.Interrupted: 400,
     ConditionFailed: 412,
 }
+ERROR_TOKEN = "p2pfs.error"
+"""The WSGI environ key for the name of the error with which a request was refused."""
 RETRY_AFTER_S = 5
 """The `Retry-After` value of a 503 response."""
 
@@ -45,6 +47,8 @@ def http_status(error: errors.P2pfsError) -> int:
 def error_response(error: errors.P2pfsError, request: Request | None = None, status: int | None = None) -> Response:
     """Build the error response: JSON for requests under /api/, plain text otherwise."""
     status = status or http_status(error)
+    if request is not None:
+        request.environ[ERROR_TOKEN] = error.token
     if request is not None and request.path.startswith("/api/"):
         body = json.dumps({"error": error.token, "message": str(error)}).encode()
         response = Response(body, status, content_type="application/json")

@@ -26,7 +26,7 @@ from p2pfs.core.redundancy import Coding, Redundancy
 from p2pfs.gateway.common.master_keys import MasterKeyCache
 from p2pfs.gateway.common.ttl_cache import MAX_STALE_S, TtlCache
 from p2pfs.gateway.http.parser import RawBody
-from p2pfs.gateway.http.streaming import DirectRange
+from p2pfs.gateway.http.streaming import ClientGone, DirectRange
 
 MAX_IDLE = 64
 """The maximum number of idle connections to the node that are kept between requests."""
@@ -141,7 +141,7 @@ class NodeClient(Client):
             self._deadline(), DirectSendResult, "POUR", ref, offset, length, fds=(client.fileno(),)
         ).end
         if end.is_gone:
-            raise ConnectionError("the client disconnected")
+            raise ClientGone(end.sent)
         return end.sent
 
     def send_leaves(self, ranges: list[tuple[LeafRange, socket.socket]]) -> list[int]:

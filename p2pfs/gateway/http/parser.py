@@ -230,6 +230,8 @@ class Body:
         self._is_chunked = "transfer-encoding" in head.fields
         self._remaining = int(head.fields.get("content-length") or 0)
         """The bytes remaining in the body, or in the current chunk."""
+        self.received = 0
+        """The bytes read so far. Of a handover that failed, only those count that had arrived before it."""
         self.is_eof = not self._is_chunked and not self._remaining
         # HTTP/1.0 has no interim responses (RFC 9110, 10.1.1).
         self._expects_continue = head.version == "1.1" and head.fields.get("expect", "").lower() == "100-continue"
@@ -256,6 +258,7 @@ class Body:
             return b""
         chunk = self._reader.read(min(size, self._remaining))
         self._remaining -= len(chunk)
+        self.received += len(chunk)
         if not self._remaining:
             if not self._is_chunked:
                 self.is_eof = True
@@ -275,7 +278,10 @@ class Body:
         assert fd is not None
         self._is_abandoned = True
         self._send_continue()
-        yield RawBody(self._reader.take_buffered(self._remaining), fd, self._remaining)
+        head = self._reader.take_buffered(self._remaining)
+        self.received += len(head)
+        yield RawBody(head, fd, self._remaining)
+        self.received += self._remaining - len(head)
         self._remaining, self.is_eof, self._is_abandoned = 0, True, False
 
     def _begin_chunk(self) -> int:

@@ -26,6 +26,7 @@ from werkzeug.http import http_date
 from p2pfs import green
 from p2pfs.core.auth import share_links
 from p2pfs.gateway.http import metrics
+from p2pfs.gateway.http.access_log import ACCESS_LOG
 from p2pfs.gateway.http.parser import READ_BYTES, Body, Head, RequestReader, TargetTooLong
 from p2pfs.gateway.http.proxies import Proxies
 from p2pfs.gateway.http.streaming import RangeBody, send
@@ -140,15 +141,20 @@ class HttpConnection:
 
     def _handle_request(self) -> bool:
         """Handle one request. Return False if the connection must be closed."""
+        started = time.monotonic()
         try:
             head = self._reader.read_head()
+            body = Body(self._reader, head)
+        except OSError:
+            self._log_unparsed(started, aborted=True)
+            raise
         except ValueError as error:
             log.debug("%s sent a malformed request: %s", self._client, share_links.redacted(str(error)))
             status = "414 URI Too Long" if isinstance(error, TargetTooLong) else "400 Bad Request"
+            self._log_unparsed(started, status=int(status[:3]), error="MalformedRequest")
             send(self._sock, _ERROR_TEMPLATE.format(status, len(str(error)) + 1, error).encode("ascii", "replace"))
             self._linger()
             return False
-        body = Body(self._reader, head)
         writer = ResponseWriter(self._sock, head, body)
         environ = self._environ(head, body)
         try:
@@ -160,6 +166,8 @@ class HttpConnection:
         finally:
             metrics.record_sent(environ, writer.sent)
             log.debug("%s: %s", self._client, writer)
+            if ACCESS_LOG.is_on:
+                ACCESS_LOG.record(environ, started, bytes_in=body.received, **writer.outcome())
         if not writer.must_close:
             if body.is_eof:
                 return True
@@ -169,6 +177,9 @@ class HttpConnection:
         if not body.can_drain:
             self._linger()
         return False
+
+    def _log_unparsed(self, started: float, **outcome: Any) -> None:
+        ACCESS_LOG.record({**self._server.environ, "REMOTE_ADDR": self._client}, started, **outcome)
 
     def _environ(self, head: Head, body: Body) -> dict[str, Any]:
         """Build the WSGI environ, adding the raw request target (RAW_URI) and the headers by their real names (FIELDS).
@@ -209,6 +220,8 @@ class ResponseWriter:
         self.must_close = head.wants_close
         self.sent = 0
         """The number of bytes sent so far."""
+        self._head_bytes = 0
+        self._is_cut_off = False
 
     def start(self, status: str, headers: Headers, exc_info: Any = None) -> None:
         """Prepare the status line and headers. This is WSGI's `start_response`."""
@@ -237,7 +250,10 @@ class ResponseWriter:
         try:
             if isinstance(result, RangeBody) and self._has_body:
                 self._send(b"", has_more=self._length != "0")
-                self.sent += result.send_to(self._sock)
+                try:
+                    result.send_to(self._sock)
+                finally:
+                    self.sent += result.sent
             else:
                 self._write_chunks(result if self._has_body else ())
         finally:
@@ -257,6 +273,14 @@ class ResponseWriter:
         self._has_started = True  # a send that fails may still have sent a part
         send(self._sock, head + data if head else data, has_more)
         self.sent += len(head) + len(data)
+        self._head_bytes += len(head)
+
+    def outcome(self) -> dict[str, Any]:
+        """Return the fields of the access log that describe the response."""
+        return {
+            "status": int(self._status[:3] or 0), "bytes_out": self.sent - self._head_bytes,
+            "aborted": self._is_cut_off or None,
+        }
 
     def __str__(self) -> str:
         """Describe the request for the log, without a share link's secret, or the query, which may contain a token."""
@@ -267,6 +291,7 @@ class ResponseWriter:
         """Respond with 500, or reset the connection if the response has started, so that it cannot look complete."""
         self.must_close = True
         if self._has_started:
+            self._is_cut_off = True
             log.info("%s: a response was cut off: %s", self, error)
             with contextlib.suppress(OSError):
                 self._sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))  # close with RST

@@ -45,6 +45,14 @@ def _await_writable(sock: socket.socket) -> None:
         raise TimeoutError("the client stopped reading")
 
 
+class ClientGone(ConnectionError):
+    """The client disconnected after the node had written `sent` bytes to it."""
+
+    def __init__(self, sent: int) -> None:
+        super().__init__("the client disconnected")
+        self.sent = sent
+
+
 class DirectRange(Iterator[bytes]):
     """A byte range of a file, which can be iterated here or written directly to the client's socket by the node."""
 
@@ -62,6 +70,9 @@ class DirectRange(Iterator[bytes]):
 class RangeBody:
     """A byte range of a file as a WSGI response body, which `gateway/http/server.py` sends by calling `send_to`."""
 
+    sent = 0
+    """The bytes that `send_to` has sent, also if it raised."""
+
     def __init__(self, read: Read, start: int, length: int) -> None:
         self._read = read
         self._offset = start
@@ -78,7 +89,7 @@ class RangeBody:
 
     def send_to(self, sock: socket.socket) -> int:
         """Send the body and return its length. Raises OSError if the client is gone, and P2pfsError."""
-        begin, window = self._offset, FIRST_WINDOW_BYTES
+        window = FIRST_WINDOW_BYTES
         while self._offset < self._end:
             before = self._offset
             with _stream_slots:
@@ -86,19 +97,27 @@ class RangeBody:
             window = min(4 * window, MAX_WINDOW_BYTES) if is_done else max(MIN_WINDOW_BYTES, self._offset - before)
             if self._offset < self._end:
                 _await_writable(sock)
-        return self._end - begin
+        return self.sent
+
+    def _advance(self, sent: int) -> None:
+        self._offset += sent
+        self.sent += sent
 
     def _send_window(self, sock: socket.socket, length: int) -> bool:
         """Request `length` bytes and send them. Return False if the client was too slow to accept them all."""
         pieces, remaining = self._read(self._offset, length), length
         # only this process has the TLS state
         if isinstance(pieces, DirectRange) and not isinstance(sock, ssl.SSLSocket):
-            sent = pieces.send_to(sock)
-            self._offset += sent
+            try:
+                sent = pieces.send_to(sock)
+            except ClientGone as error:
+                self._advance(error.sent)
+                raise
+            self._advance(sent)
             return sent == length
         for piece in pieces:
             sent = send_partial(sock, piece)
-            self._offset += sent
+            self._advance(sent)
             remaining -= sent
             if sent < len(piece):
                 return False
@@ -124,19 +143,21 @@ class CompositeBody(RangeBody):
 
     def send_to(self, sock: socket.socket) -> int:
         """Send the body and return the bytes sent. Raises OSError if the client is gone, and P2pfsError."""
-        sent = 0
         for piece in self._pieces:
             if not isinstance(piece, RangeBody):
-                sent += self._send_generated(sock, piece)
+                self.sent += self._send_generated(sock, piece)
             elif piece.length:
                 if self._is_chunked:
                     send(sock, b"%x\r\n" % piece.length)
-                sent += piece.send_to(sock)
+                try:
+                    piece.send_to(sock)
+                finally:
+                    self.sent += piece.sent
                 if self._is_chunked:
                     send(sock, b"\r\n")
         if self._is_chunked:
             send(sock, b"0\r\n\r\n")
-        return sent
+        return self.sent
 
     def _send_generated(self, sock: socket.socket, make: PieceFactory) -> int:
         sent, length = 0, -1

@@ -9,8 +9,8 @@ from typing import Any
 
 from p2pfs import errors
 from p2pfs.gateway.common.node_client import NodeClient
-from p2pfs.gateway.http import metrics
-from p2pfs.gateway.s3 import authorization, minio_endpoints, routing, xml_documents
+from p2pfs.gateway.http import access_log, metrics
+from p2pfs.gateway.s3 import access_details, authorization, minio_endpoints, routing, xml_documents
 from p2pfs.gateway.s3.addressing import VIRTUAL_HOST_HINT
 from p2pfs.gateway.s3.error_codes import S3Error
 from p2pfs.gateway.s3.handlers import cors, post_object
@@ -53,6 +53,8 @@ class S3Application:
         response.headers.setdefault("Server", "p2pfs")
         response.headers.update(cors.headers(request))
         environ[metrics.ROUTE_KEY] = ROUTE
+        if access_log.ACCESS_LOG.is_on:
+            environ[access_log.DETAILS] = access_details.describe(request, response)
         metrics.record_request(ROUTE, request.method, response.status_code, time.monotonic() - started)
         return response(environ, start_response)
 
@@ -104,6 +106,7 @@ def _error_response(request: S3Request, error: S3Error) -> S3Response:
         return S3Response(status=304, headers=error.headers)
     body = b"" if request.method == "HEAD" else xml_documents.error_document(error, request.path, request.id)
     response = S3Response(body, error.status, error.headers, content_type="application/xml")
+    response.error_code = error.code
     if error.status == 503:
         response.headers["Retry-After"] = "1"
     return response

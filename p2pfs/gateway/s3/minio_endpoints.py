@@ -43,9 +43,13 @@ class MinioEndpoints:
         if request.address.is_virtual_hosted:
             return None
         if ADMIN_AGENT in request.headers.get("user-agent", "") and request.path not in (LIVE, READY, WRITE, READ):
-            return _refuse_admin(request)
+            response = _refuse_admin(request)
+            response.operation, response.error_code = "MinioAdmin", "NotImplemented"
+            return response
         if request.method in ("GET", "HEAD") and request.path in (LIVE, READY, WRITE, READ) and request.claim is None:
-            return self._check_health(request)
+            response = self._check_health(request)
+            response.operation = "HealthCheck"
+            return response
         return None
 
     def _check_health(self, request: S3Request) -> S3Response:

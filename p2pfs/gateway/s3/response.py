@@ -15,6 +15,13 @@ _STATUS_LINES = {int(status): f"{int(status)} {status.phrase}" for status in HTT
 class S3Response:
     """A WSGI application that sends one response."""
 
+    # For the access log:
+    error_code = ""
+    operation = ""
+    """Set if the request is no S3 operation."""
+    deletions: Iterable[tuple[str, str, str]] = ()
+    """The key, version ID and error code of each object of a DeleteObjects."""
+
     def __init__(
         self, content: bytes | RangeBody = b"", status: int = 200, headers: Mapping[str, str] | None = None,
         content_type: str = "",

@@ -81,10 +81,18 @@ def delete_many(request: S3Request) -> S3Response:
         if outcomes.keys().isdisjoint(ops):
             raise  # so the client gets a status that it retries
         outcomes = dict.fromkeys(ops, S3Error("InternalError", str(error))) | outcomes
-    return xml_response("DeleteResult", [
+    response = xml_response("DeleteResult", [
         _result(entry, outcomes[index]) for index, entry in enumerate(deletion.objects)
         if not deletion.is_quiet or isinstance(outcomes[index], S3Error)
     ])
+    response.deletions = (_logged(entry, outcomes[index]) for index, entry in enumerate(deletion.objects))
+    return response
+
+
+def _logged(entry: ObjectIdentifier, outcome: Outcome) -> tuple[str, str, str]:
+    if isinstance(outcome, S3Error):
+        return entry.key, entry.version_id, outcome.code
+    return entry.key, entry.version_id or (outcome.version_id if outcome else ""), ""
 
 
 def _result(entry: ObjectIdentifier, outcome: Outcome) -> tuple[str, Any]:
