@@ -21,6 +21,7 @@ from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.request_context import RequestContext
 from p2pfs.gateway.common.response_cache import ResponseCache
 from p2pfs.gateway.http import access_log, metrics
+from p2pfs.gateway.common.session_cookie import isolate
 from p2pfs.gateway.ipfs import handler as ipfs
 from p2pfs.gateway.share import handler as share
 from p2pfs.gateway.web import assets, dashboard_endpoints, events, health_and_metrics, login
@@ -79,6 +80,7 @@ class Router:
         started = time.monotonic()
         if access_log.ACCESS_LOG.is_on:
             environ[access_log.DETAILS] = _describe(request)
+        start_response = isolate(request, start_response)
         ctx = RequestContext(request, self._node, self.authenticator, GuardedNode)
         if (cached := self._cache.get(ctx)) is not None:
             environ[metrics.ROUTE_KEY] = cached.route
