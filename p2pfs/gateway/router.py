@@ -20,8 +20,8 @@ from p2pfs.gateway.common.error_status import ERROR_TOKEN, error_response
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.request_context import RequestContext
 from p2pfs.gateway.common.response_cache import ResponseCache
-from p2pfs.gateway.http import access_log, metrics
 from p2pfs.gateway.common.session_cookie import isolate
+from p2pfs.gateway.http import access_log, metrics
 from p2pfs.gateway.ipfs import handler as ipfs
 from p2pfs.gateway.share import handler as share
 from p2pfs.gateway.web import assets, dashboard_endpoints, events, health_and_metrics, login

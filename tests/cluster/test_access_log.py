@@ -23,9 +23,11 @@ class Site:
 
     def __init__(self, folder: Path) -> None:
         self.path, self.port, self.http_port = folder / "access.log", free_port(), free_port()
+        self.website_port = free_port()
         self.cluster = Cluster(
             folder, 1, s3__listen=f"127.0.0.1:{self.port}", gateway__listen=f"127.0.0.1:{self.http_port}",
             log__access=str(self.path), gateway__trusted_proxies="127.0.0.1",
+            s3__website_listen=f"127.0.0.1:{self.website_port}",
         )
         self.client = s3.S3Client([self.port])
 
@@ -101,6 +103,14 @@ def test_refused_requests_show_no_secret(site: Site) -> None:
     s3.send(site.http_port, "GET", f"/share/{'A1' * 16}hunter22/file")
     site.line(path=f"/share/{'A1' * 16}.../file")
     assert not any(secret in site.path.read_text() for secret in ("hunter22", token, s3.SECRET))
+
+
+def test_websites(site: Site) -> None:
+    response = s3.send(site.website_port, "GET", "/page?a=b", b"", {"Host": "logged"})
+    site.line(
+        request_id=response.headers["x-amz-request-id"], operation="Website", bucket="logged", path="/page",
+        error="NoSuchWebsiteConfiguration", port=site.website_port,
+    )
 
 
 def test_rotation_and_a_log_that_cannot_be_written(site: Site) -> None:

@@ -192,6 +192,23 @@ def test_lifecycle_rules_change_one_at_a_time(api: Api, s3: Any) -> None:
     assert s3.get_bucket_lifecycle_configuration(Bucket="logs")["Rules"] == [theirs]
 
 
+def test_filtered_rules_set_the_expiration_header(api: Api, s3: Any) -> None:
+    path = f"{create(api, 'filtered')}/lifecycle"
+    fields = {"id": "a b", "expire_date": "2100-01-01", "tags": [{"key": "k", "value": "v"}], "smaller_than_bytes": 4}
+    (rule,) = send(api, "POST", path, **fields)["bucket"]["lifecycle"]
+    assert fields.items() <= rule.items() and rule["is_enabled"]
+    (stored,) = s3.get_bucket_lifecycle_configuration(Bucket="filtered")["Rules"]
+    assert stored["Filter"] == {"And": {"Tags": [{"Key": "k", "Value": "v"}], "ObjectSizeLessThan": 4}}
+    send(api, "POST", path, 400, **fields, abort_days=1)
+    expiry, at = 'expiry-date="Fri, 01 Jan 2100 00:00:00 GMT", rule-id="a%20b"', {"Bucket": "filtered", "Key": "a"}
+    assert "Expiration" not in s3.put_object(**at, Body=b"1234", Tagging="k=v")
+    assert s3.put_object(**at, Body=b"123", Tagging="k=v", ServerSideEncryption="AES256")["Expiration"] == expiry
+    assert s3.head_object(**at)["Expiration"] == expiry
+    assert s3.copy_object(Bucket="filtered", Key="b", CopySource=at)["Expiration"] == expiry
+    s3.delete_object_tagging(**at)
+    assert "Expiration" not in s3.head_object(**at)
+
+
 def test_rule_of_a_newer_version_is_kept(api: Api) -> None:
     rule = {"id": "new", "prefix": "", "is_enabled": False, "expire_days": 1, "tag": "a"}
     change(api.node, (RowKey("bucket", "", "newer"), {"at": 1, "lifecycle": [rule]}))

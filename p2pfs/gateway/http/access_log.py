@@ -22,7 +22,7 @@ log = logging.getLogger(__name__)
 
 DETAILS = "p2pfs.access"
 """The WSGI environ key for the further fields of each of a request's lines: an iterable, which is read after the
-response, or a function that returns one. Empty values are omitted."""
+response. Empty values are omitted."""
 MAX_TEXT_CHARS = 1024
 FLUSH_S = 1.0
 """How long a process that stops waits for its last lines to be written."""
@@ -71,12 +71,12 @@ class AccessLog:
             "duration_ms": round(1000 * (time.monotonic() - started), 1),
         }
         try:
-            lines = list(source() if callable(source := environ.get(DETAILS, [{}])) else source)
+            lines = list(environ.get(DETAILS, [{}]))
         except Exception:
             log.exception("cannot describe a request for the access log")
             lines = [{}]
+        path = redacted(unquote(environ.get("RAW_URI", "").partition("?")[0]))
         for details in lines:
-            path = "" if details.get("bucket") else redacted(unquote(environ.get("RAW_URI", "").partition("?")[0]))
             self._writer.add(_line({**common, "path": path, **details}))
 
 

@@ -27,8 +27,8 @@ def describe(request: S3Request, response: S3Response) -> Iterator[dict[str, Any
         yield fields | {"operation": response.operation}
         return
     with contextlib.suppress(S3Error):  # a malformed request has only some of these
-        fields |= {"bucket": request.bucket, "object": request.key}
-        fields["version"] = response.headers.get("x-amz-version-id") or request.query.get("versionId")
+        fields |= {"bucket": request.bucket, "object": request.key, **({"path": ""} if request.bucket else {})}
+        fields["version"] = response.headers.get("x-amz-version-id") or request.query.get("versionId", "")
         fields["operation"] = routing.find_operation(
             request.method, request.address, request.query, request.headers
         ).name

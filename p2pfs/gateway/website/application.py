@@ -12,7 +12,7 @@ from werkzeug.http import HTTP_STATUS_CODES
 
 from p2pfs import errors
 from p2pfs.gateway.common.node_client import NodeClient
-from p2pfs.gateway.http import metrics
+from p2pfs.gateway.http import access_log, metrics
 from p2pfs.gateway.http.server import FIELDS
 from p2pfs.gateway.ipfs import html_template
 from p2pfs.gateway.s3.addressing import S3Address, decode_key
@@ -63,6 +63,10 @@ class WebsiteApplication:
             response = _error_page(request, S3Error("InternalError"))
         response.headers.update({"x-amz-request-id": request.id, "Server": "p2pfs", **cors.headers(request)})
         environ[metrics.ROUTE_KEY] = ROUTE
+        environ[access_log.DETAILS] = [{
+            "request_id": request.id, "operation": "Website", "bucket": request.bucket,
+            "error": response.headers.get(ERROR_CODE),
+        }]
         metrics.record_request(ROUTE, request.method, response.status_code, time.monotonic() - started)
         return response(environ, start_response)
 

@@ -18,6 +18,7 @@ from p2pfs.gateway.s3 import acls, authorization, checksums, sse, sse_c
 from p2pfs.gateway.s3.addressing import check_key as check_key_length
 from p2pfs.gateway.s3.checksums import ALGORITHMS, COMPOSITE, encode
 from p2pfs.gateway.s3.error_codes import S3Error
+from p2pfs.gateway.s3.expiration import expiration_header
 from p2pfs.gateway.s3.handlers.get_object import reader
 from p2pfs.gateway.s3.handlers.objects import (
     iso_time,
@@ -166,7 +167,10 @@ def copy(request: S3Request) -> S3Response:
     return xml_response("CopyObjectResult", [
         ("LastModified", iso_time(written.at)), ("ETag", f'"{written.etag}"'),
         *checksums.elements_with_type(written.sums),
-    ], {**version_header(written), **sse.response_headers(written.seal, key, has_context=True), **source_headers(obj)})
+    ], {
+        **version_header(written), **sse.response_headers(written.seal, key, has_context=True), **source_headers(obj),
+        **expiration_header(request, written),
+    })
 
 
 def _has_directive(headers: Mapping[str, str], subject: str, alternative: str) -> bool:

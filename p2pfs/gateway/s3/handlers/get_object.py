@@ -7,6 +7,7 @@ from collections.abc import Mapping
 
 from p2pfs.gateway.http.streaming import RangeBody, Read
 from p2pfs.gateway.s3 import authorization, encrypted_content, object_lock_xml, sse
+from p2pfs.gateway.s3.expiration import expiration_header
 from p2pfs.gateway.s3.handlers.objects import (
     STORAGE_CLASS,
     STORED_HEADERS,
@@ -37,7 +38,7 @@ def get(request: S3Request) -> S3Response:
     check_read(request.headers, obj)
     headers = {
         "Content-Type": "binary/octet-stream", **obj.headers, **obj.validators, "Accept-Ranges": "bytes",
-        **version_header(obj),
+        **version_header(obj), **expiration_header(request, obj),
     }
     if obj.seal:
         headers |= sse.response_headers(obj.seal, customer)

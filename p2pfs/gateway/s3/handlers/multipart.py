@@ -29,6 +29,7 @@ from p2pfs.gateway.s3.checksums import (
     stored_algorithm,
 )
 from p2pfs.gateway.s3.error_codes import S3Error
+from p2pfs.gateway.s3.expiration import expiration_header
 from p2pfs.gateway.s3.handlers import part_checksums
 from p2pfs.gateway.s3.handlers.copy_object import (
     SOURCE,
@@ -207,7 +208,7 @@ def _completed_response(request: S3Request, written: Object) -> S3Response:
     return xml_response("CompleteMultipartUploadResult", [
         ("Location", f"{request.wsgi.scheme}://{request.headers.get('host', '')}/{path}"), ("Bucket", request.bucket),
         ("Key", request.key), ("ETag", f'"{written.etag}"'), *elements_with_type(written.sums),
-    ], {**version_header(written), **sse.response_headers(written.seal)})
+    ], {**version_header(written), **sse.response_headers(written.seal), **expiration_header(request, written)})
 
 
 def _optional_key(request: S3Request, upload: Object) -> CustomerKey | None:

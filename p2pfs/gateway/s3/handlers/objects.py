@@ -15,6 +15,7 @@ from p2pfs.gateway.s3 import acls, authorization, object_lock_xml, rows, sse
 from p2pfs.gateway.s3.checksums import ALGORITHMS, encode
 from p2pfs.gateway.s3.encrypted_content import Encryptor
 from p2pfs.gateway.s3.error_codes import S3Error
+from p2pfs.gateway.s3.expiration import expiration_header
 from p2pfs.gateway.s3.header_text import META, check_value, is_name
 from p2pfs.gateway.s3.payload import Payload, stored_encoding
 from p2pfs.gateway.s3.preconditions import write_check
@@ -67,7 +68,7 @@ def put(request: S3Request) -> S3Response:
         written = backend.put(request.bucket, obj.replace(key=request.key, at=request.node.stamp_ms()), check, content)
     return S3Response(status=200, headers={
         "ETag": f'"{written.etag}"', **checksum_headers(written.sums), **version_header(written),
-        **sse.response_headers(written.seal, key, has_context=True),
+        **sse.response_headers(written.seal, key, has_context=True), **expiration_header(request, written),
     })
 
 

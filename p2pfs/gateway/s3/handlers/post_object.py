@@ -16,6 +16,7 @@ from urllib.parse import quote, urlencode
 from p2pfs.gateway.s3 import inputs, signing, sse
 from p2pfs.gateway.s3.addressing import check_key
 from p2pfs.gateway.s3.error_codes import S3Error
+from p2pfs.gateway.s3.expiration import expiration_header
 from p2pfs.gateway.s3.form_parser import Form
 from p2pfs.gateway.s3.handlers.objects import MAX_BYTES, new_key, parse_metadata, store_body, version_header
 from p2pfs.gateway.s3.header_text import check_value
@@ -144,6 +145,7 @@ def _respond(request: S3Request, written: Object, key: sse.Key | None, redirect:
     bucket_url = f"{request.wsgi.scheme}://{request.headers.get('host', '')}{request.path.rstrip('/')}"
     etag, location = written.validators["ETag"], f"{bucket_url}/{quote(request.key)}"
     headers = {"ETag": etag, "Location": location, **version_header(written), **sse.response_headers(written.seal, key)}
+    headers |= expiration_header(request, written)
     if redirect:
         url, hash, fragment = quote(redirect, safe=string.punctuation).partition("#")
         query = urlencode({"bucket": request.bucket, "key": request.key, "etag": etag})
