@@ -12,9 +12,10 @@ from typing import Any, NamedTuple, Protocol
 
 from p2pfs import errors
 from p2pfs.core.auth import share_links
+from p2pfs.core.auth.rights import BACKUP
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.master_keys import registry, wrapping
-from p2pfs.core.meta import ledger_conflicts, object_lock
+from p2pfs.core.meta import ledger_conflicts, object_lock, seals
 from p2pfs.core.meta.buckets import BUCKET, OBJECT, PARITY, PART, SCHEME, VERSION, is_bucket_name, split_name, value_of
 from p2pfs.core.meta.ledger import ABSENT, INCIDENT, MAX_SEQ, Row, RowKey, Txn
 from p2pfs.core.protocol import wire
@@ -23,8 +24,12 @@ KEY, UPLOAD = "key", "upload"
 LIMITED_KEY = "limited-key"
 """An access key with an expiry or several buckets. Older versions would ignore those limits, so they must not find it.
 """
-KEY_KINDS = (LIMITED_KEY, KEY)
-"""The kinds of access keys. If an older version or a backup gave one name to both, the first one counts."""
+RESTRICTED_KEY = "restricted-key"
+"""An access key with a prefix or the role `backup`, which the versions that know LIMITED_KEY must not find either."""
+KEY_USE = "key-use"
+"""When an access key was last used. In a backup, the key's own row has that time, as `used`."""
+KEY_KINDS = (RESTRICTED_KEY, LIMITED_KEY, KEY)
+"""The kinds of access keys. If an older version or a backup gave one name to several, the first one counts."""
 EXPORTED_KINDS = (BUCKET, *KEY_KINDS, PARITY, OBJECT, VERSION)
 """The kinds of rows in a backup."""
 MIN_VERSION = -(2**63)
@@ -108,7 +113,12 @@ class Scope(NamedTuple):
 
 def is_transient(kind: str) -> bool:
     """Return whether rows of this kind are specific to one cluster, so that an import skips them."""
-    return kind in (UPLOAD, PART, INCIDENT, share_links.KIND) or kind.startswith(ledger_conflicts.PREFIX)
+    return kind in (UPLOAD, PART, INCIDENT, KEY_USE, share_links.KIND) or kind.startswith(ledger_conflicts.PREFIX)
+
+
+def is_restricted(key: dict[str, Any]) -> bool:
+    """Return whether an access key with this value is of the kind RESTRICTED_KEY."""
+    return bool(key.get("prefix")) or key.get("role") == BACKUP
 
 
 def describe(row: Row) -> dict[str, str]:
@@ -153,9 +163,10 @@ def check(row: Row) -> None:
     elif kind in KEY_KINDS:
         is_valid &= not bucket and not version and "at" in value
         is_valid &= all(isinstance(value.get(name), str) for name in ("role", "bucket", "secret"))
-        is_valid &= isinstance(value.get("name", ""), str)
-        expires = value.get("expires", 0)
-        is_valid &= type(expires) is int and 0 <= expires < 2**45 and (kind == LIMITED_KEY or "expires" not in value)
+        is_valid &= all(isinstance(value.get(name, ""), str) for name in ("name", "prefix"))
+        is_valid &= all(type(it) is int and 0 <= it < 2**45 for it in (value.get("expires", 0), value.get("used", 0)))
+        is_valid &= kind != KEY or "expires" not in value
+        is_valid &= (kind == RESTRICTED_KEY) == is_restricted(value)
     elif kind == PARITY:
         is_valid &= is_bucket_name(bucket) and not key and not version and isinstance(value.get("parity"), str)
     elif kind in (OBJECT, VERSION) and is_valid:
@@ -182,10 +193,19 @@ def plan_write(table: RestoreTarget, row: Row, policy: MergePolicy) -> RestorePl
         return RestorePlan(SKIPPED, "the bucket does not exist")
     if kind in (OBJECT, VERSION):
         plan = _write_version(table, value_of(bucket), row, policy)
+        if seals.requires_encryption(value_of(bucket)) and _adds_plaintext(plan, row):
+            return RestorePlan(SKIPPED, "it is not encrypted, and the bucket takes only encrypted objects; remove the "
+                                        "bucket's default encryption, run this again without --force, and set it again")
     else:
         may_replace = policy.settings if kind == PARITY else policy.force
         plan = _write_plain(table.row(row.row_key), row, policy._replace(force=may_replace))
     return plan._replace(change=plan.change._replace(seen=(*plan.change.seen, (bucket.row_key, bucket.seq))))
+
+
+def _adds_plaintext(plan: RestorePlan, row: Row) -> bool:
+    value = value_of(row)
+    is_new = plan.outcome in (RESTORED, REPLACED) and all(content_cid(it) != content_cid(row) for it in plan.displaced)
+    return is_new and "cid" in value and not value.get("seal")
 
 
 def plan_removal(table: RestoreTarget, conflict: Row, seq: int) -> RestorePlan:
@@ -229,11 +249,11 @@ def _unchanged(current: Row) -> RestorePlan:
 
 
 def _is_same(existing: Row, row: Row) -> bool:
-    """Return whether two rows differ at most in how their content is stored and their key is wrapped."""
+    """Return whether two rows differ at most in how their content is stored and their key wrapped, or in `used`."""
     def compared(value: dict[str, Any]) -> dict[str, Any]:
         if isinstance(seal := value.get("seal"), dict):
             value["seal"] = seal | dict.fromkeys(wrapping.FIELDS)
-        return value | {"coding": None, "replicas": None}
+        return value | {"coding": None, "replicas": None, "used": None}
 
     return compared(value_of(existing)) == compared(value_of(row))
 

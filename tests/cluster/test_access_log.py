@@ -106,10 +106,10 @@ def test_refused_requests_show_no_secret(site: Site) -> None:
 
 
 def test_websites(site: Site) -> None:
-    response = s3.send(site.website_port, "GET", "/page?a=b", b"", {"Host": "logged"})
+    response = s3.send(site.website_port, "GET", "/page?a=b", b"", {"Host": "site.example"})
     site.line(
-        request_id=response.headers["x-amz-request-id"], operation="Website", bucket="logged", path="/page",
-        error="NoSuchWebsiteConfiguration", port=site.website_port,
+        request_id=response.headers["x-amz-request-id"], operation="Website", bucket="site.example", path="/page",
+        error="NoSuchBucket", client="127.0.0.1", port=site.website_port,
     )
 
 

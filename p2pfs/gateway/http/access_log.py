@@ -61,13 +61,13 @@ class AccessLog:
         if writer is not None:
             writer.close(wait_s)
 
-    def record(self, environ: Mapping[str, Any], started: float, **outcome: Any) -> None:
-        """Log a request that began at the monotonic time `started`. A malformed one has no method and no URI."""
+    def record(self, environ: Mapping[str, Any], peer: str, started: float, **outcome: Any) -> None:
+        """Log a request from the address `peer` that began at the monotonic time `started`. It may be malformed."""
         if self._writer is None:
             return
         common = {
             "time": _now(), "request_id": f"{random.getrandbits(64):016X}", "port": int(environ["SERVER_PORT"]),
-            "client": environ.get("REMOTE_ADDR"), "method": environ.get("REQUEST_METHOD"), **outcome,
+            "client": environ.get("REMOTE_ADDR") or peer, "method": environ.get("REQUEST_METHOD"), **outcome,
             "duration_ms": round(1000 * (time.monotonic() - started), 1),
         }
         try:

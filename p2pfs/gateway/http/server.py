@@ -146,12 +146,12 @@ class HttpConnection:
             head = self._reader.read_head()
             body = Body(self._reader, head)
         except OSError:
-            self._log_unparsed(started, aborted=True)
+            ACCESS_LOG.record(self._server.environ, self._client, started, aborted=True)
             raise
         except ValueError as error:
             log.debug("%s sent a malformed request: %s", self._client, share_links.redacted(str(error)))
             status = "414 URI Too Long" if isinstance(error, TargetTooLong) else "400 Bad Request"
-            self._log_unparsed(started, status=int(status[:3]), error="MalformedRequest")
+            ACCESS_LOG.record(self._server.environ, self._client, started, status=int(status[:3]), error="MalformedRequest")
             send(self._sock, _ERROR_TEMPLATE.format(status, len(str(error)) + 1, error).encode("ascii", "replace"))
             self._linger()
             return False
@@ -167,7 +167,7 @@ class HttpConnection:
             metrics.record_sent(environ, writer.sent)
             log.debug("%s: %s", self._client, writer)
             if ACCESS_LOG.is_on:
-                ACCESS_LOG.record(environ, started, bytes_in=body.received, **writer.outcome())
+                ACCESS_LOG.record(environ, self._client, started, bytes_in=body.received, **writer.outcome())
         if not writer.must_close:
             if body.is_eof:
                 return True
@@ -177,9 +177,6 @@ class HttpConnection:
         if not body.can_drain:
             self._linger()
         return False
-
-    def _log_unparsed(self, started: float, **outcome: Any) -> None:
-        ACCESS_LOG.record({**self._server.environ, "REMOTE_ADDR": self._client}, started, **outcome)
 
     def _environ(self, head: Head, body: Body) -> dict[str, Any]:
         """Build the WSGI environ, adding the raw request target (RAW_URI) and the headers by their real names (FIELDS).

@@ -26,6 +26,7 @@ from p2pfs.node.handlers.store_content import (
     run_ingest,
 )
 from p2pfs.node.handlers.store_records import PartReader
+from p2pfs.node.handlers.write_encrypted import check_pin_name
 from p2pfs.node.transfer.ingest import Ingest
 
 
@@ -33,6 +34,7 @@ def import_car(services: Services, session: Session, line: Line) -> None:
     """IMPORT: send each verified block to its owners, then pin the roots, whose DAGs must be complete."""
     options = read_options(session.body())
     session.title = options.get("name", "")
+    check_pin_name(services, session.title)
     services.replicated_catalog.check_space()
     policy = requested_policy(services, options)
     parts = PartReader(session)
