@@ -135,6 +135,8 @@ AVOIDED = {
         "If the current version of the object is a delete marker, Amazon S3 behaves as if the object was deleted",
     "A copy that replaces the metadata takes x-amz-tagging, whatever the tagging directive.":
         "This value must be used in conjunction with the x-amz-tagging-directive if you choose REPLACE",
+    "There are no websites: PutBucketWebsite fails, and an object's redirect location is dropped.":
+        "Amazon S3 stores the value of this header in the object metadata.",
     "A key that ends in a slash has no versions.":
         "If you enable versioning for a bucket, Amazon S3 automatically generates a unique version ID for the object",
 }

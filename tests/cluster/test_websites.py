@@ -147,8 +147,17 @@ def test_credentials_are_not_read(sites: Sites) -> None:
     assert send(sites.port, "GET", "/secret", headers=headers).status == 403
     sites.publish("signed")
     assert sites.see("signed", "/secret?X-Amz-Signature=0", {"Authorization": "AWS nobody:0"}) == (200, "secret")
-    sites.s3.put_object(Bucket="signed", Key="sealed", SSECustomerAlgorithm="AES256", SSECustomerKey="k" * 32)
-    assert sites.see("signed", "/sealed")[0] == 400
+
+
+def test_encrypted_objects(sites: Sites) -> None:
+    sites.make("sealed", PAGES)
+    large = random.Random(2).randbytes(2_500_000)
+    for key, body in (("large", large), ("error.html", b"sorry")):
+        sites.s3.put_object(Bucket="sealed", Key=key, Body=body, ServerSideEncryption="AES256")
+    assert sites.get("sealed", "/large").body == large
+    assert sites.get("sealed", "/large", {"Range": "bytes=-5"}).body == large[-5:]
+    sites.s3.put_object(Bucket="sealed", Key="own", SSECustomerAlgorithm="AES256", SSECustomerKey="k" * 32)
+    assert sites.see("sealed", "/own") == (400, "sorry")
 
 
 def test_host_names(sites: Sites) -> None:
