@@ -6,7 +6,8 @@ import functools
 from collections.abc import Mapping
 
 from p2pfs.gateway.http.streaming import RangeBody, Read
-from p2pfs.gateway.s3 import authorization, encrypted_content, object_lock_xml, sse
+from p2pfs.gateway.s3 import authorization, object_lock_xml, sse
+from p2pfs.gateway.s3.encrypted_content import content_of
 from p2pfs.gateway.s3.handlers.objects import (
     STORAGE_CLASS,
     STORED_HEADERS,
@@ -61,7 +62,7 @@ def get(request: S3Request) -> S3Response:
     # HEAD needs no master key, so that clients can still look at and delete an object whose key is lost.
     key = sse.stored_key(request.node, obj, customer) if obj.seal and request.method == "GET" else None
     if data is not None:
-        data = data if key is None else encrypted_content.decrypt(data, obj, key.key)
+        data = data if key is None else content_of(obj, key.key).decrypt_all(data)
         return S3Response(data[start:stop], status, headers)
     return S3Response(RangeBody(reader(request, obj, key), start, stop - start), status, headers)
 
@@ -81,4 +82,4 @@ def reader(request: S3Request, obj: Object, key: sse.Key | None) -> Read:
     """Return a function that reads ranges of the object, decrypting them if there is a key."""
     if key is None:
         return functools.partial(request.backend.reads.content, obj.cid, obj.size)
-    return functools.partial(encrypted_content.read, request.node, obj, key.key)
+    return functools.partial(request.node.read_plain, content_of(obj, key.key))
