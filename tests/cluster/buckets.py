@@ -56,6 +56,11 @@ def contents(s3: Any, bucket: str) -> list[Any]:
     return versions
 
 
+def listed_keys(node: Node) -> list[dict[str, Any]]:
+    """Return the access keys without their last use, which is recorded in the background."""
+    return [key | {"last_used": None} for key in node.json("s3", "key", "ls")]
+
+
 def rows(node: Node, kind: str, bucket: str = "") -> list[Row]:
     with Gateway(str(node.control)) as gateway:
         return [Row.from_wire(list(row)) for row in gateway.rows(after=RowKey(kind, bucket, "", -(2**63)))["rows"]]

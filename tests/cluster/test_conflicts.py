@@ -15,7 +15,7 @@ from devtools.harness.s3 import make_key
 from p2pfs import errors
 from p2pfs.core.meta import ledger_conflicts
 from p2pfs.core.meta.ledger import Row, RowKey
-from tests.cluster.buckets import boto, change, contents, read, rows, serving
+from tests.cluster.buckets import boto, change, contents, listed_keys, read, rows, serving
 
 
 @pytest.fixture(scope="module")
@@ -105,10 +105,10 @@ def test_versions_buckets_and_access_keys_are_restored(node: Node, s3: Any) -> N
         s3.put_object(Bucket="created", Key="k", Body=b"discarded")
         make_key(node.control, "granted")
         node.cli("s3", "key", "rm", "revoked")
-        expected = contents(s3, "versioned"), contents(s3, "created"), node.json("s3", "key", "ls")
+        expected = contents(s3, "versioned"), contents(s3, "created"), listed_keys(node)
     assert "secret" not in node.cli("--json", "ledger", "conflicts").stdout
     done = node.json("ledger", "restore")[-1]
-    assert (contents(s3, "versioned"), contents(s3, "created"), node.json("s3", "key", "ls")) == expected
+    assert (contents(s3, "versioned"), contents(s3, "created"), listed_keys(node)) == expected
     assert [name for name, _ in list_conflicts(node)] == ["revoked", "s3://removed", "s3://versioned/undeleted"]
     node.cli("ledger", "discard", f"--history={done['displaced_history']}")
     assert not list_conflicts(node)

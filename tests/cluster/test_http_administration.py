@@ -17,7 +17,7 @@ from p2pfs.core.meta.ledger import RowKey
 from p2pfs.gateway.api import bucket_routes, cluster_routes, key_routes
 from p2pfs.gateway.api.route_types import Route
 from p2pfs.gateway.api.routes import ROUTES
-from tests.cluster.buckets import boto, change, rows, serving
+from tests.cluster.buckets import boto, change, listed_keys, rows, serving
 from tests.cluster.test_http_access import http_request
 from tests.cluster.test_http_api import Api
 
@@ -222,9 +222,9 @@ def test_key_opens_its_buckets_until_it_is_revoked(api: Api) -> None:
     assert [it["Name"] for it in boto(api.node, key, secret).list_buckets()["Buckets"]] == ["one", "two"]
     assert "Zoë's laptop" in api.json("DELETE", f"keys/{key}?dry_run=true")["lost"][0]
     listed = api.json("GET", "keys")
-    assert new["key"] in listed["keys"] and secret not in json.dumps(listed)
+    assert new["key"] in [it | {"last_used": None} for it in listed["keys"]] and secret not in json.dumps(listed)
     api.json("DELETE", f"keys/{key}")
-    assert new["key"] not in api.json("GET", "keys")["keys"]
+    assert key not in json.dumps(api.json("GET", "keys"))
 
 
 def test_key_for_several_buckets_copies_and_signs_only_for_them(api: Api, s3: Any) -> None:
@@ -260,12 +260,12 @@ def test_key_expires_while_it_is_cached(api: Api) -> None:
 def test_key_of_the_command_line_keeps_its_limits_in_a_backup(api: Api, tmp_path: Path) -> None:
     assert api.node.cli("s3", "key", "new", "--bucket=,", check=False).returncode == 2
     (new,) = api.node.json("s3", "key", "new", "--name=nightly", "--bucket=s3://bbb/, aaa", "--expires=9d")
-    before = api.node.json("s3", "key", "ls")
+    before = listed_keys(api.node)
     assert re.search(r"store +aaa,bbb +\S+ +\d{4}\S+Z +nightly +never\n", api.node.cli("s3", "key", "ls").stdout)
     api.node.cli("s3", "export", "--metadata-only", str(tmp_path / "backup"))
     api.node.cli("s3", "key", "rm", new["access_key"])
     api.node.cli("s3", "import", str(tmp_path / "backup"))
-    assert api.node.json("s3", "key", "ls") == before
+    assert listed_keys(api.node) == before
     assert s3_status(api, new["access_key"], new["secret_key"], "aaa") == "NoSuchBucket"
 
 

@@ -234,3 +234,13 @@ def test_import_last_use_and_backup(node: Node, bucket: str, tmp_path: Path) -> 
     assert not use_rows()
     node.cli("s3", "import", str(tmp_path / "backup"))
     assert listed() == before
+
+
+@pytest.mark.slow
+def test_a_use_is_recorded_with_a_node_down_and_reaches_it(tmp_path: Path) -> None:
+    with serving(tmp_path, 3) as cluster:
+        cluster[2].kill()
+        boto(cluster[0]).list_buckets()
+        wait_until(lambda: cluster[1].json("s3", "key", "ls")[0]["last_used"], 60, "the use is recorded")
+        cluster[2].start()
+        assert cluster[2].json("s3", "key", "ls") == cluster[1].json("s3", "key", "ls")
