@@ -28,7 +28,7 @@ from p2pfs.crypt.encrypted_content import EncryptedContent
 from p2pfs.gateway.common.master_keys import MasterKeyCache
 from p2pfs.gateway.common.ttl_cache import MAX_STALE_S, TtlCache
 from p2pfs.gateway.http.parser import RawBody
-from p2pfs.gateway.http.streaming import DirectRange, Read
+from p2pfs.gateway.http.streaming import ClientGone, DirectRange, Read
 
 MAX_IDLE = 64
 """The maximum number of idle connections to the node that are kept between requests."""
@@ -392,7 +392,7 @@ class NodeClient(Client):
 
 def _sent(end: DirectSendResult) -> int:
     if end.is_gone:
-        raise ConnectionError("the client disconnected")
+        raise ClientGone(end.sent)
     return end.sent
 
 
