@@ -129,6 +129,32 @@ groups:
           description: "`p2pfs-cli status` on any node describes them and what to do."
           runbook: docs/MONITORING.md#problems
 
+      - alert: P2pfsWebhookFails
+        expr: max by (job, webhook) (p2pfs_webhook_failing) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "events cannot be delivered to the webhook {{ $labels.webhook }}"
+          description: "`p2pfs-cli status` gives the reason. Events wait until the backlog is full."
+          runbook: docs/EVENTS.md#when-a-webhook-fails
+
+      - alert: P2pfsEventBacklog
+        expr: max by (job) (p2pfs_events_pending) / max by (job) (p2pfs_events_max_pending) > 0.5
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "the backlog of a webhook is {{ $value | humanizePercentage }} full"
+          description: "Its receiver is down or too slow; `p2pfs_events_pending` names it. Repair it, or raise `[s3] webhook_backlog`."
+          runbook: docs/EVENTS.md#when-a-webhook-fails
+
+      - alert: P2pfsEventsDropped
+        expr: max by (job, webhook) (increase(p2pfs_events_dropped_total[1h])) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "events for the webhook {{ $labels.webhook }} were dropped"
+          description: "Its backlog was full. Once the receiver works again, it has to list its buckets to catch up."
+          runbook: docs/EVENTS.md#when-a-webhook-fails
+
       - alert: P2pfsLedgerLags
         expr: p2pfs_raft_lag_entries > 1000
         for: 10m

@@ -19,7 +19,7 @@ from p2pfs.gateway.s3 import (
     xml_documents,
 )
 from p2pfs.gateway.s3.error_codes import S3Error
-from p2pfs.gateway.s3.handlers import copy_object, cors, lifecycle, post_object
+from p2pfs.gateway.s3.handlers import copy_object, cors, lifecycle, notifications, post_object
 from p2pfs.gateway.s3.payload import Payload
 from p2pfs.gateway.s3.website_config import read_website
 
@@ -35,6 +35,7 @@ READERS: dict[bytes, Callable[[bytes], object]] = {
     b"<Lifecycle": lifecycle.read_rules,
     b"<ServerSide": default_encryption.from_xml,
     b"<CORS": cors.read_rules,
+    b"<Notification": notifications.read_rules,
     b"<Website": read_website,
     b"<ObjectLock": object_lock_xml.read_configuration,
     b"<Retention": lambda body: object_lock_xml.read_retention(body, 0),
