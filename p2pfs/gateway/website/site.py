@@ -62,7 +62,6 @@ class Site:
         return None
 
     def _object_or_redirect(self, key: str) -> S3Response:
-        self._request.address = self._request.address._replace(key=key)  # for the access log
         try:
             response = self._read(key, self._request.method, is_selective=True)
         except S3Error as error:
