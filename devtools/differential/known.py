@@ -79,6 +79,14 @@ KNOWN = (
           "This is a positive integer between 1 and 10,000."),
     Known("UploadPartCopy .*/empty/", "status", "200|4.*", "400 XMinioInvalidObjectName",
           "Specifies the source object for the copy operation.", "MinIO copies no part from a key like this."),
+    Known("CopyObject|UploadPartCopy|CreateMultipartUpload|Complete", "x-amz-server-side-encryption", "AES256", "",
+          "The server-side encryption algorithm used when you store this object in Amazon S3"),
+    Known(READ, "etag", '"d41d8cd98f00b204e9800998ecf8427e"', r'"\w{96}"',
+          "Objects created by the PUT Object, POST Object, or Copy operation, or through the Amazon Web Services "
+          "Management Console, and are encrypted by SSE-S3 or plaintext, have ETags that are an MD5 digest of their "
+          "object data.", "MinIO may return an empty object's ETag encrypted."),
+    Known(r"ListObjects .*max-keys=0\b", r"Contents\.\w+", "", SOME,
+          "The response might contain fewer keys but will never contain more."),
 
     # p2pfs departs from the reference, on purpose.
     Known("CopyObject", "ETag", r'"\w+-\d+"', r'"\w+"',
@@ -86,6 +94,10 @@ KNOWN = (
           "A copy reads no content, so it keeps the ETag and the parts of a multipart source.", diverges=True),
 
     # The reference does not decide.
+    Known(r"\w+ /kms\?", "etag", SOME, SOME, "", "With SSE-KMS, the ETag need not be the MD5. Ours is."),
+    Known(r"\w+ /kms\?", "x-amz-server-side-encryption-aws-kms-key-id", "default", "arn:aws:kms:default", "",
+          "The form of a key's ID. Ceph's s3-tests expect it as it was sent."),
+    Known("GetBucketEncryption", r"Rule\.BucketKeyEnabled", "false", "", "", "Whether the default value is reported."),
     Known("ListObjectVersions", r"DeleteMarker\.(Size|StorageClass)", "", SOME, "",
           "The reference's delete marker has no such elements; clients ignore them."),
     Known(".*versionId=", "x-amz-(copy-source-)?version-id", "", "null", "", "Whether the version null is named."),

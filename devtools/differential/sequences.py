@@ -82,7 +82,7 @@ def sequence(seed: int, steps: int) -> list[Request]:
         draw.bucket: 0.5,
     }
     if draw.has_encryption:
-        weights[draw.encryption] = 2
+        weights[draw.encryption] = 1
     while len(draw.requests) < steps:
         draw.random.choices(list(weights), list(weights.values()))[0]()
     return draw.requests
@@ -122,13 +122,18 @@ class _Generator:
             self._set_versioning(self._value(["Enabled", "Enabled", "Suspended"], ["On"]))
 
     def encryption(self) -> None:
-        algorithm, key = element("SSEAlgorithm", "aws:kms"), element("KMSMasterKeyID", MASTER_KEY)
-        default = self._value([element("SSEAlgorithm", "AES256"), algorithm + key], [element("SSEAlgorithm", "DES")])
-        rule = element("Rule", element("ApplyServerSideEncryptionByDefault", default))
-        operation, method, body = self._one(
-            ("PutBucketEncryption", "PUT", element("ServerSideEncryptionConfiguration", rule)),
-            ("GetBucketEncryption", "GET", ""), ("DeleteBucketEncryption", "DELETE", ""))
-        self._add(operation, method, "", {"encryption": ""}, {}, body)
+        query, algorithm = {"encryption": ""}, self._value(["AES256", "aws:kms"], ["DES"])
+        key = element("KMSMasterKeyID", MASTER_KEY) if algorithm == "aws:kms" else ""
+        rule = element("Rule", element("ApplyServerSideEncryptionByDefault", element("SSEAlgorithm", algorithm), key))
+        self._add("PutBucketEncryption", "PUT", "", query, {}, element("ServerSideEncryptionConfiguration", rule))
+        self._add("GetBucketEncryption", "GET", "", query)
+        if key:  # for one object only, so that known.py need not excuse the ETags of others
+            headers = self._one({}, {SSE: algorithm, f"{SSE}-aws-kms-key-id": MASTER_KEY})
+            step = self._add("PutObject", "PUT", "kms", {}, headers, 1000)
+            self._add("GetObject", "GET", "kms", {}, {"range": "bytes=2-5"})
+            self._add("DeleteObject", "DELETE", "kms", {"versionId": f"<version {step}>"} if self._is_versioned else {})
+        if key or self._chance(0.3):
+            self._add("DeleteBucketEncryption", "DELETE", "", query)
 
     def put(self) -> None:
         key, size = self._one(*self._keys), self._one(0, 1, 10, 11, 1000, 70_000, 1_100_000)
@@ -342,8 +347,7 @@ class _Generator:
                 "x-amz-object-lock-mode": self._one("GOVERNANCE", "COMPLIANCE"),
                 "x-amz-object-lock-retain-until-date": self._retain_until()})
         if self.has_encryption and self._chance(0.6):
-            headers |= self._value([{SSE: "AES256"}, {SSE: "aws:kms", f"{SSE}-aws-kms-key-id": MASTER_KEY}],
-                                   [{SSE: "DES"}])
+            headers[SSE] = self._value(["AES256"], ["DES"])
         return headers
 
     def _retain_until(self) -> str:
