@@ -266,6 +266,21 @@ def test_editing_a_lifecycle_rule_keeps_its_other_parts_and_other_rules(page: Pa
     page.press(f"Remove: {MARKUP}")
     page.confirm("removed")
     assert rules() == [new]
+    tags = [{"Key": MARKUP, "Value": ""}]
+    conditions = {"Prefix": "tmp/", "Tags": tags, "ObjectSizeGreaterThan": 0}
+    s3.put_bucket_lifecycle_configuration(
+        Bucket="logs", LifecycleConfiguration={"Rules": [new | {"Filter": {"And": conditions}}]}
+    )
+    page.open("buckets")
+    page.open("buckets/logs")
+    page.press("Edit: tmp")
+    page.press("Filter by tag", DIALOG)
+    page.fill(tag_key_1="a", tag_value_1="b", smaller_than_bytes="9")
+    page.submit()
+    page.confirm("tagged a=b, larger than 0 bytes, smaller than 9 bytes")
+    conditions |= {"Tags": [*tags, {"Key": "a", "Value": "b"}], "ObjectSizeLessThan": 9}
+    assert rules() == [new | {"Filter": {"And": conditions}}]
+    assert not page.all("#markup")
 
 
 def test_a_limited_key_is_shown_once_and_revoked(page: Page, s3: Any) -> None:
@@ -290,6 +305,19 @@ def test_a_limited_key_is_shown_once_and_revoked(page: Page, s3: Any) -> None:
     page.press(f"Revoke: {MARKUP}")
     page.confirm("lose access to mine")
     wait_until(lambda: client("GET", "/mine").status == 403, WAIT_S, "the key is refused")
+
+
+def test_a_key_is_imported_with_a_prefix(page: Page, s3: Any) -> None:
+    s3.create_bucket(Bucket="shared")
+    page.open("keys")
+    page.press("Import key")
+    page.fill(access_key="kept", secret_key="the-old-secret", role="backup", scope="some")
+    page.fill(buckets="shared", prefix="app")
+    page.submit()
+    page.wait_text("#keys", "kept backup shared/app/")
+    client = S3Client([s3_port(page.node)], "the-old-secret", "kept")
+    requests = ("PUT", "/shared/app/a"), ("DELETE", "/shared/app/a"), ("PUT", "/shared/a")
+    assert [client(*it).status for it in requests] == [200, 403, 403]
 
 
 @pytest.mark.parametrize("program", ["rclone", "restic"])

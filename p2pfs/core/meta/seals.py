@@ -37,11 +37,11 @@ def unpack_sizes(parts: Iterable[Any]) -> list[int]:
     return [size for it in parts for size in ([it] if isinstance(it, int) else [it[0]] * it[1])]
 
 
-def stream_sizes(value: Mapping[str, Any]) -> list[int]:
-    """Return the plaintext size of each stream, given the value of an encrypted object's row."""
-    return unpack_sizes(value.get("parts", ())) or [plain_size(value)]
-
-
 def requires_encryption(settings: Mapping[str, Any]) -> bool:
     """Return whether a bucket with these settings takes no new plaintext."""
     return "sse" in settings.get("encryption", ())
+
+
+def mode(seal: Mapping[str, Any]) -> str:
+    """Return the kind of encryption as users see it."""
+    return str(seal.get("sse", "SSE-C"))

@@ -16,11 +16,11 @@ from typing import Any
 
 from p2pfs import errors, green
 from p2pfs.core.meta import buckets, object_lock
-from p2pfs.core.meta.ledger import ABSENT, EXISTS, MAX_SEQ, Row, RowKey, Txn
+from p2pfs.core.meta.ledger import ABSENT, EXISTS, MAX_SEQ, Origin, Row, RowKey, Txn
 from p2pfs.core.swim.versions import BUCKET_SERVICES, require_version
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.ttl_cache import TtlCache
-from p2pfs.gateway.s3 import object_lock_xml, rows
+from p2pfs.gateway.s3 import object_lock_xml, rows, write_once
 from p2pfs.gateway.s3.bucket_transaction import BatchTransaction
 from p2pfs.gateway.s3.error_codes import S3Error
 from p2pfs.gateway.s3.preconditions import NO_CONDITIONS, DeleteConditions
@@ -46,6 +46,8 @@ class Backend:
     def __init__(self, node: NodeClient) -> None:
         self._node: NodeClient | BatchTransaction = node
         self._client = node
+        self._origin: Origin | None = None
+        self._may_overwrite = True
         self.small_objects = SmallObjects(node)
         self.reads = ObjectReads(node)
         self._policy_cache: TtlCache[str] = TtlCache(MAX_CACHED_BUCKETS)
@@ -56,6 +58,23 @@ class Backend:
         """Return a view for deletions that reads through a transaction and stages its writes there."""
         view = copy.copy(self)
         view._node = transaction
+        return view
+
+    def for_origin(self, origin: Origin) -> Backend:
+        """Return a view whose writes tell the leader who made them, in buckets with notification rules."""
+        view = Backend.__new__(Backend)  # copy.copy takes five times as long
+        view.__dict__ = vars(self) | {"_origin": origin}
+        return view
+
+    def _transaction(
+        self, bucket: BucketInfo, writes: Iterable[tuple[RowKey, str | None]], *seen: tuple[RowKey, int]
+    ) -> Txn:
+        return Txn(tuple(writes), seen, (), self._origin if bucket.notifications else None)
+
+    def without_overwrites(self) -> Backend:
+        """Return a view whose `put` never replaces an object (`write_once.find_repeated`)."""
+        view = copy.copy(self)
+        view._may_overwrite = False
         return view
 
     # --- buckets -------------------------------------------------------------------------------------
@@ -239,7 +258,7 @@ class Backend:
                 (bucket_row_key(bucket_name), EXISTS), (row_key, ABSENT if latest is None else latest.seq),
                 *((it.version_row_key(bucket_name), it.seq) for it in older),
             )
-            if not isinstance(self._node.change(Txn(tuple(writes), read_set)), RowKey):
+            if not isinstance(self._node.change(self._transaction(bucket, writes, *read_set)), RowKey):
                 return result
         raise S3Error("ConditionalRequestConflict", Key=key)
 
@@ -260,9 +279,9 @@ class Backend:
         _check_encrypted(cached, new)
         change: Txn | None = None
         written = new.replace(id=new.at * 1000)
-        if check is None and not cached.versioning and not new.lock:
-            change = Txn(
-                ((written.row_key(bucket_name), written.value()),), ((bucket_row_key(bucket_name), cached.seq),)
+        if check is None and self._may_overwrite and not cached.versioning and not new.lock:
+            change = self._transaction(
+                cached, [(written.row_key(bucket_name), written.value())], (bucket_row_key(bucket_name), cached.seq)
             )
         if content is not None:
             stored = self.small_objects.write(bucket_name, content, change)
@@ -277,12 +296,16 @@ class Backend:
             _check_encrypted(bucket, new)
             if check is not None:
                 check(latest)
+            if not self._may_overwrite and (
+                repeated := write_once.find_repeated(bucket, new, latest, self.versions(bucket_name, new.key))
+            ):
+                return [], repeated, ()
             older = functools.partial(self._noncurrent_rows, bucket, new.key)
             writes = buckets.put_rows(bucket.row(), new.key, _to_row(bucket, latest), older, json.loads(new.value()))
             return writes, _parse_object(new.key, writes[0][1]), ()
 
         result = self.update_key(bucket_name, new.key, decide)
-        assert result is not None, "a put always writes"
+        assert result is not None, "a put always has a result"
         return result
 
     def delete(self, bucket_name: str, key: str, conditions: DeleteConditions = NO_CONDITIONS) -> Object | None:
@@ -336,10 +359,10 @@ class Backend:
         """Update a version's metadata with the function `update`, whether or not the version is still current."""
         row_key = obj.row_key(bucket) if self._is_latest(bucket, obj) else obj.version_row_key(bucket)
         for _ in range(MAX_ATTEMPTS):
-            _, (current,) = self.read_rows(bucket, row_key)
+            settings, (current,) = self.read_rows(bucket, row_key)
             if current is None or current.id != obj.id:
                 raise S3Error("NoSuchKey", Key=obj.key)
-            change = Txn(((row_key, update(current).value()),), ((row_key, current.seq),))
+            change = self._transaction(settings, [(row_key, update(current).value())], (row_key, current.seq))
             if not isinstance(self._node.change(change), RowKey):
                 return
         raise S3Error("OperationAborted", Key=obj.key)
