@@ -79,6 +79,14 @@ KNOWN = (
           "This is a positive integer between 1 and 10,000."),
     Known("UploadPartCopy .*/empty/", "status", "200|4.*", "400 XMinioInvalidObjectName",
           "Specifies the source object for the copy operation.", "MinIO copies no part from a key like this."),
+    Known("CopyObject|UploadPartCopy|CreateMultipartUpload|Complete", "x-amz-server-side-encryption", "AES256", "",
+          "The server-side encryption algorithm used when you store this object in Amazon S3"),
+    Known(READ, "etag", '"d41d8cd98f00b204e9800998ecf8427e"', r'"\w{96}"',
+          "Objects created by the PUT Object, POST Object, or Copy operation, or through the Amazon Web Services "
+          "Management Console, and are encrypted by SSE-S3 or plaintext, have ETags that are an MD5 digest of their "
+          "object data.", "MinIO may return an empty object's ETag encrypted."),
+    Known(r"ListObjects .*max-keys=0\b", r"Contents\.\w+", "", SOME,
+          "The response might contain fewer keys but will never contain more."),
 
     # p2pfs departs from the reference, on purpose.
     Known("CopyObject", "ETag", r'"\w+-\d+"', r'"\w+"',
@@ -86,6 +94,10 @@ KNOWN = (
           "A copy reads no content, so it keeps the ETag and the parts of a multipart source.", diverges=True),
 
     # The reference does not decide.
+    Known(r"\w+ /kms\?", "etag", SOME, SOME, "", "With SSE-KMS, the ETag need not be the MD5. Ours is."),
+    Known(r"\w+ /kms\?", "x-amz-server-side-encryption-aws-kms-key-id", "default", "arn:aws:kms:default", "",
+          "The form of a key's ID. Ceph's s3-tests expect it as it was sent."),
+    Known("GetBucketEncryption", r"Rule\.BucketKeyEnabled", "false", "", "", "Whether the default value is reported."),
     Known("ListObjectVersions", r"DeleteMarker\.(Size|StorageClass)", "", SOME, "",
           "The reference's delete marker has no such elements; clients ignore them."),
     Known(".*versionId=", "x-amz-(copy-source-)?version-id", "", "null", "", "Whether the version null is named."),
@@ -127,6 +139,20 @@ KNOWN = (
           "", "Which of the general codes a malformed checksum or date gets."),
 )
 
+EVENT_FIELDS = {
+    "eventTime": "It differs between any two requests.",
+    "s3.object.sequencer": "The same.",
+    "s3.object.versionId": "The same; only its presence is compared.",
+    "responseElements.": "The request ID differs, and the other fields describe MinIO's deployment.",
+    "awsRegion": "MinIO has no region unless one is set.",
+    "s3.configurationId": "MinIO always says Config, and not the rule's ID.",
+    "s3.bucket.ownerIdentity": "MinIO names the caller, and not the bucket's owner.",
+    "requestParameters.principalId": "MinIO's own; userIdentity has the same.",
+    "requestParameters.region": "MinIO's own.",
+    "source.": "MinIO's own: the client's address again, and its User-Agent.",
+}
+"""The fields in which events may differ, by their prefix. tests/cluster/test_s3_events_minio.py compares the rest."""
+
 AVOIDED = {
     "A copy inherits the source's storage class.":
         "The copy uses the destination bucket's default storage class and does not inherit the storage class of the "
@@ -135,6 +161,8 @@ AVOIDED = {
         "If the current version of the object is a delete marker, Amazon S3 behaves as if the object was deleted",
     "A copy that replaces the metadata takes x-amz-tagging, whatever the tagging directive.":
         "This value must be used in conjunction with the x-amz-tagging-directive if you choose REPLACE",
+    "There are no websites: PutBucketWebsite fails, and an object's redirect location is dropped.":
+        "Amazon S3 stores the value of this header in the object metadata.",
     "A key that ends in a slash has no versions.":
         "If you enable versioning for a bucket, Amazon S3 automatically generates a unique version ID for the object",
 }

@@ -79,10 +79,10 @@ def sequence(seed: int, steps: int) -> list[Request]:
     weights = {
         draw.put: 7, draw.get: 8, draw.copy: 3, draw.delete: 2, draw.delete_many: 1, draw.tag: 2, draw.listing: 4,
         draw.versioning: 0.5, draw.multipart: 1, draw.attributes: 0.5, draw.lock: 3 if draw.has_lock else 0.2,
-        draw.bucket: 0.5,
+        draw.bucket: 0.5, draw.lifecycle: 0.5,
     }
     if draw.has_encryption:
-        weights[draw.encryption] = 2
+        weights[draw.encryption] = 1
     while len(draw.requests) < steps:
         draw.random.choices(list(weights), list(weights.values()))[0]()
     return draw.requests
@@ -117,18 +117,36 @@ class _Generator:
             ("PutBucketTagging", "PUT", "", {"tagging": ""}, {}, self._tag_set()), ("DeleteBucket", "DELETE"),
         ))
 
+    def lifecycle(self) -> None:
+        tag = element("Tag", element("Key", "k"), element("Value", "v"))
+        above, below = element("ObjectSizeGreaterThan", 10), element("ObjectSizeLessThan", 1000)
+        conditions = self._one(tag, above, below, element("And", element("Prefix", "dir/"), tag, above, below))
+        rule = element(
+            "Rule", element("ID", "rule"), element("Filter", conditions), element("Status", "Enabled"),
+            element("Expiration", element("Date", "2100-01-01T00:00:00Z")),
+        )
+        body = element("LifecycleConfiguration", rule)
+        headers = {"content-md5": encoded(hashlib.md5(body.encode()).digest())}
+        self._add("PutBucketLifecycleConfiguration", "PUT", "", {"lifecycle": ""}, headers, body)
+        self._add("GetBucketLifecycleConfiguration", "GET", "", {"lifecycle": ""})
+
     def versioning(self) -> None:
         if self._is_versioned:
             self._set_versioning(self._value(["Enabled", "Enabled", "Suspended"], ["On"]))
 
     def encryption(self) -> None:
-        algorithm, key = element("SSEAlgorithm", "aws:kms"), element("KMSMasterKeyID", MASTER_KEY)
-        default = self._value([element("SSEAlgorithm", "AES256"), algorithm + key], [element("SSEAlgorithm", "DES")])
-        rule = element("Rule", element("ApplyServerSideEncryptionByDefault", default))
-        operation, method, body = self._one(
-            ("PutBucketEncryption", "PUT", element("ServerSideEncryptionConfiguration", rule)),
-            ("GetBucketEncryption", "GET", ""), ("DeleteBucketEncryption", "DELETE", ""))
-        self._add(operation, method, "", {"encryption": ""}, {}, body)
+        query, algorithm = {"encryption": ""}, self._value(["AES256", "aws:kms"], ["DES"])
+        key = element("KMSMasterKeyID", MASTER_KEY) if algorithm == "aws:kms" else ""
+        rule = element("Rule", element("ApplyServerSideEncryptionByDefault", element("SSEAlgorithm", algorithm), key))
+        self._add("PutBucketEncryption", "PUT", "", query, {}, element("ServerSideEncryptionConfiguration", rule))
+        self._add("GetBucketEncryption", "GET", "", query)
+        if key:  # for one object only, so that known.py need not excuse the ETags of others
+            headers = self._one({}, {SSE: algorithm, f"{SSE}-aws-kms-key-id": MASTER_KEY})
+            step = self._add("PutObject", "PUT", "kms", {}, headers, 1000)
+            self._add("GetObject", "GET", "kms", {}, {"range": "bytes=2-5"})
+            self._add("DeleteObject", "DELETE", "kms", {"versionId": f"<version {step}>"} if self._is_versioned else {})
+        if key or self._chance(0.3):
+            self._add("DeleteBucketEncryption", "DELETE", "", query)
 
     def put(self) -> None:
         key, size = self._one(*self._keys), self._one(0, 1, 10, 11, 1000, 70_000, 1_100_000)
@@ -342,8 +360,7 @@ class _Generator:
                 "x-amz-object-lock-mode": self._one("GOVERNANCE", "COMPLIANCE"),
                 "x-amz-object-lock-retain-until-date": self._retain_until()})
         if self.has_encryption and self._chance(0.6):
-            headers |= self._value([{SSE: "AES256"}, {SSE: "aws:kms", f"{SSE}-aws-kms-key-id": MASTER_KEY}],
-                                   [{SSE: "DES"}])
+            headers[SSE] = self._value(["AES256"], ["DES"])
         return headers
 
     def _retain_until(self) -> str:

@@ -19,6 +19,7 @@ from typing import Any, NamedTuple, TypeVar
 
 from p2pfs.config import value_types
 from p2pfs.config.value_types import Kind, Secret
+from p2pfs.config.webhooks import WEBHOOKS, Webhook
 
 T = TypeVar("T")
 NAME_PATTERN = r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}"
@@ -380,14 +381,29 @@ class S3Section:
     )
     master_key_file: Path | None = _option(
         value_types.OPTIONAL_PATH, "",
-        """Where this node keeps the master keys of server-side encryption; its folder must exist and be writable. Put
-        it on a disk without blocks. Empty: master-keys in data_dir, from where the keys are moved once this is set.""",
+        """The file that this node writes the master keys of server-side encryption to. Its folder must exist, on a disk
+        without blocks. Empty: master-keys in data_dir, from where the keys are moved once this is set.""",
+    )
+    webhooks: tuple[Webhook, ...] = _option(
+        WEBHOOKS, "",
+        """The targets that buckets may send events to (docs/EVENTS.md). token_file holds a bearer token, readable by
+        its owner only. `discard` as the URL deletes a target's events. Use the same on all nodes.""",
+        reloadable=True,
+    )
+    webhook_backlog: int = _option(
+        value_types.integer(1, 1_000_000), "100000",
+        "The limit on undelivered events for each webhook. Further ones are dropped. Use the same on all nodes.",
+        reloadable=True,
+    )
+    webhook_timeout: float = _option(
+        value_types.duration("100ms", "5m"), "10s",
+        "How long a webhook may take to accept one event before it is sent again.", reloadable=True,
     )
 
 
 @dataclass(frozen=True)
 class LogSection:
-    """Logging to standard error."""
+    """Logging to standard error, and the access log."""
 
     level: str = _option(
         value_types.choice("debug", "info", "warning", "error", warn="warning", err="error"), "info",
@@ -397,6 +413,12 @@ class LogSection:
     format: str = _option(
         value_types.choice("text", "json"), "text",
         "text for people and the journal, json for programs: one object per line.",
+        reloadable=True,
+    )
+    access: str = _option(
+        value_types.OUTPUT, "",
+        """The access log, with a JSON line for each S3 and HTTP request: a file, or - for standard output. Empty: off.
+        docs/MONITORING.md""",
         reloadable=True,
     )
 
@@ -414,6 +436,8 @@ class Config:
     log: LogSection = dataclasses.field(default_factory=LogSection)
     secrets: tuple[Secret, ...] = ()
     """The accepted cluster secrets from `secret` or `secret_file`, if any. This node uses the first."""
+    webhook_tokens: tuple[tuple[str, Secret], ...] = ()
+    """The content of each webhook's `token_file`, with the webhook's name."""
 
     @property
     def control_path(self) -> Path:

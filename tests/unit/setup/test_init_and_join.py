@@ -45,6 +45,8 @@ def test_init_writes_a_configuration_that_can_be_used(tmp_path: Path) -> None:
     loaded = config.load(file, [], {})
     assert (loaded.node.listen, loaded.node.zone, len(loaded.secrets)) == ("10.0.0.1:4801", "r1", 1)
     assert loaded.cluster.secret_file == tmp_path / "new" / "secret"
+    assert loaded.s3.master_key_file == tmp_path / "new" / "keys" / "master-keys"
+    assert stat.S_IMODE((tmp_path / "new" / "keys").stat().st_mode) == 0o700
     assert file.read_text() == config.to_ini(loaded)
     for path in (file, tmp_path / "new" / "secret", tmp_path / "data" / "identity.pem"):
         assert stat.S_IMODE(path.stat().st_mode) == 0o600
@@ -239,7 +241,7 @@ def test_s3_settings_are_consumed_from_environment() -> None:
     minio = {"MINIO_ROOT_USER": "root", "MINIO_ROOT_PASSWORD": "password"}
     environ = {**minio, "P2PFS_S3_BUCKETS": "one, two-2", "HOME": "/"}
     settings = s3_quickstart.pop_settings(environ)
-    assert settings == ("root", "password", {"one": "", "two-2": ""}, []) and "password" not in repr(settings)
+    assert settings == ("root", "password", {"one": "", "two-2": ""}, [], []) and "password" not in repr(settings)
     assert environ == {"HOME": "/"}
     ours = {"P2PFS_S3_ACCESS_KEY": "mine", "P2PFS_S3_SECRET_KEY": "my-secret", "MINIO_ROOT_USER": "root"}
     assert s3_quickstart.pop_settings(ours).access_key == "mine"
@@ -253,7 +255,7 @@ def test_s3_settings_are_read_as_env_files_give_them(line: str) -> None:
     values = {"MINIO_ROOT_USER": "root", "MINIO_ROOT_PASSWORD": "password", "P2PFS_S3_BUCKETS": "one,two"}
     environ = dict(line.format(*item).split("=") for item in values.items())
     ini.trim_variable_names(environ)
-    assert s3_quickstart.pop_settings(environ) == ("root", "password", {"one": "", "two": ""}, []) and not environ
+    assert s3_quickstart.pop_settings(environ) == ("root", "password", {"one": "", "two": ""}, [], []) and not environ
 
 
 def test_s3_secret_keeps_its_own_quotes_and_is_checked_first() -> None:
