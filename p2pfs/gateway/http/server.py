@@ -151,7 +151,9 @@ class HttpConnection:
         except ValueError as error:
             log.debug("%s sent a malformed request: %s", self._client, share_links.redacted(str(error)))
             status = "414 URI Too Long" if isinstance(error, TargetTooLong) else "400 Bad Request"
-            ACCESS_LOG.record(self._server.environ, self._client, started, status=int(status[:3]), error="MalformedRequest")
+            ACCESS_LOG.record(
+                self._server.environ, self._client, started, status=int(status[:3]), error="MalformedRequest"
+            )
             send(self._sock, _ERROR_TEMPLATE.format(status, len(str(error)) + 1, error).encode("ascii", "replace"))
             self._linger()
             return False
