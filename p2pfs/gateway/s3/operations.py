@@ -21,6 +21,7 @@ from p2pfs.gateway.s3.handlers import (
     list_uploads,
     list_versions,
     multipart,
+    notifications,
     object_attributes,
     objects,
     post_object,
@@ -121,6 +122,10 @@ OPERATIONS = (
               retention.configuration),
     Operation("PutObjectLockConfiguration", "PUT", BUCKET, "object-lock", ADMINISTER,
               "PutBucketObjectLockConfiguration", retention.configuration, _BODY),
+    Operation("GetBucketNotificationConfiguration", "GET", BUCKET, "notification", READ, "GetBucketNotification",
+              notifications.configuration),
+    Operation("PutBucketNotificationConfiguration", "PUT", BUCKET, "notification", ADMINISTER, "PutBucketNotification",
+              notifications.configuration, (*_BODY, notifications.SKIP_VALIDATION)),
     Operation("GetBucketWebsite", "GET", BUCKET, "website", READ, "GetBucketWebsite", website.configuration),
     Operation("PutBucketWebsite", "PUT", BUCKET, "website", ADMINISTER, "PutBucketWebsite", website.configuration,
               _BODY),
@@ -150,7 +155,6 @@ OPERATIONS = (
     *(operation for name, subresource, action in (
         ("BucketAccelerateConfiguration", "accelerate", "AccelerateConfiguration"),
         ("BucketLogging", "logging", "BucketLogging"),
-        ("BucketNotificationConfiguration", "notification", "BucketNotification"),
         ("BucketRequestPayment", "requestPayment", "BucketRequestPayment"),
     ) for operation in (
         Operation(f"Get{name}", "GET", BUCKET, subresource, READ, f"Get{action}", bucket_settings.fixed),

@@ -15,8 +15,8 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from p2pfs import errors
-from p2pfs.core.meta import object_lock
-from p2pfs.core.meta.buckets import BUCKET, OBJECT, PART, VERSION, delete_rows, value_of
+from p2pfs.core.meta import events, object_lock
+from p2pfs.core.meta.buckets import BUCKET, OBJECT, PART, VERSION, Rows, delete_rows, value_of
 from p2pfs.core.meta.ledger import Row, RowKey, Txn
 from p2pfs.core.meta.lifecycle import DAY_MS, active_rules, due_ms, expiry_ms, selects
 from p2pfs.node.meta import orphaned_uploads
@@ -97,7 +97,7 @@ class LifecycleWorker:
             if (at_ms := expiry_ms(rule, row.row_key.key, value_of(row))) is not None and at_ms <= now_ms:
                 older = functools.partial(self._rows, VERSION, bucket.row_key.key, row.row_key.key)
                 changed = delete_rows(bucket, row.row_key.key, row, older, now_ms)
-                self._proposer.commit(Txn(tuple(changed), ((row.row_key, row.seq), (bucket.row_key, bucket.seq))))
+                self._commit(bucket, row, changed)
                 count += 1
         return count
 
@@ -133,8 +133,12 @@ class LifecycleWorker:
             yield self._raft_node.read(lambda it, key=key: it.row(RowKey(OBJECT, name, key))), older  # type: ignore[misc]
 
     def _drop(self, bucket: Row, row: Row) -> int:
-        self._proposer.commit(Txn(((row.row_key, None),), ((row.row_key, row.seq), (bucket.row_key, bucket.seq))))
+        self._commit(bucket, row, [(row.row_key, None)])
         return 1
+
+    def _commit(self, bucket: Row, expired: Row, changed: Rows) -> None:
+        seen = (expired.row_key, expired.seq), (bucket.row_key, bucket.seq)
+        self._proposer.commit(Txn(tuple(changed), seen, origin=events.EXPIRY))
 
     def _abort_uploads(self, bucket: str, rules: list[dict[str, Any]], now_ms: int) -> int:
         """Abort uploads that are too old, then remove parts that belong to no upload."""
