@@ -27,6 +27,8 @@ class Known(NamedTuple):
 
 
 KNOWN = (
+    Known("GetBucketLifecycleConfiguration", r"Rule\.Expiration\.Date", r".*:00\.000Z", ".*:00Z",
+          "The date value must conform to the ISO 8601 format.", "Both forms do."),
     # MinIO departs from the reference.
     Known(r"DeleteObject /[^?]*\? |DeleteObjects |ListObjectVersions after a delete",
           r"x-amz-(delete-marker|version-id)|(Deleted\.)?DeleteMarker(VersionId|\.(?!Size|Storage).*)?", SOME, ANY,
