@@ -39,7 +39,7 @@ _ADVICE = {
     "STORAGE_CLASS_|ERASURE_": "UNSAFE: redundancy is set by P2PFS_CLUSTER_REPLICAS and P2PFS_CLUSTER_PARITY",
     "VOLUMES|DISTRIBUTED_|DATA_DIR": "UNSAFE: data is only in --data and P2PFS_STORAGE_DISKS, and on nodes that joined",
     "API_CORS_": "no origin is allowed until a bucket has CORS rules (mc cors set)",
-    "NOTIFY_": "webhook targets are named in node.ini (docs/MIGRATION.md)",
+    "NOTIFY_": "webhook targets are named in P2PFS_S3_WEBHOOKS (docs/EVENTS.md)",
     "ADDRESS|API_PORT": "use P2PFS_S3_LISTEN, such as 0.0.0.0:9000",
     "BROWSER|CONSOLE_": "the console is at P2PFS_GATEWAY_LISTEN; an empty value turns it off",
     "PROMETHEUS_": "metrics are at /metrics of P2PFS_GATEWAY_LISTEN, and need no token",
