@@ -1,6 +1,7 @@
 {{- $name := include "p2pfs.name" . }}
 {{- $domain := printf "%s-nodes.%s.svc" $name .Release.Namespace }}
 {{- $count := int .Values.replicaCount }}
+{{- if eq $count 2 }}{{ fail "replicaCount must be 1, or 3 and more: with two nodes, every restart stops all buckets" }}{{ end }}
 {{- $env := dict "P2PFS_NODE_NAME" "$(POD_NAME)" "P2PFS_NODE_ADVERTISE" (printf "$(POD_NAME).%s:4801" $domain) }}
 {{- $_ := set $env "P2PFS_S3_BUCKETS" (join "," .Values.buckets) }}
 {{- $_ := set $env "P2PFS_S3_MASTER_KEY_FILE" "/keys/master-keys" }}
