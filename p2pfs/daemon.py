@@ -209,10 +209,12 @@ def _create_node(arguments: dict[str, Any], path: str, options: list[str]) -> li
 
 
 def _run_for_s3(folder: str, overrides: list[str]) -> None:
-    from p2pfs.setup import s3_quickstart
+    from p2pfs.setup import minio_webhooks, s3_quickstart
 
+    webhooks = minio_webhooks.pop_webhooks(os.environ)
     requested = s3_quickstart.pop_settings(os.environ)
     path = s3_quickstart.ensure_node(folder, overrides)
+    minio_webhooks.configure(webhooks, os.path.dirname(path), os.environ)
 
     def on_ready(node: Node) -> None:
         for line in requested.warnings:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 
-from devtools.bench.bench import Bench
+from devtools.bench.bench import Bench, pids
 from devtools.bench.s3 import CLIENTS, small
 from devtools.bench.table import BenchRow
 from devtools.harness import raft
@@ -12,31 +12,36 @@ from devtools.harness.cluster import wait_until
 from devtools.harness.s3 import make_key
 from devtools.harness.webhook import receiving, rules_document
 
+NO_RULES = rules_document()
+
 
 def events(bench: Bench) -> None:
-    """Measure small PUTs on three nodes, without a rule and with one whose webhook refuses everything."""
-    plain, dead, delivered = list[float](), list[float](), list[float]()
-    for _ in range(bench.runs):
-        with bench.run_dir() as run_dir, receiving() as receiver:
-            cluster = raft.with_s3(run_dir / "nodes", 3)
-            for node in cluster:
-                node.options["s3.webhooks"] = f"hook {receiver.url}"
-            with cluster:
-                make_key(cluster[0].control)
-                raft.await_voters(cluster, 3)
-                leader = raft.leader(cluster)
-                client, port = raft.s3(leader), int(leader.options["s3.listen"].rpartition(":")[2])
-                client("PUT", "/bench")
-                small(bench, run_dir, [], port, "PUT")  # both measurements then find their keys and blocks stored
-                plain.append(small(bench, run_dir, [], port, "PUT")[0])
-                receiver.status = lambda message: 503
-                client("PUT", "/bench", rules_document("hook"), {"notification": ""})
-                dead.append(small(bench, run_dir, [], port, "PUT")[0])
-                receiver.status = lambda message: 200
-                wait_until(lambda: receiver.messages, 60, "delivery resumes")
-                begin = time.monotonic()
-                wait_until(lambda: not leader.metric("p2pfs_events_pending"), 600, "all are delivered")  # noqa: B023
-                delivered.append(len(receiver.messages) / (time.monotonic() - begin))
-    what = f"S3: small PUTs with a dead webhook, {CLIENTS} clients"
-    bench.add(BenchRow(what, "objects/s", dead, None, "no rule", plain))
-    bench.add(BenchRow("S3: delivery of that backlog", "events/s", delivered))
+    """Measure small PUTs on three nodes, in turn without a rule and with one whose webhook refuses everything."""
+    with bench.run_dir() as run_dir, receiving() as receiver:
+        cluster, receiver.status = raft.with_s3(run_dir / "nodes", 3), lambda message: 503
+        for node in cluster:
+            node.options["s3.webhooks"] = f"hook {receiver.url}"
+        with cluster:
+            make_key(cluster[0].control)
+            raft.await_voters(cluster, 3)
+            leader = raft.leader(cluster)
+            client, port = raft.s3(leader), int(leader.options["s3.listen"].rpartition(":")[2])
+            client("PUT", "/bench")
+
+            def measure(rules: bytes) -> tuple[float, float]:
+                client("PUT", "/bench", rules, {"notification": ""})
+                return small(bench, run_dir, pids(cluster), port, "PUT")
+
+            measure(NO_RULES)  # all later runs find their keys and blocks stored
+            plain, dead = zip(*((measure(NO_RULES), measure(rules_document("hook"))) for _ in range(bench.runs)),
+                              strict=True)
+            receiver.status = lambda message: 200
+            wait_until(lambda: receiver.messages, 60, "delivery resumes")
+            begin, backlog = time.monotonic(), leader.metric("p2pfs_events_pending")
+            wait_until(lambda: len(receiver.messages) >= backlog, 600, "all are delivered")
+            delivery_rate = backlog / (time.monotonic() - begin)
+    for what, results in (("no rule", plain), ("a dead webhook", dead)):
+        rates, costs = zip(*results, strict=True)
+        bench.add(BenchRow(f"S3: small PUTs with {what}, {CLIENTS} clients", "objects/s", rates, cpu_s=costs,
+                           cpu_per="1000 objects"))
+    bench.add(BenchRow(f"S3: delivery of {backlog:,.0f} waiting events", "events/s", [delivery_rate]))

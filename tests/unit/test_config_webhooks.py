@@ -8,6 +8,7 @@ import pytest
 
 from p2pfs import errors
 from p2pfs.config import Config, load, merge_reloadable, to_ini
+from p2pfs.setup import minio_webhooks
 
 TOKEN = "very-secret"
 
@@ -48,3 +49,18 @@ def test_mistakes_are_refused_without_quoting_a_token(text: str) -> None:
     with pytest.raises(errors.ConfigError) as raised:
         with_webhooks(text)
     assert TOKEN not in str(raised.value)
+
+
+def test_minios_variables(tmp_path: Path) -> None:
+    environ = {f"MINIO_NOTIFY_WEBHOOK_{name}": value for name, value in {
+        "ENABLE": '"on"', "ENDPOINT": "http://a/b,c", "ENABLE_OFF": "off", "ENDPOINT_OFF": "http://off",
+        "ENABLE_My_hook": "on", "ENDPOINT_My_hook": "https://b", "AUTH_TOKEN_My_hook": TOKEN,
+    }.items()}
+    assert not minio_webhooks.pop_webhooks(environ | {"P2PFS_S3_WEBHOOKS": ""})
+    with pytest.raises(errors.ConfigError, match="MINIO_NOTIFY_WEBHOOK_ENDPOINT_NEW"):
+        minio_webhooks.pop_webhooks(environ | {"MINIO_NOTIFY_WEBHOOK_ENABLE_NEW": "on"})
+    minio_webhooks.configure(minio_webhooks.pop_webhooks(environ), str(tmp_path), environ)
+    config = load(environ=environ)
+    assert [it[:2] for it in config.s3.webhooks] == [("_", "http://a/b%2Cc"), ("My_hook", "https://b")]
+    assert [(name, it.reveal()) for name, it in config.webhook_tokens] == [("My_hook", TOKEN)]
+    assert TOKEN not in str(environ)
