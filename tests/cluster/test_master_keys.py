@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from devtools.harness.cluster import Node, clean_environment, wait_until
-from devtools.harness.s3 import make_key
+from devtools.harness.s3 import ACCESS, make_key
 from p2pfs import Client, errors
 from p2pfs.core.master_keys import wrapping
 from p2pfs.core.meta.buckets import value_of
@@ -184,14 +184,20 @@ def test_a_backup_is_restored_into_a_cluster_with_its_own_default(tmp_path: Path
 
 
 @pytest.mark.slow
-def test_a_lone_node_moves_loses_and_regains_its_keys(tmp_path: Path) -> None:
+def test_a_lone_node_moves_loses_and_regains_its_keys_and_changes_its_secret(tmp_path: Path) -> None:
+    secrets = tmp_path / "secret"
+    secrets.touch(0o600)
     with serving(tmp_path) as (node,):
         s3 = boto(node, retries={"total_max_attempts": 1})
         s3.create_bucket(Bucket="lone")
         s3.put_object(Bucket="lone", Key="k", Body=b"content", **SSE)
         node.stop()
         node.options["s3.master_key_file"] = str(tmp_path / "disk" / "keys")
+        secrets.write_text(f"{'2' * 64}\n{node.options.pop('cluster.secret')}\n")
+        node.options["cluster.secret_file"] = str(secrets)
         node.start()
+        node.cli("s3", "key", "rm", ACCESS)
+        make_key(node.control)
         wait_until(lambda: "cannot save its master keys" in str(node.status()), WAIT_S, "the missing folder shows")
         assert read(s3, "lone", "k") == b"content"
         assert "too few members could save" in node.cli("s3", "kms", "new", "app", check=False).stderr
@@ -200,6 +206,7 @@ def test_a_lone_node_moves_loses_and_regains_its_keys(tmp_path: Path) -> None:
         node.stop()
         shutil.move(tmp_path / "disk", tmp_path / "away")
         (tmp_path / "disk").mkdir()
+        secrets.write_text("2" * 64)
         node.start()
         wait_until(lambda: "no reachable member has the master key default" in str(node.status()), WAIT_S, "the loss")
         assert node.cli("status", check=False).returncode == 1
@@ -236,6 +243,18 @@ def test_members_agree_on_the_default_and_repair_each_other(tmp_path: Path) -> N
         with NodeClient(str(b.control)) as gateway:
             wait_until(lambda: saved(b), WAIT_S, "the lost file is back")
             assert gateway.master_keys.unwrap(first) == object_key
-        b.kill()
-        c.kill()
-        assert a.json("s3", "kms", "export", str(tmp_path / "keys"))[0]["versions"] == 1
+
+        # The next leader finishes a rotation.
+        a.cli("s3", "mb", "bucket")
+        change(a, (RowKey("upload", "bucket", "k", 1), {"at": 2**44, "seal": first}))
+        leader = next(it for it in cluster if it.name == a.status()["ledger"]["leader"])
+        with Client(leader.control) as client:
+            new = client.rotate_master_key("default")
+        leader.kill()
+        one, other = cluster.running()
+        wait_until(lambda: states(one, "default") == {1: "earlier", 2: "current"}, WAIT_S, "the rewrapping ends")
+        seal = value_of(rows(one, "upload", "bucket")[0])["seal"]
+        with NodeClient(str(other.control)) as gateway:
+            assert (seal["master"], gateway.master_keys.unwrap(seal)) == (new.fingerprint, object_key)
+        other.kill()
+        assert one.json("s3", "kms", "export", str(tmp_path / "keys"))[0]["versions"] == 2
