@@ -135,6 +135,7 @@ class Node:
         if catalog.get_meta(DRAINING) == "yes":
             membership.drain()
         cluster = Cluster(membership, peers, self.config.repair.out_after, bool(self.config.cluster.seeds))
+        cluster.expected_size = self.config.cluster.bootstrap_expect
         if is_list_lost(self._data_dir) and catalog.get_meta_prefix(SYNCED_PREFIX):
             cluster.has_lost_members = True
             log.error(
@@ -436,6 +437,7 @@ class Node:
                 self._server.close_disallowed(),
             )
         self.services.cluster.out_after_s = config.repair.out_after
+        self.services.cluster.expected_size = config.cluster.bootstrap_expect
         self.services.ledger.notifier.configure(senders, config.s3.webhook_backlog)
         self.services.gossip.set_seeds(config.cluster.seeds)
         self.services.cluster.changed()

@@ -124,7 +124,12 @@ def ensure_node(folder: str, options: list[str]) -> str:
     """Create a node in `folder` unless one exists, and return its configuration path. Raises Refused, ConfigError."""
     path = str(Path(folder).expanduser() / CONFIG)
     if not path_exists(Path(path)):
-        files = NodeFiles(path, [f"node.data_dir={folder}", *options])
+        if path_exists(Path(path).with_name(".minio.sys")):
+            raise errors.Refused(
+                f"{folder} holds MinIO's data, which p2pfs cannot read: start p2pfs on an empty directory, and copy "
+                "the buckets (docs/MIGRATION.md)"
+            )
+        files = NodeFiles(path, [f"node.data_dir={folder}", *options], follows_environment=True)
         with files.locked():
             files.write([new_secret()])
     return path
