@@ -25,7 +25,7 @@ _PAIRS = (
 _TOKENS = ("aws_session_token", "session_token", "sessiontoken")
 _NAMES = "|".join((*(name for pair in _PAIRS for name in pair), *_TOKENS))
 _START = re.compile(r"(?:-\s+|(?:export|set|declare -x)\s+|\$env:)?", re.IGNORECASE)
-_QUOTED = "|".join(f"{pair[0]}[^{pair[1]}]*{pair[1]}" for pair in ini.QUOTES)
+_QUOTED = "|".join(f"{pair[0]}[^{pair}]*{pair[1]}" for pair in ini.QUOTES)
 _SETTING = re.compile(rf"([\w.]+)\s*[=:]\s*({_QUOTED}|\S*)(?:\s+|$)")
 _SECTION = re.compile(r"\[([^]]*)\]\s*(?:[#;].*)?")
 _FORMS = "lines such as AWS_ACCESS_KEY_ID=… and AWS_SECRET_ACCESS_KEY=…, an AWS credentials file, or mc's --json output"

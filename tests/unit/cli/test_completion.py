@@ -31,7 +31,7 @@ QUOTES = ["", "'", '"']
         ("store --hash=b", ["--hash=blake3"], False), ("store --hash b", ["blake3"], False),
         ("get ", ["a", "b", "--"], False), ("get -- ", ["a", "-c", "b"], False), ("get a ", [], True),
         ("get --output=", [], True), ("get -o ", [], True), ("--node x --json rm a ", ["a", "b", "--"], False),
-        ("s3 key ", ["ls", "new", "rm"], False), ("df ", [], False), ("forget --r", ["--revoke"], False),
+        ("s3 key ", ["import", "ls", "new", "rm"], False), ("df ", [], False), ("forget --r", ["--revoke"], False),
         ("completion ", ["bash", "zsh", "fish"], False), ("nonsense ", [], False),
     ],
 )
