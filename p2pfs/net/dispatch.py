@@ -17,9 +17,9 @@ from p2pfs.net.handler_session import Session
 
 log = logging.getLogger(__name__)
 
-MESSAGE_WEIGHTS = {"HAVE": 1 / 3, "LOCATE": 1 / 3, "DISCARD": 1.0, "PIN": 2.0}
+MESSAGE_WEIGHTS = {"HAVE": 1 / 3, "LOCATE": 1 / 3, "DISCARD": 1.0, "PIN": 2.0, "KEEP": 1 / 3}
 """The relative cost of a message byte, charged against `connection_limits.MESSAGE_BYTES_PER_S`. Other control verbs
-have weight 1, and all remaining verbs 0.
+have weight 1, and all remaining verbs 0. Events nearly triple the bytes of a write in KEEP, and must not throttle it.
 """
 RESPONSE_WEIGHT = 1 / 4
 """The weight of a response byte."""

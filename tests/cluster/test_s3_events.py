@@ -129,6 +129,16 @@ def test_every_writer_causes_events(site: Site, tmp_path: Path) -> None:
     assert batch["Records"][0]["userIdentity"] == {"principalId": ACCESS}
 
 
+def test_a_new_master_key_is_no_event(site: Site) -> None:
+    bucket = site.bucket("encrypted", rule())
+    etag = site.s3.put_object(Bucket=bucket, Key="key", Body=b"abc", ServerSideEncryption="AES256")["ETag"]
+    before = buckets.rows(site.node, "object", bucket)
+    site.node.cli("s3", "kms", "rotate", "default")
+    wait_until(lambda: buckets.rows(site.node, "object", bucket) != before, 60, "the key is wrapped again")
+    site.settle()
+    assert [(it["size"], it["eTag"]) for it in map(object_of, site.main.of(bucket))] == [(3, etag.strip('"'))]
+
+
 def test_versions(site: Site) -> None:
     s3, key = site.s3, {"Bucket": site.bucket("versions", rule()), "Key": "key"}
     s3.put_bucket_versioning(Bucket="versions", VersioningConfiguration={"Status": "Enabled"})

@@ -27,7 +27,7 @@ log = logging.getLogger(__name__)
 
 PAGE = 512
 TICK_S = 0.5
-LINGER_S = 0.05
+LINGER_S = 0.1
 """The pause after a short page. It lets events collect, so that their deletions take few commits from writers."""
 MIN_BACKOFF_S, MAX_BACKOFF_S = 0.25, 10.0
 REPORT_AFTER = 3

@@ -9,6 +9,7 @@ from typing import Any, TypeVar, cast
 
 import pytest
 
+from p2pfs.core.meta.event_rules import Rule
 from p2pfs.core.meta.ledger import ABSENT, EXISTS, Row, RowKey, Txn
 from p2pfs.core.meta.lifecycle import DAY_MS, pack
 from p2pfs.core.raft.log import AppliedState, LogEntry
@@ -72,6 +73,14 @@ def test_objects_expire_by_prefix_and_age(site: FakeRaftNode) -> None:
     assert site.worker.expire() == 1
     assert site.keys("object") == ["kept/old", "tmp", "tmp/new"]
     assert site.worker.expire() == 0
+
+
+def test_expiry_is_reported_as_such(site: FakeRaftNode) -> None:
+    rule = Rule("n", "Queue", "arn:p2pfs:sqs::hook:webhook", ["s3:LifecycleExpiration:Delete"])
+    site.put("bucket", "b", 99, lifecycle=[RULE], notifications=[rule._asdict()])
+    site.put("object", "tmp/old", 31)
+    site.worker.expire()
+    assert site.ledger.backlogs["hook"].pending == 1
 
 
 def test_a_rule_that_is_disabled_does_nothing(site: FakeRaftNode) -> None:
