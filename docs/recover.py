@@ -375,7 +375,7 @@ def read_master_keys(path):
     for material, fingerprint in re.findall(rb"([0-9a-f]{64}) ([0-9a-f]{32})", Path(path).read_bytes()):
         MASTER_KEYS[fingerprint.decode()] = bytes.fromhex(material.decode())
     if not MASTER_KEYS:
-        raise Lost(f"{path} has no master keys")
+        raise Lost(f"{path} has no master keys; an export with --passphrase cannot be read here")
 
 
 def decrypt(part, value):

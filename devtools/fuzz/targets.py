@@ -21,6 +21,7 @@ from p2pfs.core.meta.pins import Pin
 from p2pfs.core.protocol import block_batch, stripe_messages, wire
 from p2pfs.core.stripes.figures import StripeFigures
 from p2pfs.core.swim.member import Member
+from p2pfs.crypt.encrypted_content import EncryptedContent
 from p2pfs.crypt.links import MAX_CHARS
 from p2pfs.errors import Malformed, ProtocolError, UsageError
 from p2pfs.gateway.s3.error_codes import S3Error
@@ -390,6 +391,10 @@ TARGETS: dict[str, Target] = {
         ),
         Target("clock", parse_checkpoint, (), max_bytes=64),
         Target("master-keys", key_text.parse, (), encrypted.check_master_keys, ("p2pfs master keys 1 ", " ", "\n")),
+        Target(
+            "encrypted-content", lambda body: EncryptedContent.from_wire(wire.parse_json(body, dict)), (ProtocolError,),
+            words=("cid", "runs", "key", *_JSON),
+        ),
         Target("revoked", files.parse_revoked, (), files.check_revoked),
         Target(
             "invitation",

@@ -149,6 +149,9 @@ class EncryptedContent:
         """Decrypt small content that is in memory. Raises Corrupt."""
         if len(stored) != self.stored_size:
             raise errors.Corrupt(f"{len(stored)} bytes arrived for an encrypted file of {self.size}")
+        if len(stored) <= SEGMENT_BYTES and self.runs == [(size := self.size, 1)]:  # the common case, in half the time
+            cipher, out = Cipher(self.key, bytes(stored[:HEADER_BYTES])), memoryview(bytearray(len(stored)))
+            return bytes(cipher.decrypt(Segment(0, 0, size, True), memoryview(stored), out))
         return b"".join(map(bytes, self.decrypt(lambda at, length: [stored[at : at + length]], 0, self.size)))
 
 

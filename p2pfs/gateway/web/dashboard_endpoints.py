@@ -20,6 +20,7 @@ from p2pfs.core.auth.rights import ROLES, Right
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.meta.buckets import BUCKET, OBJECT, SCHEME, value_of
 from p2pfs.core.meta.ledger import Row, RowKey
+from p2pfs.core.meta.seals import plain_size
 from p2pfs.core.protocol.wire import dump_json
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.placement_summary import summarize
@@ -76,7 +77,7 @@ def objects(node: NodeClient) -> Iterator[PinRow]:
         for row in _scan_ledger(node, RowKey(OBJECT, bucket.row_key.key)):
             value = value_of(row)
             yield PinRow(
-                CID.parse(value["cid"]), f"{SCHEME}{row.row_key.bucket}/{row.row_key.key}", value.get("size", 0), None,
+                CID.parse(value["cid"]), f"{SCHEME}{row.row_key.bucket}/{row.row_key.key}", plain_size(value), None,
                 value.get("replicas", 1), value.get("blocks", 1), value["at"] / 1000, coding=value.get("coding"),
             )
 

@@ -13,6 +13,7 @@ from p2pfs.core.ledger_merge import KEY_KINDS, UPLOAD, MergePolicy, Scope
 from p2pfs.core.meta import ledger_conflicts
 from p2pfs.core.meta.buckets import BUCKET, OBJECT, PARITY, PART, VERSION, value_of
 from p2pfs.core.meta.ledger import Row, RowKey, Txn
+from p2pfs.core.meta.seals import plain_size
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net.handler_session import Session
@@ -92,7 +93,7 @@ def _describe(conflict: Row) -> dict[str, Any]:
     return {
         **ledger_merge.describe(item.row), "history": ledger_merge.history_name(conflict.row_key),
         "change": "remove" if item.removed_seq is not None else "delete-marker" if is_marker else "write",
-        "cid": value.get("cid"), "size": value.get("size", 0), "written": value["at"] / 1000 if "at" in value else None,
+        "cid": value.get("cid"), "size": plain_size(value), "written": value["at"] / 1000 if "at" in value else None,
     }
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from contextlib import ExitStack, closing
 from typing import Any
 
 from p2pfs import errors
@@ -14,6 +14,7 @@ from p2pfs.crypt.encrypted_content import Decryption, EncryptedContent, Headers
 from p2pfs.net.server import Session
 from p2pfs.node.handlers.read_requests import describe, find, pour, send_parts
 from p2pfs.node.handlers.services import Services
+from p2pfs.node.transfer.reader import Chunks
 
 _headers: Headers = {}
 
@@ -46,24 +47,32 @@ def stat_object(services: Services, session: Session, line: Line) -> None:
 
 def read_plain(services: Services, session: Session, line: Line) -> None:
     """READPLAIN: like READ, for the plaintext of encrypted content."""
-    session.reply(wire.dump_json({"sent": send_parts(session, _plaintext(services, session, line, session.body()))}))
+    with closing(_requested(services, session, line, session.body())) as chunks:
+        sent = send_parts(session, chunks)
+    session.reply(wire.dump_json({"sent": sent}))
 
 
 def pour_plain(services: Services, session: Session, line: Line) -> None:
     """POURPLAIN: like POUR, for the plaintext of encrypted content."""
-    pour(services, session, _plaintext(services, session, line, session.body()), line.args[1])
+    pour(services, session, _requested(services, session, line, session.body()), line.args[1])
 
 
-def _plaintext(services: Services, session: Session, line: Line, body: bytes) -> Iterator[memoryview]:
+def _requested(services: Services, session: Session, line: Line, body: bytes) -> Chunks:
     # As a generator, it raises only after `pour` has taken the descriptor.
     content, (offset, length) = EncryptedContent.from_wire(wire.parse_json(body, dict), _headers), line.args
     session.title = str(content.cid)
+    yield from plaintext(services, session, content, offset, offset + length)
 
-    def read(start: int, count: int) -> Iterator[memoryview]:
-        return services.reader.stream(content.cid, start, start + count, session.quota_key)
+
+def plaintext(services: Services, session: Session, content: EncryptedContent, start: int, stop: int) -> Chunks:
+    """Yield a range of the plaintext. Each chunk is authenticated, and valid until the next. Raises Corrupt."""
+    def read(offset: int, length: int) -> Chunks:
+        chunks = services.reader.stream(content.cid, offset, offset + length, session.quota_key)
+        return reads.enter_context(closing(chunks))
 
     def run(job: Decryption, out: memoryview) -> memoryview:
         # A small segment takes less time than starting a job.
         return job(out) if len(job.ciphertext) <= wire.MAX_SMALL else services.send_threads.run(job, out)
 
-    yield from content.decrypt(read, offset, offset + length, run)
+    with ExitStack() as reads:  # or a traceback would keep their buffers from the pool
+        yield from content.decrypt(read, start, stop, run)

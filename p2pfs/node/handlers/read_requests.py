@@ -10,7 +10,8 @@ import os
 import socket
 import sys
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
+from contextlib import closing
 from stat import S_ISSOCK
 from typing import Any
 
@@ -32,7 +33,7 @@ from p2pfs.node.handlers.services import Services
 from p2pfs.node.meta.bucket_objects import Objects
 from p2pfs.node.meta.resolve_ref import ResolvedRef, Resolver
 from p2pfs.node.transfer.progress import Work, report_progress
-from p2pfs.node.transfer.reader import FileDownload
+from p2pfs.node.transfer.reader import Chunks, FileDownload
 
 FLUSH_INTERVAL_S = 0.5
 """How often a long-running request sends a part to show that it is making progress."""
@@ -136,17 +137,17 @@ def stream_to_socket(services: Services, session: Session, line: Line) -> None:
     """
     _, offset, length = line.args
 
-    def chunks() -> Iterator[memoryview]:
+    def chunks() -> Chunks:
         yield from services.reader.stream(find_plain(services, line).cid, offset, offset + length, session.quota_key)
 
     pour(services, session, chunks(), length)
 
 
-def pour(services: Services, session: Session, chunks: Iterable[memoryview], length: int) -> None:
+def pour(services: Services, session: Session, chunks: Chunks, length: int) -> None:
     """Write `length` bytes to the socket that came with the request, and respond as POUR does."""
     sent, is_gone, work = 0, False, Work()
     # Close the socket before responding: the gateway can only reset the connection if it holds the last descriptor.
-    with socket.socket(fileno=session.take_descriptor(S_ISSOCK, "a connection")) as client, \
+    with socket.socket(fileno=session.take_descriptor(S_ISSOCK, "a connection")) as client, closing(chunks), \
             report_progress(session, lambda: {"bytes": sent, "size": length}, work.fail):
         for chunk in chunks:
             work.check()

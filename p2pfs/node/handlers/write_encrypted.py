@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
 from typing import Any
 
 from p2pfs import errors
@@ -17,6 +16,7 @@ from p2pfs.core.protocol.wire import Line
 from p2pfs.crypt import segments
 from p2pfs.crypt.encrypted_content import EncryptedContent
 from p2pfs.net.handler_session import Session
+from p2pfs.node.handlers.read_encrypted import plaintext
 from p2pfs.node.handlers.read_requests import objects
 from p2pfs.node.handlers.services import Services
 
@@ -57,13 +57,9 @@ def encrypt_small(key: bytes, data: memoryview) -> memoryview:
 
 def check_key(services: Services, session: Session, cid: CID, stored_size: int, key: bytes) -> int:
     """Return the plaintext size of a stream that a client encrypted. Raises Refused unless its end decrypts."""
-    def read(start: int, count: int) -> Iterator[memoryview]:
-        return services.reader.stream(cid, start, start + count, session.quota_key)
-
     try:
         size = segments.plaintext_size(stored_size)
-        for _ in EncryptedContent.of(cid, [size], key).decrypt(read, size, size):
-            pass
+        list(plaintext(services, session, EncryptedContent.of(cid, [size], key), size, size))
     except errors.Corrupt as error:
         raise errors.Refused(f"{cid} is not encrypted with the given key: {error}") from None
     return size

@@ -13,7 +13,7 @@ import itertools
 import math
 import os
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Generator, Iterable, Iterator
 from typing import Any
 
 from p2pfs import errors, green, metrics
@@ -41,6 +41,8 @@ CONCURRENT_FETCHES = 12
 """Concurrent block fetches when writing to a file."""
 HOLES_PER_YIELD = 1024
 """The number of zero blocks to skip before yielding to other greenlets."""
+
+Chunks = Generator[memoryview, None, None]
 
 
 class FileDownload(Work):
@@ -181,7 +183,7 @@ class Reader:
             raise errors.UsageError(f"{cid} is a directory; name a file inside it, or get the whole directory")
         return dag.file_size(cid, block)
 
-    def stream(self, cid: CID, start: int, stop: int, client_key: str | None = None) -> Iterator[memoryview]:
+    def stream(self, cid: CID, start: int, stop: int, client_key: str | None = None) -> Chunks:
         """Yield the bytes of a file in the range [`start`, `stop`), reading only the blocks that overlap it."""
         spans: collections.deque[dag.Span] = collections.deque()
 

@@ -47,7 +47,7 @@ def reader(stored: bytes, chunk_bytes: int, asked: list[tuple[int, int]]) -> Rea
 @pytest.mark.parametrize("parts", [[0], [FIRST], [FIRST + 1, 0], [[5, 3], 0, FIRST + 9], [[FIRST + 2, 2]]], ids=str)
 def test_every_range_around_a_boundary(parts: list[int | list[int]]) -> None:
     content, plain, stored = encrypted(parts)
-    assert content.stored_size == len(stored)
+    assert content.stored_size == len(stored) and content.decrypt_all(stored) == plain
     edges = {0, FIRST, *accumulate(size for size, count in content.runs for _ in range(count))}
     places = sorted({max(0, edge + step) for edge in edges for step in (-1, 0, 1)})
     for start, stop in product(places, places):
