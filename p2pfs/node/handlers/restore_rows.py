@@ -12,10 +12,11 @@ from p2pfs.core.content_coding import coding_of
 from p2pfs.core.ledger_merge import MISSING, NOT_APPLIED, SKIPPED, MergePolicy, RestorePlan, RestoreTarget
 from p2pfs.core.master_keys import registry, wrapping
 from p2pfs.core.meta import events, ledger_conflicts
-from p2pfs.core.meta.buckets import PARITY, value_of
+from p2pfs.core.meta.buckets import BUCKET, PARITY, value_of
 from p2pfs.core.meta.ledger import ABSENT, FULL, Row, RowKey, Txn
 from p2pfs.core.protocol import wire
 from p2pfs.core.redundancy import Redundancy
+from p2pfs.core.swim.versions import BUCKET_SERVICES, require_version
 from p2pfs.net.handler_session import Session
 from p2pfs.node.handlers import access_keys
 from p2pfs.node.handlers.bucket_parity import bucket_policies, check_setting
@@ -29,6 +30,8 @@ log = logging.getLogger(__name__)
 MAX_ATTEMPTS = 8
 """Maximum number of attempts for one row while clients write the same key."""
 SUBMIT_BYTES = 128 * 1024
+NEWER_SETTINGS = {"encryption", "website", "notifications"}
+"""Version 0.1 cannot read a bucket that has one of these."""
 
 
 @dataclass
@@ -100,6 +103,8 @@ class Restorer:
                     item.row = access_keys.reencrypted(self._services, item.row)
                 elif item.row.row_key.kind == PARITY:
                     check_setting(self._services, value_of(item.row)["parity"])
+                elif item.row.row_key.kind == BUCKET and NEWER_SETTINGS & value_of(item.row).keys():
+                    require_version(self._services.cluster.members(), BUCKET_SERVICES, "a setting of this bucket")
         except (errors.Malformed, errors.Refused, errors.UsageError) as error:
             item.outcome, item.reason = SKIPPED, str(error)
 
