@@ -29,7 +29,7 @@ RESTRICTED_KEY = "restricted-key"
 KEY_USE = "key-use"
 """When an access key was last used. In a backup, the key's own row has that time, as `used`."""
 KEY_KINDS = (RESTRICTED_KEY, LIMITED_KEY, KEY)
-"""The kinds of access keys. If an older version or a backup gave one name to several, the first one counts."""
+"""The kinds of access keys. If an older version gave one name to several, the first one counts."""
 EXPORTED_KINDS = (BUCKET, *KEY_KINDS, PARITY, OBJECT, VERSION)
 """The kinds of rows in a backup."""
 MIN_VERSION = -(2**63)
@@ -185,7 +185,7 @@ def plan_write(table: RestoreTarget, row: Row, policy: MergePolicy) -> RestorePl
     if kind == BUCKET:
         return _write_bucket(table.row(row.row_key), row, policy)
     if kind in KEY_KINDS:
-        return _write_plain(table.row(row.row_key), row, policy)
+        return _write_key(table, row, policy)
     if kind in registry.KINDS:
         return RestorePlan(UNCHANGED, "a master key is registered again with the first object that uses it")
     if kind not in (OBJECT, VERSION, UPLOAD, PART, PARITY):
@@ -266,6 +266,18 @@ def _write_plain(current: Row | None, row: Row, policy: MergePolicy) -> RestoreP
     if current is not None and not policy.force:
         return RestorePlan(KEPT, "the cluster has a different entry of that name; --force replaces it")
     return _put(current, row)
+
+
+def _write_key(table: RestoreTarget, row: Row, policy: MergePolicy) -> RestorePlan:
+    """Plan the restore of an access key. With other limits, the cluster's key of that name has another kind."""
+    found = {it: table.row(it) for it in (row.row_key._replace(kind=kind) for kind in KEY_KINDS)}
+    existing = tuple(filter(None, found.values()))
+    plan = _write_plain(existing[0] if existing else None, row, policy)
+    if not plan.change.rows:
+        return plan
+    removals = tuple((it.row_key, None) for it in existing if it.row_key != row.row_key)
+    seen = tuple((row_key, ABSENT if it is None else it.seq) for row_key, it in found.items())
+    return plan._replace(change=Txn((*plan.change.rows, *removals), seen), displaced=existing)
 
 
 def _write_bucket(current: Row | None, row: Row, policy: MergePolicy) -> RestorePlan:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import json
 from typing import Any
 
@@ -142,3 +143,13 @@ def test_invalid_rows(row: Row) -> None:
 def test_a_mistyped_scope_does_not_mean_everything(text: str) -> None:
     with pytest.raises(errors.UsageError):
         Scope.parse(text)
+
+
+@pytest.mark.parametrize("kinds", list(itertools.permutations(ledger_merge.KEY_KINDS, 2)))
+def test_an_access_key_with_other_limits_is_replaced_only_by_force(kinds: tuple[str, str]) -> None:
+    current, backed_up = (Row(RowKey(kind, "", "app"), 0, json.dumps({"at": 1, "name": kind})) for kind in kinds)
+    table = table_with()
+    merge(table, current)
+    assert (merge(table, backed_up), values(table)) == (ledger_merge.KEPT, {current.row_key: current.value})
+    assert merge(table, backed_up, FORCE) == ledger_merge.REPLACED
+    assert values(table) == {backed_up.row_key: backed_up.value}
