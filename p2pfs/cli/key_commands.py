@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 import time
+from operator import itemgetter
 from typing import TYPE_CHECKING, Any
 
 from p2pfs import errors
@@ -12,6 +13,8 @@ from p2pfs.cli.invocation import Invocation, jsonable
 if TYPE_CHECKING:
     from p2pfs.client.credentials_file import Credentials
     from p2pfs.client.reports import AccessKey, NewAccessKey
+
+_PIPED_COLUMNS = ["ACCESS KEY", "ROLE", "BUCKET", "MADE", "EXPIRES", "NAME"]
 
 
 def key(call: Invocation) -> int:
@@ -50,13 +53,12 @@ def _print_endpoint(call: Invocation, new: NewAccessKey) -> None:
     """Print to standard error: standard output gets exported, and the node cannot know how a client reaches it."""
     from p2pfs.config.value_types import is_loopback
 
-    if new.endpoint:
-        call.output.remark(f"AWS_ENDPOINT_URL={new.endpoint}")
-    if new.region:
-        call.output.remark(f"AWS_DEFAULT_REGION={new.region}")
     if not new.endpoint:
         call.output.remark("this node does not serve S3 ([s3] listen); use the endpoint of another node")
-    elif is_loopback(new.endpoint.partition("://")[2]):
+        return
+    region = f" AWS_DEFAULT_REGION={new.region}" if new.region else ""  # an older node names none
+    call.output.remark(f"clients also need: export AWS_ENDPOINT_URL={new.endpoint}{region}")
+    if is_loopback(new.endpoint.partition("://")[2]):
         call.output.remark("only programs on the node's machine can reach that endpoint; [s3] listen changes it")
 
 
@@ -106,22 +108,22 @@ def _summary(new: NewAccessKey) -> str:
 
 def _list(call: Invocation) -> None:
     keys = call.client.access_keys()
-    is_wide = sys.stdout.isatty() or any(it.name or it.expires or it.prefix for it in keys)
-    columns = None if is_wide else 4  # scripts may rely on the first four alone
-    call.output.table(
-        ("ACCESS KEY", "ROLE", "BUCKET", "MADE", "EXPIRES", "NAME", "LAST USED")[:columns],
-        ((jsonable(it), _cells(it)[:columns]) for it in keys),
-    )
-    if any(it.last_used for it in keys):
-        call.output.remark("a key's use is recorded once an hour, so the last one may be up to an hour later")
+    titles = [*_PIPED_COLUMNS[:-1], "LAST USED", "NAME"]
+    if not sys.stdout.isatty():  # scripts rely on these columns, and on a name being the rest of its line
+        titles = _PIPED_COLUMNS if any(it.name or it.expires for it in keys) else _PIPED_COLUMNS[:4]
+    call.output.table(titles, ((jsonable(it), itemgetter(*titles)(_cells(it))) for it in keys))
+    if keys and "LAST USED" in titles:
+        call.output.remark("a key's use is recorded once an hour, and not by nodes of version 0.1")
 
 
-def _cells(row: AccessKey) -> tuple[str, ...]:
+def _cells(row: AccessKey) -> dict[str, str]:
     expires = "never" if row.expires is None else "expired" if row.expires <= time.time() else _time(row.expires)
-    made = time.strftime("%F", time.gmtime(row.created))
     scope = ",".join(f"{it}/{row.prefix}" for it in row.bucket.split(",")) if row.prefix else row.bucket or "all"
-    used = "never" if row.last_used is None else _time(row.last_used)
-    return row.access_key, row.role, scope, made, expires, row.name or "-", used
+    return {
+        "ACCESS KEY": row.access_key, "ROLE": row.role, "BUCKET": scope,
+        "MADE": time.strftime("%F", time.gmtime(row.created)), "EXPIRES": expires,
+        "LAST USED": "no record" if row.last_used is None else _time(row.last_used), "NAME": row.name,
+    }
 
 
 def _time(seconds: float) -> str:

@@ -130,7 +130,7 @@ def test_the_first_five_minutes_with_s3(tmp_path: Path) -> None:
             if not is_first:
                 assert shell(listed, tmp_path, **node).endswith("  2024/a.jpg\n"), "it is the node that was there"
                 continue
-            assert shell(keys, tmp_path, **node).count("AWS_SECRET_ACCESS_KEY=") == 3
+            assert shell(keys, tmp_path, **node).count("AWS_SECRET_ACCESS_KEY=") == 4
             shell("p2pfs-cli store a.jpg --name=s3://photos/2024/a.jpg", tmp_path, **node)
             for command in names:
                 shell(command.replace("get", "cat") + " >/dev/null", tmp_path, **node)

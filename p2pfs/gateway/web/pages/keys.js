@@ -146,7 +146,7 @@ export default function Keys({ query }) {
     { title: "Created", class: "wide widest", cell: (key) => html`<${Time} at=${key.created} />` },
     { title: "Last used",
       cell: (key) => (key.last_used ? html`<span title="Recorded once an hour"><${Time} at=${key.last_used} /></span>`
-        : "never") },
+        : "no record") },
     { title: "Expires", cell: (key) => html`<${Expiry} of=${key} />` },
     { title: "Actions", class: "actions", cell: (key) => html`
       <${IconButton} icon="remove" label="Revoke" of=${titleOf(key)} onClick=${() => revoke(key)} />` },
