@@ -16,6 +16,7 @@ from p2pfs.core.auth import key_format
 from p2pfs.core.master_keys import key_text
 from p2pfs.core.meta.buckets import creation, is_bucket_name
 from p2pfs.core.protocol import wire
+from p2pfs.core.protocol.key_listing import list_keys
 from p2pfs.net.client_connection import Connection, connect
 from p2pfs.setup import minio_variables
 from p2pfs.setup.node_files import NodeFiles, path_exists
@@ -153,11 +154,11 @@ def provision(config: Config, settings: S3Settings) -> S3Credentials:
 
 def _ensure_key(connection: Connection, settings: S3Settings) -> S3Credentials:
     """Return the requested key, or else the oldest unrestricted admin key. Creates or replaces the key if needed."""
-    keys = _request(connection, "KEYS", do="list")["keys"]
+    keys = list_keys(lambda body: connection.request("KEYS", body=body))["keys"]
     admin_keys = sorted((it["created"], it["access_key"]) for it in keys if it["role"] == ROLE and not it["bucket"])
     name = settings.access_key or (admin_keys[0][1] if admin_keys else "")
     if name in {it["access_key"] for it in keys}:
-        secret = _request(connection, "SIGNER", access_key=name)["secret_key"]
+        secret = _request(connection, "SIGNER", access_key=name, restricted=True)["secret_key"]
         if settings.secret_key in ("", secret):
             return S3Credentials(name, secret, is_generated=False)
         _request(connection, "KEYS", do="remove", access_key=name)

@@ -274,11 +274,17 @@ def test_key_expires_while_it_is_cached(api: Api) -> None:
     assert {it["access_key"] for it in api.json("GET", "keys")["keys"] if it["is_expired"]} == {new["access_key"]}
 
 
+def test_the_restic_example_names_the_locks_of_its_repository(api: Api) -> None:
+    new = send(api, "POST", "keys", 201, role="backup", buckets=["one"], prefix="laptop")
+    api.json("DELETE", f"keys/{new['key']['access_key']}")
+    assert all(it in new["snippets"]["restic"] for it in ("/one/laptop/restic\n", " one/laptop/restic/locks/* "))
+
+
 def test_key_of_the_command_line_keeps_its_limits_in_a_backup(api: Api, tmp_path: Path) -> None:
     assert api.node.cli("s3", "key", "new", "--bucket=,", check=False).returncode == 2
     (new,) = api.node.json("s3", "key", "new", "--name=nightly", "--bucket=s3://bbb/, aaa", "--expires=9d")
     before = listed_keys(api.node)
-    assert re.search(r"store +aaa,bbb +\S+ +\d{4}\S+Z +nightly +never\n", api.node.cli("s3", "key", "ls").stdout)
+    assert re.search(r"store +aaa,bbb +\S+ +\d{4}\S+Z +nightly\n", api.node.cli("s3", "key", "ls").stdout)
     api.node.cli("s3", "export", "--metadata-only", str(tmp_path / "backup"))
     api.node.cli("s3", "key", "rm", new["access_key"])
     api.node.cli("s3", "import", str(tmp_path / "backup"))

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import itertools
 import json
+import re
+from collections import defaultdict
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -15,8 +18,13 @@ from botocore.exceptions import ClientError
 from devtools.harness.cluster import Node, wait_until
 from devtools.harness.s3 import S3Client, post_form, send
 from p2pfs import Client, errors
+from p2pfs.cli import key_commands
+from p2pfs.cli.output import Output
+from p2pfs.core.meta.ledger import RowKey
 from p2pfs.gateway.common.node_client import NodeClient
-from tests.cluster.buckets import boto, read, rows, serving
+from p2pfs.setup import s3_quickstart
+from tests.cluster.buckets import boto, change, read, rows, serving
+from tests.unit.cli.runner import Runner, on_terminal
 
 DENIED = "AccessDenied"
 TAGS = {"TagSet": [{"Key": "a", "Value": "b"}]}
@@ -234,6 +242,54 @@ def test_import_last_use_and_backup(node: Node, bucket: str, tmp_path: Path) -> 
     assert not use_rows()
     node.cli("s3", "import", str(tmp_path / "backup"))
     assert listed() == before
+
+
+def test_piped_key_ls_ends_with_the_name(node: Node) -> None:
+    unnamed, named = (new_key(node, name=name)[0] for name in ("", "two words"))
+    lines = {line.split()[0]: line.split()[4:] for line in node.cli("s3", "key", "ls").stdout.splitlines()}
+    assert lines["ACCESS"] == ["MADE", "EXPIRES", "NAME"]
+    assert (lines[unnamed], lines[named]) == (["never"], ["never", "two", "words"])
+
+
+def test_key_ls_shows_the_last_use_on_a_terminal(
+    node: Node, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    access_key, _ = new_key(node, name="idle")
+    monkeypatch.setattr("sys.stdout.isatty", lambda: True)
+    with Client(node.control) as client:
+        call: Any = SimpleNamespace(client=client, options=defaultdict(bool), output=Output(False, False))
+        key_commands.key(call)
+    assert re.search(rf"EXPIRES +LAST USED +NAME\n.*{access_key}[^\n]* no record +idle", capsys.readouterr().out, re.S)
+
+
+def test_key_new_says_what_a_pipe_does_not_get(node: Node, tmp_path: Path) -> None:
+    run = Runner(SimpleNamespace(address=str(node.control)), tmp_path)  # type: ignore[arg-type]
+    _, shown, piped = on_terminal(run, "s3", "key", "new")
+    assert [it.partition(b"=")[0] for it in piped.split()] == [b"AWS_ACCESS_KEY_ID", b"AWS_SECRET_ACCESS_KEY"]
+    assert f"clients also need: export AWS_ENDPOINT_URL=http://127.0.0.1:{port(node)} AWS_DEFAULT_REGION=p2pfs" in shown
+
+
+def test_the_quick_start_keeps_a_restricted_key(node: Node) -> None:
+    new_key(node, role="backup", access_key="root", secret_key="the-secret")
+    config: Any = SimpleNamespace(control_path=node.control)
+    assert s3_quickstart.provision(config, s3_quickstart.S3Settings("root", "the-secret")).access_key == "root"
+    assert code(boto(node, "root", "the-secret").delete_bucket, Bucket="absent") == DENIED
+
+
+@pytest.mark.parametrize(("count", "buckets"), [(2500, 1), (400, 50)])
+def test_all_keys_are_listed(node: Node, count: int, buckets: int) -> None:
+    row_keys = [RowKey("limited-key" if it % 10 else "key", "", f"many-{it:04}") for it in range(count)]
+    names = ",".join(f"b{it:062}" for it in range(buckets))
+
+    def write(value: dict[str, Any] | None) -> None:
+        for start in range(0, count, step := 50 if buckets > 1 else 500):
+            change(node, *((it, value) for it in row_keys[start : start + step]))
+
+    write({"role": "read", "bucket": names, "at": 1, "secret": "open:x"})
+    with Client(node.control) as client:
+        listed = [it.access_key for it in client.access_keys() if it.access_key.startswith("many-")]
+    write(None)
+    assert listed == [it.key for it in row_keys]
 
 
 @pytest.mark.slow

@@ -40,6 +40,7 @@ from p2pfs.client.reports import (
 from p2pfs.core.auth.rights import BACKUP
 from p2pfs.core.meta.buckets import OBJECT, PART, VERSION, is_bucket_name
 from p2pfs.core.protocol import wire
+from p2pfs.core.protocol.key_listing import list_keys
 from p2pfs.crypt import is_link, without_key
 
 
@@ -232,8 +233,8 @@ class AdminApi(ClientBase):
 
     def access_keys(self) -> list[AccessKey]:
         """Return all access keys, without their secrets."""
-        response = self._calls.body(self._deadline(), "KEYS", wire.dump_json({"do": "list"}))
-        return parse_line(_AccessKeys, response).keys
+        deadline = self._deadline()
+        return parse(_AccessKeys, list_keys(lambda body: self._calls.body(deadline, "KEYS", body))).keys
 
     def remove_access_key(self, access_key: str) -> AccessKey:
         """Remove an access key from all nodes. Raises NotFound."""

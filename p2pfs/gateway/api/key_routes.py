@@ -12,10 +12,8 @@ from p2pfs.config import is_loopback
 from p2pfs.core.auth.key_format import REGION
 from p2pfs.core.auth.rights import BACKUP, Right
 from p2pfs.core.meta.buckets import is_bucket_name
-from p2pfs.core.protocol import wire
+from p2pfs.core.protocol.key_listing import list_keys
 from p2pfs.gateway.api.route_types import DRY_RUN, ApiCall, Route
-
-_RESTIC_LOCKS = "# restic deletes its locks: allow this key s3:DeleteObject on restic/locks/* in the bucket's policy\n"
 
 
 class Key(NamedTuple):
@@ -100,7 +98,7 @@ def _describe(call: ApiCall, key: AccessKey | NewAccessKey) -> Key:
 
 
 def _list(call: ApiCall) -> KeyList:
-    response = wire.parse_json(call.ctx.node.call("KEYS", wire.dump_json({"do": "list"})), dict)
+    response = list_keys(lambda body: call.ctx.node.call("KEYS", body))
     keys = [_describe(call, parse(AccessKey, it)) for it in response["keys"]]
     return KeyList(keys, response.get("endpoint", ""), REGION)
 
@@ -132,14 +130,16 @@ def _snippets(new: NewAccessKey, buckets: list[str]) -> Snippets:
     folder = f"{bucket}/{new.prefix}" if new.prefix else bucket
     exports = f"export AWS_ACCESS_KEY_ID={key}\nexport AWS_SECRET_ACCESS_KEY={secret}\n"
     exports += f"export AWS_DEFAULT_REGION={REGION}\n"
-    repository = shlex.quote(f"s3:{new.endpoint or 'ENDPOINT'}/{folder.removesuffix('/') or 'backups'}/restic")
+    path = f"{folder.removesuffix('/') or 'backups'}/restic"
+    repository = shlex.quote(f"s3:{new.endpoint or 'ENDPOINT'}/{path}")
+    locks = f"# restic deletes its locks: allow this key s3:DeleteObject on {path}/locks/* in the bucket's policy\n"
     return Snippets(
         f"{exports}export AWS_ENDPOINT_URL={endpoint}\n"  # older versions of aws ignore it, and would contact Amazon
         f'aws --endpoint-url "$AWS_ENDPOINT_URL" s3 ls{folder and " " + shlex.quote("s3://" + folder)}',
         f"rclone config create p2pfs s3 provider=Other region={REGION} endpoint={endpoint} \\\n"
         f"  access_key_id={key} secret_access_key={secret}\nrclone lsf {shlex.quote('p2pfs:' + folder)}",
         f"{exports}export RESTIC_REPOSITORY={repository}\n"
-        f"{_RESTIC_LOCKS if new.role == BACKUP else ''}"
+        f"{locks if new.role == BACKUP else ''}"
         f"restic {'--no-lock snapshots' if new.role == 'read' else 'init'}",
     )
 

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import base64
 import contextlib
+import itertools
 import json
 import os
 import secrets
 import string
+from collections.abc import Iterator
 from typing import Any
 
 from cryptography.exceptions import InvalidTag
@@ -28,7 +30,7 @@ from p2pfs.node.handlers.services import Services
 
 PLAINTEXT_PREFIX = "open:"
 _NONCE_BYTES = 12
-_MAX_KEYS = 1000
+_PAGE_ROWS = 1000
 _MAX_BUCKETS = 50
 _MAX_NAME_CHARS = 100
 _MAX_LIFETIME_S = 36500 * 24 * 3600
@@ -160,10 +162,15 @@ def _parse_prefix(text: object, buckets: list[str]) -> str:
 
 
 def _list(services: Services, request: dict[str, Any]) -> dict[str, Any]:
+    """Return a page of keys. If more may follow, `next` is the `after` of the next request."""
     services.proposer.refresh()
-    rows = _all_rows(services)
+    rows = _rows_after(services, str(request.get("after", "")))
     uses = services.raft_node.read(lambda reader: [key_usage.last_use_ms(reader, it) for it in rows])
-    return {"keys": list(map(_describe, rows, uses)), "endpoint": _endpoint(services)}
+    described = list(map(_describe, rows, uses))
+    sizes = itertools.accumulate(len(wire.dump_json(it)) for it in described)
+    page = [it for it, size in zip(described, sizes, strict=True) if size < wire.MAX_MESSAGE]
+    is_last = len(page) == len(rows) < _PAGE_ROWS
+    return {"keys": page, "endpoint": _endpoint(services), "next": "" if is_last else page[-1]["access_key"]}
 
 
 def _remove(services: Services, request: dict[str, Any]) -> dict[str, Any]:
@@ -198,12 +205,19 @@ def _find(services: Services, name: str) -> Row:
     return row
 
 
-def _all_rows(services: Services) -> list[Row]:
-    """Return the row of each access key, up to _MAX_KEYS of each kind, sorted by key."""
-    rows = services.raft_node.read(
-        lambda reader: {it.row_key.key: it for kind in KEY_KINDS[::-1] for it in reader.after(RowKey(kind), _MAX_KEYS)}
-    )
-    return [rows[name] for name in sorted(rows)]
+def _rows_after(services: Services, name: str) -> list[Row]:
+    """Return the rows of the next _PAGE_ROWS access keys, sorted by key."""
+    rows = services.raft_node.read(lambda reader: {
+        it.row_key.key: it for row_key in reversed(_row_keys(name)) for it in reader.after(row_key, _PAGE_ROWS)
+    })
+    return [rows[name] for name in sorted(rows)[:_PAGE_ROWS]]
+
+
+def _all_rows(services: Services) -> Iterator[Row]:
+    name = ""
+    while page := _rows_after(services, name):
+        yield from page
+        name = page[-1].row_key.key
 
 
 def _describe(row: Row, used_ms: int | None) -> dict[str, Any]:
