@@ -15,7 +15,7 @@ from p2pfs.core.auth import share_links
 from p2pfs.core.auth.rights import BACKUP
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.master_keys import registry, wrapping
-from p2pfs.core.meta import event_rules, events, ledger_conflicts, object_lock, seals
+from p2pfs.core.meta import event_rules, events, ledger_conflicts, object_lock
 from p2pfs.core.meta.buckets import BUCKET, OBJECT, PARITY, PART, SCHEME, VERSION, is_bucket_name, split_name, value_of
 from p2pfs.core.meta.ledger import ABSENT, INCIDENT, MAX_SEQ, Row, RowKey, Txn
 from p2pfs.core.protocol import wire
@@ -195,19 +195,10 @@ def plan_write(table: RestoreTarget, row: Row, policy: MergePolicy) -> RestorePl
         return RestorePlan(SKIPPED, "the bucket does not exist")
     if kind in (OBJECT, VERSION):
         plan = _write_version(table, value_of(bucket), row, policy)
-        if seals.requires_encryption(value_of(bucket)) and _adds_plaintext(plan, row):
-            return RestorePlan(SKIPPED, "it is not encrypted, and the bucket takes only encrypted objects; remove the "
-                                        "bucket's default encryption, run this again without --force, and set it again")
     else:
         may_replace = policy.settings if kind == PARITY else policy.force
         plan = _write_plain(table.row(row.row_key), row, policy._replace(force=may_replace))
     return plan._replace(change=plan.change._replace(seen=(*plan.change.seen, (bucket.row_key, bucket.seq))))
-
-
-def _adds_plaintext(plan: RestorePlan, row: Row) -> bool:
-    value = value_of(row)
-    is_new = plan.outcome in (RESTORED, REPLACED) and all(content_cid(it) != content_cid(row) for it in plan.displaced)
-    return is_new and "cid" in value and not value.get("seal")
 
 
 def plan_removal(table: RestoreTarget, conflict: Row, seq: int) -> RestorePlan:

@@ -212,7 +212,7 @@ def test_the_gateway_reads_without_a_plain_socket(node: Node, node_decrypts: boo
 
 
 @pytest.mark.slow
-def test_a_backup_is_recovered_offline_and_imports_no_plaintext(node: Node, client: Client, tmp_path: Path) -> None:
+def test_a_backup_is_recovered_offline_and_imported_whole(node: Node, client: Client, tmp_path: Path) -> None:
     node.cli("s3", "export", str(tmp_path / "backup"))
     node.cli("s3", "kms", "export", str(tmp_path / "keys"))
     recover = [sys.executable, str(Path(__file__).parents[2] / "docs/recover.py")]
@@ -223,7 +223,5 @@ def test_a_backup_is_recovered_offline_and_imports_no_plaintext(node: Node, clie
     with buckets.serving(tmp_path / "other") as cluster, Client(cluster[0].control) as other:
         cluster[0].cli("s3", "kms", "import", str(tmp_path / "keys"))
         other.import_buckets(tmp_path / "backup")
-        assert b"".join(other.read("s3://vault/d/parts")) == OBJECTS["parts"] and not other.exists("s3://vault/before")
-        buckets.boto(cluster[0]).delete_bucket_encryption(Bucket="vault")
-        other.import_buckets(tmp_path / "backup")
-        assert other.exists("s3://vault/before")
+        assert b"".join(other.read("s3://vault/d/parts")) == OBJECTS["parts"]
+        assert list(other.read("s3://vault/before")) == list(client.read("s3://vault/before"))
