@@ -248,7 +248,10 @@ def test_only_an_admin_changes_the_default(served: Served, send: S3Client) -> No
     s3.make_key(served.cluster[0].control, "writer", "store")
     writer = S3Client(served.ports[:1], access="writer")
     assert writer("PUT", "/shelf", rule("<SSEAlgorithm>AES256</SSEAlgorithm>"), ENCRYPTION).status == 403
-    assert writer("DELETE", "/shelf", query=ENCRYPTION).status == 403
+    assert writer("DELETE", "/shelf", query=ENCRYPTION).status == 204  # there is none
+    send("PUT", "/guarded")
+    assert send("PUT", "/guarded", rule("<SSEAlgorithm>AES256</SSEAlgorithm>"), ENCRYPTION).status == 200
+    assert writer("DELETE", "/guarded", query=ENCRYPTION).status == 403
 
 
 def test_a_policy_demands_one_key(served: Served) -> None:

@@ -81,6 +81,7 @@ def test_only_an_admin_changes_the_configuration(sites: Sites) -> None:
         "index_document": "index.html", "error_document": "error.html", "redirect_to": None, "routing_rules": 1,
     }
     sites.s3.delete_bucket_website(Bucket="settings")
+    writer.delete_bucket_website(Bucket="settings")  # there is none
     with pytest.raises(ClientError, match="NoSuchWebsiteConfiguration"):
         sites.s3.get_bucket_website(Bucket="settings")
     assert sites.see("settings", "/index.html") == (404, "NoSuchWebsiteConfiguration")

@@ -126,18 +126,22 @@ OPERATIONS = (
               notifications.configuration),
     Operation("PutBucketNotificationConfiguration", "PUT", BUCKET, "notification", ADMINISTER, "PutBucketNotification",
               notifications.configuration, (*_BODY, notifications.SKIP_VALIDATION)),
-    Operation("GetBucketWebsite", "GET", BUCKET, "website", READ, "GetBucketWebsite", website.configuration),
-    Operation("PutBucketWebsite", "PUT", BUCKET, "website", ADMINISTER, "PutBucketWebsite", website.configuration,
-              _BODY),
-    Operation("DeleteBucketWebsite", "DELETE", BUCKET, "website", ADMINISTER, "DeleteBucketWebsite",
-              website.configuration),
+    # Any key may delete one of these that is not there, as in version 0.1. Otherwise the handler requires ADMINISTER.
+    *(operation for name, subresource, action, delete_action, handler in (
+        ("BucketWebsite", "website", "BucketWebsite", "DeleteBucketWebsite", website.configuration),
+        ("BucketEncryption", "encryption", "EncryptionConfiguration", "PutEncryptionConfiguration",
+         bucket_encryption.configuration),
+    ) for operation in (
+        Operation(f"Get{name}", "GET", BUCKET, subresource, READ, f"Get{action}", handler),
+        Operation(f"Put{name}", "PUT", BUCKET, subresource, ADMINISTER, f"Put{action}", handler, _BODY),
+        Operation(f"Delete{name}", "DELETE", BUCKET, subresource, READ, delete_action, handler),
+    )),
     # Settings with Get, Put and Delete. At Amazon, the Put action also covers Delete.
     *(operation for name, subresource, action, handler in (
         ("PublicAccessBlock", "publicAccessBlock", "BucketPublicAccessBlock", access_control.public_access_block),
         ("BucketOwnershipControls", "ownershipControls", "BucketOwnershipControls", access_control.ownership),
         ("BucketTagging", "tagging", "BucketTagging", bucket_settings.tagging),
         ("BucketLifecycle", "lifecycle", "LifecycleConfiguration", lifecycle.configuration),
-        ("BucketEncryption", "encryption", "EncryptionConfiguration", bucket_encryption.configuration),
         ("BucketCors", "cors", "BucketCORS", cors.configuration),
     ) for operation in (
         Operation(f"Get{name}", "GET", BUCKET, subresource, READ, f"Get{action}", handler),

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from p2pfs.core.auth.rights import Right
 from p2pfs.gateway.s3 import default_encryption
+from p2pfs.gateway.s3.authorization import authorize
 from p2pfs.gateway.s3.error_codes import S3Error
 from p2pfs.gateway.s3.handlers.objects import xml_response
 from p2pfs.gateway.s3.request import S3Request
@@ -16,6 +18,10 @@ def configuration(request: S3Request) -> S3Response:
         if not bucket.encryption:
             raise S3Error("ServerSideEncryptionConfigurationNotFoundError", BucketName=request.bucket)
         return xml_response(default_encryption.ROOT, default_encryption.to_xml(bucket.encryption))
+    if request.method == "DELETE":
+        if not bucket.encryption:
+            return S3Response(status=204)
+        authorize(request, Right.ADMINISTER, "PutEncryptionConfiguration", request.bucket)
     setting = default_encryption.from_xml(request.document()) if request.method == "PUT" else {}
     default_encryption.apply(request.node, request.backend, bucket, setting)
     return S3Response(status=200 if request.method == "PUT" else 204)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from p2pfs.core.auth.rights import Right
+from p2pfs.gateway.s3.authorization import authorize
 from p2pfs.gateway.s3.error_codes import S3Error
 from p2pfs.gateway.s3.handlers.objects import xml_response
 from p2pfs.gateway.s3.request import S3Request
@@ -17,6 +19,10 @@ def configuration(request: S3Request) -> S3Response:
         if not bucket.website:
             raise S3Error("NoSuchWebsiteConfiguration", BucketName=request.bucket)
         return xml_response("WebsiteConfiguration", to_elements(bucket.website))
+    if request.method == "DELETE":
+        if not bucket.website:
+            return S3Response(status=204)
+        authorize(request, Right.ADMINISTER, "DeleteBucketWebsite", request.bucket)
     website = read_website(request.document()) if request.method == "PUT" else {}
     if website:
         backend.require_upgraded("A website")
