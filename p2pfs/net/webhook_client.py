@@ -2,16 +2,24 @@
 
 from __future__ import annotations
 
+import contextlib
 import http.client
+import io
+import socket
 import ssl
+import time
 from pathlib import Path
+from typing import Any, cast
 from urllib.parse import urlsplit
 
 from p2pfs import errors
+from p2pfs.net import dns
 from p2pfs.version import VERSION
 
 MAX_RESPONSE_BYTES = 64 * 1024
-"""Of a longer response body, the rest is not read, and the connection is closed."""
+"""Of a longer response, the rest is not read, and the connection is closed."""
+BODY_S = 0.25
+"""How long to wait for a response's body. It is read only so that the connection can be reused."""
 
 
 def tls_context(ca_file: Path | None) -> ssl.SSLContext:
@@ -22,26 +30,53 @@ def tls_context(ca_file: Path | None) -> ssl.SSLContext:
         raise errors.ConfigError(f"cannot use {ca_file} as a webhook's ca_file: {error.strerror}") from None
 
 
+class _ResponseReader(io.RawIOBase):
+    """Limits the bytes and the time of one response, which `http.client` would read for as long as they come."""
+
+    def __init__(self, sock: socket.socket, timeout_s: float) -> None:
+        self._sock = sock
+        self._left_bytes = MAX_RESPONSE_BYTES
+        self.deadline = time.monotonic() + timeout_s
+
+    def makefile(self, mode: str) -> io.BufferedReader:
+        """Stand in for the socket of an `HTTPResponse`."""
+        return io.BufferedReader(self)
+
+    def readable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: Any) -> int:
+        if self._left_bytes <= 0:
+            raise http.client.HTTPException("the response is too long")
+        if (left_s := self.deadline - time.monotonic()) <= 0:
+            raise TimeoutError
+        self._sock.settimeout(left_s)
+        count = self._sock.recv_into(buffer)
+        self._left_bytes -= count
+        return count
+
+
 class WebhookClient:
     """A connection for one caller at a time. It opens when needed."""
 
     def __init__(self, url: str, token: str, context: ssl.SSLContext | None, timeout_s: float) -> None:
-        """`context` is for an https URL. A token of two words names its own scheme. The timeout is for each wait."""
+        """`context` is for an https URL. A token of two words names its own scheme. The timeout is for each step."""
         parts = urlsplit(url)
-        host = parts.hostname or ""
-        self._connection = (
-            http.client.HTTPSConnection(host, parts.port or 443, timeout=timeout_s, context=context)
-            if parts.scheme == "https" else http.client.HTTPConnection(host, parts.port or 80, timeout=timeout_s)
-        )
-        self._path = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
-        self._headers = {"Content-Type": "application/json", "User-Agent": f"p2pfs/{VERSION}"}
-        if token:
-            self._headers["Authorization"] = token if " " in token else f"Bearer {token}"
+        self._address = parts.hostname or "", parts.port or (443 if context else 80)
+        self._context = context
+        self._timeout_s = timeout_s
+        self._sock: socket.socket | None = None
+        lines = [
+            f"POST {parts.path or '/'}{'?' * bool(parts.query)}{parts.query} HTTP/1.1", f"Host: {parts.netloc}",
+            "Content-Type: application/json", f"User-Agent: p2pfs/{VERSION}",
+            *([f"Authorization: {token if ' ' in token else f'Bearer {token}'}"] if token else []),
+        ]
+        self._head = "\r\n".join(lines).encode("ascii")
 
     def post(self, body: bytes) -> None:
         """Send a message. Raises Unreachable unless the status is 2xx; it quotes neither the URL nor the response."""
         try:
-            is_reused = self._connection.sock is not None
+            is_reused = self._sock is not None
             try:
                 status = self._request(body)
             except (ConnectionError, ssl.SSLEOFError):
@@ -59,16 +94,32 @@ class WebhookClient:
     def _request(self, body: bytes) -> int:
         is_reusable = False
         try:
-            self._connection.request("POST", self._path, body, self._headers)
-            with self._connection.getresponse() as response:
-                if response.length is None or response.length <= MAX_RESPONSE_BYTES:
-                    response.read(MAX_RESPONSE_BYTES)
-                is_reusable = response.isclosed()
+            sock = self._sock or self._connect()
+            sock.settimeout(self._timeout_s)
+            sock.sendall(b"%s\r\nContent-Length: %d\r\n\r\n%s" % (self._head, len(body), body))
+            reader = _ResponseReader(sock, self._timeout_s)
+            with http.client.HTTPResponse(cast(socket.socket, reader)) as response:
+                response.begin()
+                if response.status // 100 == 2 and not response.will_close:
+                    reader.deadline = time.monotonic() + BODY_S
+                    with contextlib.suppress(OSError, http.client.HTTPException, ValueError):  # the status stands
+                        response.read(MAX_RESPONSE_BYTES)
+                        is_reusable = response.isclosed()
                 return response.status
         finally:
             if not is_reusable:
                 self.close()
 
+    def _connect(self) -> socket.socket:
+        self._sock = dns.connect(*self._address, self._timeout_s)
+        self._sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if self._context is not None:
+            self._sock.settimeout(self._timeout_s)
+            self._sock = self._context.wrap_socket(self._sock, server_hostname=self._address[0])
+        return self._sock
+
     def close(self) -> None:
         """Close the connection."""
-        self._connection.close()
+        if self._sock is not None:
+            self._sock.close()
+            self._sock = None

@@ -38,6 +38,7 @@ class WebhookSender:
                 webhook_client.WebhookClient(webhook.url, token.reveal() if token else "", context, self._timeout_s)
                 for _ in range(CONNECTIONS)
             ]
+            self._timeout_s += webhook_client.BODY_S  # a late body must not undo the status
 
     def send(self, rows: Sequence[Row], may_send: Callable[[], bool]) -> tuple[list[Row], str]:
         """Send events while `may_send` allows it. Return those that are done with, and why one failed, if any."""

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import _socket
 import contextlib
 import datetime
 import ipaddress
+import itertools
 import socket
 import ssl
 import threading
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 import pytest
@@ -19,20 +21,23 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from devtools.harness.webhook import receiving
 from p2pfs import errors
 from p2pfs.net.webhook_client import WebhookClient, tls_context
+from tests.unit.net.test_dns import FakeResolver
 
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n"
+CHUNKED = b"HTTP/1.1 202 OK\r\nTransfer-Encoding: chunked\r\n\r\n"
 
 
 @contextlib.contextmanager
-def answering(*responses: bytes) -> Iterator[WebhookClient]:
-    """Yield a client of a server that gives each connection one of the responses, and closes it."""
+def answering(*responses: bytes | Iterable[bytes]) -> Iterator[WebhookClient]:
+    """Yield a client of a server that gives each connection one response, whole or in pieces, and closes it."""
     def serve() -> None:
         for response in responses:
             with listener.accept()[0] as connection, contextlib.suppress(OSError):
                 received = b""
                 while not received.endswith(b"{}"):
                     received += connection.recv(4096)
-                connection.sendall(response)
+                for piece in [response] if isinstance(response, bytes) else response:
+                    connection.sendall(piece)
 
     with socket.create_server(("127.0.0.1", 0)) as listener:
         threading.Thread(target=serve, daemon=True).start()
@@ -43,8 +48,8 @@ def answering(*responses: bytes) -> Iterator[WebhookClient]:
 
 @pytest.mark.parametrize("first", [
     OK, b"HTTP/1.1 200 OK\r\nContent-Length: 999999999999\r\n\r\n",
-    b"HTTP/1.1 202 OK\r\nTransfer-Encoding: chunked\r\n\r\nffffffffff\r\n" + bytes(70_000),
-], ids=["closed", "long", "chunked"])
+    CHUNKED + b"ffffffffff\r\n" + bytes(70_000), CHUNKED + b"-5\r\nabc", CHUNKED + b"5\r\nab",
+], ids=["closed", "long", "chunked", "invalid body", "cut body"])
 def test_a_connection_that_cannot_be_reused_is_replaced(first: bytes) -> None:
     with answering(first, OK) as client:
         client.post(b"{}")
@@ -55,12 +60,45 @@ def test_a_connection_that_cannot_be_reused_is_replaced(first: bytes) -> None:
     (b"HTTP/1.1 307 secret\r\nLocation: /elsewhere\r\nContent-Length: 0\r\n\r\n", "status 307; redirects are not"),
     (b"HTTP/1.1 401 secret\r\nContent-Length: 6\r\n\r\nsecret", "status 401"),
     (b"Bearer secret\r\n", "not valid HTTP"), (b"", "closed"),
-    (b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n-5\r\nsecret", "not valid HTTP"),
 ])
 def test_a_failure_quotes_nothing(response: bytes, reason: str) -> None:
     with answering(response) as client, pytest.raises(errors.Unreachable, match=reason) as raised:
         client.post(b"{}")
     assert "secret" not in str(raised.value)
+
+
+def test_a_body_that_never_comes_does_not_undo_the_status() -> None:
+    accepted = threading.Event()
+
+    def stall() -> Iterator[bytes]:
+        yield CHUNKED
+        accepted.wait(60)
+
+    with answering(stall()) as client:
+        client.post(b"{}")
+        accepted.set()
+
+
+def test_only_so_much_of_a_response_is_read() -> None:
+    """Data that is always ready would keep the node's other greenlets from running."""
+    interim = b"HTTP/1.1 100 Continue\r\n\r\n" * 1000
+    with answering([*[interim] * 10, OK]) as client, pytest.raises(errors.Unreachable, match="not valid HTTP"):
+        client.post(b"{}")
+    trailers = itertools.repeat(b"A: b\r\n" * 10_000, 1000)
+    with answering(itertools.chain([CHUNKED, b"0\r\n"], trailers)) as client:
+        client.post(b"{}")
+    assert next(trailers, None)
+
+
+def test_a_name_that_hangs_is_looked_up_once_and_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(_socket, "getaddrinfo", resolver := FakeResolver())
+    try:
+        for _ in range(3):
+            with pytest.raises(errors.Unreachable, match="timed out"):
+                WebhookClient("http://webhook.invalid", "", None, 0.01).post(b"{}")
+    finally:
+        resolver.release()
+    assert len(resolver.queried) <= 1
 
 
 def test_only_the_named_authority_and_host_are_trusted(tmp_path: Path) -> None:
