@@ -400,7 +400,7 @@ class Daemon:
             self._config = config
             logs.set_up(config.log.level, config.log.format)
             for option in applied:
-                log.info("%s is now %s", option.name, option.kind.show(config.value(option)))
+                log.info("%s is now %s", option.name, option.kind.logged(config.value(option)))
             for option in need_restart:
                 log.warning("%s changed in the configuration and needs a restart", option.name)
             log.info("configuration reloaded")

@@ -92,7 +92,7 @@ def override_warnings(path: str, overrides: Iterable[str] = (), environ: Mapping
             for text in (option.default_text(environ), written.text, effective.text)
         )
         if values[0] not in (default, values[1]):
-            shown = [option.kind.show(value) for value in values]
+            shown = [option.kind.logged(value) for value in values]
             lines.append(f"{written.location}: {name} = {shown[0]} is overridden: {effective.location} sets {shown[1]}")
     return sorted(lines)
 

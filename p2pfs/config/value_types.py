@@ -64,6 +64,12 @@ class Kind(Generic[T]):
     allowed: str
     parse: Callable[[str], T]
     show: Callable[[T], str] = str
+    redact: Callable[[T], str] | None = None
+    """Replaces `show` in logs, for values that may contain a secret."""
+
+    def logged(self, value: T) -> str:
+        """Return the text for a log."""
+        return (self.redact or self.show)(value)
 
 
 def _checked(text: str, pattern: str, allowed: str) -> str:

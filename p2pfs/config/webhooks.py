@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import urlsplit
@@ -64,4 +65,13 @@ def _is_url(text: str) -> bool:
         return False
 
 
-WEBHOOKS = Kind[tuple[Webhook, ...]]("webhooks", ALLOWED, _parse_all, lambda webhooks: ", ".join(map(str, webhooks)))
+def _show(webhooks: Iterable[Webhook]) -> str:
+    return ", ".join(map(str, webhooks))
+
+
+def _redact(webhooks: Iterable[Webhook]) -> str:
+    """Many services put a secret into the path or the query."""
+    return _show(it._replace(url=re.sub(r"(//[^/?]+)[/?].+", r"\1/...", it.url)) for it in webhooks)
+
+
+WEBHOOKS = Kind[tuple[Webhook, ...]]("webhooks", ALLOWED, _parse_all, _show, _redact)

@@ -217,7 +217,7 @@ def test_a_dead_webhook_has_a_bounded_backlog_and_delays_nothing(site: Site) -> 
     site.reload("")
     assert "has no webhook other (events waiting: 5)" in site.problems()
     site.other.status = lambda message: 200
-    site.reload(f"other {site.other.url}")
+    site.reload(f"other {site.other.url}?code={TOKEN}")
     site.settle()
     assert [object_of(it)["size"] for it in site.other.of(bucket)] == [0, 1, 2, 3, 4]
     assert not site.problems()

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from p2pfs import errors
-from p2pfs.config import Config, load, merge_reloadable, to_ini
+from p2pfs.config import Config, load, merge_reloadable, override_warnings, to_ini
 from p2pfs.setup import minio_webhooks
 
 TOKEN = "very-secret"
@@ -49,6 +49,12 @@ def test_mistakes_are_refused_without_quoting_a_token(text: str) -> None:
     with pytest.raises(errors.ConfigError) as raised:
         with_webhooks(text)
     assert TOKEN not in str(raised.value)
+
+
+def test_a_warning_omits_the_path_and_query_of_a_url(tmp_path: Path) -> None:
+    (tmp_path / "node.ini").write_text(f"[s3]\nwebhooks = a https://a:1/{TOKEN}, b discard\n")
+    line, = override_warnings(str(tmp_path / "node.ini"), environ={"P2PFS_S3_WEBHOOKS": f"a http://b?code={TOKEN}"})
+    assert TOKEN not in line and "a https://a:1/..., b discard is overridden" in line
 
 
 def test_minios_variables(tmp_path: Path) -> None:
