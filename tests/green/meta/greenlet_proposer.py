@@ -33,7 +33,7 @@ def test_batch_waits_for_previous_unknown_outcome(monkeypatch: pytest.MonkeyPatc
     monkeypatch.setattr(proposers, "COMMIT_S", 0.01)
     decided: list[int] = []
 
-    def decide(changes: list[Txn], seq: int) -> tuple[list[Any], list[None]]:
+    def decide(changes: list[Txn], seq: int, max_backlog: int) -> tuple[list[Any], list[None]]:
         decided.append(seq)
         return [SimpleNamespace(row_key=ROW_KEY, value="{}")], [None]
 
@@ -52,6 +52,21 @@ def test_batch_waits_for_previous_unknown_outcome(monkeypatch: pytest.MonkeyPatc
     with pytest.raises(errors.Unreachable):
         proposer._commit_batch([[change]])
     assert len(decided) == 2
+
+
+def test_batch_that_is_partly_committed_is_never_retried(monkeypatch: pytest.MonkeyPatch) -> None:
+    def commit_entry(changes: list[Txn]) -> list[int]:
+        if not seqs:
+            raise errors.Unready("the leader changed")
+        return [seqs.pop(0)]
+
+    seqs, change = [2, 3, 4, 5], Txn(((ROW_KEY, "{}"),))
+    proposer = Proposer(cast(Any, SimpleNamespace(group=green.Group("test"))), lambda: True, str)
+    monkeypatch.setattr(proposer, "_commit_entry", commit_entry)
+    assert proposer._commit_batch([[change, change], [change]]) == [[2, 3], [4]]
+    with pytest.raises(errors.Unreachable, match="may or may not") as raised:
+        proposer._commit_batch([[change], [change]])
+    assert not isinstance(raised.value, errors.Unready)
 
 
 def test_leader_with_a_rejected_certificate_is_unavailable() -> None:
