@@ -17,6 +17,7 @@ from p2pfs.config import Config
 from p2pfs.core.health import Problem
 from p2pfs.core.meta.buckets import BUCKET
 from p2pfs.core.meta.ledger import Row, RowKey, Txn
+from p2pfs.core.swim.versions import BUCKET_SERVICES, require_version
 from p2pfs.node.meta.proposer import Proposer, check_quota
 from p2pfs.node.meta.raft_node import RaftNode, now_s
 from p2pfs.node.meta.webhook_sender import WebhookSender
@@ -56,8 +57,10 @@ class Notifier:
         self._workers: dict[str, green.Event] = {}
         """The webhooks that have a greenlet, each with the event that wakes it."""
         self._failures: dict[str, _Failure] = {}
+        self._delivered: dict[str, list[Row]] = {}
+        """Events that are yet to be deleted. While that fails, as on a full disk, nothing is sent again."""
         self._in_rules: set[str] = set()
-        """The webhooks that rules name. It is only kept current while the configuration lacks one that had events."""
+        """The webhooks that rules name. It is only kept current while `_problems` needs it."""
         self._dropped = {target: backlog.dropped for target, backlog in raft_node.ledger.backlogs.items()}
 
     def configure(self, senders: Senders, max_backlog: int) -> None:
@@ -99,34 +102,40 @@ class Notifier:
                         green.sleep(self._deliver_page(target, sender))
         del self._workers[target]
         self._failures.pop(target, None)
+        self._delivered.pop(target, None)
 
     def _deliver_page(self, target: str, sender: WebhookSender) -> float:
         """Deliver the oldest events and delete them. Returns how long to pause."""
         try:
+            self._delete_delivered(target)
             if not self._raft_node.has_applied(self._proposer.read_index()):
                 return LINGER_S
             rows = self._raft_node.read(functools.partial(event_outbox.oldest, target=target, limit=PAGE))
-            done, reason = sender.send(rows, self._has_lease)
-            if sender.is_discarding:
-                metrics.EVENTS_DISCARDED.labels(target).inc(len(done))
-            else:
-                metrics.EVENTS_DELIVERED.labels(target).inc(len(done))
-            self._delete(done)
+            self._delivered[target], reason = sender.send(rows, self._has_lease)
+            counter = metrics.EVENTS_DISCARDED if sender.is_discarding else metrics.EVENTS_DELIVERED
+            counter.labels(target).inc(len(self._delivered[target]))
+            backoff_s = self._record_attempt(target, reason)
+            self._delete_delivered(target)
         except (errors.Unreachable, errors.DeadlinePassed, errors.NoSpace) as error:
             log.debug("events for the webhook %s wait for the ledger: %s", target, error)
             return TICK_S
+        return backoff_s or (0.0 if len(rows) == PAGE else LINGER_S)
+
+    def _record_attempt(self, target: str, reason: str) -> float:
+        """Record why a page failed, or that it did not. Returns the backoff."""
         if not reason:
             self._failures.pop(target, None)
-            return 0.0 if len(rows) == PAGE else LINGER_S
+            return 0.0
         metrics.EVENT_FAILURES.labels(target).inc()
         attempts = self._failures[target].attempts + 1 if target in self._failures else 1
         self._failures[target] = _Failure(reason, attempts)
         return min(MIN_BACKOFF_S * 2.0 ** min(attempts - 1, 16), MAX_BACKOFF_S)
 
-    def _delete(self, rows: list[Row]) -> None:
-        if rows:  # conditionally, because another leader may have reused a slot
+    def _delete_delivered(self, target: str) -> None:
+        if rows := self._delivered.get(target):  # conditionally, because another leader may have reused a slot
             change = Txn(tuple((row.row_key, None) for row in rows), tuple((row.row_key, row.seq) for row in rows))
             check_quota(self._proposer.commit_as_leader([change])[0])
+            del self._delivered[target]
 
     # --- reports -------------------------------------------------------------------------------------
 
@@ -136,10 +145,17 @@ class Notifier:
             if (count := backlog.dropped - self._dropped.get(target, 0)) > 0 and self._raft_node.raft.is_leader:
                 log.error("the backlog of the webhook %s is full: %d more events were dropped", target, count)
             self._dropped[target] = backlog.dropped
-        if backlogs.keys() - self._senders.keys():
+        if backlogs.keys() - self._senders.keys() or self._upgrade_reason():
             with contextlib.suppress(errors.Unready):
                 self._in_rules = self._raft_node.read(_targets_in_rules)
         return RULES_CHECK_S
+
+    def _upgrade_reason(self) -> str:
+        try:
+            require_version(self._raft_node.cluster.members(), BUCKET_SERVICES, "event notification")
+        except errors.Refused as error:
+            return str(error)
+        return ""
 
     def problems(self) -> list[Problem]:
         """Return what keeps events from their webhooks. Does not block."""
@@ -147,6 +163,8 @@ class Notifier:
 
     def _problems(self) -> Iterator[str]:
         raft_node = self._raft_node
+        if self._in_rules and (reason := self._upgrade_reason()):
+            yield f"writes cause no events while an older member is the Raft leader: {reason}"
         for target, backlog in sorted(raft_node.ledger.backlogs.items()):
             waiting = f"events waiting: {backlog.pending:,}"
             if not raft_node.raft.is_leader:

@@ -40,6 +40,8 @@ FINGERPRINT_KEY = "files"
 """A `meta` key: the value of `fingerprint` when the voter got its id."""
 PARTIAL_KEY = "partial"
 """A `meta` key that is `yes` while the table is salvaged and may be missing rows."""
+FULL_DISK_BACKLOG = 1000
+"""The limit on a webhook's undelivered events once half of the reserve is used. Deletions need the rest."""
 
 
 class Alerts(NamedTuple):
@@ -228,6 +230,8 @@ class RaftStorage(Ledger):
     ) -> tuple[list[Row], list[RowKey | None]]:
         """Like `Ledger.decide`, but on a full disk keep the rest of the reserve for changes that free space."""
         writable_bytes = self.reserve.writable_bytes()
+        if writable_bytes < RESERVE_BYTES // 2:
+            max_backlog = min(max_backlog, FULL_DISK_BACKLOG)
         fits = [
             writable_bytes >= RESERVE_BYTES or (writable_bytes >= TERM_RESERVE_BYTES and not _only_adds(change))
             for change in changes

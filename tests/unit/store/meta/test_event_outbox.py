@@ -17,7 +17,8 @@ from p2pfs.core.raft.log import AppliedState, LogEntry
 from p2pfs.core.raft.messages import MAX_BODY_BYTES
 from p2pfs.node.meta.gc_roots import rows_as_pins
 from p2pfs.store.datadir import prepare_data_dir
-from p2pfs.store.meta import event_outbox
+from p2pfs.store.meta import event_outbox, raft_storage
+from p2pfs.store.meta.ledger_reserve import RESERVE_BYTES
 from p2pfs.store.meta.raft_storage import RaftStorage, encode_command
 
 BUCKET = RowKey("bucket", "", "b")
@@ -138,6 +139,16 @@ def test_a_full_backlog_counts_what_it_drops_across_restarts(table: Table) -> No
     table.take()
     table.commit(put("f"))
     assert (table.backlogs["t"].dropped, table.backlogs["t"].dropped_lately) == (3, 0)
+
+
+def test_events_leave_half_of_a_full_disks_reserve_for_deletions(table: Table, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(raft_storage, "FULL_DISK_BACKLOG", 2)
+    table.commit(*map(put, "abcdef"))
+    table.take()
+    for writable_bytes, keys in ((RESERVE_BYTES // 2, "abc"), (RESERVE_BYTES // 2 - 1, "def")):
+        monkeypatch.setattr(table.reserve, "writable_bytes", lambda it=writable_bytes: it)
+        assert table.commit(delete(*keys)) == [None]
+    assert (table.backlogs["t"].pending, table.backlogs["t"].dropped) == (3, 3)
 
 
 def test_the_largest_events_take_several_entries(table: Table) -> None:
