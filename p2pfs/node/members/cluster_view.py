@@ -40,6 +40,8 @@ class Cluster:
         self._reverse_clients: dict[str, float] = {}
         self.has_gossiped = False
         """Whether any member has sent its membership table since this node started."""
+        self.has_no_seed_answered = False
+        """Whether all seeds were tried in vain since this node started."""
         self.has_lost_members = False
         """Whether this node once had peers but has lost its list of them."""
         self.on_change: Callable[[], None] | None = None
@@ -120,10 +122,12 @@ class Cluster:
 
     @property
     def incomplete_reason(self) -> str:
-        """Why there may be members that this node has never heard of, or empty."""
+        """Why this node must hear of more members before it creates a ledger, or empty."""
         if self.size < self.expected_size:
             return f"it knows {self.size} of the {self.expected_size} members that [cluster] bootstrap_expect asks for"
-        return "it has met no other member yet; check [cluster] seeds" if self.is_undiscovered else ""
+        # The first node of a cluster may have seeds too: itself, or nodes that do not exist yet.
+        is_waiting = self.is_undiscovered and (self.has_lost_members or not self.has_no_seed_answered)
+        return "it has met no other member yet; check [cluster] seeds" if is_waiting else ""
 
     def dead_members(self) -> list[Member]:
         """Return the members that are dead but not forgotten."""

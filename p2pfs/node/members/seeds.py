@@ -64,6 +64,7 @@ class SeedDiscovery:
             return RETRY_S
         except errors.P2pfsError as error:
             log.debug("no seed: %s", error)
+            self._cluster.has_no_seed_answered = True
         if attempts:
             self._backoff_s = min(2 * self._backoff_s, MAX_RETRY_S)
         return self._backoff_s
