@@ -107,6 +107,9 @@ def _parse_rule(item: Element) -> dict[str, Any]:
 
 def _parse_filter(element: Element) -> dict[str, Any]:
     """Return the fields for a Filter's tags and sizes."""
+    for it in (element, *element.iterfind("And")):
+        if any(text and text.strip() for text in (it.text, *(child.tail for child in it))):
+            raise S3Error("MalformedXML", f"{it.tag} cannot contain text; put a prefix into Prefix")
     if sum(it.tag != "Prefix" or bool(it.text) for it in element) > 1:
         raise S3Error("MalformedXML", "A Filter has one condition; combine several with And")
     parent = next(element.iterfind("And"), element)

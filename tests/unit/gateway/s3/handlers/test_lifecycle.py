@@ -41,6 +41,8 @@ def test_valid_rules() -> None:
     (f"{ON}<Filter><Prefix>a</Prefix>{TAG}</Filter>", "MalformedXML"),
     (f"{ON}<Filter>{TAG}<And>{ABOVE}{BELOW}</And></Filter>", "MalformedXML"),
     (f"{ON}<Filter>{TAG}{TAG}</Filter>", "MalformedXML"),
+    (f"{ON}<Filter>tmp/</Filter>", "MalformedXML"),
+    (f"{ON}<Filter><And>{TAG}tmp/</And></Filter>", "MalformedXML"),
     (f"{ON}<Prefix>a</Prefix><Filter>{TAG}</Filter>", "MalformedXML"),
     (f"{ON}<Filter>{ABOVE.replace('0', '-1')}</Filter>", "MalformedXML"),
     (f"{ON}<Filter><And>{TAG}{TAG}</And></Filter>", "InvalidRequest"),
