@@ -119,5 +119,6 @@ def _describe(request: Request) -> Iterator[dict[str, Any]]:
     name = next(filter(None, map(request.args.get, ("path", "ref", "name"))), "")
     yield {
         "operation": environ.get(metrics.ROUTE_KEY), "token_id": environ.get(TOKEN_ID),
-        "object": access_log.redacted(name), "version": request.args.get("version"), "error": environ.get(ERROR_TOKEN),
+        "object": access_log.redacted(name), "version": access_log.redacted(request.args.get("version", "")),
+        "error": environ.get(ERROR_TOKEN),
     }

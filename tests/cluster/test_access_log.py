@@ -93,6 +93,14 @@ def test_refused_requests_show_no_secret(site: Site) -> None:
     assert not {"access_key", "claimed_key"} & site.line(object="anonymous", status=403).keys()
     s3.send(site.port, "GET", "/logged/escaped%3FX-Amz-Signature=hunter22")
     site.line(object="escaped?X-Amz-Signature=...")
+    s3.send(site.port, "GET", "/logged/twice%253FX-Amz-Signature%253Dhunter22")
+    site.line(object="twice%3FX-Amz-Signature%3D...")
+    s3.send(site.port, "GET", "/logged/a?versionId=1%26X-Amz-Signature%3Dhunter22")
+    site.line(version="1&X-Amz-Signature=...")
+    site.client("PUT", "/logged/a", headers={"x-amz-copy-source": "logged/b?versionId=1%26Signature%3Dhunter22"})
+    site.line(source_version="1&Signature=...")
+    s3.send(site.http_port, "GET", "/api/v1/stat/a?version=1%26token%3Dhunter22")
+    site.line(version="1&token=...")
     for data in (b"hunter22\r\n\r\n", b"GET /hunter22"):
         with socket.create_connection(("127.0.0.1", site.port), 30) as sock:
             sock.sendall(data)
@@ -103,6 +111,11 @@ def test_refused_requests_show_no_secret(site: Site) -> None:
     s3.send(site.http_port, "GET", f"/share/{'A1' * 16}hunter22/file")
     site.line(path=f"/share/{'A1' * 16}.../file")
     assert not any(secret in site.path.read_text() for secret in ("hunter22", token, s3.SECRET))
+
+
+def test_forms(site: Site) -> None:
+    s3.post_form(site.port, "/logged", {"key": "from-a-form"})
+    site.line(operation="PostObject", object="from-a-form", status=403)
 
 
 def test_websites(site: Site) -> None:

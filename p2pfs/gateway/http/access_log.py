@@ -26,15 +26,14 @@ response. Empty values are omitted."""
 MAX_TEXT_CHARS = 1024
 FLUSH_S = 1.0
 """How long a process that stops waits for its last lines to be written."""
-_SECRET = re.compile(
-    rf"(signature=|token=|#k=|{tokens.PREFIX}|^/*{share_links.URL_PREFIX.strip('/')}/+[^/]{{32}}(?=[^/]))"
-    r"(?:(?<=[=-]).*|[^/]*)", re.IGNORECASE | re.DOTALL,
-)
+_CREDENTIAL = re.compile(rf"((?:signature|token|#k|%23k)(?:=|%(?:25)*3d)|{tokens.PREFIX}).*", re.IGNORECASE | re.DOTALL)
+_SHARE_SECRET = re.compile(rf"^(/*{share_links.URL_PREFIX.strip('/')}/+[^/]{{32}})[^/]+", re.IGNORECASE)
+"""Unlike `share_links.redacted`, this also covers a mistyped link."""
 
 
 def redacted(path: str) -> str:
     """Return a decoded path without a share link's secret, or the credentials of a URL that was escaped as a whole."""
-    return _SECRET.sub(r"\1...", share_links.redacted(path))
+    return _SHARE_SECRET.sub(r"\1...", _CREDENTIAL.sub(r"\1...", share_links.redacted(path)))
 
 
 class AccessLog:

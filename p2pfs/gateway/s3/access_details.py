@@ -28,13 +28,12 @@ def describe(request: S3Request, response: S3Response) -> Iterator[dict[str, Any
         return
     with contextlib.suppress(S3Error):  # a malformed request has only some of these
         fields |= {"bucket": request.bucket, "object": request.key, **({"path": ""} if request.bucket else {})}
-        fields["version"] = response.headers.get("x-amz-version-id") or request.query.get("versionId", "")
-        fields["operation"] = routing.find_operation(
-            request.method, request.address, request.query, request.headers
-        ).name
+        fields["version"] = response.headers.get("x-amz-version-id") or redacted(request.query.get("versionId", ""))
+        address = request.address._replace(key="") if request.form else request.address  # the key is not in its URL
+        fields["operation"] = routing.find_operation(request.method, address, request.query, request.headers).name
         if SOURCE in request.headers:
             source = parse_source(request.headers[SOURCE])
-            version = response.headers.get("x-amz-copy-source-version-id", source.version_id)
+            version = response.headers.get("x-amz-copy-source-version-id") or redacted(source.version_id)
             fields |= {"source_bucket": source.bucket, "source_object": source.key, "source_version": version}
     if response.error_code:  # the name of an object that exists is always logged in full
         for prefix in ("", "source_"):
