@@ -1,4 +1,8 @@
-"""The Prometheus metrics of the HTTP server. The `route` label is the name of the route."""
+"""The Prometheus metrics of the HTTP server. The `room` label is the name of the route.
+
+Each gateway process counts its own requests, and `/metrics` shows only those of the process that serves it. So requests
+to the S3 and website ports are not exported.
+"""
 
 from __future__ import annotations
 
