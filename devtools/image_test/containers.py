@@ -147,8 +147,9 @@ class Container:
 
     def _has_started(self) -> bool:
         with contextlib.suppress(OSError):
-            name = self.engine.image.config["config"]["Entrypoint"][0]
-            return Path(f"/proc/{self.pid}/comm").read_text().strip() == name
+            name, task = self.engine.image.config["config"]["Entrypoint"][0], Path(f"/proc/{self.pid}/task/{self.pid}")
+            # PID 1 ignores signals until it has prepared for them, which tini does before it starts its child.
+            return (task / "comm").read_text().strip() == name and bool((task / "children").read_text())
         return self._process.poll() is not None
 
     def run(self, *command: str) -> subprocess.CompletedProcess[str]:
