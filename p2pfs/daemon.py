@@ -39,8 +39,10 @@ STOP_TIMEOUT_S = 15.0
 """How long the rest of the shutdown may take before the process exits anyway."""
 PROVISION_RETRY_S = (0.5, 2.0)
 """The range of the pause. It is random because two nodes that create the ledger at the same moment both fail."""
-PROVISION_RETRY_ERRORS = errors.TooFewNodes, errors.Unreachable, errors.DeadlinePassed, errors.Refused, errors.NotFound
-"""The other members may still be starting, or be creating or replacing the same key."""
+PROVISION_RETRY_ERRORS = (
+    errors.TooFewNodes, errors.Unreachable, errors.DeadlinePassed, errors.Refused, errors.NotFound, errors.NoSpace,
+)
+"""The other members may still be starting, or be creating or replacing the same key; and space may be freed."""
 
 USAGE = """\
 p2pfs-node: run one node of a p2pfs cluster on this machine, in the foreground.

@@ -21,17 +21,16 @@ from p2pfs.store.datadir import disk_error, lock_data_dir, make_folder, prepare_
 
 SECRET_FILE = "secret"
 LISTEN = "node.listen"
-_GENERATED_OPTIONS = ("cluster.secret", "cluster.secret_file", "cluster.tls_")
+AUTHENTICATION_OPTIONS = ("cluster.secret", "cluster.secret_file", "cluster.tls_")
 
 
 class NodeFiles:
     """The location of a new node's files. Constructing it changes nothing on disk."""
 
-    def __init__(self, path: str, options: Iterable[str], follows_environment: bool = False) -> None:
+    def __init__(self, path: str, options: Iterable[str], unsaved: Iterable[str] = ()) -> None:
         """`path` is the configuration file, and `options` have the form `section.key=value`.
 
-        A node that `follows_environment` gets its variables at every start, as in a container. They are not saved, so
-        that removing one takes effect, and they may supply the secret.
+        Options that the environment sets are saved too, except those named in `unsaved`, which may supply the secret.
 
         Raises Refused if the file already exists, and ConfigError for unusable options.
         """
@@ -39,11 +38,10 @@ class NodeFiles:
         self.options = list(options)
         self.file = Path(ini.absolute(os.path.expanduser(path)))
         self.secret_file = self.file.parent / SECRET_FILE
-        variables = {name for name, option in ALL_OPTIONS.items() if option.variable in os.environ}
         given = {option.partition("=")[0].strip() for option in self.options}
-        self._unsaved = variables - given if follows_environment else set()
+        self._unsaved = {name for name in unsaved if ALL_OPTIONS[name].variable in os.environ} - given
         self._needs_secret = not any(
-            name.startswith(_GENERATED_OPTIONS) and os.environ[ALL_OPTIONS[name].variable] for name in self._unsaved
+            name.startswith(AUTHENTICATION_OPTIONS) and os.environ[ALL_OPTIONS[name].variable] for name in self._unsaved
         )
         if path_exists(self.file):
             raise errors.Refused(
@@ -51,7 +49,7 @@ class NodeFiles:
                 "name another file in another folder with -c"
             )
         for option in self.options:
-            for name in _GENERATED_OPTIONS:
+            for name in AUTHENTICATION_OPTIONS:
                 if option.strip().startswith(name):  # never echo the rest: it may be a secret, with or without an =
                     raise errors.ConfigError(f"-o {name}…: the secret goes to {self.secret_file}")
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import os
 import re
 import time
 from collections.abc import Mapping, MutableMapping, Sequence
@@ -11,14 +12,14 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from p2pfs import errors, ini
-from p2pfs.config import Config, new_secret
+from p2pfs.config import ALL_OPTIONS, Config, new_secret
 from p2pfs.core.auth import key_format
 from p2pfs.core.master_keys import key_text
 from p2pfs.core.meta.buckets import creation, is_bucket_name
 from p2pfs.core.protocol import wire
 from p2pfs.net.client_connection import Connection, connect
 from p2pfs.setup import minio_variables
-from p2pfs.setup.node_files import NodeFiles, path_exists
+from p2pfs.setup.node_files import AUTHENTICATION_OPTIONS, NodeFiles, path_exists
 
 log = logging.getLogger(__name__)
 
@@ -33,6 +34,8 @@ KEY_VARIABLES = (
 SECRETS_DIR = "/run/secrets"
 """Where a relative NAME_FILE is, as in MinIO. Docker and Podman mount secrets there."""
 MAX_SECRET_FILE_CHARS = 4096
+SAVE_VARIABLES = "P2PFS_SAVE_VARIABLES"
+"""`no` in the image: a container gets its variables at every start, and removing one must take effect."""
 
 
 class S3Settings(NamedTuple):
@@ -129,10 +132,18 @@ def ensure_node(folder: str, options: list[str]) -> str:
                 f"{folder} holds MinIO's data, which p2pfs cannot read: start p2pfs on an empty directory, and copy "
                 "the buckets (docs/MIGRATION.md)"
             )
-        files = NodeFiles(path, [f"node.data_dir={folder}", *options], follows_environment=True)
+        files = NodeFiles(path, [f"node.data_dir={folder}", *options], _unsaved_options())
         with files.locked():
             files.write([new_secret()])
     return path
+
+
+def _unsaved_options() -> list[str]:
+    """Return the options whose variables must be given at every start. Raises ConfigError."""
+    value = ini.unquote(os.environ.get(SAVE_VARIABLES, "").strip(ini.PADDING)) or "yes"
+    if value not in ("yes", "no"):
+        raise errors.ConfigError(f"{SAVE_VARIABLES}: expected yes or no")
+    return [name for name in ALL_OPTIONS if value == "no" or name.startswith(AUTHENTICATION_OPTIONS)]
 
 
 def provision(config: Config, settings: S3Settings) -> S3Credentials:

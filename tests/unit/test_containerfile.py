@@ -8,6 +8,7 @@ import re
 import subprocess
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import pytest
 import yaml
@@ -84,6 +85,26 @@ def test_removing_a_variable_takes_effect(tmp_path: Path, monkeypatch: pytest.Mo
     assert start(tmp_path, monkeypatch, {}).gateway.anonymous == "none"
 
 
+def test_outside_the_image_variables_are_saved(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    variables = {"P2PFS_S3_LISTEN": "0.0.0.0:9000", "P2PFS_STORAGE_DISKS": str(tmp_path / "disk")}
+    (tmp_path / "disk").mkdir()
+    secret = {"P2PFS_CLUSTER_SECRET": SECRET}
+    monkeypatch.setattr(os, "environ", variables | secret)
+    path = s3_quickstart.ensure_node(str(tmp_path / "node"), [])
+    assert load(path, [], secret) == load(path, [], variables | secret)
+    assert SECRET not in Path(path).read_text()
+
+
+def test_node_becomes_ready_once_space_is_freed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    node = mock.Mock(**{"services.s3_gateway.url": ""})
+    monkeypatch.setattr(os, "environ", dict(IMAGE_ENV))
+    monkeypatch.setattr(daemon.green, "sleep", lambda seconds: None)
+    monkeypatch.setattr(daemon, "_run", lambda path, overrides, on_ready: on_ready(node))
+    monkeypatch.setattr(s3_quickstart, "provision", mock.Mock(side_effect=[errors.NoSpace("the disk is full"), None]))
+    daemon._run_for_s3(str(tmp_path), [])
+    assert node.services.is_provisioning is False
+
+
 def test_data_of_minio_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / ".minio.sys").mkdir()
     with pytest.raises(errors.Refused, match="MinIO's data"):
@@ -94,6 +115,7 @@ def test_data_of_minio_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
 @pytest.mark.parametrize(("command", "code", "expected"), [
     ("server /data", 0, "0.0.0.0:9000 0.0.0.0:9001 s3 --data=/data"),
     ("minio server --address=[::]:80 /x --console-address :90", 0, "[::]:80 0.0.0.0:90 s3 --data=/x"),
+    ("P2PFS_S3_LISTEN=[::]:80 P2PFS_GATEWAY_LISTEN= server /data", 0, "[::]:80  s3"),
     ("server /data{1...4}", 2, "one directory"),
     ("server /a /b", 2, "one directory"),
     ("server http://minio{1...4}/data", 2, "several nodes"),
@@ -107,7 +129,9 @@ def test_command_of_minio(command: str, code: int, expected: str, tmp_path: Path
         (tmp_path / name).symlink_to(CONF / "container/minio")
     (tmp_path / "p2pfs-node").write_text('#!/bin/sh\necho "$P2PFS_S3_LISTEN $P2PFS_GATEWAY_LISTEN $*"')
     (tmp_path / "p2pfs-node").chmod(0o755)
-    done = subprocess.run(command.split(), env={"PATH": str(tmp_path)}, capture_output=True, text=True, check=False)
+    done = subprocess.run(
+        ["env", f"PATH={tmp_path}", *command.split()], env=IMAGE_ENV, capture_output=True, text=True, check=False
+    )
     assert done.returncode == code and expected in done.stdout + done.stderr
 
 
