@@ -15,7 +15,7 @@ from p2pfs.core.auth import share_links
 from p2pfs.core.auth.rights import BACKUP
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.master_keys import registry, wrapping
-from p2pfs.core.meta import event_rules, events, ledger_conflicts, object_lock, seals
+from p2pfs.core.meta import event_rules, events, ledger_conflicts, object_lock
 from p2pfs.core.meta.buckets import BUCKET, OBJECT, PARITY, PART, SCHEME, VERSION, is_bucket_name, split_name, value_of
 from p2pfs.core.meta.ledger import ABSENT, INCIDENT, MAX_SEQ, Row, RowKey, Txn
 from p2pfs.core.protocol import wire
@@ -29,7 +29,7 @@ RESTRICTED_KEY = "restricted-key"
 KEY_USE = "key-use"
 """When an access key was last used. In a backup, the key's own row has that time, as `used`."""
 KEY_KINDS = (RESTRICTED_KEY, LIMITED_KEY, KEY)
-"""The kinds of access keys. If an older version or a backup gave one name to several, the first one counts."""
+"""The kinds of access keys. If an older version gave one name to several, the first one counts."""
 EXPORTED_KINDS = (BUCKET, *KEY_KINDS, PARITY, OBJECT, VERSION)
 """The kinds of rows in a backup."""
 MIN_VERSION = -(2**63)
@@ -185,7 +185,7 @@ def plan_write(table: RestoreTarget, row: Row, policy: MergePolicy) -> RestorePl
     if kind == BUCKET:
         return _write_bucket(table.row(row.row_key), row, policy)
     if kind in KEY_KINDS:
-        return _write_plain(table.row(row.row_key), row, policy)
+        return _write_key(table, row, policy)
     if kind in registry.KINDS:
         return RestorePlan(UNCHANGED, "a master key is registered again with the first object that uses it")
     if kind not in (OBJECT, VERSION, UPLOAD, PART, PARITY):
@@ -195,19 +195,10 @@ def plan_write(table: RestoreTarget, row: Row, policy: MergePolicy) -> RestorePl
         return RestorePlan(SKIPPED, "the bucket does not exist")
     if kind in (OBJECT, VERSION):
         plan = _write_version(table, value_of(bucket), row, policy)
-        if seals.requires_encryption(value_of(bucket)) and _adds_plaintext(plan, row):
-            return RestorePlan(SKIPPED, "it is not encrypted, and the bucket takes only encrypted objects; remove the "
-                                        "bucket's default encryption, run this again without --force, and set it again")
     else:
         may_replace = policy.settings if kind == PARITY else policy.force
         plan = _write_plain(table.row(row.row_key), row, policy._replace(force=may_replace))
     return plan._replace(change=plan.change._replace(seen=(*plan.change.seen, (bucket.row_key, bucket.seq))))
-
-
-def _adds_plaintext(plan: RestorePlan, row: Row) -> bool:
-    value = value_of(row)
-    is_new = plan.outcome in (RESTORED, REPLACED) and all(content_cid(it) != content_cid(row) for it in plan.displaced)
-    return is_new and "cid" in value and not value.get("seal")
 
 
 def plan_removal(table: RestoreTarget, conflict: Row, seq: int) -> RestorePlan:
@@ -266,6 +257,18 @@ def _write_plain(current: Row | None, row: Row, policy: MergePolicy) -> RestoreP
     if current is not None and not policy.force:
         return RestorePlan(KEPT, "the cluster has a different entry of that name; --force replaces it")
     return _put(current, row)
+
+
+def _write_key(table: RestoreTarget, row: Row, policy: MergePolicy) -> RestorePlan:
+    """Plan the restore of an access key. With other limits, the cluster's key of that name has another kind."""
+    found = {it: table.row(it) for it in (row.row_key._replace(kind=kind) for kind in KEY_KINDS)}
+    existing = tuple(filter(None, found.values()))
+    plan = _write_plain(existing[0] if existing else None, row, policy)
+    if not plan.change.rows:
+        return plan
+    removals = tuple((it.row_key, None) for it in existing if it.row_key != row.row_key)
+    seen = tuple((row_key, ABSENT if it is None else it.seq) for row_key, it in found.items())
+    return plan._replace(change=Txn((*plan.change.rows, *removals), seen), displaced=existing)
 
 
 def _write_bucket(current: Row | None, row: Row, policy: MergePolicy) -> RestorePlan:
