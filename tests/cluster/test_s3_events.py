@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import signal
 import threading
 from collections.abc import Iterator
@@ -15,6 +16,7 @@ from devtools.harness.cluster import CONFIG, Cluster, Node, free_port, wait_unti
 from devtools.harness.s3 import ACCESS, SECRET, make_key, post_form
 from devtools.harness.webhook import Receiver, names_by_key, object_of, receiving
 from tests.cluster import buckets
+from tests.cluster.test_http_api import Api
 
 TOKEN = "the-token-of-the-receiver"
 PUT, DELETE, MARKER = "ObjectCreated:Put", "ObjectRemoved:Delete", "ObjectRemoved:DeleteMarkerCreated"
@@ -68,6 +70,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
     cluster = Cluster(tmp_path_factory.mktemp("events"), 1)
     node = cluster[0]
     node.options["s3.listen"], node.config = f"127.0.0.1:{free_port()}", node.folder / CONFIG.name
+    node.options["gateway.listen"] = "127.0.0.1:0"
     node.environment["http_proxy"] = f"http://127.0.0.1:{free_port()}"  # nothing listens there
     (node.folder / "token").touch(0o600)
     (node.folder / "token").write_text(f"{TOKEN}\n")
@@ -127,6 +130,16 @@ def test_every_writer_causes_events(site: Site, tmp_path: Path) -> None:
     assert [it["size"] for it in map(object_of, site.main.of(bucket)) if it["key"] == "secret"] == [3]
     batch = [it for it in site.main.of(bucket) if it["Key"] == "writers/form"][-1]
     assert batch["Records"][0]["userIdentity"] == {"principalId": ACCESS}
+
+
+def test_the_console_causes_events(site: Site) -> None:
+    api, path = Api(site.node), f"s3://{site.bucket('console', rule())}/key"
+    site.s3.put_bucket_versioning(Bucket="console", VersioningConfiguration={"Status": "Enabled"})
+    api.json("PUT", f"content?path={path}", b"abc", 201)
+    for route, fields in (("delete", {}), ("recover", {}), ("delete", {"permanent": True})):
+        api.json("POST", route, json.dumps({"paths": [path], **fields}).encode())
+    site.settle()
+    assert names_by_key(site.main.of("console")) == {"key": [PUT, MARKER, DELETE, DELETE]}
 
 
 def test_a_new_master_key_is_no_event(site: Site) -> None:

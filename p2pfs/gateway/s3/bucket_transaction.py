@@ -12,6 +12,7 @@ from collections.abc import Iterable, Sequence
 from typing import Any
 
 from p2pfs.core.meta.buckets import OBJECT
+from p2pfs.core.meta.events import EVENT
 from p2pfs.core.meta.ledger import ABSENT, EXISTS, MAX_ROWS, MIN_VERSION, Origin, RowKey, Txn, weight
 from p2pfs.gateway.common.node_client import NodeClient
 
@@ -40,6 +41,8 @@ class BatchTransaction:
         self._read_weight = self._write_weight = 0
         self._origin: Origin | None = None
         self._is_synced = False
+        self.has_too_many_events = False
+        """Whether `commit` failed because the changes and their events do not fit in one Raft entry."""
         self.stamp_ms = node.stamp_ms
         self.confirmed_ms = functools.cache(lambda: node.confirmed_ms())  # an earlier time ends no retention early
 
@@ -82,6 +85,7 @@ class BatchTransaction:
             self._is_synced = False
             return list(map(_seq, self._fetch(list(self._reads)))) == list(self._reads.values())
         outcome = self._node.change(Txn(tuple(self._writes.items()), tuple(self._reads.items()), origin=self._origin))
+        self.has_too_many_events = outcome == RowKey(EVENT)
         return not isinstance(outcome, RowKey)
 
     def _read(self, row_key: RowKey) -> WireRow | None:

@@ -109,11 +109,15 @@ def delete_all(node: NodeClient, backend: Backend, bucket: str, ops: Sequence[De
 
     A transaction that conflicts is repeated in halves, so a key that others keep writing delays only itself.
     """
-    while len(ops) > 1:
+    limit = len(ops)
+    while min(len(ops), limit) > 1:
         transaction = BatchTransaction(node)
-        staged = _stage(transaction, backend, bucket, ops)
+        staged = _stage(transaction, backend, bucket, ops[:limit])
         if transaction.commit():
             yield from staged
+        elif transaction.has_too_many_events:  # so would the next ones of this size
+            limit = len(staged) // 2
+            continue
         else:
             for half in (ops[: len(staged) // 2], ops[len(staged) // 2 : len(staged)]):
                 yield from delete_all(node, backend, bucket, half)

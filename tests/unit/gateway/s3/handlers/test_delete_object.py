@@ -13,6 +13,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
+from p2pfs.core.meta.events import EVENT
 from p2pfs.core.meta.ledger import ABSENT, EXISTS, Row, RowKey, Txn
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.verbs import MAX_MESSAGE
@@ -201,3 +202,17 @@ def test_deleting_each_page_empties_the_bucket(steps: list[tuple[str, str]], siz
         query |= {"key-marker": page.findtext(NS + "NextKeyMarker", ""), "version-id-marker": marker}
     assert listed == everything
     assert not ledger.values()
+
+
+def test_a_size_that_events_made_too_large_is_not_tried_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    ledger, keys, sizes = FakeLedger(), [f"{number:03d}" for number in range(128)], []
+    for key in keys:
+        ledger.put(key)
+
+    def change(change: Txn) -> int | RowKey:
+        sizes.append(len(change.rows))
+        return RowKey(EVENT) if len(change.rows) > 20 else FakeLedger.change(ledger, change)
+
+    monkeypatch.setattr(ledger, "change", change)
+    assert len(ledger.remove(list(map(DeleteOp, keys)))) == len(keys) and not ledger.values()
+    assert sizes == [128, 64, 32, *[16] * 8]
