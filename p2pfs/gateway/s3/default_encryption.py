@@ -75,4 +75,4 @@ def apply(node: NodeClient, backend: Backend, bucket: BucketInfo, setting: dict[
     if "sse" in setting:
         sse.check_master_key(node, setting.get("key", DEFAULT_KEY))
     backend.update_bucket(bucket, encryption=setting)
-    backend.outlast_caches()
+    backend.wait_for_caches()

@@ -133,7 +133,7 @@ class Backend:
                 break
         raise S3Error("OperationAborted", BucketName=bucket.name)
 
-    def outlast_caches(self) -> None:
+    def wait_for_caches(self) -> None:
         """Wait until no gateway has bucket settings cached that were replaced before this call."""
         green.sleep(BUCKET_TTL_S * 1.01)  # clocks run at slightly different rates
 
@@ -255,7 +255,7 @@ class Backend:
                     return result
                 continue  # the version sought may have become the current one in the meantime
             read_set = (
-                (bucket_row_key(bucket_name), EXISTS), (row_key, ABSENT if latest is None else latest.seq),
+                (bucket_row_key(bucket_name), bucket.seq), (row_key, ABSENT if latest is None else latest.seq),
                 *((it.version_row_key(bucket_name), it.seq) for it in older),
             )
             if not isinstance(self._node.change(self._transaction(bucket, writes, *read_set)), RowKey):

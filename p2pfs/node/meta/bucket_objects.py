@@ -9,7 +9,7 @@ from typing import Any
 from p2pfs import errors
 from p2pfs.core.meta import buckets, seals
 from p2pfs.core.meta.buckets import BUCKET, OBJECT, VERSION, OlderVersions, Rows
-from p2pfs.core.meta.ledger import ABSENT, EXISTS, Row, RowKey, Txn
+from p2pfs.core.meta.ledger import ABSENT, Row, RowKey, Txn
 from p2pfs.node.meta.proposer import Proposer, check_quota
 from p2pfs.node.meta.raft_node import RaftNode
 from p2pfs.store.meta.ledger_reader import LedgerReader
@@ -141,7 +141,7 @@ class Objects:
                 return self._scan(RowKey(VERSION, name, key, _MIN_VERSION), key + "\0")
 
             preconditions = (
-                (bucket.row_key, EXISTS), (RowKey(OBJECT, name, key), ABSENT if current is None else current.seq)
+                (bucket.row_key, bucket.seq), (RowKey(OBJECT, name, key), ABSENT if current is None else current.seq)
             )
             return Txn(tuple(build_rows(key, bucket, current, older)), preconditions)
 
