@@ -22,6 +22,8 @@ from devtools.harness.s3 import S3Client, S3Response
 from p2pfs.core.meta.ledger import RowKey, Txn
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.s3.default_encryption import ROOT
+from p2pfs.gateway.s3.error_codes import S3Error
+from p2pfs.gateway.s3.metadata_backend import Backend
 from p2pfs.gateway.s3.rows import MAX_PLAIN_PARTS, PART
 from p2pfs.gateway.s3.sse import ALGORITHM, BUCKET_KEY, CONTEXT, KEY_ID
 from tests.unit.gateway.s3.test_sse_c import FULL, MIB
@@ -228,9 +230,23 @@ def test_a_default_holds_at_once_on_every_node(served: Served, send: S3Client) -
     assert send("PUT", "/safe/own", MARK, headers=SSE_C).outcome == (403, "AccessDenied")
     assert reported(send("HEAD", "/safe/before")) == {}
     assert reported(send("PUT", "/safe/before", headers={"x-amz-copy-source": "/safe/before"})) == SSE_KMS
+    assert send("PUT", "/safe/before", headers={"x-amz-copy-source": "/safe/before"}).status == 400
+    assert reported(send("PUT", "/safe/form", headers={"x-amz-copy-source": "/safe/form"})) == SSE_KMS
     stored = send("GET", "/safe", query=ENCRYPTION)
     assert (stored.texts("KMSMasterKeyID"), stored.texts("EncryptionType")) == (["named"], ["SSE-C"])
     assert served.files_with_mark() == []
+
+
+def test_a_gateway_that_pauses_before_its_commit_writes_no_plaintext_object(served: Served, send: S3Client) -> None:
+    assert send("PUT", "/paused").status == send("PUT", "/paused/old", b"plaintext").status == 200
+    with NodeClient(str(served.cluster[0].control)) as node:
+        backend = Backend(node)
+
+        def set_default(_: object) -> None:
+            backend.update_bucket(backend.bucket("paused"), encryption={"sse": "AES256"})
+
+        with pytest.raises(S3Error, match="default encryption"):
+            backend.put("paused", backend.object("paused", "old").replace(key="new"), set_default)
 
 
 @pytest.mark.parametrize(("body", "code"), [

@@ -80,6 +80,13 @@ def stored_key(node: NodeClient, obj: Object, customer: CustomerKey | None) -> K
     return ManagedKey(node.master_keys.unwrap(obj.seal), {"sse": obj.seal["sse"]}, is_part=True)
 
 
+def differs(key: Key | None, seal: Mapping[str, Any]) -> bool:
+    """Return whether a new key asks for other encryption than `seal` has. No key does not ask to decrypt."""
+    if isinstance(key, ManagedKey):
+        return any(key.settings.get(field) != seal.get(field) for field in ("sse", "kms", "bucket_key"))
+    return key is not None
+
+
 def check_master_key(node: NodeClient, name: str) -> None:
     """Raise S3Error unless new objects can be encrypted with this master key."""
     with _master_key_errors():

@@ -135,10 +135,7 @@ def copy(request: S3Request) -> S3Response:
     key, algorithm = new_key(request), checksums.requested_algorithm(headers)
     rewraps = seals.is_managed(obj.seal) and isinstance(key, sse.ManagedKey)
     copies_data = (bool(obj.seal) or key is not None) and not rewraps
-    # That a request names no encryption does not mean that it asks to decrypt.
-    changes_key = sse.ALGORITHM in headers or isinstance(key, CustomerKey) or (
-        copies_data and not seals.is_managed(obj.seal)
-    )
+    changes_key = sse.ALGORITHM in headers or seals.is_customer(obj.seal) or sse.differs(key, obj.seal)
     is_changed = replaces_meta or changes_key or algorithm or "x-amz-storage-class" in headers
     if origin == (request.bucket, request.key, "") and not is_changed and REDIRECT_LOCATION not in headers:
         raise S3Error("InvalidRequest", "This copy of an object onto itself changes nothing")
