@@ -1,4 +1,4 @@
-"""Objects with SSE-C from version 0.1 stay readable, and its programs never give ciphertext for SSE-S3."""
+"""Objects with SSE-C from version 0.1 stay readable, its client fails on SSE-S3, and its node is reported."""
 
 from __future__ import annotations
 
@@ -37,7 +37,8 @@ def test_sse_c_objects_and_uploads_survive_an_upgrade(tmp_path: Path, release: P
         assert send("PUT", "/bucket").status == 200
         for path, content in CONTENTS.items():
             assert send("PUT", path, content, headers=SSE_C).status == 200
-        uploads = {it: begin(send, it, {**SSE_C, "x-amz-checksum-algorithm": "CRC32"}) for it in ("/bucket/a", "/bucket/b")}
+        declared = {**SSE_C, "x-amz-checksum-algorithm": "CRC32"}
+        uploads = {path: begin(send, path, declared) for path in ("/bucket/a", "/bucket/b")}
 
         def put_part(path: str, number: int, content: bytes) -> None:
             headers = {**SSE_C, "x-amz-checksum-crc32": crc32(content)}
@@ -93,3 +94,22 @@ def test_an_older_client_gets_no_ciphertext_and_stores_no_plaintext(tmp_path: Pa
         got = send("GET", "/bucket/t/small")
         assert (got.body, got.headers["x-amz-server-side-encryption"]) == (MARK, "AES256")
         assert send("HEAD", "/bucket/large").status == 404
+
+
+def test_status_names_a_downgraded_member(tmp_path: Path, release: Path) -> None:
+    cluster = MixedCluster(tmp_path, 2, release)
+    for node in cluster:
+        use(node, None)
+
+    def is_reported() -> bool:
+        return f"upgrade {cluster[1].name}" in cluster[0].cli("status", check=False).stdout
+
+    with cluster:
+        make_key(cluster[0].control)
+        send = s3(cluster[0])
+        assert send("PUT", "/bucket").status == send("PUT", "/bucket/k", MARK, headers=SSE_S3).status == 200
+        assert not is_reported()
+        cluster[1].stop()
+        use(cluster[1], release)
+        cluster[1].start()
+        wait_until(is_reported, WAIT_S, "status names the older member")

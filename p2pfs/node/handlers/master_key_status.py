@@ -8,6 +8,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from p2pfs import errors
 from p2pfs.core.health import Problem
 from p2pfs.core.master_keys.registry import Registry, Version
+from p2pfs.core.swim.versions import BUCKET_SERVICES, require_version
 from p2pfs.node.handlers.services import Services
 from p2pfs.node.meta.keyring import KeyringState
 from p2pfs.node.meta.master_keys import RESTORE_ADVICE
@@ -35,6 +36,11 @@ def master_key_problems(services: Services) -> list[Problem]:
         problems.append(Problem("degraded", f"{node} is fetching the master key {_labels(lacking)}"))
     if keys.keyring.error and keys.keyring.keys:
         problems.append(Problem("degraded", f"{node} cannot save its master keys: {keys.keyring.error}"))
+    try:  # one that joined or was downgraded later returns ciphertext, and ignores a bucket's default
+        if keys.keyring.keys:
+            require_version([it for it in services.cluster.members() if it.version], BUCKET_SERVICES, "encryption")
+    except errors.Refused as error:
+        problems.append(Problem("degraded", f"the cluster has master keys, and {error}"))
     return problems
 
 
