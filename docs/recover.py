@@ -16,11 +16,12 @@ found through the catalog and the ledger, or else by reading the start of every 
 
 A bucket is read from the newest ledger.sqlite, ledger.jsonl or metadata/ledger.jsonl.* that has it; to choose, name
 such a file among the data directories. Checksums of rows are verified only with the package `xxhash` installed. An
-object whose key cannot be a path (`..`, `a` beside `a/b`), or that stays encrypted, goes to FOLDER/p2pfs-renamed/; a
-line of JSON on standard output tells its key. The exit code is 1 if an object could not be recovered.
+object whose key cannot be a path (`..`, `a` beside `a/b`), or that is encrypted with a client's key, goes to
+FOLDER/p2pfs-renamed/; a line of JSON on standard output tells its key. The exit code is 1 if an object could not be
+recovered.
 
-`--master-keys` needs the package `cryptography`; a node's file `master-keys` will do as FILE. Objects with SSE-C always
-stay encrypted.
+Objects with SSE-S3 or SSE-KMS need `--master-keys` and the package `cryptography`. A node's file `master-keys` will do
+as FILE.
 """
 
 import base64
@@ -415,11 +416,13 @@ def recover_object(target, key, value):
             write(binary(value["cid"]), file)
         if part.stat().st_size != value.get("size", 0):
             raise Lost(f"its content has {part.stat().st_size} bytes, and its row says {value.get('size', 0)}")
-        seal, reason = value.get("seal"), ""
-        if seal and "master" in seal and MASTER_KEYS:
+        seal, reason = value.get("seal", {}), ""
+        if "master" in seal:
+            if not MASTER_KEYS:  # the ciphertext would be useless without the wrapped key in its row
+                raise Lost("it is encrypted; give --master-keys")
             decrypt(part, value)
         elif seal:
-            reason = "encrypted; see --master-keys" if "master" in seal else "encrypted with the client's key (SSE-C)"
+            reason = "encrypted with the client's key (SSE-C)"
         os.utime(part, (value["at"] / 1000,) * 2)
         if reason or not move_to_key(part, target, key):
             name = key.encode("utf-8", "surrogatepass")

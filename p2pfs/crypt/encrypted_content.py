@@ -5,7 +5,7 @@ The caller supplies the ciphertext and runs the jobs, so the node, the gateway a
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
@@ -64,6 +64,18 @@ class EncryptedContent:
     def of(cls, cid: CID, parts: Iterable[Any], key: bytes) -> EncryptedContent:
         """`parts` has sizes or [size, count] pairs, as in an object's row."""
         return cls(cid, [(it, 1) if isinstance(it, int) else (it[0], it[1]) for it in parts], key)
+
+    @classmethod
+    def of_row(cls, value: Mapping[str, Any], key: bytes) -> EncryptedContent:
+        """Return the content of an object, given its row's value. Raises Corrupt if the row's sizes disagree.
+
+        Each stream authenticates only its own end, so a row that lacks its last parts would otherwise go unnoticed.
+        """
+        size = value["seal"].get("size", 0)
+        content = cls.of(CID.parse(value["cid"]), value.get("parts") or [size], key)
+        if (content.size, content.stored_size) != (size, value.get("size")):
+            raise errors.Corrupt(f"the sizes in the row of the encrypted object {content.cid} disagree")
+        return content
 
     @classmethod
     def from_wire(cls, fields: object, headers: Headers | None = None) -> EncryptedContent:

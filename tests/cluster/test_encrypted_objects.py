@@ -11,8 +11,10 @@ import tarfile
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+from urllib.parse import quote
 
 import pytest
+from botocore.exceptions import ClientError
 
 from devtools.harness.cluster import Node
 from p2pfs import Client, errors
@@ -191,6 +193,26 @@ def test_http_gives_plaintext_by_name_only(client: Client, url: str, key: str) -
     assert get(f"{url}/pins/vault/d/{key}?format=car").status == 409
 
 
+@pytest.mark.parametrize("ref", ["s3://vault/d/sub/large one", "vault/d/sub/large one"])
+def test_the_dashboard_redirects_to_plaintext(url: str, ref: str) -> None:
+    response = get(url + get(f"{url}/dashboard/download?ref={quote(ref)}&name=a/b").headers["Location"])
+    assert response.body == FILES["sub/large one"] and '"b"' in response.headers["Content-Disposition"]
+
+
+@pytest.mark.parametrize("change", [{"seal": {"size": 0}}, {"parts": [len(PARTS[0])]}, {"parts": []}], ids=str)
+def test_a_row_with_wrong_sizes_gives_an_error(node: Node, client: Client, change: dict[str, Any]) -> None:
+    row = next(it for it in buckets.rows(node, "object", "vault") if it.row_key.key == "d/parts")
+    row_key, value = row.row_key._replace(key="damaged"), json.loads(row.value)
+    buckets.change(node, (row_key, value | change | {"seal": value["seal"] | change.get("seal", {})}))
+    try:
+        with pytest.raises(errors.Corrupt):
+            next(client.read("s3://vault/damaged"))
+        with pytest.raises(ClientError, match="InternalError"):
+            buckets.boto(node, retries={"total_max_attempts": 1}).get_object(Bucket="vault", Key="damaged")
+    finally:
+        buckets.change(node, (row_key, None))
+
+
 def test_folders_over_http(client: Client, url: str) -> None:
     listed = get(f"{url}/api/v1/folder?path=s3://vault/d/&order=size").body
     rows = {it["name"]: (it["size"], it["encryption"]) for it in json.loads(listed)["rows"] if it["type"] == "file"}
@@ -218,8 +240,9 @@ def test_a_backup_is_recovered_offline_and_imported_whole(node: Node, client: Cl
     recover = [sys.executable, str(Path(__file__).parents[2] / "docs/recover.py")]
     for name, options in (("with", [f"--master-keys={tmp_path}/keys"]), ("without", [])):
         arguments = ["s3://vault/d/", str(tmp_path / name), str(tmp_path / "backup")]
-        subprocess.run([*recover, *options, *arguments], check=True, capture_output=True, timeout=60)
-    assert files_in(tmp_path / "with/d") == OBJECTS and not (tmp_path / "without/d").exists()
+        done = subprocess.run([*recover, *options, *arguments], check=False, capture_output=True, timeout=60)
+        assert (done.returncode, b"give --master-keys" in done.stderr) == ((0, False) if options else (1, True))
+    assert files_in(tmp_path / "with/d") == OBJECTS and not files_in(tmp_path / "without")
     with buckets.serving(tmp_path / "other") as cluster, Client(cluster[0].control) as other:
         cluster[0].cli("s3", "kms", "import", str(tmp_path / "keys"))
         other.import_buckets(tmp_path / "backup")

@@ -10,7 +10,6 @@ import os
 from collections.abc import Callable, Generator
 
 from p2pfs.core.checksums import Hash
-from p2pfs.core.ipld.cid import CID
 from p2pfs.crypt import segments
 from p2pfs.crypt.encrypted_content import EncryptedContent
 from p2pfs.crypt.segments import PREFIX_BYTES, SALT_BYTES, Cipher, Segment
@@ -58,5 +57,5 @@ class Encryptor:
 
 
 def content_of(obj: Object, key: bytes) -> EncryptedContent:
-    """Return what `NodeClient.read_plain` needs to decrypt an object."""
-    return EncryptedContent.of(CID.parse(obj.cid), obj.parts or [obj.length], key)
+    """Return what `NodeClient.read_plain` needs to decrypt an object. Raises Corrupt."""
+    return EncryptedContent.of_row(vars(obj), key)

@@ -126,7 +126,8 @@ def download(ctx: RequestContext) -> Response:
     resolved = ctx.node.resolve(_ref(ctx))
     name = quote(ctx.request.args.get("name", "").rpartition("/")[2] or str(resolved.cid), safe="")
     params = f"&format=tar&filename={name}.tar" if resolved.type == "directory" else f"&filename={name}"
-    return Response(status=303, headers={"Location": f"/ipfs/{resolved.cid}?download=true{params}"})
+    path = f"/ipfs/{resolved.cid}" if resolved.encrypted is None else f"/pins/{quote(_ref(ctx), safe='')}"
+    return Response(status=303, headers={"Location": f"{path}?download=true{params}"})
 
 
 def folder(ctx: RequestContext) -> Response:

@@ -6,7 +6,6 @@ from contextlib import ExitStack, closing
 from typing import Any
 
 from p2pfs import errors
-from p2pfs.core.ipld.cid import CID
 from p2pfs.core.meta import seals
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
@@ -21,8 +20,7 @@ _headers: Headers = {}
 
 def content_of(services: Services, value: dict[str, Any]) -> EncryptedContent:
     """Return the content of a row whose key the cluster holds. Raises what `MasterKeys.unwrap` raises."""
-    parts = value.get("parts") or [seals.plain_size(value)]
-    return EncryptedContent.of(CID.parse(value["cid"]), parts, services.master_keys.unwrap(value["seal"]))
+    return EncryptedContent.of_row(value, services.master_keys.unwrap(value["seal"]))
 
 
 def object_key(services: Services, session: Session, line: Line) -> None:

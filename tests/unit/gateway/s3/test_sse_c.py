@@ -65,7 +65,8 @@ def stored(node: FakeNode, key: sse_c.CustomerKey, sizes: list[int]) -> tuple[Ob
         for it in plain
     ]
     assert [part.length for part in parts] == sizes
-    obj = Object("k", 0, 0, 0, cid=str(ANY), parts=sizes, seal={**parts[0].seal, "size": sum(sizes)})
+    seal = {**parts[0].seal, "size": sum(sizes)}
+    obj = Object("k", 0, 0, 0, cid=str(ANY), size=sum(part.size for part in parts), parts=sizes, seal=seal)
     return obj, b"".join(plain)
 
 
