@@ -18,7 +18,7 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from devtools.harness.cluster import ROOT, Node
+from devtools.harness.cluster import ROOT, Node, wait_until
 from devtools.harness.s3 import ACCESS, SECRET
 from p2pfs import Client, errors
 from p2pfs.client.backup.directory_layout import BackupFolder, block_name
@@ -335,6 +335,8 @@ def test_recover_reads_a_killed_node_with_odd_keys(tmp_path: Path) -> None:
         change(node, *((row.row_key, None) for row in written),
                *((row.row_key._replace(key=key), row.value) for row, key in zip(written, plain + odd, strict=True)))
         s3.put_object(Bucket="odd", Key="folder/", Body=b"")
+        journal = node.data_dir / "ledger.jsonl"
+        wait_until(lambda: journal.exists() and b'"folder/"' in journal.read_bytes(), 30, "the journal is written")
         node.kill()
     for ledger in ("ledger.sqlite", "ledger.jsonl"):
         before, target = files_in(node.data_dir), tmp_path / ledger / "bucket"

@@ -43,7 +43,7 @@ def naive(keys: set[str], wish: ListRequest) -> tuple[list[str], bool]:
     """Return a page's entries in order, and whether more follow."""
     entries = set()
     for key in keys:
-        if key.startswith(wish.prefix):
+        if key.startswith(wish.prefix) and key.startswith(wish.within):
             head, separator, _ = key[len(wish.prefix) :].partition(wish.delimiter or "\0none")
             entries.add(wish.prefix + head + separator)
     after = sorted((entry for entry in entries if entry.encode() > wish.marker.encode()), key=str.encode)
@@ -59,7 +59,7 @@ TEXT = st.text(LETTERS, max_size=4)
 KEYS = st.sets(st.text(LETTERS, min_size=1, max_size=6), max_size=30)
 
 
-@given(KEYS, st.builds(ListRequest, TEXT, st.sampled_from(["", "/", "a", "a/"]), TEXT, st.integers(0, 5)))
+@given(KEYS, st.builds(ListRequest, TEXT, st.sampled_from(["", "/", "a", "a/"]), TEXT, st.integers(0, 5), TEXT))
 @example({"a/b", "a/c", "b"}, ListRequest("", "/", "a/b"))
 @example({"\0", "a\0", "a\0b"}, ListRequest("a\0"))
 def test_a_page_is_that_of_a_naive_listing(keys: set[str], wish: ListRequest) -> None:

@@ -176,7 +176,7 @@ def test_a_version_that_is_written_during_a_transaction_is_not_passed_over(monke
 
 
 def list_versions(ledger: FakeLedger, query: dict[str, str]) -> tuple[list[tuple[str, str]], ElementTree.Element]:
-    request = SimpleNamespace(backend=ledger.backend, bucket="b", query=query, headers={})
+    request = SimpleNamespace(backend=ledger.backend, bucket="b", query=query, headers={}, key_prefix="")
     page = ElementTree.fromstring(cast(bytes, handlers_list_versions.listing(cast(S3Request, request)).content))
     found = [it for it in page if it.tag in (NS + "Version", NS + "DeleteMarker")]
     return [(it.findtext(NS + "Key", ""), it.findtext(NS + "VersionId", "")) for it in found], page

@@ -41,7 +41,7 @@ def test_pages_cover_all_uploads(counts: dict[str, int], most: int) -> None:
     with pytest.MonkeyPatch.context() as patched:
         patched.setattr(list_uploads, "PAGE", 5)
         while True:
-            request = SimpleNamespace(backend=FakeBackend(counts), bucket="b", query=query)
+            request = SimpleNamespace(backend=FakeBackend(counts), bucket="b", query=query, key_prefix="")
             page = ElementTree.fromstring(cast(bytes, list_uploads.listing(cast(S3Request, request)).content))
             entries = [
                 (it.findtext(NS + "Key", ""), it.findtext(NS + "UploadId", "")) for it in page.iter(NS + "Upload")

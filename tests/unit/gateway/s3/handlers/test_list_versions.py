@@ -50,7 +50,7 @@ class FakeBackend:
 
 def list_page(backend: FakeBackend, **query: str) -> ElementTree.Element:
     params = {name.replace("_", "-"): text for name, text in query.items()}
-    request = SimpleNamespace(backend=backend, bucket="b", query=params, headers={})
+    request = SimpleNamespace(backend=backend, bucket="b", query=params, headers={}, key_prefix="")
     return ElementTree.fromstring(cast(bytes, list_versions.listing(cast(S3Request, request)).content))
 
 
