@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import fcntl
+import glob
 import hashlib
 import logging
 import os
@@ -17,12 +18,13 @@ from pathlib import Path
 from p2pfs import errors
 from p2pfs.core.master_keys import key_text
 from p2pfs.core.master_keys.key_text import Key
-from p2pfs.store.datadir import disk_error, file_system_type, sync_folder, write_atomically
+from p2pfs.store.datadir import TEMP_SUFFIX, disk_error, file_system_type, sync_folder, write_atomically
 
 log = logging.getLogger(__name__)
 
 FILE = "master-keys"
 """The name of the file in the data directory, unless `[s3] master_key_file` names another."""
+DAMAGED = ".damaged-"
 
 
 def load(path: Path) -> dict[str, Key]:
@@ -50,7 +52,7 @@ def save(path: Path, added: Iterable[Key], erased: Collection[str] = ()) -> dict
         text = key_text.encode(sorted(keys.values(), key=lambda key: (key.name, key.version, key.material)))
         for copy, data in contents.items():
             if data and not parsed[data].is_intact:
-                aside = f"{copy}.damaged-{hashlib.sha256(data).hexdigest()[:8]}"
+                aside = f"{copy}{DAMAGED}{hashlib.sha256(data).hexdigest()[:8]}"
                 write_atomically(aside, data)
                 log.error("%s is damaged and is kept as %s; missing keys are fetched from other members", copy, aside)
             if (data != text or not _is_private(copy)) and (keys or data is not None):
@@ -59,15 +61,20 @@ def save(path: Path, added: Iterable[Key], erased: Collection[str] = ()) -> dict
 
 
 def move(old: Path, new: Path) -> None:
-    """Add the keys of `old` to `new`, then delete `old`. Raises like `save`."""
+    """Add the keys of `old` to `new`, then leave none of them at `old`. Raises like `save`."""
     if not any(map(os.path.exists, _copies(old))) or os.path.realpath(old) == os.path.realpath(new):
         return
     with contextlib.suppress(OSError):
         if os.path.samefile(old, new):  # one folder is mounted in two places
             return
     save(new, save(old, ()).values())
+    real = _copies(old)[0]
     try:
+        for damaged in real.parent.glob(f"{glob.escape(real.name)}*{DAMAGED}*"):  # they hold keys too
+            write_atomically(f"{_copies(new)[0]}{damaged.name.removeprefix(real.name)}", damaged.read_bytes())
+            damaged.unlink()
         for copy in _copies(old):
+            Path(f"{copy}{TEMP_SUFFIX}").unlink(missing_ok=True)
             copy.unlink(missing_ok=True)
         sync_folder(str(old.parent))
     except OSError as error:
@@ -94,7 +101,7 @@ def _copies(path: Path) -> tuple[Path, Path]:
 
 def _read(path: Path) -> bytes | None:
     try:
-        with open(os.open(path, os.O_RDONLY | os.O_NONBLOCK), "rb") as file:
+        with open(path, "rb", opener=lambda name, flags: os.open(name, flags | os.O_NONBLOCK)) as file:
             data = file.read(key_text.MAX_BYTES + 1) if path.is_file() else None
     except FileNotFoundError:
         return None

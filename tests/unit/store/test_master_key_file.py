@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import stat
 from pathlib import Path
 
@@ -44,11 +45,13 @@ def test_what_cannot_be_read_is_not_replaced(tmp_path: Path) -> None:
     (tmp_path / "folder").mkdir()
     (tmp_path / "large").write_bytes(bytes(2**21))
     (tmp_path / "secret").write_text("0f" * 32)
+    descriptors = len(os.listdir("/proc/self/fd"))
     for name in ("folder", "large", "secret", "unmounted/keys"):
         with pytest.raises(errors.Refused):
             save(tmp_path / name, [A])
         assert load(tmp_path / name) == {}
     assert sorted(it.name for it in tmp_path.iterdir()) == ["folder", "large", "secret"]
+    assert len(os.listdir("/proc/self/fd")) <= descriptors
 
 
 def test_a_move_deletes_only_what_is_saved_elsewhere(tmp_path: Path) -> None:
@@ -61,5 +64,9 @@ def test_a_move_deletes_only_what_is_saved_elsewhere(tmp_path: Path) -> None:
     assert load(old) == {A.fingerprint: A}
     new.parent.mkdir()
     save(new, [B])
+    damaged = old.read_bytes() + b"?"
+    for name in ("old.copy", "old.temp"):
+        (tmp_path / name).write_bytes(damaged)
     move(old, new)
     assert load(new) == BOTH and not list(tmp_path.glob("old*"))
+    assert [it.read_bytes() for it in new.parent.glob("new.copy.damaged-*")] == [damaged]
