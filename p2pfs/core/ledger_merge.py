@@ -187,7 +187,7 @@ def plan_write(table: RestoreTarget, row: Row, policy: MergePolicy) -> RestorePl
     if kind in KEY_KINDS:
         return _write_plain(table.row(row.row_key), row, policy)
     if kind in registry.KINDS:
-        return RestorePlan(UNCHANGED, "a master key is registered again with the first object that uses it")
+        return RestorePlan(UNCHANGED, "master keys that objects use are kept; repeat a `s3 kms` command if needed")
     if kind not in (OBJECT, VERSION, UPLOAD, PART, PARITY):
         return RestorePlan(SKIPPED, "this version of p2pfs does not know rows of that kind")
     bucket = table.row(RowKey(BUCKET, "", row.row_key.bucket))

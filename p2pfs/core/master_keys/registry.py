@@ -6,6 +6,8 @@ Every change to a key depends on its `master-name` row and writes it, so changes
 
 from __future__ import annotations
 
+import collections
+import itertools
 import json
 from collections.abc import Iterable, Iterator
 from typing import Any, NamedTuple
@@ -19,6 +21,8 @@ from p2pfs.core.meta.ledger import ABSENT, Row, RowKey, Txn
 VERSION_KIND, NAME_KIND = KINDS = "master", "master-name"
 MAX_VERSIONS = 1000
 """The limit for all keys together, without erased versions."""
+BATCH = 200
+"""The number of versions that one transaction registers or updates."""
 
 
 class Version(NamedTuple):
@@ -93,23 +97,38 @@ class Registry:
         """Return the versions that were not removed, of all keys or of one."""
         return [it for it in self.kept() if not it.removed_at and name in (None, it.name)]
 
-    def addition(self, key: Key, at_ms: int, is_current: bool, is_exported: bool) -> Txn:
-        """Return the transaction that registers a version, or takes back its removal. Raises Refused at the limit.
+    def addition(self, keys: Iterable[Key], at_ms: int, is_current: bool, is_exported: bool) -> Txn:
+        """Return the transaction that registers versions, or takes back their removal. Raises Refused at the limit.
 
-        It becomes the current one if `is_current`, or if its key has none.
+        Each becomes the current one if `is_current`, or if its key has none yet.
         """
-        known = self.versions.get(key.fingerprint)
-        if known is None or known.is_erased:
-            self.check_room(1)
-        named = self.named(known.name if known else key.name)
-        is_taken = any((it.name, it.number) == (key.name, key.version) for it in self.versions.values())
-        version = known or Version(key.fingerprint, key.name, named.last + 1 if is_taken else key.version, at_ms)
-        version = version._replace(removed_at=0, is_erased=False, is_exported=version.is_exported or is_exported)
-        return named._replace(
-            current=key.fingerprint if is_current or not named.current else named.current,
-            last=max(named.last, version.number),
-            is_rewrapping=named.is_rewrapping or (is_current and bool(named.current)),
-        ).change(version, new=() if known else (key.fingerprint,))
+        by_fingerprint = {key.fingerprint: key for key in keys}
+        self.check_room(len(by_fingerprint.keys() - {it.fingerprint for it in self.kept()}))
+        names, changes = dict(self.names), []
+        taken = collections.defaultdict[str, set[int]](set)
+        for it in self.versions.values():
+            taken[it.name].add(it.number)
+        for fingerprint, key in by_fingerprint.items():
+            known = self.versions.get(fingerprint)
+            name = known.name if known else key.name
+            named = names.get(name) or NamedKey(name)
+            last = max([named.last, *taken[name]])  # the ledger may have lost the name's row
+            number = last + 1 if key.version in taken[name] else key.version
+            version = known or Version(fingerprint, name, number, at_ms)
+            version = version._replace(removed_at=0, is_erased=False, is_exported=version.is_exported or is_exported)
+            taken[name].add(version.number)
+            names[name] = named._replace(
+                current=fingerprint if is_current or not named.current else named.current,
+                last=max(last, version.number),
+                is_rewrapping=named.is_rewrapping or (is_current and bool(named.current)),
+            )
+            changes.append(names[name].change(version, new=() if known else (fingerprint,)))
+        return _combined(changes)
+
+    def update(self, versions: Iterable[Version]) -> Txn | None:
+        """Return the transaction that writes the first BATCH of these registered versions; None if there are none."""
+        changes = [self.named(it.name).change(it) for it in itertools.islice(versions, BATCH)]
+        return _combined(changes) if changes else None
 
     def check_room(self, count: int) -> None:
         """Raise Refused unless `count` more versions fit."""
@@ -135,6 +154,12 @@ def bucket_key_name(bucket: Row) -> str | None:
     """Return the name of the key with which a bucket encrypts by default, if it does."""
     encryption = value_of(bucket).get("encryption", {})
     return encryption.get("key") or (DEFAULT_KEY if encryption.get("sse") else None)
+
+
+def _combined(changes: list[Txn]) -> Txn:
+    """Join transactions that were planned from the same rows. The last write of a row counts."""
+    rows, seen = dict(row for it in changes for row in it.rows), dict(row for it in changes for row in it.seen)
+    return Txn(tuple(rows.items()), tuple(seen.items()))
 
 
 def _value(record: Version | NamedKey, first_field: int) -> str:

@@ -84,13 +84,9 @@ def _export(services: Services, request: Fields) -> Fields:
 
 def _mark_exported(services: Services, request: Fields) -> Fields:
     fingerprints = set(texts(request, "fingerprints"))
-
-    def plan(registry: Registry) -> Txn | None:
-        version = next((it for it in registry.kept() if it.fingerprint in fingerprints and not it.is_exported), None)
-        return None if version is None else registry.named(version.name).change(version._replace(is_exported=True))
-
-    while services.master_keys.change(plan):
-        pass
+    services.master_keys.update(lambda registry: (
+        it._replace(is_exported=True) for it in registry.kept() if it.fingerprint in fingerprints and not it.is_exported
+    ))
     return {}
 
 

@@ -7,15 +7,16 @@ Unwrapping needs only a fingerprint, so it also works with a ledger that has los
 from __future__ import annotations
 
 import contextlib
+import functools
 import logging
 import os
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import Any
 
 from p2pfs import errors, green
 from p2pfs.core.master_keys import wrapping
 from p2pfs.core.master_keys.key_text import Key
-from p2pfs.core.master_keys.registry import NAME_KIND, VERSION_KIND, NamedKey, Registry, Version, no_such_key
+from p2pfs.core.master_keys.registry import BATCH, NAME_KIND, VERSION_KIND, NamedKey, Registry, Version, no_such_key
 from p2pfs.core.master_keys.wrapping import DEFAULT_KEY, KEY_BYTES
 from p2pfs.core.meta.ledger import Row, RowKey, Txn
 from p2pfs.core.swim.versions import BUCKET_SERVICES, require_version
@@ -119,9 +120,13 @@ class MasterKeys:
             known = {it.fingerprint for it in before.in_use()}
             self._distribute(keys)
             added = [key for key in reversed(list(keys)) if key.fingerprint not in known]
-            for key in added:
-                self.change(lambda it, key=key: it.addition(key, self._stamp_ms(), False, is_exported))  # type: ignore[misc]
-        return [it for it in self.registry().in_use() if it.fingerprint in {key.fingerprint for key in added}]
+            for start in range(0, len(added), BATCH):
+                self.change(functools.partial(
+                    Registry.addition, keys=added[start : start + BATCH], at_ms=self._stamp_ms(), is_current=False,
+                    is_exported=is_exported,
+                ))
+        fingerprints = {key.fingerprint for key in added}
+        return [it for it in self.registry().in_use() if it.fingerprint in fingerprints]
 
     def adopt(self, fingerprint: str) -> None:
         """Ensure that a version is registered and available, before a restored row uses it. Raises Refused."""
@@ -147,6 +152,11 @@ class MasterKeys:
                 self._ledger.proposer.sync()
                 return True
         raise errors.Unready("the change of the master key was not accepted; check `p2pfs-cli status`, and try again")
+
+    def update(self, changed: Callable[[Registry], Iterable[Version]]) -> None:
+        """Write the versions that `changed` returns, until it returns none."""
+        while self.change(lambda registry: registry.update(changed(registry))):
+            pass
 
     def _generate(self, name: str, is_wanted: Callable[[NamedKey], bool], material: bytes) -> Version | None:
         """Make new material the current version of a name, provided that `is_wanted` holds for its state."""
@@ -175,7 +185,7 @@ class MasterKeys:
     def _make_current(self, key: Key, is_wanted: Callable[[NamedKey], bool], is_exported: bool) -> Version | None:
         def plan(registry: Registry) -> Txn | None:
             is_due = is_wanted(registry.named(key.name))
-            return registry.addition(key, self._stamp_ms(), True, is_exported) if is_due else None
+            return registry.addition([key], self._stamp_ms(), True, is_exported) if is_due else None
 
         if not self.change(plan):
             return None
@@ -191,10 +201,10 @@ class MasterKeys:
     def _distribute(self, keys: Collection[Key]) -> None:
         """Save keys on all members that are up. Raises Unready unless enough of them did."""
         fingerprints = {key.fingerprint for key in keys}
-        for it in self.registry().versions.values():
-            if it.is_erased and it.fingerprint in fingerprints:  # or the members would erase it again
-                version = it._replace(is_erased=False, removed_at=self._stamp_ms())
-                self.change(lambda now, version=version: now.named(version.name).change(version))  # type: ignore[misc]
+        self.update(lambda registry: (  # or the members would erase them again
+            it._replace(is_erased=False, removed_at=self._stamp_ms())
+            for it in registry.versions.values() if it.is_erased and it.fingerprint in fingerprints
+        ))
         states = self.keyring.share(keys)
         holders = {id for id, state in states.items() if fingerprints <= set(state.saved)}
         voters = set(self._ledger.status().voters)

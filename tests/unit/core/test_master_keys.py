@@ -69,12 +69,25 @@ def applied(*changes: Txn) -> Registry:
 
 
 def test_an_imported_version_does_not_displace_the_current_one(monkeypatch: pytest.MonkeyPatch) -> None:
-    first = Registry().addition(A, 5, is_current=True, is_exported=False)
-    second = applied(first).addition(C, 6, is_current=False, is_exported=True)
+    first = Registry().addition([A], 5, is_current=True, is_exported=False)
+    second = applied(first).addition([C], 6, is_current=False, is_exported=True)
     both = applied(first, second)
     assert [(it.fingerprint, it.number) for it in both.kept()] == [(A.fingerprint, 1), (C.fingerprint, 2)]
     assert both.existing("default")[2:] == (A.fingerprint, 2, False)
     assert A.material.hex() not in str(first)
     monkeypatch.setattr(registry, "MAX_VERSIONS", 2)
     with pytest.raises(errors.Refused, match="can have 2 versions"):
-        both.addition(B, 7, is_current=True, is_exported=False)
+        both.addition([B], 7, is_current=True, is_exported=False)
+
+
+def test_many_versions_are_registered_by_one_transaction() -> None:
+    both = applied(Registry().addition([A, C, B, A], 5, is_current=False, is_exported=True))
+    assert [(it.fingerprint, it.number) for it in both.in_use("default")] == [(A.fingerprint, 1), (C.fingerprint, 2)]
+    assert (both.existing("default").current, both.existing(B.name).current) == (A.fingerprint, B.fingerprint)
+
+
+def test_a_number_is_not_used_twice_after_the_loss_of_a_name() -> None:
+    first = Registry().addition([A], 5, is_current=True, is_exported=False)
+    damaged = Txn(tuple(row for row in first.rows if row[0].kind == registry.VERSION_KIND))
+    second = applied(damaged).addition([C], 6, is_current=True, is_exported=False)
+    assert [it.number for it in applied(damaged, second).kept()] == [1, 2]
