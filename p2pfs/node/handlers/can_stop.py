@@ -8,6 +8,7 @@ from p2pfs.core.protocol.wire import Line
 from p2pfs.core.raft.group_view import check_voter_stop
 from p2pfs.net.server import Session
 from p2pfs.node.handlers.health import cluster_health
+from p2pfs.node.handlers.master_key_status import keys_needed_here
 from p2pfs.node.handlers.operator_requests import AuditWaiter, read_flags
 from p2pfs.node.handlers.services import Services
 from p2pfs.node.transfer.progress import report_progress
@@ -26,6 +27,7 @@ def can_stop(services: Services, session: Session, line: Line) -> None:
         waiter.wait_for_pass(request)
         report = request.report
         has_pins_elsewhere = services.anti_entropy.is_known_elsewhere(1)
+        sole_keys = keys_needed_here(services, 1)
         ledger_reasons, ledger_remarks = check_voter_stop(cluster_health(services).ledger, cluster.id)
     blocks, size = report.sole_replicas
     writable = [peer for peer in cluster.live_peers() if not peer.member.drains and peer.member.capacity]
@@ -35,6 +37,8 @@ def can_stop(services: Services, session: Session, line: Line) -> None:
         quorum=cluster.quorum(services.config.cluster.write_quorum), down=[it.name for it in cluster.dead_members()],
     )
     reasons += ledger_reasons
+    if sole_keys:
+        reasons.append(f"no other member that responds has saved the master key {sole_keys}; see `p2pfs-cli status`")
     reasons += [
         f"the disk {disk.path} has failed or does not respond, and may hold the only replicas of some blocks"
         for disk in services.disk_manager.disks.disks[1:]

@@ -1,4 +1,4 @@
-"""Reports on master keys: the faults for `status`, and the warnings for `s3 kms ls` and `doctor`."""
+"""Reports on master keys: faults for `status`, warnings for `s3 kms ls` and `doctor`, and whether a node may go."""
 
 from __future__ import annotations
 
@@ -29,13 +29,31 @@ def master_key_problems(services: Services) -> list[Problem]:
         is_complete = len(services.cluster.live_peers()) + 1 == services.cluster.size
         problems.append(Problem("lost" if is_complete else "at-risk", (
             f"no reachable member has the master key {_labels(missing)}, so the objects that use it cannot be read; "
-            f"put a key file back, {RESTORE_ADVICE}. To give it up: `s3 kms rotate`, delete the objects, `s3 kms rm`"
+            f"put a key file back at {keys.keyring.path}, {RESTORE_ADVICE}. "
+            "To give it up: `s3 kms rotate`, delete the objects, `s3 kms rm`"
         )))
     elif lacking:
         problems.append(Problem("degraded", f"{node} is fetching the master key {_labels(lacking)}"))
     if keys.keyring.error and keys.keyring.keys:
         problems.append(Problem("degraded", f"{node} cannot save its master keys: {keys.keyring.error}"))
     return problems
+
+
+def keys_needed_here(services: Services, copies: int) -> str:
+    """Name the keys that this node has and fewer than `copies` of the other members have saved; "" if there are none.
+
+    Queries the peers. Those that drain do not count.
+    """
+    keys, cluster = services.master_keys, services.cluster
+    if not keys.keyring.keys:
+        return ""
+    try:
+        held = [it for it in keys.registry().kept() if it.fingerprint in keys.keyring.keys]
+    except errors.Unready:  # the ledger is being replaced, so any of them may be in use
+        held = [Version(fingerprint, it.name, it.version, 0) for fingerprint, it in keys.keyring.keys.items()]
+    staying = {it.id for it in cluster.members() if not it.drains}
+    states = {id: state for id, state in keys.keyring.ask_peers({}).items() if id in staying}
+    return _labels([it for it in held if len(holders(it, states)) < copies])
 
 
 def cluster_warnings(services: Services) -> list[dict[str, str]]:

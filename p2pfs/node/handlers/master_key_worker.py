@@ -1,6 +1,7 @@
-"""Keeps this node's key file complete. On the leader, also rewraps rows after a rotation and erases removed versions.
+"""Keeps this node's key file complete, and registers its keys that the ledger needs and has lost.
 
-The ledger has all the state, so another leader continues: it starts again and skips the rows that are done.
+On the leader, it also rewraps rows after a rotation and erases removed versions. The ledger has all the state, so
+another leader continues: it starts again and skips the rows that are done.
 """
 
 from __future__ import annotations
@@ -77,10 +78,14 @@ class MasterKeyWorker:
         self._services = services
         self._keys = services.master_keys
         self._group = green.Group("master-keys")
+        self._scanned_for: object = None
+        """What `_register_used` last read all rows for. It does so again only when that changes."""
+        self._used: set[str] = set()
 
     def start(self) -> None:
-        """Start both loops, which are separate so that a long rewrapping does not delay a repair."""
+        """Start the loops, which are separate so that a long pass over the rows does not delay a repair."""
         self._group.loop("sync", self._sync)
+        self._group.loop("register", self._register_used, delay_s=STEP_S)
         self._group.loop("lead", self._lead, delay_s=STEP_S)
 
     def stop(self) -> None:
@@ -90,6 +95,26 @@ class MasterKeyWorker:
     def _sync(self) -> float:
         with contextlib.suppress(errors.Unready):  # the ledger is being replaced
             self._keys.sync()
+        return STEP_S
+
+    def _register_used(self) -> float:
+        """Register the keys that rows use without a registration, as after a damaged ledger or a discarded history.
+
+        Otherwise no other member would fetch them, and neither `status` nor an export would miss them.
+        """
+        keys, raft_node = self._keys, self._services.raft_node
+        try:
+            held = keys.keyring.keys
+            if held and raft_node.raft.voters and held.keys() - keys.registry().versions.keys():
+                registry = keys.fresh_registry()
+                unknown = held.keys() - registry.versions.keys()
+                if unknown and (state := (unknown, raft_node.generation, raft_node.ledger.alerts)) != self._scanned_for:
+                    self._used, self._scanned_for = set(find_uses(self._services).rows), state
+                if needed := unknown & (self._used | {it.current for it in registry.names.values()}):
+                    for it in keys.add(sorted(map(held.__getitem__, needed), key=lambda key: key.version), False):
+                        log.warning("the ledger had lost the master key %s, which is registered again", it.label)
+        except (errors.Unreachable, errors.NoSpace, errors.DeadlinePassed, errors.Refused) as error:
+            log.debug("master keys are registered later: %s", error)
         return STEP_S
 
     def _lead(self) -> float:
@@ -139,6 +164,7 @@ class MasterKeyWorker:
         due = [it for it in registry.kept() if it.removed_at and erase_time_s(self._services, it) <= now_s]
         if not due:
             return
+        self._services.ledger.check_collectable()  # a member that is away may have rows that this ledger lacks
         uses = find_uses(self._services)
         for version in due:
             if self._keys.change(functools.partial(_settled, version, uses)):

@@ -12,6 +12,7 @@ from p2pfs.core.protocol.wire import Line
 from p2pfs.core.swim.member import Member
 from p2pfs.core.swim.revocation import ID, MAX_IDS
 from p2pfs.net.server import Session
+from p2pfs.node.handlers.master_key_status import keys_needed_here
 from p2pfs.node.handlers.services import Services
 from p2pfs.node.handlers.stripe_capacity import require_disks_for_stripes
 from p2pfs.node.repair.audit_report import AuditRequest
@@ -168,13 +169,16 @@ def _drain_status(services: Services) -> dict[str, Any]:
 def is_drained(services: Services) -> bool:
     """Report whether this node can leave the cluster.
 
-    That requires its blocks to be on their owners, its pins to be on a write quorum of other nodes, and the node not to
-    be a voter. Queries the peers, which takes a few seconds at most.
+    That requires its blocks to be on their owners, its pins and master keys to be on a write quorum of other nodes, and
+    the node not to be a voter. Queries the peers, which takes a few seconds at most.
     """
     if services.disk_manager.disks.unavailable():  # it may hold the only replicas of some blocks
         return False
     quorum = services.cluster.cap_replicas(services.config.cluster.write_quorum)
-    return services.audit.is_drained and not _is_voter(services) and services.anti_entropy.is_known_elsewhere(quorum)
+    return (
+        services.audit.is_drained and not _is_voter(services) and services.anti_entropy.is_known_elsewhere(quorum)
+        and not keys_needed_here(services, quorum)
+    )
 
 
 def _is_voter(services: Services) -> bool:
@@ -202,7 +206,10 @@ def _waits_for(services: Services) -> str:
     if disks := services.disk_manager.disks.unavailable():
         return f"the unavailable disk {disks[0].path}: bring it back, or run `p2pfs-cli disk forget {disks[0].id}`"
     if audit.is_drained:
-        return "the leader to remove it from the voters" if _is_voter(services) else "other members to receive all pins"
+        if _is_voter(services):
+            return "the leader to remove it from the voters"
+        has_keys = bool(services.master_keys.keyring.keys)
+        return "other members to receive all pins" + " and to save the master keys" * has_keys
     reasons = []
     for id, blocks in sorted(audit.missing_by_owner.items(), key=lambda item: cluster.name_of(item[0])):
         member = cluster.member(id)

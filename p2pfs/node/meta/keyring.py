@@ -84,6 +84,11 @@ class Keyring:
                 if self._cluster.has_disk_fault and self.path.is_relative_to(self._old_path.parent):
                     raise errors.NoSpace("its disk accepts no writes")  # never write into an empty mount point
                 self.keys = self._local.run(self._write, list(self.keys.values()), dropped)
+                if self.keys and not self._saved and (shared := self._placement()[1]):
+                    log.warning(
+                        "the master keys (%s) are on the same file system as the blocks (%s), so whoever gets that "
+                        "disk can decrypt them; set [s3] master_key_file", self.path, shared[0],
+                    )
                 self._saved, self.error = list(self.keys), ""
             except errors.P2pfsError as error:
                 if str(error) != self.error:
@@ -97,26 +102,29 @@ class Keyring:
     def fetch(self, fingerprints: Iterable[str]) -> None:
         """Get those of these keys that this node lacks from the members that have them."""
         if wanted := sorted(set(fingerprints) - self.keys.keys()):
-            states = self._ask_peers({"want": wanted}).values()
+            states = self.ask_peers({"want": wanted}).values()
             if found := [key for state in states for key in state.keys if key.fingerprint in wanted]:
                 self.save(found)
 
     def share(self, keys: Collection[Key] = ()) -> dict[str, KeyringState]:
         """Save keys on every member. Return the state of each one that responds, by id, including this node."""
         own = self.handle(keys, ())
-        return {self._cluster.id: own, **self._ask_peers({"keys": key_text.encode(keys).decode()})}
+        return {self._cluster.id: own, **self.ask_peers({"keys": key_text.encode(keys).decode()})}
 
     def handle(self, added: Collection[Key], wanted: Collection[str]) -> KeyringState:
         """Respond to KEYRING: save the keys that were sent, and return those that are wanted."""
         if wanted and not added:  # without the disk, which may hang
             return KeyringState([], [self.keys[it] for it in wanted if it in self.keys])
         self.save(added)
-        config = self._config()
-        block_folders = config.storage.disks or [config.node.data_dir]
-        placement = self._local.run(master_key_file.placement, self.path, block_folders)
+        placement = self._placement()
         return KeyringState(self._saved, [], str(self.path), self.error, *placement)
 
-    def _ask_peers(self, request: dict[str, Any]) -> dict[str, KeyringState]:
+    def _placement(self) -> tuple[str, list[str]]:
+        config = self._config()
+        return self._local.run(master_key_file.placement, self.path, config.storage.disks or [config.node.data_dir])
+
+    def ask_peers(self, request: dict[str, Any]) -> dict[str, KeyringState]:
+        """Send KEYRING to the other members, and return their responses by id."""
         body, states = wire.dump_json(request), {}
 
         def ask(peer: PeerClient) -> None:
