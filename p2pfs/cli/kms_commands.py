@@ -57,7 +57,7 @@ def _list(call: Invocation) -> int:
 def _export(call: Invocation) -> int:
     """Write the keys to a file. Exits with 1 if one is missing."""
     encrypt = call.options["--passphrase"] or call.options["--passphrase-file"] is not None
-    result = call.client.export_master_keys(call.options["FILE"], encrypt=encrypt, force=call.options["--force"])
+    result = call.client.export_master_keys(_file(call), encrypt=encrypt, force=call.options["--force"])
     form = "under your passphrase" if encrypt else "not encrypted"
     call.output.result(jsonable(result), f"{result.path}: {plural(result.versions, 'version')} of master keys, {form}")
     call.output.remark("keep it apart from the disks and their backups, and export again after each new version")
@@ -68,7 +68,7 @@ def _export(call: Invocation) -> int:
 
 def _import(call: Invocation) -> int:
     """Add the keys of a file. Exits with 1 if it is damaged."""
-    result = call.client.import_master_keys(call.options["FILE"])
+    result = call.client.import_master_keys(_file(call))
     lines = [f"added  {_label(it)} ({it.state})" for it in result.added]
     call.output.result(jsonable(result), "\n".join([*lines, f"{len(lines)} added, {result.unchanged} known already"]))
     if result.is_damaged:
@@ -87,6 +87,13 @@ def _remove(call: Invocation) -> int:
     advice = "keep your export of it" if all(it.is_exported for it in removed) else "export it before it is erased"
     call.output.finding(f"warning: earlier backups of buckets may need it; {advice}")
     return 0
+
+
+def _file(call: Invocation) -> str:
+    """Return FILE. Otherwise `export - | gpg` would leave the keys in a file named `-`, and none in the backup."""
+    if (path := str(call.options["FILE"])) == "-":
+        raise errors.UsageError("master keys do not go through a pipe: name a file; `export --passphrase` encrypts it")
+    return path
 
 
 def _label(key: MasterKey) -> str:

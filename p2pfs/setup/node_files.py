@@ -126,7 +126,7 @@ class NodeFiles:
         lines = [
             f"  {self.file!s:<{width}}configuration, every option explained",
             f"  {self.secret_file!s:<{width}}the cluster's secret: anyone who can read it can join",
-            f"  {key_file!s:<{width}}master keys, once an S3 client asks for encryption",
+            f"  {key_file!s:<{width}}master keys for S3's encryption: best on another disk than the data",
             f"  {config.node.data_dir!s:<{width}}data, and this node's identity",
         ]
         if os.geteuid() == 0:

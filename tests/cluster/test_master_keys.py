@@ -126,6 +126,11 @@ def test_given_material_and_bad_requests(node: Node, tmp_path: Path) -> None:
             client.export_master_keys(tmp_path / "file")
         with pytest.raises(errors.Corrupt):
             client.import_master_keys(tmp_path / "file")
+        (tmp_path / "link").symlink_to("file")
+        with pytest.raises(errors.Refused, match="symbolic link"):
+            client.export_master_keys(tmp_path / "link", force=True)
+        piped = node.cli("s3", "kms", "export", "-", check=False, cwd=tmp_path)
+        assert piped.returncode == errors.UsageError.exit_code and not (tmp_path / "-").exists()
         client.export_master_keys(tmp_path / "file", force=True)
         assert stat.S_IMODE((tmp_path / "file").stat().st_mode) == 0o600
         (tmp_path / "file").write_bytes((tmp_path / "file").read_bytes()[:-9])
@@ -142,6 +147,7 @@ def test_keys_are_only_in_the_key_file(node: Node, s3: Any, tmp_path: Path) -> N
     for text in (listed.stderr, doctor):
         assert "was never exported" in text
         assert "on the same file system as its blocks" in text
+    assert node.log().count("are on the same file system as the blocks") == 1
     files = [it for folder in (node.data_dir, tmp_path) for it in folder.rglob("*") if it.is_file()]
     data = b"".join(it.read_bytes() for it in files if not it.name.startswith("master-keys"))
     data += (node.log() + listed.stdout + doctor).encode()
@@ -174,12 +180,10 @@ def test_a_backup_is_restored_into_a_cluster_with_its_own_default(tmp_path: Path
         assert states(new, "default") == {1: "current", 2: "earlier", 3: "earlier"}
         assert (read(s3, "moved", "k"), read(s3, "own", "k")) == (b"content", b"own")
 
-        # A ledger that has lost the registrations gets them back with the objects.
+        # A ledger that has lost the registrations gets back those that objects use.
         change(new, *((it.row_key, None) for kind in ("master", "master-name") for it in rows(new, kind)))
         assert read(s3, "own", "k") == b"own"
-        change(new, (RowKey("object", "moved", "k"), None))
-        new.cli("s3", "import", backup, "s3://moved")
-        assert len(states(new, "default")) == 1
+        wait_until(lambda: len(states(new, "default")) == 2, WAIT_S, "the keys of both objects are registered")
         assert new.json("s3", "kms", "export", keys, "--force")[0]["versions"] == 3
 
 

@@ -115,12 +115,14 @@ class MasterKeysApi(ClientBase):
     ) -> ExportedKeys:
         """Write all master keys to a private file; with `encrypt`, under the client's passphrase.
 
-        Raises NotFound if there are none, and Refused if the file exists, unless `force` is set.
+        Raises NotFound if there are none, and Refused for a symbolic link, or if the file exists without `force`.
         """
         from p2pfs.core.master_keys import key_text
         from p2pfs.crypt import key_export
 
         target = local_path(path)
+        if os.path.islink(target):  # such as /dev/stdout; the keys would replace the link
+            raise errors.Refused(f"{target} is a symbolic link; name the file itself")
         with local_errors(target):
             part_files.check_target(target, "file", force)
         passphrase = self._secrets.passphrase() if encrypt else None
