@@ -209,9 +209,10 @@ def test_a_lone_node_moves_loses_and_regains_its_keys_and_changes_its_secret(tmp
         wait_until(lambda: not saved(node), WAIT_S, "the keys have moved")
         node.stop()
         shutil.move(tmp_path / "disk", tmp_path / "away")
-        (tmp_path / "disk").mkdir()
         secrets.write_text("2" * 64)
         node.start()
+        wait_until(lambda: "create or mount it" in str(node.status()), WAIT_S, "the cause shows")
+        (tmp_path / "disk").mkdir()
         wait_until(lambda: "no reachable member has the master key default" in str(node.status()), WAIT_S, "the loss")
         assert node.cli("status", check=False).returncode == 1
         with pytest.raises(s3.exceptions.ClientError) as raised:

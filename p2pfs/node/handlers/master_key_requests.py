@@ -92,6 +92,7 @@ def _mark_exported(services: Services, request: Fields) -> Fields:
 
 def _import(services: Services, request: Fields) -> Fields:
     keys = keys_in(request)
+    services.ledger.prepare_import()  # after the loss of the ledger, the keys come before the backup
     added = services.master_keys.add(keys, is_exported=True)
     _mark_exported(services, {"fingerprints": [key.fingerprint for key in keys]})
     return _listing(services, added)

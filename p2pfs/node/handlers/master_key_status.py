@@ -8,9 +8,10 @@ from collections.abc import Iterator, Mapping, Sequence
 from p2pfs import errors
 from p2pfs.core.health import Problem
 from p2pfs.core.master_keys.registry import Registry, Version
+from p2pfs.core.swim.versions import BUCKET_SERVICES, require_version
 from p2pfs.node.handlers.services import Services
 from p2pfs.node.meta.keyring import KeyringState
-from p2pfs.node.meta.master_keys import RESTORE_ADVICE
+from p2pfs.node.meta.master_keys import FEATURE, RESTORE_ADVICE
 
 MAX_NAMED = 3
 VOLATILE_FS = ("tmpfs", "ramfs", "overlay")
@@ -19,11 +20,12 @@ VOLATILE_FS = ("tmpfs", "ramfs", "overlay")
 def master_key_problems(services: Services) -> list[Problem]:
     """Return this node's faults, without querying other nodes; none if the ledger is not readable now."""
     keys, node = services.master_keys, services.caller.name
-    lacking: list[Version] = []
+    in_use: list[Version] = []
     if services.cluster.has_disk_fault:
         return []
     with contextlib.suppress(errors.Unready):
-        lacking = [it for it in keys.registry().in_use() if it.fingerprint not in keys.keyring.keys]
+        in_use = keys.registry().in_use()
+    lacking = [it for it in in_use if it.fingerprint not in keys.keyring.keys]
     problems = []
     if missing := [it for it in lacking if it.fingerprint in keys.unavailable]:
         is_complete = len(services.cluster.live_peers()) + 1 == services.cluster.size
@@ -34,8 +36,14 @@ def master_key_problems(services: Services) -> list[Problem]:
         )))
     elif lacking:
         problems.append(Problem("degraded", f"{node} is fetching the master key {_labels(lacking)}"))
-    if keys.keyring.error and keys.keyring.keys:
-        problems.append(Problem("degraded", f"{node} cannot save its master keys: {keys.keyring.error}"))
+    if keys.keyring.error and (keys.keyring.keys or in_use):
+        action = "save" if keys.keyring.keys else "load"
+        problems.append(Problem("degraded", f"{node} cannot {action} its master keys: {keys.keyring.error}"))
+    if in_use:
+        try:
+            require_version((it for it in services.cluster.members() if it.version), BUCKET_SERVICES, FEATURE)
+        except errors.Refused as error:
+            problems.append(Problem("degraded", f"{error}. An older one keeps no master keys and cannot decrypt"))
     return problems
 
 

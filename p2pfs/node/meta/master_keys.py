@@ -26,6 +26,7 @@ from p2pfs.store.meta.ledger_reader import LedgerReader
 
 log = logging.getLogger(__name__)
 
+FEATURE = "server-side encryption"
 MAX_ATTEMPTS = 8
 PAGE_ROWS = 500
 RESTORE_ADVICE = "bring back the members that are down, or run `p2pfs-cli s3 kms import FILE` with an export"
@@ -194,7 +195,7 @@ class MasterKeys:
         return version
 
     def _prepare(self) -> Registry:
-        require_version(self._cluster.members(), BUCKET_SERVICES, "server-side encryption")
+        require_version(self._cluster.members(), BUCKET_SERVICES, FEATURE)
         self._ledger.raft_cluster.ensure_ledger()
         return self.fresh_registry()
 

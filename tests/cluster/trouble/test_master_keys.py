@@ -14,7 +14,7 @@ from p2pfs.core.master_keys import key_text, registry
 from p2pfs.core.meta.buckets import value_of
 from p2pfs.core.meta.ledger import RowKey
 from tests.cluster.buckets import boto, change, read, rows, serving
-from tests.cluster.test_master_keys import SSE, WAIT_S, kms, saved, states
+from tests.cluster.test_master_keys import SSE, WAIT_S, kms, lose_keys, saved, states
 from tests.sockets import issue_tls_files
 
 
@@ -111,3 +111,21 @@ def test_an_import_of_the_most_keys_takes_few_transactions(tmp_path: Path) -> No
         assert len(client.import_master_keys(tmp_path / "keys").added) == len(keys)
         assert len({it.seq for it in rows(node, registry.VERSION_KIND)}) <= len(keys) / registry.BATCH
         assert client.export_master_keys(tmp_path / "again").versions == len(keys)
+
+
+def test_keys_and_then_a_backup_are_imported_after_the_loss_of_the_ledger(tmp_path: Path) -> None:
+    with serving(tmp_path) as (node,):
+        s3 = boto(node)
+        s3.create_bucket(Bucket="bkt")
+        s3.put_object(Bucket="bkt", Key="k", Body=b"content", **SSE)
+        node.cli("s3", "kms", "export", str(tmp_path / "keys"))
+        node.cli("s3", "export", "--metadata-only", str(tmp_path / "backup"))
+        lose_keys(node)
+        for path in (*node.data_dir.glob("ledger.sqlite*"), node.data_dir / "ledger.jsonl"):
+            path.unlink(missing_ok=True)
+        node.start()
+        wait_until(lambda: "accept-loss" in reasons(node), WAIT_S, "the loss shows")
+        node.cli("s3", "kms", "import", str(tmp_path / "keys"))
+        node.cli("s3", "import", str(tmp_path / "backup"))
+        node.cli("ledger", "accept-loss")
+        assert read(s3, "bkt", "k") == b"content"
