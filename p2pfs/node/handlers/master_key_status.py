@@ -11,7 +11,7 @@ from p2pfs.core.master_keys.registry import Registry, Version
 from p2pfs.core.swim.versions import BUCKET_SERVICES, require_version
 from p2pfs.node.handlers.services import Services
 from p2pfs.node.meta.keyring import KeyringState
-from p2pfs.node.meta.master_keys import FEATURE, RESTORE_ADVICE
+from p2pfs.node.meta.master_keys import RESTORE_ADVICE
 
 MAX_NAMED = 3
 VOLATILE_FS = ("tmpfs", "ramfs", "overlay")
@@ -39,11 +39,11 @@ def master_key_problems(services: Services) -> list[Problem]:
     if keys.keyring.error and (keys.keyring.keys or in_use):
         action = "save" if keys.keyring.keys else "load"
         problems.append(Problem("degraded", f"{node} cannot {action} its master keys: {keys.keyring.error}"))
-    if in_use:
-        try:
-            require_version((it for it in services.cluster.members() if it.version), BUCKET_SERVICES, FEATURE)
-        except errors.Refused as error:
-            problems.append(Problem("degraded", f"{error}. An older one keeps no master keys and cannot decrypt"))
+    try:  # one that joined or was downgraded later returns ciphertext, and ignores a bucket's default
+        if keys.keyring.keys:
+            require_version([it for it in services.cluster.members() if it.version], BUCKET_SERVICES, "encryption")
+    except errors.Refused as error:
+        problems.append(Problem("degraded", f"the cluster has master keys, and {error}"))
     return problems
 
 
