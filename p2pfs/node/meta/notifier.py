@@ -198,7 +198,8 @@ class Notifier:
             backlog = backlogs.get(target, event_outbox.Backlog())
             is_lacking = self._raft_node.raft.is_leader and backlog.pending and target not in self._senders
             metrics.EVENTS_PENDING.labels(target).set(backlog.pending)
-            metrics.EVENTS_DROPPED.labels(target).set(backlog.dropped)
+            if self._raft_node.is_complete and self._raft_node.raft.voters:  # or old drops would raise an alert
+                metrics.EVENTS_DROPPED.labels(target).set(backlog.dropped)
             metrics.WEBHOOK_FAILING.labels(target).set(bool(is_lacking or target in self._failures))
 
 
