@@ -64,7 +64,7 @@ class Notifier:
         self._dropped = {target: backlog.dropped for target, backlog in raft_node.ledger.backlogs.items()}
 
     def configure(self, senders: Senders, max_backlog: int) -> None:
-        """Use these webhooks from the next page on."""
+        """Use these webhooks from the next request on."""
         self._senders, self._proposer.max_backlog = senders, max_backlog
 
     def start(self) -> None:
@@ -88,9 +88,9 @@ class Notifier:
     def _is_responsible(self, target: str) -> bool:
         return self._raft_node.raft.is_leader and target in self._senders
 
-    def _has_lease(self) -> bool:
-        """A leader that was replaced without noticing must not send old events after the new leader's."""
-        return self._raft_node.raft.read_index(now_s()) is not None
+    def _may_send(self, target: str, sender: WebhookSender) -> bool:
+        """Not after a reload, nor without a lease: a replaced leader would send old events after the new leader's."""
+        return self._senders.get(target) is sender and self._raft_node.raft.read_index(now_s()) is not None
 
     def _work(self, target: str) -> None:
         wake = self._workers[target]
@@ -111,7 +111,7 @@ class Notifier:
             if not self._raft_node.has_applied(self._proposer.read_index()):
                 return LINGER_S
             rows = self._raft_node.read(functools.partial(event_outbox.oldest, target=target, limit=PAGE))
-            self._delivered[target], reason = sender.send(rows, self._has_lease)
+            self._delivered[target], reason = sender.send(rows, lambda: self._may_send(target, sender))
             counter = metrics.EVENTS_DISCARDED if sender.is_discarding else metrics.EVENTS_DELIVERED
             counter.labels(target).inc(len(self._delivered[target]))
             backoff_s = self._record_attempt(target, reason)

@@ -43,7 +43,7 @@ class WebhookSender:
     def send(self, rows: Sequence[Row], may_send: Callable[[], bool]) -> tuple[list[Row], str]:
         """Send events while `may_send` allows it. Return those that are done with, and why one failed, if any."""
         if self.is_discarding:
-            return list(rows), ""
+            return list(rows) if may_send() else [], ""
         queues: dict[WebhookClient, list[tuple[Row, QueuedEvent]]] = {}
         for row in rows:
             event = QueuedEvent.parse(row.value or "")

@@ -83,3 +83,10 @@ def test_a_replica_that_is_fetched_again_does_not_look_like_new_drops(leader: Le
     leader.is_complete, leader.ledger.backlogs = False, {}
     leader.notifier.refresh_metrics()
     assert metrics.EVENTS_DROPPED.labels("t").value == 1
+
+
+@pytest.mark.parametrize("url", ["http://127.0.0.1", "discard"])
+def test_a_webhook_that_a_reload_replaced_gets_nothing(leader: Leader, url: str) -> None:
+    old = prepare_senders(load(environ={"P2PFS_S3_WEBHOOKS": f"t {url}"}))["t"]
+    leader.notifier._deliver_page("t", old)
+    assert (leader.posted, leader.ledger.backlogs["t"].pending) == ([], 3)
