@@ -199,16 +199,25 @@ def test_the_dashboard_redirects_to_plaintext(url: str, ref: str) -> None:
     assert response.body == FILES["sub/large one"] and '"b"' in response.headers["Content-Disposition"]
 
 
-@pytest.mark.parametrize("change", [{"seal": {"size": 0}}, {"parts": [len(PARTS[0])]}, {"parts": []}], ids=str)
-def test_a_row_with_wrong_sizes_gives_an_error(node: Node, client: Client, change: dict[str, Any]) -> None:
+@pytest.mark.parametrize(("change", "error"), [
+    ({"seal": {"size": 0}}, errors.Corrupt), ({"parts": [len(PARTS[0])]}, errors.Corrupt),
+    ({"parts": []}, errors.Corrupt), ({"seal": {"wrapped": ""}}, errors.Corrupt),
+    ({"seal": {"master": "0" * 32}}, errors.Unready),
+], ids=str)
+def test_a_damaged_row_or_a_lost_key_fails_only_its_object(
+    node: Node, client: Client, tmp_path: Path, change: dict[str, Any], error: type[Exception]
+) -> None:
     row = next(it for it in buckets.rows(node, "object", "vault") if it.row_key.key == "d/parts")
-    row_key, value = row.row_key._replace(key="damaged"), json.loads(row.value)
+    row_key, value = row.row_key._replace(key="d/sub/bad"), json.loads(row.value)
     buckets.change(node, (row_key, value | change | {"seal": value["seal"] | change.get("seal", {})}))
     try:
-        with pytest.raises(errors.Corrupt):
-            next(client.read("s3://vault/damaged"))
-        with pytest.raises(ClientError, match="InternalError"):
-            buckets.boto(node, retries={"total_max_attempts": 1}).get_object(Bucket="vault", Key="damaged")
+        with pytest.raises(error):
+            next(client.read("s3://vault/d/sub/bad"))
+        with pytest.raises(ClientError, match=r"InternalError|ServiceUnavailable"):
+            buckets.boto(node, retries={"total_max_attempts": 1}).get_object(Bucket="vault", Key=row_key.key)
+        (left_out,) = client.get_objects("s3://vault/d/sub/", tmp_path / "sub").left_out
+        assert left_out.path == row_key.key and "SSE-C" not in left_out.reason
+        assert list(files_in(tmp_path / "sub")) == ["large one"]
     finally:
         buckets.change(node, (row_key, None))
 

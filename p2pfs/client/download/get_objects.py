@@ -31,8 +31,8 @@ from p2pfs.core.protocol import wire
 from p2pfs.crypt.encrypted_content import EncryptedContent
 from p2pfs.local_tree import MAX_TREE_DEPTH
 
-Listed = tuple[ObjectVersion, object]
-"""An object, and its `EncryptedContent` as JSON if the cluster has its key."""
+Listed = tuple[ObjectVersion, object, str]
+"""An object, its `EncryptedContent` as JSON if the cluster has its key, and why the node could not provide that."""
 
 
 def get_objects(
@@ -68,7 +68,7 @@ def _list(calls: Calls, name: str, deadline: Deadline) -> Iterator[Listed]:
         for part in calls.stream(deadline, "LISTOBJECTS", body=request):
             for line in part.splitlines():
                 row = wire.parse_json(line, dict)
-                yield parse(ObjectVersion, row), row.get("content")
+                yield parse(ObjectVersion, row), row.get("content"), str(row.get("error", ""))
     except errors.UnknownVerb:
         raise errors.UnknownVerb("the node is of an older version without LISTOBJECTS; upgrade it") from None
 
@@ -96,10 +96,10 @@ class Listing:
         self._clashing: set[str] = set()
         digest = hashlib.sha256()
         shorter: list[tuple[str, int]] = []  # files whose paths are prefixes of the current one, with their sizes
-        for it, content in objects:
+        for it, content, error in objects:
             self.is_empty = False
             path = it.name.removeprefix(prefix)
-            if problem := _problem(path, it, has_key=content is not None):
+            if problem := error or _problem(path, it, has_key=content is not None):
                 self._leave_out(it.name, problem)
                 continue
             while shorter and not path.startswith(shorter[-1][0]):

@@ -40,6 +40,7 @@ def list_objects(services: Services, session: Session, line: Line) -> None:
 
 def _describe(services: Services, rows: Iterable[Row], with_keys: bool) -> Iterator[dict[str, Any]]:
     last_key = None
+    unavailable: dict[str, str] = {}
     for row in rows:
         key, value = row.row_key.key, buckets.value_of(row)
         fields = {
@@ -51,9 +52,22 @@ def _describe(services: Services, rows: Iterable[Row], with_keys: bool) -> Itera
             ref = buckets.version_name(row.row_key.bucket, key, value.get("id", 0))
             fields |= {"encryption": seals.mode(seal), "ref": ref}
             if with_keys and seals.is_managed(seal):
-                fields["content"] = content_of(services, value).to_wire()
+                fields |= _content_or_error(services, value, unavailable)
         yield fields
         last_key = key
+
+
+def _content_or_error(services: Services, value: dict[str, Any], unavailable: dict[str, str]) -> dict[str, Any]:
+    """`unavailable` collects the errors by master key, so that the members are asked only once for each."""
+    master = str(value["seal"].get("master"))
+    if master not in unavailable:
+        try:
+            return {"content": content_of(services, value).to_wire()}
+        except errors.Corrupt as error:
+            return {"error": str(error)}
+        except errors.Unready as error:
+            unavailable[master] = str(error)
+    return {"error": unavailable[master]}
 
 
 def put_objects(services: Services, session: Session, line: Line) -> None:
