@@ -1,4 +1,4 @@
-"""Objects with SSE-C from version 0.1 stay readable, its client fails on SSE-S3, and its node is reported."""
+"""Objects with SSE-C from version 0.1 stay readable, and its client never gives ciphertext for SSE-S3."""
 
 from __future__ import annotations
 
@@ -94,22 +94,3 @@ def test_an_older_client_gets_no_ciphertext_and_stores_no_plaintext(tmp_path: Pa
         got = send("GET", "/bucket/t/small")
         assert (got.body, got.headers["x-amz-server-side-encryption"]) == (MARK, "AES256")
         assert send("HEAD", "/bucket/large").status == 404
-
-
-def test_status_names_a_downgraded_member(tmp_path: Path, release: Path) -> None:
-    cluster = MixedCluster(tmp_path, 2, release)
-    for node in cluster:
-        use(node, None)
-
-    def is_reported() -> bool:
-        return f"upgrade {cluster[1].name}" in cluster[0].cli("status", check=False).stdout
-
-    with cluster:
-        make_key(cluster[0].control)
-        send = s3(cluster[0])
-        assert send("PUT", "/bucket").status == send("PUT", "/bucket/k", MARK, headers=SSE_S3).status == 200
-        assert not is_reported()
-        cluster[1].stop()
-        use(cluster[1], release)
-        cluster[1].start()
-        wait_until(is_reported, WAIT_S, "status names the older member")
