@@ -42,6 +42,7 @@ HARMLESS = {
     r".*\.TransitionDefaultMinimumObjectSize": "rules with transitions are refused",
     r".*\.OptionalObjectAttributes": "it asks for the restore status, and no object is archived",
     r".*\.SkipDestinationValidation": "no test message is ever sent",
+    r"(PutObject|CopyObject|CreateMultipartUpload)\.BucketKeyEnabled": "it concerns only SSE-KMS, which reports it",
     r"CopyObject\.AnnotationDirective": "no object has annotations",
     r"Put\w+Acl\..*(DisplayName|EmailAddress|Type)": "the ID or the URI beside it says who is meant",
     r"(CompleteMultipartUpload|ListParts)\.SSECustomer(Algorithm|Key)":
@@ -66,6 +67,10 @@ BASE: dict[str, dict[str, Any]] = {
     "PutBucketAcl": {"AccessControlPolicy": ACL},
     "PutObjectAcl": {"AccessControlPolicy": ACL},
     "PutBucketCors": {"CORSConfiguration": CORS},
+    "PutBucketEncryption": {"ServerSideEncryptionConfiguration": {
+        "Rules": [{"ApplyServerSideEncryptionByDefault": {"SSEAlgorithm": "aws:kms"}, "BucketKeyEnabled": False}],
+    }},
+    "PutBucketWebsite": {"WebsiteConfiguration": {"IndexDocument": {"Suffix": "index.html"}}},
     "PutBucketLifecycle": {"LifecycleConfiguration": RULES},
     "PutBucketLifecycleConfiguration": {"LifecycleConfiguration": RULES},
     "PutBucketOwnershipControls": {"OwnershipControls": {"Rules": [{"ObjectOwnership": "ObjectWriter"}]}},

@@ -231,6 +231,7 @@ def test_drain_waits_until_pins_are_replicated(history: History) -> None:
     services = history.services["n0"]
     services.audit = SimpleNamespace(is_drained=True)
     services.disk_manager = SimpleNamespace(disks=SimpleNamespace(unavailable=list))
+    services.master_keys = SimpleNamespace(keyring=SimpleNamespace(keys={}))
     services.cluster.cap_replicas = lambda copies: min(copies, 2)
     services.config.cluster.write_quorum = 2
     assert not operator_requests.is_drained(services)

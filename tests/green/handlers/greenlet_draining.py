@@ -19,6 +19,7 @@ def draining() -> Mock:
     services.cluster.membership.me.drains = True
     services.ledger.status.return_value = RaftStatus()
     services.disk_manager.disks.unavailable.return_value = []
+    services.master_keys.keyring.keys = {}
     return services
 
 

@@ -50,6 +50,8 @@ class FakeNode:
     def read(self, ref: CID, start: int, length: int) -> Iterator[bytes]:
         return iter([DATA[start : start + length]])
 
+    reader = NodeClient.reader
+
     def admit(self, token: str) -> TokenInfo:
         return TokenInfo("id", "read", 2**40)
 
