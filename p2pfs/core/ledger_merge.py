@@ -175,6 +175,8 @@ def check(row: Row) -> None:
         is_valid = is_bucket_name(bucket) and bool(key) and "at" in value and value.get("id", 0) > 0
         is_valid &= version == -value.get("id", 0) if kind == VERSION else not version and "cid" in value
         is_valid &= "until" not in lock or (type(lock["until"]) is int and lock.get("mode") in object_lock.MODES)
+        # The leader reads these for events and lifecycle rules.
+        is_valid &= all(isinstance(value.get(name, {}), dict) for name in ("headers", "meta", "tags", "seal"))
     if not is_valid:
         raise errors.Malformed("the row has invalid or missing fields")
 

@@ -131,6 +131,7 @@ def test_settings_of_a_bucket(settings: dict[str, Any], policy: MergePolicy, out
 
 @pytest.mark.parametrize("row", [
     version(0), version(1, size="3"), version(1, cid="x"), version(1, cid=None), version(1, lock={"until": 1}),
+    version(1, headers=["x"]), version(1, seal="x"),
     version(1)._replace(row_key=RowKey("version", "bkt", "k", -2)), version(1)._replace(value="{"),
     Row(RowKey("bucket", "", "../x"), 0, '{"at":1}'), Row(RowKey("key", "", "name"), 0, '{"at":1}'),
 ])
