@@ -55,6 +55,7 @@ class Template:
             self.cluster[0].options |= {
                 "storage.disks": ",".join(map(str, self.disks)), "storage.disk_timeout": "60s", "storage.gc_grace": "1s"
             }
+            self.cluster[0].options["s3.master_key_file"] = str(folder / "master-keys")  # outlives `data_dir`
         self._folders = [*(node.data_dir for node in self.cluster), *self.disks]
         self.content = Content(folder)
         with self.cluster:

@@ -54,11 +54,12 @@ FILE_GROUPS = {
     "ledger-wal": FileGroup(("ledger.sqlite-wal",), stops=("killed",)),
     "journals": FileGroup(("catalog.jsonl", "ledger.jsonl"), stops=STOPS),
     "blocks": FileGroup(("blocks/*",), ("one-of-three",)),
-    "first-copies": FileGroup(("members.jsonl", "revoked", "own-secret")),
+    "first-copies": FileGroup(("members.jsonl", "revoked", "own-secret", "master-keys")),
+    "master-keys": FileGroup(("master-keys", "master-keys.copy"), ("one-of-three",)),
     "expendable": FileGroup((
         "lock", "recent/*", "temp/*", "quarantine/*", "*.sqlite.reserve", "ledger.sqlite-shm", "catalog-dropped-*",
         "scrub", "clock", "tls/*", "client/ca.pem", "client/cert.pem", "invitations/*", "usage", "usage.old",
-        "members.copy", "revoked.copy", "own-secret.copy",
+        "members.copy", "revoked.copy", "own-secret.copy", "master-keys.copy",
     ), stops=STOPS),
     "index": FileGroup(("index/*",), stops=STOPS, places=("lone", "all-three", "all-disks")),
     "disk-list": FileGroup(("disks.json",), places=("all-disks",)),
@@ -76,8 +77,8 @@ FILE_GROUPS = {
     "cluster": FileGroup(("cluster",), (), places=SCOPES[1:]),
     "format": FileGroup(("format",), ()),  # last, because the template must be rebuilt after it
 }
-WITHOUT_CONTENT = ("control.sock", "catalog.accept-loss")
-"""A socket, and a file that only the operator creates and whose content is never read."""
+WITHOUT_CONTENT = ("control.sock", "catalog.accept-loss", "webhook-*.token")
+"""A socket, a file whose content is never read, and files that are written from the environment before each use."""
 DURING_A_REBUILD = ("ledger.sqlite.new",)
 """Left only by a crash between two renames; tests/unit/store/meta/test_ledger_recovery.py covers damage to it."""
 
@@ -106,6 +107,7 @@ SAMPLE = [
     Case("ledger", "zeroed", "lone", "killed"),
     Case("blocks", "flipped", "lone", "stopped"),
     Case("first-copies", "missing", "lone", "stopped"),
+    Case("master-keys", "older", "lone", "stopped"),
     Case("expendable", "zeroed", "lone", "killed"),
     Case("ledger", "flipped", "one-of-three", "stopped"),
     Case("catalog", "older", "all-three", "stopped"),
