@@ -70,6 +70,11 @@ first_boot() {
     curl -sS http://127.0.0.1:4881/ | grep -o AccessDenied
     curl -fsS -H "Authorization: Bearer $(p2pfs-cli token --role=read)" http://127.0.0.1:4880/metrics | grep '^p2pfs_process_open_fds'
 
+    echo '- the service can save a master key apart from its data'
+    p2pfs-cli s3 kms new first > /dev/null
+    grep -q '^first 1 ' /etc/p2pfs/keys/master-keys
+    fails test -e /var/lib/p2pfs/master-keys
+
     echo '- after kill -9, and when it hangs, it is started again'
     pid=$(show MainPID); kill -9 "$pid"; within 20 is_new "$pid"
     pid=$(show MainPID); kill -STOP "$pid"; within 60 is_new "$pid"
