@@ -38,11 +38,6 @@ def fingerprint_of(material: bytes) -> str:
     return hmac.digest(material, b"p2pfs 1 master key fingerprint", "sha256")[:16].hex()
 
 
-def is_wrapped(seal: Mapping[str, Any]) -> bool:
-    """Return whether a row's `seal` has a key that a master key opens, unlike one of SSE-C."""
-    return "master" in seal
-
-
 def master_of(seal: Mapping[str, Any]) -> str:
     """Return the fingerprint of the master key that a `seal` needs. Raises Corrupt."""
     fingerprint = seal.get("master")
