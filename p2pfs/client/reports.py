@@ -8,7 +8,7 @@ from p2pfs.client.extra_fields import ExtraFields
 from p2pfs.client.notebook import add_notebook_repr
 from p2pfs.client.parity_answers import Parity, ParityNote, Stripes
 from p2pfs.core.disk_report import DiskReport
-from p2pfs.core.health import Figures, Problem
+from p2pfs.core.health import Figures
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.raft.group_view import LedgerView
 
@@ -376,6 +376,29 @@ class ScrubState(ExtraFields, _ScrubState):
     total: int | None = None
 
 
+class Problem(NamedTuple):
+    """A fault that a node reports about itself."""
+
+    verdict: str
+    """`degraded`, `at-risk` or `lost`."""
+    text: str
+    """The problem and its remedy."""
+
+
+class Advice(NamedTuple):
+    """One way to resolve a reason of `status`. docs/MONITORING.md lists the actions and conditions."""
+
+    reason: str
+    action: str
+    node: str
+    """The name of the node to act on, or empty for any."""
+    subject: str
+    """The path of the disk that it concerns, if any."""
+    command: list[str]
+    """For the action `run`, the program and its arguments."""
+    only_if: str
+
+
 class _Status(NamedTuple):
     verdict: str
     """`healthy`, `degraded`, `at-risk` or `lost`."""
@@ -430,6 +453,8 @@ class Status(ExtraFields, _Status):
     parity_notes: list[ParityNote] | None = None
     conversions: ConvertStep | None = None
     """The content that waits for a conversion to another redundancy policy."""
+    advice: list[Advice] | None = None
+    """The remedies that `reasons` name, for programs. Those of one reason are alternatives, the best first."""
 
 
 class KeyWarning(NamedTuple):

@@ -6,6 +6,7 @@ import collections
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
+from p2pfs.core.advice import Advice, run
 from p2pfs.core.disk_report import DiskReport
 from p2pfs.core.health import Problem
 
@@ -26,7 +27,16 @@ def disk_problems(disks: Iterable[DiskReport]) -> Iterator[Problem]:
     """Yield a problem for each disk that does not work."""
     for disk in disks:
         if remedy := _remedy(disk):
-            yield Problem("degraded", f"{disk.title} is {disk.state} ({disk.reason}); {remedy}")
+            yield Problem("degraded", f"{disk.title} is {disk.state} ({disk.reason}); {remedy}", _advice(disk))
+
+
+def _advice(disk: DiskReport) -> tuple[Advice, ...]:
+    if disk.state == "starting":
+        return (Advice("wait"),)
+    if disk.id in ("", "data_dir") or disk.state in ("unused", "read-only"):
+        return (Advice("inspect", disk.node, disk.path),)
+    forget = run("disk", "forget", disk.id, node=disk.node, subject=disk.path, only_if="gone")
+    return Advice("bring-back-disk", disk.node, disk.path), forget
 
 
 def _remedy(disk: DiskReport) -> str:

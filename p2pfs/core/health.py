@@ -6,6 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from p2pfs import errors
+from p2pfs.core.advice import MAX_ADVICE, Advice, advice_from_wire, run
 from p2pfs.core.disk_report import NO_WRITABLE_DISK
 from p2pfs.core.node_shortage import Shortage
 from p2pfs.units import format_duration, format_size
@@ -16,6 +17,7 @@ VERDICTS = ("healthy", "degraded", "at-risk", "lost")
 MAX_PROBLEMS = 32
 """Limit on the problems that one node reports."""
 MAX_PROBLEM_CHARS = 1000
+_REQUIRED = ("verdict", "text")
 
 
 class Figures(NamedTuple):
@@ -102,6 +104,12 @@ class Problem(NamedTuple):
     """`degraded`, `at-risk` or `lost`, as in `Health`."""
     text: str
     """The problem and its remedy. It names the affected nodes, so that any node can show it."""
+    advice: tuple[Advice, ...] = ()
+    """The remedies that the text names, the best first."""
+
+    def to_wire(self) -> dict[str, Any]:
+        """Encode as a JSON object."""
+        return {"verdict": self.verdict, "text": self.text, "advice": [it._asdict() for it in self.advice]}
 
 
 def worst_first(problems: Iterable[Problem]) -> list[Problem]:
@@ -115,7 +123,10 @@ def worst_first(problems: Iterable[Problem]) -> list[Problem]:
 def limit_problems(problems: Iterable[Problem]) -> list[Problem]:
     """Return the worst problems that fit in a HEALTH response, each as one line of printable text."""
     return worst_first(
-        Problem(it.verdict, "".join(c if c.isprintable() else " " for c in it.text[:MAX_PROBLEM_CHARS]))
+        Problem(
+            it.verdict, "".join(c if c.isprintable() else " " for c in it.text[:MAX_PROBLEM_CHARS]),
+            it.advice[:MAX_ADVICE],
+        )
         for it in problems
     )[:MAX_PROBLEMS]
 
@@ -125,10 +136,14 @@ def problems_from_wire(value: object) -> list[Problem]:
     """
     if not isinstance(value, list) or len(value) > MAX_PROBLEMS:
         raise errors.ProtocolError(f"a HEALTH response may list at most {MAX_PROBLEMS} problems")
-    if not all(isinstance(row, dict) and all(type(row.get(key)) is str for key in Problem._fields) for row in value):
+    if not all(isinstance(row, dict) and all(type(row.get(key)) is str for key in _REQUIRED) for row in value):
         raise errors.ProtocolError("each problem in a HEALTH response must have a verdict and a text")
     return limit_problems(
-        Problem(row["verdict"] if row["verdict"] in VERDICTS[1:] else "degraded", row["text"]) for row in value
+        Problem(
+            row["verdict"] if row["verdict"] in VERDICTS[1:] else "degraded", row["text"],
+            advice_from_wire(row.get("advice", [])),
+        )
+        for row in value
     )
 
 
@@ -145,6 +160,8 @@ class Health(NamedTuple):
     """Bytes that remain to be copied or moved."""
     time_to_go_s: float | None
     """Estimated time until that is done if nothing else changes; None if unknown."""
+    advice: tuple[tuple[str, Advice], ...] = ()
+    """The remedies, each with the reason that names it."""
 
 
 def evaluate(
@@ -176,8 +193,9 @@ def evaluate(
     absent = sorted([*(one.name for one in down), *unresponsive])
     shortages = [] if shortage is None else [Problem("degraded", shortage.text)]
     of_blocks = block_problems(totals, absent, unreadable_disks)
-    reasons = [it.text for it in worst_first([*shortages, *of_blocks, *problems])]
-    reasons += _member_reasons(down, unresponsive, unaudited, has_takeover=shortage is None or shortage.has_takeover)
+    of_members = _member_problems(down, unresponsive, unaudited, shortage is None or shortage.has_takeover)
+    found = [*worst_first([*shortages, *of_blocks, *problems]), *of_members]
+    reasons = [it.text for it in found]
     reasons += _repair_reasons(counts, totals, eta_s)
     reasons += [f"{name} has no free space for its missing blocks; free up space, or add a node" for name in stalled]
     reasons += [one.text for one in one_way]
@@ -186,7 +204,8 @@ def evaluate(
     if not is_current:
         reasons.append("the audit has not caught up with the latest change yet")
     verdicts = [_verdict(totals, [*down, *unresponsive, *unaudited, *one_way]), *(it.verdict for it in problems)]
-    return Health(max(verdicts, key=VERDICTS.index), tuple(reasons), left_bytes, eta_s)
+    advice = tuple((it.text, remedy) for it in found for remedy in it.advice)
+    return Health(max(verdicts, key=VERDICTS.index), tuple(reasons), left_bytes, eta_s, advice)
 
 
 def _verdict(totals: Figures, unknown: Sequence[object]) -> str:
@@ -258,9 +277,9 @@ def block_problems(totals: Figures, absent: Sequence[str], unreadable_disks: Seq
         yield Problem("degraded", f"{_blocks_are(totals.below_blocks, totals.below_bytes)} under-replicated")
 
 
-def _member_reasons(
+def _member_problems(
     down: Sequence[DownMember], unresponsive: Sequence[str], unaudited: Sequence[str], has_takeover: bool
-) -> Iterable[str]:
+) -> Iterable[Problem]:
     for one in sorted(down, key=lambda one: one.left_s):
         if one.left_s > 0:
             takeover = f"are taken over in {format_duration(one.left_s)} unless it comes back"
@@ -269,11 +288,15 @@ def _member_reasons(
         problem = f"the disk of {one.name} rejects writes, {one.fault}" if one.fault else f"dead: {one.name}"
         if one.fault == NO_WRITABLE_DISK:
             problem = f"on {one.name}, {one.fault}"
-        yield f"{problem}; its shards {takeover}" if has_takeover else problem
+        forget = run("forget", one.name, only_if="gone")
+        advice = (Advice("inspect", one.name),) if one.fault else (Advice("bring-back-node", one.name), forget)
+        yield Problem("degraded", f"{problem}; its shards {takeover}" if has_takeover else problem, advice)
     if unaudited:
-        yield f"{', '.join(unaudited)} started recently, and the first audit is still running"
+        text = f"{', '.join(unaudited)} started recently, and the first audit is still running"
+        yield Problem("degraded", text, (Advice("wait"),))
     if unresponsive:
-        yield f"no answer from {', '.join(sorted(unresponsive))}: these figures omit their missing blocks"
+        text = f"no answer from {', '.join(sorted(unresponsive))}: these figures omit their missing blocks"
+        yield Problem("degraded", text, (Advice("wait"),))
 
 
 def _repair_reasons(counts: Mapping[str, Figures], totals: Figures, eta_s: float | None) -> Iterable[str]:

@@ -73,7 +73,7 @@ class NodeHealth(NamedTuple):
         """Return the body of a HEALTH response."""
         return self.figures.to_wire() | {
             "is_current": self.is_current, "is_done_once": self.is_done_once, "oldest_scrub_s": self.oldest_scrub_s,
-            "lost": [lost._asdict() for lost in self.lost], "problems": [it._asdict() for it in self.problems],
+            "lost": [lost._asdict() for lost in self.lost], "problems": [it.to_wire() for it in self.problems],
             "raft": self.ledger.raft and self.ledger.raft._asdict(), "is_ledger_failing": self.ledger.is_failing,
             "disks": [it._asdict() for it in self.disks], "pending_shards": self.pending_shards,
             "conversions": self.conversions.to_wire(), "lacks_isal": self.lacks_isal,

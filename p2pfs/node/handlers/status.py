@@ -64,7 +64,8 @@ def status(services: Services) -> dict[str, Any]:
     shortage = find_shortage(members, summary.unresponsive, config.cluster.replicas)
     return {
         "verdict": summary.health.verdict, "reasons": [*summary.health.reasons, *warnings],
-        "problems": [it._asdict() for it in summary.problems], "ledger": ledger,
+        "problems": [{"verdict": it.verdict, "text": it.text} for it in summary.problems], "ledger": ledger,
+        "advice": [{"reason": reason} | it._asdict() for reason, it in summary.health.advice],
         "shortage": summary.shortage.text if summary.shortage else "",
         "left_bytes": summary.health.left_bytes, "time_to_go_s": summary.health.time_to_go_s,
         "health": summary.figures.to_wire(), "lost_pins": [lost._asdict() for lost in summary.lost],
