@@ -9,7 +9,7 @@ BIN = .venv/bin
 READY = .venv/.ready
 SOURCES = p2pfs tests setup.py bin/p2pfs-node bin/p2pfs-cli devtools
 
-.PHONY: help venv demo test test-trouble test-damage test-slow test-minio properties bench bench-peers bench-dedup bench-scale soak fuzz chaos kills lowest audit-deps lint format reference deb test-deb test-manual image test-image clean
+.PHONY: help venv demo test test-released test-trouble test-damage test-slow test-minio properties bench bench-peers bench-dedup bench-scale soak fuzz chaos kills lowest audit-deps lint format reference deb test-deb test-manual image test-image clean
 
 help:  ## this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-11s %s\n", $$1, $$2}' Makefile
@@ -36,6 +36,12 @@ test: lint  ## lint, and all tests but those of real nodes in trouble and the sl
 	@# pytest compiles each test file for its asserts, which takes long: once, not in each worker.
 	@test -d tests/__pycache__ || $(BIN)/pytest -q --collect-only >/dev/null
 	$(PYTEST) --ignore=$(TROUBLE)
+
+# They take the released versions from git's history, and would be skipped without it.
+test-released: $(READY)  ## the slow tests of compatibility: released versions beside this one, and rolling upgrades
+	@test "$$(git rev-parse --is-shallow-repository)" = false || { \
+		echo "the released versions are in git's history: use a full clone, or git fetch --unshallow" >&2; exit 1; }
+	$(BIN)/pytest -q -m slow --numprocesses=2 --dist=worksteal tests/released
 
 test-trouble: $(READY)  ## real nodes that fail, fill up, are attacked, join, leave and heal: as long again
 	$(PYTEST) $(TROUBLE)
