@@ -76,10 +76,22 @@ def has_full_sync(path: str) -> bool:
     On FUSE, syncfs succeeds without doing anything, and on mergerfs so does fsync of a directory. The fallback is to
     sync each file after its rename, which makes the underlying file system's journal commit the name too.
     """
+    return _full_sync_type(path) is not None
+
+
+def has_atomic_renames(path: str) -> bool:
+    """Return whether the file system's type alone ensures that a power loss leaves a renamed file one of its names.
+
+    On ext4 that takes a journal, and an overlay may be on any file system. Raises OSError.
+    """
+    return _full_sync_type(path) not in (None, "ext4", "overlay")
+
+
+def _full_sync_type(path: str) -> str | None:
     statfs = (ctypes.c_ulong * 32)()  # larger than struct statfs, whose first field is f_type
     if ctypes.CDLL(None, use_errno=True).statfs(os.fsencode(path), statfs):
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), path)
-    return statfs[0] & 0xFFFFFFFF in _FULL_SYNC
+    return _FULL_SYNC.get(statfs[0] & 0xFFFFFFFF)
 
 
 def file_system_type(path: str) -> str | None:

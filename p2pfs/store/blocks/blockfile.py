@@ -179,12 +179,13 @@ def _write_group_batch(files: Sequence[NewFile], shards: ShardFolders, commit: G
         with commit.durably() as written:
             _step(files, lambda file: file.write(is_buffered=True))
             _step(files, lambda file: written.append(file.fileno()))
+        _step(files, NewFile.uncache)
+        _step(files, NewFile.finish)
+        with contextlib.nullcontext() if commit.has_atomic_renames else commit.durably():
+            _step(files, lambda file: file.rename(shards))
     except OSError as error:
         for file in files:
             file.fail(file.error or error)
-    _step(files, NewFile.uncache)
-    _step(files, NewFile.finish)
-    _step(files, lambda file: file.rename(shards))
 
 
 def _write_batch(files: Sequence[NewFile], shards: ShardFolders, is_durable: bool) -> None:

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 
 from p2pfs.store import layout
-from p2pfs.store.datadir import has_full_sync, make_folder, sync_file_system, sync_folder
+from p2pfs.store.datadir import has_full_sync, make_folder, sync_file_system_of, sync_folder
 
 
 def prepare(data_dir: str) -> None:
@@ -54,13 +55,19 @@ class ShardFolders:
         make_folder(folder)
         self._unsynced.add(folder)
 
-    def sync_all(self) -> None:
-        """Make all directory entries durable, and with `has_full_sync` all file contents too. Raises OSError."""
-        if self.has_full_sync:
-            sync_file_system(self._blocks)
-            return
-        for folder in filter(os.path.isdir, self._durable):
-            sync_folder(folder)
+    @contextlib.contextmanager
+    def syncing_all(self) -> Iterator[None]:
+        """Afterwards, make all directory entries durable, and with `has_full_sync` all contents too. Raises OSError."""
+        fd = os.open(self._blocks, os.O_RDONLY | os.O_DIRECTORY)  # before the writes, whose errors it is to report
+        try:
+            yield
+            if self.has_full_sync:
+                sync_file_system_of(fd)
+            else:
+                for folder in filter(os.path.isdir, self._durable):
+                    sync_folder(folder)
+        finally:
+            os.close(fd)
 
     def sync(self, folders: Iterable[str]) -> None:
         """Make sure that these directories survive a crash. Raises OSError."""

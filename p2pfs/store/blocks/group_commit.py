@@ -6,6 +6,9 @@ one of its two names. The next start therefore verifies the files in `incoming/`
 
 On XFS and on ext4 with a journal, each file is synced, which takes one commit of the journal for all. Other file
 systems get a `syncfs`. That also writes every changed directory and inode to its place, at up to two seeks a block.
+
+Without a journal, ext4 writes the two directories of a rename separately, and a power loss between them leaves the file
+with neither name. There, the writers share a second sync after their renames.
 """
 
 from __future__ import annotations
@@ -22,7 +25,7 @@ from dataclasses import dataclass, field
 from p2pfs.core.ipld.multihash import Multihash, matches
 from p2pfs.core.protocol.wire import MAX_BLOCK
 from p2pfs.store import layout
-from p2pfs.store.datadir import has_full_sync, make_folder, sync_file_system_of
+from p2pfs.store.datadir import has_atomic_renames, has_full_sync, make_folder, sync_file_system_of
 
 FULL_GROUP = 32
 """A group with this many files waits for no more."""
@@ -76,6 +79,8 @@ class GroupCommit:
         """Three quarters of the most writers that recently waited at one time. It is halved when they do not come."""
         make_folder(folder)
         self._has_journal = has_journal(folder)
+        self.has_atomic_renames = self._has_journal or has_atomic_renames(folder)
+        """If not, a rename out of `folder` must happen within `durably` too."""
 
     @contextlib.contextmanager
     def durably(self) -> Iterator[list[int]]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+import tempfile
 import time
 
 from p2pfs import errors
@@ -20,7 +21,6 @@ class MountCheck:
     def __init__(self, path: str) -> None:
         """Record the identity of the directory that is at `path` now. Raises OSError."""
         self._path = path
-        self._probe_path = os.path.join(path, f"probe{TEMP_SUFFIX}")
         self._device_and_inode = _identify(path)
         self._probed_at = time.monotonic()
         self._fault = ""
@@ -53,13 +53,10 @@ class MountCheck:
 
     def _probe_write(self) -> str:
         try:
-            fd = os.open(self._probe_path, os.O_WRONLY | os.O_CREAT, 0o600)
-            try:
-                os.write(fd, b"x")
-                os.fsync(fd)
-            finally:
-                os.close(fd)
-                os.unlink(self._probe_path)
+            # Several threads may probe at once, so each has a file of its own. It has no name that a crash could leave.
+            with tempfile.TemporaryFile(buffering=0, suffix=TEMP_SUFFIX, dir=self._path) as file:
+                file.write(b"x")
+                os.fsync(file.fileno())
         except OSError as error:
             return "" if error.errno in _RESOURCE_ERRNOS else (error.strerror or str(error)).lower()
         return ""

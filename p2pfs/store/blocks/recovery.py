@@ -36,10 +36,10 @@ class Recovery:
         """Put the blocks into place, durably. Return False if the last shutdown was clean, and left nothing to do."""
         if not (self._move_incoming() or self._wal.needs_replay or is_unclean):
             return False
-        failures = sum(not self._replay(block, data) for block, data in self._wal.replay())
         # After an unclean shutdown, a block may have been renamed without its directory being synced. `has` will report
         # it from now on, so it must be made durable.
-        self._shards.sync_all()
+        with self._shards.syncing_all():
+            failures = sum(not self._replay(block, data) for block, data in self._wal.replay())
         if not failures:
             self._wal.clear()
         return True
@@ -111,7 +111,7 @@ class Recovery:
             self._listing.reindex(block)
             return True
         new = NewFile(path, os.path.join(self._temp, layout.block_name(block)), data)
-        blockfile.write_files([new], self._shards, is_durable=self._shards.has_full_sync)  # `sync_all` follows
+        blockfile.write_files([new], self._shards, is_durable=self._shards.has_full_sync)  # `run` syncs them
         self._listing.reindex(block)
         return new.error is None
 
@@ -121,4 +121,6 @@ def _has_content(path: str, data: memoryview) -> bool:
     if info is None or not stat.S_ISREG(info.st_mode):
         return False
     with open(path, "rb") as file:
+        # After a failed write, the page cache still has the content that the disk lacks. This drops it.
+        group_commit.start_writeback(file.fileno())
         return file.read(MAX_SMALL + 1) == data

@@ -15,7 +15,7 @@ import threading
 from collections.abc import Iterable, Iterator
 
 from p2pfs.core.ipld.multihash import DIGEST_SIZES, Multihash, matches
-from p2pfs.store.datadir import make_folder, sync_file_system, sync_folder
+from p2pfs.store.datadir import make_folder, sync_file_system_of, sync_folder
 
 log = logging.getLogger(__name__)
 
@@ -96,13 +96,12 @@ class WriteAheadLog:
             self._retiring = threading.Thread(target=self._retire, args=(previous,), name="recent", daemon=True)
             self._retiring.start()
         self._number += 1
-        self._log = _WalFile(self._path(self._number))
+        self._log = _WalFile(self._path(self._number), self._blocks)
         sync_folder(self._folder)
 
     def _retire(self, wal_file: _WalFile) -> None:
-        wal_file.close()
         try:
-            sync_file_system(self._blocks)
+            wal_file.close(syncs_blocks=True)
             os.unlink(wal_file.path)
         except OSError as error:
             log.warning("%s is kept for the next start: %s", wal_file.path, error)
@@ -131,11 +130,17 @@ class WriteAheadLog:
 class _WalFile:
     """An append-only log file. It must be kept until the files of all its blocks have been written."""
 
-    def __init__(self, path: str) -> None:
-        """Raises OSError."""
+    def __init__(self, path: str, blocks: str) -> None:
+        """`blocks` is the directory of the block files. Raises OSError."""
         self.path = path
         self.size = 0
-        self._fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_APPEND, 0o600)
+        # A descriptor that is opened after a write error misses it, once any other `syncfs` has reported it.
+        self._blocks_fd = os.open(blocks, os.O_RDONLY | os.O_DIRECTORY)
+        try:
+            self._fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_APPEND, 0o600)
+        except OSError:
+            os.close(self._blocks_fd)
+            raise
         self._writers = 0
         self._writer_done = threading.Condition()
 
@@ -154,11 +159,16 @@ class _WalFile:
             self._writers -= 1
             self._writer_done.notify_all()
 
-    def close(self) -> None:
-        """Wait for all writers to `release`, then close the file."""
+    def close(self, syncs_blocks: bool = False) -> None:
+        """Wait for all writers to `release`, sync their files if asked to, and close the log. Raises OSError."""
         with self._writer_done:
             self._writer_done.wait_for(lambda: not self._writers)
-        os.close(self._fd)
+        try:
+            os.close(self._fd)
+            if syncs_blocks:
+                sync_file_system_of(self._blocks_fd)
+        finally:
+            os.close(self._blocks_fd)
 
 
 def _records(view: memoryview) -> Iterator[Block]:

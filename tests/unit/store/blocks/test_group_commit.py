@@ -1,5 +1,6 @@
 """Group commit: the order of its system calls, failed syncs, and what a start makes of `incoming`."""
 
+import contextlib
 import errno
 import os
 import signal
@@ -10,6 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from devtools.harness import loop_disk
 from devtools.harness.cluster import wait_until
 from p2pfs import errors
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
@@ -38,6 +40,7 @@ class Writers:
 
     def __init__(self, folder, has_journal, monkeypatch, pool):
         monkeypatch.setattr(group_commit, "has_journal", lambda path: has_journal)
+        monkeypatch.setattr(group_commit, "has_atomic_renames", lambda path: True)
         self.store, self.pool, self.synced = open_store(folder), pool, set()
         self.calls, self.permits, self.error = [], threading.Semaphore(0), None
         self._covered, rename = [], os.rename
@@ -99,6 +102,28 @@ def test_a_failed_sync_fails_every_writer_of_its_group_only(writers, tmp_path):
     writers.error = None
     writers.permits.release()
     assert put(writers.store, OTHERS[0])
+
+
+def test_without_a_journal_a_block_is_acknowledged_only_after_its_rename_is_synced(tmp_path, monkeypatch):
+    with contextlib.ExitStack() as stack:
+        try:
+            disk = stack.enter_context(loop_disk.disk(tmp_path, "ext2", 16 << 20))
+        except loop_disk.NoDisk as error:
+            pytest.skip(str(error))
+        store, synced, failing = open_store(disk), set(), []
+        stack.callback(store.close)
+
+        def sync(fd):
+            synced.update(names := {path.name for path in disk.glob("disk/blocks/*/*")})
+            if names & {*failing}:
+                raise OSError(errno.EIO, os.strerror(errno.EIO))
+
+        monkeypatch.setattr(group_commit, "sync_file_system_of", sync)
+        assert put(store, FIRST) and block_name(FIRST) in synced
+        failing.append(block_name(OTHERS[0]))
+        with pytest.raises(errors.NoSpace):
+            put(store, OTHERS[0])
+        assert not store.has(OTHERS[0])
 
 
 KILLED_BEFORE_RENAME = """
