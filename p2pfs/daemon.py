@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, Any
 import docopt
 
 from p2pfs import errors, green, ini, logs, terminal
-from p2pfs.config import Config, load, merge_reloadable, new_secret, override_warnings, to_ini
+from p2pfs.config import Config, absent_disks, load, merge_reloadable, new_secret, override_warnings, to_ini
 from p2pfs.core.auth.invitation import MAX_TEXT
 from p2pfs.systemd import Notifier
 from p2pfs.version import VERSION
@@ -164,13 +164,20 @@ def _command(arguments: dict[str, Any]) -> int:
         is_default = path is None and not overrides
         _write_stdout(to_ini(None if is_default else load(path, overrides)))
     elif arguments["--check-config"]:
-        load(path, overrides)
-        for line in override_warnings(path, overrides):
-            print(terminal.message(line), file=sys.stderr)
-        _write_stdout(f"{path}: good\n")
+        _check_config(path, overrides)
     else:
         _run(path, overrides)
     return 0
+
+
+def _check_config(path: str, overrides: list[str]) -> None:
+    """An absent disk is no error: the service runs this before each reload, which must work while a disk is out."""
+    config = load(path, overrides)
+    absent = absent_disks(config)
+    for line in (*override_warnings(path, overrides), *absent):
+        print(terminal.message(line), file=sys.stderr)
+    lacking = f"valid, but {len(absent)} of {len(set(config.storage.disks))} disks cannot be used now"
+    _write_stdout(f"{path}: {lacking if absent else 'good'}\n")
 
 
 def _open_standard_fds() -> None:

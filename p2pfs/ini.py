@@ -23,9 +23,9 @@ QUOTES = ('""', "''", "“”", "„“", "\u2018\u2019", "«»")
 PADDING = " \t\r\n\xa0\ufeff"
 """What editors leave around a name or value, including a byte-order mark."""
 _COMMENT = re.compile(r"\s[#;]")
-_INLINE_COMMENT_HINT = "a comment needs a line of its own; after a value it is part of the value"
+INLINE_COMMENT_HINT = "a comment needs a line of its own; after a value it is part of the value"
 _PATH_MISTAKES = (
-    (_COMMENT, _INLINE_COMMENT_HINT),
+    (_COMMENT, INLINE_COMMENT_HINT),
     # A placeholder that a shell, systemd, configparser, a template or the reader of a manual should have replaced.
     (re.compile(r"(?:^|/)(\$\w{1,24}|\$?\{[^/]{1,24}\}|%\w|%\(\w{1,24}\)s|<[^/]{1,24}>)(?=/|$)"),
      "{} is not expanded here; use ~ for the home directory, or an absolute path"),
@@ -159,11 +159,15 @@ def read_value(text: str, parse: Callable[[str], T]) -> T:
     text = text.strip().strip(PADDING)
     try:
         return parse(text)
-    except errors.UsageError:
+    except errors.UsageError as error:
         if text[:1] + text[-1:] in QUOTES and len(text) > 1:
-            return parse(text[1:-1])
+            try:
+                return parse(text[1:-1])
+            except errors.UsageError as unquoted_error:
+                # Several pairs of quotes belong to the entries of a list.
+                raise (error if unquote(text) == text else unquoted_error) from None
         if _COMMENT.search(text):
-            raise errors.UsageError(_INLINE_COMMENT_HINT) from None
+            raise errors.UsageError(INLINE_COMMENT_HINT) from None
         raise
 
 

@@ -1,6 +1,6 @@
 """Node configuration: the option table (`options`), and how it is loaded (`loading`) and printed (`printing`)."""
 
-from p2pfs.config.loading import load, merge_reloadable, override_warnings
+from p2pfs.config.loading import absent_disks, load, merge_reloadable, override_warnings
 from p2pfs.config.options import ALL_OPTIONS, CLUSTER_WIDE, Config, Option, default_data_dir
 from p2pfs.config.render_ini_and_docs import to_ini, to_markdown
 from p2pfs.config.value_types import Secret, is_loopback, new_secret, spellings, split_address
@@ -11,6 +11,7 @@ __all__ = [
     "Config",
     "Option",
     "Secret",
+    "absent_disks",
     "default_data_dir",
     "is_loopback",
     "load",

@@ -8,6 +8,7 @@ from __future__ import annotations
 import dataclasses
 import os
 import re
+import stat
 from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
@@ -95,6 +96,23 @@ def override_warnings(path: str, overrides: Iterable[str] = (), environ: Mapping
             shown = [option.kind.logged(value) for value in values]
             lines.append(f"{written.location}: {name} = {shown[0]} is overridden: {effective.location} sets {shown[1]}")
     return sorted(lines)
+
+
+def absent_disks(config: Config) -> list[str]:
+    """Return a line for each entry of `[storage] disks` that is not a directory now."""
+    lines = []
+    for path in dict.fromkeys(config.storage.disks):
+        try:
+            reason = "" if stat.S_ISDIR(path.stat().st_mode) else "it is not a directory"
+        except FileNotFoundError:
+            reason = "it does not exist; mount its disk, or create the directory on it"
+            if re.search(r"[\s;]", str(path)):
+                reason += "; if these are several paths, separate them by commas"
+        except OSError as error:
+            reason = (error.strerror or str(error)).lower()
+        if reason:
+            lines.append(f"storage.disks: {path}: {reason}")
+    return lines
 
 
 # --- sources -------------------------------------------------------------------------------------------

@@ -328,7 +328,7 @@ class GatewaySection:
         reloadable=True,
     )
     names: str = _option(
-        value_types.word("names such as files.example.org, with a space between two; or empty", "([a-z0-9. -]+)?"), "",
+        value_types.host_names("files.example.org"), "",
         """Host names accepted for requests without a token, besides IP addresses and local network names. Other names
         are refused to prevent DNS rebinding.""",
         reloadable=True,
@@ -362,7 +362,7 @@ class S3Section:
         reloadable=True,
     )
     domains: str = _option(
-        value_types.word("names such as s3.example.org, with a space between two; or empty", "([a-z0-9. -]+)?"), "",
+        value_types.host_names("s3.example.org"), "",
         "Domains for virtual-hosted-style requests: BUCKET.s3.example.org. Path-style requests always work.",
         reloadable=True,
     )
@@ -373,8 +373,7 @@ class S3Section:
         reloadable=True,
     )
     website_domains: str = _option(
-        value_types.word("names such as sites.example.net, with a space between two; or empty", "([a-z0-9. -]+)?"),
-        "localhost",
+        value_types.host_names("sites.example.net"), "localhost",
         """Domains for websites: BUCKET.sites.example.net. A bucket such as www.example.net is also served under its
         own name.""",
         reloadable=True,

@@ -104,6 +104,13 @@ def _markdown() -> Iterator[str]:
         "HOST may be an IPv6 address in brackets. With port 0 in `listen` the system chooses one. "
         "Options with an empty default are optional."
     )
+    yield (
+        "The entries of a list are separated by commas or lines. Spaces, semicolons, quotes and the brackets of JSON "
+        "are understood too, and except in `webhooks`, `/mnt/disk{1...4}`, `{01..12}`, `{a...d}` and `{a,b}` are "
+        "expanded. A space or semicolon ends a path only before `/`, `~/`, `./` or a quote, and a name that exists is "
+        "taken as written. Patterns such as `/mnt/*` are refused, because they also match empty mount points. "
+        "`--check-config` names the `disks` that are absent, but exits with 0, since a node starts without them."
+    )
     for section, cls in SECTIONS.items():
         yield f"## [{section}]"
         yield cls.__doc__ or ""

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Generic, TypeVar
 
 from p2pfs import errors, ini, units
+from p2pfs.config import lists
 
 T = TypeVar("T")
 
@@ -198,12 +199,21 @@ def _optional(parse: Callable[[str], str]) -> Callable[[str], str]:
     return lambda text: parse(text) if text else ""
 
 
-def _parse_addresses(text: str) -> tuple[str, ...]:
-    return tuple(dict.fromkeys(map(ADDRESS.parse, re.split(r"[\s,]+", text.strip(" ,\n"))))) if text else ()
+def _list_of(parse: Callable[[str], str]) -> Callable[[str], tuple[str, ...]]:
+    def parse_all(text: str) -> tuple[str, ...]:
+        lists.refuse_comment(text)
+        return tuple(dict.fromkeys(map(parse, lists.words(text))))
+
+    return parse_all
 
 
-def _parse_networks(text: str) -> tuple[str, ...]:
-    return tuple(dict.fromkeys(map(_parse_network, text.replace(",", " ").split())))
+def host_names(example: str) -> Kind[str]:
+    """Return a type for a list of host names, parsed to a string with a space between two."""
+    def parse(text: str) -> str:
+        return _checked(text.lower(), "[a-z0-9.-]+", f"names such as {example}, without a scheme, a port or a *")
+
+    allowed = f"names such as {example}, separated by commas or spaces; or empty"
+    return Kind("text", allowed, lambda text: " ".join(_list_of(parse)(text)))
 
 
 def _parse_network(text: str) -> str:
@@ -223,7 +233,7 @@ def _parse_path(text: str) -> Path:
 
 
 def _parse_paths(text: str) -> tuple[Path, ...]:
-    return tuple(_parse_path(it.strip()) for it in re.split("[,\n]", text) if it.strip())
+    return tuple(map(Path, lists.paths(text)))
 
 
 def _parse_mode(text: str) -> int:
@@ -251,8 +261,10 @@ LISTEN = Kind("address", "HOST:PORT or [IPv6]:PORT; port 0 lets the system choos
 OPTIONAL_LISTEN = Kind(
     "address", "HOST:PORT or [IPv6]:PORT, or empty; port 0 lets the system choose", _optional(_parse_listen)
 )
-ADDRESSES = Kind[tuple[str, ...]]("addresses", "HOST:PORT, separated by commas or spaces", _parse_addresses, ", ".join)
-NETWORKS = Kind[tuple[str, ...]]("networks", NETWORKS_ALLOWED, _parse_networks, ", ".join)
+ADDRESSES = Kind[tuple[str, ...]](
+    "addresses", "HOST:PORT, separated by commas or spaces", _list_of(ADDRESS.parse), ", ".join
+)
+NETWORKS = Kind[tuple[str, ...]]("networks", NETWORKS_ALLOWED, _list_of(_parse_network), ", ".join)
 PATH = Kind[Path]("path", PATH_ALLOWED, _parse_path)
 PATHS = Kind[tuple[Path, ...]](
     "paths", "paths, separated by commas; or empty", _parse_paths, lambda paths: ", ".join(map(str, paths))

@@ -8,7 +8,8 @@ from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import urlsplit
 
-from p2pfs import errors
+from p2pfs import errors, ini
+from p2pfs.config import lists
 from p2pfs.config.value_types import PATH, Kind
 
 DISCARD = "discard"
@@ -16,6 +17,8 @@ DISCARD = "discard"
 MAX_WEBHOOKS = 64
 ALLOWED = "NAME URL [token_file=PATH] [ca_file=PATH], separated by commas or lines; or empty"
 _FILES = ("token_file", "ca_file")
+_BETWEEN_WEBHOOKS = re.compile(rf"""[,\n]|;(?= ?["']?[\w.-]{{1,63}} ["']?(?:https?://|{DISCARD}))""")
+"""A URL may contain a semicolon, so one separates only before another name and URL."""
 
 
 class Webhook(NamedTuple):
@@ -31,7 +34,8 @@ class Webhook(NamedTuple):
 
 
 def _parse_all(text: str) -> tuple[Webhook, ...]:
-    webhooks = tuple(_parse(*entry.split()) for entry in re.split("[,\n]", text) if entry.strip())
+    entries = (ini.unquote(it.strip()).split() for it in _BETWEEN_WEBHOOKS.split(lists.unwrap(text)))
+    webhooks = tuple(_parse(*map(ini.unquote, words)) for words in entries if words)
     if not len(webhooks) == len({it.name for it in webhooks}) <= MAX_WEBHOOKS:
         raise errors.UsageError(f"there may be up to {MAX_WEBHOOKS} webhooks, with different names")
     return webhooks

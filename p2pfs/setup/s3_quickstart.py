@@ -5,14 +5,13 @@ from __future__ import annotations
 import contextlib
 import logging
 import os
-import re
 import time
 from collections.abc import Mapping, MutableMapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from p2pfs import errors, ini
-from p2pfs.config import ALL_OPTIONS, Config, new_secret
+from p2pfs.config import ALL_OPTIONS, Config, lists, new_secret
 from p2pfs.core.auth import key_format
 from p2pfs.core.master_keys import key_text
 from p2pfs.core.meta.buckets import creation, is_bucket_name
@@ -97,8 +96,8 @@ def _pop_value(environ: MutableMapping[str, str], name: str) -> str:
 def _pop_buckets(environ: MutableMapping[str, str], variable: str) -> dict[str, str]:
     """Return the policy of each bucket in a list. Only Bitnami's variable has items of the form NAME:POLICY."""
     buckets = {}
-    for item in re.findall(r"[^,;\s]+", ini.unquote(environ.pop(variable, "").strip(ini.PADDING))):
-        name, policy = ini.unquote(item), ""
+    for name in lists.words(environ.pop(variable, "").strip(ini.PADDING)):
+        policy = ""
         if variable.startswith(minio_variables.PREFIX):
             name, _, policy = name.partition(":")
         if not is_bucket_name(name):

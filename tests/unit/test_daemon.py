@@ -50,6 +50,12 @@ def test_check_config() -> None:
     assert done.stderr == "p2pfs-node: error: -o: [node] has no option lisen; did you mean listen?\n"
 
 
+def test_check_config_names_absent_disks_but_lets_a_reload_go_on() -> None:
+    done = run("-c", "conf/node.ini", "--check-config", P2PFS_STORAGE_DISKS="/tmp /absent{1...2}")
+    assert (done.returncode, done.stdout) == (0, "conf/node.ini: valid, but 2 of 3 disks cannot be used now\n")
+    assert re.findall("(/.*): it does not exist", done.stderr) == ["/absent1", "/absent2"]
+
+
 def test_new_secret_is_new_and_alone_on_standard_output() -> None:
     first, second = run("--new-secret"), run("--new-secret")
     assert re.fullmatch("[0-9a-f]{64}\n", first.stdout)
