@@ -9,7 +9,7 @@ BIN = .venv/bin
 READY = .venv/.ready
 SOURCES = p2pfs tests setup.py bin/p2pfs-node bin/p2pfs-cli devtools
 
-.PHONY: help venv demo test test-released test-trouble test-damage test-slow test-minio properties bench bench-peers bench-dedup bench-scale soak fuzz chaos kills lowest audit-deps lint format reference deb test-deb test-manual image test-image clean
+.PHONY: help venv demo test test-released test-trouble test-damage test-slow test-minio properties bench bench-peers bench-dedup bench-scale soak fuzz chaos accidents kills lowest audit-deps lint format reference deb test-deb test-manual image test-image clean
 
 help:  ## this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-11s %s\n", $$1, $$2}' Makefile
@@ -77,6 +77,10 @@ bench-peers: $(READY)  ## the same S3 jobs with p2pfs, MinIO, Garage and Seaweed
 # ARGS: make chaos ARGS='--minutes=30 --seed=7'
 chaos: $(READY)  ## seven nodes, users, S3 clients and seeded faults; every promise checked (docs/TESTING.md)
 	$(BIN)/python -m devtools.chaos $(ARGS)
+
+# ARGS: make accidents ARGS='--seeds=200 --first=0 --jobs=4 --keep=DIR'
+accidents: $(READY)  ## an operator with small disks has accidents and follows the advice; needs root (docs/TESTING.md)
+	$(BIN)/python -m devtools.accidents $(ARGS)
 
 kills: $(READY)  ## 1000 rounds of kill -9 at random moments of stores (docs/TESTING.md)
 	$(BIN)/python -m devtools.kills $(ARGS)
