@@ -52,6 +52,8 @@ class Content:
     def __init__(self, site: Site, seed: int) -> None:
         self.items: list[Item] = []
         self._site = site
+        self.most_nodes = 1 if site.layout.has_parity else len(site.layout.disks_mib) - 1
+        """The limit on promises about machines. Replicas may survive two of three, but become stripes that do not."""
         self._seed = seed
         self._numbers = itertools.count(1)
         self._census = Census(site)
@@ -70,7 +72,7 @@ class Content:
                 else:
                     receipt = client.store(io.BytesIO(data), name=name)
                     cid, (disks, nodes) = receipt.cid, (receipt.survives or [receipt.replicas - 1] * 2)[:2]
-                    promised = Losses(max(disks, QUORUM.disks), nodes)
+                    promised = Losses(max(disks, QUORUM.disks), min(nodes, self.most_nodes))
         except (errors.P2pfsError, ConnectionError) as error:
             raise NotStored(f"store of {size} bytes: {error}") from error
         self.items.append(item := Item(name, cid, size, hashlib.sha256(data).digest(), promised, "its receipt"))
@@ -97,6 +99,12 @@ class Content:
         for item in self.items:
             nodes = max(0, item.promised.nodes - 1)
             item.promised = Losses(nodes if is_machine else max(0, item.promised.disks - 1), nodes)
+
+    def allow_stripes(self) -> None:
+        """Lower the promises to what parity can give, because the operator asks for it."""
+        self.most_nodes = min(1, self.most_nodes)
+        for item in self.items:
+            item.promised = item.promised._replace(nodes=min(item.promised.nodes, self.most_nodes))
 
     def promise(self, losses: Losses, by: str) -> None:
         """Record a promise for all items."""

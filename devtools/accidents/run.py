@@ -91,7 +91,7 @@ class Run:
         for machine in self._site.machines:
             if not machine.is_running or len(machine.mounted) < len(machine.bays):
                 return "noticed", f"{machine.name} is down or lacks a disk"
-        nodes = min(self._layout.losses, len(self._site.machines) - 1)
+        nodes = min(self._layout.losses, len(self._site.machines) - 1, self._content.most_nodes)
         for status in statuses:
             nodes = min(nodes, ((status["stripes"] or {}).get("survival") or {"nodes": nodes})["nodes"])
         claimed, machine = Losses(self._layout.losses, nodes), self._rng.choice(self._site.machines)
@@ -154,6 +154,8 @@ class Run:
         """Convert everything. If that has to wait, follow the advice meanwhile."""
         to_parity = (self._rng.random() < 0.75) != self._layout.has_parity
         policy = f"--parity={self._layout.code}" if to_parity else f"--replicas={self._layout.losses + 1}"
+        if to_parity:
+            self._content.allow_stripes()
         end = time.monotonic() + HEAL_S
         while True:
             done = self._site.running[0].node.cli("--timeout=3s", "convert", "--wait", policy, check=False)
