@@ -33,13 +33,13 @@ def unwrap(text: str) -> str:
     text = ini.unquote(text.strip())
     if text[:1] + text[-1:] in _BRACKETS:
         text = text[1:-1]
-    return re.sub(r"(?m)^[ \t]*- |\\$", "", text)
+    return re.sub(r"(?m)^[ \t]*- |\\(?=\n)", "", text)
 
 
 def words(text: str) -> list[str]:
     """Return the entries of a list whose entries contain no spaces, commas or semicolons."""
     entries = re.findall(rf"(?:{_CHOICES}|[^\s,;])+", unwrap(text))
-    return _expand_all(map(ini.unquote, entries))
+    return [it for it in _expand_all(map(ini.unquote, entries)) if it != "-"]
 
 
 def refuse_comment(text: str) -> None:

@@ -35,7 +35,8 @@ def test_spellings_of_two_disks(read, text):
 
 
 @pytest.mark.parametrize(("text", "paths"), [
-    ("[]", []), ('""', []), ("/d{08...10}/p", ["/d08/p", "/d09/p", "/d10/p"]),
+    ("[]", []), ("/a\\", ["/a\\"]),
+    ('""', []), ("/d{08...10}/p", ["/d08/p", "/d09/p", "/d10/p"]),
     ("/{a...b}{9...10}", ["/a9", "/a10", "/b9", "/b10"]),
     ("/m/My Disk/p /m/Bob's (2)", ["/m/My Disk/p", "/m/Bob's (2)"]), ("/m/a;b, /m/c[1]?", ["/m/a;b", "/m/c[1]?"]),
 ])
