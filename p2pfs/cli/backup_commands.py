@@ -50,7 +50,7 @@ def _advise_on_master_keys(call: Invocation, needed: set[str]) -> None:
 
 
 def import_buckets(call: Invocation) -> int:
-    """Import a backup. Exits with 1 if a row could not be written; newer data in the cluster is not a failure."""
+    """Import a backup. Exits with 1 if a row or a bucket's settings were not restored; newer objects are no failure."""
     with call.output.progress("import") as progress:
         result = call.client.import_buckets(
             call.options["BACKUP"], call.options["SCOPE"], force=call.options["--force"],
@@ -61,7 +61,12 @@ def import_buckets(call: Invocation) -> int:
         call.output.finding(f"ignored {plural(result.ignored_lines, 'line')} after the last checkpoint")
     if failed := result.skipped + result.missing:
         call.output.finding(f"{plural(failed, 'row')} could not be imported; fix the cause, and import again")
-    return int(bool(failed))
+    if result.kept_settings:
+        call.output.finding(
+            f"the settings of {plural(result.kept_settings, 'bucket')} were not restored, so its policy, encryption or "
+            "lifecycle rules may differ from the backup's; set them with an S3 client, or import with --force"
+        )
+    return int(bool(failed or result.kept_settings))
 
 
 def ledger(call: Invocation) -> int:

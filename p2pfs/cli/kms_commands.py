@@ -61,6 +61,8 @@ def _export(call: Invocation) -> int:
     form = "under your passphrase" if encrypt else "not encrypted"
     call.output.result(jsonable(result), f"{result.path}: {plural(result.versions, 'version')} of master keys, {form}")
     call.output.remark("keep it apart from the disks and their backups, and export again after each new version")
+    if result.set_aside:
+        call.output.finding(f"the earlier file cannot be read as an export, and is kept as {result.set_aside}")
     if result.missing:
         call.output.finding(f"the file lacks {', '.join(result.missing)}, which no reachable member has")
     return int(bool(result.missing))

@@ -185,7 +185,7 @@ def plan_write(table: RestoreTarget, row: Row, policy: MergePolicy) -> RestorePl
     """Plan the restore of a row that has passed `check`."""
     kind = row.row_key.kind
     if kind == BUCKET:
-        return _write_bucket(table.row(row.row_key), row, policy)
+        return _write_bucket(table, row, policy)
     if kind in KEY_KINDS:
         return _write_key(table, row, policy)
     if kind in registry.KINDS:
@@ -214,8 +214,8 @@ def plan_removal(table: RestoreTarget, conflict: Row, seq: int) -> RestorePlan:
     if target is None:
         return RestorePlan(UNCHANGED)
     if row_key.kind not in (OBJECT, VERSION):
-        empty = ((OBJECT, row_key.key), (VERSION, row_key.key)) if row_key.kind == BUCKET else ()
-        if any(table.after(RowKey(kind, name, "", MIN_VERSION), 1) for kind, name in empty):
+        empty = _contents(row_key) if row_key.kind == BUCKET else ()
+        if _has_rows(table, empty):
             return RestorePlan(KEPT, "the bucket is not empty")
         change = Txn(((row_key, None),), ((row_key, seq),), empty)
         return RestorePlan(REMOVED, "", change, () if is_transient(row_key.kind) else (target,))
@@ -273,9 +273,26 @@ def _write_key(table: RestoreTarget, row: Row, policy: MergePolicy) -> RestorePl
     return plan._replace(change=Txn((*plan.change.rows, *removals), seen), displaced=existing)
 
 
-def _write_bucket(current: Row | None, row: Row, policy: MergePolicy) -> RestorePlan:
-    if current is not None:
-        old, new = value_of(current), value_of(row)
+def _contents(bucket: RowKey) -> tuple[tuple[str, str], ...]:
+    return (OBJECT, bucket.key), (VERSION, bucket.key)
+
+
+def _has_rows(table: RestoreTarget, groups: tuple[tuple[str, str], ...]) -> bool:
+    return any(table.after(RowKey(kind, name, "", MIN_VERSION), 1) for kind, name in groups)
+
+
+def _is_placeholder(existing: dict[str, Any], restored: dict[str, Any]) -> bool:
+    """Return whether a bucket only has the name of the restored one, as when a container's variables have made it."""
+    is_bare = existing.keys() <= {"at", "policy"} and existing.get("policy") in (None, restored.get("policy"))
+    return is_bare and existing.get("at") != restored["at"]
+
+
+def _write_bucket(table: RestoreTarget, row: Row, policy: MergePolicy) -> RestorePlan:
+    if (current := table.row(row.row_key)) is not None:
+        old, new, contents = value_of(current), value_of(row), _contents(row.row_key)
+        # Objects that were written meanwhile must not come under another bucket's policy or lifecycle rules.
+        if _is_placeholder(old, new) and not _has_rows(table, contents):
+            return RestorePlan(RESTORED, "", _put(current, row).change._replace(empty=contents))
         if {**old, "at": 0} == {**new, "at": 0}:
             return _unchanged(current)
         if old.get("lock") and not new.get("lock"):

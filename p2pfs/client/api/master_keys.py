@@ -5,17 +5,21 @@ from __future__ import annotations
 import contextlib
 import os
 import time
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from p2pfs import errors
 from p2pfs.client import part_files
 from p2pfs.client.api.base import ClientBase
 from p2pfs.client.argument_checks import checks_arguments
+from p2pfs.client.extra_fields import ExtraFields
 from p2pfs.client.json_parsing import parse
 from p2pfs.client.part_files import local_errors, local_path
 from p2pfs.client.reports import KeyWarning
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.core.protocol import wire
+
+if TYPE_CHECKING:
+    from p2pfs.core.master_keys.key_text import Key
 
 POLL_S = 0.5
 
@@ -44,13 +48,18 @@ class MasterKeys(NamedTuple):
     warnings: list[KeyWarning]
 
 
-class ExportedKeys(NamedTuple):
-    """The result of exporting the master keys."""
-
+class _ExportedKeys(NamedTuple):
     path: str
     versions: int
     missing: list[str]
     """The versions that no reachable member has, and that the file therefore lacks."""
+
+
+class ExportedKeys(ExtraFields, _ExportedKeys):
+    """The result of exporting the master keys."""
+
+    set_aside: str = ""
+    """The new path of the file that was in its place, if that could not be read as an export."""
 
 
 class ImportedKeys(NamedTuple):
@@ -115,7 +124,10 @@ class MasterKeysApi(ClientBase):
     ) -> ExportedKeys:
         """Write all master keys to a private file; with `encrypt`, under the client's passphrase.
 
-        Raises NotFound if there are none, and Refused for a symbolic link, or if the file exists without `force`.
+        `force` replaces an earlier export if the new one has all of its keys, and sets any other file aside.
+
+        Raises NotFound if there are none. Raises Refused for a symbolic link, if the file exists without `force`, and
+        if it is an export that has other keys, is damaged, or has another passphrase.
         """
         from p2pfs.core.master_keys import key_text
         from p2pfs.crypt import key_export
@@ -132,10 +144,46 @@ class MasterKeysApi(ClientBase):
         if not keys:
             raise errors.NotFound("no reachable member has a master key; nothing was written")
         text = key_text.encode(keys)
-        _write_private(target, text if passphrase is None else key_export.encrypt(text, passphrase), force)
+        data = text if passphrase is None else key_export.encrypt(text, passphrase)
+        is_unknown = force and os.path.exists(target) and not self._may_replace(target, keys)
+        set_aside = _set_aside(target) if is_unknown else ""
+        _write_private(target, data, force)
         with contextlib.suppress(errors.Unreachable, errors.DeadlinePassed):  # no majority: only the warning stays
             self._ask_kms(deadline, do="exported", fingerprints=[key.fingerprint for key in keys])
-        return ExportedKeys(target, len(keys), export.missing)
+        return ExportedKeys(target, len(keys), export.missing, set_aside=set_aside)
+
+    def _may_replace(self, path: str, keys: list[Key]) -> bool:
+        """Return whether `keys` are known to include all that a file has. Raises Refused if it is an export with more.
+        """
+        from p2pfs.core.master_keys import key_text
+
+        remedy = "so it is not replaced; keep it, and export to another file"
+        try:
+            data = self._read_keys(path)
+        except errors.UsageError:  # no passphrase was given
+            return False
+        except errors.Corrupt as error:
+            raise errors.Refused(f"{path} cannot be compared with the new export ({error}), {remedy}") from None
+        old, new = key_text.parse(data), {key.fingerprint for key in keys}
+        if lacking := [f"{key.name} version {key.version}" for key in old.keys if key.fingerprint not in new]:
+            raise errors.Refused(
+                f"{path} may be the last copy of {', '.join(lacking[:10])}, which no reachable member has, {remedy}, "
+                "or first run `p2pfs-cli s3 kms import` with it"
+            )
+        if not old.is_intact and (old.keys or key_text.HEADER in data):
+            raise errors.Refused(f"{path} is damaged or edited, and may have more keys than can be read, {remedy}")
+        return old.is_intact or not data
+
+    def _read_keys(self, path: str) -> bytes:
+        """Return the text of an export. Raises Corrupt, and UsageError if it needs a passphrase and there is none."""
+        from p2pfs.core.master_keys import key_text
+        from p2pfs.crypt import key_export
+
+        with local_errors(path), open(path, "rb") as file:
+            data = file.read(key_text.MAX_BYTES)
+        if data.startswith((b"\xff\xfe", b"\xfe\xff")):
+            data = data.decode("utf-16", "replace").encode()
+        return key_export.decrypt(data, self._secrets.passphrase()) if key_export.is_encrypted(data) else data
 
     def import_master_keys(self, path: str | os.PathLike[str]) -> ImportedKeys:
         """Add the keys of an export, or of a node's key file. An existing key keeps its current version.
@@ -143,16 +191,9 @@ class MasterKeysApi(ClientBase):
         Raises NotFound, and Corrupt if the file has no intact key or the passphrase is wrong.
         """
         from p2pfs.core.master_keys import key_text
-        from p2pfs.crypt import key_export
 
         source = local_path(path)
-        with local_errors(source), open(source, "rb") as file:
-            data = file.read(key_text.MAX_BYTES)
-        if data.startswith((b"\xff\xfe", b"\xfe\xff")):
-            data = data.decode("utf-16", "replace").encode()
-        if key_export.is_encrypted(data):
-            data = key_export.decrypt(data, self._secrets.passphrase())
-        keys, is_intact = key_text.parse(data)
+        keys, is_intact = key_text.parse(self._read_keys(source))
         if not keys:
             raise errors.Corrupt(f"{source} has no intact master key; is it from `p2pfs-cli s3 kms export`?")
         response = self._ask_kms(self._deadline(), do="import", keys=key_text.encode(keys).decode())
@@ -170,6 +211,13 @@ class MasterKeysApi(ClientBase):
             return wire.parse_json(self._calls.stream(deadline, "KMS", body=wire.dump_json(request)).end, dict)
         except errors.UnknownVerb:
             raise errors.UnknownVerb("the node is of an older version, which has no master keys; upgrade it") from None
+
+
+def _set_aside(path: str) -> str:
+    aside = f"{path}.replaced-{time.time_ns()}"
+    with local_errors(path):
+        part_files.publish(path, aside, force=False)
+    return aside
 
 
 def _write_private(target: str, data: bytes, force: bool) -> None:

@@ -3,6 +3,7 @@
     ledger.jsonl              the newest export
     ledger-000001.jsonl       earlier exports; higher numbers are newer
     ledger-incomplete.jsonl   the last export from a node that could not guarantee that it had all rows
+    ledger-incomplete-000001.jsonl      earlier ones of those
     blocks/abc/abc...         one file per block, named by its hash
 """
 
@@ -26,6 +27,7 @@ from p2pfs.core.meta import ledger_dump
 DUMP, NEW_DUMP, INCOMPLETE, BLOCKS = "ledger.jsonl", "ledger.jsonl.part", "ledger-incomplete.jsonl", "blocks"
 _SUFFIXES = {SHA2_256: "", BLAKE3: ".blake3", SHA2_512: ".sha2-512"}
 _EARLIER_DUMP = re.compile(r"ledger-([0-9]{6,18})\.jsonl")
+_EARLIER_INCOMPLETE = re.compile(r"ledger-incomplete-([0-9]{6,18})\.jsonl")
 _BLOCK = re.compile(r"[0-9a-f]{64,128}(\.[a-z0-9-]+)?")
 _TEMP = "tmp"
 
@@ -89,7 +91,8 @@ class BackupFolder:
         """Refuse other directories, especially a data directory, whose ledger.jsonl and blocks would be replaced."""
         own_names = (DUMP, NEW_DUMP, INCOMPLETE, BLOCKS, "lock", "lost+found")
         foreign = [
-            name for name in os.listdir(self.path) if name not in own_names and not _EARLIER_DUMP.fullmatch(name)
+            name for name in os.listdir(self.path)
+            if not (name in own_names or _EARLIER_DUMP.fullmatch(name) or _EARLIER_INCOMPLETE.fullmatch(name))
         ]
         try:
             with open(self.dump, "rb") as file:
@@ -104,26 +107,35 @@ class BackupFolder:
 
     def earlier_dumps(self) -> list[tuple[int, str]]:
         """Return the number and path of each earlier dump, oldest first."""
-        numbered = filter(None, map(_EARLIER_DUMP.fullmatch, os.listdir(self.path)))
+        return self._numbered(_EARLIER_DUMP)
+
+    def incomplete_dumps(self) -> list[str]:
+        """Return the paths of the dumps that may be incomplete."""
+        paths = [*(path for _, path in self._numbered(_EARLIER_INCOMPLETE)), self.incomplete_dump]
+        return list(filter(os.path.exists, paths))
+
+    def _numbered(self, pattern: re.Pattern[str]) -> list[tuple[int, str]]:
+        numbered = filter(None, map(pattern.fullmatch, os.listdir(self.path)))
         return sorted((int(name[1]), os.path.join(self.path, name[0])) for name in numbered)
 
     def publish(self, is_complete: bool) -> None:
-        """Sync the blocks, then rename the new dump into place. An existing ledger.jsonl is replaced atomically."""
+        """Sync the blocks, then rename the new dump into place. The one that it replaces is kept under a number."""
         if self.has_blocks:
             for folder in (*self._block_folders(), self._blocks):
                 part_files.sync_folder(folder)
-        if is_complete and os.path.exists(self.dump):
-            number = max((number for number, _ in self.earlier_dumps()), default=0) + 1
-            earlier = os.path.join(self.path, f"ledger-{number:06}.jsonl")
+        target, pattern = (self.dump, _EARLIER_DUMP) if is_complete else (self.incomplete_dump, _EARLIER_INCOMPLETE)
+        if os.path.exists(target):
+            number = max((number for number, _ in self._numbered(pattern)), default=0) + 1
+            earlier = f"{target.removesuffix('.jsonl')}-{number:06}.jsonl"
             try:
-                os.link(self.dump, earlier)
+                os.link(target, earlier)
             except OSError as error:
                 if error.errno not in part_files.NO_HARD_LINKS:
                     raise
-                with open(self.dump, "rb") as old, self._new_file(earlier, self.path) as copy:
+                with open(target, "rb") as old, self._new_file(earlier, self.path) as copy:
                     shutil.copyfileobj(old, copy)
         part_files.sync_folder(self.path)
-        part_files.publish(self.new_dump, self.dump if is_complete else self.incomplete_dump, force=True)
+        part_files.publish(self.new_dump, target, force=True)
 
     # --- blocks --------------------------------------------------------------------------------------
 

@@ -6,6 +6,7 @@ Rows are buffered on disk, so memory use is bounded.
 from __future__ import annotations
 
 import contextlib
+import json
 import sqlite3
 from collections.abc import Iterator
 from typing import IO, Any
@@ -90,6 +91,11 @@ class Dump:
         self._db.execute(
             "INSERT OR REPLACE INTO rows VALUES (?, ?, ?, ?, ?, ?, ?)", (*row_key, row.seq, value, checksum)
         )
+
+    def has_version(self, row_key: RowKey, id: object) -> bool:
+        """Return whether the object with this key has a version with this id, current or not."""
+        values = self._db.execute("SELECT value FROM rows WHERE (bucket, key) = (?, ?)", (row_key.bucket, row_key.key))
+        return any(json.loads(value).get("id") == id for (value,) in values)
 
     def rows(self) -> Iterator[Row]:
         """Yield the rows to import: buckets and access keys, then the versions of each key, newest first."""

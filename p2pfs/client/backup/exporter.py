@@ -85,17 +85,22 @@ def _regression_warning(dump: Dump, folder: BackupFolder) -> str:
 
     Scheduled exports continue after a cluster is emptied or recreated, and must not rotate out the good backup.
     """
-    try:
-        with read_dump(folder.dump) as previous:
-            before = _buckets_with_content(previous)
-    except (OSError, errors.P2pfsError):  # there is no previous dump worth keeping
-        return ""
-    if before and not before & _buckets_with_content(dump):
-        return (
-            "none of the buckets that had objects in the previous export has any now; import that export first, or, if "
-            "this is intended, export to a new folder"
-        )
+    for path in (folder.dump, *(path for _, path in reversed(folder.earlier_dumps()))):
+        with contextlib.suppress(OSError, errors.P2pfsError), read_dump(path) as previous:  # else try an earlier one
+            return "" if _continues(dump, previous) else (
+                "none of the buckets that had objects in the previous export has any now; import that export first, "
+                "or, if this is intended, export to a new folder"
+            )
     return ""
+
+
+def _continues(dump: Dump, previous: Dump) -> bool:
+    """Return whether a bucket that had objects still has some. One that was created again must have an earlier one."""
+    before = _buckets_with_content(previous)
+    if not before or before & _buckets_with_content(dump):
+        return True
+    objects = (row for row in previous.rows() if row.row_key.kind in (OBJECT, VERSION))
+    return any(dump.has_version(row.row_key, value_of(row).get("id")) for row in objects)
 
 
 def _buckets_with_content(dump: Dump) -> set[tuple[str, int]]:
@@ -225,7 +230,7 @@ def _prune(folder: BackupFolder, keep: int, warnings: list[str]) -> tuple[int, i
     """Remove old exports, then unreferenced blocks. Return the number of exports and of bytes removed."""
     earlier = [path for _, path in reversed(folder.earlier_dumps())]
     kept, expired = [folder.dump, *earlier[: keep - 1]], earlier[keep - 1 :]
-    expired += [folder.incomplete_dump] if os.path.exists(folder.incomplete_dump) else []
+    expired += folder.incomplete_dumps()
     for path in expired:
         os.unlink(path)
     if not folder.has_blocks:

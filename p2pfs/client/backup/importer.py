@@ -20,8 +20,8 @@ from p2pfs.client.rpc.request_stream import RequestStream, open_request
 from p2pfs.core import ledger_merge
 from p2pfs.core.ipld import car, dag
 from p2pfs.core.ipld.cid import CID
-from p2pfs.core.ledger_merge import MISSING, Scope
-from p2pfs.core.meta.buckets import BUCKET, SCHEME, parity_row_key
+from p2pfs.core.ledger_merge import KEPT, MISSING, Scope
+from p2pfs.core.meta.buckets import BUCKET, PARITY, SCHEME, parity_row_key
 from p2pfs.core.meta.ledger import Row, RowKey
 from p2pfs.core.protocol import wire
 
@@ -36,12 +36,16 @@ class OutcomeCounter:
         """The conflict history for the rows that this run displaces."""
         self._counts: collections.Counter[str] = collections.Counter()
         self._report = report
+        self.kept_buckets: set[str] = set()
+        """The buckets that keep their own settings."""
 
     def add(self, result: RowResult) -> None:
         """Count and report a result. Raises ProtocolError for an unknown outcome."""
         if result.outcome not in ledger_merge.OUTCOMES:
             raise errors.ProtocolError(f"the node reports the unknown outcome {result.outcome[:40]!r}")
         self._counts.update({result.outcome: 1, "displaced": result.displaced})
+        if result.outcome == KEPT and result.kind in (BUCKET, PARITY):
+            self.kept_buckets.add(result.name)
         if self._report is not None:
             self._report(result)
 
@@ -78,7 +82,8 @@ class Importer:
                     self._import(bucket, force=False)
             for rows in _batches(row for row in dump.rows() if scope.includes(row.row_key)):
                 self._import(rows, force)
-            return self._counter.total(dump.ignored_lines)
+            kept_settings = 0 if scope.prefix else len(self._counter.kept_buckets)
+            return self._counter.total(dump.ignored_lines)._replace(kept_settings=kept_settings)
 
     def _import(self, rows: list[Row], force: bool) -> None:
         has_blocks = self._folder.has_blocks

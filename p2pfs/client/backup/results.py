@@ -47,9 +47,7 @@ class Exported(ExtraFields, _Exported):
     """The fingerprints of the master keys that its encrypted objects need. The backup does not have these keys."""
 
 
-class Merged(NamedTuple):
-    """Row counts by outcome, for an import or for restoring or discarding conflicts."""
-
+class _Merged(NamedTuple):
     restored: int = 0
     replaced: int = 0
     """Written over a different row."""
@@ -68,6 +66,13 @@ class Merged(NamedTuple):
     displaced_history: str = ""
     ignored_lines: int = 0
     """Lines after the last checkpoint of a node's ledger journal."""
+
+
+class Merged(ExtraFields, _Merged):
+    """Row counts by outcome, for an import or for restoring or discarding conflicts."""
+
+    kept_settings: int = 0
+    """The buckets whose settings an import was to restore, and did not. Their rows also count as `kept`."""
 
 
 class Conflict(NamedTuple):
