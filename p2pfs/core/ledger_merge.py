@@ -17,7 +17,7 @@ from p2pfs.core.ipld.cid import CID
 from p2pfs.core.master_keys import registry, wrapping
 from p2pfs.core.meta import event_rules, events, ledger_conflicts, object_lock
 from p2pfs.core.meta.buckets import BUCKET, OBJECT, PARITY, PART, SCHEME, VERSION, is_bucket_name, split_name, value_of
-from p2pfs.core.meta.ledger import ABSENT, INCIDENT, MAX_SEQ, Row, RowKey, Txn
+from p2pfs.core.meta.ledger import ABSENT, GAP, INCIDENT, MAX_SEQ, Row, RowKey, Txn
 from p2pfs.core.protocol import wire
 
 KEY, UPLOAD = "key", "upload"
@@ -76,7 +76,7 @@ class RestorePlan(NamedTuple):
     is_forced: bool = False
     """The displaced rows may be newer than their replacement."""
     unchanged: Row | None = None
-    """The existing row, if it already equals the one to restore."""
+    """The existing row, if it stays and has the content of the one to restore. Its lost blocks are still restored."""
 
 
 class Scope(NamedTuple):
@@ -113,7 +113,7 @@ class Scope(NamedTuple):
 
 def is_transient(kind: str) -> bool:
     """Return whether rows of this kind are specific to one cluster, so that an import skips them."""
-    kinds = (UPLOAD, PART, INCIDENT, KEY_USE, share_links.KIND, *events.KINDS)
+    kinds = (UPLOAD, PART, INCIDENT, GAP, KEY_USE, share_links.KIND, *events.KINDS)
     return kind in kinds or kind.startswith(ledger_conflicts.PREFIX)
 
 
@@ -316,9 +316,10 @@ def _write_version(table: RestoreTarget, bucket: dict[str, Any], row: Row, polic
         return _unchanged(existing)
     if existing is not None and all(value_of(existing).get(name) == value.get(name) for name in ("cid", "is_null")):
         if not _keeps_lock(value_of(existing).get("lock", {}), value.get("lock", {})):
-            return RestorePlan(KEPT, "the version has a stricter lock now")
+            return RestorePlan(KEPT, "the version has a stricter lock now", unchanged=existing)
         if not policy.settings:
-            return RestorePlan(KEPT, "the version has other tags, grants or locks now; --force replaces them")
+            reason = "the version has other tags, grants or locks now; --force replaces them"
+            return RestorePlan(KEPT, reason, unchanged=existing)
         return RestorePlan(REPLACED, "", versions.change(row, (existing,)), (existing,), True)
     # A key has at most one version called `null`, which is the only one in a bucket without versioning.
     colliding = tuple({it for it in (existing, versions.null() if value.get("is_null") else None) if it is not None})

@@ -33,6 +33,8 @@ INCIDENT = "incident"
 """The kind of a row recording that acknowledged changes may be lost. While one exists, buckets are unavailable and no
 node collects garbage.
 """
+GAP = f"{INCIDENT}-gap"
+"""Like INCIDENT, but buckets stay available (`core/meta/ledger_gaps.py`)."""
 
 
 class RowKey(NamedTuple):

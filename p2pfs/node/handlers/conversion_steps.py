@@ -19,13 +19,14 @@ from p2pfs.node.handlers.redundancy_policy import may_code_now, require_capacity
 from p2pfs.node.handlers.replicate_and_pin import BATCH_SIZE, ensure_replicated, renew_leases
 from p2pfs.node.handlers.services import Services
 from p2pfs.node.handlers.store_content import new_ingest
+from p2pfs.node.transfer.buffers import SMALL
 
 
 def convert_content(services: Services, pin: Pin) -> Protection:
     """Return the fields with which the record may drop its old layout. Raises P2pfsError with the reason to wait."""
     old, policy = Protection.of(pin), Protection.of(pin).policy
     new = _write_stripes(services, pin, policy) if policy.is_coded else Protection(policy.replicas)
-    unstriped = {leaf for stripes in _stripes(services, old.map) for it in stripes for leaf in it.leaves}
+    unstriped = _striped_leaves(services, pin.cid, old.map)
     for stripes in _stripes(services, new.map):
         _confirm_stripes(services, stripes)
         unstriped.difference_update(leaf for it in stripes for leaf in it.leaves)
@@ -58,6 +59,14 @@ def _write_stripes(services: Services, pin: Pin, policy: Redundancy) -> Protecti
     if ingest.coding is None or ingest.coding.is_pending:
         raise errors.TooFewNodes("not all of its stripes could be written")
     return Protection(policy.replicas, ingest.coding)
+
+
+def _striped_leaves(services: Services, root: CID, old_map: CID | None) -> set[Multihash]:
+    """Return the leaves that may depend on a map's stripes. If it is lost, any leaf may."""
+    try:
+        return {leaf for stripes in _stripes(services, old_map) for it in stripes for leaf in it.leaves}
+    except (errors.NotFound, errors.Corrupt):
+        return {it.cid.multihash for it in services.reader.walk(root) if it.cid.is_leaf and it.size > SMALL}
 
 
 def _stripes(services: Services, root: CID | None) -> Iterator[list[Stripe]]:

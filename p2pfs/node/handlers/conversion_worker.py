@@ -13,6 +13,7 @@ import time
 from p2pfs import errors, green
 from p2pfs.core.conversion import Backlog
 from p2pfs.node.handlers.conversion_steps import convert_content
+from p2pfs.node.handlers.map_renewal import renew_maps
 from p2pfs.node.handlers.services import Services
 from p2pfs.node.meta.pending_records import Record
 
@@ -39,6 +40,7 @@ class ConversionWorker:
         """Start counting and converting."""
         self._group.loop("count", self._count, delay_s=STEP_S)
         self._group.loop("convert", self._step, delay_s=STEP_S)
+        self._group.loop("maps", lambda: renew_maps(self._services), delay_s=STEP_S)
 
     def stop(self) -> None:
         """Interrupt the work. Its record stays pending."""

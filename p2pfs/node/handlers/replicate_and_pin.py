@@ -51,29 +51,50 @@ def ensure_all_replicated(services: Services, ingest: Ingest, roots: list[CID]) 
     reason.
     """
     incomplete: dict[CID, str] = {}
+    for batch in _locate(services, roots, incomplete, "renew"):
+        for node, holders in batch:
+            _include(services, ingest, node, holders)
+        ingest.join()
+    return incomplete
 
+
+def find_incomplete(services: Services, roots: list[CID], check: Callable[[], None] = lambda: None) -> dict[CID, str]:
+    """Return the roots that cannot be read, each with the reason. This renews no lease. `check` may raise to stop."""
+    incomplete: dict[CID, str] = {}
+    for _ in _locate(services, roots, incomplete, "check"):
+        check()
+    return incomplete
+
+
+def _locate(
+    services: Services, roots: list[CID], incomplete: dict[CID, str], mode: str
+) -> Iterator[list[tuple[dag.WalkedBlock, set[str]]]]:
+    """Yield batches of blocks with their holders. A root that lacks one is added to `incomplete`, and given up."""
     def walk_all() -> Iterator[tuple[CID, dag.WalkedBlock]]:
         for root in roots:
             try:
-                yield from ((root, node) for node in dag.walk(services.fetcher.branch, root))
+                for node in dag.walk(services.fetcher.branch, root):
+                    if root in incomplete:
+                        break
+                    yield root, node
             except (errors.NotFound, errors.Corrupt, errors.Malformed) as error:
                 incomplete[root] = str(error)[:300]
 
     blocks = walk_all()
     while batch := list(islice(blocks, BATCH_SIZE)):
-        holder_sets, missing = _find(services, [node.cid for _, node in batch])
+        holder_sets, missing = _find(services, [node.cid for _, node in batch], mode)
+        located = []
         for (root, node), holders in zip(batch, holder_sets, strict=True):
             if not holders and node.cid in missing:
                 incomplete.setdefault(root, f"block {node.cid} is on no reachable node")
             elif root not in incomplete:
-                _include(services, ingest, node, holders)
-        ingest.join()
-    return incomplete
+                located.append((node, holders))
+        yield located
 
 
-def _find(services: Services, cids: Sequence[CID]) -> tuple[list[set[str]], list[CID]]:
-    """Renew the blocks' leases. Returns the holders of each, and the blocks that can be neither read nor rebuilt."""
-    holder_sets, _ = services.fetcher.holders(list(cids), "renew")
+def _find(services: Services, cids: Sequence[CID], mode: str = "renew") -> tuple[list[set[str]], list[CID]]:
+    """Return the holders of each block, and those that can be neither read nor rebuilt. `renew` renews their leases."""
+    holder_sets, _ = services.fetcher.holders(list(cids), mode)
     absent = [cid for cid, holders in zip(cids, holder_sets, strict=True) if not holders]
     if not absent or services.fetcher.stripes is None:
         return holder_sets, absent
@@ -81,7 +102,7 @@ def _find(services: Services, cids: Sequence[CID]) -> tuple[list[set[str]], list
     reader.await_index()
     stripes = {stripe for cid in absent for stripe in reader.stripes_of(cid.multihash)}
     topology = exchange.topology()
-    located = exchange.locate(topology, stripes, "renew")
+    located = exchange.locate(topology, stripes, mode)
     readable = [it for it in stripes if survival_of(topology, it.policy, located.of(it)).disks >= 0]
     rebuildable = {leaf for stripe in readable for leaf in stripe.leaves}
     return holder_sets, [cid for cid in absent if cid.multihash not in rebuildable]

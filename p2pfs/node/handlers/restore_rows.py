@@ -114,7 +114,7 @@ class Restorer:
         batches: list[tuple[Redundancy, list[RestoreItem]]] = []
         open_policy = None
         for item, plan in zip(items, self._plans(items), strict=True):
-            if plan.outcome in NOT_APPLIED:
+            if plan.outcome in NOT_APPLIED and not plan.unchanged:
                 item.outcome, item.reason = plan.outcome, plan.reason
                 continue
             if not plan.unchanged and (reason := self._master_key_error(item.row)):
