@@ -108,7 +108,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has no Raft quorum and cannot read or write buckets"
-          description: "`p2pfs-cli status` lists the unreachable voters. Start them, or run `p2pfs-cli forget NAME` for those that will not return."
+          description: "`p2pfs-cli status` lists the unreachable voters. Start them, or run `p2pfs-cli forget NAME` for those that will not return. Forgetting most voters may lose the last changes; `forget --dry-run` says since when."
           runbook: docs/OPERATIONS.md#a-node-dies
 
       - alert: P2pfsDataAtRisk

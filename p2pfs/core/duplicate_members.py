@@ -5,6 +5,7 @@ from __future__ import annotations
 import collections
 from collections.abc import Iterable, Iterator
 
+from p2pfs.core.advice import Advice, run
 from p2pfs.core.health import Problem
 from p2pfs.core.swim.member import Member
 
@@ -40,6 +41,6 @@ def duplicate_problems(members: Iterable[Member]) -> Iterator[Problem]:
             yield Problem("degraded", (
                 f"two members are called {name} and have the address {address}: probably the disk of its data_dir "
                 f"was not mounted, and a new node started there. If {latest.id} is that new node, stop it, mount the "
-                f"disk, set `id = {old.id}` under [node], and start it. If it is the right one, run "
-                f"`p2pfs-cli forget {old.id}`"
-            ))
+                f"disk, set `id = {old.id}` under [node], and start it. If it is the right one, and the data of the "
+                f"other is gone for good, run `p2pfs-cli forget {old.id}`"
+            ), (Advice("inspect", name), run("forget", old.id, only_if="gone")))

@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
+from p2pfs.core.advice import Advice
 from p2pfs.core.health import Problem
 from p2pfs.units import format_duration
 
@@ -123,7 +124,9 @@ class ClusterTime:
         if self.is_confirmed:
             return [
                 Problem(
-                    "degraded", f"the clock of {name} is {_format_skew(offset - self._offset)} the majority; set up NTP"
+                    "degraded",
+                    f"the clock of {name} is {_format_skew(offset - self._offset)} the majority; set up NTP",
+                    (Advice("inspect", name),),
                 )
                 for offset, name in self._clocks if abs(offset - self._offset) > MAX_SKEW_MS
             ]
@@ -131,7 +134,7 @@ class ClusterTime:
             return [Problem("degraded", (
                 f"the clock of {self._clocks[-1][1]} is {_format_skew(spread_ms)} that of {self._clocks[0][1]}, and no "
                 f"majority agrees on the time: {_PAUSED}; set up NTP"
-            ))]
+            ), (Advice("inspect"),))]
         if not self._jump_ms:
             return []
         until = (
@@ -146,6 +149,7 @@ class ClusterTime:
                     "set, or the "
                     f"node was off): {_PAUSED} {until}"
                 ),
+                (Advice("wait"), Advice("inspect", self._own_name)),
             )
         ]
 

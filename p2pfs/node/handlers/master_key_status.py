@@ -6,6 +6,7 @@ import contextlib
 from collections.abc import Iterator, Mapping, Sequence
 
 from p2pfs import errors
+from p2pfs.core.advice import Advice
 from p2pfs.core.health import Problem
 from p2pfs.core.master_keys.registry import Registry, Version
 from p2pfs.core.swim.versions import BUCKET_SERVICES, require_version
@@ -26,24 +27,24 @@ def master_key_problems(services: Services) -> list[Problem]:
     with contextlib.suppress(errors.Unready):
         in_use = keys.registry().in_use()
     lacking = [it for it in in_use if it.fingerprint not in keys.keyring.keys]
-    problems = []
+    problems, inspect = [], (Advice("inspect", node),)
     if missing := [it for it in lacking if it.fingerprint in keys.unavailable]:
         is_complete = len(services.cluster.live_peers()) + 1 == services.cluster.size
         problems.append(Problem("lost" if is_complete else "at-risk", (
             f"no reachable member has the master key {_labels(missing)}, so the objects that use it cannot be read; "
             f"put a key file back at {keys.keyring.path}, {RESTORE_ADVICE}. "
             "To give it up: `s3 kms rotate`, delete the objects, `s3 kms rm`"
-        )))
+        ), (*(Advice("bring-back-node", it.name) for it in services.cluster.dead_members()[:5]), *inspect)))
     elif lacking:
-        problems.append(Problem("degraded", f"{node} is fetching the master key {_labels(lacking)}"))
+        problems.append(Problem("degraded", f"{node} is fetching the master key {_labels(lacking)}", (Advice("wait"),)))
     if keys.keyring.error and (keys.keyring.keys or in_use):
         action = "save" if keys.keyring.keys else "load"
-        problems.append(Problem("degraded", f"{node} cannot {action} its master keys: {keys.keyring.error}"))
+        problems.append(Problem("degraded", f"{node} cannot {action} its master keys: {keys.keyring.error}", inspect))
     try:  # one that joined or was downgraded later returns ciphertext, and ignores a bucket's default
         if keys.keyring.keys:
             require_version([it for it in services.cluster.members() if it.version], BUCKET_SERVICES, "encryption")
     except errors.Refused as error:
-        problems.append(Problem("degraded", f"the cluster has master keys, and {error}"))
+        problems.append(Problem("degraded", f"the cluster has master keys, and {error}", (Advice("inspect"),)))
     return problems
 
 

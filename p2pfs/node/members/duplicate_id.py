@@ -53,5 +53,6 @@ class DuplicateIdCheck:
         if response.id == self._cluster.id and response.instance < self._cluster.peers.caller.instance:
             self._on_duplicate(errors.IdentityRefused(
                 f"{address} has this node's identity (id {self._cluster.id}) and was there first; "
-                "was the data directory copied? Remove identity.pem from one of the copies"
+                "was the data directory copied? Run only the copy with the newer data, or move identity.pem out of the "
+                "other one to make it a new node"
             ))

@@ -37,7 +37,7 @@ def load_own_secret(data_dir: Path) -> str:
         secret = plain.decode("ascii").strip()
     else:
         raise errors.Refused(
-            f"{data_dir / SECRET_FILE} and {COPY_FILE} are damaged; restore them, or remove both and make new S3 "
+            f"{data_dir / SECRET_FILE} and {COPY_FILE} are damaged; restore them, or move both away and make new S3 "
             "access keys"
         )
     if plain is not None and plain.strip() and plain != _encode(secret):

@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 from p2pfs import errors, green, metrics
 from p2pfs.config import Config
+from p2pfs.core.advice import Advice
 from p2pfs.core.health import Problem
 from p2pfs.core.meta.buckets import BUCKET
 from p2pfs.core.meta.ledger import Row, RowKey, Txn
@@ -159,7 +160,7 @@ class Notifier:
 
     def problems(self) -> list[Problem]:
         """Return what keeps events from their webhooks. Does not block."""
-        return [Problem("degraded", text) for text in self._problems()]
+        return [Problem("degraded", text, (Advice("inspect"),)) for text in self._problems()]
 
     def _problems(self) -> Iterator[str]:
         raft_node = self._raft_node
