@@ -7,6 +7,7 @@ display.
 from __future__ import annotations
 
 import re
+import time
 from fractions import Fraction
 
 from p2pfs import errors
@@ -94,3 +95,8 @@ def format_duration(seconds: float) -> str:
         if count or parts:
             parts.append((count, unit))
     return " ".join(f"{count} {unit}" for count, unit in parts[:2] if count)
+
+
+def format_time(unix_s: float) -> str:
+    """Format a Unix time in UTC, such as `2026-12-24T18:30:00Z`."""
+    return time.strftime("%FT%TZ", time.gmtime(unix_s))

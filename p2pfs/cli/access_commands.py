@@ -6,6 +6,7 @@ import time
 from typing import TYPE_CHECKING
 
 from p2pfs import errors
+from p2pfs.cli import forget_warnings
 from p2pfs.cli.invocation import Invocation, jsonable
 
 if TYPE_CHECKING:
@@ -21,9 +22,12 @@ ROTATE_SECRET_HINT = (
 
 def forget(call: Invocation) -> int:
     """Forget a dead member, or revoke an ID and list the members that do not know of it yet."""
+    if call.options["--dry-run"]:
+        return forget_warnings.dry_run(call, call.client.forget_impact(call.options["NODE"]))
+    impact = forget_warnings.warn(call, lambda: call.client.forget_impact(call.options["NODE"]))
     if not call.options["--revoke"]:
         forgotten = call.client.forget(call.options["NODE"])
-        call.output.result(jsonable(forgotten), f"{forgotten.name} {forgotten.id[:12]} is forgotten")
+        call.output.result(jsonable(forgotten) | impact, f"{forgotten.name} {forgotten.id[:12]} is forgotten")
         return 0
     revoked = call.client.revoke(call.options["NODE"])
     lines = [f"{revoked.name or 'identity'} {revoked.id} is revoked: no node serves it any more"]
@@ -35,7 +39,7 @@ def forget(call: Invocation) -> int:
         if revoked.name
         else f"If it was a member: {ROTATE_SECRET_HINT[0].lower()}{ROTATE_SECRET_HINT[1:]}"
     )
-    call.output.result(jsonable(revoked), "\n".join(lines))
+    call.output.result(jsonable(revoked) | impact, "\n".join(lines))
     return 0
 
 

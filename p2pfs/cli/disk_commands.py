@@ -6,6 +6,7 @@ import collections
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 
+from p2pfs.cli import forget_warnings
 from p2pfs.cli.invocation import Invocation, format_blocks, jsonable, size
 from p2pfs.cli.output import ProgressStep
 
@@ -19,18 +20,26 @@ def disk(call: Invocation) -> int:
     if call.options["drain"]:
         return _drain(call)
     if call.options["forget"]:
-        change = call.client.forget_disk(call.options["DISK"])
-        call.output.result(jsonable(change), (
-            f"forgot the disk {change.id}; mount a new disk at {change.path} or remove it from [storage] disks, then "
-            "reload the node"
-        ))
-        return 0
+        return _forget(call)
     call.output.table(("NODE", "ID", "PATH", "STATE", "SIZE", "USED", "FREE", "BLOCKS", "REASON"), (
         (jsonable(it), (
             it.node, it.id or "-", it.path or "-", it.state, size(it.size or None), *disk_space(it),
             str(it.blocks) if _is_counted(it) else "-", it.reason,
         ))
         for it in call.client.disks()
+    ))
+    return 0
+
+
+def _forget(call: Invocation) -> int:
+    name = call.options["DISK"]
+    if call.options["--dry-run"]:
+        return forget_warnings.dry_run(call, call.client.forget_disk_impact(name))
+    impact = forget_warnings.warn(call, lambda: call.client.forget_disk_impact(name))
+    change = call.client.forget_disk(name)
+    call.output.result(jsonable(change) | impact, (
+        f"forgot the disk {change.id}; mount a new disk at {change.path} or remove it from [storage] disks, then "
+        "reload the node"
     ))
     return 0
 

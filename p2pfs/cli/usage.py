@@ -44,10 +44,10 @@ Usage:
   p2pfs-cli [options] convert (--parity=CODE | --replicas=N) [--wait] [--] [REF...]
   p2pfs-cli [options] can-stop
   p2pfs-cli [options] drain [--wait | --cancel]
-  p2pfs-cli [options] forget [--revoke] [--] NODE
+  p2pfs-cli [options] forget [--revoke] [--dry-run] [--] NODE
   p2pfs-cli [options] disk ls
   p2pfs-cli [options] disk drain [--wait | --cancel] [--] DISK
-  p2pfs-cli [options] disk forget [--] DISK
+  p2pfs-cli [options] disk forget [--dry-run] [--] DISK
   p2pfs-cli [options] grant --role=ROLE [--expires=TIME] --output=DIR [--] NAME
   p2pfs-cli [options] invite [--expires=TIME] [--once]
   p2pfs-cli [options] token --role=ROLE [--expires=TIME]
@@ -126,11 +126,13 @@ Verbs for the cluster (work that they start continues on the node if you do not 
   can-stop  check whether this node can be stopped now; exits with 0 if all data stays readable
   drain     move this node's data to the other nodes; with --wait, exit code 0 means it can be stopped
   forget    remove a dead member that will not return, by name or id; with --revoke, permanently
-            reject a stolen member, or a client or token by the id printed when it was issued
+            reject a stolen member, or a client or token by the id printed when it was issued.
+            It first says what may be lost
   disk ls   list the disks of all nodes, with their state and space
   disk drain  move the blocks of a disk of this node, given by id or path, to its other disks;
             with --wait, exit code 0 means that the disk can be removed
-  disk forget  stop expecting a drained, failed or missing disk of this node; disk drain --cancel undoes it
+  disk forget  stop expecting a drained, failed or missing disk of this node; disk drain --cancel undoes it.
+            It first names the files that cannot be read without the disk
   grant     create a directory for --tls-dir that lets NAME use the cluster from a machine without
             a node; prints the id needed to revoke it
   invite    print a token that lets a new machine join with p2pfs-node join TOKEN; anyone who has
@@ -158,8 +160,8 @@ Verbs for the cluster (work that they start continues on the node if you do not 
   ledger restore  apply those changes; what they replace becomes an earlier version or a new conflict
   ledger discard  discard those changes permanently
   ledger transfer-leader  make NODE, or any other voter, the Raft leader for bucket changes
-  ledger accept-loss  accept the loss of metadata, after importing any backups: buckets become available
-            again, and blocks that no object refers to are garbage-collected
+  ledger accept-loss  accept the loss of metadata, or of most voters, after importing any backups:
+            buckets are open, and blocks that no object refers to are garbage-collected
 
 Verbs for your shell:
   completion  print the script that completes verbs, options and names in bash, zsh or fish:
@@ -203,7 +205,7 @@ Options of some verbs:
                      Identical files are stored once, so nodes see which are identical, and anyone
                      with the key file can test whether you store a known file
   --plain            do not encrypt, regardless of client.ini
-  --dry-run          show what would be stored, fetched, removed, restored or collected; change nothing
+  --dry-run          show what would be stored, fetched, removed, restored, collected or lost; change nothing
   --exclude=PATTERN  skip files that match this .gitignore pattern; may be repeated
   --exclude-from=FILE  read exclude patterns from FILE, one per line
   --one-file-system  skip file systems mounted below PATH

@@ -186,6 +186,24 @@ class Converted(NamedTuple):
     waits_for: str
 
 
+class UnreadableFile(NamedTuple):
+    """A pin, or a version of an object, that lacks blocks."""
+
+    cid: CID
+    name: str
+
+
+class Impact(NamedTuple):
+    """What forgetting a member or a disk would give up."""
+
+    warnings: list[str]
+    since: float | None
+    """The Unix time after which changes to buckets may be lost (0: any); None if none can be."""
+    files: list[UnreadableFile]
+    """For a disk, the first files that cannot be read without it."""
+    file_count: int
+
+
 class Forgotten(NamedTuple):
     """A member that was removed from the member list."""
 

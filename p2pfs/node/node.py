@@ -254,6 +254,7 @@ class Node:
             fetcher=fetcher,
             replicator=replicator,
             stripes=stripes,
+            gc_roots=gc_roots,
             conversions=PendingRecords(
                 replicated_catalog, ledger.raft_node, ledger.proposer, cluster.id, self._replicas
             ),

@@ -7,6 +7,7 @@ image:
   pullSecrets: []
 
 # The number of nodes: 1, or 3 and more. Before you lower it, drain the nodes that go away.
+# If you raise it again and they get their old volumes, run `p2pfs-cli drain --cancel` in them.
 replicaCount: 3
 
 # A Secret with the keys clusterSecret, accessKey and secretKey. Empty: the chart generates one and keeps it. Tools that

@@ -29,6 +29,7 @@ from p2pfs.client.reports import (
     Facts,
     Forgotten,
     Granted,
+    Impact,
     Invited,
     NewAccessKey,
     Raised,
@@ -37,6 +38,7 @@ from p2pfs.client.reports import (
     ScrubStep,
     Status,
 )
+from p2pfs.client.rpc.calls import Tick
 from p2pfs.core.auth.rights import BACKUP
 from p2pfs.core.meta.buckets import OBJECT, PART, VERSION, is_bucket_name
 from p2pfs.core.protocol import wire
@@ -137,6 +139,10 @@ class AdminApi(ClientBase):
         options = {"refs": names, "parity": parity, "replicas": replicas, "wait": bool(wait)}
         given = {name: value for name, value in options.items() if value is not None}
         return self._calls.run_task(self._deadline(), "CONVERT", given, ConvertStep, progress, Converted)
+
+    def forget_impact(self, member: str) -> Impact:
+        """Return what `forget` or `revoke` of a member may lose. Changes nothing. Raises NotFound, UnknownVerb."""
+        return self._calls.run_task(self._deadline(), "IMPACT", {"member": _reject_link(member)}, Tick, None, Impact)
 
     def forget(self, member: str) -> Forgotten:
         """Permanently remove a dead member, by name or ID. Raises NotFound, and Refused if the member is alive."""

@@ -7,7 +7,8 @@ from collections.abc import Callable
 from p2pfs import errors
 from p2pfs.client.api.base import ClientBase
 from p2pfs.client.argument_checks import checks_arguments
-from p2pfs.client.reports import DiskChange
+from p2pfs.client.reports import DiskChange, Impact
+from p2pfs.client.rpc.calls import Tick
 from p2pfs.core.disk_report import DiskReport, disks_from_wire
 from p2pfs.crypt import is_link
 
@@ -41,6 +42,10 @@ class DisksApi(ClientBase):
         """
         request = {"do": "cancel" if cancel else "drain", "disk": _reject_link(disk), "wait": bool(wait)}
         return self._calls.run_task(self._deadline(), "DISK", request, DiskChange, progress, DiskChange)
+
+    def forget_disk_impact(self, disk: str) -> Impact:
+        """Return the files that `forget_disk` would give up. This looks up every block, and raises like that method."""
+        return self._calls.run_task(self._deadline(), "IMPACT", {"disk": _reject_link(disk)}, Tick, None, Impact)
 
     def forget_disk(self, disk: str) -> DiskChange:
         """Stop expecting a drained, failed or missing disk. Nothing on it is deleted. Raises NotFound, Refused."""

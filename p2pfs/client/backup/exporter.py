@@ -62,6 +62,8 @@ def export(
         if keep is not None and not warning and folder.earlier_dumps():
             if missing:
                 warnings.append("earlier exports are all kept, because this one is incomplete")
+            elif gap := dump.header.get("gap"):
+                warnings.append(f"earlier exports are all kept, because {gap}")
             else:
                 removed = _prune(folder, keep, warnings)
     return Exported(
@@ -81,12 +83,12 @@ def _survey(dump: Dump) -> tuple[collections.Counter[str], set[str]]:
 
 
 def _regression_warning(dump: Dump, folder: BackupFolder) -> str:
-    """Return why the dump must not supersede the previous one, or "".
+    """Return why the dump must not supersede the last readable one, or "".
 
     Scheduled exports continue after a cluster is emptied or recreated, and must not rotate out the good backup.
     """
     for path in (folder.dump, *(path for _, path in reversed(folder.earlier_dumps()))):
-        with contextlib.suppress(OSError, errors.P2pfsError), read_dump(path) as previous:  # else try an earlier one
+        with contextlib.suppress(OSError, errors.Refused, *UNREADABLE), read_dump(path) as previous:
             return "" if _continues(dump, previous) else (
                 "none of the buckets that had objects in the previous export has any now; import that export first, "
                 "or, if this is intended, export to a new folder"

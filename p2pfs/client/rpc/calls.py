@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterator
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, NamedTuple, TypeVar
 
 from p2pfs import errors
 from p2pfs.client.answers import Explanation, Placement
@@ -57,6 +57,10 @@ class Answers(Iterator[Row], Generic[Row, End]):
         """Stop reading the response."""
         self._is_closed = True
         self._source.close()
+
+
+class Tick(NamedTuple):
+    """A progress report that only shows that the node is still working."""
 
 
 class Calls:

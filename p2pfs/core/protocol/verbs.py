@@ -148,6 +148,8 @@ VERBS: dict[str, Verb] = table(
          streams_out=True),
     Verb("CONVERT", (), ADMINISTER, "convert pins and objects between replicas and parity", MAX_MESSAGE,
          streams_out=True),
+    Verb("IMPACT", (), ADMINISTER, "say what forgetting a member or a disk would give up", MAX_MESSAGE,
+         streams_out=True),
     Verb("FORGET", (("member", TEXT),), ADMINISTER, "remove a dead member"),
     Verb("REVOKE", (("who", TEXT),), ADMINISTER, "refuse a member or a client, for good and on every node"),
     Verb("GRANT", (), ADMINISTER, "sign a certificate for a client", MAX_MESSAGE),

@@ -97,8 +97,11 @@ class Raft:
     def __init__(
         self, id: str, saved: PersistentState, timing: RaftTiming, rng: RandomSource, now_s: float,
         report_loss: Callable[[set[str]], bytes] = lambda voters: b"",
+        report_gap: Callable[[set[str]], bytes] = lambda voters: b"",
     ) -> None:
-        """`report_loss` builds a new leader's first command if the given voters may have lost acknowledged changes."""
+        """`report_loss` builds a new leader's first command if the given voters may have lost acknowledged changes, and
+        `report_gap` if the given voters were forgotten and may have taken such changes with them.
+        """
         self.id = id
         self.term = saved.term
         self.leader = ""
@@ -120,6 +123,7 @@ class Raft:
         self._log = Log(saved.applied, saved.entries)
         self._vote = saved.vote
         self._report_loss = report_loss
+        self._report_gap = report_gap
         self._timing = timing
         self._rng = rng
         self._leader_state: Leader | None = None
@@ -490,7 +494,7 @@ class Raft:
             if self._may_campaign:
                 self._campaign(now_s, is_pre_vote=False)
             return
-        first_command = self._report_loss(partial) if (partial := self._voters_with_losses()) else b""
+        first_command = self._first_command()
         self._votes.clear()
         self.leader, self.is_partial, self._has_campaigned = self.id, False, False
         self._leader_state = Leader(
@@ -498,14 +502,17 @@ class Raft:
         )
         self._new_entries += (self._log.append(self.term, self._leader_state.salt, first_command, voters),)
 
-    def _voters_with_losses(self) -> set[str]:
-        """Return the voters with partial tables, if a majority could have committed a change that no complete table
-        has.
-        """
+    def _first_command(self) -> bytes:
+        """Return the report that a majority could have committed a change that no complete table has, or b""."""
         absent = set(map(_member_prefix, self.voters)) - set(map(_member_prefix, self._votes))
         if self.is_partial:
-            return self._partial_votes | {_member_prefix(self.id)}
-        return self._partial_votes if len(self._partial_votes | absent) > len(self.voters) // 2 else set()
+            return self._report_loss(self._partial_votes | {_member_prefix(self.id)})
+        if self._partial_votes and len(self._partial_votes | absent) > len(self.voters) // 2:
+            return self._report_loss(self._partial_votes)
+        # A voter that was restored from a copy votes, but may not have what it had acknowledged.
+        if self._required_votes is not None and absent and 2 * len(self._survivors) < len(self.voters):
+            return self._report_gap(absent)
+        return b""
 
     # --- log replication -------------------------------------------------------------------------------
 

@@ -122,6 +122,7 @@ def _forget(call: ApiCall) -> ForgottenPeer:
     if peer.state != "dead":
         raise errors.Refused(f"{peer.name} is {peer.state}: only a dead member can be forgotten; stop it first")
     lost = [f"The cluster will no longer wait for {peer.name}. What only that node holds is lost unless it returns."]
+    lost += [f"{it[0].upper()}{it[1:]}." for it in call.ctx.node.forget_impact(peer.id).warnings]
     if (status := call.ctx.node.status()).verdict != "healthy":
         lost.append(f"Stored data is {status.verdict} now: {'; '.join(status.reasons[:3])}.")
     if not call.is_dry_run:

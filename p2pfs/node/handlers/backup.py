@@ -32,6 +32,8 @@ def dump(services: Services, session: Session, line: Line) -> None:
         services.proposer.refresh()
     except errors.Unreachable as error:  # metadata is lost, or there is no quorum: export what this node has
         header["warning"] = str(error)
+    if gap := services.ledger.gap_reason:
+        header["gap"] = gap
     session.part(ledger_dump.header_line(**header))
     digest = 0
     with frozen_ledger(services, allow_incomplete="warning" in header) as reader:

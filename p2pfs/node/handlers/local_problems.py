@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from p2pfs import green
+from p2pfs.core.advice import Advice
+from p2pfs.core.drain_health import disk_drain_problems, member_drain_problems, restarted_problem
 from p2pfs.core.duplicate_members import duplicate_problems
 from p2pfs.core.health import Problem, limit_problems
 from p2pfs.node.handlers.access_keys import unusable_keys
-from p2pfs.node.handlers.disk_status import own_disk_problems
+from p2pfs.node.handlers.disk_status import own_disk_problems, own_disks, target_copies
 from p2pfs.node.handlers.master_key_status import master_key_problems
 from p2pfs.node.handlers.services import Services
+from p2pfs.store.disks.disk import DATA_DIR_ID
 
 
 def own_problems(services: Services) -> list[Problem]:
@@ -17,7 +20,7 @@ def own_problems(services: Services) -> list[Problem]:
         *services.ledger.problems(), *services.clock.problems(), *_catalog_problems(services), *_key_problems(services),
         *_worker_problems(services.caller.name), *_metadata_copy_problems(services),
         *services.parity_check.problems(), *_map_problems(services), *master_key_problems(services),
-        *own_disk_problems(services), *duplicate_problems(services.cluster.members()),
+        *own_disk_problems(services), *duplicate_problems(services.cluster.members()), *_drain_problems(services),
     ])
 
 
@@ -36,9 +39,20 @@ def _catalog_problems(services: Services) -> list[Problem]:
         return []
     return [Problem("at-risk", (
         f"the catalog of {services.caller.name} was damaged or restored and may lack pins, so it collects no garbage; "
-        "it recovers from any member with a complete catalog. Otherwise put catalog.jsonl back from a backup, or "
-        "create the file `catalog.accept-loss` in its data directory to give those pins up; then restart it"
-    ))]
+        "it recovers from any member with a complete catalog. Otherwise stop it, copy its catalog files to a safe "
+        "place, and put catalog.jsonl back from a backup (docs/STORE.md); or create the file `catalog.accept-loss` in "
+        "its data directory to give those pins up, and restart it"
+    ), (*[Advice("wait")] * (services.cluster.size > 1), Advice("inspect", services.caller.name)))]
+
+
+def _drain_problems(services: Services) -> list[Problem]:
+    cluster, config = services.cluster, services.config.cluster
+    problems = list(member_drain_problems(cluster.members(), config.replicas, config.write_quorum))
+    if cluster.is_drain_resumed and services.audit.is_drained:
+        problems.append(restarted_problem(services.caller.name))
+    disks = [it for it in own_disks(services) if it.id != DATA_DIR_ID or it.is_working]
+    quorum = config.write_quorum if cluster.size == 1 else 1
+    return [*problems, *disk_drain_problems(disks, target_copies(services), quorum)]
 
 
 def _metadata_copy_problems(services: Services) -> list[Problem]:
@@ -56,7 +70,7 @@ def _map_problems(services: Services) -> list[Problem]:
     return [Problem("at-risk", (
         f"{services.caller.name} cannot read {count} block{'s' * (count > 1)} of stripe maps, so it cannot rebuild the "
         "leaves in their stripes; bring back the members that are down, or store the affected files again"
-    ))]
+    ), (*(Advice("bring-back-node", it.name) for it in services.cluster.dead_members()[:5]), Advice("store-again")))]
 
 
 def _key_problems(services: Services) -> list[Problem]:
@@ -65,11 +79,14 @@ def _key_problems(services: Services) -> list[Problem]:
     return [Problem("degraded", (
         f"{services.caller.name} cannot decrypt the access keys {', '.join(keys[:5])}{' and more' * (len(keys) > 5)}: "
         "put back the secret that they were made with, or replace them (`p2pfs-cli s3 key`)"
-    ))]
+    ), (Advice("inspect", services.caller.name),))]
 
 
 def _worker_problems(node: str) -> list[Problem]:
     return [
-        Problem("degraded", f"worker {it.name} of {node} keeps failing ({it.error[:300]}); see the log of that node")
+        Problem(
+            "degraded", f"worker {it.name} of {node} keeps failing ({it.error[:300]}); see the log of that node",
+            (Advice("inspect", node),),
+        )
         for it in green.failing_workers()
     ]

@@ -135,6 +135,8 @@ def drain(services: Services, session: Session, line: Line) -> None:
     membership, replicated_catalog = services.cluster.membership, services.replicated_catalog
     should_drain = not flags["cancel"]
     if should_drain and not membership.me.drains:
+        if loss := services.proposer.loss_reason or services.ledger.gap_reason:
+            raise errors.Refused(f"a drain moves only the blocks that the ledger refers to, and {loss}")
         require_enough_members(services)
         require_disks_for_stripes(services, own_disks_left=0)
     if flags["dry_run"]:
@@ -142,6 +144,7 @@ def drain(services: Services, session: Session, line: Line) -> None:
         return
     replicated_catalog.run(replicated_catalog.catalog.set_meta, DRAINING, "yes" if should_drain else "no")
     membership.drain(should_drain)
+    services.cluster.is_drain_resumed = False
     services.cluster.changed()
     response = _drain_status(services)
     if flags["wait"]:

@@ -16,6 +16,7 @@ from p2pfs.node.members.identity import Identity
 from p2pfs.node.members.invitations import Invitations
 from p2pfs.node.meta.anti_entropy import AntiEntropy
 from p2pfs.node.meta.cluster_clock import ClusterClock
+from p2pfs.node.meta.gc_roots import GcRoots
 from p2pfs.node.meta.ledger_assembly import ReplicatedLedger
 from p2pfs.node.meta.master_keys import MasterKeys
 from p2pfs.node.meta.pending_records import PendingRecords
@@ -78,6 +79,7 @@ class Services:
     fetcher: Fetcher
     replicator: Replicator
     stripes: StripeStore
+    gc_roots: GcRoots
     conversions: PendingRecords
     reader: Reader
     small_reader: SmallReader

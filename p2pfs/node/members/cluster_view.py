@@ -44,6 +44,8 @@ class Cluster:
         """Whether all seeds were tried in vain since this node started."""
         self.has_lost_members = False
         """Whether this node once had peers but has lost its list of them."""
+        self.is_drain_resumed = membership.me.drains
+        """Whether this node was draining when it started, and has had no request about that since."""
         self.on_change: Callable[[], None] | None = None
         """Called when shard ownership or reachability changes, and when this node's disk fails or recovers."""
 

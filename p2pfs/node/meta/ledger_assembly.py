@@ -9,8 +9,10 @@ from pathlib import Path
 from typing import Any
 
 from p2pfs import errors, green
+from p2pfs.core.advice import MAX_ADVICE, Advice, run
 from p2pfs.core.health import Problem
 from p2pfs.core.meta.ledger import Txn
+from p2pfs.core.meta.ledger_gaps import ACCEPT_LOSS, gap_problem
 from p2pfs.core.raft.status import RaftStatus
 from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.members.peer_client import PeerClient
@@ -77,31 +79,50 @@ class ReplicatedLedger:
         """Return the ledger's health problems. Does not block."""
         return [*self._problems(), *self.notifier.problems()] if self.raft_node.raft.voters else []
 
+    @property
+    def gap_reason(self) -> str:
+        """Why garbage collection waits although buckets are open, or empty."""
+        gap = gap_problem(self.raft_node.ledger.alerts.gaps)
+        return gap.text if gap else ""
+
     def _problems(self) -> Iterator[Problem]:
         raft_node, raft, name = self.raft_node, self.raft_node.raft, self.raft_node.name
-        if reason := self.proposer.loss_reason or self._no_leader_reason():
-            yield Problem("at-risk", reason)
+        wait, inspect = (Advice("wait"),), (Advice("inspect", name),)
+        if outage := not self.proposer.loss_reason and self.raft_cluster.outage_reason:
+            yield Problem("at-risk", outage, self._outage_advice())
+        elif reason := self.proposer.loss_reason or self._no_leader_reason():
+            yield Problem("at-risk", reason, (Advice("inspect"), ACCEPT_LOSS))
         elif not raft_node.is_complete or self._reporter.is_pending:
             yield Problem("degraded", (
                 f"{name} is rebuilding its replica of the ledger; garbage collection waits for it"
-            ))
+            ), wait)
         elif not raft.leader:
-            yield Problem("degraded", f"{name} knows of no Raft leader; requests to buckets wait for an election")
+            yield Problem("degraded", f"{name} knows of no Raft leader; requests to buckets wait for an election", wait)
         elif raft_node.id not in raft.voters and self._cluster.id in map(member_of, raft.voters):
-            yield Problem("degraded", f"{name} was restored or repaired, and does not vote until it has caught up")
+            text = f"{name} was restored or repaired, and does not vote until it has caught up"
+            yield Problem("degraded", text, wait)
+        if gap := gap_problem(raft_node.ledger.alerts.gaps):
+            yield gap
         if count := raft_node.ledger.alerts.conflicts:
             yield Problem("degraded", (
                 f"{count:,} acknowledged change{'' if count == 1 else 's'} to buckets came from a history that was "
-                "discarded; see `p2pfs-cli ledger conflicts`, then run `p2pfs-cli ledger restore` or `ledger discard`"
-            ))
+                "discarded; see `p2pfs-cli ledger conflicts`, then run `p2pfs-cli ledger restore`, or give them up "
+                "with `ledger discard`"
+            ), (run("ledger", "restore"), run("ledger", "discard", only_if="accept-loss")))
         if raft_node.write_error:
-            yield Problem("at-risk", f"{name} cannot write its ledger ({raft_node.write_error}); check its disk")
+            text = f"{name} cannot write its ledger ({raft_node.write_error}); check its disk"
+            yield Problem("at-risk", text, inspect)
         elif raft_node.is_disk_full:
             yield Problem("degraded", (
                 f"the disk of {name} is full, and its ledger is using reserved space; free some space"
-            ))
-        elif self.checks.journal_error:
-            yield Problem("degraded", f"{name} has no second copy of its ledger: {self.checks.journal_error}")
+            ), (Advice("add-space", name),))
+        elif error := self.checks.journal_error:
+            yield Problem("degraded", f"{name} has no second copy of its ledger: {error}", (Advice("add-space", name),))
+
+    def _outage_advice(self) -> tuple[Advice, ...]:
+        dead = self._cluster.dead_members()[: MAX_ADVICE // 2]
+        forget = (run("forget", it.id, only_if="gone") for it in dead)
+        return (*(Advice("bring-back-node", it.name) for it in dead), *forget) or (Advice("wait"),)
 
     def _no_leader_reason(self) -> str:
         if self.raft_cluster.is_all_lost and self.raft_node.raft.is_partial and not self.raft_node.raft.leader:
@@ -121,15 +142,17 @@ class ReplicatedLedger:
         if request.get("sync"):
             self.proposer.sync()
         raft = raft_node.raft
+        # A member that does not know of gaps would collect garbage, unless it is told to wait.
+        is_pending = self._reporter.is_pending or (bool(self.gap_reason) and not request.get("knows_gaps"))
         return response | {
-            "voter": raft_node.id, "leader": raft.leader, "is_pending": self._reporter.is_pending,
+            "voter": raft_node.id, "leader": raft.leader, "is_pending": is_pending,
             "level": None if raft.read_index(now_s()) is None else raft.applied,
         }
 
     def _pending_members(self) -> list[str]:
         """Return the names of the members that may have changes missing from the ledger, or that do not respond."""
         others = [member.id for member in self._cluster.members() if member.id != self._cluster.id]
-        responses = self.checks.query_all(others, {"sync": True}, SYNC_S)
+        responses = self.checks.query_all(others, {"sync": True, "knows_gaps": True}, SYNC_S)
         pending = [id for id in others if id not in responses or responses[id].get("is_pending")]
         return [self._cluster.name_of(id) for id in pending + [self._cluster.id] * self._reporter.is_pending]
 
@@ -142,6 +165,8 @@ class ReplicatedLedger:
             if pending := self._pending_members():
                 raise errors.Unready(f"{', '.join(pending)}: the ledger there is being rebuilt, or did not answer")
             self.proposer.refresh()  # pick up the conflicts that they have just reported
+        if reason := self.gap_reason:
+            raise errors.Unready(reason)
 
     # --- operator actions ----------------------------------------------------------------------------
 
@@ -174,7 +199,7 @@ class ReplicatedLedger:
                 raise errors.Unready(f"{', '.join(pending)} may have more of the ledger: start or `forget` it first")
             green.sleep(LOCATE_S)
         self.proposer.sync()
-        incidents = self.raft_node.ledger.alerts.incidents
+        incidents = (*self.raft_node.ledger.alerts.incidents, *self.raft_node.ledger.alerts.gaps)
         if incidents:
             check_quota(self.proposer.submit([Txn(tuple((row.row_key, None) for row in incidents))])[0])
             self.proposer.sync()

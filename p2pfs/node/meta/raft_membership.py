@@ -162,6 +162,8 @@ class RaftCluster:
         """On the leader, change the voters if necessary, one change at a time."""
         raft_node = self._raft_node
         self._raft_ids_changed.clear()
+        if self._is_leaderless:
+            raft_node.note_last_change()
         self._note_voters()
         self._note_losses()
         if raft_node.raft.is_leader:
@@ -197,6 +199,12 @@ class RaftCluster:
         raft.all_reachable = not self._unreachable() and (self.may_start_over or not self.is_all_lost)
 
     @property
+    def _is_leaderless(self) -> bool:
+        raft = self._raft_node.raft
+        leader = self._raft_node.cluster.membership.get(member_of(raft.leader))
+        return bool(raft.voters) and (leader is None or not leader.is_reachable)
+
+    @property
     def is_all_lost(self) -> bool:
         """Whether this node lost its ledger together with the list of voters."""
         return any(voter.endswith(f"/{UNKNOWN_VOTER}") for voter in self._raft_node.raft.voters)
@@ -209,6 +217,16 @@ class RaftCluster:
             *(it.name for it in self._raft_node.cluster.members() if not it.is_reachable),
             *sorted(id for id in voters if membership.get(id) is None and id not in membership.revoked),
         ]
+
+    def majority_without(self, member: str) -> list[str]:
+        """Return the names of the voters that are away, if with this member they are a majority. Otherwise return none.
+        """
+        raft, cluster = self._raft_node.raft, self._raft_node.cluster
+        reachable = {it.id for it in cluster.members() if it.is_reachable} - {member}
+        away = [member_of(it) for it in raft.voters if it in raft.lost or member_of(it) not in reachable]
+        # Without a leader, a learner that is forgotten may also be the one with the last changes.
+        is_involved = member in away or self._is_leaderless
+        return sorted(map(cluster.name_of, away)) if is_involved and 2 * len(away) > len(raft.voters) else []
 
     def _raft_id_of(self, member: str) -> str:
         """Return a member's Raft id, or an empty string if none is known."""
@@ -231,8 +249,7 @@ class RaftCluster:
     def outage_reason(self) -> str:
         """Why buckets can be neither read nor written, as far as this node knows. Empty if nothing is wrong."""
         raft, cluster = self._raft_node.raft, self._raft_node.cluster
-        leader = cluster.membership.get(member_of(raft.leader))
-        if not raft.voters or (leader is not None and leader.is_reachable):
+        if not self._is_leaderless:
             return ""
         if raft.needs_recovery:
             unreachable = self._unreachable()
@@ -255,7 +272,7 @@ class RaftCluster:
             )
             verb = "is" if reachable == 1 else "are"
             reason = f"{reachable} of {len(raft.voters)} voters {verb} reachable; start {to_start}"
-        advice = "or `p2pfs-cli forget` each node that is gone for good"
+        advice = "or `p2pfs-cli forget` each node that is gone for good, which may lose the last changes"
         return f"buckets are unavailable: no Raft leader, {reason}, {advice}" if unreachable else ""
 
     # --- bootstrap -----------------------------------------------------------------------------------

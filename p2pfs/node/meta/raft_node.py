@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import bisect
 import collections
+import contextlib
 import functools
 import json
 import logging
@@ -19,6 +20,7 @@ from pathlib import Path
 from typing import NamedTuple, ParamSpec, TypeVar
 
 from p2pfs import errors, green
+from p2pfs.core.meta import ledger_gaps
 from p2pfs.core.meta.ledger import INCIDENT, Row, RowKey
 from p2pfs.core.raft.bootstrap import refetch_state
 from p2pfs.core.raft.messages import AppendEntries, Message
@@ -49,6 +51,8 @@ READERS = 2
 MAX_DIGESTS = 4096
 """The number of recent changes for which the table's digest is kept, for comparison with other nodes."""
 MAX_CACHED_ROWS = 1024
+NEWEST_ROWS = 32
+"""How many of the last rows are searched for the time of the last change. Some kinds have none."""
 FULL_DISK_MS = 10**6
 """The write latency that a node with a full disk reports, so that another node becomes the leader."""
 
@@ -125,7 +129,10 @@ class RaftNode:
         self.generation += 1
         self._pending = None  # drop the pending step of the previous Raft instance
         self._digests = [(saved.applied.seq, digest)]
-        raft = self.raft = Raft(self.id, saved, self._timing, random.Random(), now_s(), self._incident_command)
+        self._last_change_ms = 0
+        raft = self.raft = Raft(
+            self.id, saved, self._timing, random.Random(), now_s(), self._incident_command, self._gap_command
+        )
         self._is_same_history = False
 
         def deliver(sender: str, message: Message) -> None:
@@ -139,6 +146,17 @@ class RaftNode:
             Row(RowKey(INCIDENT, "", id), 0, json.dumps({"node": self.cluster.name_of(id)}))
             for id in sorted(map(member_of, voters))
         )
+
+    def _gap_command(self, voters: set[str]) -> bytes:
+        """Return the command that records that these forgotten voters may have had later changes."""
+        names = {id: self.cluster.name_of(id) for id in map(member_of, voters)}
+        return encode_command(ledger_gaps.gap_rows(names, self._last_change_ms, self.raft.term))
+
+    def note_last_change(self) -> int:
+        """Look up the time of the last change, or 0, and keep it for an election, which cannot wait for a read."""
+        with contextlib.suppress(errors.Unready):
+            self._last_change_ms = ledger_gaps.last_change_ms(self.read(lambda it: it.newest(NEWEST_ROWS)))
+        return self._last_change_ms
 
     def start(self) -> None:
         """Start executing steps and ticking the Raft timers."""

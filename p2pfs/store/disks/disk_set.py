@@ -224,13 +224,18 @@ class DiskSet:
 
     def forget(self, name: str) -> DiskRecord:
         """Stop expecting a disk that is drained, failed or missing. Raises NotFound, Refused, NoSpace."""
+        record = self.forgettable(name)
+        self._forget(record)
+        self.check()
+        return self.registry.records[record.id]
+
+    def forgettable(self, name: str) -> DiskRecord:
+        """Return the disk that `forget` would give up. Raises NotFound, Refused."""
         record = self._find(name, with_forgotten=False)
         store = next((disk.store for disk in self.readable() if disk.id == record.id), None)
         if store is not None and (record.mode != DRAINED or store.usage().blocks):
             raise errors.Refused(f"{record.path} still holds readable blocks; drain it first")
-        self._forget(record)
-        self.check()
-        return self.registry.records[record.id]
+        return record
 
     def _forget(self, record: DiskRecord) -> None:
         self.registry.update(record.id, mode=FORGOTTEN)

@@ -128,6 +128,10 @@ class LedgerReader:
         query = f"SELECT {_ROW} FROM rows WHERE seq > ? AND seq <= coalesce(({last}), ?) ORDER BY seq"
         return list(map(_row, self._select(query, after, after, up_to, min_rows - 1, up_to)))
 
+    def newest(self, limit: int) -> list[Row]:
+        """Return the rows that were written last."""
+        return list(map(_row, self._select(f"SELECT {_ROW} FROM rows ORDER BY seq DESC LIMIT ?", limit)))
+
     def count_written(self, after: int, up_to: int) -> int:
         """Count the rows with `after < seq <= up_to`, without reading them."""
         with self._errors():

@@ -14,7 +14,7 @@ from typing import NamedTuple, TypeVar
 from p2pfs import errors
 from p2pfs.core.meta import events, ledger_conflicts
 from p2pfs.core.meta.buckets import BUCKET
-from p2pfs.core.meta.ledger import FULL, INCIDENT, MAX_ROWS, Row, RowKey, Txn
+from p2pfs.core.meta.ledger import FULL, GAP, INCIDENT, MAX_ROWS, Row, RowKey, Txn
 from p2pfs.core.raft.effects import LogWrite
 from p2pfs.core.raft.log import AppliedState, LogEntry, PersistentState
 from p2pfs.store.datadir import (
@@ -45,10 +45,11 @@ FULL_DISK_BACKLOG = 1000
 
 
 class Alerts(NamedTuple):
-    """The incidents and the number of conflicts in the ledger, which need an operator's attention."""
+    """The incidents, the gaps and the number of conflicts in the ledger, which need an operator's attention."""
 
     incidents: tuple[Row, ...] = ()
     conflicts: int = 0
+    gaps: tuple[Row, ...] = ()
 
 
 class RaftStorage(Ledger):
@@ -212,7 +213,8 @@ class RaftStorage(Ledger):
         groups = self.usage_by_bucket()
         count = sum(usage.rows for (kind, _), usage in groups.items() if kind.startswith(ledger_conflicts.PREFIX))
         self.backlogs = {target: read_backlog(self, target) for kind, target in groups if kind in events.KINDS}
-        self.alerts = Alerts(tuple(self.after(RowKey(INCIDENT), MAX_ROWS)), count)
+        incidents, gaps = (tuple(self.after(RowKey(kind), MAX_ROWS)) for kind in (INCIDENT, GAP))
+        self.alerts = Alerts(incidents, count, gaps)
 
     # --- the journal ---------------------------------------------------------------------------------
 

@@ -468,6 +468,10 @@ class FakeNode:
         self.options = json.loads(conn.body(line.length))
         conn.ok(self.responses["TOKEN"] | {"role": self.options["role"]})
 
+    def _impact(self, conn: FakeConnection, line: wire.Line) -> None:
+        conn.body(line.length)
+        conn.ok({"warnings": [], "since": None, "files": [], "file_count": 0})
+
     def _forget(self, conn: FakeConnection, line: wire.Line) -> None:
         conn.ok(self.responses["FORGET"])
 
