@@ -9,6 +9,7 @@ import functools
 import multiprocessing
 import os
 import shutil
+import signal
 import sys
 import tempfile
 import time
@@ -19,10 +20,9 @@ from typing import NamedTuple
 
 from devtools.accidents.content import Violation
 from devtools.accidents.machines import Site, choose_layout
-from devtools.accidents.run import Run
+from devtools.accidents.run import STEPS, Run, choose_steps
 from devtools.harness import cluster, processes
 
-STEPS = 4
 MAX_LINE = 500
 CANNOT_MOUNT = 77
 CLONE_NEWNS = 0x20000
@@ -39,8 +39,8 @@ class Outcome(NamedTuple):
     evidence: str = ""
 
 
-def run_seed(seed: int, steps: int, keep: Path | None, is_live: bool) -> Outcome:
-    """Run one seed. With `is_live`, print its steps at once instead of returning them."""
+def run_seed(seed: int, steps: str, keep: Path | None, is_live: bool) -> Outcome:
+    """Run one seed with a number of steps, or the named ones. With `is_live`, print them instead of returning them."""
     cluster.is_warm = True
     begin, lines, check, evidence = time.monotonic(), list[str](), "", ""
     with (
@@ -54,7 +54,7 @@ def run_seed(seed: int, steps: int, keep: Path | None, is_live: bool) -> Outcome
             print(line, flush=True) if is_live else lines.append(line)
 
         try:
-            Run(site, seed, say).run(steps)
+            Run(site, seed, say).run(choose_steps(seed, int(steps)) if steps.isdecimal() else steps.split(","))
         except Violation as violation:
             check, evidence = violation.args
         except Exception:  # noqa: BLE001 - reported as the failure of this seed, while the others go on
@@ -78,12 +78,15 @@ def main() -> int:
     parser.add_argument("--seeds", type=int, default=20, help="how many (default: %(default)s)")
     parser.add_argument("--first", type=int, default=0, help="the first seed (default: %(default)s)")
     parser.add_argument("--jobs", type=int, default=4, help="seeds that run at once (default: %(default)s)")
-    parser.add_argument("--steps", type=int, default=STEPS, help="accidents and changes in each (default: %(default)s)")
+    parser.add_argument("--steps", default="4", help=f"how many (default: %(default)s), or a list of {', '.join(STEPS)}")
     parser.add_argument("--keep", type=Path, metavar="DIR", help="save the logs and disks of a failed seed in DIR/SEED")
     parser.add_argument("--verbose", action="store_true", help="print the steps of seeds that pass, too")
     args = parser.parse_args()
-    if min(args.seeds, args.jobs) < 1 or args.steps < 0:
-        parser.error("--seeds and --jobs must be at least 1, and --steps at least 0")
+    if min(args.seeds, args.jobs) < 1:
+        parser.error("--seeds and --jobs must be at least 1")
+    if not args.steps.isdecimal() and not set(args.steps.split(",")) <= STEPS.keys():
+        parser.error(f"--steps takes a number, or some of {','.join(STEPS)}")
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the nodes are stopped too
     try:
         _isolate_mounts()
     except (OSError, RuntimeError) as error:

@@ -6,13 +6,13 @@ import contextlib
 import random
 import shutil
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any
 
 from devtools.accidents.advice import Operator, advice_of_doctor, advice_of_status
 from devtools.accidents.census import Losses
 from devtools.accidents.content import BUCKET, Content, NotStored, Violation
-from devtools.accidents.machines import COMMAND_S, GC_GRACE_S, Machine, Site
+from devtools.accidents.machines import COMMAND_S, GC_GRACE_S, Machine, Site, choose_layout
 from devtools.chaos.drives import fill
 from devtools.harness.cluster import wait_until
 from devtools.harness.processes import MIB
@@ -26,6 +26,18 @@ STALE_S = 8.0
 HEAL_S = 90.0
 DF_MARGIN = 0.95
 """The share of what `df` promises that must fit. The rest is for branches, maps and the copy of the metadata."""
+STEPS = {
+    "fill": 3, "remove": 1, "convert": 3, "fill-by-other-program": 1, "pull-disk": 2, "lose-disks": 4, "move-disks": 2,
+    "crash": 1, "back-up": 1, "restore-backup": 3, "lose-data-dir": 2, "reinstall": 2, "lose-machine": 2,
+}
+"""How often each is chosen. Each names a method of `Run`."""
+
+
+def choose_steps(seed: int, count: int) -> list[str]:
+    """Return the steps of a seed."""
+    is_cluster = len(choose_layout(seed).disks_mib) > 1
+    weights = {name: weight for name, weight in STEPS.items() if is_cluster or name != "lose-machine"}
+    return random.Random(seed).choices([*weights], [*weights.values()], k=count)
 
 
 class Run:
@@ -40,18 +52,12 @@ class Run:
         self._content = Content(site, seed)
         self._operator = Operator(site, self._content, random.Random(f"{seed} operator"), lambda it: say(f"  {it}"))
 
-    def run(self, steps: int) -> None:
-        """Install, store, have this many accidents and changes, and check everything after a garbage collection."""
-        weights = {
-            self._fill: 3, self._remove: 1, self._convert: 3, self._fill_by_other_program: 1, self._pull_disk: 2,
-            self._lose_disks: 4, self._move_disks: 2, self._crash: 1, self._back_up: 1, self._restore_backup: 3,
-            self._lose_data_dir: 2, self._reinstall: 2,
-        } | ({self._lose_machine: 2} if len(self._site.machines) > 1 else {})
-        plan = [self._install, self._fill, *self._rng.choices([*weights], [*weights.values()], k=steps), self._finish]
-        for number, step in enumerate(plan):
+    def run(self, steps: Sequence[str]) -> None:
+        """Install, store, take these steps, and check everything after a garbage collection."""
+        for number, step in enumerate(["install", "fill", *steps, "finish"]):
             self._rng = random.Random(f"{self._seed} {number}")  # timing must not shift the choices of later steps
-            self._say(f"step {number}: {step.__name__.strip('_').replace('_', ' ')}")
-            step()
+            self._say(f"step {number}: {step}")
+            getattr(self, f"_{step.replace('-', '_')}")()
             self._content.check_promises("kept")
             self._settle()
 
