@@ -78,7 +78,7 @@ def main() -> int:
     parser.add_argument("--seeds", type=int, default=20, help="how many (default: %(default)s)")
     parser.add_argument("--first", type=int, default=0, help="the first seed (default: %(default)s)")
     parser.add_argument("--jobs", type=int, default=4, help="seeds that run at once (default: %(default)s)")
-    parser.add_argument("--steps", default="4", help=f"how many (default: %(default)s), or a list of {', '.join(STEPS)}")
+    parser.add_argument("--steps", default="4", help=f"how many (default: %(default)s), or some of {','.join(STEPS)}")
     parser.add_argument("--keep", type=Path, metavar="DIR", help="save the logs and disks of a failed seed in DIR/SEED")
     parser.add_argument("--verbose", action="store_true", help="print the steps of seeds that pass, too")
     args = parser.parse_args()

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from devtools.accidents.content import Content, Violation
-from devtools.accidents.machines import COMMAND_S, Machine, Site
+from devtools.accidents.machines import COMMAND_S, Drive, Machine, Site
 from devtools.harness.cluster import NODE, clean_environment, run
 
 AGAIN_S = 3.0
@@ -40,8 +40,7 @@ _SENTENCES = (
     (r"mount it at a path", "bring-back-disk", ""),
     (r"^dead: |^it is dead", "bring-back-node", ""),
     (r"`(p2pfs-cli disk forget \w+)`", "run", "gone"),
-    (r"`(p2pfs-cli (?:recovery-kit FILE|disk recover [^`]+))`", "run", ""),
-    (r"`(p2pfs-node restore [^`]+)`", "run", ""),
+    (r"`(p2pfs-cli recovery-kit FILE)`", "run", ""),
     (r"free (?:up|some) space|add (?:a disk|disks|one|space)|remove something", "add-space", ""),
     (r"`(p2pfs-cli ledger accept-loss)`", "run", "accept-loss"),
     (r"create the file `catalog\.accept-loss`", "accept-catalog", "accept-loss"),
@@ -88,6 +87,7 @@ class Operator:
         self._say = say
         self._seen_at: dict[str, float] = {}
         self._done_at: dict[str, float] = {}
+        self._shelf: list[Drive] = []
 
     def start(self, machine: Machine) -> None:
         """Start a node. If it refuses, run the command that it names. Raises Violation."""
@@ -126,6 +126,11 @@ class Operator:
             return True
         return False
 
+    def clear_shelf(self) -> None:
+        """Dispose of the disks of former nodes. Call it when `status` is healthy."""
+        while self._shelf:
+            self._site.destroy(self._shelf.pop())
+
     def _remedy(self, advice: Advice) -> Callable[[], object] | None:
         """Return what carries out the advice, or None if that is impossible or its condition does not hold."""
         site, bay = self._site, Path(advice.subject)
@@ -159,6 +164,14 @@ class Operator:
                 machine.insert(bay, self._site.new_drive(size := self._rng.choice([8, 12, 16, 20])))
                 self._say(f"  mounts a new drive of {size} MiB at {bay}")
             machine.reload()
+        elif is_done and advice.command[1:3] == ("disk", "recover"):
+            # The reason says to take them out of the list, and the manual to keep them until nothing is at risk.
+            for old in machine.mounted.keys() & {*map(Path, advice.command[3:])}:
+                self._shelf.append(drive := machine.eject(old))
+                del machine.bays[old]
+                machine.insert(machine.new_bay(), self._site.new_drive(drive.size_mib))
+            self._say("  exchanges those drives for new ones")
+            machine.reload()
 
     def _run(self, machine: Machine, command: Iterable[str]) -> bool:
         """Run a command on the machine, with its placeholders filled in. Return whether it succeeded."""
@@ -167,6 +180,8 @@ class Operator:
             machine.stop(is_clean=True)
             arguments = [str(machine.node.config) if it == "FILE" else it for it in arguments]
             done = run(NODE, *arguments, env=clean_environment(), timeout=COMMAND_S)
+            if not done.returncode and (folders := [it[7:] for it in arguments if it.startswith("--data=")]):
+                machine.use_data_dir(Path(folders[0]))
         else:
             arguments = [f"{machine.node.data_dir}.kit" if it == "FILE" else it for it in arguments]
             done = machine.node.cli(*arguments, check=False, timeout=COMMAND_S)

@@ -53,8 +53,9 @@ class Census:
 
     def survival(self, roots: Iterable[CID]) -> dict[CID, Losses]:
         """Return what each DAG survives now."""
-        drives = self._site.drives
-        disks = [self._scanner.disk(it.path / FOLDER, it.path.name, disks=()) for it in drives]
+        drives = [(it.machine, it.path / FOLDER) for it in self._site.drives]
+        drives += [(it.name, it.node.data_dir) for it in self._site.machines]  # a node without disks has blocks there
+        disks = [self._scanner.disk(folder, str(folder), disks=()) for _, folder in drives]
         holders: dict[Multihash, int] = {}
         for number, disk in enumerate(disks):
             for block in disk.blocks:
@@ -67,8 +68,8 @@ class Census:
                     stripes.setdefault(leaf, []).append(stripe)
         of_drives = _loss_sets([1 << number for number in range(len(drives))])
         of_machines = _loss_sets([
-            sum(1 << number for number, it in enumerate(drives) if it.machine == name)
-            for name in {it.machine for it in drives}
+            sum(1 << number for number, (machine, _) in enumerate(drives) if machine == name)
+            for name in dict(drives)
         ])
 
         def survived(blocks: Sequence[Multihash], loss_sets: list[tuple[int, int]]) -> int:

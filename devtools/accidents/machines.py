@@ -176,6 +176,12 @@ class Machine:
             self.node.stop() if is_clean else self.node.kill()
         self.node.process = None
 
+    def use_data_dir(self, folder: Path) -> None:
+        """Change the configuration to the node that was restored there."""
+        self.node.data_dir, self.node.control = folder, folder / self.node.control.name
+        self.settings["node.data_dir"] = str(folder)
+        self.settings.pop("node.id", None)
+
     def erase_data_dir(self) -> None:
         """Lose the system disk. The node must be stopped."""
         shutil.rmtree(self.node.data_dir)

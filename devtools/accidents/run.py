@@ -97,6 +97,7 @@ class Run:
         for machine in self._site.machines:
             if not machine.is_running or len(machine.mounted) < len(machine.bays):
                 return "noticed", f"{machine.name} is down or lacks a disk"
+        self._operator.clear_shelf()
         nodes = min(self._layout.losses, len(self._site.machines) - 1, self._content.most_nodes)
         for status in statuses:
             nodes = min(nodes, ((status["stripes"] or {}).get("survival") or {"nodes": nodes})["nodes"])
@@ -269,6 +270,7 @@ class Run:
         self._say(f"  {machine.name}")
         if len(self._site.machines) > 1:
             self._await_voters()
+        wait_until(lambda: not any(machine.node.data_dir.glob("blocks/*/*")), HEAL_S, "blocks move out of data_dir")
         machine.stop(is_clean=len(self._site.machines) == 1 or self._rng.random() < 0.5)
         machine.erase_data_dir()
         return machine
