@@ -90,15 +90,15 @@ class Operator:
         self._shelf: list[Drive] = []
 
     def start(self, machine: Machine) -> None:
-        """Start a node. If it refuses, run the command that it names. Raises Violation."""
+        """Start a node. If it refuses, try the commands that it names. Raises Violation."""
         for _ in range(MAX_STARTS):
             if not (refusal := machine.try_start()):
                 return
             self._say(f"{machine.name} refuses to start: {(refusal := refusal.splitlines()[-1])}")
-            if not (named := re.search(r"`(p2pfs-node [^`]+)`", refusal)):
-                break
-            self._run(machine, shlex.split(named[1]))
+            is_done = any(self._run(machine, shlex.split(it)) for it in re.findall(r"`(p2pfs-node [^`]+)`", refusal))
             self._content.check_promises("advice")
+            if not is_done:
+                break
         raise Violation("starts", f"{machine.name} does not start: {refusal}")
 
     def follow(self, advice: Iterable[Advice], is_patient: bool = True) -> bool:
@@ -179,11 +179,14 @@ class Operator:
         if program == NODE.name:
             machine.stop(is_clean=True)
             arguments = [str(machine.node.config) if it == "FILE" else it for it in arguments]
+            folders = [it.removeprefix("--data=") for it in arguments if it.startswith("--data=")]
+            if folders and machine.kit.exists():
+                arguments.insert(1, f"--kit={machine.kit}")
             done = run(NODE, *arguments, env=clean_environment(), timeout=COMMAND_S)
-            if not done.returncode and (folders := [it[7:] for it in arguments if it.startswith("--data=")]):
+            if not done.returncode and folders:
                 machine.use_data_dir(Path(folders[0]))
         else:
-            arguments = [f"{machine.node.data_dir}.kit" if it == "FILE" else it for it in arguments]
+            arguments = [str(machine.kit) if it == "FILE" else it for it in arguments]
             done = machine.node.cli(*arguments, check=False, timeout=COMMAND_S)
         output = done.stdout + done.stderr
         self._say(f"  {machine.name}$ {shlex.join([program, *arguments])} -> {done.returncode}: {output}")

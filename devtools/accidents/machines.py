@@ -108,6 +108,7 @@ class Machine:
         self.pulled: dict[Path, Drive] = {}
         """The drives that can be brought back, by their bay."""
         self.backup = folder / f"{name}.backup"
+        self.kit = folder / f"{name}.kit"
         self._bay_numbers = itertools.count(1)
 
     @property
