@@ -55,6 +55,7 @@ Usage:
   p2pfs-node join [-c FILE] [--listen=ADDR] [-o OPTION]... [--] TOKEN
   p2pfs-node s3 --data=DIR [--listen=ADDR] [-o OPTION]...
   p2pfs-node restore -c FILE [-o OPTION]...
+  p2pfs-node restore --data=DIR [--kit=FILE] [--passphrase-file=FILE] [--listen=ADDR] [-o OPTION]... [DISK...]
   p2pfs-node install [--user] [--dry-run] [--remove]
   p2pfs-node (-h | --help)
   p2pfs-node --version
@@ -66,7 +67,8 @@ Usage:
          clients (docs/S3.md). The environment can set them: P2PFS_S3_ACCESS_KEY, P2PFS_S3_SECRET_KEY (or MinIO's
          MINIO_ROOT_USER, MINIO_ROOT_PASSWORD), and P2PFS_S3_BUCKETS, a comma-separated list of buckets to create.
          docs/MIGRATION.md lists MinIO's other variables
-  restore  rebuild an empty data_dir from the copy of the metadata on [storage] disks; prints what to do next
+  restore  bring a node back from the metadata on its disks, if its data_dir is lost or outdated; prints what to do
+         next. With --data, it also writes the configuration, and DISKs are the directories of [storage] disks
   install  install the service, man pages and shell completion; see install --help
 
 Options:
@@ -76,6 +78,8 @@ Options:
   --listen=ADDR            HOST:PORT where other nodes reach this one, as -o node.listen=ADDR. Without it, init takes
                            127.0.0.1:4801, and join port 4801 of the address that this machine has towards the other
   --data=DIR               directory of the node: its data, node.ini and secret
+  --kit=FILE               what `p2pfs-cli recovery-kit` wrote; without it, the secret and the master keys stay lost
+  --passphrase-file=FILE   file with the kit's passphrase; defaults to $P2PFS_PASSPHRASE, then to a prompt
   --check-config           read and check the configuration, start nothing
   --print-config           print every option with its meaning and its value, as a file for -c
   --new-secret             print a new cluster secret
@@ -149,9 +153,12 @@ def _command(arguments: dict[str, Any]) -> int:
     elif arguments["init"] or arguments["join"]:
         _write_stdout("\n".join(_create_node(arguments, path or "node.ini", overrides)) + "\n")
     elif arguments["restore"]:
-        from p2pfs.setup.restore import restore
+        from p2pfs.setup.restore import restore, restore_machine
 
-        _write_stdout("\n".join(restore(path, overrides)) + "\n")
+        lines = restore(path, overrides) if path is not None else restore_machine(
+            arguments["--data"], arguments["DISK"], arguments["--kit"], arguments["--passphrase-file"], overrides
+        )
+        _write_stdout("\n".join(lines) + "\n")
     elif arguments["--new-secret"]:
         _write_stdout(new_secret() + "\n")
         print(

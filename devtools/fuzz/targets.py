@@ -11,7 +11,7 @@ from devtools.fuzz.harness import Target
 from p2pfs import errors
 from p2pfs.client import credentials_file
 from p2pfs.config.options import ALL_OPTIONS, SECTIONS
-from p2pfs.core import dashboard_stats
+from p2pfs.core import dashboard_stats, recovery_kit
 from p2pfs.core.auth import invitation, tokens
 from p2pfs.core.ipld import dagpb, unixfs
 from p2pfs.core.ipld.cid import CID
@@ -34,6 +34,9 @@ from p2pfs.node.meta.catalog_snapshot import parse_snapshot_offer
 from p2pfs.node.meta.catalog_watermarks import parse_watermarks
 from p2pfs.node.meta.replicated_catalog import parse_outranked_by
 from p2pfs.setup.join_request import parse_join_response
+from p2pfs.store.disks.metadata_position import parse_starts
+from p2pfs.store.disks.settings_file import parse_settings
+from p2pfs.store.json_checksum import add_checksum
 from p2pfs.store.meta.clock_file import parse_checkpoint
 
 _VERBS = tuple(wire.VERBS) + tuple(wire.RECORDS) + (" ", "\r\n", "%", "%0a", "-", "check", "renew")
@@ -389,6 +392,9 @@ TARGETS: dict[str, Target] = {
             ("AWS_ACCESS_KEY_ID=", "aws_secret_access_key = ", "export ", "[default]\n", '"accessKey":', '"secretKey":',
              '"expiration":"', "2030-01-31T12:00:00Z", "'", "\r\n", "\xff\xfe", *_JSON),
         ),
+        Target("recovery-kit", recovery_kit.parse, (errors.Corrupt,), words=(recovery_kit.FORMAT, "sha256", *_JSON)),
+        Target("starts", lambda data: parse_starts(add_checksum(data)), (), words=("sequence", "stamp", *_JSON)),
+        Target("settings", lambda data: parse_settings(add_checksum(data)), (), words=("settings", *_JSON)),
         Target("clock", parse_checkpoint, (), max_bytes=64),
         Target("master-keys", key_text.parse, (), encrypted.check_master_keys, ("p2pfs master keys 1 ", " ", "\n")),
         Target(

@@ -23,7 +23,7 @@ MACHINES = 4
 STEPS: tuple[Callable[..., None], ...] = (
     operating.install, using.content, using.encryption, using.http, using.clients, using.buckets, operating.inspect,
     operating.ledger, operating.master_keys, operating.read_a_disk, operating.change, operating.alert, operating.disks,
-    operating.parity, operating.replace, operating.restore_data_dir, operating.restore,
+    operating.parity, operating.replace, operating.restore_data_dir, operating.restore_machine, operating.restore,
 )
 
 

@@ -159,6 +159,7 @@ def disks(page: Pages, a: Machine, *_: Machine) -> None:
     a.root(page("p2pfs-cli disk forget"))
     mount("b")
     use("ab")
+    a.root(page("p2pfs-cli disk recover").replace("old1", "a").replace("old2", "b").strip() + " | grep 'recovered 0'")
     a.until("! p2pfs-cli status | grep rebalancing && find /mnt/b/p2pfs/blocks -type f | grep .")
     a.root(f"{CHECK_MOVIE}; p2pfs-cli cat new | cmp - new")
 
@@ -209,6 +210,16 @@ def restore_data_dir(page: Pages, a: Machine, *_: Machine) -> None:
     a.root(page("p2pfs-cli ledger accept-loss") + " | grep 'open again'")
     a.root(f"touch {DATA_DIR}/{page('catalog.accept-loss')}; systemctl restart p2pfs-node")
     a.until(CHECK_OBJECT)
+
+
+def restore_machine(page: Pages, a: Machine, *_: Machine) -> None:
+    """OPERATIONS: the last node loses its configuration too, and comes back with its recovery kit."""
+    a.root("export P2PFS_PASSPHRASE=words; " + page("p2pfs-cli recovery-kit"))
+    a.root(f"systemctl stop p2pfs-node; find {DATA_DIR} /etc/p2pfs -mindepth 1 -delete")
+    a.root("export P2PFS_PASSPHRASE=words; " + page("p2pfs-node restore --data"))
+    a.root(f"cp -p {DATA_DIR}/node.ini /etc/p2pfs; systemctl start p2pfs-node; {CHECK_MOVIE}")
+    a.until(CHECK_OBJECT)
+    a.root(f"cp -p {DATA_DIR}/secret /etc/p2pfs")  # the next step backs it up from there
 
 
 def restore(page: Pages, a: Machine, *_: Machine) -> None:

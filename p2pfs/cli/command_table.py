@@ -15,6 +15,7 @@ from p2pfs.cli.explain_command import explain
 from p2pfs.cli.invocation import Invocation
 from p2pfs.cli.maintenance_commands import audit, can_stop, drain, gc, raise_copies, scrub
 from p2pfs.cli.pin_commands import df, ls, remove, restore, stat
+from p2pfs.cli.recovery_kit_command import recovery_kit
 from p2pfs.cli.s3_commands import s3, snapshot
 from p2pfs.cli.share_command import share
 from p2pfs.cli.status_commands import peers, status
@@ -50,7 +51,7 @@ COMMANDS: dict[str, Callable[[Invocation], int]] = {
     "doctor": doctor, "top": top,
     "audit": audit, "scrub": scrub, "gc": gc, "raise": raise_copies, "convert": convert,
     "can-stop": can_stop, "drain": drain, "forget": forget, "grant": grant,
-    "invite": invite, "token": token, "web": web,
+    "invite": invite, "token": token, "web": web, "recovery-kit": recovery_kit,
     "completion": completion, "help": help_,
 }
 """All commands. A test checks that the usage text names the same ones. Those with subcommands come first, because

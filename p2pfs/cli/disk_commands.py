@@ -1,4 +1,4 @@
-"""Implements `disk ls`, `disk drain` and `disk forget`."""
+"""Implements `disk ls`, `disk drain`, `disk forget` and `disk recover`."""
 
 from __future__ import annotations
 
@@ -7,11 +7,11 @@ from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 
 from p2pfs.cli import forget_warnings
-from p2pfs.cli.invocation import Invocation, format_blocks, jsonable, size
+from p2pfs.cli.invocation import Invocation, format_blocks, jsonable, plural, size
 from p2pfs.cli.output import ProgressStep
 
 if TYPE_CHECKING:
-    from p2pfs.client.reports import DiskChange
+    from p2pfs.client.reports import DiskChange, DiskRecovery
     from p2pfs.core.disk_report import DiskReport
 
 
@@ -19,6 +19,8 @@ def disk(call: Invocation) -> int:
     """Run a `disk` subcommand."""
     if call.options["drain"]:
         return _drain(call)
+    if call.options["recover"]:
+        return _recover(call)
     if call.options["forget"]:
         return _forget(call)
     call.output.table(("NODE", "ID", "PATH", "STATE", "SIZE", "USED", "FREE", "BLOCKS", "REASON"), (
@@ -42,6 +44,26 @@ def _forget(call: Invocation) -> int:
         "reload the node"
     ))
     return 0
+
+
+def _recover(call: Invocation) -> int:
+    """Read another node's disks. Exits with 1 if a block that the cluster lacks is damaged there."""
+    def draw(step: DiskRecovery) -> ProgressStep:
+        return ProgressStep("recover", step.bytes, None)
+
+    with call.output.steps(draw) as progress:
+        result = call.client.recover_disks(call.options["PATH"], progress=progress)
+    call.output.result(jsonable(result), f"recovered {format_blocks(result.blocks, result.bytes)} that no member had")
+    if result.damaged:
+        call.output.finding(f"damaged on these disks, and on no member: {plural(result.damaged, 'block')}")
+    if result.missing:
+        call.output.finding(
+            f"neither on these disks nor on a member: {plural(result.missing, 'block')}; if there are more disks, run "
+            "the command again with all of them. `p2pfs-cli status` says whether parity makes up for it"
+        )
+    if not result.checked:
+        call.output.finding("this cluster has no files; `p2pfs-node restore` brings back the node that had these disks")
+    return int(bool(result.damaged))
 
 
 def _is_counted(report: DiskReport) -> bool:

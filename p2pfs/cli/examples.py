@@ -110,6 +110,10 @@ EXAMPLES = {
   p2pfs-cli disk ls
   p2pfs-cli disk drain --wait /mnt/b                  empty a disk before you remove it
   p2pfs-cli disk forget 3f9a01c2                      the disk has failed permanently
+  p2pfs-cli disk recover /mnt/old1 /mnt/old2          the disks of a dead member
+""",
+    "recovery-kit": """\
+  p2pfs-cli recovery-kit --passphrase nas.kit         then keep the file on another machine
 """,
     "grant": """\
   p2pfs-cli grant --role=store -o alice alice         let alice store from her own machine
@@ -171,7 +175,8 @@ EXIT_CODES = {
     "gc": (1, "garbage collection is blocked"),
     "can-stop": (1, "this node is needed"),
     "drain": (1, "with --wait: some data has not reached the other nodes"),
-    "disk": (1, "drain --wait: the disk still holds blocks"),
+    "disk": (1, "drain --wait: blocks are left; recover: a block is damaged"),
+    "recovery-kit": (1, "the kit lacks a master key"),
     "s3": (1, "export or import skipped something, and lists it"),
     "ledger": (1, "restore left conflicts, and lists them"),
 }

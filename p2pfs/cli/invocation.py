@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import functools
-import os
 import signal
 import sys
 import time
@@ -125,25 +124,11 @@ class Invocation:
         return True if self.options["--encrypt"] else None
 
     def _passphrase(self) -> str | bytes:
-        """Read the passphrase from a file, the environment or the terminal. A new one is asked for twice."""
-        path = self.options["--passphrase-file"]
-        if path is not None:
-            from p2pfs.client.encryption_secrets import read_secret_file
+        from p2pfs.client.encryption_secrets import ask_passphrase
 
-            return read_secret_file(path).removesuffix(b"\n")
-        given = os.environ.get("P2PFS_PASSPHRASE")
-        if given or not sys.stderr.isatty():
-            return given or ""
-        import getpass
-
-        try:
-            entered = getpass.getpass("passphrase: ")
-            is_new = self.options["store"] or (self.options["kms"] and self.options["export"])
-            if is_new and getpass.getpass("again: ") != entered:
-                raise errors.UsageError("the passphrases do not match; nothing was stored")
-        except EOFError:  # Ctrl-D
-            raise errors.UsageError("no passphrase was entered") from None
-        return entered
+        options = self.options
+        is_new = options["store"] or options["recovery-kit"] or (options["kms"] and options["export"])
+        return ask_passphrase(options["--passphrase-file"], is_new)
 
     def count(self, option: str) -> int | None:
         """Parse an option as a positive integer."""

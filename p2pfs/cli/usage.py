@@ -48,6 +48,8 @@ Usage:
   p2pfs-cli [options] disk ls
   p2pfs-cli [options] disk drain [--wait | --cancel] [--] DISK
   p2pfs-cli [options] disk forget [--dry-run] [--] DISK
+  p2pfs-cli [options] disk recover [--] PATH...
+  p2pfs-cli [options] recovery-kit [--passphrase] [--] FILE
   p2pfs-cli [options] grant --role=ROLE [--expires=TIME] --output=DIR [--] NAME
   p2pfs-cli [options] invite [--expires=TIME] [--once]
   p2pfs-cli [options] token --role=ROLE [--expires=TIME]
@@ -133,6 +135,10 @@ Verbs for the cluster (work that they start continues on the node if you do not 
             with --wait, exit code 0 means that the disk can be removed
   disk forget  stop expecting a drained, failed or missing disk of this node; disk drain --cancel undoes it.
             It first names the files that cannot be read without the disk
+  disk recover  read the disks of a dead member, mounted at PATHs on this node's machine, and copy the
+            blocks that the cluster lacks; nothing is written to them
+  recovery-kit  write this node's configuration, secret and keys to FILE, for p2pfs-node restore; it
+            replaces only an earlier kit that has nothing more
   grant     create a directory for --tls-dir that lets NAME use the cluster from a machine without
             a node; prints the id needed to revoke it
   invite    print a token that lets a new machine join with p2pfs-node join TOKEN; anyone who has

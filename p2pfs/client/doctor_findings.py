@@ -9,6 +9,7 @@ from typing import NamedTuple
 from p2pfs import errors
 from p2pfs.client.json_parsing import parse, parse_line
 from p2pfs.client.reports import Facts
+from p2pfs.core.advice import KIT_ADVICE
 from p2pfs.core.duplicate_members import RENAME_ADVICE
 from p2pfs.core.protocol import wire
 from p2pfs.units import format_duration, format_size
@@ -135,6 +136,8 @@ def _check_node(node: Facts) -> Iterator[Finding]:
     yield from _check_devices(node)
     yield from _check_limits(node)
     yield from (Finding(*warning, is_wrong=False) for warning in node.key_warnings or [])
+    if node.kit_remark:
+        yield Finding(node.name, node.kit_remark, KIT_ADVICE, False)
 
 
 def _check_disk(node: Facts) -> Iterator[Finding]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import stat
+import sys
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
@@ -80,6 +81,24 @@ class Secrets:
             return given.encode("utf-8", "surrogateescape") if isinstance(given, str) else given
         except UnicodeEncodeError:
             raise errors.UsageError("the passphrase is not valid Unicode: it contains a lone surrogate") from None
+
+
+def ask_passphrase(path: str | None, is_new: bool) -> str | bytes:
+    """Read the passphrase from a file, the environment or the terminal. A new one is asked for twice."""
+    if path is not None:
+        return read_secret_file(path).removesuffix(b"\n")
+    given = os.environ.get("P2PFS_PASSPHRASE")
+    if given or not sys.stderr.isatty():
+        return given or ""
+    import getpass
+
+    try:
+        entered = getpass.getpass("passphrase: ")
+        if is_new and getpass.getpass("again: ") != entered:
+            raise errors.UsageError("the passphrases do not match; nothing was stored")
+    except EOFError:  # Ctrl-D
+        raise errors.UsageError("no passphrase was entered") from None
+    return entered
 
 
 def read_secret_file(path: str) -> bytes:

@@ -296,3 +296,15 @@ def sync_folder(path: str) -> None:
         os.fsync(fd)
     finally:
         os.close(fd)
+
+
+def write_private(target: str, data: bytes, force: bool) -> None:
+    """Durably write a small file that only its owner can read."""
+    part = part_path(target, "keys")
+    with local_errors(part, target), part_file(part, is_private=True) as fd:
+        os.fchmod(fd, 0o600)
+        os.ftruncate(fd, 0)
+        with open(fd, "wb", closefd=False) as file:
+            file.write(data)
+        os.fsync(fd)
+        publish(part, target, force)

@@ -134,6 +134,20 @@ class DiskChange(NamedTuple):
     """Why a drain makes no progress; otherwise empty."""
 
 
+class DiskRecovery(NamedTuple):
+    """The progress or result of reading another node's disks."""
+
+    checked: int
+    """The blocks of pins and objects that were looked for on the members."""
+    blocks: int
+    """Those that no member had, and that were copied."""
+    bytes: int
+    damaged: int
+    """Those that no member has, and that are damaged on these disks."""
+    missing: int
+    """Those that are neither on a member nor on these disks."""
+
+
 class OnlyHere(NamedTuple):
     """A pin with blocks that exist only on one node."""
 
@@ -538,6 +552,8 @@ class Facts(ExtraFields, _Facts):
     """Groups of entries in `[storage] disks` that are on one device."""
     on_data_dir_device: list[str] | None = None
     """Entries that are on the device of `data_dir`, if that is not listed."""
+    kit_remark: str | None = None
+    """Why the node needs a new recovery kit, or empty."""
     key_warnings: list[KeyWarning] | None = None
     """The warnings about the cluster's master keys. Only the connected node has them."""
     console_url: str | None = None

@@ -8,11 +8,13 @@ from p2pfs import errors
 
 ACTIONS = (
     "run", "wait", "bring-back-node", "bring-back-disk", "add-node", "add-disk", "add-space", "store-again", "inspect",
+    "restart-node", "run-stopped",
 )
 CONDITIONS = ("", "gone", "accept-loss")
+KIT_ADVICE = "run `p2pfs-cli recovery-kit FILE` on its machine, and keep the file on another"
 MAX_ADVICE = 8
 """Limit on the alternatives for one problem."""
-_MAX_ARGUMENTS = 16
+MAX_ARGUMENTS = 16
 _MAX_CHARS = 4096
 
 
@@ -26,7 +28,7 @@ class Advice(NamedTuple):
     subject: str = ""
     """The path of the disk that it concerns, if any."""
     command: tuple[str, ...] = ()
-    """For `run`, the program and its arguments."""
+    """For `run` and `run-stopped`, the program and its arguments."""
     only_if: str = ""
     """`gone`: only if the disk or node cannot be brought back. `accept-loss`: only to give data up."""
 
@@ -47,6 +49,6 @@ def _from_wire(row: object) -> Advice:
     if not isinstance(row, dict) or not isinstance(command := row.get("command"), list):
         raise errors.ProtocolError("a piece of advice must be a JSON object with a command")
     texts = [row.get(key) for key in ("action", "node", "subject", "only_if")]
-    if len(command) > _MAX_ARGUMENTS or not all(type(it) is str and len(it) <= _MAX_CHARS for it in (*texts, *command)):
+    if len(command) > MAX_ARGUMENTS or not all(type(it) is str and len(it) <= _MAX_CHARS for it in (*texts, *command)):
         raise errors.ProtocolError("a piece of advice has an invalid field")
     return Advice(row["action"], row["node"], row["subject"], tuple(command), row["only_if"])

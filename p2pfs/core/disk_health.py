@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import collections
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from p2pfs.core.advice import Advice, run
@@ -23,10 +23,13 @@ class DiskCopies(NamedTuple):
     """The counts are incomplete, after a start or a change that may have left blocks on too few disks."""
 
 
-def disk_problems(disks: Iterable[DiskReport]) -> Iterator[Problem]:
-    """Yield a problem for each disk that does not work."""
+def disk_problems(disks: Iterable[DiskReport], foreign: Container[str] = ()) -> Iterator[Problem]:
+    """Yield a problem for each disk that does not work. `foreign_problems` reports those at the `foreign` paths."""
     for disk in disks:
-        if remedy := _remedy(disk):
+        if disk.path in foreign:
+            if disk.id:  # one of this node's disks was there
+                yield from disk_problems([disk._replace(state="missing", reason="another node's disk is in its place")])
+        elif remedy := _remedy(disk):
             yield Problem("degraded", f"{disk.title} is {disk.state} ({disk.reason}); {remedy}", _advice(disk))
 
 

@@ -10,6 +10,7 @@ from collections.abc import Callable
 
 from p2pfs import errors, green, metrics
 from p2pfs.config import Config
+from p2pfs.core.advice import KIT_ADVICE
 from p2pfs.core.swim.member import Member, default_zone
 from p2pfs.core.swim.membership import MemberChange, Membership, SwimTiming
 from p2pfs.core.swim.revocation import Revocations
@@ -22,6 +23,7 @@ from p2pfs.node.handlers.conversion_worker import ConversionWorker
 from p2pfs.node.handlers.health_logging import HealthMonitor
 from p2pfs.node.handlers.master_key_worker import MasterKeyWorker
 from p2pfs.node.handlers.operator_requests import DRAINING, await_drained
+from p2pfs.node.handlers.recovery_kit import kit_remark
 from p2pfs.node.handlers.services import Services
 from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.members.gossip import Gossip
@@ -58,11 +60,14 @@ from p2pfs.store.blocks.disk import DiskStore
 from p2pfs.store.datadir import WITH_DISKS, lock_data_dir, prepare_data_dir
 from p2pfs.store.disks.disk_set import DiskSet
 from p2pfs.store.disks.metadata_copier import STEP_S, MetadataCopier
+from p2pfs.store.disks.metadata_position import own_position
+from p2pfs.store.disks.rollback_guard import RollbackGuard
+from p2pfs.store.disks.settings_file import save_settings
 from p2pfs.store.layout import TEMP
 from p2pfs.store.meta.catalog import INCOMPLETE_KEY, SYNCED_PREFIX, Catalog
 from p2pfs.store.meta.clock_file import load_checkpoint, save_checkpoint
 from p2pfs.store.meta.ledger_recovery import keeping_vote
-from p2pfs.store.meta.members_file import COPIES, is_list_lost, load_members, save_members
+from p2pfs.store.meta.members_file import COPIES, has_other_members, is_list_lost, load_members, save_members
 from p2pfs.store.meta.revoked_file import load_revoked, repair_revoked, save_revoked
 from p2pfs.version import VERSION
 
@@ -120,6 +125,8 @@ class Node:
         usage = local.usage()
         checkpoint = load_checkpoint(self._data_dir)  # before the catalog is written
         catalog = self._open_catalog(bool(usage.blocks or not usage.is_exact or self._disks.unavailable()))
+        self._guard = RollbackGuard(self._disks)
+        local.run(self._guard.check_at_start, catalog, has_other_members(self._data_dir))
         caller = Caller(self.identity.id, self.config.node.name, new_instance(started))
         self._revoked = self._load_revoked()
         self._tls_pool = green.NativePool("tls", TLS_THREADS)
@@ -145,6 +152,9 @@ class Node:
             )
         clock = ClusterClock(cluster, checkpoint, lambda it: local.run(save_checkpoint, self._data_dir, it))
         self.services = self._assemble(started, caller, local, catalog, cluster, clock)
+        raft_node = self.services.raft_node
+        local.run(self._guard.record_start, raft_node.run(own_position, catalog, raft_node.ledger))
+        local.run(save_settings, self.config)
         self._scale_to_disks()
         membership.merge(time.monotonic(), [row for row in load_members(self._data_dir) if row.id != me.id], "")
         cluster.changed()
@@ -152,6 +162,8 @@ class Node:
         metrics.PINS.set(catalog.counts().live)
         metrics.TOMBSTONES.set(catalog.counts().removed)
         metrics.VERSION.labels(VERSION).set(1)
+        if remark := kit_remark(self.services):
+            log.info("%s: %s; %s", self.config.node.name, remark, KIT_ADVICE)
         self._start_workers()
 
     def _rejection_reason(self, principal: PeerIdentity) -> str | None:
@@ -219,8 +231,13 @@ class Node:
         anti_entropy = AntiEntropy(replicated_catalog, cluster, self._data_dir, config.repair.sync_interval)
         ledger = ReplicatedLedger(self._data_dir, cluster, config.repair.out_after)
         ledger.notifier.configure(local.run(prepare_senders, config), config.s3.webhook_backlog)
+
+        def check_collectable() -> None:
+            local.run(self._guard.check_collectable)
+            ledger.check_collectable()
+
         gc_roots = GcRoots(
-            replicated_catalog, ledger.raft_node, ledger.check_collectable, self._replicas, ledger.checks.check_complete
+            replicated_catalog, ledger.raft_node, check_collectable, self._replicas, ledger.checks.check_complete
         )
         fetcher = Fetcher(local, cluster, own, self._replicas)
         replicator = Replicator(local, cluster, self._data_dir / TEMP)
@@ -264,7 +281,7 @@ class Node:
             disk_manager=DiskManager(local, self._disks, cluster, lambda: self.config, audit.disks_changed, stripes),
             scrub=Scrub(local, self._data_dir, lambda: self.config, scrub_checks),
             parity_check=parity_check,
-            metadata_copier=MetadataCopier(self._disks),
+            metadata_copier=MetadataCopier(self._disks, self._guard),
             traffic=TrafficLog(),
             invitations=self._invitations,
             http_gateway=GatewaySupervisor(config),
@@ -447,6 +464,8 @@ class Node:
         use_disks(self.services.local, self._disks, config)
         if self._disks.is_used:
             self.services.raft_node.format_upgraded()
+        if not self.services.cluster.has_disk_fault:
+            self.services.local.run(save_settings, config)
         warn_of_shared_devices(self._disks)
         self._scale_to_disks()
         self.services.audit.space_freed()

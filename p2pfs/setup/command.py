@@ -9,7 +9,7 @@ from collections.abc import Callable
 
 from p2pfs import errors, terminal
 
-VERBS = ("init", "join", "s3")
+VERBS = ("init", "join", "s3", "restore")
 
 
 def main(argv: list[str], usage: str, run: Callable[[list[str]], int]) -> int:
@@ -44,14 +44,16 @@ def _write_stdout(text: str) -> int:
 def page(usage: str, verb: str) -> str:
     """Extract one subcommand's help from the usage text: its synopsis, description, options and examples."""
     lines = [line for line in usage.splitlines() if line.startswith(f"  p2pfs-node {verb} ")]
+    forms = 2 if verb == "restore" else 1
+    synopsis, examples = "\n".join(lines[:forms]), lines[forms:]
     description = re.search(rf"^  {verb} .*\n(?:    .*\n)*", usage, re.MULTILINE)
     options = re.findall(r"^  -.*\n(?:     .*\n)*", usage, re.MULTILINE)
     verb_options = [
-        text for text in options if any(name in lines[0] for name in re.findall("--?[a-z-]+", text.split("  ")[1]))
+        text for text in options if any(name in synopsis for name in re.findall("--?[a-z-]+", text.split("  ")[1]))
     ]
     parts = [
-        "Usage:\n" + lines[0],
+        "Usage:\n" + synopsis,
         description[0].rstrip() if description else "",
         "Options:\n" + "".join(verb_options).rstrip(),
     ]
-    return "\n\n".join([*parts, *(["Examples:\n" + "\n".join(lines[1:])] if lines[1:] else [])]) + "\n"
+    return "\n\n".join([*parts, *(["Examples:\n" + "\n".join(examples)] if examples else [])]) + "\n"

@@ -132,13 +132,13 @@ def ensure_node(folder: str, options: list[str]) -> str:
                 f"{folder} holds MinIO's data, which p2pfs cannot read: start p2pfs on an empty directory, and copy "
                 "the buckets (docs/MIGRATION.md)"
             )
-        files = NodeFiles(path, [f"node.data_dir={folder}", *options], _unsaved_options())
+        files = NodeFiles(path, [f"node.data_dir={folder}", *options], unsaved_options())
         with files.locked():
             files.write([new_secret()])
     return path
 
 
-def _unsaved_options() -> list[str]:
+def unsaved_options() -> list[str]:
     """Return the options whose variables must be given at every start. Raises ConfigError."""
     value = ini.unquote(os.environ.get(SAVE_VARIABLES, "").strip(ini.PADDING)) or "yes"
     if value not in ("yes", "no"):
@@ -166,14 +166,24 @@ def _ensure_key(connection: Connection, settings: S3Settings) -> S3Credentials:
     """Return the requested key, or else the oldest unrestricted admin key. Creates or replaces the key if needed."""
     keys = list_keys(lambda body: connection.request("KEYS", body=body))["keys"]
     admin_keys = sorted((it["created"], it["access_key"]) for it in keys if it["role"] == ROLE and not it["bucket"])
-    name = settings.access_key or (admin_keys[0][1] if admin_keys else "")
+    name = settings.access_key or next((it for _, it in admin_keys if _secret_of(connection, it)), "")
     if name in {it["access_key"] for it in keys}:
-        secret = _request(connection, "SIGNER", access_key=name, restricted=True)["secret_key"]
-        if settings.secret_key in ("", secret):
+        secret = _secret_of(connection, name)
+        if secret and settings.secret_key in ("", secret):
             return S3Credentials(name, secret, is_generated=False)
         _request(connection, "KEYS", do="remove", access_key=name)
     created = _request(connection, "KEYS", do="new", role=ROLE, access_key=name, secret_key=settings.secret_key)
     return S3Credentials(created["access_key"], created["secret_key"], is_generated=not settings.secret_key)
+
+
+def _secret_of(connection: Connection, name: str) -> str:
+    """Return the secret of an access key, or "" if it was encrypted with a cluster secret that is lost."""
+    try:
+        return str(_request(connection, "SIGNER", access_key=name, restricted=True)["secret_key"])
+    except errors.Refused as error:
+        if error.is_retryable:
+            raise
+        return ""
 
 
 def _ensure_master_key(connection: Connection, key: key_text.Key) -> None:

@@ -28,6 +28,16 @@ def is_service_config(file: Path) -> bool:
     return str(file.parent) == CONFIG_DIR
 
 
+def switch_to_owner(owned: Path, folder: Path) -> None:
+    """If root works for the user who owns a directory, give `folder` to that user, and switch. Raises OSError."""
+    info = owned.stat()
+    if os.geteuid() == 0 and info.st_uid != 0:
+        os.chown(folder, info.st_uid, info.st_gid)
+        os.setgroups([])
+        os.setgid(info.st_gid)
+        os.setuid(info.st_uid)
+
+
 def switch_to_service_user(file: Path) -> None:
     """Switch to the service's user if root is setting up the service's node, so that this user owns the files."""
     if not is_service_config(file) or os.geteuid() != 0 or not has_user():

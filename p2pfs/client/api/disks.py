@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import os
+from collections.abc import Callable, Sequence
 
 from p2pfs import errors
 from p2pfs.client.api.base import ClientBase
 from p2pfs.client.argument_checks import checks_arguments
-from p2pfs.client.reports import DiskChange, Impact
+from p2pfs.client.reports import DiskChange, DiskRecovery, Impact
 from p2pfs.client.rpc.calls import Tick
+from p2pfs.client.rpc.connection_pool import is_socket_path
 from p2pfs.core.disk_report import DiskReport, disks_from_wire
 from p2pfs.crypt import is_link
 
@@ -51,6 +53,22 @@ class DisksApi(ClientBase):
         """Stop expecting a drained, failed or missing disk. Nothing on it is deleted. Raises NotFound, Refused."""
         request = {"do": "forget", "disk": _reject_link(disk)}
         return self._calls.run_task(self._deadline(), "DISK", request, DiskChange, None, DiskChange)
+
+    def recover_disks(
+        self, paths: str | os.PathLike[str] | Sequence[str | os.PathLike[str]], *,
+        progress: Callable[[DiskRecovery], None] | None = None,
+    ) -> DiskRecovery:
+        """Copy the blocks that the cluster lacks from disks of another node, which are on the connected node's machine.
+
+        Nothing is written to them. Name all of that node's disks at once, since one may have the branches that lead to
+        the blocks on another. Raises NotFound, Refused, NoSpace.
+        """
+        given = [paths] if isinstance(paths, str | os.PathLike) else paths
+        if not all(isinstance(it, str | os.PathLike) for it in given):
+            raise errors.UsageError("recover_disks: paths: expected a path, or a list of paths")
+        names = [_reject_link(os.fsdecode(it)) for it in given]
+        request = {"paths": [os.path.abspath(it) if it and is_socket_path(self.address) else it for it in names]}
+        return self._calls.run_task(self._deadline(), "RECOVER", request, DiskRecovery, progress, DiskRecovery)
 
 
 def _reject_link(disk: str) -> str:

@@ -147,7 +147,7 @@ class MasterKeysApi(ClientBase):
         data = text if passphrase is None else key_export.encrypt(text, passphrase)
         is_unknown = force and os.path.exists(target) and not self._may_replace(target, keys)
         set_aside = _set_aside(target) if is_unknown else ""
-        _write_private(target, data, force)
+        part_files.write_private(target, data, force)
         with contextlib.suppress(errors.Unreachable, errors.DeadlinePassed):  # no majority: only the warning stays
             self._ask_kms(deadline, do="exported", fingerprints=[key.fingerprint for key in keys])
         return ExportedKeys(target, len(keys), export.missing, set_aside=set_aside)
@@ -218,14 +218,3 @@ def _set_aside(path: str) -> str:
     with local_errors(path):
         part_files.publish(path, aside, force=False)
     return aside
-
-
-def _write_private(target: str, data: bytes, force: bool) -> None:
-    part = part_files.part_path(target, "keys")
-    with local_errors(part, target), part_files.part_file(part, is_private=True) as fd:
-        os.fchmod(fd, 0o600)
-        os.ftruncate(fd, 0)
-        with open(fd, "wb", closefd=False) as file:
-            file.write(data)
-        os.fsync(fd)
-        part_files.publish(part, target, force)

@@ -21,6 +21,7 @@ from p2pfs.core.swim.member import Member
 from p2pfs.net.server import Session
 from p2pfs.node.handlers.gateway_urls import gateway_url
 from p2pfs.node.handlers.master_key_status import cluster_warnings
+from p2pfs.node.handlers.recovery_kit import kit_remark
 from p2pfs.node.handlers.services import Services
 from p2pfs.node.members.peer_client import PeerClient
 from p2pfs.node.repair.disk_monitor import find_shared_devices
@@ -148,6 +149,7 @@ def _collect_facts(services: Services) -> dict[str, Any]:
         row["write_s"] = PROBE_TIMEOUT_S  # overwritten if the write finishes sooner
         row.update(services.local.run(_disk_facts, str(config.node.data_dir)))
         row["free_bytes"] = services.local.run(services.local.store.free_bytes)
+        row["kit_remark"] = kit_remark(services)
 
     def measure_loop_lag() -> None:
         row["late_s"] = 0.0

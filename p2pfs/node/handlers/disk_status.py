@@ -8,6 +8,7 @@ from p2pfs import metrics
 from p2pfs.core.disk_health import DiskCopies, copy_problems, disk_problems, space_problems
 from p2pfs.core.disk_replicas import replicas_on_disks
 from p2pfs.core.disk_report import MAX_DISKS, DiskReport, printable_text
+from p2pfs.core.foreign_disks import Owner, foreign_problems
 from p2pfs.core.health import Problem
 from p2pfs.core.placement import copies_on_member
 from p2pfs.core.redundancy import Redundancy
@@ -67,11 +68,26 @@ def own_disk_problems(services: Services) -> list[Problem]:
         target_copies(services), manager.short_blocks, manager.single_blocks if services.cluster.size == 1 else 0,
         manager.has_unchecked_copies,
     )
-    name = services.caller.name
+    name, owners = services.caller.name, _owners(services)
     return [
-        *disk_problems(disks), *copy_problems(name, disks, copies),
+        *foreign_problems(name, owners, _restore_into(services)), *disk_problems(disks, owners),
+        *copy_problems(name, disks, copies),
         *space_problems(name, disks, _disks_needed(services)),
     ]
+
+
+def _owners(services: Services) -> dict[str, Owner]:
+    """Return the owners of the listed directories that are other nodes' disks, by path."""
+    found = {it.path: owner for it in services.disk_manager.disks.disks if (owner := it.owner) is not None}
+    names = {it.id: it.name for it in services.cluster.membership.snapshot()} if found else {}
+    return {path: Owner(id, names.get(id, "")) for path, id in found.items()}
+
+
+def _restore_into(services: Services) -> str:
+    """See `foreign_problems`. A node without content gives up its directory."""
+    if services.cluster.size > 1:
+        return ""
+    return f"{services.disk_manager.disks.data_dir.path}{'-restored' * bool(services.local.usage().blocks)}"
 
 
 def disk_replicas(services: Services, unresponsive: Container[str] = (), wanted: int | None = None) -> int | None:

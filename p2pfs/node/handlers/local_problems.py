@@ -56,6 +56,13 @@ def _drain_problems(services: Services) -> list[Problem]:
 
 
 def _metadata_copy_problems(services: Services) -> list[Problem]:
+    guard, name = services.metadata_copier.guard, services.caller.name
+    if guard.newer:
+        path = min(guard.newer.values())
+        return [Problem("at-risk", (
+            f"the disk {path} of {name} has newer metadata than its data_dir, so files are missing and no garbage is "
+            f"collected; restart the node, or stop it and run `{guard.restore_command()}` first"
+        ), (Advice("restart-node", name, path),))]
     if not (reason := services.metadata_copier.problem):
         return []
     return [Problem("degraded", (

@@ -67,7 +67,16 @@ def _list(services: Services, request: Fields) -> Fields:
 
 
 def _export(services: Services, request: Fields) -> Fields:
-    """Return every key that can be had, also without a majority and without its registration. Current ones are last."""
+    keys, missing = exportable_keys(services)
+    log.info("exporting the master keys", extra={"versions": len(keys)})
+    return {"keys": key_text.encode(keys).decode(), "missing": missing}
+
+
+def exportable_keys(services: Services) -> tuple[list[Key], list[str]]:
+    """Return every key that can be had, also without a majority or its registration, and the labels of the others.
+
+    Current ones are last.
+    """
     keys, registry = services.master_keys, Registry()
     with contextlib.suppress(errors.Unreachable, errors.DeadlinePassed):
         services.proposer.sync()
@@ -77,24 +86,26 @@ def _export(services: Services, request: Fields) -> Fields:
     versions = sorted(registry.kept(), key=lambda it: registry.named(it.name).current == it.fingerprint)
     found = [key for fingerprint, key in held.items() if fingerprint not in registry.versions]
     found += [Key(it.name, it.number or 1, held[it.fingerprint].material) for it in versions if it.fingerprint in held]
-    log.info("exporting the master keys", extra={"versions": len(found)})
-    missing = [it.label for it in registry.in_use() if it.fingerprint not in held]
-    return {"keys": key_text.encode(found).decode(), "missing": missing}
+    return found, [it.label for it in registry.in_use() if it.fingerprint not in held]
 
 
 def _mark_exported(services: Services, request: Fields) -> Fields:
-    fingerprints = set(texts(request, "fingerprints"))
+    mark_exported(services, set(texts(request, "fingerprints")))
+    return {}
+
+
+def mark_exported(services: Services, fingerprints: set[str]) -> None:
+    """Record that these versions are saved outside the cluster."""
     services.master_keys.update(lambda registry: (
         it._replace(is_exported=True) for it in registry.kept() if it.fingerprint in fingerprints and not it.is_exported
     ))
-    return {}
 
 
 def _import(services: Services, request: Fields) -> Fields:
     keys = keys_in(request)
     services.ledger.prepare_import()  # after the loss of the ledger, the keys come before the backup
     added = services.master_keys.add(keys, is_exported=True)
-    _mark_exported(services, {"fingerprints": [key.fingerprint for key in keys]})
+    mark_exported(services, {key.fingerprint for key in keys})
     return _listing(services, added)
 
 

@@ -10,6 +10,7 @@ import datetime
 import logging
 import os
 import re
+import shlex
 import ssl
 from collections.abc import Callable
 from pathlib import Path
@@ -65,10 +66,12 @@ def check_disks_unused(config: Config) -> None:
             "data_dir to another directory"
         )
     if is_unused(data_dir) and (disks := used_disks([str(it) for it in storage.disks], storage.disk_timeout)):
+        command = shlex.join(["p2pfs-node", "restore", f"--data={data_dir}", *disks])
         raise errors.Unready(
             f"{data_dir} holds no data, but {disks[0]} is the disk of an existing node: is the disk of data_dir "
-            "mounted? If it is lost, `p2pfs-node restore -c FILE` rebuilds it from the copy on the disks. To start a "
-            "new node instead, empty the directories in [storage] disks"
+            f"mounted? If it is lost, `{command}` rebuilds it from the disks, best with --kit=FILE; so does "
+            "`p2pfs-node restore -c FILE` if you have its configuration. For a new node, list other directories in "
+            "[storage] disks"
         )
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 import time
 from collections.abc import Callable, Iterable, Sequence
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
 from p2pfs import errors, green
 from p2pfs.core.ipld import dag
@@ -19,7 +19,6 @@ from p2pfs.core.meta.pins import Pin
 from p2pfs.core.repair.block_decisions import LiveBlock
 from p2pfs.core.stripes import stripe_map
 from p2pfs.core.stripes.stripe import Stripe
-from p2pfs.node.transfer.fetch_block import Fetcher
 from p2pfs.node.transfer.local_store import LocalStore
 
 log = logging.getLogger(__name__)
@@ -30,6 +29,13 @@ PAGE = 250
 """Pins per batch. Progress is reported after each batch."""
 MAX_VISITED = 100_000
 """The most visited branches to remember, about 15 MB. Beyond that, all are forgotten and may be read again."""
+
+
+class BranchSource(Protocol):
+    """Supplies the branches that this node lacks, as `Fetcher` does."""
+
+    def branch(self, cid: CID) -> bytes:
+        """Return a verified branch. Raises P2pfsError."""
 
 
 class _Need(NamedTuple):
@@ -65,7 +71,7 @@ class Marker:
     """One walk over any number of roots. Recently visited branches are not read again."""
 
     def __init__(
-        self, local: LocalStore, fetcher: Fetcher, view: memoryview, add: Callable[[list[LiveBlock]], None]
+        self, local: LocalStore, fetcher: BranchSource, view: memoryview, add: Callable[[list[LiveBlock]], None]
     ) -> None:
         """`view` is a 2 MiB buffer for the walk's exclusive use. `add` is called in a native thread."""
         self._local = local

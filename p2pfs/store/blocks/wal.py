@@ -50,7 +50,7 @@ class WriteAheadLog:
         """Yield the intact blocks from the logs that a crash left."""
         for number in self._numbers():
             with open(self._path(number), "rb") as file:
-                yield from _records(memoryview(file.read()))
+                yield from records(memoryview(file.read()))
 
     def clear(self) -> None:
         """Delete all logs. Their blocks must already be durable elsewhere. Raises OSError."""
@@ -171,7 +171,7 @@ class _WalFile:
             os.close(self._blocks_fd)
 
 
-def _records(view: memoryview) -> Iterator[Block]:
+def records(view: memoryview) -> Iterator[Block]:
     """Yield records up to the first incomplete one, where a power loss may have left zeros or garbage."""
     offset = 0
     while offset + _HEADER.size <= len(view):

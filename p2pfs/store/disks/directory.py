@@ -19,6 +19,16 @@ log = logging.getLogger(__name__)
 _STORE_FOLDERS = (layout.BLOCKS, layout.TEMP, layout.INCOMING, layout.INDEX, layout.QUARANTINE, layout.WAL)
 
 
+class ForeignDisk(errors.Refused):
+    """The directory holds the blocks of another node."""
+
+    def __init__(self, owner: str) -> None:
+        """`owner` is that node's id, or empty if it is unknown."""
+        found = f"it belongs to the node {owner}" if owner else "it holds the blocks of an unknown node"
+        super().__init__(f"{found}; `p2pfs-cli status` says how to get its data back")
+        self.owner = owner
+
+
 class Directory:
     """The directory that was at `path` when this object was made. Methods raise OSError."""
 
@@ -73,7 +83,7 @@ def accept_marker(marker: DiskList, known: Registry) -> str:
     """Merge the marker of one of this node's disks into the list, and return the disk's id. Raises Refused."""
     # A node that got a new identity, as after `revoke`, keeps its data directory and so the disks in its list.
     if marker.node != known.node_id and marker.disk not in known.records:
-        raise errors.Refused(f"it belongs to the node {marker.node}; empty the directory to use it here")
+        raise ForeignDisk(marker.node)
     known.merge(marker)
     if known.records[marker.disk].mode == FORGOTTEN:
         raise errors.Refused(
@@ -99,7 +109,7 @@ def check_adoptable(path: str, known: Registry) -> None:
     if expected is not None and not Path(registry.mount_point(path)).is_relative_to(expected):
         raise errors.Refused(f"it is not on a disk mounted at {expected}, as it was before")
     if has_blocks and expected is None:
-        raise errors.Refused("it holds the blocks of an unknown node; empty the directory to use it here")
+        raise ForeignDisk("")
     real = Path(os.path.realpath(path))
     for folder in (real, *real.parents):
         if folder.name in _STORE_FOLDERS and (is_data_dir(folder.parent) or registry.has_marker(str(folder.parent))):

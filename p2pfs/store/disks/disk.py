@@ -16,7 +16,7 @@ from p2pfs.store.blocks.disk import DiskStore
 from p2pfs.store.blocks.mount_check import MountCheck
 from p2pfs.store.datadir import WITH_DISKS, has_feature, make_folder
 from p2pfs.store.disks import registry
-from p2pfs.store.disks.directory import Directory, accept_marker, adopt, check_adoptable
+from p2pfs.store.disks.directory import Directory, ForeignDisk, accept_marker, adopt, check_adoptable
 from p2pfs.store.disks.disk_queue import DiskQueue, DiskStalled, Job
 from p2pfs.store.disks.registry import ACTIVE, FORGOTTEN, Registry
 
@@ -56,6 +56,8 @@ class Disk:
         """Why the disk is not open, or rejects writes; empty if it works."""
         self.is_blank = False
         """Whether the directory has no marker, so that it may be a new disk or an empty mount point."""
+        self.owner: str | None = None
+        """If the directory is another node's disk, `ForeignDisk.owner`."""
         self.device = 0
         self.size = self.free_bytes = self.quarantined = 0
         self.rebuilds = 0
@@ -174,9 +176,9 @@ class Disk:
                 pass
             except OSError as error:
                 if error.errno not in _RESOURCE_ERRNOS:
-                    self.fault = (error.strerror or str(error)).lower()
+                    self.fault, self.owner = (error.strerror or str(error)).lower(), None
             except errors.P2pfsError as error:
-                self.fault = str(error)
+                self.fault, self.owner = str(error), error.owner if isinstance(error, ForeignDisk) else None
 
     def _step(self, call: Callable[[], T]) -> T:
         """Run part of a check as a job of its own, so that a hang shows as a stall, and wait however long it takes."""
@@ -292,7 +294,7 @@ class Disk:
         if (locked_marker := directory.read_marker()) is None and marker is not None:
             raise errors.Refused(_UNMOUNTED)
         id = adopt(directory, known) if locked_marker is None else accept_marker(locked_marker, known)
-        self.is_blank = False
+        self.is_blank, self.owner = False, None
         return id
 
     def _register(self) -> None:

@@ -16,12 +16,12 @@ from p2pfs.store.blocks.disk import DiskStore
 from p2pfs.store.disks.disk import Disk
 from p2pfs.store.disks.disk_queue import DiskStalled, Job
 from p2pfs.store.disks.disk_set import DiskSet
-from p2pfs.store.disks.metadata_copy import JOURNALS, SMALL_FILES, MetadataCopy, Source
+from p2pfs.store.disks.metadata_copy import COPIES, JOURNALS, SMALL_FILES, MetadataCopy, Source
 from p2pfs.store.disks.registry import ACTIVE
+from p2pfs.store.disks.rollback_guard import RollbackGuard
 
 log = logging.getLogger(__name__)
 
-COPIES = 3
 STEP_S = 0.5
 SHARED_INTERVAL_S = 60.0
 """How often the journals are copied while other members have them too, and how often an idle copy is looked at."""
@@ -62,7 +62,8 @@ class _Target:
 class MetadataCopier:
     """Keeps the metadata on up to COPIES disks. `step` and `flush` block on `data_dir`; one thread calls them."""
 
-    def __init__(self, disks: DiskSet) -> None:
+    def __init__(self, disks: DiskSet, guard: RollbackGuard) -> None:
+        self.guard = guard
         self.problem = ""
         """Why no disk can take a copy; empty if one can, or if the node has no disks."""
         self._disks = disks
@@ -170,6 +171,7 @@ class MetadataCopier:
         target.job = target.disk.submit(run, is_long=True)
 
     def _load(self, target: _Target) -> None:
+        self.guard.admit(target.disk)
         copy = MetadataCopy(target.disk.path, self._disks.data_dir.path, self._disks.registry.node_id)
         with self._lock:
             self._sequence = max(self._sequence, copy.manifest.sequence + _RESTART_GAP if copy.manifest else 0)
@@ -177,7 +179,7 @@ class MetadataCopier:
 
     def _update(self, target: _Target, copy: MetadataCopy, sources: Sources) -> None:
         with self._lock:  # the number grows even if the clock was set back
-            sequence = self._sequence = max(self._sequence + 1, time.time_ns())
+            sequence = self._sequence = max(self._sequence + 1, self.guard.start.sequence, time.time_ns())
         now = time.monotonic()
         verify = now - target.verified_at > VERIFY_INTERVAL_S
         copy.update(sequence, verify)

@@ -26,13 +26,17 @@ from p2pfs.store.meta import catalog_dump, members_file, revoked_file
 from p2pfs.store.meta.catalog import INCOMPLETE_KEY
 
 VERSION = 1
+COPIES = 3
+"""On how many disks a node keeps the copy."""
 FOLDER = "metadata"
 MANIFESTS = ("manifest.0", "manifest.1")
 CATALOG, LEDGER = JOURNALS = ("catalog.jsonl", "ledger.jsonl")
 """Between rewrites these only grow, except for their first line, which a restore replaces."""
+SETTINGS = "settings.json"
+"""The node's options without its secrets, for a restore without its configuration."""
 SMALL_FILES = (
     "identity.pem", "own-secret", "own-secret.copy", "cluster", "clock", *members_file.COPIES, *revoked_file.COPIES,
-    registry.LIST_FILE, FORMAT_FILE,
+    registry.LIST_FILE, SETTINGS, FORMAT_FILE,
 )
 BEFORE_LOSS = "catalog-before-loss.jsonl"
 """The last complete catalog, which is kept for as long as the node's own may lack pins."""
@@ -64,6 +68,11 @@ class Manifest(NamedTuple):
     mount_point: str
     """The mount point that contained `data_dir`."""
     files: dict[str, Entry]
+
+    @property
+    def written(self) -> str:
+        """The time, for messages."""
+        return time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(self.time))
 
     def encode(self) -> bytes:
         """Return the content of the manifest's file."""

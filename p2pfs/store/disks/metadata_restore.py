@@ -1,7 +1,7 @@
 """Rebuilds a lost `data_dir` from the newest intact copy of the metadata on the node's disks.
 
-A copy may lack the last acknowledged changes, and nothing on the disks can prove that it does not. So catalog and
-ledger are always restored as incomplete, which blocks garbage collection until a member or the operator confirms them.
+A copy may lack the last acknowledged changes, and nothing on the disks can prove that it does not. So the catalog
+is always restored as incomplete, which blocks garbage collection until a member or the operator confirms it.
 """
 
 from __future__ import annotations
@@ -22,12 +22,15 @@ from p2pfs.store.disks.metadata_copy import (
     CATALOG,
     JOURNALS,
     LEDGER,
+    SETTINGS,
     SMALL_FILES,
     Manifest,
     find_successor,
     read_entry,
     read_manifests,
 )
+from p2pfs.store.disks.metadata_position import STARTS_FILE, copy_position, settle, stored_lines
+from p2pfs.store.disks.settings_file import parse_settings
 from p2pfs.store.meta import catalog_dump, clock_file, ledger_journal
 from p2pfs.store.meta.catalog import INCOMPLETE_KEY
 
@@ -72,20 +75,27 @@ def _on_each(paths: Sequence[str], call: Callable[[str], T], timeout_s: float) -
     return results
 
 
-def restore(data_dir: str, paths: Sequence[str], node_id: str, timeout_s: float) -> Restored:
+def restore(
+    data_dir: str, paths: Sequence[str], node_id: str, timeout_s: float, opens_buckets: bool = False
+) -> Restored:
     """Fill an unused `data_dir`; `node_id` may be empty. Raises Refused, Unready, Corrupt, NoSpace.
 
+    Without `opens_buckets`, the ledger is incomplete too, so that buckets stay closed until it is confirmed.
     `format` is written last, so an interrupted restore leaves no data directory, and can be run again.
     """
     if not is_unused(data_dir):
         raise errors.Refused(f"{data_dir} holds the data of a node; restore fills only an empty data_dir")
-    copies = _find_copies([path for path in paths if path != data_dir], node_id, timeout_s)
-    _check_mounted(data_dir, copies[0][1])
+    copies = find_copies([path for path in paths if path != data_dir], node_id, timeout_s)
+    if not os.path.isdir(data_dir):
+        raise errors.Unready(f"there is no directory {data_dir}: mount its disk, or create it on the new one")
+    check_mounted(data_dir, copies[0][1])
     with contextlib.closing(datadir.lock_data_dir(data_dir)):
         skipped: list[str] = []
+        _remove_files(data_dir)
+        settle(data_dir, [copy_position(*it, data_dir) for it in dict(reversed(copies)).items()], [copies[0][1]])
         for disk, manifest in copies:
             try:
-                _write_files(data_dir, disk, manifest)
+                _write_files(data_dir, disk, manifest, opens_buckets)
             except errors.Corrupt as error:
                 skipped.append(str(error))
             else:
@@ -93,9 +103,9 @@ def restore(data_dir: str, paths: Sequence[str], node_id: str, timeout_s: float)
         for disk, manifest in copies:
             with contextlib.suppress(errors.Corrupt):
                 salvaged = _salvage(disk, manifest)
-                _write_files(data_dir, disk, salvaged.manifest)
+                _write_files(data_dir, disk, salvaged.manifest, opens_buckets)
                 return salvaged
-        _remove_files(data_dir)
+        _remove_files(data_dir, STARTS_FILE)
     raise errors.Corrupt(f"no copy of the metadata is intact: {'; '.join(dict.fromkeys(skipped))}")
 
 
@@ -120,22 +130,26 @@ def _salvage(disk: str, manifest: Manifest) -> Restored:
     return Restored(disk, manifest, skipped)
 
 
-def _find_copies(paths: Sequence[str], node_id: str, timeout_s: float) -> list[tuple[str, Manifest]]:
-    """Return the copies, newest first."""
+def find_copies(paths: Sequence[str], node_id: str, timeout_s: float) -> list[tuple[str, Manifest]]:
+    """Return the copies on disks that no node is using, newest first. Raises Unready, Refused."""
     copies = []
     for path, result in _on_each(paths, _inspect, timeout_s).items():
         if isinstance(result, Exception):
             raise errors.Unready(
                 f"{path} may have the newest copy of the metadata, but {result}. To restore without it, leave it out "
-                "of [storage] disks"
+                "of the command, or of [storage] disks"
             )
         copies += [(path, manifest) for manifest in result]
     if not copies:
-        raise errors.Refused("no directory in [storage] disks has a copy of the metadata")
+        raise errors.Refused("none of these disks has a copy of the metadata")
     owners = {manifest.node: path for path, manifest in copies}
     if len(owners.keys() | {node_id} - {""}) > 1:
         found = ", ".join(f"{path} of node {node}" for node, path in owners.items())
-        raise errors.Refused(f"the disks are not all those of {f'node {node_id}' if node_id else 'one node'}: {found}")
+        whose = f"node {node_id}, as [node] id says" if node_id else "one node"
+        raise errors.Refused(
+            f"the disks are not all those of {whose}: {found}. `p2pfs-node restore --data=DIR DISK...` restores one "
+            "node from its disks alone"
+        )
     return sorted(copies, key=lambda copy: -copy[1].sequence)
 
 
@@ -151,33 +165,54 @@ def _inspect(path: str) -> list[Manifest]:
     return manifests
 
 
-def _check_mounted(data_dir: str, manifest: Manifest) -> None:
-    if not os.path.isdir(data_dir):
-        raise errors.Unready(f"there is no directory {data_dir}: mount its disk, or create it on the new one")
+def stored_file(copies: Iterable[tuple[str, Manifest]], name: str) -> bytes:
+    """Return a small file from the first copy that has it intact, or else nothing."""
+    for disk, manifest in copies:
+        with contextlib.suppress(OSError):
+            return b"".join(read_entry(disk, manifest.files[name])) if name in manifest.files else b""
+    return b""
+
+
+def stored_settings(copies: Iterable[tuple[str, Manifest]]) -> dict[str, str]:
+    """Return the options that the node had; none if its version did not copy them."""
+    return parse_settings(stored_file(copies, SETTINGS))
+
+
+def check_mounted(data_dir: str, manifest: Manifest) -> None:
+    """Raise Unready if `data_dir` is where it was, but on the empty mount point of its disk."""
     mount_point = registry.mount_point(data_dir)
     is_above = mount_point != manifest.mount_point and manifest.mount_point.startswith(mount_point)
     if manifest.data_dir == data_dir and is_above:
         raise errors.Unready(
             f"{data_dir} was on a disk mounted at {manifest.mount_point}, and none is mounted there now: mount the old "
-            "or the new disk, or set [node] data_dir to another directory"
+            "or the new disk, or choose another directory"
         )
 
 
-def _write_files(data_dir: str, disk: str, manifest: Manifest) -> None:
+def _write_files(data_dir: str, disk: str, manifest: Manifest, opens_buckets: bool) -> None:
     _remove_files(data_dir)
     # Even without a catalog in the copy, this header says that pins may be missing.
-    headers = {CATALOG: catalog_dump.header_line({INCOMPLETE_KEY: "yes"}), LEDGER: ledger_journal.behind_header()}
+    headers = {CATALOG: catalog_dump.header_line({INCOMPLETE_KEY: "yes"})}
+    if LEDGER in manifest.files:
+        headers[LEDGER] = ledger_header(next(stored_lines(disk, manifest.files[LEDGER]), b""), opens_buckets)
     for name in (*JOURNALS, *SMALL_FILES):
         if name in manifest.files:
             chunks = _read(disk, manifest, name)
-            _write(os.path.join(data_dir, name), _with_header(headers[name], chunks) if name in headers else chunks)
+            chunks = _with_header(headers[name], chunks) if name in headers else chunks
+            write_file(os.path.join(data_dir, name), chunks)
         elif name == CATALOG:
-            _write(os.path.join(data_dir, name), [headers[name]])
+            write_file(os.path.join(data_dir, name), [headers[name]])
 
 
-def _remove_files(data_dir: str) -> None:
+def ledger_header(stored: bytes, opens_buckets: bool) -> bytes:
+    """Return the first line for a restored ledger. One that the node itself knew to be behind stays so."""
+    behind = ledger_journal.behind_header()
+    return ledger_journal.closed_header() if opens_buckets and stored != behind else behind
+
+
+def _remove_files(data_dir: str, *more: str) -> None:
     try:
-        for name in (*JOURNALS, *SMALL_FILES):
+        for name in (*JOURNALS, *SMALL_FILES, *more):
             with contextlib.suppress(FileNotFoundError):
                 os.unlink(os.path.join(data_dir, name))
     except OSError as error:
@@ -197,7 +232,8 @@ def _with_header(header: bytes, chunks: Iterator[bytes]) -> Iterator[bytes]:
     yield from chunks
 
 
-def _write(path: str, chunks: Iterable[bytes]) -> None:
+def write_file(path: str, chunks: Iterable[bytes]) -> None:
+    """Like `write_atomically`, for a file of any size."""
     temp = path + datadir.TEMP_SUFFIX
     try:
         try:

@@ -196,7 +196,7 @@ class Catalog(PinSearch):
             log.warning(
                 "%d records missing from the catalog's journal were salvaged from %s", salvaged, self.quarantined
             )
-            self._record_loss()  # the journal may be missing the damaged records too
+            self.record_loss()  # the journal may be missing the damaged records too
         return salvaged
 
     def lacks_records(self) -> bool:
@@ -402,7 +402,7 @@ class Catalog(PinSearch):
             if is_needed:
                 self._import_meta(meta)
         elif is_needed or changed or self.dropped_records != dropped_records:
-            self._record_loss()
+            self.record_loss()
             if problems:
                 moved = quarantine(path)
                 log.error(
@@ -464,7 +464,7 @@ class Catalog(PinSearch):
         if self.quarantined == quarantined:
             self.update_meta({key: str(ms) for key, ms in until_ms.items()})
 
-    def _record_loss(self) -> None:
+    def record_loss(self) -> None:
         """Record a loss and reset the sync and purge times, because an absent record no longer implies a removal."""
         self.set_meta(INCOMPLETE_KEY, "yes")
         with self._transaction():

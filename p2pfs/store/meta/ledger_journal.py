@@ -196,6 +196,11 @@ def behind_header() -> bytes:
     return _header(BEHIND)
 
 
+def closed_header() -> bytes:
+    """Return the first line of a file that has every change."""
+    return _header(CLOSED)
+
+
 def _header(state: str) -> bytes:
     return dump.header_line(state=state.ljust(_STATE_WIDTH))
 

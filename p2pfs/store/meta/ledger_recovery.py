@@ -149,20 +149,25 @@ def supersede(path: Path, saved: PersistentState, is_same_history: bool = False)
     `is_same_history` means that it applied the right entries and only its rows differ.
     """
     def move(path: Path) -> Path:
-        folder = path.with_name(SUPERSEDED)
-        make_folder(str(folder))
         path.with_suffix(".jsonl").unlink(missing_ok=True)  # or the new ledger would appear rolled back
-        moved = folder / f"{DIVERGED_PREFIX if is_same_history else ''}{new_id()}.sqlite"
-        for suffix in ("-wal", ""):  # the WAL exists if a reader still has the file open
-            with contextlib.suppress(FileNotFoundError):
-                path.with_name(path.name + suffix).replace(moved.with_name(moved.name + suffix))
-        path.with_name(f"{path.name}-shm").unlink(missing_ok=True)
-        sync_folder(str(folder))
-        return moved
+        return move_to_superseded(path, is_same_history)
 
     require_mounted(path.parent)
     with _replacement(path, move) as new, new.writing():
         new.save_applied(saved.applied)
+
+
+def move_to_superseded(path: Path, is_same_history: bool = False) -> Path:
+    """Move a closed ledger to SUPERSEDED, and return its new path. Raises OSError."""
+    folder = path.with_name(SUPERSEDED)
+    make_folder(str(folder))
+    moved = folder / f"{DIVERGED_PREFIX if is_same_history else ''}{new_id()}.sqlite"
+    for suffix in ("-wal", ""):  # the WAL exists if a reader still has the file open
+        with contextlib.suppress(FileNotFoundError):
+            path.with_name(path.name + suffix).replace(moved.with_name(moved.name + suffix))
+    path.with_name(f"{path.name}-shm").unlink(missing_ok=True)
+    sync_folder(str(folder))
+    return moved
 
 
 def superseded(path: Path) -> list[Path]:

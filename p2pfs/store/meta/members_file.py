@@ -42,6 +42,20 @@ def load_members(data_dir: Path) -> list[Member]:
     return list(newest.values())
 
 
+def has_other_members(data_dir: Path) -> bool:
+    """Return whether the list has a member that may come back."""
+    return _may_return(load_members(data_dir))
+
+
+def lists_other_members(data: bytes) -> bool:
+    """Like `has_other_members`, for the content of one file."""
+    return _may_return(_parse(data.splitlines()[:MAX_ROWS], FILE))
+
+
+def _may_return(members: list[Member]) -> bool:
+    return any(member.state in ("alive", "suspect", "dead") for member in members)
+
+
 def is_list_lost(data_dir: Path) -> bool:
     """Return whether neither copy has a row or is the empty file of a lone node. Also true before the first save."""
     is_alone = any(path.is_file() and not path.stat().st_size for path in (data_dir / name for name in COPIES))
@@ -57,6 +71,10 @@ def _load(path: Path) -> list[Member]:
     except OSError as error:
         log.error("the list of members in %s cannot be read: %s", path, error.strerror)
         return []
+    return _parse(lines, path)
+
+
+def _parse(lines: list[bytes], path: Path | str) -> list[Member]:
     rows = []
     for number, line in enumerate(lines, 1):
         try:

@@ -1,0 +1,139 @@
+"""Handles RECOVER, which copies the blocks that the cluster lacks from the disks of another node."""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import logging
+import os
+from collections.abc import Iterator
+
+from p2pfs import errors, green
+from p2pfs.core.ipld.cid import CID, DAG_PB, RAW
+from p2pfs.core.ipld.multihash import Multihash
+from p2pfs.core.protocol import wire
+from p2pfs.core.protocol.wire import Line
+from p2pfs.core.repair.block_decisions import LiveBlock
+from p2pfs.net.server import Session
+from p2pfs.node.handlers.services import Services
+from p2pfs.node.members.peer_client import HAVE_BATCH
+from p2pfs.node.repair.live_set import BATCH_BLOCKS, MAX_MEMORY_BYTES
+from p2pfs.node.repair.mark import PAGE, Marker
+from p2pfs.node.transfer.progress import Work, report_progress
+from p2pfs.store import layout
+from p2pfs.store.blocks.io_jobs import IngestedLeaf
+from p2pfs.store.blocks.live_table import LiveTable
+from p2pfs.store.disks.foreign_disks import ForeignDisks
+
+log = logging.getLogger(__name__)
+
+MAX_PATHS = 256
+_running = green.Semaphore(1)
+
+
+def recover_disks(services: Services, session: Session, line: Line) -> None:
+    """RECOVER: walk all pins and objects, and store the blocks that are on these disks and on no member."""
+    paths = _read_request(session.body())
+    if not _running.acquire(timeout=0):
+        raise errors.Refused("this node is reading other disks already; try again when that has ended")
+    try:
+        counts = _run(services, session, paths)
+    finally:
+        _running.release()
+    session.reply(wire.dump_json(counts))
+
+
+def _run(services: Services, session: Session, paths: list[str]) -> dict[str, int]:
+    local, client = services.local, Work()
+    counts = dict.fromkeys(("checked", "blocks", "bytes", "damaged", "missing"), 0)
+    with report_progress(session, lambda: counts, client.fail):
+        with contextlib.suppress(errors.Unreachable, errors.DeadlinePassed, errors.Unready):
+            services.proposer.refresh()  # without a majority, the local ledger will do
+        disks = local.run(ForeignDisks, paths, str(services.config.node.data_dir / layout.TEMP / "recover"))
+        try:
+            _Recovery(services, disks, counts, client).run()
+        finally:
+            local.run(disks.close)
+            if counts["blocks"]:
+                log.info("recovered blocks from %s", ", ".join(paths), extra={"blocks": counts["blocks"]})
+                services.audit.run(is_dry=True)
+    return counts
+
+
+def _read_request(body: bytes) -> list[str]:
+    request = wire.parse_json(body, dict)
+    paths = request.pop("paths", None)
+    if request or not isinstance(paths, list) or not 0 < len(paths) <= MAX_PATHS or not all(map(_is_path, paths)):
+        raise errors.UsageError(f"RECOVER takes `paths`, up to {MAX_PATHS} absolute paths on the node's machine")
+    return paths
+
+
+def _is_path(value: object) -> bool:
+    with contextlib.suppress(UnicodeEncodeError):
+        return isinstance(value, str) and os.path.isabs(value) and b"\0" not in os.fsencode(value)
+    return False
+
+
+class _Recovery:
+    """One run. Its memory is that of a live set, which spills to files."""
+
+    def __init__(self, services: Services, disks: ForeignDisks, counts: dict[str, int], client: Work) -> None:
+        self._services, self._local = services, services.local
+        self._disks, self._counts, self._client = disks, counts, client
+
+    def run(self) -> None:
+        table = self._local.run(LiveTable, os.path.join(self._disks.scratch, "live"), MAX_MEMORY_BYTES)
+        try:
+            marker = Marker(self._local, self, memoryview(bytearray(wire.MAX_BLOCK)), table.add)
+            for page in self._services.gc_roots.live(PAGE):
+                self._client.check()
+                marker.mark(page)
+                marker.unreadable.clear()  # their missing branches are in the table
+            for blocks in self._batches(table):
+                self._recover(blocks)
+        finally:
+            self._local.run(table.close)
+
+    def branch(self, cid: CID) -> bytes:
+        """Return a branch or a stripe map for the walk. One from the disks is stored with the other blocks."""
+        self._client.check()
+        try:
+            return self._local.run(self._disks.read, cid.multihash)
+        except (errors.NotFound, errors.Corrupt):
+            return self._services.fetcher.branch(cid)
+
+    def _batches(self, table: LiveTable) -> Iterator[list[LiveBlock]]:
+        def read(partitions: list[int]) -> list[LiveBlock]:
+            return [live for number in partitions for live in table.partition(number).values()]
+
+        for partitions in table.batches(BATCH_BLOCKS):
+            blocks = iter(self._local.run(read, partitions))
+            while batch := list(itertools.islice(blocks, HAVE_BATCH)):
+                yield batch
+
+    def _recover(self, blocks: list[LiveBlock]) -> None:
+        cids = [CID(DAG_PB if it.is_branch else RAW, it.block) for it in blocks]
+        for cid, holders in zip(cids, self._services.fetcher.holders(cids)[0], strict=True):
+            self._client.check()
+            if not holders and (data := self._read(cid.multihash)) is not None:
+                self._store(cid, memoryview(data))
+                self._counts["blocks"] += 1
+                self._counts["bytes"] += len(data)
+            self._counts["checked"] += 1
+
+    def _read(self, block: Multihash) -> bytes | None:
+        try:
+            return self._local.run(self._disks.read, block)
+        except errors.NotFound:
+            self._counts["missing"] += 1
+        except errors.Corrupt:
+            self._counts["damaged"] += 1
+        return None
+
+    def _store(self, cid: CID, data: memoryview) -> None:
+        """Make one durable replica, here or where there is space. The audits make the others."""
+        try:
+            self._local.put(cid.multihash, data, is_verified=True)
+        except errors.NoSpace as error:
+            tried = IngestedLeaf(cid.multihash, False, None, error)
+            self._services.replicator.put(cid, data, 1, 1, lambda *_: None, tried)

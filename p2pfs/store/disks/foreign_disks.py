@@ -1,0 +1,109 @@
+"""Reads verified blocks from the disks, or the data directory, of another node. It never writes to them."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import os
+import shutil
+from collections.abc import Callable, Sequence
+from typing import TypeVar
+
+from p2pfs import errors
+from p2pfs.core.ipld.multihash import Multihash, matches
+from p2pfs.core.protocol.wire import MAX_BLOCK
+from p2pfs.store import layout
+from p2pfs.store.blocks import wal
+from p2pfs.store.datadir import disk_error
+from p2pfs.store.disks.disk_queue import DiskQueue, DiskStalled
+
+T = TypeVar("T")
+
+TIMEOUT_S = 60.0
+"""Long enough for a failing disk to give up on a sector."""
+
+
+class ForeignDisks:
+    """Some directories with blocks. Methods block, and raise DeadlinePassed if a disk hangs."""
+
+    def __init__(self, paths: Sequence[str], scratch: str) -> None:
+        """The blocks in their write-ahead logs are extracted into `scratch`, a directory for this object alone.
+
+        Raises NotFound, Refused, NoSpace.
+        """
+        self._paths = paths
+        self._queue = DiskQueue("foreign disks", TIMEOUT_S)
+        self.scratch = scratch
+        self.close()  # a crash may have left it
+        try:
+            os.mkdir(scratch, 0o700)
+        except OSError as error:
+            raise disk_error(f"cannot write to {scratch}", error) from error
+        try:
+            for path in paths:
+                self._run(functools.partial(_check_readable, path))
+                for log in self._run(functools.partial(_logs, path)):
+                    self._extract(self._run(functools.partial(_read, log, wal.MAX_BYTES + MAX_BLOCK)) or b"")
+        except BaseException:
+            self.close()
+            raise
+
+    def close(self) -> None:
+        """Delete the extracted blocks."""
+        shutil.rmtree(self.scratch, ignore_errors=True)
+
+    def read(self, block: Multihash) -> bytes:
+        """Return the first intact copy. Raises NotFound, and Corrupt if there are only damaged ones."""
+        name = layout.block_name(block)
+        places = [(path, *it) for path in self._paths for it in ((layout.BLOCKS, name[:3]), (layout.INCOMING,))]
+        is_damaged = False
+        for place in (*places, (self.scratch,)):
+            data = self._run(functools.partial(_read, os.path.join(*place, name), MAX_BLOCK))
+            if data is not None and matches(block, memoryview(data)):
+                return data
+            is_damaged |= data is not None
+        raise errors.Corrupt(f"the block {name} is damaged") if is_damaged else errors.NotFound(f"no block {name}")
+
+    def _extract(self, log: bytes) -> None:
+        try:
+            for block, data in wal.records(memoryview(log)):
+                with open(os.path.join(self.scratch, layout.block_name(block)), "wb") as file:
+                    file.write(data)
+        except OSError as error:
+            raise disk_error(f"cannot write to {self.scratch}", error) from error
+
+    def _run(self, call: Callable[[], T]) -> T:
+        try:
+            return self._queue.submit(call).result()
+        except DiskStalled:
+            raise errors.DeadlinePassed(f"a disk has not responded for {TIMEOUT_S:g} s; see `dmesg`") from None
+
+
+def _check_readable(path: str) -> None:
+    try:
+        os.scandir(os.path.join(path, layout.BLOCKS)).close()
+    except (FileNotFoundError, NotADirectoryError):
+        raise errors.NotFound(
+            f"there is no directory {layout.BLOCKS!r} in {path!r} on this node's machine; is the disk mounted there?"
+        ) from None
+    except OSError as error:
+        raise errors.Refused(f"the node's user cannot read {path!r}: {error.strerror}") from None
+
+
+def _logs(path: str) -> list[str]:
+    with contextlib.suppress(OSError):
+        return [it.path for it in os.scandir(os.path.join(path, layout.WAL)) if it.name.isdigit()]
+    return []
+
+
+def _read(path: str, limit: int) -> bytes | None:
+    """Return the start of a file, None if there is none, and nothing if it cannot be read."""
+    try:
+        with open(path, "rb", opener=lambda name, flags: os.open(name, flags | os.O_NONBLOCK)) as file:
+            return file.read(limit) or b""
+    except (FileNotFoundError, NotADirectoryError):
+        return None
+    except PermissionError as error:
+        raise errors.Refused(f"the node's user cannot read {path!r}: {error.strerror}") from None
+    except OSError:
+        return b""

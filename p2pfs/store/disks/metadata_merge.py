@@ -1,0 +1,119 @@
+"""Brings a `data_dir` that was put back from a backup up to date, from the newer copies on its disks.
+
+Nothing is deleted. The catalogs are merged. The ledger is replaced: the old one goes to `quarantine/`, or, if it was
+changed since the backup, to `superseded/`, from where the node records those changes as conflicts. The copies count as
+newer until the last step, so an interrupted merge is simply repeated.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import itertools
+import os
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+from typing import NamedTuple
+
+from p2pfs import errors
+from p2pfs.core.meta.pins import Pin
+from p2pfs.store import datadir
+from p2pfs.store.disks.metadata_copy import CATALOG, LEDGER, Manifest, read_entry
+from p2pfs.store.disks.metadata_position import Position, load_starts, own_position, settle, start_after, stored_lines
+from p2pfs.store.disks.metadata_restore import ledger_header, stored_file, write_file
+from p2pfs.store.json_checksum import parse_checked
+from p2pfs.store.meta import members_file, revoked_file
+from p2pfs.store.meta.catalog import Catalog
+from p2pfs.store.meta.catalog_schema import quarantine
+from p2pfs.store.meta.ledger_recovery import move_to_superseded, open_ledger
+
+LEDGER_DATABASE = "ledger.sqlite"
+
+
+class Copy(NamedTuple):
+    """A disk's copy of the metadata."""
+
+    disk: str
+    manifest: Manifest
+    position: Position
+
+
+class MetadataMerge:
+    """Compares copies with a locked `data_dir` whose catalog is open and refilled, and whose ledger is closed."""
+
+    def __init__(self, data_dir: str, catalog: Catalog, node_id: str) -> None:
+        self._data_dir = Path(data_dir)
+        self._catalog = catalog
+        self._node_id = node_id
+        self._starts = load_starts(data_dir)
+
+    @functools.cached_property
+    def _own(self) -> Position:
+        with contextlib.closing(open_ledger(self._data_dir / LEDGER_DATABASE, self._node_id)) as ledger:
+            return own_position(self._catalog, ledger)
+
+    def _base(self, copy: Copy) -> Position:
+        start = start_after(self._starts, copy.manifest)
+        return start.position if start else self._own
+
+    def newer(self, copies: Iterable[Copy]) -> list[Copy]:
+        """Return the copies that have changes which `data_dir` lacks, newest first. Raises NoSpace, Refused."""
+        found = (it for it in copies if any(it.position) and it.position.is_newer(self._base(it)))
+        return sorted(found, key=lambda it: -it.manifest.sequence)
+
+    def merge(self, newer: list[Copy], opens_buckets: bool) -> None:
+        """Take the changes of the copies that `newer` returned. Raises NoSpace, Refused.
+
+        See `metadata_restore.restore` for `opens_buckets`.
+        """
+        own = self._own
+        self._catalog.record_loss()  # the copies may lack the last changes
+        for copy in newer:
+            self._take_features(copy)
+            self._catalog.merge(_pins(copy))
+            if self._catalog.dropped_records:
+                raise errors.Refused("the catalog is full; raise [storage] max_pins, and try again")
+        for names in (members_file.COPIES, revoked_file.COPIES):
+            if data := _small_file(newer[0], names[0]):
+                datadir.write_atomically(self._data_dir / names[1], data)  # the node reads both files
+        if ledgers := [it for it in newer if it.position.has_newer_ledger(self._base(it))]:
+            best = max(ledgers, key=lambda it: (it.position.seq, _is_intact(it, LEDGER)))
+            self._take_ledger(best, self._base(best).digest != own.digest, opens_buckets)
+        settle(str(self._data_dir), [own, *(it.position for it in newer)], (it.manifest for it in newer))
+
+    def _take_features(self, copy: Copy) -> None:
+        version = _small_file(copy, datadir.FORMAT_FILE).partition(b"\n")[0]
+        number = int(version) if version.isdigit() else datadir.FORMAT
+        if number > datadir.FORMAT:
+            raise errors.Refused(f"the metadata on {copy.disk} was written by a newer p2pfs; start that version")
+        for feature in (datadir.WITH_LEDGER, datadir.WITH_DISKS, datadir.WITH_PARITY):
+            if (number - 1) & feature:
+                datadir.upgrade_format(str(self._data_dir), feature)
+
+    def _take_ledger(self, copy: Copy, is_forked: bool, opens_buckets: bool) -> None:
+        database, journal = self._data_dir / LEDGER_DATABASE, self._data_dir / LEDGER
+        if journal.exists():
+            quarantine(journal)
+        try:
+            move_to_superseded(database) if is_forked else quarantine(database)
+        except OSError as error:
+            raise datadir.disk_error(f"cannot move {database}", error) from error
+        lines = stored_lines(copy.disk, copy.manifest.files[LEDGER])
+        write_file(os.fspath(journal), itertools.chain([ledger_header(next(lines, b""), opens_buckets)], lines))
+
+
+def _pins(copy: Copy) -> Iterator[Pin]:
+    entry = copy.manifest.files.get(CATALOG)
+    for line in itertools.islice(stored_lines(copy.disk, entry), 1, None) if entry else ():
+        with contextlib.suppress(ValueError, RecursionError, errors.ProtocolError):  # the catalog stays incomplete
+            yield Pin.from_wire(parse_checked(line))
+
+
+def _small_file(copy: Copy, name: str) -> bytes:
+    return stored_file([(copy.disk, copy.manifest)], name)
+
+
+def _is_intact(copy: Copy, name: str) -> bool:
+    with contextlib.suppress(OSError):
+        return all(True for _ in read_entry(copy.disk, copy.manifest.files[name]))
+    return False
