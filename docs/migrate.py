@@ -161,6 +161,8 @@ def main() -> None:
         parser.error("--delete goes with copy")
     source, target = Bucket(options.source, "SOURCE"), Bucket(options.target, "AWS")
     old, new = source.keys(), target.keys()
+    if options.delete and new and not old:  # the source may have been emptied, or lost its volume
+        sys.exit("the source has no objects, so --delete would remove everything in the target")
     work = copy if options.action == "copy" else check
     problems = count_problems(old, lambda key: work(source, target, key, key in new))
     if options.action == "check":

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import json
+import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from devtools.harness.cluster import Node, clean_environment
+from devtools.harness.cluster import ROOT, Node, clean_environment
+from devtools.harness.s3 import ACCESS, SECRET
 from p2pfs import errors
 from p2pfs.core.master_keys import key_text
 from p2pfs.core.meta.buckets import value_of
@@ -114,3 +117,17 @@ def test_a_damaged_export_does_not_let_an_emptied_cluster_remove_the_earlier_one
         done = node.cli("--json", "s3", "export", "--keep=1", str(backup), check=False)
         assert done.returncode == 1 and json.loads(done.stdout)["removed_bytes"] == 0
         assert (backup / "ledger-000001.jsonl").read_bytes() == good
+
+
+def test_a_migration_from_an_empty_source_deletes_nothing(node: Node) -> None:
+    s3, url = boto(node), f"http://{node.options['s3.listen']}"
+    for bucket in ("emptied", "migrated"):
+        s3.create_bucket(Bucket=bucket)
+    s3.put_object(Bucket="migrated", Key="k", Body=b"only here")
+    environment = clean_environment() | {"AWS_EC2_METADATA_DISABLED": "true"}
+    for side in ("SOURCE", "AWS"):
+        environment |= {f"{side}_ACCESS_KEY_ID": ACCESS, f"{side}_SECRET_ACCESS_KEY": SECRET}
+    command = [sys.executable, ROOT / "docs/migrate.py", "copy", "--delete", f"{url}/emptied", f"{url}/migrated"]
+    done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=120, check=False)
+    assert done.returncode == 1 and "the source has no objects" in done.stderr
+    assert len(rows(node, "object", "migrated")) == 1

@@ -7,7 +7,7 @@ import time
 from pathlib import Path
 
 from devtools.harness.cluster import Cluster, Node, wait_until
-from devtools.harness.raft import await_voters, is_healthy, reasons, with_s3
+from devtools.harness.raft import await_voters, copy_data, is_healthy, reasons, with_s3
 from tests.cluster.buckets import boto, serving
 from tests.cluster.trouble.disks import MIB, make_file, state
 from tests.cluster.trouble.test_disks import await_state, configure, make_disks, pull
@@ -73,6 +73,31 @@ def test_forgetting_most_voters_is_a_loss_until_it_is_accepted(tmp_path: Path) -
         assert late.json("ledger", "accept-loss") == [{"accepted": True}]
         await_voters([a, late], 2)
         wait_until(lambda: not a.json("gc", check=False)[0]["held_up"], WAIT_S, "collection goes on")
+
+
+def test_a_forgotten_voter_and_a_restored_one_are_a_majority_too(tmp_path: Path) -> None:
+    with bucket(with_s3(tmp_path, 3), objects=2) as (a, b, c):
+        b.stop()
+        copy_data(b.data_dir, tmp_path / "copy")
+        b.start()
+        await_voters([a, b, c], 3)
+        a.stop()
+        assert get(b, "key1") != 404
+        put(b, {"missed": b"acknowledged"})
+        assert get(c, "missed") == b"acknowledged"
+        b.kill()
+        c.kill()
+        copy_data(tmp_path / "copy", b.data_dir)
+        a.start()
+        await_dead(b.start(), c)
+        await_dead(a, c)
+        a.cli("forget", c.name)
+        assert get(a, "missed") == 404
+        assert "may be lost" in reasons(a)
+        c.start()  # it was not gone after all
+        wait_until(lambda: ["ledger", "restore"] in commands(a), WAIT_S, "its changes become conflicts")
+        a.cli("ledger", "restore")
+        assert get(a, "missed") == b"acknowledged"
 
 
 def test_forgetting_a_minority_of_the_voters_loses_nothing(tmp_path: Path) -> None:
