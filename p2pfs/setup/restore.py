@@ -37,7 +37,8 @@ def restore(path: str, options: list[str]) -> list[str]:
     data.set_aside_other_node()
     lines = data.run(opens_buckets=False) or _refuse_current(data_dir)
     start = f"systemctl start {UNIT}" if is_service_config(file) else f"p2pfs-node -c {shlex.quote(path)}"
-    return [*lines, *unrecovered(config, has_secret=True), "", "Start it:", f"  {start}", *_next_steps(data_dir, False)]
+    lines += unrecovered(data_dir, config.s3.master_key_file)
+    return [*lines, "", "Start it:", f"  {start}", *_next_steps(data_dir, False)]
 
 
 def restore_machine(
@@ -66,11 +67,12 @@ def restore_machine(
             written = config.write()
     lines = data.run(opens_buckets=True)
     if config is None:
-        start = ["", "Start the node as you did before."]
-        return [*(lines or _refuse_current(data_dir)), *start, *_next_steps(data_dir, True)]
+        key_file = metadata_restore.stored_settings(data.copies).get("s3.master_key_file")
+        lines = [*(lines or _refuse_current(data_dir)), *unrecovered(data_dir, Path(key_file) if key_file else None)]
+        return [*lines, "", "Start the node as you did before.", *_next_steps(data_dir, True)]
     config.release_cluster()
     lines += [f"The disk {it} is absent: mount it, or `p2pfs-cli disk forget` it once the node runs." for it in absent]
-    lines += [*config.remarks, *unrecovered(written, config.has_secret)]
+    lines += [*config.remarks, *unrecovered(data_dir, written.s3.master_key_file, config.has_secret)]
     return [*lines, "", "Start it:", f"  {config.start_command}", *_next_steps(data_dir, True)]
 
 

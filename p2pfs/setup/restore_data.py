@@ -11,7 +11,6 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from p2pfs import errors
-from p2pfs.config import Config
 from p2pfs.core.ledger_merge import KEY_KINDS
 from p2pfs.core.master_keys.registry import VERSION_KIND, Registry
 from p2pfs.core.meta.ledger import Row
@@ -125,9 +124,8 @@ def _rows(data_dir: Path) -> Iterator[Row]:
     return (it for it in LedgerJournal(data_dir / LEDGER_DATABASE).records() if isinstance(it, Row))
 
 
-def unrecovered(config: Config, has_secret: bool) -> list[str]:
-    """Return what the restored node cannot decrypt, and what to do about it."""
-    data_dir = config.node.data_dir
+def unrecovered(data_dir: Path, key_file: Path | None, has_secret: bool = True) -> list[str]:
+    """Return what the restored node cannot decrypt, and what to do about it. `key_file` is `[s3] master_key_file`."""
     latest = {row.row_key: row for row in _rows(data_dir) if row.row_key.kind in (*KEY_KINDS, VERSION_KIND)}
     rows = [row for row in latest.values() if row.value is not None]
     lines = []
@@ -137,7 +135,7 @@ def unrecovered(config: Config, has_secret: bool) -> list[str]:
             "one at its start, and so does `p2pfs-cli s3 key new`."
         )
     own = data_dir / master_key_file.FILE
-    held = master_key_file.load(own) | master_key_file.load(config.s3.master_key_file or own)
+    held = master_key_file.load(own) | master_key_file.load(key_file or own)
     versions = Registry(versions=[row for row in rows if row.row_key.kind == VERSION_KIND]).in_use()
     if labels := [it.label for it in versions if it.fingerprint not in held]:
         lines.append(

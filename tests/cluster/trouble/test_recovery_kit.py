@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import datetime
 import re
 import shlex
 import shutil
@@ -19,6 +20,9 @@ from botocore.exceptions import ClientError
 
 from devtools.harness.cluster import CLI, NODE, Cluster, clean_environment, free_port, run, short_path, wait_until
 from p2pfs import errors
+from p2pfs.config import load
+from p2pfs.net import certificates
+from p2pfs.store.datadir import write_atomically
 from tests.cluster.trouble.test_lost_data_dir import WAIT_S, add_disks, lose_data_dir, pins, store
 
 
@@ -136,6 +140,52 @@ def test_without_a_kit_it_says_what_is_lost_and_takes_the_kit_later(machine: Mac
     with machine.running(start_command(done)):
         for client in (old_client, new_client):
             assert client.get_object(Bucket="bucket", Key="sealed")["Body"].read() == b"sealed"
+
+
+def test_outdated_directory_lacks_a_newer_master_key(machine: Machine) -> None:
+    kit, backup = str(machine.folder / "kit"), machine.folder / "backup"
+    with machine.running(machine.first_start):
+        pass
+    shutil.copytree(machine.data, backup)
+    with machine.running(machine.first_start):
+        machine.fill()
+        assert machine.cli("recovery-kit", kit).returncode == 0
+    shutil.rmtree(machine.data)
+    backup.rename(machine.data)
+    assert "Not recovered: the master keys" in machine.restore(*machine.disks).stdout
+    with machine.running(start_command(machine.restore(f"--kit={kit}", *machine.disks))):
+        assert machine.read("sealed") == b"sealed"
+
+
+@pytest.mark.parametrize("has_kit", [True, False])
+def test_files_that_the_options_name(machine: Machine, has_kit: bool) -> None:
+    etc, kit, port = machine.folder / "etc", str(machine.folder / "kit"), free_port()
+    etc.mkdir()
+    key = certificates.new_key()
+    authority, now = certificates.derive_authority("any secret"), datetime.datetime.now(datetime.UTC)
+    files = {"key": key, "cert": certificates.issue(authority, certificates.load_key(key), "id", now), "token": b"word"}
+    for name, data in files.items():
+        write_atomically(etc / name, data)
+    options = [
+        f"gateway.tls_cert={etc}/cert", f"gateway.tls_key={etc}/key", f"s3.master_key_file={etc}/master-keys",
+        f"s3.webhooks=hook http://127.0.0.1:{free_port()}/private token_file={etc}/token",
+        f"gateway.listen=127.0.0.2:{port}",
+    ]
+    with machine.running([*machine.first_start, *(f"-o{it}" for it in options)]):
+        assert machine.cli("s3", "kms", "new", "key").returncode == machine.cli("recovery-kit", kit).returncode == 0
+    on_disks = b"".join(it.read_bytes() for disk in machine.disks for it in Path(disk).glob("metadata/*"))
+    assert b"/private" not in on_disks and (machine.data / "secret").read_bytes().strip() not in on_disks
+    for folder in (etc, machine.data):
+        shutil.rmtree(folder)
+
+    done = machine.restore(*[f"--kit={kit}"] * has_kit, *machine.disks)
+    with machine.running(start_command(done)):
+        config = load(machine.data / "node.ini", environ={})
+    if has_kit:
+        assert config.gateway.tls_key and config.gateway.tls_key.read_bytes() == key
+        assert config.webhook_tokens[0][1].reveal() == "word" and "Not recovered" not in done.stdout
+    else:
+        assert config.gateway.listen == f"127.0.0.1:{port}" and "the certificate for HTTPS" in done.stdout
 
 
 def test_kit_replaces_only_what_it_contains(tmp_path: Path) -> None:

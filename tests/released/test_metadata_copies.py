@@ -1,0 +1,49 @@
+"""The copies of the metadata that 23ca276 wrote, with no record of starts or options, are protected and restored."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from devtools.harness.cluster import NODE, Cluster, clean_environment, run
+from devtools.harness.s3 import make_key
+from p2pfs import errors
+from tests.cluster.trouble.test_lost_data_dir import add_disks, command, lose_data_dir, pins, store
+from tests.cluster.trouble.test_outdated_data_dir import back_up, put_back, run_as_printed
+from tests.released.checkout import checkout, is_in_history
+from tests.released.mixed import s3, use
+
+RELEASE = "23ca276"
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(not is_in_history(RELEASE), reason=f"git has no commit {RELEASE}")]
+
+
+@pytest.mark.parametrize("accident", ["outdated", "lost"])
+def test_copies_of_an_earlier_version(tmp_path: Path, accident: str) -> None:
+    tree = checkout(RELEASE, tmp_path / "tree")
+    cluster = Cluster(tmp_path, 1, cluster__replicas="2")
+    node = cluster[0]
+    del node.options["cluster.secret"]
+    disks = add_disks(node, 2)
+    use(node, tree)
+    with cluster:
+        make_key(node.control)
+        backup = back_up(cluster, node)
+        store(node, "late")
+        assert s3(node)("PUT", "/bucket").status == s3(node)("PUT", "/bucket/key", b"content").status == 200
+        assert node.stop() == 0
+
+        if accident == "outdated":
+            put_back(node, backup)
+            refused = command(node)
+            assert refused.returncode == errors.Refused.exit_code
+            run_as_printed(refused.stderr)
+        else:
+            lose_data_dir(node)
+            done = run(NODE, "restore", f"--data={node.data_dir}", *map(str, disks), env=clean_environment())
+            assert "Not recovered: the options" in done.stdout, done.stderr
+        for version in (None, tree, None):
+            use(node, version)
+            node.start()
+            assert pins(node) == {"late"} and s3(node)("GET", "/bucket/key").body == b"content"
+            assert node.stop() == 0
