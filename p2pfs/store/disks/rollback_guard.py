@@ -11,6 +11,7 @@ import time
 from p2pfs import errors
 from p2pfs.store.disks import metadata_position as positions
 from p2pfs.store.disks.disk import Disk
+from p2pfs.store.disks.disk_queue import DiskStalled
 from p2pfs.store.disks.disk_set import POLL_S, DiskSet
 from p2pfs.store.disks.metadata_copy import COPIES, read_manifests
 from p2pfs.store.disks.metadata_merge import Copy, MetadataMerge
@@ -111,7 +112,7 @@ class RollbackGuard:
         for disk, job in jobs.items():
             while not disk.stalled_s and time.monotonic() < end and not job.wait(POLL_S):
                 pass
-            with contextlib.suppress(errors.Refused):  # a newer version wrote it, which the copier reports
+            with contextlib.suppress(DiskStalled, errors.Refused):  # the copier reports a newer version's copy
                 if job.is_done:
                     copies[disk] = job.result()
         return copies
