@@ -97,6 +97,15 @@ def _room_summary(space: Room) -> Iterator[str]:
         yield f"parity {parity_text(space.parity)}" + ("" if space.parity.survives else "; p2pfs-cli status says why")
     if stripes := stripes_text(space.stripes):
         yield f"stored so far: {stripes}"
+    if space.fill_level is not None and space.repair_level is not None:
+        repair = "there is no spare disk, so a lost one is repaired only once it is replaced"
+        if space.repair_level:
+            repair = f"up to {100 * space.repair_level:.0f} %, the other disks can take the blocks of a lost one"
+        yield f"{100 * space.fill_level:.0f} % full; {repair}"
+    if space.temporary:
+        yield f"temporary copies hold {size(space.temporary)} until no running store can rely on them"
+    if space.conversions and space.conversions.pending:
+        yield f"{size(space.conversions.pending_bytes)} of content has replicas or old stripes until it is converted"
     if space.shortage:
         yield space.shortage
     if space.until is not None:

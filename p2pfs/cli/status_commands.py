@@ -110,6 +110,8 @@ def _parity_topics(report: Status) -> Iterator[tuple[str, str]]:
 
     if stripes := stripes_text(report.stripes):
         yield "stripes", stripes
+    if report.temporary_bytes:
+        yield "temporary", f"{size(report.temporary_bytes)} of copies, until no running store can rely on them"
     if report.parity is not None:
         yield "parity", parity_text(report.parity)
     yield from (("note", f"{it.what}; {it.do}") for it in report.parity_notes or [] if not it.is_wrong)

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from p2pfs.client.extra_fields import ExtraFields
 from p2pfs.client.notebook import add_notebook_repr
-from p2pfs.client.parity_answers import Copy, Parity, StripePlacement, Stripes, Survives
+from p2pfs.client.parity_answers import ConvertStep, Copy, Parity, StripePlacement, Stripes, Survives
 from p2pfs.core.disk_report import DiskReport
 from p2pfs.core.ipld.cid import CID
 
@@ -243,6 +243,16 @@ class Room(ExtraFields, _Room):
     """The erasure-coded content of the whole cluster."""
     is_counting: bool = False
     """Whether `held` still lacks recent removals."""
+    temporary: int | None = None
+    """The part of `used` that is surplus copies of the blocks of stripes. They are dropped without an operator."""
+    conversions: ConvertStep | None = None
+    """The content that waits for a conversion, and has replicas or its old stripes until then."""
+    fill_level: float | None = None
+    """The share of the disks' space that blocks take, from 0 to 1."""
+    repair_level: float | None = None
+    """Up to which `fill_level` the other disks can take the blocks of a lost one. It is 0 without a spare disk, and
+    None without redundancy.
+    """
 
 
 class _Placement(NamedTuple):

@@ -84,3 +84,13 @@ class StripePlacement(NamedTuple):
     """`K+M`. A short stripe has fewer than K leaves."""
     survives: Survives
     blocks: list[StripeBlock]
+
+
+class ConvertStep(NamedTuple):
+    """The progress of a conversion, as passed to a `progress` callback."""
+
+    pending: int
+    """The pins and versions of objects that are still to be converted."""
+    pending_bytes: int
+    waits_for: str
+    """Why one of the cluster's conversions cannot go on now, or empty."""

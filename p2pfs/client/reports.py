@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 from p2pfs.client.extra_fields import ExtraFields
 from p2pfs.client.notebook import add_notebook_repr
+from p2pfs.client.parity_answers import ConvertStep as ConvertStep  # programs import it from here
 from p2pfs.client.parity_answers import Parity, ParityNote, Stripes
 from p2pfs.core.disk_report import DiskReport
 from p2pfs.core.health import Figures
@@ -177,16 +178,6 @@ class Raised(NamedTuple):
 
     pins: int
     replicas: int
-
-
-class ConvertStep(NamedTuple):
-    """The progress of a conversion, as passed to a `progress` callback."""
-
-    pending: int
-    """The pins and versions of objects that are still to be converted."""
-    pending_bytes: int
-    waits_for: str
-    """Why one of the cluster's conversions cannot go on now, or empty."""
 
 
 class Converted(NamedTuple):
@@ -485,6 +476,8 @@ class Status(ExtraFields, _Status):
     parity_notes: list[ParityNote] | None = None
     conversions: ConvertStep | None = None
     """The content that waits for a conversion to another redundancy policy."""
+    temporary_bytes: int | None = None
+    """The size of the cluster's surplus copies of the blocks of stripes. They are dropped without an operator."""
     advice: list[Advice] | None = None
     """The remedies that `reasons` name, for programs. Those of one reason are alternatives, the best first."""
 

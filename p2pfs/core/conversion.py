@@ -12,7 +12,7 @@ from p2pfs.core.meta.pins import Pin
 from p2pfs.core.placement import copies_on_member
 from p2pfs.core.redundancy import Coding, Redundancy
 from p2pfs.core.stripes.placement import Host, Topology
-from p2pfs.core.stripes.survival import Location, policy_survival
+from p2pfs.core.stripes.survival import Location, policy_survival, writable_survival
 from p2pfs.units import format_size
 
 MAX_REASON_CHARS = 600
@@ -119,7 +119,7 @@ def why_not_now(topology: Topology, policy: Redundancy, down: Sequence[str]) -> 
     """
     planned = policy_survival(topology, policy)._replace(disks=policy.parity)
     required = planned._replace(nodes=policy.parity) if down else planned
-    if policy_survival(topology, policy, lambda it: it.is_usable).covers(required):
+    if writable_survival(topology, policy).covers(required):
         return ""
     remedy = f"bring back or forget {', '.join(down)}" if down else "replace failed disks, or free some space"
     return f"too few nodes and disks can take blocks for parity {policy}; {remedy}"

@@ -62,16 +62,18 @@ def _remedy(disk: DiskReport) -> str:
 def copy_problems(node: str, disks: Sequence[DiskReport], copies: DiskCopies) -> Iterator[Problem]:
     """Yield the problems of blocks that are on too few of a node's disks."""
     expected = sum(bool(it.id) and it.state not in ("draining", "drained") for it in disks)
+    wait = (Advice("wait"),)
     if sum(it.state == "ok" for it in disks) >= min(copies.target, expected):
-        remedy = "they are being copied to its other disks"
+        remedy, advice = "they are being copied to its other disks", wait
     else:
         remedy = "too few of its disks work and have free space: repair or add one (`p2pfs-cli disk ls`)"
+        advice = (Advice("add-disk", node),)
     if copies.single_blocks:
-        yield Problem("at-risk", f"{_blocks_are(copies.single_blocks)} on only one disk of {node}; {remedy}")
+        yield Problem("at-risk", f"{_blocks_are(copies.single_blocks)} on only one disk of {node}; {remedy}", advice)
     if short := copies.short_blocks - copies.single_blocks:
-        yield Problem("degraded", f"{_blocks_are(short)} on too few disks of {node}; {remedy}")
+        yield Problem("degraded", f"{_blocks_are(short)} on too few disks of {node}; {remedy}", advice)
     if copies.is_unchecked:
-        yield Problem("degraded", f"{node} is still checking that each of its blocks is on enough disks")
+        yield Problem("degraded", f"{node} is still checking that each of its blocks is on enough disks", wait)
 
 
 def space_problems(node: str, disks: Sequence[DiskReport], needed: int) -> Iterator[Problem]:
@@ -81,7 +83,7 @@ def space_problems(node: str, disks: Sequence[DiskReport], needed: int) -> Itera
         yield Problem("degraded", (
             f"stores need {needed} disk{'s' * (needed > 1)} with free space on {node}, and it has {with_space}; free "
             "some space on a full disk, or add one"
-        ))
+        ), (Advice("add-disk", node), Advice("add-space", node)))
 
 
 def _blocks_are(count: int) -> str:

@@ -101,7 +101,7 @@ class Problem(NamedTuple):
     """A fault reported by one node that makes the cluster unhealthy."""
 
     verdict: str
-    """`degraded`, `at-risk` or `lost`, as in `Health`."""
+    """As in `Health`. With `healthy`, this is only a remark."""
     text: str
     """The problem and its remedy. It names the affected nodes, so that any node can show it."""
     advice: tuple[Advice, ...] = ()
@@ -191,20 +191,26 @@ def evaluate(
     if stalled := [name for name in full if name in counts and counts[name].missing_blocks]:
         eta_s = None
     absent = sorted([*(one.name for one in down), *unresponsive])
-    shortages = [] if shortage is None else [Problem("degraded", shortage.text)]
+    shortages = [] if shortage is None else [Problem("degraded", shortage.text, (Advice("add-node"),))]
     of_blocks = block_problems(totals, absent, unreadable_disks)
     of_members = _member_problems(down, unresponsive, unaudited, shortage is None or shortage.has_takeover)
     found = [*worst_first([*shortages, *of_blocks, *problems]), *of_members]
     reasons = [it.text for it in found]
     reasons += _repair_reasons(counts, totals, eta_s)
-    reasons += [f"{name} has no free space for its missing blocks; free up space, or add a node" for name in stalled]
+    no_space = [
+        Problem("healthy", f"{name} has no free space for its missing blocks; free up space, or add a node", (
+            Advice("add-space", name), Advice("add-node"),
+        ))
+        for name in stalled
+    ]
+    reasons += [it.text for it in no_space]
     reasons += [one.text for one in one_way]
     if achievable < replicas and shortage is None:
         reasons.append(f"{replicas} replicas are configured, but the current members can hold only {achievable}")
     if not is_current:
         reasons.append("the audit has not caught up with the latest change yet")
     verdicts = [_verdict(totals, [*down, *unresponsive, *unaudited, *one_way]), *(it.verdict for it in problems)]
-    advice = tuple((it.text, remedy) for it in found for remedy in it.advice)
+    advice = tuple((it.text, remedy) for it in (*found, *no_space) for remedy in it.advice)
     return Health(max(verdicts, key=VERDICTS.index), tuple(reasons), left_bytes, eta_s, advice)
 
 
@@ -264,9 +270,9 @@ def block_problems(totals: Figures, absent: Sequence[str], unreadable_disks: Seq
         lost = _blocks_are(totals.lost_blocks, totals.lost_bytes)
         if unreadable_disks:
             remedy = f"bring back {', '.join(unreadable_disks)}; failing that, store the affected files again"
-            yield Problem("lost", f"{lost} on no available disk; {remedy}")
+            yield Problem("lost", f"{lost} on no available disk; {remedy}", (Advice("store-again"),))
         else:
-            yield Problem("lost", f"{lost} on no member; store the affected files again")
+            yield Problem("lost", f"{lost} on no member; store the affected files again", (Advice("store-again"),))
     if totals.silent_blocks:
         unavailable = _blocks_are(totals.silent_blocks, totals.silent_bytes)
         remedy = f"; bring back {', '.join(absent)}" if absent else ""

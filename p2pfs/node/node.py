@@ -278,7 +278,7 @@ class Node:
             reader=Reader(local, fetcher, own, paced),
             small_reader=SmallReader(local, cluster, fetcher, own, self._replicas),
             audit=audit,
-            disk_manager=DiskManager(local, self._disks, cluster, lambda: self.config, audit.disks_changed, stripes),
+            disk_manager=DiskManager(local, self._disks, cluster, lambda: self.config, audit, stripes),
             scrub=Scrub(local, self._data_dir, lambda: self.config, scrub_checks),
             parity_check=parity_check,
             metadata_copier=MetadataCopier(self._disks, self._guard),

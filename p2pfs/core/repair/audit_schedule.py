@@ -206,6 +206,10 @@ class AuditSchedule:
         """Whether no change of the pins is waiting for a pass."""
         return math.isinf(min(self._due[AuditWork.WALK], self._due[AuditWork.RECENT]))
 
+    def covers_pins_up_to(self, at: float) -> bool:
+        """Return whether completed passes have seen the pins that had arrived by this time."""
+        return self.is_current or self._pins_checked_at >= at
+
     @property
     def covers_removals(self) -> bool:
         """Whether a completed walk has seen every removal."""

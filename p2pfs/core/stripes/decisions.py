@@ -7,12 +7,13 @@ taken over one block may still hold another, and its loss would then cost both.
 
 from __future__ import annotations
 
+from collections.abc import Container, Sequence, Set
 from typing import NamedTuple
 
 from p2pfs.core.ipld.multihash import shard_of
-from p2pfs.core.stripes.placement import Topology, next_member, place
+from p2pfs.core.stripes.placement import Host, Topology, next_member, place
 from p2pfs.core.stripes.stripe import Stripe
-from p2pfs.core.stripes.survival import Locations, Survival, planned_survival, survival_of, weakest
+from p2pfs.core.stripes.survival import Location, Locations, Survival, planned_survival, survival_of, weakest
 
 
 class Assessment(NamedTuple):
@@ -27,28 +28,66 @@ class Assessment(NamedTuple):
     """The positions of the blocks that are not on their members."""
     transfers: list[int]
     """Those of them that can be copied or rebuilt now."""
+    lacks_space: bool = False
+    """Whether they all wait for another disk, or for more space."""
 
 
-def assess(topology: Topology, stripe: Stripe, locations: Locations) -> Assessment:
-    """Compare where the blocks are with where they belong. A full member's new blocks belong on the next best."""
+def assess(topology: Topology, stripe: Stripe, locations: Locations, half_full: Container[str] = ()) -> Assessment:
+    """Compare where the blocks are with where they belong. A block that full disks keep out belongs on the next best.
+
+    Rebuilding a block beside another of its stripe may raise no guarantee, and then only guards against a corrupt one.
+    The members in `half_full` need their space for other things.
+    """
     members = place(topology, stripe)
     holders = [{it.member for it in copies} for copies in locations]
-    for position, member in enumerate(members):
-        host = topology.hosts[member]
-        if host.is_reachable and host.is_full and member not in holders[position]:
-            members[position] = _substitute(topology, stripe, members, position, holders[position]) or member
+    spread = topology
+    if any(topology.hosts[id].free_disks < topology.hosts[id].disks for id in members):
+        _avoid_full_disks(topology, stripe, locations, members)
+        spread = topology.with_disks(lambda host: _disks_for(host, locations, members))
     survival = survival_of(topology, stripe.policy, locations)
+    planned = planned_survival(spread, stripe.policy, members)
     absent = [position for position, member in enumerate(members) if member not in holders[position]]
     transfers = [it for it in absent if topology.hosts[members[it]].is_usable and (holders[it] or survival.disks >= 0)]
-    return Assessment(members, survival, planned_survival(topology, stripe.policy, members), absent, transfers)
+    is_futile = survival.covers(planned) and planned.disks < stripe.policy.parity
+    if is_futile and any(members[it] in half_full and not holders[it] for it in transfers):
+        transfers = []
+    is_up = all(topology.hosts[members[it]].is_reachable for it in absent)
+    lacks_space = bool(absent) and not transfers and is_up and survival.disks >= 0
+    return Assessment(members, survival, planned, absent, transfers, lacks_space)
 
 
-def _substitute(topology: Topology, stripe: Stripe, members: list[str], position: int, holders: set[str]) -> str | None:
-    others = members[:position] + members[position + 1 :]
-    return next_member(
-        topology, stripe.policy.parity, shard_of(stripe.blocks[position]), others,
-        lambda host: host.is_usable or host.id in holders,
-    )
+def _full_disks_with(host: Host, copies: Set[Location]) -> set[str]:
+    return {it.disk for it in copies if it.member == host.id and (host.is_full or it.disk in host.full_disks)}
+
+
+def _disks_for(host: Host, locations: Locations, members: Sequence[str]) -> int:
+    """Return over how many disks a member can spread its blocks: those with space, and the full ones that have one."""
+    own = (copies for copies, id in zip(locations, members, strict=True) if id == host.id)
+    return min(host.disks, host.free_disks + len({it for copies in own for it in _full_disks_with(host, copies)}))
+
+
+def _avoid_full_disks(topology: Topology, stripe: Stripe, locations: Locations, members: list[str]) -> None:
+    """Change the members of the blocks that cannot be written, or that share a disk only because another is full."""
+    def is_on(host: Host, position: int) -> bool:
+        return any(it.member == host.id for it in locations[position])
+
+    def stays(position: int) -> tuple[bool, bool]:
+        host = topology.hosts[members[position]]
+        return is_on(host, position), bool(_full_disks_with(host, locations[position]))
+
+    def substitute(position: int) -> str | None:
+        before, after = members[:position], members[position + 1 :]
+        return next_member(
+            topology.with_disks(lambda host: _disks_for(host, locations, [*before, host.id, *after])),
+            stripe.policy.parity, shard_of(stripe.blocks[position]), before + after,
+            lambda host: topology.hosts[host.id].is_usable or is_on(host, position),
+        )
+
+    for position in sorted(range(len(members)), key=stays):
+        host = topology.hosts[members[position]]
+        is_shared = _disks_for(host, locations, members) < min(host.disks, members.count(host.id))
+        if host.is_reachable and (is_shared or not (host.free_disks or is_on(host, position))):
+            members[position] = substitute(position) or host.id
 
 
 def may_drop(topology: Topology, stripe: Stripe, assessment: Assessment, confirmed: Locations) -> bool:
@@ -63,5 +102,8 @@ def may_drop(topology: Topology, stripe: Stripe, assessment: Assessment, confirm
         {it for it in copies if it.member == member}
         for copies, member in zip(confirmed, assessment.members, strict=True)
     ]
-    required = weakest([planned_survival(topology, stripe.policy, place(topology, stripe)), assessment.survival])
+    planned = planned_survival(topology, stripe.policy, place(topology, stripe))
+    if not all(it.is_reachable for it in topology.hosts.values()):  # without them, the placement may ask for too little
+        planned = planned._replace(nodes=max(1, planned.nodes))
+    required = weakest([planned, assessment.survival])
     return all(in_place) and survival_of(topology, stripe.policy, in_place).covers(required)

@@ -6,6 +6,7 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import Any, NamedTuple
 
 from p2pfs import errors
+from p2pfs.core.advice import Advice
 from p2pfs.core.health import DownMember, Problem
 from p2pfs.core.stripes.decisions import Assessment
 from p2pfs.core.stripes.stripe import Stripe
@@ -63,7 +64,7 @@ def count_stripe(stripe: Stripe, assessment: Assessment, is_certain: bool) -> St
     """Return the figures of one stripe. `is_certain` means that every possible holder responded."""
     survival, sizes = assessment.survival, stripe.sizes
     is_short = survival.disks < stripe.policy.parity or not survival.covers(assessment.planned)
-    left_bytes = sum(sizes[it] for it in assessment.absent)
+    left_bytes = sum(sizes[it] for it in assessment.absent if not assessment.lacks_space)
     return StripeFigures(
         1, sum(stripe.leaf_sizes), sum(sizes), degraded=int(is_short and survival.disks > 0),
         at_risk=int(survival.disks == 0), unreachable=int(survival.disks < 0 and not is_certain),
@@ -85,15 +86,20 @@ def stripe_problems(totals: StripeFigures, absent: Sequence[str], unreadable_dis
     remedy = f"; bring back {', '.join([*absent, *unreadable_disks])}" if absent or unreadable_disks else ""
     if totals.lost:
         last_resort = f"{remedy}; failing that," if remedy else ";"
-        yield Problem("lost", f"{_stripes(totals.lost)} cannot be rebuilt{last_resort} store the affected files again")
+        text = f"{_stripes(totals.lost)} cannot be rebuilt{last_resort} store the affected files again"
+        yield Problem("lost", text, (Advice("store-again"),))
     if totals.unreachable:
         yield Problem("at-risk", f"{_stripes(totals.unreachable)} cannot be read at the moment{remedy}")
+    advice = (Advice("wait"),)
     if not totals.left_bytes:  # repair has done what it can
-        remedy += f"{', or' if remedy else ';'} add a disk or a node to repair onto"
+        remedy += f"{', or' if remedy else ';'} add a disk or a node with free space to repair onto"
+        advice = (Advice("add-disk"),)
     if totals.at_risk:
-        yield Problem("at-risk", f"{_stripes(totals.at_risk)} would not survive the loss of one more disk{remedy}")
+        text = f"{_stripes(totals.at_risk)} would not survive the loss of one more disk{remedy}"
+        yield Problem("at-risk", text, advice)
     if totals.degraded:
-        yield Problem("degraded", f"{_stripes(totals.degraded)} would survive fewer losses than configured{remedy}")
+        text = f"{_stripes(totals.degraded)} would survive fewer losses than configured{remedy}"
+        yield Problem("degraded", text, advice)
 
 
 def repair_time_s(nodes: Collection[StripeFigures], down: Iterable[DownMember], rate: int) -> float | None:

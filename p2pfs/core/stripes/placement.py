@@ -24,11 +24,17 @@ class Host(NamedTuple):
     disks: int = 1
     is_reachable: bool = True
     is_full: bool = False
+    full_disks: frozenset[str] = frozenset()
+
+    @property
+    def free_disks(self) -> int:
+        """The number of its disks that have space for a block."""
+        return 0 if self.is_full else max(0, self.disks - len(self.full_disks))
 
     @property
     def is_usable(self) -> bool:
         """Whether it can take a block now."""
-        return self.is_reachable and not self.is_full
+        return self.is_reachable and self.free_disks > 0
 
 
 class Topology(NamedTuple):
@@ -41,6 +47,19 @@ class Topology(NamedTuple):
     def owners(self, shard: int) -> list[Host]:
         """Return the members that may own a shard, in rank order. Dead ones are included until `out_after`."""
         return [self.hosts[id] for id in self.placement.owners(shard, len(self.hosts)) if id in self.hosts]
+
+    def with_disks(self, disks: Callable[[Host], int]) -> Topology:
+        """Return the view in which each member has this many disks, or one."""
+        return self._replace(hosts={id: it._replace(disks=max(1, disks(it))) for id, it in self.hosts.items()})
+
+    def for_new_blocks(self) -> Topology:
+        """Return the view without the disks that are full."""
+        if not any(it.full_disks for it in self.hosts.values()):
+            return self
+        return self._replace(hosts={
+            id: it._replace(disks=max(1, it.free_disks), is_full=not it.free_disks, full_disks=frozenset())
+            for id, it in self.hosts.items()
+        })
 
     def zone_of(self, id: str) -> str:
         """Return a member's zone."""

@@ -85,5 +85,10 @@ def planned_survival(topology: Topology, policy: Redundancy, members: Sequence[s
 def policy_survival(
     topology: Topology, policy: Redundancy, is_allowed: Callable[[Host], bool] = lambda _: True
 ) -> Survival:
-    """Return what a full stripe of this policy would survive on these members."""
+    """Return what a full stripe of this policy would survive on these members, if they had space."""
     return planned_survival(topology, policy, place_shards(topology, policy.parity, range(policy.width), is_allowed))
+
+
+def writable_survival(topology: Topology, policy: Redundancy) -> Survival:
+    """Return what a full stripe would survive on the members that are up and their disks that have space."""
+    return policy_survival(topology.for_new_blocks(), policy, lambda it: it.is_usable)

@@ -12,6 +12,8 @@ from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple
 
 from p2pfs import errors
+from p2pfs.core.disk_report import MAX_DISKS
+from p2pfs.core.fill_level import Fill
 
 STATES = ("alive", "suspect", "dead", "left")
 """In order of increasing precedence within one incarnation."""
@@ -29,6 +31,7 @@ MAX_DEAD_S = 10 * 365 * 24 * 3600
 MAX_CAPACITY = 10_000.0
 """The limit of `[node] capacity`. A member that claimed more could own every shard."""
 ID = re.compile(r"[0-9A-Za-z._-]{1,128}")
+_DISK_ID = re.compile(r"[0-9A-Za-z_]{1,16}")
 ADDRESS = re.compile(
     r"(?:\[[0-9A-Fa-f:.]{2,45}(?:%[0-9A-Za-z._-]{1,16})?\]|[0-9A-Za-z._-]{1,253}):([0-9]{1,5})"
 )
@@ -67,6 +70,8 @@ class Member(NamedTuple):
     """How long the member has been dead or gone, as far as the sender knows."""
     disks: int = 0
     """How many of its `[storage] disks` accept blocks; 0 without that option. It is propagated like disk usage."""
+    full_disks: tuple[str, ...] = ()
+    """The ids of those of them that have no space for a block. They are propagated like disk usage."""
 
     @property
     def precedence(self) -> tuple[Any, ...]:
@@ -88,14 +93,25 @@ class Member(NamedTuple):
 
     def has_space(self, size: int) -> bool:
         """Return whether, by its last report, the member's disk can take `size` more bytes."""
-        return not self.fault and self.free_bytes >= size
+        return not self.fault and self.free_bytes >= size and not 0 < self.disks <= len(self.full_disks)
+
+    @property
+    def fill(self) -> Fill:
+        """How full it is, by its last report."""
+        return Fill(self.used_bytes, self.free_bytes)
+
+    @property
+    def is_full(self) -> bool:
+        """Whether it has reported on its disks, and they cannot take a block of the largest size."""
+        has_reported = self.fault or self.used_bytes or self.free_bytes or self.full_disks
+        return bool(has_reported) and (self.fill.is_full or not self.has_space(0))
 
     def to_wire(self) -> dict[str, Any]:
         """Encode as a JSON object, omitting optional fields that have their defaults."""
         row = self._asdict()
         non_default = {field: row[field] for field in row if row[field] != Member._field_defaults.get(field)}
         always = {"addresses": list(self.addresses), "state": self.state, "incarnation": self.incarnation}
-        return non_default | always
+        return non_default | always | ({"full_disks": list(self.full_disks)} if self.full_disks else {})
 
     @classmethod
     def from_wire(cls, value: object) -> Member:
@@ -162,6 +178,14 @@ def _addresses(field: str, value: object) -> tuple[str, ...]:
     return tuple(value)
 
 
+def _disk_ids(field: str, value: object) -> tuple[str, ...]:
+    if not isinstance(value, list) or len(value) > MAX_DISKS:
+        raise _invalid(field, value)
+    if not all(isinstance(it, str) and _DISK_ID.fullmatch(it) for it in value):
+        raise _invalid(field, value)
+    return tuple(value)
+
+
 def _state(field: str, value: object) -> str:
     if not isinstance(value, str) or value not in STATES:
         raise _invalid(field, value)
@@ -195,5 +219,5 @@ _CHECKS: dict[str, Callable[[str, object], Any]] = {
     "id": _id, "name": _text, "addresses": _addresses, "state": _state, "incarnation": _number, "zone": _text,
     "capacity": _weight, "version": _text, "drains": _bool, "used_bytes": _number, "free_bytes": _number,
     "fault": _text, "fault_s": _age,
-    "accuser": _id_or_none, "dead_s": _age, "disks": _number,
+    "accuser": _id_or_none, "dead_s": _age, "disks": _number, "full_disks": _disk_ids,
 }

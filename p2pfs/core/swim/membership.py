@@ -381,11 +381,15 @@ class Membership:
         if any(getattr(self.me, field) != value for field, value in fields.items()):
             self._bump_incarnation(self.me.incarnation, **fields)
 
-    def report_disk(self, used_bytes: int, free_bytes: int, fault: str = "", fault_s: int = 0, disks: int = 0) -> None:
+    def report_disk(self, used_bytes: int, free_bytes: int, fault: str = "", fault_s: int = 0) -> None:
         """Update the disk usage that this node's own messages carry."""
         self.me = self.me._replace(
-            used_bytes=used_bytes, free_bytes=free_bytes, fault=fault[:MAX_TEXT], fault_s=fault_s, disks=disks
+            used_bytes=used_bytes, free_bytes=free_bytes, fault=fault[:MAX_TEXT], fault_s=fault_s
         )
+
+    def report_disks(self, working: int, full: tuple[str, ...]) -> None:
+        """Update what these messages say about `[storage] disks`."""
+        self.me = self.me._replace(disks=working, full_disks=full)
 
     def drain(self, is_draining: bool = True) -> None:
         """Start or stop giving up this node's shards."""

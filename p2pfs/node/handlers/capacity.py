@@ -6,19 +6,18 @@ import contextlib
 from typing import Any, NamedTuple
 
 from p2pfs import errors, green
-from p2pfs.core.capacity import usable_bytes, write_replicas
-from p2pfs.core.disk_replicas import usable_on_disks
+from p2pfs.core.capacity import Layout, NodeSpace, fill_level, usable_bytes, write_replicas
 from p2pfs.core.disk_report import DiskReport, disks_from_wire
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.core.redundancy import Redundancy
 from p2pfs.core.stripes.figures import StripeFigures, total_figures
-from p2pfs.core.stripes.room import usable_with_parity
 from p2pfs.net.server import Session
 from p2pfs.node.handlers.dashboard_stats import is_cluster_scope, query_peers
-from p2pfs.node.handlers.disk_status import disk_replicas, own_disks
-from p2pfs.node.handlers.parity_status import default_policy, policy_shortage, writable_survival
+from p2pfs.node.handlers.disk_status import disk_quorum, disk_replicas, own_disks
+from p2pfs.node.handlers.parity_status import default_policy, new_stripe_survival, policy_shortage
 from p2pfs.node.handlers.services import Services
+from p2pfs.node.handlers.space_status import disk_repair_level, replica_layout
 
 RECOUNT = "recount"
 """Like the scope `node`, but first counts recent removals if that is quick."""
@@ -39,24 +38,20 @@ class NodeCapacity(NamedTuple):
     """None from a version without erasure coding."""
     is_counting: bool = False
     """Whether `held` lacks recent removals."""
-
-    @property
-    def free_by_disk(self) -> list[int]:
-        """The free space of each working disk. Disks on one device share its space."""
-        free = [it.free_bytes for it in self.disks if it.is_working] or [self.free]
-        return [it * self.free // max(1, self.free, sum(free)) for it in free]
+    temporary: int = 0
+    """The part of `used` that is surplus copies of the blocks of stripes."""
 
     @classmethod
     def parse(cls, body: bytes) -> NodeCapacity:
         """Parse a peer's ROOM response. Raises ProtocolError."""
         row = wire.parse_json(body, dict)
-        sizes = [row.get(field) for field in ("used", "free", "held")]
+        sizes: list[Any] = [row.get(field) for field in ("used", "free", "held")] + [row.get("temporary", 0)]
         if not isinstance(row.get("id"), str) or any(type(size) is not int or abs(size) >= 1 << 63 for size in sizes):
             raise errors.ProtocolError("a ROOM response must have id, used, free and held")
         stripes = StripeFigures.from_wire(row["stripes"]) if "stripes" in row else None
         return cls(
             row["id"], row["used"], row["free"], row["held"], disks_from_wire(row.get("disks", [])), stripes,
-            row.get("is_counting") is True,
+            row.get("is_counting") is True, sizes[-1],
         )
 
 
@@ -78,22 +73,25 @@ def capacity(services: Services, session: Session, line: Line) -> None:
             "name": member.name, "state": member.shown_state, "used": report.used if report else member.used_bytes,
             "free": report.free if report else member.free_bytes, "held": report.held if report else None,
         })
-    writable_free = [
-        row["free"] or 0 for row, member in zip(members, cluster.members(), strict=True)
+    takers = [
+        (member, row) for row, member in zip(members, cluster.members(), strict=True)
         if member.is_reachable and not member.drains and not member.fault and member.id not in unresponsive
     ]
+    nodes = [
+        NodeSpace.of(it.capacity, row["used"], row["free"], reported[it.id].disks if it.id in reported else ())
+        for it, row in takers
+    ]
     policy = default_policy(services)
-    quorum = cluster.quorum(services.config.cluster.write_quorum)
-    replicas = write_replicas(writable_free, cluster.cap_replicas(policy.replicas), min(policy.replicas, quorum))
-    fits = usable_bytes(writable_free, replicas)
-    holders = [reported[it.id] for it in cluster.members() if it.id in reported and not it.drains and not it.fault]
-    if fits and (possible := disk_replicas(services, unresponsive, policy.replicas)):
-        replicas, fits = _fit_on_disks(services, holders, policy.replicas, possible)
-    coded = _fit_with_parity(services, holders, policy) if policy.is_coded else {}
-    shortage = policy_shortage(services, unresponsive)
+    replicas, fits = _fit_with_replicas(services, nodes, policy.replicas, unresponsive)
+    is_supported = all(it.stripes for it in reported.values())
+    coded = _fit_with_parity(services, nodes, policy, is_supported) if policy.is_coded else {}
+    shortage, level = policy_shortage(services, unresponsive), disk_repair_level(services, nodes)
     held = sum(row["held"] or 0 for row in members)
     session.reply(wire.dump_json({
-        "used": sum(row["used"] or 0 for row in members), "free": sum(writable_free), "copies": replicas,
+        "used": sum(row["used"] or 0 for row in members), "free": sum(row["free"] for _, row in takers),
+        "copies": replicas, "temporary": sum(it.temporary for it in reported.values()),
+        "fill_level": round(fill_level(nodes), 4), "repair_level": level and round(level, 4),
+        "conversions": services.conversions.backlog.to_wire(),
         "fits": fits, "held": held, "until": _reclaim_time(services) if held else None,
         "is_counting": any(it.is_counting for it in reported.values()),
         "members": members, "shortage": shortage.text if shortage else "",
@@ -106,7 +104,7 @@ def _own_capacity(services: Services) -> NodeCapacity:
     local, audit = services.local, services.audit
     return NodeCapacity(
         services.cluster.id, local.usage().bytes, local.run(local.store.free_bytes), audit.report.waiting.bytes,
-        own_disks(services), audit.stripes.figures, not audit.covers_removals,
+        own_disks(services), audit.stripes.figures, not audit.covers_removals, audit.stripes.temporary_bytes,
     )
 
 
@@ -121,27 +119,32 @@ def _all_capacities(services: Services) -> tuple[dict[str, NodeCapacity], set[st
     return {report.id: report for report in [_own_capacity(services), *others]}, unresponsive
 
 
-def _fit_with_parity(services: Services, nodes: list[NodeCapacity], policy: Redundancy) -> dict[str, Any]:
+def _fit_with_parity(
+    services: Services, nodes: list[NodeSpace], policy: Redundancy, is_supported: bool
+) -> dict[str, Any]:
     """Return the fields for `[cluster] parity`. They replace `fits` only if new content gets parity now."""
-    survival = writable_survival(services, policy) if all(it.stripes for it in nodes) else None
+    survival = new_stripe_survival(services, policy) if is_supported else None
     if survival is None:
         return {"parity": {"code": str(policy), "survives": None}}
-    max_per_node = policy.parity if survival.nodes else policy.width
-    fits = usable_with_parity([it.free_by_disk for it in nodes], policy, max_per_node)
+    fits = services.local.run(usable_bytes, nodes, Layout.of_stripes(policy, survival))
     return {"parity": {"code": str(policy), "survives": survival._asdict()}, "fits": fits}
 
 
-def _fit_on_disks(services: Services, nodes: list[NodeCapacity], wanted: int, possible: int) -> tuple[int, int]:
-    """Return the replicas that a write gets and the content that fits, where each node holds every block."""
-    config = services.config.cluster
-    members = services.cluster.quorum(wanted)
-    if members == 1 and nodes:
-        free = nodes[0].free_by_disk
-        replicas = write_replicas(free, possible, min(config.write_quorum, wanted, len(free)))
-        return replicas, usable_bytes(free, replicas)
-    with_space = [[it for it in node.free_by_disk if it >= wire.MAX_BLOCK] for node in nodes]
-    fits = min((usable_on_disks(free, wanted, members) for free in with_space if free), default=0)
-    return max(1, min(possible, sum(map(len, with_space)))), fits
+def _fit_with_replicas(
+    services: Services, nodes: list[NodeSpace], wanted: int, unresponsive: set[str]
+) -> tuple[int, int]:
+    """Return the replicas that a write gets now, and the content that fits with that many."""
+    cluster = services.cluster
+    quorum = min(wanted, cluster.quorum(services.config.cluster.write_quorum))
+    free = [sum(disk.free for disk in it.disks) for it in nodes]
+    replicas = write_replicas(free, cluster.cap_replicas(wanted), quorum)
+    layout = Layout(Redundancy.of_replicas(replicas), 1)
+    if (on_disks := disk_replicas(services, unresponsive, wanted)) is not None and len(nodes) >= quorum:
+        replicas = max(on_disks, quorum, min(wanted, disk_quorum(services)))
+        layout = replica_layout(wanted, [it.without_full_disks() for it in nodes])
+        if layout.policy.replicas < replicas:
+            return replicas, 0
+    return replicas, services.local.run(usable_bytes, nodes, layout)
 
 
 def _reclaim_time(services: Services) -> float:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterable, Iterator
-from itertools import islice
+from itertools import chain, islice
 
 from p2pfs import errors
 from p2pfs.core.conversion import Protection, has_replicas, why_not_now
@@ -15,20 +15,26 @@ from p2pfs.core.redundancy import Redundancy
 from p2pfs.core.stripes import stripe_map
 from p2pfs.core.stripes.decisions import assess
 from p2pfs.core.stripes.stripe import Stripe
+from p2pfs.node.handlers.conversion_budget import ConversionBudget
 from p2pfs.node.handlers.redundancy_policy import may_code_now, require_capacity
 from p2pfs.node.handlers.replicate_and_pin import BATCH_SIZE, ensure_replicated, renew_leases
 from p2pfs.node.handlers.services import Services
-from p2pfs.node.handlers.store_content import new_ingest
+from p2pfs.node.handlers.store_content import ingest_arguments
+from p2pfs.node.stripes.converting_ingest import ConvertingIngest
 from p2pfs.node.transfer.buffers import SMALL
 
 
-def convert_content(services: Services, pin: Pin) -> Protection:
-    """Return the fields with which the record may drop its old layout. Raises P2pfsError with the reason to wait."""
+def convert_content(services: Services, pin: Pin, budget: ConversionBudget) -> Protection:
+    """Return the fields with which the record may drop its old layout. Raises P2pfsError with the reason to wait.
+
+    If the budget was too small, they are still pending, and let go of the old layout only where there is a new one.
+    """
     old, policy = Protection.of(pin), Protection.of(pin).policy
-    new = _write_stripes(services, pin, policy) if policy.is_coded else Protection(policy.replicas)
+    new = _write_stripes(services, pin, policy, budget) if policy.is_coded else Protection(policy.replicas)
+    if new.is_pending:
+        return new
     unstriped = _striped_leaves(services, pin.cid, old.map)
     for stripes in _stripes(services, new.map):
-        _confirm_stripes(services, stripes)
         unstriped.difference_update(leaf for it in stripes for leaf in it.leaves)
     if unstriped:  # a reused stripe also has leaves of other content
         leaves = (it.cid.multihash for it in services.reader.walk(pin.cid) if it.cid.multihash in unstriped)
@@ -38,7 +44,7 @@ def convert_content(services: Services, pin: Pin) -> Protection:
     return new
 
 
-def _write_stripes(services: Services, pin: Pin, policy: Redundancy) -> Protection:
+def _write_stripes(services: Services, pin: Pin, policy: Redundancy, budget: ConversionBudget) -> Protection:
     down = [it.name for it in services.cluster.dead_members()]
     if reason := why_not_now(services.stripes.exchange.topology(), policy, down):
         if not down:
@@ -46,19 +52,32 @@ def _write_stripes(services: Services, pin: Pin, policy: Redundancy) -> Protecti
         raise errors.TooFewNodes(reason)
     if not may_code_now(services):
         raise errors.TooFewNodes("not every member is known to support parity")
-    if pin.coding and pin.coding.map:
-        services.stripes.preload(pin.coding.map)
-    with contextlib.closing(new_ingest(services, {}, policy, write_quorum=policy.replicas)) as ingest:
+    if (budget_bytes := budget.left_bytes(policy)) <= 0:
+        raise errors.NoSpace("the surplus copies of what is converted have yet to be dropped")
+    old_map = Protection.of(pin).map
+    if old_map:
+        services.stripes.preload(old_map)
+    services.stripes.here.record_parity()
+    ingest = ConvertingIngest(
+        services.stripes, policy, budget_bytes, lambda: chain.from_iterable(_stripes(services, old_map)),
+        services.audit.resync.throttle, **ingest_arguments(services, {}, policy),
+    )
+    with contextlib.closing(ingest):
         try:
             ingest.local.await_recount()
-            ensure_replicated(services, ingest, pin.cid, services.audit.resync.throttle)
+            ensure_replicated(services, ingest, pin.cid)
             renew_leases(services, ingest)
         except errors.NoSpace:
             ingest.roll_back()
             raise
-    if ingest.coding is None or ingest.coding.is_pending:
-        raise errors.TooFewNodes("not all of its stripes could be written")
-    return Protection(policy.replicas, ingest.coding)
+        finally:
+            budget.set_left(policy, ingest.budget_bytes)
+    assert ingest.coding is not None
+    if ingest.is_pending and (not ingest.leaves or ingest.coding.map == old_map):
+        raise errors.TooFewNodes("no further stripe could be written; see `p2pfs-cli df`")
+    for stripes in _stripes(services, ingest.coding.map):
+        _confirm_stripes(services, [it for it in stripes if ingest.leaves.issuperset(it.leaves)])
+    return Protection(min(pin.replicas, policy.replicas) if ingest.is_pending else policy.replicas, ingest.coding)
 
 
 def _striped_leaves(services: Services, root: CID, old_map: CID | None) -> set[Multihash]:
@@ -78,8 +97,8 @@ def _confirm_stripes(services: Services, stripes: list[Stripe]) -> None:
     topology = exchange.topology()
     located = exchange.locate(topology, stripes, "renew")
     for stripe in stripes:
-        assessment = assess(topology, stripe, located.of(stripe))
-        if not assessment.survival.covers(assessment.planned._replace(disks=stripe.policy.parity)):
+        assessment = assess(topology, stripe, locations := located.of(stripe))
+        if not (all(locations) and assessment.survival.covers(assessment.planned._replace(disks=stripe.policy.parity))):
             raise errors.TooFewNodes("some blocks of its new stripes are not confirmed")
 
 

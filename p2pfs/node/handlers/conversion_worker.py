@@ -1,7 +1,8 @@
 """Converts the pending pins and objects: those that CONVERT marked, and those written while too few members were up.
 
 The coordinator of a root's shard converts it. The record itself is all the state there is, so after a crash the same
-member or another starts on it again, and finds the blocks that were already written.
+member or another starts on it again, and finds the blocks that were already written. Content for which the free space
+is too small is converted in rounds: each records the stripes so far, which frees the replicas of their leaves.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ import time
 
 from p2pfs import errors, green
 from p2pfs.core.conversion import Backlog
+from p2pfs.node.handlers.conversion_budget import ConversionBudget
 from p2pfs.node.handlers.conversion_steps import convert_content
 from p2pfs.node.handlers.map_renewal import renew_maps
 from p2pfs.node.handlers.services import Services
@@ -32,6 +34,7 @@ class ConversionWorker:
     def __init__(self, services: Services) -> None:
         self._services = services
         self._records = services.conversions
+        self._budget = ConversionBudget(services)
         self._group = green.Group("conversion")
         self._retry_s, self._retry_at = STEP_S, 0.0
         self._tried: object = None
@@ -57,7 +60,8 @@ class ConversionWorker:
     def _step(self) -> float:
         if not self._records.backlog.records or not self._services.stripes.loader.is_loaded:
             return STEP_S
-        basis = self._services.stripes.exchange.topology(), self._records.backlog[:2]
+        has_surplus = self._services.audit.stripes.temporary_bytes > 0
+        basis = self._services.stripes.exchange.topology(), self._records.backlog[:2], has_surplus
         if basis != self._tried:
             self._tried, self._retry_s = basis, STEP_S
         elif time.monotonic() < self._retry_at:
@@ -69,6 +73,7 @@ class ConversionWorker:
 
     def _convert_all(self) -> None:
         services, first_reason = self._services, ""
+        self._budget.begin_pass()
         for record in self._records:
             green.sleep(0)
             if services.stripes.exchange.topology().coordinator(record.pin.cid.shard) != services.cluster.id:
@@ -91,9 +96,10 @@ class ConversionWorker:
         record = self._records.current(listed)
         if record is None or not record.protection.is_pending:
             return
-        converted = convert_content(self._services, record.pin)
+        converted = convert_content(self._services, record.pin, self._budget)
         if record.row is None:
             self._services.anti_entropy.catch_up()
         current = self._records.current(record)
         if current and current.protection == record.protection and not self._records.change([(current, converted)]):
-            log.info("%s now has %s", record.title, converted.policy.title)
+            log.info("%s now has %s%s", record.title, converted.policy.title, " in part" * converted.is_pending)
+            self._retry_s = STEP_S

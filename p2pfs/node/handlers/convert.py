@@ -17,16 +17,18 @@ from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.core.redundancy import Coding, Redundancy
 from p2pfs.net.server import Session
-from p2pfs.node.handlers.health import query_health
+from p2pfs.node.handlers.health import node_health, query_health
 from p2pfs.node.handlers.read_requests import objects, resolver
 from p2pfs.node.handlers.redundancy_policy import may_code_now, require_capacity
 from p2pfs.node.handlers.services import Services
+from p2pfs.node.handlers.space_status import node_spaces
 from p2pfs.node.handlers.store_content import MAX_REPLICAS
 from p2pfs.node.meta import pin_versions
 from p2pfs.node.meta.bucket_objects import ATTEMPTS
 from p2pfs.node.meta.pending_records import PAGE, Record
 from p2pfs.node.transfer.buffers import SMALL
 from p2pfs.node.transfer.progress import Work, report_progress
+from p2pfs.units import format_size
 
 POLL_S = 0.5
 PAUSE_FACTOR = 5
@@ -63,6 +65,8 @@ def convert(services: Services, session: Session, line: Line) -> None:
         raise errors.Refused(
             f"this cluster keeps at most {most} replicas; add nodes, or raise [cluster] replicas to use more disks"
         )
+    else:
+        _require_space(services, selection, policy)
     client, changed, left = Work(), 0, Backlog()
     with report_progress(session, lambda: left.to_wire(), client.fail):
         records = _records(services, selection)
@@ -77,6 +81,22 @@ def convert(services: Services, session: Session, line: Line) -> None:
             begin = time.monotonic()
             left = _left(services, selection)
     session.reply(wire.dump_json({"policy": policy.title, "changed": changed, **left.to_wire()}))
+
+
+def _require_space(services: Services, selection: _Selection, policy: Redundancy) -> None:
+    """Raise NoSpace if replicas of the erasure-coded content would fill the cluster, where no store could go on."""
+    if not services.stripes.loader.has_seen_parity:
+        return
+    sizes = {it.pin.cid: it.pin.size for it in _records(services, selection) if it.protection.map}
+    reports = [node_health(services), *query_health(services.cluster.live_peers()).values()]
+    # Versions share leaves, so their sizes may add up to more than all stripes have.
+    needed = (policy.replicas - 1) * min(sum(sizes.values()), sum(it.stripes.content_bytes for it in reports))
+    nodes = node_spaces(services, [disk for it in reports for disk in it.disks])
+    if needed > (free := int(sum(disk.free for it in nodes for disk in it.disks))):
+        raise errors.NoSpace(
+            f"{policy.title} need up to {format_size(needed)} more, and {format_size(free)} are free; add space, or "
+            "convert less at a time"
+        )
 
 
 def _read_request(body: bytes) -> tuple[Redundancy, list[str], bool]:

@@ -13,7 +13,7 @@ from p2pfs.core.health import Problem
 from p2pfs.core.placement import copies_on_member
 from p2pfs.core.redundancy import Redundancy
 from p2pfs.node.handlers.services import Services
-from p2pfs.node.repair.disk_monitor import working_disks
+from p2pfs.node.members.own_disks import current_members
 from p2pfs.store.disks.registry import DRAINED
 
 
@@ -53,12 +53,6 @@ def disk_quorum(services: Services) -> int:
     return max(1, min(config.write_quorum, sum(it.is_working for it in own_disks(services))))
 
 
-def _disks_needed(services: Services) -> int:
-    """Return on how many of this node's disks every store depends. It is 0 if other members can stand in."""
-    cluster, quorum = services.cluster, services.config.cluster.write_quorum
-    return 0 if cluster.is_draining or cluster.quorum(quorum + 1) > quorum else disk_quorum(services)
-
-
 def own_disk_problems(services: Services) -> list[Problem]:
     """Return the problems of this node's disks and of the replicas on them."""
     if not (disks := own_disks(services)):
@@ -72,7 +66,7 @@ def own_disk_problems(services: Services) -> list[Problem]:
     return [
         *foreign_problems(name, owners, _restore_into(services)), *disk_problems(disks, owners),
         *copy_problems(name, disks, copies),
-        *space_problems(name, disks, _disks_needed(services)),
+        *(space_problems(name, disks, disk_quorum(services)) if services.cluster.size == 1 else ()),
     ]
 
 
@@ -91,12 +85,11 @@ def _restore_into(services: Services) -> str:
 
 
 def disk_replicas(services: Services, unresponsive: Container[str] = (), wanted: int | None = None) -> int | None:
-    """Return the replicas that every block can have now, if the members' disks add any. Otherwise return None."""
+    """Return the replicas that a new block can have now, if the members' disks add any. Otherwise return None."""
     cluster = services.cluster
     if cluster.is_undiscovered:
         return None
-    own = working_disks(services.disk_manager.disks)  # the gossiped count is a few seconds old
-    members = [it._replace(disks=own) if it.id == cluster.id else it for it in cluster.members()]
+    members = current_members(services.cluster, services.disk_manager.disks)
     return replicas_on_disks(members, unresponsive, wanted or services.config.cluster.replicas)
 
 

@@ -68,6 +68,8 @@ class NodeHealth(NamedTuple):
     conversions: Backlog = Backlog()
     lacks_isal: bool = False
     supports_parity: bool = True
+    temporary_bytes: int = 0
+    """The size of its copies of blocks that are also where they belong, and will be dropped."""
 
     def to_wire(self) -> dict[str, Any]:
         """Return the body of a HEALTH response."""
@@ -77,6 +79,7 @@ class NodeHealth(NamedTuple):
             "raft": self.ledger.raft and self.ledger.raft._asdict(), "is_ledger_failing": self.ledger.is_failing,
             "disks": [it._asdict() for it in self.disks], "pending_shards": self.pending_shards,
             "conversions": self.conversions.to_wire(), "lacks_isal": self.lacks_isal,
+            "temporary_bytes": self.temporary_bytes,
         } | ({"stripes": self.stripes.to_wire()} if self.supports_parity else {})
 
     @classmethod
@@ -94,6 +97,9 @@ class NodeHealth(NamedTuple):
         pending_shards = value.get("pending_shards", 0)
         if type(pending_shards) is not int or not 0 <= pending_shards <= SHARDS:
             raise errors.ProtocolError("a HEALTH response has an invalid pending_shards")
+        temporary_bytes = value.get("temporary_bytes", 0)
+        if type(temporary_bytes) is not int or not 0 <= temporary_bytes < 1 << 63:
+            raise errors.ProtocolError("a HEALTH response has an invalid temporary_bytes")
         return cls(
             Figures.from_wire(value), is_current, is_done_once, oldest, [_parse_loss(row) for row in lost],
             tuple(problems_from_wire(value.get("problems", []))),
@@ -102,6 +108,7 @@ class NodeHealth(NamedTuple):
             StripeFigures.from_wire(value["stripes"]) if "stripes" in value else StripeFigures(),
             Backlog.from_wire(value["conversions"]) if "conversions" in value else Backlog(),
             lacks_isal=value.get("lacks_isal") is True, supports_parity="stripes" in value,
+            temporary_bytes=temporary_bytes,
         )
 
 
@@ -125,7 +132,7 @@ def node_health(services: Services) -> NodeHealth:
         services.scrub.progress()["oldest_s"], lost,
         tuple(own_problems(services)), LedgerReport(services.ledger.status(), is_failing),
         tuple(own_disks(services)), services.disk_manager.pending_shards, audit.stripes.figures,
-        services.conversions.backlog, lacks_isal=lacks_isal(services),
+        services.conversions.backlog, lacks_isal=lacks_isal(services), temporary_bytes=audit.stripes.temporary_bytes,
     )
 
 
@@ -199,7 +206,7 @@ def cluster_health(services: Services) -> ClusterHealth:
         one_way=_blocked_links(services),
         problems=problems,
         shortage=shortage,
-        full=[it.name for it in cluster.members() if it.used_bytes and not it.has_space(wire.MAX_BLOCK)],
+        full=[it.name for it in cluster.members() if it.is_full],
         unreadable_disks=unreadable_disks,
     )
     rebalancing = [

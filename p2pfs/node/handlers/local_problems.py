@@ -11,6 +11,7 @@ from p2pfs.node.handlers.access_keys import unusable_keys
 from p2pfs.node.handlers.disk_status import own_disk_problems, own_disks, target_copies
 from p2pfs.node.handlers.master_key_status import master_key_problems
 from p2pfs.node.handlers.services import Services
+from p2pfs.node.handlers.space_status import write_problems
 from p2pfs.store.disks.disk import DATA_DIR_ID
 
 
@@ -21,6 +22,7 @@ def own_problems(services: Services) -> list[Problem]:
         *_worker_problems(services.caller.name), *_metadata_copy_problems(services),
         *services.parity_check.problems(), *_map_problems(services), *master_key_problems(services),
         *own_disk_problems(services), *duplicate_problems(services.cluster.members()), *_drain_problems(services),
+        *write_problems(services),
     ])
 
 

@@ -10,7 +10,7 @@ from p2pfs.core.node_shortage import Shortage, find_shortage
 from p2pfs.core.redundancy import Redundancy
 from p2pfs.core.stripes import reed_solomon
 from p2pfs.core.stripes.placement import Topology
-from p2pfs.core.stripes.survival import Survival, policy_survival
+from p2pfs.core.stripes.survival import Survival, policy_survival, writable_survival
 from p2pfs.node.handlers.disk_status import needed_replicas
 from p2pfs.node.handlers.redundancy_policy import requested_policy, too_few_disks
 from p2pfs.node.handlers.services import Services
@@ -42,10 +42,10 @@ def lacks_isal(services: Services) -> bool:
     return is_needed and fastest_multiply_add() is reed_solomon.multiply_add
 
 
-def writable_survival(services: Services, policy: Redundancy) -> Survival | None:
+def new_stripe_survival(services: Services, policy: Redundancy) -> Survival | None:
     """Return what a stripe written now would survive, or None if the content would get replicas instead."""
     topology = services.stripes.exchange.topology()
-    survival = policy_survival(topology, policy, lambda it: it.is_usable)
+    survival = writable_survival(topology, policy)
     possible = policy.parity if services.cluster.dead_members() else policy_survival(topology, policy).nodes
     nodes = min(possible, services.config.cluster.write_quorum - 1)
     return survival if survival.disks == policy.parity and survival.nodes >= nodes else None
@@ -75,8 +75,8 @@ def parity_notes(services: Services, older: Sequence[str], without_isal: Sequenc
 
 def _layout_note(services: Services, policy: Redundancy) -> ParityNote | None:
     fallback = f"new content gets {policy.replicas} replicas, and is converted later"
-    if writable_survival(services, policy) is not None:
-        return _spare_note(services.stripes.exchange.topology(), policy)
+    if new_stripe_survival(services, policy) is not None:
+        return _spare_note(services.stripes.exchange.topology().for_new_blocks(), policy)
     if reason := too_few_disks(services, policy):
         what, _, do = reason.partition("; ")
         return ParityNote(f"{what}, so {fallback}", do, True)

@@ -195,5 +195,8 @@ def catalog_page(services: Services, session: Session, line: Line) -> None:
 def health(services: Services, session: Session, line: Line) -> None:
     """HEALTH: return this node's audit results."""
     lacks_records = services.replicated_catalog.run(services.replicated_catalog.catalog.lacks_records)
-    extra = {"lacks_records": lacks_records, "missing_shards": services.audit.missing_shards}
+    extra = {
+        "lacks_records": lacks_records, "missing_shards": services.audit.missing_shards,
+        "oldest_store_s": services.replicator.oldest_store_s(),
+    }
     session.reply(wire.dump_json(node_health(services).to_wire() | extra))

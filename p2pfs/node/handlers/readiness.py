@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Any
 
-from p2pfs.core.protocol import wire
 from p2pfs.node.handlers.services import Services
 from p2pfs.node.meta.raft_transport import member_of
 
@@ -14,11 +13,7 @@ def readiness(services: Services) -> dict[str, Any]:
     cluster, raft = services.cluster, services.raft_node.raft
     members = cluster.members()
     reachable = {it.id for it in members if cluster.is_reachable(it)} | {cluster.id}
-    writable = {
-        it.id for it in members
-        if it.id in reachable and it.capacity and not it.drains and not it.fault
-        and (it.free_bytes >= wire.MAX_BLOCK or not (it.free_bytes or it.used_bytes))  # or has not reported yet
-    }
+    writable = {it.id for it in members if it.id in reachable and it.capacity and not it.drains and not it.is_full}
     quorum = cluster.quorum(services.config.cluster.write_quorum)
     voters = [member_of(it) for it in raft.voters]
     can_commit = bool(voters) or not cluster.dead_members()  # the first change needs every member

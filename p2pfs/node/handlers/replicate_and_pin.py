@@ -18,15 +18,12 @@ BATCH_SIZE = 1024
 """Number of blocks in one query to all members."""
 
 
-def ensure_replicated(
-    services: Services, ingest: Ingest, root: CID, throttle: Callable[[int], None] = lambda size: None
-) -> int:
+def ensure_replicated(services: Services, ingest: Ingest, root: CID) -> int:
     """Ensure that every block under `root` has a write quorum of replicas, and return the number of blocks.
 
     This is for roots whose blocks were not all just written. Under-replicated blocks are replicated; every block gets
     its lease renewed and becomes part of the ingest. An ingest with parity puts the large leaves into stripes
-    instead, and passes the size of each to `throttle` first. Raises NotFound if a block is on no reachable member and
-    cannot be rebuilt; also TooFewNodes, NoSpace.
+    instead. Raises NotFound if a block is on no reachable member and cannot be rebuilt; also TooFewNodes, NoSpace.
     """
     blocks = 0
     nodes = services.reader.walk(root)
@@ -38,8 +35,6 @@ def ensure_replicated(
                 "the existing blocks are kept, but the root is not pinned"
             )
         for node, holders in zip(batch, holder_sets, strict=True):
-            if ingest.is_striped(node.cid, node.size):
-                throttle(node.size)
             _include(services, ingest, node, holders)
         ingest.join()
         blocks += len(batch)

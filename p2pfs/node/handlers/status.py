@@ -9,7 +9,8 @@ from collections.abc import Iterator
 from typing import Any
 
 from p2pfs import metrics
-from p2pfs.core.health import VERDICTS, Figures
+from p2pfs.core.advice import Advice
+from p2pfs.core.health import VERDICTS, Figures, Problem
 from p2pfs.core.node_shortage import Shortage, find_shortage
 from p2pfs.node.handlers.disk_status import disk_quorum, disk_replicas, refresh_disk_gauges
 from p2pfs.node.handlers.health import ClusterHealth, cluster_health, query_health
@@ -17,11 +18,12 @@ from p2pfs.node.handlers.local_problems import own_problems
 from p2pfs.node.handlers.parity_status import (
     ParityNote,
     default_policy,
+    new_stripe_survival,
     parity_notes,
     refresh_stripe_gauges,
-    writable_survival,
 )
 from p2pfs.node.handlers.services import Services
+from p2pfs.node.handlers.space_status import repair_remarks
 from p2pfs.store.meta.catalog import RecordCounts
 from p2pfs.units import format_size
 from p2pfs.version import VERSION
@@ -60,12 +62,17 @@ def status(services: Services) -> dict[str, Any]:
     summary = cluster_health(services)
     ledger = summary.ledger and summary.ledger._asdict() | {"nodes": [node._asdict() for node in summary.ledger.nodes]}
     notes = _parity_notes(services, summary)
-    warnings = [*(f"{it.what}; {it.do}" for it in notes if it.is_wrong), *_warnings(services, free, counts)]
+    remarks = [
+        *(_remark(f"{it.what}; {it.do}", "inspect") for it in notes if it.is_wrong),
+        *repair_remarks(services, summary.disks), *_warnings(services, free, counts),
+    ]
+    advice = [*summary.health.advice, *((it.text, remedy) for it in remarks for remedy in it.advice)]
     shortage = find_shortage(members, summary.unresponsive, config.cluster.replicas)
     return {
-        "verdict": summary.health.verdict, "reasons": [*summary.health.reasons, *warnings],
+        "verdict": summary.health.verdict, "reasons": [*summary.health.reasons, *(it.text for it in remarks)],
         "problems": [{"verdict": it.verdict, "text": it.text} for it in summary.problems], "ledger": ledger,
-        "advice": [{"reason": reason} | it._asdict() for reason, it in summary.health.advice],
+        "advice": [{"reason": reason} | it._asdict() for reason, it in advice],
+        "temporary_bytes": sum(it.temporary_bytes for it in summary.reports.values()),
         "shortage": summary.shortage.text if summary.shortage else "",
         "left_bytes": summary.health.left_bytes, "time_to_go_s": summary.health.time_to_go_s,
         "health": summary.figures.to_wire(), "lost_pins": [lost._asdict() for lost in summary.lost],
@@ -97,42 +104,45 @@ def _parity_notes(services: Services, summary: ClusterHealth) -> list[ParityNote
 def _parity(services: Services, notes: list[ParityNote]) -> dict[str, Any] | None:
     if not (policy := default_policy(services)).is_coded:
         return None
-    survival = None if any(it.is_wrong for it in notes) else writable_survival(services, policy)
+    survival = None if any(it.is_wrong for it in notes) else new_stripe_survival(services, policy)
     return {"code": str(policy), "survives": survival and survival._asdict()}
 
 
 def _possible_replicas(services: Services, shortage: Shortage | None) -> int:
     if shortage:
         return shortage.available
-    return disk_replicas(services) or services.cluster.cap_replicas(services.config.cluster.replicas)
+    on_disks = disk_replicas(services)
+    return services.cluster.cap_replicas(services.config.cluster.replicas) if on_disks is None else on_disks
 
 
-def _warnings(services: Services, free: int, counts: RecordCounts) -> list[str]:
-    """Return warnings about conditions that do not endanger data yet, but will cause problems."""
-    warnings = []
+def _remark(text: str, action: str, node: str = "") -> Problem:
+    return Problem("healthy", text, (Advice(action, node),))
+
+
+def _warnings(services: Services, free: int, counts: RecordCounts) -> Iterator[Problem]:
+    """Yield remarks on conditions that do not endanger data yet, but will cause problems."""
     for member in services.cluster.members():
         is_self = member.id == services.cluster.id
         left, used = (free, services.local.usage().bytes) if is_self else (member.free_bytes, member.used_bytes)
         if member.is_reachable and (left or used) and left < LOW_SPACE_FRACTION * (left + used):
-            warnings.append(
+            yield _remark(
                 f"{member.name} is nearly full: {format_size(left)} are left; add a node, remove something, or raise "
-                "its limits"
+                "its limits", "add-space", member.name,
             )
     if services.cluster.dead_members() and not services.cluster.live_peers():
-        warnings.append(
+        yield _remark(
             "no other member responds at its last known address; if the addresses have changed, list the new ones in "
-            "[cluster] seeds of this node, and reload it"
+            "[cluster] seeds of this node, and reload it", "inspect",
         )
     max_pins = services.config.storage.max_pins
     if sum(counts) > (1 - LOW_SPACE_FRACTION) * max_pins:
-        warnings.append(
+        yield _remark(
             f"the catalog is nearly full: {sum(counts)} of {max_pins} records; remove something, or raise [storage] "
-            "max_pins"
+            "max_pins", "inspect",
         )
     pause_reason = services.audit.report.gc_blocker
     if pause_reason and services.audit.report.waiting.blocks:
-        warnings.append(f"garbage collection is paused on {services.caller.name}: {pause_reason}")
-    return warnings
+        yield _remark(f"garbage collection is paused on {services.caller.name}: {pause_reason}", "inspect")
 
 
 def _resident_bytes() -> int:

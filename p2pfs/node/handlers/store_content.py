@@ -16,10 +16,11 @@ from p2pfs.core.meta.pins import Pin, check_name
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.core.redundancy import Redundancy
+from p2pfs.core.stripes.survival import Survival, weakest
 from p2pfs.net.server import Session
 from p2pfs.node.handlers import store_retention
 from p2pfs.node.handlers.bucket_parity import bucket_policy
-from p2pfs.node.handlers.disk_status import disk_replicas
+from p2pfs.node.handlers.disk_status import disk_quorum, disk_replicas
 from p2pfs.node.handlers.redundancy_policy import may_code_now, requested_policy, require_capacity
 from p2pfs.node.handlers.replicate_and_pin import publish_pins, renew_leases
 from p2pfs.node.handlers.services import Services
@@ -69,34 +70,33 @@ def effective_rights(session: Session, options: dict[str, Any]) -> Right:
     return session.peer.rights & ROLES[options.get("role", "admin")]
 
 
-def new_ingest(
-    services: Services, options: dict[str, Any], policy: Redundancy | None = None, write_quorum: int = 0
-) -> Ingest:
-    """Create an ingest with this policy, or else the one that the options ask for. Raises UsageError, Refused.
-
-    `write_quorum` replaces the cluster's setting for stripes.
-    """
+def ingest_arguments(services: Services, options: dict[str, Any], policy: Redundancy) -> dict[str, Any]:
+    """Return the arguments of `Ingest`. Raises UsageError."""
     config, cluster = services.config, services.cluster
-    policy = policy or requested_policy(services, options)
-    replicas, is_dry = policy.replicas, options.get("dry_run", False)
 
     def quorum() -> int:
-        return min(replicas, cluster.quorum(services.config.cluster.write_quorum))
+        return min(policy.replicas, cluster.quorum(services.config.cluster.write_quorum))
 
-    arguments: dict[str, Any] = {
+    return {
         "local": services.local, "replicator": services.replicator, "buffers": services.own_buffers,
         "profile": profile(options.get("chunker", config.storage.chunker), options.get("hash", config.storage.hash)),
-        "replicas": cluster.cap_replicas(replicas), "quorum": quorum, "dry_run": is_dry,
+        "replicas": cluster.cap_replicas(policy.replicas), "quorum": quorum, "dry_run": options.get("dry_run", False),
         "renew_s": lambda: interval_s(services.config.storage.gc_grace),
         "predictor": None if options.get("pinned", True) else services.replicator.bucket_predictor,
     }
+
+
+def new_ingest(services: Services, options: dict[str, Any], policy: Redundancy | None = None) -> Ingest:
+    """Create an ingest with this policy, or else the one that the options ask for. Raises UsageError, Refused."""
+    policy = policy or requested_policy(services, options)
+    arguments = ingest_arguments(services, options, policy)
     if policy.is_coded and "parity" in options and options.get("pinned", True):
         require_capacity(services, policy)
-    if not policy.is_coded or is_dry:
+    if not policy.is_coded or arguments["dry_run"]:
         return Ingest(**arguments)
     may_code = may_code_now(services)
     services.stripes.here.record_parity()
-    return CodedIngest(services.stripes, policy, write_quorum or config.cluster.write_quorum, may_code, **arguments)
+    return CodedIngest(services.stripes, policy, services.config.cluster.write_quorum, may_code, **arguments)
 
 
 @contextlib.contextmanager
@@ -146,7 +146,7 @@ def store(services: Services, session: Session, line: Line) -> None:
             if "keep" in options:
                 store_retention.prune_versions(services, pin.name, options["keep"])
             receipt["nodes"] = sorted(services.cluster.name_of(id) for id in ingest.nodes)
-            if replicas := disk_replicas(services):
+            if replicas := _written_replicas(services, ingest):
                 receipt["disk_replicas"] = replicas
     session.reply(wire.dump_json(receipt))
 
@@ -168,13 +168,25 @@ def _preload_previous_version(services: Services, name: str) -> None:
         services.stripes.preload(last.coding.map)
 
 
+def _written_replicas(services: Services, ingest: Ingest) -> int:
+    """Return on how many disks the store's replicas are at least, or 0 if only the members count."""
+    wanted = services.config.cluster.replicas
+    if ingest.coding is not None:
+        wanted = min(wanted, ingest.coding.policy.replicas)
+    possible = disk_replicas(services, wanted=wanted)
+    # The store itself may have filled a disk.
+    return 0 if possible is None else max(possible, min(wanted, disk_quorum(services)))
+
+
 def coding_fields(services: Services, ingest: Ingest) -> dict[str, Any]:
     """Return the fields of a receipt that describe the erasure coding, if there is any."""
     if ingest.coding is None:
         return {}
-    # In a small cluster, the branches and the map get more than [cluster] replicas only from the audit.
-    copies = max(disk_replicas(services) or 0, services.cluster.size)
-    survival = ingest.survival and ingest.survival._replace(disks=min(ingest.survival.disks, copies - 1))
+    # The branches and the map may have fewer copies than the stripes survive: while a member is down, or in a small
+    # cluster, where they get more than [cluster] replicas only from the audit.
+    nodes = max(1, ingest.min_replicas) - 1
+    disks = max(_written_replicas(services, ingest) - 1, nodes)
+    survival = ingest.survival and weakest([ingest.survival, Survival(disks, nodes, nodes)])
     return {"coding": str(ingest.coding), "survives": survival and survival._asdict()}
 
 

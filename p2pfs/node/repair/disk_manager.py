@@ -8,21 +8,22 @@ from collections.abc import Callable, Collection
 
 from p2pfs import errors, green
 from p2pfs.config import Config
-from p2pfs.core.ipld.multihash import Multihash, shard_of
+from p2pfs.core.ipld.multihash import Multihash
 from p2pfs.core.placement import SHARDS, copies_on_member
 from p2pfs.core.protocol.wire import MAX_BLOCK
 from p2pfs.core.repair.rate_limit import RateLimit
 from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.repair.disk_remote_copies import count_remote_copies
+from p2pfs.node.repair.replica_audit import Audit
 from p2pfs.node.repair.stripe_surplus import disk_copies
 from p2pfs.node.stripes.stripe_store import StripeStore
 from p2pfs.node.transfer.disk_scaling import extra_threads
 from p2pfs.node.transfer.local_store import LocalStore
+from p2pfs.store.blocks.live_index import LiveIndexLost
 from p2pfs.store.blocks.stripe_index import StripeIndexLost
-from p2pfs.store.disks.disk import Disk
 from p2pfs.store.disks.disk_set import Copies, DiskSet
 from p2pfs.store.disks.multi_store import MultiDiskStore
-from p2pfs.store.disks.rebalance import Rebalancer, ShardPlan
+from p2pfs.store.disks.rebalance import Move, Rebalancer, ShardPlan
 
 log = logging.getLogger(__name__)
 
@@ -52,26 +53,29 @@ class DiskManager:
     """Keeps every block on the right disks of this node. It is idle while the node has only `data_dir`."""
 
     def __init__(
-        self, local: LocalStore, disks: DiskSet, cluster: Cluster, config: Callable[[], Config],
-        on_contents_changed: Callable[[], None], stripes: StripeStore,
+        self, local: LocalStore, disks: DiskSet, cluster: Cluster, config: Callable[[], Config], audit: Audit,
+        stripes: StripeStore,
     ) -> None:
-        """`on_contents_changed` is called when a disk was lost or has returned, or its index was rebuilt."""
         self.disks = disks
         self.moved_bytes = 0
         self._local = local
         self._stripes = stripes
         self._cluster = cluster
         self._config = config
-        self._on_contents_changed = on_contents_changed
+        self._audit = audit
         self._group = green.Group("disks")
         self._rate_limit = RateLimit(config().repair.rate, MAX_BLOCK)
         self._members = 1
         self._states: dict[tuple[str, str], str] = {}
         self._contents = disks.contents()
         self._topology: object = None
+        self._pressures: object = None
         self._pending: set[int] = set()
         """Shards to plan, including those being moved."""
         self._unsettled: dict[int, ShardPlan] = {}
+        self._with_unpinned: set[int] = set()
+        self._repinned: set[int] = set()
+        """Shards in which the live set has changed, so that their unpinned blocks may need copies now."""
         self._retry_at = 0.0
         self._checked: tuple[set[tuple[str, int]], int] = (set(), 1)
         """`_redundancy` when all shards were last checked."""
@@ -81,6 +85,8 @@ class DiskManager:
         """Start the workers."""
         self._refresh_members()
         self.disks.copies, self.disks.exceptions = self._copies, self._exceptions
+        self.disks.replicated = self._audit.live_set.replicated
+        self._audit.live_set.on_changed = self._repinned.update
         self._stripes.loader.on_replicas_changed = self._replan
         self._group.loop("check", self._check)
         self._group.loop("rebalance", self._rebalance)
@@ -126,8 +132,9 @@ class DiskManager:
     def _exceptions(self, shard: int) -> dict[Multihash, int]:
         """See `DiskSet.exceptions`. Raises StripeIndexLost, rather than treat blocks of stripes as replicas."""
         index, order = self._stripes.here.index, self._cluster.order(shard)
-        replicas = index.replicas(shard)
-        copies = {block: max(1, disk_copies(order, self._cluster.id, count)) for block, count in replicas.items()}
+        replicas, usual = index.replicas(shard), self._copies(shard)
+        least = min(usual) if self._members == 1 else usual.target  # a running store may rely on that many
+        copies = {block: max(least, disk_copies(order, self._cluster.id, count)) for block, count in replicas.items()}
         copies |= dict.fromkeys(index.striped_blocks(shard), 0)
         if not self._stripes.loader.is_loaded:
             raise StripeIndexLost("the stripes are being indexed")
@@ -154,14 +161,15 @@ class DiskManager:
     def _notice_changes(self) -> None:
         if (contents := self.disks.contents()) != self._contents:
             self._contents = contents
-            self._on_contents_changed()
+            self._audit.disks_changed()
         redundancy = self._redundancy()  # read first: a later change of the disks then shows in the topology
         topology = self.disks.topology(), [self._copies(shard) for shard in range(0, SHARDS, SHARDS // 16)]
-        if topology != self._topology:
-            self._topology = topology
-            self._pending, self._are_empty_shards_pending = set(range(SHARDS)), True
-        elif not self._pending:
+        is_changed, pressures = topology != self._topology, self.disks.pressures()
+        if not is_changed and not self._pending:
             self._checked = redundancy
+        if is_changed or (not self._pending and pressures != self._pressures):  # fuller disks restart no pass
+            self._topology, self._pressures = topology, pressures
+            self._pending, self._are_empty_shards_pending = set(range(SHARDS)), True
 
     def _log_changes(self) -> None:
         previous, rows = self._states, self.disks.statuses()
@@ -175,9 +183,11 @@ class DiskManager:
     # --- rebalancing ---------------------------------------------------------------------------------
 
     def _rebalance(self) -> float:
+        if not self._stripes.loader.is_loaded or self._audit.live_set.blocks is None:
+            return CHECK_INTERVAL_S
         try:
-            return self._rebalance_some() if self._stripes.loader.is_loaded else CHECK_INTERVAL_S
-        except StripeIndexLost:
+            return self._rebalance_some()
+        except (StripeIndexLost, LiveIndexLost):
             self._topology = None  # all shards are planned again
             return CHECK_INTERVAL_S
 
@@ -189,17 +199,17 @@ class DiskManager:
         if self._are_empty_shards_pending:
             self._are_empty_shards_pending = False
             pending &= self._local.run(rebalancer.occupied_shards) | self._unsettled.keys()
-        shards = [pending.pop() for _ in range(min(SHARDS_PER_JOB, len(pending)))]
+        store.misplaced_shards.update(self._repinned & self._with_unpinned)
+        self._repinned.clear()
+        misplaced, shards = (_take(it, SHARDS_PER_JOB) for it in (store.misplaced_shards, pending))
         pending.update(shards)
-        if not shards:
-            return self._when_idle(store, rebalancer)
-        self._balance(rebalancer, shards)
-        pending.difference_update(shards)  # a change of the disks meanwhile has replaced the set
-        return 0.0
+        if misplaced or shards:
+            self._balance(rebalancer, sorted({*misplaced, *shards}))
+            pending.difference_update(shards)  # a change of the disks meanwhile has replaced the set
+        is_busy = shards or (store.misplaced_shards and time.monotonic() < self._retry_at)
+        return 0.0 if is_busy else self._when_idle(rebalancer)
 
-    def _when_idle(self, store: MultiDiskStore, rebalancer: Rebalancer) -> float:
-        shards = {store.misplaced_shards.pop() for _ in range(len(store.misplaced_shards))}
-        self._balance_until_change(rebalancer, sorted(shards))
+    def _when_idle(self, rebalancer: Rebalancer) -> float:
         if (begin := time.monotonic()) >= self._retry_at:
             moved_bytes = self.moved_bytes
             self._balance_until_change(rebalancer, sorted(self._unsettled))
@@ -218,50 +228,51 @@ class DiskManager:
             self._balance(rebalancer, shards[first : first + SHARDS_PER_JOB])
 
     def _balance(self, rebalancer: Rebalancer, shards: list[int]) -> None:
-        planned, more_copies = self._plan(rebalancer, shards)
-        min_copies = self._min_copies(rebalancer, {it: disks for it, disks in planned.items() if it not in more_copies})
-        moves = [
-            (block, disks, more_copies.get(block) or min_copies.get(block, 1)) for block, disks in planned.items()
-            if min_copies.get(block) != len(disks) or not all(disk.is_writable for disk in disks)
-        ]
-        if moves:
-            workers = [
-                self._group.spawn("move", self._move, rebalancer, moves)
-                for _ in range(min(CONCURRENT_MOVES, len(moves)))
-            ]
-            green.wait(workers)
+        if moves := self._keeping_enough(self._plan(rebalancer, shards)):
+            # Each move sees the free space without the others, and together they would overfill a small disk.
+            free = min((it.fill.free for it in self.disks.disks if it.is_writable and not it.fill.is_full), default=0)
+            count = min(CONCURRENT_MOVES, len(moves), 1 + free // (8 * MAX_BLOCK))
+            green.wait([self._group.spawn("move", self._move, rebalancer, moves) for _ in range(count)])
             self._plan(rebalancer, shards)
 
-    def _plan(
-        self, rebalancer: Rebalancer, shards: list[int]
-    ) -> tuple[dict[Multihash, list[Disk]], dict[Multihash, int]]:
+    def _plan(self, rebalancer: Rebalancer, shards: list[int]) -> list[Move]:
         # A plan for fewer copies erases what was known about the others, as between `disk forget` and a new disk.
         self._checked = self._checked[0], min(self._checked[1], self._redundancy()[1])
-        moves: dict[Multihash, list[Disk]] = {}
-        more_copies: dict[Multihash, int] = {}
+        moves: list[Move] = []
         for shard, plan in zip(shards, self._local.run(lambda: [*map(rebalancer.plan, shards)]), strict=True):
-            moves.update(plan.moves)
-            more_copies.update(plan.more_copies)
+            moves += plan.moves
             self._unsettled.pop(shard, None)
             if not plan.is_settled:
-                self._unsettled[shard] = plan._replace(moves={}, more_copies={})
-        return moves, more_copies
+                self._unsettled[shard] = plan._replace(moves=[])
+            (self._with_unpinned.add if plan.has_unpinned else self._with_unpinned.discard)(shard)
+        return moves
 
-    def _min_copies(self, rebalancer: Rebalancer, moves: dict[Multihash, list[Disk]]) -> dict[Multihash, int]:
-        """Return how many copies must stay, for the blocks that are on more disks than they belong on.
+    def _keeping_enough(self, moves: list[Move]) -> list[Move]:
+        """Change the moves that would remove copies, so that the blocks keep those that other members do not have.
 
         When a member joins, fewer copies belong on this node at once, but the member does not have its replicas yet.
         """
         replicas = self._config().cluster.replicas
-        wanted = {shard: rebalancer.wanted_copies(shard) for shard in {*map(shard_of, moves)}}
-        surplus = [block for block, disks in moves.items() if wanted[shard_of(block)] < min(replicas, len(disks))]
+        if self._members == 1 and not self._cluster.is_draining:
+            return moves
+        surplus = {it.block for it in moves if it.is_replica and it.copies < min(replicas, len(it.holders))}
         remote = count_remote_copies(self._cluster, surplus, replicas)
-        disk_count = self.disks.active_count()
-        return {block: min(replicas - remote[block], len(moves[block]), disk_count) for block in surplus}
+        kept = [it for it in moves if it.block not in surplus]
+        for move in moves:
+            if move.block in surplus:
+                needed = min(replicas - remote[move.block], len(move.holders), self.disks.active_count())
+                copies = max(move.copies, needed)
+                if copies < len(move.holders) or not all(disk.is_writable for disk in move.holders):
+                    kept.append(move._replace(copies=copies))
+        return kept
 
-    def _move(self, rebalancer: Rebalancer, moves: list[tuple[Multihash, list[Disk], int]]) -> None:
+    def _move(self, rebalancer: Rebalancer, moves: list[Move]) -> None:
         while moves:
-            written = self._local.run(rebalancer.move, *moves.pop())
+            written = self._local.run(rebalancer.move, moves.pop())
             self.moved_bytes += written
             self._rate_limit.set_rate(self._config().repair.rate)
             green.sleep(self._rate_limit.reserve(time.monotonic(), written))
+
+
+def _take(shards: set[int], count: int) -> list[int]:
+    return [shards.pop() for _ in range(min(count, len(shards)))]

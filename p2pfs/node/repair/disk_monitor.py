@@ -18,15 +18,12 @@ from p2pfs.store.disks.disk_set import DiskSet
 log = logging.getLogger(__name__)
 
 CHECK_INTERVAL_S = 5.0
+REPORT_INTERVAL_S = 0.5
+"""How soon members can learn that one of `[storage] disks` is full or gone. This takes no I/O."""
 HANG_TIMEOUT_S = 50.0
 """A disk that does not respond for this long counts as failed until it responds."""
 TERABYTE = 10**12
 MIN_CAPACITY = 0.01
-
-
-def working_disks(disks: DiskSet) -> int:
-    """Return the number of disks that accept blocks, or 0 if the node has only `data_dir`."""
-    return sum(disk.is_writable for disk in disks.disks) if disks.is_used else 0
 
 
 def node_weight(config: Config, disks: DiskSet | None) -> float:
@@ -80,10 +77,17 @@ class DiskMonitor:
     def start(self) -> None:
         """Start checking the disk every CHECK_INTERVAL_S seconds."""
         self._group.loop("disk", self._step)
+        self._group.loop("disks", self._report_disks)
 
     def stop(self) -> None:
         """Stop the periodic checks."""
         self._group.close()
+
+    def _report_disks(self) -> float:
+        if self._disks is not None and self._disks.is_used:
+            self._membership.report_disks(*self._disks.working())
+            return REPORT_INTERVAL_S
+        return CHECK_INTERVAL_S
 
     def _step(self) -> float:
         if self._checker is None or self._checker.dead:
@@ -109,8 +113,8 @@ class DiskMonitor:
         if bool(fault) != bool(me.fault):
             self._failed_at = now if fault else None
         failed_s = 0.0 if self._failed_at is None else now - self._failed_at
-        disks = working_disks(self._disks) if self._disks else 0
-        self._membership.report_disk(self._local.usage().bytes, self._free_bytes, fault, int(failed_s), disks)
+        self._membership.report_disk(self._local.usage().bytes, self._free_bytes, fault, int(failed_s))
+        self._report_disks()
         is_out = self._failed_at is not None and failed_s >= config.repair.out_after
         self._membership.update_self(capacity=0.0 if is_out else node_weight(config, self._disks))
 

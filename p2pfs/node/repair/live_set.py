@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import math
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -89,6 +89,8 @@ class LiveSet:
         self._replicas = replicas
         self.while_adding: Callable[[], contextlib.AbstractContextManager[None]] = contextlib.nullcontext
         """Returns a context that lasts while only a part of some new pins' blocks has been added."""
+        self.on_changed: Callable[[Iterable[int]], None] = lambda shards: None
+        """Called on the hub with the shards whose blocks may have changed. Must not block."""
         self.low_replica_pins = self._next_low_replica_pins = LowReplicaPins(1)  # empty until the first walk
 
     @property
@@ -105,6 +107,13 @@ class LiveSet:
     def is_outdated(self) -> bool:
         """Whether the catalog or the ledger was replaced since the walk, so that pins may have arrived unnoticed."""
         return (self._quarantined, self._basis) != (self._replicated_catalog.catalog.quarantined, self._gc_roots.basis)
+
+    def replicated(self, shard: int, blocks: Collection[Multihash]) -> list[Multihash]:
+        """Return those of some blocks that need replicas. Any native thread may call this. Raises OSError."""
+        if (live_blocks := self.blocks) is None:
+            raise LiveIndexLost("the live set is being built")
+        live = live_blocks.shard(shard)
+        return [block for block in blocks if block in live and live[block].replicas]
 
     def restore(self) -> dict[str, Any] | None:
         """Open the saved live set if it is that of the current pins, and return the state that `save` was given.

@@ -19,12 +19,12 @@ from typing import Any
 from p2pfs import errors, green, metrics
 from p2pfs.config import Config
 from p2pfs.core.health import Figures
-from p2pfs.core.ipld.multihash import Multihash
+from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.placement import SHARDS
 from p2pfs.core.protocol import wire
 from p2pfs.core.repair.affected_shards import format_shards
-from p2pfs.core.repair.audit_schedule import DEBOUNCE_S, RECHECK_S, URGENT_S, AuditSchedule, AuditWork
+from p2pfs.core.repair.audit_schedule import DEBOUNCE_S, RECHECK_S, RETRY_S, URGENT_S, AuditSchedule, AuditWork
 from p2pfs.core.repair.block_decisions import LiveBlock
 from p2pfs.core.repair.verification import Verification
 from p2pfs.node.members.cluster_view import Cluster
@@ -38,6 +38,7 @@ from p2pfs.node.repair.loss_watch import LossWatch
 from p2pfs.node.repair.lost_pins import DamagedPin, LostPinFinder
 from p2pfs.node.repair.resync import Resync
 from p2pfs.node.repair.resync_queue import Amount
+from p2pfs.node.repair.store_horizon import StoreHorizon
 from p2pfs.node.repair.stripe_audit import StripeAudit
 from p2pfs.node.repair.sweep import Sweep
 from p2pfs.node.stripes.stripe_store import StripeStore
@@ -64,6 +65,7 @@ SAVE_S = 2.0
 """The live set is saved once the pins have not changed for this long, so that none is still on its way to the audit."""
 MAX_LISTED_AT_START = 100_000
 """A node with up to this many blocks lists its disks in the first pass, in case files were removed while it was off."""
+FREE_SPACE_S = 2.0
 URGENT_SHARDS = 16
 """A loss in at least this many shards is compared without the usual pause."""
 
@@ -88,7 +90,7 @@ class Audit:
             lambda live: cluster.cap_replicas(live.replicas), lambda id: not cluster.member(id).drains,
         )
         data_dir = config().node.data_dir
-        self._live_set = LiveSet(
+        self.live_set = LiveSet(
             local, fetcher, gc_roots, self._buffers, data_dir / TEMP, lambda: config().cluster.replicas,
             data_dir / INDEX / "live.sqlite",
         )
@@ -96,9 +98,14 @@ class Audit:
         self._diff = DiskDiff(local, cluster, self.resync.queue, stripes.loader)
         self._maps = stripes.loader
         self._maps.on_lost = self._compare_all
-        self._live_set.while_adding = self._maps.updating
+        self.live_set.while_adding = self._maps.updating
+        self._schedule = AuditSchedule(time.monotonic())
+        self._horizon = StoreHorizon(
+            cluster, anti_entropy, gc_roots.refresh, self._schedule, replicator.oldest_store_s,
+            lambda: config().storage.gc_grace,
+        )
         self.stripes = StripeAudit(
-            stripes, config, self._diff.placement_lookup, self.resync.throttle, self._find_lost_pins
+            stripes, self._horizon.cutoff_ns, self._diff.placement_lookup, self.resync.throttle, self._find_lost_pins
         )
         self._gc = GarbageCollector(local, cluster, anti_entropy, gc_roots.refresh)
         self._group = green.Group("audit")
@@ -108,7 +115,6 @@ class Audit:
         self.phase, self.done, self.total = "", 0, 0
         self._requests: list[AuditRequest] = []
         self._wake = green.Event()
-        self._schedule = AuditSchedule(time.monotonic())
         self._members_deadline = 0.0
         self._last_end: float | None = None
         self._stale: set[int] = set()
@@ -126,7 +132,7 @@ class Audit:
 
     def start(self) -> None:
         """Start the worker. Its first pass is a walk, unless the saved live set is still valid."""
-        if saved := self._live_set.restore():
+        if saved := self.live_set.restore():
             self._verification = Verification(*saved["verification"])
             self._schedule.resume(time.monotonic(), saved["walk_s"])
         if self._cluster.size > 1 or self._config().cluster.seeds:
@@ -141,6 +147,7 @@ class Audit:
         self._loss_watch.start()
         self.stripes.start()
         self._group.loop("worker", self._step)
+        self._group.loop("free-space", self._free_space)
 
     def stop(self) -> None:
         """Interrupt the current pass. The next start begins a new one, which finds the work already done."""
@@ -151,7 +158,7 @@ class Audit:
         self.stripes.stop()
         for request in self._requests:
             request.fail(errors.Interrupted("the node is stopping"))
-        self._live_set.close()
+        self.live_set.close()
 
     # --- triggers ------------------------------------------------------------------------------------
 
@@ -215,7 +222,7 @@ class Audit:
         """Schedule work for new or changed records."""
         now = time.monotonic()
         self._maps.expect(pins)
-        are_queued = self._live_set.queue_pins(pins)
+        are_queued = self.live_set.queue_pins(pins)
         if any(pin.removed for pin in pins):
             self._schedule.pins_removed(now)
         if not all(pin.removed for pin in pins):
@@ -289,7 +296,7 @@ class Audit:
     @property
     def low_replica_pins(self) -> int:
         """The number of pins with fewer replicas than the cluster's setting."""
-        return self._live_set.low_replica_pins.count
+        return self.live_set.low_replica_pins.count
 
     @property
     def lost_pins(self) -> list[DamagedPin]:
@@ -326,6 +333,18 @@ class Audit:
             self.phase = ""
         return 0.0
 
+    def _free_space(self) -> float:
+        """While space is short, do not let surplus copies of the blocks of stripes wait longer than they must."""
+        if not self._maps.has_seen_parity or not self.stripes.is_short_of_space:
+            return FREE_SPACE_S
+        if self._schedule.hurry_removals(time.monotonic(), FREE_SPACE_S / 2):  # a conversion ends with one
+            self._wake.set()
+        if self.stripes.waits_for_stores:
+            if not self._horizon.advance():
+                return RETRY_S
+            self.stripes.recheck_soon()
+        return FREE_SPACE_S
+
     def _run_next(self, now: float) -> None:
         work, check_at = self._schedule.next(now), self._checked_at + self._config().repair.audit_interval
         if not self.has_compared and now < self._members_deadline and not self._cluster.has_gossiped:
@@ -347,7 +366,7 @@ class Audit:
 
     def _save(self, now: float) -> bool:
         """Save the live set if it is complete. Returns False if this must be tried again soon."""
-        live_set = self._live_set
+        live_set = self.live_set
         if not live_set.is_indexed or not self._schedule.covers_pins or self.report.unreadable or live_set.is_outdated:
             return True
         fingerprint = self._gc_roots.fingerprint
@@ -378,12 +397,12 @@ class Audit:
         if report is not self.report:  # it became a walk
             return
         report.waiting = self._diff.waiting
-        has_garbage = self._live_set.oldest_removal_ms < cutoff_ms or self._diff.with_garbage(cutoff_ms * 1_000_000)
+        has_garbage = self.live_set.oldest_removal_ms < cutoff_ms or self._diff.with_garbage(cutoff_ms * 1_000_000)
         if (
-            due.stop == SHARDS or report.unreadable or self._live_set.is_outdated
+            due.stop == SHARDS or report.unreadable or self.live_set.is_outdated
             or (not blocker and (has_garbage or report.gc_blocker))
         ):
-            if self._live_set.is_indexed:
+            if self.live_set.is_indexed:
                 self._schedule.walk_when_affordable(time.monotonic())
             else:  # the walk of a small store is cheap, even if a busy machine made the last one long
                 self._schedule.schedule(AuditWork.WALK, time.monotonic())
@@ -419,7 +438,7 @@ class Audit:
 
     def _try_pass(self, work: AuditWork, is_dry: bool, is_listing: bool) -> AuditReport:
         begin, report = time.monotonic(), AuditReport()
-        if self._live_set.blocks is None:
+        if self.live_set.blocks is None:
             work = AuditWork.WALK
         self._schedule.begin(work, begin)
         on_indexed = self._maps.take_expected()
@@ -452,7 +471,7 @@ class Audit:
             self._stale |= self._diff.with_waiting()
             self._suspect |= self._local.store.take_changed_shards()
         else:
-            self._live_set.count_low_replica_pins()
+            self.live_set.count_low_replica_pins()
         if is_listing:
             self._stale.update(range(SHARDS))
         gc_result = self._new_gc_result()
@@ -469,14 +488,15 @@ class Audit:
         self._begin_phase("walk", self._gc_roots.count)
         since_ms = self._gc.begin_walk(self._config().storage.gc_grace)
         self._saved = None
-        self._live_set.walk(since_ms, report, self._progress_or_repair)
+        self.live_set.walk(since_ms, report, self._progress_or_repair)
         changed: set[int] = set()
         try:
             with self._maps.updating():
-                self._live_set.update_index(changed.update, lambda: self._progress_or_repair(self.done))
+                self.live_set.update_index(changed.update, lambda: self._progress_or_repair(self.done))
         finally:
             self._stale |= changed
             self._maps.outdate(changed)
+            self.live_set.on_changed(changed)
 
     def _compare_changes(
         self, report: AuditReport, gc_result: GcResult, progress: Callable[[int], None], is_listing: bool = False
@@ -495,7 +515,7 @@ class Audit:
         self, shards: Collection[int], report: AuditReport, gc_result: GcResult, progress: Callable[[int], None],
         is_listing: bool = False, if_changed: Collection[int] = (),
     ) -> None:
-        if (live_set := self._live_set.blocks) is None:
+        if (live_set := self.live_set.blocks) is None:
             raise LiveIndexLost("the live set is gone")
         self._begin_phase("compare", len(shards))
         try:
@@ -510,7 +530,7 @@ class Audit:
 
     def _progress_or_repair(self, done: int) -> None:
         """Record the progress of a long pass, and compare first if a member or disk was lost meanwhile."""
-        if time.monotonic() >= self._urgent_at and self.has_compared and self._live_set.is_indexed:
+        if time.monotonic() >= self._urgent_at and self.has_compared and self.live_set.is_indexed:
             phase, total = self.phase, self.total
             self._compare_changes(AuditReport(), GcResult(0), self._progress)
             self._begin_phase(phase, total)
@@ -524,13 +544,13 @@ class Audit:
             return self._search_sole_replicas()
 
     def _search_sole_replicas(self) -> AuditReport:
-        if self._live_set.blocks is None or self._live_set.is_outdated or not self._check_new_pins():
+        if self.live_set.blocks is None or self.live_set.is_outdated or not self._check_new_pins():
             self._run_pass(AuditWork.WALK, is_dry=True)
-        assert self._live_set.blocks is not None
+        assert self.live_set.blocks is not None
         report = AuditReport(unreadable=self.report.unreadable)
         sole_replicas: dict[Multihash, LiveBlock] = {}
         self._begin_phase("ask", SHARDS)
-        batches = self._diff.sole_replicas(self._live_set.blocks, self._progress)
+        batches = self._diff.sole_replicas(self.live_set.blocks, self._progress)
         for live_blocks in itertools.chain(batches, self.stripes.needed_here()):
             report.sole_replicas = report.sole_replicas.plus(len(live_blocks), sum(live.size for live in live_blocks))
             if len(sole_replicas) < MAX_SEARCH_BLOCKS:
@@ -542,7 +562,7 @@ class Audit:
 
     def _check_new_pins(self) -> bool:
         """Check only the blocks of pins added since the last walk. Returns False if a full walk is needed."""
-        is_complete = self._live_set.add_new_pins(self._apply_update)
+        is_complete = self.live_set.add_new_pins(self._apply_update)
         self.resync.wake()
         return is_complete
 
@@ -551,6 +571,7 @@ class Audit:
             self._stale |= update.raised_shards
             self._maps.outdate(update.raised_shards)
             self._schedule.schedule(AuditWork.COMPARE, time.monotonic() + DEBOUNCE_S)
+        self.live_set.on_changed(update.raised_shards.union(map(shard_of, update.new)))
         self._diff.add(update.new)
 
     def _begin_phase(self, phase: str, total: int) -> None:
@@ -573,7 +594,7 @@ class Audit:
 
     def _collect(self, gc_result: GcResult, report: AuditReport, is_dry: bool) -> None:
         self._begin_phase("collect", len(gc_result.candidates))
-        self._sweep.run(self._live_set, gc_result, report, is_dry)
+        self._sweep.run(self.live_set, gc_result, report, is_dry)
         if is_dry:
             return
         if report.collected.blocks:

@@ -13,8 +13,8 @@ from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass, field
 
 from p2pfs import errors, green
-from p2pfs.config import Config
 from p2pfs.core.ipld.multihash import Multihash, shard_of
+from p2pfs.core.placement import SHARDS
 from p2pfs.core.repair.audit_schedule import MAX_PAUSE_S, PAUSE_FACTOR, RECHECK_S
 from p2pfs.core.repair.block_decisions import LiveBlock
 from p2pfs.core.stripes.decisions import Assessment, assess
@@ -37,7 +37,6 @@ BATCH_STRIPES = 256
 """The approximate number of stripes that the members are asked about at once."""
 MAX_RECHECK_S = 30.0
 """The limit of the backoff while nothing changes in shards that are not settled."""
-EXPIRE_S = 600.0
 MAX_LOST_PER_SHARD = 12
 """Lost leaves remembered to find the affected pins. All lost stripes are counted."""
 
@@ -47,6 +46,8 @@ class _ShardResult:
     figures: list[StripeFigures] = field(default_factory=list)
     lost: list[LiveBlock] = field(default_factory=list)
     surplus: Amount = ZERO_AMOUNT
+    temporary_bytes: int = 0
+    waits_for_stores: bool = False
     is_missing_here: bool = False
     is_settled: bool = True
 
@@ -55,27 +56,25 @@ class StripeAudit:
     """The worker that checks stripes. It is idle in a cluster without erasure-coded content."""
 
     def __init__(
-        self, stripes: StripeStore, config: Callable[[], Config], placement: Callable[[], PlacementLookup],
+        self, stripes: StripeStore, cutoff_ns: Callable[[], int], placement: Callable[[], PlacementLookup],
         throttle: Callable[[int], None], on_lost_changed: Callable[[], None],
     ) -> None:
-        """`throttle` waits until some more bytes may be read for repairs."""
+        """`cutoff_ns` is that of `StoreHorizon`. `throttle` waits until some more bytes may be read for repairs."""
         self._stripes = stripes
         self._here = stripes.here
         self._exchange = stripes.exchange
         self._cluster = stripes.exchange.cluster
         self._on_lost_changed = on_lost_changed
-        self.repair = StripeRepair(self._exchange, throttle, self._recheck_soon)
-        self._surplus = StripeSurplus(
-            self._exchange, placement, lambda: config().storage.gc_grace, throttle, stripes.loader.knows_replicas
-        )
+        self.repair = StripeRepair(self._exchange, throttle, self.recheck_soon)
+        self._surplus = StripeSurplus(self._exchange, placement, cutoff_ns, throttle, stripes.loader.knows_replicas)
         self._results: dict[int, _ShardResult] = {}
         self._dirty: set[int] = set()
         self._changed_block_shards: set[int] = set()
         self._is_checking_changes = False
         self._checked_basis: object = None
         self._rechecked_at, self._recheck_s, self._pause_s = 0.0, RECHECK_S, 0.0
-        self._expire_at = 0.0
         self._has_checked = False
+        self._last_shard = 0
         self._group = green.Group("stripe-audit")
         stripes.loader.on_stripes_changed = self.stripes_changed
 
@@ -105,11 +104,12 @@ class StripeAudit:
         """Check the stripes of a block that was written like a replica, and so may be on the wrong disks."""
         self.blocks_changed([shard_of(block)])
 
-    def _recheck_soon(self) -> None:
+    def recheck_soon(self) -> None:
+        """End the backoff of the shards that are not settled."""
         self._recheck_s = RECHECK_S
 
     def _basis(self) -> object:
-        return self._exchange.topology(), self._here.disks.topology()
+        return self._exchange.topology(), self._here.disks.topology(), self._here.disks.pressures()
 
     # --- results -------------------------------------------------------------------------------------
 
@@ -147,6 +147,22 @@ class StripeAudit:
         """Local blocks that belong on other nodes, and cannot be dropped yet."""
         amounts = [it.surplus for it in self._results.values()]
         return Amount(sum(it.blocks for it in amounts), sum(it.bytes for it in amounts))
+
+    @property
+    def temporary_bytes(self) -> int:
+        """The size of the local copies of blocks that are also where they belong, and will be dropped."""
+        return sum(it.temporary_bytes for it in self._results.values())
+
+    @property
+    def waits_for_stores(self) -> bool:
+        """Whether some copies could be dropped or moved, unless a running store relies on them."""
+        return any(it.waits_for_stores for it in self._results.values())
+
+    @property
+    def is_short_of_space(self) -> bool:
+        """Whether this node, or one of its disks, needs the space of those copies."""
+        disks = self._here.disks
+        return disks.is_short if disks.is_used else self._cluster.membership.me.fill.is_short
 
     @property
     def missing_shards(self) -> set[int]:
@@ -202,15 +218,12 @@ class StripeAudit:
             shards, self._dirty = self._dirty, set()
             if shards:
                 self._check(shards)
-                self._recheck_soon()
+                self.recheck_soon()
         finally:
             self._is_checking_changes = False
 
     def _recheck(self) -> None:
         begin = time.monotonic()
-        if begin >= self._expire_at:
-            self._here.local.run(self._here.index.expire_placed)
-            self._expire_at = begin + EXPIRE_S
         if begin >= self._rechecked_at + max(self._recheck_s, self._pause_s):
             self._recheck_s = min(MAX_RECHECK_S, 2 * self._recheck_s)
             self._stripes.loader.retry()
@@ -219,7 +232,8 @@ class StripeAudit:
             self._pause_s = min(MAX_PAUSE_S, PAUSE_FACTOR * (self._rechecked_at - begin))
 
     def _check(self, shards: Collection[int]) -> None:
-        pending, unchecked = sorted(shards), set(shards)
+        # Go on where the last check was interrupted: disks that keep filling up would otherwise starve some shards.
+        pending, unchecked = sorted(shards, key=lambda it: (it - self._last_shard) % SHARDS), set(shards)
         try:
             while pending and self._checked_basis == self._basis():  # after a change, all shards are checked anyway
                 topology = self._exchange.topology()
@@ -228,6 +242,7 @@ class StripeAudit:
                 replaced = [self._results.pop(shard) for shard in batch if shard in self._results]
                 self._results.update(results)
                 unchecked.difference_update(batch)
+                self._last_shard = batch[-1]
                 if any(it.lost for it in (*replaced, *results.values())):
                     self._on_lost_changed()
         finally:
@@ -268,7 +283,8 @@ class StripeAudit:
         dead = {it.id for it in self._cluster.dead_members()}
         is_certain = not located.unresponsive and all(it.is_reachable for it in topology.hosts.values())
         results = {it.stripe.shard: _ShardResult() for it in views}
-        assessments = {it: assess(topology, it, located.of(it)) for it in coordinated | irregular}
+        half_full = self._exchange.half_full()
+        assessments = {it: assess(topology, it, located.of(it), half_full) for it in coordinated | irregular}
         for stripe in coordinated:
             result, assessment = results[stripe.shard], assessments[stripe]
             figures = count_stripe(stripe, assessment, is_certain)
@@ -276,25 +292,33 @@ class StripeAudit:
             if figures.lost and len(result.lost) < MAX_LOST_PER_SHARD:
                 result.lost += _absent_leaves(stripe, located.of(stripe))
             if assessment.absent and plan_repair(
-                topology, stripe, located.of(stripe), dead, located.unresponsive
+                topology, stripe, located.of(stripe), dead, located.unresponsive, half_full
             ).transfers:
                 self.repair.add(stripe, assessment.survival.disks)
-            result.is_settled &= not assessment.absent and assessment.survival.covers(assessment.planned)
+            # A new disk, or space on a full one, changes the basis.
+            is_done = not assessment.absent and assessment.survival.covers(assessment.planned)
+            result.is_settled &= is_done or (assessment.lacks_space and not located.unresponsive)
         for view in views:
             self._tidy(topology, view, assessments.get(view.stripe), results[view.stripe.shard])
         return results
 
     def _tidy(self, topology: Topology, view: LocalView, assessment: Assessment | None, result: _ShardResult) -> None:
         members = assessment.members if assessment else view.members
+        is_in_place = assessment is None or not assessment.absent
         if assessment is not None:
             is_missing = any(members[position] == self._cluster.id for position in assessment.absent)
             left = self._surplus.drop(topology, view, assessment, is_allowed=not self._stripes.loader.unreadable)
             result.surplus = result.surplus.plus(*left)
+            result.temporary_bytes += left.bytes * is_in_place
+            result.waits_for_stores |= bool(left.blocks) and is_in_place
             result.is_missing_here |= is_missing
-            result.is_settled &= not is_missing and not left.blocks
+            result.is_settled &= not left.blocks and (assessment.lacks_space or not is_missing)
         if view.local and (not view.is_arranged or members != view.members):
-            is_in_place = assessment is None or not assessment.absent
-            result.is_settled &= self._surplus.arrange(topology, view, members, is_in_place)
+            arranged = self._surplus.arrange(topology, view, members, is_in_place)
+            sizes = dict(zip(view.stripe.blocks, view.stripe.sizes, strict=True))
+            result.temporary_bytes += sum(sizes[block] for block in arranged.surplus)
+            result.waits_for_stores |= not arranged.is_settled and is_in_place
+            result.is_settled &= arranged.is_settled
 
 
 def _absent_leaves(stripe: Stripe, locations: Locations) -> list[LiveBlock]:

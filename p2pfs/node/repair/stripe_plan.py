@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import functools
-from collections.abc import Set
+from collections.abc import Container, Set
 
 from p2pfs.core.placement import Candidate, Placement
 from p2pfs.core.stripes.decisions import Assessment, assess
@@ -13,7 +13,8 @@ from p2pfs.core.stripes.survival import Locations
 
 
 def plan_repair(
-    topology: Topology, stripe: Stripe, locations: Locations, dead: Set[str], unresponsive: Set[str]
+    topology: Topology, stripe: Stripe, locations: Locations, dead: Set[str], unresponsive: Set[str],
+    half_full: Container[str] = (),
 ) -> Assessment:
     """Return where the blocks are to go, and which of them now.
 
@@ -26,11 +27,11 @@ def plan_repair(
     if unresponsive:
         hosts = {id: it._replace(is_reachable=False) if id in unresponsive else it for id, it in topology.hosts.items()}
         topology = topology._replace(hosts=hosts)
-    now = assess(topology, stripe, locations)
+    now = assess(topology, stripe, locations, half_full)
     if not now.transfers or dead.isdisjoint(now.members):
         return now
     remaining = tuple(it for it in topology.placement.candidates if it.id not in dead)
-    later = assess(topology._replace(placement=_placement(remaining)), stripe, locations)
+    later = assess(topology._replace(placement=_placement(remaining)), stripe, locations, half_full)
     if not all(locations[position] for position in now.transfers):
         return later
     return now._replace(transfers=[it for it in now.transfers if now.members[it] == later.members[it]])

@@ -94,18 +94,20 @@ class StripeRepair:
         exchange, topology = self._exchange, self._exchange.topology()
         cluster, located = exchange.cluster, exchange.locate(topology, [stripe])
         dead = {it.id for it in cluster.dead_members()}
-        assessment = plan_repair(topology, stripe, located.of(stripe), dead, located.unresponsive)
+        assessment = plan_repair(topology, stripe, located.of(stripe), dead, located.unresponsive, exchange.half_full())
         holders = [
             sorted({it.member for it in copies}, key=lambda id: (cluster.is_avoided(id), id != cluster.id))
             for copies in located.of(stripe)
         ]
         blocks = self._read(stripe, holders, assessment.transfers)
         failure: errors.P2pfsError | None = None
+        members = assessment.members
+        placed = {stripe.blocks[it]: id for it, id in enumerate(members) if it not in assessment.absent}
         for position in assessment.transfers:
-            earlier = dict(zip(stripe.blocks[:position], assessment.members, strict=False))
             try:
                 rebuild(exchange, stripe, blocks, [position])
-                exchange.put(assessment.members[position], stripe.blocks[position], blocks[position], earlier, True)
+                exchange.put(members[position], stripe.blocks[position], blocks[position], placed, True)
+                placed[stripe.blocks[position]] = members[position]
             except errors.P2pfsError as error:
                 failure = error
             else:

@@ -15,9 +15,8 @@ from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.node.repair.replica_count import PlacementLookup, drop_surplus
 from p2pfs.node.repair.resync_queue import ZERO_AMOUNT, Amount
 from p2pfs.node.stripes.exchange import StripeExchange
-from p2pfs.node.transfer.block_leases import interval_s
-from p2pfs.store import age_clock
 from p2pfs.store.blocks.base import BlockStat
+from p2pfs.store.disks.stripe_disks import Arranged
 
 
 class LocalView(NamedTuple):
@@ -36,20 +35,16 @@ class StripeSurplus:
     """Removes a copy only if no stripe and no replica count needs it, and no running store may rely on it."""
 
     def __init__(
-        self, exchange: StripeExchange, placement: Callable[[], PlacementLookup], grace_s: Callable[[], float],
+        self, exchange: StripeExchange, placement: Callable[[], PlacementLookup], cutoff_ns: Callable[[], int],
         throttle: Callable[[int], None], knows_replicas: Callable[[Multihash], bool],
     ) -> None:
         self._exchange = exchange
         self._here = exchange.here
         self._me = exchange.cluster.id
         self._placement = placement
-        self._grace_s = grace_s
+        self._cutoff_ns = cutoff_ns
         self._throttle = throttle
         self._knows_replicas = knows_replicas
-
-    def _cutoff_ns(self) -> int:
-        # A store renews its blocks in this interval until its pin says where they are needed.
-        return age_clock.now_ns() - int(2e9 * interval_s(self._grace_s()))
 
     def drop(self, topology: Topology, view: LocalView, assessment: Assessment, is_allowed: bool) -> Amount:
         """Drop this node's blocks of a live stripe that are not needed here. Returns those that have to wait."""
@@ -97,14 +92,14 @@ class StripeSurplus:
         metrics.BLOCKS_RELEASED.inc(dropped)
         return bool(dropped)
 
-    def arrange(self, topology: Topology, view: LocalView, members: list[str], is_in_place: bool) -> bool:
-        """Put this node's blocks of a stripe on the right disks. Returns whether nothing is left to do.
+    def arrange(self, topology: Topology, view: LocalView, members: list[str], is_in_place: bool) -> Arranged:
+        """Put this node's blocks of a stripe on the right disks.
 
         Unless all blocks are on their members, copies only leave draining disks: a block could otherwise end up on the
         same disk as one that still has to move to another node.
         """
         if not (disks := self._here.several_disks):
-            return True
+            return Arranged(0, True)
         index, cluster = self._here.index, self._exchange.cluster
         blocks = [view.stripe.blocks[position] for position in view.local]
 
@@ -121,7 +116,7 @@ class StripeSurplus:
         }
         arranged = self._here.local.run(disks.arrange, groups, copies, self._cutoff_ns() if may_remove else 0)
         self._throttle(arranged.written_bytes)
-        return arranged.is_settled
+        return arranged
 
 
 def group_on(member: str, stripe: Stripe, members: list[str]) -> list[Multihash]:

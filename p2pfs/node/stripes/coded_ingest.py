@@ -18,7 +18,15 @@ from p2pfs.core.stripes import stripe_map
 from p2pfs.core.stripes.grouping import Grouping
 from p2pfs.core.stripes.placement import Topology
 from p2pfs.core.stripes.stripe import Stripe
-from p2pfs.core.stripes.survival import Location, Locations, Survival, policy_survival, survival_of, weakest
+from p2pfs.core.stripes.survival import (
+    Location,
+    Locations,
+    Survival,
+    policy_survival,
+    survival_of,
+    weakest,
+    writable_survival,
+)
 from p2pfs.node.stripes.batch_write import write_batch
 from p2pfs.node.stripes.open_stripe import OpenStripe, Reserved
 from p2pfs.node.stripes.reuse import StripeReuse
@@ -26,12 +34,15 @@ from p2pfs.node.stripes.stripe_store import StripeStore
 from p2pfs.node.transfer.block_leases import POLL_S
 from p2pfs.node.transfer.buffers import SMALL
 from p2pfs.node.transfer.ingest import Ingest
+from p2pfs.node.transfer.replicate import Replicas
 from p2pfs.store.blocks.direct_io import new_buffer
 from p2pfs.store.blocks.io_jobs import IngestedLeaf, LeafData, hash_leaves
 
 MAX_SEEN_LEAVES = 65536
 """A leaf that repeats after more leaves than this may end up in two stripes."""
 MAX_SURVIVALS = 256
+STALE_S = 5.0
+"""After a disk turned out to be full, no stripe is opened for this long, unless the view of the members changes."""
 CONCURRENT_READS = 6
 """How many leaves that are already stored are read back at once."""
 
@@ -62,7 +73,11 @@ class CodedIngest(Ingest):
         self._unjudged: set[OpenStripe] = set()
         self._map = stripe_map.MapBuilder()
         self._reads = green.Semaphore(CONCURRENT_READS)
-        self._is_pending = self._is_finished = False
+        self.is_pending = False
+        """Whether some leaves have to be converted later."""
+        self._is_finished = False
+        self._stale: tuple[Topology | None, float] = None, 0.0
+        """A view of the members that lacks a full disk, and until when it is distrusted."""
         self._started = self._renewed = time.monotonic()
         self._first_topology = self._exchange.topology()
         self._judged: tuple[Topology | None, Survival, bool] = None, Survival(0, 0, 0), False
@@ -81,7 +96,7 @@ class CodedIngest(Ingest):
             # The placement may already exclude dead members, and would then be content with too little.
             nodes = self._losses if self._exchange.cluster.dead_members() else required.nodes
             required = required._replace(disks=self._losses, nodes=nodes)
-            possible = policy_survival(topology, self._policy, lambda it: it.is_usable)
+            possible = writable_survival(topology, self._policy)
             self._judged = topology, required, possible.covers(required._replace(disks=self._policy.parity))
         return self._judged[1:]
 
@@ -167,7 +182,7 @@ class CodedIngest(Ingest):
             adopted, given_up = self._reuse.add(leaf, stripes)
             if adopted is not None:
                 self._remember(adopted.leaves)
-                self._store_map(self._map.add(adopted))
+                self._add_stripe(adopted)
             for other in given_up:
                 self._read_back(other)
         return bool(stripes)
@@ -202,8 +217,7 @@ class CodedIngest(Ingest):
         topology = self._exchange.topology()
         for leaf, data in leaves:  # without yielding, so that neighbours share a stripe
             if (stripe := self._choose_stripe(topology, len(data))) is None:
-                self._is_pending = True
-                uncoded.append(functools.partial(self._replicate_leaf, leaf, data))
+                uncoded.append(functools.partial(self._postpone, leaf, data))
             elif leaf not in stripe.members:
                 reserved.append(stripe.reserve(leaf, data))
                 if len(stripe.sizes) == self._policy.data:
@@ -216,14 +230,27 @@ class CodedIngest(Ingest):
         index = self._grouping.choose([max(it.sizes) for it in self._open], size, not budget.locked())
         if index is not None:
             return self._open[index]
-        if not (self._may_code and self._judge(topology)[1] and budget.acquire(blocking=False)):
+        if budget.locked() or not self._may_open(topology, size) or not budget.acquire(blocking=False):
             return None
         self._open.append(OpenStripe(self._exchange, topology, self._policy, self._record_write))
         self._unjudged.add(self._open[-1])
         return self._open[-1]
 
+    def _may_open(self, topology: Topology, size: int) -> bool:
+        """Return whether to open a stripe for a leaf of this size."""
+        is_stale = time.monotonic() < self._stale[1] and topology == self._stale[0]
+        return self._may_code and self._judge(topology)[1] and not is_stale
+
+    def _postpone(self, leaf: Multihash, data: memoryview | None = None) -> None:
+        """Keep a leaf safe until a conversion puts it into a stripe."""
+        self.is_pending = True
+        self._replicate_leaf(leaf, self._read(leaf) if data is None else data)
+
     def _replicate_leaf(self, leaf: Multihash, data: memoryview) -> None:
-        super().replicate(CID(RAW, leaf), data)
+        # The disks of a single machine would otherwise get as many copies as content without parity does.
+        is_alone = self._exchange.cluster.size == 1 and not self._exchange.cluster.is_draining
+        written = self._stripes.here.put_replicas(leaf, data, self._policy.replicas) if is_alone else None
+        super().replicate(CID(RAW, leaf), data, written)
 
     def _write(self, leaves: Sequence[Reserved], short: Sequence[OpenStripe] = ()) -> None:
         write_batch(self._exchange, self.profile.hash_code, leaves, short)
@@ -243,12 +270,29 @@ class CodedIngest(Ingest):
         sealed.parity.recycle()
         for size in sealed.new_sizes:
             self._count_new(size)
-        written = sealed.result()
+        written, leaves = sealed.result(), list(sealed.members)[: len(sealed.sizes)]
+        if written is not None and not self._is_spread(*written) and not self._accepts_weak(not sealed.met_full_disk):
+            self._stale = sealed.topology, time.monotonic() + STALE_S
+            self._replicator.roll_back(sealed.new_parity)
+            for leaf in leaves:
+                self._postpone(leaf)
+            return
         if written is None or not self._is_durable(sealed.topology, *written):
-            for leaf in list(sealed.members)[: len(sealed.sizes)]:
+            for leaf in leaves:
                 self._replicate_leaf(leaf, self._read(leaf))
         if written is not None:
-            self._store_map(self._map.add(written[0]))
+            self._add_stripe(written[0])
+
+    @staticmethod
+    def _is_spread(stripe: Stripe, locations: Locations) -> bool:
+        return len(set[Location]().union(*locations)) == len(stripe.blocks)
+
+    def _accepts_weak(self, has_space: bool) -> bool:
+        """Return whether to keep a stripe that has fewer disks than blocks. Without space, no repair would follow."""
+        return has_space
+
+    def _add_stripe(self, stripe: Stripe) -> None:
+        self._store_map(self._map.add(stripe))
 
     def _store_map(self, blocks: list[Block]) -> None:
         for cid, data in blocks:
@@ -257,13 +301,15 @@ class CodedIngest(Ingest):
             self._renewal.add(cid)
 
     def _put_map_block(self, cid: CID, data: memoryview) -> None:
+        outcome: Replicas | errors.P2pfsError
         if len(data) > SMALL:
-            self._replicator.put_everywhere(cid, data, self.quorum, self._record_write, self._predictor)
-            return
-        # Send it without asking first whether the members have it.
-        (outcome,) = self._replicator.put_small([(cid, data)], self._renewal.replicas, self.quorum, self._record_write)
+            outcome = self._replicator.put_everywhere(cid, data, self.quorum, self._record_write, self._predictor)
+        else:  # send it without asking first whether the members have it
+            blocks = [(cid, data)]
+            (outcome,) = self._replicator.put_small(blocks, self._renewal.replicas, self.quorum, self._record_write)
         if isinstance(outcome, errors.P2pfsError):
             raise outcome
+        self._count_replicas(len(outcome.holders))
 
     def renew(self, repair: Callable[[CID], None]) -> None:
         """Complete the stripes and the map, and then see `Ingest.renew`."""
@@ -274,7 +320,7 @@ class CodedIngest(Ingest):
     def _finish(self) -> None:
         self.join()
         for adopted in self._reuse.take_partly_used():
-            self._store_map(self._map.add(adopted))
+            self._add_stripe(adopted)
         for leaf in self._reuse.take_waiting():
             self._in_background(functools.partial(self._read_back, leaf))
         self.join()
@@ -286,12 +332,15 @@ class CodedIngest(Ingest):
                 self._seal(stripe)
             self._write([], short)
         self._lease_worker.close()
+        self._finish_map()
+
+    def _finish_map(self) -> None:
         root, blocks = self._map.finish()
         self._store_map(blocks)
         is_long = time.monotonic() - self._started > self._renew_s()
         if is_long or self._exchange.topology() != self._first_topology:
             self._replicate_weak_stripes()
-        self.coding = Coding(self._policy, root, self._is_pending)
+        self.coding = Coding(self._policy, root, self.is_pending)
 
     # --- leases --------------------------------------------------------------------------------------
 

@@ -11,12 +11,12 @@ from p2pfs import errors, green, metrics
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.multihash import Multihash, matches
 from p2pfs.core.protocol import stripe_messages
-from p2pfs.core.protocol.wire import MAX_BLOCK
 from p2pfs.core.stripes.placement import Host, Topology, place
 from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.core.stripes.survival import Location, Locations
 from p2pfs.core.swim.member import Member
 from p2pfs.node.members.cluster_view import Cluster
+from p2pfs.node.members.own_disks import current_members
 from p2pfs.node.stripes.local_stripes import LocalStripes
 from p2pfs.node.transfer.local_store import Block
 from p2pfs.store.disks.disk import DATA_DIR_ID
@@ -59,14 +59,17 @@ class StripeExchange:
 
     def topology(self) -> Topology:
         """Return the current view of the members."""
-        return Topology({it.id: self._host(it) for it in self.cluster.members()}, self.cluster.placement)
+        members = current_members(self.cluster, self.here.disks)
+        return Topology({it.id: self._host(it) for it in members}, self.cluster.placement)
+
+    def half_full(self) -> set[str]:
+        """Return the ids of the members whose blocks take more than half of their space."""
+        return {it.id for it in self.cluster.members() if it.used_bytes and not it.fill.is_half_empty}
 
     def _host(self, member: Member) -> Host:
-        disks = self.here.working_disks if member.id == self.cluster.id else member.disks
-        has_reported = bool(member.fault or member.used_bytes or member.free_bytes)
         return Host(
-            member.id, member.zone or member.id, max(1, disks), self.cluster.is_reachable(member),
-            has_reported and not member.has_space(MAX_BLOCK),
+            member.id, member.zone or member.id, max(1, member.disks), self.cluster.is_reachable(member),
+            member.is_full, frozenset(member.full_disks),
         )
 
     def support(self) -> Support:
@@ -158,7 +161,7 @@ class StripeExchange:
     def put(
         self, id: str, block: Multihash, data: memoryview, earlier: Mapping[Multihash, str], is_patient: bool
     ) -> Placed:
-        """Store a verified block on a member. `earlier` has the members of the blocks before it. Raises P2pfsError."""
+        """Store a verified block on a member. `earlier` has the members of blocks to keep apart. Raises P2pfsError."""
         group = [other for other, member in earlier.items() if member == id]
         if id == self.cluster.id:
             return self.here.put(block, data, group, is_verified=True)

@@ -6,12 +6,13 @@ import contextlib
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from p2pfs import errors, metrics
+from p2pfs import errors
 from p2pfs.core.ipld.multihash import Multihash
 from p2pfs.core.stripes.stripe import Stripe
-from p2pfs.node.transfer.local_store import Block, LocalStore
+from p2pfs.node.transfer.local_store import Block, LocalStore, count_write
 from p2pfs.store.blocks.base import PutResult
 from p2pfs.store.blocks.disk import DiskStore
+from p2pfs.store.blocks.io_jobs import IngestedLeaf
 from p2pfs.store.blocks.stripe_index import StripeIndex, StripeIndexLost
 from p2pfs.store.datadir import WITH_PARITY, has_feature, upgrade_format
 from p2pfs.store.disks.disk import DATA_DIR_ID
@@ -62,11 +63,6 @@ class LocalStripes:
         store = self.local.store
         return StripeDisks(self.disks, store) if isinstance(store, MultiDiskStore) else None
 
-    @property
-    def working_disks(self) -> int:
-        """The number of disks that accept blocks. Unlike the gossiped number, it is current."""
-        return sum(disk.is_writable for disk in self.disks.disks) if self.disks.is_used else 1
-
     def is_indexed(self, block: Multihash) -> bool:
         """Return whether a block index lists the block. It blocks, but normally without access to the block disks."""
         store = self.local.store
@@ -78,9 +74,6 @@ class LocalStripes:
         """Return the ids of the disks that have each block."""
         if not (disks := self.several_disks):
             return [[DATA_DIR_ID] * is_here for is_here in self.local.have(blocks, renew)]
-        if renew and self.index.is_used:
-            with contextlib.suppress(StripeIndexLost):
-                self.local.run(self.index.renew_placed, blocks)
         return self.local.run(disks.locate, blocks, renew)
 
     def put_many(self, blocks: Sequence[Block], is_verified: bool) -> list[PutResult]:
@@ -100,16 +93,18 @@ class LocalStripes:
         self._has_stripes = True
         if not (disks := self.several_disks):
             return Placed(DATA_DIR_ID, self.local.put(block, data, is_verified))
-
-        def put() -> Placed:
-            if not disks.holders(block):
-                with contextlib.suppress(StripeIndexLost):  # the rebalancer may then move it; the audit moves it back
-                    self.index.note_placed(block)
-            return disks.put(block, data, earlier, is_verified)
-
         self.local.await_recount()
-        placed = self.local.run(put)
-        if placed.token is not None:
-            metrics.BLOCKS_WRITTEN.inc()
-            metrics.BYTES_WRITTEN.inc(len(data))
+        placed = self.local.run(disks.put, block, data, earlier, is_verified)
+        count_write(placed.token, len(data))
         return placed
+
+    def put_replicas(self, leaf: Multihash, data: memoryview, copies: int) -> IngestedLeaf | None:
+        """Store a verified leaf on this many disks. Returns None, and does nothing, if this node has only one."""
+        if not isinstance(store := self.local.store, MultiDiskStore):
+            return None
+        try:
+            token = self.local.run(store.put, leaf, data, True, copies=copies)
+        except errors.NoSpace as error:
+            return IngestedLeaf(leaf, False, None, error)
+        count_write(token, len(data))
+        return IngestedLeaf(leaf, True, token, None)

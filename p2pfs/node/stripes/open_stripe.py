@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import collections
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
@@ -11,7 +12,7 @@ from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.core.redundancy import Redundancy
 from p2pfs.core.stripes.placement import Host, Topology, next_member
 from p2pfs.core.stripes.stripe import Stripe
-from p2pfs.core.stripes.survival import Location, Locations
+from p2pfs.core.stripes.survival import Location, Locations, planned_survival
 from p2pfs.node.stripes.codec import ParityAccumulator
 from p2pfs.node.stripes.exchange import StripeExchange
 from p2pfs.node.transfer.local_store import Block
@@ -33,12 +34,15 @@ class OpenStripe:
 
     def __init__(self, exchange: StripeExchange, topology: Topology, policy: Redundancy, on_write: OnWrite) -> None:
         self.topology = topology
+        self._writable = topology.for_new_blocks()
         self.sizes: list[int] = []
         self.members: dict[Multihash, str] = {}
         """The member that has, or is being sent, each block. It is in the order of their positions."""
         self.parity = ParityAccumulator(policy)
         self.new_sizes: list[int] = []
         """The sizes of the leaves that their members did not have."""
+        self.new_parity: dict[str, list[tuple[CID, int]]] = collections.defaultdict(list)
+        """The parity blocks that each member did not have, with their age tokens."""
         self._unwritten = 0
         self._has_all_blocks = False
         self._exchange = exchange
@@ -76,6 +80,14 @@ class OpenStripe:
         stripe = Stripe(self._policy, tuple(self.members), tuple(self.sizes))
         return stripe, [self._locations.get(block, set()) for block in stripe.blocks]
 
+    @property
+    def met_full_disk(self) -> bool:
+        """Whether a lack of space explains a written stripe that has fewer disks than blocks."""
+        if self._failures:
+            return all(isinstance(it, errors.NoSpace) for it in self._failures.values())
+        members = list(self.members.values())
+        return all(members) and planned_survival(self._writable, self._policy, members).disks == self._policy.parity
+
     def _assign(self, block: Multihash) -> str:
         """Choose the best member that has not failed. Returns the empty string if there is none."""
         cluster, taken = self._exchange.cluster, [id for it, id in self.members.items() if id and it != block]
@@ -83,7 +95,7 @@ class OpenStripe:
             lambda it: it.is_usable and it.id not in self._failures and not cluster.is_avoided(it.id),
             lambda it: it.is_reachable and it.id not in self._failures,
         ]
-        members = (next_member(self.topology, self._policy.parity, shard_of(block), taken, it) for it in choices)
+        members = (next_member(self._writable, self._policy.parity, shard_of(block), taken, it) for it in choices)
         self.members[block] = next(filter(None, members), "")
         return self.members[block]
 
@@ -101,7 +113,10 @@ class OpenStripe:
             self._locations[block] = {Location(id, outcome.disk)}
             if outcome.token is not None:
                 self._on_write(CID(RAW, block), id, outcome.token)
-                self.new_sizes += [len(data)] * (position < len(self.sizes))
+                if position < len(self.sizes):
+                    self.new_sizes.append(len(data))
+                else:
+                    self.new_parity[id].append((CID(RAW, block), outcome.token))
         elif position < len(self.sizes):
             raise self._error(block)
         self._unwritten -= 1

@@ -58,7 +58,7 @@ class LeaseRenewal:
         self._size = 0
         self._unresponsive: set[str] = set()
         """Members that did not respond in this round. They are skipped until the next round."""
-        self._started = self._renewed = time.monotonic()
+        self.started = self._renewed = time.monotonic()
         self._order = cluster.order(0)
         """A sample of the placement, to detect membership changes. A member that left took its replicas with it."""
         self._group = green.Group("renewal")
@@ -92,7 +92,7 @@ class LeaseRenewal:
         among the other blocks, or None if no renewal was needed. Raises TooFewNodes if a block has no reachable
         replica.
         """
-        is_long = time.monotonic() - self._started > self._interval_s()
+        is_long = time.monotonic() - self.started > self._interval_s()
         is_due |= is_long or self._cluster.order(0) != self._order
         self._group.close()
         if not is_due or not self._size:
@@ -162,6 +162,11 @@ class LeaseRenewal:
         for present in responses.present.values():
             for block in present:
                 counts[block] += 1
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether the store has ended."""
+        return self._rows.closed
 
     def close(self) -> None:
         """Stop renewing, and discard the block list."""

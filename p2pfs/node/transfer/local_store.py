@@ -131,7 +131,7 @@ class LocalStore:
         if len(data) <= SMALL:
             return self._small_puts.submit((block, memoryview(bytes(data))), DISK_TIMEOUT_S)
         token = self._disk.run(self.store.put, block, data, is_verified)
-        _count_write(token, len(data))
+        count_write(token, len(data))
         return token
 
     def put_many(self, blocks: Sequence[Block], is_verified: bool = False) -> list[PutResult]:
@@ -147,7 +147,7 @@ class LocalStore:
             self._batches.release()
         for (_, data), outcome in zip(blocks, outcomes, strict=True):
             if isinstance(outcome, int):
-                _count_write(outcome, len(data))
+                count_write(outcome, len(data))
         return outcomes
 
     def hash_leaf(self, view: memoryview, hash_code: int, is_owned: Callable[[Multihash], bool]) -> IngestedLeaf:
@@ -156,7 +156,7 @@ class LocalStore:
         if len(view) <= SMALL:
             return ingest_leaf(self, view, hash_code, is_owned)  # hashing takes microseconds, less than starting a job
         hashed = self._disk.run(ingest_leaf, self.store, view, hash_code, is_owned)
-        _count_write(hashed.token, len(view))
+        count_write(hashed.token, len(view))
         return hashed
 
     def hash_leaf_from(
@@ -165,7 +165,7 @@ class LocalStore:
         """Read a leaf from a file, hash it, and store it if it belongs on this node, all in one job."""
         self.await_recount()
         hashed = self._disk.run(ingest_file_leaf, fd, offset, self.store, view, hash_code, is_owned)
-        _count_write(hashed.token, len(view))
+        count_write(hashed.token, len(view))
         return hashed
 
     def have(self, blocks: Sequence[Multihash], renew: bool = False) -> list[bool]:
@@ -196,7 +196,8 @@ class LocalStore:
         self._disk.close()
 
 
-def _count_write(token: int | None, length: int) -> None:
+def count_write(token: int | None, length: int) -> None:
+    """Count a write in the metrics, if its token says that the block is new."""
     if token is not None:
         metrics.BLOCKS_WRITTEN.inc()
         metrics.BYTES_WRITTEN.inc(length)

@@ -7,6 +7,7 @@ import functools
 import itertools
 import logging
 import time
+import weakref
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -203,6 +204,7 @@ class Replicator:
         self._cluster = cluster
         self._group = green.Group("replicate")
         self._temp_dir = temp_dir
+        self._renewals: weakref.WeakSet[LeaseRenewal] = weakref.WeakSet()
         self.bucket_predictor = DedupPredictor()
         """Shared by all writes to buckets, because each upload part is a separate store, too short to learn from."""
 
@@ -370,7 +372,14 @@ class Replicator:
         self, replicas: int, interval_s: Callable[[], float], fail: Callable[[str, BaseException], None]
     ) -> LeaseRenewal:
         """Return a `LeaseRenewal` that protects a store's blocks until its pin exists."""
-        return LeaseRenewal(self._local, self._cluster, replicas, interval_s, fail, self._temp_dir)
+        renewal = LeaseRenewal(self._local, self._cluster, replicas, interval_s, fail, self._temp_dir)
+        self._renewals.add(renewal)
+        return renewal
+
+    def oldest_store_s(self) -> float:
+        """Return for how long this node's oldest store has been running, or 0."""
+        now = time.monotonic()
+        return now - min((it.started for it in self._renewals if not it.is_closed), default=now)
 
     def held(self, cids: Sequence[CID], replicas: int) -> set[Multihash]:
         """Return the blocks that at least one of their owners has. This is for dry runs, so no lease is renewed."""

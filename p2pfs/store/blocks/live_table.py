@@ -15,6 +15,7 @@ import itertools
 import math
 import os
 import struct
+import threading
 from array import array
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import Any, NamedTuple
@@ -50,11 +51,12 @@ class Excerpt(NamedTuple):
 
 
 class LiveTable:
-    """The live blocks found by one catalog walk. Calls block, and only one thread may use it at a time."""
+    """The live blocks found by one catalog walk. Calls block. One thread uses it, but any may call `shard`."""
 
     def __init__(self, folder: str | os.PathLike[str], memory_bytes: int = 32 * 1024 * 1024) -> None:
         """`folder` is used exclusively and created on demand. Old bucket files in it are deleted. Raises OSError."""
         self._folder = os.fspath(folder)
+        self._lock = threading.Lock()
         self._limit_bytes: float = memory_bytes
         self._buffers = [bytearray() for _ in range(_BUFFERS)]
         self._buffered_bytes = 0
@@ -74,6 +76,10 @@ class LiveTable:
         Sizes above 4 GiB, which only an incorrect catalog record can claim, are clamped. Raises ValueError for an
         identity hash, which no store can hold.
         """
+        with self._lock:
+            self._add(live_blocks)
+
+    def _add(self, live_blocks: Iterable[LiveBlock]) -> None:
         for live in live_blocks:
             block = live.block
             fmt = _RECORDS.get(len(block))
@@ -169,7 +175,10 @@ class LiveTable:
             yield from (bytes(records[start : start + fmt.size]) for start in range(0, len(records), fmt.size))
 
     def _packed_shard(self, shard: int) -> list[tuple[struct.Struct, bytearray]]:
-        number, offset = divmod(shard, SHARDS_PER_PARTITION)
+        with self._lock:
+            return self._split_shard(*divmod(shard, SHARDS_PER_PARTITION))
+
+    def _split_shard(self, number: int, offset: int) -> list[tuple[struct.Struct, bytearray]]:
         length = sum(self._written[number::PARTITIONS]) + sum(map(len, self._buffers[number::PARTITIONS]))
         if not length:
             return []
@@ -244,11 +253,12 @@ class LiveTable:
 
     def close(self) -> None:
         """Drop all records and remove the files, ignoring disk errors."""
-        self._buffers = [bytearray() for _ in range(_BUFFERS)]
-        self._buffered_bytes = 0
-        self._written = [0] * _BUFFERS
-        self._split = (None, [])
-        self._remove_files()
+        with self._lock:
+            self._buffers = [bytearray() for _ in range(_BUFFERS)]
+            self._buffered_bytes = 0
+            self._written = [0] * _BUFFERS
+            self._split = (None, [])
+            self._remove_files()
 
     def _remove_files(self) -> None:
         if not os.path.isdir(self._folder):

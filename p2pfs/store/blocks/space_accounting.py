@@ -56,6 +56,8 @@ class Space:
     def free_bytes(self) -> int:
         """Return how many bytes can still be reserved. Raises OSError."""
         free = os.statvfs(self._data_dir)
+        if free.f_files and not free.f_favail:
+            return 0
         with self._lock:
             available = free.f_bavail * free.f_frsize - self._reserved_disk_bytes - self._reserve_free
             if self._max_size is not None:

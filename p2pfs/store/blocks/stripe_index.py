@@ -13,7 +13,6 @@ import marshal
 import os
 import sqlite3
 import threading
-import time
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, NamedTuple
 
@@ -24,8 +23,6 @@ from p2pfs.store.sqlite_transaction import transaction
 
 log = logging.getLogger(__name__)
 
-UNPINNED_S = 2400.0
-"""How long a placed block is expected to become part of a stripe. A running store renews it much sooner."""
 _SCHEMA = """
 PRAGMA locking_mode = EXCLUSIVE; PRAGMA journal_mode = MEMORY; PRAGMA synchronous = OFF; PRAGMA cache_size = -4096;
 PRAGMA temp_store = MEMORY;
@@ -35,7 +32,6 @@ CREATE TABLE listed (shard, block, stripe, PRIMARY KEY (shard, block, stripe)) W
 CREATE INDEX listed_by_stripe ON listed (stripe);
 CREATE TABLE blocks (shard, block, stripe, PRIMARY KEY (shard, block, stripe)) WITHOUT ROWID;
 CREATE TABLE replicas (shard, block, replicas, PRIMARY KEY (shard, block)) WITHOUT ROWID;
-CREATE TABLE placed (shard, block, at, PRIMARY KEY (shard, block)) WITHOUT ROWID;
 """
 """`listed` says which map block lists which stripe, and `blocks` which stripe contains which block."""
 _STRIPES = """
@@ -158,21 +154,6 @@ class StripeIndex:
                 [(shard_of(block), block, count) for block, count in replicas.items()],
             )
 
-    def note_placed(self, block: Multihash) -> None:
-        """Record that a store put a new block on the disk for its stripe, whose map does not exist yet."""
-        with self._opened() as db:
-            db.execute("INSERT OR REPLACE INTO placed VALUES (?, ?, ?)", (shard_of(block), block, time.monotonic()))
-
-    def renew_placed(self, blocks: Iterable[Multihash]) -> None:
-        """Extend the effect of `note_placed` for those of the blocks that it was called with."""
-        rows = [(time.monotonic(), shard_of(block), block) for block in blocks]
-        with self._opened() as db:
-            db.executemany("UPDATE placed SET at = ? WHERE shard = ? AND block = ?", rows)
-
-    def expire_placed(self) -> None:
-        """Forget the placed blocks that were not renewed."""
-        self._query("DELETE FROM placed WHERE at < ?", time.monotonic() - UNPINNED_S)
-
     # --- queries -------------------------------------------------------------------------------------
 
     def has_stripes(self) -> bool:
@@ -211,9 +192,8 @@ class StripeIndex:
         return sum(count for (count,) in self._query(query, shard_of(block), block))
 
     def striped_blocks(self, shard: int) -> set[Multihash]:
-        """Return the blocks of a shard that are in a stripe, or were placed for one."""
-        query = "SELECT block FROM blocks WHERE shard = ? UNION SELECT block FROM placed WHERE shard = ?"
-        return {block for (block,) in self._query(query, shard, shard)}
+        """Return the blocks of a shard that are in a stripe."""
+        return {block for (block,) in self._query("SELECT block FROM blocks WHERE shard = ?", shard)}
 
 
 def _remove_map(db: sqlite3.Connection, key: tuple[int, Multihash], ids: list[bytes]) -> set[int]:

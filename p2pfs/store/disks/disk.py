@@ -11,6 +11,7 @@ from collections.abc import Callable
 from typing import NamedTuple, TypeVar
 
 from p2pfs import errors
+from p2pfs.core.fill_level import Fill
 from p2pfs.store import layout
 from p2pfs.store.blocks.disk import DiskStore
 from p2pfs.store.blocks.mount_check import MountCheck
@@ -59,7 +60,8 @@ class Disk:
         self.owner: str | None = None
         """If the directory is another node's disk, `ForeignDisk.owner`."""
         self.device = 0
-        self.size = self.free_bytes = self.quarantined = 0
+        self.size = self.quarantined = 0
+        self._probed = Fill(0, 0)
         self.rebuilds = 0
         """How often the disk was opened or its index rebuilt, which may reveal lost blocks."""
         self._context = context
@@ -82,6 +84,12 @@ class Disk:
         """The mode in the registry."""
         record = self._context.registry.records.get(self.id)
         return record.mode if record else ACTIVE
+
+    @property
+    def fill(self) -> Fill:
+        """How full it is: as of its last check, and with this node's own writes and removals since."""
+        used = store.usage().bytes if (store := self.store) else 0
+        return Fill(used, max(0, sum(self._probed) - used))
 
     @property
     def stalled_s(self) -> float:
@@ -210,7 +218,7 @@ class Disk:
         assert store is not None
         fault = READ_ONLY if self._is_open_read_only or os.statvfs(self.path).f_flag & os.ST_RDONLY else store.fault()
         self.size, self.device = self._size_and_device()
-        self.free_bytes, self.quarantined = store.free_bytes(), store.quarantined()
+        self._probed, self.quarantined = Fill(store.usage().bytes, store.free_bytes()), store.quarantined()
         self.fault = fault
         if not fault:
             with contextlib.suppress(errors.P2pfsError):  # a full disk keeps its previous marker
@@ -237,6 +245,7 @@ class Disk:
             is_first, before = not self._recount_at, store.index.totals()
             try:
                 store.recount()
+                self._probed = Fill(store.usage().bytes, store.free_bytes())
             finally:
                 self._recount_at = time.monotonic() + RECOUNT_RETRY_S
             # An index that was opened as complete may still have been outdated.
@@ -321,7 +330,7 @@ class Disk:
                 with contextlib.suppress(errors.P2pfsError, OSError):  # the next open then recovers as after a crash
                     store.close() if is_clean else store.abandon()
         finally:
-            self.id, self.free_bytes = "", 0
+            self.id, self._probed = "", Fill(0, 0)
             if directory is not None:
                 directory.close()
 

@@ -7,7 +7,7 @@ import functools
 import os
 import threading
 import time
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Container, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from p2pfs import errors
@@ -21,8 +21,6 @@ from p2pfs.store.disks.disk_queue import DiskStalled, Job
 from p2pfs.store.disks.registry import ACTIVE, DRAINED, DRAINING, FORGOTTEN, DiskRecord, Registry
 
 POLL_S = 0.1
-MIN_FREE_BYTES = 2 * 1024 * 1024
-"""A disk with less than one block of free space is shown as full."""
 
 
 class Copies(NamedTuple):
@@ -61,7 +59,9 @@ class DiskSet:
         self.copies: Callable[[int], Copies] = lambda shard: Copies()
         """Returns the copies for a shard. Any thread may call it."""
         self.exceptions: Callable[[int], Mapping[Multihash, int]] = lambda shard: {}
-        """Returns the blocks of a shard that need more copies, and with 0 those that `stripe_disks.py` moves."""
+        """Returns the blocks of a shard that need other numbers, and with 0 those that `stripe_disks.py` moves."""
+        self.replicated: Callable[[int, Collection[Multihash]], Collection[Multihash]] = lambda shard, blocks: blocks
+        """Returns those of some blocks of a shard of which a pin needs replicas."""
         self._context = DiskContext(data_dir, self.registry, is_direct, self._claim, self._limits_of)
         self.data_dir = DataDirDisk(store, self._context, 0.0)
         self.disks: tuple[Disk, ...] = (self.data_dir,)
@@ -184,9 +184,27 @@ class DiskSet:
         by_id = {disk.id: disk for disk in self.disks}
         return [disk for id in self._placement.order(shard) if (disk := by_id.get(id)) and disk.is_writable]
 
+    def preferred(self, shard: int, holders: Container[Disk]) -> list[Disk]:
+        """Like `ranked`, for a block that is on `holders`: without full disks, and with the nearly full ones last."""
+        def cost(disk: Disk) -> tuple[int, bool]:
+            pressure = disk.fill.pressure(is_receiving := disk not in holders)
+            return pressure, bool(pressure) and is_receiving
+
+        return sorted((it for it in self.ranked(shard) if it in holders or not it.fill.is_full), key=cost)
+
+    @property
+    def is_short(self) -> bool:
+        """Whether some disk that takes blocks is short of space."""
+        return any(disk.fill.is_short for disk in self.disks if disk.is_writable)
+
     def readable(self) -> list[Disk]:
         """Return the disks whose blocks count as replicas."""
         return [disk for disk in self.disks if disk.is_readable]
+
+    def working(self) -> tuple[int, tuple[str, ...]]:
+        """Return how many disks accept blocks, and the ids of the full ones. A node with only `data_dir` has none."""
+        disks = [disk for disk in self.disks if disk.is_writable] if self.is_used else []
+        return len(disks), tuple(disk.id for disk in disks if disk.fill.is_full)
 
     def active_count(self) -> int:
         """Return the number of disks that should hold blocks, including those that are failed or missing."""
@@ -205,6 +223,10 @@ class DiskSet:
     def topology(self) -> object:
         """Return a value that changes whenever blocks may have to move between the disks."""
         return self._placement.candidates, self.contents(), self.active_count()
+
+    def pressures(self) -> object:
+        """Return a value that changes when blocks may have to make room on a disk, or may return to it."""
+        return [disk.fill.pressure() // 2 for disk in self.disks if disk.is_writable]  # moves lower it by more
 
     def contents(self) -> object:
         """Return a value that changes whenever blocks may have appeared or vanished other than by a request."""
@@ -292,9 +314,9 @@ def _status(disk: Disk) -> DiskStatus:
     elif disk.fault:
         state, reason = "read-only", disk.fault
     else:
-        state, reason = disk.mode if disk.mode != ACTIVE else "full" if disk.free_bytes < MIN_FREE_BYTES else "ok", ""
+        state, reason = disk.mode if disk.mode != ACTIVE else "full" if disk.fill.is_full else "ok", ""
     return DiskStatus(
-        disk.id, disk.path, state, reason, disk.size, blocks, used_bytes, disk.free_bytes, disk.quarantined, disk.device
+        disk.id, disk.path, state, reason, disk.size, blocks, used_bytes, disk.fill.free, disk.quarantined, disk.device
     )
 
 

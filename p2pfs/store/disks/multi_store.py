@@ -256,28 +256,35 @@ class MultiDiskStore:
         return None
 
     def put(
-        self, block: Multihash, data: memoryview, is_verified: bool = False, clone: Clone | None = None
+        self, block: Multihash, data: memoryview, is_verified: bool = False, clone: Clone | None = None, copies: int = 0
     ) -> int | None:
         """See `BlockStore.put`."""
-        (outcome,) = self.put_many([(block, data)], is_verified)
+        (outcome,) = self.put_many([(block, data)], is_verified, copies)
         if isinstance(outcome, errors.P2pfsError):
             raise outcome
         return outcome
 
-    def put_many(self, blocks: Sequence[tuple[Multihash, memoryview]], is_verified: bool = False) -> list[PutResult]:
-        """See `BlockStore.put_many`. A disk that is full, fails or stalls is replaced by the next in rank."""
-        plans = [invalid_put(block, data, is_verified) or self._plan(block, data) for block, data in blocks]
+    def put_many(
+        self, blocks: Sequence[tuple[Multihash, memoryview]], is_verified: bool = False, copies: int = 0
+    ) -> list[PutResult]:
+        """See `BlockStore.put_many`. A disk that is full, fails or stalls is replaced by the next in rank.
+
+        `copies` replaces the number of copies that the blocks' shards get.
+        """
+        plans = [invalid_put(block, data, is_verified) or self._plan(block, data, copies) for block, data in blocks]
         writes = [it for it in plans if isinstance(it, _Write)]
         stamp = stamp_ns()
         while self._write_round(writes, stamp):
             pass
         return [self._outcome(it, stamp) if isinstance(it, _Write) else it for it in plans]
 
-    def _plan(self, block: Multihash, data: memoryview) -> _Write:
+    def _plan(self, block: Multihash, data: memoryview, copies: int) -> _Write:
         shard = shard_of(block)
+        holders = [disk for disk in self._disks.disks if (store := disk.store) and block in store.index]
         # Prefer the disks that already have the block: `Rebalancer` moves it if necessary.
-        ranked = sorted(self._disks.ranked(shard), key=lambda it: not (it.store and block in it.store.index))
-        return _Write(block, memoryview(bytes(data)), ranked, self._disks.copies(shard).target)
+        disks = sorted(self._disks.preferred(shard, holders), key=lambda it: it not in holders)
+        disks += [it for it in self._disks.ranked(shard) if it not in disks]  # a small block may still fit
+        return _Write(block, memoryview(bytes(data)), disks, copies or self._disks.copies(shard).target)
 
     @staticmethod
     def _write_round(writes: Sequence[_Write], stamp: int) -> bool:
@@ -306,11 +313,11 @@ class MultiDiskStore:
 
     def _outcome(self, write: _Write, stamp: int) -> PutResult:
         shard, holders = shard_of(write.block), write.holders
-        if set(holders) != set(self._targets(write.block)):
+        if set(holders) != set(self._disks.preferred(shard, holders)[: write.target]) or len(holders) < write.target:
             self.misplaced_shards.add(shard)
         # A disk that is merely full still counts towards the quorum; one that has failed does not.
         working = sum(not disk.queue.stalled_s for disk in self._disks.ranked(shard))
-        needed = max(1, min(self._disks.copies(shard).quorum, working))
+        needed = max(1, min(self._disks.copies(shard).quorum, write.target, working))
         if len(holders) >= needed:
             return None if write.existing else stamp
         self._on_each(write.created, lambda store: store.discard(write.block, stamp))

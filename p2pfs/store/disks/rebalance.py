@@ -5,8 +5,7 @@ from __future__ import annotations
 import collections
 import contextlib
 import logging
-from collections.abc import Collection, Iterator, Mapping
-from types import MappingProxyType
+from collections.abc import Collection, Iterator
 from typing import NamedTuple
 
 from p2pfs import errors, metrics
@@ -15,7 +14,7 @@ from p2pfs.core.placement import SHARDS
 from p2pfs.store.blocks import direct_io
 from p2pfs.store.disks.disk import Disk
 from p2pfs.store.disks.disk_queue import DiskStalled
-from p2pfs.store.disks.disk_set import MIN_FREE_BYTES, DiskSet
+from p2pfs.store.disks.disk_set import DiskSet
 from p2pfs.store.disks.multi_store import MultiDiskStore
 from p2pfs.store.disks.registry import DRAINED, DRAINING
 
@@ -24,19 +23,29 @@ log = logging.getLogger(__name__)
 _FAILURES = (DiskStalled, errors.P2pfsError)
 
 
+class Move(NamedTuple):
+    """A block that can be placed better now."""
+
+    block: Multihash
+    holders: tuple[Disk, ...]
+    copies: int
+    """On how many disks it belongs."""
+    is_replica: bool = True
+    """False if no pin needs replicas of it, so that it only leaves the disks that take no blocks."""
+
+
 class ShardPlan(NamedTuple):
     """What is left to do in a shard, according to the indexes."""
 
-    moves: dict[Multihash, list[Disk]]
-    """The blocks that can be placed better now, each with the disks that have it."""
+    moves: list[Move]
     short_blocks: int
     """The number of blocks that are on fewer disks than they should be."""
     single_blocks: int
     """The number of those that are on only one disk."""
     is_settled: bool
     """False if some blocks wait for free space, or for a disk."""
-    more_copies: Mapping[Multihash, int] = MappingProxyType({})
-    """The copies for those of the moves that need more than the rest of the shard."""
+    has_unpinned: bool = False
+    """Whether blocks were left alone because no pin needs them. They may be garbage, or belong to a running store."""
 
 
 class Rebalancer:
@@ -49,9 +58,8 @@ class Rebalancer:
         self._disks = disks
         self._store = store
 
-    def wanted_copies(self, shard: int, at_least: int = 1) -> int:
-        """Return on how many disks the blocks of a shard belong."""
-        return max(1, min(max(at_least, self._disks.copies(shard).target), self._disks.active_count()))
+    def _capped(self, copies: int) -> int:
+        return max(1, min(copies, self._disks.active_count()))
 
     def occupied_shards(self) -> set[int]:
         """Return the shards that may have blocks."""
@@ -63,40 +71,55 @@ class Rebalancer:
         return shards
 
     def plan(self, shard: int) -> ShardPlan:
-        """Compare a shard's blocks with where they belong."""
+        """Compare a shard's blocks with where they belong. Only those that a pin needs get more copies."""
         ranked = self._disks.ranked(shard)
         readable = set(self._disks.readable())
-        has_space = {disk for disk in ranked if disk.free_bytes >= MIN_FREE_BYTES}
-        moves: dict[Multihash, list[Disk]] = {}
-        more_copies: dict[Multihash, int] = {}
-        short, single, is_settled = 0, 0, True
+        moves: list[Move] = []
+        short, single, is_settled, has_unpinned = 0, 0, True, False
         for disks, wanted, blocks in self._groups(shard, ranked):
+            available = readable.intersection(disks)
+            removable = {it for it in available if not it.fault}
             if not wanted:
-                is_settled &= all(disk.is_writable for disk in readable.intersection(disks))
+                is_settled &= all(disk.is_writable for disk in available)
                 continue
-            targets = {*[it for it in ranked if it in has_space or it in disks][:wanted]}
-            removable = {it for it in disks if it in readable and not it.fault}
-            if (len(targets) == wanted and removable - targets) or not targets <= {*disks}:
-                moves.update((block, [*disks]) for block in blocks)
-                more_copies.update((block, wanted) for block in blocks if wanted > self.wanted_copies(shard))
-            copies = len(readable.intersection(disks))
-            short += len(blocks) * (copies < wanted)
-            single += len(blocks) * (copies == 1 < wanted)
-            is_settled &= {*ranked[:wanted]} == removable and copies >= wanted
-        return ShardPlan(moves, short, single, is_settled, more_copies)
+            move = Move(blocks[0], disks, wanted)
+            is_regular = {*ranked[:wanted]} == removable and len(available) >= wanted
+            if is_regular and not self._improves(move, removable):
+                continue
+            replicas = self._disks.replicated(shard, blocks)
+            if replicas:
+                moves += [move._replace(block=it) for it in replicas] if self._improves(move, removable) else []
+                short += len(replicas) * (len(available) < wanted)
+                single += len(replicas) * (len(available) == 1 < wanted)
+                is_settled &= is_regular
+            if unpinned := set(blocks).difference(replicas):
+                has_unpinned = True
+                move = move._replace(copies=self._capped(min(len(available), len(ranked))), is_replica=False)
+                if not all(disk.is_writable for disk in available):
+                    moves += [move._replace(block=it) for it in unpinned] if self._improves(move, removable) else []
+                    is_settled = False
+        return ShardPlan(moves, short, single, is_settled, has_unpinned)
 
-    def _groups(self, shard: int, ranked: list[Disk]) -> Iterator[tuple[tuple[Disk, ...], int, Collection[Multihash]]]:
+    def _candidates(self, move: Move, holders: Collection[Disk]) -> list[Disk]:
+        disks = self._disks.preferred(shard_of(move.block), holders)
+        return disks if move.is_replica else sorted(disks, key=lambda it: it not in holders)
+
+    def _improves(self, move: Move, removable: set[Disk]) -> bool:
+        targets = {*self._candidates(move, move.holders)[: move.copies]}
+        return bool(len(targets) == move.copies and removable - targets) or not targets.issubset(move.holders)
+
+    def _groups(self, shard: int, ranked: list[Disk]) -> Iterator[tuple[tuple[Disk, ...], int, list[Multihash]]]:
         """Group a shard's blocks by the disks that have them and the copies they need, which are 0 in a stripe."""
-        wanted, exceptions = self.wanted_copies(shard), self._disks.exceptions(shard)
-        only_target = ranked[0] if ranked and max(wanted, *exceptions.values(), 1) == 1 else None
-        for disks, blocks in self._by_holders(shard, only_target).items():
+        wanted, exceptions = self._capped(self._disks.copies(shard).target), self._disks.exceptions(shard)
+        is_simple = ranked and not ranked[0].fill.pressure() and max(wanted, *exceptions.values(), 1) == 1
+        for disks, blocks in self._by_holders(shard, ranked[0] if is_simple else None).items():
             if not exceptions:
-                yield disks, wanted, blocks
+                yield disks, wanted, list(blocks)
                 continue
             by_copies: dict[int, list[Multihash]] = collections.defaultdict(list)
             for block in blocks:
                 by_copies[exceptions.get(block, wanted)].append(block)
-            yield from ((disks, count and self.wanted_copies(shard, count), it) for count, it in by_copies.items())
+            yield from ((disks, count and self._capped(count), it) for count, it in by_copies.items())
 
     def _by_holders(self, shard: int, only_target: Disk | None) -> dict[tuple[Disk, ...], Collection[Multihash]]:
         """Group a shard's blocks by the disks that have them. The result is empty if only `only_target` has any."""
@@ -114,17 +137,16 @@ class Rebalancer:
             }
         return {disks: group for disks, group in groups.items() if group}
 
-    def move(self, block: Multihash, holders: list[Disk], min_copies: int = 1) -> int:
+    def move(self, move: Move) -> int:
         """Copy a block to the disks where it belongs, and remove it from the others. Return the bytes written."""
-        shard, buffer = shard_of(block), direct_io.new_buffer()
-        wanted = max(min_copies, self.wanted_copies(shard))
+        (block, holders, wanted, _), buffer = move, direct_io.new_buffer()
         tokens = {disk: token for disk in holders if (token := _token(disk, block)) is not None}
         data = self._read(block, holders, buffer)
         if data is None:
             return 0
         targets: list[Disk] = []
         written = 0
-        for disk in self._disks.ranked(shard):
+        for disk in self._candidates(move, tokens):
             if len(targets) < wanted:
                 with contextlib.suppress(*_FAILURES):
                     written += 0 if disk in tokens else self._ensure_copy(disk, block, data, buffer)
@@ -141,7 +163,7 @@ class Rebalancer:
                     self._store.discard_from(disk, block, tokens[disk])
         return written
 
-    def copy(self, block: Multihash, holders: list[Disk], targets: Collection[Disk]) -> int:
+    def copy(self, block: Multihash, holders: Collection[Disk], targets: Collection[Disk]) -> int:
         """Copy a block to those of these disks that take it, and return the bytes written."""
         written, buffer = 0, direct_io.new_buffer()
         if targets and (data := self._read(block, holders, buffer)) is not None:
@@ -150,7 +172,12 @@ class Rebalancer:
                     written += self._ensure_copy(disk, block, data, buffer)
         return written
 
-    def keep_only(self, block: Multihash, holders: list[Disk], targets: Collection[Disk], cutoff_ns: int) -> bool:
+    @staticmethod
+    def is_removable(disk: Disk, block: Multihash, cutoff_ns: int) -> bool:
+        """Return whether `keep_only` would remove this copy."""
+        return not disk.is_writable or (_token(disk, block) or 0) <= cutoff_ns
+
+    def keep_only(self, block: Multihash, holders: Collection[Disk], targets: Collection[Disk], cutoff_ns: int) -> bool:
         """Verify the copies on `targets`, and remove the others. Returns False if some are left.
 
         A copy on a disk in use stays if it was renewed after `cutoff_ns`.
@@ -168,7 +195,7 @@ class Rebalancer:
         self._store.note_move(block)
         return sum(self._store.discard_from(disk, block, token) for disk, token in old.items()) == len(tokens)
 
-    def _read(self, block: Multihash, holders: list[Disk], buffer: memoryview) -> memoryview | None:
+    def _read(self, block: Multihash, holders: Collection[Disk], buffer: memoryview) -> memoryview | None:
         for disk in sorted(holders, key=lambda it: not it.is_readable):
             try:
                 return memoryview(bytes(buffer[: self._store.read_from(disk, block, buffer)]))

@@ -1,7 +1,8 @@
 """Keeps the blocks that one node has of a stripe on different disks.
 
-A *group* is those blocks, in the stripe's order. Each goes to the first disk of its shard's order among those that the
-earlier ones have used least, as `core/stripes/placement.py` does with members.
+A *group* is those blocks, in the stripe's order. Each chooses the first disk of its shard's order among those that the
+earlier ones have used least, as `core/stripes/placement.py` does with members. Only the set of these disks matters
+afterwards: a block that is on one of them stays there.
 """
 
 from __future__ import annotations
@@ -9,7 +10,7 @@ from __future__ import annotations
 import collections
 import contextlib
 import functools
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import NamedTuple
 
 from p2pfs import errors
@@ -19,12 +20,13 @@ from p2pfs.store.blocks.base import check_block
 from p2pfs.store.blocks.disk import DiskStore
 from p2pfs.store.disks.disk import Disk
 from p2pfs.store.disks.disk_queue import DiskStalled
-from p2pfs.store.disks.disk_set import MIN_FREE_BYTES, DiskSet
+from p2pfs.store.disks.disk_set import DiskSet
 from p2pfs.store.disks.multi_store import MultiDiskStore
 from p2pfs.store.disks.rebalance import Rebalancer
 
 LOOKUPS_PER_JOB = 64
 """Few enough that a hard disk finishes them within `disk_timeout`."""
+Holders = Mapping[Multihash, Collection[Disk]]
 
 
 class Placed(NamedTuple):
@@ -40,6 +42,8 @@ class Arranged(NamedTuple):
 
     written_bytes: int
     is_settled: bool
+    surplus: Sequence[Multihash] = ()
+    """A block for each copy that is not needed, and could not be removed yet."""
 
 
 class StripeDisks:
@@ -66,12 +70,18 @@ class StripeDisks:
                     found[block].append(disk.id)
         return [found[block] for block in blocks]
 
-    def put(self, block: Multihash, data: memoryview, earlier: Sequence[Multihash], is_verified: bool) -> Placed:
-        """Store one copy of a block, given the earlier ones of its group. Raises NoSpace, Corrupt, TooBig."""
+    def put(self, block: Multihash, data: memoryview, others: Sequence[Multihash], is_verified: bool) -> Placed:
+        """Store one copy of a block, if possible on no disk that one of the `others` is on or on its way to.
+
+        Raises NoSpace, Corrupt, TooBig.
+        """
         check_block(block, data, is_verified)
         copy, stamp = memoryview(bytes(data)), stamp_ns()  # a stalled job must not read the caller's buffer later
-        reason: object = "see `p2pfs-cli disk ls`"
-        for disk in self._candidates(block, list(self._targets(earlier).values())):
+        reason: object = "every disk is full or unavailable; see `p2pfs-cli disk ls`"
+        taken: list[Disk] = []
+        for other in others:
+            taken += self._write_order(other, taken)[:1]
+        for disk in self._write_order(block, taken):
             try:
                 (result,) = disk.submit(lambda it: it.put_many([(block, copy)], True, mtime_ns=stamp)).result()
             except DiskStalled:
@@ -83,37 +93,38 @@ class StripeDisks:
             reason = result
         raise errors.NoSpace(f"no disk took the block: {reason}")
 
-    def _candidates(self, block: Multihash, taken: list[Disk]) -> list[Disk]:
-        def is_full(disk: Disk) -> bool:
-            return disk.free_bytes < MIN_FREE_BYTES and not (disk.store and block in disk.store.index)
+    def _write_order(self, block: Multihash, taken: list[Disk]) -> list[Disk]:
+        holders = self.holders(block)
+        disks = self._disks.preferred(shard_of(block), holders)
+        return sorted(disks, key=lambda disk: (taken.count(disk), disk not in holders))
 
-        return sorted(self._disks.ranked(shard_of(block)), key=lambda disk: (is_full(disk), taken.count(disk)))
+    def _targets(self, group: Sequence[Multihash], holders: Holders, is_balanced: bool) -> dict[Multihash, Disk]:
+        """Return where the blocks of a group belong. Unless `is_balanced`, only those move that gain safety by it."""
+        held = [block for block in group if holders[block]]
+        in_use = {disk for block in held for disk in holders[block]}
+        is_balanced &= len(held) == len(group)
+        slots: list[Disk] = []
 
-    def _targets(self, group: Sequence[Multihash]) -> dict[Multihash, Disk]:
-        targets: dict[Multihash, Disk] = {}
-        for block in group:
-            if candidates := self._candidates(block, list(targets.values())):
-                targets[block] = candidates[0]
-        if len({*targets.values()}) == len(targets):
-            return targets
-        # Among full disks, a move to a preferred disk can leave another block no disk of its own.
-        return max(targets, self._targets_without_moves(list(targets)), key=lambda it: len({*it.values()}))
+        def load(disk: Disk) -> tuple[int, bool]:
+            return slots.count(disk), not is_balanced and disk not in in_use
 
-    def _targets_without_moves(self, group: Sequence[Multihash]) -> dict[Multihash, Disk]:
-        targets: dict[Multihash, Disk] = {}
-        for block in group:
-            holders = set(self.holders(block)).difference(targets.values())
-            if disk := next((it for it in self._candidates(block, []) if it in holders), None):
-                targets[block] = disk
-        for block in group:
-            if block not in targets and (candidates := self._candidates(block, list(targets.values()))):
-                targets[block] = candidates[0]
-        return targets
+        for block in held:
+            disks = sorted(self._disks.preferred(shard_of(block), in_use), key=load)
+            slots += [it for it in disks if not it.fill.is_full or _can_match([*slots, it], held, holders)][:1]
+        targets = _match(sorted(slots, key=lambda it: not it.fill.is_full), held, holders)
+        rest = collections.Counter(slots) - collections.Counter(targets.values())
+        moves = dict(zip([block for block in held if block not in targets], rest.elements(), strict=False))
+        is_worse = len(set(slots)) < len(_match(list(in_use), held, holders))
+        if is_worse and any(it.fill.is_full for it in self._disks.disks if it.is_writable and it not in slots):
+            moves = {block: next(iter(holders[block])) for block in moves}  # a drain waits for space on that disk
+        return targets | moves
 
     def is_arranged(self, group: Sequence[Multihash], others: Sequence[Multihash]) -> bool:
-        """Return whether each block of a group is on its disk alone, and none of the `others` on a draining disk."""
-        return all(self.holders(block) in ([], [disk]) for block, disk in self._targets(group).items()) and all(
-            disk.is_writable for block in others for disk in self.holders(block)
+        """Return whether each block of a group is on its disk alone, and no block on a draining disk."""
+        holders = {block: self.holders(block) for block in (*group, *others)}
+        targets = self._targets(group, holders, is_balanced=True)
+        return all(holders[block] == [disk] for block, disk in targets.items()) and all(
+            disk.is_writable for disks in holders.values() for disk in disks
         )
 
     def arrange(
@@ -123,29 +134,73 @@ class StripeDisks:
 
         `groups` must include every group of those blocks, and `copies` says on how many disks each is needed as a
         replica. A copy on a disk in use is removed only if it was not renewed since `cutoff_ns`, and no block of
-        the groups is missing: until that is rebuilt, the others may be spread better than on their new disks.
+        the groups is missing. While space is short, no block moves for balance unless its old copy can go at once.
         """
-        keep: dict[Multihash, set[Disk]] = collections.defaultdict(set)
-        for group in groups:
-            for block, disk in self._targets(group).items():
-                keep[block].add(disk)
-        for block, count in copies.items():
-            keep[block].update(self._candidates(block, [])[:count])
-            if not keep[block]:  # it belongs on another node, so it only has to leave a draining disk
-                writable = [disk for disk in self.holders(block) if disk.is_writable]
-                keep[block].update(writable or self._candidates(block, [])[:1])
-        held = {block: holders for block in keep if (holders := self.holders(block))}
-        written = sum(
-            self._rebalancer.copy(block, holders, keep[block].difference(holders)) for block, holders in held.items()
-        )
-        if not all(keep[block] and keep[block].issubset(self.holders(block)) for block in held):
-            return Arranged(written, False)
-        if not all(block in held for group in groups for block in group):
+        holders = {block: self.holders(block) for block in {*copies, *(it for group in groups for it in group)}}
+        if not all(holders[block] for group in groups for block in group):
             cutoff_ns = 0
+        keep = final = self._needed(groups, copies, holders, is_balanced=True)
+        is_removable = functools.partial(self._rebalancer.is_removable, cutoff_ns=cutoff_ns)
+        if self._disks.is_short and not _may_move(final, holders, is_removable):
+            keep = self._needed(groups, copies, holders, is_balanced=False)
+        written = sum(
+            self._rebalancer.copy(block, holders[block], disks.difference(holders[block]))
+            for block, disks in keep.items()
+        )
+        is_copied = all(disks and disks.issubset(self.holders(block)) for block, disks in keep.items())
         removed = [
-            self._rebalancer.keep_only(block, held[block], keep[block], cutoff_ns) for block in copies if block in held
+            self._rebalancer.keep_only(block, holders[block], keep[block], cutoff_ns)
+            for block in copies if is_copied and block in keep
         ]
-        return Arranged(written, all(removed))
+        surplus = [block for block in copies if block in keep for _ in self.holders(block)[len(keep[block]) :]]
+        is_drained = all(disk.is_writable for disks in keep.values() for disk in disks)
+        return Arranged(written, is_copied and all(removed) and keep == final and is_drained, surplus)
+
+    def _needed(
+        self, groups: Sequence[Sequence[Multihash]], copies: Mapping[Multihash, int], holders: Holders,
+        is_balanced: bool,
+    ) -> dict[Multihash, set[Disk]]:
+        """Return the disks that need each of the blocks that this node has."""
+        keep: dict[Multihash, set[Disk]] = {block: set() for block, disks in holders.items() if disks}
+        for group in groups:
+            for block, disk in self._targets(group, holders, is_balanced).items():
+                keep[block].add(disk)
+        for block in keep.keys() & copies.keys():
+            # One that belongs on another node needs one copy, and only has to leave a draining disk.
+            more = [it for it in self._write_order(block, []) if it not in keep[block]]
+            keep[block].update(more[: max(0, max(1, copies[block]) - len(keep[block]))])
+        return keep
+
+
+def _may_move(
+    targets: Mapping[Multihash, set[Disk]], holders: Holders, is_removable: Callable[[Disk, Multihash], bool]
+) -> bool:
+    moving = [block for block, disks in targets.items() if not disks.issubset(holders[block])]
+    return all(is_removable(disk, block) for block in moving for disk in holders[block] if disk not in targets[block])
+
+
+def _can_match(slots: Sequence[Disk], blocks: Sequence[Multihash], holders: Holders) -> bool:
+    """Return whether the slots on full disks can be filled with blocks that are already there."""
+    full = [disk for disk in slots if disk.fill.is_full]
+    return len(_match(full, blocks, holders)) == len(full)
+
+
+def _match(slots: Sequence[Disk], blocks: Sequence[Multihash], holders: Holders) -> dict[Multihash, Disk]:
+    """Give as many slots as possible a block that is on their disk, the first slots first (Kuhn's algorithm)."""
+    slot_of: dict[Multihash, int] = {}
+
+    def fill(slot: int, tried: set[Multihash]) -> bool:
+        for block in blocks:
+            if slots[slot] in holders[block] and block not in tried:
+                tried.add(block)
+                if block not in slot_of or fill(slot_of[block], tried):
+                    slot_of[block] = slot
+                    return True
+        return False
+
+    for slot in range(len(slots)):
+        fill(slot, set())
+    return {block: slots[slot] for block, slot in slot_of.items()}
 
 
 def _lookup(disk: Disk, blocks: Sequence[Multihash], renew: bool) -> list[Multihash]:

@@ -185,7 +185,7 @@ def test_long_store_renews_all_blocks(site: CommitHarness) -> None:
         for peer in site.world.peers.values():
             peer.blocks.pop(site.leaves[0].multihash, None)
         site.world.local.store.delete(site.leaves[0].multihash)
-        ingest._renewal._started -= 3600
+        ingest._renewal.started -= 3600
         with pytest.raises(errors.TooFewNodes, match=f"the first is {site.leaves[0]}"):
             renew_leases(site.services, ingest)
 
@@ -200,7 +200,7 @@ def test_long_store_restores_lost_replicas(site: CommitHarness) -> None:
         assert len(site.holders(degraded)) == 1
         renew_leases(site.services, ingest)
         assert len(site.holders(degraded)) == 1, "it did not take long: nobody looks"
-        ingest._renewal._started -= 3600
+        ingest._renewal.started -= 3600
         renew_leases(site.services, ingest)
         assert len(site.holders(degraded)) == 2
         assert (ingest.min_replicas, ingest.blocks) == (2, 7)

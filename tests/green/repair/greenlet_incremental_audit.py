@@ -195,7 +195,7 @@ def test_damaged_index_is_rebuilt(site: Site, monkeypatch: pytest.MonkeyPatch, d
     site.restart(lambda: DAMAGE[damage](site.path))
     assert site.work()["walks"] == 1
     assert (site.has(*blocks), site.audit.counts.live_blocks) == ([True, True], 2)
-    assert site.audit._live_set.is_indexed
+    assert site.audit.live_set.is_indexed
 
 
 @pytest.mark.parametrize("site", [8], indirect=True)

@@ -61,8 +61,9 @@ class AuditHarness:
             self.world.local, self.world.cluster, self.world.fetcher, self.world.replicator, anti_entropy,
             gc_roots_of(replicated_catalog), lambda: config, self.world.stripe_store(folder),
         )
-        self.live_set = self.audit._live_set
-        self.audit._live_set = cast(Any, self)
+        self.live_set = self.audit.live_set
+        self.audit.live_set = cast(Any, self)
+        self.on_changed = lambda shards: None
         self.queued: list[Pin] = []
         self.is_readable = False
         self.is_damaged = False
@@ -131,7 +132,7 @@ def test_recent_tombstone_retains_blocks_of_unknown_pin(
     monkeypatch.setattr(age_clock, "now_ns", lambda: now_ns)
     site = AuditHarness(tmp_path)
     audit = site.audit
-    audit._live_set = site.live_set
+    audit.live_set = site.live_set
     site.world.local.put(PIN.cid.multihash, memoryview(b""))
     stamp = hlc.stamp_of((now_ns - removed_h * HOUR_NS) // 1_000_000)
     tombstone = PIN._replace(removed=True, stamp=stamp)

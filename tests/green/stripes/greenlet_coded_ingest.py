@@ -25,6 +25,7 @@ from p2pfs.node.repair.mark import Marker
 from p2pfs.node.repair.parity_check import ParityCheck
 from p2pfs.node.stripes import exchange, reader
 from p2pfs.node.stripes.coded_ingest import CodedIngest
+from p2pfs.node.stripes.converting_ingest import ConvertingIngest
 from p2pfs.node.transfer.reader import Reader
 from p2pfs.store.blocks.direct_io import new_buffer
 from p2pfs.store.blocks.live_table import by_block
@@ -40,9 +41,9 @@ class Site(ScriptedCluster):
         super().__init__(size)
         self.stripes = self.stripe_store(folder)
 
-    def ingest(self) -> CodedIngest:
+    def ingest(self, policy: Redundancy = POLICY) -> CodedIngest:
         return CodedIngest(
-            self.stripes, POLICY, 2, True, local=self.local, replicator=self.replicator, buffers=self.buffers,
+            self.stripes, policy, 2, True, local=self.local, replicator=self.replicator, buffers=self.buffers,
             profile=profile(), replicas=3, quorum=lambda: 2, renew_s=lambda: 600.0,
         )
 
@@ -168,6 +169,56 @@ def test_leaves_get_replicas_if_their_stripe_is_not_durable(site: Site) -> None:
     site.peers["n5"].refuses = errors.Unreachable("down")
     with pytest.raises(errors.TooFewNodes):
         site.store(new_leaves(4, seed=1))
+
+
+def test_a_stripe_that_meets_a_full_member_and_no_spare_is_given_up_for_replicas(tmp_path: Path) -> None:
+    with closing(Site(tmp_path, 6)) as site:
+        site.peers["n2"].refuses = errors.NoSpace("full")
+        leaves, discarded = new_leaves(12), []
+        site.replicator.roll_back = lambda written: discarded.extend(itertools.chain(*written.values()))
+        assert str(site.store(leaves).coding) == "4+2,pending"
+        assert discarded and not {cid for cid, _ in discarded} & set(map(cid_of, leaves))
+        assert all(len(site.holders(cid_of(it).multihash)) >= 3 for it in leaves)
+
+
+def convert(site: Site, leaves: list[bytes], budget_bytes: int, old: list[Stripe]) -> ConvertingIngest:
+    ingest = ConvertingIngest(
+        site.stripes, POLICY, budget_bytes, lambda: old, lambda size: None, local=site.local,
+        replicator=site.replicator, buffers=site.buffers, profile=profile(), replicas=3, quorum=lambda: 2,
+        renew_s=lambda: 600.0,
+    )
+    with closing(ingest):
+        for data in leaves:
+            ingest.add_stored_leaf(cid_of(data))
+        ingest.renew(lambda cid: None)
+    return ingest
+
+
+def test_a_conversion_stops_at_its_budget_and_keeps_the_old_stripes_of_the_rest(site: Site) -> None:
+    leaves = new_leaves(12)
+    with closing(site.ingest(Redundancy(2, 1))) as ingest:
+        for data in leaves:
+            ingest.add_block(cid_of(data), memoryview(data))
+        ingest.renew(lambda cid: None)
+    stripes, sizes = site.stripes_of(ingest), []
+    while not sizes or ingest.is_pending:
+        stripes = site.stripes_of(ingest := convert(site, leaves, 1, stripes))
+        sizes.append(sum(it.needed for it in stripes if it.policy == POLICY))
+        assert {leaf for it in stripes for leaf in it.leaves} == {cid_of(it).multihash for it in leaves}
+        assert not any(ingest.leaves.issuperset(it.leaves) for it in stripes if it.policy != POLICY)
+    assert sizes == [4, 8, 12]
+    assert all(len(site.holders(cid_of(it).multihash)) <= 2 for it in leaves)
+
+
+def test_a_conversion_lists_no_stripe_without_its_parity_however_many_replicas_the_leaves_have(site: Site) -> None:
+    leaves = new_leaves(4)
+    (stripe,) = site.stripes_of(site.store(leaves))
+    site.local.store.delete(stripe.blocks[-1])
+    for peer in site.peers.values():
+        peer.blocks |= {cid_of(it).multihash: it for it in leaves}
+        peer.blocks.pop(stripe.blocks[-1], None)
+    stripes = site.stripes_of(convert(site, leaves, 1 << 30, []))
+    assert stripes and all(site.holders(block) for it in stripes for block in it.blocks)
 
 
 def test_too_few_members_get_replicas_and_a_pending_conversion(tmp_path: Path) -> None:

@@ -16,7 +16,7 @@ from p2pfs.core.redundancy import Coding, Redundancy
 from p2pfs.core.repair.audit_schedule import AuditWork
 from p2pfs.core.stripes import stripe_map
 from p2pfs.core.stripes.stripe import Stripe
-from p2pfs.node.repair.stripe_surplus import StripeSurplus
+from p2pfs.node.repair.store_horizon import StoreHorizon
 from p2pfs.store import age_clock
 from tests.green.repair.greenlet_incremental_audit import Site
 
@@ -25,7 +25,7 @@ POLICY = Redundancy(2, 1)
 
 @pytest.fixture
 def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
-    monkeypatch.setattr(StripeSurplus, "_cutoff_ns", lambda _: 2**63)  # every lease has expired
+    monkeypatch.setattr(StoreHorizon, "cutoff_ns", lambda _: 2**63)  # every lease has expired
     site = Site(tmp_path, 3)
     site.audit.stripes._stripes.loader.has_seen_parity = True
     with closing(site.world):

@@ -6,7 +6,7 @@ import pytest
 
 from p2pfs import errors
 from p2pfs.core.disk_health import DiskCopies, copy_problems, disk_problems, shared_devices, space_problems
-from p2pfs.core.disk_replicas import replicas_on_disks, usable_on_disks
+from p2pfs.core.disk_replicas import replicas_on_disks
 from p2pfs.core.disk_report import MAX_DISKS, NO_WRITABLE_DISK, DiskReport, disks_from_wire
 from p2pfs.core.duplicate_members import duplicate_problems
 from p2pfs.core.health import DownMember, evaluate
@@ -32,11 +32,9 @@ def test_the_disks_of_a_silent_member_do_not_count() -> None:
     assert shortage and shortage.available == 2 and not shortage.has_takeover
 
 
-@pytest.mark.parametrize(("free", "replicas", "nodes", "fits"), [
-    ([60, 60, 60], 2, 1, 90), ([900, 10, 20], 2, 1, 30), ([60, 60], 3, 2, 80), ([60], 3, 2, 60), ([], 3, 2, 0),
-])
-def test_usable_space(free: list[int], replicas: int, nodes: int, fits: int) -> None:
-    assert usable_on_disks(free, replicas, nodes) == fits
+def test_full_disks_hold_no_new_replica() -> None:
+    (member,) = members(4)
+    assert [replicas_on_disks([member._replace(full_disks=tuple("abcd"[:it]))], (), 3) for it in (1, 2, 4)] == [3, 2, 0]
 
 
 def test_only_disks_that_do_not_work_are_problems() -> None:

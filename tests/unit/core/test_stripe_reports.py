@@ -1,27 +1,11 @@
-"""What is reported about stripes: the room for them, the time to repair them, and the words."""
+"""What is reported about stripes: the time to repair them, and the words."""
 
 from __future__ import annotations
-
-import pytest
 
 from p2pfs.core import dashboard_stats
 from p2pfs.core.dashboard_stats import stripe_shard_state
 from p2pfs.core.health import DownMember
-from p2pfs.core.redundancy import Redundancy
 from p2pfs.core.stripes.figures import StripeFigures, repair_time_s, stripe_problems
-from p2pfs.core.stripes.room import usable_with_parity
-
-
-@pytest.mark.parametrize(("nodes", "max_per_node", "fits"), [
-    ([[100] * 6], 6, 400),
-    ([[100]] * 5, 2, 0),
-    ([[100]] * 5 + [[1000]], 2, 400),  # a disk holds one block of a stripe, however large it is
-    ([[100] * 2, [100] * 2, [100] * 8], 2, 400),
-    ([[100] * 2, [100] * 2, [100] * 8], 6, 800),
-    ([], 2, 0),
-])
-def test_room_for_stripes(nodes: list[list[int]], max_per_node: int, fits: int) -> None:
-    assert usable_with_parity(nodes, Redundancy(4, 2), max_per_node) == fits
 
 
 def test_repair_takes_as_long_as_the_busiest_node_reads() -> None:

@@ -8,7 +8,7 @@ from p2pfs.core.redundancy import Redundancy
 from p2pfs.core.stripes.decisions import assess, may_drop
 from p2pfs.core.stripes.placement import Topology, place
 from p2pfs.core.stripes.survival import Location, Survival
-from tests.unit.core.stripes.layouts import LAYOUTS, stripe_of, topology_of
+from tests.unit.core.stripes.layouts import LAYOUTS, hosts_with, stripe_of, topology_of
 
 STRIPE = stripe_of(Redundancy(4, 2), 0)
 EIGHT = topology_of(LAYOUTS["8 nodes"])
@@ -26,7 +26,7 @@ def changed(id: str, **fields: bool) -> Topology:
 
 def test_a_stripe_in_place_needs_nothing() -> None:
     assessment = assess(EIGHT, STRIPE, on(*MEMBERS))
-    assert assessment == (MEMBERS, Survival(2, 2, 2), Survival(2, 2, 2), [], [])
+    assert assessment == (MEMBERS, Survival(2, 2, 2), Survival(2, 2, 2), [], [], False)
     assert may_drop(EIGHT, STRIPE, assessment, on(*MEMBERS))
 
 
@@ -67,3 +67,41 @@ def test_a_copy_stays_while_the_members_have_two_blocks_on_one_disk() -> None:
 def test_nothing_is_dropped_while_all_members_drain() -> None:
     topology = topology_of(EIGHT.hosts.values(), out=EIGHT.hosts)
     assert not may_drop(topology, STRIPE, assess(topology, STRIPE, on(*MEMBERS)), on(*MEMBERS))
+
+
+def spread(members: list[str]) -> list[set[Location]]:
+    return [{Location(id, str(members[:position].count(id)))} for position, id in enumerate(members)]
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_a_full_disk_keeps_its_block_and_is_no_place_for_another(seed: int) -> None:
+    stripe, roomy = stripe_of(Redundancy(4, 2), seed), topology_of(LAYOUTS["4 x 2 disks"])
+    members = place(roomy, stripe)
+    id = max(members, key=members.count)
+    topology = roomy._replace(hosts={**roomy.hosts, id: roomy.hosts[id]._replace(full_disks=frozenset("1"))})
+    locations = spread(members)
+    assert assess(topology, stripe, locations)[:4] == (members, (2, 1, 1), (2, 1, 1), [])
+
+    position = locations.index({Location(id, "1")})
+    for copies in (set(), {Location(id, "0")}):  # lost, or beside the other block
+        locations[position] = copies
+        moved = assess(topology, stripe, locations)
+        assert moved.members.count(id) == 1 and moved.planned.disks == 2 and len(moved.transfers) == 1
+        assert assess(topology, stripe, spread(moved.members)).members == moved.members
+
+
+@pytest.mark.parametrize(("disks", "lost", "is_rebuilt"), [(6, 1, True), (5, 1, False), (4, 2, True)])
+def test_half_full_disks_take_only_rebuilt_blocks_that_add_safety(disks: int, lost: int, is_rebuilt: bool) -> None:
+    topology, locations = topology_of(hosts_with([disks])), [*spread(["n0"] * (6 - lost)), *[set()] * lost]
+    assert len(assess(topology, STRIPE, locations).transfers) == lost
+    assessment = assess(topology, STRIPE, locations, half_full={"n0"})
+    assert (len(assessment.transfers), assessment.lacks_space) == (lost * is_rebuilt, not is_rebuilt)
+
+
+@pytest.mark.parametrize("is_back", [False, True])
+def test_replicas_that_survive_a_node_stay_while_a_member_is_away(is_back: bool) -> None:
+    *up, away = hosts_with([3, 3, 3])
+    topology = topology_of([*up, away._replace(is_reachable=is_back)], out=[away.id])
+    in_place = spread(place(topology, STRIPE))
+    replicated = [copies | {Location(it.id, "9") for it in up} for copies in in_place]
+    assert may_drop(topology, STRIPE, assess(topology, STRIPE, replicated), in_place) == is_back

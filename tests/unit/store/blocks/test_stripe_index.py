@@ -9,7 +9,6 @@ import pytest
 from p2pfs.core.ipld.multihash import SHA2_256, multihash, shard_of
 from p2pfs.core.redundancy import Redundancy
 from p2pfs.core.stripes.stripe import Stripe
-from p2pfs.store.blocks import stripe_index
 from p2pfs.store.blocks.stripe_index import StripeIndex, StripeIndexLost
 
 A, B, C, D, E, OLD_MAP, NEW_MAP = (multihash(SHA2_256, bytes([number])) for number in range(7))
@@ -29,16 +28,6 @@ def test_a_stripe_stays_while_any_map_lists_it(tmp_path: Path) -> None:
     assert index.containing(A) == index.stripes(SHARED.shard) == [(SHARED, True)]
     assert index.striped_blocks(shard_of(D)) == set()
     assert index.sync_maps(shard_of(OLD_MAP), {OLD_MAP: True}) == ([OLD_MAP], set())
-
-
-def test_a_placed_block_counts_as_striped_until_it_expires(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    index = StripeIndex(tmp_path / "index")
-    index.note_placed(A)
-    index.expire_placed()
-    assert index.striped_blocks(shard_of(A)) == {A}
-    monkeypatch.setattr(stripe_index, "UNPINNED_S", -1.0)
-    index.expire_placed()
-    assert index.striped_blocks(shard_of(A)) == set()
 
 
 @pytest.mark.parametrize("is_damaged", [False, True])

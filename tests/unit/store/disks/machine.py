@@ -3,6 +3,7 @@
 import itertools
 from pathlib import Path
 
+from p2pfs.core.fill_level import Fill
 from p2pfs.core.ipld.multihash import SHA2_256, multihash, shard_of
 from p2pfs.core.protocol.wire import MAX_BLOCK
 from p2pfs.store.blocks.disk import DiskStore
@@ -50,9 +51,9 @@ class Machine:
     def rebalance(self, blocks) -> int:
         """Return the number of blocks that were moved or copied."""
         rebalancer = Rebalancer(self.disks, self.store)
-        moves = [move for shard in {*map(shard_of, blocks)} for move in rebalancer.plan(shard).moves.items()]
+        moves = [move for shard in {*map(shard_of, blocks)} for move in rebalancer.plan(shard).moves]
         for move in moves:
-            rebalancer.move(*move)
+            rebalancer.move(move)
         rebalancer.mark_drained()
         return len(moves)
 
@@ -74,6 +75,13 @@ class Machine:
         aside = path.rename(path.with_name(f"pulled-{next(_NUMBERS)}"))
         path.mkdir()
         return aside
+
+    def set_fill(self, monkeypatch, fills: dict[Disk, tuple[int, int]]) -> None:
+        """Make disks report this many MiB as used and free. The others are empty."""
+        def fill(disk: Disk) -> Fill:
+            return Fill(*(it << 20 for it in fills.get(disk, (0, 1000))))
+
+        monkeypatch.setattr(Disk, "fill", property(fill))
 
     def states(self) -> list[str]:
         return [row.state for row in self.disks.statuses()]

@@ -117,3 +117,34 @@ def test_a_listing_finds_blocks_that_the_index_lacks_and_those_in_new_directorie
     assert machine.store.in_disk_order(shard_of(block)) == [block]
     (new,) = machine.put(1, first=1)
     assert machine.store.in_disk_order(shard_of(new)) == [new]
+
+
+def test_a_block_that_no_pin_needs_gets_no_further_copy_and_loses_none(start):
+    machine = start(3, copies=2)
+    machine.disks.replicated = lambda shard, blocks: []
+    (short,), (surplus,) = machine.put(1), machine.put(1, first=1)
+    machine.files(short)[0].unlink()
+    machine.store.has(short)
+    machine.store.put(surplus, memoryview(machine.read(surplus)), copies=3)
+    assert machine.rebalance([short, surplus]) == 0
+    plan = Rebalancer(machine.disks, machine.store).plan(shard_of(short))
+    assert (plan.short_blocks, plan.has_unpinned) == (0, True)
+    machine.disks.replicated = lambda shard, blocks: blocks
+    machine.rebalance([short, surplus])
+    assert len(machine.files(short)) == len(machine.files(surplus)) == 2
+
+
+def test_a_block_that_no_pin_needs_still_leaves_a_draining_disk(draining):
+    machine, block, disk = draining
+    machine.disks.replicated = lambda shard, blocks: []
+    machine.rebalance([block])
+    assert [str(path.parents[2]) != disk.path for path in machine.files(block)] == [True]
+
+
+def test_replicas_make_room_on_a_nearly_full_disk_and_do_not_come_back_at_once(start, monkeypatch):
+    machine = start(2)
+    (block,) = machine.put(1)
+    small = machine.disk(machine.files(block)[0].parents[2])
+    for free, moves in ((12, 0), (11, 1), (13, 0), (30, 1)):
+        machine.set_fill(monkeypatch, {small: (100 - free, free)})
+        assert machine.rebalance([block]) == moves, free

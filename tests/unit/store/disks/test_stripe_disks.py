@@ -1,7 +1,11 @@
 """Moving a stripe's blocks between the disks of one node never puts more of them at risk."""
 
+import random
+
+import pytest
+
+from p2pfs import errors
 from p2pfs.core.ipld.multihash import SHA2_256, multihash, shard_of
-from p2pfs.store.disks import stripe_disks
 from p2pfs.store.disks.stripe_disks import StripeDisks
 
 NOW_NS = 2**63
@@ -27,17 +31,17 @@ def test_blocks_on_one_disk_are_spread(start):
         write(best, block, data)
     disks = StripeDisks(machine.disks, machine.store)
     assert disks.arrange([list(blocks)], dict.fromkeys(blocks, 0), NOW_NS).is_settled
-    assert [disks.holders(block) for block in blocks] == [[best], [other]]
+    assert {tuple(disks.holders(block)) for block in blocks} == {(best,), (other,)}
 
 
-def test_no_copy_is_removed_while_a_block_of_the_group_is_missing(start):
+def test_nothing_moves_while_a_block_of_the_group_is_missing(start):
     machine = start(2)
     (best, _), blocks = two_blocks_that_prefer_one_disk(machine)
     missing, present = blocks
     write(best, present, blocks[present])
     disks = StripeDisks(machine.disks, machine.store)
-    assert not disks.arrange([[missing, present]], {present: 0}, NOW_NS).is_settled
-    assert best in disks.holders(present)
+    assert disks.arrange([[missing, present]], {present: 0}, NOW_NS).written_bytes == 0
+    assert disks.holders(present) == [best]
 
 
 def test_a_block_does_not_join_another_that_has_no_other_disk_with_space(start, monkeypatch):
@@ -45,8 +49,98 @@ def test_a_block_does_not_join_another_that_has_no_other_disk_with_space(start, 
     (best, full), blocks = two_blocks_that_prefer_one_disk(machine)
     for disk, (block, data) in zip((full, best), blocks.items(), strict=True):
         write(disk, block, data)
-    free_bytes = {best: stripe_disks.MIN_FREE_BYTES}
-    monkeypatch.setattr(type(full), "free_bytes", property(lambda disk: free_bytes.get(disk, 0)), raising=False)
+    machine.set_fill(monkeypatch, {full: (100, 0)})
     disks = StripeDisks(machine.disks, machine.store)
     assert disks.arrange([list(blocks)], dict.fromkeys(blocks, 0), NOW_NS).is_settled
     assert [disks.holders(block) for block in blocks] == [[full], [best]]
+
+
+def put_group(disks, seed, count):
+    blocks = {multihash(SHA2_256, data := b"%d %d" % (seed, number)): data for number in range(count)}
+    for number, (block, data) in enumerate(blocks.items()):
+        disks.put(block, memoryview(data), list(blocks)[:number], is_verified=True)
+    return blocks
+
+
+def arrange(disks, blocks, cutoff_ns=NOW_NS):
+    return disks.arrange([list(blocks)], dict.fromkeys(blocks, 0), cutoff_ns)
+
+
+def test_a_full_disk_gets_no_block(start, monkeypatch):
+    machine = start(2)
+    disks, (full, other) = StripeDisks(machine.disks, machine.store), machine.disks.disks[1:]
+    machine.set_fill(monkeypatch, {full: (100, 1)})
+    assert [disks.holders(it) for it in put_group(disks, 0, 2)] == [[other], [other]]
+    machine.set_fill(monkeypatch, {full: (100, 1), other: (100, 1)})
+    with pytest.raises(errors.NoSpace, match="full"):
+        put_group(disks, 1, 1)
+
+
+def test_a_lost_block_is_rebuilt_on_the_spare_disk_and_no_other_moves(start):
+    machine = start(5)
+    disks = StripeDisks(machine.disks, machine.store)
+    groups = [put_group(disks, seed, 4) for seed in range(10)]
+    machine.pull(machine.paths[0])
+    machine.check()
+    for blocks in groups:
+        for block in [it for it in blocks if not disks.holders(it)]:
+            disks.put(block, memoryview(blocks[block]), [it for it in blocks if it != block], is_verified=True)
+        assert len({disk for it in blocks for disk in disks.holders(it)}) == 4
+        assert disks.is_arranged(list(blocks), [])
+
+
+def test_a_new_disk_takes_at_most_one_block_of_a_stripe_and_nothing_else_moves(start):
+    machine = start(4)
+    disks = StripeDisks(machine.disks, machine.store)
+    groups = [put_group(disks, seed, 4) for seed in range(10)]
+    machine.paths.append(new := machine.data_dir.parent / "new")
+    new.mkdir()
+    machine.reload()
+    written = sum(arrange(disks, it).written_bytes for it in groups)
+    assert written == sum(it.stat().st_size for it in new.glob("blocks/*/*")) > 0
+    assert all(disks.is_arranged(list(it), []) for it in groups)
+
+
+def test_while_space_is_short_a_block_moves_for_balance_only_if_its_old_copy_can_go(start, monkeypatch):
+    machine = start(3)
+    disks = StripeDisks(machine.disks, machine.store)
+    blocks = put_group(disks, 0, 2)
+    (crowded,) = disks.holders(first := next(iter(blocks)))
+    machine.set_fill(monkeypatch, {crowded: (95, 5)})
+    assert arrange(disks, blocks, cutoff_ns=1) == (0, False, [])
+    assert arrange(disks, blocks).is_settled
+    assert crowded not in disks.holders(first)
+
+
+def test_a_drain_waits_for_space_rather_than_put_two_blocks_on_one_disk(start, monkeypatch):
+    machine = start(3)
+    disks = StripeDisks(machine.disks, machine.store)
+    blocks = put_group(disks, 0, 2)
+    before = [disks.holders(it) for it in blocks]
+    (spare,) = set(machine.disks.disks[1:]).difference(*before)
+    machine.set_fill(monkeypatch, {spare: (100, 0)})
+    machine.disks.drain(before[0][0].path)
+    assert not arrange(disks, blocks).is_settled
+    assert [disks.holders(it) for it in blocks] == before
+    machine.set_fill(monkeypatch, {})
+    assert arrange(disks, blocks).is_settled
+    assert [disks.holders(it) for it in blocks] == [[spare], before[1]]
+
+
+def test_from_any_state_blocks_settle_on_no_fewer_disks(start, monkeypatch):
+    machine = start(5)
+    disks, all_disks = StripeDisks(machine.disks, machine.store), machine.disks.disks[1:]
+    for seed in range(40):
+        rng = random.Random(seed)
+        blocks = {multihash(SHA2_256, data := b"%d %d" % (seed, number)): data for number in range(rng.randint(2, 6))}
+        for block, data in blocks.items():
+            for disk in rng.sample(all_disks, rng.choice([1, 1, 2])):
+                write(disk, block, data)
+        machine.set_fill(monkeypatch, fills := {it: (100, rng.choice([0, 0, 3, 8, 100])) for it in all_disks})
+        before = {block: disks.holders(block) for block in blocks}
+        # A disk that has got a block is a better place for a second one than it was, so one more round may follow.
+        assert [arrange(disks, blocks) for _ in range(3)][-1] == (0, True, []), seed
+        after = {block: disk for block in blocks for disk in disks.holders(block)}
+        assert all(len(disks.holders(it)) == 1 and (fills[after[it]][1] or after[it] in before[it]) for it in blocks)
+        with_space = sum(free > 0 for _, free in fills.values())
+        assert len({*after.values()}) >= max(min(len(blocks), with_space), len({it[0] for it in before.values()})), seed

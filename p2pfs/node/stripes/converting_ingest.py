@@ -1,0 +1,73 @@
+"""Puts stored content into stripes, as much of it as a budget of space allows."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Any
+
+from p2pfs.core.ipld.cid import CID
+from p2pfs.core.ipld.multihash import Multihash
+from p2pfs.core.redundancy import Redundancy
+from p2pfs.core.stripes.placement import Topology
+from p2pfs.core.stripes.stripe import Stripe
+from p2pfs.core.stripes.survival import Locations
+from p2pfs.node.stripes.coded_ingest import CodedIngest
+from p2pfs.node.stripes.stripe_store import StripeStore
+
+
+class ConvertingIngest(CodedIngest):
+    """Its map lists only complete stripes. A leaf that gets none keeps what protects it now, and gets no replicas."""
+
+    def __init__(
+        self, stripes: StripeStore, policy: Redundancy, budget_bytes: int, old: Callable[[], Iterable[Stripe]],
+        throttle: Callable[[int], None], **ingest: Any,
+    ) -> None:
+        """No stripe is opened after `budget_bytes` of leaves. `old` lists the stripes that the content has so far.
+
+        `throttle` is called with the size of each leaf that is read.
+        """
+        super().__init__(stripes, policy, policy.replicas, True, **ingest)
+        self.budget_bytes = budget_bytes
+        self.leaves: set[Multihash] = set()
+        """The leaves in the stripes of the new policy."""
+        self._old = old
+        self._throttle = throttle
+
+    def add_stored_leaf(self, cid: CID) -> None:
+        """See `Ingest.add_stored_leaf`. Once a leaf has been left for later, so are the rest."""
+        if not self.is_pending or self._open:
+            super().add_stored_leaf(cid)
+
+    def _read(self, leaf: Multihash) -> memoryview:
+        data = super()._read(leaf)
+        self._throttle(len(data))
+        return data
+
+    def _may_open(self, topology: Topology, size: int) -> bool:
+        if self.budget_bytes <= 0 or not super()._may_open(topology, size):
+            return False
+        self.budget_bytes -= size * self._policy.data
+        return True
+
+    def _is_durable(self, topology: Topology, stripe: Stripe, locations: Locations) -> bool:
+        # The old replicas of its leaves would make up for missing parity.
+        return all(locations) and super()._is_durable(topology, stripe, locations)
+
+    def _accepts_weak(self, has_space: bool) -> bool:
+        return False
+
+    def _postpone(self, leaf: Multihash, data: memoryview | None = None) -> None:
+        self.is_pending = True
+
+    def _add_stripe(self, stripe: Stripe) -> None:
+        self.leaves.update(stripe.leaves)
+        super()._add_stripe(stripe)
+
+    def _finish_map(self) -> None:
+        for stripe in self._old() if self.is_pending else ():
+            if not self.leaves.issuperset(stripe.leaves):
+                super()._add_stripe(stripe)
+        super()._finish_map()
+
+    def _replicate_weak_stripes(self) -> None:
+        """Do nothing: the conversion confirms every new stripe."""
