@@ -95,6 +95,7 @@ def may_drop(topology: Topology, stripe: Stripe, assessment: Assessment, confirm
 
     `confirmed` are the copies that those members renewed after the caller had read the age token of its own. They
     must survive as much as the stripe does now, or as it would if no member were full: substitutes may share a member.
+    While a member is away, neither says what the stripe would survive with it, so they must be safe by themselves.
     """
     if not assessment.members:
         return False
@@ -103,7 +104,7 @@ def may_drop(topology: Topology, stripe: Stripe, assessment: Assessment, confirm
         for copies, member in zip(confirmed, assessment.members, strict=True)
     ]
     planned = planned_survival(topology, stripe.policy, place(topology, stripe))
-    if not all(it.is_reachable for it in topology.hosts.values()):  # without them, the placement may ask for too little
-        planned = planned._replace(nodes=max(1, planned.nodes))
     required = weakest([planned, assessment.survival])
+    if not all(it.is_reachable for it in topology.hosts.values()):
+        required = planned._replace(disks=stripe.policy.parity, nodes=max(1, planned.nodes))
     return all(in_place) and survival_of(topology, stripe.policy, in_place).covers(required)

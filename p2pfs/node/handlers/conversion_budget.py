@@ -6,6 +6,7 @@ import time
 
 from p2pfs.core.capacity import usable_bytes
 from p2pfs.core.redundancy import Redundancy
+from p2pfs.core.repair.audit_schedule import SHORT_WALK_S
 from p2pfs.node.handlers.health import node_health, query_health
 from p2pfs.node.handlers.services import Services
 from p2pfs.node.handlers.space_status import coded_layout, node_spaces
@@ -15,7 +16,7 @@ MAX_WAIT_S = 1800.0
 
 
 class ConversionBudget:
-    """Grants half of the space that was free when the last surplus copy had gone. The members share it equally."""
+    """Grants half of the space that was free when the last surplus copy had gone, to all coordinators together."""
 
     def __init__(self, services: Services) -> None:
         self._services = services
@@ -49,4 +50,7 @@ class ConversionBudget:
             self._reserved[policy] = fits // 2, now
         left = fits - self._reserved[policy][0]
         # A round that adds little would renew the surplus copies, and so keep them from being dropped.
-        return 0 if is_freeing and left < fits // 4 else max(1, left // len(reports))
+        if is_freeing and left < fits // 4:
+            services.audit.count_removals(SHORT_WALK_S)  # only a walk finds the replicas that are no longer needed
+            return 0
+        return max(1, left // min(len(reports), max(1, services.conversions.backlog.records)))

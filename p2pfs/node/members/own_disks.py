@@ -11,8 +11,6 @@ def current_members(cluster: Cluster, disks: DiskSet) -> list[Member]:
     """Return all members, sorted by name. This takes no I/O."""
     if not disks.is_used:
         return cluster.members()
-    me, (working, full) = cluster.membership.me, disks.working()
-    me = me._replace(disks=working, full_disks=full)
-    if me.is_full:  # it may have space again
-        me = me._replace(free_bytes=sum(it.fill.free for it in disks.disks if it.is_writable))
+    (working, full), fill = disks.working(), disks.fill()
+    me = cluster.membership.me._replace(disks=working, full_disks=full, used_bytes=fill.used, free_bytes=fill.free)
     return [me if it.id == me.id else it for it in cluster.members()]

@@ -335,11 +335,7 @@ class Audit:
 
     def _free_space(self) -> float:
         """While space is short, do not let surplus copies of the blocks of stripes wait longer than they must."""
-        if not self._maps.has_seen_parity or not self.stripes.is_short_of_space:
-            return FREE_SPACE_S
-        if self._schedule.hurry_removals(time.monotonic(), FREE_SPACE_S / 2):  # a conversion ends with one
-            self._wake.set()
-        if self.stripes.waits_for_stores:
+        if self.stripes.waits_for_stores and self.stripes.is_short_of_space:
             if not self._horizon.advance():
                 return RETRY_S
             self.stripes.recheck_soon()

@@ -64,7 +64,8 @@ class StripeExchange:
 
     def half_full(self) -> set[str]:
         """Return the ids of the members whose blocks take more than half of their space."""
-        return {it.id for it in self.cluster.members() if it.used_bytes and not it.fill.is_half_empty}
+        members = current_members(self.cluster, self.here.disks)
+        return {it.id for it in members if it.used_bytes and not it.fill.is_half_empty}
 
     def _host(self, member: Member) -> Host:
         return Host(

@@ -11,6 +11,7 @@ from collections.abc import Callable, Collection, Container, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from p2pfs import errors
+from p2pfs.core.fill_level import Fill
 from p2pfs.core.ipld.multihash import Multihash
 from p2pfs.core.placement import Candidate, Placement
 from p2pfs.store import layout
@@ -205,6 +206,12 @@ class DiskSet:
         """Return how many disks accept blocks, and the ids of the full ones. A node with only `data_dir` has none."""
         disks = [disk for disk in self.disks if disk.is_writable] if self.is_used else []
         return len(disks), tuple(disk.id for disk in disks if disk.fill.is_full)
+
+    def fill(self) -> Fill:
+        """Return how full the disks that accept blocks are together. Directories on one device share its space."""
+        fills = [(disk.device, disk.fill) for disk in self.disks if disk.is_writable]
+        free = [it.free for _, it in fills] if self.has_max_size else {device: it.free for device, it in fills}.values()
+        return Fill(sum(it.used for _, it in fills), sum(free))
 
     def active_count(self) -> int:
         """Return the number of disks that should hold blocks, including those that are failed or missing."""

@@ -99,9 +99,8 @@ def test_half_full_disks_take_only_rebuilt_blocks_that_add_safety(disks: int, lo
 
 
 @pytest.mark.parametrize("is_back", [False, True])
-def test_replicas_that_survive_a_node_stay_while_a_member_is_away(is_back: bool) -> None:
+def test_no_copy_goes_while_the_stripe_is_weak_without_a_member_that_is_away(is_back: bool) -> None:
     *up, away = hosts_with([3, 3, 3])
     topology = topology_of([*up, away._replace(is_reachable=is_back)], out=[away.id])
     in_place = spread(place(topology, STRIPE))
-    replicated = [copies | {Location(it.id, "9") for it in up} for copies in in_place]
-    assert may_drop(topology, STRIPE, assess(topology, STRIPE, replicated), in_place) == is_back
+    assert may_drop(topology, STRIPE, assess(topology, STRIPE, in_place), in_place) == is_back
