@@ -95,7 +95,7 @@ def may_drop(topology: Topology, stripe: Stripe, assessment: Assessment, confirm
 
     `confirmed` are the copies that those members renewed after the caller had read the age token of its own. They
     must survive as much as the stripe does now, or as it would if no member were full: substitutes may share a member.
-    While a member is away, neither says what the stripe would survive with it, so they must be safe by themselves.
+    While a member is away, neither says what the stripe would survive with it, so they must also survive a node.
     """
     if not assessment.members:
         return False
@@ -106,5 +106,5 @@ def may_drop(topology: Topology, stripe: Stripe, assessment: Assessment, confirm
     planned = planned_survival(topology, stripe.policy, place(topology, stripe))
     required = weakest([planned, assessment.survival])
     if not all(it.is_reachable for it in topology.hosts.values()):
-        required = planned._replace(disks=stripe.policy.parity, nodes=max(1, planned.nodes))
+        required = required._replace(nodes=max(1, required.nodes))
     return all(in_place) and survival_of(topology, stripe.policy, in_place).covers(required)

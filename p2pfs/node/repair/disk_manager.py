@@ -85,7 +85,7 @@ class DiskManager:
         """Start the workers."""
         self._refresh_members()
         self.disks.copies, self.disks.exceptions = self._copies, self._exceptions
-        self.disks.replicated = self._audit.live_set.replicated
+        self.disks.replicated = self._replicated
         self._audit.live_set.on_changed = self._repinned.update
         self._stripes.loader.on_replicas_changed = self._replan
         self._group.loop("check", self._check)
@@ -139,6 +139,12 @@ class DiskManager:
         if not self._stripes.loader.is_loaded:
             raise StripeIndexLost("the stripes are being indexed")
         return copies
+
+    def _replicated(self, shard: int, blocks: Collection[Multihash]) -> list[Multihash]:
+        """See `DiskSet.replicated`. With parity, a block waits until `_exceptions` knows how many copies it needs."""
+        known = self._stripes.here.index.replicas(shard)
+        live = self._audit.live_set.find(shard, blocks)
+        return [it.block for it in live if it.replicas and (not it.fallback or it.block in known)]
 
     def _replan(self, shards: Collection[int]) -> None:
         if isinstance(store := self._local.store, MultiDiskStore):

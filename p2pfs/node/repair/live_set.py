@@ -108,12 +108,12 @@ class LiveSet:
         """Whether the catalog or the ledger was replaced since the walk, so that pins may have arrived unnoticed."""
         return (self._quarantined, self._basis) != (self._replicated_catalog.catalog.quarantined, self._gc_roots.basis)
 
-    def replicated(self, shard: int, blocks: Collection[Multihash]) -> list[Multihash]:
-        """Return those of some blocks that need replicas. Any native thread may call this. Raises OSError."""
+    def find(self, shard: int, blocks: Collection[Multihash]) -> list[LiveBlock]:
+        """Return the records of some blocks of a shard. Any native thread may call this. Raises OSError."""
         if (live_blocks := self.blocks) is None:
             raise LiveIndexLost("the live set is being built")
         live = live_blocks.shard(shard)
-        return [block for block in blocks if block in live and live[block].replicas]
+        return [live[block] for block in blocks if block in live]
 
     def restore(self) -> dict[str, Any] | None:
         """Open the saved live set if it is that of the current pins, and return the state that `save` was given.
