@@ -47,7 +47,7 @@ def _forget(call: Invocation) -> int:
 
 
 def _recover(call: Invocation) -> int:
-    """Read another node's disks. Exits with 1 if a block that the cluster lacks is damaged there."""
+    """Read another node's disks. Exits with 1 if a needed block is damaged there, or may have been left out."""
     def draw(step: DiskRecovery) -> ProgressStep:
         return ProgressStep("recover", step.bytes, None)
 
@@ -61,9 +61,11 @@ def _recover(call: Invocation) -> int:
             f"neither on these disks nor on a member: {plural(result.missing, 'block')}; if there are more disks, run "
             "the command again with all of them. `p2pfs-cli status` says whether parity makes up for it"
         )
-    if not result.checked:
+    if result.incomplete:
+        call.output.finding(f"not all files were checked: {result.incomplete}. Keep the disks, and run this again")
+    elif not result.checked:
         call.output.finding("this cluster has no files; `p2pfs-node restore` brings back the node that had these disks")
-    return int(bool(result.damaged))
+    return int(bool(result.damaged or result.incomplete))
 
 
 def _is_counted(report: DiskReport) -> bool:

@@ -147,6 +147,8 @@ class DiskRecovery(NamedTuple):
     """Those that no member has, and that are damaged on these disks."""
     missing: int
     """Those that are neither on a member nor on these disks."""
+    incomplete: str = ""
+    """Why the disks may have more blocks that the cluster lacks; otherwise empty."""
 
 
 class OnlyHere(NamedTuple):

@@ -8,7 +8,7 @@ from p2pfs import errors
 
 ACTIONS = (
     "run", "wait", "bring-back-node", "bring-back-disk", "add-node", "add-disk", "add-space", "store-again", "inspect",
-    "restart-node", "run-stopped",
+    "restart-node", "run-stopped", "recover-disks",
 )
 CONDITIONS = ("", "gone", "accept-loss")
 KIT_ADVICE = "run `p2pfs-cli recovery-kit FILE` on its machine, and keep the file on another"

@@ -27,7 +27,7 @@ class Owner(NamedTuple):
 def foreign_problems(node: str, owners: Mapping[str, Owner], restore_into: str) -> Iterator[Problem]:
     """Yield a problem for each owner. `owners` is by path.
 
-    `restore_into` is where a node can be restored on this machine, or empty if this node has other members.
+    `restore_into` is where a node can be restored on this machine, or empty if this node has members or seeds.
     """
     for owner in sorted(set(owners.values())):
         paths = sorted(path for path, it in owners.items() if it == owner)
@@ -40,11 +40,13 @@ def foreign_problems(node: str, owners: Mapping[str, Owner], restore_into: str) 
             )
             action = "run-stopped"
         else:
-            command = ("p2pfs-cli", "disk", "recover", *paths)
+            command, them = ("p2pfs-cli", "disk", "recover", *paths), "it" if len(paths) == 1 else "them"
             remedy = (
-                f"`{shlex.join(command)}` there copies the blocks that the cluster lacks; after that, take "
-                f"{'it' if len(paths) == 1 else 'them'} out of [storage] disks"
+                f"`{shlex.join(command)}` there copies the blocks that the cluster lacks; when that succeeds, take "
+                f"{them} out of [storage] disks, and keep {them} until nothing is lost or at risk"
             )
+            if owner.id and not owner.name:
+                remedy += ". Files that this cluster does not list come back only with `p2pfs-node restore`"
             action = "run"
         advice = [Advice(action, node, paths[0], command)] if len(command) <= MAX_ARGUMENTS else []
         yield Problem(

@@ -264,15 +264,20 @@ def _eta_s(
     return min(waits, default=0.0) + totals.below_bytes / max(1, len(counts)) / rate
 
 
+def lost_problem(what: str, absent: Sequence[str]) -> Problem:
+    """Return the problem of lost content. `absent` names the members and disks that may still have it."""
+    bring_back = f"bring back {', '.join(absent)}; " if absent else ""
+    return Problem("lost", (
+        f"{what}; {bring_back}if you have the disks of a dead or forgotten member, read them with `p2pfs-cli disk "
+        "recover PATH...`; failing that, store the affected files again"
+    ), (Advice("recover-disks"), Advice("store-again")))
+
+
 def block_problems(totals: Figures, absent: Sequence[str], unreadable_disks: Sequence[str] = ()) -> Iterable[Problem]:
     """Yield the block problems in the figures. `absent` names the members that are down or did not respond."""
     if totals.lost_blocks:
         lost = _blocks_are(totals.lost_blocks, totals.lost_bytes)
-        if unreadable_disks:
-            remedy = f"bring back {', '.join(unreadable_disks)}; failing that, store the affected files again"
-            yield Problem("lost", f"{lost} on no available disk; {remedy}", (Advice("store-again"),))
-        else:
-            yield Problem("lost", f"{lost} on no member; store the affected files again", (Advice("store-again"),))
+        yield lost_problem(f"{lost} on no {'available disk' if unreadable_disks else 'member'}", unreadable_disks)
     if totals.silent_blocks:
         unavailable = _blocks_are(totals.silent_blocks, totals.silent_bytes)
         remedy = f"; bring back {', '.join(absent)}" if absent else ""

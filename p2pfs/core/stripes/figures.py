@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 
 from p2pfs import errors
 from p2pfs.core.advice import Advice
-from p2pfs.core.health import DownMember, Problem
+from p2pfs.core.health import DownMember, Problem, lost_problem
 from p2pfs.core.stripes.decisions import Assessment
 from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.core.stripes.survival import Survival, weakest
@@ -85,9 +85,7 @@ def stripe_problems(totals: StripeFigures, absent: Sequence[str], unreadable_dis
     """Yield the problems in the figures. `absent` names the members that are down or did not respond."""
     remedy = f"; bring back {', '.join([*absent, *unreadable_disks])}" if absent or unreadable_disks else ""
     if totals.lost:
-        last_resort = f"{remedy}; failing that," if remedy else ";"
-        text = f"{_stripes(totals.lost)} cannot be rebuilt{last_resort} store the affected files again"
-        yield Problem("lost", text, (Advice("store-again"),))
+        yield lost_problem(f"{_stripes(totals.lost)} cannot be rebuilt", [*absent, *unreadable_disks])
     if totals.unreachable:
         yield Problem("at-risk", f"{_stripes(totals.unreachable)} cannot be read at the moment{remedy}")
     advice = (Advice("wait"),)

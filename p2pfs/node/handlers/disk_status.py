@@ -79,7 +79,7 @@ def _owners(services: Services) -> dict[str, Owner]:
 
 def _restore_into(services: Services) -> str:
     """See `foreign_problems`. A node without content gives up its directory."""
-    if services.cluster.size > 1:
+    if services.cluster.size > 1 or services.cluster.has_seeds:
         return ""
     return f"{services.disk_manager.disks.data_dir.path}{'-restored' * bool(services.local.usage().blocks)}"
 

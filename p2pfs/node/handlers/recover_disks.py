@@ -37,27 +37,41 @@ def recover_disks(services: Services, session: Session, line: Line) -> None:
     if not _running.acquire(timeout=0):
         raise errors.Refused("this node is reading other disks already; try again when that has ended")
     try:
-        counts = _run(services, session, paths)
+        result = _run(services, session, paths)
     finally:
         _running.release()
-    session.reply(wire.dump_json(counts))
+    session.reply(wire.dump_json(result))
 
 
-def _run(services: Services, session: Session, paths: list[str]) -> dict[str, int]:
+def _run(services: Services, session: Session, paths: list[str]) -> dict[str, int | str]:
     local, client = services.local, Work()
     counts = dict.fromkeys(("checked", "blocks", "bytes", "damaged", "missing"), 0)
     with report_progress(session, lambda: counts, client.fail):
-        with contextlib.suppress(errors.Unreachable, errors.DeadlinePassed, errors.Unready):
-            services.proposer.refresh()  # without a majority, the local ledger will do
         disks = local.run(ForeignDisks, paths, str(services.config.node.data_dir / layout.TEMP / "recover"))
         try:
-            _Recovery(services, disks, counts, client).run()
+            incomplete = _catch_up(services)  # even so, what this node knows is worth recovering
+            if not _Recovery(services, disks, counts, client).run():
+                incomplete = incomplete or "some branches could not be read"
         finally:
             local.run(disks.close)
             if counts["blocks"]:
                 log.info("recovered blocks from %s", ", ".join(paths), extra={"blocks": counts["blocks"]})
                 services.audit.run(is_dry=True)
-    return counts
+    return {**counts, "incomplete": incomplete}
+
+
+def _catch_up(services: Services) -> str:
+    """Learn the pins and objects of the living members. Return why this node may still lack some, or ""."""
+    if services.cluster.is_undiscovered:
+        return "this node has not contacted any other member yet"
+    dead = {it.name for it in services.cluster.dead_members()}
+    failed = services.anti_entropy.sync_all().keys() - dead
+    try:
+        services.proposer.sync()
+    except (errors.Unreachable, errors.DeadlinePassed, errors.Unready) as error:
+        if services.raft_node.raft.voters or not dead:  # otherwise only the dead can have a ledger
+            return f"the ledger may have more objects ({error})"
+    return f"the catalog could not be compared with {', '.join(sorted(failed))}" if failed else ""
 
 
 def _read_request(body: bytes) -> list[str]:
@@ -80,8 +94,12 @@ class _Recovery:
     def __init__(self, services: Services, disks: ForeignDisks, counts: dict[str, int], client: Work) -> None:
         self._services, self._local = services, services.local
         self._disks, self._counts, self._client = disks, counts, client
+        self._unread: set[Multihash] = set()
+        """The branches below which the walk could not go."""
+        self._is_complete = True
 
-    def run(self) -> None:
+    def run(self) -> bool:
+        """Return whether the walk went below every branch that can be found."""
         table = self._local.run(LiveTable, os.path.join(self._disks.scratch, "live"), MAX_MEMORY_BYTES)
         try:
             marker = Marker(self._local, self, memoryview(bytearray(wire.MAX_BLOCK)), table.add)
@@ -93,14 +111,18 @@ class _Recovery:
                 self._recover(blocks)
         finally:
             self._local.run(table.close)
+        return self._is_complete
 
     def branch(self, cid: CID) -> bytes:
         """Return a branch or a stripe map for the walk. One from the disks is stored with the other blocks."""
         self._client.check()
         try:
-            return self._local.run(self._disks.read, cid.multihash)
-        except (errors.NotFound, errors.Corrupt):
+            with contextlib.suppress(errors.NotFound, errors.Corrupt):
+                return self._local.run(self._disks.read, cid.multihash)
             return self._services.fetcher.branch(cid)
+        except errors.P2pfsError:
+            self._unread.add(cid.multihash)
+            raise
 
     def _batches(self, table: LiveTable) -> Iterator[list[LiveBlock]]:
         def read(partitions: list[int]) -> list[LiveBlock]:
@@ -115,7 +137,10 @@ class _Recovery:
         cids = [CID(DAG_PB if it.is_branch else RAW, it.block) for it in blocks]
         for cid, holders in zip(cids, self._services.fetcher.holders(cids)[0], strict=True):
             self._client.check()
-            if not holders and (data := self._read(cid.multihash)) is not None:
+            data = None if holders else self._read(cid.multihash)
+            if cid.multihash in self._unread and (holders or data is not None):
+                self._is_complete = False
+            if data is not None:
                 self._store(cid, memoryview(data))
                 self._counts["blocks"] += 1
                 self._counts["bytes"] += len(data)

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from devtools.harness.cluster import NODE, Cluster, Node, clean_environment, run, wait_until
+from devtools.harness.cluster import NODE, Cluster, Node, clean_environment, free_port, run, wait_until
 from p2pfs import Client, errors
 from tests.cluster.trouble.test_lost_data_dir import WAIT_S, add_disks, lose_data_dir, pins, store
 
@@ -112,20 +112,57 @@ def test_living_node_recovers_the_blocks_of_a_dead_member(tmp_path: Path, parity
         assert living.cli("disk", "recover", str(tmp_path / "absent"), check=False).returncode == 3
 
 
+def test_node_that_has_not_joined_yet_gives_up_no_disk(tmp_path: Path) -> None:
+    cluster = Cluster(tmp_path, 1, cluster__replicas="2")
+    node = cluster[0]
+    disks = add_disks(node, 2)
+    with cluster:
+        store(node, "old")
+        assert node.stop() == 0
+        lose_data_dir(node)
+        node.options |= {"storage.disks": "", "cluster.seeds": f"127.0.0.1:{free_port()}"}
+        node.start()
+        done = node.cli(*attach(node, disks, "run")[1:], check=False)
+        assert done.returncode == 1 and "has not contacted any other member" in done.stdout + done.stderr
+
+
+def test_recovery_learns_the_pins_of_the_other_members_first(tmp_path: Path) -> None:
+    cluster = Cluster(tmp_path, 2, cluster__replicas="1", cluster__write_quorum="1", repair__sync_interval="1h")
+    with cluster:
+        cluster[1].options["storage.max_pins"] = "1"
+        assert cluster[1].stop() == 0
+        for number in range(3):
+            store(cluster[0], f"pin-{number}")
+        cluster[1].start()  # its catalog cannot take them all
+        wait_until(lambda: all(set(it.states().values()) == {"alive"} for it in cluster), WAIT_S, "both are alive")
+        (tmp_path / "old" / "blocks").mkdir(parents=True)
+        done = cluster[1].cli("disk", "recover", str(tmp_path / "old"), check=False)
+        assert done.returncode == 1 and f"compared with {cluster[0].name}" in done.stdout + done.stderr
+
+
 @pytest.mark.slow
-def test_cluster_heals_after_the_recovery(tmp_path: Path) -> None:
+@pytest.mark.parametrize("parity", ["off", "2+1"])
+def test_cluster_heals_after_the_recovery(tmp_path: Path, parity: str) -> None:
     cluster = Cluster(
         tmp_path, 3, cluster__replicas="1", cluster__write_quorum="1", storage__chunker="fixed-256KiB",
         repair__probe_interval="200ms", repair__probe_timeout="200ms", repair__suspicion_min="1s",
     )
     content = random.Random(1).randbytes(8 * 2**20)
+    dead = cluster.nodes[2 if parity == "off" else 1:]
+    disks = [disk for node in cluster for disk in add_disks(node, 3)][-3 * len(dead):]
     with cluster:
         with Client(str(cluster[0].control)) as client:
-            client.store(io.BytesIO(content), name="large")
-        cluster[2].kill()
-        wait_until(lambda: not cluster[0].cli("forget", cluster[2].name, check=False).returncode, WAIT_S, "forgotten")
-        wait_until(lambda: cluster[1].status()["verdict"] == "lost", WAIT_S, "lost")
-        cluster[0].cli("disk", "recover", str(cluster[2].data_dir))
-        wait_until(lambda: cluster[1].status()["verdict"] == "healthy", WAIT_S, "healthy")
-        with Client(str(cluster[1].control)) as client:
+            client.store(io.BytesIO(content), name="large", parity=parity)
+        for node in dead:
+            node.kill()
+        wait_until(lambda: all(cluster[0].states()[it.name] == "dead" for it in dead), WAIT_S, "dead")
+        for node in dead:
+            cluster[0].cli("forget", node.name)
+        observer = cluster[2 - len(dead)]
+        wait_until(lambda: observer.status()["verdict"] == "lost", WAIT_S, "lost")
+        actions = [it["action"] for it in observer.status()["advice"]]
+        assert actions.index("recover-disks") < actions.index("store-again")
+        cluster[0].cli("disk", "recover", *map(str, disks))
+        wait_until(lambda: observer.status()["verdict"] == "healthy", WAIT_S, "healthy")
+        with Client(str(observer.control)) as client:
             assert b"".join(client.read("large")) == content

@@ -61,7 +61,8 @@ def test_healthy() -> None:
 
 @pytest.mark.parametrize(("figures", "verdict", "reason"), [
     (Figures(lost_blocks=1, lost_bytes=2 * MIB, below_blocks=1, below_bytes=2 * MIB), "lost",
-     "1 block (2.00 MiB) is on no member; store the affected files again"),
+     "1 block (2.00 MiB) is on no member; if you have the disks of a dead or forgotten member, read them with "
+     "`p2pfs-cli disk recover PATH...`; failing that, store the affected files again"),
     (Figures(silent_blocks=2, silent_bytes=5), "at-risk",
      "2 blocks (5 B) are on no member that answered"),
     (Figures(single_blocks=1, single_bytes=5), "at-risk", "1 block (5 B) has only one replica left"),
