@@ -175,6 +175,9 @@ class RaftNode:
         while (self._pending or not self._transport.is_idle) and time.monotonic() < end:
             green.sleep(0.01)
         self.group.close()
+        if self.applied.voters and self.is_complete and not self.cluster.has_disk_fault:
+            with contextlib.suppress(errors.P2pfsError):
+                self.run(ledger_recovery.ensure_journal, self.ledger)
         self._thread.close()
         self._read_pool.close()
         self._close()

@@ -11,15 +11,24 @@ import contextlib
 import functools
 import itertools
 import os
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import NamedTuple
 
 from p2pfs import errors
+from p2pfs.core.meta.hlc import ms_of, stamp_of
 from p2pfs.core.meta.pins import Pin
 from p2pfs.store import datadir
 from p2pfs.store.disks.metadata_copy import CATALOG, LEDGER, Manifest, read_entry
-from p2pfs.store.disks.metadata_position import Position, load_starts, own_position, settle, start_after, stored_lines
+from p2pfs.store.disks.metadata_position import (
+    Position,
+    load_starts,
+    own_position,
+    settle,
+    stamp_in,
+    start_after,
+    stored_lines,
+)
 from p2pfs.store.disks.metadata_restore import ledger_header, stored_file, write_file
 from p2pfs.store.json_checksum import parse_checked
 from p2pfs.store.meta import members_file, revoked_file
@@ -58,8 +67,17 @@ class MetadataMerge:
 
     def newer(self, copies: Iterable[Copy]) -> list[Copy]:
         """Return the copies that have changes which `data_dir` lacks, newest first. Raises NoSpace, Refused."""
-        found = (it for it in copies if any(it.position) and it.position.is_newer(self._base(it)))
+        found = (
+            it for it in copies if any(it.position) and (it.position.is_newer(self._base(it)) or self._amends_pins(it))
+        )
         return sorted(found, key=lambda it: -it.manifest.sequence)
+
+    def _amends_pins(self, copy: Copy) -> bool:
+        """A conversion advances a pin's stamp by only one, which leaves the position as it was."""
+        if not copy.position.stamp:  # `data_dir` has all of its lines
+            return False
+        pins = _pins(copy, lambda stamp: stamp != stamp_of(ms_of(stamp)))
+        return any((own := self._catalog.record(it.key)) and own.stamp < it.stamp for it in pins)
 
     def merge(self, newer: list[Copy], opens_buckets: bool) -> None:
         """Take the changes of the copies that `newer` returned. Raises NoSpace, Refused.
@@ -102,11 +120,12 @@ class MetadataMerge:
         write_file(os.fspath(journal), itertools.chain([ledger_header(next(lines, b""), opens_buckets)], lines))
 
 
-def _pins(copy: Copy) -> Iterator[Pin]:
+def _pins(copy: Copy, is_wanted: Callable[[int], bool] = lambda _stamp: True) -> Iterator[Pin]:
     entry = copy.manifest.files.get(CATALOG)
     for line in itertools.islice(stored_lines(copy.disk, entry), 1, None) if entry else ():
         with contextlib.suppress(ValueError, RecursionError, errors.ProtocolError):  # the catalog stays incomplete
-            yield Pin.from_wire(parse_checked(line))
+            if is_wanted(stamp_in(line)):
+                yield Pin.from_wire(parse_checked(line))
 
 
 def _small_file(copy: Copy, name: str) -> bytes:

@@ -73,14 +73,19 @@ def copy_position(disk: str, manifest: Manifest, data_dir: str) -> Position:
     stamp = seq = digest = 0
     if (entry := manifest.files.get(CATALOG)) and not _is_contained(disk, entry, os.path.join(data_dir, CATALOG)):
         for line in stored_lines(disk, entry):
-            if (match := _STAMP.search(line)) and int(match[1]) > stamp and has_valid_checksum(line):
-                stamp = int(match[1])
+            if (found := stamp_in(line)) > stamp and has_valid_checksum(line):
+                stamp = found
     if (entry := manifest.files.get(LEDGER)) and not _is_contained(disk, entry, os.path.join(data_dir, LEDGER)):
         for line in stored_lines(disk, entry, entry.size - _LEDGER_TAIL_BYTES):
             with contextlib.suppress(errors.Corrupt, errors.ProtocolError, TypeError):
                 if line.startswith(b"{") and isinstance(it := ledger_dump.parse_line(line), ledger_dump.DumpCheckpoint):
                     seq, digest = it.seq, it.digest
     return Position(stamp, seq, digest)
+
+
+def stamp_in(line: bytes) -> int:
+    """Return the stamp in a line of the catalog's journal, or 0. This is much faster than parsing the line."""
+    return int(match[1]) if (match := _STAMP.search(line)) else 0
 
 
 def stored_lines(disk: str, entry: Entry, start: int = 0) -> Iterator[bytes]:

@@ -113,6 +113,13 @@ def _open(path: Path) -> RaftStorage:
     return ledger
 
 
+def ensure_journal(ledger: RaftStorage) -> None:
+    """At a stop, write the journal of a ledger too new to have one, for the disks' copies. Raises NoSpace, Corrupt."""
+    with contextlib.suppress(OSError):
+        if not ledger.journal.path.exists() and ledger.path.stat().st_size <= SMALL_BYTES:
+            ledger.journal.install(ledger.journal.draft(ledger), ledger)
+
+
 def _check_not_rolled_back(ledger: RaftStorage, saved: PersistentState, was_killed: bool) -> None:
     """Raise Corrupt if other files show that the ledger once had later changes."""
     raft_log, in_journal = Log(saved.applied, saved.entries), ledger.journal.last_state()

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import io
+import random
 import re
 import shlex
 import shutil
@@ -13,7 +15,7 @@ import pytest
 from devtools.harness.cluster import NODE, Cluster, Node, clean_environment, run, wait_until
 from devtools.harness.raft import await_voters
 from devtools.harness.s3 import make_key
-from p2pfs import errors
+from p2pfs import Client, errors
 from p2pfs.store.disks.metadata_copy import FOLDER
 from p2pfs.store.disks.metadata_position import STARTS_FILE
 from tests.cluster.trouble.damage.content import s3_client
@@ -97,6 +99,38 @@ def test_single_machine_names_the_command(tmp_path: Path, accident: str) -> None
         wait_until(lambda: node.status()["verdict"] == "healthy", WAIT_S, "healthy")
 
 
+def test_clean_stop_copies_a_ledger_that_was_just_made(tmp_path: Path) -> None:
+    cluster = Cluster(tmp_path, 1)
+    node = cluster[0]
+    (disk,) = add_disks(node, 1)
+    del node.options["s3.listen"]
+    with cluster:
+        make_key(node.control)
+        (node.data_dir / "ledger.jsonl").unlink(missing_ok=True)  # it is written within a second
+        assert node.stop() == 0
+        assert (node.data_dir / "ledger.jsonl").exists() and any(disk.glob(f"{FOLDER}/ledger.jsonl.*"))
+
+
+def test_conversion_of_an_older_pin_counts_as_newer(tmp_path: Path) -> None:
+    cluster = Cluster(tmp_path, 1, cluster__replicas="2", storage__chunker="fixed-256KiB")
+    node = cluster[0]
+    add_disks(node, 4)
+    with cluster:
+        with Client(str(node.control)) as client:
+            client.store(io.BytesIO(random.Random(1).randbytes(3 * 2**20)), name="large", parity="2+1")
+        store(node, "later")
+        backup = back_up(cluster, node)
+        node.cli("convert", "--parity=3+1", "--wait", "large")  # its stamp stays below that of the later pin
+        converted = node.json("ls")
+        assert node.stop() == 0
+        put_back(node, backup)
+        with pytest.raises(RuntimeError, match="did not become ready"):
+            node.start()
+        assert node.stop() == errors.Refused.exit_code
+        run_as_printed(node.log())
+        assert node.start().json("ls") == converted
+
+
 def test_disks_with_the_newer_metadata_return_after_the_start(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path, 1, cluster__replicas="2", cluster__write_quorum="1", storage__gc_grace="1s")
     node = cluster[0]
@@ -171,6 +205,8 @@ def test_members_use_the_newer_metadata(tmp_path: Path, count: int) -> None:
         store(cluster[0], "late")
         assert s3("PUT", "/bucket/key", b"content").status == 200
         wait_until(lambda: all(pins(node) for node in cluster), WAIT_S, "all have the pin")
+        journals = [node.data_dir / "ledger.jsonl" for node in cluster]  # a member that lags would make it a conflict
+        wait_until(lambda: all(it.exists() and b'"cid' in it.read_bytes() for it in journals), WAIT_S, "and the object")
         assert [node.stop() for node in cluster] == [0, 0, 0]
         for node, backup in backups.items():
             put_back(node, backup)
