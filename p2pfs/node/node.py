@@ -28,7 +28,7 @@ from p2pfs.node.handlers.services import Services
 from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.members.gossip import Gossip
 from p2pfs.node.members.handshake import Caller, new_instance
-from p2pfs.node.members.identity import Identity, check_data_dir, warn_if_id_unset
+from p2pfs.node.members.identity import Identity, check_data_dir, new_node_remedy, warn_if_id_unset
 from p2pfs.node.members.invitations import Invitations
 from p2pfs.node.members.peer_registry import Peers
 from p2pfs.node.members.reverse_dial import ReverseDialer
@@ -175,8 +175,7 @@ class Node:
         revoked = Revocations(load_revoked(self._data_dir))
         if self.identity.id in revoked:
             raise errors.Refused(
-                f"the identity of this node, {self.identity.id}, was revoked; to become a new node, remove "
-                f"{self._data_dir / 'identity.pem'}, and [node] id from the configuration"
+                f"the identity of this node, {self.identity.id}, was revoked; {new_node_remedy(self.config)}"
             )
         repair_revoked(self._data_dir, revoked.all())
         self._revoked_saved = len(revoked)

@@ -12,13 +12,14 @@ from p2pfs.client.encryption_secrets import Secrets, ask_passphrase
 from p2pfs.client.kit_file import read_kit
 from p2pfs.config import load
 from p2pfs.core.recovery_kit import Kit
+from p2pfs.setup.node_files import SECRET_FILE
 from p2pfs.setup.restore_config import RestoredConfig
 from p2pfs.setup.restore_data import DataRestore, unrecovered
 from p2pfs.setup.s3_quickstart import CONFIG
 from p2pfs.setup.service_user import UNIT, is_service_config, switch_to_owner, switch_to_service_user
 from p2pfs.store.datadir import disk_error, lock_data_dir
 from p2pfs.store.disks import metadata_restore, registry
-from p2pfs.store.disks.metadata_copy import LEDGER
+from p2pfs.store.disks.metadata_copy import FOLDER, LEDGER
 from p2pfs.store.meta.catalog import ACCEPT_LOSS
 from p2pfs.store.meta.members_file import has_other_members
 
@@ -60,7 +61,7 @@ def restore_machine(
     config = None
     if kit is not None or options or not data.is_same_node:
         config = RestoredConfig(data_dir, data.copies, [*paths, *absent], kit, options)
-    _prepare(data_dir, Path(paths[0]))
+    as_user = _prepare(data_dir, paths, Path(data.copies[0][0], FOLDER))
     data.set_aside_other_node()
     if config is not None:  # first, since a data directory without it could not be restored again
         with contextlib.closing(lock_data_dir(data_dir)):
@@ -73,7 +74,7 @@ def restore_machine(
     config.release_cluster()
     lines += [f"The disk {it} is absent: mount it, or `p2pfs-cli disk forget` it once the node runs." for it in absent]
     lines += [*config.remarks, *unrecovered(data_dir, written.s3.master_key_file, config.has_secret)]
-    return [*lines, "", "Start it:", f"  {config.start_command}", *_next_steps(data_dir, True)]
+    return [*lines, "", f"Start it{as_user}:", f"  {config.start_command}", *_next_steps(data_dir, True)]
 
 
 def _restore_without_disks(data_dir: Path, kit: Kit, options: list[str]) -> list[str]:
@@ -82,13 +83,13 @@ def _restore_without_disks(data_dir: Path, kit: Kit, options: list[str]) -> list
     if not metadata_restore.is_unused(data_dir):
         raise errors.Refused(f"{data_dir} holds the data of a node; name an empty directory")
     config = RestoredConfig(data_dir, [], [], kit, options)
-    _prepare(data_dir, data_dir)
+    as_user = _prepare(data_dir, [], data_dir)
     with contextlib.closing(lock_data_dir(data_dir)):
         config.write()
     return [
         f"Wrote {data_dir / CONFIG}, the secret and the master keys for a new node.", *config.remarks,
         "Not recovered: the content, as the node had no [storage] disks. It comes from other members, or from backups.",
-        "", "Start it:", f"  {config.start_command}",
+        "", f"Start it{as_user}:", f"  {config.start_command}",
     ]
 
 
@@ -113,13 +114,20 @@ def _marker(path: str) -> registry.DiskList | None:
     return None
 
 
-def _prepare(data_dir: Path, owned: Path) -> None:
-    """Create the directory. Root hands it to the user who owns the node's files, and becomes that user."""
+def _prepare(data_dir: Path, disks: list[str], owned: Path) -> str:
+    """Create the directory. Root hands it to the user who owns `owned`, becomes that user, and returns words for it."""
     try:
         data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
-        switch_to_owner(owned, data_dir)
+        info = data_dir.stat()
+        if info.st_uid not in (0, owned.stat().st_uid):  # as when a new installation numbers its users differently
+            command = shlex.join(["chown", "-R", f"{info.st_uid}:{info.st_gid}", *disks])
+            raise errors.Refused(f"{data_dir} and the disks belong to different users; run `{command}` as root first")
+        if info.st_uid == 0 and not metadata_restore.is_unused(data_dir):
+            return ""  # its node has run as root
+        user = switch_to_owner(owned, [data_dir.resolve(), data_dir / SECRET_FILE])
     except OSError as error:
         raise disk_error(f"cannot make {data_dir}", error) from error
+    return user and f" as the user {user}"
 
 
 def _refuse_current(data_dir: Path) -> list[str]:
@@ -128,9 +136,12 @@ def _refuse_current(data_dir: Path) -> list[str]:
 
 def _next_steps(data_dir: Path, are_buckets_open: bool) -> list[str]:
     lines = ["", "The last changes may be missing, so it collects no garbage until its metadata is confirmed."]
+    has_buckets = (data_dir / LEDGER).exists()
+    if has_buckets and are_buckets_open:
+        lines.append("Buckets open at once: an object that is missing is answered with 404, or with an older version.")
     if has_other_members(data_dir):
         return [*lines, "Another member does that."]
-    is_closed = not are_buckets_open and (data_dir / LEDGER).exists()
+    is_closed = has_buckets and not are_buckets_open
     return [
         *lines, "It knows no other member. Once it runs, and you have checked `p2pfs-cli ls`, accept what it has:",
         *(["  p2pfs-cli ledger accept-loss    # buckets are closed until then"] if is_closed else []),

@@ -13,7 +13,7 @@ from p2pfs import errors
 from p2pfs.config import ALL_OPTIONS, Config, load, new_secret, split_address, to_ini, value_types
 from p2pfs.config.webhooks import WEBHOOKS
 from p2pfs.core.recovery_kit import Kit
-from p2pfs.net.certificates import derive_authority
+from p2pfs.net.certificates import derive_authority, read_pem
 from p2pfs.node.members import fallback_secret
 from p2pfs.node.members.identity import CLUSTER_FILE, KEY_FILE
 from p2pfs.setup.node_files import SECRET_FILE
@@ -26,6 +26,10 @@ from p2pfs.store.meta import members_file
 
 SECRET_OPTION = "cluster.secret_file"
 _OWN_CA = ("cluster.tls_cert", "cluster.tls_key", "cluster.tls_ca")
+_OWN_CA_REMEDY = (
+    f"give --kit, or {', '.join(_OWN_CA)} with -o, with the key that it had. Without that key, another member can read "
+    "the disks with `p2pfs-cli disk recover`"
+)
 _HTTPS = ("gateway.tls_cert", "gateway.tls_key")
 _LISTENERS = ("gateway.listen", "s3.listen", "s3.website_listen")
 _FIXED = ("node.data_dir", "node.id")
@@ -92,15 +96,20 @@ class RestoredConfig:
         settings, old = self._settings, self._kit.settings if self._kit and self._is_own_kit else {}
         for group in (_OWN_CA, _HTTPS):
             names = [name for name in group if name in settings and name not in self._given]
-            found = {name: self._file(Path(settings[name]), old.get(name, ""), f"{name}.pem") for name in names}
+            is_replaced = group == _OWN_CA and not self._is_own_certificate(settings.get(_OWN_CA[0], ""))
+            found = {
+                name: self._file(None if is_replaced else Path(settings[name]), old.get(name, ""), f"{name}.pem")
+                for name in names
+            }
             if all(found.values()):
                 settings |= {name: str(path) for name, path in found.items()}
             elif group == _HTTPS:
                 self._drop_https()
             else:
-                raise errors.Refused(
-                    f"the node needs {', '.join(group)}, and their files are gone: give --kit, or name new ones with -o"
-                )
+                raise errors.Refused(f"the files of the node's certificate are gone: {_OWN_CA_REMEDY}")
+        given = {name.strip(): text.strip() for name, _, text in (it.partition("=") for it in self._options)}
+        if (path := given.get(_OWN_CA[0])) and not self._is_own_certificate(path):
+            raise errors.Refused(f"{path} is no certificate of the node with these disks: {_OWN_CA_REMEDY}")
         settings["s3.webhooks"] = WEBHOOKS.show(tuple(
             it._replace(
                 token_file=it.token_file and self._file(it.token_file, str(it.token_file), f"webhook-{it.name}.token"),
@@ -114,6 +123,12 @@ class RestoredConfig:
                 self.remarks.append(f"There is no directory {folder}, so {name} has its default.")
                 del settings[name]
 
+    def _is_own_certificate(self, path: str) -> bool:
+        """The id follows from the key, so a node with a new key would find its disks foreign."""
+        with contextlib.suppress(OSError, ValueError):
+            return self._settings["node.id"] in ("", read_pem(Path(path).expanduser().read_bytes()).id)
+        return False
+
     def _drop_https(self) -> None:
         """Serve only this machine, since clients must not reach the same addresses without encryption."""
         for name in _HTTPS:
@@ -126,8 +141,8 @@ class RestoredConfig:
             "the node serves plain HTTP on 127.0.0.1 only."
         )
 
-    def _file(self, path: Path, path_in_kit: str, name: str) -> Path | None:
-        if os.access(path, os.R_OK):
+    def _file(self, path: Path | None, path_in_kit: str, name: str) -> Path | None:
+        if path and os.access(path, os.R_OK):
             return path
         if self._kit is None or path_in_kit not in self._kit.files:
             return None
@@ -140,7 +155,7 @@ class RestoredConfig:
         if "cluster.tls_ca" in settings.keys() | self._given:
             return
         if self._copies and not stored_file(self._copies, KEY_FILE):
-            raise errors.Refused(f"the disks have no {KEY_FILE}: give --kit, or {', '.join(_OWN_CA)} with -o")
+            raise errors.Refused(f"the disks have no {KEY_FILE}: {_OWN_CA_REMEDY}")
         if any(it.strip().startswith("cluster.secret=") for it in self._options):
             raise errors.ConfigError(f"-o cluster.secret…: put the secret into {own_file}")
         if self._given & {"cluster.secret", SECRET_OPTION}:
@@ -149,17 +164,24 @@ class RestoredConfig:
             self._files[self._data_dir / fallback_secret.SECRET_FILE] = f"{kit.own_secret}\n".encode()
         if not self._cluster and not (kit and kit.secrets):
             return  # it has its own secret, which is on the disks
-        known = dict.fromkeys([*(kit.secrets if kit else ()), *_secrets_in(own_file), *_secrets_in(old_file)])
-        if not known and members_file.lists_other_members(stored_file(self._copies, members_file.FILE)):
+        is_member = members_file.lists_other_members(stored_file(self._copies, members_file.FILE))
+        in_kit = kit.secrets if kit else []
+        if is_member and self._cluster and in_kit and not any(map(self._is_cluster_secret, in_kit)):
+            in_kit = []  # it may have been retired because it leaked
+            self.remarks.append("The kit's secret is left out, since the cluster has had another since.")
+        known = dict.fromkeys([*in_kit, *_secrets_in(own_file), *_secrets_in(old_file)])
+        if not known and is_member:
             raise errors.Refused(
-                f"the node is a member of a cluster, and needs its secret: give any member's kit with --kit, or copy a "
-                f"member's secret to {own_file}. If all have lost it, put the same new one there on each of them "
+                f"the node is a member of a cluster, and needs its secret: give any member's current kit with --kit, "
+                f"or copy a member's secret to {own_file}. If all have lost it, put the same new one there on each "
                 "(`p2pfs-node --new-secret`)"
             )
         secrets = sorted(known, key=lambda it: not self._is_cluster_secret(it)) or [new_secret()]
         if set(_secrets_in(old_file)) != set(secrets):
             self._files[old_file := own_file] = "".join(f"{it}\n" for it in secrets).encode()
         settings[SECRET_OPTION] = str(old_file)
+        if len(secrets) > 1:
+            self.remarks.append(f"It accepts {len(secrets)} cluster secrets. Delete any retired one from {old_file}.")
 
     def _is_cluster_secret(self, secret: str) -> bool:
         spellings = value_types.spellings(value_types.Secret(secret))

@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from p2pfs import errors
+from p2pfs.core.foreign_disks import Owner
 from p2pfs.core.ledger_merge import KEY_KINDS
 from p2pfs.core.master_keys.registry import VERSION_KIND, Registry
 from p2pfs.core.meta.ledger import Row
@@ -19,12 +20,13 @@ from p2pfs.node.members.identity import KEY_FILE
 from p2pfs.store import layout, master_key_file
 from p2pfs.store.datadir import disk_error, lock_data_dir, make_folder, prepare_data_dir, sync_folder
 from p2pfs.store.disks import metadata_restore, registry
-from p2pfs.store.disks.metadata_copy import CATALOG, JOURNALS, SMALL_FILES, Manifest
+from p2pfs.store.disks.metadata_copy import CATALOG, JOURNALS, LEDGER, SMALL_FILES, Manifest
 from p2pfs.store.disks.metadata_merge import LEDGER_DATABASE, MetadataMerge
 from p2pfs.store.disks.metadata_position import STARTS_FILE
 from p2pfs.store.disks.rollback_guard import read_copy
 from p2pfs.store.meta.catalog import ACCEPT_LOSS, Catalog
 from p2pfs.store.meta.ledger_journal import LedgerJournal
+from p2pfs.store.meta.raft_storage import has_had_ledger
 
 _NODE_FILES = (
     "*.sqlite*", "usage*", "scrub", "superseded", "invitations", layout.BLOCKS, layout.INDEX, layout.WAL, ACCEPT_LOSS,
@@ -48,14 +50,14 @@ class DataRestore:
         self.copies = metadata_restore.find_copies(self._paths, node_id, timeout_s)
         self._node = self.copies[0][1].node
         self._present = _node_in(data_dir) if self._is_used else ""
-        self.is_same_node = self._present == self._node if self._present else self._is_used and self._has_content()
+        self.is_same_node = self._present == self._node
         self._remarks: list[str] = []
         if not self._is_used:
             metadata_restore.check_mounted(str(data_dir), self.copies[0][1])
         elif not self.is_same_node and self._has_content():
             command = shlex.join(["p2pfs-node", "restore", f"--data={data_dir}-restored", *self._paths])
             raise errors.Refused(
-                f"{data_dir} holds the files of the node {self._present}, and the disks belong to {self._node}; "
+                f"{data_dir} holds the files of {Owner(self._present).title}, and the disks belong to {self._node}; "
                 f"restore that one into another directory, as with `{command}`"
             )
 
@@ -117,7 +119,7 @@ def _node_in(data_dir: Path) -> str:
     with contextlib.suppress(OSError, ValueError):
         key = certificates.load_key((data_dir / KEY_FILE).read_bytes())
         return certificates.node_id_of(certificates.public_bytes(key))
-    return ""
+    return registry.read_owner(str(data_dir))  # with an operator's CA, the key is elsewhere
 
 
 def _rows(data_dir: Path) -> Iterator[Row]:
@@ -125,10 +127,15 @@ def _rows(data_dir: Path) -> Iterator[Row]:
 
 
 def unrecovered(data_dir: Path, key_file: Path | None, has_secret: bool = True) -> list[str]:
-    """Return what the restored node cannot decrypt, and what to do about it. `key_file` is `[s3] master_key_file`."""
+    """Return what the restored node lacks or cannot decrypt, and what to do. `key_file` is `[s3] master_key_file`."""
     latest = {row.row_key: row for row in _rows(data_dir) if row.row_key.kind in (*KEY_KINDS, VERSION_KIND)}
     rows = [row for row in latest.values() if row.value is not None]
     lines = []
+    if has_had_ledger(data_dir) and not (data_dir / LEDGER).exists():
+        lines.append(
+            "Not recovered: the buckets, as the disks have no ledger. They are closed until another member supplies "
+            "it, or you run `p2pfs-cli ledger accept-loss`."
+        )
     if not has_secret and (names := sorted(row.row_key.key for row in rows if row.row_key.kind in KEY_KINDS)):
         lines.append(
             f"Not recovered: the access keys {_some(names)}, which need the old secret. `p2pfs-node s3` makes a new "

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import pwd
+from collections.abc import Iterable
 from pathlib import Path
 
 UNIT = "p2pfs-node"
@@ -28,14 +29,25 @@ def is_service_config(file: Path) -> bool:
     return str(file.parent) == CONFIG_DIR
 
 
-def switch_to_owner(owned: Path, folder: Path) -> None:
-    """If root works for the user who owns a directory, give `folder` to that user, and switch. Raises OSError."""
+def switch_to_owner(owned: Path, given: Iterable[Path]) -> str:
+    """If root works for the user who owns a directory, give that user the `given` paths that exist, and switch.
+
+    Returns the user's name, or "" if there was no switch. Raises OSError.
+    """
     info = owned.stat()
-    if os.geteuid() == 0 and info.st_uid != 0:
-        os.chown(folder, info.st_uid, info.st_gid)
+    if os.geteuid() != 0 or info.st_uid == 0:
+        return ""
+    for path in filter(os.path.lexists, given):
+        os.chown(path, info.st_uid, info.st_gid, follow_symlinks=False)
+    try:
+        name = pwd.getpwuid(info.st_uid).pw_name
+        os.initgroups(name, info.st_gid)
+    except KeyError:
+        name = str(info.st_uid)
         os.setgroups([])
-        os.setgid(info.st_gid)
-        os.setuid(info.st_uid)
+    os.setgid(info.st_gid)
+    os.setuid(info.st_uid)
+    return name
 
 
 def switch_to_service_user(file: Path) -> None:

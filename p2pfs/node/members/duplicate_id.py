@@ -54,5 +54,5 @@ class DuplicateIdCheck:
             self._on_duplicate(errors.IdentityRefused(
                 f"{address} has this node's identity (id {self._cluster.id}) and was there first; "
                 "was the data directory copied? Run only the copy with the newer data, or move identity.pem out of the "
-                "other one to make it a new node"
+                "other one to make it a new node, which needs disks of its own if it has [storage] disks"
             ))

@@ -6,6 +6,7 @@ loopback, which no other node can join and no other user of the machine can conn
 
 from __future__ import annotations
 
+import contextlib
 import datetime
 import logging
 import os
@@ -23,7 +24,8 @@ from p2pfs.net.certificates import Authority, Key, PublicKey
 from p2pfs.node.members.fallback_secret import load_own_secret
 from p2pfs.secret_files import require_private
 from p2pfs.store.datadir import is_data_dir, write_atomically
-from p2pfs.store.disks.metadata_restore import has_marker, is_unused, used_disks
+from p2pfs.store.disks.metadata_copy import FOLDER, read_manifests
+from p2pfs.store.disks.metadata_restore import has_marker, is_unused, stored_file, used_disks
 
 log = logging.getLogger(__name__)
 
@@ -115,7 +117,7 @@ class Identity:
             if len(secrets) > 1 and spellings(config.secrets[1]) == config.secrets[:2]:
                 authorities[:2] = sorted(authorities[:2], key=lambda one: one.fingerprint != self._known_cluster())
             self._check_cluster(authorities, is_standalone=not config.secrets)
-            files, id = self._issue(authorities)
+            files, id = self._issue(authorities, config)
         if config.node.id not in ("", id):
             raise errors.Refused(
                 f"{self._data_dir} belongs to node {id}, but [node] id is {config.node.id}: is another disk mounted "
@@ -187,18 +189,18 @@ class Identity:
             raise errors.ConfigError(f"[cluster] tls_cert: {path} is a client's certificate; {tls.NODE_CERT_HINT}")
         return bearer.id
 
-    def _issue(self, authorities: list[Authority]) -> tuple[tuple[str, str, str], str]:
+    def _issue(self, authorities: list[Authority], config: Config) -> tuple[tuple[str, str, str], str]:
         """Write the node's TLS files to `tls/` and a local client's to `client/`. Returns the node's paths and ID."""
         ca = _pem(authorities)
         now = datetime.datetime.now(datetime.UTC)
         key_path = self._data_dir / KEY_FILE
-        key = self._load_or_create_key(key_path)
+        key = self._load_or_create_key(key_path, lambda: _damaged_key_remedy(config))
         id = _node_id(key)
         folder = self._make_dir("tls")
         _rewrite(folder / "ca.pem", ca)
         _rewrite(folder / "cert.pem", certificates.issue(authorities[0], key, id, now))
         client = self._make_dir("client")
-        client_key = self._load_or_create_key(client / "key.pem")
+        client_key = self._load_or_create_key(client / "key.pem", lambda: "remove it")
         _rewrite(client / "ca.pem", ca)
         end = now + datetime.timedelta(days=certificates.LIFETIME_DAYS)
         _rewrite(client / "cert.pem", certificates.issue_client(
@@ -212,7 +214,7 @@ class Identity:
         return folder
 
     @staticmethod
-    def _load_or_create_key(path: Path) -> Key:
+    def _load_or_create_key(path: Path, remedy: Callable[[], str]) -> Key:
         if not path.exists():
             pem = certificates.new_key()
             write_atomically(path, pem + b"id: %s\n" % _node_id(certificates.load_key(pem)).encode("ascii"))
@@ -223,8 +225,7 @@ class Identity:
             if (recorded := _KEY_ID.search(pem)) and recorded[1] != _node_id(key).encode("ascii"):
                 raise ValueError("it does not match the id in its last line")
         except ValueError as error:
-            remedy = "restore it, or remove it to become a new node" if path.name == KEY_FILE else "remove it"
-            raise errors.Refused(f"{path} is not an Ed25519 private key ({error}); {remedy}") from None
+            raise errors.Refused(f"{path} is not an Ed25519 private key ({error}); {remedy()}") from None
         return key
 
     def _check_cluster(self, authorities: list[Authority], is_standalone: bool) -> None:
@@ -250,6 +251,25 @@ class Identity:
         if self._known_cluster() != authority.fingerprint:
             write_atomically(self._data_dir / CLUSTER_FILE, f"{authority.fingerprint}\n".encode("ascii"))
             log.info("this node belongs to the cluster %s", authority.fingerprint[:16])
+
+
+def new_node_remedy(config: Config) -> str:
+    """Return how to give up this identity, without giving up the blocks on its disks."""
+    remedy = f"to become a new node, remove {config.node.data_dir / KEY_FILE}, and [node] id from the configuration"
+    if config.storage.disks:
+        remedy += ". Its disks are then another node's: keep them, list new ones, and run `p2pfs-cli disk recover`"
+    return remedy
+
+
+def _damaged_key_remedy(config: Config) -> str:
+    for disk in used_disks([str(it) for it in config.storage.disks], config.storage.disk_timeout):
+        for manifest in read_manifests(disk).values():
+            with contextlib.suppress(ValueError):
+                if _node_id(certificates.load_key(stored_file([(disk, manifest)], KEY_FILE))) == manifest.node:
+                    copy = os.path.join(disk, FOLDER, manifest.files[KEY_FILE].file)
+                    command = shlex.join(["cp", copy, str(config.node.data_dir / KEY_FILE)])
+                    return f"`{command}` puts back the key of the node {manifest.node}, which its disks belong to"
+    return f"restore it; or, {new_node_remedy(config)}"
 
 
 def _node_id(key: Key) -> str:

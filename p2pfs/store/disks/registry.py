@@ -94,6 +94,13 @@ def read_marker(folder: str) -> DiskList | None:
     return None
 
 
+def read_owner(data_dir: str) -> str:
+    """Return the id of the node that wrote a data directory's list, or "" if there is no usable list."""
+    with contextlib.suppress(OSError, ValueError, errors.Refused):
+        return _parse(_read(os.path.join(data_dir, LIST_FILE)) or b"").node
+    return ""
+
+
 def has_marker(folder: str) -> bool:
     """Return whether the directory has a marker, intact or not."""
     return any(os.path.lexists(os.path.join(folder, name)) for name in MARKER_FILES)

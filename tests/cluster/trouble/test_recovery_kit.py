@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import contextlib
 import datetime
+import os
 import re
 import shlex
 import shutil
 import subprocess
 import sys
+import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -18,12 +20,13 @@ import pytest
 from botocore.config import Config
 from botocore.exceptions import ClientError
 
-from devtools.harness.cluster import CLI, NODE, Cluster, clean_environment, free_port, run, short_path, wait_until
+from devtools.harness.cluster import CLI, NODE, Cluster, Node, clean_environment, free_port, run, short_path, wait_until
 from p2pfs import errors
-from p2pfs.config import load
+from p2pfs.config import load, new_secret
 from p2pfs.net import certificates
 from p2pfs.store.datadir import write_atomically
-from tests.cluster.trouble.test_lost_data_dir import WAIT_S, add_disks, lose_data_dir, pins, store
+from tests.cluster.trouble.test_lost_data_dir import WAIT_S, add_disks, command, lose_data_dir, pins, store
+from tests.sockets import issue_tls_files
 
 
 class Machine:
@@ -106,7 +109,7 @@ def test_kit_brings_back_everything(machine: Machine) -> None:
     wrong = machine.restore(f"--kit={kit}", *machine.disks, P2PFS_PASSPHRASE="wrong")
     assert wrong.returncode == errors.Corrupt.exit_code and not machine.data.exists()
     done = machine.restore(f"--kit={kit}", machine.disks[1], P2PFS_PASSPHRASE="right")  # it finds the other disk
-    assert "Not recovered" not in done.stdout
+    assert "Not recovered" not in done.stdout and "answered with 404" in done.stdout
     key = dict(machine.printed)
     with machine.running(start_command(done)):
         assert machine.printed == key and machine.cli("cat", "pin").stdout == "pin"
@@ -136,6 +139,7 @@ def test_without_a_kit_it_says_what_is_lost_and_takes_the_kit_later(machine: Mac
     assert machine.restore(*machine.disks).returncode == errors.Refused.exit_code
 
     done = machine.restore(f"--kit={kit}", *machine.disks)
+    assert "accepts 2 cluster secrets" in done.stdout
     new_client = machine.s3()
     with machine.running(start_command(done)):
         for client in (old_client, new_client):
@@ -186,6 +190,95 @@ def test_files_that_the_options_name(machine: Machine, has_kit: bool) -> None:
         assert config.webhook_tokens[0][1].reveal() == "word" and "Not recovered" not in done.stdout
     else:
         assert config.gateway.listen == f"127.0.0.1:{port}" and "the certificate for HTTPS" in done.stdout
+
+
+def use_own_ca(node: Node, folder: Path) -> None:
+    files = issue_tls_files(folder)
+    Path(files.key).chmod(0o600)
+    node.options |= dict(zip(("cluster.tls_ca", "cluster.tls_cert", "cluster.tls_key"), files.files, strict=True))
+    node.options["cluster.secret"] = ""
+
+
+def test_node_with_an_own_ca(tmp_path: Path) -> None:
+    cluster = Cluster(tmp_path, 1, cluster__replicas="2")
+    node, kit = cluster[0], f"{tmp_path}/kit"
+    disks = [*map(str, add_disks(node, 2))]
+    use_own_ca(node, tmp_path / "pki")
+
+    def restore(folder: Path, *argv: str) -> subprocess.CompletedProcess[str]:
+        return run(NODE, "restore", f"--data={folder}", *argv, *disks, env=clean_environment())
+
+    with cluster:
+        store(node, "old")
+        node.cli("recovery-kit", kit)
+        assert node.stop() == 0
+        lose_data_dir(node)
+        shutil.rmtree(tmp_path / "pki")
+        use_own_ca(node, tmp_path / "pki")  # the reinstalled machine has a new certificate at the same path
+        node.options["storage.disks"] = ""
+        store(node.start(), "new")
+        assert node.stop() == 0
+        for argv in ([], [f"--kit={kit}"]):
+            assert "into another directory" in restore(node.data_dir, *argv).stderr
+        node.data_dir = tmp_path / "restored"
+        assert "give --kit" in restore(node.data_dir).stderr
+        new_files = [f"-o{name}={text}" for name, text in node.options.items() if name.startswith("cluster.tls_")]
+        assert "is no certificate of the node" in restore(node.data_dir, *new_files).stderr
+        start_command(restore(node.data_dir, f"--kit={kit}"))
+        node.config, node.control, node.options = node.data_dir / "node.ini", node.data_dir / "control.sock", {}
+        assert pins(node.start()) == {"old"}
+
+
+def test_member_refuses_a_kit_whose_secret_was_retired(tmp_path: Path) -> None:
+    cluster = Cluster(tmp_path, 2, cluster__replicas="2")
+    node, kit = cluster[1], f"{tmp_path}/kit"
+    argv = ["restore", f"--data={node.data_dir}", f"--kit={kit}", *map(str, add_disks(node, 2))]
+    with cluster:
+        node.cli("recovery-kit", kit)
+        assert node.stop() == 0
+        (node.data_dir / "cluster").unlink()
+        node.options["cluster.secret"] = secret = new_secret()
+        assert node.start().stop() == 0
+        lose_data_dir(node)
+        refused = run(NODE, *argv, env=clean_environment())
+        assert refused.returncode == errors.Refused.exit_code and "needs its secret" in refused.stderr
+        write_atomically(node.data_dir / "secret", f"{secret}\n".encode())
+        start_command(run(NODE, *argv, env=clean_environment()))
+        assert (node.data_dir / "secret").read_text().split() == [secret]
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files away")
+def test_root_restores_for_the_owner_of_the_disks(machine: Machine) -> None:
+    with machine.running(machine.first_start):
+        secret = (machine.data / "secret").read_bytes()
+    with tempfile.TemporaryDirectory() as name:  # other users cannot enter pytest's
+        Path(name).chmod(0o755)
+        disks = [shutil.move(it, name) for it in machine.disks]
+        subprocess.run(["chown", "-R", "54321:54321", *disks], check=True)
+        machine.data = Path(name, "data")
+        machine.data.mkdir()
+        write_atomically(machine.data / "secret", secret)
+        os.chown(machine.data, 54322, 54322)  # a new installation has given its user another number
+        assert "chown -R 54322:54322" in machine.restore(*disks).stderr
+        os.chown(machine.data, 0, 0)
+        done = machine.restore(*disks)
+        assert done.returncode == 0 and "as the user 54321" in done.stdout, done.stderr
+        assert {it.stat().st_uid for it in Path(name).rglob("*")} == {54321}
+
+
+def test_damaged_identity_comes_back_from_a_disk(tmp_path: Path) -> None:
+    cluster = Cluster(tmp_path / "a b", 1, cluster__replicas="2")
+    node = cluster[0]
+    node.folder.mkdir(exist_ok=True)
+    add_disks(node, 2)
+    with cluster:
+        store(node, "old")
+        assert node.stop() == 0
+        (node.data_dir / "identity.pem").write_bytes(b"damaged")
+        refused = command(node).stderr
+        assert "remove it" not in refused
+        subprocess.run(shlex.split(re.findall("`(cp [^`]+)`", refused)[0]), check=True)
+        assert pins(node.start()) == {"old"}
 
 
 def test_kit_replaces_only_what_it_contains(tmp_path: Path) -> None:
