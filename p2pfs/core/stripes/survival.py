@@ -60,15 +60,15 @@ def survival_of(topology: Topology, policy: Redundancy, locations: Locations) ->
         return UNREADABLE
 
     def losses(domain: Callable[[Location], Hashable]) -> int:
-        return min(policy.parity, _fewest_fatal([set(map(domain, it)) for it in present], spare + 1) - 1)
+        return min(policy.parity, fewest_fatal([set(map(domain, it)) for it in present], spare + 1) - 1)
 
     return Survival(losses(lambda it: it), losses(lambda it: it.member), losses(lambda it: topology.zone_of(it.member)))
 
 
-def _fewest_fatal(domains: list[set[Hashable]], blocks: int) -> int:
+def fewest_fatal(domains: Sequence[Set[Hashable]], blocks: int) -> int:
     """Return the least number of failure domains whose loss takes all copies of this many blocks."""
     if any(len(it) > 1 for it in domains):
-        return min(len(set().union(*chosen)) for chosen in itertools.combinations(domains, blocks))
+        return min(len(set[Hashable]().union(*chosen)) for chosen in itertools.combinations(domains, blocks))
     counts = sorted(collections.Counter(itertools.chain(*domains)).values(), reverse=True)
     return next(number for number, lost in enumerate(itertools.accumulate(counts), 1) if lost >= blocks)
 

@@ -15,6 +15,7 @@ from typing import NamedTuple
 
 from p2pfs import errors
 from p2pfs.core.ipld.multihash import Multihash, shard_of
+from p2pfs.core.stripes.survival import fewest_fatal
 from p2pfs.store.age_clock import stamp_ns
 from p2pfs.store.blocks.base import check_block
 from p2pfs.store.blocks.disk import DiskStore
@@ -102,15 +103,9 @@ class StripeDisks:
         """Return where the blocks of a group belong. Unless `is_balanced`, only those move that gain safety by it."""
         held = [block for block in group if holders[block]]
         in_use = {disk for block in held for disk in holders[block]}
-        is_balanced &= len(held) == len(group)
-        slots: list[Disk] = []
-
-        def load(disk: Disk) -> tuple[int, bool]:
-            return slots.count(disk), not is_balanced and disk not in in_use
-
-        for block in held:
-            disks = sorted(self._disks.preferred(shard_of(block), in_use), key=load)
-            slots += [it for it in disks if not it.fill.is_full or _can_match([*slots, it], held, holders)][:1]
+        slots = self._slots(held, holders, is_balanced=True) if is_balanced and len(held) == len(group) else []
+        if len(set(slots)) < len(held):
+            slots = self._slots(held, holders, is_balanced=False)
         targets = _match(sorted(slots, key=lambda it: not it.fill.is_full), held, holders)
         rest = collections.Counter(slots) - collections.Counter(targets.values())
         moves = dict(zip([block for block in held if block not in targets], rest.elements(), strict=False))
@@ -118,6 +113,20 @@ class StripeDisks:
         if is_worse and any(it.fill.is_full for it in self._disks.disks if it.is_writable and it not in slots):
             moves = {block: next(iter(holders[block])) for block in moves}  # a drain waits for space on that disk
         return targets | moves
+
+    def _slots(self, blocks: Sequence[Multihash], holders: Holders, is_balanced: bool) -> list[Disk]:
+        """Choose a disk for each block. Any of the blocks may take it."""
+        in_use = {disk for block in blocks for disk in holders[block]}
+        slots: list[Disk] = []
+
+        def load(disk: Disk) -> tuple[int, int]:
+            return slots.count(disk), 0 if is_balanced else -len(_match([*slots, disk], blocks, holders))
+
+        for block in blocks:
+            disks = sorted(self._disks.preferred(shard_of(block), in_use), key=load)
+            best = next((it for it in disks if not it.fill.is_full or _can_match([*slots, it], blocks, holders)), None)
+            slots += [best] if best else []
+        return slots
 
     def is_arranged(self, group: Sequence[Multihash], others: Sequence[Multihash]) -> bool:
         """Return whether each block of a group is on its disk alone, and no block on a draining disk."""
@@ -148,13 +157,18 @@ class StripeDisks:
             for block, disks in keep.items()
         )
         is_copied = all(disks and disks.issubset(self.holders(block)) for block, disks in keep.items())
+        is_drained = all(disk.is_writable for disks in holders.values() for disk in disks)
+        if any(_needs_all_copies(group, keep, holders) for group in groups):
+            if is_drained:
+                return Arranged(written, is_copied)
+            cutoff_ns = 0
         removed = [
             self._rebalancer.keep_only(block, holders[block], keep[block], cutoff_ns)
             for block in copies if is_copied and block in keep
         ]
         surplus = [block for block in copies if block in keep for _ in self.holders(block)[len(keep[block]) :]]
-        is_drained = all(disk.is_writable for disks in keep.values() for disk in disks)
-        return Arranged(written, is_copied and all(removed) and keep == final and is_drained, surplus)
+        is_final = keep == final and all(disk.is_writable for disks in keep.values() for disk in disks)
+        return Arranged(written, is_copied and all(removed) and is_final, surplus)
 
     def _needed(
         self, groups: Sequence[Sequence[Multihash]], copies: Mapping[Multihash, int], holders: Holders,
@@ -170,6 +184,15 @@ class StripeDisks:
             more = [it for it in self._write_order(block, []) if it not in keep[block]]
             keep[block].update(more[: max(0, max(1, copies[block]) - len(keep[block]))])
         return keep
+
+
+def _needs_all_copies(group: Sequence[Multihash], targets: Mapping[Multihash, set[Disk]], holders: Holders) -> bool:
+    """Return whether blocks of a group have to share a disk, and their other copies make up for some of that."""
+    after = [targets[block] for block in group if targets.get(block)]
+    now = [targets[block].union(holders[block]) for block in group if targets.get(block)]
+    return len(set[Disk]().union(*after)) < len(after) and any(
+        fewest_fatal(after, lost) < fewest_fatal(now, lost) for lost in range(1, len(after) + 1)
+    )
 
 
 def _may_move(

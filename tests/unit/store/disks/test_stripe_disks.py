@@ -1,5 +1,6 @@
 """Moving a stripe's blocks between the disks of one node never puts more of them at risk."""
 
+import itertools
 import random
 
 import pytest
@@ -127,6 +128,16 @@ def test_a_drain_waits_for_space_rather_than_put_two_blocks_on_one_disk(start, m
     assert [disks.holders(it) for it in blocks] == [[spare], before[1]]
 
 
+def test_replicas_stay_while_blocks_have_to_share_a_disk(start):
+    machine = start(2)
+    disks = StripeDisks(machine.disks, machine.store)
+    blocks = put_group(disks, 0, 3)
+    for disk, (block, data) in itertools.product(machine.disks.disks[1:], blocks.items()):
+        write(disk, block, data)
+    assert arrange(disks, blocks) == (0, True, ())
+    assert [len(disks.holders(it)) for it in blocks] == [2, 2, 2]
+
+
 def test_from_any_state_blocks_settle_on_no_fewer_disks(start, monkeypatch):
     machine = start(5)
     disks, all_disks = StripeDisks(machine.disks, machine.store), machine.disks.disks[1:]
@@ -138,9 +149,11 @@ def test_from_any_state_blocks_settle_on_no_fewer_disks(start, monkeypatch):
                 write(disk, block, data)
         machine.set_fill(monkeypatch, fills := {it: (100, rng.choice([0, 0, 3, 8, 100])) for it in all_disks})
         before = {block: disks.holders(block) for block in blocks}
-        # A disk that has got a block is a better place for a second one than it was, so one more round may follow.
-        assert [arrange(disks, blocks) for _ in range(3)][-1] == (0, True, []), seed
-        after = {block: disk for block in blocks for disk in disks.holders(block)}
-        assert all(len(disks.holders(it)) == 1 and (fills[after[it]][1] or after[it] in before[it]) for it in blocks)
+        assert [arrange(disks, blocks) for _ in range(3)][-1][:2] == (0, True), seed
+        after = {block: disks.holders(block) for block in blocks}
+        assert all(fills[disk][1] or disk in before[it] for it in blocks for disk in after[it]), seed
+        used = len(set().union(*after.values()))
         with_space = sum(free > 0 for _, free in fills.values())
-        assert len({*after.values()}) >= max(min(len(blocks), with_space), len({it[0] for it in before.values()})), seed
+        assert used >= max(min(len(blocks), with_space), len({it[0] for it in before.values()})), seed
+        if used >= len(blocks) <= with_space:
+            assert sum(map(len, after.values())) == len(blocks), seed
