@@ -18,6 +18,8 @@ from p2pfs.core.stripes.survival import Survival
 _TOLERANCE = 0.01
 """Disks that become full within this share of the result count as full together, which bounds the number of steps."""
 _NEWTON_STEPS = 30
+_MAX_NODES = 32
+"""A larger cluster is estimated from a sample of its members."""
 
 
 class DiskSpace(NamedTuple):
@@ -61,6 +63,9 @@ class Layout(NamedTuple):
 
 def usable_bytes(nodes: Sequence[NodeSpace], layout: Layout) -> int:
     """Return the bytes of large files that still fit with this layout."""
+    if (stride := len(nodes) // max(_MAX_NODES, 3 * layout.policy.width)) > 1:
+        sample = sorted(nodes, key=lambda it: sum(map(_free, it.disks)))[stride // 2 :: stride]
+        return usable_bytes(sample, layout) * len(nodes) // len(sample)
     unused = MAX_BLOCK if layout.policy.is_coded else 0  # a stripe is begun only on disks that are not full
     free = [[max(0.0, disk.free - unused) for disk in node.disks] for node in nodes]
     column = 0.0  # the size of the blocks at one position of all stripes, or of one replica

@@ -43,14 +43,14 @@ def assess(topology: Topology, stripe: Stripe, locations: Locations, half_full: 
     spread = topology
     if any(topology.hosts[id].free_disks < topology.hosts[id].disks for id in members):
         _avoid_full_disks(topology, stripe, locations, members)
-        spread = topology.with_disks(lambda host: _disks_for(host, locations, members))
+        spread = topology._replace(hosts={id: topology.hosts[id] for id in members})
+        spread = spread.with_disks(lambda host: _disks_for(host, locations, members))
     survival = survival_of(topology, stripe.policy, locations)
     planned = planned_survival(spread, stripe.policy, members)
     absent = [position for position, member in enumerate(members) if member not in holders[position]]
     transfers = [it for it in absent if topology.hosts[members[it]].is_usable and (holders[it] or survival.disks >= 0)]
-    is_futile = survival.covers(planned) and planned.disks < stripe.policy.parity
-    if is_futile and any(members[it] in half_full and not holders[it] for it in transfers):
-        transfers = []
+    if survival.covers(planned) and planned.disks < stripe.policy.parity:
+        transfers = [it for it in transfers if holders[it] or members[it] not in half_full]
     is_up = all(topology.hosts[members[it]].is_reachable for it in absent)
     lacks_space = bool(absent) and not transfers and is_up and survival.disks >= 0
     return Assessment(members, survival, planned, absent, transfers, lacks_space)

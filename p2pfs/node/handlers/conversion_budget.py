@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import time
+from typing import NamedTuple
 
+from p2pfs import errors
 from p2pfs.core.capacity import usable_bytes
 from p2pfs.core.redundancy import Redundancy
 from p2pfs.core.repair.audit_schedule import SHORT_WALK_S
@@ -15,42 +17,65 @@ MAX_WAIT_S = 1800.0
 """Surplus copies that stay for longer than this are not waited for."""
 
 
+class Demand(NamedTuple):
+    """A kind of conversion."""
+
+    policy: Redundancy
+    has_old_parity: bool
+    """Whether it replaces stripes, whose parity is garbage and comes back only after `gc_grace`."""
+
+
 class ConversionBudget:
-    """Grants half of the space that was free when the last surplus copy had gone, to all coordinators together."""
+    """Grants half of the free space, to all coordinators together.
+
+    A conversion from replicas frees more than it takes, so that half is measured again whenever they have gone.
+    """
 
     def __init__(self, services: Services) -> None:
         self._services = services
-        self._reserved: dict[Redundancy, tuple[int, float]] = {}
-        """For each policy, the bytes of content that must still fit, and when that was decided."""
-        self._left: dict[Redundancy, int] = {}
+        self._reserved: dict[Demand, tuple[int, float]] = {}
+        """The bytes of content that must still fit, and when that was decided."""
+        self._left: dict[Demand, int] = {}
+
+    def reset(self) -> None:
+        """Start afresh, because nothing is left to convert."""
+        self._reserved.clear()
 
     def begin_pass(self) -> None:
         """Measure the free space again when it is next needed."""
         self._left.clear()
 
-    def left_bytes(self, policy: Redundancy) -> int:
-        """Return how many bytes of leaves this pass may still put into new stripes."""
-        if policy not in self._left:
-            self._left[policy] = self._measure(policy)
-        return self._left[policy]
+    def take(self, demand: Demand) -> int:
+        """Return how many bytes of leaves may go into new stripes. Call `give_back` afterwards. Raises NoSpace."""
+        if demand not in self._left:
+            self._left[demand] = self._measure(demand)
+        if self._left[demand] > 0:
+            return self._left[demand]
+        if demand.has_old_parity:
+            raise errors.NoSpace(
+                "it leaves the rest of the free space to stores; add space, or wait until the old parity is collected "
+                "after [storage] gc_grace"
+            )
+        raise errors.NoSpace("the surplus copies of what is converted have yet to be dropped")
 
-    def set_left(self, policy: Redundancy, left_bytes: int) -> None:
+    def give_back(self, demand: Demand, left_bytes: int) -> None:
         """Record what a conversion has not used."""
-        self._left[policy] = left_bytes
+        self._left[demand] = left_bytes
 
-    def _measure(self, policy: Redundancy) -> int:
+    def _measure(self, demand: Demand) -> int:
         services, now = self._services, time.monotonic()
         reports = [node_health(services), *query_health(services.cluster.live_peers()).values()]
         nodes = node_spaces(services, [disk for it in reports for disk in it.disks])
-        layout = coded_layout(services, policy)
+        layout = coded_layout(services, demand.policy)
         fits = services.local.run(usable_bytes, nodes, layout) if layout else 0
-        is_freeing = not services.audit.covers_removals or any(it.temporary_bytes for it in reports)
-        is_freeing |= not all(it.is_current for it in reports)  # they may not have counted theirs yet
-        if policy not in self._reserved or not is_freeing or now > self._reserved[policy][1] + MAX_WAIT_S:
-            self._reserved[policy] = fits // 2, now
-        left = fits - self._reserved[policy][0]
+        # A member that is not current may not have counted its surplus copies yet.
+        is_freeing = any(it.temporary_bytes or not it.is_current for it in reports)
+        is_freeing |= not services.audit.covers_removals
+        reserved, since = self._reserved.setdefault(demand, (fits // 2, now))
+        if not demand.has_old_parity and (not is_freeing or now > since + MAX_WAIT_S):
+            reserved, _ = self._reserved[demand] = fits // 2, now
         # A round that adds little would renew the surplus copies, and so keep them from being dropped.
-        if is_freeing and left < fits // 4:
+        if fits - reserved < fits // 4:
             services.audit.count_removals(SHORT_WALK_S)  # only a walk finds the replicas that are no longer needed
             return 0
-        return max(1, left // min(len(reports), max(1, services.conversions.backlog.records)))
+        return max(1, (fits - reserved) // min(len(reports), max(1, services.conversions.backlog.records)))

@@ -15,7 +15,7 @@ from p2pfs.core.redundancy import Redundancy
 from p2pfs.core.stripes import stripe_map
 from p2pfs.core.stripes.decisions import assess
 from p2pfs.core.stripes.stripe import Stripe
-from p2pfs.node.handlers.conversion_budget import ConversionBudget
+from p2pfs.node.handlers.conversion_budget import ConversionBudget, Demand
 from p2pfs.node.handlers.redundancy_policy import may_code_now, require_capacity
 from p2pfs.node.handlers.replicate_and_pin import BATCH_SIZE, ensure_replicated, renew_leases
 from p2pfs.node.handlers.services import Services
@@ -52,9 +52,9 @@ def _write_stripes(services: Services, pin: Pin, policy: Redundancy, budget: Con
         raise errors.TooFewNodes(reason)
     if not may_code_now(services):
         raise errors.TooFewNodes("not every member is known to support parity")
-    if (budget_bytes := budget.left_bytes(policy)) <= 0:
-        raise errors.NoSpace("the surplus copies of what is converted have yet to be dropped")
     old_map = Protection.of(pin).map
+    demand = Demand(policy, _has_other_code(services, old_map, policy))
+    budget_bytes = budget.take(demand)
     if old_map:
         services.stripes.preload(old_map)
     services.stripes.here.record_parity()
@@ -71,13 +71,19 @@ def _write_stripes(services: Services, pin: Pin, policy: Redundancy, budget: Con
             ingest.roll_back()
             raise
         finally:
-            budget.set_left(policy, ingest.budget_bytes)
+            budget.give_back(demand, ingest.budget_bytes)
     assert ingest.coding is not None
     if ingest.is_pending and (not ingest.leaves or ingest.coding.map == old_map):
         raise errors.TooFewNodes("no further stripe could be written; see `p2pfs-cli df`")
     for stripes in _stripes(services, ingest.coding.map):
         _confirm_stripes(services, [it for it in stripes if ingest.leaves.issuperset(it.leaves)])
     return Protection(min(pin.replicas, policy.replicas) if ingest.is_pending else policy.replicas, ingest.coding)
+
+
+def _has_other_code(services: Services, old_map: CID | None, policy: Redundancy) -> bool:
+    with contextlib.suppress(errors.NotFound, errors.Corrupt):  # the leaves of a lost map have replicas
+        return any(it.policy != policy for stripes in _stripes(services, old_map) for it in stripes)
+    return False
 
 
 def _striped_leaves(services: Services, root: CID, old_map: CID | None) -> set[Multihash]:

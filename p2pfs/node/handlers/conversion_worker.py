@@ -58,7 +58,10 @@ class ConversionWorker:
         return max(STEP_S, PAUSE_FACTOR * (time.monotonic() - begin))
 
     def _step(self) -> float:
-        if not self._records.backlog.records or not self._services.stripes.loader.is_loaded:
+        if not self._records.backlog.records:
+            self._budget.reset()
+            return STEP_S
+        if not self._services.stripes.loader.is_loaded:
             return STEP_S
         has_surplus = self._services.audit.stripes.temporary_bytes > 0
         basis = self._services.stripes.exchange.topology(), self._records.backlog[:2], has_surplus

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from operator import methodcaller
 
 from p2pfs import errors, green
+from p2pfs.core.capacity import usable_bytes
 from p2pfs.core.conversion import Backlog, Protection
 from p2pfs.core.meta.buckets import OBJECT, SCHEME, VERSION, prefix_end, split_name
 from p2pfs.core.meta.ledger import MIN_VERSION, Row, RowKey
@@ -17,11 +18,12 @@ from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.core.redundancy import Coding, Redundancy
 from p2pfs.net.server import Session
+from p2pfs.node.handlers.disk_status import disk_replicas
 from p2pfs.node.handlers.health import node_health, query_health
 from p2pfs.node.handlers.read_requests import objects, resolver
 from p2pfs.node.handlers.redundancy_policy import may_code_now, require_capacity
 from p2pfs.node.handlers.services import Services
-from p2pfs.node.handlers.space_status import node_spaces
+from p2pfs.node.handlers.space_status import node_spaces, replica_layout
 from p2pfs.node.handlers.store_content import MAX_REPLICAS
 from p2pfs.node.meta import pin_versions
 from p2pfs.node.meta.bucket_objects import ATTEMPTS
@@ -87,15 +89,21 @@ def _require_space(services: Services, selection: _Selection, policy: Redundancy
     """Raise NoSpace if replicas of the erasure-coded content would fill the cluster, where no store could go on."""
     if not services.stripes.loader.has_seen_parity:
         return
-    sizes = {it.pin.cid: it.pin.size for it in _records(services, selection) if it.protection.map}
     reports = [node_health(services), *query_health(services.cluster.live_peers()).values()]
-    # Versions share leaves, so their sizes may add up to more than all stripes have.
-    needed = (policy.replicas - 1) * min(sum(sizes.values()), sum(it.stripes.content_bytes for it in reports))
     nodes = node_spaces(services, [disk for it in reports for disk in it.disks])
-    if needed > (free := int(sum(disk.free for it in nodes for disk in it.disks))):
+    # The disks of a small cluster follow its setting, however few replicas a pin asks for.
+    on_disks = disk_replicas(services) or 0
+    layout = replica_layout(max(policy.replicas, on_disks), nodes)
+    copies = layout.policy.replicas
+    free = copies * services.local.run(usable_bytes, nodes, layout)
+    striped = sum(it.stripes.content_bytes for it in reports)  # versions share leaves, so their sizes may exceed it
+    if (copies - 1) * striped <= free:
+        return
+    records = (it for it in _records(services, selection) if it.protection.map and it.protection.policy != policy)
+    if (needed := (copies - 1) * min(sum(it.pin.size for it in records), striped)) > free:
         raise errors.NoSpace(
-            f"{policy.title} need up to {format_size(needed)} more, and {format_size(free)} are free; add space, or "
-            "convert less at a time"
+            f"{copies} replicas need up to {format_size(needed)} more, and {format_size(free)} are free for them; add "
+            "space, or convert less at a time"
         )
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import collections
 import math
 from collections.abc import Iterable, Iterator, Sequence
 
@@ -22,10 +23,10 @@ REMARK_FROM = 0.9
 
 def node_spaces(services: Services, disks: Sequence[DiskReport]) -> list[NodeSpace]:
     """Return the space of the members that take blocks, from their gossip and these reports of their disks."""
-    return [
-        NodeSpace.of(it.capacity, it.used_bytes, it.free_bytes, (disk for disk in disks if disk.node_id == it.id))
-        for it in _takers(services)
-    ]
+    by_node: dict[str, list[DiskReport]] = collections.defaultdict(list)
+    for disk in disks:
+        by_node[disk.node_id].append(disk)
+    return [NodeSpace.of(it.capacity, it.used_bytes, it.free_bytes, by_node[it.id]) for it in _takers(services)]
 
 
 def _takers(services: Services) -> list[Member]:

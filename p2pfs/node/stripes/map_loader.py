@@ -106,6 +106,7 @@ class MapLoader:
                     self._occupied.discard(shard)
                     new, changed = run(index.sync_maps, shard, coded.maps)
                     run(index.set_replicas, coded.replicas, shard)
+                    self.on_replicas_changed([shard])  # also if it has no such block any more
                     self.on_stripes_changed(changed)
                     self._load(coded._replace(maps={block: coded.maps[block] for block in new}))
                     self._occupied.update([shard] if coded.maps else [])

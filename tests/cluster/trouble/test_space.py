@@ -214,13 +214,25 @@ def test_what_df_says_fits_and_a_full_store_is_not_healthy(new_site, sizes, opti
     site.assert_readable()
 
 
-def test_a_conversion_to_replicas_that_would_not_fit_is_refused(new_site):
-    site = new_site([16] * 3, cluster__parity="2+1")
+@pytest.mark.parametrize(("sizes", "replicas"), [([16] * 3, 3), ([16] * 3, 1), ([96, 16, 16], 3)])
+def test_a_conversion_to_replicas_that_would_not_fit_is_refused(new_site, sizes, replicas):
+    site = new_site(sizes, cluster__parity="2+1")
     site.store(20)
     site.await_status("healthy")
-    done = site.node.cli("convert", "--replicas=3", check=False)
-    assert done.returncode == errors.NoSpace.exit_code and "need up to 40.0 MiB more" in done.stderr
+    done = site.node.cli("convert", f"--replicas={replicas}", check=False)
+    assert done.returncode == errors.NoSpace.exit_code and "3 replicas need up to 40.0 MiB more" in done.stderr
     assert site.node.status()["conversions"]["pending"] == 0
+
+
+def test_a_conversion_to_another_code_leaves_room_until_the_old_parity_is_collected(new_site):
+    site = new_site([24] * 6, cluster__parity="2+1")
+    site.store(72)
+    site.await_status("healthy")
+    site.node.cli("convert", "--parity=4+2")
+    wait_until(lambda: "gc_grace" in site.node.status()["conversions"]["waits_for"], WAIT_S, "the conversion waits")
+    site.store(4)
+    site.await_status("healthy")
+    site.assert_readable()
 
 
 def test_status_remarks_on_the_repair_level_and_stays_healthy(new_site):

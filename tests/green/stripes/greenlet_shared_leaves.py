@@ -14,6 +14,7 @@ from p2pfs.core.meta import hlc
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.redundancy import Coding, Redundancy
 from p2pfs.core.repair.audit_schedule import AuditWork
+from p2pfs.core.repair.block_decisions import CodedBlocks
 from p2pfs.core.stripes import stripe_map
 from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.node.repair.store_horizon import StoreHorizon
@@ -86,3 +87,12 @@ def test_the_disks_are_planned_again_when_a_stripe_that_was_never_pinned_is_forg
     site.audit._run_pass(AuditWork.WALK, is_dry=True, is_listing=True)
     assert not stripes.reader.stripes_of(leaves[0])
     assert replanned.issuperset(map(shard_of, leaves))
+
+
+def test_the_disks_are_planned_again_when_a_block_no_longer_belongs_to_content_with_parity(site: Site) -> None:
+    """It then needs as many copies as the cluster's setting says."""
+    loader, block, replanned = site.audit.stripes._stripes.loader, site.put("leaf"), set()
+    loader.sync({shard_of(block): CodedBlocks({}, {block: 2})})
+    loader.on_replicas_changed = replanned.update
+    loader.sync({shard_of(block): CodedBlocks({}, {})})
+    assert replanned == {shard_of(block)}
