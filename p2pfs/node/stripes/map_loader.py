@@ -104,8 +104,7 @@ class MapLoader:
                 if coded.maps or coded.replicas or shard in self._occupied:
                     self.unreadable = {it: live for it, live in self.unreadable.items() if shard_of(it) != shard}
                     self._occupied.discard(shard)
-                    new, changed = run(index.sync_maps, shard, coded.maps)
-                    run(index.set_replicas, coded.replicas, shard)
+                    new, changed = run(self._replace_shard, shard, coded)
                     self.on_replicas_changed([shard])  # also if it has no such block any more
                     self.on_stripes_changed(changed)
                     self._load(coded._replace(maps={block: coded.maps[block] for block in new}))
@@ -115,6 +114,11 @@ class MapLoader:
             if index.is_used:
                 self.on_replicas_changed(run(index.take_released))  # the disk rebalancer has skipped their blocks
                 self.on_stripes_changed(run(index.shards_with_blocks_in, list(shards)))
+
+    def _replace_shard(self, shard: int, coded: CodedBlocks) -> tuple[list[Multihash], set[int]]:
+        result = self._here.index.sync_maps(shard, coded.maps)
+        self._here.index.set_replicas(coded.replicas, shard)
+        return result
 
     def add(self, coded: CodedBlocks) -> None:
         """Add what new pins have added to the live set."""

@@ -62,6 +62,8 @@ class BlockIndex:
         self._db: sqlite3.Connection | None = None
         self._pending: dict[Multihash, tuple[int, int] | None] = {}
         """Unwritten changes: size and time of renewal, or None for a removal."""
+        self._empty_shards: set[int] = set()
+        """Shards that a query has found empty. In a small store, most of an audit's queries would be for those."""
         self.changed_shards: set[int] = set()
         self.lost_shards: set[int] = set()
         """Shards in which a file has vanished. `DiskStore.take_changed_shards` empties both sets."""
@@ -121,6 +123,7 @@ class BlockIndex:
     def _drop(self) -> None:
         db, self._db, self.is_complete = self._db, None, False
         self._pending.clear()
+        self._empty_shards.clear()
         self._all_renewed = max(self._all_renewed, stamp_ns())
         with contextlib.suppress(*_FAILURES):
             if db is not None:
@@ -153,7 +156,8 @@ class BlockIndex:
 
     def _queue(self, block: Multihash, entry: tuple[int, int] | None) -> None:
         self._pending[block] = entry
-        self.changed_shards.add(shard_of(block))
+        self.changed_shards.add(shard := shard_of(block))
+        self._empty_shards.discard(shard)
         if len(self._pending) >= MAX_PENDING:
             self.flush()
 
@@ -196,6 +200,8 @@ class BlockIndex:
     # --- queries -------------------------------------------------------------------------------------
 
     def __contains__(self, block: Multihash) -> bool:
+        if shard_of(block) in self._empty_shards:
+            return False
         with self._guarded():
             if block in self._pending:
                 return self._pending[block] is not None
@@ -213,6 +219,8 @@ class BlockIndex:
 
     def blocks(self, shard: int) -> set[Multihash] | None:
         """Return the entries of a shard, or None if the index cannot be read."""
+        if shard in self._empty_shards and self._db is not None:
+            return set()
         with self._guarded():
             if self._db is not None:
                 rows = self._query(
@@ -224,6 +232,8 @@ class BlockIndex:
                 for block, entry in self._pending.items():
                     if shard_of(block) == shard:
                         (blocks.add if entry else blocks.discard)(block)
+                if not blocks:
+                    self._empty_shards.add(shard)
                 return blocks
         return None
 

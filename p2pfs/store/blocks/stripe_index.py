@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import hashlib
+import itertools
 import logging
 import marshal
 import os
@@ -23,6 +24,7 @@ from p2pfs.store.sqlite_transaction import transaction
 
 log = logging.getLogger(__name__)
 
+_SHARDS_PER_QUERY = 64
 _SCHEMA = """
 PRAGMA locking_mode = EXCLUSIVE; PRAGMA journal_mode = MEMORY; PRAGMA synchronous = OFF; PRAGMA cache_size = -4096;
 PRAGMA temp_store = MEMORY;
@@ -34,6 +36,7 @@ CREATE TABLE blocks (shard, block, stripe, PRIMARY KEY (shard, block, stripe)) W
 CREATE TABLE replicas (shard, block, replicas, PRIMARY KEY (shard, block)) WITHOUT ROWID;
 """
 """`listed` says which map block lists which stripe, and `blocks` which stripe contains which block."""
+_STRIPE_SHARDS = "SELECT DISTINCT substr(stripe, 1, 2) FROM blocks"
 _STRIPES = """
 SELECT record, EXISTS (SELECT 1 FROM listed JOIN maps USING (shard, block) WHERE stripe = id AND is_live) FROM stripes
 """
@@ -171,8 +174,13 @@ class StripeIndex:
 
     def shards_with_blocks_in(self, shards: Iterable[int]) -> set[int]:
         """Return the shards of the stripes that have a block in one of these shards."""
-        query = "SELECT DISTINCT substr(stripe, 1, 2) FROM blocks WHERE shard = ?"
-        return {_shard_in(id) for shard in shards for (id,) in self._query(query, shard)}
+        found: set[int] = set()
+        shards = iter(shards)
+        while batch := list(itertools.islice(shards, _SHARDS_PER_QUERY)):
+            marks = ",".join("?" * len(batch))
+            rows = self._query(f"{_STRIPE_SHARDS} WHERE shard IN ({marks})", *batch)
+            found.update(_shard_in(id) for (id,) in rows)
+        return found
 
     def occupied_shards(self) -> set[int]:
         """Return the shards that have stripes."""
