@@ -141,7 +141,7 @@ class AdminApi(ClientBase):
         return self._calls.run_task(self._deadline(), "CONVERT", given, ConvertStep, progress, Converted)
 
     def forget_impact(self, member: str) -> Impact:
-        """Return what `forget` or `revoke` of a member may lose. Changes nothing. Raises NotFound, UnknownVerb."""
+        """Return what `forget` or `revoke` of a dead member may lose. Raises NotFound, Refused, UnknownVerb."""
         return self._calls.run_task(self._deadline(), "IMPACT", {"member": _reject_link(member)}, Tick, None, Impact)
 
     def forget(self, member: str) -> Forgotten:

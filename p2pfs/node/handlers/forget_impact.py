@@ -52,6 +52,13 @@ def _of_member(services: Services, text: str) -> dict[str, Any]:
         health = cluster_health(services)
         if health.figures.silent_blocks or health.stripes.unreachable:
             warnings.append(f"some content is on no member that answers, and is lost if only {member.name} has it")
+        elif health.unresponsive or not all(it.is_current and it.is_done_once for it in health.reports.values()):
+            warnings.append(
+                f"the audit has not yet shown whether only {member.name} has some content; keep its disks until "
+                "`status` is healthy"
+            )
+    elif not warnings:
+        raise errors.Refused(f"{member.name} is {member.state}; what only it has is known once it is dead")
     return {"warnings": warnings, "since": since}
 
 

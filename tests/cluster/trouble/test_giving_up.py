@@ -109,6 +109,24 @@ def test_forgetting_a_minority_of_the_voters_loses_nothing(tmp_path: Path) -> No
             await_voters([a], voters)
 
 
+def test_forget_does_not_promise_what_it_cannot_know(tmp_path: Path) -> None:
+    with Cluster(tmp_path, 2, cluster__replicas="1", cluster__write_quorum="1") as (a, b):
+        a.cli("store", "--chunker=fixed-256KiB", str(make_file(tmp_path / "film", 8 * MIB)))
+        assert a.cli("forget", "--dry-run", b.name, check=False).returncode == 9
+        b.kill()
+
+        def warnings() -> list[str] | None:
+            done = a.cli("--json", "forget", "--dry-run", b.name, check=False)
+            return None if done.returncode else json.loads(done.stdout)["warnings"]
+
+        def is_certain() -> bool:
+            found = warnings()
+            assert found != [], "also before the audit has noticed"
+            return "is lost if only node-b has it" in str(found)
+
+        wait_until(is_certain, WAIT_S, "the loss is named")
+
+
 def test_disk_forget_names_the_files_that_need_the_disk(tmp_path: Path) -> None:
     disks = make_disks(tmp_path, 3)
     with serving(tmp_path, cluster__replicas="1", cluster__write_quorum="1") as (node,):
@@ -160,8 +178,12 @@ def test_a_drained_node_that_is_started_again_is_reported(tmp_path: Path) -> Non
             node.start()
         wait_until(lambda: state(a, b) == "draining", WAIT_S, "they have met")
         wait_until(lambda: "acknowledged by 1 instead of 2" in reasons(a), WAIT_S, "status reports the quorum")
+        for node in cluster:
+            assert node.json("store", str(make_file(tmp_path / node.name.upper(), MIB)))[0]["replicas"] == 1
+            assert not is_healthy(node) and "acknowledged by 1 instead of 2" in reasons(node)
         b.cli("drain", "--cancel")
         wait_until(lambda: is_healthy(a) and a.status()["write_quorum"] == 2, WAIT_S, "it has rejoined in full")
+        assert a.json("store", str(make_file(tmp_path / "later", 2 * MIB)))[0]["replicas"] == 2
 
 
 def test_a_drained_disk_does_not_lower_the_replicas_silently(tmp_path: Path) -> None:
