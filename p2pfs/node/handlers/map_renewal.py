@@ -52,22 +52,25 @@ def _records(services: Services, pins: list[Pin]) -> Iterator[Record]:
     yield from (Record(pin) for pin in pins if pin.origin != ORIGIN)
     wanted, after = {(pin.cid, pin.coding) for pin in pins if pin.origin == ORIGIN}, 0
     while wanted and (rows := services.raft_node.read(methodcaller("written", after, MAX_SEQ, PAGE))):
-        records = services.conversions.of_rows(it for it in rows if it.row_key.kind in (OBJECT, VERSION))
-        yield from (it for it in records if (it.pin.cid, it.pin.coding) in wanted)
+        yield from (it for it in services.conversions.of_rows(rows) if (it.pin.cid, it.pin.coding) in wanted)
         after = rows[-1].seq
         green.sleep(0)
 
 
 def _renew(services: Services, record: Record) -> None:
-    """Ask for a conversion to the same policy. While no stripes can be written, let replicas replace the map."""
+    """Ask for a conversion to the same policy. If that would have to wait, let replicas replace the map."""
     old = record.protection
     new = Protection(old.replicas, Coding(old.policy, old.map, is_pending=True))
     down = [it.name for it in services.cluster.dead_members()]
-    if old.policy.is_coded and why_not_now(services.stripes.exchange.topology(), old.policy, down):
+    # The parts of uploads and the conflicts are only converted once they have become objects.
+    is_convertible = record.row is None or record.row.row_key.kind in (OBJECT, VERSION)
+    if not is_convertible or (
+        old.policy.is_coded and why_not_now(services.stripes.exchange.topology(), old.policy, down)
+    ):
         if _unchanged(services, record) is None:
             return
         _replicate(services, record.pin.cid, old.policy.replicas)
-        new = Protection(old.policy.replicas, Coding(old.policy, is_pending=True))
+        new = Protection(old.policy.replicas).towards(old.policy)
     if new != old and (current := _unchanged(services, record)):
         services.conversions.change([(current, new)])
 

@@ -98,7 +98,8 @@ class Marker:
                 leaves.append(need.leaf(pin.cid.multihash, pin.size))
             if pin.coding and pin.coding.map:
                 is_readable &= self._walk(pin.coding.map, need._replace(is_map=True))
-            if not is_readable:
+            # A lost map that no record names any more must not stop collection: the leaves have roots of their own.
+            if not is_readable and not (pin.removed and pin.coding and pin.coding.map == pin.cid):
                 self.unreadable.append(pin.cid)
         if leaves:
             self._local.run(self._add, leaves)

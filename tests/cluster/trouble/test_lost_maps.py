@@ -86,6 +86,28 @@ def test_a_lost_map_of_complete_content_is_replaced(tmp_path: Path, command: str
         await_healthy(node)
 
 
+def test_a_lost_map_of_an_uploaded_part_is_replaced(tmp_path: Path) -> None:
+    data = make_file(tmp_path / "film", 4 * MIB).read_bytes()
+    with serving(tmp_path, 3, cluster__parity="2+1", cluster__replicas="2") as cluster:
+        node, s3 = cluster[0], boto(cluster[0])
+        s3.create_bucket(Bucket="bkt")
+        upload = {"Bucket": "bkt", "Key": "film"}
+        upload["UploadId"] = s3.create_multipart_upload(**upload)["UploadId"]
+        etag = s3.upload_part(**upload, PartNumber=1, Body=data)["ETag"]
+        for it in cluster:
+            it.stop()
+        maps = [it for it in tmp_path.glob("node-*/blocks/*/*") if it.read_bytes().startswith(b'{"')]
+        assert maps
+        for path in maps:
+            path.unlink()
+        cluster.start()
+        await_healthy(node)
+        wait_until(lambda: not node.json("gc", check=False)[0]["held_up"], WAIT_S, "the old map holds nothing up")
+        s3.complete_multipart_upload(**upload, MultipartUpload={"Parts": [{"PartNumber": 1, "ETag": etag}]})
+        await_healthy(node)
+        assert read(s3, "bkt", "film") == data
+
+
 @pytest.mark.parametrize("smallest_lost", [0, MIB], ids=["maps too", "only stripes"])
 def test_an_import_restores_retagged_objects_and_their_copies_on_three_nodes(
     tmp_path: Path, smallest_lost: int
