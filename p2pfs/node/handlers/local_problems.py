@@ -68,9 +68,9 @@ def _metadata_copy_problems(services: Services) -> list[Problem]:
     if not (reason := services.metadata_copier.problem):
         return []
     return [Problem("degraded", (
-        f"{services.caller.name} cannot copy its metadata to any of its disks ({reason}), so the loss of its data_dir "
+        f"{name} cannot copy its metadata to any of its disks ({reason}), so the loss of its data_dir "
         "would lose recent changes; repair a disk, or free some space on one"
-    ))]
+    ), (Advice("inspect", name), Advice("add-space", name)))]
 
 
 def _map_problems(services: Services) -> list[Problem]:

@@ -8,6 +8,7 @@ import random
 from collections.abc import Callable
 
 from p2pfs import errors, green
+from p2pfs.core.advice import Advice
 from p2pfs.core.health import Problem
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.stripes.stripe import Stripe
@@ -79,6 +80,6 @@ class ParityCheck:
             Problem("at-risk", (
                 f"the parity of the leaf {CID(RAW, it.blocks[0])} is wrong, so its stripe cannot be rebuilt; test the "
                 "memory of the nodes, convert the content to replicas with `p2pfs-cli convert`, and scrub again"
-            ))
+            ), (Advice("inspect"),))
             for it in sorted(self._wrong)[:1]
         ]

@@ -147,6 +147,8 @@ def test_other_disks_take_over_and_a_stop_flushes(tmp_path: Path) -> None:
             (disk / FOLDER).touch()
         node.start()
         wait_until(lambda: "cannot copy its metadata" in str(node.status()["reasons"]), WAIT_S, "status names it")
+        advice = [it["action"] for it in node.status()["advice"] if "cannot copy its metadata" in it["reason"]]
+        assert advice == ["inspect", "add-space"]
 
 
 @pytest.mark.slow

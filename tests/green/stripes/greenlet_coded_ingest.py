@@ -305,7 +305,7 @@ def test_scrub_finds_parity_that_was_computed_wrongly(
     site.stripes.loader.index_block(root, site.fetcher.branch(root), is_live=True)
     check = ParityCheck(site.stripes, lambda: 3600.0)
     check.check_sample()
-    assert [it.verdict for it in check.problems()] == ["at-risk"] * is_wrong
+    assert [(it.verdict, it.advice[0].action) for it in check.problems()] == [("at-risk", "inspect")] * is_wrong
 
 
 def test_dead_members_do_not_lower_what_a_write_must_survive(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
