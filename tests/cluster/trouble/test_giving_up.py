@@ -96,6 +96,7 @@ def test_a_forgotten_voter_and_a_restored_one_are_a_majority_too(tmp_path: Path)
         assert "may be lost" in reasons(a)
         c.start()  # it was not gone after all
         wait_until(lambda: ["ledger", "restore"] in commands(a), WAIT_S, "its changes become conflicts")
+        wait_until(lambda: "cannot be reached at" not in reasons(a), WAIT_S, "the only holder has answered a probe")
         a.cli("ledger", "restore")
         assert get(a, "missed") == b"acknowledged"
 
