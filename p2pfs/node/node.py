@@ -236,7 +236,8 @@ class Node:
             ledger.check_collectable()
 
         gc_roots = GcRoots(
-            replicated_catalog, ledger.raft_node, check_collectable, self._replicas, ledger.checks.check_complete
+            replicated_catalog, ledger.raft_node, check_collectable, self._replicas, ledger.checks.check_complete,
+            ledger.proposer.refresh,
         )
         fetcher = Fetcher(local, cluster, own, self._replicas)
         replicator = Replicator(local, cluster, self._data_dir / TEMP)

@@ -45,15 +45,17 @@ class GcRoots:
         refresh: Callable[[], None],
         replicas: Callable[[], int],
         check_complete: Callable[[], None] = lambda: None,
+        catch_up: Callable[[], None] = lambda: None,
     ) -> None:
         """`refresh` brings the local ledger up to date with all members. `check_complete` verifies that `ledger_pages`
-        visits every row. Both raise P2pfsError.
+        visits every row. `catch_up` waits only for the changes that the leader has. All raise P2pfsError.
 
         `replicas` returns the cluster's setting. Objects follow it, however few members existed when they were written.
         """
         self.replicated_catalog = replicated_catalog
         self.refresh = refresh
         self.check_complete = check_complete
+        self.catch_up = catch_up
         self._raft_node = raft_node
         self._replicas = replicas
 

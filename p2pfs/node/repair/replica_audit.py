@@ -101,7 +101,7 @@ class Audit:
         self.live_set.while_adding = self._maps.updating
         self._schedule = AuditSchedule(time.monotonic())
         self._horizon = StoreHorizon(
-            cluster, anti_entropy, gc_roots.refresh, self._schedule, replicator.oldest_store_s,
+            cluster, anti_entropy, gc_roots.catch_up, self._schedule, replicator.oldest_store_s,
             lambda: config().storage.gc_grace,
         )
         self.stripes = StripeAudit(
