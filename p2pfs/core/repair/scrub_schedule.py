@@ -10,6 +10,7 @@ persist them (`to_unix`, `from_unix`).
 
 from __future__ import annotations
 
+import itertools
 import math
 from collections.abc import Sequence
 from typing import NamedTuple
@@ -67,22 +68,23 @@ class ScrubSchedule:
         self._start_times[shard] = started
         self._retry_at.pop(shard, None)
 
-    def next(self, now: float) -> NextShard:
-        """Return the next shard and its start time."""
+    def upcoming(self, now: float, within_s: float) -> list[NextShard]:
+        """Return the next shard, and all that are due `within_s` from now. This sorts all shards."""
         self._retry_at = {shard: until for shard, until in self._retry_at.items() if until > now}
         ready = sorted(
             (started, shard) for shard, started in enumerate(self._start_times) if shard not in self._retry_at
         )
         if not ready:
             shard = min(self._retry_at, key=self._retry_at.__getitem__)
-            return NextShard(shard, self._retry_at[shard])
+            return [NextShard(shard, self._retry_at[shard])]
         goal_s = SPREAD_FRACTION * self.period_s
-        oldest, shard = ready[0]
-        if oldest + goal_s <= now:
-            return NextShard(shard, oldest + goal_s)
-        # With one start every `gap_s` after the last, the n-th shard must not miss its deadline.
-        gap_s = min((started + goal_s - self._last_start) / n for n, (started, _) in enumerate(ready, 1))
-        return NextShard(shard, self._last_start + gap_s)
+        if ready[0][0] + goal_s <= now:
+            plan = (NextShard(shard, started + goal_s) for started, shard in ready)
+        else:
+            # With one start every `gap_s` after the last, the n-th shard must not miss its deadline.
+            gap_s = min((started + goal_s - self._last_start) / n for n, (started, _) in enumerate(ready, 1))
+            plan = (NextShard(shard, self._last_start + n * gap_s) for n, (_, shard) in enumerate(ready, 1))
+        return [next(plan), *itertools.takewhile(lambda it: it.at <= now + within_s, plan)]
 
     def oldest_s(self, now: float) -> float | None:
         """Return an upper bound on the time since any block was last verified, or None if unknown."""

@@ -7,6 +7,7 @@ per block, and interrupts that when a full run is requested. `store.read` quaran
 
 from __future__ import annotations
 
+import collections
 import logging
 import time
 from collections.abc import Callable, Sequence
@@ -23,6 +24,7 @@ from p2pfs.core.repair.rate_limit import RateLimit
 from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.store.blocks import scrub_state
+from p2pfs.store.blocks.base import BlockStore
 from p2pfs.store.layout import SHARD_FOLDERS
 
 log = logging.getLogger(__name__)
@@ -30,6 +32,10 @@ log = logging.getLogger(__name__)
 SAVE_INTERVAL_S = 30.0
 MAX_SLEEP_S = 60.0
 """The longest sleep, and so the longest delay until a reloaded configuration takes effect."""
+BATCH_S = 1.0
+"""The shards that are due within this time are verified together, so that a short period costs little planning."""
+JOB_SHARDS = 64
+"""The most empty shards that one native job lists."""
 HEAL_TIMEOUT_S = 30.0
 HEAL_POLL_S = 0.5
 MAX_TRACKED_CORRUPT = 65536
@@ -154,14 +160,18 @@ class Scrub:
             self._do_run(self._run)
             return 0.0
         now = _now()
-        shard, due = self._schedule.next(now)
-        if due > now:
+        upcoming = self._schedule.upcoming(now, BATCH_S)
+        if (due := upcoming[0].at) > now:
             self._wake.wait(min(due - now, MAX_SLEEP_S))
             return 0.0
         usage = self._local.usage()
         rate = self._schedule.rate(scrub_schedule.cost(usage.blocks, usage.bytes), now - due, config.repair.rate)
-        self._verify(shard, rate, None)
+        shards = collections.deque(it.shard for it in upcoming)
+        while shards and self._run is None and _now() < now + BATCH_S:
+            self._verify_next(shards, rate, None)
         self._save_if_due()
+        if not shards:
+            self._wake.wait(max(0.0, upcoming[-1].at - _now()))
         return 0.0
 
     def _do_run(self, run: ScrubRun) -> None:
@@ -172,9 +182,10 @@ class Scrub:
                     check()
                 except errors.P2pfsError as error:
                     run.error = error
-            for shard in range(SHARDS):
-                self._verify(shard, self._config().repair.rate, run)
-                run.done += 1
+            shards = collections.deque(range(SHARDS))
+            while shards:
+                self._verify_next(shards, self._config().repair.rate, run)
+                run.done = SHARDS - len(shards)
                 self._save_if_due()
             self._save()
             run.healed_blocks = self._await_healing(run.corrupt)
@@ -186,16 +197,24 @@ class Scrub:
             if run.finished.is_set():
                 self._run = None
 
-    def _verify(self, shard: int, rate: int, run: ScrubRun | None) -> None:
-        """Read every block of a shard. It counts as verified if the only errors were blocks that got quarantined."""
-        started = _now()
-        self._schedule.begin(shard, started)
+    def _verify_next(self, shards: collections.deque[int], rate: int, run: ScrubRun | None) -> None:
+        """Take shards up to the first that has blocks, and read those.
+
+        It counts as verified if the only errors were blocks that got quarantined.
+        """
+        started, failure = _now(), None
         self._rate_limit.set_rate(rate)
-        failure: errors.P2pfsError | None = None
+        self._schedule.begin(shards[0], started)
+        listed: list[int] = []
         try:
-            blocks = self._local.run(self._local.store.in_disk_order, shard)
+            blocks = self._local.run(_list_until_blocks, self._local.store, shards, listed)
         except errors.P2pfsError as error:
             blocks, failure = [], error
+        *empty, shard = listed or [shards.popleft()]
+        for number in empty:
+            self._schedule.verified(number, started)
+            self._is_unsaved = True
+        self._schedule.begin(shard, started)
         with self._buffers.buffer() as view:
             for block in blocks:
                 try:
@@ -276,6 +295,15 @@ class Scrub:
             if not self._save_failed:
                 log.warning("cannot save the scrub progress for now: %s", error)
             self._save_failed = True
+
+
+def _list_until_blocks(store: BlockStore, shards: collections.deque[int], listed: list[int]) -> list[Multihash]:
+    """Move shards to `listed` until one has blocks, and return those. Runs in a native thread."""
+    blocks: list[Multihash] = []
+    while shards and not blocks and len(listed) < JOB_SHARDS:
+        listed.append(shards.popleft())
+        blocks = store.in_disk_order(listed[-1])
+    return blocks
 
 
 def _now() -> float:

@@ -54,7 +54,7 @@ class ScrubSim:
         """Scrub for `seconds`, then stop, even in the middle of a shard."""
         end = self.now + seconds
         while self.now < end:
-            shard, at = self.schedule.next(self.now)
+            shard, at = self.schedule.upcoming(self.now, 0)[0]
             if at >= end:
                 break
             late_s = max(0.0, self.now - at)
@@ -122,7 +122,7 @@ def test_new_disk_is_scrubbed_evenly() -> None:
     begun = []
     now = CREATED
     for _ in range(3 * SHARDS):
-        shard, now = schedule.next(now)
+        shard, now = schedule.upcoming(now, 0)[0]
         begun.append((shard, now))
         schedule.begin(shard, now)
         schedule.verified(shard, now)
@@ -136,7 +136,7 @@ def test_burst_is_spread_out_again() -> None:
     schedule = ScrubSchedule([CREATED + shard for shard in range(SHARDS)], PERIOD_S)
     now, gaps = CREATED + SHARDS, []
     for _ in range(2 * SHARDS):
-        shard, at = schedule.next(now)
+        shard, at = schedule.upcoming(now, 0)[0]
         gaps.append(at - now)
         now = at
         schedule.begin(shard, now)
@@ -149,7 +149,7 @@ def test_a_shard_that_fails_lets_the_others_go_on_and_is_tried_again() -> None:
     schedule = ScrubSchedule([CREATED] * SHARDS, PERIOD_S)
     now, tried = CREATED, 0
     while now < CREATED + PERIOD_S:
-        shard, at = schedule.next(now)
+        shard, at = schedule.upcoming(now, 0)[0]
         now = max(now, at)
         schedule.begin(shard, now)
         if shard == 0:
@@ -165,14 +165,14 @@ def test_a_shard_that_fails_lets_the_others_go_on_and_is_tried_again() -> None:
 def test_when_all_fail_it_waits_between_attempts() -> None:
     schedule = ScrubSchedule([UNKNOWN] * SHARDS, PERIOD_S)
     for shard in range(SHARDS):
-        assert schedule.next(CREATED + shard).at == UNKNOWN
-        schedule.begin(schedule.next(CREATED + shard).shard, CREATED + shard)
-    assert schedule.next(CREATED + SHARDS) == (0, CREATED + scrub_schedule.RETRY_FRACTION * PERIOD_S)
+        assert schedule.upcoming(CREATED + shard, 0)[0].at == UNKNOWN
+        schedule.begin(schedule.upcoming(CREATED + shard, 0)[0].shard, CREATED + shard)
+    assert schedule.upcoming(CREATED + SHARDS, 0)[0] == (0, CREATED + scrub_schedule.RETRY_FRACTION * PERIOD_S)
 
 
 def test_unknown_shard_is_verified_first() -> None:
     schedule = ScrubSchedule([CREATED] * 5 + [UNKNOWN] + [CREATED] * 5, PERIOD_S)
-    assert schedule.next(CREATED) == (5, UNKNOWN)
+    assert schedule.upcoming(CREATED, 0)[0] == (5, UNKNOWN)
     assert schedule.oldest_s(CREATED) is None
     assert schedule.rate(10**9, math.inf, 12345) == 12345
 
@@ -180,7 +180,7 @@ def test_unknown_shard_is_verified_first() -> None:
 def test_period_change_applies_at_once() -> None:
     schedule = ScrubSchedule([CREATED] * SHARDS, PERIOD_S)
     schedule.period_s = PERIOD_S / 10
-    assert schedule.next(CREATED).at == pytest.approx(CREATED + SPREAD_FRACTION * PERIOD_S / 10 / SHARDS)
+    assert schedule.upcoming(CREATED, 0)[0].at == pytest.approx(CREATED + SPREAD_FRACTION * PERIOD_S / 10 / SHARDS)
 
 
 @given(st.lists(st.floats(0, 10**9) | st.none(), min_size=1), st.floats(10**9, 2 * 10**9), st.floats(0, 10**7))
@@ -201,3 +201,10 @@ def test_saved_times_are_unknown_after_clock_went_back() -> None:
     assert scrub_schedule.from_unix(saved, 1_700_000_500, 1_700_000_499.0, 5.0)[0] > UNKNOWN
     assert set(scrub_schedule.from_unix(saved, 1_700_000_500, 1_700_000_400.0, 5.0)) == {UNKNOWN}
     assert scrub_schedule.from_unix([1_700_000_900], 1_700_000_000, 1_700_000_100.0, 5.0) == (UNKNOWN,)
+
+
+def test_a_short_period_is_planned_for_many_shards_at_once() -> None:
+    schedule = ScrubSchedule([CREATED] * 4096, 60.0)
+    assert len(schedule.upcoming(CREATED, 1.0)) == int(4096 / (SPREAD_FRACTION * 60))
+    assert len(schedule.upcoming(CREATED + 60, 1.0)) == 4096
+    assert len(ScrubSchedule([CREATED] * 4096, 30 * 86400.0).upcoming(CREATED, 1.0)) == 1
