@@ -37,9 +37,9 @@ def test_no_new_secret_takes_the_place_of_two_damaged_copies(tmp_path: Path) -> 
 
 def test_a_changed_key_is_refused(tmp_path: Path) -> None:
     path = tmp_path / KEY_FILE
-    Identity._load_or_create_key(path)
+    Identity._load_or_create_key(path, str)
     pem = bytearray(path.read_bytes())
     pem[70] = ord("B" if pem[70] == ord("A") else "A")
     path.write_bytes(pem)
     with pytest.raises(errors.Refused, match="does not match the id"):
-        Identity._load_or_create_key(path)
+        Identity._load_or_create_key(path, str)
