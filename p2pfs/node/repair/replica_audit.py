@@ -491,7 +491,7 @@ class Audit:
                 self.live_set.update_index(changed.update, lambda: self._progress_or_repair(self.done))
         finally:
             self._stale |= changed
-            self._maps.outdate(changed)
+            self._maps.outdate(changed, by_walk=True)
             self.live_set.on_changed(changed)
 
     def _compare_changes(

@@ -58,10 +58,12 @@ class StripeSurplus:
 
     def _drop_block(self, topology: Topology, block: Multihash, size: int, known: dict[Stripe, Assessment]) -> bool:
         """Return whether the block is gone, or is needed here after all."""
-        if not self._knows_replicas(block):
-            return False
         exchange, local, index = self._exchange, self._here.local, self._here.index
+        was_known = self._knows_replicas(block)
         stripes, replicas = local.run(lambda: (index.containing(block), index.replicas_of(block)))
+        # A stripe that has left the index since it was assessed took the replica count with it.
+        if not (was_known and self._knows_replicas(block) and known.keys() <= {it.stripe for it in stripes}):
+            return False
         live, placement = LiveBlock(block, replicas, size, False), self._placement()
         if self._me in owners(placement(shard_of(block)), live):
             return True
@@ -103,14 +105,17 @@ class StripeSurplus:
         index, cluster = self._here.index, self._exchange.cluster
         blocks = [view.stripe.blocks[position] for position in view.local]
 
-        def lookup() -> tuple[list[list[Multihash]], dict[Multihash, int]]:
-            others = {it.stripe for block in blocks for it in index.containing(block) if it.is_live or not view.is_live}
+        def lookup() -> tuple[list[list[Multihash]], dict[Multihash, int], bool]:
+            indexed = [it for block in blocks for it in index.containing(block)]
+            others = {it.stripe for it in indexed if it.is_live or not view.is_live}
             placed = {it: place(topology, it) for it in others} | {view.stripe: members}
             groups = [group_on(self._me, stripe, ids) for stripe, ids in placed.items()]
-            return groups, {block: index.replicas_of(block) for block in blocks}
+            replicas = {block: index.replicas_of(block) for block in blocks}
+            return groups, replicas, any(it.stripe == view.stripe for it in indexed)
 
         may_remove = is_in_place and all(map(self._knows_replicas, blocks))
-        groups, replicas = self._here.local.run(lookup)
+        groups, replicas, is_indexed = self._here.local.run(lookup)
+        may_remove &= is_indexed and all(map(self._knows_replicas, blocks))
         copies = {
             block: disk_copies(cluster.order(shard_of(block)), self._me, count) for block, count in replicas.items()
         }

@@ -37,6 +37,8 @@ class MapLoader:
         """The shards that have map blocks or replica counts in the index."""
         self._outdated: set[int] = set()
         """The shards in which the live set may ask for more replicas than the index has recorded."""
+        self._walked: set[int] = set()
+        """The shards that a walk has changed, from which maps may have gone."""
         self._updates = 0
         self._resets = 0
         self._expected: set[Multihash] = set()
@@ -63,13 +65,17 @@ class MapLoader:
         finally:
             self._updates -= 1
 
-    def outdate(self, shards: Iterable[int]) -> None:
-        """Distrust the replica counts of these shards until they are passed to `sync`."""
-        self._outdated.update(shards)
+    def outdate(self, shards: Iterable[int], by_walk: bool = False) -> None:
+        """Distrust the replica counts of these shards until they are passed to `sync`.
+
+        After a walk, distrust all until then: a leaf's count leaves the index with its last stripe, and the two are in
+        different shards. In between, its replicas would look like surplus copies in a live stripe.
+        """
+        (self._walked if by_walk else self._outdated).update(shards)
 
     def knows_replicas(self, block: Multihash) -> bool:
         """Return whether the index has the block's replica count. A stripe may be loaded before that."""
-        return self.is_loaded and not self._updates and shard_of(block) not in self._outdated
+        return self.is_loaded and not self._updates and not self._walked and shard_of(block) not in self._outdated
 
     def check(self) -> None:
         """Notice a lost index. Call this every few seconds."""
@@ -111,6 +117,7 @@ class MapLoader:
                     self._occupied.update([shard] if coded.maps else [])
                 self._unsynced.discard(shard)
                 self._outdated.discard(shard)
+                self._walked.discard(shard)
             if index.is_used:
                 self.on_replicas_changed(run(index.take_released))  # the disk rebalancer has skipped their blocks
                 self.on_stripes_changed(run(index.shards_with_blocks_in, list(shards)))

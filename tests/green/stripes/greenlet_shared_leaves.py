@@ -59,6 +59,36 @@ def test_no_replica_is_dropped_before_the_index_of_stripes_has_its_count(site: S
     assert site.audit.stripes.figures.stripes and not site.audit.stripes.surplus.blocks
 
 
+@pytest.mark.parametrize("is_assessed_before", [False, True])
+def test_no_replica_is_dropped_while_its_stripe_leaves_the_index(
+    site: Site, monkeypatch: pytest.MonkeyPatch, is_assessed_before: bool
+) -> None:
+    """As after a conversion to replicas, once the old map has expired."""
+    leaves = [site.put(f"leaf {number}", replicas=3) for number in range(40)]
+    pin_stripes(site, leaves)
+    site.work()
+    audit, loader = site.audit.stripes, site.audit.stripes._stripes.loader
+    audit._step()
+    topology, shards, sync = audit._exchange.topology(), audit._here.index.occupied_shards(), loader.sync
+    _, views = audit._local_views(topology, list(shards))
+    assert len(views) == 20 and all(it.is_live for it in views)
+
+    def sync_and_check(coded: dict[int, CodedBlocks]) -> None:
+        for shard, blocks in coded.items():
+            sync({shard: blocks})
+            if not is_assessed_before and shard in map(shard_of, leaves):
+                audit._check(shards)
+
+    monkeypatch.setattr(loader, "sync", sync_and_check)
+    site.pins.pop()
+    site.audit._run_pass(AuditWork.WALK, is_dry=True)
+    assert not audit._here.index.occupied_shards()
+    if is_assessed_before:
+        audit._check_batch(topology, views)
+    assert all(map(site.world.local.store.has, leaves))
+    assert all(map(loader.knows_replicas, leaves))
+
+
 @pytest.mark.parametrize("is_pinned_first", [True, False])
 def test_the_stripes_of_a_removed_pin_do_not_hide_replica_counts(site: Site, is_pinned_first: bool) -> None:
     """The disk rebalancer leaves the blocks of all stripes to the audit of stripes, which uses these counts."""
