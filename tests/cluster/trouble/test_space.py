@@ -156,8 +156,8 @@ def test_a_failed_disk_leaves_room_for_writes_and_its_replacement_makes_all_heal
     assert site.used() - before < 2 * 24 + 1
 
     site.replace(site.disks[0][0], 60)
-    site.await_used(123 * 4 / 3 + 6)
     site.await_status("healthy")
+    site.await_used(123 * 4 / 3 + 6)  # not earlier: the lost blocks and the missing parity would hide the surplus
     site.store(24)
     assert {site.disks_survived(root) for root in site.files} == {1}
     site.assert_readable()
