@@ -6,10 +6,11 @@ from pathlib import Path
 
 import pytest
 
-from devtools.harness.cluster import NODE, Cluster, clean_environment, run
+from devtools.harness.cluster import NODE, Cluster, clean_environment, run, wait_until
 from devtools.harness.s3 import make_key
 from p2pfs import errors
-from tests.cluster.trouble.test_lost_data_dir import add_disks, command, lose_data_dir, pins, store
+from p2pfs.store.disks.metadata_copy import LEDGER
+from tests.cluster.trouble.test_lost_data_dir import WAIT_S, add_disks, command, lose_data_dir, pins, store
 from tests.cluster.trouble.test_outdated_data_dir import back_up, put_back, run_as_printed
 from tests.released.checkout import checkout, is_in_history
 from tests.released.mixed import s3, use
@@ -28,6 +29,8 @@ def test_copies_of_an_earlier_version(tmp_path: Path, accident: str) -> None:
     use(node, tree)
     with cluster:
         make_key(node.control)
+        # That version starts the journal of a new ledger up to a second later, and not at a stop.
+        wait_until((node.data_dir / LEDGER).exists, WAIT_S, "the ledger has a journal to copy")
         backup = back_up(cluster, node)
         store(node, "late")
         assert s3(node)("PUT", "/bucket").status == s3(node)("PUT", "/bucket/key", b"content").status == 200
@@ -42,6 +45,7 @@ def test_copies_of_an_earlier_version(tmp_path: Path, accident: str) -> None:
             lose_data_dir(node)
             done = run(NODE, "restore", f"--data={node.data_dir}", *map(str, disks), env=clean_environment())
             assert "Not recovered: the options" in done.stdout, done.stderr
+            assert "Not recovered: the buckets" not in done.stdout
         for version in (None, tree, None):
             use(node, version)
             node.start()
