@@ -7,6 +7,7 @@ taken over one block may still hold another, and its loss would then cost both.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Container, Sequence, Set
 from typing import NamedTuple
 
@@ -40,6 +41,9 @@ def assess(topology: Topology, stripe: Stripe, locations: Locations, half_full: 
     """
     members = place(topology, stripe)
     holders = [{it.member for it in copies} for copies in locations]
+    absent = _absent(members, holders)
+    if absent and not planned_survival(topology, stripe.policy, members).nodes:
+        _keep_held_blocks(members, holders, absent)
     spread = topology
     if any(topology.hosts[id].free_disks < topology.hosts[id].disks for id in members):
         _avoid_full_disks(topology, stripe, locations, members)
@@ -47,13 +51,34 @@ def assess(topology: Topology, stripe: Stripe, locations: Locations, half_full: 
         spread = spread.with_disks(lambda host: _disks_for(host, locations, members))
     survival = survival_of(topology, stripe.policy, locations)
     planned = planned_survival(spread, stripe.policy, members)
-    absent = [position for position, member in enumerate(members) if member not in holders[position]]
+    absent = _absent(members, holders)
     transfers = [it for it in absent if topology.hosts[members[it]].is_usable and (holders[it] or survival.disks >= 0)]
     if survival.covers(planned) and planned.disks < stripe.policy.parity:
         transfers = [it for it in transfers if holders[it] or members[it] not in half_full]
     is_up = all(topology.hosts[members[it]].is_reachable for it in absent)
     lacks_space = bool(absent) and not transfers and is_up and survival.disks >= 0
     return Assessment(members, survival, planned, absent, transfers, lacks_space)
+
+
+def _absent(members: Sequence[str], holders: Sequence[Set[str]]) -> list[int]:
+    return [position for position, member in enumerate(members) if member not in holders[position]]
+
+
+def _keep_held_blocks(members: list[str], holders: Sequence[Set[str]], absent: Sequence[int]) -> None:
+    """Exchange the members of absent blocks, so that each member has as many as planned and the fewest blocks move.
+
+    This is for a plan that does not survive a node, as after a disk was pulled. The member with too many blocks then
+    gets the lost one, and the stripe survives that member again as soon as the disk is back.
+    """
+    places, lost = Counter(members[it] for it in absent), []
+    for position in absent:
+        if holder := min((id for id in holders[position] if places[id]), default=None):
+            members[position] = holder
+            places[holder] -= 1
+        else:
+            lost.append(position)
+    for position, id in zip(lost, sorted(places.elements()), strict=True):
+        members[position] = id
 
 
 def _full_disks_with(host: Host, copies: Set[Location]) -> set[str]:

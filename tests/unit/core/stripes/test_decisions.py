@@ -104,3 +104,19 @@ def test_no_copy_goes_while_the_stripe_is_weak_without_a_member_that_is_away(is_
     topology = topology_of([*up, away._replace(is_reachable=is_back)], out=[away.id])
     in_place = spread(place(topology, STRIPE))
     assert may_drop(topology, STRIPE, assess(topology, STRIPE, in_place), in_place) == is_back
+
+
+@pytest.mark.parametrize("seed", range(30))
+@pytest.mark.parametrize("others", [(2, 3), (3, 3), (4, 2)])
+def test_the_repair_of_a_pulled_disk_keeps_what_the_stripe_survives_with_that_disk(seed: int, others) -> None:
+    stripe, before = stripe_of(Redundancy(4, 2), seed), topology_of(hosts_with([2, *others]))
+    locations, topology = spread(place(before, stripe)), topology_of(hosts_with([1, *others]))
+    pulled = locations.index({Location("n0", "1")})
+    locations[pulled] = set()
+    assessment = assess(topology, stripe, locations)
+    assert assessment.transfers == [pulled] and assessment.planned == (2, 0, 0)
+
+    repaired = spread(assessment.members)
+    assert assess(topology, stripe, repaired)[:4] == (assessment.members, (2, 0, 0), (2, 0, 0), [])
+    repaired[pulled].add(Location("n0", "1"))
+    assert assess(before, stripe, repaired)[1:4] == ((2, 1, 1), (2, 1, 1), [])
