@@ -62,6 +62,8 @@ class AuditSchedule:
         """Duration of the last walk."""
         self._removed_at = math.inf
         """When the first pin was removed since the last walk began."""
+        self._has_replaced_replicas = False
+        """Whether parity has replaced replicas since the last walk began."""
         self._is_walk_open = False
         """Whether a walk has begun and not completed."""
         self._changes_at_start = 0
@@ -122,6 +124,15 @@ class AuditSchedule:
             self.schedule(AuditWork.WALK, now)
         return is_quick
 
+    def replicas_replaced(self) -> None:
+        """Record that a conversion has made replicas unnecessary."""
+        self._has_replaced_replicas = True
+
+    def space_is_short(self, now: float) -> None:
+        """Walk at once if that frees the space of replicas. Other removals free none before `gc_grace`."""
+        if self._has_replaced_replicas:
+            self.schedule(AuditWork.WALK, now)
+
     def replicas_are_short(self, now: float, grace_s: float) -> None:
         """Walk at once if other nodes may have collected the blocks, because a removal has not been walked yet."""
         if now >= self._removed_at + grace_s:
@@ -154,6 +165,7 @@ class AuditSchedule:
         if work is AuditWork.WALK:
             self._due[AuditWork.WALK] = self._due[AuditWork.RECENT] = math.inf
             self._needs_walk, self._removed_at, self._is_walk_open = False, math.inf, True
+            self._has_replaced_replicas = False
         if work in (AuditWork.WALK, AuditWork.COMPARE):
             self._due[AuditWork.COMPARE] = math.inf
         if work is not AuditWork.RECENT:

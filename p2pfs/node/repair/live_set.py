@@ -52,6 +52,8 @@ class LiveSetUpdate(NamedTuple):
     """Blocks that no pin referenced before."""
     raised_shards: set[int]
     """The shards in which existing blocks now need more replicas, so that they must be compared again."""
+    replaces_replicas: bool = False
+    """Whether blocks with replicas are now in stripes. Only a walk finds that they need fewer."""
 
 
 class LiveSet:
@@ -289,6 +291,7 @@ def _merge(
     assert target is not None
     new: dict[Multihash, LiveBlock] = {}
     raised: list[LiveBlock] = []
+    replaces_replicas = False
     for partition in partitions:
         live_blocks = additions.partition(partition)
         if index is not None and table is not None:
@@ -300,5 +303,6 @@ def _merge(
                 new[live.block] = live if before is None else live.merged(before)
             elif before.merged(live._replace(size=0)) != before:
                 raised.append(live)
+                replaces_replicas |= bool(live.parity and before.with_fallback().replicas)
     target.add([*new.values(), *raised])
-    return LiveSetUpdate(new, {shard_of(live.block) for live in raised})
+    return LiveSetUpdate(new, {shard_of(live.block) for live in raised}, replaces_replicas)

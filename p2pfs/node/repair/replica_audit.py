@@ -335,7 +335,11 @@ class Audit:
 
     def _free_space(self) -> float:
         """While space is short, do not let surplus copies of the blocks of stripes wait longer than they must."""
-        if self.stripes.waits_for_stores and self.stripes.is_short_of_space:
+        if not self.stripes.is_short_of_space:
+            return FREE_SPACE_S
+        self._schedule.space_is_short(time.monotonic())
+        self._wake.set()
+        if self.stripes.waits_for_stores:
             if not self._horizon.advance():
                 return RETRY_S
             self.stripes.recheck_soon()
@@ -563,6 +567,8 @@ class Audit:
         return is_complete
 
     def _apply_update(self, update: LiveSetUpdate) -> None:
+        if update.replaces_replicas:
+            self._schedule.replicas_replaced()
         if update.raised_shards:
             self._stale |= update.raised_shards
             self._maps.outdate(update.raised_shards)

@@ -21,6 +21,7 @@ from p2pfs.node.repair.audit_report import AuditReport
 from p2pfs.node.repair.live_set import LiveSet, LiveSetUpdate
 from p2pfs.node.repair.mark import Marker
 from p2pfs.node.transfer.buffers import BufferPool
+from p2pfs.store.blocks.live_table import LiveTable
 from tests.green.world import gc_roots_of
 
 
@@ -208,3 +209,17 @@ def test_damaged_catalog_forces_another_walk(tmp_path: Path) -> None:
     assert not subject.walked_all_pins()
     subject.walk(0, AuditReport(), lambda done: None)
     assert subject.walked_all_pins()
+
+
+@pytest.mark.parametrize(("before", "now", "replaces"), [
+    ({"replicas": 3}, {"fallback": 3, "parity": 2}, True),
+    ({"fallback": 2}, {"fallback": 2, "parity": 1}, True),
+    ({"fallback": 2, "parity": 1}, {"fallback": 3, "parity": 2}, False),
+    ({"replicas": 2}, {"replicas": 3}, False),
+    ({}, {"fallback": 3, "parity": 2}, False),
+])
+def test_an_update_says_when_parity_replaces_replicas(tmp_path: Path, before, now, replaces: bool) -> None:
+    leaf, tables = LiveBlock(pin(1).cid.multihash, 0, 1, False), [LiveTable(tmp_path / it, 1 << 20) for it in "ab"]
+    for table, fields in zip(tables, (before, now), strict=True):
+        table.add([leaf._replace(**fields)])
+    assert live_set._merge(tables[0], None, tables[1], range(256)).replaces_replicas == replaces

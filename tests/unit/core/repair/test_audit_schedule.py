@@ -308,3 +308,20 @@ def test_only_a_quick_walk_is_hurried_to_count_removals(walk_s: float, is_hurrie
     schedule.pins_removed(100.0)
     assert not schedule.covers_removals and schedule.hurry_removals(100.0, 1.5) == is_hurried
     assert (schedule.next(100.0) is AuditWork.WALK) == is_hurried
+
+
+def test_short_space_hurries_the_walk_after_a_conversion_but_not_after_removals() -> None:
+    schedule = AuditSchedule(0.0)
+    schedule.begin(AuditWork.WALK, 0.0)
+    schedule.end(AuditWork.WALK, 60.0, False, 3600.0)
+    schedule.pins_removed(300.0)
+    schedule.space_is_short(300.0)
+    assert schedule.next(300.0) is None
+    schedule.replicas_replaced()
+    assert schedule.next(300.0) is None
+    schedule.space_is_short(300.0)
+    assert schedule.next(300.0) is AuditWork.WALK
+    schedule.begin(AuditWork.WALK, 300.0)
+    schedule.end(AuditWork.WALK, 360.0, False, 3600.0)
+    schedule.space_is_short(600.0)
+    assert schedule.next(600.0) is None
