@@ -63,7 +63,7 @@ def import_buckets(call: Invocation) -> int:
         call.output.finding(f"{plural(failed, 'row')} could not be imported; fix the cause, and import again")
     if result.kept_settings:
         call.output.finding(
-            f"the settings of {plural(result.kept_settings, 'bucket')} were not restored, so its policy, encryption or "
+            f"the settings of {plural(result.kept_settings, 'bucket')} were not restored: policies, encryption or "
             "lifecycle rules may differ from the backup's; set them with an S3 client, or import with --force"
         )
     return int(bool(failed or result.kept_settings))
