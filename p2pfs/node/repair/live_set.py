@@ -303,6 +303,6 @@ def _merge(
                 new[live.block] = live if before is None else live.merged(before)
             elif before.merged(live._replace(size=0)) != before:
                 raised.append(live)
-                replaces_replicas |= bool(live.parity and before.with_fallback().replicas)
+            replaces_replicas |= bool(live.parity and before and before.with_fallback().replicas)
     target.add([*new.values(), *raised])
     return LiveSetUpdate(new, {shard_of(live.block) for live in raised}, replaces_replicas)

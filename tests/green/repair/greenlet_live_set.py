@@ -213,6 +213,7 @@ def test_damaged_catalog_forces_another_walk(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(("before", "now", "replaces"), [
     ({"replicas": 3}, {"fallback": 3, "parity": 2}, True),
+    ({"replicas": 3, "fallback": 3, "parity": 2}, {"fallback": 3, "parity": 2}, True),  # the last of two pins
     ({"fallback": 2}, {"fallback": 2, "parity": 1}, True),
     ({"fallback": 2, "parity": 1}, {"fallback": 3, "parity": 2}, False),
     ({"replicas": 2}, {"replicas": 3}, False),
