@@ -1,4 +1,4 @@
-"""23ca276 neither announces full disks nor knows those of others. It shares stripes with nodes that do."""
+"""23ca276 neither announces full disks nor knows those of others. Upgraded nodes spread its stripes again."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from tests.released.mixed import use
 
 RELEASE = "23ca276d"
 MIB = 1024 * 1024
-WAIT_S = 180
+WAIT_S = 120
 pytestmark = [
     pytest.mark.slow,
     pytest.mark.timeout(900),
@@ -30,8 +30,8 @@ pytestmark = [
 ]
 
 
-def store(node: Node, name: str) -> dict[CID, bytes]:
-    (path := node.folder / name).write_bytes(data := random.Random(name).randbytes(2 * MIB))
+def store(node: Node, name: str, mebibytes: int = 1) -> dict[CID, bytes]:
+    (path := node.folder / name).write_bytes(data := random.Random(name).randbytes(mebibytes * MIB))
     with Client(str(node.control)) as client:
         return {client.store(path, chunker="fixed-256KiB").cid: data}
 
@@ -42,29 +42,33 @@ def fill(disk: Path) -> None:
             file.write(bytes(MIB))
 
 
-def test_stripes_stay_whole_while_nodes_are_upgraded_beside_a_full_disk(tmp_path: Path) -> None:
+def test_stripes_beside_a_full_disk_are_spread_after_an_upgrade(tmp_path: Path) -> None:
     release = checkout(RELEASE, tmp_path / "release")
-    cluster = Cluster(tmp_path, 3, cluster__parity="4+2", storage__disk_timeout="60s", storage__gc_grace="4s")
+    cluster = Cluster(tmp_path, 4, cluster__parity="4+2", storage__disk_timeout="60s", storage__gc_grace="4s")
     for node in cluster:
         (folder := tmp_path / f"{node.name}-disks").mkdir()
-        node.options["storage.disks"] = ", ".join(map(str, make_disks(folder, 3)))
+        node.options["storage.disks"] = ", ".join(map(str, make_disks(folder, 2)))
         use(node, release)
     small = tmp_path / f"{cluster[0].name}-disks/disk-0"
     with contextlib.ExitStack() as stack:
         run("mount", "-t", "tmpfs", "-o", "size=32m", "none", str(small))
         stack.callback(run, "umount", "--lazy", str(small))
         stack.enter_context(cluster)
-        files = store(cluster[0], "before")
+        fill(small)
+        await_state(cluster[0], small, "full")
+        files, watch = store(cluster[0], "before", 12), StripeWatch(cluster, WAIT_S)
+        assert min(it.disks_survived for it in watch.count().stripes) == 1, "two blocks share the other disk"
         for upgraded in cluster:
             assert upgraded.stop() == 0
             use(upgraded, None)
             upgraded.start()
             cluster.wait_alive()
-            if upgraded is cluster[0]:
-                fill(small)
-                await_state(upgraded, small, "full")
             for node in cluster:
                 files |= store(node, f"{node.name}-after-{upgraded.name}")
             assert [(it.name, cid) for it in cluster for cid, data in files.items() if content(it, cid) != data] == []
-        StripeWatch(cluster, WAIT_S).await_settled(disks=2, nodes=1)
+        # A node that has just started may write replicas first. With space to spare, they wait for the next walk.
+        cluster[0].cli("convert", "--parity=4+2", "--wait", timeout=WAIT_S)
+        for node in cluster:
+            node.cli("audit", "--wait", timeout=WAIT_S)
+        watch.await_settled(disks=2, nodes=1)
     assert [node.name for node in cluster if "Traceback" in node.log()] == []

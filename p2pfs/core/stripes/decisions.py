@@ -41,9 +41,9 @@ def assess(topology: Topology, stripe: Stripe, locations: Locations, half_full: 
     """
     members = place(topology, stripe)
     holders = [{it.member for it in copies} for copies in locations]
-    absent = _absent(members, holders)
-    if absent and not planned_survival(topology, stripe.policy, members).nodes:
-        _keep_held_blocks(members, holders, absent)
+    lacks_disk = any(it.absent_disks for it in topology.hosts.values())
+    if lacks_disk and not planned_survival(topology, stripe.policy, members).nodes:
+        _keep_held_blocks(members, holders)
     spread = topology
     if any(topology.hosts[id].free_disks < topology.hosts[id].disks for id in members):
         _avoid_full_disks(topology, stripe, locations, members)
@@ -64,21 +64,20 @@ def _absent(members: Sequence[str], holders: Sequence[Set[str]]) -> list[int]:
     return [position for position, member in enumerate(members) if member not in holders[position]]
 
 
-def _keep_held_blocks(members: list[str], holders: Sequence[Set[str]], absent: Sequence[int]) -> None:
+def _keep_held_blocks(members: list[str], holders: Sequence[Set[str]]) -> None:
     """Exchange the members of absent blocks, so that each member has as many as planned and the fewest blocks move.
 
-    This is for a plan that does not survive a node, as after a disk was pulled. The member with too many blocks then
-    gets the lost one, and the stripe survives that member again as soon as the disk is back.
+    This is for a plan that does not survive a node while a disk is absent. The member with too many blocks then gets
+    the lost one, and the stripe survives that member again as soon as the disk is back.
     """
-    places, lost = Counter(members[it] for it in absent), []
-    for position in absent:
-        if holder := min((id for id in holders[position] if places[id]), default=None):
-            members[position] = holder
-            places[holder] -= 1
-        else:
-            lost.append(position)
-    for position, id in zip(lost, sorted(places.elements()), strict=True):
-        members[position] = id
+    left = _absent(members, holders)
+    places = Counter(members[it] for it in left)
+    for choices in (holders, [{id} for id in members], [set(places)] * len(members)):
+        for position in list(left):
+            if member := min((id for id in choices[position] if places[id]), default=None):
+                members[position] = member
+                places[member] -= 1
+                left.remove(position)
 
 
 def _full_disks_with(host: Host, copies: Set[Location]) -> set[str]:

@@ -25,6 +25,8 @@ class Host(NamedTuple):
     is_reachable: bool = True
     is_full: bool = False
     full_disks: frozenset[str] = frozenset()
+    absent_disks: int = 0
+    """The disks that may come back. They are not counted in `disks`."""
 
     @property
     def free_disks(self) -> int:
@@ -47,6 +49,11 @@ class Topology(NamedTuple):
     def owners(self, shard: int) -> list[Host]:
         """Return the members that may own a shard, in rank order. Dead ones are included until `out_after`."""
         return [self.hosts[id] for id in self.placement.owners(shard, len(self.hosts)) if id in self.hosts]
+
+    @property
+    def is_regular(self) -> bool:
+        """Whether every block belongs where `place` says, because no disk is full or absent."""
+        return all(it.free_disks == it.disks and not it.absent_disks for it in self.hosts.values())
 
     def with_disks(self, disks: Callable[[Host], int]) -> Topology:
         """Return the view in which each member has this many disks, or one."""

@@ -72,6 +72,8 @@ class Member(NamedTuple):
     """How many of its `[storage] disks` accept blocks; 0 without that option. It is propagated like disk usage."""
     full_disks: tuple[str, ...] = ()
     """The ids of those of them that have no space for a block. They are propagated like disk usage."""
+    absent_disks: int = 0
+    """How many more should accept blocks, and are missing, failed or read-only. It is propagated like disk usage."""
 
     @property
     def precedence(self) -> tuple[Any, ...]:
@@ -219,5 +221,5 @@ _CHECKS: dict[str, Callable[[str, object], Any]] = {
     "id": _id, "name": _text, "addresses": _addresses, "state": _state, "incarnation": _number, "zone": _text,
     "capacity": _weight, "version": _text, "drains": _bool, "used_bytes": _number, "free_bytes": _number,
     "fault": _text, "fault_s": _age,
-    "accuser": _id_or_none, "dead_s": _age, "disks": _number, "full_disks": _disk_ids,
+    "accuser": _id_or_none, "dead_s": _age, "disks": _number, "full_disks": _disk_ids, "absent_disks": _number,
 }

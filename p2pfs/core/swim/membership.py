@@ -387,9 +387,9 @@ class Membership:
             used_bytes=used_bytes, free_bytes=free_bytes, fault=fault[:MAX_TEXT], fault_s=fault_s
         )
 
-    def report_disks(self, working: int, full: tuple[str, ...]) -> None:
+    def report_disks(self, working: int, full: tuple[str, ...], absent: int) -> None:
         """Update what these messages say about `[storage] disks`."""
-        self.me = self.me._replace(disks=working, full_disks=full)
+        self.me = self.me._replace(disks=working, full_disks=full, absent_disks=absent)
 
     def drain(self, is_draining: bool = True) -> None:
         """Start or stop giving up this node's shards."""

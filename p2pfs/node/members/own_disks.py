@@ -11,6 +11,8 @@ def current_members(cluster: Cluster, disks: DiskSet) -> list[Member]:
     """Return all members, sorted by name. This takes no I/O."""
     if not disks.is_used:
         return cluster.members()
-    (working, full), fill = disks.working(), disks.fill()
-    me = cluster.membership.me._replace(disks=working, full_disks=full, used_bytes=fill.used, free_bytes=fill.free)
+    (working, full, absent), fill = disks.working(), disks.fill()
+    me = cluster.membership.me._replace(
+        disks=working, full_disks=full, absent_disks=absent, used_bytes=fill.used, free_bytes=fill.free
+    )
     return [me if it.id == me.id else it for it in cluster.members()]

@@ -19,7 +19,7 @@ from p2pfs.core.repair.audit_schedule import MAX_PAUSE_S, PAUSE_FACTOR, RECHECK_
 from p2pfs.core.repair.block_decisions import LiveBlock
 from p2pfs.core.stripes.decisions import Assessment, assess
 from p2pfs.core.stripes.figures import StripeFigures, count_stripe, total_figures
-from p2pfs.core.stripes.placement import Topology, place
+from p2pfs.core.stripes.placement import Host, Topology, place
 from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.core.stripes.survival import Locations, survival_of
 from p2pfs.node.repair.replica_count import PlacementLookup
@@ -275,10 +275,7 @@ class StripeAudit:
     def _check_batch(self, topology: Topology, views: list[LocalView]) -> dict[int, _ShardResult]:
         me = self._cluster.id
         coordinated = {it.stripe for it in views if it.is_live and topology.coordinator(it.stripe.shard) == me}
-        irregular = {
-            it.stripe for it in views
-            if it.is_live and it.local != [position for position, id in enumerate(it.members) if id == me]
-        }
+        irregular = {it.stripe for it in views if it.is_live and _is_irregular(it, topology.hosts[me])}
         located = self._exchange.locate(topology, coordinated | irregular)
         dead = {it.id for it in self._cluster.dead_members()}
         is_certain = not located.unresponsive and all(it.is_reachable for it in topology.hosts.values())
@@ -319,6 +316,12 @@ class StripeAudit:
             result.temporary_bytes += sum(sizes[block] for block in arranged.surplus)
             result.waits_for_stores |= not arranged.is_settled and is_in_place
             result.is_settled &= arranged.is_settled
+
+
+def _is_irregular(view: LocalView, me: Host) -> bool:
+    """Return whether this node's blocks are not the planned ones, or may share a disk because another is full."""
+    planned = [position for position, id in enumerate(view.members) if id == me.id]
+    return view.local != planned or max(1, me.free_disks) < min(me.disks, len(planned))
 
 
 def _absent_leaves(stripe: Stripe, locations: Locations) -> list[LiveBlock]:

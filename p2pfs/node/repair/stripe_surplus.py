@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from typing import NamedTuple
 
 from p2pfs import metrics
@@ -67,9 +67,7 @@ class StripeSurplus:
         live, placement = LiveBlock(block, replicas, size, False), self._placement()
         if self._me in owners(placement(shard_of(block)), live):
             return True
-        if others := [it.stripe for it in stripes if it.is_live and it.stripe not in known]:
-            located = exchange.locate(topology, others)
-            known = known | {it: assess(topology, it, located.of(it)) for it in others}
+        known = known | self._assess(topology, {it.stripe for it in stripes if it.is_live} - known.keys())
         if any(it.members[stripe.blocks.index(block)] == self._me for stripe, it in known.items()):
             return True
         if any(it.absent for it in known.values()):
@@ -80,6 +78,12 @@ class StripeSurplus:
         if (info.token > self._cutoff_ns() and not exchange.cluster.is_draining) or not self._confirm(topology, known):
             return False
         return self._discard(placement, live, info)
+
+    def _assess(self, topology: Topology, stripes: Collection[Stripe]) -> dict[Stripe, Assessment]:
+        if not stripes:
+            return {}
+        located = self._exchange.locate(topology, stripes)
+        return {it: assess(topology, it, located.of(it)) for it in stripes}
 
     def _confirm(self, topology: Topology, assessments: Mapping[Stripe, Assessment]) -> bool:
         pairs = {pair for stripe, it in assessments.items() for pair in zip(it.members, stripe.blocks, strict=True)}
@@ -103,12 +107,16 @@ class StripeSurplus:
         if not (disks := self._here.several_disks):
             return Arranged(0, True)
         index, cluster = self._here.index, self._exchange.cluster
-        blocks = [view.stripe.blocks[position] for position in view.local]
+        blocks, known = [view.stripe.blocks[position] for position in view.local], {view.stripe: members}
+        if not topology.is_regular:  # other stripes of these blocks may have substitutes too
+            sharing = self._here.local.run(lambda: {it for block in blocks for it in index.containing(block)})
+            assessed = self._assess(topology, {it.stripe for it in sharing if it.is_live} - {view.stripe})
+            known |= {stripe: it.members for stripe, it in assessed.items()}
 
         def lookup() -> tuple[list[list[Multihash]], dict[Multihash, int], bool]:
             indexed = [it for block in blocks for it in index.containing(block)]
             others = {it.stripe for it in indexed if it.is_live or not view.is_live}
-            placed = {it: place(topology, it) for it in others} | {view.stripe: members}
+            placed = {it: known.get(it) or place(topology, it) for it in others} | {view.stripe: members}
             groups = [group_on(self._me, stripe, ids) for stripe, ids in placed.items()]
             replicas = {block: index.replicas_of(block) for block in blocks}
             return groups, replicas, any(it.stripe == view.stripe for it in indexed)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import collections
 import contextlib
+import itertools
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import NamedTuple, TypeVar
 
@@ -11,6 +12,7 @@ from p2pfs import errors, green, metrics
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.multihash import Multihash, matches
 from p2pfs.core.protocol import stripe_messages
+from p2pfs.core.stripes.decisions import assess
 from p2pfs.core.stripes.placement import Host, Topology, place
 from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.core.stripes.survival import Location, Locations
@@ -70,7 +72,7 @@ class StripeExchange:
     def _host(self, member: Member) -> Host:
         return Host(
             member.id, member.zone or member.id, max(1, member.disks), self.cluster.is_reachable(member),
-            member.is_full, frozenset(member.full_disks),
+            member.is_full, frozenset(member.full_disks), member.absent_disks,
         )
 
     def support(self) -> Support:
@@ -107,9 +109,16 @@ class StripeExchange:
         reachable = {id for id, host in topology.hosts.items() if host.is_reachable}
         located = self.ask([pair for pair in pairs if pair[0] in reachable], mode, timeout_s)
         found = {(it.member, block) for block, copies in located.copies.items() for it in copies}
+        is_regular = topology.is_regular
+
+        def is_in_place(stripe: Stripe) -> bool:
+            if not members[stripe] or not found.issuperset(zip(members[stripe], stripe.blocks, strict=True)):
+                return False
+            # A block that shares a disk because another is full belongs on a substitute, which may have it already.
+            return is_regular or not assess(topology, stripe, located.of(stripe)).absent
+
         rest = {
-            (id, block) for stripe, ids in members.items()
-            if not ids or not found.issuperset(zip(ids, stripe.blocks, strict=True))
+            (id, block) for stripe in itertools.filterfalse(is_in_place, members)
             for block in stripe.blocks for id in reachable - located.unresponsive
         }
         more = self.ask(rest - pairs, mode, timeout_s)

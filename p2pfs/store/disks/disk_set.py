@@ -202,10 +202,11 @@ class DiskSet:
         """Return the disks whose blocks count as replicas."""
         return [disk for disk in self.disks if disk.is_readable]
 
-    def working(self) -> tuple[int, tuple[str, ...]]:
-        """Return how many disks accept blocks, and the ids of the full ones. A node with only `data_dir` has none."""
-        disks = [disk for disk in self.disks if disk.is_writable] if self.is_used else []
-        return len(disks), tuple(disk.id for disk in disks if disk.fill.is_full)
+    def working(self) -> tuple[int, tuple[str, ...], int]:
+        """Return how many of `[storage] disks` accept blocks, the ids of the full ones, and how many more should."""
+        disks = [disk for disk in self.disks if disk.is_writable]
+        full = tuple(disk.id for disk in disks if disk.fill.is_full)
+        return len(disks), full, max(0, self.active_count() - len(disks))
 
     def fill(self) -> Fill:
         """Return how full the disks that accept blocks are together. Directories on one device share its space."""

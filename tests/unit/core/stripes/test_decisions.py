@@ -106,11 +106,16 @@ def test_no_copy_goes_while_the_stripe_is_weak_without_a_member_that_is_away(is_
     assert may_drop(topology, STRIPE, assess(topology, STRIPE, in_place), in_place) == is_back
 
 
+def without_a_disk(disks: list[int]) -> Topology:
+    first, *others = hosts_with(disks)
+    return topology_of([first._replace(absent_disks=1), *others])
+
+
 @pytest.mark.parametrize("seed", range(30))
 @pytest.mark.parametrize("others", [(2, 3), (3, 3), (4, 2)])
 def test_the_repair_of_a_pulled_disk_keeps_what_the_stripe_survives_with_that_disk(seed: int, others) -> None:
     stripe, before = stripe_of(Redundancy(4, 2), seed), topology_of(hosts_with([2, *others]))
-    locations, topology = spread(place(before, stripe)), topology_of(hosts_with([1, *others]))
+    locations, topology = spread(place(before, stripe)), without_a_disk([1, *others])
     pulled = locations.index({Location("n0", "1")})
     locations[pulled] = set()
     assessment = assess(topology, stripe, locations)
@@ -120,3 +125,15 @@ def test_the_repair_of_a_pulled_disk_keeps_what_the_stripe_survives_with_that_di
     assert assess(topology, stripe, repaired)[:4] == (assessment.members, (2, 0, 0), (2, 0, 0), [])
     repaired[pulled].add(Location("n0", "1"))
     assert assess(before, stripe, repaired)[1:4] == ((2, 1, 1), (2, 1, 1), [])
+    forgotten = topology_of(hosts_with([1, *others]))
+    assert assess(forgotten, stripe, spread(assessment.members)).members == place(forgotten, stripe)
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_lost_blocks_do_not_exchange_their_members(seed: int) -> None:
+    stripe, topology = stripe_of(Redundancy(4, 2), seed), without_a_disk([3, 3])
+    members = place(topology, stripe)
+    locations = spread(members)
+    for id in topology.hosts:
+        locations[members.index(id)] = set()
+    assert assess(topology, stripe, locations).members == members

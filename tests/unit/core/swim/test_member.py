@@ -65,6 +65,7 @@ BAD: dict[str, list[Any]] = {
     "accuser": ["a b", 3, None],
     "dead_s": [-1, None],
     "disks": [-1, "2", None], "full_disks": ["a", [""], [1], ["a b"], ["a"] * 257, None],
+    "absent_disks": [-1, "2", None],
 }
 
 
