@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import math
 import random
 import shutil
 import time
@@ -141,6 +142,8 @@ class Run:
         """Store a share of what `df` says fits, and perhaps more, until a store is refused."""
         size, share, fits = self._layout.leaves * LEAF * 2, self._rng.choice([0.5, 0.7, 0.85, 1, 2]), self._fits()
         self._say(f"  {share:.0%} of the {fits / MIB:.1f} MiB that df promises")
+        # Placement is random: with n blocks, a node's share deviates by up to half the root of n. Allow thrice that.
+        least = DF_MARGIN * fits - 1.5 * math.sqrt(fits / LEAF) * LEAF
         stored, refused_at = 0, None
         while stored + size <= share * fits or share > 1:
             try:
@@ -148,7 +151,7 @@ class Run:
                 stored, refused_at = stored + size, None
             except NotStored as error:
                 self._say(f"  refused after {stored / MIB:.1f} MiB: {error}")
-                if stored + size > DF_MARGIN * fits:
+                if stored + size > least:
                     return
                 if time.monotonic() > (refused_at := refused_at or time.monotonic()) + STALE_S:
                     raise Violation("df", f"df promised {fits} bytes, but after {stored}, {error}") from None
