@@ -11,8 +11,9 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from devtools.accidents.content import Content, Violation
-from devtools.accidents.machines import COMMAND_S, Drive, Machine, Site
+from devtools.accidents.machines import COMMAND_S, FOLDER, Drive, Machine, Site
 from devtools.harness.cluster import NODE, clean_environment, run
+from p2pfs.store.disks.registry import read_marker
 
 AGAIN_S = 3.0
 """How long a remedy gets to work before the same reason is answered again."""
@@ -131,13 +132,18 @@ class Operator:
         while self._shelf:
             self._site.destroy(self._shelf.pop())
 
+    def _has_disk(self, advice: Advice) -> bool:
+        """Return whether the disk that a command names by its id still exists, pulled or at any path."""
+        markers = (read_marker(str(it.path / FOLDER)) for it in self._site.drives)
+        return any(it.disk in advice.command for it in markers if it)
+
     def _remedy(self, advice: Advice) -> Callable[[], object] | None:
         """Return what carries out the advice, or None if that is impossible or its condition does not hold."""
         site, bay = self._site, Path(advice.subject)
         machine = site.named(advice.node) if advice.node else site.running[0]
         if machine is None or advice.only_if not in ("", "gone", "accept-loss"):
             return None
-        if advice.only_if == "gone" and (machine.pulled.get(bay) or len(site.running) < len(site.machines)):
+        if advice.only_if == "gone" and (self._has_disk(advice) or len(site.running) < len(site.machines)):
             return None
         remedies: dict[str, tuple[object, Callable[[], object]]] = {
             "wait": (True, lambda: None),
