@@ -41,8 +41,7 @@ def assess(topology: Topology, stripe: Stripe, locations: Locations, half_full: 
     """
     members = place(topology, stripe)
     holders = [{it.member for it in copies} for copies in locations]
-    lacks_disk = any(it.absent_disks for it in topology.hosts.values())
-    if lacks_disk and not planned_survival(topology, stripe.policy, members).nodes:
+    if _misses_absent_disks(topology, stripe, members):
         _keep_held_blocks(members, holders)
     spread = topology
     if any(topology.hosts[id].free_disks < topology.hosts[id].disks for id in members):
@@ -64,11 +63,20 @@ def _absent(members: Sequence[str], holders: Sequence[Set[str]]) -> list[int]:
     return [position for position, member in enumerate(members) if member not in holders[position]]
 
 
+def _misses_absent_disks(topology: Topology, stripe: Stripe, members: Sequence[str]) -> bool:
+    """Return whether the plan survives less than it would with the disks that may come back."""
+    if not any(it.absent_disks for it in topology.hosts.values()):
+        return False
+    whole = topology.with_disks(lambda host: host.disks + host.absent_disks)
+    possible = planned_survival(whole, stripe.policy, place(whole, stripe))
+    return not planned_survival(topology, stripe.policy, members).covers(possible)
+
+
 def _keep_held_blocks(members: list[str], holders: Sequence[Set[str]]) -> None:
     """Exchange the members of absent blocks, so that each member has as many as planned and the fewest blocks move.
 
-    This is for a plan that does not survive a node while a disk is absent. The member with too many blocks then gets
-    the lost one, and the stripe survives that member again as soon as the disk is back.
+    The member or disk with too many blocks then gets the lost one. So the stripe survives as much as before as soon as
+    the absent disk is back.
     """
     left = _absent(members, holders)
     places = Counter(members[it] for it in left)

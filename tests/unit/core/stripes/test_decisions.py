@@ -112,17 +112,18 @@ def without_a_disk(disks: list[int]) -> Topology:
 
 
 @pytest.mark.parametrize("seed", range(30))
-@pytest.mark.parametrize("others", [(2, 3), (3, 3), (4, 2)])
-def test_the_repair_of_a_pulled_disk_keeps_what_the_stripe_survives_with_that_disk(seed: int, others) -> None:
+@pytest.mark.parametrize(("others", "left"), [((2, 3), (2, 0, 0)), ((4, 2), (2, 0, 0)), ((2, 2), (1, 1, 1))])
+def test_the_repair_of_a_pulled_disk_keeps_what_the_stripe_survives_with_that_disk(seed: int, others, left) -> None:
     stripe, before = stripe_of(Redundancy(4, 2), seed), topology_of(hosts_with([2, *others]))
     locations, topology = spread(place(before, stripe)), without_a_disk([1, *others])
     pulled = locations.index({Location("n0", "1")})
     locations[pulled] = set()
     assessment = assess(topology, stripe, locations)
-    assert assessment.transfers == [pulled] and assessment.planned == (2, 0, 0)
+    assert assessment.transfers == [pulled] and assessment.planned == left
 
     repaired = spread(assessment.members)
-    assert assess(topology, stripe, repaired)[:4] == (assessment.members, (2, 0, 0), (2, 0, 0), [])
+    repaired = [{it._replace(disk="0") if it.member == "n0" else it for it in copies} for copies in repaired]
+    assert assess(topology, stripe, repaired)[:4] == (assessment.members, left, left, [])
     repaired[pulled].add(Location("n0", "1"))
     assert assess(before, stripe, repaired)[1:4] == ((2, 1, 1), (2, 1, 1), [])
     forgotten = topology_of(hosts_with([1, *others]))
@@ -131,7 +132,7 @@ def test_the_repair_of_a_pulled_disk_keeps_what_the_stripe_survives_with_that_di
 
 @pytest.mark.parametrize("seed", range(10))
 def test_lost_blocks_do_not_exchange_their_members(seed: int) -> None:
-    stripe, topology = stripe_of(Redundancy(4, 2), seed), without_a_disk([3, 3])
+    stripe, topology = stripe_of(Redundancy(4, 2), seed), without_a_disk([2, 3])
     members = place(topology, stripe)
     locations = spread(members)
     for id in topology.hosts:
