@@ -41,7 +41,8 @@ def assess(topology: Topology, stripe: Stripe, locations: Locations, half_full: 
     """
     members = place(topology, stripe)
     holders = [{it.member for it in copies} for copies in locations]
-    if _misses_absent_disks(topology, stripe, members):
+    lacks_disk = any(it.absent_disks for it in topology.hosts.values())
+    if lacks_disk and not planned_survival(topology, stripe.policy, members).covers(_best_survival(topology, stripe)):
         _keep_held_blocks(members, holders)
     spread = topology
     if any(topology.hosts[id].free_disks < topology.hosts[id].disks for id in members):
@@ -63,13 +64,10 @@ def _absent(members: Sequence[str], holders: Sequence[Set[str]]) -> list[int]:
     return [position for position, member in enumerate(members) if member not in holders[position]]
 
 
-def _misses_absent_disks(topology: Topology, stripe: Stripe, members: Sequence[str]) -> bool:
-    """Return whether the plan survives less than it would with the disks that may come back."""
-    if not any(it.absent_disks for it in topology.hosts.values()):
-        return False
+def _best_survival(topology: Topology, stripe: Stripe) -> Survival:
+    """Return what the stripe would survive in place if no disk were full or absent."""
     whole = topology.with_disks(lambda host: host.disks + host.absent_disks)
-    possible = planned_survival(whole, stripe.policy, place(whole, stripe))
-    return not planned_survival(topology, stripe.policy, members).covers(possible)
+    return planned_survival(whole, stripe.policy, place(whole, stripe))
 
 
 def _keep_held_blocks(members: list[str], holders: Sequence[Set[str]]) -> None:
@@ -126,7 +124,7 @@ def may_drop(topology: Topology, stripe: Stripe, assessment: Assessment, confirm
     """Return whether the copies that are not on `assessment.members` are unnecessary.
 
     `confirmed` are the copies that those members renewed after the caller had read the age token of its own. They
-    must survive as much as the stripe does now, or as it would if no member were full: substitutes may share a member.
+    must survive as much as the stripe does now, or as it would if no disk were full or absent.
     While a member is away, neither says what the stripe would survive with it, so they must also survive a node.
     """
     if not assessment.members:
@@ -135,8 +133,7 @@ def may_drop(topology: Topology, stripe: Stripe, assessment: Assessment, confirm
         {it for it in copies if it.member == member}
         for copies, member in zip(confirmed, assessment.members, strict=True)
     ]
-    planned = planned_survival(topology, stripe.policy, place(topology, stripe))
-    required = weakest([planned, assessment.survival])
+    required = weakest([_best_survival(topology, stripe), assessment.survival])
     if not all(it.is_reachable for it in topology.hosts.values()):
         required = required._replace(nodes=max(1, required.nodes))
     return all(in_place) and survival_of(topology, stripe.policy, in_place).covers(required)
