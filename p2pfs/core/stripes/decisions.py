@@ -41,8 +41,7 @@ def assess(topology: Topology, stripe: Stripe, locations: Locations, half_full: 
     """
     members = place(topology, stripe)
     holders = [{it.member for it in copies} for copies in locations]
-    lacks_disk = any(it.absent_disks for it in topology.hosts.values())
-    if lacks_disk and not planned_survival(topology, stripe.policy, members).covers(_best_survival(topology, stripe)):
+    if topology.lacks_disk and _is_weakened(topology, stripe, members):
         _keep_held_blocks(members, holders)
     spread = topology
     if any(topology.hosts[id].free_disks < topology.hosts[id].disks for id in members):
@@ -68,6 +67,10 @@ def _best_survival(topology: Topology, stripe: Stripe) -> Survival:
     """Return what the stripe would survive in place if no disk were full or absent."""
     whole = topology.with_disks(lambda host: host.disks + host.absent_disks)
     return planned_survival(whole, stripe.policy, place(whole, stripe))
+
+
+def _is_weakened(topology: Topology, stripe: Stripe, members: Sequence[str]) -> bool:
+    return not planned_survival(topology, stripe.policy, members).covers(_best_survival(topology, stripe))
 
 
 def _keep_held_blocks(members: list[str], holders: Sequence[Set[str]]) -> None:
@@ -124,7 +127,8 @@ def may_drop(topology: Topology, stripe: Stripe, assessment: Assessment, confirm
     """Return whether the copies that are not on `assessment.members` are unnecessary.
 
     `confirmed` are the copies that those members renewed after the caller had read the age token of its own. They
-    must survive as much as the stripe does now, or as it would if no disk were full or absent.
+    must survive as much as the stripe does now, or as it would if no disk were full or absent. While a disk is
+    absent, only the latter is enough: what the stripe survives with that disk's blocks is unknown.
     While a member is away, neither says what the stripe would survive with it, so they must also survive a node.
     """
     if not assessment.members:
@@ -133,7 +137,9 @@ def may_drop(topology: Topology, stripe: Stripe, assessment: Assessment, confirm
         {it for it in copies if it.member == member}
         for copies, member in zip(confirmed, assessment.members, strict=True)
     ]
-    required = weakest([_best_survival(topology, stripe), assessment.survival])
+    required = _best_survival(topology, stripe)
+    if not topology.lacks_disk:
+        required = weakest([required, assessment.survival])
     if not all(it.is_reachable for it in topology.hosts.values()):
         required = required._replace(nodes=max(1, required.nodes))
     return all(in_place) and survival_of(topology, stripe.policy, in_place).covers(required)

@@ -51,9 +51,14 @@ class Topology(NamedTuple):
         return [self.hosts[id] for id in self.placement.owners(shard, len(self.hosts)) if id in self.hosts]
 
     @property
+    def lacks_disk(self) -> bool:
+        """Whether some member has an absent disk."""
+        return any(it.absent_disks for it in self.hosts.values())
+
+    @property
     def is_regular(self) -> bool:
         """Whether every block belongs where `place` says, because no disk is full or absent."""
-        return all(it.free_disks == it.disks and not it.absent_disks for it in self.hosts.values())
+        return not self.lacks_disk and all(it.free_disks == it.disks for it in self.hosts.values())
 
     def with_disks(self, disks: Callable[[Host], int]) -> Topology:
         """Return the view in which each member has this many disks, or one."""

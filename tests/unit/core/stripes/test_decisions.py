@@ -140,14 +140,16 @@ def test_lost_blocks_do_not_exchange_their_members(seed: int) -> None:
     assert assess(topology, stripe, locations).members == members
 
 
+@pytest.mark.parametrize("is_located", [False, True])
 @pytest.mark.parametrize("absent_disks", [0, 1])
-def test_a_copy_stays_while_it_makes_up_for_an_absent_disk(absent_disks: int) -> None:
+def test_a_copy_stays_while_it_makes_up_for_an_absent_disk(absent_disks: int, is_located: bool) -> None:
     """A coordinator that had not heard of the pulled disk has rebuilt its block on the member's other disk."""
     first, *others = hosts_with([1, 2, 3])
     topology = topology_of([first._replace(absent_disks=absent_disks), *others])
     members = place(topology, STRIPE)
     locations = spread(members)
-    locations[members.index("n2")].add(Location("n0", "0"))
+    if is_located:  # nobody looks for other copies of a stripe that is in place
+        locations[members.index("n2")].add(Location("n0", "0"))
     assessment = assess(topology, STRIPE, locations)
-    assert (assessment.survival.nodes, assessment.planned.nodes) == (1, 0)
+    assert (assessment.survival.nodes, assessment.planned.nodes) == (is_located, 0)
     assert may_drop(topology, STRIPE, assessment, locations) == (not absent_disks)
