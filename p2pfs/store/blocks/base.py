@@ -52,8 +52,8 @@ class BlockStore(Protocol):
         """Return whether the block is durably stored, without reading its content.
 
         With `renew`, a True result also resets the block's age, so that neither garbage collection nor `discard`
-        removes it while an upload depends on it. False may also mean that the block is being written or removed. In
-        that case `put` it, which is cheap if it exists after all.
+        removes it while an upload depends on it. A block that stays on the disk is never reported as absent: if its
+        file exists while another thread changes the block, this waits for the outcome.
         """
 
     def search(self, block: Multihash) -> bool:

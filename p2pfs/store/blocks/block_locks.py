@@ -59,6 +59,13 @@ class BlockLocks:
         """Whether no block is locked."""
         return not self._locks
 
+    def wait_for_block(self, block: Multihash) -> bool:
+        """Wait for the change of the block that is in progress, and return whether there was one."""
+        if (lock := self._locks.get(block)) is None:
+            return False
+        with lock:
+            return True
+
     def wait_for_shard(self, shard: int) -> None:
         """Wait for the changes in progress in the shard to complete."""
         for block, lock in list(self._locks.items()):

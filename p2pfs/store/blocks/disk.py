@@ -133,9 +133,8 @@ class DiskStore:
                 raise disk_error(f"cannot stat {path}", error) from error
             # A file whose directory is not yet synced is not durable, and a file that a removal checked before this
             # renewal is about to be deleted. In both cases the block is still locked, or the mark has changed.
-            if self._locks.is_locked(block):
-                return None
-            if self._locks.version(shard) is version:
+            # A lock does not mean that the block is absent: renewals and corrections of the index take it too.
+            if not self._locks.wait_for_block(block) and self._locks.version(shard) is version:
                 return result
 
     def size(self, block: Multihash) -> int:

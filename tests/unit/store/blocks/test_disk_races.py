@@ -1,5 +1,6 @@
 """Tests races between threads on one block or shard, with forced interleavings."""
 
+import errno
 import os
 import threading
 from pathlib import Path
@@ -47,6 +48,54 @@ def test_renewal_racing_with_discard_reports_absent(
     monkeypatch.setattr(os, "unlink", unlink)
     monkeypatch.setattr(blockfile, "renew", renew)
     assert not store.has(BLOCK, renew=True), "it is gone"
+
+
+def probe_during(change, step, monkeypatch, probe):
+    """Pause `change` in `step`, an (owner, name) pair that runs under the block's lock, and call `probe`."""
+    is_paused, may_go_on = threading.Event(), threading.Event()
+    real_step, real_wait = getattr(*step), BlockLocks.wait_for_block
+
+    def pause(*args):
+        is_paused.set()
+        assert may_go_on.wait(30)
+        return real_step(*args)
+
+    def wait(locks, block):
+        may_go_on.set()
+        return real_wait(locks, block)
+
+    monkeypatch.setattr(*step, pause)
+    monkeypatch.setattr(BlockLocks, "wait_for_block", wait)
+    changing = threading.Thread(target=change)
+    changing.start()
+    try:
+        assert is_paused.wait(30)
+        return probe()
+    finally:
+        may_go_on.set()
+        changing.join(30)
+
+
+@pytest.mark.parametrize("probe", [
+    lambda store: store.has(BLOCK), lambda store: store.has(BLOCK, renew=True), lambda store: store.stat_block(BLOCK),
+], ids=["has", "renew", "stat"])
+@pytest.mark.parametrize("change", [
+    DiskStore.recount, lambda store: store.put(BLOCK, DATA),
+], ids=["indexed after a crash", "stored again"])
+def test_a_locked_block_is_not_reported_absent(store, monkeypatch, change, probe):
+    store.put(BLOCK, DATA)
+    store.index.remove(BLOCK)
+    assert probe_during(lambda: change(store), (store.index, "add"), monkeypatch, lambda: probe(store))
+
+
+def test_a_block_whose_last_sync_fails_is_never_reported_present(store, monkeypatch):
+    def fail(path):
+        raise OSError(errno.EIO, "Input/output error")
+
+    monkeypatch.setattr(blockfile, "sync_folder", fail)
+    assert not probe_during(
+        lambda: store.put_many([(BLOCK, DATA)]), (blockfile, "sync_folder"), monkeypatch, lambda: store.has(BLOCK)
+    )
 
 
 def test_a_block_that_is_put_while_its_shard_is_counted_is_counted_once(
