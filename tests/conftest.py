@@ -6,7 +6,9 @@ deterministic, so a failure is due to the change under test; `make properties` s
 
 from __future__ import annotations
 
+import atexit
 import os
+import shutil
 import signal
 import sys
 import tempfile
@@ -31,6 +33,7 @@ sys.dont_write_bytecode = False
 
 # Keep the cache of verified downloads separate from the developer's own.
 os.environ["XDG_CACHE_HOME"] = tempfile.mkdtemp(prefix="p2pfs-tests-cache-")
+atexit.register(shutil.rmtree, os.environ["XDG_CACHE_HOME"], ignore_errors=True)
 
 MAX_BASETEMP_BYTES = 50
 """The longest base directory, in bytes, that leaves space for `/popen-gw0/NAME-OF-TEST/control.sock` within 107."""
