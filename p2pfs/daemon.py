@@ -24,6 +24,7 @@ import docopt
 
 from p2pfs import errors, green, ini, logs, terminal
 from p2pfs.config import Config, absent_disks, load, merge_reloadable, new_secret, override_warnings, to_ini
+from p2pfs.config.loading import PROVISION_VARIABLES
 from p2pfs.core.auth.invitation import MAX_TEXT
 from p2pfs.systemd import Notifier
 from p2pfs.version import VERSION
@@ -148,6 +149,9 @@ def _command(arguments: dict[str, Any]) -> int:
     path, overrides = arguments["--config"], arguments["-o"]
     if arguments["--listen"] is not None:
         overrides = [*overrides, f"node.listen={arguments['--listen']}"]
+    if arguments["restore"] or arguments["--check-config"] or arguments["--print-config"]:
+        for name in PROVISION_VARIABLES:  # a container has them for every command, and these start no node
+            os.environ.pop(name, None)
     if arguments["s3"]:
         _run_for_s3(arguments["--data"], overrides)
     elif arguments["init"] or arguments["join"]:

@@ -23,7 +23,11 @@ from p2pfs.secret_files import require_private
 MAX_FILE_BYTES = 1 << 20
 MAX_SOCKET_PATH = 107
 """The longest path that fits in Linux's sockaddr_un.sun_path before the terminating zero (unix(7))."""
-
+PROVISION_VARIABLES = (
+    "P2PFS_S3_ACCESS_KEY", "P2PFS_S3_ACCESS_KEY_FILE", "P2PFS_S3_SECRET_KEY", "P2PFS_S3_SECRET_KEY_FILE",
+    "P2PFS_S3_BUCKETS",
+)
+"""Variables that look like options, but name what `p2pfs-node s3` creates in the running node."""
 
 KNOWN_KEYS = {
     section: [option.key for option in ALL_OPTIONS.values() if option.section == section] for section in SECTIONS
@@ -135,6 +139,8 @@ def _from_environment(environ: Mapping[str, str]) -> dict[str, Setting]:
     for variable, value in environ.items():
         if not variable.startswith(tuple(f"P2PFS_{section.upper()}_" for section in SECTIONS)):
             continue
+        if variable in PROVISION_VARIABLES:
+            raise errors.ConfigError(f"environment variable {variable} works only with `p2pfs-node s3`; or unset it")
         if variable not in by_variable:
             raise errors.ConfigError(
                 f"environment variable {variable[:80]} sets no option{ini.did_you_mean(variable, by_variable)}"

@@ -22,7 +22,7 @@ from botocore.exceptions import ClientError
 
 from devtools.harness.cluster import CLI, NODE, Cluster, Node, clean_environment, free_port, run, short_path, wait_until
 from p2pfs import errors
-from p2pfs.config import load, new_secret
+from p2pfs.config import ALL_OPTIONS, load, new_secret
 from p2pfs.net import certificates
 from p2pfs.store.datadir import write_atomically
 from tests.cluster.trouble.test_lost_data_dir import WAIT_S, add_disks, command, lose_data_dir, pins, store
@@ -42,10 +42,10 @@ class Machine:
         ))]
 
     @contextlib.contextmanager
-    def running(self, argv: list[str]) -> Iterator[None]:
-        output = self.folder / "output"
+    def running(self, argv: list[str], **environment: str) -> Iterator[None]:
+        output, env = self.folder / "output", clean_environment() | environment
         with output.open("w") as out, (self.folder / "log").open("w") as log:
-            process = subprocess.Popen([sys.executable, NODE, *argv], env=clean_environment(), stdout=out, stderr=log)
+            process = subprocess.Popen([sys.executable, NODE, *argv], env=env, stdout=out, stderr=log)
         try:
             wait_until(lambda: process.poll() is not None or "secret" in output.read_text().lower(), WAIT_S, "its key")
             assert process.poll() is None, (self.folder / "log").read_text()
@@ -116,6 +116,32 @@ def test_kit_brings_back_everything(machine: Machine) -> None:
         assert (machine.read("plain"), machine.read("sealed")) == (b"plain", b"sealed")
         machine.s3().put_object(Bucket="bucket", Key="new", Body=b"new", ServerSideEncryption="AES256")
         assert machine.cli("disk", "ls").stdout.count("ok") == 2
+
+
+def test_a_container_is_restored_with_its_variables(machine: Machine) -> None:
+    kit, start = str(machine.folder / "kit"), machine.first_start[:2]
+    (secret := machine.folder / "secret-key").write_text("a-secret-in-a-file")
+    options = (it.removeprefix("-o").split("=", 1) for it in machine.first_start[2:])
+    variables = {ALL_OPTIONS[name].variable: value for name, value in options} | {
+        "P2PFS_SAVE_VARIABLES": "no", "P2PFS_S3_ACCESS_KEY": "admin", "P2PFS_S3_SECRET_KEY_FILE": str(secret),
+        "P2PFS_S3_BUCKETS": "photos", "P2PFS_S3_MASTER_KEY_FILE": str(machine.folder / "master-keys"),
+    }
+    machine.printed["SECRET_ACCESS_KEY"] = secret.read_text()
+    with machine.running(start, **variables):
+        machine.fill()
+        assert machine.cli("recovery-kit", kit).returncode == 0
+    shutil.rmtree(machine.data)
+
+    def node(*argv: str) -> subprocess.CompletedProcess[str]:
+        return run(NODE, *argv, env=clean_environment() | variables, timeout=WAIT_S)
+
+    advised = shlex.split(re.findall("`p2pfs-node (restore --data.*?)`", node(*start).stderr)[0])
+    assert start_command(node(*advised, f"--kit={kit}")) == start
+    config = str(machine.data / "node.ini")
+    assert node("-c", config, "--check-config").returncode == node("-c", config, "--print-config").returncode == 0
+    assert "works only with `p2pfs-node s3`" in node("-c", config).stderr
+    with machine.running(start, **variables):
+        assert (machine.read("plain"), machine.read("sealed")) == (b"plain", b"sealed")
 
 
 def test_without_a_kit_it_says_what_is_lost_and_takes_the_kit_later(machine: Machine) -> None:
