@@ -93,7 +93,7 @@ def _topics(report: Status, now: float) -> Iterator[tuple[str, str]]:
     )
     yield from disk_lines(report.disks or [], report.id)
     if report.quarantined:
-        yield "quarantine", f"corrupt block files: {report.quarantined}"
+        yield "quarantine", f"damaged or replaced files: {report.quarantined}"
     yield "members", ", ".join(f"{count} {state}" for state, count in report.members.items())
     yield (
         "node",

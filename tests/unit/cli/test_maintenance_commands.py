@@ -230,7 +230,7 @@ def test_status_shows_losses_and_repair(node: FakeNode) -> None:
         "scrub       every block verified within 3 d (target: 30 d); running, 10 blocks (10.0 MiB) since the start, "
         "1 bad",
         "space       90 blocks (90.0 MiB) here, 1000 MiB free; still counting",
-        "quarantine  corrupt block files: 2",
+        "quarantine  damaged or replaced files: 2",
     ):
         assert line in lines
     assert any(line.startswith("drain ") for line in lines)
