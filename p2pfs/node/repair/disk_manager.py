@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import math
 import time
 from collections.abc import Callable, Collection
 
@@ -15,6 +16,7 @@ from p2pfs.core.repair.rate_limit import RateLimit
 from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.repair.disk_remote_copies import count_remote_copies
 from p2pfs.node.repair.replica_audit import Audit
+from p2pfs.node.repair.store_horizon import COMMIT_S
 from p2pfs.node.repair.stripe_surplus import disk_copies
 from p2pfs.node.stripes.stripe_store import StripeStore
 from p2pfs.node.transfer.disk_scaling import extra_threads
@@ -79,6 +81,8 @@ class DiskManager:
         self._retry_at = 0.0
         self._checked: tuple[set[tuple[str, int]], int] = (set(), 1)
         """`_redundancy` when all shards were last checked."""
+        self._counted_write_at = -math.inf
+        """The time of the last write with too few copies that `short_blocks` is known to include."""
         self._are_empty_shards_pending = False
 
     def start(self) -> None:
@@ -112,8 +116,11 @@ class DiskManager:
 
     @property
     def has_unchecked_copies(self) -> bool:
-        """Whether `short_blocks` may be too low: since the last full check, a disk was lost or more copies are due."""
+        """Whether `short_blocks` may be too low: a disk was lost, more copies are due, or a write got too few."""
         (disks, copies), (checked_disks, checked_copies) = self._redundancy(), self._checked
+        store = self._local.store
+        if isinstance(store, MultiDiskStore) and store.short_write_at > self._counted_write_at:
+            return True
         return copies > 1 and not (checked_disks <= disks and copies <= checked_copies)
 
     def _redundancy(self) -> tuple[set[tuple[str, int]], int]:
@@ -205,13 +212,19 @@ class DiskManager:
         if self._are_empty_shards_pending:
             self._are_empty_shards_pending = False
             pending &= self._local.run(rebalancer.occupied_shards) | self._unsettled.keys()
+        # A block counts as short only once the audit has seen its pin.
+        written_at = store.short_write_at
+        knows_pin = self._audit.covers_pins_up_to(written_at + COMMIT_S)
         store.misplaced_shards.update(self._repinned & self._with_unpinned)
         self._repinned.clear()
         misplaced, shards = (_take(it, SHARDS_PER_JOB) for it in (store.misplaced_shards, pending))
+        is_last = knows_pin and not store.misplaced_shards
         pending.update(shards)
         if misplaced or shards:
             self._balance(rebalancer, sorted({*misplaced, *shards}))
             pending.difference_update(shards)  # a change of the disks meanwhile has replaced the set
+        if is_last:
+            self._counted_write_at = written_at
         is_busy = shards or (store.misplaced_shards and time.monotonic() < self._retry_at)
         return 0.0 if is_busy else self._when_idle(rebalancer)
 

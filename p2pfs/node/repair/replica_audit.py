@@ -258,6 +258,10 @@ class Audit:
         """Whether the figures reflect every change that this node knows of."""
         return self._schedule.is_current and self.stripes.is_current and self._lost_pin_finder.is_current
 
+    def covers_pins_up_to(self, at: float) -> bool:
+        """Return whether this time has come, and the live set has the pins that had arrived by then."""
+        return at <= time.monotonic() and self._schedule.covers_pins_up_to(at)
+
     @property
     def covers_removals(self) -> bool:
         """Whether `report.waiting` includes every removal that this node knows of."""

@@ -9,6 +9,8 @@ from __future__ import annotations
 import collections
 import contextlib
 import logging
+import math
+import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import TypeVar
 
@@ -66,6 +68,8 @@ class MultiDiskStore:
         self._spare_buffers: collections.deque[memoryview] = collections.deque(maxlen=MAX_SPARE_BUFFERS)
         self.misplaced_shards: set[int] = set()
         """Shards in which a block was seen on the wrong disks, or on too few. `Rebalancer` empties this set."""
+        self.short_write_at = -math.inf
+        """When a block was last accepted with too few copies, on the monotonic clock."""
         self._move_versions: dict[int, object] = {}
         primary = disks.data_dir.store
         assert primary is not None
@@ -319,6 +323,8 @@ class MultiDiskStore:
         working = sum(not disk.queue.stalled_s for disk in self._disks.ranked(shard))
         needed = max(1, min(self._disks.copies(shard).quorum, write.target, working))
         if len(holders) >= needed:
+            if len(holders) < write.target and len(holders) < self._disks.active_count():
+                self.short_write_at = time.monotonic()
             return None if write.existing else stamp
         self._on_each(write.created, lambda store: store.discard(write.block, stamp))
         reason = write.errors[0] if write.errors else "see `p2pfs-cli disk ls`"

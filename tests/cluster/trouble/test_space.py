@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from devtools.chaos.drives import fill
 from devtools.harness.cluster import Cluster, wait_until
 from devtools.harness.disk_census import DiskCensus, count_root, count_stripes
 from devtools.harness.parity import pin_maps
@@ -233,6 +234,17 @@ def test_a_conversion_to_another_code_leaves_room_until_the_old_parity_is_collec
     site.store(4)
     site.await_status("healthy")
     site.assert_readable()
+
+
+def test_a_store_that_got_too_few_copies_is_never_healthy(new_site):
+    site = new_site([32, 32, 8])
+    site.await_status("healthy")
+    fill(ballast := site.disks[0][2] / "ballast")
+    root = site.store(2)
+    assert site.node.status()["verdict"] == "degraded" and site.disks_survived(root) == 1
+    ballast.unlink()
+    wait_until(lambda: site.node.status()["verdict"] == "healthy", WAIT_S, "the status is healthy")
+    assert site.disks_survived(root) == 2
 
 
 def test_status_remarks_on_the_repair_level_and_stays_healthy(new_site):
