@@ -82,9 +82,9 @@ class Run:
                     status = unwell[0]
                     raise Violation("heals", f"{status['node']} stays {status['verdict']}: {status['reasons']}")
                 self._operator.follow(advice for it in unwell for advice in advice_of_status(it))
-            elif lie := self._untrue(statuses):
+            elif lie := self._untrue(statuses, is_final := now > (healthy_since or now) + STALE_S):
                 healthy_since = healthy_since or now
-                if now > healthy_since + STALE_S:
+                if is_final:
                     raise Violation(lie[0], f"status is healthy, but {lie[1]}")
             elif asks_doctor:
                 asks_doctor = False
@@ -93,7 +93,7 @@ class Run:
                 return
             time.sleep(POLL_S)
 
-    def _untrue(self, statuses: list[dict[str, Any]]) -> tuple[str, str] | None:
+    def _untrue(self, statuses: list[dict[str, Any]], is_final: bool) -> tuple[str, str] | None:
         """Return the check that `healthy` fails now, with the evidence. If there is none, it becomes the promise."""
         for machine in self._site.machines:
             if not machine.is_running or len(machine.mounted) < len(machine.bays):
@@ -103,8 +103,10 @@ class Run:
         for status in statuses:
             nodes = min(nodes, ((status["stripes"] or {}).get("survival") or {"nodes": nodes})["nodes"])
         claimed, machine = Losses(self._layout.losses, nodes), self._rng.choice(self._site.machines)
-        if evidence := self._content.shortfall(lambda _: claimed):
-            return "redundant", evidence
+        # A block that moves between drives may be missed. But frozen nodes notice nothing, so they first get time.
+        with self._site.frozen() if is_final else contextlib.nullcontext():
+            if evidence := self._content.shortfall(lambda _: claimed):
+                return "redundant", evidence
         if evidence := self._content.unreadable(machine):
             return "readable", evidence
         self._content.promise(claimed, "a healthy status")
