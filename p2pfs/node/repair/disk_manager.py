@@ -247,11 +247,13 @@ class DiskManager:
             self._balance(rebalancer, shards[first : first + SHARDS_PER_JOB])
 
     def _balance(self, rebalancer: Rebalancer, shards: list[int]) -> None:
+        # A replica may be in a stripe that is not indexed yet, and could move to the disk of another of its blocks.
+        cutoff_ns = self._audit.horizon.known_stripes_ns()
         if moves := self._keeping_enough(self._plan(rebalancer, shards)):
             # Each move sees the free space without the others, and together they would overfill a small disk.
             free = min((it.fill.free for it in self.disks.disks if it.is_writable and not it.fill.is_full), default=0)
             count = min(CONCURRENT_MOVES, len(moves), 1 + free // (8 * MAX_BLOCK))
-            green.wait([self._group.spawn("move", self._move, rebalancer, moves) for _ in range(count)])
+            green.wait([self._group.spawn("move", self._move, rebalancer, moves, cutoff_ns) for _ in range(count)])
             self._plan(rebalancer, shards)
 
     def _plan(self, rebalancer: Rebalancer, shards: list[int]) -> list[Move]:
@@ -285,9 +287,10 @@ class DiskManager:
                     kept.append(move._replace(copies=copies))
         return kept
 
-    def _move(self, rebalancer: Rebalancer, moves: list[Move]) -> None:
+    def _move(self, rebalancer: Rebalancer, moves: list[Move], cutoff_ns: int) -> None:
         while moves:
-            written = self._local.run(rebalancer.move, moves.pop())
+            has_parity = self._stripes.here.has_parity
+            written = self._local.run(rebalancer.move, moves.pop(), cutoff_ns if has_parity else math.inf)
             self.moved_bytes += written
             self._rate_limit.set_rate(self._config().repair.rate)
             green.sleep(self._rate_limit.reserve(time.monotonic(), written))

@@ -100,12 +100,12 @@ class Audit:
         self._maps.on_lost = self._compare_all
         self.live_set.while_adding = self._maps.updating
         self._schedule = AuditSchedule(time.monotonic())
-        self._horizon = StoreHorizon(
+        self.horizon = StoreHorizon(
             cluster, anti_entropy, gc_roots.catch_up, self._schedule, replicator.oldest_store_s,
             lambda: config().storage.gc_grace,
         )
         self.stripes = StripeAudit(
-            stripes, self._horizon.cutoff_ns, self._diff.placement_lookup, self.resync.throttle, self._find_lost_pins
+            stripes, self.horizon.cutoff_ns, self._diff.placement_lookup, self.resync.throttle, self._find_lost_pins
         )
         self._gc = GarbageCollector(local, cluster, anti_entropy, gc_roots.refresh)
         self._group = green.Group("audit")
@@ -344,7 +344,7 @@ class Audit:
         self._schedule.space_is_short(time.monotonic())
         self._wake.set()
         if self.stripes.waits_for_stores:
-            if not self._horizon.advance():
+            if not self.horizon.advance():
                 return RETRY_S
             self.stripes.recheck_soon()
         return FREE_SPACE_S

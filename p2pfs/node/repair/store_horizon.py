@@ -48,6 +48,14 @@ class StoreHorizon:
         """Return the age token up to which no store relies on a copy."""
         return max(self._proven_ns, age_clock.now_ns() - int(2e9 * interval_s(self._grace_s())))
 
+    def known_stripes_ns(self) -> int:
+        """Return the age token up to which this node has indexed the stripes for which a copy was renewed.
+
+        A member renews the blocks of a stripe before it drops its surplus. That may be before their pin arrives here.
+        """
+        lag_s = self._schedule.pins_lag_s(time.monotonic()) + COMMIT_S
+        return int(max(0.0, age_clock.now_ns() - 1e9 * lag_s))
+
     def advance(self) -> bool:
         """Ask the members, and wait until the audit has seen the pins of their finished stores. Returns if it could."""
         try:

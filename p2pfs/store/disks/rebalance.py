@@ -5,6 +5,7 @@ from __future__ import annotations
 import collections
 import contextlib
 import logging
+import math
 from collections.abc import Collection, Iterator
 from typing import NamedTuple
 
@@ -137,16 +138,19 @@ class Rebalancer:
             }
         return {disks: group for disks, group in groups.items() if group}
 
-    def move(self, move: Move) -> int:
-        """Copy a block to the disks where it belongs, and remove it from the others. Return the bytes written."""
+    def move(self, move: Move, cutoff_ns: float = math.inf) -> int:
+        """Copy a block to the disks where it belongs, and remove it from the others. Return the bytes written.
+
+        A copy on a disk in use stays where it is if it was renewed after `cutoff_ns`.
+        """
         (block, holders, wanted, _), buffer = move, direct_io.new_buffer()
         tokens = {disk: token for disk in holders if (token := _token(disk, block)) is not None}
         data = self._read(block, holders, buffer)
         if data is None:
             return 0
-        targets: list[Disk] = []
+        targets = [disk for disk, token in tokens.items() if token > cutoff_ns and disk.is_writable]
         written = 0
-        for disk in self._candidates(move, tokens):
+        for disk in [it for it in self._candidates(move, tokens) if it not in targets]:
             if len(targets) < wanted:
                 with contextlib.suppress(*_FAILURES):
                     written += 0 if disk in tokens else self._ensure_copy(disk, block, data, buffer)
@@ -154,7 +158,7 @@ class Rebalancer:
         surplus = [disk for disk in tokens if disk not in targets and not disk.fault]
         # Existing copies are renewed only before a removal. Otherwise the retries of a move that cannot complete would
         # keep garbage from ever being collected.
-        if surplus and len(targets) == wanted:
+        if surplus and len(targets) >= wanted:
             with contextlib.suppress(*_FAILURES):
                 for disk in targets:
                     written += self._ensure_copy(disk, block, data, buffer) if disk in tokens else 0

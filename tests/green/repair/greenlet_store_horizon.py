@@ -66,3 +66,17 @@ def test_it_waits_until_the_audit_has_seen_the_new_pins(site):
         assert not group.join(0.1) and minutes_back(site) == 20
         run_pass(site.schedule, AuditWork.RECENT)
         assert group.join(30) and minutes_back(site) == 0
+
+
+def test_stripes_are_known_up_to_the_last_pass_that_saw_the_pins(site, monkeypatch):
+    def seconds_back():
+        return round((age_clock.now_ns() - site.horizon.known_stripes_ns()) / 1e9, -2)
+
+    monkeypatch.setattr(store_horizon, "COMMIT_S", 100.0)
+    site.schedule.begin(AuditWork.WALK, time.monotonic() - 600)
+    site.schedule.end(AuditWork.WALK, time.monotonic(), False, DAY_S)
+    assert seconds_back() == 100
+    site.schedule.pins_added(time.monotonic(), True)
+    assert seconds_back() == 700
+    run_pass(site.schedule, AuditWork.RECENT)
+    assert seconds_back() == 100

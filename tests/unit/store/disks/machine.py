@@ -48,12 +48,12 @@ class Machine:
         assert all(isinstance(it, int) for it in outcomes), outcomes
         return blocks
 
-    def rebalance(self, blocks) -> int:
+    def rebalance(self, blocks, **options) -> int:
         """Return the number of blocks that were moved or copied."""
         rebalancer = Rebalancer(self.disks, self.store)
         moves = [move for shard in {*map(shard_of, blocks)} for move in rebalancer.plan(shard).moves]
         for move in moves:
-            rebalancer.move(move)
+            rebalancer.move(move, **options)
         rebalancer.mark_drained()
         return len(moves)
 

@@ -4,6 +4,7 @@ import pytest
 
 from p2pfs import errors
 from p2pfs.core.ipld.multihash import shard_of
+from p2pfs.store.disks.disk_set import Copies
 from p2pfs.store.disks.rebalance import Rebalancer
 
 
@@ -148,3 +149,28 @@ def test_replicas_make_room_on_a_nearly_full_disk_and_do_not_come_back_at_once(s
     for free, moves in ((12, 0), (11, 1), (13, 0), (30, 1)):
         machine.set_fill(monkeypatch, {small: (100 - free, free)})
         assert machine.rebalance([block]) == moves, free
+
+
+def test_a_copy_that_was_renewed_after_the_cutoff_keeps_its_disk(start, monkeypatch):
+    machine = start(2)
+    (block,) = machine.put(1)
+    (file,), cutoff_ns = machine.files(block), machine.store.stat_block(block).token
+    machine.set_fill(monkeypatch, {machine.disk(file.parents[2]): (89, 11)})
+    machine.store.has(block, renew=True)
+    assert machine.rebalance([block], cutoff_ns=cutoff_ns) == 1 and machine.files(block) == [file]
+    machine.rebalance([block], cutoff_ns=machine.store.stat_block(block).token)
+    assert [it != file for it in machine.files(block)] == [True]
+
+
+def test_a_renewed_copy_still_leaves_a_draining_disk(draining):
+    machine, block, disk = draining
+    machine.rebalance([block], cutoff_ns=0)
+    assert [str(path.parents[2]) != disk.path for path in machine.files(block)] == [True]
+
+
+def test_a_renewed_copy_still_gets_the_copies_that_it_lacks(start):
+    machine = start(2)
+    (block,) = machine.put(1)
+    machine.disks.copies = lambda shard: Copies(2, 2)
+    machine.rebalance([block], cutoff_ns=0)
+    assert len(machine.files(block)) == 2
