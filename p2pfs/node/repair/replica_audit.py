@@ -97,7 +97,7 @@ class Audit:
         self._loss_watch = LossWatch(local, cluster, self._lost_here, self._lost_on_peer)
         self._diff = DiskDiff(local, cluster, self.resync.queue, stripes.loader)
         self._maps = stripes.loader
-        self._maps.on_lost = self._compare_all
+        self._maps.on_stale = self._compare_again
         self.live_set.while_adding = self._maps.updating
         self._schedule = AuditSchedule(time.monotonic())
         self.horizon = StoreHorizon(
@@ -183,9 +183,9 @@ class Audit:
         self.stripes.blocks_changed(shards)
         self._schedule_for_loss(shards)
 
-    def _compare_all(self) -> None:
-        self._stale.update(range(SHARDS))
-        self._schedule_for_loss(range(SHARDS))
+    def _compare_again(self, shards: Collection[int]) -> None:
+        self._stale.update(shards)
+        self._schedule_for_loss(shards)
 
     def _lost_on_peer(self, shards: Collection[int]) -> None:
         self.stripes.stripes_changed(shards)

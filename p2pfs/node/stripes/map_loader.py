@@ -34,7 +34,7 @@ class MapLoader:
         self._fetcher = fetcher
         self._unsynced = set(range(SHARDS))
         self._occupied: set[int] = set()
-        """The shards that have map blocks or replica counts in the index."""
+        """The shards that have map blocks or replica counts in the index, or unreadable map blocks."""
         self._outdated: set[int] = set()
         """The shards in which the live set may ask for more replicas than the index has recorded."""
         self._walked: set[int] = set()
@@ -48,8 +48,8 @@ class MapLoader:
         self.has_seen_parity = here.has_parity
         self.on_stripes_changed: Callable[[Collection[int]], None] = lambda shards: None
         self.on_replicas_changed: Callable[[Collection[int]], None] = lambda shards: None
-        self.on_lost: Callable[[], None] = lambda: None
-        """Called when the index was lost, so that all shards must be passed in again. No callback may block."""
+        self.on_stale: Callable[[Collection[int]], None] = lambda shards: None
+        """Called with the shards that must be passed to `sync` again. No callback may block."""
 
     @property
     def is_loaded(self) -> bool:
@@ -81,7 +81,7 @@ class MapLoader:
         """Notice a lost index. Call this every few seconds."""
         if self._resets != self._here.index.resets:
             self._resets, self._unsynced = self._here.index.resets, set(range(SHARDS))
-            self.on_lost()
+            self.on_stale(range(SHARDS))
 
     def expect(self, pins: Iterable[Pin]) -> None:
         """Note new records. This does not block."""
@@ -135,8 +135,13 @@ class MapLoader:
             self._load(coded)
 
     def retry(self) -> None:
-        """Try the unreadable map blocks again."""
-        self.add(CodedBlocks(dict(self.unreadable), {}))
+        """Try the unreadable map blocks again. Only `sync` loads them, since they may leave the live set meanwhile."""
+        for cid in [CID(DAG_JSON, block) for block in self.unreadable]:
+            try:
+                self._here.local.run(stripe_map.decode, cid, self._fetcher.branch(cid))
+            except errors.P2pfsError:
+                continue
+            self.on_stale([cid.shard])
 
     def _load(self, coded: CodedBlocks) -> None:
         shards = set(map(shard_of, coded.replicas))
@@ -150,6 +155,7 @@ class MapLoader:
             except errors.P2pfsError as error:
                 log.info("the stripe map %s cannot be loaded: %s", cid, error)
                 self.unreadable[block] = is_live
+                self._occupied.add(cid.shard)
             else:
                 self.unreadable.pop(block, None)
                 self.on_stripes_changed(changed)
