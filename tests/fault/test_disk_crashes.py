@@ -163,14 +163,17 @@ def test_a_block_counts_only_after_its_folder_was_synced(
     first = threading.Thread(target=lambda: results.append(store.put(BLOCK, DATA)))
     first.start()
     assert is_renamed.wait(30)
-    assert not store.has(BLOCK) and not store.has(BLOCK, renew=True)
-    second = threading.Thread(target=lambda: results.append(store.put(BLOCK, DATA)))
-    second.start()
-    assert store.usage().blocks == 0 and results == []
+    answers: list[bool] = []
+    others = [threading.Thread(target=lambda renew=it: answers.append(store.has(BLOCK, renew))) for it in (False, True)]
+    others.append(threading.Thread(target=lambda: results.append(store.put(BLOCK, DATA))))
+    for thread in others:
+        thread.start()
+        thread.join(0.1)
+    assert store.usage().blocks == 0 and results == answers == []
     may_sync.set()
-    for thread in (first, second):
+    for thread in (first, *others):
         thread.join(30)
-    assert len(results) == 2 and results.count(None) == 1
+    assert len(results) == 2 and results.count(None) == 1 and answers == [True, True]
     assert store.has(BLOCK) and store.usage() == (1, len(DATA), True)
 
 
