@@ -45,8 +45,9 @@ class StoreHorizon:
         self._proven_ns = 0
 
     def cutoff_ns(self) -> int:
-        """Return the age token up to which no store relies on a copy."""
-        return max(self._proven_ns, age_clock.now_ns() - int(2e9 * interval_s(self._grace_s())))
+        """Return the age token up to which no store, and no stripe that is unknown here, relies on a copy."""
+        ended_ns = age_clock.now_ns() - int(2e9 * interval_s(self._grace_s()))
+        return max(self._proven_ns, min(ended_ns, self.known_stripes_ns()))
 
     def known_stripes_ns(self) -> int:
         """Return the age token up to which this node has indexed the stripes for which a copy was renewed.

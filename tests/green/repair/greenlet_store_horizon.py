@@ -80,3 +80,12 @@ def test_stripes_are_known_up_to_the_last_pass_that_saw_the_pins(site, monkeypat
     assert seconds_back() == 700
     run_pass(site.schedule, AuditWork.RECENT)
     assert seconds_back() == 100
+
+
+def test_it_does_not_pass_the_pins_that_the_audit_has_not_seen(site):
+    site.schedule.begin(AuditWork.WALK, time.monotonic() - 3600)
+    site.schedule.end(AuditWork.WALK, time.monotonic(), False, DAY_S)
+    site.schedule.pins_added(time.monotonic(), True)
+    assert minutes_back(site) == 60
+    run_pass(site.schedule, AuditWork.RECENT)
+    assert minutes_back(site) == 20
