@@ -45,14 +45,15 @@ def convert_content(services: Services, pin: Pin, budget: ConversionBudget) -> P
 
 
 def _write_stripes(services: Services, pin: Pin, policy: Redundancy, budget: ConversionBudget) -> Protection:
-    down = [it.name for it in services.cluster.dead_members()]
+    down, old_map = [it.name for it in services.cluster.dead_members()], Protection.of(pin).map
     if reason := why_not_now(services.stripes.exchange.topology(), policy, down):
         if not down:
             require_capacity(services, policy)
+            if _has_other_code(services, old_map, policy):  # the last round may have filled a disk
+                reason += "; replaced parity frees its space after [storage] gc_grace"
         raise errors.TooFewNodes(reason)
     if not may_code_now(services):
         raise errors.TooFewNodes("not every member is known to support parity")
-    old_map = Protection.of(pin).map
     demand = Demand(policy, _has_other_code(services, old_map, policy))
     budget_bytes = budget.take(demand)
     if old_map:
