@@ -105,12 +105,14 @@ class MapLoader:
         """Replace what the index has from these shards of the live set."""
         self.check()
         index, run = self._here.index, self._here.local.run
+        self._occupied.update(map(shard_of, self.unreadable))
         with contextlib.suppress(StripeIndexLost):
             for shard, coded in shards.items():
                 if coded.maps or coded.replicas or shard in self._occupied:
-                    self.unreadable = {it: live for it, live in self.unreadable.items() if shard_of(it) != shard}
                     self._occupied.discard(shard)
                     new, changed = run(self._replace_shard, shard, coded)
+                    for block in {it for it in self.unreadable if shard_of(it) == shard}.difference(new):
+                        del self.unreadable[block]
                     self.on_replicas_changed([shard])  # also if it has no such block any more
                     self.on_stripes_changed(changed)
                     self._load(coded._replace(maps={block: coded.maps[block] for block in new}))
@@ -155,7 +157,6 @@ class MapLoader:
             except errors.P2pfsError as error:
                 log.info("the stripe map %s cannot be loaded: %s", cid, error)
                 self.unreadable[block] = is_live
-                self._occupied.add(cid.shard)
             else:
                 self.unreadable.pop(block, None)
                 self.on_stripes_changed(changed)

@@ -57,3 +57,18 @@ def test_a_map_that_can_be_read_again_is_loaded(site):
     site.loader.retry()
     site.loader.sync(dict.fromkeys(site.stale, LIVE))
     assert site.loader.unreadable == {} and site.index.containing(STRIPE.blocks[0]) == [(STRIPE, True)]
+
+
+def test_a_map_stays_unreadable_while_it_is_fetched_again(site):
+    site.loader.sync({MAP.cid.shard: LIVE})
+    seen = []
+    site.while_fetching = lambda: seen.append(dict(site.loader.unreadable))
+    site.loader.sync({MAP.cid.shard: LIVE})
+    assert seen == [LIVE.maps]
+
+
+def test_a_map_that_a_store_has_indexed_is_no_longer_unreadable(site):
+    site.loader.sync({MAP.cid.shard: LIVE})
+    site.loader.index_block(MAP.cid, MAP.data, True)
+    site.loader.sync({MAP.cid.shard: LIVE})
+    assert site.loader.unreadable == {}
