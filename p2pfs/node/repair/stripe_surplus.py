@@ -32,7 +32,10 @@ class LocalView(NamedTuple):
 
 
 class StripeSurplus:
-    """Removes a copy only if no stripe and no replica count needs it, and no running store may rely on it."""
+    """Removes a copy only if no stripe and no replica count needs it, and no running store may rely on it.
+
+    The cutoff is read before the index: it advances as stripes are indexed, and holds only together with them.
+    """
 
     def __init__(
         self, exchange: StripeExchange, placement: Callable[[], PlacementLookup], cutoff_ns: Callable[[], int],
@@ -59,7 +62,7 @@ class StripeSurplus:
     def _drop_block(self, topology: Topology, block: Multihash, size: int, known: dict[Stripe, Assessment]) -> bool:
         """Return whether the block is gone, or is needed here after all."""
         exchange, local, index = self._exchange, self._here.local, self._here.index
-        was_known = self._knows_replicas(block)
+        cutoff_ns, was_known = self._cutoff_ns(), self._knows_replicas(block)
         stripes, replicas = local.run(lambda: (index.containing(block), index.replicas_of(block)))
         # A stripe that has left the index since it was assessed took the replica count with it.
         if not (was_known and self._knows_replicas(block) and known.keys() <= {it.stripe for it in stripes}):
@@ -75,7 +78,7 @@ class StripeSurplus:
         info = local.run(local.store.stat_block, block)
         if info is None:
             return not local.run(self._here.is_indexed, block)  # its disk may not have answered
-        if (info.token > self._cutoff_ns() and not exchange.cluster.is_draining) or not self._confirm(topology, known):
+        if (info.token > cutoff_ns and not exchange.cluster.is_draining) or not self._confirm(topology, known):
             return False
         return self._discard(placement, live, info)
 
@@ -121,13 +124,13 @@ class StripeSurplus:
             replicas = {block: index.replicas_of(block) for block in blocks}
             return groups, replicas, any(it.stripe == view.stripe for it in indexed)
 
-        may_remove = is_in_place and all(map(self._knows_replicas, blocks))
+        cutoff_ns, may_remove = self._cutoff_ns(), is_in_place and all(map(self._knows_replicas, blocks))
         groups, replicas, is_indexed = self._here.local.run(lookup)
         may_remove &= is_indexed and all(map(self._knows_replicas, blocks))
         copies = {
             block: disk_copies(cluster.order(shard_of(block)), self._me, count) for block, count in replicas.items()
         }
-        arranged = self._here.local.run(disks.arrange, groups, copies, self._cutoff_ns() if may_remove else 0)
+        arranged = self._here.local.run(disks.arrange, groups, copies, cutoff_ns if may_remove else 0)
         self._throttle(arranged.written_bytes)
         return arranged
 
