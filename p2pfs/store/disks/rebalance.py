@@ -145,12 +145,16 @@ class Rebalancer:
         """
         (block, holders, wanted, _), buffer = move, direct_io.new_buffer()
         tokens = {disk: token for disk in holders if (token := _token(disk, block)) is not None}
+        candidates = self._candidates(move, tokens)
+        targets = [disk for disk, token in tokens.items() if token > cutoff_ns and disk.is_writable]
+        can_wait = len(tokens) >= wanted and all(disk.is_writable for disk in tokens)
+        if can_wait and not set(targets).issubset(candidates[:wanted]):
+            return 0
         data = self._read(block, holders, buffer)
         if data is None:
             return 0
-        targets = [disk for disk, token in tokens.items() if token > cutoff_ns and disk.is_writable]
         written = 0
-        for disk in [it for it in self._candidates(move, tokens) if it not in targets]:
+        for disk in [it for it in candidates if it not in targets]:
             if len(targets) < wanted:
                 with contextlib.suppress(*_FAILURES):
                     written += 0 if disk in tokens else self._ensure_copy(disk, block, data, buffer)

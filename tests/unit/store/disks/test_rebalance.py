@@ -1,5 +1,7 @@
 """Moves between disks, interleaved with reads, renewals and removals."""
 
+import os
+
 import pytest
 
 from p2pfs import errors
@@ -174,3 +176,17 @@ def test_a_renewed_copy_still_gets_the_copies_that_it_lacks(start):
     machine.disks.copies = lambda shard: Copies(2, 2)
     machine.rebalance([block], cutoff_ns=0)
     assert len(machine.files(block)) == 2
+
+
+def test_a_renewed_copy_on_the_wrong_disk_displaces_no_other(start):
+    machine = start(3, copies=2)
+    ((block, data),) = machine.put(1).items()
+    right = machine.files(block)
+    machine.disks.ranked(shard_of(block))[2].store.put(block, memoryview(data))
+    (wrong,) = set(machine.files(block)).difference(right)
+    for path in right:
+        os.utime(path, ns=(1, 1))
+    machine.rebalance([block], cutoff_ns=1)
+    assert set(machine.files(block)) == {*right, wrong}
+    machine.rebalance([block])
+    assert machine.files(block) == right
