@@ -83,6 +83,8 @@ class DiskManager:
         """`_redundancy` when all shards were last checked."""
         self._counted_write_at = -math.inf
         """The time of the last write with too few copies that `short_blocks` is known to include."""
+        self._stores_ended_at = -math.inf
+        """When the stores that may have made the last such write were seen to have ended."""
         self._are_empty_shards_pending = False
 
     def start(self) -> None:
@@ -212,9 +214,8 @@ class DiskManager:
         if self._are_empty_shards_pending:
             self._are_empty_shards_pending = False
             pending &= self._local.run(rebalancer.occupied_shards) | self._unsettled.keys()
-        # A block counts as short only once the audit has seen its pin.
         written_at = store.short_write_at
-        knows_pin = self._audit.covers_pins_up_to(written_at + COMMIT_S)
+        knows_pin = self._knows_pin(written_at)
         store.misplaced_shards.update(self._repinned & self._with_unpinned)
         self._repinned.clear()
         misplaced, shards = (_take(it, SHARDS_PER_JOB) for it in (store.misplaced_shards, pending))
@@ -227,6 +228,14 @@ class DiskManager:
             self._counted_write_at = written_at
         is_busy = shards or (store.misplaced_shards and time.monotonic() < self._retry_at)
         return 0.0 if is_busy else self._when_idle(rebalancer)
+
+    def _knows_pin(self, written_at: float) -> bool:
+        """Return whether the audit has seen the pin of a block from this time. Until then it is not counted."""
+        if self._audit.horizon.runs_store_begun_by(written_at):
+            return False
+        if self._stores_ended_at < written_at:
+            self._stores_ended_at = time.monotonic()
+        return self._audit.covers_pins_up_to(self._stores_ended_at + COMMIT_S)
 
     def _when_idle(self, rebalancer: Rebalancer) -> float:
         if (begin := time.monotonic()) >= self._retry_at:
@@ -263,7 +272,7 @@ class DiskManager:
         for shard, plan in zip(shards, self._local.run(lambda: [*map(rebalancer.plan, shards)]), strict=True):
             moves += plan.moves
             self._unsettled.pop(shard, None)
-            if not plan.is_settled:
+            if plan.moves or not plan.is_settled:
                 self._unsettled[shard] = plan._replace(moves=[])
             (self._with_unpinned.add if plan.has_unpinned else self._with_unpinned.discard)(shard)
         return moves

@@ -57,6 +57,10 @@ class StoreHorizon:
         lag_s = self._schedule.pins_lag_s(time.monotonic()) + COMMIT_S
         return int(max(0.0, age_clock.now_ns() - 1e9 * lag_s))
 
+    def runs_store_begun_by(self, at: float) -> bool:
+        """Return whether this node is running a store that had begun by this time on the monotonic clock."""
+        return time.monotonic() - self._oldest_store_s() < at
+
     def advance(self) -> bool:
         """Ask the members, and wait until the audit has seen the pins of their finished stores. Returns if it could."""
         try:

@@ -1,6 +1,8 @@
-"""Which replicas the disk manager moves, on real disks."""
+"""Which replicas the disk manager moves and counts, on real disks."""
 
 import contextlib
+import math
+import time
 from types import SimpleNamespace
 
 import pytest
@@ -8,23 +10,67 @@ import pytest
 from p2pfs.config import Config
 from p2pfs.core.ipld.multihash import shard_of
 from p2pfs.node.repair.disk_manager import DiskManager
+from p2pfs.node.repair.store_horizon import COMMIT_S
 from p2pfs.store.disks.rebalance import Rebalancer
 from tests.unit.store.disks.machine import Machine
+
+
+@pytest.fixture
+def site(tmp_path):
+    machine = Machine(tmp_path, 2)
+    with contextlib.closing(machine.store):
+        site = SimpleNamespace(machine=machine, stripes_ns=0, store_began_at=math.inf, pins_seen_at=math.inf)
+        horizon = SimpleNamespace(
+            known_stripes_ns=lambda: site.stripes_ns, runs_store_begun_by=lambda at: site.store_began_at <= at
+        )
+        site.here = SimpleNamespace(has_parity=True)
+        site.manager = DiskManager(
+            SimpleNamespace(run=lambda call, *args: call(*args), store=machine.store), machine.disks,
+            SimpleNamespace(is_draining=False), Config,
+            SimpleNamespace(horizon=horizon, covers_pins_up_to=lambda at: at <= site.pins_seen_at),
+            SimpleNamespace(here=site.here),
+        )
+        yield site
+
+
+def block_on_a_nearly_full_disk(machine, monkeypatch):
+    (block,) = machine.put(1)
+    (file,) = machine.files(block)
+    machine.set_fill(monkeypatch, {machine.disk(file.parents[2]): (89, 11)})
+    return block, file
 
 
 @pytest.mark.parametrize(("has_parity", "is_indexed", "moves"), [
     (True, False, False), (True, True, True), (False, False, True),
 ])
-def test_a_replica_stays_while_it_may_be_in_an_unknown_stripe(tmp_path, monkeypatch, has_parity, is_indexed, moves):
-    machine = Machine(tmp_path, 2)
-    with contextlib.closing(machine.store):
-        (block,) = machine.put(1)
-        (file,), token = machine.files(block), machine.store.stat_block(block).token
-        machine.set_fill(monkeypatch, {machine.disk(file.parents[2]): (89, 11)})
-        manager = DiskManager(
-            SimpleNamespace(run=lambda call, *args: call(*args)), machine.disks, SimpleNamespace(is_draining=False),
-            Config, SimpleNamespace(horizon=SimpleNamespace(known_stripes_ns=lambda: token * is_indexed)),
-            SimpleNamespace(here=SimpleNamespace(has_parity=has_parity)),
-        )
-        manager._balance(Rebalancer(machine.disks, machine.store), [shard_of(block)])
-        assert [it != file for it in machine.files(block)] == [moves]
+def test_a_replica_stays_while_it_may_be_in_an_unknown_stripe(site, monkeypatch, has_parity, is_indexed, moves):
+    machine = site.machine
+    block, file = block_on_a_nearly_full_disk(machine, monkeypatch)
+    site.here.has_parity, site.stripes_ns = has_parity, machine.store.stat_block(block).token * is_indexed
+    site.manager._balance(Rebalancer(machine.disks, machine.store), [shard_of(block)])
+    assert [it != file for it in machine.files(block)] == [moves]
+
+
+def test_a_move_that_had_to_wait_is_tried_again(site, monkeypatch):
+    machine = site.machine
+    block, file = block_on_a_nearly_full_disk(machine, monkeypatch)
+    site.manager._balance(Rebalancer(machine.disks, machine.store), [shard_of(block)])
+    site.stripes_ns = machine.store.stat_block(block).token
+    site.manager._rebalance_some()
+    assert [it != file for it in machine.files(block)] == [True]
+
+
+def test_a_write_with_too_few_copies_is_unchecked_until_the_pin_of_its_long_store_was_seen(site):
+    def is_unchecked():
+        site.manager._rebalance_some()
+        return site.manager.has_unchecked_copies
+
+    site.manager._checked = site.manager._redundancy()
+    assert not is_unchecked()
+    now = time.monotonic()
+    site.store_began_at, site.machine.store.short_write_at, site.pins_seen_at = now - 60, now - 50, now
+    assert is_unchecked()
+    site.store_began_at = math.inf
+    assert is_unchecked()
+    site.pins_seen_at = time.monotonic() + COMMIT_S
+    assert not is_unchecked()

@@ -89,3 +89,12 @@ def test_it_does_not_pass_the_pins_that_the_audit_has_not_seen(site):
     assert minutes_back(site) == 60
     run_pass(site.schedule, AuditWork.RECENT)
     assert minutes_back(site) == 20
+
+
+def test_only_a_store_that_is_older_than_a_write_can_have_made_it(site):
+    now = time.monotonic()
+    assert not site.horizon.runs_store_begun_by(now)
+    with closing(site.world.replicator.renewal(2, lambda: DAY_S, print)) as renewal:
+        renewal.started = now - 300
+        assert site.horizon.runs_store_begun_by(now - 200) and not site.horizon.runs_store_begun_by(now - 400)
+    assert not site.horizon.runs_store_begun_by(now - 200)
