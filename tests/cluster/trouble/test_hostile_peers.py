@@ -122,6 +122,7 @@ def test_get_survives_a_faulty_peer(
     cluster: Cluster, fake: FakeMember, tmp_path: Path, verb: str, behaviour: fakes.Behaviour, named: str
 ) -> None:
     path = new_file(tmp_path, "f", 40)
+    settle(cluster)
     cluster[0].cli("store", str(path))
     assert fake.blocks, "it took none of the blocks"
     baseline_s = timed_get(cluster[1], "f", tmp_path / "usual")

@@ -64,12 +64,10 @@ def test_each_new_owner_fetches_its_share_of_a_lost_node(tmp_path: Path) -> None
         wait_until(lambda: not under_replicated(disks(living, truth), roots, 2), 60, "all is back")
         assert sum(to_fetch) > 8 * MIB
         wait_until(lambda: all(is_settled(node) for node in living), 60, "they know that all is well")
-        for node, earlier, share in zip(living, repaired, to_fetch, strict=True):
-            assert node.metric("p2pfs_bytes_repaired_total") - earlier >= share
-        # Each node fetched exactly the blocks that it newly owns.
-        assert [int(node.metric("p2pfs_bytes_repaired_total")) for node in living] == [
-            to_fetch[[row.name for row in rows if row.name != lost.name].index(node.name)] for node in living
-        ]
+        # Each node fetched exactly the blocks that it newly owns. Earlier repairs are copies that a store left out.
+        assert [
+            node.metric("p2pfs_bytes_repaired_total") - earlier for node, earlier in zip(living, repaired, strict=True)
+        ] == to_fetch
 
 
 def test_returning_node_fetches_only_missed_blocks(tmp_path: Path) -> None:

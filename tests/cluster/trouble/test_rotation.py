@@ -73,7 +73,7 @@ class RotationLoad:
             small = random.randbytes(3000)
             for content in (data, small):
                 stored = ours.store(_Pipe(content), name=f"f{number}")
-                assert stored.replicas == 2
+                assert stored.replicas >= 2  # a slow write is hedged, and both may succeed
                 assert b"".join(other.read(stored.cid)) == content
 
         return step

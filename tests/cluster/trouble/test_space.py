@@ -62,10 +62,10 @@ class Site:
     def store(self, mebibytes: int, **options) -> CID:
         (path := self.node.folder / f"file-{len(self.files)}").write_bytes(data := random.randbytes(mebibytes * MIB))
         with Client(str(self.node.control)) as client:
-            cid = client.store(path, **options).cid
+            self.receipt = client.store(path, **options)
         path.unlink()
-        self.files[cid] = data
-        return cid
+        self.files[self.receipt.cid] = data
+        return self.receipt.cid
 
     def census(self):
         return [DiskCensus().disk(node.data_dir, node.name) for node in self.cluster]
@@ -135,7 +135,8 @@ def test_content_survives_two_disks_after_one_is_full(new_site, sizes):
     site.await_status("healthy")
     for _ in range(3):
         root = site.store(16)
-        assert site.disks_survived(root) == 2
+        is_member_late = len(sizes) > 1 and site.receipt.replicas == 2  # beyond the quorum, the audit makes the copy
+        assert site.disks_survived(root) >= 2 - is_member_late
     status = site.await_status("healthy")
     assert status["parity"]["survives"] is None
     assert "full" in site.node.cli("status").stdout
@@ -219,6 +220,7 @@ def test_what_df_says_fits_and_a_full_store_is_not_healthy(new_site, sizes, opti
 def test_a_conversion_to_replicas_that_would_not_fit_is_refused(new_site, sizes, replicas):
     site = new_site(sizes, cluster__parity="2+1")
     site.store(20)
+    wait_until(lambda: "pending" not in site.node.json("ls")[0]["coding"], WAIT_S, "all leaves are in stripes")
     site.await_status("healthy")
     done = site.node.cli("convert", f"--replicas={replicas}", check=False)
     assert done.returncode == errors.NoSpace.exit_code and "3 replicas need up to 40.0 MiB more" in done.stderr
