@@ -14,7 +14,8 @@ from tests.cluster.buckets import boto, read, serving
 from tests.cluster.trouble.disks import MIB, make_file
 from tests.cluster.trouble.test_disks import await_state, configure, make_disks
 
-WAIT_S = 60
+WAIT_S = 180
+"""The walk that forgets a replaced map waits ten times as long as the last one took: 80 s after one of 8 s."""
 
 
 def lose(node: Node, disks: list[Path], pattern: str = "*") -> None:
