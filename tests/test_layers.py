@@ -72,15 +72,13 @@ LAYERS = {
 }
 
 ORDER = {
-    "core": "ipld placement health < redundancy < meta swim repair stripes < raft auth master_keys < protocol "
-    "< ledger_merge dashboard_stats",
+    "core": "ipld placement problems audit_counts < redundancy < meta swim repair stripes "
+    "< buckets < raft auth master_keys < protocol < ledger_merge status",
     "store": "age_clock datadir layout < blocks meta < disks",
     "node": "members < transfer < stripes meta < repair < gateway_process < handlers < node",
     "client": "answers reports < rpc < download < encrypted_links < upload < backup < api < client",
-    "gateway": "http < common < ipfs s3 < files website < api web < share < anonymous_access < router < main",
-    "gateway/s3": "error_codes < rows signing xml_documents < metadata_backend < request < authorization < handlers < "
-    "operations "
-    "< routing < application",
+    "gateway": "http < common < buckets < ipfs s3 < files website < api web < share < anonymous_access < router < main",
+    "gateway/s3": "signing xml_documents < request < auth < handlers < operations < routing < application",
 }
 """The order within each package, lowest first. A part may import only those to the left of its `<`."""
 

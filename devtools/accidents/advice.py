@@ -88,7 +88,7 @@ class Operator:
         self._say = say
         self._seen_at: dict[str, float] = {}
         self._done_at: dict[str, float] = {}
-        self._shelf: list[Drive] = []
+        self._removed: list[Drive] = []
 
     def start(self, machine: Machine) -> None:
         """Start a node. If it refuses, try the commands that it names. Raises Violation."""
@@ -127,10 +127,10 @@ class Operator:
             return True
         return False
 
-    def clear_shelf(self) -> None:
+    def destroy_removed(self) -> None:
         """Dispose of the disks of former nodes. Call it when `status` is healthy."""
-        while self._shelf:
-            self._site.destroy(self._shelf.pop())
+        while self._removed:
+            self._site.destroy(self._removed.pop())
 
     def _has_disk(self, advice: Advice) -> bool:
         """Return whether the disk that a command names by its id still exists, pulled or at any path."""
@@ -173,7 +173,7 @@ class Operator:
         elif is_done and advice.command[1:3] == ("disk", "recover"):
             # The reason says to take them out of the list, and the manual to keep them until nothing is at risk.
             for old in machine.mounted.keys() & {*map(Path, advice.command[3:])}:
-                self._shelf.append(drive := machine.eject(old))
+                self._removed.append(drive := machine.eject(old))
                 del machine.bays[old]
                 machine.insert(machine.new_bay(), self._site.new_drive(drive.size_mib))
             self._say("  exchanges those drives for new ones")

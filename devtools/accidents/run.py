@@ -98,7 +98,7 @@ class Run:
         for machine in self._site.machines:
             if not machine.is_running or len(machine.mounted) < len(machine.bays):
                 return "noticed", f"{machine.name} is down or lacks a disk"
-        self._operator.clear_shelf()
+        self._operator.destroy_removed()
         nodes = min(self._layout.losses, len(self._site.machines) - 1, self._content.most_nodes)
         for status in statuses:
             nodes = min(nodes, ((status["stripes"] or {}).get("survival") or {"nodes": nodes})["nodes"])

@@ -18,8 +18,8 @@ from devtools.harness.cluster import Cluster
 from devtools.harness.processes import cpu_s
 from devtools.harness.s3 import S3Client, serving
 from p2pfs.core.meta.ledger import RowKey, Txn
+from p2pfs.gateway.buckets.rows import OBJECT, to_object
 from p2pfs.gateway.common.node_client import NodeClient
-from p2pfs.gateway.s3.rows import OBJECT, to_object
 
 CLIENTS = 32
 MIN_RATES = {"PUT": 1000, "GET": 2000}

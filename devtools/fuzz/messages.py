@@ -12,7 +12,6 @@ from typing import Any
 
 from p2pfs import errors
 from p2pfs.client import answers, json_parsing, reports
-from p2pfs.core import dashboard_stats
 from p2pfs.core.ipld import dag
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.meta import pins
@@ -20,6 +19,7 @@ from p2pfs.core.meta.hlc import MAX_STAMP
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.meta.version_refs import DatedRef, ShortCid
 from p2pfs.core.protocol import arguments, block_batch, wire
+from p2pfs.core.status import dashboard_stats
 from p2pfs.core.swim.member import Member, gossip_from_wire, gossip_to_wire
 from p2pfs.core.swim.membership import Membership, SwimTiming
 from p2pfs.node.handlers import capacity, list_pins, operator_requests, remove, store_content

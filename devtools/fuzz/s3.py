@@ -7,18 +7,18 @@ import io
 from collections.abc import Callable
 from datetime import UTC, datetime
 
+from p2pfs.gateway.buckets import sse
+from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.s3 import (
     addressing,
     default_encryption,
     form_parser,
     inputs,
     object_lock_xml,
-    policies,
     signing,
-    sse,
     xml_documents,
 )
-from p2pfs.gateway.s3.error_codes import S3Error
+from p2pfs.gateway.s3.auth import policies
 from p2pfs.gateway.s3.handlers import copy_object, cors, lifecycle, notifications, post_object
 from p2pfs.gateway.s3.payload import Payload
 from p2pfs.gateway.s3.website_config import read_website

@@ -8,8 +8,8 @@ from p2pfs.core.ipld.cid import CID, DAG_JSON
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
 from p2pfs.core.protocol import stripe_messages, wire
 from p2pfs.core.redundancy import MAX_DATA, MAX_PARITY, Coding
-from p2pfs.core.stripes import figures, stripe_map
-from p2pfs.core.stripes.figures import StripeFigures
+from p2pfs.core.stripes import counts, stripe_map
+from p2pfs.core.stripes.counts import StripeCounts
 from p2pfs.core.stripes.stripe_map import MapBlock
 
 
@@ -76,14 +76,14 @@ def check_locations(locations: list[list[str]]) -> None:
     assert parse_locations(stripe_messages.format_locations(locations)) == locations
 
 
-def parse_figures(body: bytes) -> StripeFigures:
+def parse_counts(body: bytes) -> StripeCounts:
     """The field `stripes` of HEALTH."""
-    return StripeFigures.from_wire(wire.parse_json(body, dict))
+    return StripeCounts.from_wire(wire.parse_json(body, dict))
 
 
-def check_figures(value: StripeFigures) -> None:
-    """Check that the figures round-trip, and that `status` can add and describe them."""
-    assert parse_figures(wire.dump_json(value.to_wire())) == value
-    totals = figures.total_figures([value, value])
-    assert all(figures.stripe_problems(totals, ["node"], []))
-    assert bool(figures.summary(totals)) == (value.survival is not None)
+def check_counts(value: StripeCounts) -> None:
+    """Check that the counts round-trip, and that `status` can add and describe them."""
+    assert parse_counts(wire.dump_json(value.to_wire())) == value
+    totals = counts.total_counts([value, value])
+    assert all(counts.stripe_problems(totals, ["node"], []))
+    assert bool(counts.summary(totals)) == (value.survival is not None)

@@ -11,7 +11,7 @@ from devtools.fuzz.harness import Target
 from p2pfs import errors
 from p2pfs.client import credentials_file
 from p2pfs.config.options import ALL_OPTIONS, SECTIONS
-from p2pfs.core import dashboard_stats, recovery_kit
+from p2pfs.core import recovery_kit
 from p2pfs.core.auth import invitation, tokens
 from p2pfs.core.ipld import dagpb, unixfs
 from p2pfs.core.ipld.cid import CID
@@ -19,12 +19,13 @@ from p2pfs.core.master_keys import key_text
 from p2pfs.core.meta import pins
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.protocol import block_batch, stripe_messages, wire
-from p2pfs.core.stripes.figures import StripeFigures
+from p2pfs.core.status import dashboard_stats
+from p2pfs.core.stripes.counts import StripeCounts
 from p2pfs.core.swim.member import Member
 from p2pfs.crypt.encrypted_content import EncryptedContent
 from p2pfs.crypt.links import MAX_CHARS
 from p2pfs.errors import Malformed, ProtocolError, UsageError
-from p2pfs.gateway.s3.error_codes import S3Error
+from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.net import certificates
 from p2pfs.node.handlers.health import NodeHealth
 from p2pfs.node.handlers.ledger_admin import ConflictsRequest
@@ -122,8 +123,8 @@ TARGETS: dict[str, Target] = {
         Target("placed", stripe_messages.parse_placed, (ProtocolError,), stripes.check_placed, (" old", " new ")),
         Target("locations", stripes.parse_locations, (ProtocolError,), stripes.check_locations, (" ", "\n")),
         Target(
-            "stripe-figures", stripes.parse_figures, (ProtocolError,), stripes.check_figures,
-            (*StripeFigures._fields, "-1", *_JSON),
+            "stripe-counts", stripes.parse_counts, (ProtocolError,), stripes.check_counts,
+            (*StripeCounts._fields, "-1", *_JSON),
         ),
         # encrypted content: links from users, ciphertext from nodes, and indexes from anyone who has the key
         Target(

@@ -4,27 +4,27 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from p2pfs.cli.access_commands import forget, grant, invite, token, web
-from p2pfs.cli.backup_commands import ledger
-from p2pfs.cli.convert_command import convert
-from p2pfs.cli.diff_command import diff
-from p2pfs.cli.disk_commands import disk
-from p2pfs.cli.doctor import doctor
-from p2pfs.cli.download_commands import cat, export_car, get
-from p2pfs.cli.explain_command import explain
+from p2pfs.cli.commands.access import forget, grant, invite, token, web
+from p2pfs.cli.commands.backup import ledger
+from p2pfs.cli.commands.buckets import s3, snapshot
+from p2pfs.cli.commands.convert import convert
+from p2pfs.cli.commands.diff import diff
+from p2pfs.cli.commands.disk import disk
+from p2pfs.cli.commands.doctor import doctor
+from p2pfs.cli.commands.download import cat, export_car, get
+from p2pfs.cli.commands.explain import explain
+from p2pfs.cli.commands.maintenance import audit, can_stop, drain, gc, raise_copies, scrub
+from p2pfs.cli.commands.pins import df, ls, remove, restore, stat
+from p2pfs.cli.commands.recovery_kit import recovery_kit
+from p2pfs.cli.commands.share import share
+from p2pfs.cli.commands.status import peers, status
+from p2pfs.cli.commands.upload import id_, import_car, store
 from p2pfs.cli.invocation import Invocation
-from p2pfs.cli.maintenance_commands import audit, can_stop, drain, gc, raise_copies, scrub
-from p2pfs.cli.pin_commands import df, ls, remove, restore, stat
-from p2pfs.cli.recovery_kit_command import recovery_kit
-from p2pfs.cli.s3_commands import s3, snapshot
-from p2pfs.cli.share_command import share
-from p2pfs.cli.status_commands import peers, status
-from p2pfs.cli.upload_commands import id_, import_car, store
 
 
 def top(call: Invocation) -> int:
     """Run `top`, imported lazily so that other commands start without its thread and terminal code."""
-    from p2pfs.cli.top import top
+    from p2pfs.cli.commands.top import top
 
     return top(call)
 

@@ -10,8 +10,8 @@ from p2pfs import errors
 from p2pfs.client.json_parsing import parse, parse_line
 from p2pfs.client.reports import Facts
 from p2pfs.core.advice import KIT_ADVICE
-from p2pfs.core.duplicate_members import RENAME_ADVICE
 from p2pfs.core.protocol import wire
+from p2pfs.core.status.duplicate_members import RENAME_ADVICE
 from p2pfs.units import format_duration, format_size
 
 MAX_CLOCK_SKEW_S = 10.0

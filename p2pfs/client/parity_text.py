@@ -5,20 +5,20 @@ from __future__ import annotations
 from p2pfs import errors
 from p2pfs.client.parity_answers import Parity, Stripes, Survives
 from p2pfs.core.redundancy import Coding, Redundancy
-from p2pfs.core.stripes import figures
+from p2pfs.core.stripes import counts
 from p2pfs.core.stripes.survival import Survival
 
 
 def survives_text(survives: Survives) -> str:
     """Say what some content survives: "it survives the loss of any 2 nodes"."""
-    return figures.survival_text(Survival(*survives))
+    return counts.survival_text(Survival(*survives))
 
 
 def stripes_text(stripes: Stripes | None) -> str:
     """Say what the stripes cost and survive. The result is empty if there are none."""
     if stripes is None or stripes.survival is None:
         return ""
-    return figures.summary(figures.StripeFigures(*stripes[:-1], survival=Survival(*stripes.survival)))
+    return counts.summary(counts.StripeCounts(*stripes[:-1], survival=Survival(*stripes.survival)))
 
 
 def parity_text(parity: Parity) -> str:

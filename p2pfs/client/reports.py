@@ -8,10 +8,13 @@ from p2pfs.client.extra_fields import ExtraFields
 from p2pfs.client.notebook import add_notebook_repr
 from p2pfs.client.parity_answers import ConvertStep as ConvertStep  # programs import it from here
 from p2pfs.client.parity_answers import Parity, ParityNote, Stripes
+from p2pfs.core.audit_counts import AuditCounts
 from p2pfs.core.disk_report import DiskReport
-from p2pfs.core.health import Figures
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.raft.group_view import LedgerView
+
+Figures = AuditCounts
+"""The former name of the type of `Status.health`."""
 
 
 class AuditStep(NamedTuple):
@@ -52,7 +55,7 @@ class Audited(NamedTuple):
     """Why garbage collection was blocked, or empty if it was not."""
     seconds: float
     is_done: bool
-    """False if the pass has only started, in which case the figures are not meaningful."""
+    """False if the pass has only started, in which case the counts are not meaningful."""
 
 
 class ScrubStep(NamedTuple):
@@ -450,7 +453,7 @@ class _Status(NamedTuple):
     """Bytes still to be replicated or moved in the whole cluster."""
     time_to_go_s: float | None = None
     """Estimated time until that is done, or None if unknown."""
-    health: Figures | None = None
+    health: AuditCounts | None = None
     """The combined results of all nodes' audits."""
     lost_pins: list[LostPin] | None = None
     audit: AuditState | None = None

@@ -86,7 +86,7 @@ class Backlog(NamedTuple):
         return cls(records, size)
 
     def explained_by(self, others: Iterable[Backlog]) -> Backlog:
-        """Return these figures with the first reason that the others give."""
+        """Return these counts with the first reason that the others give."""
         return self._replace(waits_for=next((it.waits_for for it in others if it.waits_for and self.records), ""))
 
     @property
@@ -109,7 +109,7 @@ class Backlog(NamedTuple):
         match value:
             case {"pending": int(records), "pending_bytes": int(size), "waits_for": str(reason)}:
                 return cls(records, size, printable_text(reason[:MAX_REASON_CHARS]))
-        raise errors.ProtocolError("the figures of conversions must have pending, pending_bytes and waits_for")
+        raise errors.ProtocolError("the counts of conversions must have pending, pending_bytes and waits_for")
 
 
 def why_not_now(topology: Topology, policy: Redundancy, down: Sequence[str]) -> str:

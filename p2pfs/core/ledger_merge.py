@@ -13,11 +13,13 @@ from typing import Any, NamedTuple, Protocol
 from p2pfs import errors
 from p2pfs.core.auth import share_links
 from p2pfs.core.auth.rights import BACKUP
+from p2pfs.core.buckets import event_rules, events, object_lock
+from p2pfs.core.buckets.names import SCHEME, is_bucket_name, split_name
+from p2pfs.core.buckets.transactions import BUCKET, OBJECT, PARITY, PART, VERSION
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.master_keys import registry, wrapping
-from p2pfs.core.meta import event_rules, events, ledger_conflicts, object_lock
-from p2pfs.core.meta.buckets import BUCKET, OBJECT, PARITY, PART, SCHEME, VERSION, is_bucket_name, split_name, value_of
-from p2pfs.core.meta.ledger import ABSENT, GAP, INCIDENT, MAX_SEQ, Row, RowKey, Txn
+from p2pfs.core.meta import ledger_conflicts
+from p2pfs.core.meta.ledger import ABSENT, GAP, INCIDENT, MAX_SEQ, Row, RowKey, Txn, value_of
 from p2pfs.core.protocol import wire
 
 KEY, UPLOAD = "key", "upload"

@@ -15,14 +15,15 @@ from p2pfs import errors
 from p2pfs.client.answers import Entry, Explanation, Placement, Stat, Transfer
 from p2pfs.client.argument_checks import Ref, ref_text
 from p2pfs.client.reports import Status
-from p2pfs.client.rpc.calls import Answers
+from p2pfs.client.rpc.calls import ResponseStream
+from p2pfs.core.buckets.names import SCHEME, is_bucket_name, split_name, split_version
+from p2pfs.core.buckets.transactions import BUCKET, OBJECT
 from p2pfs.core.ipld.cid import begins_with_cid
-from p2pfs.core.meta.buckets import BUCKET, OBJECT, SCHEME, is_bucket_name, split_name, split_version
 from p2pfs.core.meta.ledger import RowKey
+from p2pfs.gateway.buckets.rows import BucketInfo, to_bucket, to_object
 from p2pfs.gateway.common.node_client import NodeClient, Resolved
-from p2pfs.gateway.s3 import policies
-from p2pfs.gateway.s3.policy_context import HEADER_KEYS, decide_for, global_value
-from p2pfs.gateway.s3.rows import BucketInfo, to_bucket, to_object
+from p2pfs.gateway.s3.auth import policies
+from p2pfs.gateway.s3.auth.policy_context import HEADER_KEYS, decide_for, global_value
 
 BUCKETS_PER_PAGE = 200
 
@@ -55,13 +56,13 @@ class GuardedNode(NodeClient):
             self._require("GetObject", ref_text(ref))
         return super().stat(ref)
 
-    def explain(self, ref: Ref) -> Answers[Placement, Explanation]:
+    def explain(self, ref: Ref) -> ResponseStream[Placement, Explanation]:
         """Like `NodeClient.explain`, but raises Forbidden if the caller may not read the object."""
         if self._may_be_object(ref_text(ref)):
             self._require("GetObject", ref_text(ref))
         return super().explain(ref)
 
-    def ls(self, ref: Ref, *, recursive: bool = False) -> Answers[Entry, bytes]:
+    def ls(self, ref: Ref, *, recursive: bool = False) -> ResponseStream[Entry, bytes]:
         """List entries, omitting objects that the caller may not read, because a CID gives access to the content."""
         entries = super().ls(ref, recursive=recursive)
         if not self._may_be_object(ref_text(ref)):
@@ -73,7 +74,7 @@ class GuardedNode(NodeClient):
             yield from (it for it in entries if self._allows("GetObject", bucket, it.name))
             return entries.end
 
-        return Answers(readable())
+        return ResponseStream(readable())
 
     def transfers(self) -> list[Transfer]:
         """List transfers. Names are blanked if any bucket is restricted, because an S3 download is named by its CID."""

@@ -71,7 +71,7 @@ def main() -> None:
     server.start()
     green.Group("process").loop("check", check_accepting)
     green.on_signal(signal.SIGTERM, terminate)
-    while (changed := _parse_config(green.run_once("leash", parent_pipe.readline))) is not None:
+    while (changed := _parse_config(green.run_once("parent-pipe", parent_pipe.readline))) is not None:
         configure(changed)
     drain()
     sys.exit(0)

@@ -11,10 +11,10 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from p2pfs import errors
-from p2pfs.core.foreign_disks import Owner
 from p2pfs.core.ledger_merge import KEY_KINDS
 from p2pfs.core.master_keys.registry import VERSION_KIND, Registry
 from p2pfs.core.meta.ledger import Row
+from p2pfs.core.status.foreign_disks import Owner
 from p2pfs.net import certificates
 from p2pfs.node.members.identity import KEY_FILE
 from p2pfs.store import layout, master_key_file

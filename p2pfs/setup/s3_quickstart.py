@@ -13,8 +13,9 @@ from typing import Any, NamedTuple
 from p2pfs import errors, ini
 from p2pfs.config import ALL_OPTIONS, Config, lists, new_secret
 from p2pfs.core.auth import key_format
+from p2pfs.core.buckets.names import is_bucket_name
+from p2pfs.core.buckets.transactions import creation
 from p2pfs.core.master_keys import key_text
-from p2pfs.core.meta.buckets import creation, is_bucket_name
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.key_listing import list_keys
 from p2pfs.net.client_connection import Connection, connect

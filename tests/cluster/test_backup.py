@@ -24,8 +24,7 @@ from p2pfs import Client, errors
 from p2pfs.client.backup.directory_layout import BackupFolder, block_name
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.meta import ledger_conflicts, ledger_dump
-from p2pfs.core.meta.buckets import value_of
-from p2pfs.core.meta.ledger import Row, RowKey
+from p2pfs.core.meta.ledger import Row, RowKey, value_of
 from tests.cluster.buckets import boto, change, contents, read, rows, serving
 
 MIB = 1024 * 1024

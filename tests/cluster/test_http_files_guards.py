@@ -12,9 +12,9 @@ import pytest
 
 from devtools.harness.cluster import Cluster
 from p2pfs import Client
+from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.files.cursors import decode_cursor
 from p2pfs.gateway.files.file_rows import pin_row
-from p2pfs.gateway.s3.metadata_backend import Backend
 from tests.cluster.test_http_access import HttpResponse, http_request
 from tests.cluster.test_http_files import Files, files, tar_of, unpacked  # noqa: F401 - files is a fixture
 

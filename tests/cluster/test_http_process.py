@@ -34,7 +34,7 @@ def certificate(folder: Path, name: str) -> None:
 
 @pytest.fixture(scope="module")
 def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    return tmp_path_factory.mktemp("door")
+    return tmp_path_factory.mktemp("gateway")
 
 
 @pytest.fixture(scope="module")

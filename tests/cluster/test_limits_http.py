@@ -28,7 +28,8 @@ from p2pfs.gateway.api.content_routes import MAX_PINS
 from p2pfs.gateway.common import tar_upload
 from p2pfs.gateway.http import parser, server, streaming
 from p2pfs.gateway.ipfs import listing, ranges
-from p2pfs.gateway.s3 import addressing, paging, policies, xml_documents
+from p2pfs.gateway.s3 import addressing, paging, xml_documents
+from p2pfs.gateway.s3.auth import policies
 from p2pfs.gateway.s3.handlers import objects
 from tests.cluster.buckets import rows, serving
 

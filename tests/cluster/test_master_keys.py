@@ -16,8 +16,7 @@ from devtools.harness.cluster import Node, clean_environment, wait_until
 from devtools.harness.s3 import ACCESS, make_key
 from p2pfs import Client, errors
 from p2pfs.core.master_keys import wrapping
-from p2pfs.core.meta.buckets import value_of
-from p2pfs.core.meta.ledger import RowKey
+from p2pfs.core.meta.ledger import RowKey, value_of
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.store import master_key_file
 from tests.cluster.buckets import boto, change, contents, read, rows, serving

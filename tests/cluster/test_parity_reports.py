@@ -14,8 +14,8 @@ import pytest
 from devtools.harness.cluster import Cluster, Node, free_port, wait_until
 from devtools.harness.s3 import make_key
 from p2pfs import Client, errors
-from p2pfs.cli.ls_command import table
-from p2pfs.cli.status_commands import status_lines
+from p2pfs.cli.commands.ls import table
+from p2pfs.cli.commands.status import status_lines
 from p2pfs.client import Status
 from tests.cluster.buckets import boto
 

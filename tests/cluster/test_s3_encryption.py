@@ -20,14 +20,14 @@ from devtools.harness import s3
 from devtools.harness.cluster import Cluster
 from devtools.harness.s3 import S3Client, S3Response
 from p2pfs.core.meta.ledger import RowKey, Txn
+from p2pfs.gateway.buckets.backend import Backend
+from p2pfs.gateway.buckets.error_codes import S3Error
+from p2pfs.gateway.buckets.rows import MAX_PLAIN_PARTS, PART
+from p2pfs.gateway.buckets.sse import ALGORITHM, BUCKET_KEY, CONTEXT, KEY_ID
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.s3.default_encryption import ROOT
-from p2pfs.gateway.s3.error_codes import S3Error
-from p2pfs.gateway.s3.metadata_backend import Backend
-from p2pfs.gateway.s3.rows import MAX_PLAIN_PARTS, PART
-from p2pfs.gateway.s3.sse import ALGORITHM, BUCKET_KEY, CONTEXT, KEY_ID
-from tests.unit.gateway.s3.test_sse_c import FULL, MIB
-from tests.unit.gateway.s3.test_sse_c import headers as customer_headers
+from tests.unit.gateway.buckets.test_sse_c import FULL, MIB
+from tests.unit.gateway.buckets.test_sse_c import headers as customer_headers
 
 SSE_S3 = {ALGORITHM: "AES256"}
 SSE_KMS = {ALGORITHM: "aws:kms", KEY_ID: "named"}
@@ -63,7 +63,7 @@ def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Served]:
 @pytest.fixture(scope="module")
 def send(served: Served) -> S3Client:
     client = S3Client(served.ports)
-    assert client("PUT", "/shelf").status == 200
+    assert client("PUT", "/bucket").status == 200
     return client
 
 
@@ -102,14 +102,14 @@ def complete(
 
 @pytest.mark.parametrize("size", [0, 1, 70_000, FULL, FULL + 1, 2 * MIB + 5])
 def test_put_and_get(send: S3Client, size: int) -> None:
-    content, path = marked(size), f"/shelf/size/{size}"
+    content, path = marked(size), f"/bucket/size/{size}"
     put = send("PUT", path, content, headers={**SSE_S3, "x-amz-checksum-crc32": crc32(content)})
     got = send("GET", path, headers={"x-amz-checksum-mode": "ENABLED"})
     head = send("HEAD", path)
     assert (got.body, got.headers["x-amz-checksum-crc32"]) == (content, crc32(content))
     assert [(reported(it), it.headers["ETag"]) for it in (put, got, head)] == [(SSE_S3, etag(content))] * 3
     assert head.headers["Content-Length"] == str(size)
-    assert send("GET", "/shelf", query={"prefix": f"size/{size}", "max-keys": "1"}).texts("Size") == [str(size)]
+    assert send("GET", "/bucket", query={"prefix": f"size/{size}", "max-keys": "1"}).texts("Size") == [str(size)]
     attributes = send("GET", path, query={"attributes": ""}, headers={"x-amz-object-attributes": "ObjectSize"})
     assert attributes.texts("ObjectSize") == [str(size)]
     for start in {size // 2, size - 1} if size else ():
@@ -118,19 +118,19 @@ def test_put_and_get(send: S3Client, size: int) -> None:
 
 def test_a_wrong_checksum_stores_nothing(send: S3Client) -> None:
     for size in (10, 2 * MIB):
-        put = send("PUT", "/shelf/wrong", marked(size), headers={**SSE_S3, "x-amz-checksum-crc32": crc32(b"")})
-        assert (put.outcome, send("HEAD", "/shelf/wrong").status) == ((400, "BadDigest"), 404)
+        put = send("PUT", "/bucket/wrong", marked(size), headers={**SSE_S3, "x-amz-checksum-crc32": crc32(b"")})
+        assert (put.outcome, send("HEAD", "/bucket/wrong").status) == ((400, "BadDigest"), 404)
 
 
 def test_kms_headers(send: S3Client) -> None:
     kept = {ALGORITHM: "aws:kms", KEY_ID: "arn:aws:kms:eu-west-1:123456789012:key/named", BUCKET_KEY: "true"}
     headers = {**kept, CONTEXT: base64.b64encode(b'{"a": "b"}').decode()}
-    port, target = send.signed_url("PUT", "/shelf/kms", query=headers)
+    port, target = send.signed_url("PUT", "/bucket/kms", query=headers)
     assert reported(s3.send(port, "PUT", target, MARK)) == headers
-    port, target = send.signed_url("GET", "/shelf/kms")
+    port, target = send.signed_url("GET", "/bucket/kms")
     got = s3.send(port, "GET", target)
     assert (reported(got), got.body) == (kept, MARK)
-    assert reported(send("PUT", "/shelf/kms", headers={ALGORITHM: "aws:kms"}))[KEY_ID] == "default"
+    assert reported(send("PUT", "/bucket/kms", headers={ALGORITHM: "aws:kms"}))[KEY_ID] == "default"
 
 
 @pytest.mark.parametrize(("headers", "code"), [
@@ -141,25 +141,25 @@ def test_kms_headers(send: S3Client) -> None:
     ({**SSE_KMS, BUCKET_KEY: "yes"}, "InvalidArgument"), ({**SSE_S3, CONTEXT: "e30="}, "InvalidArgument"),
 ])
 def test_refused_headers(send: S3Client, headers: dict[str, str], code: str) -> None:
-    assert send("PUT", "/shelf/refused", MARK, headers=headers).outcome[1] == code
-    assert send("POST", "/shelf/refused", query={"uploads": ""}, headers=headers).outcome[1] == code
-    assert send("HEAD", "/shelf/refused").status == 404
+    assert send("PUT", "/bucket/refused", MARK, headers=headers).outcome[1] == code
+    assert send("POST", "/bucket/refused", query={"uploads": ""}, headers=headers).outcome[1] == code
+    assert send("HEAD", "/bucket/refused").status == 404
 
 
 def test_misplaced_headers(send: S3Client) -> None:
-    send("PUT", "/shelf/misplaced", MARK, headers=SSE_S3)
-    assert send("GET", "/shelf/misplaced", headers={KEY_ID: "named"}).outcome == (400, "InvalidArgument")
-    assert send("GET", "/shelf/misplaced", headers=SSE_C).outcome == (400, "InvalidRequest")
+    send("PUT", "/bucket/misplaced", MARK, headers=SSE_S3)
+    assert send("GET", "/bucket/misplaced", headers={KEY_ID: "named"}).outcome == (400, "InvalidArgument")
+    assert send("GET", "/bucket/misplaced", headers=SSE_C).outcome == (400, "InvalidRequest")
 
 
 def test_copies(send: S3Client) -> None:
     content = random.Random(0).randbytes(70_000)
     for (name, source), target in itertools.product(MODES.items(), MODES.values()):
-        send("PUT", f"/shelf/{name}", content, headers={**source, "x-amz-checksum-crc32": crc32(content)})
+        send("PUT", f"/bucket/{name}", content, headers={**source, "x-amz-checksum-crc32": crc32(content)})
         key = {it.replace("x-amz-", "x-amz-copy-source-"): value for it, value in SSE_C.items() if source is SSE_C}
-        for path in ("/shelf/copy", f"/shelf/{name}"):
-            copied = send("PUT", path, headers={"x-amz-copy-source": f"/shelf/{name}", **key, **target})
-            if path != "/shelf/copy" and not target and source is not SSE_C:
+        for path in ("/bucket/copy", f"/bucket/{name}"):
+            copied = send("PUT", path, headers={"x-amz-copy-source": f"/bucket/{name}", **key, **target})
+            if path != "/bucket/copy" and not target and source is not SSE_C:
                 assert copied.outcome == (400, "InvalidRequest")
                 continue
             got = send("GET", path, headers={"x-amz-checksum-mode": "ENABLED", **(SSE_C if target is SSE_C else {})})
@@ -170,14 +170,14 @@ def test_copies(send: S3Client) -> None:
 
 
 def test_multipart(send: S3Client) -> None:
-    path, first, whole = "/shelf/parts", marked(5 * MIB + 1), marked(5 * MIB + 1) + MARK[3:10]
-    send("PUT", "/shelf/part", MARK, headers=SSE_S3)
+    path, first, whole = "/bucket/parts", marked(5 * MIB + 1), marked(5 * MIB + 1) + MARK[3:10]
+    send("PUT", "/bucket/part", MARK, headers=SSE_S3)
     upload = begin(send, path, {**SSE_KMS, "x-amz-checksum-algorithm": "CRC32", "x-amz-checksum-type": "FULL_OBJECT"})
     one, two = ({**upload, "partNumber": it} for it in "12")
     for other in (SSE_S3, {**SSE_KMS, KEY_ID: "default"}, SSE_C):
         assert send("PUT", path, MARK, one, other).outcome == (400, "InvalidRequest")
     put = send("PUT", path, first, one, SSE_KMS)
-    copied = send("PUT", path, b"", two, {"x-amz-copy-source": "/shelf/part", "x-amz-copy-source-range": "bytes=3-9"})
+    copied = send("PUT", path, b"", two, {"x-amz-copy-source": "/bucket/part", "x-amz-copy-source-range": "bytes=3-9"})
     assert (put.headers["ETag"], copied.texts("ETag")) == (etag(first), [etag(MARK[3:10])])
     assert send("GET", path, query=upload).texts("Size") == [str(len(first)), "7"]
     done, again = (complete(send, path, upload, 2, {"x-amz-checksum-crc32": crc32(whole)}) for _ in range(2))
@@ -185,16 +185,16 @@ def test_multipart(send: S3Client) -> None:
     assert done.texts("ChecksumCRC32") == [crc32(whole)]
     assert send("GET", path, query={"partNumber": "2"}).body == MARK[3:10]
     assert send("GET", path, headers={"Range": "bytes=-20"}).body == whole[-20:]
-    assert send("PUT", "/shelf/parts2", headers={"x-amz-copy-source": path, **SSE_S3}).status == 200
-    assert send("GET", "/shelf/parts2").body == whole
+    assert send("PUT", "/bucket/parts2", headers={"x-amz-copy-source": path, **SSE_S3}).status == 200
+    assert send("GET", "/bucket/parts2").body == whole
 
 
 @pytest.mark.parametrize("headers", [SSE_S3, SSE_C])
 def test_parts_whose_sizes_do_not_fit_are_refused(served: Served, send: S3Client, headers: dict[str, str]) -> None:
-    upload, count = begin(send, "/shelf/uneven", headers), MAX_PLAIN_PARTS + 1
-    send("PUT", "/shelf/uneven", b"x", {**upload, "partNumber": "1"}, headers)
+    upload, count = begin(send, "/bucket/uneven", headers), MAX_PLAIN_PARTS + 1
+    send("PUT", "/bucket/uneven", b"x", {**upload, "partNumber": "1"}, headers)
     with NodeClient(str(served.cluster[0].control)) as node:  # real parts would take 3.4 GiB
-        first = RowKey(PART, "shelf", upload["uploadId"], 1)
+        first = RowKey(PART, "bucket", upload["uploadId"], 1)
         value = json.loads(node.rows(places=[first])["places"][0][5])
         seal = value["seal"]
         for start in range(1, count + 1, 250):
@@ -202,7 +202,7 @@ def test_parts_whose_sizes_do_not_fit_are_refused(served: Served, send: S3Client
                 (first._replace(version=it), json.dumps(value | {"id": it, "seal": seal | {"size": 5 * MIB + it}}))
                 for it in range(start, min(start + 250, count + 1))
             )))
-    done = complete(send, "/shelf/uneven", upload, count)
+    done = complete(send, "/bucket/uneven", upload, count)
     assert done.outcome == (400, "InvalidRequest") and b"equal size" in done.body
 
 
@@ -256,15 +256,15 @@ def test_a_gateway_that_pauses_before_its_commit_writes_no_plaintext_object(serv
     (rule("<SSEAlgorithm>AES256</SSEAlgorithm>", "<Other/>"), "NotImplemented"),
 ])
 def test_refused_defaults(send: S3Client, body: bytes, code: str) -> None:
-    assert send("PUT", "/shelf", body, ENCRYPTION).outcome[1] == code
-    assert send("GET", "/shelf", query=ENCRYPTION).status == 404
+    assert send("PUT", "/bucket", body, ENCRYPTION).outcome[1] == code
+    assert send("GET", "/bucket", query=ENCRYPTION).status == 404
 
 
 def test_only_an_admin_changes_the_default(served: Served, send: S3Client) -> None:
     s3.make_key(served.cluster[0].control, "writer", "store")
     writer = S3Client(served.ports[:1], access="writer")
-    assert writer("PUT", "/shelf", rule("<SSEAlgorithm>AES256</SSEAlgorithm>"), ENCRYPTION).status == 403
-    assert writer("DELETE", "/shelf", query=ENCRYPTION).status == 204  # there is none
+    assert writer("PUT", "/bucket", rule("<SSEAlgorithm>AES256</SSEAlgorithm>"), ENCRYPTION).status == 403
+    assert writer("DELETE", "/bucket", query=ENCRYPTION).status == 204  # there is none
     send("PUT", "/guarded")
     assert send("PUT", "/guarded", rule("<SSEAlgorithm>AES256</SSEAlgorithm>"), ENCRYPTION).status == 200
     assert writer("DELETE", "/guarded", query=ENCRYPTION).status == 403
@@ -305,7 +305,7 @@ def test_versions_in_a_parity_bucket(served: Served, send: S3Client) -> None:
 
 def test_no_plaintext_reached_a_disk(served: Served, send: S3Client) -> None:
     """Covers what the tests above wrote, too. It must stay the last one."""
-    assert send("PUT", "/shelf/last", marked(2 * MIB), headers=SSE_S3).status == 200
+    assert send("PUT", "/bucket/last", marked(2 * MIB), headers=SSE_S3).status == 200
     assert served.files_with_mark() == []
-    assert send("PUT", "/shelf/last", marked(2 * MIB)).status == 200
+    assert send("PUT", "/bucket/last", marked(2 * MIB)).status == 200
     assert served.files_with_mark(), "the search finds plaintext"

@@ -27,7 +27,7 @@ SIZES = [0, wire.MAX_SMALL - segments.ciphertext_size(0), wire.MAX_SMALL, *SEGME
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
     with buckets.serving(tmp_path_factory.mktemp("node")) as cluster:
         cluster[0].cli("s3", "kms", "new", "named")
-        cluster[0].cli("s3", "mb", "shelf")
+        cluster[0].cli("s3", "mb", "bucket")
         yield cluster[0]
 
 
@@ -38,7 +38,7 @@ class Writer:
         self.objects: dict[str, tuple[list[bytes], Headers]] = {}
         self._send = send
         self._rng = random.Random(seed)
-        self._prefix = f"/shelf/{seed}/"
+        self._prefix = f"/bucket/{seed}/"
 
     def near(self, places: list[int]) -> int:
         return max(0, self._rng.choice(places) + self._rng.choice((-1, 0, 0, 1)))

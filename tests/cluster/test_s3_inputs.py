@@ -40,7 +40,7 @@ def port(node: Node) -> int:
 
 
 @pytest.fixture(scope="module")
-def door(port: int) -> S3Client:
+def client(port: int) -> S3Client:
     return S3Client([port])
 
 
@@ -49,8 +49,8 @@ def s3(node: Node) -> Any:
     return buckets.boto(node)
 
 
-def presigned(door: S3Client, method: str, path: str, query: dict[str, str], body: bytes = b"") -> S3Response:
-    port, target = door.signed_url(method, path, query=query)
+def presigned(client: S3Client, method: str, path: str, query: dict[str, str], body: bytes = b"") -> S3Response:
+    port, target = client.signed_url(method, path, query=query)
     return send(port, method, target, body)
 
 
@@ -66,13 +66,13 @@ def url_v2(s3: Any, operation: str, **arguments: Any) -> str:
 
 
 @pytest.mark.parametrize("way", ["header", "query", "version-2", "form"])
-def test_inputs_are_kept_whichever_way_they_come(way: str, door: S3Client, s3: Any, port: int) -> None:
+def test_inputs_are_kept_whichever_way_they_come(way: str, client: S3Client, s3: Any, port: int) -> None:
     s3.put_bucket_acl(Bucket="photos", ACL="authenticated-read")
     path = f"/photos/{way}"
     if way == "header":
-        put = door("PUT", path, b"content", headers=INPUTS)
+        put = client("PUT", path, b"content", headers=INPUTS)
     elif way == "query":
-        put = presigned(door, "PUT", path, INPUTS | JAVASCRIPT, b"content")
+        put = presigned(client, "PUT", path, INPUTS | JAVASCRIPT, b"content")
     elif way == "form":
         put = form(s3, port, way, dict(INPUTS))
     else:
@@ -81,22 +81,22 @@ def test_inputs_are_kept_whichever_way_they_come(way: str, door: S3Client, s3: A
             ObjectLockMode="COMPLIANCE", ObjectLockRetainUntilDate=UNTIL, ACL="public-read",
         ), b"content")
     assert put.status in (200, 204), put.body
-    got = door("GET", path)
+    got = client("GET", path)
     assert got.body == send(port, "GET", path).body == b"content"
     assert {name: got.headers[name] for name in INPUTS} == INPUTS | {"x-amz-tagging": None, "x-amz-acl": None}
-    assert door("GET", path, query={"tagging": ""}).texts("Value") == ["b"]
+    assert client("GET", path, query={"tagging": ""}).texts("Value") == ["b"]
 
 
-def test_a_presigned_copy_copies(door: S3Client) -> None:
-    door("PUT", "/photos/source", b"content")
-    assert presigned(door, "PUT", "/photos/copy", {"x-amz-copy-source": "photos/source"}).status == 200
-    assert door("GET", "/photos/copy").body == b"content"
+def test_a_presigned_copy_copies(client: S3Client) -> None:
+    client("PUT", "/photos/source", b"content")
+    assert presigned(client, "PUT", "/photos/copy", {"x-amz-copy-source": "photos/source"}).status == 200
+    assert client("GET", "/photos/copy").body == b"content"
 
 
-def test_a_real_checksum_in_a_url_is_verified(door: S3Client) -> None:
+def test_a_real_checksum_in_a_url_is_verified(client: S3Client) -> None:
     query = JAVASCRIPT | {"x-amz-checksum-crc32": "/sUwqQ=="}
-    assert presigned(door, "PUT", "/photos/sum", query, b"other").outcome == (400, "BadDigest")
-    assert presigned(door, "PUT", "/photos/sum", query, b"content").status == 200
+    assert presigned(client, "PUT", "/photos/sum", query, b"other").outcome == (400, "BadDigest")
+    assert presigned(client, "PUT", "/photos/sum", query, b"content").status == 200
 
 
 @pytest.mark.parametrize(("method", "query", "headers", "status"), [
@@ -111,16 +111,16 @@ def test_a_real_checksum_in_a_url_is_verified(door: S3Client) -> None:
     ("PUT", {"x-amz-meta-a": "1"}, {"x-amz-meta-a": "2"}, 400), ("PUT", {"x-amz-meta-a b": "1"}, {}, 400),
     ("PUT", {"content-type": "a\r\nb: c"}, {}, 400), ("GET", {"response-content-type": "a\rb"}, {}, 400),
 ])
-def test_a_refused_request_changes_nothing(door: S3Client, method: str, query: Any, headers: Any, status: int) -> None:
-    version = door("PUT", "/photos/kept", b"content").headers["x-amz-version-id"]
-    assert door(method, "/photos/kept", b"other" * (method == "PUT"), query, headers).status == status
-    assert door("HEAD", "/photos/kept").headers["x-amz-version-id"] == version
+def test_a_refusal_changes_nothing(client: S3Client, method: str, query: Any, headers: Any, status: int) -> None:
+    version = client("PUT", "/photos/kept", b"content").headers["x-amz-version-id"]
+    assert client(method, "/photos/kept", b"other" * (method == "PUT"), query, headers).status == status
+    assert client("HEAD", "/photos/kept").headers["x-amz-version-id"] == version
 
 
-def test_a_read_ignores_parameters_of_pages_but_not_subresources(door: S3Client) -> None:
-    door("PUT", "/photos/logo", b"content")
-    assert door("GET", "/photos/logo", query={"1735000000": "", "v": "2"}).body == b"content"
-    assert door("GET", "/photos", query={"next-year": ""}).outcome == (501, "NotImplemented")
+def test_a_read_ignores_parameters_of_pages_but_not_subresources(client: S3Client) -> None:
+    client("PUT", "/photos/logo", b"content")
+    assert client("GET", "/photos/logo", query={"1735000000": "", "v": "2"}).body == b"content"
+    assert client("GET", "/photos", query={"next-year": ""}).outcome == (501, "NotImplemented")
 
 
 @pytest.mark.parametrize(("method", "path", "query", "body"), [
@@ -128,35 +128,35 @@ def test_a_read_ignores_parameters_of_pages_but_not_subresources(door: S3Client)
     ("PUT", "/2024/report.pdf", {}, b"%PDF"), ("DELETE", "/photos", {"x-id": "DeleteObject"}, b""),
     ("GET", "/", {"list-type": "2"}, b""),
 ])
-def test_a_bucket_in_an_unknown_host_name(door: S3Client, method: str, path: str, query: Any, body: bytes) -> None:
-    response = door(method, path, body, query, {"host": "photos.s3.example"})
+def test_a_bucket_in_an_unknown_host_name(client: S3Client, method: str, path: str, query: Any, body: bytes) -> None:
+    response = client(method, path, body, query, {"host": "photos.s3.example"})
     assert response.status in (400, 404) and b"[s3] domains" in response.body and b"path style" in response.body
-    assert door("GET", "/").texts("}Name") == ["photos"]
+    assert client("GET", "/").texts("}Name") == ["photos"]
 
 
 @pytest.mark.parametrize("value", ["Łódź", "two\r\nlines", "a\0b"])
-def test_metadata_from_a_form_can_be_read(door: S3Client, s3: Any, port: int, value: str) -> None:
+def test_metadata_from_a_form_can_be_read(client: S3Client, s3: Any, port: int, value: str) -> None:
     response = form(s3, port, "a b/ż?", {"x-amz-meta-n": value, "success_action_status": "201"})
     assert response.texts("Location") == [response.headers["Location"]] == [f"http://127.0.0.1:{port}/photos/a%20b/%C5%BC%3F"]
-    assert str(make_header(decode_header(door("HEAD", "/photos/a b/ż?").headers["x-amz-meta-n"]))) == value
+    assert str(make_header(decode_header(client("HEAD", "/photos/a b/ż?").headers["x-amz-meta-n"]))) == value
 
 
-def test_a_form_is_refused_for_what_a_put_is_refused_for(door: S3Client, s3: Any, port: int) -> None:
+def test_a_form_is_refused_for_what_a_put_is_refused_for(client: S3Client, s3: Any, port: int) -> None:
     for fields, status in (
         ({"x-amz-write-offset-bytes": "1"}, 501), ({"x-amz-copy-source": "photos/source"}, 501),
         ({"if-none-match": "*"}, 501), ({"cache-control": "a\nb"}, 400), ({"redirect": "http://a/\r\nb: c"}, 400),
         ({"content-md5": "A" * 22 + "=="}, 400), ({"acl": "private", "x-amz-acl": "public-read"}, 400),
     ):
         assert form(s3, port, "refused", fields).status == status, fields
-    assert door("HEAD", "/photos/refused").status == 404
+    assert client("HEAD", "/photos/refused").status == 404
 
 
-def test_a_signed_form_takes_no_inputs_from_outside_its_policy(door: S3Client, s3: Any, port: int) -> None:
+def test_a_signed_form_takes_no_inputs_from_outside_its_policy(client: S3Client, s3: Any, port: int) -> None:
     fields = s3.generate_presigned_post("photos", "outside")["fields"]
     for name, value in INPUTS.items():
         assert post_form(port, f"/photos?{urlencode({name: value})}", fields).outcome == (403, "AccessDenied"), name
         assert post_form(port, "/photos", fields, headers={name: value}).outcome == (403, "AccessDenied"), name
-    assert door("HEAD", "/photos/outside").status == 404
+    assert client("HEAD", "/photos/outside").status == 404
     fields = s3.generate_presigned_post("photos", "outside", {"acl": "private"}, [{"acl": "private"}])["fields"]
     assert post_form(port, "/photos", fields, headers={"x-amz-acl": "private"}).status == 204
 
@@ -167,32 +167,32 @@ def test_the_location_of_a_form_has_the_host_as_it_was_sent(s3: Any, port: int, 
     assert response.headers["Location"] == f"http://{host}/photos/k"
 
 
-def test_write_without_selector_is_rejected(door: S3Client) -> None:
-    door("PUT", "/photos/kept", b"content")
+def test_write_without_selector_is_rejected(client: S3Client) -> None:
+    client("PUT", "/photos/kept", b"content")
     for method, name in (("PUT", "CopyObject"), ("PUT", "UploadPart"), ("DELETE", "AbortMultipartUpload")):
-        assert door(method, "/photos/kept", query={"x-id": name}).outcome == (400, "InvalidArgument"), name
-    assert door("GET", "/photos/kept").body == b"content"
+        assert client(method, "/photos/kept", query={"x-id": name}).outcome == (400, "InvalidArgument"), name
+    assert client("GET", "/photos/kept").body == b"content"
 
 
-def test_a_link_may_have_parameters_that_are_named_like_subresources(door: S3Client) -> None:
-    door("PUT", "/photos/linked", b"content")
-    assert door("GET", "/photos/linked", query={"session": "abc", "part": "1", "location": "de"}).body == b"content"
-    assert door("GET", "/photos/linked", query={"torrent": ""}).status == 501
+def test_a_link_may_have_parameters_that_are_named_like_subresources(client: S3Client) -> None:
+    client("PUT", "/photos/linked", b"content")
+    assert client("GET", "/photos/linked", query={"session": "abc", "part": "1", "location": "de"}).body == b"content"
+    assert client("GET", "/photos/linked", query={"torrent": ""}).status == 501
 
 
-def test_non_ascii_content_disposition(door: S3Client) -> None:
-    door("PUT", "/photos/named", b"content")
+def test_non_ascii_content_disposition(client: S3Client) -> None:
+    client("PUT", "/photos/named", b"content")
     disposition = 'attachment; filename="d\u2019été.pdf"'
-    got = presigned(door, "GET", "/photos/named", {"response-content-disposition": disposition})
+    got = presigned(client, "GET", "/photos/named", {"response-content-disposition": disposition})
     assert got.headers["Content-Disposition"].encode("latin-1").decode() == disposition
 
 
-def test_legacy_form_metadata_is_readable(door: S3Client, node: Node) -> None:
-    door("PUT", "/photos/old", b"content")
+def test_legacy_form_metadata_is_readable(client: S3Client, node: Node) -> None:
+    client("PUT", "/photos/old", b"content")
     row = next(it for it in buckets.rows(node, "object", "photos") if it.row_key.key == "old")
     stored = {"meta": {"n": "Łódź", "bad\nname": "x"}, "headers": {"Content-Disposition": "a\r\nX: ż"}}
     buckets.change(node, (RowKey("object", "photos", "old"), json.loads(row.value) | stored))
-    got = door("GET", "/photos/old")
+    got = client("GET", "/photos/old")
     assert (got.body, got.headers["x-amz-missing-meta"], got.headers["X"]) == (b"content", "1", None)
 
 
@@ -212,10 +212,10 @@ def test_version_2_inputs_cannot_be_joined_to_remove_one(s3: Any, port: int) -> 
     assert send(port, "PUT", f"{path}?{urlencode(query, quote_via=quote)}").outcome == (403, "AccessDenied")
 
 
-def test_creating_ones_own_bucket_again(s3: Any, door: S3Client) -> None:
+def test_creating_ones_own_bucket_again(s3: Any, client: S3Client) -> None:
     s3.put_bucket_acl(Bucket="photos", ACL="private")
     s3.create_bucket(Bucket="photos")  # signed for us-east-1
-    assert door("PUT", "/photos").outcome == (409, "BucketAlreadyOwnedByYou")
+    assert client("PUT", "/photos").outcome == (409, "BucketAlreadyOwnedByYou")
     with pytest.raises(ClientError, match="BucketAlreadyOwnedByYou"):
         s3.create_bucket(Bucket="photos", ACL="public-read")
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from devtools.harness.s3 import S3Client
-from p2pfs.core.meta.buckets import value_of
+from p2pfs.core.meta.ledger import value_of
 from p2pfs.gateway.common.node_client import NodeClient
 from tests.cluster.buckets import rows, serving
 

@@ -16,8 +16,7 @@ from devtools.harness.cluster import Cluster, Node, free_port, wait_until
 from devtools.harness.s3 import make_key
 from p2pfs import Client, errors
 from p2pfs.core.meta import ledger_conflicts
-from p2pfs.core.meta.buckets import value_of
-from p2pfs.core.meta.ledger import RowKey
+from p2pfs.core.meta.ledger import RowKey, value_of
 from p2pfs.core.redundancy import Coding, Redundancy
 from tests.cluster.buckets import boto, change, read, rows, serving
 

@@ -19,7 +19,7 @@ from p2pfs.client.download import hash_cache
 from p2pfs.client.download import update_directory as download_update
 from p2pfs.client.download.atomic_replace import PART_SUFFIX
 from p2pfs.client.download.update_directory import Updated
-from p2pfs.client.rpc.calls import Answers
+from p2pfs.client.rpc.calls import ResponseStream
 from p2pfs.core.ipld import car, dagpb, varint
 from p2pfs.core.ipld.cid import CID, DAG_PB
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
@@ -82,7 +82,7 @@ def count_bytes(client: Client, monkeypatch: pytest.MonkeyPatch) -> list[int]:
                 yield part
             return answers.end
 
-        return Answers(counted()) if verb == "READ" else answers
+        return ResponseStream(counted()) if verb == "READ" else answers
 
     monkeypatch.setattr(type(client._calls), "parts", parts)
     return sizes

@@ -11,8 +11,8 @@ import pytest
 from p2pfs import errors
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
+from p2pfs.gateway.buckets.read_batching import ObjectReads
 from p2pfs.gateway.http.streaming import DirectRange, RangeBody
-from p2pfs.gateway.s3.read_batching import ObjectReads
 
 REF = str(CID(RAW, multihash(SHA2_256, b"leaf")))
 SIZE = 100_000

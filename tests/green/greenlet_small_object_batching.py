@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from p2pfs.core.protocol.wire import MAX_SMALL
+from p2pfs.gateway.buckets.small_object_batching import MAX_BUFFERED_BYTES, SmallObjects
 from p2pfs.gateway.common.node_client import NodeClient
-from p2pfs.gateway.s3.small_object_batching import MAX_BUFFERED_BYTES, SmallObjects
 
 MIB = 1024 * 1024
 

@@ -70,11 +70,11 @@ def python() -> Iterator[str]:
     yield f"p2pfs : {' '.join(sorted(p2pfs.__all__))}"
     yield f"p2pfs.client : {' '.join(sorted(client.__all__))}"
     yield from arguments("Client", client.Client)
-    for kind in (client.Client, Answers, CID):
+    for label, kind in {"Client": client.Client, "Answers": Answers, "CID": CID}.items():
         names = [name for name in dir(kind) if not name.startswith("_") and not hasattr(tuple, name)]
-        yield f"{kind.__name__} : {' '.join(names)}"
+        yield f"{label} : {' '.join(names)}"
         for name in filter(lambda name: inspect.isroutine(getattr(kind, name)), names):
-            yield from arguments(f"{kind.__name__}.{name}", getattr(kind, name))
+            yield from arguments(f"{label}.{name}", getattr(kind, name))
     for name, shape in (vars(answers) | vars(reports)).items():
         if hasattr(shape, "_fields") and not name.startswith("_"):  # these are also the JSON field names
             yield f"answer {name} = {' '.join(shape._fields)}"

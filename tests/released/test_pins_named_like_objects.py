@@ -10,9 +10,9 @@ import pytest
 
 from devtools.harness.cluster import Cluster, Node
 from p2pfs import Client, errors
+from p2pfs.gateway.buckets.backend import Backend
+from p2pfs.gateway.buckets.rows import BucketInfo
 from p2pfs.gateway.common.node_client import NodeClient as Gateway
-from p2pfs.gateway.s3.metadata_backend import Backend
-from p2pfs.gateway.s3.rows import BucketInfo
 from tests.released.checkout import checkout, is_in_history
 from tests.released.mixed import use
 

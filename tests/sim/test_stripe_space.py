@@ -1,6 +1,6 @@
 """The space that 4+2 takes with content-defined chunks, and with many versions of a file.
 
-The chunker, the grouping, the reuse of stripes and the placement are the real ones. `pytest -s` prints the figures.
+The chunker, the grouping, the reuse of stripes and the placement are the real ones. `pytest -s` prints the counts.
 """
 
 from __future__ import annotations

@@ -40,7 +40,8 @@ from p2pfs.client.reports import (
 )
 from p2pfs.client.rpc.calls import Tick
 from p2pfs.core.auth.rights import BACKUP
-from p2pfs.core.meta.buckets import OBJECT, PART, VERSION, is_bucket_name
+from p2pfs.core.buckets.names import is_bucket_name
+from p2pfs.core.buckets.transactions import OBJECT, PART, VERSION
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.key_listing import list_keys
 from p2pfs.crypt import is_link, without_key

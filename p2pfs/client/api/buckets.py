@@ -15,7 +15,7 @@ from p2pfs.client.argument_checks import checks_arguments
 from p2pfs.client.bucket_answers import FetchedObjects, ObjectVersion, StoredObjects
 from p2pfs.client.json_parsing import parse_line
 from p2pfs.client.part_files import local_errors, local_path
-from p2pfs.core.meta.buckets import SCHEME, check_text, is_folder_name, split_name
+from p2pfs.core.buckets.names import SCHEME, check_text, is_folder_name, split_name
 from p2pfs.core.protocol import wire
 
 

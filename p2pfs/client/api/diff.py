@@ -11,7 +11,7 @@ from p2pfs import errors
 from p2pfs.client.api.get import GetApi
 from p2pfs.client.argument_checks import Ref, checks_arguments, ref_text
 from p2pfs.client.part_files import local_errors, local_path
-from p2pfs.core.meta.buckets import SCHEME, is_folder_name
+from p2pfs.core.buckets.names import SCHEME, is_folder_name
 from p2pfs.crypt import is_link
 
 if TYPE_CHECKING:

@@ -26,9 +26,9 @@ from p2pfs.client.answers import (
 from p2pfs.client.api.base import ClientBase
 from p2pfs.client.argument_checks import Ref, checks_arguments, ref_text
 from p2pfs.client.json_parsing import parse, parse_line
-from p2pfs.client.rpc.calls import Answers
+from p2pfs.client.rpc.calls import ResponseStream
 from p2pfs.client.rpc.deadline import Deadline
-from p2pfs.core.meta.buckets import SCHEME
+from p2pfs.core.buckets.names import SCHEME
 from p2pfs.core.protocol import wire
 from p2pfs.crypt import is_link
 
@@ -46,7 +46,7 @@ def is_pattern(ref: str) -> bool:
 class NamesApi(ClientBase):
     """Operations on pins, versions, directories and buckets."""
 
-    def ls(self, ref: Ref, *, recursive: bool = False) -> Answers[Entry, bytes]:
+    def ls(self, ref: Ref, *, recursive: bool = False) -> ResponseStream[Entry, bytes]:
         """Stream the entries of a directory. Raises UsageError if the REF is not a directory.
 
         For `s3://BUCKET/PREFIX`, list the objects with that prefix under their full keys. With `recursive`, each
@@ -56,9 +56,9 @@ class NamesApi(ClientBase):
         if ref == SCHEME:
             raise errors.UsageError(f"{SCHEME} names no bucket; use buckets() to list them")
         if is_link(ref):
-            return Answers(self._encrypted(ref).ls(recursive))
+            return ResponseStream(self._encrypted(ref).ls(recursive))
         if recursive:
-            return Answers(self._walk(self._deadline(), ref))
+            return ResponseStream(self._walk(self._deadline(), ref))
         return self._calls.rows(self._deadline(), Entry, "LIST", ref)
 
     def _walk(self, deadline: Deadline, ref: str, path: str = "", depth: int = 0) -> Generator[Entry, None, bytes]:
@@ -70,24 +70,24 @@ class NamesApi(ClientBase):
         while (entry := next(entries, None)) is not None:
             yield entry._replace(name=path + entry.name)
             if entry.type == "directory":
-                if isinstance(entries, Answers):  # the node would not wait while a large subdirectory is listed
+                if isinstance(entries, ResponseStream):  # the node would not wait while a large subdirectory is listed
                     entries = iter(list(entries))
                 yield from self._walk(deadline, str(entry.cid), f"{path}{entry.name}/", depth + 1)
         return b""
 
-    def buckets(self) -> Answers[Bucket, bytes]:
+    def buckets(self) -> ResponseStream[Bucket, bytes]:
         """Stream all buckets, ordered by name."""
         return self._calls.rows(self._deadline(), Bucket, "LIST", SCHEME)
 
-    def pins(self, *, pattern: str | None = None) -> Answers[PinRow, Any]:
+    def pins(self, *, pattern: str | None = None) -> ResponseStream[PinRow, Any]:
         """Stream all pins, or those whose names match the glob `pattern`, newest first."""
         if pattern is None:
             return self._calls.rows(self._deadline(), PinRow, "PINS")
-        return Answers(self._pages(PinRow, {"pattern": pattern}))
+        return ResponseStream(self._pages(PinRow, {"pattern": pattern}))
 
-    def names(self, *, pattern: str | None = None) -> Answers[Listed, None]:
+    def names(self, *, pattern: str | None = None) -> ResponseStream[Listed, None]:
         """Stream the newest version of each name, and all unnamed pins, newest first."""
-        return Answers(self._pages(Listed, {"newest": True, "pattern": pattern}))
+        return ResponseStream(self._pages(Listed, {"newest": True, "pattern": pattern}))
 
     def complete(self, start: str) -> list[str]:
         """Return up to a thousand names that begin with `start`, plus the last such name.
@@ -104,7 +104,7 @@ class NamesApi(ClientBase):
             raise errors.ProtocolError("invalid PAGE response: it has no names")
         return names
 
-    def history(self, name: str) -> Answers[Listed, None]:
+    def history(self, name: str) -> ResponseStream[Listed, None]:
         """Stream the versions of a name, newest first, then its restorable removed versions. Raises NotFound."""
         def source() -> Generator[Listed, None, None]:
             has_rows = False
@@ -116,15 +116,15 @@ class NamesApi(ClientBase):
             if not has_rows:
                 raise errors.NotFound(f"no pin is called {name[:200]!r}, and no removed one can be restored")
 
-        return Answers(source())
+        return ResponseStream(source())
 
-    def removed(self, *, pattern: str | None = None) -> Answers[Listed, None]:
+    def removed(self, *, pattern: str | None = None) -> ResponseStream[Listed, None]:
         """Stream the removed names that can be restored, most recently removed first.
 
         Each row is the version that `restore` would recover first. `pattern` filters the names by a glob. Objects in
         buckets are not included.
         """
-        return Answers(self._removed({"pattern": pattern}))
+        return ResponseStream(self._removed({"pattern": pattern}))
 
     def _removed(self, request: dict[str, Any]) -> Generator[Listed, None, None]:
         for row in self._pages(Listed, {**request, "removed": True}):
@@ -149,7 +149,7 @@ class NamesApi(ClientBase):
                 return
             limit = PAGE
 
-    def versions(self, name: str) -> Answers[Version, bytes]:
+    def versions(self, name: str) -> ResponseStream[Version, bytes]:
         """Stream the pins of a name, newest first, with the data that each shares with its predecessor.
 
         Raises NotFound.
@@ -173,7 +173,7 @@ class NamesApi(ClientBase):
         except errors.UnknownVerb:
             raise errors.UnknownVerb("the node is of an older version without ROOM; upgrade it") from None
 
-    def explain(self, ref: Ref) -> Answers[Placement, Explanation]:
+    def explain(self, ref: Ref) -> ResponseStream[Placement, Explanation]:
         """Stream the intended and actual placement of each block. `.end` is the summary."""
         return self._calls.explain(self._deadline(), self._node_ref(ref))
 

@@ -17,12 +17,12 @@ from p2pfs.client.part_files import sync_folder
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.core import ledger_merge
+from p2pfs.core.buckets.transactions import BUCKET, OBJECT, VERSION
 from p2pfs.core.ipld import dag
 from p2pfs.core.ipld.branch import BlockLoader
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.master_keys.registry import seals
-from p2pfs.core.meta.buckets import BUCKET, OBJECT, VERSION, value_of
-from p2pfs.core.meta.ledger import Row
+from p2pfs.core.meta.ledger import Row, value_of
 from p2pfs.core.protocol import block_batch, wire
 
 THREADS = 4

@@ -13,8 +13,8 @@ from p2pfs.client.download.get_file import fetch_into, read_into, symlink_target
 from p2pfs.client.json_parsing import parse
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
+from p2pfs.core.buckets.names import split_version
 from p2pfs.core.ipld.cid import CID
-from p2pfs.core.meta.buckets import split_version
 from p2pfs.core.protocol import wire
 
 if TYPE_CHECKING:

@@ -22,11 +22,11 @@ from p2pfs.client.download.update_directory import DirUpdate, Updated, should_up
 from p2pfs.client.json_parsing import parse
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
+from p2pfs.core.buckets.names import split_name
 from p2pfs.core.file_selection import SkippedEntry
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.directory import check_name
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
-from p2pfs.core.meta.buckets import split_name
 from p2pfs.core.protocol import wire
 from p2pfs.crypt.encrypted_content import EncryptedContent
 from p2pfs.local_tree import MAX_TREE_DEPTH

@@ -18,7 +18,7 @@ Shape = TypeVar("Shape", bound=tuple[Any, ...])
 Step = TypeVar("Step", bound=tuple[Any, ...])
 
 
-class Answers(Iterator[Row], Generic[Row, End]):
+class ResponseStream(Iterator[Row], Generic[Row, End]):
     """A streaming response. Iterate over its items; `end` is the node's final result.
 
     The request is sent on the first iteration. Abandoning the stream only closes its connection. After a failure, every
@@ -59,6 +59,10 @@ class Answers(Iterator[Row], Generic[Row, End]):
         self._source.close()
 
 
+Answers = ResponseStream
+"""The former name, which programs may use in annotations."""
+
+
 class Tick(NamedTuple):
     """A progress report that only shows that the node is still working."""
 
@@ -81,7 +85,7 @@ class Calls:
 
     def stream(
         self, deadline: Deadline, verb: str, *args: Any, body: bytes | None = None, fds: tuple[int, ...] = ()
-    ) -> Answers[bytes, bytes]:
+    ) -> ResponseStream[bytes, bytes]:
         """Send a streaming request and return its raw parts and final result."""
         def source() -> Generator[bytes, None, bytes]:
             with self.pool.connection(deadline) as connection:
@@ -91,20 +95,20 @@ class Calls:
                     yield part
                 return stream.result
 
-        return Answers(source())
+        return ResponseStream(source())
 
     def parts(
         self, deadline: Deadline, result_type: type[Shape], verb: str, *args: Any, fds: tuple[int, ...] = ()
-    ) -> Answers[bytes, Shape]:
+    ) -> ResponseStream[bytes, Shape]:
         """Like `stream`, but parse the final result as `result_type`."""
         def source() -> Generator[bytes, None, Shape]:
             parts = self.stream(deadline, verb, *args, fds=fds)
             yield from parts
             return parse_line(result_type, parts.end)
 
-        return Answers(source())
+        return ResponseStream(source())
 
-    def rows(self, deadline: Deadline, result_type: type[Shape], verb: str, *args: Any) -> Answers[Shape, bytes]:
+    def rows(self, deadline: Deadline, result_type: type[Shape], verb: str, *args: Any) -> ResponseStream[Shape, bytes]:
         """Like `stream`, but parse each JSON line of the parts as `result_type`."""
         def source() -> Generator[Shape, None, bytes]:
             parts = self.stream(deadline, verb, *args)
@@ -112,7 +116,7 @@ class Calls:
                 yield from (parse_line(result_type, line) for line in part.splitlines())
             return parts.end
 
-        return Answers(source())
+        return ResponseStream(source())
 
     def run_task(
         self, deadline: Deadline, verb: str, options: dict[str, Any], step_type: type[Step],
@@ -131,11 +135,11 @@ class Calls:
             ) from None
         return parse_line(result_type, parts.end)
 
-    def explain(self, deadline: Deadline, ref: str) -> Answers[Placement, Explanation]:
+    def explain(self, deadline: Deadline, ref: str) -> ResponseStream[Placement, Explanation]:
         """Send EXPLAIN, and return one row per block followed by the summary."""
         def source() -> Generator[Placement, None, Explanation]:
             rows = self.rows(deadline, Placement, "EXPLAIN", ref)
             yield from rows
             return parse_line(Explanation, rows.end)
 
-        return Answers(source())
+        return ResponseStream(source())

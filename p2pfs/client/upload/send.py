@@ -23,9 +23,9 @@ from p2pfs.client.rpc.request_stream import RequestStream, open_request
 from p2pfs.client.upload.changing_files import SMALL_BYTES as SMALL_BYTES
 from p2pfs.client.upload.receipts import Stored, parse_receipt
 from p2pfs.client.upload.send_tree import TreeSender
+from p2pfs.core.buckets.names import SCHEME
 from p2pfs.core.file_selection import FileSelection
 from p2pfs.core.ipld.directory import quote_name
-from p2pfs.core.meta.buckets import SCHEME
 from p2pfs.core.protocol import wire
 from p2pfs.local_tree import Event, base_name, has_unsized_content, reading, scan, stat_attributes
 

@@ -17,9 +17,9 @@ from p2pfs.client.rpc.connection_pool import AbortablePool
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.client.upload import send
 from p2pfs.client.upload.changing_files import check_any_readable
+from p2pfs.core.buckets.names import SCHEME, split_name
 from p2pfs.core.file_selection import FileSelection
 from p2pfs.core.ipld.directory import quote_name
-from p2pfs.core.meta.buckets import SCHEME, split_name
 from p2pfs.core.meta.ledger import MAX_KEY_BYTES
 from p2pfs.core.protocol import block_batch, object_batch, wire
 from p2pfs.local_tree import Event, ReadFailed, is_unchanged, open_file, reading, scan

@@ -34,7 +34,7 @@ ROLES: dict[str, Right] = {
 """The rights of each client role. Each role includes the previous one."""
 BACKUP = "backup"
 KEY_ROLES = {"read": ROLES["read"], BACKUP: ROLES["store"], "store": ROLES["store"], "admin": ROLES["admin"]}
-"""The roles of S3 access keys. The gateway keeps BACKUP from deleting and overwriting (`gateway/s3/key_limits.py`)."""
+"""The roles of S3 access keys. `gateway/s3/auth/key_limits.py` keeps BACKUP from deleting and overwriting."""
 MEMBER_RIGHTS = ROLES["admin"] | Right.MEMBER
 """A member has access to every block and pin, so restricting its requests would protect nothing."""
 GUEST_RIGHTS = Right.JOIN

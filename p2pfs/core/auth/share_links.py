@@ -15,7 +15,7 @@ from typing import NamedTuple
 from urllib.parse import quote
 
 from p2pfs import errors
-from p2pfs.core.meta.buckets import SCHEME
+from p2pfs.core.buckets.names import SCHEME
 from p2pfs.core.meta.ledger import Row
 
 KIND = "share"

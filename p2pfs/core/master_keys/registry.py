@@ -15,8 +15,7 @@ from typing import Any, NamedTuple
 from p2pfs import errors
 from p2pfs.core.master_keys.key_text import Key
 from p2pfs.core.master_keys.wrapping import DEFAULT_KEY
-from p2pfs.core.meta.buckets import value_of
-from p2pfs.core.meta.ledger import ABSENT, Row, RowKey, Txn
+from p2pfs.core.meta.ledger import ABSENT, Row, RowKey, Txn, value_of
 
 VERSION_KIND, NAME_KIND = KINDS = "master", "master-name"
 MAX_VERSIONS = 1000

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
 from p2pfs.core.advice import Advice
-from p2pfs.core.health import Problem
+from p2pfs.core.problems import Problem
 from p2pfs.units import format_duration
 
 PRECISION_MS = 2000

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
-from p2pfs.core.meta.buckets import prefix_end
+from p2pfs.core.meta.ledger import prefix_end
 
 MAX_VERSIONS = 1000
 """Counting the versions of a name stops here."""

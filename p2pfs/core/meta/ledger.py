@@ -7,6 +7,7 @@ A `Txn` is an atomic transaction that names the rows that must be unchanged sinc
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable, Iterable, Mapping
 from json.encoder import encode_basestring_ascii
 from typing import Any, NamedTuple
@@ -70,7 +71,7 @@ class Row(NamedTuple):
 
 
 class Origin(NamedTuple):
-    """Who asked for a transaction, for the events that it causes (`core/meta/events.py`)."""
+    """Who asked for a transaction, for the events that it causes (`core/buckets/events.py`)."""
 
     operation: str
     access_key: str = ""
@@ -208,3 +209,18 @@ class Overlay:
                 return RowKey(kind, bucket)
         self._pending.update(change.rows)
         return None
+
+
+def prefix_end(prefix: str) -> str | None:
+    """Return the first string after all strings with this prefix in UTF-8 byte order, or None if there is none."""
+    while prefix:
+        last, prefix = ord(prefix[-1]), prefix[:-1]
+        if last < 0x10FFFF:
+            return prefix + chr(0xE000 if last == 0xD7FF else last + 1)
+    return None
+
+
+def value_of(row: Row) -> dict[str, Any]:
+    """Parse a row's JSON value. A tombstone gives an empty dict."""
+    value: dict[str, Any] = json.loads(row.value or "{}")
+    return value

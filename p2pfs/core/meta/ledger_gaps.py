@@ -10,9 +10,8 @@ import json
 from collections.abc import Iterable, Mapping, Sequence
 
 from p2pfs.core.advice import Advice, run
-from p2pfs.core.health import Problem
-from p2pfs.core.meta.buckets import value_of
-from p2pfs.core.meta.ledger import GAP, Row, RowKey
+from p2pfs.core.meta.ledger import GAP, Row, RowKey, value_of
+from p2pfs.core.problems import Problem
 from p2pfs.units import format_time
 
 ACCEPT_LOSS = run("ledger", "accept-loss", only_if="accept-loss")

@@ -34,13 +34,13 @@ class RaftStep(NamedTuple):
     messages: tuple[tuple[str, Message], ...] = ()
     """Pairs of recipient and message. Those that `split_appends` splits off may be sent during the disk write."""
     apply: tuple[LogEntry, ...] = ()
-    """Committed entries to apply in one transaction with `level`, which also deletes them from the log on disk. No sync
-    is needed.
+    """Committed entries to apply in one transaction with `applied`, which also deletes them from the log on disk. No
+    sync is needed.
     """
     applied: AppliedState | None = None
     """The applied state to store with the table."""
     installs_chunk: bool = False
-    """Store the snapshot chunk's rows and `level` in the same transaction as `write`."""
+    """Store the snapshot chunk's rows and `applied` in the same transaction as `write`."""
     catch_up_from: str = ""
     """If set, this node lags too far and must catch up from the named node, unless it is already catching up."""
     superseded_by: int = 0

@@ -16,12 +16,13 @@ Every node with a ledger has a `Raft`; most of them are learners. The caller dri
   with the same position appears in a later `step.apply`, the write is committed, and the table decides its result. If
   one with the same index and another term appears, the write will never commit. If a snapshot chunk moves the table
   past its index, the outcome is unknown.
-- To read on any node, get the read index from the leader's `read_index`, then wait until the local `level.seq` has
-  reached it and the table is complete. Sending the local `level.seq` and getting `committed_after(seq)` in the response
-  saves a round trip.
-- To catch up, fetch `committed_after(level.seq)` from any node and pass it to `learn`. If that node no longer has the
-  entries, or the local table is incomplete (`level.snapshot_seq`), fetch a chunk after `level.has` and pass it to
-  `install_chunk`. Do this periodically while `needs_catch_up`, and whenever `RaftStep.catch_up_from` names a source.
+- To read on any node, get the read index from the leader's `read_index`, then wait until the local `applied.seq` has
+  reached it and the table is complete. Sending the local `applied.seq` and getting `committed_after(seq)` in the
+  response saves a round trip.
+- To catch up, fetch `committed_after(applied.seq)` from any node and pass it to `learn`. If that node no longer has the
+  entries, or the local table is incomplete (`applied.snapshot_seq`), fetch a chunk after `applied.resume_after` and
+  pass it to `install_chunk`. Do this periodically while `needs_catch_up`, and whenever `RaftStep.catch_up_from` names
+  a source.
 - To change voters, periodically pass the result of `voter_selection.next_voters` to the leader's `change_voters`.
 - Before stopping, call `step_down`, so that the group need not wait for an election timeout.
 - Periodically let a leader `compare_history` any other leader that it hears of (`core/raft/fork_detection.py`).
@@ -342,7 +343,7 @@ class Raft:
     def install_chunk(self, now_s: float, chunk: SnapshotChunk, leader_term: int = 0) -> RaftStep:
         """Offer a snapshot chunk before storing its rows. `leader_term` is the sender's term if it is a leader.
 
-        If the step has `installs_chunk`, store the rows in one synced transaction with its `write` and `level`.
+        If the step has `installs_chunk`, store the rows in one synced transaction with its `write` and `applied`.
         Otherwise the chunk is obsolete.
         """
         applied = self.applied

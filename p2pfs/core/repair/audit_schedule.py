@@ -83,7 +83,7 @@ class AuditSchedule:
             self.walk_when_affordable(now + DEBOUNCE_S)
 
     def replicas_lost(self, at: float) -> None:
-        """Record that replicas may be gone. The figures are not current until the comparison that is due at `at`."""
+        """Record that replicas may be gone. The counts are not current until the comparison that is due at `at`."""
         self._changes += 1
         self.schedule(AuditWork.COMPARE, at)
 

@@ -15,7 +15,7 @@ import enum
 from collections.abc import Iterable, Sequence, Set
 from typing import NamedTuple
 
-from p2pfs.core.health import Figures
+from p2pfs.core.audit_counts import AuditCounts
 from p2pfs.core.ipld.multihash import Multihash
 
 
@@ -150,8 +150,8 @@ def decide(view: ShardView, live: LiveBlock | None, is_local: bool) -> AuditActi
     return task | AuditAction.DROP if holders and view.me not in holders and not live.parity else task
 
 
-def count_group(view: ShardView, group: Sequence[LiveBlock], replicas: int, is_certain: bool) -> Figures:
-    """Return the audit figures for a group of equivalent blocks in a shard (see `decide`).
+def count_group(view: ShardView, group: Sequence[LiveBlock], replicas: int, is_certain: bool) -> AuditCounts:
+    """Return the audit counts for a group of equivalent blocks in a shard (see `decide`).
 
     `replicas` is the number of members, including this one, that report holding each block. `is_certain` means that
     every possible holder responded. Only then is a block without replicas lost; otherwise it is silent.
@@ -159,9 +159,9 @@ def count_group(view: ShardView, group: Sequence[LiveBlock], replicas: int, is_c
     # A replica for which no node is available cannot be repaired, but still counts as missing.
     target = max(target_replicas(view, group[0]), min(group[0].replicas, view.members)) if group else 0
     if target == 0:
-        return Figures()
+        return AuditCounts()
     blocks, size = len(group), sum(live.size for live in group)
-    counts = Figures(live_blocks=blocks, live_bytes=size)
+    counts = AuditCounts(live_blocks=blocks, live_bytes=size)
     if replicas >= target:
         return counts
     counts = counts._replace(below_blocks=blocks, below_bytes=size)

@@ -6,14 +6,14 @@ import json
 from typing import Any, Literal, NamedTuple
 
 from p2pfs.core.auth.rights import Right
+from p2pfs.core.buckets.seals import SSE_KMS
+from p2pfs.core.buckets.transactions import DEFAULT_PARITY, parity_row_key
 from p2pfs.core.master_keys.wrapping import DEFAULT_KEY
-from p2pfs.core.meta.buckets import DEFAULT_PARITY, parity_row_key
-from p2pfs.core.meta.seals import SSE_KMS
 from p2pfs.core.redundancy import Redundancy
 from p2pfs.gateway.api.lifecycle_rules import LifecycleRule, from_stored
+from p2pfs.gateway.buckets.rows import OBJECT, PART, UPLOAD, VERSION, BucketInfo
 from p2pfs.gateway.common.request_context import RequestContext
 from p2pfs.gateway.s3 import bucket_rules
-from p2pfs.gateway.s3.rows import OBJECT, PART, UPLOAD, VERSION, BucketInfo
 
 
 class BucketLock(NamedTuple):

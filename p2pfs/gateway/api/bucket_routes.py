@@ -8,7 +8,7 @@ from typing import Any, Literal, NamedTuple
 
 from p2pfs import errors
 from p2pfs.core.auth.rights import Right
-from p2pfs.core.meta.buckets import SCHEME, is_bucket_name
+from p2pfs.core.buckets.names import SCHEME, is_bucket_name
 from p2pfs.core.swim.versions import BUCKET_SERVICES, require_version
 from p2pfs.gateway.api import lifecycle_rules
 from p2pfs.gateway.api.bucket_details import (
@@ -21,11 +21,11 @@ from p2pfs.gateway.api.bucket_details import (
 )
 from p2pfs.gateway.api.lifecycle_rules import LifecycleRule
 from p2pfs.gateway.api.route_types import DRY_RUN, ApiCall, Parameter, Route
+from p2pfs.gateway.buckets.backend import Backend
+from p2pfs.gateway.buckets.rows import BucketInfo, bucket_row_key, to_bucket
 from p2pfs.gateway.s3 import bucket_rules, default_encryption, object_lock_xml
 from p2pfs.gateway.s3.addressing import check_bucket
 from p2pfs.gateway.s3.handlers.lifecycle import FILTER_FEATURE
-from p2pfs.gateway.s3.metadata_backend import Backend
-from p2pfs.gateway.s3.rows import BucketInfo, bucket_row_key, to_bucket
 from p2pfs.gateway.s3.xml_documents import document
 from p2pfs.units import format_size
 

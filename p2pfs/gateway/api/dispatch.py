@@ -10,14 +10,14 @@ from werkzeug.wrappers import Response
 
 from p2pfs import errors
 from p2pfs.client.json_parsing import to_plain
-from p2pfs.client.rpc.calls import Answers
+from p2pfs.client.rpc.calls import ResponseStream
 from p2pfs.gateway.api import openapi
 from p2pfs.gateway.api.json_body import read_body
 from p2pfs.gateway.api.route_types import ApiCall, Route, StreamedRows
 from p2pfs.gateway.api.routes import ROUTES
+from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.common.error_status import error_response
 from p2pfs.gateway.common.request_context import RequestContext
-from p2pfs.gateway.s3.error_codes import S3Error
 
 CHUNK_BYTES = 64 * 1024
 JSON = "application/json"
@@ -94,7 +94,7 @@ def _prefetch_first(chunks: Iterator[bytes]) -> Iterator[bytes]:
     return chained()
 
 
-def _json_chunks(spec: StreamedRows, rows: Answers[Any, Any]) -> Iterator[bytes]:
+def _json_chunks(spec: StreamedRows, rows: ResponseStream[Any, Any]) -> Iterator[bytes]:
     text = [f'{{"{spec.rows_key}":[' if spec.rows_key else "["]
     size, comma = 0, ""
     for row in rows:

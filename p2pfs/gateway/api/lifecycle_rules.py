@@ -6,7 +6,7 @@ import os
 from typing import Any, NamedTuple
 
 from p2pfs import errors
-from p2pfs.core.meta.lifecycle import FIELDS, pack, unpack
+from p2pfs.core.buckets.lifecycle import FIELDS, pack, unpack
 from p2pfs.gateway.s3.handlers import lifecycle
 from p2pfs.gateway.s3.handlers.objects import iso_time
 from p2pfs.gateway.s3.xml_documents import document

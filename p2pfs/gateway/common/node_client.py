@@ -14,16 +14,16 @@ from p2pfs.client import Client
 from p2pfs.client.answers import Imported, PinRow, Restored
 from p2pfs.client.argument_checks import Ref
 from p2pfs.client.json_parsing import parse, parse_line
-from p2pfs.client.rpc.calls import Answers
+from p2pfs.client.rpc.calls import ResponseStream
 from p2pfs.client.rpc.request_stream import RequestStream, open_request
 from p2pfs.client.upload.receipts import Stored
-from p2pfs.core import dashboard_stats
 from p2pfs.core.ipld.cid import CID, begins_with_cid
 from p2pfs.core.meta.cluster_time import prefer_own
 from p2pfs.core.meta.folder_scan import Scan
 from p2pfs.core.meta.ledger import RowKey, Txn
 from p2pfs.core.protocol import block_batch, wire
 from p2pfs.core.redundancy import Coding, Redundancy
+from p2pfs.core.status import dashboard_stats
 from p2pfs.crypt.encrypted_content import EncryptedContent
 from p2pfs.gateway.common.master_keys import MasterKeyCache
 from p2pfs.gateway.common.ttl_cache import MAX_STALE_S, TtlCache
@@ -152,7 +152,7 @@ class NodeClient(Client):
 
     def read_plain(self, content: EncryptedContent, offset: int, length: int) -> Iterator[bytes]:
         """Like `read` for encrypted content, which the node decrypts unless it is too old. Raises Corrupt."""
-        def request(verb: str, *fds: int) -> Answers[bytes, bytes]:
+        def request(verb: str, *fds: int) -> ResponseStream[bytes, bytes]:
             body = wire.dump_json(content.to_wire())
             return self._calls.stream(self._deadline(), verb, offset, length, body=body, fds=fds)
 
@@ -202,7 +202,7 @@ class NodeClient(Client):
             raise errors.Forbidden(f"{what} are not shown without a token; log in")
 
     def shards(self) -> str:
-        """Return the state of the cluster's shards, one character per shard (see `core/dashboard_stats.py`)."""
+        """Return the state of the cluster's shards, one character per shard (see `core/status/dashboard_stats.py`)."""
         return dashboard_stats.parse_shards(self._ask("SHARDS", "cluster"))
 
     def traffic(self) -> list[dashboard_stats.TrafficSample]:

@@ -10,8 +10,8 @@ from itertools import chain
 from werkzeug.wrappers import Request, Response
 
 from p2pfs import errors
+from p2pfs.core.buckets.names import SCHEME
 from p2pfs.core.ipld.directory import DirEntry
-from p2pfs.core.meta.buckets import SCHEME
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.files import lookup, selection
 from p2pfs.gateway.files.cursors import all_rows

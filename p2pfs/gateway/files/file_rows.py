@@ -11,15 +11,15 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from p2pfs import errors
+from p2pfs.core.buckets import object_lock, seals
+from p2pfs.core.buckets.names import SCHEME
 from p2pfs.core.ipld import branch, dag
 from p2pfs.core.ipld.cid import CID, DAG_PB
-from p2pfs.core.meta import object_lock, seals
-from p2pfs.core.meta.buckets import SCHEME
 from p2pfs.crypt.encrypted_content import EncryptedContent
+from p2pfs.gateway.buckets.encrypted_content import content_of
+from p2pfs.gateway.buckets.rows import Object
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.ipfs import block_loader, file_names
-from p2pfs.gateway.s3.encrypted_content import content_of
-from p2pfs.gateway.s3.rows import Object
 
 BY_CID = "ipfs://"
 FILE_MARK = "\0"

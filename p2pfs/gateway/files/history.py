@@ -8,11 +8,11 @@ from typing import NamedTuple
 
 from p2pfs import errors
 from p2pfs.core.ipld.cid import CID
+from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.files import lookup
 from p2pfs.gateway.files.cursors import Page, Source, read_page
 from p2pfs.gateway.files.file_rows import BY_CID, FileRow, name_in, object_row, pin_name, pin_row
-from p2pfs.gateway.s3.metadata_backend import Backend
 
 AFTER_ALL_VERSIONS = 2**63 - 1
 

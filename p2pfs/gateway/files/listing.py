@@ -8,7 +8,7 @@ from functools import partial
 from typing import NamedTuple
 
 from p2pfs import errors
-from p2pfs.core.meta.buckets import SCHEME
+from p2pfs.core.buckets.names import SCHEME
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.files import lookup, sources
 from p2pfs.gateway.files.cursors import Page, Source, decode_cursor, encode_cursor, read_page

@@ -6,11 +6,14 @@ import contextlib
 from typing import NamedTuple
 
 from p2pfs import errors
+from p2pfs.core.buckets.names import SCHEME, is_bucket_name, split_name
 from p2pfs.core.ipld import dag
 from p2pfs.core.ipld.cid import CID
-from p2pfs.core.meta.buckets import SCHEME, is_bucket_name, split_name
 from p2pfs.core.meta.folder_scan import Scan
 from p2pfs.core.meta.pins import MAX_NAME_BYTES
+from p2pfs.gateway.buckets.backend import Backend
+from p2pfs.gateway.buckets.error_codes import S3Error
+from p2pfs.gateway.buckets.rows import BucketInfo, bucket_row_key, to_bucket
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.files.file_rows import (
     BY_CID,
@@ -23,9 +26,6 @@ from p2pfs.gateway.files.file_rows import (
     pin_row,
 )
 from p2pfs.gateway.ipfs import block_loader
-from p2pfs.gateway.s3.error_codes import S3Error
-from p2pfs.gateway.s3.metadata_backend import Backend
-from p2pfs.gateway.s3.rows import BucketInfo, bucket_row_key, to_bucket
 
 
 class InBucket(NamedTuple):

@@ -6,12 +6,12 @@ from itertools import takewhile
 from typing import NamedTuple
 
 from p2pfs import errors
-from p2pfs.core.meta.buckets import split_name
+from p2pfs.core.buckets.names import split_name
+from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.files import lookup, selection
 from p2pfs.gateway.files.file_rows import FileRow, name_in, pin_name
 from p2pfs.gateway.files.upload import store_content
-from p2pfs.gateway.s3.metadata_backend import Backend
 
 
 class RecoverRequest(NamedTuple):

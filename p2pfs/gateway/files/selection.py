@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from functools import partial
 
 from p2pfs import errors
-from p2pfs.core.meta.buckets import SCHEME
+from p2pfs.core.buckets.names import SCHEME
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.files import lookup, sources
 from p2pfs.gateway.files.cursors import Page, Source, read_page

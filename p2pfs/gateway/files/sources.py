@@ -7,15 +7,16 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from p2pfs import errors
+from p2pfs.core.buckets.names import SCHEME
+from p2pfs.core.buckets.transactions import BUCKET, OBJECT
 from p2pfs.core.ipld.directory_pages import entries_from
-from p2pfs.core.meta.buckets import BUCKET, OBJECT, SCHEME
 from p2pfs.core.meta.folder_scan import MAX_WORK, Entry, Scan, has_words, name_before, position_after
 from p2pfs.core.meta.ledger import RowKey
+from p2pfs.gateway.buckets.rows import BucketInfo, to_bucket, to_object
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.files.cursors import Page
 from p2pfs.gateway.files.file_rows import FileRow, entry_row, last_segment, object_row, pin_row
 from p2pfs.gateway.ipfs import block_loader
-from p2pfs.gateway.s3.rows import BucketInfo, to_bucket, to_object
 
 BUCKETS_PER_READ = 200
 MAX_HIDDEN_PAGES, HIDDEN_PAGE_ROWS = 10, 1000

@@ -8,9 +8,9 @@ from collections.abc import Iterator
 from typing import Any
 from urllib.parse import unquote
 
+from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.http.access_log import redacted
 from p2pfs.gateway.s3 import routing
-from p2pfs.gateway.s3.error_codes import S3Error
 from p2pfs.gateway.s3.handlers.copy_object import SOURCE, parse_source
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response

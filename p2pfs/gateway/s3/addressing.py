@@ -6,8 +6,8 @@ from collections.abc import Collection
 from typing import NamedTuple
 from urllib.parse import unquote_to_bytes
 
-from p2pfs.core.meta.buckets import is_bucket_name
-from p2pfs.gateway.s3.error_codes import S3Error
+from p2pfs.core.buckets.names import is_bucket_name
+from p2pfs.gateway.buckets.error_codes import S3Error
 
 MAX_KEY_BYTES = 1024
 VIRTUAL_HOST_HINT = (

@@ -8,13 +8,14 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from p2pfs import errors
+from p2pfs.gateway.buckets.backend import Backend
+from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.http import access_log, metrics
-from p2pfs.gateway.s3 import access_details, authorization, minio_endpoints, routing, xml_documents
+from p2pfs.gateway.s3 import access_details, minio_endpoints, routing, xml_documents
 from p2pfs.gateway.s3.addressing import VIRTUAL_HOST_HINT
-from p2pfs.gateway.s3.error_codes import S3Error
+from p2pfs.gateway.s3.auth import authorization
 from p2pfs.gateway.s3.handlers import cors, post_object
-from p2pfs.gateway.s3.metadata_backend import Backend
 from p2pfs.gateway.s3.request import AccessKeyCache, S3Request
 from p2pfs.gateway.s3.response import S3Response
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from p2pfs.core.meta.buckets import LOCKED_SETTINGS
-from p2pfs.gateway.s3 import policies
-from p2pfs.gateway.s3.error_codes import S3Error
-from p2pfs.gateway.s3.rows import BucketInfo
+from p2pfs.core.buckets.transactions import LOCKED_SETTINGS
+from p2pfs.gateway.buckets.error_codes import S3Error
+from p2pfs.gateway.buckets.rows import BucketInfo
+from p2pfs.gateway.s3.auth import policies
 
 
 def with_lock(new: BucketInfo) -> BucketInfo:

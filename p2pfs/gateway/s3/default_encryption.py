@@ -11,13 +11,13 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from p2pfs.core.buckets.seals import SSE_KMS
 from p2pfs.core.master_keys.wrapping import DEFAULT_KEY
-from p2pfs.core.meta.seals import SSE_KMS
+from p2pfs.gateway.buckets import sse
+from p2pfs.gateway.buckets.backend import Backend
+from p2pfs.gateway.buckets.error_codes import S3Error
+from p2pfs.gateway.buckets.rows import BucketInfo
 from p2pfs.gateway.common.node_client import NodeClient
-from p2pfs.gateway.s3 import sse
-from p2pfs.gateway.s3.error_codes import S3Error
-from p2pfs.gateway.s3.metadata_backend import Backend
-from p2pfs.gateway.s3.rows import BucketInfo
 from p2pfs.gateway.s3.xml_documents import XmlContent, flag_at, read, value_at
 
 ROOT = "ServerSideEncryptionConfiguration"

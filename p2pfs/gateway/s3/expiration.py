@@ -7,9 +7,9 @@ from urllib.parse import quote
 from werkzeug.http import http_date
 
 from p2pfs import errors
-from p2pfs.core.meta import lifecycle
+from p2pfs.core.buckets import lifecycle
+from p2pfs.gateway.buckets.rows import Object
 from p2pfs.gateway.s3.request import S3Request
-from p2pfs.gateway.s3.rows import Object
 
 _LAST_S = 253_402_214_400
 """The last midnight that an HTTP date can express."""

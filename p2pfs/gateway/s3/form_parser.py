@@ -6,8 +6,8 @@ from werkzeug.exceptions import RequestEntityTooLarge
 from werkzeug.http import parse_options_header
 from werkzeug.sansio.multipart import Data, Epilogue, Event, Field, File, MultipartDecoder, NeedData
 
+from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.s3 import inputs
-from p2pfs.gateway.s3.error_codes import S3Error
 from p2pfs.gateway.s3.payload import BodyReader
 
 MAX_FIELDS = 100

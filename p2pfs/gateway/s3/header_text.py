@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 import re
 
-from p2pfs.gateway.s3.error_codes import S3Error
+from p2pfs.gateway.buckets.error_codes import S3Error
 
 META = "x-amz-meta-"
 _NAME = re.compile(r"[0-9A-Za-z!#$%&'*+.^_`|~-]+")

@@ -9,8 +9,8 @@ import re
 from collections.abc import Iterable, Mapping
 from urllib.parse import parse_qsl, urlencode
 
+from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.s3.checksums import ALGORITHMS, encode
-from p2pfs.gateway.s3.error_codes import S3Error
 from p2pfs.gateway.s3.xml_documents import read_tagging
 
 HEADERS_IN_QUERY = ("x-amz-", "content-type", "content-md5")

@@ -6,9 +6,8 @@ from collections.abc import Mapping
 from datetime import UTC, datetime
 from typing import Any
 
-from p2pfs.core.meta.object_lock import DAYS_PER_YEAR, MODES
-from p2pfs.gateway.s3.error_codes import S3Error
-from p2pfs.gateway.s3.rows import BucketInfo
+from p2pfs.core.buckets.object_lock import DAYS_PER_YEAR, MODES
+from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.s3.xml_documents import number_at, read, value_at
 
 MODE, UNTIL, HOLD = "x-amz-object-lock-mode", "x-amz-object-lock-retain-until-date", "x-amz-object-lock-legal-hold"
@@ -38,18 +37,6 @@ def to_headers(lock: Mapping[str, Any]) -> dict[str, str]:
     """Return the response headers that describe a lock."""
     headers = {MODE: lock["mode"], UNTIL: format_date(lock["until"])} if "mode" in lock else {}
     return {**headers, HOLD: "ON"} if lock.get("hold") else headers
-
-
-def check_bucket(bucket: BucketInfo, lock: Mapping[str, Any]) -> None:
-    """Raise S3Error InvalidRequest if a lock is requested in a bucket without Object Lock."""
-    if lock and not bucket.lock:
-        raise S3Error("InvalidRequest", "Bucket is missing Object Lock Configuration")
-
-
-def denied(text: str, confirmed_ms: int | None) -> S3Error:
-    """Return the AccessDenied error for a lock violation, with a hint if the cluster time is unconfirmed."""
-    unconfirmed = "; no retention ends while the time is not confirmed, see p2pfs-cli status"
-    return S3Error("AccessDenied", text + unconfirmed if confirmed_ms is None else text)
 
 
 def read_configuration(body: bytes) -> dict[str, Any]:

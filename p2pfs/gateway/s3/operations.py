@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from p2pfs.core.auth.rights import Right
-from p2pfs.gateway.s3 import sse
+from p2pfs.gateway.buckets import sse
 from p2pfs.gateway.s3.checksums import ALGORITHMS
 from p2pfs.gateway.s3.handlers import (
     access_control,

@@ -14,8 +14,8 @@ import re
 from collections.abc import Callable, Mapping, Sequence
 from typing import Generic, NamedTuple, Protocol, TypeVar
 
+from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.s3.addressing import MAX_KEY_BYTES
-from p2pfs.gateway.s3.error_codes import S3Error
 
 MAX_ENTRIES = 1000
 MAX_BUCKETS = 10_000

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import re
 
+from p2pfs.gateway.buckets.error_codes import S3Error
+from p2pfs.gateway.buckets.rows import Object
 from p2pfs.gateway.http.conditional import ByteRange, Unsatisfiable, Validators, single_range
-from p2pfs.gateway.s3.error_codes import S3Error
 from p2pfs.gateway.s3.request import S3Request
-from p2pfs.gateway.s3.rows import Object
 from p2pfs.gateway.s3.xml_documents import MAX_PARTS
 
 

@@ -13,15 +13,15 @@ from werkzeug.wrappers import Request
 from p2pfs import errors, green
 from p2pfs.core.auth.rights import BACKUP, KEY_ROLES, Right
 from p2pfs.core.meta.ledger import MAX_ORIGIN_CHARS, Origin
+from p2pfs.gateway.buckets.backend import Backend
+from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.ttl_cache import TtlCache
 from p2pfs.gateway.http.parser import Body
 from p2pfs.gateway.http.server import FIELDS
 from p2pfs.gateway.s3 import inputs
 from p2pfs.gateway.s3.addressing import S3Address, parse_address
-from p2pfs.gateway.s3.error_codes import S3Error
 from p2pfs.gateway.s3.form_parser import Form
-from p2pfs.gateway.s3.metadata_backend import Backend
 from p2pfs.gateway.s3.payload import Payload
 from p2pfs.gateway.s3.signing import SignatureClaim, SigningKey, parse_signature
 from p2pfs.gateway.s3.xml_documents import MAX_BYTES

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from p2pfs.gateway.buckets.rows import Object
 from p2pfs.gateway.s3.paging import ListPage
-from p2pfs.gateway.s3.rows import Object
 
 
 class KeyEntries(NamedTuple):

@@ -10,7 +10,7 @@ from functools import partial
 
 from werkzeug.wrappers import Request, Response
 
-from p2pfs.core.meta.buckets import split_name
+from p2pfs.core.buckets.names import split_name
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.files import archive, sources
 from p2pfs.gateway.files.cursors import all_rows, decode_cursor, encode_cursor

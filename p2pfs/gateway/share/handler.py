@@ -9,7 +9,8 @@ from werkzeug.wrappers import Request, Response
 
 from p2pfs import errors
 from p2pfs.core.auth import share_links
-from p2pfs.core.meta.buckets import OBJECT
+from p2pfs.core.buckets.transactions import OBJECT
+from p2pfs.gateway.buckets.rows import to_object
 from p2pfs.gateway.common.error_status import ConditionFailed, error_response
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.request_context import RequestContext
@@ -18,7 +19,6 @@ from p2pfs.gateway.files.file_rows import FileRow, object_row
 from p2pfs.gateway.ipfs import file_names, headers, html_template
 from p2pfs.gateway.ipfs.content_path import escaped
 from p2pfs.gateway.ipfs.format_negotiation import accepts_html
-from p2pfs.gateway.s3.rows import to_object
 from p2pfs.gateway.share import folders, pages
 from p2pfs.gateway.share.opened import Opened, open_link
 

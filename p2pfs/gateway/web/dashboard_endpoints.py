@@ -17,10 +17,11 @@ from p2pfs import errors
 from p2pfs.client.answers import PinRow
 from p2pfs.client.json_parsing import to_plain
 from p2pfs.core.auth.rights import ROLES, Right
+from p2pfs.core.buckets.names import SCHEME
+from p2pfs.core.buckets.seals import plain_size
+from p2pfs.core.buckets.transactions import BUCKET, OBJECT
 from p2pfs.core.ipld.cid import CID
-from p2pfs.core.meta.buckets import BUCKET, OBJECT, SCHEME, value_of
-from p2pfs.core.meta.ledger import Row, RowKey
-from p2pfs.core.meta.seals import plain_size
+from p2pfs.core.meta.ledger import Row, RowKey, value_of
 from p2pfs.core.protocol.wire import dump_json
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.placement_summary import summarize

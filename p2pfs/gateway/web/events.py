@@ -13,7 +13,7 @@ from werkzeug.wrappers import Response
 from p2pfs import errors, green
 from p2pfs.client.json_parsing import to_plain
 from p2pfs.client.parity_text import parity_text, stripes_text
-from p2pfs.core.dashboard_stats import STEP_S
+from p2pfs.core.status.dashboard_stats import STEP_S
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.request_context import RequestContext
 

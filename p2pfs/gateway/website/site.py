@@ -8,8 +8,8 @@ from collections.abc import Mapping
 from typing import Any
 
 from p2pfs.core.auth.rights import Right
-from p2pfs.gateway.s3 import authorization
-from p2pfs.gateway.s3.error_codes import S3Error
+from p2pfs.gateway.buckets.error_codes import S3Error
+from p2pfs.gateway.s3.auth import authorization
 from p2pfs.gateway.s3.handlers import get_object
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response

@@ -18,8 +18,8 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from p2pfs import errors
 from p2pfs.core.auth.key_format import ACCESS_KEY, ACCESS_KEY_RULE, REGION, SECRET_KEY, SECRET_KEY_RULE
 from p2pfs.core.auth.rights import KEY_ROLES
+from p2pfs.core.buckets.names import SCHEME, is_bucket_name
 from p2pfs.core.ledger_merge import KEY, KEY_KINDS, LIMITED_KEY, RESTRICTED_KEY, is_restricted
-from p2pfs.core.meta.buckets import SCHEME, is_bucket_name
 from p2pfs.core.meta.ledger import ABSENT, MAX_KEY_BYTES, Row, RowKey, Txn
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line

@@ -8,10 +8,10 @@ from typing import Any
 import xxhash
 
 from p2pfs import errors
+from p2pfs.core.buckets.transactions import OBJECT, VERSION
 from p2pfs.core.ipld.cid import CID
-from p2pfs.core.meta.buckets import OBJECT, VERSION, value_of
 from p2pfs.core.meta.folder_scan import MAX_VERSIONS, Entry, Scan, scan_folder
-from p2pfs.core.meta.ledger import MIN_VERSION, RowKey
+from p2pfs.core.meta.ledger import MIN_VERSION, RowKey, value_of
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line

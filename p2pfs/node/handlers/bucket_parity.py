@@ -9,8 +9,9 @@ from collections.abc import Collection
 from typing import Any
 
 from p2pfs import errors
-from p2pfs.core.meta.buckets import BUCKET, DEFAULT_PARITY, SCHEME, is_bucket_name, parity_row_key, value_of
-from p2pfs.core.meta.ledger import EXISTS, RowKey, Txn
+from p2pfs.core.buckets.names import SCHEME, is_bucket_name
+from p2pfs.core.buckets.transactions import BUCKET, DEFAULT_PARITY, parity_row_key
+from p2pfs.core.meta.ledger import EXISTS, RowKey, Txn, value_of
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.core.redundancy import Redundancy

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from p2pfs.core.health import check_stop
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.core.raft.group_view import check_voter_stop
+from p2pfs.core.status.health import check_stop
 from p2pfs.net.server import Session
 from p2pfs.node.handlers.health import cluster_health
 from p2pfs.node.handlers.master_key_status import keys_needed_here

@@ -6,12 +6,12 @@ import contextlib
 from typing import Any, NamedTuple
 
 from p2pfs import errors, green
-from p2pfs.core.capacity import Layout, NodeSpace, fill_level, usable_bytes, write_replicas
 from p2pfs.core.disk_report import DiskReport, disks_from_wire
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.core.redundancy import Redundancy
-from p2pfs.core.stripes.figures import StripeFigures, total_figures
+from p2pfs.core.status.capacity import Layout, NodeSpace, fill_level, usable_bytes, write_replicas
+from p2pfs.core.stripes.counts import StripeCounts, total_counts
 from p2pfs.net.server import Session
 from p2pfs.node.handlers.dashboard_stats import is_cluster_scope, query_peers
 from p2pfs.node.handlers.disk_status import disk_quorum, disk_replicas, own_disks
@@ -34,7 +34,7 @@ class NodeCapacity(NamedTuple):
     held: int
     """The part of `used` that no pin references any more, as of the last walk of all pins."""
     disks: list[DiskReport]
-    stripes: StripeFigures | None
+    stripes: StripeCounts | None
     """None from a version without erasure coding."""
     is_counting: bool = False
     """Whether `held` lacks recent removals."""
@@ -48,7 +48,7 @@ class NodeCapacity(NamedTuple):
         sizes: list[Any] = [row.get(field) for field in ("used", "free", "held")] + [row.get("temporary", 0)]
         if not isinstance(row.get("id"), str) or any(type(size) is not int or abs(size) >= 1 << 63 for size in sizes):
             raise errors.ProtocolError("a ROOM response must have id, used, free and held")
-        stripes = StripeFigures.from_wire(row["stripes"]) if "stripes" in row else None
+        stripes = StripeCounts.from_wire(row["stripes"]) if "stripes" in row else None
         return cls(
             row["id"], row["used"], row["free"], row["held"], disks_from_wire(row.get("disks", [])), stripes,
             row.get("is_counting") is True, sizes[-1],
@@ -62,7 +62,7 @@ def capacity(services: Services, session: Session, line: Line) -> None:
         if is_recount:
             services.audit.count_removals(RECOUNT_S)
         own = _own_capacity(services)
-        disks, stripes = [it._asdict() for it in own.disks], services.audit.stripes.figures.to_wire()
+        disks, stripes = [it._asdict() for it in own.disks], services.audit.stripes.counts.to_wire()
         session.reply(wire.dump_json(own._asdict() | {"disks": disks, "stripes": stripes}))
         return
     reported, unresponsive = _all_capacities(services)
@@ -96,7 +96,7 @@ def capacity(services: Services, session: Session, line: Line) -> None:
         "is_counting": any(it.is_counting for it in reported.values()),
         "members": members, "shortage": shortage.text if shortage else "",
         "disks": [disk._asdict() for it in cluster.members() if it.id in reported for disk in reported[it.id].disks],
-        "stripes": total_figures(it.stripes for it in reported.values() if it.stripes).to_wire(),
+        "stripes": total_counts(it.stripes for it in reported.values() if it.stripes).to_wire(),
     } | coded))
 
 
@@ -104,7 +104,7 @@ def _own_capacity(services: Services) -> NodeCapacity:
     local, audit = services.local, services.audit
     return NodeCapacity(
         services.cluster.id, local.usage().bytes, local.run(local.store.free_bytes), audit.report.waiting.bytes,
-        own_disks(services), audit.stripes.figures, not audit.covers_removals, audit.stripes.temporary_bytes,
+        own_disks(services), audit.stripes.counts, not audit.covers_removals, audit.stripes.temporary_bytes,
     )
 
 

@@ -6,11 +6,11 @@ from collections.abc import Iterator
 from typing import Any
 
 from p2pfs import errors
+from p2pfs.core.buckets.names import is_bucket_name
 from p2pfs.core.content_coding import redundancy_fields
 from p2pfs.core.ipld import dag
 from p2pfs.core.ipld.balanced import BalancedLayout, DagLink
 from p2pfs.core.ipld.cid import CID
-from p2pfs.core.meta.buckets import is_bucket_name
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.core.redundancy import Coding, Redundancy

@@ -6,9 +6,9 @@ import time
 from typing import NamedTuple
 
 from p2pfs import errors
-from p2pfs.core.capacity import usable_bytes
 from p2pfs.core.redundancy import Redundancy
 from p2pfs.core.repair.audit_schedule import SHORT_WALK_S
+from p2pfs.core.status.capacity import usable_bytes
 from p2pfs.node.handlers.health import node_health, query_health
 from p2pfs.node.handlers.services import Services
 from p2pfs.node.handlers.space_status import coded_layout, node_spaces

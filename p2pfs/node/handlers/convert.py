@@ -9,14 +9,15 @@ from dataclasses import dataclass, field
 from operator import methodcaller
 
 from p2pfs import errors, green
-from p2pfs.core.capacity import usable_bytes
+from p2pfs.core.buckets.names import SCHEME, split_name
+from p2pfs.core.buckets.transactions import OBJECT, VERSION
 from p2pfs.core.conversion import Backlog, Protection
-from p2pfs.core.meta.buckets import OBJECT, SCHEME, VERSION, prefix_end, split_name
-from p2pfs.core.meta.ledger import MIN_VERSION, Row, RowKey
+from p2pfs.core.meta.ledger import MIN_VERSION, Row, RowKey, prefix_end
 from p2pfs.core.meta.pins import Key
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.core.redundancy import Coding, Redundancy
+from p2pfs.core.status.capacity import usable_bytes
 from p2pfs.net.server import Session
 from p2pfs.node.handlers.disk_status import disk_replicas
 from p2pfs.node.handlers.health import node_health, query_health

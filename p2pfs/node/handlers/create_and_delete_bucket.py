@@ -6,9 +6,9 @@ from typing import Any
 
 from p2pfs import errors
 from p2pfs.core.auth.rights import Right
-from p2pfs.core.meta import buckets
-from p2pfs.core.meta.buckets import OBJECT, SCHEME, VERSION
-from p2pfs.core.meta.ledger import RowKey
+from p2pfs.core.buckets.names import NAME_RULE, SCHEME, is_bucket_name
+from p2pfs.core.buckets.transactions import LOCKED_SETTINGS, OBJECT, VERSION, admin_settings, creation, deletion
+from p2pfs.core.meta.ledger import RowKey, value_of
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net.handler_session import Session
@@ -20,12 +20,12 @@ from p2pfs.node.meta import orphaned_uploads
 def create(services: Services, session: Session, line: Line) -> None:
     """CREATEBUCKET: create an empty, private bucket."""
     name, request = _read_request(session, object_lock=bool)
-    if not buckets.is_bucket_name(name):
-        raise errors.UsageError(f"{name[:80]!r} is not a valid bucket name: {buckets.NAME_RULE}")
+    if not is_bucket_name(name):
+        raise errors.UsageError(f"{name[:80]!r} is not a valid bucket name: {NAME_RULE}")
     services.raft_cluster.ensure_ledger()
     at_ms = services.clock.object_stamp_ms()
-    settings = {"at": at_ms, **(buckets.LOCKED_SETTINGS if request.get("object_lock") else {})}
-    change = buckets.creation(name, wire.dump_json(settings).decode())
+    settings = {"at": at_ms, **(LOCKED_SETTINGS if request.get("object_lock") else {})}
+    change = creation(name, wire.dump_json(settings).decode())
     if isinstance(orphaned_uploads.apply(services.raft_node, services.proposer, change), RowKey):
         raise errors.Refused(f"there is a bucket {name} already")
     _reply(session, name, at_ms)
@@ -35,8 +35,8 @@ def delete(services: Services, session: Session, line: Line) -> None:
     """DELETEBUCKET: delete an empty bucket."""
     name, _ = _read_request(session)
     row = objects(services).bucket(name)
-    settings = buckets.value_of(row)
-    if Right.ADMINISTER not in session.peer.rights and (names := buckets.admin_settings(settings)):
+    settings = value_of(row)
+    if Right.ADMINISTER not in session.peer.rights and (names := admin_settings(settings)):
         raise errors.Forbidden(f"deleting a bucket with settings ({', '.join(names)}) needs the role admin")
     current, older = services.raft_node.read(lambda it: [it.usage(kind, name).rows for kind in (OBJECT, VERSION)])
     if current or older:
@@ -44,7 +44,7 @@ def delete(services: Services, session: Session, line: Line) -> None:
             f"the bucket {name} is not empty (objects: {current}; older versions and delete markers: {older}); "
             f"p2pfs-cli ls --versions {SCHEME}{name} lists them"
         )
-    change = buckets.deletion(name, row.seq)
+    change = deletion(name, row.seq)
     if isinstance(orphaned_uploads.apply(services.raft_node, services.proposer, change), RowKey):
         raise errors.Refused(f"the bucket {name} was changed meanwhile, and is not deleted; try again")
     _reply(session, name, settings.get("at", 0))

@@ -7,10 +7,10 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from p2pfs import errors, green
-from p2pfs.core import dashboard_stats
-from p2pfs.core.node_shortage import find_shortage
 from p2pfs.core.placement import SHARDS
 from p2pfs.core.protocol.wire import Line
+from p2pfs.core.status import dashboard_stats
+from p2pfs.core.status.node_shortage import find_shortage
 from p2pfs.net.server import Session
 from p2pfs.node.handlers.disk_status import needed_replicas
 from p2pfs.node.handlers.services import Services
@@ -24,8 +24,8 @@ T = TypeVar("T")
 def shards(services: Services, session: Session, line: Line) -> None:
     """SHARDS: return the state of each shard as one character."""
     results = [services.audit.shards]
-    if stripes := services.audit.stripes.figures_by_shard:
-        states = {shard: dashboard_stats.stripe_shard_state(figures) for shard, figures in stripes.items()}
+    if stripes := services.audit.stripes.counts_by_shard:
+        states = {shard: dashboard_stats.stripe_shard_state(counts) for shard, counts in stripes.items()}
         results.append("".join(states.get(shard, dashboard_stats.UNKNOWN) for shard in range(SHARDS)))
     shortage = None
     if is_cluster_scope(line):

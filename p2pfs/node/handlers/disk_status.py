@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Container
 
 from p2pfs import metrics
-from p2pfs.core.disk_health import DiskCopies, copy_problems, disk_problems, space_problems
-from p2pfs.core.disk_replicas import replicas_on_disks
 from p2pfs.core.disk_report import MAX_DISKS, DiskReport, printable_text
-from p2pfs.core.foreign_disks import Owner, foreign_problems
-from p2pfs.core.health import Problem
 from p2pfs.core.placement import copies_on_member
+from p2pfs.core.problems import Problem
 from p2pfs.core.redundancy import Redundancy
+from p2pfs.core.status.disk_health import DiskCopies, copy_problems, disk_problems, space_problems
+from p2pfs.core.status.disk_replicas import replicas_on_disks
+from p2pfs.core.status.foreign_disks import Owner, foreign_problems
 from p2pfs.node.handlers.services import Services
 from p2pfs.node.members.own_disks import current_members
 from p2pfs.store.disks.registry import DRAINED

@@ -6,13 +6,13 @@ import itertools
 from collections.abc import Collection, Iterator, Sequence
 from typing import Any, NamedTuple
 
-from p2pfs.core.health import worst_first
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.dag import WalkedBlock
 from p2pfs.core.meta.pins import Pin
-from p2pfs.core.node_shortage import find_shortage
+from p2pfs.core.problems import worst_first
 from p2pfs.core.redundancy import Coding, Redundancy
-from p2pfs.core.stripes.figures import stripe_problems, survival_text
+from p2pfs.core.status.node_shortage import find_shortage
+from p2pfs.core.stripes.counts import stripe_problems, survival_text
 from p2pfs.core.stripes.survival import Location, Survival, survival_of, weakest
 from p2pfs.node.handlers.disk_requests import cluster_disks
 from p2pfs.node.handlers.disk_status import disk_replicas
@@ -67,7 +67,7 @@ class ExplainReport:
         self._survival: Survival | None = None
         self._located_blocks = 0
         self._stored_bytes = 0.0
-        # Dead members count until they are forgotten, as in the audit's figures.
+        # Dead members count until they are forgotten, as in the audit's counts.
         self._target = max(1, min(protection.replicas, sum(not it.drains for it in services.cluster.members())))
 
     def rows(self) -> Iterator[dict[str, Any]]:
@@ -128,7 +128,7 @@ class ExplainReport:
         self._stored_bytes += len(copies) * node.size
         if found is not None:
             survival = Survival(*map(max, survival, found.survival))
-            self._stored_bytes += node.size * found.parity_bytes / found.figures.content_bytes
+            self._stored_bytes += node.size * found.parity_bytes / found.counts.content_bytes
         self._survival = weakest([survival, self._survival or survival])
         self._located_blocks += 1
 
@@ -140,7 +140,7 @@ class ExplainReport:
 
     def result(self) -> dict[str, Any]:
         """Return the totals. Call this after consuming `rows`."""
-        cluster, coding, stripes = self._services.cluster, self._protection.coding, self._survey.figures
+        cluster, coding, stripes = self._services.cluster, self._protection.coding, self._survey.counts
         unreachable = sorted([*(it.name for it in cluster.dead_members()), *map(cluster.name_of, self._unresponsive)])
         return {
             "cid": str(self._root), "blocks": self._blocks, "bytes": self._bytes, "wanted": self._target,
@@ -151,7 +151,7 @@ class ExplainReport:
         } | self._measurements()
 
     def _advice(self, unreachable: list[str]) -> str:
-        stripes = self._survey.figures
+        stripes = self._survey.counts
         is_weak = stripes.degraded or stripes.at_risk or stripes.unreachable or stripes.lost
         if is_weak and not self._lost:
             problem = worst_first(stripe_problems(stripes, unreachable, self._unreadable_disks()))[0]
@@ -163,7 +163,7 @@ class ExplainReport:
             return survival_text(self._survival)
         if replicas := disk_replicas(self._services):
             return (
-                f"every block is on every node. These figures count nodes: their disks hold up to {replicas} "
+                f"every block is on every node. These numbers count nodes: their disks hold up to {replicas} "
                 "replicas, and `p2pfs-cli status` reports blocks on too few disks"
             )
         return f"every block has the {self._target} copies wanted" + (", or is in a stripe" if stripes.stripes else "")

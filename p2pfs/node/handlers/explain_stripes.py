@@ -11,8 +11,8 @@ from p2pfs import errors
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.multihash import Multihash
 from p2pfs.core.redundancy import Coding
+from p2pfs.core.stripes.counts import StripeCounts, count_stripe, total_counts
 from p2pfs.core.stripes.decisions import assess
-from p2pfs.core.stripes.figures import StripeFigures, count_stripe, total_figures
 from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.core.stripes.survival import Location, Survival
 from p2pfs.node.handlers.disk_requests import cluster_disks
@@ -29,15 +29,15 @@ class FoundStripe(NamedTuple):
     stripe: Stripe
     owners: list[str]
     survival: Survival
-    figures: StripeFigures
+    counts: StripeCounts
     parity_bytes: int
     """The size of the copies of its parity blocks."""
 
     @property
     def shortfall(self) -> int:
         """How many more losses it should survive."""
-        figures = self.figures
-        is_weak = figures.degraded or figures.at_risk or figures.unreachable or figures.lost
+        counts = self.counts
+        is_weak = counts.degraded or counts.at_risk or counts.unreachable or counts.lost
         return max(1, self.stripe.policy.parity - self.survival.disks) if is_weak else 0
 
 
@@ -48,7 +48,7 @@ class StripeSurvey:
         self._services = services
         self._coding = coding
         self._numbers: dict[tuple[Multihash, ...], int] = {}
-        self.figures = StripeFigures()
+        self.counts = StripeCounts()
         """The total of the stripes that `describe` has seen."""
         self.unresponsive: set[str] = set()
         if coding is not None and coding.map is not None and not services.audit.is_current:
@@ -85,17 +85,17 @@ class StripeSurvey:
             locations = located.of(stripe)
             state = assess(topology, stripe, locations)
             parity_bytes = sum(map(len, locations[stripe.needed :])) * stripe.sizes[-1]
-            figures = count_stripe(stripe, state, is_certain)
-            return FoundStripe(stripe, state.members, state.survival, figures, parity_bytes)
+            counts = count_stripe(stripe, state, is_certain)
+            return FoundStripe(stripe, state.members, state.survival, counts, parity_bytes)
 
         return {stripe: judge(stripe) for stripe in stripes}
 
     def _count(self, found: FoundStripe) -> int:
-        """Add a stripe to `figures` unless it is already there, and return its number."""
+        """Add a stripe to `counts` unless it is already there, and return its number."""
         key = found.stripe.blocks[found.stripe.needed :]
         if key not in self._numbers:
             self._numbers[key] = len(self._numbers) + 1
-            self.figures = total_figures([self.figures, found.figures])
+            self.counts = total_counts([self.counts, found.counts])
         return self._numbers[key]
 
     def describe(self, found: FoundStripe, located: Located) -> dict[str, Any]:

@@ -7,8 +7,8 @@ from itertools import islice
 from typing import Any
 
 from p2pfs import errors
+from p2pfs.core.buckets.names import SCHEME
 from p2pfs.core.meta import ledger_gaps
-from p2pfs.core.meta.buckets import SCHEME
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
@@ -50,7 +50,7 @@ def _of_member(services: Services, text: str) -> dict[str, Any]:
         )
     if member.state == "dead":
         health = cluster_health(services)
-        if health.figures.silent_blocks or health.stripes.unreachable:
+        if health.counts.silent_blocks or health.stripes.unreachable:
             warnings.append(f"some content is on no member that answers, and is lost if only {member.name} has it")
         elif health.unresponsive or not all(it.is_current and it.is_done_once for it in health.reports.values()):
             warnings.append(

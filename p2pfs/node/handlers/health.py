@@ -9,27 +9,18 @@ from types import MappingProxyType
 from typing import Any, NamedTuple
 
 from p2pfs import errors, green
+from p2pfs.core.audit_counts import AuditCounts, total
 from p2pfs.core.conversion import Backlog
 from p2pfs.core.disk_report import DiskReport, disks_from_wire
-from p2pfs.core.duplicate_members import shared_names
-from p2pfs.core.health import (
-    DownMember,
-    Figures,
-    Health,
-    OneWayLink,
-    Problem,
-    block_problems,
-    evaluate,
-    problems_from_wire,
-    total,
-    worst_first,
-)
 from p2pfs.core.ipld.cid import CID
-from p2pfs.core.node_shortage import Shortage, find_shortage
 from p2pfs.core.placement import SHARDS
+from p2pfs.core.problems import DownMember, Problem, problems_from_wire, worst_first
 from p2pfs.core.protocol import wire
 from p2pfs.core.raft.group_view import LedgerReport, LedgerView, ledger_view, raft_from_wire
-from p2pfs.core.stripes.figures import StripeFigures, repair_time_s, stripe_problems, total_figures
+from p2pfs.core.status.duplicate_members import shared_names
+from p2pfs.core.status.health import Health, OneWayLink, block_problems, evaluate
+from p2pfs.core.status.node_shortage import Shortage, find_shortage
+from p2pfs.core.stripes.counts import StripeCounts, repair_time_s, stripe_problems, total_counts
 from p2pfs.node.handlers.disk_status import disk_replicas, own_disks
 from p2pfs.node.handlers.local_problems import own_problems
 from p2pfs.node.handlers.parity_status import lacks_isal, policy_shortage
@@ -53,7 +44,7 @@ class PinLoss(NamedTuple):
 class NodeHealth(NamedTuple):
     """The health report that a node gives to its peers."""
 
-    figures: Figures
+    counts: AuditCounts
     is_current: bool
     is_done_once: bool
     """Whether an audit has completed since the node started."""
@@ -64,7 +55,7 @@ class NodeHealth(NamedTuple):
     disks: tuple[DiskReport, ...] = ()
     pending_shards: int = 0
     """The shards whose blocks may still have to move between its disks."""
-    stripes: StripeFigures = StripeFigures()
+    stripes: StripeCounts = StripeCounts()
     conversions: Backlog = Backlog()
     lacks_isal: bool = False
     supports_parity: bool = True
@@ -73,7 +64,7 @@ class NodeHealth(NamedTuple):
 
     def to_wire(self) -> dict[str, Any]:
         """Return the body of a HEALTH response."""
-        return self.figures.to_wire() | {
+        return self.counts.to_wire() | {
             "is_current": self.is_current, "is_done_once": self.is_done_once, "oldest_scrub_s": self.oldest_scrub_s,
             "lost": [lost._asdict() for lost in self.lost], "problems": [it.to_wire() for it in self.problems],
             "raft": self.ledger.raft and self.ledger.raft._asdict(), "is_ledger_failing": self.ledger.is_failing,
@@ -101,11 +92,11 @@ class NodeHealth(NamedTuple):
         if type(temporary_bytes) is not int or not 0 <= temporary_bytes < 1 << 63:
             raise errors.ProtocolError("a HEALTH response has an invalid temporary_bytes")
         return cls(
-            Figures.from_wire(value), is_current, is_done_once, oldest, [_parse_loss(row) for row in lost],
+            AuditCounts.from_wire(value), is_current, is_done_once, oldest, [_parse_loss(row) for row in lost],
             tuple(problems_from_wire(value.get("problems", []))),
             LedgerReport(raft_from_wire(value.get("raft")), value.get("is_ledger_failing") is True),
             tuple(disks_from_wire(value.get("disks", []))), pending_shards,
-            StripeFigures.from_wire(value["stripes"]) if "stripes" in value else StripeFigures(),
+            StripeCounts.from_wire(value["stripes"]) if "stripes" in value else StripeCounts(),
             Backlog.from_wire(value["conversions"]) if "conversions" in value else Backlog(),
             lacks_isal=value.get("lacks_isal") is True, supports_parity="stripes" in value,
             temporary_bytes=temporary_bytes,
@@ -131,7 +122,7 @@ def node_health(services: Services) -> NodeHealth:
         audit.counts, audit.is_current, audit.has_compared and audit.stripes.has_checked,
         services.scrub.progress()["oldest_s"], lost,
         tuple(own_problems(services)), LedgerReport(services.ledger.status(), is_failing),
-        tuple(own_disks(services)), services.disk_manager.pending_shards, audit.stripes.figures,
+        tuple(own_disks(services)), services.disk_manager.pending_shards, audit.stripes.counts,
         services.conversions.backlog, lacks_isal=lacks_isal(services), temporary_bytes=audit.stripes.temporary_bytes,
     )
 
@@ -140,13 +131,13 @@ class ClusterHealth(NamedTuple):
     """The combined health of all members that responded."""
 
     health: Health
-    figures: Figures
+    counts: AuditCounts
     lost: list[PinLoss]
     problems: list[Problem]
     ledger: LedgerView | None
     shortage: Shortage | None
     disks: list[DiskReport]
-    stripes: StripeFigures = StripeFigures()
+    stripes: StripeCounts = StripeCounts()
     conversions: Backlog = Backlog()
     reports: Mapping[str, NodeHealth] = MappingProxyType({})
     """The reports by the members' names."""
@@ -184,18 +175,18 @@ def cluster_health(services: Services) -> ClusterHealth:
         reports[_unique_name(reports, cluster.name_of(id))] = report
     no_seed = ["any seed"] if cluster.is_undiscovered else []
     problems = worst_first(it for report in reports.values() for it in report.problems)
-    figures = total([report.figures for report in reports.values()])
+    counts = total([report.counts for report in reports.values()])
     shortage = policy_shortage(services, unresponsive)
-    if figures.below_blocks > figures.single_blocks + figures.silent_blocks + figures.lost_blocks:
+    if counts.below_blocks > counts.single_blocks + counts.silent_blocks + counts.lost_blocks:
         # Some blocks have several replicas and still too few, so they may belong to content without parity.
         shortage = find_shortage(cluster.members(), unresponsive, config.cluster.replicas)
     disks = [disk for _, report in sorted(reports.items()) for disk in report.disks]
-    stripes = total_figures(report.stripes for report in reports.values())
+    stripes = total_counts(report.stripes for report in reports.values())
     absent = sorted([*(it.name for it in cluster.dead_members()), *unresponsive.values()])
     unreadable_disks = [it.title for it in disks if it.is_unreadable]
     problems = worst_first([*stripe_problems(stripes, absent, unreadable_disks), *problems])
     health = evaluate(
-        counts={name: report.figures for name, report in reports.items()},
+        counts={name: report.counts for name, report in reports.items()},
         down=_absent_members(services),
         unresponsive=sorted([*unresponsive.values(), *no_seed]),
         achievable=disk_replicas(services, unresponsive) or cluster.cap_replicas(config.cluster.replicas),
@@ -222,7 +213,7 @@ def cluster_health(services: Services) -> ClusterHealth:
     lost = _merge_losses([lost for report in reports.values() for lost in report.lost])
     ledger = ledger_view({it.id: it.name for it in cluster.members()}, {id: it.ledger for id, it in by_id.items()})
     return ClusterHealth(
-        health, figures, lost, problems, ledger, shortage, disks, stripes, conversions, reports, unresponsive
+        health, counts, lost, problems, ledger, shortage, disks, stripes, conversions, reports, unresponsive
     )
 
 
@@ -236,7 +227,7 @@ def local_faults(services: Services) -> list[str]:
     """Return the reasons for an unhealthy verdict that this node knows without querying its peers."""
     unreadable = [it.title for it in own_disks(services) if it.is_unreadable]
     problems = [*own_problems(services), *block_problems(services.audit.counts, (), unreadable)]
-    problems += stripe_problems(services.audit.stripes.figures, (), unreadable)
+    problems += stripe_problems(services.audit.stripes.counts, (), unreadable)
     no_seed = ["no seed has answered yet; check [cluster] seeds"] if services.cluster.is_undiscovered else []
     shortage = policy_shortage(services, ())
     short = [] if shortage is None else [shortage.text]

@@ -8,8 +8,7 @@ from __future__ import annotations
 import json
 
 from p2pfs.core.ledger_merge import KEY_USE
-from p2pfs.core.meta.buckets import value_of
-from p2pfs.core.meta.ledger import ABSENT, Row, RowKey, Txn
+from p2pfs.core.meta.ledger import ABSENT, Row, RowKey, Txn, value_of
 from p2pfs.node.handlers.services import Services
 from p2pfs.store.meta.ledger_reader import LedgerReader
 

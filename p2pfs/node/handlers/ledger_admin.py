@@ -9,11 +9,11 @@ from typing import Any, NamedTuple
 
 from p2pfs import errors
 from p2pfs.core import ledger_merge
+from p2pfs.core.buckets.seals import plain_size
+from p2pfs.core.buckets.transactions import BUCKET, OBJECT, PARITY, PART, VERSION
 from p2pfs.core.ledger_merge import KEY_KINDS, UPLOAD, MergePolicy, Scope
 from p2pfs.core.meta import ledger_conflicts
-from p2pfs.core.meta.buckets import BUCKET, OBJECT, PARITY, PART, VERSION, value_of
-from p2pfs.core.meta.ledger import Row, RowKey, Txn
-from p2pfs.core.meta.seals import plain_size
+from p2pfs.core.meta.ledger import Row, RowKey, Txn, value_of
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net.handler_session import Session

@@ -9,14 +9,15 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from p2pfs import errors
+from p2pfs.core.buckets import seals
+from p2pfs.core.buckets.names import SCHEME, split_name
+from p2pfs.core.buckets.transactions import OBJECT
 from p2pfs.core.content_coding import coding_of, redundancy_fields
 from p2pfs.core.ipld import dag
 from p2pfs.core.ipld.balanced import DagLink
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.directory import check_name
-from p2pfs.core.meta import seals
-from p2pfs.core.meta.buckets import OBJECT, SCHEME, split_name, value_of
-from p2pfs.core.meta.ledger import Row, RowKey
+from p2pfs.core.meta.ledger import Row, RowKey, value_of
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.crypt.segments import KEY_BYTES

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from p2pfs import green
 from p2pfs.core.advice import Advice
-from p2pfs.core.drain_health import disk_drain_problems, member_drain_problems, restarted_problem
-from p2pfs.core.duplicate_members import duplicate_problems
-from p2pfs.core.health import Problem, limit_problems
+from p2pfs.core.problems import Problem, limit_problems
+from p2pfs.core.status.drain_health import disk_drain_problems, member_drain_problems, restarted_problem
+from p2pfs.core.status.duplicate_members import duplicate_problems
 from p2pfs.node.handlers.access_keys import unusable_keys
 from p2pfs.node.handlers.disk_status import own_disk_problems, own_disks, target_copies
 from p2pfs.node.handlers.master_key_status import master_key_problems

@@ -8,9 +8,10 @@ from collections.abc import Iterable, Iterator
 from typing import Any
 
 from p2pfs import errors
+from p2pfs.core.buckets import seals
+from p2pfs.core.buckets.names import check_text, split_name, version_name
 from p2pfs.core.content_coding import redundancy_fields
-from p2pfs.core.meta import buckets, seals
-from p2pfs.core.meta.ledger import Row
+from p2pfs.core.meta.ledger import Row, value_of
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.core.redundancy import Coding
@@ -29,7 +30,7 @@ def list_objects(services: Services, session: Session, line: Line) -> None:
     """LISTOBJECTS: list the objects with a key prefix, optionally with older versions, or with their keys."""
     match request := wire.parse_json(session.body(), dict):
         case {"prefix": str(name), "versions": bool(with_versions)}:
-            bucket, prefix = buckets.split_name(buckets.check_text(name))
+            bucket, prefix = split_name(check_text(name))
         case _:
             raise errors.ProtocolError("LISTOBJECTS requires a prefix, and whether to include versions")
     backend = objects(services)
@@ -42,14 +43,14 @@ def _describe(services: Services, rows: Iterable[Row], with_keys: bool) -> Itera
     last_key = None
     unavailable: dict[str, str] = {}
     for row in rows:
-        key, value = row.row_key.key, buckets.value_of(row)
+        key, value = row.row_key.key, value_of(row)
         fields = {
             "name": key, "cid": value.get("cid"), "size": seals.plain_size(value), "created": value.get("at", 0) / 1000,
             "version": "null" if value.get("is_null") else f"{value.get('id', 0):016x}", "is_latest": key != last_key,
             "is_encrypted": "seal" in value,
         }
         if seal := value.get("seal"):
-            ref = buckets.version_name(row.row_key.bucket, key, value.get("id", 0))
+            ref = version_name(row.row_key.bucket, key, value.get("id", 0))
             fields |= {"encryption": seals.mode(seal), "ref": ref}
             if with_keys and seals.is_managed(seal):
                 fields |= _content_or_error(services, value, unavailable)
@@ -79,13 +80,13 @@ def put_objects(services: Services, session: Session, line: Line) -> None:
         if max(map(len, contents)) > wire.MAX_SMALL:
             raise errors.TooBig(f"an object of PUTOBJECTS may have up to {wire.MAX_SMALL} bytes")
         for key in keys:
-            buckets.split_name(buckets.check_text(f"{bucket}/{key}"))
+            split_name(check_text(f"{bucket}/{key}"))
         settings = backend.bucket(bucket)
         services.replicated_catalog.check_space()
         policy = bucket_policy(services, bucket)
         redundancy = redundancy_fields(policy, Coding(policy) if policy.is_coded else None)
         values, object_keys, blocks = {}, {}, contents
-        if seals.requires_encryption(buckets.value_of(settings)):
+        if seals.requires_encryption(value_of(settings)):
             object_keys = {key: os.urandom(KEY_BYTES) for key in keys}
             blocks = services.local.run(lambda: list(map(encrypt_small, object_keys.values(), contents)))
         for key, data, block, (cid, stored) in zip(

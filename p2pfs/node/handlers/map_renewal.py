@@ -13,9 +13,9 @@ from collections.abc import Iterator
 from operator import methodcaller
 
 from p2pfs import errors, green
+from p2pfs.core.buckets.transactions import OBJECT, VERSION
 from p2pfs.core.conversion import Protection, why_not_now
 from p2pfs.core.ipld.cid import CID
-from p2pfs.core.meta.buckets import OBJECT, VERSION
 from p2pfs.core.meta.ledger import MAX_SEQ
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.redundancy import Coding, Redundancy

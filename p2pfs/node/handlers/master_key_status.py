@@ -7,8 +7,8 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from p2pfs import errors
 from p2pfs.core.advice import Advice
-from p2pfs.core.health import Problem
 from p2pfs.core.master_keys.registry import Registry, Version
+from p2pfs.core.problems import Problem
 from p2pfs.core.swim.versions import BUCKET_SERVICES, require_version
 from p2pfs.node.handlers.services import Services
 from p2pfs.node.meta.keyring import KeyringState

@@ -14,9 +14,9 @@ from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 
 from p2pfs import errors, green
+from p2pfs.core.buckets.transactions import BUCKET
 from p2pfs.core.master_keys import wrapping
 from p2pfs.core.master_keys.registry import NamedKey, Registry, Version, bucket_key_name, seals
-from p2pfs.core.meta.buckets import BUCKET
 from p2pfs.core.meta.ledger import MAX_VALUE_BYTES, MIN_VERSION, Row, RowKey, Txn
 from p2pfs.core.protocol import wire
 from p2pfs.node.handlers.link_and_snapshot import frozen_ledger

@@ -6,9 +6,9 @@ import time
 from typing import Any
 
 from p2pfs import errors, green
-from p2pfs.core.duplicate_members import describe
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
+from p2pfs.core.status.duplicate_members import describe
 from p2pfs.core.swim.member import Member
 from p2pfs.core.swim.revocation import ID, MAX_IDS
 from p2pfs.net.server import Session
@@ -85,9 +85,9 @@ def audit(services: Services, session: Session, line: Line) -> None:
         dropped = second_pass.report.given_up
         report.given_up = report.given_up.plus(dropped.blocks, dropped.bytes)
         report.fetched = Amount(repair.fetched_blocks - before.blocks, repair.fetched_bytes - before.bytes)
-    figures = audit.counts
+    counts = audit.counts
     session.reply(wire.dump_json(report.to_wire() | {
-        "missing_blocks": figures.missing_blocks, "missing_bytes": figures.missing_bytes, "is_done": should_wait,
+        "missing_blocks": counts.missing_blocks, "missing_bytes": counts.missing_bytes, "is_done": should_wait,
     }))
 
 

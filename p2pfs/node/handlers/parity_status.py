@@ -6,8 +6,8 @@ from collections.abc import Container, Iterator, Sequence
 from typing import NamedTuple
 
 from p2pfs import metrics
-from p2pfs.core.node_shortage import Shortage, find_shortage
 from p2pfs.core.redundancy import Redundancy
+from p2pfs.core.status.node_shortage import Shortage, find_shortage
 from p2pfs.core.stripes import reed_solomon
 from p2pfs.core.stripes.placement import Topology
 from p2pfs.core.stripes.survival import Survival, policy_survival, writable_survival
@@ -108,14 +108,14 @@ def _spare_note(topology: Topology, policy: Redundancy) -> ParityNote | None:
 
 def refresh_stripe_gauges(services: Services) -> None:
     """Set the gauges of the stripes that this node counts, and of conversions."""
-    figures = services.audit.stripes.figures
+    counts = services.audit.stripes.counts
     weak = {
-        "degraded": figures.degraded, "at-risk": figures.at_risk, "unreachable": figures.unreachable,
-        "lost": figures.lost,
+        "degraded": counts.degraded, "at-risk": counts.at_risk, "unreachable": counts.unreachable,
+        "lost": counts.lost,
     }
-    for state, count in {"healthy": figures.stripes - sum(weak.values()), **weak}.items():
+    for state, count in {"healthy": counts.stripes - sum(weak.values()), **weak}.items():
         metrics.STRIPES.labels(state).set(count)
-    metrics.STRIPE_CONTENT_BYTES.set(figures.content_bytes)
-    metrics.STRIPE_STORED_BYTES.set(figures.stored_bytes)
-    metrics.STRIPE_LEFT_BYTES.set(figures.left_bytes)
+    metrics.STRIPE_CONTENT_BYTES.set(counts.content_bytes)
+    metrics.STRIPE_STORED_BYTES.set(counts.stored_bytes)
+    metrics.STRIPE_LEFT_BYTES.set(counts.left_bytes)
     metrics.PENDING_CONVERSIONS.set(services.conversions.backlog.records)

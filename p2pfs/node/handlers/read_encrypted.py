@@ -6,12 +6,12 @@ from contextlib import ExitStack, closing
 from typing import Any
 
 from p2pfs import errors
-from p2pfs.core.meta import seals
+from p2pfs.core.buckets import seals
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.crypt.encrypted_content import Decryption, EncryptedContent, Headers
 from p2pfs.net.server import Session
-from p2pfs.node.handlers.read_requests import describe, find, pour, send_parts
+from p2pfs.node.handlers.read_requests import describe, find, send_directly, send_parts
 from p2pfs.node.handlers.services import Services
 from p2pfs.node.transfer.reader import Chunks
 
@@ -50,13 +50,13 @@ def read_plain(services: Services, session: Session, line: Line) -> None:
     session.reply(wire.dump_json({"sent": sent}))
 
 
-def pour_plain(services: Services, session: Session, line: Line) -> None:
+def send_plain_directly(services: Services, session: Session, line: Line) -> None:
     """POURPLAIN: like POUR, for the plaintext of encrypted content."""
-    pour(services, session, _requested(services, session, line, session.body()), line.args[1])
+    send_directly(services, session, _requested(services, session, line, session.body()), line.args[1])
 
 
 def _requested(services: Services, session: Session, line: Line, body: bytes) -> Chunks:
-    # As a generator, it raises only after `pour` has taken the descriptor.
+    # As a generator, it raises only after `send_directly` has taken the descriptor.
     content, (offset, length) = EncryptedContent.from_wire(wire.parse_json(body, dict), _headers), line.args
     session.title = str(content.cid)
     yield from plaintext(services, session, content, offset, offset + length)

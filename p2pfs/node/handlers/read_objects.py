@@ -7,9 +7,9 @@ import os
 from stat import S_ISSOCK
 
 from p2pfs import errors
+from p2pfs.core.buckets.transactions import OBJECT
 from p2pfs.core.ipld.cid import CID, RAW
-from p2pfs.core.meta.buckets import OBJECT, value_of
-from p2pfs.core.meta.ledger import RowKey
+from p2pfs.core.meta.ledger import RowKey, value_of
 from p2pfs.core.protocol import object_batch, wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net.handler_session import Session

@@ -16,11 +16,11 @@ from stat import S_ISSOCK
 from typing import Any
 
 from p2pfs import errors, green, metrics
+from p2pfs.core.buckets import seals
+from p2pfs.core.buckets.names import SCHEME, split_name
 from p2pfs.core.ipld import dag
 from p2pfs.core.ipld.cid import RAW
-from p2pfs.core.meta import seals
-from p2pfs.core.meta.buckets import SCHEME, split_name, value_of
-from p2pfs.core.meta.ledger import Row
+from p2pfs.core.meta.ledger import Row, value_of
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.meta.tree_size import content_size
 from p2pfs.core.protocol import block_batch, wire
@@ -140,10 +140,10 @@ def stream_to_socket(services: Services, session: Session, line: Line) -> None:
     def chunks() -> Chunks:
         yield from services.reader.stream(find_plain(services, line).cid, offset, offset + length, session.quota_key)
 
-    pour(services, session, chunks(), length)
+    send_directly(services, session, chunks(), length)
 
 
-def pour(services: Services, session: Session, chunks: Chunks, length: int) -> None:
+def send_directly(services: Services, session: Session, chunks: Chunks, length: int) -> None:
     """Write `length` bytes to the socket that came with the request, and respond as POUR does."""
     sent, is_gone, work = 0, False, Work()
     # Close the socket before responding: the gateway can only reset the connection if it holds the last descriptor.

@@ -7,9 +7,9 @@ from itertools import islice
 from typing import Any, NamedTuple
 
 from p2pfs import errors
+from p2pfs.core.buckets.names import SCHEME, split_version
 from p2pfs.core.conversion import Protection
 from p2pfs.core.ipld.cid import CID
-from p2pfs.core.meta.buckets import SCHEME, split_version
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line

@@ -8,12 +8,13 @@ from dataclasses import dataclass
 
 from p2pfs import errors
 from p2pfs.core import ledger_merge
+from p2pfs.core.buckets import events
+from p2pfs.core.buckets.transactions import BUCKET, PARITY
 from p2pfs.core.content_coding import coding_of
 from p2pfs.core.ledger_merge import MISSING, NOT_APPLIED, SKIPPED, MergePolicy, RestorePlan, RestoreTarget
 from p2pfs.core.master_keys import registry, wrapping
-from p2pfs.core.meta import events, ledger_conflicts
-from p2pfs.core.meta.buckets import BUCKET, PARITY, value_of
-from p2pfs.core.meta.ledger import ABSENT, FULL, Row, RowKey, Txn
+from p2pfs.core.meta import ledger_conflicts
+from p2pfs.core.meta.ledger import ABSENT, FULL, Row, RowKey, Txn, value_of
 from p2pfs.core.protocol import wire
 from p2pfs.core.redundancy import Redundancy
 from p2pfs.core.swim.versions import BUCKET_SERVICES, require_version

@@ -11,11 +11,12 @@ from typing import Any
 
 from p2pfs import errors
 from p2pfs.core.auth.share_links import BUCKET, CONTENT, NAMES, PIN, Target, no_such_file
+from p2pfs.core.buckets import seals
+from p2pfs.core.buckets.names import SCHEME, split_name
+from p2pfs.core.buckets.transactions import OBJECT
 from p2pfs.core.ipld import dag
 from p2pfs.core.ipld.cid import CID, begins_with_cid
-from p2pfs.core.meta import seals
-from p2pfs.core.meta.buckets import OBJECT, SCHEME, prefix_end, split_name, value_of
-from p2pfs.core.meta.ledger import RowKey
+from p2pfs.core.meta.ledger import RowKey, prefix_end, value_of
 from p2pfs.core.meta.pins import Pin
 from p2pfs.node.handlers.read_requests import objects, resolver
 from p2pfs.node.handlers.services import Services

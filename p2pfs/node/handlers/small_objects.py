@@ -7,11 +7,11 @@ from collections.abc import Iterator
 from typing import Any
 
 from p2pfs import errors
+from p2pfs.core.buckets.names import is_bucket_name
 from p2pfs.core.content_coding import redundancy_fields
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.import_profile import profile
 from p2pfs.core.ipld.multihash import multihash
-from p2pfs.core.meta.buckets import is_bucket_name
 from p2pfs.core.meta.ledger import MAX_VALUE_BYTES, RowKey, Txn
 from p2pfs.core.protocol import object_batch, wire
 from p2pfs.core.protocol.wire import Line

@@ -7,10 +7,10 @@ import math
 from collections.abc import Iterable, Iterator, Sequence
 
 from p2pfs.core.advice import Advice
-from p2pfs.core.capacity import Layout, NodeSpace, fill_level, repair_level
 from p2pfs.core.disk_report import DiskReport
-from p2pfs.core.health import Problem
+from p2pfs.core.problems import Problem
 from p2pfs.core.redundancy import Redundancy
+from p2pfs.core.status.capacity import Layout, NodeSpace, fill_level, repair_level
 from p2pfs.core.stripes.survival import policy_survival
 from p2pfs.core.swim.member import Member
 from p2pfs.node.handlers.parity_status import default_policy

@@ -10,8 +10,9 @@ from typing import Any
 
 from p2pfs import metrics
 from p2pfs.core.advice import Advice
-from p2pfs.core.health import VERDICTS, Figures, Problem
-from p2pfs.core.node_shortage import Shortage, find_shortage
+from p2pfs.core.audit_counts import AuditCounts
+from p2pfs.core.problems import VERDICTS, Problem
+from p2pfs.core.status.node_shortage import Shortage, find_shortage
 from p2pfs.node.handlers.disk_status import disk_quorum, disk_replicas, refresh_disk_gauges
 from p2pfs.node.handlers.health import ClusterHealth, cluster_health, query_health
 from p2pfs.node.handlers.local_problems import own_problems
@@ -75,7 +76,7 @@ def status(services: Services) -> dict[str, Any]:
         "temporary_bytes": sum(it.temporary_bytes for it in summary.reports.values()),
         "shortage": summary.shortage.text if summary.shortage else "",
         "left_bytes": summary.health.left_bytes, "time_to_go_s": summary.health.time_to_go_s,
-        "health": summary.figures.to_wire(), "lost_pins": [lost._asdict() for lost in summary.lost],
+        "health": summary.counts.to_wire(), "lost_pins": [lost._asdict() for lost in summary.lost],
         "node": services.caller.name, "id": cluster.id, "version": VERSION,
         "address": ",".join(cluster.membership.me.addresses),
         "uptime_s": round(time.time() - services.started, 1), "is_draining": cluster.membership.me.drains,
@@ -150,16 +151,16 @@ def _resident_bytes() -> int:
         return int(statm.read().split()[1]) * os.sysconf("SC_PAGE_SIZE")
 
 
-def refresh_audit_gauges(figures: Figures) -> None:
-    """Set the gauges from the audit's current figures."""
+def refresh_audit_gauges(counts: AuditCounts) -> None:
+    """Set the gauges from the audit's current counts."""
     # Setting them only after a full comparison would not do: repair continues afterwards, and the next comparison may
     # be an hour away.
-    metrics.REPAIR_BACKLOG_BYTES.set(figures.missing_bytes)
-    metrics.LIVE_BLOCKS.set(figures.live_blocks)
-    metrics.UNDER_REPLICATED_BLOCKS.set(figures.below_blocks)
-    metrics.SINGLE_REPLICA_BLOCKS.set(figures.single_blocks)
-    metrics.UNREACHABLE_BLOCKS.set(figures.silent_blocks)
-    metrics.LOST_BLOCKS.set(figures.lost_blocks)
+    metrics.REPAIR_BACKLOG_BYTES.set(counts.missing_bytes)
+    metrics.LIVE_BLOCKS.set(counts.live_blocks)
+    metrics.UNDER_REPLICATED_BLOCKS.set(counts.below_blocks)
+    metrics.SINGLE_REPLICA_BLOCKS.set(counts.single_blocks)
+    metrics.UNREACHABLE_BLOCKS.set(counts.silent_blocks)
+    metrics.LOST_BLOCKS.set(counts.lost_blocks)
 
 
 def refresh_gauges(services: Services) -> None:

@@ -9,9 +9,9 @@ from typing import Any
 
 from p2pfs import errors
 from p2pfs.core.auth.rights import ROLES, Right
+from p2pfs.core.buckets.names import is_bucket_name
 from p2pfs.core.ipld.balanced import DagLink
 from p2pfs.core.ipld.import_profile import profile
-from p2pfs.core.meta.buckets import is_bucket_name
 from p2pfs.core.meta.pins import Pin, check_name
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line

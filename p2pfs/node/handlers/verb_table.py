@@ -99,7 +99,7 @@ HANDLERS: dict[str, Handler] = {
     "REMOVE": remove.remove,
     "RESTORE": remove.restore,
     "READPLAIN": read_encrypted.read_plain,
-    "POURPLAIN": read_encrypted.pour_plain,
+    "POURPLAIN": read_encrypted.send_plain_directly,
     "OBJECTKEY": read_encrypted.object_key,
     "STATOBJECT": read_encrypted.stat_object,
     "RESOLVE": read_requests.resolve_ref,

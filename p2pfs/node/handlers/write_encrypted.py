@@ -6,11 +6,11 @@ import os
 from typing import Any
 
 from p2pfs import errors
+from p2pfs.core.buckets import seals
+from p2pfs.core.buckets.names import SCHEME
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.master_keys.wrapping import DEFAULT_KEY
-from p2pfs.core.meta import seals
-from p2pfs.core.meta.buckets import SCHEME, value_of
-from p2pfs.core.meta.ledger import Row
+from p2pfs.core.meta.ledger import Row, value_of
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.crypt import segments

@@ -7,9 +7,10 @@ from operator import methodcaller
 from typing import Any
 
 from p2pfs import errors
-from p2pfs.core.meta import buckets, seals
-from p2pfs.core.meta.buckets import BUCKET, OBJECT, VERSION, OlderVersions, Rows
-from p2pfs.core.meta.ledger import ABSENT, Row, RowKey, Txn
+from p2pfs.core.buckets import seals
+from p2pfs.core.buckets.names import SCHEME
+from p2pfs.core.buckets.transactions import BUCKET, OBJECT, VERSION, OlderVersions, Rows, delete_rows, put_rows
+from p2pfs.core.meta.ledger import ABSENT, Row, RowKey, Txn, prefix_end, value_of
 from p2pfs.node.meta.proposer import Proposer, check_quota
 from p2pfs.node.meta.raft_node import RaftNode
 from p2pfs.store.meta.ledger_reader import LedgerReader
@@ -37,7 +38,7 @@ class Objects:
     def encrypts(self, name: str) -> bool:
         """Return whether the local ledger has this bucket, with default encryption."""
         row = self._row(RowKey(BUCKET, "", name))
-        return row is not None and seals.requires_encryption(buckets.value_of(row))
+        return row is not None and seals.requires_encryption(value_of(row))
 
     def bucket(self, name: str) -> Row:
         """Return the bucket's row. Raises NotFound."""
@@ -55,9 +56,9 @@ class Objects:
     def find_version(self, name: str, key: str, id: int) -> Row | None:
         """Like `find` for the version with this ID, which may be the current one. A delete marker gives None."""
         row = self.find(name, key)
-        if row is None or buckets.value_of(row).get("id") != id:
+        if row is None or value_of(row).get("id") != id:
             row = self._row(RowKey(VERSION, name, key, -id))
-        return row if row is not None and "cid" in buckets.value_of(row) else None
+        return row if row is not None and "cid" in value_of(row) else None
 
     def buckets(self) -> Iterator[dict[str, Any]]:
         """Yield all buckets in name order, with their usage. The byte count includes older versions."""
@@ -67,7 +68,7 @@ class Objects:
             usages = [self._raft_node.read(lambda it, kind=kind: it.usage(kind, name)) for kind in (OBJECT, VERSION)]  # type: ignore[misc]  # noqa: B023 - called at once
             yield {
                 "name": name, "objects": usages[0].rows, "bytes": sum(it.bytes for it in usages),
-                "created": buckets.value_of(row)["at"] / 1000,
+                "created": value_of(row)["at"] / 1000,
             }
 
     def list_objects(self, name: str, prefix: str = "") -> Iterator[Row]:
@@ -76,12 +77,12 @@ class Objects:
         first = self._row(RowKey(OBJECT, name, prefix))
         if first is not None:
             yield first
-        yield from self._scan(RowKey(OBJECT, name, prefix), buckets.prefix_end(prefix))
+        yield from self._scan(RowKey(OBJECT, name, prefix), prefix_end(prefix))
 
     def list_versions(self, name: str, prefix: str = "") -> Iterator[Row]:
         """Like `list_objects`, with each key's older versions and delete markers, newest first."""
         self.bucket(name)
-        cursor, until = (prefix, _MIN_VERSION), buckets.prefix_end(prefix)
+        cursor, until = (prefix, _MIN_VERSION), prefix_end(prefix)
 
         def read_pages(reader: LedgerReader) -> list[list[Row]]:
             # In this order, a version that a write replaces meanwhile is read twice rather than missed.
@@ -115,12 +116,12 @@ class Objects:
     def put_all(self, name: str, values: dict[str, dict[str, Any]]) -> None:
         """Like `put` for several keys, each in a transaction of its own."""
         def build_rows(key: str, bucket: Row, current: Row | None, older: OlderVersions) -> Rows:
-            if "seal" not in values[key] and seals.requires_encryption(buckets.value_of(bucket)):
+            if "seal" not in values[key] and seals.requires_encryption(value_of(bucket)):
                 raise errors.Refused(
                     f"the bucket {name} takes only encrypted objects; store {key[:200]!r} again with p2pfs-cli 0.2 "
                     "or later, or with an S3 client"
                 )
-            return buckets.put_rows(bucket, key, current, older, {"at": self._stamp_ms(), **values[key]})
+            return put_rows(bucket, key, current, older, {"at": self._stamp_ms(), **values[key]})
 
         self._change(name, list(values), build_rows)
 
@@ -129,7 +130,7 @@ class Objects:
         def build_rows(key: str, bucket: Row, current: Row | None, older: OlderVersions) -> Rows:
             if current is None:
                 raise errors.NotFound(f"there is no {key[:200]!r} in the bucket {name}")
-            return buckets.delete_rows(bucket, key, current, older, self._stamp_ms())
+            return delete_rows(bucket, key, current, older, self._stamp_ms())
 
         self._change(name, [key], build_rows)
 
@@ -156,7 +157,7 @@ class Objects:
             keys = [key for key, outcome in zip(keys, outcomes, strict=True) if isinstance(outcome, RowKey)]
             if not keys:
                 return
-        raise errors.Refused(f"too many concurrent writes to {buckets.SCHEME}{name}/{keys[0][:200]}; try again")
+        raise errors.Refused(f"too many concurrent writes to {SCHEME}{name}/{keys[0][:200]}; try again")
 
 
 def _batches(changes: list[Txn]) -> Iterator[list[Txn]]:
@@ -174,4 +175,4 @@ def _batches(changes: list[Txn]) -> Iterator[list[Txn]]:
 
 def _position(row: Row) -> tuple[str, int]:
     """Return where a version belongs in a listing: by key, and newest first."""
-    return row.row_key.key, row.row_key.version if row.row_key.kind == VERSION else -buckets.value_of(row).get("id", 0)
+    return row.row_key.key, row.row_key.version if row.row_key.kind == VERSION else -value_of(row).get("id", 0)

@@ -11,8 +11,8 @@ import time
 from collections.abc import Callable
 
 from p2pfs import errors, green
-from p2pfs.core.health import Problem
 from p2pfs.core.meta.cluster_time import PRECISION_MS, Checkpoint, ClusterTime
+from p2pfs.core.problems import Problem
 from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.members.peer_client import PeerClient
 from p2pfs.store import age_clock

@@ -9,8 +9,9 @@ from itertools import islice
 from pathlib import Path
 
 from p2pfs import errors
+from p2pfs.core.buckets import events
 from p2pfs.core.ledger_merge import KEY_USE
-from p2pfs.core.meta import events, ledger_conflicts
+from p2pfs.core.meta import ledger_conflicts
 from p2pfs.core.meta.ledger import INCIDENT, Row, RowKey, Txn
 from p2pfs.node.meta.ledger_checks import LedgerChecks
 from p2pfs.node.meta.proposer import Proposer, check_quota

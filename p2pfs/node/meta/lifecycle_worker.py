@@ -15,10 +15,10 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from p2pfs import errors
-from p2pfs.core.meta import events, object_lock
-from p2pfs.core.meta.buckets import BUCKET, OBJECT, PART, VERSION, Rows, delete_rows, value_of
-from p2pfs.core.meta.ledger import Row, RowKey, Txn
-from p2pfs.core.meta.lifecycle import DAY_MS, active_rules, due_ms, expiry_ms, selects
+from p2pfs.core.buckets import events, object_lock
+from p2pfs.core.buckets.lifecycle import DAY_MS, active_rules, due_ms, expiry_ms, selects
+from p2pfs.core.buckets.transactions import BUCKET, OBJECT, PART, VERSION, Rows, delete_rows
+from p2pfs.core.meta.ledger import Row, RowKey, Txn, value_of
 from p2pfs.node.meta import orphaned_uploads
 from p2pfs.node.meta.proposer import Proposer
 from p2pfs.node.meta.raft_node import RaftNode

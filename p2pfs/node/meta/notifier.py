@@ -15,9 +15,9 @@ from typing import NamedTuple
 from p2pfs import errors, green, metrics
 from p2pfs.config import Config
 from p2pfs.core.advice import Advice
-from p2pfs.core.health import Problem
-from p2pfs.core.meta.buckets import BUCKET
+from p2pfs.core.buckets.transactions import BUCKET
 from p2pfs.core.meta.ledger import Row, RowKey, Txn
+from p2pfs.core.problems import Problem
 from p2pfs.core.swim.versions import BUCKET_SERVICES, require_version
 from p2pfs.node.meta.proposer import Proposer, check_quota
 from p2pfs.node.meta.raft_node import RaftNode, now_s

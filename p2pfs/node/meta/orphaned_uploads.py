@@ -6,7 +6,7 @@ import logging
 from operator import methodcaller
 
 from p2pfs import errors
-from p2pfs.core.meta.buckets import BUCKET, OBJECT, PARITY, PART, VERSION
+from p2pfs.core.buckets.transactions import BUCKET, OBJECT, PARITY, PART, VERSION
 from p2pfs.core.meta.ledger import ABSENT, RowKey, Txn
 from p2pfs.node.meta.proposer import Outcome, Proposer
 from p2pfs.node.meta.raft_node import RaftNode

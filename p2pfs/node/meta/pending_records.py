@@ -7,9 +7,10 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from operator import methodcaller
 from typing import NamedTuple
 
+from p2pfs.core.buckets.names import SCHEME
+from p2pfs.core.buckets.transactions import OBJECT, VERSION
 from p2pfs.core.conversion import Backlog, Protection
-from p2pfs.core.meta.buckets import OBJECT, SCHEME, VERSION, value_of
-from p2pfs.core.meta.ledger import MAX_SEQ, Row, RowKey, Txn
+from p2pfs.core.meta.ledger import MAX_SEQ, Row, RowKey, Txn, value_of
 from p2pfs.core.meta.pins import PARTITIONS, Pin
 from p2pfs.node.meta import pin_versions
 from p2pfs.node.meta.gc_roots import rows_as_pins

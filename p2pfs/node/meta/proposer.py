@@ -12,8 +12,7 @@ from typing import TypeVar
 
 from p2pfs import errors, green
 from p2pfs.batcher import Batcher
-from p2pfs.core.meta.buckets import value_of
-from p2pfs.core.meta.ledger import FULL, RowKey, Txn
+from p2pfs.core.meta.ledger import FULL, RowKey, Txn, value_of
 from p2pfs.core.protocol import wire
 from p2pfs.core.raft.log import Position
 from p2pfs.core.raft.messages import AppendEntries, from_wire, to_wire

@@ -8,10 +8,10 @@ import time
 from typing import Any, NamedTuple
 
 from p2pfs import errors
+from p2pfs.core.buckets.names import SCHEME, is_bucket_name, split_name, split_version
 from p2pfs.core.ipld import dag
 from p2pfs.core.ipld.cid import CID, begins_with_cid
-from p2pfs.core.meta.buckets import SCHEME, is_bucket_name, split_name, split_version, value_of
-from p2pfs.core.meta.ledger import Row, RowKey
+from p2pfs.core.meta.ledger import Row, RowKey, value_of
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.meta.version_refs import ShortCid
 from p2pfs.core.redundancy import Coding

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from p2pfs import errors, green
 from p2pfs.config import Config
 from p2pfs.config.webhooks import DISCARD, Webhook
-from p2pfs.core.meta.event_messages import QueuedEvent
+from p2pfs.core.buckets.event_messages import QueuedEvent
 from p2pfs.core.meta.ledger import Row
 
 if TYPE_CHECKING:

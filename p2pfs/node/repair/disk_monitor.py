@@ -8,8 +8,8 @@ from collections.abc import Callable
 
 from p2pfs import errors, green
 from p2pfs.config import Config
-from p2pfs.core.disk_health import shared_devices
 from p2pfs.core.disk_report import NO_WRITABLE_DISK
+from p2pfs.core.status.disk_health import shared_devices
 from p2pfs.core.swim.member import MAX_CAPACITY
 from p2pfs.core.swim.membership import Membership
 from p2pfs.node.transfer.local_store import LocalStore

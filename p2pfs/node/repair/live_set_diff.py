@@ -11,12 +11,12 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 
-from p2pfs.core.dashboard_stats import EMPTY, UNKNOWN
-from p2pfs.core.health import Figures, total
+from p2pfs.core.audit_counts import AuditCounts, total
 from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.core.placement import SHARDS
 from p2pfs.core.repair.affected_shards import Conditions, duties
 from p2pfs.core.repair.block_decisions import CodedBlocks, LiveBlock, ShardView, is_counter
+from p2pfs.core.status.dashboard_stats import EMPTY, UNKNOWN
 from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.repair.audit_report import AuditReport
 from p2pfs.node.repair.garbage_collection import GcResult
@@ -70,8 +70,8 @@ class DiskDiff:
         self._cluster = cluster
         self._queue = queue
         self._bases: dict[int, _Basis] = {}
-        self._counts: dict[int, Figures] = {}
-        self._total: Figures | None = None
+        self._counts: dict[int, AuditCounts] = {}
+        self._total: AuditCounts | None = None
         self._repairable: set[int] = set()
         self._irregular: set[int] = set()
         """Shards that the next full pass compares, whatever has changed."""
@@ -80,7 +80,7 @@ class DiskDiff:
         self._shards = [UNKNOWN] * SHARDS
 
     @property
-    def counts(self) -> Figures:
+    def counts(self) -> AuditCounts:
         """Statistics of the blocks that this node is responsible for, and of those it still has to fetch."""
         missing, displaced = self._queue.missing, self._queue.displaced
         self._total = self._total or total(list(self._counts.values()))
@@ -91,7 +91,7 @@ class DiskDiff:
 
     @property
     def shards(self) -> str:
-        """The replication state of each shard (`core/dashboard_stats.py`); unknown where another node is responsible.
+        """The replication state of each shard (`core/status/dashboard_stats.py`), or unknown if it is not ours.
         """
         return "".join(self._shards)
 
@@ -284,7 +284,7 @@ class DiskDiff:
             if not _is_valid(self._bases.get(shard), placement(shard), conditions)
         }
         for shard, counts in counted.counts.items():
-            self._counts[shard] = total([self._counts.get(shard, Figures()), counts])
+            self._counts[shard] = total([self._counts.get(shard, AuditCounts()), counts])
         self._total = None
         for shard, state in counted.shards.items():
             self._shards[shard] = max(self._shards[shard], state)

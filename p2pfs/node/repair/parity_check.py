@@ -9,8 +9,8 @@ from collections.abc import Callable
 
 from p2pfs import errors, green
 from p2pfs.core.advice import Advice
-from p2pfs.core.health import Problem
 from p2pfs.core.ipld.cid import CID, RAW
+from p2pfs.core.problems import Problem
 from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.node.stripes.rebuild import Blocks, gather, rebuild
 from p2pfs.node.stripes.stripe_store import StripeStore

@@ -18,7 +18,7 @@ from typing import Any
 
 from p2pfs import errors, green, metrics
 from p2pfs.config import Config
-from p2pfs.core.health import Figures
+from p2pfs.core.audit_counts import AuditCounts
 from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.placement import SHARDS
@@ -255,7 +255,7 @@ class Audit:
 
     @property
     def is_current(self) -> bool:
-        """Whether the figures reflect every change that this node knows of."""
+        """Whether the counts reflect every change that this node knows of."""
         return self._schedule.is_current and self.stripes.is_current and self._lost_pin_finder.is_current
 
     def covers_pins_up_to(self, at: float) -> bool:
@@ -269,17 +269,17 @@ class Audit:
 
     @property
     def has_compared(self) -> bool:
-        """Whether a comparison has finished since the start. Until then the figures are meaningless."""
+        """Whether a comparison has finished since the start. Until then the counts are meaningless."""
         return self._last_end is not None
 
     @property
-    def counts(self) -> Figures:
+    def counts(self) -> AuditCounts:
         """Statistics of the blocks that this node is responsible for, and of those it still has to fetch."""
         return self._diff.counts
 
     @property
     def shards(self) -> str:
-        """The replication state of each shard that this node is responsible for (`core/dashboard_stats.py`)."""
+        """The replication state of each shard that this node is responsible for (`core/status/dashboard_stats.py`)."""
         return self._diff.shards
 
     @property

@@ -8,10 +8,10 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import NamedTuple
 
 from p2pfs import metrics
-from p2pfs.core.dashboard_stats import UNKNOWN, shard_state
-from p2pfs.core.health import Figures, total
+from p2pfs.core.audit_counts import AuditCounts, total
 from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.core.repair.block_decisions import LiveBlock, ShardView, count_group, may_drop, owners, target_replicas
+from p2pfs.core.status.dashboard_stats import UNKNOWN, shard_state
 from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.transfer.have_queries import query_have
 from p2pfs.node.transfer.local_store import LocalStore
@@ -80,10 +80,10 @@ def _query_holders(
 class ReplicaCounts(NamedTuple):
     """Replica statistics of the blocks that this node is responsible for, by shard."""
 
-    counts: dict[int, Figures]
+    counts: dict[int, AuditCounts]
     lost: list[LiveBlock]
     shards: dict[int, str]
-    """The replication state of each shard that has such blocks (`core/dashboard_stats.py`)."""
+    """The replication state of each shard that has such blocks (`core/status/dashboard_stats.py`)."""
     repairable: set[int]
     """The shards with under-replicated blocks for which another node is available."""
     irregular: set[int]
@@ -148,7 +148,7 @@ def _count_remote(cluster: Cluster, queries: dict[str, list[Multihash]], replica
 def _summarize(
     groups: list[tuple[ShardView, list[LiveBlock], bool]], remote_replicas: Mapping[Multihash, int], is_certain: bool
 ) -> ReplicaCounts:
-    states: dict[int, list[Figures]] = collections.defaultdict(list)
+    states: dict[int, list[AuditCounts]] = collections.defaultdict(list)
     lost: list[LiveBlock] = []
     shards: dict[int, str] = {}
     repairable: set[int] = set()

@@ -17,8 +17,8 @@ from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.core.placement import SHARDS
 from p2pfs.core.repair.audit_schedule import MAX_PAUSE_S, PAUSE_FACTOR, RECHECK_S
 from p2pfs.core.repair.block_decisions import LiveBlock
+from p2pfs.core.stripes.counts import StripeCounts, count_stripe, total_counts
 from p2pfs.core.stripes.decisions import Assessment, assess
-from p2pfs.core.stripes.figures import StripeFigures, count_stripe, total_figures
 from p2pfs.core.stripes.placement import Host, Topology, place
 from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.core.stripes.survival import Locations, survival_of
@@ -43,7 +43,7 @@ MAX_LOST_PER_SHARD = 12
 
 @dataclass(slots=True)
 class _ShardResult:
-    figures: list[StripeFigures] = field(default_factory=list)
+    counts: list[StripeCounts] = field(default_factory=list)
     lost: list[LiveBlock] = field(default_factory=list)
     surplus: Amount = ZERO_AMOUNT
     temporary_bytes: int = 0
@@ -115,7 +115,7 @@ class StripeAudit:
 
     @property
     def is_current(self) -> bool:
-        """Whether the figures reflect every change that this node knows of."""
+        """Whether the counts reflect every change that this node knows of."""
         if not self._stripes.loader.is_loaded:
             return False
         is_busy = self._dirty or self._changed_block_shards or self._is_checking_changes
@@ -128,19 +128,19 @@ class StripeAudit:
 
     @property
     def has_checked(self) -> bool:
-        """Whether the figures have been complete since the start."""
+        """Whether the counts have been complete since the start."""
         self._has_checked = self._has_checked or (self._stripes.loader.is_loaded and not self._here.index.is_used)
         return self._has_checked
 
     @property
-    def figures(self) -> StripeFigures:
+    def counts(self) -> StripeCounts:
         """The state of the stripes that this node coordinates."""
-        return total_figures(it for result in self._results.values() for it in result.figures)
+        return total_counts(it for result in self._results.values() for it in result.counts)
 
     @property
-    def figures_by_shard(self) -> dict[int, StripeFigures]:
-        """`figures`, for each shard that has stripes."""
-        return {shard: total_figures(it.figures) for shard, it in self._results.items() if it.figures}
+    def counts_by_shard(self) -> dict[int, StripeCounts]:
+        """`counts`, for each shard that has stripes."""
+        return {shard: total_counts(it.counts) for shard, it in self._results.items() if it.counts}
 
     @property
     def surplus(self) -> Amount:
@@ -284,9 +284,9 @@ class StripeAudit:
         assessments = {it: assess(topology, it, located.of(it), half_full) for it in coordinated | irregular}
         for stripe in coordinated:
             result, assessment = results[stripe.shard], assessments[stripe]
-            figures = count_stripe(stripe, assessment, is_certain)
-            result.figures = [total_figures([*result.figures, figures])]
-            if figures.lost and len(result.lost) < MAX_LOST_PER_SHARD:
+            counts = count_stripe(stripe, assessment, is_certain)
+            result.counts = [total_counts([*result.counts, counts])]
+            if counts.lost and len(result.lost) < MAX_LOST_PER_SHARD:
                 result.lost += _absent_leaves(stripe, located.of(stripe))
             if assessment.absent and plan_repair(
                 topology, stripe, located.of(stripe), dead, located.unresponsive, half_full

@@ -5,7 +5,7 @@ from __future__ import annotations
 from array import array
 
 from p2pfs import green, metrics
-from p2pfs.core.dashboard_stats import STEP_S, STEPS, TrafficSample
+from p2pfs.core.status.dashboard_stats import STEP_S, STEPS, TrafficSample
 
 WRITE_VERBS = {"STORE", "IMPORT", "WRITE"}
 READ_VERBS = {

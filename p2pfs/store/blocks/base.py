@@ -25,7 +25,7 @@ class Usage(NamedTuple):
     blocks: int
     bytes: int
     is_exact: bool
-    """False from an unclean shutdown until `recount` ends. The figures are then from the last clean shutdown."""
+    """False from an unclean shutdown until `recount` ends. The counts are then from the last clean shutdown."""
 
 
 class BlockStat(NamedTuple):

@@ -19,7 +19,7 @@ from p2pfs.store.blocks.base import Usage
 from p2pfs.store.datadir import sync_folder, write_atomically
 
 USAGE_FILE = "usage"
-"""Written on a clean shutdown. Startup renames it to `usage.old`, which marks its figures as no longer exact."""
+"""Written on a clean shutdown. Startup renames it to `usage.old`, which marks its counts as no longer exact."""
 
 
 class Space:

@@ -13,12 +13,12 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple
 
 from p2pfs import errors
-from p2pfs.core.meta import event_messages, event_rules
-from p2pfs.core.meta.buckets import BUCKET, OBJECT, VERSION, value_of
-from p2pfs.core.meta.event_messages import QueuedEvent
-from p2pfs.core.meta.event_rules import Rule
-from p2pfs.core.meta.events import EVENT, OUTBOX, events_of
-from p2pfs.core.meta.ledger import Row, RowKey, Txn, weight
+from p2pfs.core.buckets import event_messages, event_rules
+from p2pfs.core.buckets.event_messages import QueuedEvent
+from p2pfs.core.buckets.event_rules import Rule
+from p2pfs.core.buckets.events import EVENT, OUTBOX, events_of
+from p2pfs.core.buckets.transactions import BUCKET, OBJECT, VERSION
+from p2pfs.core.meta.ledger import Row, RowKey, Txn, value_of, weight
 from p2pfs.core.raft.messages import MAX_BODY_BYTES
 from p2pfs.store.meta.ledger_reader import LedgerReader
 

@@ -13,8 +13,8 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from p2pfs import errors
+from p2pfs.core.buckets.events import EVENT
 from p2pfs.core.content_coding import coding_of
-from p2pfs.core.meta.events import EVENT
 from p2pfs.core.meta.ledger import MIN_VERSION, Overlay, Row, RowKey, Txn
 from p2pfs.core.meta.ledger_dump import DIGEST_MASK, row_checksum
 from p2pfs.core.raft.log import AppliedState

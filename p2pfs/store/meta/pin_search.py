@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from p2pfs import errors
-from p2pfs.core.meta.buckets import SCHEME
+from p2pfs.core.buckets.names import SCHEME
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.meta.version_refs import ENDING_BYTES
 from p2pfs.store.meta.catalog_reader import CatalogReader

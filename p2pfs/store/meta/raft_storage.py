@@ -12,8 +12,9 @@ from pathlib import Path
 from typing import NamedTuple, TypeVar
 
 from p2pfs import errors
-from p2pfs.core.meta import events, ledger_conflicts
-from p2pfs.core.meta.buckets import BUCKET
+from p2pfs.core.buckets import events
+from p2pfs.core.buckets.transactions import BUCKET
+from p2pfs.core.meta import ledger_conflicts
 from p2pfs.core.meta.ledger import FULL, GAP, INCIDENT, MAX_ROWS, Row, RowKey, Txn
 from p2pfs.core.raft.effects import LogWrite
 from p2pfs.core.raft.log import AppliedState, LogEntry, PersistentState

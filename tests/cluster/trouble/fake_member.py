@@ -12,7 +12,7 @@ from types import TracebackType
 from typing import Any
 
 from devtools.harness.cluster import Cluster, wait_until
-from p2pfs.core.health import Figures
+from p2pfs.core.audit_counts import AuditCounts
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.multihash import Multihash
 from p2pfs.core.meta.pins import PARTITIONS
@@ -164,7 +164,7 @@ _HONEST: dict[str, Behaviour] = {
     "GET": _get, "TAKE": _get,
     "PUTS": _puts, "GETS": _gets,
     "DISCARD": _text(b"0"), "PIN": _json({"changed": 0}), "DIGESTS": _text(b"\n".join([b"0" * 32] * PARTITIONS)),
-    "BUCKET": _bucket, "HEALTH": _json({**Figures().to_wire(), "is_current": True, "is_running": False,
+    "BUCKET": _bucket, "HEALTH": _json({**AuditCounts().to_wire(), "is_current": True, "is_running": False,
                                           "oldest_scrub_s": None}),
 }
 

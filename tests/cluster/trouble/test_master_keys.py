@@ -11,8 +11,7 @@ from devtools.harness.raft import await_voters, reasons, with_s3
 from devtools.harness.s3 import make_key
 from p2pfs import Client
 from p2pfs.core.master_keys import key_text, registry
-from p2pfs.core.meta.buckets import value_of
-from p2pfs.core.meta.ledger import RowKey
+from p2pfs.core.meta.ledger import RowKey, value_of
 from tests.cluster.buckets import boto, change, read, rows, serving
 from tests.cluster.test_master_keys import SSE, WAIT_S, kms, lose_keys, saved, states
 from tests.sockets import issue_tls_files

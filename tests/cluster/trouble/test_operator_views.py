@@ -16,7 +16,7 @@ import pytest
 from devtools.harness.cluster import Cluster, Node, free_port, wait_until
 from devtools.harness.s3 import make_key
 from p2pfs import Client
-from p2pfs.core import dashboard_stats
+from p2pfs.core.status import dashboard_stats
 from p2pfs.gateway.common.node_client import NodeClient as GatewayClient
 
 WAIT_S = 90.0

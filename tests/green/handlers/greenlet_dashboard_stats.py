@@ -9,10 +9,10 @@ from typing import Any, cast
 import pytest
 
 from p2pfs import errors, green
-from p2pfs.core import dashboard_stats
-from p2pfs.core.dashboard_stats import HEALTHY, UNKNOWN, TrafficSample
 from p2pfs.core.placement import SHARDS
 from p2pfs.core.protocol import wire
+from p2pfs.core.status import dashboard_stats
+from p2pfs.core.status.dashboard_stats import HEALTHY, UNKNOWN, TrafficSample
 from p2pfs.node.handlers import dashboard_stats as handlers_stats
 from tests.green.world import ScriptedCluster
 
@@ -35,7 +35,7 @@ class StatsHarness:
         replies: list[bytes] = []
         services = cast(Any, SimpleNamespace(
             cluster=self.world.cluster,
-            audit=SimpleNamespace(shards=LOCAL_MAP, stripes=SimpleNamespace(figures_by_shard={})),
+            audit=SimpleNamespace(shards=LOCAL_MAP, stripes=SimpleNamespace(counts_by_shard={})),
             config=SimpleNamespace(cluster=SimpleNamespace(replicas=2, parity="off")),
             traffic=SimpleNamespace(samples=lambda: [TrafficSample(1, 1, 1, 1, 1)]),
         ))

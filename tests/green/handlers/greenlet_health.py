@@ -10,14 +10,15 @@ from typing import Any, cast
 import pytest
 
 from p2pfs import errors, green
+from p2pfs.core.audit_counts import AuditCounts
 from p2pfs.core.conversion import Backlog
-from p2pfs.core.health import Figures, Problem
+from p2pfs.core.problems import Problem
 from p2pfs.node.handlers import health
 from p2pfs.node.handlers.health import ClusterHealth, NodeHealth, cluster_health
 from tests.green.world import ScriptedCluster
 
 HEALTHY = NodeHealth(
-    Figures(live_blocks=1, live_bytes=1), is_current=True, is_done_once=True, oldest_scrub_s=None, lost=[]
+    AuditCounts(live_blocks=1, live_bytes=1), is_current=True, is_done_once=True, oldest_scrub_s=None, lost=[]
 )
 
 
@@ -70,7 +71,7 @@ def fail() -> bytes:
 def test_all_that_answer_are_counted(site: HealthHarness) -> None:
     result = site.collect()
     assert (result.health.verdict, result.health.reasons) == ("healthy", ())
-    assert result.figures.live_blocks == 3
+    assert result.counts.live_blocks == 3
 
 
 @pytest.mark.parametrize("how", [hang, refuse, fail, lambda: b"no json"])
@@ -79,7 +80,7 @@ def test_unresponsive_member_is_named_and_degrades(site: HealthHarness, how: Cal
     result = site.collect()
     assert result.health.verdict == "degraded"
     assert result.health.reasons[0].startswith("no answer from n1")
-    assert result.figures.live_blocks == 2
+    assert result.counts.live_blocks == 2
 
 
 def test_member_problems_lower_verdict_and_are_deduplicated(site: HealthHarness) -> None:

@@ -56,7 +56,7 @@ def test_no_replica_is_dropped_before_the_index_of_stripes_has_its_count(site: S
     site.work()
     site.audit.stripes._step()
     assert all(map(site.world.local.store.has, leaves))
-    assert site.audit.stripes.figures.stripes and not site.audit.stripes.surplus.blocks
+    assert site.audit.stripes.counts.stripes and not site.audit.stripes.surplus.blocks
 
 
 @pytest.mark.parametrize("is_assessed_before", [False, True])

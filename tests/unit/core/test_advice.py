@@ -10,7 +10,7 @@ import pytest
 
 from p2pfs import errors
 from p2pfs.core.advice import ACTIONS, CONDITIONS, MAX_ADVICE, MAX_ARGUMENTS, Advice, advice_from_wire, run
-from p2pfs.core.health import Problem, limit_problems, problems_from_wire
+from p2pfs.core.problems import Problem, limit_problems, problems_from_wire
 
 FORGET = run("disk", "forget", "/mnt/my disk", node="a", subject="/mnt/my disk", only_if="gone")
 ROW = FORGET._asdict() | {"command": list(FORGET.command)}

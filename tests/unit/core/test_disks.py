@@ -5,12 +5,13 @@ from __future__ import annotations
 import pytest
 
 from p2pfs import errors
-from p2pfs.core.disk_health import DiskCopies, copy_problems, disk_problems, shared_devices, space_problems
-from p2pfs.core.disk_replicas import replicas_on_disks
 from p2pfs.core.disk_report import MAX_DISKS, NO_WRITABLE_DISK, DiskReport, disks_from_wire
-from p2pfs.core.duplicate_members import duplicate_problems
-from p2pfs.core.health import DownMember, evaluate
-from p2pfs.core.node_shortage import find_shortage
+from p2pfs.core.problems import DownMember
+from p2pfs.core.status.disk_health import DiskCopies, copy_problems, disk_problems, shared_devices, space_problems
+from p2pfs.core.status.disk_replicas import replicas_on_disks
+from p2pfs.core.status.duplicate_members import duplicate_problems
+from p2pfs.core.status.health import evaluate
+from p2pfs.core.status.node_shortage import find_shortage
 from p2pfs.core.swim.member import Member
 
 DISK = DiskReport("node-a", "a", "3f9a01c2", "/mnt/a", "ok", "", 100, 1, 10, 90)

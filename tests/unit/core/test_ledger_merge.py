@@ -1,4 +1,4 @@
-"""Merging rows into the ledger, against the rows that S3 requests write (`core/meta/buckets.py`)."""
+"""Merging rows into the ledger, against the rows that S3 requests write (`core/buckets/transactions.py`)."""
 
 from __future__ import annotations
 
@@ -13,8 +13,9 @@ from hypothesis import strategies as st
 from devtools.fuzz.backup import MemoryTable
 from p2pfs import errors
 from p2pfs.core import ledger_merge
+from p2pfs.core.buckets.transactions import delete_rows, put_rows
 from p2pfs.core.ledger_merge import MergePolicy, Scope
-from p2pfs.core.meta import buckets, ledger_conflicts
+from p2pfs.core.meta import ledger_conflicts
 from p2pfs.core.meta.ledger import Row, RowKey, Txn
 
 CID = "bafkreiepinbumzepnoln7co5vea4kf3lcctnqolb3u6bvsellgznymt2uq"
@@ -50,9 +51,9 @@ def request(table: MemoryTable, action: str, at: int) -> None:
 
     bucket, newest = table.rows[BUCKET], table.row(OBJECT)
     if action == "put":
-        rows = buckets.put_rows(bucket, "k", newest, older, {"at": at, "cid": CID})
+        rows = put_rows(bucket, "k", newest, older, {"at": at, "cid": CID})
     elif action == "delete":
-        rows = buckets.delete_rows(bucket, "k", newest, older, at)
+        rows = delete_rows(bucket, "k", newest, older, at)
     else:
         rows = [(BUCKET, json.dumps({"at": 1, "versioning": action}))]
     table.apply(Txn(tuple(rows)))

@@ -2,25 +2,25 @@
 
 from __future__ import annotations
 
-from p2pfs.core import dashboard_stats
-from p2pfs.core.dashboard_stats import stripe_shard_state
-from p2pfs.core.health import DownMember
-from p2pfs.core.stripes.figures import StripeFigures, repair_time_s, stripe_problems
+from p2pfs.core.problems import DownMember
+from p2pfs.core.status import dashboard_stats
+from p2pfs.core.status.dashboard_stats import stripe_shard_state
+from p2pfs.core.stripes.counts import StripeCounts, repair_time_s, stripe_problems
 
 
 def test_repair_takes_as_long_as_the_busiest_node_reads() -> None:
-    nodes = [StripeFigures(left_bytes=100, read_bytes=400), StripeFigures(left_bytes=50, read_bytes=200)]
+    nodes = [StripeCounts(left_bytes=100, read_bytes=400), StripeCounts(left_bytes=50, read_bytes=200)]
     assert repair_time_s(nodes, [], 10) == 40
     assert repair_time_s(nodes, [DownMember("a", 60), DownMember("b", -5)], 10) == 100
-    assert repair_time_s([*nodes, StripeFigures(unreachable=1)], [], 10) is None
+    assert repair_time_s([*nodes, StripeCounts(unreachable=1)], [], 10) is None
 
 
 def test_a_shard_has_the_state_of_its_worst_stripe() -> None:
-    assert stripe_shard_state(StripeFigures(2)) == dashboard_stats.HEALTHY
-    assert stripe_shard_state(StripeFigures(2, degraded=1, at_risk=1)) == dashboard_stats.SINGLE
-    assert stripe_shard_state(StripeFigures(2, degraded=1, lost=1)) == dashboard_stats.LOST
+    assert stripe_shard_state(StripeCounts(2)) == dashboard_stats.HEALTHY
+    assert stripe_shard_state(StripeCounts(2, degraded=1, at_risk=1)) == dashboard_stats.SINGLE
+    assert stripe_shard_state(StripeCounts(2, degraded=1, lost=1)) == dashboard_stats.LOST
 
 
 def test_more_disks_are_advised_only_when_repair_has_nothing_left_to_do() -> None:
-    (stuck,), (busy,) = (stripe_problems(StripeFigures(1, degraded=1, left_bytes=it), [], []) for it in (0, 1))
+    (stuck,), (busy,) = (stripe_problems(StripeCounts(1, degraded=1, left_bytes=it), [], []) for it in (0, 1))
     assert "add a disk" in stuck.text and "add a disk" not in busy.text

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from p2pfs import errors
 from p2pfs.core.auth.rights import Right
-from p2pfs.gateway.s3 import acls, bucket_rules, policies
-from p2pfs.gateway.s3.authorization import authorize_acl
-from p2pfs.gateway.s3.error_codes import S3Error
+from p2pfs.gateway.buckets.error_codes import S3Error
+from p2pfs.gateway.s3 import bucket_rules
+from p2pfs.gateway.s3.auth import acls, policies
+from p2pfs.gateway.s3.auth.authorization import authorize_acl
 from p2pfs.gateway.s3.handlers.objects import require_content, xml_response
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from p2pfs.core.auth.rights import Right
+from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.s3 import default_encryption
-from p2pfs.gateway.s3.authorization import authorize
-from p2pfs.gateway.s3.error_codes import S3Error
+from p2pfs.gateway.s3.auth.authorization import authorize
 from p2pfs.gateway.s3.handlers.objects import xml_response
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response

@@ -7,15 +7,16 @@ from typing import Any
 
 from p2pfs.core.auth.key_format import REGION
 from p2pfs.core.auth.rights import Right
-from p2pfs.gateway.s3 import acls, bucket_rules
+from p2pfs.gateway.buckets.error_codes import S3Error
+from p2pfs.gateway.buckets.rows import BucketInfo
+from p2pfs.gateway.s3 import bucket_rules
 from p2pfs.gateway.s3.addressing import VIRTUAL_HOST_HINT, check_bucket
-from p2pfs.gateway.s3.authorization import authorize, authorize_acl
-from p2pfs.gateway.s3.error_codes import S3Error
+from p2pfs.gateway.s3.auth import acls
+from p2pfs.gateway.s3.auth.authorization import authorize, authorize_acl
 from p2pfs.gateway.s3.handlers.access_control import OWNERSHIP, read_ownership
 from p2pfs.gateway.s3.handlers.objects import MAX_OBJECT_TAGS, require_content, version_header, xml_response
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response
-from p2pfs.gateway.s3.rows import BucketInfo
 from p2pfs.gateway.s3.xml_documents import MAX_BUCKET_TAGS, read_bucket_configuration, read_tagging, read_versioning
 
 LOCK_ENABLED, NAMESPACE = "x-amz-bucket-object-lock-enabled", "x-amz-bucket-namespace"

@@ -8,16 +8,21 @@ from typing import Any, NamedTuple
 from urllib.parse import unquote
 
 from p2pfs.core.auth.rights import Right
+from p2pfs.core.buckets import seals
 from p2pfs.core.content_coding import shared_coding
 from p2pfs.core.ipld.cid import CID
-from p2pfs.core.meta import seals
 from p2pfs.core.redundancy import Coding, Redundancy
+from p2pfs.gateway.buckets import sse, sse_c
+from p2pfs.gateway.buckets.error_codes import S3Error
+from p2pfs.gateway.buckets.preconditions import check_read, write_check
+from p2pfs.gateway.buckets.rows import Object
+from p2pfs.gateway.buckets.sse_c import CustomerKey, check_key, read_key
 from p2pfs.gateway.common.upload_body import Upload
 from p2pfs.gateway.http.threads import compute
-from p2pfs.gateway.s3 import acls, authorization, checksums, sse, sse_c
+from p2pfs.gateway.s3 import checksums
 from p2pfs.gateway.s3.addressing import check_key as check_key_length
+from p2pfs.gateway.s3.auth import acls, authorization
 from p2pfs.gateway.s3.checksums import ALGORITHMS, COMPOSITE, encode
-from p2pfs.gateway.s3.error_codes import S3Error
 from p2pfs.gateway.s3.expiration import expiration_header
 from p2pfs.gateway.s3.handlers.get_object import reader
 from p2pfs.gateway.s3.handlers.objects import (
@@ -27,11 +32,8 @@ from p2pfs.gateway.s3.handlers.objects import (
     version_header,
     xml_response,
 )
-from p2pfs.gateway.s3.preconditions import check_read, write_check
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response
-from p2pfs.gateway.s3.rows import Object
-from p2pfs.gateway.s3.sse_c import CustomerKey, check_key, read_key
 from p2pfs.gateway.s3.website_config import REDIRECT_LOCATION, with_redirect_of
 
 SOURCE = "x-amz-copy-source"

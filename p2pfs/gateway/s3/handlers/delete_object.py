@@ -7,17 +7,17 @@ from typing import Any, NamedTuple
 
 from p2pfs import errors
 from p2pfs.core.auth.rights import Right
+from p2pfs.gateway.buckets.backend import Backend, requested_version, version_row_keys
+from p2pfs.gateway.buckets.bucket_transaction import MAX_KEYS_PER_READ, BatchTransaction
+from p2pfs.gateway.buckets.error_codes import S3Error
+from p2pfs.gateway.buckets.preconditions import NO_CONDITIONS, DeleteConditions
+from p2pfs.gateway.buckets.rows import Object
 from p2pfs.gateway.common.node_client import NodeClient
-from p2pfs.gateway.s3 import authorization
 from p2pfs.gateway.s3.addressing import check_key
-from p2pfs.gateway.s3.bucket_transaction import MAX_KEYS_PER_READ, BatchTransaction
-from p2pfs.gateway.s3.error_codes import S3Error
+from p2pfs.gateway.s3.auth import authorization
 from p2pfs.gateway.s3.handlers.objects import version_header, xml_response
-from p2pfs.gateway.s3.metadata_backend import Backend, requested_version, version_row_keys
-from p2pfs.gateway.s3.preconditions import NO_CONDITIONS, DeleteConditions
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response
-from p2pfs.gateway.s3.rows import Object
 from p2pfs.gateway.s3.xml_documents import ObjectIdentifier, read_delete
 
 Outcome = Object | S3Error | None

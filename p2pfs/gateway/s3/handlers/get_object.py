@@ -5,9 +5,14 @@ from __future__ import annotations
 import functools
 from collections.abc import Mapping
 
+from p2pfs.gateway.buckets import sse
+from p2pfs.gateway.buckets.encrypted_content import content_of
+from p2pfs.gateway.buckets.preconditions import check_read
+from p2pfs.gateway.buckets.rows import Object
+from p2pfs.gateway.buckets.sse_c import check_key, read_key
 from p2pfs.gateway.http.streaming import RangeBody, Read
-from p2pfs.gateway.s3 import authorization, object_lock_xml, sse
-from p2pfs.gateway.s3.encrypted_content import content_of
+from p2pfs.gateway.s3 import object_lock_xml
+from p2pfs.gateway.s3.auth import authorization
 from p2pfs.gateway.s3.expiration import expiration_header
 from p2pfs.gateway.s3.handlers.objects import (
     STORAGE_CLASS,
@@ -17,12 +22,9 @@ from p2pfs.gateway.s3.handlers.objects import (
     version_header,
 )
 from p2pfs.gateway.s3.header_text import META, check_value, encode_metadata, is_name
-from p2pfs.gateway.s3.preconditions import check_read
 from p2pfs.gateway.s3.ranges import select_range
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response
-from p2pfs.gateway.s3.rows import Object
-from p2pfs.gateway.s3.sse_c import check_key, read_key
 
 
 def get(request: S3Request) -> S3Response:

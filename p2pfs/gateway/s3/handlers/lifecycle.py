@@ -10,8 +10,8 @@ from datetime import UTC, datetime
 from typing import Any
 from xml.etree.ElementTree import Element
 
-from p2pfs.core.meta.lifecycle import is_filtered, pack, unpack
-from p2pfs.gateway.s3.error_codes import S3Error
+from p2pfs.core.buckets.lifecycle import is_filtered, pack, unpack
+from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.s3.handlers.objects import iso_time, xml_response
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response

@@ -7,11 +7,12 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from p2pfs.core.auth.key_format import REGION
-from p2pfs.gateway.s3 import rows
-from p2pfs.gateway.s3.acls import OWNER
-from p2pfs.gateway.s3.authorization import narrow_listing
+from p2pfs.gateway.buckets import rows
+from p2pfs.gateway.buckets.error_codes import S3Error
+from p2pfs.gateway.buckets.rows import Object
+from p2pfs.gateway.s3.auth.acls import OWNER
+from p2pfs.gateway.s3.auth.authorization import narrow_listing
 from p2pfs.gateway.s3.checksums import FULL_OBJECT, stored_algorithm
-from p2pfs.gateway.s3.error_codes import S3Error
 from p2pfs.gateway.s3.handlers.objects import iso_time, xml_response
 from p2pfs.gateway.s3.paging import (
     ListRequest,
@@ -23,7 +24,6 @@ from p2pfs.gateway.s3.paging import (
 )
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response
-from p2pfs.gateway.s3.rows import Object
 from p2pfs.gateway.s3.xml_documents import RawXml, key_encoder, text
 
 _OWNER = f"<Owner>{''.join(f'<{name}>{value}</{name}>' for name, value in OWNER)}</Owner>"

@@ -6,16 +6,16 @@ from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import Any
 
-from p2pfs.gateway.s3 import rows
-from p2pfs.gateway.s3.acls import OWNER
-from p2pfs.gateway.s3.authorization import narrow_listing
+from p2pfs.gateway.buckets import rows
+from p2pfs.gateway.buckets.backend import Backend
+from p2pfs.gateway.buckets.rows import Object
+from p2pfs.gateway.s3.auth.acls import OWNER
+from p2pfs.gateway.s3.auth.authorization import narrow_listing
 from p2pfs.gateway.s3.handlers.list_objects import PAGE, Fields, checksum_fields, common_fields, common_prefixes
 from p2pfs.gateway.s3.handlers.objects import iso_time, xml_response
-from p2pfs.gateway.s3.metadata_backend import Backend
 from p2pfs.gateway.s3.paging import ListRequest, is_rolled_up, list_page, parse_list_versions
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response
-from p2pfs.gateway.s3.rows import Object
 from p2pfs.gateway.s3.version_paging import KeyEntries, cut_page
 from p2pfs.gateway.s3.xml_documents import key_encoder
 

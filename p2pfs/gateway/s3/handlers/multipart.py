@@ -13,11 +13,16 @@ from urllib.parse import quote
 
 from werkzeug.http import parse_date
 
-from p2pfs.core.meta import seals
+from p2pfs.core.buckets import seals
 from p2pfs.core.meta.ledger import ABSENT, EXISTS, RowKey, Txn
-from p2pfs.gateway.s3 import object_lock_xml, rows, sse, sse_c
-from p2pfs.gateway.s3.acls import OWNER
-from p2pfs.gateway.s3.authorization import authorize_upload_change
+from p2pfs.gateway.buckets import lock_checks, rows, sse, sse_c
+from p2pfs.gateway.buckets.error_codes import S3Error
+from p2pfs.gateway.buckets.preconditions import write_check
+from p2pfs.gateway.buckets.rows import Object, to_objects, upload_id, upload_number
+from p2pfs.gateway.buckets.sse_c import CustomerKey, check_key, read_key
+from p2pfs.gateway.s3 import object_lock_xml
+from p2pfs.gateway.s3.auth.acls import OWNER
+from p2pfs.gateway.s3.auth.authorization import authorize_upload_change
 from p2pfs.gateway.s3.checksums import (
     ALGORITHM,
     ALGORITHMS,
@@ -29,7 +34,6 @@ from p2pfs.gateway.s3.checksums import (
     multipart_etag,
     stored_algorithm,
 )
-from p2pfs.gateway.s3.error_codes import S3Error
 from p2pfs.gateway.s3.expiration import expiration_header
 from p2pfs.gateway.s3.handlers import part_checksums
 from p2pfs.gateway.s3.handlers.copy_object import (
@@ -49,11 +53,8 @@ from p2pfs.gateway.s3.handlers.objects import (
     version_header,
     xml_response,
 )
-from p2pfs.gateway.s3.preconditions import write_check
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response
-from p2pfs.gateway.s3.rows import Object, to_objects, upload_id, upload_number
-from p2pfs.gateway.s3.sse_c import CustomerKey, check_key, read_key
 from p2pfs.gateway.s3.xml_documents import MAX_PARTS, CompletedPart, read_complete
 
 MIN_PART_BYTES = 5 * 1024 * 1024
@@ -70,7 +71,7 @@ REPEATED_HEADERS = {
 def create(request: S3Request) -> S3Response:
     """Handle CreateMultipartUpload."""
     requested = parse_metadata(request, request.headers)
-    object_lock_xml.check_bucket(request.backend.bucket(request.bucket), requested.lock)
+    lock_checks.check_bucket(request.backend.bucket(request.bucket), requested.lock)
     sums = part_checksums.declared(request.headers)
     number, key = int.from_bytes(os.urandom(7), "big"), new_key(request)
     upload = requested.replace(

@@ -8,9 +8,9 @@ from collections.abc import Collection
 from typing import Any
 from xml.etree.ElementTree import Element
 
-from p2pfs.core.meta.event_rules import KINDS, MAX_ID_CHARS, MAX_RULES, MAX_TARGETS, Rule, is_arn
+from p2pfs.core.buckets.event_rules import KINDS, MAX_ID_CHARS, MAX_RULES, MAX_TARGETS, Rule, is_arn
 from p2pfs.core.meta.ledger import MAX_KEY_BYTES
-from p2pfs.gateway.s3.error_codes import S3Error
+from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.s3.handlers.objects import xml_response
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response

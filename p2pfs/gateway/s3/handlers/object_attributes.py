@@ -5,16 +5,16 @@ from __future__ import annotations
 from itertools import islice
 from typing import Any
 
-from p2pfs.gateway.s3 import sse
+from p2pfs.gateway.buckets import sse
+from p2pfs.gateway.buckets.backend import requested_version
+from p2pfs.gateway.buckets.error_codes import S3Error
+from p2pfs.gateway.buckets.rows import Object
+from p2pfs.gateway.buckets.sse_c import check_key, read_key
 from p2pfs.gateway.s3.checksums import elements, elements_with_type
-from p2pfs.gateway.s3.error_codes import S3Error
 from p2pfs.gateway.s3.handlers.multipart import parse_count
 from p2pfs.gateway.s3.handlers.objects import require_content, version_header, xml_response
-from p2pfs.gateway.s3.metadata_backend import requested_version
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response
-from p2pfs.gateway.s3.rows import Object
-from p2pfs.gateway.s3.sse_c import check_key, read_key
 
 HEADER = "x-amz-object-attributes"
 MAX_PARTS = 1000

@@ -10,19 +10,21 @@ from urllib.parse import parse_qsl
 
 from p2pfs.core.meta.ledger import RowKey
 from p2pfs.crypt.segments import ciphertext_size
+from p2pfs.gateway.buckets import rows, sse
+from p2pfs.gateway.buckets.encrypted_content import Encryptor
+from p2pfs.gateway.buckets.error_codes import S3Error
+from p2pfs.gateway.buckets.preconditions import write_check
+from p2pfs.gateway.buckets.rows import Object
+from p2pfs.gateway.buckets.sse_c import CustomerKey
 from p2pfs.gateway.common.upload_body import Upload
-from p2pfs.gateway.s3 import acls, authorization, object_lock_xml, rows, sse
+from p2pfs.gateway.s3 import object_lock_xml
+from p2pfs.gateway.s3.auth import acls, authorization
 from p2pfs.gateway.s3.checksums import ALGORITHMS, encode
-from p2pfs.gateway.s3.encrypted_content import Encryptor
-from p2pfs.gateway.s3.error_codes import S3Error
 from p2pfs.gateway.s3.expiration import expiration_header
 from p2pfs.gateway.s3.header_text import META, check_value, is_name
 from p2pfs.gateway.s3.payload import Payload, stored_encoding
-from p2pfs.gateway.s3.preconditions import write_check
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response
-from p2pfs.gateway.s3.rows import Object
-from p2pfs.gateway.s3.sse_c import CustomerKey
 from p2pfs.gateway.s3.website_config import redirect_header
 from p2pfs.gateway.s3.xml_documents import check_tags, document
 

@@ -9,8 +9,12 @@ from __future__ import annotations
 import base64
 from collections.abc import Collection, Mapping, Sequence
 
-from p2pfs.core.meta import seals
-from p2pfs.gateway.s3 import rows
+from p2pfs.core.buckets import seals
+from p2pfs.gateway.buckets import rows
+from p2pfs.gateway.buckets.error_codes import S3Error
+from p2pfs.gateway.buckets.rows import Object
+from p2pfs.gateway.buckets.sse import Key
+from p2pfs.gateway.buckets.sse_c import CustomerKey
 from p2pfs.gateway.s3.checksums import (
     ALGORITHM,
     ALGORITHMS,
@@ -20,12 +24,8 @@ from p2pfs.gateway.s3.checksums import (
     requested_algorithm,
     stored_algorithm,
 )
-from p2pfs.gateway.s3.error_codes import S3Error
 from p2pfs.gateway.s3.handlers.copy_object import get_checksums
 from p2pfs.gateway.s3.request import S3Request
-from p2pfs.gateway.s3.rows import Object
-from p2pfs.gateway.s3.sse import Key
-from p2pfs.gateway.s3.sse_c import CustomerKey
 from p2pfs.gateway.s3.xml_documents import CompletedPart
 
 Sums = dict[str, str]

@@ -13,9 +13,11 @@ from datetime import UTC, datetime
 from typing import Any, NamedTuple
 from urllib.parse import quote, urlencode
 
-from p2pfs.gateway.s3 import inputs, signing, sse
+from p2pfs.gateway.buckets import sse
+from p2pfs.gateway.buckets.error_codes import S3Error
+from p2pfs.gateway.buckets.rows import Object
+from p2pfs.gateway.s3 import inputs, signing
 from p2pfs.gateway.s3.addressing import check_key
-from p2pfs.gateway.s3.error_codes import S3Error
 from p2pfs.gateway.s3.expiration import expiration_header
 from p2pfs.gateway.s3.form_parser import Form
 from p2pfs.gateway.s3.handlers.objects import MAX_BYTES, new_key, parse_metadata, store_body, version_header
@@ -23,7 +25,6 @@ from p2pfs.gateway.s3.header_text import check_value
 from p2pfs.gateway.s3.payload import Payload
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response
-from p2pfs.gateway.s3.rows import Object
 from p2pfs.gateway.s3.xml_documents import document
 
 EXEMPT_FIELDS = frozenset(("awsaccesskeyid", "file", "policy", "signature", "x-amz-signature"))

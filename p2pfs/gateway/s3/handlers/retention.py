@@ -4,14 +4,15 @@ from __future__ import annotations
 
 from typing import Any
 
-from p2pfs.core.meta import object_lock
+from p2pfs.core.buckets import object_lock
+from p2pfs.gateway.buckets import lock_checks
+from p2pfs.gateway.buckets.error_codes import S3Error
+from p2pfs.gateway.buckets.rows import Object
 from p2pfs.gateway.s3 import bucket_rules, object_lock_xml
-from p2pfs.gateway.s3.authorization import may_bypass_governance
-from p2pfs.gateway.s3.error_codes import S3Error
+from p2pfs.gateway.s3.auth.authorization import may_bypass_governance
 from p2pfs.gateway.s3.handlers.objects import require_content, xml_response
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response
-from p2pfs.gateway.s3.rows import Object
 
 
 def configuration(request: S3Request) -> S3Response:
@@ -44,7 +45,7 @@ def retention(request: S3Request) -> S3Response:
 
     def update(current: Object) -> Object:
         if not object_lock.may_change_lock(current.lock, requested, now_ms, may_bypass):
-            raise object_lock_xml.denied("The retention of this version can only be extended", now_ms)
+            raise lock_checks.denied("The retention of this version can only be extended", now_ms)
         return current.replace(lock={**_select(current.lock, "hold"), **requested})
 
     request.backend.update_metadata(request.bucket, obj, update)
@@ -65,7 +66,7 @@ def legal_hold(request: S3Request) -> S3Response:
 
 def _lockable_version(request: S3Request) -> Object:
     """Return the requested version. Raises S3Error, for example if the bucket does not have Object Lock enabled."""
-    object_lock_xml.check_bucket(request.backend.bucket(request.bucket), {"hold": True})
+    lock_checks.check_bucket(request.backend.bucket(request.bucket), {"hold": True})
     return require_content(
         request, request.backend.object(request.bucket, request.key, request.query.get("versionId", ""))
     )

@@ -12,7 +12,7 @@ from pathlib import Path
 from devtools.harness.cluster import Node
 from devtools.harness.s3 import ACCESS, S3Client, S3Response, make_key
 from p2pfs import Client, errors
-from p2pfs.gateway.s3 import sse
+from p2pfs.gateway.buckets import sse
 
 VERSIONING = b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
 LARGE, SMALL = 1_200_000, 3000

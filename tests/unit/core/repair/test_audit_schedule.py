@@ -68,7 +68,7 @@ def test_without_changes_there_is_a_walk_in_each_interval() -> None:
     assert sim.now >= 3 * HOUR_S
 
 
-def test_figures_are_not_current_between_a_loss_and_its_comparison() -> None:
+def test_counts_are_not_current_between_a_loss_and_its_comparison() -> None:
     schedule = AuditSchedule(0.0)
     schedule.begin(AuditWork.WALK, 1.0)
     schedule.end(AuditWork.WALK, 1.0, False, 3600.0)

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from p2pfs.core.health import Figures, total
+from p2pfs.core.audit_counts import AuditCounts, total
 from p2pfs.core.repair.block_decisions import (
     AuditAction,
     LiveBlock,
@@ -137,18 +137,18 @@ class CountCase(NamedTuple):
 ])
 @pytest.mark.parametrize("live", [leaf(3), branch(3)], ids=["leaf", "branch"])
 def test_counts_for_one_block(case: CountCase, live: LiveBlock) -> None:
-    expected = Figures(**{f"{kind}_{unit}": 1 if unit == "blocks" else 1000
+    expected = AuditCounts(**{f"{kind}_{unit}": 1 if unit == "blocks" else 1000
                           for kind in case.kinds for unit in ("blocks", "bytes")})
     assert count_group(view("a"), [live], case.copies, case.is_certain) == expected
 
 
 def test_one_copy_is_no_risk_where_no_more_are_wanted() -> None:
     for live, shard_view in ((leaf(1), view("a")), (leaf(3), view("a", order=("a",)))):
-        assert count_group(shard_view, [live], 1, True) == Figures(live_blocks=1, live_bytes=1000)
+        assert count_group(shard_view, [live], 1, True) == AuditCounts(live_blocks=1, live_bytes=1000)
 
 
 def test_unpinned_block_is_not_counted() -> None:
-    assert count_group(view("a"), [leaf(0)], 0, True) == Figures()
+    assert count_group(view("a"), [leaf(0)], 0, True) == AuditCounts()
 
 
 @given(VIEWS, LIVE_BLOCKS, st.lists(st.integers(0, 2**21), max_size=5), st.integers(0, 9), st.booleans())

@@ -254,7 +254,7 @@ def test_saved_rows_are_not_broadcast() -> None:
     assert table(row("a"), row("b")).updates(10, "a") == []
 
 
-def test_space_figures_come_from_the_member_itself() -> None:
+def test_space_counts_come_from_the_member_itself() -> None:
     membership = table(row("a"), row("b"))
     membership.merge(0.0, [row("a", used_bytes=5, free_bytes=6)], "b")
     assert membership.get("a") == row("a")

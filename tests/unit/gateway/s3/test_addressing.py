@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.s3.addressing import S3Address, check_bucket, parse_address
-from p2pfs.gateway.s3.error_codes import S3Error
 
 
 @pytest.mark.parametrize(("path", "host", "wanted"), [

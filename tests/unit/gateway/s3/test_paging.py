@@ -9,7 +9,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from p2pfs.gateway.s3.error_codes import S3Error
+from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.s3.paging import (
     ListPage,
     ListRequest,

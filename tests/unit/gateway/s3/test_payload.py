@@ -12,8 +12,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.s3.checksums import encode
-from p2pfs.gateway.s3.error_codes import S3Error
 from p2pfs.gateway.s3.payload import MAX_TRAILER_BYTES, Payload, stored_encoding
 from p2pfs.gateway.s3.signing import SigningKey, parse_signature
 

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from p2pfs.gateway.s3.error_codes import S3Error
+from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.s3.signing import SignatureClaim, parse_signature
 
 SIGNED = json.loads((Path(__file__).parents[3] / "vectors/s3/signed.json").read_text())

@@ -1,6 +1,6 @@
 import pytest
 
-from p2pfs.gateway.s3.error_codes import S3Error
+from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.s3.website_config import read_website
 
 INDEX = "<IndexDocument><Suffix>index.html</Suffix></IndexDocument>"

@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from p2pfs.gateway.buckets.error_codes import ERROR_CODES, S3Error
 from p2pfs.gateway.s3 import xml_documents
-from p2pfs.gateway.s3.error_codes import ERROR_CODES, S3Error
 from p2pfs.gateway.s3.xml_documents import (
     NAMESPACE,
     CompletedPart,

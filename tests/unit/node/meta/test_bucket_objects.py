@@ -8,7 +8,7 @@ from unittest.mock import Mock
 import pytest
 
 from p2pfs import errors
-from p2pfs.core.meta.buckets import BUCKET
+from p2pfs.core.buckets.transactions import BUCKET
 from p2pfs.core.meta.ledger import ABSENT, EXISTS, Row, RowKey, Txn
 from p2pfs.node.meta.bucket_objects import Objects
 

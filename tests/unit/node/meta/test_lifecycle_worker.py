@@ -9,9 +9,9 @@ from typing import Any, TypeVar, cast
 
 import pytest
 
-from p2pfs.core.meta.event_rules import Rule
+from p2pfs.core.buckets.event_rules import Rule
+from p2pfs.core.buckets.lifecycle import DAY_MS, pack
 from p2pfs.core.meta.ledger import ABSENT, EXISTS, Row, RowKey, Txn
-from p2pfs.core.meta.lifecycle import DAY_MS, pack
 from p2pfs.core.raft.log import AppliedState, LogEntry
 from p2pfs.node.meta import orphaned_uploads
 from p2pfs.node.meta.lifecycle_worker import LifecycleWorker

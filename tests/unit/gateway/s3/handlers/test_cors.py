@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from p2pfs.gateway.s3.error_codes import S3Error
+from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.s3.handlers.cors import find_rule, read_rules
 
 

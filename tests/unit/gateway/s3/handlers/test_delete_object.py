@@ -13,20 +13,20 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from p2pfs.core.meta.events import EVENT
+from p2pfs.core.buckets.events import EVENT
 from p2pfs.core.meta.ledger import ABSENT, EXISTS, Row, RowKey, Txn
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.verbs import MAX_MESSAGE
+from p2pfs.gateway.buckets import bucket_transaction
+from p2pfs.gateway.buckets.backend import Backend, version_row_keys
+from p2pfs.gateway.buckets.error_codes import S3Error
+from p2pfs.gateway.buckets.preconditions import NO_CONDITIONS, DeleteConditions
+from p2pfs.gateway.buckets.rows import Object, bucket_row_key
 from p2pfs.gateway.common.node_client import NodeClient
-from p2pfs.gateway.s3 import bucket_transaction
-from p2pfs.gateway.s3.error_codes import S3Error
 from p2pfs.gateway.s3.handlers import delete_object
 from p2pfs.gateway.s3.handlers import list_versions as handlers_list_versions
 from p2pfs.gateway.s3.handlers.delete_object import DeleteOp, Outcome, delete_all
-from p2pfs.gateway.s3.metadata_backend import Backend, version_row_keys
-from p2pfs.gateway.s3.preconditions import NO_CONDITIONS, DeleteConditions
 from p2pfs.gateway.s3.request import S3Request
-from p2pfs.gateway.s3.rows import Object, bucket_row_key
 from p2pfs.node.meta.proposer import BATCH_BYTES
 
 NS = "{http://s3.amazonaws.com/doc/2006-03-01/}"

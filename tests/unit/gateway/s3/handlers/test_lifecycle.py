@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from p2pfs.core.meta.lifecycle import pack, unpack
-from p2pfs.gateway.s3.error_codes import S3Error
+from p2pfs.core.buckets.lifecycle import pack, unpack
+from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.s3.handlers.lifecycle import read_rules, rule_elements
 from p2pfs.gateway.s3.xml_documents import document
 

@@ -11,9 +11,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from p2pfs.gateway.buckets.rows import Object, upload_id
 from p2pfs.gateway.s3.handlers import list_uploads
 from p2pfs.gateway.s3.request import S3Request
-from p2pfs.gateway.s3.rows import Object, upload_id
 
 NS = "{http://s3.amazonaws.com/doc/2006-03-01/}"
 

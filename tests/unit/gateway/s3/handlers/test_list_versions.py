@@ -11,10 +11,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from p2pfs.gateway.s3 import rows
+from p2pfs.gateway.buckets import rows
+from p2pfs.gateway.buckets.rows import Object
 from p2pfs.gateway.s3.handlers import list_versions
 from p2pfs.gateway.s3.request import S3Request
-from p2pfs.gateway.s3.rows import Object
 
 NS = "{http://s3.amazonaws.com/doc/2006-03-01/}"
 

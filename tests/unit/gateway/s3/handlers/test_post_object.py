@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from p2pfs.gateway.s3.error_codes import S3Error
+from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.s3.form_parser import MAX_FIELD_BYTES, Form
 from p2pfs.gateway.s3.handlers.post_object import SizeLimits, check_policy
 

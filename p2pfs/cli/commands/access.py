@@ -1,0 +1,125 @@
+"""Implements the membership and access commands: `forget`, `grant`, `invite`, `token` and `web`."""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING
+
+from p2pfs import errors
+from p2pfs.cli.commands import forget_warnings
+from p2pfs.cli.invocation import Invocation, jsonable
+
+if TYPE_CHECKING:
+    from p2pfs.client.reports import AccessToken
+
+DAY_S = 24 * 3600.0
+YEAR_S = 365 * DAY_S
+ROTATE_SECRET_HINT = (
+    "It knows the cluster's secret and can come back with another identity: replace the secret now "
+    "(see secret_file in `man node.ini`)."
+)
+
+
+def forget(call: Invocation) -> int:
+    """Forget a dead member, or revoke an ID and list the members that do not know of it yet."""
+    if call.options["--dry-run"]:
+        return forget_warnings.dry_run(call, call.client.forget_impact(call.options["NODE"]))
+    impact = forget_warnings.warn(call, lambda: call.client.forget_impact(call.options["NODE"]))
+    if not call.options["--revoke"]:
+        forgotten = call.client.forget(call.options["NODE"])
+        call.output.result(jsonable(forgotten) | impact, f"{forgotten.name} {forgotten.id[:12]} is forgotten")
+        return 0
+    revoked = call.client.revoke(call.options["NODE"])
+    lines = [f"{revoked.name or 'identity'} {revoked.id} is revoked: no node serves it any more"]
+    if revoked.untold:
+        lines.append(f"not notified yet (they learn it from any node that knows): {', '.join(revoked.untold)}")
+    # An unknown ID may still belong to a former member.
+    lines.append(
+        ROTATE_SECRET_HINT
+        if revoked.name
+        else f"If it was a member: {ROTATE_SECRET_HINT[0].lower()}{ROTATE_SECRET_HINT[1:]}"
+    )
+    call.output.result(jsonable(revoked) | impact, "\n".join(lines))
+    return 0
+
+
+def grant(call: Invocation) -> int:
+    """Write a client's key and certificate to a directory, and print its identity and expiry."""
+    seconds = call.duration("--expires")
+    granted = call.client.grant(
+        call.options["NAME"], call.options["--output"], role=call.options["--role"],
+        expires_s=YEAR_S if seconds is None else seconds,
+    )
+    until = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(granted.expires))
+    call.output.result(
+        jsonable(granted),
+        f"{granted.path}: {granted.name} may {granted.role} until {until}; id {granted.id}",
+    )
+    call.output.remark(
+        f"use it with --node=HOST:PORT --tls-dir={granted.path}; p2pfs-cli forget --revoke {granted.id} revokes it"
+    )
+    return 0
+
+
+def invite(call: Invocation) -> int:
+    """Print a join token alone on standard output, and how to use it on standard error."""
+    from p2pfs import units
+    from p2pfs.config import is_loopback
+
+    lifetime_s = call.duration("--expires")
+    once = call.options["--once"]
+    invited = call.client.invite(**({} if lifetime_s is None else {"lasts_s": lifetime_s}), once=once)
+    call.output.result(jsonable(invited), invited.token)
+    remaining = units.format_duration(max(0.0, invited.expires - time.time()))
+    audience = "one machine" if invited.once else "any machine that has it"
+    call.output.remark(f"lets {audience} join for {remaining}; run there: p2pfs-node join TOKEN --listen=HOST:PORT")
+    if is_loopback(invited.address):
+        call.output.remark(f"only on this machine: the node is at {invited.address} ([node] listen, advertise)")
+    return 0
+
+
+def token(call: Invocation) -> int:
+    """Print an HTTP token alone on standard output, and how to use it on standard error."""
+    lifetime_s = call.duration("--expires")
+    issued = call.client.token(role=call.options["--role"], expires_s=30 * DAY_S if lifetime_s is None else lifetime_s)
+    call.output.result(jsonable(issued), issued.token)
+    call.output.remark(f"for the header `Authorization: Bearer TOKEN`; {_describe_token(issued)}")
+    if issued.url:
+        call.output.remark(f"this node serves HTTP at {issued.url}")
+    else:
+        call.output.remark(f"this node has no HTTP gateway: {issued.why_closed}; other nodes accept the token")
+    return 0
+
+
+def web(call: Invocation) -> int:
+    """Print a link that opens the console and logs the browser in."""
+    from p2pfs.config import is_loopback
+
+    lifetime_s = call.duration("--expires")
+    issued = _issue_token(call, DAY_S if lifetime_s is None else lifetime_s)
+    if not issued.url:
+        raise errors.Unready(f"the node has no HTTP gateway: {issued.why_closed or 'no reason given'}")
+    link = f"{issued.url}login?token={issued.token}"
+    call.output.result({**jsonable(issued), "link": link}, link)
+    call.output.remark(f"open it in a browser, and keep it secret; {_describe_token(issued)}")
+    if is_loopback(issued.url.rstrip("/").partition("://")[2]):
+        call.output.remark("only browsers on the node's machine can reach it ([gateway] listen)")
+    return 0
+
+
+def _issue_token(call: Invocation, lifetime_s: float) -> AccessToken:
+    """Return a token with the requested role, or by default the highest role that the caller can get."""
+    requested = call.options["--role"]
+    if requested is not None:
+        return call.client.token(role=requested, expires_s=lifetime_s)
+    for role in ("admin", "store"):
+        try:
+            return call.client.token(role=role, expires_s=lifetime_s)
+        except errors.Forbidden:
+            continue
+    return call.client.token(role="read", expires_s=lifetime_s)
+
+
+def _describe_token(issued: AccessToken) -> str:
+    until = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(issued.expires))
+    return f"role {issued.role}, until {until}; p2pfs-cli forget --revoke {issued.id} revokes it"

@@ -1,0 +1,118 @@
+"""Implements `disk ls`, `disk drain`, `disk forget` and `disk recover`."""
+
+from __future__ import annotations
+
+import collections
+from collections.abc import Iterator, Sequence
+from typing import TYPE_CHECKING
+
+from p2pfs.cli.commands import forget_warnings
+from p2pfs.cli.invocation import Invocation, format_blocks, jsonable, plural, size
+from p2pfs.cli.output import ProgressStep
+
+if TYPE_CHECKING:
+    from p2pfs.client.reports import DiskChange, DiskRecovery
+    from p2pfs.core.disk_report import DiskReport
+
+
+def disk(call: Invocation) -> int:
+    """Run a `disk` subcommand."""
+    if call.options["drain"]:
+        return _drain(call)
+    if call.options["recover"]:
+        return _recover(call)
+    if call.options["forget"]:
+        return _forget(call)
+    call.output.table(("NODE", "ID", "PATH", "STATE", "SIZE", "USED", "FREE", "BLOCKS", "REASON"), (
+        (jsonable(it), (
+            it.node, it.id or "-", it.path or "-", it.state, size(it.size or None), *disk_space(it),
+            str(it.blocks) if _is_counted(it) else "-", it.reason,
+        ))
+        for it in call.client.disks()
+    ))
+    return 0
+
+
+def _forget(call: Invocation) -> int:
+    name = call.options["DISK"]
+    if call.options["--dry-run"]:
+        return forget_warnings.dry_run(call, call.client.forget_disk_impact(name))
+    impact = forget_warnings.warn(call, lambda: call.client.forget_disk_impact(name))
+    change = call.client.forget_disk(name)
+    call.output.result(jsonable(change) | impact, (
+        f"forgot the disk {change.id}; mount a new disk at {change.path} or remove it from [storage] disks, then "
+        "reload the node"
+    ))
+    return 0
+
+
+def _recover(call: Invocation) -> int:
+    """Read another node's disks. Exits with 1 if a needed block is damaged there, or may have been left out."""
+    def draw(step: DiskRecovery) -> ProgressStep:
+        return ProgressStep("recover", step.bytes, None)
+
+    with call.output.steps(draw) as progress:
+        result = call.client.recover_disks(call.options["PATH"], progress=progress)
+    call.output.result(jsonable(result), f"recovered {format_blocks(result.blocks, result.bytes)} that no member had")
+    if result.damaged:
+        call.output.finding(f"damaged on these disks, and on no member: {plural(result.damaged, 'block')}")
+    if result.missing:
+        call.output.finding(
+            f"neither on these disks nor on a member: {plural(result.missing, 'block')}; if there are more disks, run "
+            "the command again with all of them. `p2pfs-cli status` says whether parity makes up for it"
+        )
+    if result.incomplete:
+        call.output.finding(f"not all files were checked: {result.incomplete}. Keep the disks, and run this again")
+    elif not result.checked:
+        call.output.finding("this cluster has no files; `p2pfs-node restore` brings back the node that had these disks")
+    return int(bool(result.damaged or result.incomplete))
+
+
+def _is_counted(report: DiskReport) -> bool:
+    return bool(report.id) and not report.is_unreadable
+
+
+def disk_space(report: DiskReport) -> tuple[str, str]:
+    """Format the used and the free space of a disk, or `-` if they are not known now."""
+    return (size(report.used_bytes), size(report.free_bytes)) if _is_counted(report) else ("-", "-")
+
+
+def disk_lines(disks: Sequence[DiskReport], node_id: str) -> Iterator[tuple[str, str]]:
+    """Yield (title, text) for `status`: each disk of this node, and the states of the other nodes' disks."""
+    for it in disks:
+        if it.node_id == node_id:
+            space = f", {format_blocks(it.blocks, it.used_bytes)}, {size(it.free_bytes)} free"
+            yield "disk", f"{it.path} {it.state}{space if _is_counted(it) else ''}"
+    if others := collections.Counter(it.state for it in disks if it.node_id != node_id):
+        states = ", ".join(f"{count} {state}" for state, count in others.most_common())
+        yield "other disks", f"{states}; p2pfs-cli disk ls lists them"
+
+
+def _drain(call: Invocation) -> int:
+    """Start or cancel the drain of a disk. With --wait, exits with 0 only once the disk can be removed."""
+    peak_bytes, last_reason = 0, ""
+
+    def draw(step: DiskChange) -> ProgressStep:
+        nonlocal peak_bytes, last_reason
+        peak_bytes = max(peak_bytes, step.left_bytes)
+        if step.waits_for and step.waits_for != last_reason:
+            call.output.remark(f"waiting for {step.waits_for}")
+        last_reason = step.waits_for
+        return ProgressStep("drain", peak_bytes - step.left_bytes, peak_bytes)
+
+    wait = call.options["--wait"]
+    with call.output.steps(draw) as progress:
+        change = call.client.drain_disk(
+            call.options["DISK"], wait=wait, cancel=call.options["--cancel"], progress=progress
+        )
+    if change.mode == "drained":
+        text = f"drained: {change.path} holds no blocks; remove it from [storage] disks, and reload the node"
+    elif change.mode != "draining":
+        text = f"not draining: {change.path} is {change.mode}"
+    elif change.waits_for:
+        text = f"draining {change.path}, waiting for {change.waits_for}; p2pfs-cli status says what to do"
+    else:
+        left = format_blocks(change.left_blocks, change.left_bytes)
+        text = f"draining {change.path}: {left} left; --wait waits, --cancel cancels"
+    call.output.result(jsonable(change), text)
+    return 1 if wait and change.mode != "drained" else 0

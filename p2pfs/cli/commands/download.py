@@ -1,0 +1,169 @@
+"""Implements the commands that retrieve content: `get`, `cat` and `export`."""
+
+from __future__ import annotations
+
+import re
+import sys
+from collections.abc import Iterable
+from typing import TYPE_CHECKING
+
+from p2pfs import errors
+from p2pfs.cli.commands.diff import change_line
+from p2pfs.cli.commands.upload import SKIPPED_EXIT, report_skipped
+from p2pfs.cli.invocation import Invocation, jsonable, plural
+from p2pfs.cli.output import one_line, print_stderr
+from p2pfs.core.buckets.names import SCHEME, is_folder_name
+from p2pfs.terminal import printable
+
+if TYPE_CHECKING:
+    from p2pfs.client.bucket_answers import FetchedObjects
+    from p2pfs.client.download.update_directory import Updated
+    from p2pfs.core.ipld.tree_diff import Change
+
+STDOUT = "-"
+ACTIONS = {"added": "create", "changed": "replace", "removed": "delete", "attributes": "attributes"}
+"""What an update does for each kind of change."""
+
+
+def get(call: Invocation) -> int:
+    """Download a file or directory, or write a file to standard output."""
+    target = chosen_target(call)
+    if call.options["--update"]:
+        return update(call, target)
+    if bad_option := next((option for option in ("--delete", "--dry-run") if call.options[option]), None):
+        raise errors.UsageError(f"{bad_option} requires --update")
+    if is_stdout(target):
+        write_file(call)
+        return 0
+    if _is_bucket_folder(call):
+        return _get_folder(call, target)
+    with call.output.progress(call.redacted_ref) as progress:
+        path = call.client.get(call.ref, target, force=call.options["--force"], progress=progress)
+    call.output.result({"ref": call.ref, "path": str(path)}, str(path))
+    return 0
+
+
+def update(call: Invocation, target: str | None) -> int:
+    """Update an existing directory, and count the new, changed, unchanged, deleted and kept files and links."""
+    dry_run = call.options["--dry-run"]
+    if call.options["--force"] or is_stdout(target):
+        raise errors.UsageError("--update synchronizes a directory; it cannot be used with --force or standard output")
+    if _is_bucket_folder(call):
+        return _get_folder(call, target)
+    with call.output.progress(call.redacted_ref) as progress:
+        result = call.client.get(
+            call.ref, target, update=True, delete=call.options["--delete"], dry_run=dry_run, progress=progress
+        )
+    _report_update(call, result)
+    return 0
+
+
+def _is_bucket_folder(call: Invocation) -> bool:
+    return call.ref.startswith(SCHEME) and is_folder_name(call.ref) and call.client.is_in_bucket(call.ref)
+
+
+def _get_folder(call: Invocation, target: str | None) -> int:
+    """Download or update a folder of a bucket, and report the objects that cannot be files."""
+    options = call.options
+    with call.output.progress(call.ref) as progress:
+        result = call.client.get_objects(
+            call.ref, target, update=options["--update"], delete=options["--delete"], dry_run=options["--dry-run"],
+            progress=progress,
+        )
+    if options["--update"]:
+        _report_update(call, result)
+    else:
+        call.output.result({"ref": call.ref, **jsonable(result)}, result.path)
+    if result.folder_markers:
+        call.output.remark(f"{call.ref}: {plural(result.folder_markers, 'folder marker')} taken as directories")
+    return 0 if report_skipped(call, call.ref, result.left_out) else SKIPPED_EXIT
+
+
+def _report_update(call: Invocation, result: Updated | FetchedObjects) -> None:
+    dry_run = call.options["--dry-run"]
+    if not call.output.is_json:
+        list_changes(call, result.changes or [])
+    text = f"{result.new} new, {result.changed} changed, {result.same} the same, "
+    text += f"{result.deleted} deleted, {result.kept} kept"
+    call.output.result(
+        {"ref": call.ref, **jsonable(result), "dry_run": dry_run},
+        f"{result.path}: {text}{' (dry run)' if dry_run else ''}"
+    )
+
+
+def list_changes(call: Invocation, changes: Iterable[Change]) -> None:
+    """Name what a dry run would do. Scripts read the counts from a pipe, so the names then go to standard error."""
+    lines = (change_line(change, ACTIONS[change.change]) for change in changes)
+    if sys.stdout.isatty():
+        call.output.rows(({}, line) for line in lines)
+    elif not call.options["--quiet"]:
+        for line in lines:
+            print_stderr(one_line(printable(line)))
+
+
+def chosen_target(call: Invocation) -> str | None:
+    """Return the destination, given by -o or as the last argument.
+
+    `HEX64 NAME` is treated as output of sha256sum, unless HEX64 is the name of a pin.
+    """
+    target: str | None = call.options["TARGET"]
+    output: str | None = call.options["--output"]
+    if target is None:
+        return output
+    if output is not None:
+        raise errors.UsageError(f"{target} and --output={output} both name the destination; give only one")
+    if re.fullmatch("[0-9a-fA-F]{64}", call.ref):
+        try:
+            call.client.stat(call.ref)
+        except (errors.NotFound, errors.BadCid):
+            call.ref = f"sha256:{call.ref.lower()}"
+    return target
+
+
+def cat(call: Invocation) -> int:
+    """Write a file, or a range of it, to standard output."""
+    offset, length = call.size("--offset"), call.size("--length")
+    write_file(call, offset or 0, length)
+    return 0
+
+
+def write_file(call: Invocation, offset: int = 0, length: int | None = None) -> None:
+    """Write a file to standard output. For other types, raises UsageError with the command to use instead."""
+    try:
+        write_chunks(call.client.read(call.ref, offset, length))
+    except errors.UsageError:
+        kind = call.client.stat(call.ref).type
+        if kind == "file":
+            raise
+        hint = f", or name a file inside it: {call.redacted_ref.rstrip('/')}/NAME" if kind == "directory" else ""
+        raise errors.UsageError(
+            f"{call.redacted_ref} is a {kind}; cat and -o - take files only; get it with -o PATH{hint}"
+        ) from None
+
+
+def write_chunks(chunks: Iterable[bytes]) -> None:
+    """Write to standard output without buffering, because the pieces are already large."""
+    from p2pfs.client.download.special_files import write_all
+
+    with open(sys.stdout.fileno(), "wb", buffering=0, closefd=False) as stdout:
+        write_all(stdout, chunks)
+
+
+def is_stdout(target: str | None) -> bool:
+    """Report whether the target is `-` or a path like /dev/stdout. No result line may follow the data then."""
+    from p2pfs.client.download.special_files import own_descriptor
+
+    return target == STDOUT or (target is not None and own_descriptor(target) == sys.stdout.fileno())
+
+
+def export_car(call: Invocation) -> int:
+    """Export a CAR file, which appears complete or not at all. With `-`, stream it to standard output."""
+    target = call.options["--output"]
+    with call.output.progress(call.redacted_ref) as progress:
+        if is_stdout(target):
+            with open(sys.stdout.fileno(), "wb", closefd=False) as stdout:
+                call.client.export_car(call.ref, stdout, progress=progress)
+            return 0
+        blocks = call.client.export_car(call.ref, target, force=call.options["--force"], progress=progress)
+    call.output.result({"ref": call.ref, "path": target, "blocks": blocks}, target)
+    return 0

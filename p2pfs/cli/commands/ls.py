@@ -1,0 +1,267 @@
+"""Implements `ls`, which prints a table fitted to the terminal, or a stable line format for scripts."""
+
+from __future__ import annotations
+
+import itertools
+import sys
+import time
+from collections.abc import Callable, Iterable, Iterator
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from p2pfs import errors
+from p2pfs.cli.commands.buckets import list_buckets
+from p2pfs.cli.invocation import Invocation, jsonable, number, plural, size
+from p2pfs.core.buckets.names import SCHEME, is_bucket_name, is_folder_name, split_name
+from p2pfs.terminal import printable
+
+if TYPE_CHECKING:
+    from p2pfs.client.answers import Entry, Listed, PinRow
+    from p2pfs.client.bucket_answers import ObjectVersion
+
+    Listable = PinRow | Entry | Listed
+
+RowT = TypeVar("RowT")
+
+SAMPLE_ROWS = 100
+"""Number of rows used to size the name column. With more rows, the column takes all available width."""
+KINDS = {"file": "file", "directory": "dir", "symlink": "link", None: "-"}
+POLICY_WIDTH = 11
+ELLIPSIS = "\u2026"
+SORT_KEYS: dict[str, Callable[[Any], Any]] = {
+    "name": lambda row: (row.name.casefold(), row.name),
+    "size": lambda row: -(row.size or 0),
+    "date": lambda row: -(_row_date(row) or 0),
+}
+
+
+def ls(call: Invocation) -> int:
+    """List names, a name's versions, a directory's entries, a bucket's objects, all buckets, or removed names."""
+    options = call.options
+    if options["--removed"]:
+        return _removed(call)
+    ref = call.refs[0] if options["REF"] else None
+    if ref == SCHEME and not options["--recursive"]:
+        return list_buckets(call)
+    if options["--versions"]:
+        if ref is not None and call.client.is_in_bucket(ref):
+            return _object_versions(call, ref)
+        if options["--recursive"]:
+            raise errors.UsageError("--recursive lists one version; give its CID instead of --versions")
+        if ref is None:
+            raise errors.UsageError("--versions requires a name: p2pfs-cli ls --versions NAME")
+        try:
+            return _versions(call, ref)
+        except errors.NotFound:
+            if not _is_bucket(call, ref.partition("/")[0]):
+                raise
+        return _object_versions(call, ref)
+    is_interactive = sys.stdout.isatty() and not call.output.is_json
+    rows = _ordered(call, _rows(call, ref, is_interactive))
+    first = next(rows, None)
+    rows = itertools.chain([] if first is None else [first], rows)
+    if is_interactive and getattr(first, "link", None) is None:
+        call.output.rows(({}, text) for text in table(rows, _columns()))
+    else:
+        call.output.rows((jsonable(row), f"{row_ref(row):<59}  {number(row.size):>14}  {row.name}") for row in rows)
+    return 0
+
+
+def _rows(call: Invocation, ref: str | None, is_interactive: bool) -> Iterator[Listable]:
+    """Yield the rows for a REF. A REF that is not found may be a glob pattern."""
+    is_recursive = call.options["--recursive"]
+    if ref == SCHEME:
+        for bucket in [f"{SCHEME}{it.name}" for it in call.client.buckets()]:
+            yield from _contents(call, bucket, bucket)
+        return
+    if ref is not None:
+        try:
+            yield from call.client.ls(ref, recursive=is_recursive)
+            return
+        except errors.NotFound:
+            if {*"*?["}.isdisjoint(ref):
+                raise
+    by_name = is_interactive or is_recursive
+    listing: Iterable[PinRow | Listed] = call.client.names(pattern=ref) if by_name else call.client.pins(pattern=ref)
+    has_match = False
+    for row in listing:
+        has_match = True
+        yield row
+        if is_recursive and (getattr(row, "type", None) or call.client.stat(row.cid).type) == "directory":
+            yield from _contents(call, str(row.cid), row.name or str(row.cid))
+    if ref is not None and not has_match:
+        raise errors.NotFound(f"no name matches {ref!r}")
+
+
+def _contents(call: Invocation, ref: str, name: str) -> Iterator[Entry]:
+    """Yield everything inside a directory or bucket, with paths that begin with its name."""
+    return (entry._replace(name=f"{name}/{entry.name}") for entry in call.client.ls(ref, recursive=True))
+
+
+def _ordered(call: Invocation, rows: Iterator[RowT]) -> Iterator[RowT]:
+    column, is_reversed = call.options["--sort"], call.options["--reverse"]
+    if column is not None and column not in SORT_KEYS:
+        raise errors.UsageError(f"--sort: {column[:40]!r} is not a column; choose from {', '.join(SORT_KEYS)}")
+    ordered = rows if column is None else iter(sorted(rows, key=SORT_KEYS[column]))
+    return reversed(list(ordered)) if is_reversed else ordered
+
+
+def row_ref(row: Listable) -> str:
+    """Return the REF of a row: its link if it has one, otherwise its CID."""
+    return str(getattr(row, "link", None) or row.cid)
+
+
+# --- terminal output ---------------------------------------------------------------------------------
+
+def table(rows: Iterator[Listable], columns: int) -> Iterator[str]:
+    """Yield lines of name, size, date, type and shortened CID that fit `columns`, without waiting for all rows."""
+    first = list(itertools.islice(rows, SAMPLE_ROWS))
+    has_dates = any(_row_date(row) is not None for row in first)
+    has_parity = any(getattr(row, "coding", None) for row in first)
+    max_width = max(10, columns - (47 if has_dates else 29) - (POLICY_WIDTH + 2) * has_parity)
+    width = (
+        min(max_width, max((cell_width(_title(row)) for row in first), default=0))
+        if len(first) < SAMPLE_ROWS
+        else max_width
+    )
+    for row in itertools.chain(first, rows):
+        when = f"{date(_row_date(row)):<16}  " if has_dates else ""
+        when += f"{_policy(row):<{POLICY_WIDTH}}  " if has_parity else ""
+        kind, cid = KINDS.get(getattr(row, "type", None), "-"), str(row.cid)
+        yield f"{fit_width(_title(row), width)}  {size(row.size):>8}  {when}{kind:<4}  {cid[:4]}{ELLIPSIS}{cid[-6:]}"
+
+
+def _policy(row: Listable) -> str:
+    """Return "parity 4+2" or "3 replicas", with a star while the content waits for its conversion to that."""
+    coding, replicas = getattr(row, "coding", None) or "", getattr(row, "replicas", None)
+    policy = "-" if replicas is None else plural(replicas, "replica")
+    if coding and not coding.startswith("1+"):
+        policy = f"parity {coding.partition(',')[0]}"
+    return policy + "*" * coding.endswith(",pending")
+
+
+def _title(row: Listable) -> str:
+    older = (getattr(row, "versions", None) or 1) - 1
+    return (printable(row.name).replace("\n", "?") or "(no name)") + (f" (+{older} older)" if older > 0 else "")
+
+
+def _row_date(row: Listable) -> float | None:
+    """Return when a row was stored or modified, or for a removed name, until when it can be restored."""
+    if getattr(row, "versions", None) and (until := getattr(row, "until", None)):
+        return float(until)
+    seconds: float | None = getattr(row, "created", None) or (getattr(row, "mtime", None) or [None])[0]
+    return seconds
+
+
+def date(seconds: float | None) -> str:
+    """Format a Unix time as local time, to the minute."""
+    return "-" if seconds is None else time.strftime("%Y-%m-%d %H:%M", time.localtime(seconds))
+
+
+def cell_width(text: str) -> int:
+    """Return the text's width in terminal columns. Most CJK characters and emoji take two."""
+    if text.isascii():
+        return len(text)
+    from rich.cells import cell_len
+
+    return cell_len(text)
+
+
+def fit_width(text: str, width: int) -> str:
+    """Pad or shorten text to exactly `width`. The middle is cut, because the ends of a path say the most."""
+    if cell_width(text) > width:
+        head, tail = text[: width // 2], text[-(width // 2):]
+        while cell_width(head) + cell_width(tail) >= width:
+            head, tail = (head[:-1], tail) if cell_width(head) > cell_width(tail) else (head, tail[1:])
+        text = f"{head}{ELLIPSIS}{tail}"
+    return text + " " * (width - cell_width(text))
+
+
+def _versions(call: Invocation, name: str) -> int:
+    """List a name's versions with their full CIDs, which is how versions are referred to."""
+    rows = _ordered(call, call.client.history(name))
+    if call.output.is_json or not sys.stdout.isatty():
+        call.output.rows((jsonable(row), _version_line(row)) for row in rows)
+        return 0
+    is_wide, last_until = _columns() >= 87, None
+    for row in rows:
+        until = None if row.until is None else date(row.until)
+        if until != last_until:
+            call.output.result({}, f"removed; restore brings them back, the newest first, until {until}:")
+            last_until = until
+        call.output.result({}, f"{row.cid!s:<59}  {date(row.created)}" + (f"  {size(row.size):>8}" if is_wide else ""))
+    return 0
+
+
+def _is_bucket(call: Invocation, name: str) -> bool:
+    """Return whether the bucket is known to exist. Buckets may be unavailable while pins are not."""
+    try:
+        return is_bucket_name(name) and name in [bucket.name for bucket in call.client.buckets()]
+    except (errors.NotFound, errors.Unready):
+        return False
+
+
+def _object_versions(call: Invocation, name: str) -> int:
+    """List the versions of an object, or of all with a prefix. `get` and `cat` take the REFs, S3 clients the IDs."""
+    key, rows = split_name(name)[1], call.client.objects(name, versions=True)
+    first = next(rows, None)
+    if first is None:
+        if key:
+            raise errors.NotFound(f"no object, version or delete marker has a name that begins with {name!r}")
+        return 0
+    rows = itertools.chain([first], rows)
+    if first.name == key and not is_folder_name(name):
+        rows = itertools.takewhile(lambda row: row.name == key, rows)
+
+    def line(row: ObjectVersion) -> str:
+        ref = row.ref or row.cid
+        state = "deleted" if row.cid is None else "current" if row.is_latest else "older"
+        if is_terminal:
+            amount = "-" if row.cid is None else size(row.size)
+            return f"{ref or '(delete marker)'!s:<59}  {date(row.created)}  {amount:>8}  {state:<7}  {row.name}"
+        return f"{ref or '-'!s:<59}  {row.size:>14}  {_utc(row.created)}  {state:<7}  {row.version:<16}  {row.name}"
+
+    is_terminal = sys.stdout.isatty()
+    call.output.rows((jsonable(row), line(row)) for row in _ordered(call, rows))
+    return 0
+
+
+def _removed(call: Invocation) -> int:
+    """List the removed names that match each pattern in turn."""
+    unmatched: list[str] = []
+
+    def matching_rows() -> Iterator[Listed]:
+        for pattern in call.options["PATTERN"] or [None]:
+            rows = call.client.removed(pattern=pattern)
+            first = next(rows, None)
+            if first is not None:
+                yield from itertools.chain([first], rows)
+            elif pattern is not None:
+                unmatched.append(pattern)
+
+    rows = _ordered(call, matching_rows())
+    if call.output.is_json or not sys.stdout.isatty():
+        call.output.rows(
+            (jsonable(row), f"{row.cid!s:<59}  {row.size:>14}  {_utc(row.until)}  {row.name}") for row in rows
+        )
+    elif (first := next(rows, None)) is not None:
+        call.output.result({}, "removed; p2pfs-cli restore NAME brings each back until the time shown:")
+        call.output.rows(({}, text) for text in table(itertools.chain([first], rows), _columns()))
+    if unmatched:
+        raise errors.NotFound(f"no removed name matches {', '.join(map(repr, unmatched))}")
+    return 0
+
+
+def _version_line(row: Listed) -> str:
+    state = "stored" if row.until is None else "removed"
+    return f"{row.cid!s:<59}  {row.size:>14}  {_utc(row.created)}  {state}"
+
+
+def _utc(seconds: float | None) -> str:
+    """Format a Unix time as ISO 8601 UTC, for scripts."""
+    return "-" if seconds is None else time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(seconds))
+
+
+def _columns() -> int:
+    import shutil
+
+    return shutil.get_terminal_size().columns

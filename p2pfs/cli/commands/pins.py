@@ -1,0 +1,184 @@
+"""Implements the commands for stored names: `stat`, `df`, `rm` and `restore`. See `ls.py` for `ls`."""
+
+from __future__ import annotations
+
+import collections
+import shlex
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING
+
+from p2pfs import errors
+from p2pfs.cli.commands.disk import disk_space
+from p2pfs.cli.commands.ls import date
+from p2pfs.cli.commands.ls import ls as ls
+from p2pfs.cli.invocation import Invocation, exact_bytes, jsonable, number, plural, size
+from p2pfs.cli.output import mentions, one_line
+from p2pfs.crypt import is_link, without_key
+
+if TYPE_CHECKING:
+    from p2pfs.client.answers import Explanation, Removed, Room, Stat
+
+MAX_LOCATED_BLOCKS = 20_000
+
+
+def stat(call: Invocation) -> int:
+    """Print the details of each REF, one field per line."""
+    def stat_ref(ref: str) -> None:
+        info = call.client.stat(ref)
+        found = _locate(call, ref, info)
+        lines = [
+            ("cid", str(info.cid)), ("type", info.type),
+            ("size", exact_bytes(info.size if info.total_size is None else info.total_size)),
+            ("stored", date(info.created)), ("expires", date(info.expires)),
+            ("changed", date(None if info.mtime is None else info.mtime[0])),
+            ("mode", "-" if info.mode is None else f"{info.mode & 0o7777:04o}"),
+            ("blocks", f"{info.blocks}, {exact_bytes(info.bytes)}"), ("entries", number(info.entries)),
+            ("target", one_line(info.target or "-")), ("sha256", info.sha256 or "-"),
+            ("sse", "-" if info.encryption is None else f"{info.encryption}; the CID gives the ciphertext"),
+            ("pins", ", ".join(name or "(no name)" for name in info.pins) or "none"), *_parity_lines(info, found),
+        ]
+        text = "\n".join(f"{title:<9}{text}" for title, text in lines if text != "-")
+        measured = {} if found is None else {name: jsonable(found)[name] for name in ("survives", "stored_bytes")}
+        call.output.result(jsonable(info) | measured, text + "\n" * (len(call.refs) > 1))
+
+    return for_each_ref(call, stat_ref)
+
+
+def _locate(call: Invocation, ref: str, info: Stat) -> Explanation | None:
+    """Find out where the blocks of content with parity are, unless that would take long."""
+    if info.coding is None or info.blocks > MAX_LOCATED_BLOCKS:
+        return None
+    explained = call.client.explain(info.cid if is_link(ref) else ref)
+    collections.deque(explained, maxlen=0)
+    return explained.end
+
+
+def _parity_lines(info: Stat, found: Explanation | None) -> Iterator[tuple[str, str]]:
+    if info.coding is None:
+        return
+    from p2pfs.client.parity_text import coding_text, survives_text
+    from p2pfs.core.stripes.counts import cost_text
+
+    yield "policy", coding_text(info.coding)
+    if found is None or found.survives is None or found.stored_bytes is None:
+        yield "safety", "p2pfs-cli explain shows where its blocks are"
+    else:
+        yield "space", cost_text(found.bytes, found.stored_bytes)
+        yield "safety", survives_text(found.survives)
+
+
+def df(call: Invocation) -> int:
+    """Print the disk usage of each node, then a summary for the cluster."""
+    space = call.client.room()
+    if call.output.is_json:
+        call.output.result(jsonable(space), "")
+        return 0
+    call.output.table(("NODE", "STATE", "USED", "FREE", "OF REMOVED FILES"), (
+        ({}, (member.name, member.state, size(member.used), size(member.free), size(member.held)))
+        for member in space.members
+    ))
+    if space.disks:
+        print()
+        call.output.table(("NODE", "DISK", "STATE", "USED", "FREE"), (
+            ({}, (disk.node, disk.path, disk.state, *disk_space(disk))) for disk in space.disks
+        ))
+    call.output.result({}, "\n".join(_room_summary(space)))
+    return 0
+
+
+def _room_summary(space: Room) -> Iterator[str]:
+    from p2pfs.client.parity_text import parity_text, stripes_text
+
+    policy = plural(space.copies, "replica")
+    if space.parity is not None and space.parity.survives is not None:
+        policy = f"parity {space.parity.code} (small files get {policy})"
+    yield f"{size(space.used)} used, {size(space.free)} free: enough for {size(space.fits)} more with {policy}"
+    if space.parity is not None:
+        yield f"parity {parity_text(space.parity)}" + ("" if space.parity.survives else "; p2pfs-cli status says why")
+    if stripes := stripes_text(space.stripes):
+        yield f"stored so far: {stripes}"
+    if space.fill_level is not None and space.repair_level is not None:
+        repair = "there is no spare disk, so a lost one is repaired only once it is replaced"
+        if space.repair_level:
+            repair = f"up to {100 * space.repair_level:.0f} %, the other disks can take the blocks of a lost one"
+        yield f"{100 * space.fill_level:.0f} % full; {repair}"
+    if space.temporary:
+        yield f"temporary copies hold {size(space.temporary)} until no running store can rely on them"
+    if space.conversions and space.conversions.pending:
+        yield f"{size(space.conversions.pending_bytes)} of content has replicas or old stripes until it is converted"
+    if space.shortage:
+        yield space.shortage
+    if space.until is not None:
+        yield f"removed files hold {size(space.held)} until {date(space.until)}"
+    if space.is_counting:
+        yield "recently removed files are still being counted; p2pfs-cli gc --dry-run waits for that on one node"
+
+
+def remove(call: Invocation) -> int:
+    """Remove pins, and print which were removed and until when they can be restored."""
+    from p2pfs.client.api.list_and_remove import is_pattern
+
+    dry_run, keep_last = call.options["--dry-run"], call.count("--keep-last") or 0
+    older_than_s = call.duration("--older-than") or 0.0
+    is_all_versions = not (keep_last or older_than_s)
+
+    def remove_ref(ref: str) -> None:
+        removed = call.client.remove(
+            ref, keep_last=keep_last, older_than_s=older_than_s, dry_run=dry_run, patterns=True
+        )
+        call.output.rows(
+            ({name: value for name, value in jsonable(row).items() if value is not None}, f"{row.cid}  {row.name}")
+            for row in removed
+        )
+        call.output.remark(_removal_summary(removed, dry_run, ref if is_all_versions and is_pattern(ref) else None))
+
+    return for_each_ref(call, remove_ref)
+
+
+def _removal_summary(removed: list[Removed], dry_run: bool, pattern: str | None) -> str:
+    """Summarize a removal. `pattern` restores all the names at once, or is None if no pattern does."""
+    if not removed:
+        return "nothing to remove"
+    names = {row.name for row in removed}
+    ref = (removed[0].name or str(removed[0].cid)) if len(names) == 1 else pattern or "NAME"
+    subject = plural(len(removed), "version") + (f" of {plural(len(names), 'name')}" if len(names) > 1 else "")
+    until = removed[0].until
+    if dry_run or until is None:
+        return f"{subject} would be removed" if dry_run else f"{subject} removed"
+    pronoun = "it" if len(removed) == 1 else "them"
+    order = ", the newest of each name" if pattern and len(names) > 1 else ", the newest first"
+    order = "" if len(removed) == len(names) else order
+    command = f"p2pfs-cli restore {shlex.quote(ref)}"
+    return f"{subject} removed; until {date(until)} this brings {pronoun} back{order}: {command}"
+
+
+def restore(call: Invocation) -> int:
+    """Restore removed pins and print them. A dry run only prints them."""
+    dry_run = call.options["--dry-run"]
+
+    def restore_ref(ref: str) -> None:
+        restored = call.client.restore(ref, dry_run=dry_run, patterns=True)
+        call.output.rows((jsonable(row), f"{row.cid}  {row.name}") for row in restored)
+        if not any(row.was_removed for row in restored):
+            call.output.finding(f"{without_key(ref)}: nothing to restore: it is stored, and has no removed version")
+        elif dry_run:
+            call.output.remark(f"{plural(len(restored), 'version')} would be restored")
+
+    return for_each_ref(call, restore_ref)
+
+
+def for_each_ref(call: Invocation, action: Callable[[str], None]) -> int:
+    """Call `action` for every REF, continuing after errors, and return the highest exit code."""
+    if len(call.refs) == 1:
+        action(call.ref)
+        return 0
+    exit_code = 0
+    for ref in call.refs:
+        try:
+            with call.deadline():
+                action(ref)
+        except errors.P2pfsError as error:
+            shown = without_key(ref)
+            call.output.error(error if mentions(error, shown) else type(error)(f"{shown}: {error}"))
+            exit_code = max(exit_code, error.exit_code)
+    return exit_code

@@ -1,0 +1,233 @@
+"""Implements the upload commands `store` and `import`, and `id`, which only computes a CID."""
+
+from __future__ import annotations
+
+import contextlib
+import io
+import os
+import sys
+import warnings
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Any
+
+from p2pfs import errors
+from p2pfs.cli.commands.store_folder import is_store_into_bucket, store_folder
+from p2pfs.cli.invocation import Invocation, jsonable, number, plural, size
+from p2pfs.cli.output import mentions, one_line, print_stderr
+from p2pfs.terminal import printable
+
+if TYPE_CHECKING:
+    from p2pfs.client.answers import Imported
+    from p2pfs.client.bucket_answers import StoredObjects
+    from p2pfs.client.upload.receipts import Stored
+    from p2pfs.core.file_selection import FileSelection, SkippedEntry
+
+STDIN = "-"
+SKIPPED_EXIT = 10
+MAX_LISTED = 20
+"""Maximum number of skipped entries in text output."""
+
+
+def store(call: Invocation) -> int:
+    """Store each PATH separately, continuing with the others if one fails."""
+    name, paths = call.options["--name"], call.options["PATH"]
+    if name is not None and len(paths) > 1:
+        raise errors.UsageError("--name cannot be used with several PATHs")
+    replicas = call.count("--replicas")
+    preserve = True if call.options["--preserve"] else False if call.options["--no-preserve"] else None
+    warn_name_clashes(call, paths)
+    is_complete, lost = True, set[str]()
+
+    def store_path(path: str) -> None:
+        nonlocal is_complete
+        if is_store_into_bucket(call, path):
+            objects = store_folder(call, path, **exclude_options(call))
+            report_excluded(call, path, objects)
+            is_complete &= report_skipped(call, path, objects.left_out)
+            return
+        with (
+            call.output.progress(path) as progress, open_source(path) as source, resumable(call, path),
+            warnings.catch_warnings(action="ignore", category=UserWarning),  # `report_excluded` prints them
+        ):
+            stored = call.client.store(
+                source, name=name, replicas=replicas, chunker=call.options["--chunker"], hash=call.options["--hash"],
+                dry_run=call.options["--dry-run"], encrypt=call.encrypt, progress=progress,
+                strict=bool(call.options["--strict"]), preserve=preserve, keep=call.count("--keep"),
+                expires_s=call.duration("--expires"), sha256=not call.options["--no-sha256"],
+                parity=call.options["--parity"], **exclude_options(call),
+            )
+        call.output.result({**jsonable(stored), "path": path}, f"{stored.link or stored.cid}  {path}")
+        new = f"{stored.new_blocks} of them new ({size(stored.new_bytes)})"
+        call.output.remark(f"{path}: {stored.blocks} blocks, {new}; {_placement(stored)}")
+        _report_fallback(call, path, stored)
+        report_excluded(call, path, stored)
+        is_complete &= report_skipped(call, path, stored.left_out)
+        lost.update(stored.lost)
+
+    code = for_each_path(call, paths, store_path)
+    if lost:
+        kinds = " or ".join(sorted(lost))
+        hint = "this is preserved only inside a directory" if preserve else "--preserve keeps it"
+        call.output.remark(f"some files are {kinds}, which they will not be when you get them back; {hint}")
+    return code or (0 if is_complete else SKIPPED_EXIT)
+
+
+def _report_fallback(call: Invocation, path: str, result: Stored | Imported) -> None:
+    if result.coding is not None and result.coding.endswith(",pending"):
+        call.output.finding(
+            f"{path}: parity {result.coding.partition(',')[0]} is not possible now, so "
+            f"{'part of it' if result.survives else 'it'} got replicas and is converted later"
+        )
+
+
+def _placement(stored: Stored) -> str:
+    nodes = ", ".join(stored.nodes)
+    if not nodes:
+        return "nothing was stored"
+    if stored.coding is not None and stored.survives is not None:
+        from p2pfs.client.parity_text import survives_text
+
+        return f"parity {stored.coding.partition(',')[0]} on {nodes}; {survives_text(stored.survives)}"
+    remark = "; too small for a stripe" if stored.coding and not stored.coding.endswith(",pending") else ""
+    if stored.disk_replicas:
+        return f"up to {stored.disk_replicas} replicas on separate disks of {nodes}{remark}"
+    return f"{stored.replicas} replicas on {nodes}{remark}"
+
+
+@contextlib.contextmanager
+def resumable(call: Invocation, path: str) -> Iterator[None]:
+    """On Ctrl-C, note that the store can be resumed. Encrypted ones cannot, because each gets a new key."""
+    try:
+        yield
+    except KeyboardInterrupt as error:
+        if path != STDIN and not call.encrypt:
+            error.add_note(f"{path}: run the same command again to resume")
+        raise
+
+
+def warn_name_clashes(call: Invocation, paths: list[str]) -> None:
+    """Warn if several PATHs get the same name and so become versions of each other. Raises UsageError with --keep."""
+    from p2pfs.local_tree import base_name
+
+    by_name: dict[str, dict[str, str]] = {}
+    for path in paths if len(paths) > 1 and not call.encrypt else ():
+        with contextlib.suppress(errors.NotFound, OSError):  # the store itself reports these
+            by_name.setdefault(os.fsdecode(base_name(os.fsencode(path))), {})[os.path.realpath(path)] = path
+    for name, same_name in by_name.items():
+        if len(same_name) > 1:
+            clash = f"{' and '.join(same_name.values())} get the same name, {name}"
+            if call.options["--keep"] is not None:
+                raise errors.UsageError(f"{clash}, and --keep would remove one for the other; store each with a --name")
+            call.output.finding(f"{clash}: it refers to the last of them; to keep them apart, store each with a --name")
+
+
+def report_excluded(call: Invocation, path: str, result: Stored | StoredObjects | FileSelection) -> None:
+    """Count what was excluded, list it after a dry run, and name the patterns that matched nothing."""
+    if not call.output.is_json and not call.options["--quiet"]:
+        for excluded in result.excluded_paths or ():
+            print_stderr(f"excluded  {one_line(printable(excluded))}")
+    if result.excluded:
+        entries = "file or directory" if result.excluded == 1 else "files or directories"
+        call.output.remark(f"{path}: excluded {result.excluded} {entries}")
+    unmatched = sorted(result.unmatched, key=lambda it: not it.is_mistake)
+    for pattern in unmatched[:MAX_LISTED]:
+        (call.output.finding if pattern.is_mistake else call.output.remark)(f"{path}: {pattern.reason}")
+    if more := sum(pattern.is_mistake for pattern in unmatched[MAX_LISTED:]):
+        call.output.finding(f"{path}: {more} more like this; --json lists all")
+
+
+def report_skipped(call: Invocation, path: str, skipped: list[SkippedEntry]) -> bool:
+    """Report skipped and changed entries. Returns True if there are none other than special files."""
+    notable = [entry for entry in skipped if entry.kind != "special"]
+    for entry in notable[:MAX_LISTED]:
+        call.output.finding(entry.reason)
+    if len(notable) > MAX_LISTED:
+        call.output.finding(f"{path}: {plural(len(notable) - MAX_LISTED, 'more like this')}; --json lists all")
+    if special := len(skipped) - len(notable):
+        call.output.remark(f"{path}: left out {plural(special, 'socket, FIFO or device')}")
+    if notable:
+        changed = sum(entry.kind == "changed" for entry in notable)
+        suffix = f", and {changed} that changed meanwhile" if changed else ""
+        call.output.finding(f"{path}: done, with {len(notable) - changed} left out{suffix}")
+    return not notable
+
+
+@contextlib.contextmanager
+def open_source(path: str) -> Iterator[str | io.FileIO]:
+    """Yield the path unchanged, or for `-` standard input, unbuffered so that nothing is read ahead."""
+    if path != STDIN:
+        yield path
+        return
+    if sys.stdin is None:
+        raise errors.UsageError("standard input is closed, and - reads it; give it a file or a pipe")
+    from p2pfs.client.part_files import local_errors
+
+    with io.FileIO(sys.stdin.fileno(), closefd=False) as stdin, local_errors("standard input"):
+        yield stdin
+
+
+def exclude_options(call: Invocation) -> dict[str, Any]:
+    """Return the exclusion options as keyword arguments for `Client.store` and `exclude.choose`."""
+    return {
+        "exclude": call.options["--exclude"] or (), "exclude_from": call.options["--exclude-from"] or (),
+        "one_file_system": bool(call.options["--one-file-system"]),
+    }
+
+
+def for_each_path(call: Invocation, paths: list[str], action: Callable[[str], None]) -> int:
+    """Call `one` for every path, continuing after errors, and return the highest exit code."""
+    exit_code = 0
+    for path in paths:
+        try:
+            with call.deadline():
+                action(path)
+        except errors.P2pfsError as error:
+            is_named = len(paths) == 1 or mentions(error, path)
+            call.output.error(error if is_named else type(error)(f"{path}: {error}"))
+            exit_code = max(exit_code, error.exit_code)
+    return exit_code
+
+
+def import_car(call: Invocation) -> int:
+    """Import a CAR file and print its roots."""
+    path = call.options["FILE"]
+    with call.output.progress(path) as progress, open_source(path) as source:
+        imported = call.client.import_car(
+            source, name=call.options["--name"], replicas=call.count("--replicas"), parity=call.options["--parity"],
+            progress=progress,
+        )
+    if call.output.is_json:
+        call.output.result(jsonable(imported), "")
+    else:
+        call.output.rows((jsonable(root), f"{root.cid}  {number(root.size)}  {root.name}") for root in imported.roots)
+    for root in imported.roots:
+        if not root.pinned:
+            call.output.remark(f"{root.cid}: not pinned, the CAR holds only part of it")
+    _report_fallback(call, path, imported)
+    return 0
+
+
+def id_(call: Invocation) -> int:
+    """Compute and print CIDs locally, without a node."""
+    from p2pfs.client.upload.exclude import build_selection
+    from p2pfs.compute_cid import identify
+    from p2pfs.core.ipld.import_profile import profile
+
+    chosen = {key: call.options[f"--{key}"] for key in ("chunker", "hash") if call.options[f"--{key}"] is not None}
+    dag_profile = profile(**chosen)
+
+    is_complete = True
+
+    def identify_path(path: str) -> None:
+        nonlocal is_complete
+        with open_source(path) as source:
+            selection = build_selection(source, strict=False, **exclude_options(call))
+            result = identify(source, dag_profile, selection=selection)
+        call.output.result({
+            "cid": str(result.cid), "size": result.size, "path": path, "excluded": selection.excluded,
+            "unmatched": jsonable(selection.unmatched),
+        }, f"{result.cid}  {path}")
+        report_excluded(call, path, selection)
+        is_complete &= report_skipped(call, path, selection.skipped)
+
+    return for_each_path(call, call.options["PATH"], identify_path) or (0 if is_complete else SKIPPED_EXIT)

@@ -1,0 +1,1 @@
+"""The rules for buckets and objects, which the gateway and the node share."""

@@ -1,0 +1,106 @@
+"""Statistics for the dashboard: each shard's replication state, and client traffic over the last hour.
+
+Both are small, are validated when they come from another member, and can be aggregated over the cluster.
+"""
+
+from __future__ import annotations
+
+import itertools
+import re
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from p2pfs import errors
+from p2pfs.core.audit_counts import AuditCounts
+from p2pfs.core.placement import SHARDS
+from p2pfs.core.protocol import wire
+from p2pfs.core.stripes.counts import StripeCounts
+
+UNKNOWN, EMPTY, HEALTHY, DEGRADED, SINGLE, UNAVAILABLE, LOST = "0123456"
+"""Shard states, from best to worst. A shard has the state of its worst block, or UNKNOWN if no responding node counts
+it.
+"""
+_SHARDS = re.compile(rb"[0-6]{%d}" % SHARDS)
+
+STEP_S = 10
+STEPS = 360
+MAX_EXACT_INTEGER = 1 << 53
+"""The limit of exact integers in JavaScript."""
+
+
+def shard_state(counts: AuditCounts) -> str:
+    """Return a shard's state from the audit counts of its blocks."""
+    if counts.lost_blocks:
+        return LOST
+    if counts.silent_blocks:
+        return UNAVAILABLE
+    if counts.single_blocks:
+        return SINGLE
+    if counts.below_blocks:
+        return DEGRADED
+    return HEALTHY if counts.live_blocks else EMPTY
+
+
+def stripe_shard_state(counts: StripeCounts) -> str:
+    """Return a shard's state from the audit counts of its stripes."""
+    by_state = {
+        LOST: counts.lost, UNAVAILABLE: counts.unreachable, SINGLE: counts.at_risk, DEGRADED: counts.degraded,
+        HEALTHY: counts.stripes,
+    }
+    return max((state for state, count in by_state.items() if count), default=UNKNOWN)
+
+
+def parse_shards(body: bytes) -> str:
+    """Validate a SHARDS response. Raises ProtocolError."""
+    if not _SHARDS.fullmatch(body):
+        raise errors.ProtocolError(f"a SHARDS response must be {SHARDS} digits from 0 to 6")
+    return body.decode("ascii")
+
+
+def merge_shard_maps(maps: Iterable[str]) -> str:
+    """Merge shard maps by worst state. Two members may count the same shard while their membership views differ."""
+    return "".join(map(max, zip(UNKNOWN * SHARDS, *maps, strict=True)))
+
+
+class TrafficSample(NamedTuple):
+    """Client traffic during one time step."""
+
+    stored_bytes: int = 0
+    read_bytes: int = 0
+    requests: int = 0
+    """Completed requests that store or read content."""
+    reads: int = 0
+    """Blocks read for those requests."""
+    read_ms: int = 0
+    """Total time spent waiting for those blocks."""
+
+
+def parse_traffic(body: bytes) -> list[TrafficSample]:
+    """Validate and decode a TRAFFIC response. Raises ProtocolError."""
+    rows = wire.parse_json(body, dict).get("steps")
+    if not isinstance(rows, list) or len(rows) > STEPS:
+        raise errors.ProtocolError(f"a TRAFFIC response may have at most {STEPS} steps")
+    return [_parse_sample(row) for row in rows]
+
+
+def _parse_sample(row: object) -> TrafficSample:
+    if not isinstance(row, list) or len(row) != len(TrafficSample._fields) \
+            or not all(type(value) is int and 0 <= value < MAX_EXACT_INTEGER for value in row):
+        raise errors.ProtocolError(
+            f"each sample in a TRAFFIC response must have the counts {', '.join(TrafficSample._fields)}"
+        )
+    return TrafficSample(*row)
+
+
+def traffic_to_wire(steps: Iterable[TrafficSample]) -> bytes:
+    """Encode a TRAFFIC response."""
+    return wire.dump_json({"step_s": STEP_S, "steps": [list(step) for step in steps]})
+
+
+def sum_traffic(all_series: Iterable[list[TrafficSample]]) -> list[TrafficSample]:
+    """Sum the traffic series of several nodes, aligned at their last step."""
+    sums = [
+        TrafficSample(*(min(MAX_EXACT_INTEGER - 1, sum(values)) for values in zip(*steps, strict=True)))
+        for steps in itertools.zip_longest(*(reversed(series) for series in all_series), fillvalue=TrafficSample())
+    ]
+    return sums[::-1]

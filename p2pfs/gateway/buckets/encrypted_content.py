@@ -1,0 +1,61 @@
+"""Encrypts the content of objects for all kinds of server-side encryption, and describes it for decryption.
+
+Nodes store the same as for `p2pfs-cli store --encrypt`: each part of an object is an encrypted stream
+(docs/ENCRYPTION.md). Only a few segments are in memory at a time, and large ones are processed in native threads.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Generator
+
+from p2pfs.core.checksums import Hash
+from p2pfs.crypt import segments
+from p2pfs.crypt.encrypted_content import EncryptedContent
+from p2pfs.crypt.segments import PREFIX_BYTES, SALT_BYTES, Cipher, Segment
+from p2pfs.gateway.buckets.rows import Object
+from p2pfs.gateway.common.node_client import ChunkSource
+from p2pfs.gateway.http.threads import compute
+
+CHUNKER = "fixed-1MiB"
+"""Makes each segment a leaf."""
+
+
+class Encryptor:
+    """Encrypts content of unknown length as one stream."""
+
+    def __init__(self, key: bytes, hasher: Hash | None = None) -> None:
+        """`hasher` is fed the ciphertext."""
+        self.length = 0
+        """The number of plaintext bytes so far."""
+        self._hasher = hasher
+        self._cipher = Cipher(key, segments.new_header(os.urandom(SALT_BYTES + PREFIX_BYTES)))
+        self._index = 0
+
+    def chunks(self, plain: ChunkSource, keepalive: Callable[[], None]) -> Generator[bytes, None, None]:
+        """Yield encrypted segments. A full segment is held back until more data shows that it is not the last."""
+        buffer = bytearray()
+        for chunk in plain(keepalive):
+            buffer += chunk
+            while len(buffer) > (capacity := segments.capacity(self._index)):
+                yield self.encrypt(bytes(memoryview(buffer)[:capacity]), is_last=False)
+                del buffer[:capacity]
+        yield self.encrypt(bytes(buffer), is_last=True)
+
+    def encrypt(self, plain: bytes, is_last: bool) -> bytes:
+        """Encrypt the next segment."""
+        segment = Segment(self._index, self.length, len(plain), is_last)
+        self.length += len(plain)
+        self._index += 1
+        return compute(len(plain), self._encrypt, segment, plain)
+
+    def _encrypt(self, segment: Segment, plain: bytes) -> bytes:
+        ciphertext = bytes(self._cipher.encrypt(segment, plain, memoryview(bytearray(segment.cipher_length))))
+        if self._hasher is not None:
+            self._hasher.update(ciphertext)
+        return ciphertext
+
+
+def content_of(obj: Object, key: bytes) -> EncryptedContent:
+    """Return what `NodeClient.read_plain` needs to decrypt an object. Raises Corrupt."""
+    return EncryptedContent.of_row(vars(obj), key)

@@ -1,0 +1,219 @@
+"""Chooses the key for an object's server-side encryption, and stores content with it.
+
+With SSE-C the client sends the key (`sse_c`). With SSE-S3 and SSE-KMS each object has a random key, which its row
+holds wrapped by a master key of the cluster (`core/buckets/seals.py`). The two differ only in who names the master key.
+"""
+
+from __future__ import annotations
+
+import base64
+import contextlib
+import hashlib
+import json
+import os
+from collections.abc import Iterator, Mapping
+from functools import partial
+from typing import Any, NamedTuple
+
+from p2pfs import errors
+from p2pfs.core.buckets import seals
+from p2pfs.core.buckets.seals import SSE_KMS, SSE_S3
+from p2pfs.core.master_keys.wrapping import DEFAULT_KEY, key_name
+from p2pfs.crypt.segments import KEY_BYTES
+from p2pfs.gateway.buckets import sse_c
+from p2pfs.gateway.buckets.encrypted_content import CHUNKER, Encryptor
+from p2pfs.gateway.buckets.error_codes import S3Error
+from p2pfs.gateway.buckets.rows import BucketInfo, Object
+from p2pfs.gateway.buckets.sse_c import CustomerKey
+from p2pfs.gateway.common.node_client import ChunkSource, NodeClient
+
+ALGORITHM = "x-amz-server-side-encryption"
+KEY_ID, CONTEXT, BUCKET_KEY = (f"{ALGORITHM}-{name}" for name in ("aws-kms-key-id", "context", "bucket-key-enabled"))
+HEADERS = (ALGORITHM, KEY_ID, CONTEXT, BUCKET_KEY)
+MAX_CONTEXT_BYTES = 2048
+MAX_KEY_ID_BYTES = 256
+_OTHER_ALGORITHMS = ("aws:kms:dsse", "aws:fsx", "aws:backup")
+Settings = dict[str, Any]
+"""The fields of a managed seal that the client or the bucket chooses: `sse`, `kms`, `kms_id`, `context`, `bucket_key`.
+"""
+
+
+class ManagedKey(NamedTuple):
+    """The key of one object with SSE-S3 or SSE-KMS."""
+
+    key: bytes
+    settings: Settings
+    is_part: bool = False
+    """Whether it encrypts a part, whose key is stored in the row of the upload."""
+
+    def new_seal(self, node: NodeClient) -> dict[str, Any]:
+        """Return the seal without the size. Call it just before the commit, as the master key may be rotated."""
+        if self.is_part:
+            return {"sse": self.settings["sse"]}
+        with _master_key_errors():
+            return {**self.settings, **node.master_keys.wrap(self.key, self.settings.get("kms", DEFAULT_KEY))}
+
+
+Key = CustomerKey | ManagedKey
+
+
+# --- choosing a key ----------------------------------------------------------------------------------
+
+def new_key(node: NodeClient, bucket: BucketInfo, headers: Mapping[str, str]) -> Key | None:
+    """Return the key for a new object as the headers or else the bucket demand, or None. Raises S3Error."""
+    settings = requested_settings(headers, bucket.encryption)
+    if (customer := sse_c.read_key(headers)) is not None:
+        if bucket.encryption.get("blocks_sse_c"):
+            raise S3Error("AccessDenied", "The bucket's encryption configuration blocks SSE-C")
+        return customer
+    if not settings:
+        return None
+    check_master_key(node, settings.get("kms", DEFAULT_KEY))
+    return ManagedKey(os.urandom(KEY_BYTES), settings)
+
+
+def stored_key(node: NodeClient, obj: Object, customer: CustomerKey | None) -> Key | None:
+    """Return the key of an existing object or upload, given the request's SSE-C key. Raises S3Error."""
+    sse_c.check_key(obj.seal, customer)
+    if not seals.is_managed(obj.seal):
+        return customer
+    return ManagedKey(node.master_keys.unwrap(obj.seal), {"sse": obj.seal["sse"]}, is_part=True)
+
+
+def differs(key: Key | None, seal: Mapping[str, Any]) -> bool:
+    """Return whether a new key asks for other encryption than `seal` has. No key does not ask to decrypt."""
+    if isinstance(key, ManagedKey):
+        return any(key.settings.get(field) != seal.get(field) for field in ("sse", "kms", "bucket_key"))
+    return key is not None
+
+
+def check_master_key(node: NodeClient, name: str) -> None:
+    """Raise S3Error unless new objects can be encrypted with this master key."""
+    with _master_key_errors():
+        node.master_keys.check(name)
+
+
+@contextlib.contextmanager
+def _master_key_errors() -> Iterator[None]:
+    try:
+        yield
+    except errors.NotFound as error:
+        raise S3Error("KMS.NotFoundException", str(error)) from None
+    except errors.Refused as error:
+        if type(error) is not errors.Refused:
+            raise
+        raise S3Error("NotImplemented", str(error)) from None
+
+
+# --- request and response headers --------------------------------------------------------------------
+
+def requested_settings(headers: Mapping[str, str], default: Mapping[str, Any]) -> Settings:
+    """Return the managed encryption that the headers or else a bucket's default ask for. Raises S3Error."""
+    if headers.keys().isdisjoint(HEADERS) and "sse" not in default:
+        return {}
+    if ALGORITHM in headers:
+        algorithm, key_id = check_algorithm(headers[ALGORITHM], ALGORITHM), headers.get(KEY_ID, "")
+        if any(name.startswith(sse_c.HEADER_PREFIX) for name in headers):
+            raise _invalid(ALGORITHM, "cannot be combined with a key of the client (SSE-C)")
+    else:
+        algorithm, key_id = default.get("sse", ""), default.get("key_id", default.get("key", ""))
+    for name in (KEY_ID, CONTEXT):
+        if name in headers and headers.get(ALGORITHM) != SSE_KMS:
+            raise _invalid(name, f"needs {ALGORITHM}: {SSE_KMS}")
+    bucket_key = headers.get(BUCKET_KEY, str(default.get("bucket_key", False))).lower()
+    if bucket_key not in ("true", "false"):
+        raise _invalid(BUCKET_KEY, "must be true or false")
+    if algorithm != SSE_KMS:  # as at Amazon, a bucket key concerns only SSE-KMS
+        return {"sse": algorithm} if algorithm else {}
+    name = parse_key_id(key_id, KEY_ID)
+    settings = {
+        "sse": algorithm, "kms": name, "kms_id": key_id != name and key_id,
+        "context": CONTEXT in headers and _check_context(headers[CONTEXT]), "bucket_key": bucket_key == "true",
+    }
+    return {field: value for field, value in settings.items() if value}
+
+
+def check_algorithm(text: str, argument: str) -> str:
+    """Return the name of a supported kind of managed encryption. Raises S3Error."""
+    if text in _OTHER_ALGORITHMS:
+        raise S3Error("NotImplemented", f"{text} is not implemented; use {SSE_S3} or {SSE_KMS}")
+    if text not in (SSE_S3, SSE_KMS):
+        raise _invalid(argument, f"must be {SSE_S3} or {SSE_KMS}")
+    return text
+
+
+def parse_key_id(text: str, argument: str) -> str:
+    """Return the name of the master key with this ID or ARN; an empty one is the default key. Raises S3Error."""
+    if len(text) > MAX_KEY_ID_BYTES or not (text.isascii() and text.isprintable()):
+        raise _invalid(argument, f"must have at most {MAX_KEY_ID_BYTES} printable ASCII characters")
+    try:
+        return key_name(text) if text else DEFAULT_KEY
+    except errors.UsageError as error:
+        raise _invalid(argument, f"names no master key: {error}") from None
+
+
+def _check_context(text: str) -> str:
+    with contextlib.suppress(ValueError, RecursionError):
+        pairs = json.loads(base64.b64decode(text, validate=True)) if len(text) <= MAX_CONTEXT_BYTES else None
+        if isinstance(pairs, dict) and all(isinstance(value, str) for value in pairs.values()):
+            return text
+    raise _invalid(CONTEXT, f"must be a JSON object of strings, in at most {MAX_CONTEXT_BYTES} bytes of base64")
+
+
+def _invalid(name: str, reason: str) -> S3Error:
+    return S3Error("InvalidArgument", f"{name} {reason}", ArgumentName=name)
+
+
+def reject_on_read(headers: Mapping[str, str]) -> None:
+    """Raise S3Error InvalidArgument if a read has a header of managed encryption."""
+    for name in HEADERS:
+        if name in headers:
+            raise _invalid(name, "is only valid on writes")
+
+
+def check_repeated(headers: Mapping[str, str], upload: Object) -> None:
+    """Raise S3Error if a later request of a multipart upload asks for other encryption than the upload has."""
+    if headers.keys().isdisjoint(HEADERS):
+        return
+    settings, seal = requested_settings(headers, {}), upload.seal
+    for name, field in zip(HEADERS, ("sse", "kms", "context", "bucket_key"), strict=True):
+        if name in headers and settings.get(field) != seal.get(field):
+            raise S3Error("InvalidRequest", f"{name} differs from what the upload was created with")
+
+
+def response_headers(seal: Mapping[str, Any], key: Key | None = None, has_context: bool = False) -> dict[str, str]:
+    """Return the headers that report an object's encryption. `key` matters only for SSE-C."""
+    if not seals.is_managed(seal):
+        return key.headers() if isinstance(key, CustomerKey) else {}
+    headers = {
+        ALGORITHM: seal["sse"], KEY_ID: seal.get("kms_id") or seal.get("kms"),
+        CONTEXT: has_context and seal.get("context"), BUCKET_KEY: seal.get("bucket_key") and "true",
+    }
+    return {name: value for name, value in headers.items() if value}
+
+
+# --- storing -----------------------------------------------------------------------------------------
+
+def store(node: NodeClient, bucket: str, chunks: ChunkSource, template: Object, key: Key | None) -> Object:
+    """Store content, encrypted if there is a key. Return `template` with the content's fields filled in.
+
+    The ETag and checksums are set only for SSE-C, where they must not be those of the plaintext.
+    """
+    if key is None:
+        return template.replace(**node.store_object(chunks, bucket)._asdict(), seal={})
+    md5 = hashlib.md5(usedforsecurity=False)
+    encryptor = Encryptor(key.key, md5 if isinstance(key, CustomerKey) else None)
+    stored = template.replace(**node.store_object(partial(encryptor.chunks, chunks), bucket, chunker=CHUNKER)._asdict())
+    if isinstance(key, CustomerKey):
+        stored = stored.replace(etag=md5.hexdigest(), sums={})
+    return sealed(node, stored, key, encryptor.length)
+
+
+def sealed(node: NodeClient, obj: Object, key: Key, length: int) -> Object:
+    """Return the object with the seal for `length` bytes of plaintext under this key."""
+    return obj.replace(seal={**new_seal(node, key), "size": length})
+
+
+def new_seal(node: NodeClient, key: Key | None) -> dict[str, Any]:
+    """Return the seal for a key, without a size."""
+    return {} if key is None else key.new_verifier() if isinstance(key, CustomerKey) else key.new_seal(node)

@@ -1,0 +1,174 @@
+"""The values of condition keys for a request.
+
+A key has a value only for the actions that use it. Otherwise a caller could satisfy a condition with an input that has
+no effect, such as `?prefix=public/` on GetObject.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping
+from typing import Any, NamedTuple
+from urllib.parse import parse_qsl, unquote
+
+from werkzeug.wrappers import Request
+
+from p2pfs.core.meta.ledger import RowKey
+from p2pfs.gateway.buckets import rows, sse
+from p2pfs.gateway.buckets.error_codes import S3Error
+from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.gateway.http.proxies import source_addresses
+from p2pfs.gateway.s3 import object_lock_xml
+from p2pfs.gateway.s3.auth import acls, policies
+from p2pfs.gateway.s3.auth.policy_actions import LISTINGS
+from p2pfs.gateway.s3.auth.policy_conditions import ACCOUNT_ARN, MASTER_KEY, MASTER_KEY_ARN, TAG_KEYS, Context
+from p2pfs.gateway.s3.request import S3Request
+from p2pfs.gateway.s3.xml_documents import read_tagging
+
+DAY_MS = 86_400_000
+SOURCE = "x-amz-copy-source"
+HEADER_KEYS = {"aws:referer": "referer", "aws:useragent": "user-agent"}
+_UNIVERSAL_HEADERS = ("x-amz-content-sha256", "x-amz-server-side-encryption-customer-algorithm")
+
+
+def decide_for(
+    request: Request, policy: str, caller: str, action: str, resource: str, context: Context,
+    explicit_only: bool = False
+) -> bool | None:
+    """Call `policies.decide` for each address that the request may come from, and return the strictest result."""
+    def decide_from(address: str) -> bool | None:
+        return policies.decide(policy, caller, action, resource,
+                               lambda name: address or None if name == "aws:sourceip" else context(name), explicit_only)
+
+    results = set(map(decide_from, source_addresses(request.environ)))
+    return False if False in results else None if None in results else True
+
+
+def global_value(name: str, request: Request, caller: str, node: NodeClient) -> str | None:
+    """Return the value of an `aws:` key other than SourceIp. `caller` is the access key, or empty if anonymous."""
+    if name in ("aws:currenttime", "aws:epochtime"):
+        now_ms = node.stamp_ms()
+        return object_lock_xml.format_date(now_ms) if name == "aws:currenttime" else str(now_ms // 1000)
+    return {
+        "aws:securetransport": str(request.is_secure).lower(),
+        "aws:username": caller or None, "aws:userid": caller or "anonymous",
+        "aws:principaltype": "User" if caller else "Anonymous",
+        "aws:principalarn": f"{ACCOUNT_ARN}user/{caller}" if caller else None,
+    }.get(name)
+
+
+class AccessCheck(NamedTuple):
+    """One permission that a request needs."""
+
+    request: S3Request
+    action: str
+    bucket: str
+    key: str = ""
+    version_id: str = ""
+    tags: Mapping[str, str] | None = None
+    """The tags that the object will get, if the request itself does not carry them."""
+    prefix: str | None = None
+    """The prefix of a ListBucket check on behalf of a request that is not a listing."""
+
+    @property
+    def resource(self) -> str:
+        """The resource's ARN without the `arn:aws:s3:::` prefix."""
+        return f"{self.bucket}/{self.key}" if self.key else self.bucket
+
+    def value(self, name: str) -> str | list[str] | None:
+        """Look up a condition key, as a `policy_conditions.Context`. Raises S3Error for a malformed input."""
+        request, detail = self.request, name.partition(":")[2]
+        if name in HEADER_KEYS:
+            return request.headers.get(HEADER_KEYS[name])
+        if name.startswith("aws:"):
+            return global_value(name, request.wsgi, request.access_key, request.node)
+        if detail == "versionid":
+            return self.version_id or None
+        if detail.startswith("existingobjecttag/"):
+            return self._existing_tags().get(detail.partition("/")[2])
+        if detail in ("prefix", "delimiter", "max-keys"):
+            query = request.query if self.prefix is None else {"prefix": self.prefix}
+            return query.get(detail) if self.action in LISTINGS else None
+        if detail in _UNIVERSAL_HEADERS:
+            return request.headers.get(detail)
+        if not self.action.startswith(("Put", "Create", "Bypass")):
+            return None
+        if detail == sse.ALGORITHM:
+            return self._upload_seal().get("sse") or request.headers.get(detail)
+        if name == MASTER_KEY:
+            key_id = self._upload_seal().get("kms") or request.headers.get(detail)
+            return None if key_id is None else MASTER_KEY_ARN + sse.parse_key_id(key_id, detail)
+        if name == TAG_KEYS:
+            return list(self._new_tags())
+        if detail.startswith("requestobjecttag/"):
+            return self._new_tags().get(detail.partition("/")[2])
+        return self._lock_value(detail) if detail.startswith("object-lock-") else self._header(detail)
+
+    def _existing_tags(self) -> Mapping[str, str]:
+        try:
+            return self.request.backend.object(self.bucket, self.key, self.version_id).tags
+        except S3Error as error:
+            if not error.code.startswith("NoSuch"):
+                raise
+            return {}
+
+    def _upload_seal(self) -> Mapping[str, Any]:
+        """Return the seal of the request's multipart upload, if any: only its first request names the encryption."""
+        if "uploadId" not in self.request.query:
+            return {}
+        text, backend = self.request.query["uploadId"], self.request.backend
+        _, (upload, latest) = backend.read_rows(
+            self.bucket, RowKey(rows.UPLOAD, self.bucket, self.key, rows.upload_number(text)),
+            RowKey(rows.OBJECT, self.bucket, self.key),
+        )
+        if upload is None and latest is not None and rows.upload_id(latest.upload) == text:
+            upload = latest  # a retry of CompleteMultipartUpload
+        return {} if upload is None else upload.seal
+
+    def _is_put_to(self, subresource: str) -> bool:
+        return self.request.method == "PUT" and subresource in self.request.query
+
+    def _new_tags(self) -> Mapping[str, str]:
+        if self.tags is not None:
+            return self.tags
+        if self.key and self._is_put_to("tagging"):
+            return read_tagging(self.request.document())
+        return upload_tags(self.request.headers)
+
+    def _lock_value(self, name: str) -> str | None:
+        request, now_ms = self.request, self.request.node.stamp_ms()
+        lock: Mapping[str, Any]
+        if name == "object-lock-legal-hold":
+            if self._is_put_to("legal-hold"):
+                return "ON" if object_lock_xml.read_hold(request.document()) else "OFF"
+            return request.headers.get(object_lock_xml.HOLD)
+        if self._is_put_to("retention"):
+            lock = object_lock_xml.read_retention(request.document(), now_ms)
+        else:
+            lock = object_lock_xml.from_headers(request.headers, now_ms)
+        if "mode" not in lock:
+            return None
+        return {
+            "object-lock-mode": str(lock["mode"]),
+            "object-lock-retain-until-date": object_lock_xml.format_date(lock["until"]),
+            "object-lock-remaining-retention-days": str(math.ceil((lock["until"] - now_ms) / DAY_MS)),
+        }[name]
+
+    def _header(self, name: str) -> str | None:
+        """Return a header's value in canonical form, so that another spelling cannot evade a Deny."""
+        headers = self.request.headers
+        if name == "x-amz-acl":
+            body = self.request.document() if self._is_put_to("acl") else b""
+            return acls.from_request(headers, body) or headers.get(name)
+        if name == SOURCE and name in headers:
+            return unquote(headers[name].partition("?")[0].encode("latin-1", "replace")).removeprefix("/")
+        if name == "x-amz-storage-class" and name in headers:
+            return headers[name].upper()
+        return headers.get(name)
+
+
+def upload_tags(headers: Mapping[str, str]) -> dict[str, str]:
+    """Return the tags that the headers set on a new object. A copy uses them only with the REPLACE directive."""
+    if SOURCE in headers and headers.get("x-amz-tagging-directive") != "REPLACE":
+        return {}
+    return dict(parse_qsl(headers.get("x-amz-tagging", ""), keep_blank_values=True))
