@@ -8,22 +8,16 @@ It can also hold leases (`leases.py`). Whenever some may have been lost, all blo
 
 from __future__ import annotations
 
-import contextlib
-import logging
 import os
 import sqlite3
-import threading
-from collections.abc import Iterator
 from typing import Any
 
-from p2pfs import errors
 from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.core.placement import SHARDS
 from p2pfs.store import layout
 from p2pfs.store.age_clock import stamp_ns
+from p2pfs.store.sqlite_cache import SqliteCache
 from p2pfs.store.sqlite_transaction import transaction
-
-log = logging.getLogger(__name__)
 
 VERSION = 1
 MAX_PENDING = 1000
@@ -45,10 +39,10 @@ _UPSERT = (
     "INSERT INTO blocks VALUES (?, ?, ?)"
     " ON CONFLICT (key) DO UPDATE SET size = excluded.size, renewed = max(renewed, excluded.renewed)"
 )
-_FAILURES = (sqlite3.Error, OSError, TypeError, ValueError, errors.BadCid)  # damage can also change types and keys
+_PRAGMAS = "PRAGMA synchronous = OFF; PRAGMA journal_mode = WAL; PRAGMA cache_size = -1024"
 
 
-class BlockIndex:
+class BlockIndex(SqliteCache):
     """The blocks of one disk, with their sizes. Thread-safe."""
 
     def __init__(self, path: str, generation: int | None, is_empty: bool) -> None:
@@ -57,9 +51,7 @@ class BlockIndex:
         `generation` identifies the disk's last clean shutdown, and is None after a crash. An index that was closed
         with another generation describes another state of the disk, and is dropped.
         """
-        self._path = path
-        self._lock = threading.RLock()
-        self._db: sqlite3.Connection | None = None
+        super().__init__(path)
         self._pending: dict[Multihash, tuple[int, int] | None] = {}
         """Unwritten changes: size and time of renewal, or None for a removal."""
         self._empty_shards: set[int] = set()
@@ -78,17 +70,8 @@ class BlockIndex:
         if is_empty:
             self.set_complete(True)
 
-    def _connect(self) -> sqlite3.Connection:
-        db = self._db = sqlite3.connect(self._path, timeout=0, isolation_level=None, check_same_thread=False)
-        # Exclusive locking avoids the shared-memory file, which a full disk would turn into SIGBUS.
-        db.executescript("""
-            PRAGMA synchronous = OFF; PRAGMA locking_mode = EXCLUSIVE; PRAGMA journal_mode = WAL;
-            PRAGMA journal_size_limit = 1048576; PRAGMA cache_size = -1024;
-        """)
-        return db
-
     def _load(self, generation: int | None) -> None:
-        db = self._connect()
+        db = self._connect(_PRAGMAS)
         db.execute("PRAGMA synchronous = NORMAL")
         is_complete, all_renewed, saved = db.execute(
             "SELECT is_complete, all_renewed, generation FROM state"
@@ -106,34 +89,17 @@ class BlockIndex:
         """Start an empty, incomplete index if there is none."""
         with self._guarded():
             if self._db is None and not self._is_closed:
-                self._remove_files()
-                self._connect().executescript(
+                self._remove()
+                self._connect(_PRAGMAS).executescript(
                     f"BEGIN; {_SCHEMA} PRAGMA user_version = {VERSION}; COMMIT; PRAGMA synchronous = NORMAL;"
                 )
 
-    @contextlib.contextmanager
-    def _guarded(self) -> Iterator[None]:
-        with self._lock:
-            try:
-                yield
-            except _FAILURES as error:
-                log.warning("the block index %s is dropped, and will be rebuilt from the disk: %s", self._path, error)
-                self._drop()
-
     def _drop(self) -> None:
-        db, self._db, self.is_complete = self._db, None, False
+        self.is_complete = False
         self._pending.clear()
         self._empty_shards.clear()
         self._all_renewed = max(self._all_renewed, stamp_ns())
-        with contextlib.suppress(*_FAILURES):
-            if db is not None:
-                db.close()
-            self._remove_files()
-
-    def _remove_files(self) -> None:
-        for suffix in ("-wal", ""):
-            with contextlib.suppress(FileNotFoundError):
-                os.unlink(self._path + suffix)
+        self._remove()
 
     def _query(self, sql: str, *args: object) -> list[Any]:
         return [] if self._db is None else self._db.execute(sql, args).fetchall()
@@ -193,9 +159,8 @@ class BlockIndex:
             self.flush()
             if generation is not None and not self._pending:
                 self._query("UPDATE state SET generation = ?, all_renewed = ?", generation, self._all_renewed)
-            db, self._db, self.is_complete = self._db, None, False
-            if db is not None:
-                db.close()
+            self.is_complete = False
+            self._disconnect()
 
     # --- queries -------------------------------------------------------------------------------------
 

@@ -8,11 +8,9 @@ from __future__ import annotations
 
 import contextlib
 import json
-import logging
 import os
 import sqlite3
 import struct
-import threading
 from collections.abc import Collection, Iterable, Iterator
 from typing import Any
 
@@ -22,30 +20,27 @@ from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.core.placement import SHARDS
 from p2pfs.core.repair.block_decisions import LiveBlock
 from p2pfs.store.blocks.live_table import by_block, pack
+from p2pfs.store.sqlite_cache import SqliteCache
 from p2pfs.store.sqlite_transaction import transaction
-
-log = logging.getLogger(__name__)
 
 VERSION = 3
 _KEYS = {46: struct.Struct(">32sHI?HB??2s"), 78: struct.Struct(">64sHI?HB??2s")}
 """A key, by its length: a record of `live_table.py` with the multihash's prefix moved to the end."""
 _LAST = b"\xff" * 80
 _MODULUS = 2**64
-_FAILURES = (sqlite3.Error, OSError, TypeError, ValueError, LookupError)  # damage can also change a value's type
+_PRAGMAS = "PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL; PRAGMA cache_size = -2048"
 
 
 class LiveIndexLost(OSError):
     """The index was damaged or could not be written, and has been removed."""
 
 
-class LiveIndex:
+class LiveIndex(SqliteCache):
     """The live set on disk. Thread-safe. Methods raise LiveIndexLost unless they say otherwise."""
 
     def __init__(self, path: str | os.PathLike[str]) -> None:
         """Nothing is opened until `load` or `create`."""
-        self._path = os.fspath(path)
-        self._lock = threading.RLock()
-        self._db: sqlite3.Connection | None = None
+        super().__init__(path, LiveIndexLost)
         self._checksums = [0] * SHARDS
 
     @property
@@ -55,9 +50,10 @@ class LiveIndex:
 
     def load(self) -> dict[str, Any] | None:
         """Open the file, and return the state that was last passed to `save`; None if there is none. Never raises."""
+        self._disconnect()
         if os.path.exists(self._path):
-            with contextlib.suppress(LiveIndexLost), self._guarded(opens=True) as db:
-                for text, checksum in db.execute("SELECT value, checksum FROM state").fetchall():
+            with contextlib.suppress(LiveIndexLost), self._guarded():
+                for text, checksum in self._connect(_PRAGMAS).execute("SELECT value, checksum FROM state").fetchall():
                     if checksum != str(xxh3_64_intdigest(text)):
                         raise ValueError("its state does not match its checksum")
                     version, self._checksums, state = json.loads(text)
@@ -69,54 +65,39 @@ class LiveIndex:
     def create(self) -> None:
         """Start an empty index."""
         self.remove()
-        with self._guarded(opens=True) as db:
+        with self._guarded():
+            os.makedirs(os.path.dirname(self._path), 0o700, exist_ok=True)
+            db = self._connect(_PRAGMAS)
             db.execute("CREATE TABLE live (key BLOB PRIMARY KEY) WITHOUT ROWID")
             db.execute("CREATE TABLE state (value, checksum)")
 
     def save(self, state: dict[str, Any]) -> None:
         """Save a JSON-compatible state with the current checksums. A shard that changes later fails after `load`."""
-        with self._guarded() as db, transaction(db):
+        with self._opened() as db, transaction(db):
             text = json.dumps([VERSION, self._checksums, state]).encode()
             db.execute("DELETE FROM state")
             db.execute("INSERT INTO state VALUES (?, ?)", (text, str(xxh3_64_intdigest(text))))
 
     def close(self) -> None:
         """Close the file and keep it. Never raises."""
-        with self._lock, contextlib.suppress(*_FAILURES):
-            db, self._db = self._db, None
-            if db is not None:
-                db.close()
+        self._disconnect()
 
     def remove(self) -> None:
         """Close the file and delete it. Never raises."""
         with self._lock:
-            self.close()
-            self._checksums = [0] * SHARDS
-            for suffix in ("-wal", ""):
-                with contextlib.suppress(OSError):
-                    os.unlink(self._path + suffix)
+            self._drop()
+
+    def _drop(self) -> None:
+        self._checksums = [0] * SHARDS
+        self._remove()
 
     @contextlib.contextmanager
-    def _guarded(self, opens: bool = False) -> Iterator[sqlite3.Connection]:
+    def _opened(self) -> Iterator[sqlite3.Connection]:
         with self._lock:
-            if self._db is None and not opens:
+            if self._db is None:
                 raise LiveIndexLost(f"{self._path} is closed")
-            try:
-                yield self._db or self._connect()
-            except _FAILURES as error:
-                log.warning("the index of live blocks %s is dropped, and will be rebuilt: %s", self._path, error)
-                self.remove()
-                raise LiveIndexLost(f"{self._path}: {error}") from error
-
-    def _connect(self) -> sqlite3.Connection:
-        os.makedirs(os.path.dirname(self._path), 0o700, exist_ok=True)
-        db = self._db = sqlite3.connect(self._path, timeout=0, isolation_level=None, check_same_thread=False)
-        # Exclusive locking avoids the shared-memory file, which a full disk would turn into SIGBUS.
-        db.executescript("""
-            PRAGMA locking_mode = EXCLUSIVE; PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL;
-            PRAGMA journal_size_limit = 1048576; PRAGMA cache_size = -2048;
-        """)
-        return db
+            with self._guarded():
+                yield self._db
 
     # --- changes -------------------------------------------------------------------------------------
 
@@ -126,7 +107,7 @@ class LiveIndex:
         checksum = _checksum(keys)
         if checksum == self._checksums[shard] and self.is_open:
             return False
-        with self._guarded() as db:
+        with self._opened() as db:
             before = set(self._keys(db, shard))
             with transaction(db):
                 db.executemany("DELETE FROM live WHERE key = ?", zip(sorted(before - keys)))
@@ -137,7 +118,7 @@ class LiveIndex:
     def add(self, live_blocks: Iterable[LiveBlock]) -> None:
         """Add blocks, which may repeat."""
         keys = [(shard_of(live.block), _key(pack(live))) for live in live_blocks]
-        with self._guarded() as db, transaction(db):
+        with self._opened() as db, transaction(db):
             for shard, key in keys:
                 if db.execute("INSERT OR IGNORE INTO live VALUES (?)", (key,)).rowcount:
                     self._checksums[shard] = (self._checksums[shard] + xxh3_64_intdigest(key)) % _MODULUS
@@ -148,12 +129,12 @@ class LiveIndex:
         """Like `LiveTable.shard`."""
         if not self._checksums[shard] and self.is_open:
             return {}
-        with self._guarded() as db:
+        with self._opened() as db:
             return by_block(_unpack(self._keys(db, shard)))
 
     def find(self, number: int, blocks: Collection[Multihash]) -> dict[Multihash, LiveBlock]:
         """Like `LiveTable.find`. The result is not verified."""
-        with self._guarded() as db:
+        with self._opened() as db:
             keys = [key for block in blocks for key in _between(db, block[2:], block[2:] + _LAST)]
             return by_block([live for live in _unpack(keys) if live.block in blocks])
 

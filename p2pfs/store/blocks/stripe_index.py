@@ -9,24 +9,21 @@ from __future__ import annotations
 import contextlib
 import hashlib
 import itertools
-import logging
 import marshal
 import os
 import sqlite3
-import threading
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, NamedTuple
 
 from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.core.redundancy import Redundancy
 from p2pfs.core.stripes.stripe import Stripe
+from p2pfs.store.sqlite_cache import SqliteCache
 from p2pfs.store.sqlite_transaction import transaction
 
-log = logging.getLogger(__name__)
-
 _SHARDS_PER_QUERY = 64
+_PRAGMAS = "PRAGMA journal_mode = MEMORY; PRAGMA synchronous = OFF; PRAGMA cache_size = -4096"
 _SCHEMA = """
-PRAGMA locking_mode = EXCLUSIVE; PRAGMA journal_mode = MEMORY; PRAGMA synchronous = OFF; PRAGMA cache_size = -4096;
 PRAGMA temp_store = MEMORY;
 CREATE TABLE maps (shard, block, is_live, PRIMARY KEY (shard, block)) WITHOUT ROWID;
 CREATE TABLE stripes (id PRIMARY KEY, record) WITHOUT ROWID;
@@ -54,17 +51,15 @@ class StripeIndexLost(OSError):
     """The index could not be read or written, and is now empty."""
 
 
-class StripeIndex:
+class StripeIndex(SqliteCache):
     """Thread-safe. All methods block and raise StripeIndexLost. The file is created on first use."""
 
     def __init__(self, path: str | os.PathLike[str]) -> None:
-        self._path = os.fspath(path)
-        self._lock = threading.Lock()
-        self._db: sqlite3.Connection | None = None
+        super().__init__(path, StripeIndexLost)
         self._released: set[int] = set()
         self.resets = 0
         """How often the index was lost."""
-        self._close()  # a killed process leaves its file
+        self._remove()  # a killed process leaves its file
 
     @property
     def is_used(self) -> bool:
@@ -73,34 +68,21 @@ class StripeIndex:
 
     @contextlib.contextmanager
     def _opened(self) -> Iterator[sqlite3.Connection]:
-        with self._lock:
-            try:
-                with transaction(db := self._db or self._connect()):
-                    yield db
-            except (sqlite3.Error, OSError, ValueError, EOFError, TypeError) as error:
-                log.warning("the index of stripes %s is dropped, and rebuilt in memory: %s", self._path, error)
-                self._close()
-                self.resets += 1
-                raise StripeIndexLost(f"{self._path}: {error}") from error
+        with self._guarded():
+            if (db := self._db) is None:
+                self._remove()
+                db = self._connect(_PRAGMAS, ":memory:" if self.resets else "")
+                db.executescript(_SCHEMA)
+            with transaction(db):
+                yield db
 
-    def _connect(self) -> sqlite3.Connection:
-        self._close()
-        path = ":memory:" if self.resets else self._path
-        db = self._db = sqlite3.connect(path, isolation_level=None, check_same_thread=False)
-        db.executescript(_SCHEMA)
-        return db
-
-    def _close(self) -> None:
-        db, self._db = self._db, None
-        with contextlib.suppress(sqlite3.Error, OSError):
-            if db is not None:
-                db.close()
-            os.unlink(self._path)
+    def _drop(self) -> None:
+        self._remove()
+        self.resets += 1
 
     def close(self) -> None:
         """Remove the file. Never raises."""
-        with self._lock:
-            self._close()
+        self._remove()
 
     def _query(self, sql: str, *args: object) -> list[Any]:
         if self._db is None:
