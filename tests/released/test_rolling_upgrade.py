@@ -103,16 +103,21 @@ def test_old_followers_follow_a_new_leader_and_take_over_from_it(tree: Path, tmp
         new, *old = cluster
         with writing(cluster) as acknowledged:
             restart(cluster, new, None)
-            # Only the new node has the last write, so it usually wins the election. If not, try again.
-            while (leader := cluster.leader()) is not new:
+            # A voter that knows no leader fetches committed entries from any member. So the lagging follower can catch
+            # up from the new node before the election, and win it: on a busy machine, about once in ten times.
+            for attempt in range(10):
+                if (leader := cluster.leader()) is new:
+                    break
                 follower = next(node for node in old if node is not leader)
                 follower.stop()
-                check_each_pair(cluster, "an old follower lags")
+                check_each_pair(cluster, f"lag {attempt}")
+                last = s3(new)("GET", "/bucket/last").body
                 leader.kill()
                 follower.start()
-                cluster.leader()
+                assert s3(cluster.leader())("GET", "/bucket/last").body == last
                 leader.start()
                 cluster.wait_alive()
+            assert leader is new
             check_each_pair(cluster, "a new leader")
             new.kill()
             check_each_pair(cluster, "an old leader again")
