@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Callable, Generator
-from typing import Any
 
 from werkzeug.wrappers import Request
 
@@ -16,16 +15,13 @@ from p2pfs.client.answers import Entry, Explanation, Placement, Stat, Transfer
 from p2pfs.client.argument_checks import Ref, ref_text
 from p2pfs.client.reports import Status
 from p2pfs.client.rpc.calls import ResponseStream
-from p2pfs.core.buckets.names import SCHEME, is_bucket_name, split_name, split_version
-from p2pfs.core.buckets.transactions import BUCKET, OBJECT
+from p2pfs.core.buckets.names import SCHEME, split_name, split_version
+from p2pfs.core.buckets.rows import OBJECT, BucketInfo, to_object
 from p2pfs.core.ipld.cid import begins_with_cid
 from p2pfs.core.meta.ledger import RowKey
-from p2pfs.gateway.buckets.rows import BucketInfo, to_bucket, to_object
 from p2pfs.gateway.common.node_client import NodeClient, Resolved
 from p2pfs.gateway.s3.auth import policies
 from p2pfs.gateway.s3.auth.policy_context import HEADER_KEYS, decide_for, global_value
-
-BUCKETS_PER_PAGE = 200
 
 
 class GuardedNode(NodeClient):
@@ -134,7 +130,7 @@ class GuardedNode(NodeClient):
             if action == "ListBucket" and condition_key == "s3:prefix":
                 return key
             if action == "GetObject" and condition_key.startswith("s3:existingobjecttag/"):
-                row = self._row(RowKey(OBJECT, name, key))
+                (row,) = self.rows_at([RowKey(OBJECT, name, key)], allow_stale=True)
                 return None if row is None else to_object(row).tags.get(condition_key.partition("/")[2])
             return global_value(condition_key, self._request, "", self)
 
@@ -146,21 +142,12 @@ class GuardedNode(NodeClient):
 
     def _bucket(self, name: str) -> BucketInfo | None:
         if name not in self._buckets:
-            row = self._row(RowKey(BUCKET, "", name)) if is_bucket_name(name) else None
-            self._buckets[name] = None if row is None else to_bucket(row)
+            # A local read is enough: the name lookup has just updated this replica, and pins must not need a quorum.
+            self._buckets[name] = self.find_bucket(name, allow_stale=True)
         return self._buckets[name]
 
-    def _row(self, row_key: RowKey) -> Any:
-        # A local read is enough: the name lookup has just updated this replica, and pins must not need a quorum.
-        return self.rows(places=[row_key], is_old_enough=True)["places"][0]
-
     def _has_restricted_bucket(self) -> bool:
-        after = ""
-        while page := self.rows(after=RowKey(BUCKET, "", after), limit=BUCKETS_PER_PAGE, is_old_enough=True)["rows"]:
-            if any(map(_is_restricted, map(to_bucket, page))):
-                return True
-            after = to_bucket(page[-1]).name
-        return False
+        return any(map(_is_restricted, self.local_buckets()))
 
 
 def _is_restricted(bucket: BucketInfo | None) -> bool:

@@ -17,10 +17,10 @@ import pytest
 
 from devtools.harness.cluster import Cluster, wait_until
 from p2pfs import Client
+from p2pfs.core.buckets.rows import BucketInfo
 from p2pfs.core.placement import SHARDS
 from p2pfs.core.status.dashboard_stats import HEALTHY, UNKNOWN
 from p2pfs.gateway.buckets.backend import Backend
-from p2pfs.gateway.buckets.rows import BucketInfo
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.web.assets import FOLDER, PAGES, console_address
 from tests.cluster.test_http_access import http_request

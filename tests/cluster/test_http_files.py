@@ -17,8 +17,8 @@ import pytest
 
 from devtools.harness.cluster import Cluster
 from p2pfs import Client
+from p2pfs.core.buckets.rows import BucketInfo, Object
 from p2pfs.gateway.buckets.backend import Backend
-from p2pfs.gateway.buckets.rows import BucketInfo, Object
 from p2pfs.gateway.common.node_client import NodeClient
 from tests.cluster.test_http_access import HttpResponse, http_request
 from tests.cluster.test_http_api import MIB, Api

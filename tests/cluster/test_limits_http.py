@@ -23,12 +23,12 @@ import pytest
 from devtools.harness.cluster import Cluster, Node, free_port
 from devtools.harness.s3 import S3Client, S3Response, send
 from p2pfs import Client
-from p2pfs.core.meta.ledger import MAX_VALUE_BYTES
+from p2pfs.core.meta.ledger import MAX_KEY_BYTES, MAX_VALUE_BYTES
 from p2pfs.gateway.api.content_routes import MAX_PINS
 from p2pfs.gateway.common import tar_upload
 from p2pfs.gateway.http import parser, server, streaming
 from p2pfs.gateway.ipfs import listing, ranges
-from p2pfs.gateway.s3 import addressing, paging, xml_documents
+from p2pfs.gateway.s3 import paging, xml_documents
 from p2pfs.gateway.s3.auth import policies
 from p2pfs.gateway.s3.handlers import objects
 from tests.cluster.buckets import rows, serving
@@ -132,7 +132,7 @@ def test_ranges(gateway: Port) -> None:
 
 
 def test_key_metadata_and_document(s3: S3Client) -> None:
-    key, meta = "é" * (addressing.MAX_KEY_BYTES // 2), "v" * (objects.MAX_META_BYTES - 1)
+    key, meta = "é" * (MAX_KEY_BYTES // 2), "v" * (objects.MAX_META_BYTES - 1)
     assert s3("PUT", f"/public/{key}", b"x", headers={"x-amz-meta-n": meta}).status == 200
     assert s3("GET", f"/public/{key}").headers["x-amz-meta-n"] == meta
     assert s3("PUT", f"/public/{key}k").status == s3("PUT", "/public/k", headers={"x-amz-meta-nn": meta}).status == 400

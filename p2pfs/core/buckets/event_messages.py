@@ -10,15 +10,14 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 from urllib.parse import quote_plus
 
-from p2pfs.core.buckets import seals
 from p2pfs.core.buckets.event_rules import Rule
 from p2pfs.core.buckets.events import Event
+from p2pfs.core.buckets.rows import dump_value
 from p2pfs.core.meta.ledger import Origin
 
 MAX_CHARS = 12 * 1024
 """Beyond this size a row omits the object's metadata. All other fields fit, whatever the key."""
 REGION = OWNER = "p2pfs"
-_dump = json.JSONEncoder(separators=(",", ":")).encode
 
 
 class QueuedEvent(NamedTuple):
@@ -43,7 +42,7 @@ class QueuedEvent(NamedTuple):
 
     def value(self) -> str:
         """Serialize as a row's value."""
-        text = _dump({name: field for name, field in zip(self._fields, self, strict=True) if field})
+        text = dump_value({name: field for name, field in zip(self._fields, self, strict=True) if field})
         return self._replace(metadata=None).value() if len(text) > MAX_CHARS and self.metadata else text
 
     @classmethod
@@ -62,7 +61,7 @@ class QueuedEvent(NamedTuple):
             obj["versionId"] = self.version
         obj["sequencer"] = f"{self.sequencer:016X}"
         bucket = {"name": self.bucket, "ownerIdentity": {"principalId": OWNER}, "arn": f"arn:aws:s3:::{self.bucket}"}
-        return _dump({"EventName": f"s3:{self.name}", "Key": f"{self.bucket}/{self.key}", "Records": [{
+        return dump_value({"EventName": f"s3:{self.name}", "Key": f"{self.bucket}/{self.key}", "Records": [{
             "eventVersion": "2.0" if self.is_minio else "2.1", "eventSource": "minio:s3" if self.is_minio else "aws:s3",
             "awsRegion": REGION, "eventTime": format_time(self.at),
             "eventName": f"s3:{self.name}" if self.is_minio else self.name,
@@ -78,14 +77,14 @@ def queued(event: Event, rule: Rule, name: str, origin: Origin | None, at_ms: in
     _, access_key, address, request = origin or Origin("")
     result = QueuedEvent(
         name, event.bucket, event.key, at_ms, rule=rule.id, is_minio=rule.is_minio,
-        version="" if version.get("is_null") else f"{version.get('id', 0):016x}",
+        version="" if version.is_null else version.version_id,
         access_key=access_key, address=address, request=request,
     )
     if event.name.startswith(("ObjectRemoved", "LifecycleExpiration")):
         return result
-    metadata = {name.lower(): value for name, value in version.get("headers", {}).items()}
-    metadata |= {_canonical(f"x-amz-meta-{name}"): value for name, value in version.get("meta", {}).items()}
-    return result._replace(length=seals.plain_size(version), etag=version.get("etag", ""), metadata=metadata)
+    metadata = {name.lower(): value for name, value in version.headers.items()}
+    metadata |= {_canonical(f"x-amz-meta-{name}"): value for name, value in version.meta.items()}
+    return result._replace(length=version.length, etag=version.etag, metadata=metadata)
 
 
 def _canonical(header: str) -> str:

@@ -6,11 +6,10 @@ moves between the kinds `object` and `version`, or is rewritten, as for parity o
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable, Container, Iterator
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
-from p2pfs.core.buckets.transactions import OBJECT, VERSION
+from p2pfs.core.buckets.rows import OBJECT, VERSION, Object, parse_object
 from p2pfs.core.meta.ledger import Origin, RowKey, Txn
 
 EVENT, OUTBOX = KINDS = "event", "outbox"
@@ -24,8 +23,8 @@ _UPDATES = {
     "PutObjectTagging": "ObjectTagging:Put", "DeleteObjectTagging": "ObjectTagging:Delete",
     "PutObjectAcl": "ObjectAcl:Put", "PutObjectRetention": "ObjectRetention:Put",
 }
-Versions = dict[int, dict[str, Any]]
-"""Parsed row values by version id."""
+Versions = dict[int, Object]
+"""A key's versions by `id`."""
 
 
 class Event(NamedTuple):
@@ -35,8 +34,7 @@ class Event(NamedTuple):
     """One of `event_rules.NAMES`."""
     bucket: str
     key: str
-    version: dict[str, Any]
-    """The parsed value of the version's row."""
+    version: Object
 
 
 def events_of(change: Txn, buckets: Container[str], current: Callable[[RowKey], str | None]) -> Iterator[Event]:
@@ -52,26 +50,26 @@ def events_of(change: Txn, buckets: Container[str], current: Callable[[RowKey], 
             before, after = keys.setdefault((row_key.bucket, row_key.key), ({}, {}))
             for versions, text in ((before, None if is_blind_put else current(row_key)), (after, value)):
                 if text is not None:
-                    version = json.loads(text)
-                    versions[version.get("id", 0)] = version
+                    version = parse_object(row_key.key, text)
+                    versions[version.id] = version
     operation = change.origin.operation if change.origin else ""
     for (bucket, key), (before, after) in keys.items():
         for name, version in _compare(before, after, operation):
             yield Event(name, bucket, key, version)
 
 
-def _compare(before: Versions, after: Versions, operation: str) -> Iterator[tuple[str, dict[str, Any]]]:
+def _compare(before: Versions, after: Versions, operation: str) -> Iterator[tuple[str, Object]]:
     removal = "LifecycleExpiration" if operation == EXPIRY.operation else "ObjectRemoved"
     created = [after[id] for id in sorted(after) if id not in before]
-    replaces_null = any(version.get("is_null") for version in created)
+    replaces_null = any(version.is_null for version in created)
     for id, version in sorted(before.items()):
         if id in after:
             if operation in _UPDATES:
                 yield _UPDATES[operation], after[id]
-        elif not (replaces_null and version.get("is_null")):
+        elif not (replaces_null and version.is_null):
             yield f"{removal}:Delete", version
     for version in created:
-        if "cid" in version:
+        if version.cid:
             yield f"ObjectCreated:{_CREATIONS.get(operation, 'Put')}", version
         else:
             yield f"{removal}:DeleteMarkerCreated", version

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from p2pfs.core.buckets.seals import plain_size
+from p2pfs.core.buckets.rows import Object, dump_value, parse_object
 
 DAY_MS = 24 * 3600 * 1000
 FILTERS = frozenset(("tags", "size_above", "size_below"))
@@ -48,17 +48,16 @@ def active_rules(stored: Iterable[Rule]) -> list[Rule]:
     return [rule for rule in map(unpack, stored) if rule.get("is_enabled") and rule.keys() <= FIELDS]
 
 
-def selects(rule: Rule, value: Mapping[str, Any]) -> bool:
-    """Return whether a version, given as its row's value, passes the rule's filters by tag and size.
+def passes_filters(rule: Rule, obj: Object) -> bool:
+    """Return whether a version passes the rule's filters by tag and size.
 
     Both bounds are exclusive. A delete marker has neither tags nor a size, and passes no such filter.
     """
     if not is_filtered(rule):
         return True
-    size = plain_size(value)
     return (
-        bool(value.get("cid")) and rule.get("size_above", -1) < size < rule.get("size_below", size + 1)
-        and rule.get("tags", {}).items() <= value.get("tags", {}).items()
+        bool(obj.cid) and rule.get("size_above", -1) < obj.length < rule.get("size_below", obj.length + 1)
+        and rule.get("tags", {}).items() <= obj.tags.items()
     )
 
 
@@ -67,11 +66,23 @@ def due_ms(at_ms: int, days: int) -> int:
     return (at_ms // DAY_MS + days + 1) * DAY_MS
 
 
-def expiry_ms(rule: Rule, key: str, value: Mapping[str, Any]) -> int | None:
+def expiration_ms(rule: Rule, obj: Object) -> int | None:
     """Return when the rule expires the current version of a key, or None if it does not."""
-    if not key.startswith(rule["prefix"]) or not selects(rule, value):
+    if not obj.key.startswith(rule["prefix"]) or not passes_filters(rule, obj):
         return None
     if "expire_days" in rule:
-        return due_ms(value["at"], rule["expire_days"])
+        return due_ms(obj.at, rule["expire_days"])
     at_ms: int = rule.get("expire_at", 0)
     return at_ms if at_ms > 0 else None
+
+
+# --- for the callers that still hold rows as dictionaries --------------------------------------------
+
+def selects(rule: Rule, value: Mapping[str, Any]) -> bool:
+    """Like `passes_filters`."""
+    return passes_filters(rule, parse_object("", dump_value(value)))
+
+
+def expiry_ms(rule: Rule, key: str, value: Mapping[str, Any]) -> int | None:
+    """Like `expiration_ms`."""
+    return expiration_ms(rule, parse_object(key, dump_value(value)))

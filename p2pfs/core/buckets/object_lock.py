@@ -14,27 +14,29 @@ from typing import Any
 GOVERNANCE, COMPLIANCE = "GOVERNANCE", "COMPLIANCE"
 """An administrator may end GOVERNANCE retention early. Nobody may end COMPLIANCE retention."""
 MODES = (GOVERNANCE, COMPLIANCE)
+RETENTION = ("mode", "until")
+"""The fields of a version's lock that describe its retention."""
 DAY_MS = 24 * 3600 * 1000
 DAYS_PER_YEAR = 365
 
 Lock = Mapping[str, Any]
 
 
-def with_default_lock(bucket: Mapping[str, Any], new: dict[str, Any]) -> dict[str, Any]:
-    """Return a new version's value with the bucket's default retention, unless it has its own."""
-    rule, own = bucket.get("lock", {}), new.get("lock", {})
-    if "mode" not in rule or "mode" in own:
-        return new
-    days = rule.get("days") or rule["years"] * DAYS_PER_YEAR
-    return {**new, "lock": {**own, "mode": rule["mode"], "until": new["at"] + days * DAY_MS}}
+def with_default_retention(default: Lock, own: Lock, at_ms: int) -> Lock:
+    """Return a new version's lock with the bucket's default retention, unless it has its own."""
+    if "mode" not in default or "mode" in own:
+        return own
+    days = default.get("days") or default["years"] * DAYS_PER_YEAR
+    return {**own, "mode": default["mode"], "until": at_ms + days * DAY_MS}
 
 
 def is_locked(lock: Lock, now_ms: int | None, may_bypass: bool = False) -> bool:
     """Return whether the lock forbids deletion. `may_bypass` means an authorized request to bypass GOVERNANCE.
 
-    `now_ms` is the confirmed cluster time. If it is None, no retention has expired.
+    `now_ms` is the confirmed cluster time. If it is None, no retention has expired. A field that this version does not
+    know may be another kind of hold, so it forbids deletion too.
     """
-    if lock.get("hold"):
+    if any(value for name, value in lock.items() if name not in RETENTION):
         return True
     return lock.get("until", 0) > (now_ms or 0) and not (may_bypass and lock["mode"] == GOVERNANCE)
 

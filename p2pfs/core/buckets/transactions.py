@@ -1,108 +1,234 @@
-"""The ledger rows that create or delete a bucket, and put or delete an object.
+"""The transactions that create, change and delete buckets and objects, as pure functions of the rows that were read.
 
-The current version of an object is a row of kind `object`. Older versions and delete markers are rows of kind
-`version`, newest first. The S3 gateway writes the same rows (`gateway/buckets/backend.py`); a test compares the
-two.
+Each is conditional on those rows. After a conflict the caller reads them again (`retry.py`).
 """
 
 from __future__ import annotations
 
 import json
 from collections.abc import Callable, Iterable
-from typing import Any
+from typing import Any, NamedTuple
 
+from p2pfs import errors
 from p2pfs.core.buckets import object_lock
-from p2pfs.core.meta.ledger import ABSENT, Row, RowKey, Txn, value_of
+from p2pfs.core.buckets.rows import (
+    BUCKET,
+    DEFAULT_PARITY,
+    OBJECT,
+    PARITY,
+    PART,
+    VERSION,
+    BucketInfo,
+    Object,
+    bucket_of,
+    bucket_row_key,
+    dump_value,
+    object_of,
+    parity_row_key,
+    parse_object,
+)
+from p2pfs.core.meta.ledger import ABSENT, MIN_VERSION, Row, RowKey, Txn
 
-BUCKET, OBJECT, VERSION, PART = "bucket", "object", "version", "part"
-PARITY = "parity"
-"""The kind of the row with a bucket's parity setting, `K+M` or `off`. A bucket without one has DEFAULT_PARITY."""
-DEFAULT_PARITY = "default"
-LOCKED_SETTINGS: dict[str, Any] = {"versioning": "Enabled", "lock": {"is_on": True}}
-"""The settings of a bucket that is created with Object Lock."""
+ALL_VERSIONS = -MIN_VERSION
+"""An `id` above that of every version."""
 Rows = list[tuple[RowKey, str | None]]
-OlderVersions = Callable[[], Iterable[Row]]
-"""Yields a key's `version` rows, newest first. There may be very many, so they are read lazily."""
 
 
-def creation(name: str, settings: str) -> Txn:
-    """Return the transaction that creates a bucket with these JSON settings, unless it exists."""
-    row_key = RowKey(BUCKET, "", name)
-    return Txn(((row_key, settings),), ((row_key, ABSENT),))
+class NotEncrypted(errors.Refused):
+    """The bucket takes only encrypted objects."""
+
+
+class NoObjectLock(errors.Refused):
+    """A lock was requested in a bucket without Object Lock."""
+
+
+class VersionLocked(errors.Refused):
+    """Object Lock forbids the deletion of a version."""
+
+
+class KeyState(NamedTuple):
+    """What was read before a key is changed. The bucket and the current version come from one snapshot."""
+
+    bucket: BucketInfo
+    key: str
+    current: Object | None
+    older: Callable[[int], Iterable[Object]]
+    """Yields the key's `version` rows with an `id` below the argument, newest first. There may be very many, so they
+    are read lazily.
+    """
+    current_value: str | None = None
+    """The text of the current version's row. If it is given, the version becomes noncurrent without a new encoding."""
+
+    @classmethod
+    def of_rows(
+        cls, bucket: BucketInfo, key: str, current: Row | None, scan: Callable[[RowKey, str], Iterable[Row]]
+    ) -> KeyState:
+        """Decode a key's rows. `scan(after, until)` yields the rows after a row key, up to the key `until`."""
+        def older(before: int) -> Iterable[Object]:
+            return map(object_of, scan(RowKey(VERSION, bucket.name, key, -before), key + "\0"))
+
+        return cls(bucket, key, current and object_of(current), older, current and current.value)
+
+    def newest(self) -> Object | None:
+        """Return the current version, or else the delete marker that hides the key, if any."""
+        return self.current or next(iter(self.older(ALL_VERSIONS)), None)
+
+    def transaction(self, rows: Rows, *older: Object) -> Txn:
+        """Return the transaction that writes `rows` unless the bucket, the current version or `older` have changed."""
+        name = self.bucket.name
+        return Txn(tuple(rows), (
+            (self.bucket.row_key, self.bucket.seq),
+            (RowKey(OBJECT, name, self.key), ABSENT if self.current is None else self.current.seq),
+            *((it.version_row_key(name), it.seq) for it in older),
+        ))
+
+
+class Change(NamedTuple):
+    """A transaction, which has no rows if there is nothing to do, and the version that it adds or deletes."""
+
+    txn: Txn
+    version: Object | None
+
+
+# --- buckets -----------------------------------------------------------------------------------------
+
+def write_bucket(bucket: BucketInfo) -> Txn:
+    """Write a bucket's row if that still has `bucket.seq`. With ABSENT, this creates the bucket unless it exists."""
+    return Txn(((bucket.row_key, bucket.value()),), ((bucket.row_key, bucket.seq),))
 
 
 def deletion(name: str, seq: int) -> Txn:
-    """Return the transaction that deletes a bucket if it is empty and its row has this `seq`."""
-    row_key = RowKey(BUCKET, "", name)
+    """Delete a bucket if it is empty and its row has this `seq`."""
+    row_key = bucket_row_key(name)
     return Txn(((row_key, None),), ((row_key, seq),), ((OBJECT, name), (VERSION, name)))
 
 
-def admin_settings(settings: dict[str, Any], may_create: bool = True) -> list[str]:
-    """Return the names of the settings because of which only an admin may delete a bucket.
+# --- objects -----------------------------------------------------------------------------------------
 
-    For a caller who may create buckets, those that it could have chosen at creation do not count.
+def check_lockable(bucket: BucketInfo, lock: object_lock.Lock) -> None:
+    """Raise NoObjectLock if a lock is requested in a bucket without Object Lock."""
+    if lock and not bucket.lock:
+        raise NoObjectLock("Bucket is missing Object Lock Configuration")
+
+
+def check_encrypted(bucket: BucketInfo, new: Object) -> None:
+    """Raise NotEncrypted if the bucket does not take this plaintext."""
+    if bucket.requires_encryption and not new.encryption:
+        raise NotEncrypted(
+            f"the bucket {bucket.name} takes only encrypted objects; store {new.key[:200]!r} again with p2pfs-cli 0.2 "
+            "or later, or with an S3 client"
+        )
+
+
+def put(state: KeyState, new: Object) -> Change:
+    """Make `new` the current version, with the bucket's default retention. Raises NoObjectLock, NotEncrypted."""
+    check_lockable(state.bucket, new.lock)
+    check_encrypted(state.bucket, new)
+    lock = object_lock.with_default_retention(state.bucket.lock, new.lock, new.at)
+    value = _new_version(state, new.json_fields() | ({"lock": lock} if lock else {}))
+    rows = [(new.row_key(state.bucket.name), value), *_retain_current(state), *_drop_null_version(state)]
+    return Change(state.transaction(rows), parse_object(state.key, value))
+
+
+def put_unread(bucket: BucketInfo, new: Object) -> Change | None:
+    """Like `put` without reading the key, or None if the write depends on its versions or may be refused."""
+    if bucket.versioning or new.lock or (bucket.requires_encryption and not new.encryption):
+        return None
+    written = new.replace(id=new.at * 1000)
+    return Change(Txn(((written.row_key(bucket.name), written.value()),), ((bucket.row_key, bucket.seq),)), written)
+
+
+def delete(state: KeyState, at_ms: int) -> Change:
+    """Delete a key. In a versioned bucket this adds a delete marker, which is the change's version."""
+    name = state.bucket.name
+    rows: Rows = [] if state.current is None else [(state.current.row_key(name), None)]
+    if not state.bucket.versioning:
+        return Change(state.transaction(rows), None)
+    value = _new_version(state, {"at": at_ms})
+    marker = parse_object(state.key, value)
+    rows += [*_drop_null_version(state), (marker.version_row_key(name), value), *_retain_current(state)]
+    return Change(state.transaction(rows), marker)
+
+
+def delete_version(state: KeyState, target: Object, now_ms: int | None, may_bypass: bool = False) -> Change:
+    """Delete `state.current` or an older version permanently. If it is the newest, the next one may become current.
+
+    Raises VersionLocked. `now_ms` and `may_bypass` are those of `object_lock.is_locked`.
     """
-    exempt = {"at"}
-    if may_create:
-        exempt |= {"ownership", *(LOCKED_SETTINGS if settings.get("lock") == LOCKED_SETTINGS["lock"] else ())}
-    return [name for name, value in settings.items() if value and name not in exempt]
+    if object_lock.is_locked(target.lock, now_ms, may_bypass):
+        raise VersionLocked("This version is locked: it cannot be removed")
+    name = state.bucket.name
+    rows: Rows = [(target.row_key(name) if target is state.current else target.version_row_key(name), None)]
+    neighbour = state.newest()
+    if neighbour is None or neighbour.id == target.id:
+        neighbour = next(iter(state.older(target.id)), None)
+        if neighbour is not None and neighbour.cid:
+            rows += [(neighbour.version_row_key(name), None), (neighbour.row_key(name), neighbour.value())]
+    older = (it for it in (target, neighbour) if it is not None and it is not state.current)
+    return Change(state.transaction(rows, *older), target)
 
 
-def parity_row_key(bucket: str) -> RowKey:
-    """Return the key of the row with a bucket's parity setting."""
-    return RowKey(PARITY, bucket)
+def rewrite(row_key: RowKey, changed: Object) -> Txn:
+    """Write a version with other metadata to the row from which it was read, unless that row has changed."""
+    return Txn(((row_key, changed.value()),), ((row_key, changed.seq),))
+
+
+def _writes_null_versions(bucket: BucketInfo) -> bool:
+    """An unknown status counts as `Enabled`, which discards nothing."""
+    return bucket.versioning in ("", "Suspended")
+
+
+def _new_version(state: KeyState, fields: dict[str, Any]) -> str:
+    """Encode a version's fields with an `id` larger than all earlier ones, regardless of the clocks."""
+    last = state.newest() if state.bucket.versioning else state.current
+    fields |= {"id": max(fields.get("at", 0) * 1000, 0 if last is None else last.id + 1), "is_null": True}
+    if not _writes_null_versions(state.bucket):
+        del fields["is_null"]
+    return dump_value(fields)
+
+
+def _retain_current(state: KeyState) -> Rows:
+    """Return the row that keeps the current version as a noncurrent one, if the bucket's versioning does."""
+    bucket, current = state.bucket, state.current
+    if current is None or not bucket.versioning or (current.is_null and _writes_null_versions(bucket)):
+        return []
+    return [(current.version_row_key(bucket.name), state.current_value or current.value())]
+
+
+def _drop_null_version(state: KeyState) -> Rows:
+    """Return the row that deletes the old `null` version when a new one is written: a key has at most one."""
+    if state.bucket.versioning != "Suspended" or (state.current is not None and state.current.is_null):
+        return []
+    null = next((it for it in state.older(ALL_VERSIONS) if it.is_null), None)
+    return [] if null is None else [(null.version_row_key(state.bucket.name), None)]
+
+
+# --- for the callers that still hold rows as dictionaries --------------------------------------------
+
+__all__ = ["BUCKET", "DEFAULT_PARITY", "OBJECT", "PARITY", "PART", "VERSION", "parity_row_key"]
+LOCKED_SETTINGS = BucketInfo("", 0, 0).with_object_lock().json_fields()
+OlderVersions = Callable[[], Iterable[Row]]
+
+
+def creation(name: str, settings: str) -> Txn:
+    """Like `write_bucket` for a new bucket."""
+    return write_bucket(bucket_of(Row(bucket_row_key(name), ABSENT, settings)))
+
+
+def admin_settings(settings: dict[str, Any]) -> list[str]:
+    """Like `BucketInfo.admin_settings`."""
+    return bucket_of(Row(bucket_row_key(""), ABSENT, json.dumps(settings))).admin_settings()
 
 
 def put_rows(bucket: Row, key: str, current: Row | None, older: OlderVersions, value: dict[str, Any]) -> Rows:
-    """Return the rows that make `value` the current version of a key."""
-    settings = value_of(bucket)
-    name, versioning = bucket.row_key.key, settings.get("versioning", "")
-    rows: Rows = [
-        (
-            RowKey(OBJECT, name, key),
-            _with_version_id(versioning, current, older, object_lock.with_default_lock(settings, value)),
-        )
-    ]
-    if current is not None and _is_retained(versioning, current):
-        rows.append(_as_noncurrent(current))
-    return rows + _drop_null_version(versioning, current, older)
+    """Return the rows of `put`."""
+    return list(put(_state(bucket, key, current, older), parse_object(key, json.dumps(value))).txn.rows)
 
 
 def delete_rows(bucket: Row, key: str, current: Row | None, older: OlderVersions, at_ms: int) -> Rows:
-    """Return the rows that delete a key, or that add a delete marker in a versioned bucket."""
-    name, versioning = bucket.row_key.key, value_of(bucket).get("versioning", "")
-    rows: Rows = [] if current is None else [(current.row_key, None)]
-    if not versioning:
-        return rows
-    marker = _with_version_id(versioning, current, older, {"at": at_ms})
-    rows += _drop_null_version(versioning, current, older)
-    rows.append((RowKey(VERSION, name, key, -json.loads(marker)["id"]), marker))
-    if current is not None and _is_retained(versioning, current):
-        rows.append(_as_noncurrent(current))
-    return rows
+    """Return the rows of `delete`."""
+    return list(delete(_state(bucket, key, current, older), at_ms).txn.rows)
 
 
-def _with_version_id(versioning: str, current: Row | None, older: OlderVersions, value: dict[str, Any]) -> str:
-    """Encode `value` with a version id larger than all earlier ones, regardless of the clocks."""
-    last = current or (next(iter(older()), None) if versioning else None)
-    min_id = 0 if last is None else value_of(last)["id"] + 1
-    fields = {**value, "id": max(value["at"] * 1000, min_id), "is_null": versioning != "Enabled"}
-    return json.dumps(
-        {name: field for name, field in fields.items() if field not in ("", 0, {}, [])}, separators=(",", ":")
-    )
-
-
-def _as_noncurrent(current: Row) -> tuple[RowKey, str | None]:
-    return current.row_key._replace(kind=VERSION, version=-value_of(current)["id"]), current.value
-
-
-def _is_retained(versioning: str, current: Row) -> bool:
-    return versioning == "Enabled" or (versioning == "Suspended" and not value_of(current).get("is_null"))
-
-
-def _drop_null_version(versioning: str, current: Row | None, older: OlderVersions) -> Rows:
-    """Return the rows that delete the old `null` version when a new one is written: a key has at most one."""
-    if versioning != "Suspended" or (current is not None and value_of(current).get("is_null")):
-        return []
-    null = next((row for row in older() if value_of(row).get("is_null")), None)
-    return [] if null is None else [(null.row_key, None)]
+def _state(bucket: Row, key: str, current: Row | None, older: OlderVersions) -> KeyState:
+    return KeyState.of_rows(bucket_of(bucket), key, current, lambda *_: older())

@@ -1,9 +1,9 @@
-"""Lists sorted names with slashes as folders, with bounded work per page. It serves pins and objects alike."""
+"""Lists sorted names as folders, with bounded work per page. It serves pins and objects, in the API and in S3."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from typing import Any, NamedTuple
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any, NamedTuple, TypeVar
 
 from p2pfs.core.meta.ledger import prefix_end
 
@@ -16,6 +16,7 @@ MAX_BATCH = 500
 PAGE_BYTES = 512 * 1024
 
 Entry = dict[str, Any]
+Item = TypeVar("Item")
 
 
 class Scan(NamedTuple):
@@ -49,6 +50,42 @@ def name_before(position: str) -> str:
     return position[:-1] + ("" if position.endswith("\0") else "/")
 
 
+def subfolder_of(name: str, delimiter: str, offset: int) -> str:
+    """Return the name up to and including its first delimiter from `offset` on, or "" if there is none."""
+    end = name.find(delimiter, offset) if delimiter else -1
+    return "" if end < 0 else name[: end + len(delimiter)]
+
+
+def walk(
+    read: Callable[[str, int], Sequence[Item]], name_of: Callable[[Item], str], batch_size: Callable[[int], int],
+    *, prefix: str, start: str, delimiter: str, offset: int,
+) -> Iterator[tuple[str, Item | None]]:
+    """Yield each name with the prefix from `start` on with its item, or else its `subfolder_of` once, with None.
+
+    `read(start, count)` returns the first `count` items from that name on; names may repeat. `batch_size` returns that
+    count, given how many entries the previous batch yielded, or 0 for the first. Each read starts after the last entry,
+    so a subfolder costs at most one read, however many names it has.
+    """
+    position, used = max(start, prefix), 0
+    while True:
+        count, used = batch_size(used), 0
+        for item in (batch := read(position, count)):
+            if (name := name_of(item)) < position:
+                continue
+            if not name.startswith(prefix):
+                return
+            used += 1
+            if delimiter and (subfolder := subfolder_of(name, delimiter, offset)):
+                yield subfolder, None
+                if not (position := position_after(subfolder, is_subfolder=True)):
+                    return
+            else:
+                yield name, item
+                position = name + "\0"
+        if len(batch) < count:
+            return
+
+
 def scan_folder(
     scan: Scan, names_from: Callable[[str, int], list[str]], describe: Callable[[str], Entry | None]
 ) -> tuple[list[Entry], str | None]:
@@ -57,34 +94,31 @@ def scan_folder(
     `names_from(start, count)` returns the first `count` names from `start` on, which may repeat. `describe` returns a
     name's fields, or None to omit it. Each entry has its name as `key`; a subfolder has nothing else.
     """
-    prefix, words = scan.folder + scan.begins, scan.search.casefold().split()
     entries: list[Entry] = []
-    position, work, size, count = max(scan.start, prefix), 0, 0, 16
-    while work < MAX_WORK:
-        batch, used = names_from(position, count), 0
+    words, position, work, size = scan.search.casefold().split(), scan.start, 0, 0
+
+    def read(start: str, count: int) -> list[str]:
+        nonlocal work
+        batch = names_from(start, count)
         work += LOOKUP_WORK + len(batch)
-        for name in batch:
-            if name < position:
-                continue
-            if not name.startswith(prefix):
-                return entries, None
-            if len(entries) == scan.limit or size > PAGE_BYTES or work > MAX_WORK:
-                return entries, position
-            used += 1
-            entry: Entry | None = None
-            if not scan.is_recursive and (slash := name.find("/", len(scan.folder))) >= 0:
-                entry = {"key": name[: slash + 1]}
-                position = position_after(entry["key"], is_subfolder=True)
-            else:
-                position = position_after(name, is_subfolder=False)
-                if has_words(name[len(scan.folder) :], words):
-                    fields = describe(name)
-                    entry = fields and {"key": name, **fields}
-                    work += LOOKUP_WORK + (fields["versions"] if fields else 0)
-            if entry:
-                entries.append(entry)
-                size += 6 * len(name) + 2 * len(entry.get("value", "")) + 300  # an upper bound of its JSON
-        if len(batch) < count:
-            return entries, None
-        count = min(MAX_BATCH, 4 * used)  # names inside a subfolder are read in vain
-    return entries, position
+        return batch
+
+    for name, item in walk(
+        read, str, lambda used: min(MAX_BATCH, 4 * used) or 16,  # names inside a subfolder are read in vain
+        prefix=scan.folder + scan.begins, start=scan.start, delimiter="" if scan.is_recursive else "/",
+        offset=len(scan.folder),
+    ):
+        if len(entries) == scan.limit or size > PAGE_BYTES:
+            return entries, position
+        position = position_after(name, is_subfolder=item is None)
+        entry: Entry | None = {"key": name} if item is None else None
+        if item is not None and has_words(name[len(scan.folder) :], words):
+            fields = describe(name)
+            entry = fields and {"key": name, **fields}
+            work += LOOKUP_WORK + (fields["versions"] if fields else 0)
+        if entry:
+            entries.append(entry)
+            size += 6 * len(name) + 2 * len(entry.get("value", "")) + 300  # an upper bound of its JSON
+        if work >= MAX_WORK:
+            return entries, position
+    return entries, None

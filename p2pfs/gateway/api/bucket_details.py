@@ -6,14 +6,13 @@ import json
 from typing import Any, Literal, NamedTuple
 
 from p2pfs.core.auth.rights import Right
-from p2pfs.core.buckets.seals import SSE_KMS
-from p2pfs.core.buckets.transactions import DEFAULT_PARITY, parity_row_key
+from p2pfs.core.buckets.encryption import SSE_KMS
+from p2pfs.core.buckets.rows import DEFAULT_PARITY, OBJECT, PART, UPLOAD, VERSION, BucketInfo, parity_row_key
 from p2pfs.core.master_keys.wrapping import DEFAULT_KEY
 from p2pfs.core.redundancy import Redundancy
 from p2pfs.gateway.api.lifecycle_rules import LifecycleRule, from_stored
-from p2pfs.gateway.buckets.rows import OBJECT, PART, UPLOAD, VERSION, BucketInfo
 from p2pfs.gateway.common.request_context import RequestContext
-from p2pfs.gateway.s3 import bucket_rules
+from p2pfs.gateway.s3.auth import public_access
 
 
 class BucketLock(NamedTuple):
@@ -102,15 +101,12 @@ def access_of(bucket: BucketInfo) -> str:
 
 def describe(ctx: RequestContext, bucket: BucketInfo) -> BucketDetails:
     """Describe a bucket that was just read, so that this node's replica of the ledger is recent enough."""
-    usage = {
-        kind: ctx.node.rows(usage=[kind, bucket.name], is_old_enough=True)["usage"]
-        for kind in (OBJECT, VERSION, UPLOAD, PART)
-    }
+    usage = {kind: ctx.node.row_usage(kind, bucket.name) for kind in (OBJECT, VERSION, UPLOAD, PART)}
     return BucketDetails(
         bucket.name, bucket.at / 1000, usage[OBJECT][0], usage[VERSION][0], usage[UPLOAD][0],
         sum(usage[kind][1] for kind in (OBJECT, VERSION, PART)), bucket.quota, bucket.versioning.lower() or "off",
         BucketLock(*map(bucket.lock.get, BucketLock._fields)) if bucket.lock else None,
-        access_of(bucket), bucket_rules.is_public(bucket), _access_note(ctx, bucket),
+        access_of(bucket), public_access.is_public(bucket), _access_note(ctx, bucket),
         (bucket.policy or None) if Right.ADMINISTER in ctx.rights else None,
         _redundancy(ctx, bucket.name), list(map(from_stored, bucket.lifecycle)), _encryption(bucket),
         _website(bucket.website),
@@ -142,7 +138,7 @@ def _access_note(ctx: RequestContext, bucket: BucketInfo) -> str:
 
 
 def _redundancy(ctx: RequestContext, bucket: str) -> BucketRedundancy:
-    response = ctx.node.rows(places=[parity_row_key(bucket)], policy=bucket, is_old_enough=True)
+    response = ctx.node.rows(places=[parity_row_key(bucket)], policy=bucket, allow_stale=True)
     (row,), policy = response["places"], Redundancy(*response["policy"])
     setting = DEFAULT_PARITY if row is None else json.loads(row[5])["parity"]
     return BucketRedundancy(setting, str(policy) if policy.is_coded else None, policy.replicas)

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import replace
 from typing import Any, Literal, NamedTuple
 
 from p2pfs import errors
 from p2pfs.core.auth.rights import Right
-from p2pfs.core.buckets.names import SCHEME, is_bucket_name
-from p2pfs.core.swim.versions import BUCKET_SERVICES, require_version
+from p2pfs.core.buckets.features import require_feature
+from p2pfs.core.buckets.names import SCHEME
+from p2pfs.core.buckets.rows import BucketInfo
+from p2pfs.core.buckets.transactions import write_bucket
 from p2pfs.gateway.api import lifecycle_rules
 from p2pfs.gateway.api.bucket_details import (
     BucketDetails,
@@ -21,11 +22,11 @@ from p2pfs.gateway.api.bucket_details import (
 )
 from p2pfs.gateway.api.lifecycle_rules import LifecycleRule
 from p2pfs.gateway.api.route_types import DRY_RUN, ApiCall, Parameter, Route
+from p2pfs.gateway.buckets import checks, default_encryption
 from p2pfs.gateway.buckets.backend import Backend
-from p2pfs.gateway.buckets.rows import BucketInfo, bucket_row_key, to_bucket
-from p2pfs.gateway.s3 import bucket_rules, default_encryption, object_lock_xml
-from p2pfs.gateway.s3.addressing import check_bucket
-from p2pfs.gateway.s3.handlers.lifecycle import FILTER_FEATURE
+from p2pfs.gateway.buckets.checks import check_bucket_name
+from p2pfs.gateway.s3 import object_lock_xml
+from p2pfs.gateway.s3.auth import public_access
 from p2pfs.gateway.s3.xml_documents import document
 from p2pfs.units import format_size
 
@@ -35,6 +36,7 @@ _SETTING_NAMES = {
     "policy": "policy", "acl": "ACL", "block": "public access block", "ownership": "ownership controls",
     "cors": "CORS rules", "tags": "tags", "encryption": "default encryption", "website": "website configuration",
 }
+"""Any other setting is shown by the name of its field."""
 
 
 class BucketPage(NamedTuple):
@@ -96,10 +98,10 @@ class RedundancySetting(NamedTuple):
 def _read(call: ApiCall) -> BucketInfo:
     """Read the bucket in the path. One that the caller may not see is reported like a missing one."""
     name = call.path_arg
-    row = call.ctx.node.rows(places=[bucket_row_key(name)])["places"][0] if is_bucket_name(name) else None
-    if row is None or not _may_show(call, name):
+    bucket = call.ctx.node.find_bucket(name)
+    if bucket is None or not _may_show(call, name):
         raise errors.NotFound(f"there is no bucket {name[:63]!r}")
-    return to_bucket(row)
+    return bucket
 
 
 def _may_show(call: ApiCall, bucket: str) -> bool:
@@ -118,9 +120,9 @@ def _list(call: ApiCall) -> BucketPage:
 
 
 def _create(call: ApiCall) -> BucketDetails:
-    check_bucket(call.body.name)
+    check_bucket_name(call.body.name)
     backend, bucket = Backend(call.ctx.node), BucketInfo(call.body.name, 0, call.ctx.node.stamp_ms())
-    backend.create_bucket(bucket_rules.with_lock(bucket) if call.body.lock else bucket)
+    backend.create_bucket(bucket.with_object_lock() if call.body.lock else bucket)
     return describe(call.ctx, backend.bucket(bucket.name))
 
 
@@ -133,7 +135,8 @@ def _delete(call: ApiCall) -> BucketChange:
             f"{details.versions}; {format_size(details.bytes)}); delete those first"
         )
     lost = [f"The empty bucket {bucket.name} will be deleted."]
-    if settings := [title for name, title in _SETTING_NAMES.items() if getattr(bucket, name)]:
+    titles = _SETTING_NAMES | {name: name for name in bucket.settings if name not in _SETTING_NAMES}
+    if settings := [title for name, title in titles.items() if name in bucket.settings]:
         lost.append(f"Its settings will be lost: {', '.join(settings)}.")
     if details.uploads:
         lost.append(f"Its unfinished uploads will be lost: {details.uploads}, with {format_size(details.bytes)}.")
@@ -144,7 +147,7 @@ def _delete(call: ApiCall) -> BucketChange:
 
 def _update(call: ApiCall, bucket: BucketInfo, lost: Sequence[str], *depends_on: str, **settings: Any) -> BucketChange:
     """Change settings, unless this is a dry run. Fails if one of `depends_on` has changed since `bucket` was read."""
-    replace(bucket, **settings).value()  # so that a dry run, too, fails if they do not fit into the row
+    checks.check_size(write_bucket(bucket.replace(**settings)))  # so that a dry run fails too
     if not call.is_dry_run:
         Backend(call.ctx.node).update_bucket(bucket, *depends_on, **settings)
     return BucketChange(describe(call.ctx, _read(call)), list(lost), call.is_dry_run)
@@ -159,7 +162,7 @@ def _set_quota(call: ApiCall) -> BucketChange:
 
 def _set_versioning(call: ApiCall) -> BucketChange:
     bucket, status = _read(call), call.body.status.capitalize()
-    bucket_rules.check_versioning(bucket, status)
+    checks.check_versioning(bucket, status)
     lost = ["Objects written from now on will be overwritten and deleted permanently. Existing versions stay."]
     return _update(call, bucket, lost if (bucket.versioning, status) == ("Enabled", "Suspended") else [], "lock",
                    versioning=status)
@@ -167,7 +170,7 @@ def _set_versioning(call: ApiCall) -> BucketChange:
 
 def _set_lock(call: ApiCall) -> BucketChange:
     bucket = _read(call)
-    bucket_rules.check_lock(bucket)
+    checks.check_lock(bucket)
     retention = [(name.capitalize(), value) for name, value in call.body._asdict().items() if value is not None]
     lock = object_lock_xml.read_configuration(document("ObjectLockConfiguration", [
         ("ObjectLockEnabled", "Enabled"), ("Rule", [("DefaultRetention", retention)] if retention else None),
@@ -186,7 +189,7 @@ def _set_lock(call: ApiCall) -> BucketChange:
 def _set_access(call: ApiCall) -> BucketChange:
     bucket, lost = _read(call), []
     policy = public_policy(bucket.name) if call.body.access == "public" else ""
-    bucket_rules.check_policy(bucket, policy)
+    public_access.check_policy(bucket, policy)
     if policy and bucket.block.get("RestrictPublicBuckets"):
         raise errors.Refused("the bucket's public access block has RestrictPublicBuckets, so it would stay private")
     if access_of(bucket) == "custom":
@@ -198,7 +201,7 @@ def _set_access(call: ApiCall) -> BucketChange:
             lost.append(f"The bucket's ACL, {bucket.acl}, will be discarded.")
     if policy:
         lost.append(f"Anyone who can reach the S3 endpoint will be able to download every object in {bucket.name}.")
-    elif bucket_rules.is_public(bucket):
+    elif public_access.is_public(bucket):
         lost.append("Public URLs will stop working, except for objects that have a public ACL of their own.")
     return _update(call, bucket, lost, "block", "policy", "acl", policy=policy, acl="")
 
@@ -214,16 +217,16 @@ def _set_redundancy(call: ApiCall) -> BucketChange:
 
 def _set_encryption(call: ApiCall) -> BucketChange:
     bucket, (algorithm, key), lost = _read(call), call.body, []
-    kept = ("blocks_sse_c",) if algorithm == "off" else ("blocks_sse_c", "bucket_key")
-    setting = {name: value for name, value in bucket.encryption.items() if name in kept}
+    replaced = ("sse", "key", "key_id", *(("bucket_key",) if algorithm == "off" else ()))
+    setting = {name: value for name, value in bucket.encryption.items() if name not in replaced}
     if algorithm != "off":
         setting |= default_encryption.new_default(algorithm, key or "")
-        if "sse" not in bucket.encryption:
+        if not bucket.requires_encryption:
             lost.append("New objects can be read only with the cluster's master keys: back those up. They are not "
                         "deduplicated. Existing objects stay as they are, and unfinished uploads must start again.")
     elif key:
         raise errors.UsageError("a master key can be named only for aws:kms")
-    elif "sse" in bucket.encryption:
+    elif bucket.requires_encryption:
         lost.append("New objects will be stored unencrypted, unless their client asks for encryption.")
     if not call.is_dry_run:
         default_encryption.apply(call.ctx.node, Backend(call.ctx.node), bucket, setting)
@@ -234,7 +237,7 @@ def _put_rule(call: ApiCall) -> BucketChange:
     bucket = _read(call)
     rules = lifecycle_rules.with_rule(bucket.lifecycle, call.body)
     if call.body.is_filtered:
-        require_version(call.ctx.node.peers(), BUCKET_SERVICES, FILTER_FEATURE)
+        require_feature(call.ctx.node.peers(), "lifecycle filters")
     lost = lifecycle_rules.losses(call.body, bucket.versioning == "Enabled")
     if len(rules) == len(bucket.lifecycle):
         lost.append(f"This replaces the rule {call.body.id}.")

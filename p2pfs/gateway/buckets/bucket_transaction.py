@@ -8,11 +8,10 @@ from __future__ import annotations
 
 import functools
 from collections import defaultdict
-from collections.abc import Iterable, Sequence
-from typing import Any
+from collections.abc import Iterable, Iterator, Sequence
 
 from p2pfs.core.buckets.events import EVENT
-from p2pfs.core.buckets.transactions import OBJECT
+from p2pfs.core.buckets.rows import OBJECT, WireRow
 from p2pfs.core.meta.ledger import ABSENT, EXISTS, MAX_ROWS, MIN_VERSION, Origin, RowKey, Txn, weight
 from p2pfs.gateway.common.node_client import NodeClient
 
@@ -23,8 +22,6 @@ SPARE_ROWS = 8
 MAX_KEYS_PER_READ = 50
 """This many rows of the maximum size fit in one response from the node."""
 PAGE = 100
-
-WireRow = list[Any]
 
 
 class BatchTransaction:
@@ -60,13 +57,17 @@ class BatchTransaction:
         for row_key, row in zip(missing, self._fetch(missing), strict=True):
             self._rows[row_key[:3]][row_key] = row
 
-    def rows(self, **query: Any) -> dict[str, Any]:
-        """Like `NodeClient.rows`. Reads either `row_keys`, or the next rows of one key, possibly fewer than `limit`."""
-        if "places" not in query:
-            assert query["until"] == query["after"].key + "\0", "only the rows of one key are scanned"
-            return {"rows": self._scan(query["after"], query["limit"])}
-        self.prefetch(query["places"])
-        return {"places": list(map(self._read, query["places"]))}
+    def rows_at(self, row_keys: Sequence[RowKey]) -> list[WireRow | None]:
+        """Like `NodeClient.rows_at`."""
+        self.prefetch(row_keys)
+        return list(map(self._read, row_keys))
+
+    def pages(self, after: RowKey, size: int, until: str) -> Iterator[list[WireRow]]:
+        """Like `NodeClient.pages`, for the rows of one key."""
+        assert until == after.key + "\0", "only the rows of one key are scanned"
+        while page := self._scan(after, size):
+            yield page
+            after = RowKey(*page[-1][:4])
 
     def change(self, change: Txn) -> int:
         """Stage a change that is based on rows read through this transaction."""
@@ -98,9 +99,7 @@ class BatchTransaction:
     def _fetch(self, row_keys: Sequence[RowKey]) -> list[WireRow | None]:
         fetched: list[WireRow | None] = []
         for start in range(0, len(row_keys), MAX_KEYS_PER_READ):
-            fetched += self._node.rows(
-                places=row_keys[start : start + MAX_KEYS_PER_READ], is_old_enough=self._is_synced
-            )["places"]
+            fetched += self._node.rows_at(row_keys[start : start + MAX_KEYS_PER_READ], allow_stale=self._is_synced)
             self._is_synced = True
         return fetched
 
@@ -122,7 +121,7 @@ class BatchTransaction:
         Versions are cached only after their key's `object` row, whose `seq` then shows whether one was added since.
         """
         kind, bucket, key, _ = after
-        page = self._node.rows(after=after, limit=PAGE, is_old_enough=True)["rows"]
+        page = self._node.rows_after(after, PAGE)
         last = RowKey(*page[-1][:4]) if len(page) == PAGE else None
         ends = {key: last if last is not None and last.key == key else None}
         for row_kind, _, later in self._rows:

@@ -9,11 +9,11 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Generator
 
+from p2pfs.core.buckets.rows import Object
 from p2pfs.core.checksums import Hash
 from p2pfs.crypt import segments
 from p2pfs.crypt.encrypted_content import EncryptedContent
 from p2pfs.crypt.segments import PREFIX_BYTES, SALT_BYTES, Cipher, Segment
-from p2pfs.gateway.buckets.rows import Object
 from p2pfs.gateway.common.node_client import ChunkSource
 from p2pfs.gateway.http.threads import compute
 
@@ -58,4 +58,4 @@ class Encryptor:
 
 def content_of(obj: Object, key: bytes) -> EncryptedContent:
     """Return what `NodeClient.read_plain` needs to decrypt an object. Raises Corrupt."""
-    return EncryptedContent.of_row(vars(obj), key)
+    return EncryptedContent.of_row(obj.json_fields(), key)

@@ -8,9 +8,10 @@ from typing import NamedTuple, TypeVar
 
 from werkzeug.http import parse_date
 
+from p2pfs.core.buckets.rows import Object
 from p2pfs.gateway.buckets.error_codes import S3Error
-from p2pfs.gateway.buckets.rows import Object
-from p2pfs.gateway.http.conditional import NOT_MODIFIED, Validators, failed_precondition, matches
+from p2pfs.gateway.buckets.object_headers import validator_headers, validators
+from p2pfs.gateway.http.conditional import NOT_MODIFIED, failed_precondition, matches
 
 T = TypeVar("T")
 _CACHE_HEADERS = ("Cache-Control", "Expires")
@@ -22,12 +23,12 @@ def check_read(headers: Mapping[str, str], obj: Object, prefix: str = "") -> Non
     """Raise S3Error PreconditionFailed or NotModified if a precondition fails. `prefix` selects copy-source headers."""
     if not prefix and _READ_CONDITIONS.isdisjoint(headers):
         return
-    failed = failed_precondition(headers, _validators(obj), is_read=True, prefix=prefix)
+    failed = failed_precondition(headers, validators(obj), is_read=True, prefix=prefix)
     if failed in NOT_MODIFIED and not prefix:
         repeated = {name: obj.headers[name] for name in _CACHE_HEADERS if name in obj.headers}
         if not obj.is_null:
             repeated["x-amz-version-id"] = obj.version_id
-        raise S3Error("NotModified", headers=obj.validators | repeated)
+        raise S3Error("NotModified", headers=validator_headers(obj) | repeated)
     if failed is not None:
         raise S3Error("PreconditionFailed", Condition=failed)
 
@@ -41,14 +42,10 @@ def write_check(headers: Mapping[str, str], key: str) -> Callable[[Object | None
     def check(latest: Object | None) -> None:
         if latest is None and "if-match" in headers:
             raise S3Error("NoSuchKey", Key=key)
-        if failed := failed_precondition(headers, None if latest is None else _validators(latest), is_read=False):
+        if failed := failed_precondition(headers, None if latest is None else validators(latest), is_read=False):
             raise S3Error("PreconditionFailed", Condition=failed)
 
     return check
-
-
-def _validators(obj: Object) -> Validators:
-    return Validators(obj.etag, obj.modified)
 
 
 class DeleteConditions(NamedTuple):
@@ -60,11 +57,11 @@ class DeleteConditions(NamedTuple):
 
     def check(self, obj: Object) -> None:
         """Raise S3Error PreconditionFailed if a condition fails, or InvalidArgument if it is malformed."""
-        if self.etag and not matches(self.etag, _validators(obj), is_strong=True):
+        if self.etag and not matches(self.etag, validators(obj), is_strong=True):
             raise S3Error("PreconditionFailed", Condition="If-Match")
         if self.size and (not obj.cid or _parse(int, self.size) != obj.length):
             raise S3Error("PreconditionFailed", Condition="x-amz-if-match-size")
-        if self.modified and (not obj.cid or _parse(_parse_date, self.modified) != obj.modified):
+        if self.modified and (not obj.cid or _parse(_parse_date, self.modified) != validators(obj).modified):
             raise S3Error("PreconditionFailed", Condition="x-amz-if-match-last-modified-time")
 
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Iterator
-from typing import Any
 
 from p2pfs import errors, green
 from p2pfs.batcher import Batcher
+from p2pfs.core.buckets.rows import WireRow
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.protocol import object_batch, wire
 from p2pfs.gateway.common.node_client import LeafRange, NodeClient
@@ -29,7 +29,7 @@ class ObjectReads:
     def __init__(self, node: NodeClient) -> None:
         self._node = node
         group = green.Group("object-reads")
-        self._reads: Batcher[tuple[str, str, bool], tuple[list[Any] | None, bytes | None]] = Batcher(
+        self._reads: Batcher[tuple[str, str, bool], tuple[WireRow | None, bytes | None]] = Batcher(
             group, "read", self._read_batch, MAX_READ_BATCH, MAX_BATCHES_IN_FLIGHT, min_batch=READ_BATCH_THRESHOLD
         )
         self._leaves: Batcher[tuple[LeafRange, socket.socket], int] = Batcher(
@@ -38,13 +38,13 @@ class ObjectReads:
         )
         self._supports_leaves = True
 
-    def read(self, bucket: str, key: str, with_content: bool) -> tuple[list[Any] | None, bytes | None]:
+    def read(self, bucket: str, key: str, with_content: bool) -> tuple[WireRow | None, bytes | None]:
         """Return the current version's row or None, with the content if `with_content` and it is small and readily
         available.
         """
         return self._reads.submit((bucket, key, with_content), TIMEOUT_S)
 
-    def _read_batch(self, requests: list[tuple[str, str, bool]]) -> list[tuple[list[Any] | None, bytes | None]]:
+    def _read_batch(self, requests: list[tuple[str, str, bool]]) -> list[tuple[WireRow | None, bytes | None]]:
         results = object_batch.unpack(self._node.call("OBJECTS", wire.dump_json(requests)))
         return [(row, None if data is None else bytes(data)) for row, data in results]
 

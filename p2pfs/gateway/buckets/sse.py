@@ -1,7 +1,8 @@
 """Chooses the key for an object's server-side encryption, and stores content with it.
 
 With SSE-C the client sends the key (`sse_c`). With SSE-S3 and SSE-KMS each object has a random key, which its row
-holds wrapped by a master key of the cluster (`core/buckets/seals.py`). The two differ only in who names the master key.
+holds wrapped by a master key of the cluster (`core/buckets/encryption.py`).
+The two differ only in who names the master key.
 """
 
 from __future__ import annotations
@@ -16,14 +17,14 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from p2pfs import errors
-from p2pfs.core.buckets import seals
-from p2pfs.core.buckets.seals import SSE_KMS, SSE_S3
+from p2pfs.core.buckets import encryption
+from p2pfs.core.buckets.encryption import SSE_KMS, SSE_S3, Metadata, Settings
+from p2pfs.core.buckets.rows import BucketInfo, Object
 from p2pfs.core.master_keys.wrapping import DEFAULT_KEY, key_name
 from p2pfs.crypt.segments import KEY_BYTES
 from p2pfs.gateway.buckets import sse_c
 from p2pfs.gateway.buckets.encrypted_content import CHUNKER, Encryptor
 from p2pfs.gateway.buckets.error_codes import S3Error
-from p2pfs.gateway.buckets.rows import BucketInfo, Object
 from p2pfs.gateway.buckets.sse_c import CustomerKey
 from p2pfs.gateway.common.node_client import ChunkSource, NodeClient
 
@@ -33,9 +34,6 @@ HEADERS = (ALGORITHM, KEY_ID, CONTEXT, BUCKET_KEY)
 MAX_CONTEXT_BYTES = 2048
 MAX_KEY_ID_BYTES = 256
 _OTHER_ALGORITHMS = ("aws:kms:dsse", "aws:fsx", "aws:backup")
-Settings = dict[str, Any]
-"""The fields of a managed seal that the client or the bucket chooses: `sse`, `kms`, `kms_id`, `context`, `bucket_key`.
-"""
 
 
 class ManagedKey(NamedTuple):
@@ -46,8 +44,8 @@ class ManagedKey(NamedTuple):
     is_part: bool = False
     """Whether it encrypts a part, whose key is stored in the row of the upload."""
 
-    def new_seal(self, node: NodeClient) -> dict[str, Any]:
-        """Return the seal without the size. Call it just before the commit, as the master key may be rotated."""
+    def new_metadata(self, node: NodeClient) -> dict[str, Any]:
+        """Return the encryption metadata without the size. Call it just before the commit: keys may be rotated."""
         if self.is_part:
             return {"sse": self.settings["sse"]}
         with _master_key_errors():
@@ -74,16 +72,16 @@ def new_key(node: NodeClient, bucket: BucketInfo, headers: Mapping[str, str]) ->
 
 def stored_key(node: NodeClient, obj: Object, customer: CustomerKey | None) -> Key | None:
     """Return the key of an existing object or upload, given the request's SSE-C key. Raises S3Error."""
-    sse_c.check_key(obj.seal, customer)
-    if not seals.is_managed(obj.seal):
+    sse_c.check_key(obj.encryption, customer)
+    if not encryption.is_managed(obj.encryption):
         return customer
-    return ManagedKey(node.master_keys.unwrap(obj.seal), {"sse": obj.seal["sse"]}, is_part=True)
+    return ManagedKey(node.master_keys.unwrap(obj.encryption), {"sse": obj.encryption["sse"]}, is_part=True)
 
 
-def differs(key: Key | None, seal: Mapping[str, Any]) -> bool:
-    """Return whether a new key asks for other encryption than `seal` has. No key does not ask to decrypt."""
+def differs(key: Key | None, stored: Metadata) -> bool:
+    """Return whether a new key asks for other encryption than `stored` has. No key does not ask to decrypt."""
     if isinstance(key, ManagedKey):
-        return any(key.settings.get(field) != seal.get(field) for field in ("sse", "kms", "bucket_key"))
+        return any(key.settings.get(field) != stored.get(field) for field in ("sse", "kms", "bucket_key"))
     return key is not None
 
 
@@ -111,26 +109,23 @@ def requested_settings(headers: Mapping[str, str], default: Mapping[str, Any]) -
     """Return the managed encryption that the headers or else a bucket's default ask for. Raises S3Error."""
     if headers.keys().isdisjoint(HEADERS) and "sse" not in default:
         return {}
+    requested: dict[str, Any] = {}
     if ALGORITHM in headers:
-        algorithm, key_id = check_algorithm(headers[ALGORITHM], ALGORITHM), headers.get(KEY_ID, "")
+        requested["sse"] = check_algorithm(headers[ALGORITHM], ALGORITHM)
         if any(name.startswith(sse_c.HEADER_PREFIX) for name in headers):
             raise _invalid(ALGORITHM, "cannot be combined with a key of the client (SSE-C)")
-    else:
-        algorithm, key_id = default.get("sse", ""), default.get("key_id", default.get("key", ""))
     for name in (KEY_ID, CONTEXT):
         if name in headers and headers.get(ALGORITHM) != SSE_KMS:
             raise _invalid(name, f"needs {ALGORITHM}: {SSE_KMS}")
-    bucket_key = headers.get(BUCKET_KEY, str(default.get("bucket_key", False))).lower()
-    if bucket_key not in ("true", "false"):
-        raise _invalid(BUCKET_KEY, "must be true or false")
-    if algorithm != SSE_KMS:  # as at Amazon, a bucket key concerns only SSE-KMS
-        return {"sse": algorithm} if algorithm else {}
-    name = parse_key_id(key_id, KEY_ID)
-    settings = {
-        "sse": algorithm, "kms": name, "kms_id": key_id != name and key_id,
-        "context": CONTEXT in headers and _check_context(headers[CONTEXT]), "bucket_key": bucket_key == "true",
-    }
-    return {field: value for field, value in settings.items() if value}
+    if BUCKET_KEY in headers:
+        if headers[BUCKET_KEY].lower() not in ("true", "false"):
+            raise _invalid(BUCKET_KEY, "must be true or false")
+        requested["bucket_key"] = headers[BUCKET_KEY].lower() == "true"
+    if KEY_ID in headers:
+        requested |= {"key": parse_key_id(headers[KEY_ID], KEY_ID), "key_id": headers[KEY_ID]}
+    if CONTEXT in headers:
+        requested["context"] = _check_context(headers[CONTEXT])
+    return encryption.choose(default, requested, DEFAULT_KEY)
 
 
 def check_algorithm(text: str, argument: str) -> str:
@@ -175,19 +170,19 @@ def check_repeated(headers: Mapping[str, str], upload: Object) -> None:
     """Raise S3Error if a later request of a multipart upload asks for other encryption than the upload has."""
     if headers.keys().isdisjoint(HEADERS):
         return
-    settings, seal = requested_settings(headers, {}), upload.seal
+    settings = requested_settings(headers, {})
     for name, field in zip(HEADERS, ("sse", "kms", "context", "bucket_key"), strict=True):
-        if name in headers and settings.get(field) != seal.get(field):
+        if name in headers and settings.get(field) != upload.encryption.get(field):
             raise S3Error("InvalidRequest", f"{name} differs from what the upload was created with")
 
 
-def response_headers(seal: Mapping[str, Any], key: Key | None = None, has_context: bool = False) -> dict[str, str]:
+def response_headers(stored: Metadata, key: Key | None = None, has_context: bool = False) -> dict[str, str]:
     """Return the headers that report an object's encryption. `key` matters only for SSE-C."""
-    if not seals.is_managed(seal):
+    if not encryption.is_managed(stored):
         return key.headers() if isinstance(key, CustomerKey) else {}
     headers = {
-        ALGORITHM: seal["sse"], KEY_ID: seal.get("kms_id") or seal.get("kms"),
-        CONTEXT: has_context and seal.get("context"), BUCKET_KEY: seal.get("bucket_key") and "true",
+        ALGORITHM: stored["sse"], KEY_ID: stored.get("kms_id") or stored.get("kms"),
+        CONTEXT: has_context and stored.get("context"), BUCKET_KEY: stored.get("bucket_key") and "true",
     }
     return {name: value for name, value in headers.items() if value}
 
@@ -200,20 +195,20 @@ def store(node: NodeClient, bucket: str, chunks: ChunkSource, template: Object, 
     The ETag and checksums are set only for SSE-C, where they must not be those of the plaintext.
     """
     if key is None:
-        return template.replace(**node.store_object(chunks, bucket)._asdict(), seal={})
+        return template.replace(**node.store_object(chunks, bucket)._asdict(), encryption={})
     md5 = hashlib.md5(usedforsecurity=False)
     encryptor = Encryptor(key.key, md5 if isinstance(key, CustomerKey) else None)
     stored = template.replace(**node.store_object(partial(encryptor.chunks, chunks), bucket, chunker=CHUNKER)._asdict())
     if isinstance(key, CustomerKey):
         stored = stored.replace(etag=md5.hexdigest(), sums={})
-    return sealed(node, stored, key, encryptor.length)
+    return with_metadata(node, stored, key, encryptor.length)
 
 
-def sealed(node: NodeClient, obj: Object, key: Key, length: int) -> Object:
-    """Return the object with the seal for `length` bytes of plaintext under this key."""
-    return obj.replace(seal={**new_seal(node, key), "size": length})
+def with_metadata(node: NodeClient, obj: Object, key: Key, length: int) -> Object:
+    """Return the object with the encryption metadata for `length` bytes of plaintext under this key."""
+    return obj.replace(encryption={**new_metadata(node, key), "size": length})
 
 
-def new_seal(node: NodeClient, key: Key | None) -> dict[str, Any]:
-    """Return the seal for a key, without a size."""
-    return {} if key is None else key.new_verifier() if isinstance(key, CustomerKey) else key.new_seal(node)
+def new_metadata(node: NodeClient, key: Key | None) -> dict[str, Any]:
+    """Return the encryption metadata for a key, without a size."""
+    return {} if key is None else key.new_verifier() if isinstance(key, CustomerKey) else key.new_metadata(node)

@@ -13,7 +13,7 @@ import os
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
-from p2pfs.core.buckets import seals
+from p2pfs.core.buckets import encryption
 from p2pfs.crypt.segments import KEY_BYTES, hkdf
 from p2pfs.gateway.buckets.error_codes import S3Error
 
@@ -75,7 +75,7 @@ def read_key(headers: Mapping[str, str], prefix: str = HEADER_PREFIX) -> Custome
 
 def check_key(verifier: Mapping[str, Any], key: CustomerKey | None) -> None:
     """Raise S3Error InvalidRequest unless the key matches the stored check value, or both are absent."""
-    if seals.is_customer(verifier) != (key is not None):
+    if encryption.is_customer(verifier) != (key is not None):
         raise S3Error("InvalidRequest", "The object was stored with SSE-C: the request must include its key"
                       if key is None else "The object was stored without SSE-C")
     if key is not None and not key.matches(verifier):

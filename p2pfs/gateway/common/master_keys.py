@@ -33,12 +33,12 @@ class MasterKeyCache:
         self._material("current", name, CURRENT_TTL_S)
 
     def wrap(self, object_key: bytes, name: str = DEFAULT_KEY) -> dict[str, str]:
-        """Return the fields of a `seal` that hold `object_key`. Call it just before the row is written."""
+        """Return the encryption metadata that holds `object_key`. Call it just before the row is written."""
         return wrapping.wrap(self._material("current", name, CURRENT_TTL_S), object_key)
 
-    def unwrap(self, seal: Mapping[str, Any]) -> bytes:
+    def unwrap(self, metadata: Mapping[str, Any]) -> bytes:
         """Return an object's key. Also raises Corrupt."""
-        return wrapping.unwrap(self._material("material", wrapping.master_of(seal), MATERIAL_TTL_S), seal)
+        return wrapping.unwrap(self._material("material", wrapping.master_of(metadata), MATERIAL_TTL_S), metadata)
 
     def _material(self, action: str, name: str, ttl_s: float) -> bytes:
         entry = f"{action} {name}"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import socket
 import time
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import AbstractContextManager, closing
 from functools import partial
 from typing import Any, NamedTuple
@@ -17,6 +17,8 @@ from p2pfs.client.json_parsing import parse, parse_line
 from p2pfs.client.rpc.calls import ResponseStream
 from p2pfs.client.rpc.request_stream import RequestStream, open_request
 from p2pfs.client.upload.receipts import Stored
+from p2pfs.core.buckets.names import is_bucket_name
+from p2pfs.core.buckets.rows import BucketInfo, WireRow, bucket_row_key, to_bucket
 from p2pfs.core.ipld.cid import CID, begins_with_cid
 from p2pfs.core.meta.cluster_time import prefer_own
 from p2pfs.core.meta.folder_scan import Scan
@@ -33,6 +35,7 @@ from p2pfs.gateway.http.streaming import ClientGone, DirectRange, Read
 MAX_IDLE = 64
 """The maximum number of idle connections to the node that are kept between requests."""
 MAX_CACHED_PATHS = 4096
+BUCKETS_PER_READ = 200
 FILE_CACHE_BYTES = 8 * 1024 * 1024
 ENTRY_OVERHEAD_BYTES = 512
 """The memory overhead of a cached file, in addition to its content."""
@@ -166,7 +169,7 @@ class NodeClient(Client):
     def _knows(self, verb: str) -> bool:
         """Return whether the node knows a verb that version 0.1 lacks. See `supports_parity`."""
         if not self._verbs:
-            self._verbs.update(self.rows(verbs=True, is_old_enough=True).get("verbs", ["ROWS"]))
+            self._verbs.update(self.rows(verbs=True, allow_stale=True).get("verbs", ["ROWS"]))
         return verb in self._verbs
 
     def send_direct(self, ref: str, offset: int, length: int, client: socket.socket) -> int:
@@ -281,14 +284,54 @@ class NodeClient(Client):
 
     # --- requests of the S3 gateway ----------------------------------------------------------------------
 
-    def rows(self, **fields: Any) -> dict[str, Any]:
-        """Read ledger rows, linearizably by default. The keyword arguments are the fields of a ROWS request."""
+    def rows(self, allow_stale: bool = False, **fields: Any) -> dict[str, Any]:
+        """Send a ROWS request with these fields. It is linearizable, unless `allow_stale` lets this node's replica do.
+        """
+        if allow_stale:
+            fields["is_old_enough"] = True
         response = rest = self._call_json("ROWS", fields)
         while rest.pop("is_cut", False):
             rows = response["rows"]
             rest = self._call_json("ROWS", fields | {"after": rows[-1][:4], "limit": fields["limit"] - len(rows)})
             rows += rest["rows"]
         return response
+
+    def rows_at(self, row_keys: Sequence[RowKey], allow_stale: bool = False) -> list[WireRow | None]:
+        """Read rows from one snapshot. A missing one is None."""
+        found: list[WireRow | None] = self.rows(allow_stale, places=row_keys)["places"]
+        return found
+
+    def rows_after(
+        self, after: RowKey, limit: int, until: str | None = None, allow_stale: bool = True
+    ) -> list[WireRow]:
+        """Read the next rows of a kind and bucket, up to the key `until`.
+
+        By default this reads the node's replica, which an earlier linearizable read has brought up to date.
+        """
+        bounds = {} if until is None else {"until": until}
+        page: list[WireRow] = self.rows(allow_stale, after=after, limit=limit, **bounds)["rows"]
+        return page
+
+    def pages(self, after: RowKey, size: int, until: str | None = None) -> Iterator[list[WireRow]]:
+        """Yield all rows of `rows_after`, a page at a time."""
+        while page := self.rows_after(after, size, until):
+            yield page
+            after = RowKey(*page[-1][:4])
+
+    def find_bucket(self, name: str, allow_stale: bool = False) -> BucketInfo | None:
+        """Read a bucket's settings, or return None if there is no such bucket."""
+        row = self.rows_at([bucket_row_key(name)], allow_stale)[0] if is_bucket_name(name) else None
+        return None if row is None else to_bucket(row)
+
+    def local_buckets(self, after: str = "") -> Iterator[BucketInfo]:
+        """Yield the buckets after a name from this node's replica, which needs no Raft leader."""
+        for page in self.pages(bucket_row_key(after), BUCKETS_PER_READ):
+            yield from map(to_bucket, page)
+
+    def row_usage(self, kind: str, bucket: str) -> tuple[int, int]:
+        """Return the number and the total bytes of a bucket's rows of one kind, from this node's replica."""
+        count, size = self.rows(allow_stale=True, usage=[kind, bucket])["usage"]
+        return count, size
 
     def stamp_ms(self) -> int:
         """Return the cluster time to record as the start of an age or a retention period."""
@@ -336,12 +379,12 @@ class NodeClient(Client):
     def takes_connections(self) -> bool:
         """Return whether the node knows the record SOCKET. See `supports_parity`."""
         if self._records is None:
-            self._records = self.rows(records=True, is_old_enough=True).get("records", [])
+            self._records = self.rows(records=True, allow_stale=True).get("records", [])
         return "SOCKET" in self._records
 
     def bucket_policy(self, bucket: str) -> Redundancy | None:
         """Return the redundancy policy for new objects of a bucket, or None if the node is too old to have one."""
-        policy = self.rows(policy=bucket, is_old_enough=True).get("policy")
+        policy = self.rows(policy=bucket, allow_stale=True).get("policy")
         return None if policy is None else Redundancy(*policy)
 
     def supports_parity(self) -> bool:
@@ -355,7 +398,7 @@ class NodeClient(Client):
         size = self._leaf_cache.get_or_wait("size")
         if size is None:
             with self._leaf_cache.fetching("size"):
-                size = self.rows(leaf_bytes=True, is_old_enough=True).get("leaf_bytes", wire.MAX_SMALL)
+                size = self.rows(leaf_bytes=True, allow_stale=True).get("leaf_bytes", wire.MAX_SMALL)
                 self._leaf_cache.put("size", size, ttl_s=1.0)
         return size
 

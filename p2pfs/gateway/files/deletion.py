@@ -9,15 +9,14 @@ from typing import NamedTuple
 from p2pfs import errors
 from p2pfs.core.buckets import object_lock
 from p2pfs.core.buckets.names import split_name
-from p2pfs.core.buckets.transactions import OBJECT
+from p2pfs.core.buckets.rows import NULL_VERSION, OBJECT, Object
 from p2pfs.core.meta.ledger import RowKey
 from p2pfs.gateway.buckets.backend import Backend
+from p2pfs.gateway.buckets.batch_deletion import DeleteOp, delete_all
 from p2pfs.gateway.buckets.error_codes import S3Error
-from p2pfs.gateway.buckets.rows import NULL_VERSION, Object
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.files import lookup, selection
 from p2pfs.gateway.files.file_rows import BY_CID, FileRow, name_in, pin_name
-from p2pfs.gateway.s3.handlers.delete_object import DeleteOp, delete_all
 
 PINS_PER_REQUEST = 100
 """This many of the longest names fit into a message."""

@@ -11,13 +11,13 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from p2pfs import errors
-from p2pfs.core.buckets import object_lock, seals
+from p2pfs.core.buckets import encryption, object_lock
 from p2pfs.core.buckets.names import SCHEME
+from p2pfs.core.buckets.rows import Object
 from p2pfs.core.ipld import branch, dag
 from p2pfs.core.ipld.cid import CID, DAG_PB
 from p2pfs.crypt.encrypted_content import EncryptedContent
 from p2pfs.gateway.buckets.encrypted_content import content_of
-from p2pfs.gateway.buckets.rows import Object
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.ipfs import block_loader, file_names
 
@@ -63,7 +63,7 @@ class FileRow(NamedTuple):
 
 
 class EncryptedRow(FileRow):
-    """The row of an object whose key the cluster holds. The object is no field, so that responses omit its seal."""
+    """The row of an object whose key the cluster holds. The object is no field, so responses omit its wrapped key."""
 
     obj: Object
 
@@ -79,7 +79,7 @@ class EncryptedRow(FileRow):
 
     def content(self, node: NodeClient) -> EncryptedContent:
         """Return the content with its key."""
-        return content_of(self.obj, node.master_keys.unwrap(self.obj.seal))
+        return content_of(self.obj, node.master_keys.unwrap(self.obj.encryption))
 
 
 def is_folder(path: str) -> bool:
@@ -120,11 +120,11 @@ def object_row(bucket: str, obj: Object, now_ms: int) -> FileRow:
     row = FileRow(
         last_segment(path), path, "file", "object", obj.length, obj.at / 1000, CID.parse(obj.cid) if obj.cid else None,
         content_type=file_names.type_by_name(obj.key) if stored_type in UNKNOWN_TYPES else stored_type,
-        content_encoding=obj.headers.get("Content-Encoding"), encrypted=seals.is_customer(obj.seal),
+        content_encoding=obj.headers.get("Content-Encoding"), encrypted=encryption.is_customer(obj.encryption),
         locked=object_lock.is_locked(obj.lock, now_ms), removed=not obj.cid,
-        encryption=seals.mode(obj.seal) if obj.seal else None,
+        encryption=encryption.mode(obj.encryption) if obj.encryption else None,
     )
-    return EncryptedRow.of(row, obj) if seals.is_managed(obj.seal) else row
+    return EncryptedRow.of(row, obj) if encryption.is_managed(obj.encryption) else row
 
 
 def pin_row(node: NodeClient, name: str, pin: dict[str, Any]) -> FileRow:

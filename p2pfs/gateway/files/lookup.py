@@ -6,14 +6,14 @@ import contextlib
 from typing import NamedTuple
 
 from p2pfs import errors
-from p2pfs.core.buckets.names import SCHEME, is_bucket_name, split_name
+from p2pfs.core.buckets.names import SCHEME, split_name
+from p2pfs.core.buckets.rows import BucketInfo
 from p2pfs.core.ipld import dag
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.meta.folder_scan import Scan
 from p2pfs.core.meta.pins import MAX_NAME_BYTES
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.buckets.error_codes import S3Error
-from p2pfs.gateway.buckets.rows import BucketInfo, bucket_row_key, to_bucket
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.files.file_rows import (
     BY_CID,
@@ -55,8 +55,8 @@ def in_bucket(node: NodeClient, path: str) -> InBucket | None:
         raise errors.UsageError("a key must be valid UTF-8")
     if not node.may_show(name_in(path)):
         raise errors.Forbidden(f"the bucket {name} does not allow this without a token; log in")
-    if is_bucket_name(name) and (row := node.rows(places=[bucket_row_key(name)])["places"][0]):
-        return InBucket(to_bucket(row), key)
+    if bucket := node.find_bucket(name):
+        return InBucket(bucket, key)
     if node.browse(Scan(f"{SCHEME}{name}/", 1))[0]:  # versions without buckets allowed such names for pins
         return None
     raise errors.NotFound(f"there is no bucket {name[:63]!r}")

@@ -58,10 +58,10 @@ def _recover_object(node: NodeClient, backend: Backend, row: FileRow, is_copy: b
     bucket, key = split_name(name_in(row.path))
     if is_copy:  # as CopyObject does, it leaves the lock and the ACL to the bucket
         old = backend.object(bucket, key, row.version or "")
-        if not old.seal and "sse" in backend.cached_bucket(bucket).encryption:
+        if not old.encryption and backend.cached_bucket(bucket).requires_encryption:
             cid, whole = old.cid, old.replace(parts=[], part_sums=[], sums={}, upload=0)
             old = store_content(node, backend, bucket, lambda _: (it for it in node.read(cid)), whole)
-        backend.put(bucket, old.replace(at=node.stamp_ms(), lock={}, acl=""), None)
+        backend.put(bucket, old.as_copy(lock={}, acl="").replace(at=node.stamp_ms()), None)
         return
     for marker in reversed(list(takewhile(lambda it: not it.cid, backend.versions(bucket, key)))):
         backend.delete_version(bucket, key, marker.version_id)

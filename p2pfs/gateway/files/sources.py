@@ -8,17 +8,14 @@ from typing import Any, NamedTuple
 
 from p2pfs import errors
 from p2pfs.core.buckets.names import SCHEME
-from p2pfs.core.buckets.transactions import BUCKET, OBJECT
+from p2pfs.core.buckets.rows import OBJECT, BucketInfo, parse_object
 from p2pfs.core.ipld.directory_pages import entries_from
 from p2pfs.core.meta.folder_scan import MAX_WORK, Entry, Scan, has_words, name_before, position_after
-from p2pfs.core.meta.ledger import RowKey
-from p2pfs.gateway.buckets.rows import BucketInfo, to_bucket, to_object
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.files.cursors import Page
 from p2pfs.gateway.files.file_rows import FileRow, entry_row, last_segment, object_row, pin_row
 from p2pfs.gateway.ipfs import block_loader
 
-BUCKETS_PER_READ = 200
 MAX_HIDDEN_PAGES, HIDDEN_PAGE_ROWS = 10, 1000
 """How far a request reads to get past objects that the caller may not see."""
 
@@ -39,9 +36,7 @@ class Filter(NamedTuple):
 
 def visible_buckets(node: NodeClient, after: str = "") -> Iterator[BucketInfo]:
     """Yield the buckets that the caller may list, from this node's replica, so that pins never need a Raft leader."""
-    while page := node.rows(after=RowKey(BUCKET, "", after), limit=BUCKETS_PER_READ, is_old_enough=True)["rows"]:
-        yield from (it for it in map(to_bucket, page) if node.may_show(f"{SCHEME}{it.name}/"))
-        after = page[-1][2]
+    return (it for it in node.local_buckets(after) if node.may_show(f"{SCHEME}{it.name}/"))
 
 
 def buckets(node: NodeClient, selected: Filter, position: str, limit: int) -> Page:
@@ -51,7 +46,7 @@ def buckets(node: NodeClient, selected: Filter, position: str, limit: int) -> Pa
         if selected.matches(bucket.name):
             if len(rows) == limit:
                 return rows, rows[-1].name
-            count, size = node.rows(usage=[OBJECT, bucket.name], is_old_enough=True)["usage"]
+            count, size = node.row_usage(OBJECT, bucket.name)
             path = f"{SCHEME}{bucket.name}/"
             rows.append(FileRow(bucket.name, path, "folder", "bucket", size, bucket.at / 1000, objects=count))
     return rows, None
@@ -69,7 +64,7 @@ def names(node: NodeClient, bucket: str, folder: str, selected: Filter, position
             return pin_row(node, key, entry)
         if "value" not in entry:
             return FileRow(last_segment(key), base + key, "folder", "prefix")
-        obj = to_object([OBJECT, bucket, key, 0, 0, entry["value"]])
+        obj = parse_object(key, entry["value"])
         found = object_row(bucket, obj, now_ms)._replace(versions=entry["versions"])
         return found._replace(removed=True, version=obj.version_id) if selected.state == "removed" else found
 

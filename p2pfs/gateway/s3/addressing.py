@@ -6,10 +6,9 @@ from collections.abc import Collection
 from typing import NamedTuple
 from urllib.parse import unquote_to_bytes
 
-from p2pfs.core.buckets.names import is_bucket_name
+from p2pfs.gateway.buckets.checks import check_key
 from p2pfs.gateway.buckets.error_codes import S3Error
 
-MAX_KEY_BYTES = 1024
 VIRTUAL_HOST_HINT = (
     "If the client puts the bucket into the host name, add the rest of that name to [s3] domains, "
     "or set the client to path style (forcePathStyle)"
@@ -29,7 +28,7 @@ def parse_address(path: str, host: str = "", domains: Collection[str] = ()) -> S
     """Parse the raw path, taking the bucket from the Host header if that is a subdomain of one of `domains`.
 
     Percent-escapes are decoded once. Raises S3Error InvalidURI or KeyTooLongError. Bucket names are validated only on
-    creation (`check_bucket`); otherwise an invalid name is simply a bucket that does not exist.
+    creation (`check_bucket_name`); otherwise an invalid name is simply a bucket that does not exist.
     """
     name = host.lower().partition(":")[0].rstrip(".")
     for domain in domains:
@@ -39,22 +38,9 @@ def parse_address(path: str, host: str = "", domains: Collection[str] = ()) -> S
     return S3Address(_unquote(bucket), decode_key(key))
 
 
-def check_bucket(name: str) -> None:
-    """Raise S3Error InvalidBucketName unless the name is valid for a bucket."""
-    if not is_bucket_name(name):
-        raise S3Error("InvalidBucketName", BucketName=name)
-
-
 def decode_key(raw: str) -> str:
     """Percent-decode a key. Raises S3Error InvalidURI or KeyTooLongError."""
     return check_key(_unquote(raw))
-
-
-def check_key(key: str) -> str:
-    """Return the key unchanged, or raise S3Error KeyTooLongError."""
-    if len(key.encode()) > MAX_KEY_BYTES:
-        raise S3Error("KeyTooLongError", Size=str(len(key.encode())), MaxSizeAllowed=str(MAX_KEY_BYTES))
-    return key
 
 
 def _unquote(raw: str) -> str:

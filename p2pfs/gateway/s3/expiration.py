@@ -8,7 +8,7 @@ from werkzeug.http import http_date
 
 from p2pfs import errors
 from p2pfs.core.buckets import lifecycle
-from p2pfs.gateway.buckets.rows import Object
+from p2pfs.core.buckets.rows import Object
 from p2pfs.gateway.s3.request import S3Request
 
 _LAST_S = 253_402_214_400
@@ -30,6 +30,6 @@ def expiration_header(request: S3Request, obj: Object) -> dict[str, str]:
 
 def _first_expiry(stored: list[lifecycle.Rule], obj: Object) -> tuple[int, str] | None:
     """Return the Unix time of the earliest expiry, and its rule's ID."""
-    expiries = ((lifecycle.expiry_ms(rule, obj.key, vars(obj)), rule["id"]) for rule in lifecycle.active_rules(stored))
+    expiries = ((lifecycle.expiration_ms(rule, obj), rule["id"]) for rule in lifecycle.active_rules(stored))
     due = ((at_ms // 1000, name) for at_ms, name in expiries if at_ms is not None and at_ms // 1000 <= _LAST_S)
     return min(due, default=None)

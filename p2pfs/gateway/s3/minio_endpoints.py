@@ -74,7 +74,7 @@ class MinioEndpoints:
             with self._cache.fetching(name):
                 try:
                     with green.deadline(PROBE_S, "a health check"):
-                        state = request.node.rows(readiness=True, is_old_enough=is_local).get("readiness", {})
+                        state = request.node.rows(readiness=True, allow_stale=is_local).get("readiness", {})
                 except errors.P2pfsError:
                     state = {"is_down": True}
                 self._cache.put(name, state, ttl_s=CACHE_S)

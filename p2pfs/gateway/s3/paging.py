@@ -12,10 +12,11 @@ import binascii
 import hashlib
 import re
 from collections.abc import Callable, Mapping, Sequence
+from operator import attrgetter
 from typing import Generic, NamedTuple, Protocol, TypeVar
 
+from p2pfs.core.meta.folder_scan import position_after, subfolder_of, walk
 from p2pfs.gateway.buckets.error_codes import S3Error
-from p2pfs.gateway.s3.addressing import MAX_KEY_BYTES
 
 MAX_ENTRIES = 1000
 MAX_BUCKETS = 10_000
@@ -24,7 +25,6 @@ ROWS_PER_ENTRY = 16
 
 Rows beyond the prefix or inside a common prefix are wasted, and this many cost about as much as another query.
 """
-_MAX_CHAR = chr(0x10FFFF)
 _CHECK_BYTES = 6
 _COUNT = re.compile("[0-9]{1,10}")
 
@@ -39,7 +39,7 @@ class KeyedRow(Protocol):
 
 AnyRow = TypeVar("AnyRow", bound=KeyedRow)
 RowSource = Callable[[str, int], Sequence[AnyRow]]
-"""`after(key, limit)` returns the first `limit` rows whose keys sort after `key`, or fewer if there are no more."""
+"""`fetch(key, limit)` returns the first `limit` rows from `key` on, or fewer if there are no more."""
 
 
 class ListRequest(NamedTuple):
@@ -76,67 +76,38 @@ def list_page(fetch: RowSource[AnyRow], params: ListRequest) -> ListPage[AnyRow]
     """Return the next page. The cost depends on the number of entries, not on how many keys they stand for."""
     rows: list[AnyRow] = []
     prefixes: list[str] = []
-    if not params.max_entries:
+    common = _common_prefix(params.marker, params) if params.marker.startswith(params.prefix) else ""
+    start = position_after(common or params.marker, is_subfolder=bool(common))
+    narrowest = max(params.prefix, params.within, key=len)
+    if not (params.max_entries and start and params.includes(narrowest)):
         return ListPage(rows, prefixes, "")
+
+    def batch_size(used: int) -> int:
+        expected = used or (params.max_entries if params.marker else 1)  # a continued listing is likely to be long
+        return min(ROWS_PER_ENTRY * expected, params.max_entries + 1 - len(rows))
+
     last = ""
-    cursor = max(_lower_bound(params.prefix), _lower_bound(params.within), _resume_key(params.marker, params))
-    expected = params.max_entries if params.marker else 1  # a continued listing is likely to be long
-    while True:
-        count_before = len(rows) + len(prefixes)
-        limit = min(ROWS_PER_ENTRY * expected, params.max_entries + 1 - len(rows))
-        batch = fetch(cursor, limit)
-        for row in batch:
-            if row.key <= cursor:
-                continue  # inside a common prefix that is already on the page
-            if not params.includes(row.key):
-                return ListPage(rows, prefixes, "")
-            if len(rows) + len(prefixes) == params.max_entries:
-                return ListPage(rows, prefixes, last)
-            if params.delimiter and _is_common_prefix(row.key, params):
-                last = _entry(row.key, params)
-                prefixes.append(last)
-                cursor = _upper_bound(last)
-            else:
-                rows.append(row)
-                cursor = last = row.key
-        if len(batch) < limit:
-            return ListPage(rows, prefixes, "")
-        expected = len(rows) + len(prefixes) - count_before
+    for count, (entry, row) in enumerate(walk(
+        fetch, attrgetter("key"), batch_size, prefix=narrowest, start=start, delimiter=params.delimiter,
+        offset=len(params.prefix),
+    )):
+        if count == params.max_entries:
+            return ListPage(rows, prefixes, last)
+        if row is None:
+            prefixes.append(entry)
+        else:
+            rows.append(row)
+        last = entry
+    return ListPage(rows, prefixes, "")
 
 
-def _entry(key: str, params: ListRequest) -> str:
-    """Return the entry that a key belongs to: its common prefix, or the key itself."""
-    start = key.find(params.delimiter, len(params.prefix)) if params.delimiter else -1
-    return key if start < 0 else key[: start + len(params.delimiter)]
-
-
-def _is_common_prefix(entry: str, params: ListRequest) -> bool:
-    return bool(params.delimiter) and entry.find(params.delimiter, len(params.prefix)) >= 0
+def _common_prefix(key: str, params: ListRequest) -> str:
+    return subfolder_of(key, params.delimiter, len(params.prefix))
 
 
 def is_rolled_up(key: str, params: ListRequest) -> bool:
     """Return whether the key is rolled up into a common prefix."""
-    return _is_common_prefix(_entry(key, params), params)
-
-
-def _resume_key(marker: str, params: ListRequest) -> str:
-    """Return the key to resume after. If the marker is in a common prefix, the whole prefix is skipped."""
-    if marker.startswith(params.prefix) and _is_common_prefix(marker, params):
-        return _upper_bound(_entry(marker, params))
-    return marker
-
-
-def _upper_bound(prefix: str) -> str:
-    """Return an upper bound for all keys with this prefix."""
-    return prefix + _MAX_CHAR * (MAX_KEY_BYTES // 4)
-
-
-def _lower_bound(prefix: str) -> str:
-    """Return a string that sorts just before all keys with this prefix, with no other key in between."""
-    if not prefix or prefix[-1] == "\0":
-        return prefix[:-1]
-    code = ord(prefix[-1]) - 1
-    return _upper_bound(prefix[:-1] + chr(0xD7FF if code == 0xDFFF else code))
+    return bool(_common_prefix(key, params))
 
 
 # --- request parameters --------------------------------------------------------------------------------------------

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import re
 
+from p2pfs.core.buckets.rows import Object
 from p2pfs.gateway.buckets.error_codes import S3Error
-from p2pfs.gateway.buckets.rows import Object
-from p2pfs.gateway.http.conditional import ByteRange, Unsatisfiable, Validators, single_range
+from p2pfs.gateway.buckets.object_headers import validators
+from p2pfs.gateway.http.conditional import ByteRange, Unsatisfiable, single_range
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.xml_documents import MAX_PARTS
 
@@ -26,7 +27,7 @@ def select_range(request: S3Request, obj: Object, headers: dict[str, str]) -> tu
         part = None
     else:
         try:
-            part = single_range(request.headers, Validators(obj.etag, obj.modified), obj.length)
+            part = single_range(request.headers, validators(obj), obj.length)
         except Unsatisfiable:
             raise S3Error("InvalidRange", headers={"Content-Range": f"bytes */{obj.length}"},
                           ActualObjectSize=str(obj.length), RangeRequested=request.headers["range"]) from None

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from p2pfs.gateway.buckets.rows import Object
+from p2pfs.core.buckets.rows import Object
 from p2pfs.gateway.s3.paging import ListPage
 
 

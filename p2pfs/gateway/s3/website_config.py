@@ -10,8 +10,8 @@ from collections.abc import Mapping
 from typing import Any
 from xml.etree.ElementTree import Element
 
+from p2pfs.gateway.buckets.checks import check_key
 from p2pfs.gateway.buckets.error_codes import S3Error
-from p2pfs.gateway.s3.addressing import check_key
 from p2pfs.gateway.s3.header_text import check_value
 from p2pfs.gateway.s3.xml_documents import read
 

@@ -9,8 +9,7 @@ from werkzeug.wrappers import Request, Response
 
 from p2pfs import errors
 from p2pfs.core.auth import share_links
-from p2pfs.core.buckets.transactions import OBJECT
-from p2pfs.gateway.buckets.rows import to_object
+from p2pfs.core.buckets.rows import parse_object
 from p2pfs.gateway.common.error_status import ConditionFailed, error_response
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.request_context import RequestContext
@@ -66,7 +65,7 @@ def _file(request: Request, node: NodeClient, opened: Opened, name: str) -> Resp
     etag = hashlib.sha256(f"share {opened.cid}".encode()).hexdigest()[:32]
     row = FileRow(name, name, "file", "entry", opened.size, cid=opened.cid, content_type=file_names.type_by_name(name))
     if opened.object:
-        row = object_row("", to_object([OBJECT, "", name, 0, 0, opened.object]), 0)
+        row = object_row("", parse_object(name, opened.object), 0)
     return file_response(request, node, row, "download" in request.args, etag)
 
 

@@ -18,10 +18,9 @@ from p2pfs.client.answers import PinRow
 from p2pfs.client.json_parsing import to_plain
 from p2pfs.core.auth.rights import ROLES, Right
 from p2pfs.core.buckets.names import SCHEME
-from p2pfs.core.buckets.seals import plain_size
-from p2pfs.core.buckets.transactions import BUCKET, OBJECT
+from p2pfs.core.buckets.rows import OBJECT, to_objects
 from p2pfs.core.ipld.cid import CID
-from p2pfs.core.meta.ledger import Row, RowKey, value_of
+from p2pfs.core.meta.ledger import RowKey
 from p2pfs.core.protocol.wire import dump_json
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.placement_summary import summarize
@@ -74,20 +73,13 @@ def objects(node: NodeClient) -> Iterator[PinRow]:
     """Yield the objects of all buckets as pins. Without a Raft leader, this node's replica is used even if stale."""
     with contextlib.suppress(errors.Unreachable):
         node.rows()
-    for bucket in _scan_ledger(node, RowKey(BUCKET)):
-        for row in _scan_ledger(node, RowKey(OBJECT, bucket.row_key.key)):
-            value = value_of(row)
-            yield PinRow(
-                CID.parse(value["cid"]), f"{SCHEME}{row.row_key.bucket}/{row.row_key.key}", plain_size(value), None,
-                value.get("replicas", 1), value.get("blocks", 1), value["at"] / 1000, coding=value.get("coding"),
-            )
-
-
-def _scan_ledger(node: NodeClient, row_key: RowKey) -> Iterator[Row]:
-    while batch := node.rows(after=row_key, limit=ROWS_PER_BATCH, is_old_enough=True)["rows"]:
-        for row in map(Row.from_wire, batch):
-            row_key = row.row_key
-            yield row
+    for bucket in node.local_buckets():
+        for page in node.pages(RowKey(OBJECT, bucket.name), ROWS_PER_BATCH):
+            for it in to_objects(page):
+                yield PinRow(
+                    CID.parse(it.cid), f"{SCHEME}{bucket.name}/{it.key}", it.length, None, it.replicas, it.blocks or 1,
+                    it.at / 1000, coding=it.coding or None,
+                )
 
 
 PINS = PinList()

@@ -21,7 +21,7 @@ class FakeStatus(NamedTuple):
     lost_pins: list[LostPin]
 
 
-def rows(self: NodeClient, places: Any = (), after: Any = None, **_: Any) -> dict[str, Any]:
+def rows(self: NodeClient, allow_stale: bool = False, places: Any = (), after: Any = None, **_: Any) -> Any:
     return {"places": [BUCKET if it.key == "closed" else None for it in places],
             "rows": [BUCKET] if after and not after.key else []}
 

@@ -7,10 +7,8 @@ to anonymous callers. A Deny in the policy overrides all of them.
 from __future__ import annotations
 
 from p2pfs.core.auth.rights import Right
-from p2pfs.core.buckets.transactions import admin_settings
-from p2pfs.core.meta.ledger import value_of
+from p2pfs.core.buckets.rows import BucketInfo, Object
 from p2pfs.gateway.buckets.error_codes import S3Error
-from p2pfs.gateway.buckets.rows import BucketInfo, Object
 from p2pfs.gateway.s3 import object_lock_xml
 from p2pfs.gateway.s3.auth import acls, key_limits, policies
 from p2pfs.gateway.s3.auth.policy_actions import BUCKET_CHANGES
@@ -170,7 +168,7 @@ def _authorize_bucket_deletion(request: S3Request, bucket: BucketInfo) -> None:
         raise S3Error("AccessDenied", "Deleting a bucket with a quota requires an admin key for all buckets")
     if is_admin:
         return
-    if settings := admin_settings(value_of(bucket.row()), may_create=not request.bucket_scope):
+    if settings := bucket.admin_settings(may_create=not request.bucket_scope):
         raise S3Error("AccessDenied", f"Deleting a bucket with settings ({', '.join(settings)}) needs the role admin")
 
 

@@ -13,8 +13,9 @@ from urllib.parse import parse_qsl, unquote
 
 from werkzeug.wrappers import Request
 
+from p2pfs.core.buckets import rows
 from p2pfs.core.meta.ledger import RowKey
-from p2pfs.gateway.buckets import rows, sse
+from p2pfs.gateway.buckets import sse
 from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.http.proxies import source_addresses
@@ -94,9 +95,9 @@ class AccessCheck(NamedTuple):
         if not self.action.startswith(("Put", "Create", "Bypass")):
             return None
         if detail == sse.ALGORITHM:
-            return self._upload_seal().get("sse") or request.headers.get(detail)
+            return self._upload_encryption().get("sse") or request.headers.get(detail)
         if name == MASTER_KEY:
-            key_id = self._upload_seal().get("kms") or request.headers.get(detail)
+            key_id = self._upload_encryption().get("kms") or request.headers.get(detail)
             return None if key_id is None else MASTER_KEY_ARN + sse.parse_key_id(key_id, detail)
         if name == TAG_KEYS:
             return list(self._new_tags())
@@ -112,8 +113,8 @@ class AccessCheck(NamedTuple):
                 raise
             return {}
 
-    def _upload_seal(self) -> Mapping[str, Any]:
-        """Return the seal of the request's multipart upload, if any: only its first request names the encryption."""
+    def _upload_encryption(self) -> Mapping[str, Any]:
+        """Return the encryption metadata of the request's multipart upload, if any: only its first request names it."""
         if "uploadId" not in self.request.query:
             return {}
         text, backend = self.request.query["uploadId"], self.request.backend
@@ -123,7 +124,7 @@ class AccessCheck(NamedTuple):
         )
         if upload is None and latest is not None and rows.upload_id(latest.upload) == text:
             upload = latest  # a retry of CompleteMultipartUpload
-        return {} if upload is None else upload.seal
+        return {} if upload is None else upload.encryption
 
     def _is_put_to(self, subresource: str) -> bool:
         return self.request.method == "PUT" and subresource in self.request.query

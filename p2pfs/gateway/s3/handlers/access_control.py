@@ -5,8 +5,7 @@ from __future__ import annotations
 from p2pfs import errors
 from p2pfs.core.auth.rights import Right
 from p2pfs.gateway.buckets.error_codes import S3Error
-from p2pfs.gateway.s3 import bucket_rules
-from p2pfs.gateway.s3.auth import acls, policies
+from p2pfs.gateway.s3.auth import acls, policies, public_access
 from p2pfs.gateway.s3.auth.authorization import authorize_acl
 from p2pfs.gateway.s3.handlers.objects import require_content, xml_response
 from p2pfs.gateway.s3.request import S3Request
@@ -48,7 +47,7 @@ def policy(request: S3Request) -> S3Response:
             raise S3Error("NoSuchBucketPolicy", BucketName=request.bucket)
         return S3Response(bucket.policy.encode(), content_type="application/json")
     new_policy = _read_policy(request) if request.method == "PUT" else ""
-    bucket_rules.check_policy(bucket, new_policy)
+    public_access.check_policy(bucket, new_policy)
     request.backend.update_bucket(bucket, "block", policy=new_policy)
     return S3Response(status=204)
 
@@ -71,7 +70,7 @@ def _read_policy(request: S3Request) -> str:
 def policy_status(request: S3Request) -> S3Response:
     """Handle GetBucketPolicyStatus."""
     bucket = request.backend.bucket(request.bucket)
-    return xml_response("PolicyStatus", [("IsPublic", bucket_rules.is_public(bucket))])
+    return xml_response("PolicyStatus", [("IsPublic", public_access.is_public(bucket))])
 
 
 def public_access_block(request: S3Request) -> S3Response:

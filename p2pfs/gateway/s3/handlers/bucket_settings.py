@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from typing import Any
 
 from p2pfs.core.auth.key_format import REGION
 from p2pfs.core.auth.rights import Right
+from p2pfs.core.buckets.rows import BucketInfo
+from p2pfs.gateway.buckets import checks
+from p2pfs.gateway.buckets.checks import check_bucket_name
 from p2pfs.gateway.buckets.error_codes import S3Error
-from p2pfs.gateway.buckets.rows import BucketInfo
-from p2pfs.gateway.s3 import bucket_rules
-from p2pfs.gateway.s3.addressing import VIRTUAL_HOST_HINT, check_bucket
+from p2pfs.gateway.s3.addressing import VIRTUAL_HOST_HINT
 from p2pfs.gateway.s3.auth import acls
 from p2pfs.gateway.s3.auth.authorization import authorize, authorize_acl
 from p2pfs.gateway.s3.handlers.access_control import OWNERSHIP, read_ownership
@@ -25,7 +25,7 @@ LOCK_ENABLED, NAMESPACE = "x-amz-bucket-object-lock-enabled", "x-amz-bucket-name
 def create(request: S3Request) -> S3Response:
     """Handle CreateBucket."""
     tags = _initial_tags(request)
-    check_bucket(request.bucket)
+    check_bucket_name(request.bucket)
     if request.headers.get(NAMESPACE, "global") != "global":
         raise S3Error("NotImplemented", f"{NAMESPACE} can only be global", Header=NAMESPACE)
     is_locked = request.headers.get(LOCK_ENABLED, "false").lower()
@@ -38,9 +38,9 @@ def create(request: S3Request) -> S3Response:
         tags=tags,
         ownership=read_ownership(request.headers.get(OWNERSHIP, "")),
     )
-    bucket = replace(bucket, acl=authorize_acl(request, bucket, acls.from_headers(request.headers)))
+    bucket = bucket.replace(acl=authorize_acl(request, bucket, acls.from_headers(request.headers)))
     if is_locked == "true":
-        bucket = bucket_rules.with_lock(bucket)
+        bucket = bucket.with_object_lock()
     try:
         request.backend.create_bucket(bucket)
     except S3Error as error:
@@ -101,7 +101,7 @@ def versioning(request: S3Request) -> S3Response:
     if request.method == "GET":
         return xml_response("VersioningConfiguration", [("Status", bucket.versioning or None)])
     status = read_versioning(request.document())
-    bucket_rules.check_versioning(bucket, status)
+    checks.check_versioning(bucket, status)
     backend.update_bucket(bucket, "lock", versioning=status)
     return S3Response(status=200)
 

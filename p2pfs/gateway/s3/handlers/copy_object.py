@@ -8,19 +8,19 @@ from typing import Any, NamedTuple
 from urllib.parse import unquote
 
 from p2pfs.core.auth.rights import Right
-from p2pfs.core.buckets import seals
+from p2pfs.core.buckets import encryption
+from p2pfs.core.buckets.rows import Object
 from p2pfs.core.content_coding import shared_coding
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.redundancy import Coding, Redundancy
 from p2pfs.gateway.buckets import sse, sse_c
+from p2pfs.gateway.buckets.checks import check_key as check_key_length
 from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.buckets.preconditions import check_read, write_check
-from p2pfs.gateway.buckets.rows import Object
 from p2pfs.gateway.buckets.sse_c import CustomerKey, check_key, read_key
 from p2pfs.gateway.common.upload_body import Upload
 from p2pfs.gateway.http.threads import compute
 from p2pfs.gateway.s3 import checksums
-from p2pfs.gateway.s3.addressing import check_key as check_key_length
 from p2pfs.gateway.s3.auth import acls, authorization
 from p2pfs.gateway.s3.checksums import ALGORITHMS, COMPOSITE, encode
 from p2pfs.gateway.s3.expiration import expiration_header
@@ -76,7 +76,7 @@ def resolve_source(request: S3Request) -> tuple[CopySource, Object]:
     obj = request.backend.object(*origin)
     if not obj.cid:
         raise S3Error("InvalidRequest", "The source of a copy may not be a delete marker")
-    check_key(obj.seal, read_key(request.headers, sse_c.SOURCE_PREFIX))
+    check_key(obj.encryption, read_key(request.headers, sse_c.SOURCE_PREFIX))
     check_read(request.headers, obj, f"{SOURCE}-")
     return origin, obj
 
@@ -135,14 +135,14 @@ def copy(request: S3Request) -> S3Response:
     replaces_meta, replaces_tags = (_has_directive(headers, it, "REPLACE") for it in ("metadata", "tagging"))
     _has_directive(headers, "object-annotation", "EXCLUDE")  # either value is fine, since no object has annotations
     key, algorithm = new_key(request), checksums.requested_algorithm(headers)
-    rewraps = seals.is_managed(obj.seal) and isinstance(key, sse.ManagedKey)
-    copies_data = (bool(obj.seal) or key is not None) and not rewraps
-    changes_key = sse.ALGORITHM in headers or seals.is_customer(obj.seal) or sse.differs(key, obj.seal)
+    rewraps = encryption.is_managed(obj.encryption) and isinstance(key, sse.ManagedKey)
+    copies_data = (bool(obj.encryption) or key is not None) and not rewraps
+    changes_key = sse.ALGORITHM in headers or encryption.is_customer(obj.encryption) or sse.differs(key, obj.encryption)
     is_changed = replaces_meta or changes_key or algorithm or "x-amz-storage-class" in headers
     if origin == (request.bucket, request.key, "") and not is_changed and REDIRECT_LOCATION not in headers:
         raise S3Error("InvalidRequest", "This copy of an object onto itself changes nothing")
     template = parse_metadata(request, headers)
-    new = obj.replace(upload=0, lock=template.lock, acl=template.acl, storage=template.storage)
+    new = obj.as_copy(template.lock, template.acl).replace(upload=0, storage=template.storage)
     if replaces_meta:
         new = new.replace(headers=template.headers, meta=template.meta)
     else:
@@ -160,15 +160,15 @@ def copy(request: S3Request) -> S3Response:
         if algorithm:
             new = new.replace(sums=get_checksums(request, obj, source_key, [algorithm]), part_sums=[])
         if key is not None and source_key is not None:
-            new = sse.sealed(request.node, new, key._replace(key=source_key.key), obj.length)
+            new = sse.with_metadata(request.node, new, key._replace(key=source_key.key), obj.length)
     new = new.replace(key=request.key, at=request.node.stamp_ms())
     written = request.backend.put(request.bucket, new, write_check(headers, request.key))
     return xml_response("CopyObjectResult", [
         ("LastModified", iso_time(written.at)), ("ETag", f'"{written.etag}"'),
         *checksums.elements_with_type(written.sums),
     ], {
-        **version_header(written), **sse.response_headers(written.seal, key, has_context=True), **source_headers(obj),
-        **expiration_header(request, written),
+        **version_header(written), **sse.response_headers(written.encryption, key, has_context=True),
+        **source_headers(obj), **expiration_header(request, written),
     })
 
 

@@ -5,10 +5,11 @@ from __future__ import annotations
 import functools
 from collections.abc import Mapping
 
+from p2pfs.core.buckets.rows import Object
 from p2pfs.gateway.buckets import sse
 from p2pfs.gateway.buckets.encrypted_content import content_of
+from p2pfs.gateway.buckets.object_headers import validator_headers
 from p2pfs.gateway.buckets.preconditions import check_read
-from p2pfs.gateway.buckets.rows import Object
 from p2pfs.gateway.buckets.sse_c import check_key, read_key
 from p2pfs.gateway.http.streaming import RangeBody, Read
 from p2pfs.gateway.s3 import object_lock_xml
@@ -37,14 +38,14 @@ def get(request: S3Request) -> S3Response:
         obj, data = request.backend.read(request.bucket, request.key, request.method == "GET")
     obj = authorization.redact(request, require_content(request, obj))
     customer = read_key(request.headers)
-    check_key(obj.seal, customer)
+    check_key(obj.encryption, customer)
     check_read(request.headers, obj)
     headers = {
-        "Content-Type": "binary/octet-stream", **obj.headers, **obj.validators, "Accept-Ranges": "bytes",
+        "Content-Type": "binary/octet-stream", **obj.headers, **validator_headers(obj), "Accept-Ranges": "bytes",
         **version_header(obj), **expiration_header(request, obj),
     }
-    if obj.seal:
-        headers |= sse.response_headers(obj.seal, customer)
+    if obj.encryption:
+        headers |= sse.response_headers(obj.encryption, customer)
     if obj.lock:
         headers |= object_lock_xml.to_headers(obj.lock)
     if obj.meta:
@@ -63,7 +64,7 @@ def get(request: S3Request) -> S3Response:
         if name.startswith("response-") and name.removeprefix("response-") in STORED_HEADERS:
             headers[STORED_HEADERS[name.removeprefix("response-")]] = check_value(name, value)
     # HEAD needs no master key, so that clients can still look at and delete an object whose key is lost.
-    key = sse.stored_key(request.node, obj, customer) if obj.seal and request.method == "GET" else None
+    key = sse.stored_key(request.node, obj, customer) if obj.encryption and request.method == "GET" else None
     if data is not None:
         data = data if key is None else content_of(obj, key.key).decrypt_all(data)
         return S3Response(data[start:stop], status, headers)

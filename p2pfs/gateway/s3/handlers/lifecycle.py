@@ -21,7 +21,6 @@ MAX_RULES = 1000
 MAX_TAGS = 10
 """An object has no more, so a filter with more would match nothing."""
 MAX_SIZE_BYTES = 1000 * 2**40
-FILTER_FEATURE = "a lifecycle rule with a filter by tag or size"
 SIZES = {"size_above": "ObjectSizeGreaterThan", "size_below": "ObjectSizeLessThan"}
 INT_FIELDS = {
     "expire_days": "Expiration/Days",
@@ -51,7 +50,7 @@ def configuration(request: S3Request) -> S3Response:
         return xml_response("LifecycleConfiguration", elements)
     rules = read_rules(request.document()) if request.method == "PUT" else []
     if any(map(is_filtered, rules)):
-        request.backend.require_upgraded(FILTER_FEATURE)
+        request.backend.require_feature("lifecycle filters")
     request.backend.update_bucket(
         bucket, lifecycle=[pack({**rule, "id": rule["id"] or os.urandom(16).hex()}) for rule in rules]
     )

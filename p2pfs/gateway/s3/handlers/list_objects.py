@@ -7,9 +7,9 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from p2pfs.core.auth.key_format import REGION
-from p2pfs.gateway.buckets import rows
+from p2pfs.core.buckets import rows
+from p2pfs.core.buckets.rows import Object
 from p2pfs.gateway.buckets.error_codes import S3Error
-from p2pfs.gateway.buckets.rows import Object
 from p2pfs.gateway.s3.auth.acls import OWNER
 from p2pfs.gateway.s3.auth.authorization import narrow_listing
 from p2pfs.gateway.s3.checksums import FULL_OBJECT, stored_algorithm

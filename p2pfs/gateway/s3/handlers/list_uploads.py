@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import groupby, islice
 
-from p2pfs.gateway.buckets import rows
+from p2pfs.core.buckets import rows
+from p2pfs.core.buckets.rows import upload_id, upload_number
 from p2pfs.gateway.buckets.backend import Backend
-from p2pfs.gateway.buckets.rows import upload_id, upload_number
 from p2pfs.gateway.s3.auth.acls import OWNER
 from p2pfs.gateway.s3.auth.authorization import narrow_listing
 from p2pfs.gateway.s3.handlers.list_objects import PAGE, common_prefixes
@@ -32,7 +32,7 @@ def listing(request: S3Request) -> S3Response:
     if marker and params.includes(params.marker) and not is_rolled_up(params.marker, params):
         later = backend.uploads(request.bucket, params.marker, upload_number(marker))
         rest = KeyEntries(params.marker, list(islice(later, PAGE + 1)))
-    result = list_page(lambda key, limit: list(islice(_keys_after(backend, request.bucket, key, limit), limit)), params)
+    result = list_page(lambda key, limit: list(islice(_keys_from(backend, request.bucket, key, limit), limit)), params)
     listed, prefixes, last = cut_page(rest, result, max_uploads)
     return xml_response("ListMultipartUploadsResult", [
         ("Bucket", request.bucket), ("KeyMarker", encode(params.marker)), ("UploadIdMarker", marker),
@@ -48,14 +48,15 @@ def listing(request: S3Request) -> S3Response:
     ])
 
 
-def _keys_after(backend: Backend, bucket: str, key: str, batch_size: int) -> Iterator[KeyEntries]:
-    """Yield the keys after `key`, each with its uploads."""
+def _keys_from(backend: Backend, bucket: str, key: str, batch_size: int) -> Iterator[KeyEntries]:
+    """Yield the keys from `key` on, each with its uploads."""
     fetch = backend.row_source(rows.UPLOAD, bucket)
     while batch := fetch(key, batch_size):
-        key, is_full = batch[-1].key, len(batch) == batch_size
+        last, is_full = batch[-1].key, len(batch) == batch_size
         for name, group in groupby(batch, lambda it: it.key):
             yield KeyEntries(
-                name, list(islice(backend.uploads(bucket, name), PAGE + 1) if is_full and name == key else group)
+                name, list(islice(backend.uploads(bucket, name), PAGE + 1) if is_full and name == last else group)
             )
         if not is_full:
             return
+        key = last + "\0"

@@ -6,9 +6,9 @@ from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import Any
 
-from p2pfs.gateway.buckets import rows
+from p2pfs.core.buckets import rows
+from p2pfs.core.buckets.rows import Object
 from p2pfs.gateway.buckets.backend import Backend
-from p2pfs.gateway.buckets.rows import Object
 from p2pfs.gateway.s3.auth.acls import OWNER
 from p2pfs.gateway.s3.auth.authorization import narrow_listing
 from p2pfs.gateway.s3.handlers.list_objects import PAGE, Fields, checksum_fields, common_fields, common_prefixes
@@ -26,7 +26,7 @@ def listing(request: S3Request) -> S3Response:
     backend.bucket(request.bucket)
     params = narrow_listing(request, "ListBucketVersions", parse_list_versions(query))
     rest = _remaining_versions(backend, request.bucket, params, query.get("version-id-marker", ""))
-    result = list_page(lambda key, limit: list(islice(_keys_after(backend, request.bucket, key, limit), limit)), params)
+    result = list_page(lambda key, limit: list(islice(_keys_from(backend, request.bucket, key, limit), limit)), params)
     listed, prefixes, last = cut_page(rest, result, params.max_entries)
     encode = key_encoder(query.get("encoding-type", ""))
     fields = common_fields(request, params, last is not None)
@@ -48,8 +48,8 @@ def _remaining_versions(backend: Backend, bucket: str, params: ListRequest, vers
     return KeyEntries(key, items, has_latest)
 
 
-def _keys_after(backend: Backend, bucket: str, key: str, batch_size: int) -> Iterator[KeyEntries]:
-    """Yield the keys after `key`, each with its versions, by merging `object` and `version` rows."""
+def _keys_from(backend: Backend, bucket: str, key: str, batch_size: int) -> Iterator[KeyEntries]:
+    """Yield the keys from `key` on, each with its versions, by merging `object` and `version` rows."""
     current, noncurrent = (backend.row_source(kind, bucket) for kind in (rows.OBJECT, rows.VERSION))
     while True:
         batches = [fetch(key, batch_size) for fetch in (current, noncurrent)]
@@ -64,7 +64,7 @@ def _keys_after(backend: Backend, bucket: str, key: str, batch_size: int) -> Ite
         yield from (KeyEntries(it, by_key[it]) for it in sorted(by_key))
         if end is None:
             return
-        key = end
+        key = end + "\0"
 
 
 def _version_element(obj: Object, key: str, is_latest: bool) -> tuple[str, Fields]:

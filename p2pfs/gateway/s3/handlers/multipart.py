@@ -13,12 +13,13 @@ from urllib.parse import quote
 
 from werkzeug.http import parse_date
 
-from p2pfs.core.buckets import seals
+from p2pfs.core.buckets import encryption, rows
+from p2pfs.core.buckets.rows import Object, to_objects, upload_id, upload_number
 from p2pfs.core.meta.ledger import ABSENT, EXISTS, RowKey, Txn
-from p2pfs.gateway.buckets import lock_checks, rows, sse, sse_c
+from p2pfs.gateway.buckets import checks, sse, sse_c
 from p2pfs.gateway.buckets.error_codes import S3Error
+from p2pfs.gateway.buckets.object_headers import validators
 from p2pfs.gateway.buckets.preconditions import write_check
-from p2pfs.gateway.buckets.rows import Object, to_objects, upload_id, upload_number
 from p2pfs.gateway.buckets.sse_c import CustomerKey, check_key, read_key
 from p2pfs.gateway.s3 import object_lock_xml
 from p2pfs.gateway.s3.auth.acls import OWNER
@@ -71,20 +72,22 @@ REPEATED_HEADERS = {
 def create(request: S3Request) -> S3Response:
     """Handle CreateMultipartUpload."""
     requested = parse_metadata(request, request.headers)
-    lock_checks.check_bucket(request.backend.bucket(request.bucket), requested.lock)
+    checks.check_lockable(request.backend.bucket(request.bucket), requested.lock)
     sums = part_checksums.declared(request.headers)
     number, key = int.from_bytes(os.urandom(7), "big"), new_key(request)
     upload = requested.replace(
-        key=request.key, at=request.node.stamp_ms(), id=number, sums=sums, seal=sse.new_seal(request.node, key)
+        key=request.key, at=request.node.stamp_ms(), id=number, sums=sums,
+        encryption=sse.new_metadata(request.node, key),
     )
     if request.is_write_once:
         upload = upload.replace(initiator=request.access_key)
     row_key = _upload_row_key(request, number)
     bucket = rows.bucket_row_key(request.bucket)
-    if request.node.change(Txn(((row_key, upload.value()),), ((bucket, EXISTS), (row_key, ABSENT)))) == bucket:
+    change = Txn(((row_key, upload.value()),), ((bucket, EXISTS), (row_key, ABSENT)))
+    if request.node.change(checks.check_size(change)) == bucket:
         raise S3Error("NoSuchBucket", BucketName=request.bucket)
     headers = {ALGORITHM: stored_algorithm(sums), TYPE: sums["type"]} if sums else {}
-    headers |= sse.response_headers(upload.seal, key, has_context=True)
+    headers |= sse.response_headers(upload.encryption, key, has_context=True)
     return xml_response("InitiateMultipartUploadResult", [
         ("Bucket", request.bucket), ("Key", request.key), ("UploadId", upload_id(number)),
     ], headers)
@@ -107,13 +110,13 @@ def put_part(request: S3Request) -> S3Response:
     sums = {name: encode(payload.digests[name])} if name else {}
     _write_part(request, row_key, part_checksums.with_sums(part, sums, key))
     headers = {ALGORITHMS[name].header: value for name, value in sums.items()}
-    headers |= sse.response_headers(upload.seal, key)
+    headers |= sse.response_headers(upload.encryption, key)
     return S3Response(status=200, headers={"ETag": f'"{part.etag}"', **headers})
 
 
 def _check_continuation(request: S3Request, upload: Object) -> None:
     """Raise S3Error InvalidRequest if a repeated header would change the upload, or its bucket no longer takes it."""
-    if not upload.seal and "sse" in request.backend.cached_bucket(request.bucket).encryption:
+    if not upload.encryption and request.backend.cached_bucket(request.bucket).requires_encryption:
         raise S3Error("InvalidRequest", "The upload began before the bucket had default encryption: start it again")
     sse.check_repeated(request.headers, upload)
     names = {
@@ -132,7 +135,7 @@ def _copy_part(request: S3Request, row_key: RowKey, upload: Object, part: Object
     algorithm = stored_algorithm(upload.sums)
     _, origin = resolve_source(request)
     span = _source_range(request.headers, origin.length)
-    if len(span) != origin.length or "-" in origin.etag or origin.seal or key is not None:
+    if len(span) != origin.length or "-" in origin.etag or origin.encryption or key is not None:
         # the MD5 or the encryption differs from the source's
         part, sums = copy_range(request, origin, span, part, key, algorithm)
     else:
@@ -141,7 +144,7 @@ def _copy_part(request: S3Request, row_key: RowKey, upload: Object, part: Object
     _write_part(request, row_key, part_checksums.with_sums(part, sums, key))
     return xml_response("CopyPartResult", [
         ("LastModified", iso_time(part.at)), ("ETag", f'"{part.etag}"'), *elements(sums),
-    ], {**sse.response_headers(upload.seal, key), **source_headers(origin)})
+    ], {**sse.response_headers(upload.encryption, key), **source_headers(origin)})
 
 
 def _source_range(headers: Mapping[str, str], length: int) -> range:
@@ -159,7 +162,7 @@ def _source_range(headers: Mapping[str, str], length: int) -> range:
 def _write_part(request: S3Request, upload: RowKey, part: Object) -> None:
     """Write the part's row, replacing a part with the same number, provided that the upload still exists."""
     row_key = RowKey(rows.PART, request.bucket, upload_id(upload.version), part.id)
-    if isinstance(request.node.change(Txn(((row_key, part.value()),), ((upload, EXISTS),))), RowKey):
+    if not request.backend.commit(Txn(((row_key, part.value()),), ((upload, EXISTS),))):
         raise S3Error("NoSuchUpload", UploadId=upload_id(upload.version))
 
 
@@ -180,21 +183,21 @@ def complete(request: S3Request) -> S3Response:
     backend, check = request.backend, write_check(request.headers, request.key)
     _check_size(request.headers, sum(it.length for it in parts))
     key: sse.Key | None = _optional_key(request, upload)
-    if seals.is_managed(upload.seal):
+    if encryption.is_managed(upload.encryption):
         key = sse.stored_key(request.node, upload, None)
     sums, part_sums = part_checksums.verify(request, upload, listed, parts, key)
     sizes = rows.pack_sizes([it.length for it in parts])
-    if upload.seal and not sizes:
+    if upload.encryption and not sizes:
         raise S3Error("InvalidRequest", f"The size of an encrypted upload's parts may change at most "
                                         f"{rows.MAX_PLAIN_PARTS - 1} times: use parts of equal size")
     composed = request.node.compose([(it.cid, it.size) for it in parts], [it.coding for it in parts], request.bucket)
     new = upload.replace(
         **composed._asdict(), at=request.node.stamp_ms(), etag=multipart_etag([bytes.fromhex(it.etag) for it in parts]),
         parts=sizes, sums=sums, part_sums=part_sums, upload=row_key.version,
-        seal={**upload.seal, "size": sum(it.length for it in parts)} if upload.seal else {},
+        encryption={**upload.encryption, "size": sum(it.length for it in parts)} if upload.encryption else {},
     )
     if isinstance(key, sse.ManagedKey):  # the master key may have been rotated since the upload's row was read
-        new = sse.sealed(request.node, new, sse.ManagedKey(key.key, upload.seal), new.length)
+        new = sse.with_metadata(request.node, new, sse.ManagedKey(key.key, upload.encryption), new.length)
     written = backend.put(request.bucket, new, check)
     _delete_upload(request, row_key)
     return _completed_response(request, written)
@@ -212,7 +215,7 @@ def _completed_response(request: S3Request, written: Object) -> S3Response:
     return xml_response("CompleteMultipartUploadResult", [
         ("Location", f"{request.wsgi.scheme}://{request.headers.get('host', '')}/{path}"), ("Bucket", request.bucket),
         ("Key", request.key), ("ETag", f'"{written.etag}"'), *elements_with_type(written.sums),
-    ], {**version_header(written), **sse.response_headers(written.seal), **expiration_header(request, written)})
+    ], {**version_header(written), **sse.response_headers(written.encryption), **expiration_header(request, written)})
 
 
 def _optional_key(request: S3Request, upload: Object) -> CustomerKey | None:
@@ -223,7 +226,7 @@ def _optional_key(request: S3Request, upload: Object) -> CustomerKey | None:
     if f"{sse_c.HEADER_PREFIX}key-md5" not in request.headers:
         return None
     key = read_key(request.headers)
-    check_key(upload.seal, key)
+    check_key(upload.encryption, key)
     return key
 
 
@@ -258,7 +261,7 @@ def abort(request: S3Request) -> S3Response:
         if initiated is None or error.code != "NoSuchUpload":
             raise
         return S3Response(status=204)
-    if initiated not in (None, upload.modified):
+    if initiated not in (None, validators(upload).modified):
         raise S3Error("PreconditionFailed", Condition=INITIATED)
     _delete_upload(request, row_key)
     return S3Response(status=204)
@@ -268,9 +271,8 @@ def _delete_upload(request: S3Request, row_key: RowKey) -> None:
     """Delete the upload's row, which makes its parts unreachable, and then delete the parts in batches."""
     request.node.change(Txn(((row_key, None),)))
     after = RowKey(rows.PART, request.bucket, upload_id(row_key.version))
-    while page := request.node.rows(after=after, limit=500, until=after.key + "\0", is_old_enough=True)["rows"]:
+    for page in request.node.pages(after, 500, until=after.key + "\0"):
         request.node.change(Txn(tuple((RowKey(*row[:4]), None) for row in page)))
-        after = RowKey(*page[-1][:4])
 
 
 # --- listings ----------------------------------------------------------------------------------------
@@ -321,12 +323,8 @@ def _find_upload(request: S3Request) -> tuple[RowKey, Object]:
 
 
 def _read_parts(request: S3Request, upload: RowKey) -> list[Object]:
-    result: list[Object] = []
     after = RowKey(rows.PART, request.bucket, upload_id(upload.version))
-    while page := request.node.rows(after=after, limit=1000, until=after.key + "\0", is_old_enough=True)["rows"]:
-        result += to_objects(page)
-        after = RowKey(*page[-1][:4])
-    return result
+    return [it for page in request.node.pages(after, 1000, until=after.key + "\0") for it in to_objects(page)]
 
 
 def _part_number(request: S3Request) -> int:

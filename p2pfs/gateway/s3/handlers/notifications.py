@@ -37,8 +37,8 @@ def configuration(request: S3Request) -> S3Response:
         raise _invalid(f"{SKIP_VALIDATION} must be true or false", SKIP_VALIDATION, request.headers[SKIP_VALIDATION])
     rules = read_rules(request.document())
     if rules:
-        request.backend.require_upgraded("event notification")
-        _check_targets(rules, request.node.rows(webhooks=True, is_old_enough=True).get("webhooks", ()))
+        request.backend.require_feature("notifications")  # older members have no webhooks either
+        _check_targets(rules, request.node.rows(webhooks=True, allow_stale=True).get("webhooks", ()))
     request.backend.update_bucket(bucket, notifications=[rule._asdict() for rule in rules])
     return S3Response(status=200)
 

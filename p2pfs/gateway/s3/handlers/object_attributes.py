@@ -5,10 +5,11 @@ from __future__ import annotations
 from itertools import islice
 from typing import Any
 
+from p2pfs.core.buckets.rows import Object
 from p2pfs.gateway.buckets import sse
 from p2pfs.gateway.buckets.backend import requested_version
 from p2pfs.gateway.buckets.error_codes import S3Error
-from p2pfs.gateway.buckets.rows import Object
+from p2pfs.gateway.buckets.object_headers import validator_headers
 from p2pfs.gateway.buckets.sse_c import check_key, read_key
 from p2pfs.gateway.s3.checksums import elements, elements_with_type
 from p2pfs.gateway.s3.handlers.multipart import parse_count
@@ -25,7 +26,7 @@ def attributes(request: S3Request) -> S3Response:
     sse.reject_on_read(request.headers)
     obj = request.backend.object(request.bucket, request.key, requested_version(request.query))
     require_content(request, obj)
-    check_key(obj.seal, read_key(request.headers))
+    check_key(obj.encryption, read_key(request.headers))
     available: dict[str, Any] = {
         "ETag": obj.etag, "Checksum": elements_with_type(obj.sums) or None,
         "ObjectParts": _parts_elements(request, obj), "StorageClass": obj.storage_class, "ObjectSize": obj.length,
@@ -33,7 +34,7 @@ def attributes(request: S3Request) -> S3Response:
     requested = {name.strip() for name in request.headers.get(HEADER, "").split(",")}
     if not requested <= available.keys():
         raise S3Error("InvalidArgument", f"{HEADER} must name any of {', '.join(available)}", ArgumentName=HEADER)
-    headers = {"Last-Modified": obj.validators["Last-Modified"], **version_header(obj)}
+    headers = {"Last-Modified": validator_headers(obj)["Last-Modified"], **version_header(obj)}
     return xml_response(
         "GetObjectAttributesResponse", [(name, available[name]) for name in available if name in requested], headers
     )

@@ -8,13 +8,15 @@ from datetime import UTC, datetime
 from typing import Any
 from urllib.parse import parse_qsl
 
+from p2pfs.core.buckets import rows
+from p2pfs.core.buckets.rows import Object
 from p2pfs.core.meta.ledger import RowKey
 from p2pfs.crypt.segments import ciphertext_size
-from p2pfs.gateway.buckets import rows, sse
+from p2pfs.gateway.buckets import sse
 from p2pfs.gateway.buckets.encrypted_content import Encryptor
 from p2pfs.gateway.buckets.error_codes import S3Error
+from p2pfs.gateway.buckets.object_headers import marker_headers
 from p2pfs.gateway.buckets.preconditions import write_check
-from p2pfs.gateway.buckets.rows import Object
 from p2pfs.gateway.buckets.sse_c import CustomerKey
 from p2pfs.gateway.common.upload_body import Upload
 from p2pfs.gateway.s3 import object_lock_xml
@@ -62,7 +64,7 @@ def put(request: S3Request) -> S3Response:
             content = Upload(request.body, content=payload).read_all()
             obj = _with_checksums(template.replace(size=len(content)), payload)
             if key is not None:
-                obj = sse.sealed(request.node, obj, key, len(content))
+                obj = sse.with_metadata(request.node, obj, key, len(content))
                 content = Encryptor(key.key).encrypt(content, is_last=True)
                 obj = obj.replace(size=len(content))
         else:
@@ -70,7 +72,7 @@ def put(request: S3Request) -> S3Response:
         written = backend.put(request.bucket, obj.replace(key=request.key, at=request.node.stamp_ms()), check, content)
     return S3Response(status=200, headers={
         "ETag": f'"{written.etag}"', **checksum_headers(written.sums), **version_header(written),
-        **sse.response_headers(written.seal, key, has_context=True), **expiration_header(request, written),
+        **sse.response_headers(written.encryption, key, has_context=True), **expiration_header(request, written),
     })
 
 
@@ -93,7 +95,7 @@ def store_body(request: S3Request, payload: Payload, template: Object, key: sse.
         with body.handed_over() as raw:
             content, digests = node.store_connection(raw, request.bucket, payload.algorithms)
         payload.verify(digests)
-        return _with_checksums(template.replace(**content._asdict(), seal={}), payload)
+        return _with_checksums(template.replace(**content._asdict(), encryption={}), payload)
     stored = sse.store(node, request.bucket, Upload(body, content=payload).chunks, template, key)
     return stored if isinstance(key, CustomerKey) else _with_checksums(stored, payload)
 
@@ -164,7 +166,7 @@ def require_content(request: S3Request, obj: Object) -> Object:
     """Return a version. Raises S3Error MethodNotAllowed if it is a delete marker."""
     if not obj.cid:
         raise S3Error(
-            "MethodNotAllowed", headers=obj.marker_headers, Method=request.method, ResourceType="DeleteMarker"
+            "MethodNotAllowed", headers=marker_headers(obj), Method=request.method, ResourceType="DeleteMarker"
         )
     return obj
 

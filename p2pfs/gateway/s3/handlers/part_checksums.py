@@ -9,10 +9,9 @@ from __future__ import annotations
 import base64
 from collections.abc import Collection, Mapping, Sequence
 
-from p2pfs.core.buckets import seals
-from p2pfs.gateway.buckets import rows
+from p2pfs.core.buckets import encryption, rows
+from p2pfs.core.buckets.rows import Object
 from p2pfs.gateway.buckets.error_codes import S3Error
-from p2pfs.gateway.buckets.rows import Object
 from p2pfs.gateway.buckets.sse import Key
 from p2pfs.gateway.buckets.sse_c import CustomerKey
 from p2pfs.gateway.s3.checksums import (
@@ -55,12 +54,12 @@ def with_sums(part: Object, sums: Sums, key: Key | None) -> Object:
     """Return the part with these checksums of its plaintext, encrypted if there is an SSE-C key."""
     if not isinstance(key, CustomerKey):
         return part.replace(sums=sums)
-    return part.replace(sums={}, seal={**part.seal, "sums": key.mask(part.seal, sums)})
+    return part.replace(sums={}, encryption={**part.encryption, "sums": key.mask(part.encryption, sums)})
 
 
 def get_sums(part: Object, key: Key | None) -> Sums:
     """The inverse of `with_sums`. Without its key, an SSE-C part has no checksums."""
-    return key.mask(part.seal, part.seal.get("sums", {})) if isinstance(key, CustomerKey) else part.sums
+    return key.mask(part.encryption, part.encryption.get("sums", {})) if isinstance(key, CustomerKey) else part.sums
 
 
 def verify(
@@ -74,7 +73,7 @@ def verify(
     expected = _header_checksums(request.headers)
     check_declared(upload, request.headers, expected, "BadDigest")
     name = stored_algorithm(upload.sums) or requested_algorithm(request.headers) or next(iter(expected), "")
-    needed = set(expected) if seals.is_customer(upload.seal) else {*expected, name} - {""}
+    needed = set(expected) if encryption.is_customer(upload.encryption) else {*expected, name} - {""}
     per_part = [_verify_part(request, it, part, needed, key) for it, part in zip(listed, parts, strict=True)]
     name = name or stored_algorithm(per_part[0])
     kind = upload.sums.get("type") or request.headers.get(TYPE, "").upper()
@@ -87,7 +86,7 @@ def verify(
         return [{name: combine(ALGORITHMS[name], it, digests), "type": it} for it in types]
 
     verified = {it: _find_match(it, value, candidates(it)) for it, value in expected.items()}
-    if seals.is_customer(upload.seal) or not all(name in it for it in per_part):
+    if encryption.is_customer(upload.encryption) or not all(name in it for it in per_part):
         return {}, []
     part_sums = [it[name] for it in per_part]
     fits = sum(map(len, part_sums)) <= rows.MAX_PART_SUMS
@@ -127,7 +126,7 @@ def _verify_part(
     expected = {name: value for name, value in listed.checksums.items() if value}
     sums = get_sums(part, key)
     if missing := (needed | expected.keys()) - sums.keys():
-        if part.seal and key is None:
+        if part.encryption and key is None:
             raise S3Error("InvalidRequest", "Checksums of an encrypted upload cannot be verified without its key")
         sums = sums | get_checksums(request, part, key, sorted(missing))
     for name, value in expected.items():

@@ -13,11 +13,12 @@ from datetime import UTC, datetime
 from typing import Any, NamedTuple
 from urllib.parse import quote, urlencode
 
+from p2pfs.core.buckets.rows import Object
 from p2pfs.gateway.buckets import sse
+from p2pfs.gateway.buckets.checks import check_key
 from p2pfs.gateway.buckets.error_codes import S3Error
-from p2pfs.gateway.buckets.rows import Object
+from p2pfs.gateway.buckets.object_headers import validator_headers
 from p2pfs.gateway.s3 import inputs, signing
-from p2pfs.gateway.s3.addressing import check_key
 from p2pfs.gateway.s3.expiration import expiration_header
 from p2pfs.gateway.s3.form_parser import Form
 from p2pfs.gateway.s3.handlers.objects import MAX_BYTES, new_key, parse_metadata, store_body, version_header
@@ -144,8 +145,9 @@ def _parse_condition(item: Any) -> tuple[str, Any, Any]:
 
 def _respond(request: S3Request, written: Object, key: sse.Key | None, redirect: str, status: str) -> S3Response:
     bucket_url = f"{request.wsgi.scheme}://{request.headers.get('host', '')}{request.path.rstrip('/')}"
-    etag, location = written.validators["ETag"], f"{bucket_url}/{quote(request.key)}"
-    headers = {"ETag": etag, "Location": location, **version_header(written), **sse.response_headers(written.seal, key)}
+    etag, location = validator_headers(written)["ETag"], f"{bucket_url}/{quote(request.key)}"
+    headers = {"ETag": etag, "Location": location, **version_header(written)}
+    headers |= sse.response_headers(written.encryption, key)
     headers |= expiration_header(request, written)
     if redirect:
         url, hash, fragment = quote(redirect, safe=string.punctuation).partition("#")

@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import Any
 
 from p2pfs.core.buckets import object_lock
-from p2pfs.gateway.buckets import lock_checks
+from p2pfs.core.buckets.rows import Object
+from p2pfs.gateway.buckets import checks
 from p2pfs.gateway.buckets.error_codes import S3Error
-from p2pfs.gateway.buckets.rows import Object
-from p2pfs.gateway.s3 import bucket_rules, object_lock_xml
+from p2pfs.gateway.s3 import object_lock_xml
 from p2pfs.gateway.s3.auth.authorization import may_bypass_governance
 from p2pfs.gateway.s3.handlers.objects import require_content, xml_response
 from p2pfs.gateway.s3.request import S3Request
@@ -25,7 +25,7 @@ def configuration(request: S3Request) -> S3Response:
         return xml_response("ObjectLockConfiguration", [
             ("ObjectLockEnabled", "Enabled"), ("Rule", [("DefaultRetention", rule)] if rule else None),
         ])
-    bucket_rules.check_lock(bucket)
+    checks.check_lock(bucket)
     request.backend.update_bucket(bucket, "versioning", lock=object_lock_xml.read_configuration(request.document()))
     return S3Response(status=200)
 
@@ -45,8 +45,8 @@ def retention(request: S3Request) -> S3Response:
 
     def update(current: Object) -> Object:
         if not object_lock.may_change_lock(current.lock, requested, now_ms, may_bypass):
-            raise lock_checks.denied("The retention of this version can only be extended", now_ms)
-        return current.replace(lock={**_select(current.lock, "hold"), **requested})
+            raise checks.lock_denial("The retention of this version can only be extended", now_ms)
+        return current.replace(lock={**_without(current.lock, *object_lock.RETENTION), **requested})
 
     request.backend.update_metadata(request.bucket, obj, update)
     return S3Response(status=200)
@@ -59,18 +59,18 @@ def legal_hold(request: S3Request) -> S3Response:
         return xml_response("LegalHold", [("Status", "ON" if obj.lock.get("hold") else "OFF")])
     hold = object_lock_xml.read_hold(request.document())
     request.backend.update_metadata(
-        request.bucket, obj, lambda it: it.replace(lock={**_select(it.lock, "mode", "until"), **hold})
+        request.bucket, obj, lambda it: it.replace(lock={**_without(it.lock, "hold"), **hold})
     )
     return S3Response(status=200)
 
 
 def _lockable_version(request: S3Request) -> Object:
     """Return the requested version. Raises S3Error, for example if the bucket does not have Object Lock enabled."""
-    lock_checks.check_bucket(request.backend.bucket(request.bucket), {"hold": True})
+    checks.check_lockable(request.backend.bucket(request.bucket), {"hold": True})
     return require_content(
         request, request.backend.object(request.bucket, request.key, request.query.get("versionId", ""))
     )
 
 
-def _select(lock: dict[str, Any], *names: str) -> dict[str, Any]:
-    return {name: lock[name] for name in names if name in lock}
+def _without(lock: dict[str, Any], *names: str) -> dict[str, Any]:
+    return {name: value for name, value in lock.items() if name not in names}

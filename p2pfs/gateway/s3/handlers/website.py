@@ -24,7 +24,5 @@ def configuration(request: S3Request) -> S3Response:
             return S3Response(status=204)
         authorize(request, Right.ADMINISTER, "DeleteBucketWebsite", request.bucket)
     website = read_website(request.document()) if request.method == "PUT" else {}
-    if website:
-        backend.require_upgraded("A website")
     backend.update_bucket(bucket, website=website)
     return S3Response(status=200 if website else 204)

@@ -4,19 +4,24 @@ from __future__ import annotations
 
 import pytest
 
-from p2pfs.core.buckets.object_lock import COMPLIANCE, DAY_MS, GOVERNANCE, is_locked, may_change_lock, with_default_lock
+from p2pfs.core.buckets.object_lock import (
+    COMPLIANCE,
+    DAY_MS,
+    GOVERNANCE,
+    is_locked,
+    may_change_lock,
+    with_default_retention,
+)
 
 
 def test_default_retention_applies_without_own_mode() -> None:
-    new = {"at": 1000, "size": 1}
-    bucket = {"lock": {"is_on": True, "mode": COMPLIANCE, "years": 2}}
-    assert with_default_lock(bucket, new) == {**new, "lock": {"mode": COMPLIANCE, "until": 1000 + 730 * DAY_MS}}
-    held = {**new, "lock": {"hold": True}}
-    assert with_default_lock({"lock": {"is_on": True, "mode": GOVERNANCE, "days": 1}}, held)["lock"] == {
+    years, days = {"is_on": True, "mode": COMPLIANCE, "years": 2}, {"is_on": True, "mode": GOVERNANCE, "days": 1}
+    assert with_default_retention(years, {}, 1000) == {"mode": COMPLIANCE, "until": 1000 + 730 * DAY_MS}
+    assert with_default_retention(days, {"hold": True}, 1000) == {
         "hold": True, "mode": GOVERNANCE, "until": 1000 + DAY_MS}
-    own = {**new, "lock": {"mode": GOVERNANCE, "until": 5}}
-    assert with_default_lock(bucket, own) is own
-    assert with_default_lock({"lock": {"is_on": True}}, new) is with_default_lock({}, new) is new
+    own = {"mode": GOVERNANCE, "until": 5}
+    assert with_default_retention(years, own, 1000) == own
+    assert with_default_retention({"is_on": True}, {}, 1000) == with_default_retention({}, {}, 1000) == {}
 
 
 @pytest.mark.parametrize(("lock", "stays", "stays_for_administrators"), [
@@ -25,6 +30,7 @@ def test_default_retention_applies_without_own_mode() -> None:
     ({"mode": COMPLIANCE, "until": 11}, True, True),
     ({"mode": COMPLIANCE, "until": 10}, False, False),
     ({"mode": GOVERNANCE, "until": 9, "hold": True}, True, True),
+    ({"mode": GOVERNANCE, "until": 9, "hold_of_a_later_version": 1}, True, True),
 ])
 def test_lock_forbids_deletion(lock: dict[str, object], stays: bool, stays_for_administrators: bool) -> None:
     assert (is_locked(lock, 10), is_locked(lock, 10, may_bypass=True)) == (stays, stays_for_administrators)

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import functools
 import json
 from collections.abc import Callable
 from dataclasses import replace
 from itertools import count
-from typing import Any, cast
+from typing import Any
 
 import pytest
 from hypothesis import example, given
@@ -15,24 +14,24 @@ from hypothesis import strategies as st
 
 from p2pfs import errors
 from p2pfs.core.buckets.names import is_bucket_name, split_name
-from p2pfs.core.buckets.transactions import BUCKET, OBJECT, VERSION, delete_rows, put_rows
+from p2pfs.core.buckets.rows import BUCKET, OBJECT, VERSION, Object, bucket_of
+from p2pfs.core.buckets.transactions import KeyState, delete, put
 from p2pfs.core.meta.ledger import ABSENT, Row, RowKey, Txn, prefix_end
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.buckets.preconditions import DeleteConditions
-from p2pfs.gateway.buckets.rows import Object
 from p2pfs.gateway.common.node_client import NodeClient
 
 NAME = "b-1"
 KEYS = ["a", "a/b"]
 
 
-class FakeLedger:
+class FakeLedger(NodeClient):
     """An in-memory ledger with the interface that the gateway uses."""
 
     def __init__(self) -> None:
         self.table: dict[RowKey, Row] = {}
-        self.read = 0
+        self.rows_read = 0
         """Number of rows returned by scans."""
         self._seqs = count(1)
         self.rival: Callable[[], object] | None = None
@@ -43,14 +42,14 @@ class FakeLedger:
     def stamp_ms(self) -> int:
         return 1000
 
-    def rows(self, **query: Any) -> dict[str, Any]:
+    def rows(self, allow_stale: bool = False, **query: Any) -> dict[str, Any]:
         if "places" in query:
             if self.early_rival is not None and query["places"][-1][0] == VERSION:
                 rival, self.early_rival = self.early_rival, None
                 rival()
             return {"places": [self._wire(self.table.get(RowKey(*row_key))) for row_key in query["places"]]}
         after = [row.to_wire() for row in self.after(RowKey(*query["after"]), query.get("until"))][: query["limit"]]
-        self.read += len(after)
+        self.rows_read += len(after)
         return {"rows": after}
 
     @staticmethod
@@ -98,7 +97,7 @@ class FakeLedger:
 @example([("versioning", "Enabled"), ("put", "a"), ("versioning", "Suspended"), ("delete", "a"), ("put", "a")])
 def test_node_and_gateway_write_the_same_rows(steps: list[tuple[str, str]]) -> None:
     gateway, node = FakeLedger(), FakeLedger()
-    backend, time_ms = Backend(cast(NodeClient, gateway)), count(1000)
+    backend, time_ms = Backend(gateway), count(1000)
     with pytest.MonkeyPatch.context() as patch:
         for table in (gateway, node):
             table.write([(RowKey(BUCKET, "", NAME), '{"at":1}')])
@@ -110,18 +109,15 @@ def test_node_and_gateway_write_the_same_rows(steps: list[tuple[str, str]]) -> N
                     table.write([(RowKey(BUCKET, "", NAME), json.dumps({"at": 1, "versioning": arg}))])
                 continue
             bucket, newest = node.table[RowKey(BUCKET, "", NAME)], node.table.get(RowKey(OBJECT, NAME, arg))
-            older = functools.partial(node.after, RowKey(VERSION, NAME, arg, -(2**63)), arg + "\0")
+            state = KeyState.of_rows(bucket_of(bucket), arg, newest, node.after)
             if action == "put":
-                backend.put(NAME, Object(arg, 0, now, 0, cid="c", size=3, meta={"m": "x"}), lambda _: None)
-                value = {"at": now, "cid": "c", "size": 3, "replicas": 1, "meta": {"m": "x"}}
-                node.write(put_rows(bucket, arg, newest, older, value))
+                new = Object(arg, 0, now, 0, cid="c", size=3, meta={"m": "x"})
+                backend.put(NAME, new, lambda _: None)
+                node.write(put(state, new).txn.rows)
             elif newest is not None:
                 backend.delete(NAME, arg)
-                node.write(delete_rows(bucket, arg, newest, older, now))
-    shown = [
-        {row_key: {**value, "replicas": 1} for row_key, value in table.values.items()} for table in (gateway, node)
-    ]
-    assert shown[0] == shown[1]
+                node.write(delete(state, now).txn.rows)
+    assert gateway.values == node.values
     for key in KEYS:
         assert sum(bool(value.get("is_null")) for row_key, value in node.values.items() if row_key.key == key) <= 1
 
@@ -129,20 +125,20 @@ def test_node_and_gateway_write_the_same_rows(steps: list[tuple[str, str]]) -> N
 def test_a_write_costs_the_same_however_many_versions_there_are() -> None:
     table = FakeLedger()
     table.write([(RowKey(BUCKET, "", NAME), json.dumps({"at": 1, "versioning": "Enabled"}))])
-    backend = Backend(cast(NodeClient, table))
+    backend = Backend(table)
     versions = [backend.put(NAME, Object("a", 0, now, 0, cid="c"), lambda _: None) for now in range(1, 300)]
-    table.read = 0
+    table.rows_read = 0
     backend.put(NAME, Object("a", 0, 300, 0, cid="c"), lambda _: None)
     gone = backend.delete_version(NAME, "a", versions[150].version_id)
     assert gone is not None and gone.id == versions[150].id
     backend.delete(NAME, "a")
-    assert table.read < 20
+    assert table.rows_read < 20
 
 
 def test_deleting_current_version_promotes_the_next() -> None:
     table = FakeLedger()
     table.write([(RowKey(BUCKET, "", NAME), json.dumps({"at": 1, "versioning": "Enabled"}))])
-    backend = Backend(cast(NodeClient, table))
+    backend = Backend(table)
     first, second, third = (
         backend.put(NAME, Object("a", 0, now, 0, cid=f"c{now}"), None).version_id for now in (1, 2, 3)
     )
@@ -185,7 +181,7 @@ def test_concurrent_version_deletes(mine: int, other: int, left: int) -> None:
     """Version 4 is a delete marker, created only in the cases that use it."""
     table = FakeLedger()
     table.write([(RowKey(BUCKET, "", NAME), json.dumps({"at": 1, "versioning": "Enabled"}))])
-    backend = Backend(cast(NodeClient, table))
+    backend = Backend(table)
     versions = {
         now: backend.put(NAME, Object("a", 0, now, 0, cid=f"c{now}"), None).version_id for now in (1, 2, 3)
     }
@@ -202,7 +198,7 @@ def test_concurrent_version_deletes(mine: int, other: int, left: int) -> None:
 def test_a_version_that_becomes_the_newest_meanwhile_is_found() -> None:
     table = FakeLedger()
     table.write([(RowKey(BUCKET, "", NAME), json.dumps({"at": 1, "versioning": "Enabled"}))])
-    backend = Backend(cast(NodeClient, table))
+    backend = Backend(table)
     ids = [backend.put(NAME, Object("a", 0, now, 0, cid=f"c{now}"), None).version_id for now in (1, 2, 3)]
     table.early_rival = lambda: backend.delete_version(NAME, "a", ids[2])
     assert backend.object(NAME, "a", ids[1]).cid == "c2"
@@ -215,7 +211,7 @@ def test_a_version_that_becomes_the_newest_meanwhile_is_found() -> None:
 def test_deleting_both_markers_restores_the_object() -> None:
     table = FakeLedger()
     table.write([(RowKey(BUCKET, "", NAME), json.dumps({"at": 1, "versioning": "Enabled"}))])
-    backend = Backend(cast(NodeClient, table))
+    backend = Backend(table)
     backend.put(NAME, Object("a", 0, 1, 0, cid="c"), None)
     for first in (0, 1):
         markers = [
@@ -229,7 +225,7 @@ def test_deleting_both_markers_restores_the_object() -> None:
 def test_concurrent_bucket_updates() -> None:
     table = FakeLedger()
     table.write([(RowKey(BUCKET, "", NAME), json.dumps({"at": 1}))])
-    backend = Backend(cast(NodeClient, table))
+    backend = Backend(table)
     bucket = backend.bucket(NAME)
     table.rival = lambda: backend.update_bucket(bucket, versioning="Suspended")
     backend.update_bucket(bucket, tags={"a": "b"})

@@ -13,11 +13,11 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from p2pfs import errors
+from p2pfs.core.buckets.rows import Object
 from p2pfs.core.ipld.cid import CID
 from p2pfs.crypt.segments import HEADER_BYTES, TAG_BYTES, ciphertext_size
 from p2pfs.gateway.buckets import encrypted_content, sse, sse_c
 from p2pfs.gateway.buckets.error_codes import S3Error
-from p2pfs.gateway.buckets.rows import Object
 from p2pfs.gateway.common.node_client import NodeClient, ObjectContent
 
 MIB = 1024 * 1024
@@ -65,8 +65,8 @@ def stored(node: FakeNode, key: sse_c.CustomerKey, sizes: list[int]) -> tuple[Ob
         for it in plain
     ]
     assert [part.length for part in parts] == sizes
-    seal = {**parts[0].seal, "size": sum(sizes)}
-    obj = Object("k", 0, 0, 0, cid=str(ANY), size=sum(part.size for part in parts), parts=sizes, seal=seal)
+    metadata = {**parts[0].encryption, "size": sum(sizes)}
+    obj = Object("k", 0, 0, 0, cid=str(ANY), size=sum(part.size for part in parts), parts=sizes, encryption=metadata)
     return obj, b"".join(plain)
 
 
@@ -92,9 +92,9 @@ def test_missing_or_wrong_key() -> None:
     node, key = FakeNode(), make_key(b"a")
     obj, plain = stored(node, key, [100])
     assert plain not in node.content and key.key.hex() not in obj.value()
-    sse_c.check_key(obj.seal, key)
+    sse_c.check_key(obj.encryption, key)
     sse_c.check_key({}, None)
-    for verifier, other in ((obj.seal, None), (obj.seal, make_key(b"b")), ({}, key)):
+    for verifier, other in ((obj.encryption, None), (obj.encryption, make_key(b"b")), ({}, key)):
         with pytest.raises(S3Error, match="InvalidRequest"):
             sse_c.check_key(verifier, other)
     with pytest.raises(errors.Corrupt):

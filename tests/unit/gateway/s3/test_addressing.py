@@ -8,8 +8,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from p2pfs.gateway.buckets.checks import check_bucket_name
 from p2pfs.gateway.buckets.error_codes import S3Error
-from p2pfs.gateway.s3.addressing import S3Address, check_bucket, parse_address
+from p2pfs.gateway.s3.addressing import S3Address, parse_address
 
 
 @pytest.mark.parametrize(("path", "host", "wanted"), [
@@ -46,11 +47,11 @@ def test_invalid_keys() -> None:
 
 @pytest.mark.parametrize("name", ["abc", "a" * 63, "my-bucket.2", "1.2.3", "192.168.5.4.a"])
 def test_valid_bucket_names(name: str) -> None:
-    check_bucket(name)
+    check_bucket_name(name)
 
 
 @pytest.mark.parametrize("name", ["", "ab", "a" * 64, "Abc", "a_b", "-abc", "abc-", "a..b", "a.-b", "a-.b", ".abc",
                                   "abc.", "192.168.5.4", "abc\n", "äbc"])
 def test_invalid_bucket_names(name: str) -> None:
     with pytest.raises(S3Error, match="InvalidBucketName"):
-        check_bucket(name)
+        check_bucket_name(name)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from bisect import bisect_right
+from bisect import bisect_left
 from typing import NamedTuple
 
 import pytest
@@ -32,9 +32,9 @@ class FakeCatalog:
         self.keys = sorted(key.encode() for key in keys)
         self.queries = self.rows = 0
 
-    def after(self, key: str, limit: int) -> list[FakeRow]:
+    def fetch(self, key: str, limit: int) -> list[FakeRow]:
         self.queries += 1
-        at = bisect_right(self.keys, key.encode())
+        at = bisect_left(self.keys, key.encode())
         self.rows += len(self.keys[at : at + limit])
         return [FakeRow(raw.decode()) for raw in self.keys[at : at + limit]]
 
@@ -64,7 +64,7 @@ KEYS = st.sets(st.text(LETTERS, min_size=1, max_size=6), max_size=30)
 @example({"\0", "a\0", "a\0b"}, ListRequest("a\0"))
 def test_a_page_is_that_of_a_naive_listing(keys: set[str], wish: ListRequest) -> None:
     catalog = FakeCatalog(keys)
-    result = list_page(catalog.after, wish)
+    result = list_page(catalog.fetch, wish)
     assert (page_entries(result), result.is_truncated) == naive(keys, wish)
     assert catalog.queries <= len(result.prefixes) + 2
 
@@ -74,7 +74,7 @@ def test_pages_cover_all_entries(keys: set[str], prefix: str, delimiter: str, si
     wish = ListRequest(prefix, delimiter, "", size)
     entries: list[str] = []
     while True:
-        result = list_page(FakeCatalog(keys).after, wish)
+        result = list_page(FakeCatalog(keys).fetch, wish)
         entries += page_entries(result)
         if not result.is_truncated:
             break
@@ -91,7 +91,7 @@ def test_pages_cover_all_entries(keys: set[str], prefix: str, delimiter: str, si
 
 def test_large_common_prefix_costs_one_query() -> None:
     catalog = FakeCatalog({f"{folder}/{number:05}" for folder in "abc" for number in range(5000)} | {"d"})
-    result = list_page(catalog.after, ListRequest(delimiter="/"))
+    result = list_page(catalog.fetch, ListRequest(delimiter="/"))
     assert (result.prefixes, [row.key for row in result.rows]) == (["a/", "b/", "c/"], ["d"])
     assert catalog.queries == 4
 
@@ -104,7 +104,7 @@ def test_large_common_prefix_costs_one_query() -> None:
 def test_a_page_reads_rows_in_proportion_to_its_entries(wish: ListRequest, each: int) -> None:
     keys = {f"{folder:02}/{number:04}" for folder in range(40) for number in range(each)}
     catalog = FakeCatalog(keys)
-    result = list_page(catalog.after, wish)
+    result = list_page(catalog.fetch, wish)
     assert (page_entries(result), result.is_truncated) == naive(keys, wish)
     assert catalog.rows <= 16 * (len(page_entries(result)) + 1)
     assert catalog.queries <= len(result.prefixes) + 3
@@ -113,7 +113,7 @@ def test_a_page_reads_rows_in_proportion_to_its_entries(wish: ListRequest, each:
 def test_key_lookup_costs_one_query() -> None:
     """The Docker registry looks up keys this way."""
     catalog = FakeCatalog({f"key{number}" for number in range(50)})
-    assert [row.key for row in list_page(catalog.after, ListRequest("key7", max_entries=1)).rows] == ["key7"]
+    assert [row.key for row in list_page(catalog.fetch, ListRequest("key7", max_entries=1)).rows] == ["key7"]
     assert catalog.queries == 1
 
 

@@ -8,6 +8,7 @@ import pytest
 
 from p2pfs import errors
 from p2pfs.core.meta.ledger import RowKey
+from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.web import dashboard_endpoints, events
 
 CID = "bafkreihdwdcefgh4dqkjv67uzcmw7ojee6xedzdetojuzjevtenxquvyku"
@@ -29,7 +30,9 @@ class FakeNode:
             yield FakePin(f"pin{number}")
             number += 1
 
-    def rows(self, after: RowKey | None = None, **_: Any) -> dict[str, Any]:
+    pages, rows_after, local_buckets = NodeClient.pages, NodeClient.rows_after, NodeClient.local_buckets
+
+    def rows(self, allow_stale: bool = False, after: RowKey | None = None, **_: Any) -> dict[str, Any]:
         """Return one bucket with an endless list of objects."""
         after = after or RowKey("")
         number = after.key.count("a") + 1

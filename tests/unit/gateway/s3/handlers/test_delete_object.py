@@ -14,25 +14,24 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from p2pfs.core.buckets.events import EVENT
+from p2pfs.core.buckets.rows import Object, bucket_row_key
 from p2pfs.core.meta.ledger import ABSENT, EXISTS, Row, RowKey, Txn
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.verbs import MAX_MESSAGE
-from p2pfs.gateway.buckets import bucket_transaction
+from p2pfs.gateway.buckets import batch_deletion, bucket_transaction
 from p2pfs.gateway.buckets.backend import Backend, version_row_keys
+from p2pfs.gateway.buckets.batch_deletion import DeleteOp, Outcome, delete_all
 from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.buckets.preconditions import NO_CONDITIONS, DeleteConditions
-from p2pfs.gateway.buckets.rows import Object, bucket_row_key
 from p2pfs.gateway.common.node_client import NodeClient
-from p2pfs.gateway.s3.handlers import delete_object
 from p2pfs.gateway.s3.handlers import list_versions as handlers_list_versions
-from p2pfs.gateway.s3.handlers.delete_object import DeleteOp, Outcome, delete_all
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.node.meta.proposer import BATCH_BYTES
 
 NS = "{http://s3.amazonaws.com/doc/2006-03-01/}"
 
 
-class FakeLedger:
+class FakeLedger(NodeClient):
     """An in-memory ledger with the limits of a real one, and one bucket, `b`."""
 
     def __init__(self, versioning: str = "") -> None:
@@ -43,7 +42,7 @@ class FakeLedger:
 
     @property
     def backend(self) -> Backend:
-        return Backend(cast(NodeClient, self))
+        return Backend(self)
 
     def set_versioning(self, versioning: str) -> None:
         self.change(Txn(((bucket_row_key("b"), json.dumps({"at": 1, "versioning": versioning, "lock": {"a": 1}})),)))
@@ -52,7 +51,7 @@ class FakeLedger:
         return self.backend.put("b", Object(key, 0, self.seq, 0, cid="c", size=1, **fields), lambda _: None)
 
     def remove(self, ops: list[DeleteOp]) -> list[object]:
-        return list(map(summarize, delete_all(cast(NodeClient, self), self.backend, "b", ops)))
+        return list(map(summarize, delete_all(self, self.backend, "b", ops)))
 
     def values(self) -> dict[RowKey, str | None]:
         return {row_key: row.value for row_key, row in self.stored.items() if row_key.bucket}
@@ -62,7 +61,7 @@ class FakeLedger:
 
     confirmed_ms = stamp_ms
 
-    def rows(self, **query: Any) -> dict[str, Any]:
+    def rows(self, allow_stale: bool = False, **query: Any) -> dict[str, Any]:
         result = {
             "places": [self.stored[it].to_wire() if it in self.stored else None for it in query.get("places", ())]
         }
@@ -170,7 +169,7 @@ def test_a_version_that_is_written_during_a_transaction_is_not_passed_over(monke
             assert ledger.put("z") == third
         prefetch(self, row_keys)
 
-    monkeypatch.setattr(delete_object, "MAX_KEYS_PER_READ", 2)
+    monkeypatch.setattr(batch_deletion, "MAX_KEYS_PER_READ", 2)
     monkeypatch.setattr(bucket_transaction.BatchTransaction, "prefetch", write_first)
     ledger.remove([DeleteOp(it.key, it.version_id) for it in (first, third)])
     assert ledger.backend.object("b", "z").etag == "second"

@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from p2pfs.gateway.buckets.rows import Object, upload_id
+from p2pfs.core.buckets.rows import Object, upload_id
 from p2pfs.gateway.s3.handlers import list_uploads
 from p2pfs.gateway.s3.request import S3Request
 
@@ -28,7 +28,9 @@ class FakeBackend:
         pass
 
     def row_source(self, kind: str, bucket: str) -> Callable[[str, int], list[Object]]:
-        return lambda key, limit: [it for name in sorted(self.by_key) if name > key for it in self.by_key[name]][:limit]
+        return lambda key, limit: [
+            it for name in sorted(self.by_key) if name >= key for it in self.by_key[name]
+        ][:limit]
 
     def uploads(self, bucket: str, key: str, after: int = 0) -> Iterable[Object]:
         return (it for it in self.by_key[key] if it.id > after)

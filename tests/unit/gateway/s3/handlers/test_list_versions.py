@@ -11,8 +11,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from p2pfs.gateway.buckets import rows
-from p2pfs.gateway.buckets.rows import Object
+from p2pfs.core.buckets import rows
+from p2pfs.core.buckets.rows import Object
 from p2pfs.gateway.s3.handlers import list_versions
 from p2pfs.gateway.s3.request import S3Request
 
@@ -34,7 +34,7 @@ class FakeBackend:
     def row_source(self, kind: str, bucket: str) -> Callable[[str, int], list[Object]]:
         def fetch(key: str, limit: int) -> list[Object]:
             which = slice(1) if kind == rows.OBJECT else slice(1, None)
-            return [it for name in sorted(self.by_key) if name > key for it in self.by_key[name][which]][:limit]
+            return [it for name in sorted(self.by_key) if name >= key for it in self.by_key[name][which]][:limit]
 
         return fetch
 

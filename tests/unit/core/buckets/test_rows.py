@@ -6,9 +6,11 @@ import json
 
 import pytest
 
+from p2pfs.core.buckets.rows import Object, pack_sizes
+from p2pfs.core.buckets.transactions import rewrite
 from p2pfs.core.meta.ledger import MAX_VALUE_BYTES
+from p2pfs.gateway.buckets.checks import check_size
 from p2pfs.gateway.buckets.error_codes import S3Error
-from p2pfs.gateway.buckets.rows import Object, pack_sizes
 
 
 @pytest.mark.parametrize("sizes", [[], [5, 5, 3], 9_999 * [2**40] + [1], [*range(5, 500), *9_000 * [7]]])
@@ -24,5 +26,6 @@ def test_too_many_distinct_sizes_are_dropped() -> None:
 
 
 def test_oversized_row_is_rejected() -> None:
+    obj = Object("k", 0, 0, 0, tags={str(number): 256 * "\u00e9" for number in range(11)})
     with pytest.raises(S3Error, match="MetadataTooLarge"):
-        Object("k", 0, 0, 0, tags={str(number): 256 * "\u00e9" for number in range(11)}).value()
+        check_size(rewrite(obj.row_key("b"), obj))
