@@ -16,7 +16,7 @@ from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.http.access_log import ACCESS_LOG
 from p2pfs.gateway.http.proxies import Proxies
 from p2pfs.gateway.http.server import HttpServer, tls_context
-from p2pfs.gateway.web.events import FEED
+from p2pfs.gateway.web.event_stream import FEED
 
 if TYPE_CHECKING:
     from p2pfs.gateway.router import Router

@@ -24,7 +24,7 @@ from p2pfs.gateway.common.session_cookie import isolate
 from p2pfs.gateway.http import access_log, metrics
 from p2pfs.gateway.ipfs import handler as ipfs
 from p2pfs.gateway.share import handler as share
-from p2pfs.gateway.web import assets, dashboard_endpoints, events, health_and_metrics, login
+from p2pfs.gateway.web import assets, dashboard_endpoints, event_stream, health_and_metrics, login
 
 log = logging.getLogger(__name__)
 
@@ -51,7 +51,7 @@ MOUNTS = (
     Mount("/metrics", "metrics", NO_RIGHTS, health_and_metrics.metrics),
     Mount("/healthz", "health", NO_RIGHTS, health_and_metrics.healthz),
     Mount("/readyz", "health", NO_RIGHTS, health_and_metrics.readyz),
-    Mount("/events", "events", Right.READ, events.handle),
+    Mount("/events", "events", Right.READ, event_stream.handle),
     Mount("/dashboard/", "dashboard", Right.READ, dashboard_endpoints.handle),
     Mount("/pages/", "pages", NO_RIGHTS, assets.handle),
     Mount("/", "pages", NO_RIGHTS, assets.home),

@@ -25,12 +25,12 @@ from devtools.harness.s3 import S3Client, S3Response, send
 from p2pfs import Client
 from p2pfs.core.meta.ledger import MAX_KEY_BYTES, MAX_VALUE_BYTES
 from p2pfs.gateway.api.content_routes import MAX_PINS
-from p2pfs.gateway.common import tar_upload
+from p2pfs.gateway.common import file_response, tar_upload
 from p2pfs.gateway.http import parser, server, streaming
-from p2pfs.gateway.ipfs import listing, ranges
+from p2pfs.gateway.ipfs import listing
 from p2pfs.gateway.s3 import paging, xml_documents
 from p2pfs.gateway.s3.auth import policies
-from p2pfs.gateway.s3.handlers import objects
+from p2pfs.gateway.s3.handlers import put_object
 from tests.cluster.buckets import rows, serving
 
 DATA = random.Random(1).randbytes(300_000)
@@ -125,14 +125,14 @@ def test_the_head_of_a_request(port: Port) -> None:
 
 
 def test_ranges(gateway: Port) -> None:
-    text = ",".join(f"{number}-{number}" for number in range(0, 2 * ranges.MAX_RANGES, 2))
+    text = ",".join(f"{number}-{number}" for number in range(0, 2 * file_response.MAX_RANGES, 2))
     status, body = gateway.request(gateway.head(f"Range: bytes={text}"))
-    assert (status, body.count(b"Content-Range")) == (206, ranges.MAX_RANGES)
+    assert (status, body.count(b"Content-Range")) == (206, file_response.MAX_RANGES)
     assert gateway.request(gateway.head(f"Range: bytes={text},-1"))[0] == 416
 
 
 def test_key_metadata_and_document(s3: S3Client) -> None:
-    key, meta = "é" * (MAX_KEY_BYTES // 2), "v" * (objects.MAX_META_BYTES - 1)
+    key, meta = "é" * (MAX_KEY_BYTES // 2), "v" * (put_object.MAX_META_BYTES - 1)
     assert s3("PUT", f"/public/{key}", b"x", headers={"x-amz-meta-n": meta}).status == 200
     assert s3("GET", f"/public/{key}").headers["x-amz-meta-n"] == meta
     assert s3("PUT", f"/public/{key}k").status == s3("PUT", "/public/k", headers={"x-amz-meta-nn": meta}).status == 400

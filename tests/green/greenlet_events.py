@@ -7,8 +7,8 @@ from typing import Any, cast
 import pytest
 
 from p2pfs import errors, green
-from p2pfs.gateway.web import events
-from p2pfs.gateway.web.events import Feed
+from p2pfs.gateway.web import event_stream
+from p2pfs.gateway.web.event_stream import Feed
 
 NODE = cast(Any, None)
 
@@ -21,9 +21,9 @@ def asked(monkeypatch: pytest.MonkeyPatch) -> list[int]:
         asked.append(len(asked))
         return asked[-1]
 
-    monkeypatch.setattr(events, "QUERIES", (("number", 0.0, query),))
-    monkeypatch.setattr(events, "PAUSE_S", 0.01)
-    monkeypatch.setattr(events, "HEARTBEAT_S", 0.05)
+    monkeypatch.setattr(event_stream, "QUERIES", (("number", 0.0, query),))
+    monkeypatch.setattr(event_stream, "PAUSE_S", 0.01)
+    monkeypatch.setattr(event_stream, "HEARTBEAT_S", 0.05)
     return asked
 
 
@@ -50,7 +50,7 @@ def test_listeners_share_polling_until_last_leaves(asked: list[int]) -> None:
 
 def test_new_listener_gets_no_stale_heartbeat(monkeypatch: pytest.MonkeyPatch) -> None:
     answers = iter([1])
-    monkeypatch.setattr(events, "QUERIES", (("number", 0.0, lambda node: next(answers, 0) or green.sleep(60)),))
+    monkeypatch.setattr(event_stream, "QUERIES", (("number", 0.0, lambda node: next(answers, 0) or green.sleep(60)),))
     feed = Feed()
     early, late = feed.listen(NODE), feed.listen(NODE)
     with green.deadline(10, "events for both"):
@@ -64,7 +64,7 @@ def test_new_listener_gets_no_stale_heartbeat(monkeypatch: pytest.MonkeyPatch) -
 
 
 def test_listener_limit(asked: list[int], monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(events, "MAX_LISTENERS", 1)
+    monkeypatch.setattr(event_stream, "MAX_LISTENERS", 1)
     feed = Feed()
     one = feed.listen(NODE)
     next(one)

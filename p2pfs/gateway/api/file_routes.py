@@ -15,7 +15,7 @@ from p2pfs.core.protocol.wire import dump_json
 from p2pfs.gateway.api.content_handlers import caller_role
 from p2pfs.gateway.api.json_body import MAX_BYTES, parse_body
 from p2pfs.gateway.api.route_types import DRY_RUN, ApiCall, Parameter, Route
-from p2pfs.gateway.files import archive, deletion, download, history, listing, lookup, recovery, upload
+from p2pfs.gateway.files import archive, deletion, download, history, listing, lookup, restore, upload
 from p2pfs.gateway.files.file_rows import FileRow
 from p2pfs.gateway.http.conditional import Validators, matches
 
@@ -121,8 +121,8 @@ ROUTES = (
     ),
     Route(
         "POST", "recover", Right.STORE,
-        lambda call: recovery.recover(call.ctx.node, call.body, caller_role(call), call.is_dry_run),
-        "restore removed files, or make a version the current one", recovery.Recovered, (DRY_RUN,),
-        json_body=recovery.RecoverRequest,
+        lambda call: restore.recover(call.ctx.node, call.body, caller_role(call), call.is_dry_run),
+        "restore removed files, or make a version the current one", restore.Recovered, (DRY_RUN,),
+        json_body=restore.RecoverRequest,
     ),
 )

@@ -7,9 +7,8 @@ from typing import Any, NamedTuple
 
 from p2pfs import errors
 from p2pfs.core.buckets.lifecycle import FIELDS, pack, unpack
-from p2pfs.gateway.s3.handlers import lifecycle
-from p2pfs.gateway.s3.handlers.objects import iso_time
-from p2pfs.gateway.s3.xml_documents import document
+from p2pfs.gateway.s3 import lifecycle_xml
+from p2pfs.gateway.s3.xml_documents import document, iso_time
 
 _NUMBERS = {
     "expire_days": "expire_days", "noncurrent_days": "old_days", "noncurrent_kept": "old_kept",
@@ -75,14 +74,14 @@ def with_rule(rules: list[dict[str, Any]], rule: LifecycleRule) -> list[dict[str
     old = next((it for it in rules if it["id"] == new["id"]), None)
     if old is not None and unpack(old).keys() - FIELDS:
         raise errors.Refused("this rule has parts that this version does not know; change it with an S3 client")
-    if old is None and len(rules) >= lifecycle.MAX_RULES:
-        raise errors.Refused(f"a bucket can have up to {lifecycle.MAX_RULES} rules")
+    if old is None and len(rules) >= lifecycle_xml.MAX_RULES:
+        raise errors.Refused(f"a bucket can have up to {lifecycle_xml.MAX_RULES} rules")
     return [*rules, new] if old is None else [new if it is old else it for it in rules]
 
 
 def _to_stored(rule: LifecycleRule) -> dict[str, Any]:
     fields = {field: getattr(rule, name) for name, field in _NUMBERS.items()} | {
-        "expire_at": None if rule.expire_date is None else lifecycle.parse_midnight(rule.expire_date),
+        "expire_at": None if rule.expire_date is None else lifecycle_xml.parse_midnight(rule.expire_date),
         "expire_marks": rule.expire_markers or None,
     }
     actions = {name: value for name, value in fields.items() if value is not None}
@@ -96,7 +95,8 @@ def _to_stored(rule: LifecycleRule) -> dict[str, Any]:
     filters = {"tags": tags or None, "size_above": rule.larger_than_bytes, "size_below": rule.smaller_than_bytes}
     wanted = {"id": rule.id, "prefix": rule.prefix, "is_enabled": rule.is_enabled, **actions}
     wanted |= {name: value for name, value in filters.items() if value is not None}
-    (stored,) = lifecycle.read_rules(document("LifecycleConfiguration", [("Rule", lifecycle.rule_elements(wanted))]))
+    xml = document("LifecycleConfiguration", [("Rule", lifecycle_xml.rule_elements(wanted))])
+    (stored,) = lifecycle_xml.read_rules(xml)
     if stored != wanted:
         raise errors.UsageError("the id, the prefix or a tag has characters that XML lacks, or the id has outer spaces")
     return pack(stored)

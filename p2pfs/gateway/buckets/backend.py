@@ -20,7 +20,7 @@ from p2pfs.core.buckets.rows import BucketInfo, Object, bucket_row_key, to_bucke
 from p2pfs.core.buckets.transactions import ALL_VERSIONS, Change, KeyState
 from p2pfs.core.meta.ledger import ABSENT, EXISTS, MAX_SEQ, MIN_VERSION, Origin, RowKey, Txn
 from p2pfs.gateway.buckets import checks, write_once
-from p2pfs.gateway.buckets.bucket_transaction import BatchTransaction
+from p2pfs.gateway.buckets.batch_transaction import BatchTransaction
 from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.buckets.object_headers import marker_headers
 from p2pfs.gateway.buckets.preconditions import NO_CONDITIONS, DeleteConditions

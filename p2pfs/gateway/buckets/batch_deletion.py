@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from p2pfs.core.buckets.rows import Object
 from p2pfs.gateway.buckets.backend import Backend, version_row_keys
-from p2pfs.gateway.buckets.bucket_transaction import MAX_KEYS_PER_READ, BatchTransaction
+from p2pfs.gateway.buckets.batch_transaction import MAX_KEYS_PER_READ, BatchTransaction
 from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.buckets.preconditions import NO_CONDITIONS, DeleteConditions
 from p2pfs.gateway.common.node_client import NodeClient

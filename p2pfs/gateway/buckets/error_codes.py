@@ -117,3 +117,12 @@ class S3Error(errors.Refused):
         self.headers = headers or {}
         self.fields = fields
         super().__init__(f"{code}: {self.message}")
+
+
+NODE_ERROR_CODES: dict[type[errors.P2pfsError], str] = {
+    errors.QuotaExceeded: "QuotaExceeded",
+    errors.NoSpace: "InsufficientStorage", errors.Unreachable: "ServiceUnavailable", errors.Busy: "SlowDown",
+    errors.TooFewNodes: "ServiceUnavailable", errors.DeadlinePassed: "ServiceUnavailable",
+    errors.Interrupted: "RequestTimeout", errors.P2pfsError: "InternalError",
+}
+"""Maps node errors to S3 error codes. An unlisted class gets the code of its parent."""

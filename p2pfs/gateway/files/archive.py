@@ -12,14 +12,14 @@ from werkzeug.wrappers import Request, Response
 from p2pfs import errors
 from p2pfs.core.buckets.names import SCHEME
 from p2pfs.core.ipld.directory import DirEntry
+from p2pfs.gateway.common import block_loader, file_names, tar_response
 from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.gateway.common.tar_response import Piece, TarPath
 from p2pfs.gateway.files import lookup, selection
 from p2pfs.gateway.files.cursors import all_rows
 from p2pfs.gateway.files.download import sandboxed
 from p2pfs.gateway.files.file_rows import BY_CID, EncryptedRow, FileRow, is_folder, last_segment, name_in
 from p2pfs.gateway.http.streaming import CompositeBody
-from p2pfs.gateway.ipfs import block_loader, file_names, tar_response
-from p2pfs.gateway.ipfs.tar_response import Piece, TarPath
 
 NOTE = "NOT-INCLUDED.txt"
 MAX_NOTED = 1000

@@ -7,12 +7,12 @@ from functools import partial
 from werkzeug.wrappers import Request, Response
 
 from p2pfs import errors
+from p2pfs.gateway.common import file_names
 from p2pfs.gateway.common.error_status import ConditionFailed
+from p2pfs.gateway.common.file_response import SANDBOX, respond, set_etag
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.files.file_rows import EncryptedRow, FileRow, last_segment
 from p2pfs.gateway.http.conditional import NOT_MODIFIED, Validators, failed_precondition
-from p2pfs.gateway.ipfs import file_names, headers
-from p2pfs.gateway.ipfs.file_response import respond
 
 
 def file_response(request: Request, node: NodeClient, row: FileRow, is_download: bool, etag: str = "") -> Response:
@@ -37,14 +37,14 @@ def file_response(request: Request, node: NodeClient, row: FileRow, is_download:
     response = Response(status=304) if failed else respond(request, read, size, row.content_type or sniff, etag)
     if row.content_encoding and not is_download and response.status_code == 200:
         response.headers["Content-Encoding"] = row.content_encoding
-    headers.set_etag(response, etag)
+    set_etag(response, etag)
     return sandboxed(response, "attachment" if is_download else "inline", last_segment(row.path))
 
 
 def sandboxed(response: Response, disposition: str, name: str) -> Response:
     """Add the headers that all stored content gets."""
     response.headers.update({
-        "Content-Security-Policy": headers.SANDBOX, "Cache-Control": "private, no-cache",
+        "Content-Security-Policy": SANDBOX, "Cache-Control": "private, no-cache",
         "Content-Disposition": file_names.disposition(disposition, name),
     })
     return response

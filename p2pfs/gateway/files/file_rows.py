@@ -18,8 +18,8 @@ from p2pfs.core.ipld import branch, dag
 from p2pfs.core.ipld.cid import CID, DAG_PB
 from p2pfs.crypt.encrypted_content import EncryptedContent
 from p2pfs.gateway.buckets.encrypted_content import content_of
+from p2pfs.gateway.common import block_loader, file_names
 from p2pfs.gateway.common.node_client import NodeClient
-from p2pfs.gateway.ipfs import block_loader, file_names
 
 BY_CID = "ipfs://"
 FILE_MARK = "\0"

@@ -10,10 +10,10 @@ from typing import NamedTuple
 from p2pfs import errors
 from p2pfs.core.buckets.names import SCHEME
 from p2pfs.gateway.common.node_client import NodeClient
-from p2pfs.gateway.files import lookup, sources
+from p2pfs.gateway.files import lookup, row_sources
 from p2pfs.gateway.files.cursors import Page, Source, decode_cursor, encode_cursor, read_page
 from p2pfs.gateway.files.file_rows import BY_CID, FILE_MARK, FileRow, is_folder, pin_name, relative_to
-from p2pfs.gateway.files.sources import Filter
+from p2pfs.gateway.files.row_sources import Filter
 
 MAX_ROWS = 1000
 MAX_SORTED_ROWS = 2000
@@ -100,18 +100,18 @@ def _read_all(found: Sources) -> list[FileRow]:
 
 def _open(node: NodeClient, path: str, selected: Filter) -> tuple[Folder, Sources]:
     if place := lookup.in_bucket(node, path):
-        objects = partial(sources.names, node, place.bucket.name, place.key, selected)
+        objects = partial(row_sources.names, node, place.bucket.name, place.key, selected)
         return Folder(path, "bucket", True, versioning=place.bucket.versioning == "Enabled"), [("objects", objects)]
-    pins = partial(sources.names, node, "", path, selected)
+    pins = partial(row_sources.names, node, "", path, selected)
     if path in ("", SCHEME):
         return Folder(path, "top", not path), [*_buckets(node, selected, pins), *(
-            [] if path else [("unnamed", partial(sources.unnamed_pins, node, selected))]
+            [] if path else [("unnamed", partial(row_sources.unnamed_pins, node, selected))]
         )]
     pinned = lookup.in_pin(node, path)
     found: Sources = [] if path.startswith(BY_CID) else [("names", pins)]
     stored = pinned and lookup.entry_at(node, pinned)
     if stored and stored.type == "folder" and selected.state == "live":
-        found.insert(0, ("entries", partial(sources.directory, node, stored._replace(path=path), selected)))
+        found.insert(0, ("entries", partial(row_sources.directory, node, stored._replace(path=path), selected)))
     if pinned is None:
         return Folder(path, "prefix", True), found
     name = pin_name(pinned.pin)
@@ -122,7 +122,7 @@ def _buckets(node: NodeClient, selected: Filter, pins: Source) -> Iterator[tuple
     """Yield the buckets and the pins, and in a search the objects of each bucket. Pins outlast a lost ledger."""
     def buckets(position: str, limit: int) -> Page:
         with contextlib.suppress(errors.Unready):
-            return sources.buckets(node, selected, position, limit)
+            return row_sources.buckets(node, selected, position, limit)
         return [], None
 
     if selected.state == "live":
@@ -130,5 +130,5 @@ def _buckets(node: NodeClient, selected: Filter, pins: Source) -> Iterator[tuple
     yield "names", pins
     if selected.is_recursive:
         with contextlib.suppress(errors.Unready):
-            for bucket in sources.visible_buckets(node):
-                yield f"objects/{bucket.name}", partial(sources.names, node, bucket.name, "", selected)
+            for bucket in row_sources.visible_buckets(node):
+                yield f"objects/{bucket.name}", partial(row_sources.names, node, bucket.name, "", selected)

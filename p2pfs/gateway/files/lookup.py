@@ -14,6 +14,7 @@ from p2pfs.core.meta.folder_scan import Scan
 from p2pfs.core.meta.pins import MAX_NAME_BYTES
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.buckets.error_codes import S3Error
+from p2pfs.gateway.common import block_loader
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.files.file_rows import (
     BY_CID,
@@ -25,7 +26,6 @@ from p2pfs.gateway.files.file_rows import (
     pin_name,
     pin_row,
 )
-from p2pfs.gateway.ipfs import block_loader
 
 
 class InBucket(NamedTuple):

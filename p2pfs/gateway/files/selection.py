@@ -8,7 +8,7 @@ from functools import partial
 from p2pfs import errors
 from p2pfs.core.buckets.names import SCHEME
 from p2pfs.gateway.common.node_client import NodeClient
-from p2pfs.gateway.files import lookup, sources
+from p2pfs.gateway.files import lookup, row_sources
 from p2pfs.gateway.files.cursors import Page, Source, read_page
 from p2pfs.gateway.files.file_rows import BY_CID, FileRow, is_folder, name_in
 
@@ -57,15 +57,16 @@ def expand(node: NodeClient, path: str, state: str = "live") -> Source:
 def _read(node: NodeClient, path: str, state: str, position: str, limit: int) -> Page:
     if place := lookup.in_bucket(node, path):
         if is_folder(path):
-            selected = sources.Filter(state=state, is_recursive=True)
-            return sources.names(node, place.bucket.name, place.key, selected, position, limit)
-        rows, _ = sources.names(node, place.bucket.name, "", sources.Filter("", place.key, state, True), "", 1)
+            selected = row_sources.Filter(state=state, is_recursive=True)
+            return row_sources.names(node, place.bucket.name, place.key, selected, position, limit)
+        rows, _ = row_sources.names(node, place.bucket.name, "", row_sources.Filter("", place.key, state, True), "", 1)
         return [row for row in rows if row.path == path], None
     state = "live" if state == "any" else state
     own = [] if position else _itself(node, path, state == "removed")
     if not is_folder(path) or path.startswith(BY_CID):
         return own, None
-    rows, following = sources.names(node, "", path, sources.Filter(state=state, is_recursive=True), position, limit)
+    selected = row_sources.Filter(state=state, is_recursive=True)
+    rows, following = row_sources.names(node, "", path, selected, position, limit)
     return own + rows, following
 
 

@@ -18,14 +18,14 @@ from p2pfs.core.protocol import wire
 from p2pfs.gateway.buckets import sse
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.buckets.checks import check_key
+from p2pfs.gateway.buckets.header_text import check_value
 from p2pfs.gateway.common.error_status import ConditionFailed
+from p2pfs.gateway.common.file_names import type_by_name
 from p2pfs.gateway.common.node_client import ChunkSource, NodeClient
 from p2pfs.gateway.common.tar_upload import entry_segments, read_tar, store_tar
 from p2pfs.gateway.common.upload_body import Upload, check_plain_body, expected_sha256
 from p2pfs.gateway.files import lookup
 from p2pfs.gateway.files.file_rows import BY_CID, UNKNOWN_TYPES, is_folder, name_in, pin_name
-from p2pfs.gateway.ipfs.file_names import type_by_name
-from p2pfs.gateway.s3.header_text import check_value
 
 
 class Uploaded(NamedTuple):

@@ -14,14 +14,15 @@ from p2pfs import errors
 from p2pfs.core.ipld import car, dag
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.dag import WalkedBlock as Found
+from p2pfs.gateway.common import block_loader
+from p2pfs.gateway.common.block_loader import SmallBlock
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.request_context import RequestContext
 from p2pfs.gateway.http.streaming import CompositeBody, PieceFactory, RangeBody
-from p2pfs.gateway.ipfs import block_loader, dag_scope
-from p2pfs.gateway.ipfs.block_loader import SmallBlock
+from p2pfs.gateway.ipfs import dag_scope
 from p2pfs.gateway.ipfs.content_path import ContentPath
+from p2pfs.gateway.ipfs.entity_bytes import EntityBytes
 from p2pfs.gateway.ipfs.format_negotiation import MEDIA_TYPES, RequestedFormat
-from p2pfs.gateway.ipfs.ranges import EntityBytes
 
 
 class Shape(NamedTuple):

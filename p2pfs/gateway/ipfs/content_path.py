@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from typing import NamedTuple
-from urllib.parse import quote
 
 from p2pfs import errors
 from p2pfs.core.ipld.cid import CID
 from p2pfs.crypt.encrypted_content import EncryptedContent
+from p2pfs.gateway.common.file_names import escaped
 
 
 class ContentPath(NamedTuple):
@@ -34,11 +34,6 @@ class ContentPath(NamedTuple):
         """The canonical ipfs:// URI, regardless of how the request spelled the path."""
         root = CID(self.root.codec, self.root.multihash)
         return "/".join((f"ipfs://{root}", *map(escaped, self.names))) + "/" * self.is_folder
-
-
-def escaped(name: str) -> str:
-    """Percent-encode everything except letters, digits and -._~, so that the name is a single URL path segment."""
-    return quote(name.encode("utf-8", "surrogateescape"), safe="")
 
 
 def parse(segments: list[str]) -> ContentPath:

@@ -9,9 +9,9 @@ from typing import Any
 
 from p2pfs.core.ipld import dag_cbor_json
 from p2pfs.core.ipld.cid import CID
+from p2pfs.gateway.common.html_template import page, size_text
 from p2pfs.gateway.ipfs import listing
 from p2pfs.gateway.ipfs.content_path import ContentPath
-from p2pfs.gateway.ipfs.html_template import page
 
 MAX_BYTES = 64 * 1024
 """A larger document is served as stored, and the browser downloads it."""
@@ -26,7 +26,7 @@ def render(cid: CID, block: bytes, address: ContentPath) -> bytes:
     """Render the preview page. Raises Malformed."""
     value, _ = dag_cbor_json.parse(cid, block)
     return page(str(cid), (
-        f"<h1>{listing.breadcrumbs(address)}</h1>\n<p>{listing.size_text(len(block))} · "
+        f"<h1>{listing.breadcrumbs(address)}</h1>\n<p>{size_text(len(block))} · "
         f'<a href="?download=true">as it is stored</a> · all below it as <a href="?format=car">car</a></p>\n'
         f"<code>{_to_html(value)}</code>\n"
     ))

@@ -14,7 +14,7 @@ from p2pfs.core.ipld.branch import BlockLoader
 from p2pfs.core.ipld.cid import CID, DAG_PB
 from p2pfs.core.ipld.dag import WalkedBlock
 from p2pfs.core.ipld.multihash import Multihash
-from p2pfs.gateway.ipfs.ranges import EntityBytes
+from p2pfs.gateway.ipfs.entity_bytes import EntityBytes
 
 SCOPES = ("block", "entity", "all")
 

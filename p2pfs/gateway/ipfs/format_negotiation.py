@@ -8,6 +8,7 @@ from typing import NamedTuple
 from werkzeug.http import parse_accept_header, parse_options_header
 
 from p2pfs import errors
+from p2pfs.gateway.common.html_template import MAX_ACCEPT_CHARS
 
 MEDIA_TYPES = {
     "raw": "application/vnd.ipld.raw",
@@ -19,8 +20,6 @@ MEDIA_TYPES = {
     "cbor": "application/cbor",
 }
 _FORMATS = {media_type: name for name, media_type in MEDIA_TYPES.items()}
-_MAX_ACCEPT = 4096
-"""Only this many characters of the Accept header are parsed. Browsers send about 150."""
 
 
 class RequestedFormat(NamedTuple):
@@ -54,14 +53,9 @@ def negotiate(query: Mapping[str, str], accept: str) -> RequestedFormat:
 def _accepted(accept: str) -> dict[str, dict[str, str]]:
     """Return the formats in an `Accept` header with their parameters, most preferred first."""
     formats: dict[str, dict[str, str]] = {}
-    for value, quality in parse_accept_header(accept[:_MAX_ACCEPT]):
+    for value, quality in parse_accept_header(accept[:MAX_ACCEPT_CHARS]):
         media_type, parameters = parse_options_header(value)
         name = _FORMATS.get(media_type.lower())
         if name is not None and quality > 0:
             formats.setdefault(name, parameters)
     return formats
-
-
-def accepts_html(accept: str) -> bool:
-    """Return whether the client accepts HTML, which indicates a browser."""
-    return "text/html" in accept[:_MAX_ACCEPT].lower()

@@ -12,26 +12,18 @@ from p2pfs import errors
 from p2pfs.core.auth.rights import Right
 from p2pfs.core.ipld import dag
 from p2pfs.core.ipld.cid import CBOR, CID, DAG_CBOR, DAG_JSON, DOCUMENT_CODECS, JSON
+from p2pfs.gateway.common import block_loader, file_names, file_response, html_template, tar_response
 from p2pfs.gateway.common.error_status import ConditionFailed
+from p2pfs.gateway.common.file_names import escaped
+from p2pfs.gateway.common.file_response import SANDBOX, set_etag
+from p2pfs.gateway.common.html_template import accepts_html
 from p2pfs.gateway.common.node_client import Resolved
 from p2pfs.gateway.common.request_context import RequestContext
 from p2pfs.gateway.http.conditional import NOT_MODIFIED, Validators, failed_precondition, matches
 from p2pfs.gateway.http.streaming import CompositeBody
-from p2pfs.gateway.ipfs import (
-    block_loader,
-    car_response,
-    content_path,
-    dag_preview,
-    dag_scope,
-    file_names,
-    file_response,
-    headers,
-    html_template,
-    listing,
-    tar_response,
-)
+from p2pfs.gateway.ipfs import car_response, content_path, dag_preview, dag_scope, headers, listing
 from p2pfs.gateway.ipfs.content_path import ContentPath
-from p2pfs.gateway.ipfs.format_negotiation import MEDIA_TYPES, RequestedFormat, accepts_html, negotiate
+from p2pfs.gateway.ipfs.format_negotiation import MEDIA_TYPES, RequestedFormat, negotiate
 
 INDEX = "index.html"
 _CODEC_FORMATS = {JSON: "json", CBOR: "cbor", DAG_JSON: "dag-json", DAG_CBOR: "dag-cbor"}
@@ -79,7 +71,7 @@ def _handle_with_headers(ctx: RequestContext, locate: Callable[[], tuple[Content
         if isinstance(error, errors.NotFound) and request.cache_control.only_if_cached:
             response.status_code = 412
     response.headers.update(headers.CORS)
-    response.headers.setdefault("Content-Security-Policy", headers.SANDBOX)
+    response.headers.setdefault("Content-Security-Policy", SANDBOX)
     return response
 
 
@@ -89,7 +81,7 @@ def _find_pin(ctx: RequestContext) -> ContentPath:
     segments = segments[:-1] if is_folder else segments
     resolved = ctx.node.resolve("/".join(segments))
     count = len(segments) - (len(resolved.trail) - 1)  # pin names may contain slashes
-    base = "/".join(("/pins", *map(content_path.escaped, segments[:count])))
+    base = "/".join(("/pins", *map(escaped, segments[:count])))
     return ContentPath(
         base, resolved.trail[0], tuple(segments[count:]), is_folder, segments[count - 1], resolved.encrypted
     )
@@ -128,7 +120,7 @@ def _respond(req: _IpfsRequest) -> Response:
         request.headers.get("If-None-Match", ""), Validators(draft.alt_etag), is_strong=False
     )):
         response = Response(status=304)
-    headers.set_etag(response, draft.etag, draft.is_weak)
+    set_etag(response, draft.etag, draft.is_weak)
     headers.add_disposition(response, request, draft.disposition, draft.name)
     headers.add_location(response, request, address, requested)
     path = "/".join(("", *ctx.segments)) if is_immutable else "/".join((f"/ipfs/{address.root}", *address.names))

@@ -1,14 +1,13 @@
-"""The response headers of the IPFS gateway (path-gateway.md), including CORS and the sandbox for stored pages."""
+"""The response headers of the IPFS gateway (path-gateway.md), including CORS."""
 
 from __future__ import annotations
 
 from urllib.parse import urlencode
 
-from werkzeug.http import quote_etag
 from werkzeug.wrappers import Request, Response
 
 from p2pfs.core.ipld.cid import CID
-from p2pfs.gateway.ipfs import file_names
+from p2pfs.gateway.common import file_names
 from p2pfs.gateway.ipfs.content_path import ContentPath
 from p2pfs.gateway.ipfs.format_negotiation import RequestedFormat
 
@@ -23,8 +22,6 @@ CORS = {
     ),
 }
 """The specification lets any origin read. `*` excludes cookies, so other sites see only what is public."""
-SANDBOX = "sandbox allow-scripts allow-forms allow-popups allow-downloads allow-modals"
-"""Gives a stored page an opaque origin, so that it can neither read the dashboard nor act on the user's behalf."""
 IMMUTABLE = "max-age=29030400, immutable"
 REVALIDATE = "no-cache"
 
@@ -55,8 +52,3 @@ def add_location(response: Response, request: Request, address: ContentPath, req
     if requested.format and not requested.is_in_url:
         query = [*request.args.items(multi=True), ("format", requested.format)]
         response.headers["Content-Location"] = f"{address.path}?{urlencode(query, errors='replace')}"
-
-
-def set_etag(response: Response, etag: str, weak: bool = False) -> None:
-    """Set the Etag header, adding the quotes."""
-    response.headers["Etag"] = quote_etag(etag, weak)

@@ -14,11 +14,11 @@ from p2pfs.core.ipld import dag
 from p2pfs.core.ipld.branch import BlockLoader, fetch
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.multihash import matches
+from p2pfs.gateway.common import block_loader
+from p2pfs.gateway.common.file_names import display_name, escaped
+from p2pfs.gateway.common.html_template import STYLE, page, size_text
 from p2pfs.gateway.common.node_client import NodeClient
-from p2pfs.gateway.ipfs import block_loader
-from p2pfs.gateway.ipfs.content_path import ContentPath, escaped
-from p2pfs.gateway.ipfs.file_names import display_name
-from p2pfs.gateway.ipfs.html_template import STYLE, page
+from p2pfs.gateway.ipfs.content_path import ContentPath
 
 ROWS_PER_PAGE = 1000
 """The number of entries per page."""
@@ -128,15 +128,3 @@ def _row(base_url: str, entry: Entry) -> str:
         f'<td class="size">{size}</td><td class="cid"><a class="ipfs-hash" translate="no" '
         f'href="/ipfs/{cid}?filename={filename}">{cid[:7]}\u2026{cid[-7:]}</a></td></tr>\n'
     )
-
-
-def size_text(size: int) -> str:
-    """Format a byte count for display, such as 1.5 MiB."""
-    if size < 1024:
-        return f"{size} B"
-    value, unit = size / 1024, "KiB"
-    for larger in ("MiB", "GiB", "TiB", "PiB"):
-        if value < 1023.95:
-            break
-        value, unit = value / 1024, larger
-    return f"{value:.1f} {unit}" if value < 100 else f"{value:.0f} {unit}"

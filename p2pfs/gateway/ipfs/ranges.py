@@ -1,51 +1,8 @@
-"""Parses the `Range` header (RFC 9110, 14.2) and the `entity-bytes` parameter for the IPFS gateway."""
+"""The former place of the parsers of ranges, for the fuzz targets that still import from here."""
 
-from __future__ import annotations
-
-import re
-from typing import NamedTuple
-
-from p2pfs import errors
-from p2pfs.gateway.http.conditional import ByteRange, parse_ranges
+from p2pfs.gateway.common.file_response import MAX_RANGES
+from p2pfs.gateway.common.file_response import requested_ranges as parse
+from p2pfs.gateway.http.conditional import ByteRange
+from p2pfs.gateway.ipfs.entity_bytes import EntityBytes
 
 __all__ = ["MAX_RANGES", "ByteRange", "EntityBytes", "parse"]
-
-MAX_RANGES = 64
-"""The limit per request. Media players and archive readers ask for one range or a few."""
-_ENTITY_BYTES = re.compile(r"(-?[0-9]{1,19}):(-?[0-9]{1,19}|\*)")
-
-
-def parse(header: str, size: int) -> list[ByteRange] | None:
-    """Return the requested ranges of a body of `size` bytes in header order, or None for the whole body.
-
-    Raises UsageError if they are unsatisfiable or malformed. Ranges that add up to more than `size` are ignored, since
-    they are costly and have no legitimate use.
-    """
-    if (count := header.count("-")) > MAX_RANGES and header.lower().startswith("bytes"):
-        raise errors.UsageError(f"{count} ranges; the limit is {MAX_RANGES}")
-    ranges = parse_ranges(header, size)
-    return None if ranges is None or sum(stop - start for start, stop in ranges) > size else ranges
-
-
-class EntityBytes(NamedTuple):
-    """An inclusive `entity-bytes=from:to` range. Negative offsets count from the end, and None means the end."""
-
-    first: int
-    last: int | None
-
-    @classmethod
-    def parse(cls, text: str) -> EntityBytes:
-        """Parse the parameter's value. Raises UsageError."""
-        match = _ENTITY_BYTES.fullmatch(text)
-        if match is None:
-            raise errors.UsageError(f"entity-bytes={text[:80]!r} is invalid; use FROM:TO, both integers, or *")
-        first, last = int(match[1]), None if match[2] == "*" else int(match[2])
-        if last is not None and (first < 0) == (last < 0) and last < first:
-            raise errors.UsageError(f"entity-bytes={text} ends before it begins")
-        return cls(first, last)
-
-    def resolve(self, size: int) -> ByteRange:
-        """Resolve the range against a file of `size` bytes. The result may be empty."""
-        start = self.first if self.first >= 0 else max(0, size + self.first)
-        last = size - 1 if self.last is None else self.last if self.last >= 0 else size + self.last
-        return ByteRange(start, max(start, min(size, last + 1)))

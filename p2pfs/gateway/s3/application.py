@@ -9,10 +9,10 @@ from typing import Any
 
 from p2pfs import errors
 from p2pfs.gateway.buckets.backend import Backend
-from p2pfs.gateway.buckets.error_codes import S3Error
+from p2pfs.gateway.buckets.error_codes import NODE_ERROR_CODES, S3Error
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.http import access_log, metrics
-from p2pfs.gateway.s3 import access_details, minio_endpoints, routing, xml_documents
+from p2pfs.gateway.s3 import access_log_fields, minio_endpoints, routing, xml_documents
 from p2pfs.gateway.s3.addressing import VIRTUAL_HOST_HINT
 from p2pfs.gateway.s3.auth import authorization
 from p2pfs.gateway.s3.handlers import cors, post_object
@@ -22,13 +22,6 @@ from p2pfs.gateway.s3.response import S3Response
 log = logging.getLogger(__name__)
 
 ROUTE = "s3"
-NODE_ERROR_CODES: dict[type[errors.P2pfsError], str] = {
-    errors.QuotaExceeded: "QuotaExceeded",
-    errors.NoSpace: "InsufficientStorage", errors.Unreachable: "ServiceUnavailable", errors.Busy: "SlowDown",
-    errors.TooFewNodes: "ServiceUnavailable", errors.DeadlinePassed: "ServiceUnavailable",
-    errors.Interrupted: "RequestTimeout", errors.P2pfsError: "InternalError",
-}
-"""Maps node errors to S3 error codes. An unlisted class gets the code of its parent."""
 
 
 class S3Application:
@@ -55,7 +48,7 @@ class S3Application:
         response.headers.update(cors.headers(request))
         environ[metrics.ROUTE_KEY] = ROUTE
         if access_log.ACCESS_LOG.is_on:
-            environ[access_log.DETAILS] = access_details.describe(request, response)
+            environ[access_log.DETAILS] = access_log_fields.describe(request, response)
         metrics.record_request(ROUTE, request.method, response.status_code, time.monotonic() - started)
         return response(environ, start_response)
 

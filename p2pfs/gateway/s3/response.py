@@ -7,6 +7,7 @@ from http import HTTPStatus
 from typing import Any
 
 from p2pfs.gateway.http.streaming import RangeBody
+from p2pfs.gateway.s3.xml_documents import document
 
 NO_CONTENT = frozenset((HTTPStatus.NO_CONTENT, HTTPStatus.NOT_MODIFIED))
 _STATUS_LINES = {int(status): f"{int(status)} {status.phrase}" for status in HTTPStatus}
@@ -38,3 +39,8 @@ class S3Response:
         """Start the response and return its body."""
         start_response(_STATUS_LINES[self.status_code], [*self.headers.items()])
         return self.content if isinstance(self.content, RangeBody) else (self.content,)
+
+
+def xml_response(name: str, content: Any, headers: Mapping[str, str] | None = None, status: int = 200) -> S3Response:
+    """Build a response whose body is an XML document with the root element `name`."""
+    return S3Response(document(name, content), status, headers, content_type="application/xml")

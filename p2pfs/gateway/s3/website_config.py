@@ -12,7 +12,7 @@ from xml.etree.ElementTree import Element
 
 from p2pfs.gateway.buckets.checks import check_key
 from p2pfs.gateway.buckets.error_codes import S3Error
-from p2pfs.gateway.s3.header_text import check_value
+from p2pfs.gateway.buckets.header_text import check_value
 from p2pfs.gateway.s3.xml_documents import read
 
 REDIRECT_LOCATION = "x-amz-website-redirect-location"

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import functools
 import re
 from collections.abc import Callable, Iterable, Mapping
+from datetime import UTC, datetime
 from itertools import pairwise
 from typing import NamedTuple
 from urllib.parse import quote
@@ -271,3 +273,13 @@ def _check_elements(parent: Element, known: frozenset[str], parent_path: str) ->
             seen.add(path)
         if len(child):
             _check_elements(child, known, f"{path}/")
+
+
+def iso_time(at_ms: int) -> str:
+    """Format Unix milliseconds as an ISO 8601 timestamp for XML, truncated to seconds."""
+    return _iso_time(at_ms // 1000)
+
+
+@functools.lru_cache(1024)
+def _iso_time(at_s: int) -> str:
+    return datetime.fromtimestamp(at_s, UTC).strftime("%Y-%m-%dT%H:%M:%S.000Z")

@@ -12,10 +12,10 @@ from werkzeug.wrappers import Request, Response
 
 from p2pfs.core.buckets.names import split_name
 from p2pfs.gateway.common.node_client import NodeClient
-from p2pfs.gateway.files import archive, sources
+from p2pfs.gateway.files import archive, row_sources
 from p2pfs.gateway.files.cursors import all_rows, decode_cursor, encode_cursor
 from p2pfs.gateway.files.file_rows import FileRow, name_in
-from p2pfs.gateway.share.opened import Opened
+from p2pfs.gateway.share.link_lookup import Opened
 from p2pfs.gateway.share.pages import Item
 
 ROWS_PER_PAGE = 500
@@ -25,10 +25,10 @@ def page(node: NodeClient, folder: Opened, after: str | None) -> tuple[list[Item
     """Return a page of what can be opened, and the next cursor, which does not reveal the folders above the link."""
     start = decode_cursor(after)[1]
     if folder.cid is not None:
-        rows, following = sources.directory(node, _directory(folder), sources.Filter(), start, ROWS_PER_PAGE)
+        rows, following = row_sources.directory(node, _directory(folder), row_sources.Filter(), start, ROWS_PER_PAGE)
     else:
         bucket, prefix = _place(folder)
-        rows, following = sources.names(node, bucket, prefix, sources.Filter(), prefix + start, ROWS_PER_PAGE)
+        rows, following = row_sources.names(node, bucket, prefix, row_sources.Filter(), prefix + start, ROWS_PER_PAGE)
         following = following and following.removeprefix(prefix)
     items = [item for row in rows if (item := _item(folder, row))]
     if not after and following is None:
@@ -38,7 +38,7 @@ def page(node: NodeClient, folder: Opened, after: str | None) -> tuple[list[Item
 
 def as_archive(request: Request, node: NodeClient, folder: Opened, name: str) -> Response:
     """Respond with the folder as a tar archive that unpacks to `name`."""
-    everything = partial(sources.names, node, *_place(folder), sources.Filter(is_recursive=True))
+    everything = partial(row_sources.names, node, *_place(folder), row_sources.Filter(is_recursive=True))
     rows = all_rows(everything) if folder.cid is None else iter([_directory(folder)])
     return archive.respond_with_rows(request, node, rows, folder.prefix, f"{name}/", name)
 

@@ -10,16 +10,17 @@ from werkzeug.wrappers import Request, Response
 from p2pfs import errors
 from p2pfs.core.auth import share_links
 from p2pfs.core.buckets.rows import parse_object
+from p2pfs.gateway.common import file_names, html_template
 from p2pfs.gateway.common.error_status import ConditionFailed, error_response
+from p2pfs.gateway.common.file_names import escaped
+from p2pfs.gateway.common.file_response import SANDBOX
+from p2pfs.gateway.common.html_template import accepts_html
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.request_context import RequestContext
 from p2pfs.gateway.files.download import file_response
 from p2pfs.gateway.files.file_rows import FileRow, object_row
-from p2pfs.gateway.ipfs import file_names, headers, html_template
-from p2pfs.gateway.ipfs.content_path import escaped
-from p2pfs.gateway.ipfs.format_negotiation import accepts_html
 from p2pfs.gateway.share import folders, pages
-from p2pfs.gateway.share.opened import Opened, open_link
+from p2pfs.gateway.share.link_lookup import Opened, open_link
 
 log = logging.getLogger(__name__)
 
@@ -34,7 +35,7 @@ def handle(ctx: RequestContext) -> Response:
     except errors.P2pfsError as error:
         response = _error_response(ctx.request, error)
     response.headers.update(HEADERS)
-    response.headers.setdefault("Content-Security-Policy", headers.SANDBOX)
+    response.headers.setdefault("Content-Security-Policy", SANDBOX)
     return response
 
 

@@ -8,10 +8,9 @@ from html import escape
 from typing import NamedTuple
 from urllib.parse import urlencode
 
-from p2pfs.gateway.ipfs import html_template
-from p2pfs.gateway.ipfs.content_path import escaped
-from p2pfs.gateway.ipfs.file_names import display_name
-from p2pfs.gateway.ipfs.listing import size_text
+from p2pfs.gateway.common import html_template
+from p2pfs.gateway.common.file_names import display_name, escaped
+from p2pfs.gateway.common.html_template import size_text
 
 STYLE = """
 :root{color-scheme:light dark;--page:#f6f7f9;--card:#fff;--text:#1b1f24;--soft:#59636e;--line:#dde1e6;--link:#0b5fb8}

@@ -12,13 +12,12 @@ from werkzeug.http import HTTP_STATUS_CODES
 
 from p2pfs import errors
 from p2pfs.gateway.buckets.backend import Backend
-from p2pfs.gateway.buckets.error_codes import ERROR_CODES, S3Error
+from p2pfs.gateway.buckets.error_codes import ERROR_CODES, NODE_ERROR_CODES, S3Error
+from p2pfs.gateway.common import html_template
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.http import access_log, metrics
 from p2pfs.gateway.http.server import FIELDS
-from p2pfs.gateway.ipfs import html_template
 from p2pfs.gateway.s3.addressing import S3Address, decode_key
-from p2pfs.gateway.s3.application import NODE_ERROR_CODES
 from p2pfs.gateway.s3.handlers import cors
 from p2pfs.gateway.s3.request import AccessKeyCache, S3Request
 from p2pfs.gateway.s3.response import S3Response

@@ -7,9 +7,9 @@ from p2pfs.core.auth.rights import Right
 from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.s3.auth import acls, policies, public_access
 from p2pfs.gateway.s3.auth.authorization import authorize_acl
-from p2pfs.gateway.s3.handlers.objects import require_content, xml_response
+from p2pfs.gateway.s3.object_responses import require_content
 from p2pfs.gateway.s3.request import S3Request
-from p2pfs.gateway.s3.response import S3Response
+from p2pfs.gateway.s3.response import S3Response, xml_response
 from p2pfs.gateway.s3.xml_documents import flag_at, read, value_at
 
 OWNERSHIP = "x-amz-object-ownership"

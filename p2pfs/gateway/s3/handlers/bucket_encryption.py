@@ -9,9 +9,8 @@ from p2pfs.core.auth.rights import Right
 from p2pfs.gateway.buckets import default_encryption
 from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.s3.auth.authorization import authorize
-from p2pfs.gateway.s3.handlers.objects import xml_response
 from p2pfs.gateway.s3.request import S3Request
-from p2pfs.gateway.s3.response import S3Response
+from p2pfs.gateway.s3.response import S3Response, xml_response
 from p2pfs.gateway.s3.xml_documents import XmlContent, flag_at, read, value_at
 
 ROOT = "ServerSideEncryptionConfiguration"

@@ -14,9 +14,10 @@ from p2pfs.gateway.s3.addressing import VIRTUAL_HOST_HINT
 from p2pfs.gateway.s3.auth import acls
 from p2pfs.gateway.s3.auth.authorization import authorize, authorize_acl
 from p2pfs.gateway.s3.handlers.access_control import OWNERSHIP, read_ownership
-from p2pfs.gateway.s3.handlers.objects import MAX_OBJECT_TAGS, require_content, version_header, xml_response
+from p2pfs.gateway.s3.handlers.put_object import MAX_OBJECT_TAGS
+from p2pfs.gateway.s3.object_responses import require_content, version_header
 from p2pfs.gateway.s3.request import S3Request
-from p2pfs.gateway.s3.response import S3Response
+from p2pfs.gateway.s3.response import S3Response, xml_response
 from p2pfs.gateway.s3.xml_documents import MAX_BUCKET_TAGS, read_bucket_configuration, read_tagging, read_versioning
 
 LOCK_ENABLED, NAMESPACE = "x-amz-bucket-object-lock-enabled", "x-amz-bucket-namespace"

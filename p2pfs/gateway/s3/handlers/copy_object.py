@@ -23,18 +23,14 @@ from p2pfs.gateway.http.threads import compute
 from p2pfs.gateway.s3 import checksums
 from p2pfs.gateway.s3.auth import acls, authorization
 from p2pfs.gateway.s3.checksums import ALGORITHMS, COMPOSITE, encode
-from p2pfs.gateway.s3.expiration import expiration_header
+from p2pfs.gateway.s3.expiration_header import expiration_header
 from p2pfs.gateway.s3.handlers.get_object import reader
-from p2pfs.gateway.s3.handlers.objects import (
-    iso_time,
-    new_key,
-    parse_metadata,
-    version_header,
-    xml_response,
-)
+from p2pfs.gateway.s3.handlers.put_object import new_key, parse_metadata
+from p2pfs.gateway.s3.object_responses import version_header
 from p2pfs.gateway.s3.request import S3Request
-from p2pfs.gateway.s3.response import S3Response
+from p2pfs.gateway.s3.response import S3Response, xml_response
 from p2pfs.gateway.s3.website_config import REDIRECT_LOCATION, with_redirect_of
+from p2pfs.gateway.s3.xml_documents import iso_time
 
 SOURCE = "x-amz-copy-source"
 SOURCE_OWNER = "x-amz-source-expected-bucket-owner"

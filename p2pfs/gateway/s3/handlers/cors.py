@@ -11,9 +11,8 @@ from typing import Any
 
 from p2pfs import errors
 from p2pfs.gateway.buckets.error_codes import S3Error
-from p2pfs.gateway.s3.handlers.objects import xml_response
 from p2pfs.gateway.s3.request import S3Request
-from p2pfs.gateway.s3.response import S3Response
+from p2pfs.gateway.s3.response import S3Response, xml_response
 from p2pfs.gateway.s3.xml_documents import number_at, read, value_at
 
 METHODS = frozenset(("GET", "PUT", "HEAD", "POST", "DELETE"))

@@ -12,9 +12,9 @@ from p2pfs.gateway.buckets.checks import check_key
 from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.buckets.preconditions import DeleteConditions
 from p2pfs.gateway.s3.auth import authorization
-from p2pfs.gateway.s3.handlers.objects import version_header, xml_response
+from p2pfs.gateway.s3.object_responses import version_header
 from p2pfs.gateway.s3.request import S3Request
-from p2pfs.gateway.s3.response import S3Response
+from p2pfs.gateway.s3.response import S3Response, xml_response
 from p2pfs.gateway.s3.xml_documents import ObjectIdentifier, read_delete
 
 

@@ -13,7 +13,6 @@ from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.s3.auth.acls import OWNER
 from p2pfs.gateway.s3.auth.authorization import narrow_listing
 from p2pfs.gateway.s3.checksums import FULL_OBJECT, stored_algorithm
-from p2pfs.gateway.s3.handlers.objects import iso_time, xml_response
 from p2pfs.gateway.s3.paging import (
     ListRequest,
     encode_token,
@@ -23,8 +22,8 @@ from p2pfs.gateway.s3.paging import (
     parse_list_v2,
 )
 from p2pfs.gateway.s3.request import S3Request
-from p2pfs.gateway.s3.response import S3Response
-from p2pfs.gateway.s3.xml_documents import RawXml, key_encoder, text
+from p2pfs.gateway.s3.response import S3Response, xml_response
+from p2pfs.gateway.s3.xml_documents import RawXml, iso_time, key_encoder, text
 
 _OWNER = f"<Owner>{''.join(f'<{name}>{value}</{name}>' for name, value in OWNER)}</Owner>"
 PAGE = 1000

@@ -12,12 +12,11 @@ from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.s3.auth.acls import OWNER
 from p2pfs.gateway.s3.auth.authorization import narrow_listing
 from p2pfs.gateway.s3.handlers.list_objects import PAGE, Fields, checksum_fields, common_fields, common_prefixes
-from p2pfs.gateway.s3.handlers.objects import iso_time, xml_response
 from p2pfs.gateway.s3.paging import ListRequest, is_rolled_up, list_page, parse_list_versions
 from p2pfs.gateway.s3.request import S3Request
-from p2pfs.gateway.s3.response import S3Response
+from p2pfs.gateway.s3.response import S3Response, xml_response
 from p2pfs.gateway.s3.version_paging import KeyEntries, cut_page
-from p2pfs.gateway.s3.xml_documents import key_encoder
+from p2pfs.gateway.s3.xml_documents import iso_time, key_encoder
 
 
 def listing(request: S3Request) -> S3Response:

@@ -35,7 +35,7 @@ from p2pfs.gateway.s3.checksums import (
     multipart_etag,
     stored_algorithm,
 )
-from p2pfs.gateway.s3.expiration import expiration_header
+from p2pfs.gateway.s3.expiration_header import expiration_header
 from p2pfs.gateway.s3.handlers import part_checksums
 from p2pfs.gateway.s3.handlers.copy_object import (
     SOURCE,
@@ -45,18 +45,11 @@ from p2pfs.gateway.s3.handlers.copy_object import (
     share_content,
     source_headers,
 )
-from p2pfs.gateway.s3.handlers.objects import (
-    check_length,
-    iso_time,
-    new_key,
-    parse_metadata,
-    store_body,
-    version_header,
-    xml_response,
-)
+from p2pfs.gateway.s3.handlers.put_object import check_length, new_key, parse_metadata, store_body
+from p2pfs.gateway.s3.object_responses import version_header
 from p2pfs.gateway.s3.request import S3Request
-from p2pfs.gateway.s3.response import S3Response
-from p2pfs.gateway.s3.xml_documents import MAX_PARTS, CompletedPart, read_complete
+from p2pfs.gateway.s3.response import S3Response, xml_response
+from p2pfs.gateway.s3.xml_documents import MAX_PARTS, CompletedPart, iso_time, read_complete
 
 MIN_PART_BYTES = 5 * 1024 * 1024
 _RANGE = re.compile("bytes=([0-9]{1,15})-([0-9]{1,15})")

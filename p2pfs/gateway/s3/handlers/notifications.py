@@ -11,9 +11,8 @@ from xml.etree.ElementTree import Element
 from p2pfs.core.buckets.event_rules import KINDS, MAX_ID_CHARS, MAX_RULES, MAX_TARGETS, Rule, is_arn
 from p2pfs.core.meta.ledger import MAX_KEY_BYTES
 from p2pfs.gateway.buckets.error_codes import S3Error
-from p2pfs.gateway.s3.handlers.objects import xml_response
 from p2pfs.gateway.s3.request import S3Request
-from p2pfs.gateway.s3.response import S3Response
+from p2pfs.gateway.s3.response import S3Response, xml_response
 from p2pfs.gateway.s3.xml_documents import read, value_at
 
 SKIP_VALIDATION = "x-amz-skip-destination-validation"

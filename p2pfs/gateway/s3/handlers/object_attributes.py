@@ -13,9 +13,9 @@ from p2pfs.gateway.buckets.object_headers import validator_headers
 from p2pfs.gateway.buckets.sse_c import check_key, read_key
 from p2pfs.gateway.s3.checksums import elements, elements_with_type
 from p2pfs.gateway.s3.handlers.multipart import parse_count
-from p2pfs.gateway.s3.handlers.objects import require_content, version_header, xml_response
+from p2pfs.gateway.s3.object_responses import require_content, version_header
 from p2pfs.gateway.s3.request import S3Request
-from p2pfs.gateway.s3.response import S3Response
+from p2pfs.gateway.s3.response import S3Response, xml_response
 
 HEADER = "x-amz-object-attributes"
 MAX_PARTS = 1000

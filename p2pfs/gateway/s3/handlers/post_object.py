@@ -17,12 +17,13 @@ from p2pfs.core.buckets.rows import Object
 from p2pfs.gateway.buckets import sse
 from p2pfs.gateway.buckets.checks import check_key
 from p2pfs.gateway.buckets.error_codes import S3Error
+from p2pfs.gateway.buckets.header_text import check_value
 from p2pfs.gateway.buckets.object_headers import validator_headers
 from p2pfs.gateway.s3 import inputs, signing
-from p2pfs.gateway.s3.expiration import expiration_header
+from p2pfs.gateway.s3.expiration_header import expiration_header
 from p2pfs.gateway.s3.form_parser import Form
-from p2pfs.gateway.s3.handlers.objects import MAX_BYTES, new_key, parse_metadata, store_body, version_header
-from p2pfs.gateway.s3.header_text import check_value
+from p2pfs.gateway.s3.handlers.put_object import MAX_BYTES, new_key, parse_metadata, store_body
+from p2pfs.gateway.s3.object_responses import version_header
 from p2pfs.gateway.s3.payload import Payload
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response

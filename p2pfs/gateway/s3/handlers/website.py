@@ -5,9 +5,8 @@ from __future__ import annotations
 from p2pfs.core.auth.rights import Right
 from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.s3.auth.authorization import authorize
-from p2pfs.gateway.s3.handlers.objects import xml_response
 from p2pfs.gateway.s3.request import S3Request
-from p2pfs.gateway.s3.response import S3Response
+from p2pfs.gateway.s3.response import S3Response, xml_response
 from p2pfs.gateway.s3.website_config import read_website, to_elements
 
 

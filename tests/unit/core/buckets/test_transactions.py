@@ -6,6 +6,7 @@ import json
 from collections.abc import Callable
 from dataclasses import replace
 from itertools import count
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -13,8 +14,9 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from p2pfs import errors
+from p2pfs.core.buckets.features import FEATURES
 from p2pfs.core.buckets.names import is_bucket_name, split_name
-from p2pfs.core.buckets.rows import BUCKET, OBJECT, VERSION, Object, bucket_of
+from p2pfs.core.buckets.rows import BUCKET, OBJECT, VERSION, BucketInfo, Object, bucket_of
 from p2pfs.core.buckets.transactions import KeyState, delete, put
 from p2pfs.core.meta.ledger import ABSENT, Row, RowKey, Txn, prefix_end
 from p2pfs.gateway.buckets.backend import Backend
@@ -233,3 +235,15 @@ def test_concurrent_bucket_updates() -> None:
     table.rival = lambda: backend.update_bucket(backend.bucket(NAME), versioning="Enabled")
     with pytest.raises(S3Error, match="OperationAborted"):
         backend.update_bucket(backend.bucket(NAME), "versioning", lock={"is_on": True})
+
+
+@pytest.mark.parametrize("name", [it for it in FEATURES if hasattr(BucketInfo, it)])
+def test_a_setting_in_the_feature_table_waits_for_old_members(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    table = FakeLedger()
+    table.write([(RowKey(BUCKET, "", NAME), json.dumps({"at": 1}))])
+    monkeypatch.setattr(table, "peers", lambda: [SimpleNamespace(name="old", state="alive", version="0.1.0")])
+    backend = Backend(table)
+    with pytest.raises(S3Error, match=r"NotImplemented.*upgrade old"):
+        backend.update_bucket(backend.bucket(NAME), **{name: {"a": 1}})
+    backend.update_bucket(backend.bucket(NAME), **{name: {}})
+    assert list(table.values.values()) == [{"at": 1}]

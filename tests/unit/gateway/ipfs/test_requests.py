@@ -11,9 +11,11 @@ from hypothesis import strategies as st
 from p2pfs import errors
 from p2pfs.core.ipld.balanced import Block
 from p2pfs.core.ipld.cid import CID
-from p2pfs.gateway.ipfs import dag_scope, file_names, format_negotiation, listing, ranges
+from p2pfs.gateway.common import file_names, file_response
+from p2pfs.gateway.http.conditional import ByteRange
+from p2pfs.gateway.ipfs import dag_scope, format_negotiation, listing
 from p2pfs.gateway.ipfs.content_path import ContentPath
-from p2pfs.gateway.ipfs.ranges import ByteRange, EntityBytes
+from p2pfs.gateway.ipfs.entity_bytes import EntityBytes
 from tests.unit.core.dags import BlockDict, file_node, node, raw
 
 
@@ -23,7 +25,7 @@ def test_a_range_is_what_slicing_gives(size: int, first: int, last: int | None) 
     wanted = list(data[first : None if last is None else last + 1])
     text = f"bytes={first}-{'' if last is None else last}"
     try:
-        found = ranges.parse(text, size)
+        found = file_response.requested_ranges(text, size)
     except errors.UsageError:
         assert not wanted
     else:
@@ -39,8 +41,8 @@ def test_entity_bytes_mean_what_slicing_means(size: int, first: int, last: int |
 
 
 def test_ranges_exceeding_size_return_whole_file() -> None:
-    assert ranges.parse("bytes=0-9,0-9", 10) is None
-    assert ranges.parse("bytes=-3, 0-0", 10) == [ByteRange(7, 10), ByteRange(0, 1)]
+    assert file_response.requested_ranges("bytes=0-9,0-9", 10) is None
+    assert file_response.requested_ranges("bytes=-3, 0-0", 10) == [ByteRange(7, 10), ByteRange(0, 1)]
 
 
 @given(st.data())

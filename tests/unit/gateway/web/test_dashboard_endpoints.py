@@ -9,7 +9,7 @@ import pytest
 from p2pfs import errors
 from p2pfs.core.meta.ledger import RowKey
 from p2pfs.gateway.common.node_client import NodeClient
-from p2pfs.gateway.web import dashboard_endpoints, events
+from p2pfs.gateway.web import dashboard_endpoints, event_stream
 
 CID = "bafkreihdwdcefgh4dqkjv67uzcmw7ojee6xedzdetojuzjevtenxquvyku"
 
@@ -43,8 +43,8 @@ class FakeNode:
 
 
 def test_listener_limit(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(events, "MAX_LISTENERS", 1)
-    feed, node = events.Feed(), FakeNode()
+    monkeypatch.setattr(event_stream, "MAX_LISTENERS", 1)
+    feed, node = event_stream.Feed(), FakeNode()
     one: Any = feed.listen(node)  # type: ignore[arg-type]
     assert next(one).startswith(b"retry")
     with pytest.raises(errors.Busy):

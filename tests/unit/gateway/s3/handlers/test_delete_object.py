@@ -18,7 +18,7 @@ from p2pfs.core.buckets.rows import Object, bucket_row_key
 from p2pfs.core.meta.ledger import ABSENT, EXISTS, Row, RowKey, Txn
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.verbs import MAX_MESSAGE
-from p2pfs.gateway.buckets import batch_deletion, bucket_transaction
+from p2pfs.gateway.buckets import batch_deletion, batch_transaction
 from p2pfs.gateway.buckets.backend import Backend, version_row_keys
 from p2pfs.gateway.buckets.batch_deletion import DeleteOp, Outcome, delete_all
 from p2pfs.gateway.buckets.error_codes import S3Error
@@ -120,7 +120,7 @@ def test_a_transaction_does_what_single_deletions_do(steps: list[tuple[str, str]
     ops = [DeleteOp(*name, condition) for name, condition in drawn]
     reference, seq = copy.deepcopy(ledger), ledger.seq
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(bucket_transaction, "PAGE", 2)
+        patch.setattr(batch_transaction, "PAGE", 2)
         assert ledger.remove(ops) == [reference.remove([it])[0] for it in ops]
     assert ledger.values() == reference.values()
     assert ledger.seq <= seq + 1
@@ -161,16 +161,16 @@ def test_a_version_that_is_written_during_a_transaction_is_not_passed_over(monke
     ledger.put("z")
     ledger.put("z", etag="second")
     third = copy.deepcopy(ledger).put("z")
-    prefetch = bucket_transaction.BatchTransaction.prefetch
+    prefetch = batch_transaction.BatchTransaction.prefetch
 
-    def write_first(self: bucket_transaction.BatchTransaction, row_keys: Iterable[RowKey]) -> None:
+    def write_first(self: batch_transaction.BatchTransaction, row_keys: Iterable[RowKey]) -> None:
         row_keys = list(row_keys)
         if row_keys == version_row_keys("b", "z", third.version_id):
             assert ledger.put("z") == third
         prefetch(self, row_keys)
 
     monkeypatch.setattr(batch_deletion, "MAX_KEYS_PER_READ", 2)
-    monkeypatch.setattr(bucket_transaction.BatchTransaction, "prefetch", write_first)
+    monkeypatch.setattr(batch_transaction.BatchTransaction, "prefetch", write_first)
     ledger.remove([DeleteOp(it.key, it.version_id) for it in (first, third)])
     assert ledger.backend.object("b", "z").etag == "second"
 

@@ -1,4 +1,4 @@
-"""The HTML template and style of the pages that the IPFS gateway generates, and its error pages."""
+"""The HTML template and style of generated pages: listings, share links and errors."""
 
 from __future__ import annotations
 
@@ -10,7 +10,6 @@ from werkzeug.wrappers import Response
 
 from p2pfs import errors
 from p2pfs.gateway.common.error_status import error_response
-from p2pfs.gateway.ipfs.format_negotiation import accepts_html
 
 STYLE = """
 :root{color-scheme:light dark;--line:#8883;--soft:#888;--link:#0b66c3}
@@ -28,6 +27,8 @@ code{overflow-wrap:anywhere}ul{list-style:none;margin:0;padding-left:1.5rem}
 @media(max-width:40rem){td.cid{display:none}}
 """
 HTML = "text/html; charset=utf-8"
+MAX_ACCEPT_CHARS = 4096
+"""Only this many characters of the Accept header are parsed. Browsers send about 150."""
 
 
 def csp(style: str) -> str:
@@ -58,3 +59,20 @@ def error_page(error: errors.P2pfsError, accept: str) -> Response:
         response.headers["Content-Security-Policy"] = CSP
     response.headers["Cache-Control"] = "no-store"
     return response
+
+
+def accepts_html(accept: str) -> bool:
+    """Return whether the client accepts HTML, which indicates a browser."""
+    return "text/html" in accept[:MAX_ACCEPT_CHARS].lower()
+
+
+def size_text(size: int) -> str:
+    """Format a byte count for display, such as 1.5 MiB."""
+    if size < 1024:
+        return f"{size} B"
+    value, unit = size / 1024, "KiB"
+    for larger in ("MiB", "GiB", "TiB", "PiB"):
+        if value < 1023.95:
+            break
+        value, unit = value / 1024, larger
+    return f"{value:.1f} {unit}" if value < 100 else f"{value:.0f} {unit}"

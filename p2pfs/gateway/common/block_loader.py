@@ -1,4 +1,4 @@
-"""Loads blocks for the IPFS gateway, with an LRU cache for DAG traversal and batched reads of small blocks."""
+"""Loads blocks of directories and DAGs, with an LRU cache for DAG traversal and batched reads of small blocks."""
 
 from __future__ import annotations
 

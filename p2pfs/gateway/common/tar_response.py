@@ -1,4 +1,4 @@
-"""Builds `?format=tar` responses: a file or a directory tree as a tar archive."""
+"""Streams a file or a directory tree as a tar archive, for `?format=tar` and for downloads of folders."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ from p2pfs.core.ipld import branch, dag
 from p2pfs.core.ipld.cid import CID, DAG_PB
 from p2pfs.core.ipld.directory import DirEntry, quote_name
 from p2pfs.crypt.encrypted_content import EncryptedContent
+from p2pfs.gateway.common import block_loader
+from p2pfs.gateway.common.block_loader import SmallBlock
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.http.streaming import PieceFactory, RangeBody
-from p2pfs.gateway.ipfs import block_loader
-from p2pfs.gateway.ipfs.block_loader import SmallBlock
 
 TarPath = tuple[bytes, ...]
 """The path segments from the root of the archive."""

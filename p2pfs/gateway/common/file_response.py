@@ -7,12 +7,30 @@ import secrets
 from collections.abc import Callable, Iterator
 from functools import partial
 
+from werkzeug.http import quote_etag
 from werkzeug.wrappers import Request, Response
 
 from p2pfs import errors
-from p2pfs.gateway.http.conditional import ByteRange, Validators, range_header
+from p2pfs.gateway.common import file_names
+from p2pfs.gateway.http.conditional import ByteRange, Validators, parse_ranges, range_header
 from p2pfs.gateway.http.streaming import CompositeBody, PieceFactory, RangeBody, Read
-from p2pfs.gateway.ipfs import file_names, ranges
+
+MAX_RANGES = 64
+"""The limit per request. Media players and archive readers ask for one range or a few."""
+SANDBOX = "sandbox allow-scripts allow-forms allow-popups allow-downloads allow-modals"
+"""Gives a stored page an opaque origin, so that it can neither read the dashboard nor act on the user's behalf."""
+
+
+def requested_ranges(header: str, size: int) -> list[ByteRange] | None:
+    """Return the requested ranges of a body of `size` bytes in header order, or None for the whole body.
+
+    Raises UsageError if they are unsatisfiable or malformed. Ranges that add up to more than `size` are ignored, since
+    they are costly and have no legitimate use.
+    """
+    if (count := header.count("-")) > MAX_RANGES and header.lower().startswith("bytes"):
+        raise errors.UsageError(f"{count} ranges; the limit is {MAX_RANGES}")
+    ranges = parse_ranges(header, size)
+    return None if ranges is None or sum(stop - start for start, stop in ranges) > size else ranges
 
 
 def respond(request: Request, read: Read, size: int, content_type: str | Callable[[], str], etag: str) -> Response:
@@ -23,7 +41,7 @@ def respond(request: Request, read: Read, size: int, content_type: str | Callabl
     # Ranges are defined for GET alone (RFC 9110, 14.2).
     header = range_header(request.headers, Validators(etag)) if request.method == "GET" else None
     try:
-        spans = None if header is None else ranges.parse(header, size)
+        spans = None if header is None else requested_ranges(header, size)
     except errors.UsageError as error:
         error_reply = Response(f"{error}\n", 416, content_type="text/plain; charset=utf-8")
         error_reply.headers["Content-Range"] = f"bytes */{size}"
@@ -76,3 +94,8 @@ def _multipart(read: Read, spans: list[ByteRange], size: int, content_type: str)
     response.content_type = f"multipart/byteranges; boundary={boundary}"
     response.content_length = sum(map(len, heads)) + sum(stop - start for start, stop in spans) + len(trailer)
     return response
+
+
+def set_etag(response: Response, etag: str, weak: bool = False) -> None:
+    """Set the Etag header, adding the quotes."""
+    response.headers["Etag"] = quote_etag(etag, weak)

@@ -1,11 +1,8 @@
-"""The handler for PutObject, and helpers that the other handlers share."""
+"""Handles PutObject. Copies, forms and multipart uploads parse metadata and store bodies with its functions."""
 
 from __future__ import annotations
 
-import functools
 from collections.abc import Mapping
-from datetime import UTC, datetime
-from typing import Any
 from urllib.parse import parse_qsl
 
 from p2pfs.core.buckets import rows
@@ -15,20 +12,20 @@ from p2pfs.crypt.segments import ciphertext_size
 from p2pfs.gateway.buckets import sse
 from p2pfs.gateway.buckets.encrypted_content import Encryptor
 from p2pfs.gateway.buckets.error_codes import S3Error
-from p2pfs.gateway.buckets.object_headers import marker_headers
+from p2pfs.gateway.buckets.header_text import META, check_value, is_name
 from p2pfs.gateway.buckets.preconditions import write_check
 from p2pfs.gateway.buckets.sse_c import CustomerKey
 from p2pfs.gateway.common.upload_body import Upload
 from p2pfs.gateway.s3 import object_lock_xml
 from p2pfs.gateway.s3.auth import acls, authorization
-from p2pfs.gateway.s3.checksums import ALGORITHMS, encode
-from p2pfs.gateway.s3.expiration import expiration_header
-from p2pfs.gateway.s3.header_text import META, check_value, is_name
+from p2pfs.gateway.s3.checksums import encode
+from p2pfs.gateway.s3.expiration_header import expiration_header
+from p2pfs.gateway.s3.object_responses import checksum_headers, version_header
 from p2pfs.gateway.s3.payload import Payload, stored_encoding
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response
 from p2pfs.gateway.s3.website_config import redirect_header
-from p2pfs.gateway.s3.xml_documents import check_tags, document
+from p2pfs.gateway.s3.xml_documents import check_tags
 
 MAX_META_BYTES = 2048
 MAX_OBJECT_TAGS = 10
@@ -46,8 +43,6 @@ STORED_HEADERS = {
 }
 _BLANK = Object("", 0, 0, 0)
 
-
-# --- writing -----------------------------------------------------------------------------------------
 
 def put(request: S3Request) -> S3Response:
     """Handle PutObject."""
@@ -158,42 +153,3 @@ def _storage_class(headers: Mapping[str, str]) -> str:
     if name and name not in STORAGE_CLASSES:
         raise S3Error("InvalidStorageClass", StorageClassRequested=headers[STORAGE_CLASS])
     return "" if name == "STANDARD" else name
-
-
-# --- reading -----------------------------------------------------------------------------------------
-
-def require_content(request: S3Request, obj: Object) -> Object:
-    """Return a version. Raises S3Error MethodNotAllowed if it is a delete marker."""
-    if not obj.cid:
-        raise S3Error(
-            "MethodNotAllowed", headers=marker_headers(obj), Method=request.method, ResourceType="DeleteMarker"
-        )
-    return obj
-
-
-def checksum_headers(sums: Mapping[str, str]) -> dict[str, str]:
-    """Return the headers for the stored checksum of an object or part, and for its type."""
-    headers = {ALGORITHMS[name].header: value for name, value in sums.items() if name in ALGORITHMS}
-    return {**headers, "x-amz-checksum-type": sums.get("type", "FULL_OBJECT")} if headers else {}
-
-
-def version_header(obj: Object) -> dict[str, str]:
-    """Return the `x-amz-version-id` header, unless this is the null version."""
-    return {} if obj.is_null else {"x-amz-version-id": obj.version_id}
-
-
-# --- responses ---------------------------------------------------------------------------------------
-
-def xml_response(name: str, content: Any, headers: Mapping[str, str] | None = None, status: int = 200) -> S3Response:
-    """Build a response whose body is an XML document with the root element `name`."""
-    return S3Response(document(name, content), status, headers, content_type="application/xml")
-
-
-def iso_time(at_ms: int) -> str:
-    """Format Unix milliseconds as an ISO 8601 timestamp for XML, truncated to seconds."""
-    return _iso_time(at_ms // 1000)
-
-
-@functools.lru_cache(1024)
-def _iso_time(at_s: int) -> str:
-    return datetime.fromtimestamp(at_s, UTC).strftime("%Y-%m-%dT%H:%M:%S.000Z")

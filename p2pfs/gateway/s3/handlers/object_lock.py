@@ -10,9 +10,9 @@ from p2pfs.gateway.buckets import checks
 from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.s3 import object_lock_xml
 from p2pfs.gateway.s3.auth.authorization import may_bypass_governance
-from p2pfs.gateway.s3.handlers.objects import require_content, xml_response
+from p2pfs.gateway.s3.object_responses import require_content
 from p2pfs.gateway.s3.request import S3Request
-from p2pfs.gateway.s3.response import S3Response
+from p2pfs.gateway.s3.response import S3Response, xml_response
 
 
 def configuration(request: S3Request) -> S3Response:

@@ -6,7 +6,7 @@ import pytest
 
 from p2pfs.core.buckets.lifecycle import pack, unpack
 from p2pfs.gateway.buckets.error_codes import S3Error
-from p2pfs.gateway.s3.handlers.lifecycle import read_rules, rule_elements
+from p2pfs.gateway.s3.lifecycle_xml import read_rules, rule_elements
 from p2pfs.gateway.s3.xml_documents import document
 
 DAYS = "<Expiration><Days>30</Days></Expiration>"

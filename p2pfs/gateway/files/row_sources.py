@@ -11,10 +11,10 @@ from p2pfs.core.buckets.names import SCHEME
 from p2pfs.core.buckets.rows import OBJECT, BucketInfo, parse_object
 from p2pfs.core.ipld.directory_pages import entries_from
 from p2pfs.core.meta.folder_scan import MAX_WORK, Entry, Scan, has_words, name_before, position_after
+from p2pfs.gateway.common import block_loader
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.files.cursors import Page
 from p2pfs.gateway.files.file_rows import FileRow, entry_row, last_segment, object_row, pin_row
-from p2pfs.gateway.ipfs import block_loader
 
 MAX_HIDDEN_PAGES, HIDDEN_PAGE_ROWS = 10, 1000
 """How far a request reads to get past objects that the caller may not see."""
