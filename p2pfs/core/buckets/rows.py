@@ -16,7 +16,7 @@ import re
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from operator import attrgetter
-from typing import Any, ClassVar, Self, TypeVar
+from typing import Any, ClassVar, Self
 
 from p2pfs.core.meta.ledger import Row, RowKey, value_of
 
@@ -254,9 +254,6 @@ def pack_sizes(sizes: list[int]) -> list[Any]:
 
 # --- decoding ----------------------------------------------------------------------------------------
 
-AnyRecord = TypeVar("AnyRecord", bound=_Record)
-
-
 def _define_json(blank: _Record, **json_names: str) -> None:
     """Derive a class's JSON from its fields, except the first three: `unknown`, the name or key, and `seq`.
 
@@ -274,23 +271,23 @@ _define_json(BucketInfo("", 0, 0))
 _define_json(Object("", 0, 0, 0, is_null=False), encryption="seal")
 
 
-def _decode(cls: type[AnyRecord], fields: dict[str, Any]) -> AnyRecord:
-    if not cls._is_known(fields):
-        fields["unknown"] = {name: fields.pop(name) for name in list(fields) if name not in cls._json_names}
-    record = object.__new__(cls)  # __init__ takes three times as long
-    record.__dict__ = fields
-    return record
+def _split_unknown(cls: type[_Record], fields: dict[str, Any]) -> None:
+    fields["unknown"] = {name: fields.pop(name) for name in list(fields) if name not in cls._json_names}
 
 
 def _bucket(name: str, seq: int, fields: dict[str, Any]) -> BucketInfo:
-    bucket = _decode(BucketInfo, fields)
-    fields["name"], fields["seq"] = name, seq
+    if not BucketInfo._is_known(fields):
+        _split_unknown(BucketInfo, fields)
+    bucket = object.__new__(BucketInfo)
+    bucket.__dict__, fields["name"], fields["seq"] = fields, name, seq
     return bucket
 
 
 def _object(key: str, seq: int, fields: dict[str, Any]) -> Object:
-    obj = _decode(Object, fields)
-    fields["key"], fields["seq"] = key, seq
+    if not Object._is_known(fields):
+        _split_unknown(Object, fields)
+    obj = object.__new__(Object)  # __init__ takes three times as long
+    obj.__dict__, fields["key"], fields["seq"] = fields, key, seq
     if "seal" in fields:
         fields["encryption"] = fields.pop("seal")
     return obj

@@ -10,7 +10,7 @@ import functools
 import itertools
 import random
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any
 
 from p2pfs import errors, green
@@ -94,15 +94,10 @@ class Backend:
     def policy(self, name: str) -> str:
         """Return a bucket's policy, at most POLICY_TTL_S stale. It is empty if the policy or the bucket does not exist.
         """
-        policy = self._policy_cache.get_or_wait(name)
-        if policy is None:
-            with self._policy_cache.fetching(name):
-                try:
-                    policy = self.bucket(name).policy
-                except S3Error:
-                    return ""
-                self._policy_cache.put(name, policy, ttl_s=POLICY_TTL_S)
-        return policy
+        try:
+            return self._policy_cache.get_or_fetch(name, lambda: self.bucket(name).policy, POLICY_TTL_S)
+        except S3Error:
+            return ""
 
     def buckets(self, after: str = "", limit: int = 1000) -> list[BucketInfo]:
         """Return up to `limit` buckets whose names sort after `after`."""
@@ -353,11 +348,6 @@ def _check_encrypted(bucket: BucketInfo, new: Object) -> None:
         transactions.check_encrypted(bucket, new)
     except transactions.NotEncrypted:
         raise S3Error("ServiceUnavailable", "The bucket got default encryption during this upload: try again") from None
-
-
-def requested_version(query: Mapping[str, str]) -> str:
-    """Return the `versionId` parameter, or "" if it is absent. Routing has rejected an empty one."""
-    return query.get("versionId", "")
 
 
 def version_row_keys(bucket: str, key: str, version_id: str) -> list[RowKey]:

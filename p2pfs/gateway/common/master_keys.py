@@ -41,13 +41,10 @@ class MasterKeyCache:
         return wrapping.unwrap(self._material("material", wrapping.master_of(metadata), MATERIAL_TTL_S), metadata)
 
     def _material(self, action: str, name: str, ttl_s: float) -> bytes:
-        entry = f"{action} {name}"
-        material = self._cache.get_or_wait(entry)
-        if material is None:
-            with self._cache.fetching(entry):
-                try:
-                    material = bytes.fromhex(self._call(do=action, name=name)["material"])
-                except errors.UnknownVerb:
-                    raise errors.Refused("the node is older than its gateway; restart it to use encryption") from None
-                self._cache.put(entry, material, ttl_s=ttl_s)
-        return material
+        def fetch() -> bytes:
+            return bytes.fromhex(self._call(do=action, name=name)["material"])
+
+        try:
+            return self._cache.get_or_fetch(f"{action} {name}", fetch, ttl_s)
+        except errors.UnknownVerb:
+            raise errors.Refused("the node is older than its gateway; restart it to use encryption") from None

@@ -118,14 +118,10 @@ class NodeClient(Client):
 
     def resolve(self, ref: str) -> Resolved:
         """Resolve a REF, reading only the blocks on its path. A REF that starts with a CID is cached briefly."""
-        cached = self._path_cache.get_or_wait(ref)
-        if cached is None and not begins_with_cid(ref):
+        if self._path_cache.get(ref) is None and not begins_with_cid(ref):  # a hit saves parsing the CID
             return self._resolve(ref)
-        if cached is None:
-            with self._path_cache.fetching(ref):
-                cached = self._resolve(ref)
-                self._path_cache.put(ref, cached, ttl_s=MAX_STALE_S / 2)  # the response cache may add the other half
-        return cached
+        ttl_s = MAX_STALE_S / 2  # the response cache may add the other half
+        return self._path_cache.get_or_fetch(ref, partial(self._resolve, ref), ttl_s)
 
     def _resolve(self, ref: str) -> Resolved:
         response = self._calls.parts(self._deadline(), Resolved, "RESOLVE", ref)
@@ -261,11 +257,7 @@ class NodeClient(Client):
 
     def repin(self, name: str, role: str, **fields: Any) -> Restored:
         """Give a name a new current version. The keyword argument is `version` or `changes` of a REPIN request."""
-        with self._calls.pool.connection(self._deadline()) as connection:
-            response = connection.stream("REPIN", body=wire.dump_json({"name": name, "role": role, **fields}))
-            for _ in response:
-                pass  # skip progress records
-            return parse_line(Restored, response.result)
+        return parse_line(Restored, self._result_of("REPIN", {"name": name, "role": role, **fields}))
 
     def unpin_exactly(self, pins: list[tuple[str, str | None]], is_dry_run: bool) -> float:
         """Remove pins by name and CID, or all of a name. Return the time until which they can be restored."""
@@ -335,11 +327,9 @@ class NodeClient(Client):
 
     def stamp_ms(self) -> int:
         """Return the cluster time to record as the start of an age or a retention period."""
-        offset_ms = self._clock_cache.get_or_wait("offset")
-        if offset_ms is None:
-            with self._clock_cache.fetching("offset"):
-                offset_ms = self._call_json("ROWS", {"clock": True})["stamp_ms"] - time.monotonic() * 1000
-                self._clock_cache.put("offset", offset_ms, ttl_s=CLOCK_TTL_S)
+        offset_ms = self._clock_cache.get_or_fetch(
+            "", lambda: self._call_json("ROWS", {"clock": True})["stamp_ms"] - time.monotonic() * 1000, CLOCK_TTL_S
+        )
         return prefer_own(time.time_ns() // 1_000_000, int(offset_ms + time.monotonic() * 1000))
 
     def confirmed_ms(self) -> int | None:
@@ -395,21 +385,14 @@ class NodeClient(Client):
 
     def leaf_bytes(self) -> int:
         """Return the size up to which content may be sent with WRITE. It follows the node's chunker within a second."""
-        size = self._leaf_cache.get_or_wait("size")
-        if size is None:
-            with self._leaf_cache.fetching("size"):
-                size = self.rows(leaf_bytes=True, allow_stale=True).get("leaf_bytes", wire.MAX_SMALL)
-                self._leaf_cache.put("size", size, ttl_s=1.0)
-        return size
+        return self._leaf_cache.get_or_fetch(
+            "", lambda: self.rows(leaf_bytes=True, allow_stale=True).get("leaf_bytes", wire.MAX_SMALL), ttl_s=1.0
+        )
 
     def compose(self, parts: list[tuple[str, int]], codings: list[str], bucket: str) -> ObjectContent:
         """Concatenate files, each given by its CID and size and by its coding, into one file for a bucket."""
         request = {"parts": parts, "codings": [it or None for it in codings], "bucket": bucket}
-        with self._calls.pool.connection(self._deadline()) as connection:
-            response = connection.stream("COMPOSE", body=wire.dump_json(request))
-            for _ in response:
-                pass  # skip progress records
-            return parse_line(ObjectContent, response.result)
+        return parse_line(ObjectContent, self._result_of("COMPOSE", request))
 
     def signer(self, access_key: str) -> dict[str, Any]:
         """Return the permissions and the secret of an access key. Raises NotFound."""
@@ -418,6 +401,13 @@ class NodeClient(Client):
     def record_key_use(self, access_key: str) -> None:
         """Record that an access key has signed a request."""
         self._call_json("KEYS", {"do": "used", "access_key": access_key})
+
+    def _result_of(self, verb: str, fields: dict[str, Any]) -> bytes:
+        with self._calls.pool.connection(self._deadline()) as connection:
+            response = connection.stream(verb, body=wire.dump_json(fields))
+            for _ in response:
+                pass  # skip progress records
+            return response.result
 
     def _call_json(self, verb: str, fields: dict[str, Any]) -> dict[str, Any]:
         return wire.parse_json(self.call(verb, wire.dump_json(fields)), dict)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import collections
 import contextlib
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Generic, TypeVar
 
 from p2pfs import green
@@ -49,6 +49,13 @@ class TtlCache(Generic[T]):
         if value is None and key in self._in_flight:
             self._in_flight[key].wait(FETCH_WAIT_S)
             value = self.get(key)
+        return value
+
+    def get_or_fetch(self, key: str, fetch: Callable[[], T], ttl_s: float) -> T:
+        """Like `get_or_wait`, but on a miss cache and return what `fetch` returns. An error is not cached."""
+        if (value := self.get_or_wait(key)) is None:
+            with self.fetching(key):
+                self.put(key, value := fetch(), ttl_s=ttl_s)
         return value
 
     def put(self, key: str, value: T, weight: int = 1, ttl_s: float = MAX_STALE_S) -> None:

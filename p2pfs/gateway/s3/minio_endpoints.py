@@ -68,17 +68,14 @@ class MinioEndpoints:
         return S3Response(status=200 if is_up else 503, headers=headers)
 
     def _readiness(self, request: S3Request, is_local: bool) -> dict[str, Any]:
-        name = "node" if is_local else "cluster"
-        state = self._cache.get_or_wait(name)
-        if state is None:
-            with self._cache.fetching(name):
-                try:
-                    with green.deadline(PROBE_S, "a health check"):
-                        state = request.node.rows(readiness=True, allow_stale=is_local).get("readiness", {})
-                except errors.P2pfsError:
-                    state = {"is_down": True}
-                self._cache.put(name, state, ttl_s=CACHE_S)
-        return state
+        def fetch() -> Any:
+            try:
+                with green.deadline(PROBE_S, "a health check"):
+                    return request.node.rows(readiness=True, allow_stale=is_local).get("readiness", {})
+            except errors.P2pfsError:
+                return {"is_down": True}
+
+        return self._cache.get_or_fetch("node" if is_local else "cluster", fetch, CACHE_S)
 
 
 def _refuse_admin(request: S3Request) -> S3Response:

@@ -6,7 +6,6 @@ from typing import Any
 
 from p2pfs import errors
 from p2pfs.core.auth.rights import Right
-from p2pfs.gateway.buckets.backend import requested_version
 from p2pfs.gateway.buckets.batch_deletion import DeleteOp, Outcome, delete_all
 from p2pfs.gateway.buckets.checks import check_key
 from p2pfs.gateway.buckets.error_codes import S3Error
@@ -22,9 +21,8 @@ def delete(request: S3Request) -> S3Response:
     """Handle DeleteObject."""
     names = ("if-match", "x-amz-if-match-size", "x-amz-if-match-last-modified-time")
     conditions = DeleteConditions(*(request.headers.get(name, "") for name in names))
-    deleted = _make_op(request, request.key, requested_version(request.query), conditions).apply(
-        request.backend, request.bucket
-    )
+    op = _make_op(request, request.key, request.query.get("versionId", ""), conditions)
+    deleted = op.apply(request.backend, request.bucket)
     headers = {} if deleted is None else version_header(deleted)
     if deleted is not None and not deleted.cid:
         headers["x-amz-delete-marker"] = "true"

@@ -7,7 +7,6 @@ from typing import Any
 
 from p2pfs.core.buckets.rows import Object
 from p2pfs.gateway.buckets import sse
-from p2pfs.gateway.buckets.backend import requested_version
 from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.buckets.object_headers import validator_headers
 from p2pfs.gateway.buckets.sse_c import check_key, read_key
@@ -24,7 +23,7 @@ MAX_PARTS = 1000
 def attributes(request: S3Request) -> S3Response:
     """Return the attributes that the `x-amz-object-attributes` header selects."""
     sse.reject_on_read(request.headers)
-    obj = request.backend.object(request.bucket, request.key, requested_version(request.query))
+    obj = request.backend.object(request.bucket, request.key, request.query.get("versionId", ""))
     require_content(request, obj)
     check_key(obj.encryption, read_key(request.headers))
     available: dict[str, Any] = {
