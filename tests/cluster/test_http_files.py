@@ -197,8 +197,8 @@ def test_bucket_rules_hold(files: Files) -> None:
 def test_odd_names_affect_only_themselves(files: Files) -> None:
     odd, backend = files.bucket("odd"), Backend(files.client)
     cid = files.put(f"{odd}d/good", b"good")["cid"]
-    for key, seal in (("d/", {}), ("d/../../up", {}), ("d/sealed", {"size": 1})):
-        backend.put("odd", Object(key, 0, 1000, 0, cid, 4, seal=seal), None)
+    for key, metadata in (("d/", {}), ("d/../../up", {}), ("d/sealed", {"size": 1})):
+        backend.put("odd", Object(key, 0, 1000, 0, cid, 4, encryption=metadata), None)
     contents = unpacked(files.get("archive", f"{odd}d/"))
     assert contents.keys() == {"d/good", "NOT-INCLUDED.txt"} and contents["NOT-INCLUDED.txt"].count(b"\n") == 3
     assert files.get("content", f"{odd}d/sealed").status == 409
