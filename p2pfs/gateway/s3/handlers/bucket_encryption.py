@@ -32,12 +32,12 @@ def configuration(request: S3Request) -> S3Response:
         if not bucket.encryption:
             return S3Response(status=204)
         authorize(request, Right.ADMINISTER, "PutEncryptionConfiguration", request.bucket)
-    setting = _from_xml(request.document()) if request.method == "PUT" else {}
+    setting = from_xml(request.document()) if request.method == "PUT" else {}
     default_encryption.apply(request.node, request.backend, bucket, setting)
     return S3Response(status=200 if request.method == "PUT" else 204)
 
 
-def _from_xml(body: bytes) -> dict[str, Any]:
+def from_xml(body: bytes) -> dict[str, Any]:
     """Parse a ServerSideEncryptionConfiguration. Raises S3Error."""
     rule = read(body, ROOT, _ELEMENTS).find("Rule")
     if rule is None or (rule.find(_DEFAULT) is None and rule.find(_BLOCKED) is None):
