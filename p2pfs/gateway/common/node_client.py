@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import socket
 import time
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import AbstractContextManager, closing
 from functools import partial
 from typing import Any, NamedTuple
@@ -17,6 +17,8 @@ from p2pfs.client.json_parsing import parse, parse_line
 from p2pfs.client.rpc.calls import ResponseStream
 from p2pfs.client.rpc.request_stream import RequestStream, open_request
 from p2pfs.client.upload.receipts import Stored
+from p2pfs.core.buckets.names import is_bucket_name
+from p2pfs.core.buckets.rows import BucketInfo, WireRow, bucket_row_key, to_bucket
 from p2pfs.core.ipld.cid import CID, begins_with_cid
 from p2pfs.core.meta.cluster_time import prefer_own
 from p2pfs.core.meta.folder_scan import Scan
@@ -33,6 +35,7 @@ from p2pfs.gateway.http.streaming import ClientGone, DirectRange, Read
 MAX_IDLE = 64
 """The maximum number of idle connections to the node that are kept between requests."""
 MAX_CACHED_PATHS = 4096
+BUCKETS_PER_READ = 200
 FILE_CACHE_BYTES = 8 * 1024 * 1024
 ENTRY_OVERHEAD_BYTES = 512
 """The memory overhead of a cached file, in addition to its content."""
@@ -115,14 +118,10 @@ class NodeClient(Client):
 
     def resolve(self, ref: str) -> Resolved:
         """Resolve a REF, reading only the blocks on its path. A REF that starts with a CID is cached briefly."""
-        cached = self._path_cache.get_or_wait(ref)
-        if cached is None and not begins_with_cid(ref):
+        if self._path_cache.get(ref) is None and not begins_with_cid(ref):  # a hit saves parsing the CID
             return self._resolve(ref)
-        if cached is None:
-            with self._path_cache.fetching(ref):
-                cached = self._resolve(ref)
-                self._path_cache.put(ref, cached, ttl_s=MAX_STALE_S / 2)  # the response cache may add the other half
-        return cached
+        ttl_s = MAX_STALE_S / 2  # the response cache may add the other half
+        return self._path_cache.get_or_fetch(ref, partial(self._resolve, ref), ttl_s)
 
     def _resolve(self, ref: str) -> Resolved:
         response = self._calls.parts(self._deadline(), Resolved, "RESOLVE", ref)
@@ -166,7 +165,7 @@ class NodeClient(Client):
     def _knows(self, verb: str) -> bool:
         """Return whether the node knows a verb that version 0.1 lacks. See `supports_parity`."""
         if not self._verbs:
-            self._verbs.update(self.rows(verbs=True, is_old_enough=True).get("verbs", ["ROWS"]))
+            self._verbs.update(self.rows(verbs=True, allow_stale=True).get("verbs", ["ROWS"]))
         return verb in self._verbs
 
     def send_direct(self, ref: str, offset: int, length: int, client: socket.socket) -> int:
@@ -258,11 +257,7 @@ class NodeClient(Client):
 
     def repin(self, name: str, role: str, **fields: Any) -> Restored:
         """Give a name a new current version. The keyword argument is `version` or `changes` of a REPIN request."""
-        with self._calls.pool.connection(self._deadline()) as connection:
-            response = connection.stream("REPIN", body=wire.dump_json({"name": name, "role": role, **fields}))
-            for _ in response:
-                pass  # skip progress records
-            return parse_line(Restored, response.result)
+        return parse_line(Restored, self._result_of("REPIN", {"name": name, "role": role, **fields}))
 
     def unpin_exactly(self, pins: list[tuple[str, str | None]], is_dry_run: bool) -> float:
         """Remove pins by name and CID, or all of a name. Return the time until which they can be restored."""
@@ -281,8 +276,11 @@ class NodeClient(Client):
 
     # --- requests of the S3 gateway ----------------------------------------------------------------------
 
-    def rows(self, **fields: Any) -> dict[str, Any]:
-        """Read ledger rows, linearizably by default. The keyword arguments are the fields of a ROWS request."""
+    def rows(self, allow_stale: bool = False, **fields: Any) -> dict[str, Any]:
+        """Send a ROWS request with these fields. It is linearizable, unless `allow_stale` lets this node's replica do.
+        """
+        if allow_stale:
+            fields["is_old_enough"] = True
         response = rest = self._call_json("ROWS", fields)
         while rest.pop("is_cut", False):
             rows = response["rows"]
@@ -290,13 +288,48 @@ class NodeClient(Client):
             rows += rest["rows"]
         return response
 
+    def rows_at(self, row_keys: Sequence[RowKey], allow_stale: bool = False) -> list[WireRow | None]:
+        """Read rows from one snapshot. A missing one is None."""
+        found: list[WireRow | None] = self.rows(allow_stale, places=row_keys)["places"]
+        return found
+
+    def rows_after(
+        self, after: RowKey, limit: int, until: str | None = None, allow_stale: bool = True
+    ) -> list[WireRow]:
+        """Read the next rows of a kind and bucket, up to the key `until`.
+
+        By default this reads the node's replica, which an earlier linearizable read has brought up to date.
+        """
+        bounds = {} if until is None else {"until": until}
+        page: list[WireRow] = self.rows(allow_stale, after=after, limit=limit, **bounds)["rows"]
+        return page
+
+    def pages(self, after: RowKey, size: int, until: str | None = None) -> Iterator[list[WireRow]]:
+        """Yield all rows of `rows_after`, a page at a time."""
+        while page := self.rows_after(after, size, until):
+            yield page
+            after = RowKey(*page[-1][:4])
+
+    def find_bucket(self, name: str, allow_stale: bool = False) -> BucketInfo | None:
+        """Read a bucket's settings, or return None if there is no such bucket."""
+        row = self.rows_at([bucket_row_key(name)], allow_stale)[0] if is_bucket_name(name) else None
+        return None if row is None else to_bucket(row)
+
+    def local_buckets(self, after: str = "") -> Iterator[BucketInfo]:
+        """Yield the buckets after a name from this node's replica, which needs no Raft leader."""
+        for page in self.pages(bucket_row_key(after), BUCKETS_PER_READ):
+            yield from map(to_bucket, page)
+
+    def row_usage(self, kind: str, bucket: str) -> tuple[int, int]:
+        """Return the number and the total bytes of a bucket's rows of one kind, from this node's replica."""
+        count, size = self.rows(allow_stale=True, usage=[kind, bucket])["usage"]
+        return count, size
+
     def stamp_ms(self) -> int:
         """Return the cluster time to record as the start of an age or a retention period."""
-        offset_ms = self._clock_cache.get_or_wait("offset")
-        if offset_ms is None:
-            with self._clock_cache.fetching("offset"):
-                offset_ms = self._call_json("ROWS", {"clock": True})["stamp_ms"] - time.monotonic() * 1000
-                self._clock_cache.put("offset", offset_ms, ttl_s=CLOCK_TTL_S)
+        offset_ms = self._clock_cache.get_or_fetch(
+            "", lambda: self._call_json("ROWS", {"clock": True})["stamp_ms"] - time.monotonic() * 1000, CLOCK_TTL_S
+        )
         return prefer_own(time.time_ns() // 1_000_000, int(offset_ms + time.monotonic() * 1000))
 
     def confirmed_ms(self) -> int | None:
@@ -336,12 +369,12 @@ class NodeClient(Client):
     def takes_connections(self) -> bool:
         """Return whether the node knows the record SOCKET. See `supports_parity`."""
         if self._records is None:
-            self._records = self.rows(records=True, is_old_enough=True).get("records", [])
+            self._records = self.rows(records=True, allow_stale=True).get("records", [])
         return "SOCKET" in self._records
 
     def bucket_policy(self, bucket: str) -> Redundancy | None:
         """Return the redundancy policy for new objects of a bucket, or None if the node is too old to have one."""
-        policy = self.rows(policy=bucket, is_old_enough=True).get("policy")
+        policy = self.rows(policy=bucket, allow_stale=True).get("policy")
         return None if policy is None else Redundancy(*policy)
 
     def supports_parity(self) -> bool:
@@ -352,21 +385,14 @@ class NodeClient(Client):
 
     def leaf_bytes(self) -> int:
         """Return the size up to which content may be sent with WRITE. It follows the node's chunker within a second."""
-        size = self._leaf_cache.get_or_wait("size")
-        if size is None:
-            with self._leaf_cache.fetching("size"):
-                size = self.rows(leaf_bytes=True, is_old_enough=True).get("leaf_bytes", wire.MAX_SMALL)
-                self._leaf_cache.put("size", size, ttl_s=1.0)
-        return size
+        return self._leaf_cache.get_or_fetch(
+            "", lambda: self.rows(leaf_bytes=True, allow_stale=True).get("leaf_bytes", wire.MAX_SMALL), ttl_s=1.0
+        )
 
     def compose(self, parts: list[tuple[str, int]], codings: list[str], bucket: str) -> ObjectContent:
         """Concatenate files, each given by its CID and size and by its coding, into one file for a bucket."""
         request = {"parts": parts, "codings": [it or None for it in codings], "bucket": bucket}
-        with self._calls.pool.connection(self._deadline()) as connection:
-            response = connection.stream("COMPOSE", body=wire.dump_json(request))
-            for _ in response:
-                pass  # skip progress records
-            return parse_line(ObjectContent, response.result)
+        return parse_line(ObjectContent, self._result_of("COMPOSE", request))
 
     def signer(self, access_key: str) -> dict[str, Any]:
         """Return the permissions and the secret of an access key. Raises NotFound."""
@@ -375,6 +401,13 @@ class NodeClient(Client):
     def record_key_use(self, access_key: str) -> None:
         """Record that an access key has signed a request."""
         self._call_json("KEYS", {"do": "used", "access_key": access_key})
+
+    def _result_of(self, verb: str, fields: dict[str, Any]) -> bytes:
+        with self._calls.pool.connection(self._deadline()) as connection:
+            response = connection.stream(verb, body=wire.dump_json(fields))
+            for _ in response:
+                pass  # skip progress records
+            return response.result
 
     def _call_json(self, verb: str, fields: dict[str, Any]) -> dict[str, Any]:
         return wire.parse_json(self.call(verb, wire.dump_json(fields)), dict)

@@ -9,18 +9,18 @@ from werkzeug.wrappers import Request, Response
 
 from p2pfs import errors
 from p2pfs.core.auth import share_links
-from p2pfs.core.buckets.transactions import OBJECT
-from p2pfs.gateway.buckets.rows import to_object
+from p2pfs.core.buckets.rows import parse_object
+from p2pfs.gateway.common import file_names, html_template
 from p2pfs.gateway.common.error_status import ConditionFailed, error_response
+from p2pfs.gateway.common.file_names import escaped
+from p2pfs.gateway.common.file_response import SANDBOX
+from p2pfs.gateway.common.html_template import accepts_html
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.request_context import RequestContext
 from p2pfs.gateway.files.download import file_response
 from p2pfs.gateway.files.file_rows import FileRow, object_row
-from p2pfs.gateway.ipfs import file_names, headers, html_template
-from p2pfs.gateway.ipfs.content_path import escaped
-from p2pfs.gateway.ipfs.format_negotiation import accepts_html
 from p2pfs.gateway.share import folders, pages
-from p2pfs.gateway.share.opened import Opened, open_link
+from p2pfs.gateway.share.link_lookup import Opened, open_link
 
 log = logging.getLogger(__name__)
 
@@ -35,7 +35,7 @@ def handle(ctx: RequestContext) -> Response:
     except errors.P2pfsError as error:
         response = _error_response(ctx.request, error)
     response.headers.update(HEADERS)
-    response.headers.setdefault("Content-Security-Policy", headers.SANDBOX)
+    response.headers.setdefault("Content-Security-Policy", SANDBOX)
     return response
 
 
@@ -66,7 +66,7 @@ def _file(request: Request, node: NodeClient, opened: Opened, name: str) -> Resp
     etag = hashlib.sha256(f"share {opened.cid}".encode()).hexdigest()[:32]
     row = FileRow(name, name, "file", "entry", opened.size, cid=opened.cid, content_type=file_names.type_by_name(name))
     if opened.object:
-        row = object_row("", to_object([OBJECT, "", name, 0, 0, opened.object]), 0)
+        row = object_row("", parse_object(name, opened.object), 0)
     return file_response(request, node, row, "download" in request.args, etag)
 
 
