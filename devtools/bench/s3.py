@@ -17,8 +17,8 @@ from devtools.competitors.seaweedfs import SeaweedFS
 from devtools.harness.cluster import Cluster
 from devtools.harness.processes import cpu_s
 from devtools.harness.s3 import S3Client, serving
+from p2pfs.core.buckets.rows import OBJECT, to_object
 from p2pfs.core.meta.ledger import RowKey, Txn
-from p2pfs.gateway.buckets.rows import OBJECT, to_object
 from p2pfs.gateway.common.node_client import NodeClient
 
 CLIENTS = 32

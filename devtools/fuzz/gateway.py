@@ -7,12 +7,14 @@ from typing import NamedTuple
 
 from p2pfs import errors
 from p2pfs.gateway.api import json_body, lifecycle_rules
+from p2pfs.gateway.common import file_names, file_response
 from p2pfs.gateway.files.cursors import decode_cursor
 from p2pfs.gateway.http import conditional, proxies
+from p2pfs.gateway.http.conditional import ByteRange
 from p2pfs.gateway.http.parser import Body, Head, RequestReader
-from p2pfs.gateway.ipfs import content_path, file_names, format_negotiation, ranges
+from p2pfs.gateway.ipfs import content_path, format_negotiation
 from p2pfs.gateway.ipfs.content_path import ContentPath
-from p2pfs.gateway.ipfs.ranges import ByteRange, EntityBytes
+from p2pfs.gateway.ipfs.entity_bytes import EntityBytes
 
 SIZE = 1000
 """The size of the file that ranges refer to."""
@@ -85,7 +87,7 @@ def check_path(parsed: ContentPath) -> None:
 
 def parse_range(data: bytes) -> list[ByteRange] | None:
     """The header `Range`."""
-    return ranges.parse(data.decode("latin-1"), SIZE)
+    return file_response.requested_ranges(data.decode("latin-1"), SIZE)
 
 
 def check_range(parsed: list[ByteRange] | None) -> None:

@@ -11,15 +11,15 @@ from p2pfs.gateway.buckets import sse
 from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.gateway.s3 import (
     addressing,
-    default_encryption,
     form_parser,
     inputs,
+    lifecycle_xml,
     object_lock_xml,
     signing,
     xml_documents,
 )
 from p2pfs.gateway.s3.auth import policies
-from p2pfs.gateway.s3.handlers import copy_object, cors, lifecycle, notifications, post_object
+from p2pfs.gateway.s3.handlers import bucket_encryption, copy_object, cors, notifications, post_object
 from p2pfs.gateway.s3.payload import Payload
 from p2pfs.gateway.s3.website_config import read_website
 
@@ -32,8 +32,8 @@ READERS: dict[bytes, Callable[[bytes], object]] = {
     b"<Create": xml_documents.read_bucket_configuration,
     b"<Versioning": xml_documents.read_versioning,
     b"<Tagging": xml_documents.read_tagging,
-    b"<Lifecycle": lifecycle.read_rules,
-    b"<ServerSide": default_encryption.from_xml,
+    b"<Lifecycle": lifecycle_xml.read_rules,
+    b"<ServerSide": bucket_encryption.from_xml,
     b"<CORS": cors.read_rules,
     b"<Notification": notifications.read_rules,
     b"<Website": read_website,

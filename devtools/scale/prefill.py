@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 from devtools.bench.s3 import key_of
+from p2pfs.core.buckets.rows import OBJECT, Object
 from p2pfs.core.ipld.balanced import BalancedLayout, DagLink
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.import_profile import profile
@@ -15,7 +16,6 @@ from p2pfs.core.ipld.multihash import SHA2_256, digest_of, multihash
 from p2pfs.core.meta.ledger import Row, RowKey
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.raft.log import LogEntry
-from p2pfs.gateway.buckets.rows import OBJECT, Object
 from p2pfs.store.layout import SHARD_FOLDERS
 from p2pfs.store.meta.catalog import Catalog
 from p2pfs.store.meta.raft_storage import RaftStorage, encode_command

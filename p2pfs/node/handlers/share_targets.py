@@ -23,7 +23,7 @@ from p2pfs.node.handlers.services import Services
 from p2pfs.node.meta.resolve_ref import ResolvedRef
 
 Found = dict[str, Any]
-"""A file, a stored directory, or a folder of pins or objects, in the fields of `gateway.share.opened.Opened`."""
+"""A file, a stored directory, or a folder of pins or objects, in the fields of `gateway.share.link_lookup.Opened`."""
 
 
 def target_of(services: Services, ref: str) -> Target:

@@ -27,6 +27,3 @@ def configuration(request: S3Request) -> S3Response:
     )
     request.backend.bucket(request.bucket)  # refreshes the cached rules, which x-amz-expiration uses
     return S3Response(status=200 if rules else 204)
-
-
-__all__ = ["configuration", "read_rules"]  # the fuzz targets still import the parser from here
