@@ -7,6 +7,7 @@ import functools
 import graphlib
 import subprocess
 import sys
+from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
@@ -14,6 +15,7 @@ from typing import NamedTuple
 import pytest
 
 PACKAGE = Path(__file__).parents[1] / "p2pfs"
+MAX_MODULES = 25
 
 LEAVES = {"errors", "units", "ini", "sparse", "config", "metrics", "secret_files", "terminal", "version"}
 IMPURE = {
@@ -75,7 +77,9 @@ ORDER = {
     "core": "ipld placement problems audit_counts < redundancy < meta swim repair stripes "
     "< buckets < raft auth master_keys < protocol < ledger_merge status",
     "store": "age_clock datadir layout < blocks meta < disks",
-    "node": "members < transfer < stripes meta < repair < gateway_process < handlers < node",
+    "node": "members < transfer < stripes meta < keys repair < buckets disks gateway_process < services "
+    "< content < pins recovery < status < conversion < handlers < node",
+    "node/handlers": "requests responses < access admin buckets content peers pins < verb_table",
     "client": "answers reports < rpc < download < encrypted_links < upload < backup < api < client",
     "gateway": "http < common < buckets < ipfs s3 < files website < api web < share < anonymous_access < router < main",
     "gateway/s3": "signing xml_documents < request < auth < handlers < operations < routing < application",
@@ -144,6 +148,22 @@ def test_parts_of_a_package_import_only_parts_below_them(package: str) -> None:
         if source != target and source in ranks and target in ranks and ranks[target] >= ranks[source]:
             violations.append(f"{location} imports {module}")
     assert not violations, "\n".join(violations)
+
+
+def test_no_handler_imports_another() -> None:
+    violations = [
+        f"{location} imports {module}: move what both need to a package below the handlers"
+        for module, location, _ in all_imports()
+        if (folder := Path(location).parent).parent == Path("p2pfs/node/handlers")
+        and module.startswith(".".join(folder.parts) + ".")
+    ]  # ORDER forbids the imports between these folders
+    assert not violations, "\n".join(violations)
+
+
+def test_no_folder_has_too_many_modules() -> None:
+    counts = Counter(str(path.parent.relative_to(PACKAGE.parent)) for path, _ in modules() if path.stem != "__init__")
+    crowded = {folder: count for folder, count in counts.items() if count > MAX_MODULES}
+    assert not crowded, f"{crowded}: divide a folder of more than {MAX_MODULES} modules by subject"
 
 
 def test_no_modules_import_each_other() -> None:

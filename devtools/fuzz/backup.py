@@ -11,7 +11,7 @@ from p2pfs.core import ledger_merge
 from p2pfs.core.meta import ledger_dump
 from p2pfs.core.meta.ledger import Row, RowKey, Txn
 from p2pfs.core.meta.ledger_dump import DumpCheckpoint
-from p2pfs.node.handlers import backup
+from p2pfs.node.handlers.admin import backup
 
 
 class MemoryTable:

@@ -22,11 +22,13 @@ from p2pfs.core.protocol import arguments, block_batch, wire
 from p2pfs.core.status import dashboard_stats
 from p2pfs.core.swim.member import Member, gossip_from_wire, gossip_to_wire
 from p2pfs.core.swim.membership import Membership, SwimTiming
-from p2pfs.node.handlers import capacity, list_pins, operator_requests, remove, store_content
-from p2pfs.node.handlers.health import NodeHealth
-from p2pfs.node.meta import resolve_ref
+from p2pfs.node.handlers import requests
+from p2pfs.node.handlers.pins import list_pins, remove_and_restore
 from p2pfs.node.meta.anti_entropy import format_digests, parse_digests
 from p2pfs.node.meta.catalog_watermarks import parse_watermarks
+from p2pfs.node.pins import resolve_ref
+from p2pfs.node.status import capacity
+from p2pfs.node.status.health import NodeHealth
 from p2pfs.store.meta.catalog import Digests
 
 Gossip = tuple[Member, list[Member]]
@@ -186,14 +188,14 @@ def check_traffic(hour: list[dashboard_stats.TrafficSample]) -> None:
 def parse_options(body: bytes) -> None:
     """The JSON of STORE and IMPORT, and that of the verbs with flags."""
     for parse in (
-        store_content.read_options,
+        requests.read_options,
         list_pins.PageRequest.parse,
-        remove.RemoveRequest.parse,
+        remove_and_restore.RemoveRequest.parse,
         capacity.NodeCapacity.parse,
     ):
         with contextlib.suppress(errors.UsageError, errors.ProtocolError):
             parse(body)
-    operator_requests.read_flags(body, "wait", "dry_run", "undo")
+    requests.read_flags(body, "wait", "dry_run", "undo")
 
 
 def parse_response(data: bytes) -> Any:

@@ -27,13 +27,13 @@ from p2pfs.crypt.links import MAX_CHARS
 from p2pfs.errors import Malformed, ProtocolError, UsageError
 from p2pfs.gateway.buckets.error_codes import S3Error
 from p2pfs.net import certificates
-from p2pfs.node.handlers.health import NodeHealth
-from p2pfs.node.handlers.ledger_admin import ConflictsRequest
-from p2pfs.node.handlers.store_content import OPTIONS
+from p2pfs.node.handlers.admin.ledger import ConflictsRequest
+from p2pfs.node.handlers.requests import OPTIONS
 from p2pfs.node.members.handshake import parse_hello
 from p2pfs.node.meta.catalog_snapshot import parse_snapshot_offer
 from p2pfs.node.meta.catalog_watermarks import parse_watermarks
 from p2pfs.node.meta.replicated_catalog import parse_outranked_by
+from p2pfs.node.status.health import NodeHealth
 from p2pfs.setup.join_request import parse_join_response
 from p2pfs.store.disks.metadata_position import parse_starts
 from p2pfs.store.disks.settings_file import parse_settings

@@ -17,14 +17,17 @@ from p2pfs.core.swim.revocation import Revocations
 from p2pfs.net.bulk_tls import TlsThreads
 from p2pfs.net.server import Server
 from p2pfs.net.tls import PeerIdentity
+from p2pfs.node.buckets.lifecycle_worker import LifecycleWorker
+from p2pfs.node.buckets.notifier import Notifier, prepare_senders
+from p2pfs.node.conversion.worker import ConversionWorker
+from p2pfs.node.disks.disk_manager import DiskManager, use_disks
+from p2pfs.node.disks.disk_monitor import DiskMonitor, node_weight, warn_of_shared_devices
 from p2pfs.node.gateway_process import GatewaySupervisor
 from p2pfs.node.handlers import verb_table
-from p2pfs.node.handlers.conversion_worker import ConversionWorker
-from p2pfs.node.handlers.health_logging import HealthMonitor
-from p2pfs.node.handlers.master_key_worker import MasterKeyWorker
-from p2pfs.node.handlers.operator_requests import DRAINING, await_drained
-from p2pfs.node.handlers.recovery_kit import kit_remark
-from p2pfs.node.handlers.services import Services
+from p2pfs.node.keys.access_keys import AccessKeys
+from p2pfs.node.keys.keyring import Keyring
+from p2pfs.node.keys.master_key_worker import MasterKeyWorker
+from p2pfs.node.keys.master_keys import MasterKeys
 from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.members.gossip import Gossip
 from p2pfs.node.members.handshake import Caller, new_instance
@@ -35,19 +38,16 @@ from p2pfs.node.members.reverse_dial import ReverseDialer
 from p2pfs.node.meta.anti_entropy import AntiEntropy
 from p2pfs.node.meta.cluster_clock import ClusterClock
 from p2pfs.node.meta.gc_roots import GcRoots
-from p2pfs.node.meta.keyring import Keyring
 from p2pfs.node.meta.ledger_assembly import ReplicatedLedger
-from p2pfs.node.meta.lifecycle_worker import LifecycleWorker
-from p2pfs.node.meta.master_keys import MasterKeys
-from p2pfs.node.meta.notifier import prepare_senders
 from p2pfs.node.meta.pending_records import PendingRecords
 from p2pfs.node.meta.replicated_catalog import ReplicatedCatalog
-from p2pfs.node.repair.disk_manager import DiskManager, use_disks
-from p2pfs.node.repair.disk_monitor import DiskMonitor, node_weight, warn_of_shared_devices
+from p2pfs.node.recovery.recovery_kit import kit_remark
 from p2pfs.node.repair.parity_check import ParityCheck
 from p2pfs.node.repair.replica_audit import Audit
 from p2pfs.node.repair.scrub import Scrub
-from p2pfs.node.repair.traffic_samples import TrafficLog
+from p2pfs.node.services import Services
+from p2pfs.node.status.drain import DRAINING, await_drained
+from p2pfs.node.status.health_monitor import HealthMonitor
 from p2pfs.node.stripes.stripe_store import StripeStore
 from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.node.transfer.disk_scaling import scale_pools
@@ -56,6 +56,7 @@ from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.node.transfer.reader import Reader
 from p2pfs.node.transfer.replicate import Replicator
 from p2pfs.node.transfer.small_reads import SmallReader
+from p2pfs.node.transfer.traffic_samples import TrafficLog
 from p2pfs.store.blocks.disk import DiskStore
 from p2pfs.store.datadir import WITH_DISKS, lock_data_dir, prepare_data_dir
 from p2pfs.store.disks.disk_set import DiskSet
@@ -229,7 +230,8 @@ class Node:
         replicated_catalog = ReplicatedCatalog(catalog, cluster, self._data_dir / "catalog.jsonl", clock)
         anti_entropy = AntiEntropy(replicated_catalog, cluster, self._data_dir, config.repair.sync_interval)
         ledger = ReplicatedLedger(self._data_dir, cluster, config.repair.out_after)
-        ledger.notifier.configure(local.run(prepare_senders, config), config.s3.webhook_backlog)
+        notifier = Notifier(ledger.raft_node, ledger.proposer)
+        notifier.configure(local.run(prepare_senders, config), config.s3.webhook_backlog)
 
         def check_collectable() -> None:
             local.run(self._guard.check_collectable)
@@ -246,6 +248,7 @@ class Node:
         audit = Audit(local, cluster, fetcher, replicator, anti_entropy, gc_roots, lambda: self.config, stripes)
         parity_check = ParityCheck(stripes, lambda: self.config.storage.scrub_period)
         scrub_checks = replicated_catalog.check, ledger.scrub, parity_check.check_sample
+        disk_manager = DiskManager(local, self._disks, cluster, lambda: self.config, audit, stripes)
         return Services(
             config=config,
             caller=caller,
@@ -267,6 +270,8 @@ class Node:
             raft_node=ledger.raft_node,
             raft_cluster=ledger.raft_cluster,
             proposer=ledger.proposer,
+            notifier=notifier,
+            access_keys=AccessKeys(ledger, self.identity, clock.object_stamp_ms),
             master_keys=MasterKeys(Keyring(cluster, local, lambda: self.config), ledger, clock.object_stamp_ms),
             fetcher=fetcher,
             replicator=replicator,
@@ -278,7 +283,8 @@ class Node:
             reader=Reader(local, fetcher, own, paced),
             small_reader=SmallReader(local, cluster, fetcher, own, self._replicas),
             audit=audit,
-            disk_manager=DiskManager(local, self._disks, cluster, lambda: self.config, audit, stripes),
+            disk_manager=disk_manager,
+            disk_reports=disk_manager.reports,
             scrub=Scrub(local, self._data_dir, lambda: self.config, scrub_checks),
             parity_check=parity_check,
             metadata_copier=MetadataCopier(self._disks, self._guard),
@@ -311,13 +317,14 @@ class Node:
         services.replicated_catalog.start()
         services.anti_entropy.start()
         services.ledger.start()
+        services.notifier.start()
         LifecycleWorker(
             services.raft_node, services.proposer, lambda: self.config.storage.gc_grace, services.clock.confirmed_ms
         ).start()
         services.audit.start()
         self._conversion_worker = ConversionWorker(services)
         self._conversion_worker.start()
-        self._master_key_worker = MasterKeyWorker(services)
+        self._master_key_worker = MasterKeyWorker(services.master_keys, services.clock.confirmed_ms)
         self._master_key_worker.start()
         services.scrub.start()
         services.parity_check.start()
@@ -456,7 +463,7 @@ class Node:
             )
         self.services.cluster.out_after_s = config.repair.out_after
         self.services.cluster.expected_size = config.cluster.bootstrap_expect
-        self.services.ledger.notifier.configure(senders, config.s3.webhook_backlog)
+        self.services.notifier.configure(senders, config.s3.webhook_backlog)
         self.services.gossip.set_seeds(config.cluster.seeds)
         self.services.cluster.changed()
         self.services.replicated_catalog.catalog.max_records = config.storage.max_pins

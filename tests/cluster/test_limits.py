@@ -19,9 +19,9 @@ from p2pfs.core.protocol import block_batch, wire
 from p2pfs.core.swim.member import MAX_BROADCASTS, MAX_ROWS, Member, gossip_to_wire
 from p2pfs.net import tls
 from p2pfs.net.framed_socket import TimeLimits
-from p2pfs.node.handlers.peer_requests import MAX_HAVE_CIDS
-from p2pfs.node.handlers.store_content import MAX_REPLICAS
-from p2pfs.node.handlers.store_records import MAX_DEPTH
+from p2pfs.node.content.store_records import MAX_DEPTH
+from p2pfs.node.handlers.peers.blocks import MAX_HAVE_CIDS
+from p2pfs.node.handlers.requests import MAX_REPLICAS
 
 CIDS = [CID(RAW, multihash(SHA2_256, b"%d" % number)) for number in range(MAX_HAVE_CIDS + 1)]
 ME = Member("", "evil", ("127.0.0.1:9",), incarnation=1)

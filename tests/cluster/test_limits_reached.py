@@ -31,8 +31,9 @@ from p2pfs.net import connection_limits, tls
 from p2pfs.net.client_connection import split_address
 from p2pfs.net.framed_socket import TimeLimits
 from p2pfs.net.server import CONTROL_SLOTS
-from p2pfs.node.handlers import store_content, store_records
-from p2pfs.node.handlers.peer_requests import MAX_HAVE_CIDS
+from p2pfs.node.content import store_records
+from p2pfs.node.handlers import requests
+from p2pfs.node.handlers.peers.blocks import MAX_HAVE_CIDS
 from p2pfs.node.members import invitations
 from tests.cluster import buckets
 from tests.cluster.gateway import folder, pack
@@ -158,7 +159,7 @@ def test_largest_member_row_and_pin(node: Node, client: Client, tmp_path: Path) 
 
 
 def test_max_replicas(client: Client) -> None:
-    stored = client.store(io.BytesIO(b"x"), replicas=store_content.MAX_REPLICAS)
+    stored = client.store(io.BytesIO(b"x"), replicas=requests.MAX_REPLICAS)
     assert b"".join(client.read(stored.cid)) == b"x"
 
 

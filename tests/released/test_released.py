@@ -24,8 +24,8 @@ from p2pfs.client.json_parsing import parse
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.swim.member import gossip_from_wire
 from p2pfs.net import tls
-from p2pfs.node.handlers.health import NodeHealth
 from p2pfs.node.members.handshake import parse_hello
+from p2pfs.node.status.health import NodeHealth
 from tests.released.record import PARTS
 from tests.released.talk import NodeSession, content, differences
 from tests.sockets import issue_tls_files

@@ -1,6 +1,6 @@
 """Conversions between replicas and codes, with a crash at each step, while all members audit.
 
-The steps are those of `node/handlers/conversion_steps.py`. Members learn of each new pin at different times. The one
+The steps are those of `node/conversion/convert_record.py`. Members learn of each new pin at different times. The one
 assumption about time is that of the leases: a pin reaches every member before the blocks renewed for it can be removed.
 """
 

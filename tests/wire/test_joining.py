@@ -24,7 +24,7 @@ from p2pfs.core.protocol.wire import Line
 from p2pfs.net import certificates, tls
 from p2pfs.net.client_connection import Connection, connect
 from p2pfs.net.server import Session
-from p2pfs.node.handlers import join
+from p2pfs.node.handlers.access import join
 from p2pfs.node.members.invitations import Invitations
 from p2pfs.setup import join_request
 from p2pfs.setup.join_request import request_join

@@ -25,7 +25,7 @@ from p2pfs.net import tls
 from p2pfs.net.client_connection import Connection, connect, split_address
 from p2pfs.net.framed_socket import MAX_DESCRIPTORS, TimeLimits
 from p2pfs.net.server import Server, Session
-from p2pfs.node.handlers import peer_requests
+from p2pfs.node.handlers.peers import membership
 from tests.sockets import SHORT, RunningServer, Signal, Task, issue_tls_files, read_all, running, semaphore, spawn
 
 BLOCK = CID(0x55, b"\x12\x20" + bytes(32))
@@ -549,7 +549,7 @@ def test_drain_does_not_wait_for_reverse_dialled_connection(node: RunningServer,
 
     peer = SimpleNamespace(reverse=SimpleNamespace(offer=offer))
     services = cast(Any, SimpleNamespace(cluster=SimpleNamespace(peer=lambda id: peer)))
-    node.server.handlers["LEND"] = functools.partial(peer_requests.reverse_dial, services)
+    node.server.handlers["LEND"] = functools.partial(membership.reverse_dial, services)
     with contextlib.closing(node.member(tmp_path / "m")) as dialler:
         answer = Task(dialler.request, "LEND")
         started.wait()

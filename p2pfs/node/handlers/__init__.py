@@ -1,1 +1,1 @@
-"""Request handlers: one function for each wire verb, and the services they use."""
+"""Request handlers: one function for each wire verb. No handler imports another."""

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import contextlib
 import math
 import time
 from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from typing import Generic, TypeVar
 
-from p2pfs import errors, metrics
+from p2pfs import errors, green, metrics
 from p2pfs.core.placement import Candidate, Placement
 from p2pfs.core.swim.member import STATES, Member
 from p2pfs.core.swim.membership import Membership
@@ -15,6 +18,27 @@ from p2pfs.node.members.peer_registry import Peers
 
 REPORT_TTL_S = 120.0
 """How long a member's report on its connectivity to this node stays valid. Every probe repeats the report."""
+QUERY_TIMEOUT_S = 2.0
+
+T = TypeVar("T")
+
+
+@dataclass
+class PeerResponses(Generic[T]):
+    """What `Cluster.ask_peers` got. Each member that was asked is in one of the two, by ID."""
+
+    results: dict[str, T]
+    failures: dict[str, errors.P2pfsError]
+
+    @property
+    def older(self) -> set[str]:
+        """The members that do not know the verb."""
+        return {id for id, error in self.failures.items() if isinstance(error, errors.UnknownVerb)}
+
+    @property
+    def unresponsive(self) -> set[str]:
+        """The members that failed in any other way."""
+        return self.failures.keys() - self.older
 
 
 class Cluster:
@@ -153,6 +177,36 @@ class Cluster:
         return [
             self.peers.get(member) for member in self.members() if self.is_reachable(member) and member.id != self.id
         ]
+
+    def ask_peers(
+        self, ask: Callable[[PeerClient], T], timeout_s: float, ids: Iterable[str] | None = None
+    ) -> PeerResponses[T]:
+        """Call `ask` concurrently for these members, or all live peers. Calls that outlast `timeout_s` are killed."""
+        ids = [peer.member.id for peer in self.live_peers()] if ids is None else list(ids)
+        responses = PeerResponses[T]({}, {id: errors.DeadlinePassed(f"no answer within {timeout_s:g} s") for id in ids})
+
+        def run(id: str) -> None:
+            try:
+                responses.results[id] = ask(self.peer(id))
+                del responses.failures[id]
+            except errors.P2pfsError as error:
+                responses.failures[id] = error
+
+        with contextlib.closing(green.Group("ask-peers")) as group:
+            for id in ids:
+                group.spawn(self.name_of(id), run, id)
+            group.join(timeout_s)
+        return responses
+
+    def query_peers(
+        self, parse: Callable[[bytes], T], *request: str, ids: Iterable[str] | None = None
+    ) -> PeerResponses[T]:
+        """Use `ask_peers` for a quick request, given as its verb and arguments. Waits at most QUERY_TIMEOUT_S."""
+        wait_s = QUERY_TIMEOUT_S
+        return self.ask_peers(
+            lambda peer: parse(peer.call("probe", lambda it: it.request(*request, first_byte_s=wait_s), wait_s)),
+            wait_s, ids,
+        )
 
     @property
     def is_draining(self) -> bool:

@@ -18,7 +18,6 @@ from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.members.peer_client import PeerClient
 from p2pfs.node.meta.conflict_reports import ConflictReporter
 from p2pfs.node.meta.ledger_checks import QUERY_TIMEOUT_S, LedgerChecks, query_raft
-from p2pfs.node.meta.notifier import Notifier
 from p2pfs.node.meta.proposer import CATCH_UP_TIMEOUT_S, LEADER_TIMEOUT_S, Proposer, check_quota, loss_message
 from p2pfs.node.meta.raft_membership import RaftCluster
 from p2pfs.node.meta.raft_node import RaftNode, now_s
@@ -39,12 +38,11 @@ class ReplicatedLedger:
         self.raft_cluster = RaftCluster(self.raft_node, out_after_s)
         self.proposer = Proposer(self.raft_node, self.raft_cluster.find_ledger, self._no_leader_reason)
         self.checks = LedgerChecks(self.raft_node)
-        self.notifier = Notifier(self.raft_node, self.proposer)
         self._reporter = ConflictReporter(self.raft_node, self.proposer, self.checks)
 
     def start(self) -> None:
         """Join the Raft group."""
-        for part in (self.raft_node, self.raft_cluster, self.checks, self._reporter, self.notifier):
+        for part in (self.raft_node, self.raft_cluster, self.checks, self._reporter):
             part.start()
         self.raft_node.group.loop("locate", self._locate_leader)
 
@@ -77,7 +75,7 @@ class ReplicatedLedger:
 
     def problems(self) -> list[Problem]:
         """Return the ledger's health problems. Does not block."""
-        return [*self._problems(), *self.notifier.problems()] if self.raft_node.raft.voters else []
+        return list(self._problems()) if self.raft_node.raft.voters else []
 
     @property
     def gap_reason(self) -> str:

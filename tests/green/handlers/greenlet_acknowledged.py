@@ -14,9 +14,9 @@ from hypothesis import settings
 
 from p2pfs.core.auth import rights
 from p2pfs.core.meta.pins import Pin
-from p2pfs.node.handlers import operator_requests
-from p2pfs.node.handlers.replicate_and_pin import publish_pins
+from p2pfs.node.content.replicate_and_pin import publish_pins
 from p2pfs.node.meta import replicated_catalog as meta_catalog
+from p2pfs.node.status import drain
 from tests.green.handlers.history import DAY_S, NAMES, ROOTS, History
 
 IS_RANDOMIZED = not settings.default.derandomize
@@ -234,14 +234,14 @@ def test_drain_waits_until_pins_are_replicated(history: History) -> None:
     services.master_keys = SimpleNamespace(keyring=SimpleNamespace(keys={}))
     services.cluster.cap_replicas = lambda copies: min(copies, 2)
     services.config.cluster.write_quorum = 2
-    assert not operator_requests.is_drained(services)
+    assert not drain.is_drained(services)
     history.nodes["n1"].catalog.max_records = 1
-    assert not operator_requests.is_drained(services)
+    assert not drain.is_drained(services)
     history.nodes["n2"].catalog.max_records = 1
     history.blocked = {("n0", "n2")}
-    assert not operator_requests.is_drained(services)
+    assert not drain.is_drained(services)
     history.blocked = set()
-    assert operator_requests.is_drained(services)
+    assert drain.is_drained(services)
     assert [len(history.live(id)) for id in history.ids] == [1] * 3
 
 

@@ -96,7 +96,7 @@ def test_new_node_loads_a_snapshot(world: World) -> None:
 
 
 def test_pages_are_limited_in_bytes(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("p2pfs.node.handlers.peer_requests.BATCH", 5)
+    monkeypatch.setattr("p2pfs.node.handlers.peers.catalog.BATCH", 5)
     monkeypatch.setattr(catalog_snapshot, "PAGE_BYTES", 1)
     assert world.sync() == ""
     assert (world.requests["CATALOG"], world.requests["BUCKET"]) == (11, 0)

@@ -13,7 +13,8 @@ from p2pfs.core.placement import SHARDS
 from p2pfs.core.protocol import wire
 from p2pfs.core.status import dashboard_stats
 from p2pfs.core.status.dashboard_stats import HEALTHY, UNKNOWN, TrafficSample
-from p2pfs.node.handlers import dashboard_stats as handlers_stats
+from p2pfs.node.handlers.admin import status
+from p2pfs.node.members import cluster_view
 from tests.green.world import ScriptedCluster
 
 LOCAL_MAP = (HEALTHY * 2000).ljust(SHARDS, UNKNOWN)
@@ -24,7 +25,7 @@ class StatsHarness:
     """A node that counts half of the shards, and two scripted peers."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        monkeypatch.setattr(handlers_stats, "PEER_TIMEOUT_S", 0.1)
+        monkeypatch.setattr(cluster_view, "QUERY_TIMEOUT_S", 0.1)
         self.world = ScriptedCluster(3)
         self.monkeypatch = monkeypatch
 
@@ -40,7 +41,7 @@ class StatsHarness:
             traffic=SimpleNamespace(samples=lambda: [TrafficSample(1, 1, 1, 1, 1)]),
         ))
         line = wire.parse_request(f"{verb} {scope}".encode())
-        getattr(handlers_stats, verb.lower())(services, cast(Any, SimpleNamespace(reply=replies.append)), line)
+        getattr(status, verb.lower())(services, cast(Any, SimpleNamespace(reply=replies.append)), line)
         return replies[0]
 
 

@@ -9,8 +9,9 @@ from unittest.mock import Mock
 
 from p2pfs import green
 from p2pfs.core.raft.status import RaftStatus
-from p2pfs.node.handlers import operator_requests
+from p2pfs.node.handlers.admin.drain import drain as handle_drain
 from p2pfs.node.repair.resync_queue import ZERO_AMOUNT, Amount
+from p2pfs.node.status import drain
 
 
 def draining() -> Mock:
@@ -27,7 +28,7 @@ def drain_response(services: Mock) -> dict:
     """Return the response to `drain --wait`."""
     session = Mock(body=lambda: b'{"wait": true}')
     with green.deadline(20, "the drain"):
-        operator_requests.drain(services, session, Mock())
+        handle_drain(services, session, Mock())
     return json.loads(session.reply.call_args.args[0])
 
 
@@ -46,10 +47,10 @@ def test_store_after_last_check_does_not_fail_drain() -> None:
 
 def test_node_with_an_unavailable_disk_is_not_drained() -> None:
     services = draining()
-    assert operator_requests.is_drained(services)
+    assert drain.is_drained(services)
     services.disk_manager.disks.unavailable.return_value = [SimpleNamespace(id="1f", path="/mnt/a")]
-    assert not operator_requests.is_drained(services)
-    assert "disk forget 1f" in operator_requests._waits_for(services)
+    assert not drain.is_drained(services)
+    assert "disk forget 1f" in drain._waits_for(services)
 
 
 def test_the_wait_ends_when_somebody_else_cancels_the_drain() -> None:
@@ -63,13 +64,13 @@ def test_the_wait_ends_when_somebody_else_cancels_the_drain() -> None:
 def test_await_drained_retries_after_concurrent_store() -> None:
     services = draining()
     services.anti_entropy.is_known_elsewhere.side_effect = [False, True]
-    assert operator_requests.await_drained(services, 60)
+    assert drain.await_drained(services, 60)
     services.audit.is_drained = False
-    assert not operator_requests.await_drained(services, 0.01)
+    assert not drain.await_drained(services, 0.01)
 
 
 def test_a_voter_is_not_drained() -> None:
     services = draining()
     services.ledger.status.return_value = RaftStatus(voters=("other", services.cluster.id))
-    response = operator_requests._drain_status(services)
+    response = drain.drain_status(services)
     assert not response["is_drained"] and "voters" in response["waits_for"]

@@ -13,8 +13,9 @@ from p2pfs import errors, green
 from p2pfs.core.audit_counts import AuditCounts
 from p2pfs.core.conversion import Backlog
 from p2pfs.core.problems import Problem
-from p2pfs.node.handlers import health
-from p2pfs.node.handlers.health import ClusterHealth, NodeHealth, cluster_health
+from p2pfs.node.disks.reports import DiskReports
+from p2pfs.node.status import health
+from p2pfs.node.status.health import ClusterHealth, NodeHealth, cluster_health
 from tests.green.world import ScriptedCluster
 
 HEALTHY = NodeHealth(
@@ -41,9 +42,10 @@ class HealthHarness:
         settings = SimpleNamespace(replicas=2, parity="off")
         config = SimpleNamespace(cluster=settings, repair=SimpleNamespace(rate=1 << 20))
         caller = SimpleNamespace(name="me")
-        disk_manager = SimpleNamespace(disks=SimpleNamespace(is_used=False))
+        disks: Any = SimpleNamespace(is_used=False)
+        disk_reports = DiskReports(disks, self.world.local, self.world.cluster, lambda: cast(Any, config))
         return cluster_health(cast(Any, SimpleNamespace(
-            cluster=self.world.cluster, config=config, caller=caller, disk_manager=disk_manager,
+            cluster=self.world.cluster, config=config, caller=caller, disk_reports=disk_reports,
             conversions=SimpleNamespace(backlog=Backlog()),
         )))
 

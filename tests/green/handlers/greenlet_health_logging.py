@@ -7,7 +7,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from p2pfs.node.handlers.health_logging import HealthMonitor
+from p2pfs.node.status.health_monitor import HealthMonitor
 
 
 def test_a_fault_is_logged_once_whatever_its_amounts(caplog: pytest.LogCaptureFixture) -> None:

@@ -11,7 +11,7 @@ import pytest
 from p2pfs import errors, green
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.meta.pins import Pin
-from p2pfs.node.handlers.raise_replicas import raise_replicas
+from p2pfs.node.handlers.pins.raise_replicas import raise_replicas
 from p2pfs.node.transfer import progress
 
 ROOT = CID.parse("bafkreihdwdcefgh4dqkjv67uzcmw7ojee6xedzdetojuzjevtenxquvyku")

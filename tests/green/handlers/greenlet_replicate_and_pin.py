@@ -18,8 +18,8 @@ from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.import_profile import Profile
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
 from p2pfs.core.meta.pins import Pin
-from p2pfs.node.handlers.replicate_and_pin import ensure_replicated, publish_pins, renew_leases
-from p2pfs.node.handlers.store_content import new_ingest, run_ingest
+from p2pfs.node.content.ingest_setup import new_ingest, run_ingest
+from p2pfs.node.content.replicate_and_pin import ensure_replicated, publish_pins, renew_leases
 from p2pfs.node.transfer.reader import Reader
 from tests.green.world import ScriptedCluster
 

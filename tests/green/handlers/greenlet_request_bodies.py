@@ -12,18 +12,21 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from p2pfs import errors
-from p2pfs.node.handlers import capacity, list_pins, remove, store_content, store_retention
+from p2pfs.node.handlers import requests
+from p2pfs.node.handlers.pins import list_pins, remove_and_restore
+from p2pfs.node.pins import retention
+from p2pfs.node.status import capacity
 
 FIELDS = [
     *list_pins.PageRequest._fields,
-    *remove.RemoveRequest._fields,
+    *remove_and_restore.RemoveRequest._fields,
     *capacity.NodeCapacity._fields,
-    *store_retention.OPTIONS,
+    *retention.OPTIONS,
 ]
 VALUES = st.none() | st.booleans() | st.integers() | st.floats(-1e9, 1e9) | st.text(max_size=9)
 PARSERS: list[Callable[[bytes], Any]] = [
-    list_pins.PageRequest.parse, remove.RemoveRequest.parse, capacity.NodeCapacity.parse,
-    lambda body: store_content.read_options(body, store_retention.OPTIONS),
+    list_pins.PageRequest.parse, remove_and_restore.RemoveRequest.parse, capacity.NodeCapacity.parse,
+    lambda body: requests.read_options(body, retention.OPTIONS),
 ]
 
 

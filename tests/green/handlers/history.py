@@ -21,13 +21,14 @@ from p2pfs.core.meta import hlc
 from p2pfs.core.meta.pins import Key, Pin
 from p2pfs.core.raft.status import RaftStatus
 from p2pfs.core.swim.member import Member
-from p2pfs.node.handlers import peer_requests
-from p2pfs.node.handlers import remove as handlers_remove
-from p2pfs.node.handlers.replicate_and_pin import publish_pins
+from p2pfs.node.content.replicate_and_pin import publish_pins
+from p2pfs.node.handlers.peers import catalog
+from p2pfs.node.handlers.pins import remove_and_restore
 from p2pfs.node.meta import pin_versions
 from p2pfs.node.meta.anti_entropy import AntiEntropy
 from p2pfs.node.meta.replicated_catalog import ReplicatedCatalog
 from p2pfs.node.node import Node
+from p2pfs.node.pins import find_removed
 from p2pfs.node.repair.garbage_collection import GarbageCollector
 from p2pfs.store.meta.catalog import MAX_RECORDS
 from tests.green.world import fake_clock
@@ -77,8 +78,8 @@ class FakeSession:
 
 
 VERBS = {
-    "PIN": peer_requests.pin, "DIGESTS": peer_requests.digests, "BUCKET": peer_requests.partition,
-    "CATALOG": peer_requests.catalog_page,
+    "PIN": catalog.pin, "DIGESTS": catalog.digests, "BUCKET": catalog.partition,
+    "CATALOG": catalog.catalog_page,
 }
 
 
@@ -405,7 +406,7 @@ class History:
             lambda: [
                 pin._replace(removed=False, origin=id, expires=None if pin.removed else pin.expires)
                 for pin in pin_versions.in_original_order(
-                    self.nodes[id], handlers_remove.to_restore(self.services[id], ref)
+                    self.nodes[id], find_removed.to_restore(self.services[id], ref)
                 )
             ],
             False,
@@ -420,7 +421,7 @@ class History:
         op.keys = {pin.key for pin in records if ref in (str(pin.cid), pin.name)}
 
         def act() -> None:
-            handlers_remove.unpin(self.services[id], cast(Any, session), cast(Any, SimpleNamespace(args=(ref,))))
+            remove_and_restore.unpin(self.services[id], cast(Any, session), cast(Any, SimpleNamespace(args=(ref,))))
 
         self.removals.append(op)
         self._play(op, act)

@@ -17,7 +17,7 @@ from p2pfs.core.meta import hlc
 from p2pfs.core.protocol import wire
 from p2pfs.core.swim.member import MAX_BROADCASTS, MAX_INCARNATION, MAX_ROWS, Member, gossip_to_wire
 from p2pfs.core.swim.membership import Membership, SwimTiming
-from p2pfs.node.handlers import peer_requests
+from p2pfs.node.handlers.peers import membership
 from p2pfs.node.members import duplicate_id
 from p2pfs.node.members import seeds as members_seeds
 from p2pfs.node.members.cluster_view import Cluster
@@ -114,7 +114,7 @@ def test_pingreq_reports_target_errors_as_not_found(
         gossip=SimpleNamespace(ping=ping),
     )
     with pytest.raises(errors.NotFound, match="no answer: rubbish"):
-        peer_requests.pingreq(cast(Any, services), cast(Any, None), cast(Any, SimpleNamespace(args=("n1",))))
+        membership.pingreq(cast(Any, services), cast(Any, None), cast(Any, SimpleNamespace(args=("n1",))))
 
 
 def test_only_hung_helper_counts_against_local_health(

@@ -13,7 +13,7 @@ from p2pfs import metrics
 from p2pfs.config import load
 from p2pfs.core.meta.ledger import FULL, RowKey, Txn
 from p2pfs.net.webhook_client import WebhookClient
-from p2pfs.node.meta.notifier import Notifier, prepare_senders
+from p2pfs.node.buckets.notifier import Notifier, prepare_senders
 from p2pfs.store.datadir import prepare_data_dir
 from tests.unit.store.meta.test_event_outbox import Table, put, settings
 
@@ -54,7 +54,7 @@ class Leader:
 @pytest.fixture
 def leader(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Leader]:
     prepare_data_dir(tmp_path)
-    monkeypatch.setattr("p2pfs.node.meta.webhook_sender.PAGE_S", 600.0)
+    monkeypatch.setattr("p2pfs.node.buckets.webhook_sender.PAGE_S", 600.0)
     with contextlib.closing(Table(tmp_path / "ledger.sqlite")) as table:
         leader = Leader(table)
         monkeypatch.setattr(WebhookClient, "post", leader.posted.append)

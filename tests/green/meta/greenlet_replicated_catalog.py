@@ -24,12 +24,12 @@ from p2pfs.core.meta import hlc
 from p2pfs.core.meta.pins import Key, Pin, partition_of, split_digests, supersedes
 from p2pfs.core.protocol import wire
 from p2pfs.core.swim.member import Member
-from p2pfs.node.handlers import peer_requests
-from p2pfs.node.handlers.replicate_and_pin import publish_pins
+from p2pfs.node.content.replicate_and_pin import publish_pins
+from p2pfs.node.handlers.peers import catalog
 from p2pfs.node.meta import anti_entropy, catalog_snapshot
 from p2pfs.node.meta.anti_entropy import AntiEntropy, format_digests, parse_digests
 from p2pfs.node.meta.replicated_catalog import ATTEMPTS, BATCH, ReplicatedCatalog, parse_outranked_by
-from p2pfs.node.meta.resolve_ref import Resolver
+from p2pfs.node.pins.resolve_ref import Resolver
 from p2pfs.store.meta.catalog import Catalog, Digests
 from tests.green.world import fake_clock
 
@@ -66,7 +66,7 @@ class FakeConnection:
         responses: list[bytes] = []
         services = SimpleNamespace(replicated_catalog=self._replicated_catalog, anti_entropy=self._anti_entropy)
         session = SimpleNamespace(body=lambda: body, peer=SimpleNamespace(id="caller"), reply=responses.append)
-        peer_requests.pin(cast(Any, services), cast(Any, session), cast(Any, None))
+        catalog.pin(cast(Any, services), cast(Any, session), cast(Any, None))
         return responses[0]
 
     def stream(self, verb: str, number: int, body: bytes) -> FakeStream:

@@ -11,9 +11,9 @@ import pytest
 
 from p2pfs import errors
 from p2pfs.core.disk_report import NO_WRITABLE_DISK
+from p2pfs.node.disks import disk_monitor
+from p2pfs.node.disks.disk_monitor import DiskMonitor
 from p2pfs.node.node import RECOUNT_RETRY_S, Node
-from p2pfs.node.repair import disk_monitor
-from p2pfs.node.repair.disk_monitor import DiskMonitor
 from tests.contract.memory_store import MemoryStore
 from tests.green.world import ScriptedCluster
 

@@ -9,7 +9,7 @@ import pytest
 
 from p2pfs import errors
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
-from p2pfs.node.repair.disk_remote_copies import count_remote_copies
+from p2pfs.node.disks.disk_remote_copies import count_remote_copies
 
 BLOCK = multihash(SHA2_256, b"block")
 

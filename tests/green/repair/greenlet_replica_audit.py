@@ -16,10 +16,10 @@ from p2pfs.core.meta import hlc
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.repair.audit_schedule import RETRY_S, AuditWork
 from p2pfs.core.repair.block_decisions import LiveBlock
-from p2pfs.node.handlers.status import refresh_audit_gauges
 from p2pfs.node.repair.audit_report import AuditReport
 from p2pfs.node.repair.live_set import LiveSetUpdate
 from p2pfs.node.repair.replica_audit import Audit
+from p2pfs.node.status.gauges import refresh_audit_gauges
 from p2pfs.store import age_clock
 from p2pfs.store.blocks.live_table import LiveTable
 from tests.green.world import ScriptedCluster, fake_clock, gc_roots_of

@@ -18,7 +18,7 @@ from p2pfs.core.ipld.import_profile import profile
 from p2pfs.core.ipld.sha256 import sha256
 from p2pfs.core.protocol import block_batch, stripe_messages
 from p2pfs.core.redundancy import Redundancy
-from p2pfs.node.handlers.stripe_requests import place_batch
+from p2pfs.node.handlers.peers.blocks import place_batch
 from p2pfs.node.stripes import codec, exchange
 from p2pfs.node.stripes.coded_ingest import CodedIngest
 from p2pfs.node.transfer import chunking, leaf_ingest

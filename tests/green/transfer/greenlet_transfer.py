@@ -21,7 +21,7 @@ from p2pfs import errors, green
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.import_profile import Profile
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
-from p2pfs.node.handlers.store_content import new_ingest
+from p2pfs.node.content.ingest_setup import new_ingest
 from p2pfs.node.transfer import download_flusher, read_ahead
 from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.node.transfer.chunking import add_descriptor, add_stream

@@ -10,7 +10,7 @@ import pytest
 from p2pfs import errors
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.multihash import SHA2_512, multihash
-from p2pfs.node.handlers.import_car import _check_hash_support
+from p2pfs.node.handlers.content.import_car import _check_hash_support
 
 BLOCK = CID(RAW, multihash(SHA2_512, b"x"))
 

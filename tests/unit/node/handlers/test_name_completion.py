@@ -6,7 +6,7 @@ import pytest
 
 from p2pfs.core.meta.pins import MAX_NAME_BYTES
 from p2pfs.core.protocol import wire
-from p2pfs.node.handlers.list_pins import truncate_names
+from p2pfs.node.handlers.pins.list_pins import truncate_names
 
 
 @pytest.mark.parametrize("char", ["a", "\x01", "\u00e4", "\U0001f600", "\udcff"])

@@ -1,0 +1,1 @@
+"""Works on buckets inside the node: objects, encryption, lifecycle rules and event notifications."""

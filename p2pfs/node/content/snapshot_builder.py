@@ -1,0 +1,109 @@
+"""Builds the directory tree of a bucket's snapshot from the blocks of its objects."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+from p2pfs import errors
+from p2pfs.core.buckets import seals
+from p2pfs.core.buckets.transactions import OBJECT
+from p2pfs.core.content_coding import coding_of
+from p2pfs.core.ipld import dag
+from p2pfs.core.ipld.balanced import DagLink
+from p2pfs.core.ipld.cid import CID
+from p2pfs.core.ipld.directory import check_name
+from p2pfs.core.meta.ledger import Row, RowKey, value_of
+from p2pfs.node.services import Services
+from p2pfs.node.stripes.joined_map import JoinedMap
+from p2pfs.node.transfer.ingest import Ingest, PendingDirectory
+from p2pfs.store.meta.ledger_reader import LedgerReader
+
+PAGE_SIZE = 1000
+
+
+class SnapshotBuilder:
+    """Builds a directory tree from a bucket's objects, which must be added in key order."""
+
+    def __init__(
+        self, services: Services, ingest: Ingest, reader: LedgerReader, bucket: str, joined: JoinedMap
+    ) -> None:
+        """The objects' stripe maps are added to `joined`."""
+        self.size = self.blocks = self.objects = 0
+        self._services = services
+        self._ingest = ingest
+        self._reader = reader
+        self._bucket = bucket
+        self._joined = joined
+        self._roots: list[DagLink] = []
+        self._open_dirs = [PendingDirectory(ingest, self._roots.append)]
+        self._path: list[str] = []
+        """Names of the open directories below the root."""
+
+    def rows(self) -> Iterator[Row]:
+        """Yield all objects of the bucket in key order."""
+        cursor = RowKey(OBJECT, self._bucket)
+        while page := self._services.local.run(self._reader.after, cursor, PAGE_SIZE):
+            yield from page
+            cursor = page[-1].row_key
+
+    def add(self, row: Row) -> None:
+        """Add the next object. Raises Refused if it is encrypted, or its key is not a valid path."""
+        key, value = row.row_key.key, value_of(row)
+        *folders, name = key.split("/")
+        self._enter(key, folders)
+        if name:
+            self._check(key, name)
+            if value.get("seal"):
+                raise errors.Refused(
+                    f"the object {key!r} is encrypted, and a snapshot has no keys, so it would hold only ciphertext; "
+                    "use p2pfs-cli s3 export, or versioning"
+                )
+            link = self._link(value)
+            self._open_dirs[-1].expect(name.encode())(link)
+            self._joined.add(link.cid, coding_of(value))
+            self.blocks += value.get("blocks", 1)
+        elif seals.plain_size(value):
+            raise errors.Refused(f"the key {key!r} ends with a slash, like a folder, but has content")
+        self.size += seals.plain_size(value)
+        self.objects += 1
+
+    def finish(self) -> DagLink:
+        """Wait until all blocks are stored, and return the root."""
+        self._leave(0)
+        self._open_dirs.pop().close()
+        self._ingest.join()
+        return self._roots[0]
+
+    def _enter(self, key: str, folders: list[str]) -> None:
+        """Make `folders` the current directory. This relies on keys with a common prefix being adjacent."""
+        common = 0
+        while common < min(len(folders), len(self._path)) and folders[common] == self._path[common]:
+            common += 1
+        self._leave(common)
+        for name in folders[common:]:
+            self._check(key, name)
+            self._path.append(name)
+            path = "/".join(self._path)
+            if self._services.local.run(self._reader.row, RowKey(OBJECT, self._bucket, path)):
+                raise errors.Refused(f"{path!r} is an object, and a folder for the key {key!r}: no path can be both")
+            self._open_dirs.append(PendingDirectory(self._ingest, self._open_dirs[-1].expect(name.encode())))
+
+    def _leave(self, depth: int) -> None:
+        while len(self._path) > depth:
+            self._path.pop()
+            self._open_dirs.pop().close()
+
+    @staticmethod
+    def _check(key: str, name: str) -> None:
+        try:
+            check_name(name.encode())
+        except errors.UsageError as error:
+            raise errors.Refused(f"the key {key!r} cannot be a path: {error}") from None
+
+    def _link(self, value: dict[str, Any]) -> DagLink:
+        cid, size = CID.parse(value["cid"]), value.get("size", 0)
+        if cid.is_leaf:
+            return DagLink(cid, size, size)
+        block = self._services.fetcher.branch(cid)
+        return DagLink(cid, size, len(block) + sum(tsize for _, tsize in dag.children(cid, block)))

@@ -1,0 +1,1 @@
+"""Converts stored content between replicas and parity."""

@@ -1,0 +1,123 @@
+"""Gives the content of one pending record its new layout, and confirms it. This only adds blocks."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterable, Iterator
+from itertools import chain, islice
+
+from p2pfs import errors
+from p2pfs.core.conversion import Protection, has_replicas, why_not_now
+from p2pfs.core.ipld.cid import CID
+from p2pfs.core.ipld.multihash import Multihash, shard_of
+from p2pfs.core.meta.pins import Pin
+from p2pfs.core.redundancy import Redundancy
+from p2pfs.core.stripes import stripe_map
+from p2pfs.core.stripes.decisions import assess
+from p2pfs.core.stripes.stripe import Stripe
+from p2pfs.node.content.ingest_setup import ingest_arguments
+from p2pfs.node.content.redundancy_policy import may_code_now, require_capacity
+from p2pfs.node.content.replicate_and_pin import BATCH_SIZE, ensure_replicated, renew_leases
+from p2pfs.node.conversion.budget import ConversionBudget, Demand
+from p2pfs.node.services import Services
+from p2pfs.node.stripes.converting_ingest import ConvertingIngest
+from p2pfs.node.transfer.buffers import SMALL
+
+
+def convert_content(services: Services, pin: Pin, budget: ConversionBudget) -> Protection:
+    """Return the fields with which the record may drop its old layout. Raises P2pfsError with the reason to wait.
+
+    If the budget was too small, they are still pending, and let go of the old layout only where there is a new one.
+    """
+    old, policy = Protection.of(pin), Protection.of(pin).policy
+    new = _write_stripes(services, pin, policy, budget) if policy.is_coded else Protection(policy.replicas)
+    if new.is_pending:
+        return new
+    unstriped = _striped_leaves(services, pin.cid, old.map)
+    for stripes in _stripes(services, new.map):
+        unstriped.difference_update(leaf for it in stripes for leaf in it.leaves)
+    if unstriped:  # a reused stripe also has leaves of other content
+        leaves = (it.cid.multihash for it in services.reader.walk(pin.cid) if it.cid.multihash in unstriped)
+        # Among stripes, single leaves get no more copies on one node than the cluster's setting gives them.
+        on_disks = min(policy.replicas, services.config.cluster.replicas) if policy.is_coded else policy.replicas
+        _confirm_replicas(services, leaves, policy.replicas, on_disks)
+    return new
+
+
+def _write_stripes(services: Services, pin: Pin, policy: Redundancy, budget: ConversionBudget) -> Protection:
+    down, old_map = [it.name for it in services.cluster.dead_members()], Protection.of(pin).map
+    if reason := why_not_now(services.stripes.exchange.topology(), policy, down):
+        if not down:
+            require_capacity(services, policy)
+            if _has_other_code(services, old_map, policy):  # the last round may have filled a disk
+                reason += "; replaced parity frees its space after [storage] gc_grace"
+        raise errors.TooFewNodes(reason)
+    if not may_code_now(services):
+        raise errors.TooFewNodes("not every member is known to support parity")
+    demand = Demand(policy, _has_other_code(services, old_map, policy))
+    budget_bytes = budget.take(demand)
+    if old_map:
+        services.stripes.preload(old_map)
+    services.stripes.here.record_parity()
+    ingest = ConvertingIngest(
+        services.stripes, policy, budget_bytes, lambda: chain.from_iterable(_stripes(services, old_map)),
+        services.audit.resync.throttle, **ingest_arguments(services, {}, policy),
+    )
+    with contextlib.closing(ingest):
+        try:
+            ingest.local.await_recount()
+            ensure_replicated(services, ingest, pin.cid)
+            renew_leases(services, ingest)
+        except errors.NoSpace:
+            ingest.roll_back()
+            raise
+        finally:
+            budget.give_back(demand, ingest.budget_bytes)
+    assert ingest.coding is not None
+    if ingest.is_pending and (not ingest.leaves or ingest.coding.map == old_map):
+        raise errors.TooFewNodes("no further stripe could be written; see `p2pfs-cli df`")
+    for stripes in _stripes(services, ingest.coding.map):
+        _confirm_stripes(services, [it for it in stripes if ingest.leaves.issuperset(it.leaves)])
+    return Protection(min(pin.replicas, policy.replicas) if ingest.is_pending else policy.replicas, ingest.coding)
+
+
+def _has_other_code(services: Services, old_map: CID | None, policy: Redundancy) -> bool:
+    with contextlib.suppress(errors.NotFound, errors.Corrupt):  # the leaves of a lost map have replicas
+        return any(it.policy != policy for stripes in _stripes(services, old_map) for it in stripes)
+    return False
+
+
+def _striped_leaves(services: Services, root: CID, old_map: CID | None) -> set[Multihash]:
+    """Return the leaves that may depend on a map's stripes. If it is lost, any leaf may."""
+    try:
+        return {leaf for stripes in _stripes(services, old_map) for it in stripes for leaf in it.leaves}
+    except (errors.NotFound, errors.Corrupt):
+        return {it.cid.multihash for it in services.reader.walk(root) if it.cid.is_leaf and it.size > SMALL}
+
+
+def _stripes(services: Services, root: CID | None) -> Iterator[list[Stripe]]:
+    return (list(it.stripes) for _, it in stripe_map.walk(services.fetcher.branch, [root] if root else []))
+
+
+def _confirm_stripes(services: Services, stripes: list[Stripe]) -> None:
+    exchange = services.stripes.exchange
+    topology = exchange.topology()
+    located = exchange.locate(topology, stripes, "renew")
+    for stripe in stripes:
+        assessment = assess(topology, stripe, locations := located.of(stripe))
+        if not (all(locations) and assessment.survival.covers(assessment.planned._replace(disks=stripe.policy.parity))):
+            raise errors.TooFewNodes("some blocks of its new stripes are not confirmed")
+
+
+def _confirm_replicas(services: Services, leaves: Iterable[Multihash], replicas: int, on_disks: int) -> None:
+    exchange, leaves = services.stripes.exchange, iter(leaves)
+    while batch := list(islice(leaves, BATCH_SIZE)):
+        topology = exchange.topology()
+        staying = [topology.hosts[it.id] for it in services.cluster.members() if not it.drains and it.capacity]
+        located = exchange.ask([(it.id, leaf) for it in staying if it.is_reachable for leaf in batch], "renew")
+        for leaf in batch:
+            if not has_replicas(topology, staying, shard_of(leaf), located.copies[leaf], replicas, on_disks):
+                down = ", ".join(it.name for it in services.cluster.dead_members())
+                raise errors.TooFewNodes(
+                    f"the audit has not made all {replicas} replicas yet{f'; bring back {down}' * bool(down)}"
+                )

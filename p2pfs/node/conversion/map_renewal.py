@@ -1,0 +1,93 @@
+"""Gives content that is complete again a new stripe map, if its record still names lost map blocks or stripes.
+
+Storing or importing the content again writes new stripes, but leaves other records of it as they are: an unchanged
+object, another name, an earlier version. They would be reported as lost for ever.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import time
+from collections.abc import Iterator
+from operator import methodcaller
+
+from p2pfs import errors, green
+from p2pfs.core.buckets.transactions import OBJECT, VERSION
+from p2pfs.core.conversion import Protection, why_not_now
+from p2pfs.core.ipld.cid import CID
+from p2pfs.core.meta.ledger import MAX_SEQ
+from p2pfs.core.meta.pins import Pin
+from p2pfs.core.redundancy import Coding, Redundancy
+from p2pfs.node.content.ingest_setup import new_ingest
+from p2pfs.node.content.replicate_and_pin import ensure_replicated, find_incomplete, renew_leases
+from p2pfs.node.meta.gc_roots import ORIGIN
+from p2pfs.node.meta.pending_records import PAGE, Record
+from p2pfs.node.services import Services
+
+log = logging.getLogger(__name__)
+
+STEP_S = 2.0
+PAUSE_FACTOR = 20
+"""A search pauses for this multiple of its duration."""
+
+
+def renew_maps(services: Services) -> float:
+    """Check the pins that this node reports as lost. Returns the seconds until the next check."""
+    begin = time.monotonic()
+    coded = [it.pin for it in services.audit.lost_pins if Protection.of(it.pin).map]
+    if coded and services.audit.is_current:
+        with contextlib.suppress(errors.Unreachable):  # no Raft leader, or the buckets are closed
+            incomplete = find_incomplete(services, list(dict.fromkeys(pin.cid for pin in coded)))
+            for record in _records(services, [pin for pin in coded if pin.cid not in incomplete]):
+                try:
+                    _renew(services, record)
+                except errors.P2pfsError as error:
+                    log.info("%s cannot get a new stripe map yet: %s", record.title, error)
+    return max(STEP_S, PAUSE_FACTOR * (time.monotonic() - begin))
+
+
+def _records(services: Services, pins: list[Pin]) -> Iterator[Record]:
+    """Yield the records behind the audit's pins. It does not know the keys of rows, so those are searched for."""
+    yield from (Record(pin) for pin in pins if pin.origin != ORIGIN)
+    wanted, after = {(pin.cid, pin.coding) for pin in pins if pin.origin == ORIGIN}, 0
+    while wanted and (rows := services.raft_node.read(methodcaller("written", after, MAX_SEQ, PAGE))):
+        yield from (it for it in services.conversions.of_rows(rows) if (it.pin.cid, it.pin.coding) in wanted)
+        after = rows[-1].seq
+        green.sleep(0)
+
+
+def _renew(services: Services, record: Record) -> None:
+    """Ask for a conversion to the same policy. If that would have to wait, let replicas replace the map."""
+    old = record.protection
+    new = Protection(old.replicas, Coding(old.policy, old.map, is_pending=True))
+    down = [it.name for it in services.cluster.dead_members()]
+    # The parts of uploads and the conflicts are only converted once they have become objects.
+    is_convertible = record.row is None or record.row.row_key.kind in (OBJECT, VERSION)
+    if not is_convertible or (
+        old.policy.is_coded and why_not_now(services.stripes.exchange.topology(), old.policy, down)
+    ):
+        if _unchanged(services, record) is None:
+            return
+        _replicate(services, record.pin.cid, old.policy.replicas)
+        new = Protection(old.policy.replicas).towards(old.policy)
+    if new != old and (current := _unchanged(services, record)):
+        services.conversions.change([(current, new)])
+
+
+def _unchanged(services: Services, record: Record) -> Record | None:
+    if record.row is None:
+        services.anti_entropy.catch_up()
+    current = services.conversions.current(record)
+    return current if current and current.protection == record.protection else None
+
+
+def _replicate(services: Services, root: CID, replicas: int) -> None:
+    with contextlib.closing(new_ingest(services, {}, Redundancy.of_replicas(replicas))) as ingest:
+        try:
+            ingest.local.await_recount()
+            ensure_replicated(services, ingest, root)
+            renew_leases(services, ingest)
+        except errors.NoSpace:
+            ingest.roll_back()
+            raise

@@ -1,0 +1,140 @@
+"""Selects pins and objects, and marks them as pending. `worker.py` then converts them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field
+from operator import methodcaller
+
+from p2pfs import errors
+from p2pfs.core.buckets.names import SCHEME, split_name
+from p2pfs.core.buckets.transactions import OBJECT, VERSION
+from p2pfs.core.conversion import Backlog, Protection
+from p2pfs.core.meta.ledger import MIN_VERSION, Row, RowKey, prefix_end
+from p2pfs.core.meta.pins import Key
+from p2pfs.core.redundancy import Coding, Redundancy
+from p2pfs.core.status.capacity import usable_bytes
+from p2pfs.node.buckets.bucket_objects import ATTEMPTS
+from p2pfs.node.meta import pin_versions
+from p2pfs.node.meta.pending_records import PAGE, Record
+from p2pfs.node.pins.resolve_ref import resolver
+from p2pfs.node.services import Services, objects
+from p2pfs.node.status.free_space import node_spaces, replica_layout
+from p2pfs.node.status.health import node_health, query_health
+from p2pfs.node.transfer.buffers import SMALL
+from p2pfs.units import format_size
+
+
+@dataclass
+class Selection:
+    """The records that a request names."""
+
+    is_all: bool
+    pins: dict[Key, Record] = field(default_factory=dict)
+    ranges: list[tuple[str, str, str | None]] = field(default_factory=list)
+    """A bucket, its first selected key, and the key after the last."""
+
+    def has(self, record: Record) -> bool:
+        """Return whether a record is selected."""
+        if self.is_all or record.row is None:
+            return self.is_all or record.pin.key in self.pins
+        _, name, key, _ = record.row.row_key
+        return any(name == bucket and first <= key and (end is None or key < end) for bucket, first, end in self.ranges)
+
+
+def require_space(services: Services, selection: Selection, policy: Redundancy) -> None:
+    """Raise NoSpace if replicas of the erasure-coded content would fill the cluster, where no store could go on."""
+    if not services.stripes.loader.has_seen_parity:
+        return
+    reports = [node_health(services), *query_health(services.cluster.live_peers()).values()]
+    nodes = node_spaces(services, [disk for it in reports for disk in it.disks])
+    # The disks of a small cluster follow its setting, however few replicas a pin asks for.
+    on_disks = services.disk_reports.replicas() or 0
+    layout = replica_layout(max(policy.replicas, on_disks), nodes)
+    copies = layout.policy.replicas
+    free = copies * services.local.run(usable_bytes, nodes, layout)
+    striped = sum(it.stripes.content_bytes for it in reports)  # versions share leaves, so their sizes may exceed it
+    if (copies - 1) * striped <= free:
+        return
+    records = (it for it in selected(services, selection) if it.protection.map and it.protection.policy != policy)
+    if (needed := (copies - 1) * min(sum(it.pin.size for it in records), striped)) > free:
+        raise errors.NoSpace(
+            f"{copies} replicas need up to {format_size(needed)} more, and {format_size(free)} are free for them; add "
+            "space, or convert less at a time"
+        )
+
+
+def select(services: Services, refs: list[str]) -> Selection:
+    """Resolve all REFs before anything changes. Raises NotFound, UsageError, Unready."""
+    selection, catalog = Selection(not refs), services.replicated_catalog
+    if not refs:
+        selection.ranges = [(it["name"], "", None) for it in objects(services).buckets()]
+    for ref in refs:
+        if ref.startswith(SCHEME):
+            bucket, prefix = split_name(ref)
+            objects(services).bucket(bucket)
+            selection.ranges.append((bucket, prefix, prefix_end(prefix)))
+            continue
+        resolved = resolver(services).find(ref)
+        if resolved.row_key is not None:
+            selection.ranges.append((resolved.row_key.bucket, resolved.row_key.key, f"{resolved.row_key.key}\0"))
+            continue
+        if resolved.path:
+            raise errors.UsageError(f"{ref!r} is inside a root; only a root can be converted")
+        is_name = resolved.pin is not None and resolved.pin.name == ref
+        pins = list(pin_versions.live(catalog, ref)) if is_name else catalog.run(catalog.catalog.find_cid, resolved.cid)
+        if resolved.pin and resolved.is_dated:
+            pins = [resolved.pin]
+        if not pins:
+            raise errors.NotFound(f"{resolved.cid} is not pinned")
+        selection.pins |= {pin.key: Record(pin) for pin in pins}
+    return selection
+
+
+def selected(services: Services, selection: Selection) -> Iterator[Record]:
+    """Yield the selected pins, objects and versions."""
+    catalog = services.replicated_catalog
+    yield from filter(None, map(services.conversions.current, selection.pins.values()))
+    last = None
+    while selection.is_all and (page := catalog.run(catalog.catalog.records_after, last, PAGE)):
+        yield from (Record(pin) for pin in page if not pin.removed)
+        last = page[-1]
+    for bucket, first, end in selection.ranges:
+        for kind in (OBJECT, VERSION):  # in this order, because an overwritten object becomes a version
+            yield from services.conversions.of_rows(_rows(services, RowKey(kind, bucket, first, MIN_VERSION), end))
+
+
+def _rows(services: Services, after: RowKey, end: str | None) -> Iterator[Row]:
+    while page := services.raft_node.read(methodcaller("after", after, PAGE, end)):
+        yield from page
+        after = page[-1].row_key
+
+
+def mark(services: Services, records: Iterable[Record], policy: Redundancy) -> int:
+    """Mark the records that have another policy, and return their number."""
+    conversions, count = services.conversions, 0
+    for _ in range(ATTEMPTS):
+        changes = [(it, new) for it in records if (new := _marked(services, it, policy)) != it.protection]
+        conflicts = conversions.change(changes)
+        count += len(changes) - len(conflicts)
+        if not (records := list(filter(None, map(conversions.current, conflicts)))):
+            return count
+    raise errors.Refused(f"too many concurrent writes to {next(iter(records)).title}; try again")
+
+
+def _marked(services: Services, record: Record, policy: Redundancy) -> Protection:
+    if record.row is not None and not policy.is_coded:
+        policy = Redundancy.of_replicas(max(policy.replicas, services.config.cluster.replicas))
+    old, is_small = record.protection, record.pin.cid.is_leaf or record.pin.size <= SMALL
+    if policy.is_coded and policy != old.policy and is_small and not old.map:
+        return Protection(policy.replicas, Coding(policy))  # it has no stripes under any policy
+    return old.towards(policy)
+
+
+def still_pending(services: Services, selection: Selection) -> Backlog:
+    """Count the selected records that are not converted yet, and ask the members why."""
+    left = Backlog.of(it.pin for it in services.conversions if selection.has(it))
+    if not left.records:
+        return left
+    others = [it.conversions for it in query_health(services.cluster.live_peers()).values()]
+    return left.explained_by([services.conversions.backlog, *others])

@@ -1,0 +1,316 @@
+"""Runs the background work of a node with several disks: checks, rebalancing, and the log of their states."""
+
+from __future__ import annotations
+
+import logging
+import math
+import time
+from collections.abc import Callable, Collection
+
+from p2pfs import errors, green
+from p2pfs.config import Config
+from p2pfs.core.ipld.multihash import Multihash
+from p2pfs.core.placement import SHARDS, copies_on_member
+from p2pfs.core.problems import Problem
+from p2pfs.core.protocol.wire import MAX_BLOCK
+from p2pfs.core.repair.rate_limit import RateLimit
+from p2pfs.node.disks.disk_remote_copies import count_remote_copies
+from p2pfs.node.disks.reports import DiskReports
+from p2pfs.node.members.cluster_view import Cluster
+from p2pfs.node.repair.replica_audit import Audit
+from p2pfs.node.repair.store_horizon import COMMIT_S
+from p2pfs.node.repair.stripe_surplus import disk_copies
+from p2pfs.node.stripes.stripe_store import StripeStore
+from p2pfs.node.transfer.disk_scaling import extra_threads
+from p2pfs.node.transfer.local_store import LocalStore
+from p2pfs.store.blocks.live_index import LiveIndexLost
+from p2pfs.store.blocks.stripe_index import StripeIndexLost
+from p2pfs.store.disks.disk_set import Copies, DiskSet
+from p2pfs.store.disks.multi_store import MultiDiskStore
+from p2pfs.store.disks.rebalance import Move, Rebalancer, ShardPlan
+
+log = logging.getLogger(__name__)
+
+CHECK_INTERVAL_S = 1.0
+RETRY_S = 10.0
+"""The least delay before shards that wait for space or for a disk are planned again."""
+MAX_RETRY_S = 3600.0
+RETRY_PAUSE_FACTOR = 20
+"""After a retry that moved nothing, the pause is this many times as long as the retry took."""
+CONCURRENT_MOVES = 16
+"""Concurrent moves share syncs."""
+SHARDS_PER_JOB = 16
+
+
+def use_disks(local: LocalStore, disks: DiskSet, config: Config) -> None:
+    """Apply `[storage] disks`, and switch the local store to all disks once there are some."""
+    storage = config.storage
+    disks.set_limits(storage.max_size or None, storage.reserve_free)
+    local.run(disks.configure, [str(it) for it in storage.disks], storage.disk_timeout)
+    if disks.is_used:
+        local.grow(config.node.disk_threads + CONCURRENT_MOVES + extra_threads(len(disks.disks) - 1))
+        if not isinstance(local.store, MultiDiskStore):
+            local.store = MultiDiskStore(disks)
+
+
+class DiskManager:
+    """Keeps every block on the right disks of this node. It is idle while the node has only `data_dir`."""
+
+    def __init__(
+        self, local: LocalStore, disks: DiskSet, cluster: Cluster, config: Callable[[], Config], audit: Audit,
+        stripes: StripeStore,
+    ) -> None:
+        self.disks = disks
+        self.reports = DiskReports(disks, local, cluster, config)
+        self.moved_bytes = 0
+        self._local = local
+        self._stripes = stripes
+        self._cluster = cluster
+        self._config = config
+        self._audit = audit
+        self._group = green.Group("disks")
+        self._rate_limit = RateLimit(config().repair.rate, MAX_BLOCK)
+        self._members = 1
+        self._states: dict[tuple[str, str], str] = {}
+        self._contents = disks.contents()
+        self._topology: object = None
+        self._pressures: object = None
+        self._pending: set[int] = set()
+        """Shards to plan, including those being moved."""
+        self._unsettled: dict[int, ShardPlan] = {}
+        self._with_unpinned: set[int] = set()
+        self._repinned: set[int] = set()
+        """Shards in which the live set has changed, so that their unpinned blocks may need copies now."""
+        self._retry_at = 0.0
+        self._checked: tuple[set[tuple[str, int]], int] = (set(), 1)
+        """`_redundancy` when all shards were last checked."""
+        self._counted_write_at = -math.inf
+        """The time of the last write with too few copies that `short_blocks` is known to include."""
+        self._stores_ended_at = -math.inf
+        """When the stores that may have made the last such write were seen to have ended."""
+        self._are_empty_shards_pending = False
+
+    def start(self) -> None:
+        """Start the workers."""
+        self._refresh_members()
+        self.disks.copies, self.disks.exceptions = self._copies, self._exceptions
+        self.disks.replicated = self._replicated
+        self._audit.live_set.on_changed = self._repinned.update
+        self._stripes.loader.on_replicas_changed = self._replan
+        self._group.loop("check", self._check)
+        self._group.loop("rebalance", self._rebalance)
+
+    def problems(self) -> list[Problem]:
+        """Return the problems of the disks and of the replicas on them."""
+        return self.reports.problems(self.short_blocks, self.single_blocks, self.has_unchecked_copies)
+
+    def stop(self) -> None:
+        """Stop the workers."""
+        self._group.close()
+
+    @property
+    def pending_shards(self) -> int:
+        """The number of shards that are still to be checked or moved after the last change of the disks."""
+        return len(self._pending)
+
+    @property
+    def short_blocks(self) -> int:
+        """The number of blocks on fewer of this node's disks than they should be, in the shards checked so far."""
+        return sum(plan.short_blocks for plan in self._unsettled.values())
+
+    @property
+    def single_blocks(self) -> int:
+        """The number of those that are on only one disk."""
+        return sum(plan.single_blocks for plan in self._unsettled.values())
+
+    @property
+    def has_unchecked_copies(self) -> bool:
+        """Whether `short_blocks` may be too low: a disk was lost, more copies are due, or a write got too few."""
+        (disks, copies), (checked_disks, checked_copies) = self._redundancy(), self._checked
+        store = self._local.store
+        if isinstance(store, MultiDiskStore) and store.short_write_at > self._counted_write_at:
+            return True
+        return copies > 1 and not (checked_disks <= disks and copies <= checked_copies)
+
+    def _redundancy(self) -> tuple[set[tuple[str, int]], int]:
+        copies = copies_on_member(self._config().cluster.replicas, self._members, 0)
+        return {(it.id, it.rebuilds) for it in self.disks.readable()}, min(copies, self.disks.active_count())
+
+    def _copies(self, shard: int) -> Copies:
+        settings, members = self._config().cluster, self._members
+        if members >= settings.replicas:
+            return Copies()
+        order = self._cluster.order(shard)
+        rank = order.index(self._cluster.id) if self._cluster.id in order else members
+        quorum = settings.write_quorum if members == 1 else 1
+        return Copies(copies_on_member(settings.replicas, members, rank), quorum)
+
+    def _exceptions(self, shard: int) -> dict[Multihash, int]:
+        """See `DiskSet.exceptions`. Raises StripeIndexLost, rather than treat blocks of stripes as replicas."""
+        index, order = self._stripes.here.index, self._cluster.order(shard)
+        replicas, usual = index.replicas(shard), self._copies(shard)
+        least = min(usual) if self._members == 1 else usual.target  # a running store may rely on that many
+        copies = {block: max(least, disk_copies(order, self._cluster.id, count)) for block, count in replicas.items()}
+        copies |= dict.fromkeys(index.striped_blocks(shard), 0)
+        if not self._stripes.loader.is_loaded:
+            raise StripeIndexLost("the stripes are being indexed")
+        return copies
+
+    def _replicated(self, shard: int, blocks: Collection[Multihash]) -> list[Multihash]:
+        """See `DiskSet.replicated`. With parity, a block waits until `_exceptions` knows how many copies it needs."""
+        known = self._stripes.here.index.replicas(shard)
+        live = self._audit.live_set.find(shard, blocks)
+        return [it.block for it in live if it.replicas and (not it.fallback or it.block in known)]
+
+    def _replan(self, shards: Collection[int]) -> None:
+        if isinstance(store := self._local.store, MultiDiskStore):
+            store.misplaced_shards.update(shards)
+
+    def _refresh_members(self) -> None:
+        # Dead members count until they are forgotten, so that a node's failure does not fill the others' disks.
+        self._members = self._cluster.quorum(self._config().cluster.replicas)
+
+    # --- checks --------------------------------------------------------------------------------------
+
+    def _check(self) -> float:
+        self._refresh_members()
+        if self.disks.is_used:
+            self.disks.check()
+            self._log_changes()
+            self._notice_changes()
+        return CHECK_INTERVAL_S
+
+    def _notice_changes(self) -> None:
+        if (contents := self.disks.contents()) != self._contents:
+            self._contents = contents
+            self._audit.disks_changed()
+        redundancy = self._redundancy()  # read first: a later change of the disks then shows in the topology
+        topology = self.disks.topology(), [self._copies(shard) for shard in range(0, SHARDS, SHARDS // 16)]
+        is_changed, pressures = topology != self._topology, self.disks.pressures()
+        if not is_changed and not self._pending:
+            self._checked = redundancy
+        if is_changed or (not self._pending and pressures != self._pressures):  # fuller disks restart no pass
+            self._topology, self._pressures = topology, pressures
+            self._pending, self._are_empty_shards_pending = set(range(SHARDS)), True
+
+    def _log_changes(self) -> None:
+        previous, rows = self._states, self.disks.statuses()
+        self._states = {(row.id, row.path): row.state for row in rows}
+        for row in rows:
+            before = previous.get((row.id, row.path), "ok")
+            if row.state != before and "starting" not in (row.state, before if row.state == "ok" else ""):
+                level = logging.WARNING if row.reason or row.state == "full" else logging.INFO
+                log.log(level, "the disk %s is %s%s", row.path, row.state, row.reason and f": {row.reason}")
+
+    # --- rebalancing ---------------------------------------------------------------------------------
+
+    def _rebalance(self) -> float:
+        if not self._stripes.loader.is_loaded or self._audit.live_set.blocks is None:
+            return CHECK_INTERVAL_S
+        try:
+            return self._rebalance_some()
+        except (StripeIndexLost, LiveIndexLost):
+            self._topology = None  # all shards are planned again
+            return CHECK_INTERVAL_S
+
+    def _rebalance_some(self) -> float:
+        store = self._local.store
+        if not isinstance(store, MultiDiskStore) or any(disk.is_starting for disk in self.disks.disks):
+            return CHECK_INTERVAL_S
+        rebalancer, pending = Rebalancer(self.disks, store), self._pending
+        if self._are_empty_shards_pending:
+            self._are_empty_shards_pending = False
+            pending &= self._local.run(rebalancer.occupied_shards) | self._unsettled.keys()
+        written_at = store.short_write_at
+        knows_pin = self._knows_pin(written_at)
+        store.misplaced_shards.update(self._repinned & self._with_unpinned)
+        self._repinned.clear()
+        misplaced, shards = (_take(it, SHARDS_PER_JOB) for it in (store.misplaced_shards, pending))
+        is_last = knows_pin and not store.misplaced_shards
+        pending.update(shards)
+        if misplaced or shards:
+            self._balance(rebalancer, sorted({*misplaced, *shards}))
+            pending.difference_update(shards)  # a change of the disks meanwhile has replaced the set
+        if is_last:
+            self._counted_write_at = written_at
+        is_busy = shards or (store.misplaced_shards and time.monotonic() < self._retry_at)
+        return 0.0 if is_busy else self._when_idle(rebalancer)
+
+    def _knows_pin(self, written_at: float) -> bool:
+        """Return whether the audit has seen the pin of a block from this time. Until then it is not counted."""
+        if self._audit.horizon.runs_store_begun_by(written_at):
+            return False
+        if self._stores_ended_at < written_at:
+            self._stores_ended_at = time.monotonic()
+        return self._audit.covers_pins_up_to(self._stores_ended_at + COMMIT_S)
+
+    def _when_idle(self, rebalancer: Rebalancer) -> float:
+        if (begin := time.monotonic()) >= self._retry_at:
+            moved_bytes = self.moved_bytes
+            self._balance_until_change(rebalancer, sorted(self._unsettled))
+            wasted_s = time.monotonic() - begin if self.moved_bytes == moved_bytes else 0.0
+            self._retry_at = time.monotonic() + max(RETRY_S, min(MAX_RETRY_S, RETRY_PAUSE_FACTOR * wasted_s))
+        try:
+            self._local.run(rebalancer.mark_drained)
+        except errors.P2pfsError as error:
+            log.warning("cannot check whether a disk is drained: %s", error)
+        return CHECK_INTERVAL_S
+
+    def _balance_until_change(self, rebalancer: Rebalancer, shards: list[int]) -> None:
+        for first in range(0, len(shards), SHARDS_PER_JOB):
+            if self._pending:  # the disks have changed, and all shards are planned again
+                return
+            self._balance(rebalancer, shards[first : first + SHARDS_PER_JOB])
+
+    def _balance(self, rebalancer: Rebalancer, shards: list[int]) -> None:
+        # A replica may be in a stripe that is not indexed yet, and could move to the disk of another of its blocks.
+        cutoff_ns = self._audit.horizon.known_stripes_ns()
+        if moves := self._keeping_enough(self._plan(rebalancer, shards)):
+            # Each move sees the free space without the others, and together they would overfill a small disk.
+            free = min((it.fill.free for it in self.disks.disks if it.is_writable and not it.fill.is_full), default=0)
+            count = min(CONCURRENT_MOVES, len(moves), 1 + free // (8 * MAX_BLOCK))
+            green.wait([self._group.spawn("move", self._move, rebalancer, moves, cutoff_ns) for _ in range(count)])
+            self._plan(rebalancer, shards)
+
+    def _plan(self, rebalancer: Rebalancer, shards: list[int]) -> list[Move]:
+        # A plan for fewer copies erases what was known about the others, as between `disk forget` and a new disk.
+        self._checked = self._checked[0], min(self._checked[1], self._redundancy()[1])
+        moves: list[Move] = []
+        for shard, plan in zip(shards, self._local.run(lambda: [*map(rebalancer.plan, shards)]), strict=True):
+            moves += plan.moves
+            self._unsettled.pop(shard, None)
+            if plan.moves or not plan.is_settled:
+                self._unsettled[shard] = plan._replace(moves=[])
+            (self._with_unpinned.add if plan.has_unpinned else self._with_unpinned.discard)(shard)
+        return moves
+
+    def _keeping_enough(self, moves: list[Move]) -> list[Move]:
+        """Change the moves that would remove copies, so that the blocks keep those that other members do not have.
+
+        When a member joins, fewer copies belong on this node at once, but the member does not have its replicas yet.
+        """
+        replicas = self._config().cluster.replicas
+        if self._members == 1 and not self._cluster.is_draining:
+            return moves
+        surplus = {it.block for it in moves if it.is_replica and it.copies < min(replicas, len(it.holders))}
+        remote = count_remote_copies(self._cluster, surplus, replicas)
+        kept = [it for it in moves if it.block not in surplus]
+        for move in moves:
+            if move.block in surplus:
+                needed = min(replicas - remote[move.block], len(move.holders), self.disks.active_count())
+                copies = max(move.copies, needed)
+                if copies < len(move.holders) or not all(disk.is_writable for disk in move.holders):
+                    kept.append(move._replace(copies=copies))
+        return kept
+
+    def _move(self, rebalancer: Rebalancer, moves: list[Move], cutoff_ns: int) -> None:
+        while moves:
+            has_parity = self._stripes.here.has_parity
+            written = self._local.run(rebalancer.move, moves.pop(), cutoff_ns if has_parity else math.inf)
+            self.moved_bytes += written
+            self._rate_limit.set_rate(self._config().repair.rate)
+            green.sleep(self._rate_limit.reserve(time.monotonic(), written))
+
+
+def _take(shards: set[int], count: int) -> list[int]:
+    return [shards.pop() for _ in range(min(count, len(shards)))]

@@ -1,0 +1,117 @@
+"""Reports the disks of this node, without I/O, and of the cluster, and how many replicas they can hold."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Container
+
+from p2pfs.config import Config
+from p2pfs.core.disk_report import MAX_DISKS, DiskReport, disks_from_wire, printable_text
+from p2pfs.core.placement import copies_on_member
+from p2pfs.core.problems import Problem
+from p2pfs.core.protocol import wire
+from p2pfs.core.status.disk_health import DiskCopies, copy_problems, disk_problems, space_problems
+from p2pfs.core.status.disk_replicas import replicas_on_disks
+from p2pfs.core.status.foreign_disks import Owner, foreign_problems
+from p2pfs.node.members.cluster_view import Cluster
+from p2pfs.node.members.own_disks import current_members
+from p2pfs.node.transfer.local_store import LocalStore
+from p2pfs.store.disks.disk import DATA_DIR_ID
+from p2pfs.store.disks.disk_set import DiskSet
+from p2pfs.store.disks.registry import DRAINED
+
+
+class DiskReports:
+    """Only `of_cluster` sends requests."""
+
+    def __init__(self, disks: DiskSet, local: LocalStore, cluster: Cluster, config: Callable[[], Config]) -> None:
+        self._disks = disks
+        self._local = local
+        self._cluster = cluster
+        self._config = config
+
+    def own(self) -> list[DiskReport]:
+        """Return this node's disks. The list is empty if it keeps its blocks in `data_dir` alone."""
+        disks = self._disks
+        if not disks.is_used:
+            return []
+        drained = {it.id for it in list(disks.registry.records.values()) if it.mode == DRAINED}
+        return [
+            DiskReport(
+                self._cluster.membership.me.name, self._cluster.id, it.id, printable_text(it.path),
+                DRAINED if it.id in drained else it.state,  # a drained disk may be removed, which is no fault
+                printable_text(it.reason), it.size, it.blocks, it.used_bytes, max(0, it.free_bytes), it.quarantined,
+            )
+            for it in disks.statuses()[:MAX_DISKS]
+        ]
+
+    def of_node(self) -> list[DiskReport]:
+        """Like `own`, but `data_dir` counts as a disk if there is no other."""
+        if disks := self.own():
+            return disks
+        me, usage = self._cluster.membership.me, self._local.usage()
+        state = "failed" if me.fault else "ok" if me.has_space(wire.MAX_BLOCK) else "full"
+        path = printable_text(str(self._config().node.data_dir))
+        return [
+            DiskReport(me.name, me.id, DATA_DIR_ID, path, state, me.fault, 0, usage.blocks, usage.bytes, me.free_bytes)
+        ]
+
+    def of_cluster(self) -> list[DiskReport]:
+        """Return the disks of all members by node name. One that reports none gets a row in the state `unknown`."""
+        responses = self._cluster.query_peers(
+            lambda body: disks_from_wire(wire.parse_json(body, dict).get("disks")), "DISKS", "node"
+        )
+        reported = {disks[0].node_id: disks for disks in [*responses.results.values(), self.of_node()] if disks}
+        older = responses.older.union(responses.results)
+        rows = []
+        for member in self._cluster.members():
+            reason = "runs an older version" if member.id in older else "did not answer"
+            unknown = DiskReport(
+                member.name, member.id, "", "", "unknown", f"the node {reason if member.is_reachable else 'is dead'}",
+                used_bytes=member.used_bytes, free_bytes=member.free_bytes,
+            )
+            rows += reported.get(member.id, [unknown])
+        return rows
+
+    def target_copies(self) -> int:
+        """Return the most disks on which this node should keep a block."""
+        replicas = self._config().cluster.replicas
+        return copies_on_member(replicas, self._cluster.quorum(replicas), 0)
+
+    def quorum(self) -> int:
+        """Return how many of this node's disks must take a block. It is more than 1 only on a single machine."""
+        config = self._config().cluster
+        if self._cluster.quorum(config.replicas) > 1:
+            return 1
+        return max(1, min(config.write_quorum, sum(it.is_working for it in self.own())))
+
+    def replicas(self, unresponsive: Container[str] = (), wanted: int | None = None) -> int | None:
+        """Return the replicas that a new block can have now, if the members' disks add any. Otherwise return None."""
+        cluster = self._cluster
+        if cluster.is_undiscovered:
+            return None
+        members = current_members(self._cluster, self._disks)
+        return replicas_on_disks(members, unresponsive, wanted or self._config().cluster.replicas)
+
+    def problems(self, short_blocks: int, single_blocks: int, has_unchecked_copies: bool) -> list[Problem]:
+        """Return the problems of this node's disks and of the replicas on them. The arguments are the rebalancer's."""
+        if not (disks := self.own()):
+            return []
+        name, owners, is_alone = self._cluster.membership.me.name, self._owners(), self._cluster.size == 1
+        copies = DiskCopies(self.target_copies(), short_blocks, single_blocks * is_alone, has_unchecked_copies)
+        return [
+            *foreign_problems(name, owners, self._restore_into()), *disk_problems(disks, owners),
+            *copy_problems(name, disks, copies),
+            *(space_problems(name, disks, self.quorum()) if is_alone else ()),
+        ]
+
+    def _owners(self) -> dict[str, Owner]:
+        """Return the owners of the listed directories that are other nodes' disks, by path."""
+        found = {it.path: owner for it in self._disks.disks if (owner := it.owner) is not None}
+        names = {it.id: it.name for it in self._cluster.membership.snapshot()} if found else {}
+        return {path: Owner(id, names.get(id, "")) for path, id in found.items()}
+
+    def _restore_into(self) -> str:
+        """See `foreign_problems`. A node without content gives up its directory."""
+        if self._cluster.size > 1 or self._cluster.has_seeds:
+            return ""
+        return f"{self._disks.data_dir.path}{'-restored' * bool(self._local.usage().blocks)}"

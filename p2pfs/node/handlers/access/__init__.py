@@ -1,0 +1,1 @@
+"""The verbs on credentials: keys, tokens, certificates, share links and invitations."""

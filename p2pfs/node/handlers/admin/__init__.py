@@ -1,0 +1,1 @@
+"""The verbs with which operators inspect and maintain a cluster."""

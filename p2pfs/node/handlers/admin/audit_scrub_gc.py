@@ -1,0 +1,75 @@
+"""Handles AUDIT, SCRUB and GC, with which an operator starts maintenance (docs/PROTOCOL.md)."""
+
+from __future__ import annotations
+
+from p2pfs.core.protocol import wire
+from p2pfs.core.protocol.wire import Line
+from p2pfs.net.server import Session
+from p2pfs.node.handlers.requests import read_flags
+from p2pfs.node.handlers.responses import AuditWaiter
+from p2pfs.node.repair.resync_queue import ZERO_AMOUNT, Amount
+from p2pfs.node.services import Services
+from p2pfs.node.transfer.progress import Work, report_progress
+
+SCRUB_POLL_S = 1.0
+
+
+def audit(services: Services, session: Session, line: Line) -> None:
+    """AUDIT: start a pass now. With `wait`, respond once its findings are repaired as far as possible."""
+    should_wait = read_flags(session.body(), "wait")["wait"]
+    audit, repair = services.audit, services.audit.resync
+    before = Amount(repair.fetched_blocks, repair.fetched_bytes)
+    request = audit.run()
+    report = audit.report
+    if should_wait:
+        waiter = AuditWaiter(services)
+        with report_progress(session, waiter.progress, waiter.fail):
+            waiter.wait_for_pass(request)
+            waiter.wait_for_repair()
+            # Run a second pass: a block fetched here may now be dropped elsewhere, and vice versa.
+            second_pass = audit.run(is_walk=False)
+            waiter.wait_for_pass(second_pass)
+            waiter.wait_for_repair()
+        report = request.report
+        dropped = second_pass.report.given_up
+        report.given_up = report.given_up.plus(dropped.blocks, dropped.bytes)
+        report.fetched = Amount(repair.fetched_blocks - before.blocks, repair.fetched_bytes - before.bytes)
+    counts = audit.counts
+    session.reply(wire.dump_json(report.to_wire() | {
+        "missing_blocks": counts.missing_blocks, "missing_bytes": counts.missing_bytes, "is_done": should_wait,
+    }))
+
+
+def scrub(services: Services, session: Session, line: Line) -> None:
+    """SCRUB: read and hash every block on this node now.
+
+    The response has the final result only with `wait`. A client disconnect does not stop the scrub.
+    """
+    should_wait = read_flags(session.body(), "wait")["wait"]
+    run = services.scrub.run_now()
+    if should_wait:
+        client = Work()
+        with report_progress(session, run.progress, client.fail):
+            while not run.finished.wait(SCRUB_POLL_S):
+                client.check()
+    session.reply(wire.dump_json(run.result()))
+
+
+def gc(services: Services, session: Session, line: Line) -> None:
+    """GC: run audit passes until garbage collection is complete, and report what was collected."""
+    dry_run = read_flags(session.body(), "dry_run")["dry_run"]
+    waiter = AuditWaiter(services)
+    collected = ZERO_AMOUNT
+    with report_progress(session, waiter.progress, waiter.fail):
+        while True:
+            request = services.audit.run(is_dry=dry_run)
+            waiter.wait_for_pass(request)
+            report = request.report
+            collected = collected.plus(report.collected.blocks, report.collected.bytes)
+            if dry_run or not report.has_more_garbage:
+                break
+    session.reply(wire.dump_json({
+        "collected_blocks": collected.blocks, "collected_bytes": collected.bytes,
+        "waiting_blocks": report.waiting.blocks, "waiting_bytes": report.waiting.bytes,
+        "held_up": report.gc_blocker, "dry_run": dry_run,
+    }))

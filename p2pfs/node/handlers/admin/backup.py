@@ -1,0 +1,109 @@
+"""Handles DUMP and LOAD, which export and import bucket metadata, and KIT. The client transfers the blocks."""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Iterator
+
+from p2pfs import errors
+from p2pfs.core import ledger_merge
+from p2pfs.core.ledger_merge import MAX_LOAD_ROWS
+from p2pfs.core.meta import ledger_dump
+from p2pfs.core.meta.ledger import Row, RowKey
+from p2pfs.core.protocol import wire
+from p2pfs.core.protocol.verbs import MAX_PART
+from p2pfs.core.protocol.wire import Line
+from p2pfs.net.handler_session import Session
+from p2pfs.node.handlers.requests import displaced_history
+from p2pfs.node.keys.access_keys import with_last_use
+from p2pfs.node.keys.keyring import texts
+from p2pfs.node.keys.master_key_status import exportable_keys
+from p2pfs.node.meta.ledger_bulk import frozen_ledger
+from p2pfs.node.recovery.recovery_kit import make_kit, note_saved
+from p2pfs.node.recovery.restore_rows import RestoreItem, Restorer
+from p2pfs.node.services import Services
+from p2pfs.store.meta.ledger_reader import LedgerReader
+
+log = logging.getLogger(__name__)
+
+
+def dump(services: Services, session: Session, line: Line) -> None:
+    """DUMP: stream a snapshot of buckets, access keys, objects and versions in the `core.meta.ledger_dump`
+    format.
+    """
+    header = {"source": "export", "created": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())}
+    try:
+        services.proposer.sync()
+        services.proposer.refresh()
+    except errors.Unreachable as error:  # metadata is lost, or there is no quorum: export what this node has
+        header["warning"] = str(error)
+    if gap := services.ledger.gap_reason:
+        header["gap"] = gap
+    session.part(ledger_dump.header_line(**header))
+    digest = 0
+    with frozen_ledger(services.raft_node, services.local, allow_incomplete="warning" in header) as reader:
+        for page in _pages(services, reader):
+            digest += sum(map(ledger_dump.row_checksum, page))
+            lines = b"".join(map(ledger_dump.row_line, page))
+            for start in range(0, len(lines), wire.MAX_PART):
+                session.part(lines[start : start + wire.MAX_PART])
+        seq = services.local.run(lambda: reader.applied.seq)
+    session.part(ledger_dump.checkpoint_line(ledger_dump.DumpCheckpoint(seq, digest & ledger_dump.DIGEST_MASK)))
+    session.reply()
+
+
+def _pages(services: Services, reader: LedgerReader) -> Iterator[list[Row]]:
+    for (kind, bucket), usage in services.local.run(reader.usage_by_bucket).items():
+        if kind not in ledger_merge.EXPORTED_KINDS:
+            continue
+        cursor, count = RowKey(kind, bucket, "", ledger_merge.MIN_VERSION), 0
+        while page := services.local.run(reader.after, cursor, ledger_merge.PAGE_ROWS):
+            yield services.local.run(with_last_use, reader, page) if kind in ledger_merge.KEY_KINDS else page
+            cursor, count = page[-1].row_key, count + len(page)
+        if count != usage.rows:
+            raise errors.Corrupt(
+                f"this node's ledger has {count} of the {usage.rows} {kind} rows of {bucket!r}; ask another node"
+            )
+
+
+def load(services: Services, session: Session, line: Line) -> None:
+    """LOAD: merge rows from a backup into the ledger, and return the outcome for each row."""
+    rows, history, force, is_partial = parse_load(session.body())
+    services.ledger.prepare_import()
+    items = [RestoreItem(row) for row in rows]
+    Restorer(services, session, ledger_merge.MergePolicy(force, force), history).apply(items, is_partial)
+    session.reply(wire.dump_json({"rows": [item.result() for item in items]}))
+
+
+def parse_load(body: bytes) -> tuple[list[Row], str, bool, bool]:
+    """Return `rows`, `displaced`, `force` and `partial` from a LOAD body. Raises ProtocolError, Malformed."""
+    request = wire.parse_json(body, dict)
+    raw_rows, force, is_partial = request.get("rows"), request.get("force", False), request.get("partial", True)
+    if not isinstance(raw_rows, list) or not isinstance(force, bool) or not isinstance(is_partial, bool):
+        raise errors.ProtocolError("LOAD requires a list of rows; force and partial must be true or false")
+    if len(raw_rows) > MAX_LOAD_ROWS:
+        raise errors.TooBig(f"LOAD has {len(raw_rows)} rows, at most {MAX_LOAD_ROWS}")
+    rows = list(map(Row.from_wire, raw_rows))
+    for row in rows:
+        ledger_merge.parse_value(row)
+        if ledger_merge.is_transient(row.row_key.kind):
+            raise errors.ProtocolError(f"rows of the kind {row.row_key.kind[:40]!r} are not imported")
+    return rows, displaced_history(request), force, is_partial
+
+
+def handle_kit(services: Services, session: Session, line: Line) -> None:
+    """KIT: send the kit in parts, or note that the client has saved it."""
+    request = wire.parse_json(session.body(), dict)
+    if request.get("do") == "make":
+        keys, missing = exportable_keys(services.master_keys)
+        data = make_kit(services, keys).encode()
+        log.info("giving out the recovery kit")
+        for start in range(0, len(data), MAX_PART):
+            session.part(data[start : start + MAX_PART])
+        session.reply(wire.dump_json({"missing": missing}))
+    elif request.get("do") == "saved":
+        note_saved(services, set(texts(request, "contents")))
+        session.reply(b"{}")
+    else:
+        raise errors.ProtocolError("the KIT action must be make or saved")

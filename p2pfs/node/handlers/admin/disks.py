@@ -1,0 +1,109 @@
+"""Handles DISKS, which lists the disks of a node or the cluster, and DISK, which drains or forgets one."""
+
+from __future__ import annotations
+
+import os
+from typing import Any
+
+from p2pfs import errors, green
+from p2pfs.core.disk_report import DiskReport, printable_text
+from p2pfs.core.protocol import wire
+from p2pfs.core.protocol.wire import Line
+from p2pfs.net.server import Session
+from p2pfs.node.handlers.requests import is_cluster_scope
+from p2pfs.node.services import Services
+from p2pfs.node.status.drain import require_disks_for_stripes
+from p2pfs.node.transfer.progress import Work, report_progress
+from p2pfs.store.disks.disk import DATA_DIR_ID
+from p2pfs.store.disks.registry import DRAINED, DRAINING, DiskRecord
+
+POLL_S = 0.2
+ACTIONS = ("drain", "cancel", "forget")
+STUCK_STATES = ("missing", "failed", "read-only")
+"""States in which a drain cannot end."""
+
+
+def list_disks(services: Services, session: Session, line: Line) -> None:
+    """DISKS: return this node's disks in the response, or those of all members as parts."""
+    if not is_cluster_scope(line):
+        session.reply(wire.dump_json({"disks": [it._asdict() for it in services.disk_reports.of_node()]}))
+        return
+    for disk in services.disk_reports.of_cluster():
+        session.part(wire.dump_json(disk._asdict()) + b"\n")
+    session.reply(b"{}")
+
+
+def change_disk(services: Services, session: Session, line: Line) -> None:
+    """DISK: drain a disk of this node, cancel that, or forget the disk. With `wait`, respond when the drain ends."""
+    action, name, should_wait = _read_request(session.body())
+    disks = services.disk_manager.disks
+    try:
+        if action == "forget":
+            record = services.local.run(disks.forget, name)
+        else:
+            if action == "drain":
+                _require_enough_disks(services, name)
+            record = services.local.run(disks.drain, name, action == "cancel")
+    except errors.NotFound:
+        _refuse_foreign_disk(services, name)
+        raise
+    response = _progress(services, record)
+    if should_wait:
+        client = Work()
+        with report_progress(session, lambda: response, client.fail):
+            while response["mode"] == DRAINING and response["state"] not in STUCK_STATES:
+                green.sleep(POLL_S)
+                client.check()
+                response = _progress(services, record)
+    session.reply(wire.dump_json(response))
+
+
+def _read_request(body: bytes) -> tuple[str, str, bool]:
+    request = wire.parse_json(body, dict)
+    action, name, should_wait = request.pop("do", None), request.pop("disk", None), request.pop("wait", False)
+    is_valid = action in ACTIONS and isinstance(name, str) and isinstance(should_wait, bool)
+    if request or not is_valid or (should_wait and action != "drain"):
+        raise errors.UsageError(f"DISK takes `do` ({', '.join(ACTIONS)}), `disk` (an id or path) and, to drain, `wait`")
+    return action, name, should_wait
+
+
+def _is_named(disk: DiskReport, name: str) -> bool:
+    return bool(disk.id) and (name == disk.id or os.path.normpath(name) == disk.path)
+
+
+def _require_enough_disks(services: Services, name: str) -> None:
+    """Raise Refused if draining this disk would lower the number of replicas, or leave too few disks for a stripe."""
+    disks = services.disk_reports.own()
+    if any(_is_named(it, name) and it.is_working and it.id != DATA_DIR_ID for it in disks):
+        remaining, target = sum(it.is_working for it in disks) - 1, services.disk_reports.target_copies()
+        if 0 < remaining < target:
+            raise errors.Refused(
+                f"this node should keep blocks on {target} disks, and only {remaining} would remain; add a disk "
+                "first, or lower [cluster] replicas on every node"
+            )
+        require_disks_for_stripes(services, remaining)
+
+
+def _refuse_foreign_disk(services: Services, name: str) -> None:
+    disks = services.disk_reports.of_cluster()
+    owners = {it.node for it in disks if _is_named(it, name) and it.node_id != services.cluster.id}
+    if owners:
+        raise errors.Refused(
+            f"{printable_text(name)} is a disk of {', '.join(sorted(owners))}, not of {services.caller.name}; run the "
+            "command there, or name that node with --node"
+        )
+
+
+def _progress(services: Services, record: DiskRecord) -> dict[str, Any]:
+    disks = services.disk_reports.own()
+    disk = next((it for it in disks if it.id == record.id), DiskReport("", "", record.id, record.path, "forgotten"))
+    mode = services.disk_manager.disks.registry.records.get(record.id, record).mode
+    waits_for = ""
+    if mode == DRAINING and disk.state not in (DRAINING, DRAINED):
+        waits_for = f"the disk, which is {disk.state}"
+    elif mode == DRAINING and not any(it.state == "ok" for it in disks):
+        waits_for = "free space on another disk"
+    return {
+        "id": record.id, "path": printable_text(disk.path), "mode": mode, "state": disk.state,
+        "left_blocks": disk.blocks, "left_bytes": disk.used_bytes, "waits_for": waits_for,
+    }

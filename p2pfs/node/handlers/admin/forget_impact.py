@@ -1,0 +1,85 @@
+"""Handles IMPACT, which says what forgetting a member or a disk would give up. It changes nothing."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import islice
+from typing import Any
+
+from p2pfs import errors
+from p2pfs.core.buckets.names import SCHEME
+from p2pfs.core.meta import ledger_gaps
+from p2pfs.core.meta.pins import Pin
+from p2pfs.core.protocol import wire
+from p2pfs.core.protocol.wire import Line
+from p2pfs.net.server import Session
+from p2pfs.node.content.replicate_and_pin import BATCH_SIZE, find_incomplete
+from p2pfs.node.handlers.requests import find_member
+from p2pfs.node.meta.gc_roots import ORIGIN
+from p2pfs.node.services import Services
+from p2pfs.node.status.health import cluster_health
+from p2pfs.node.transfer.progress import Work, report_progress
+from p2pfs.store.disks.registry import DRAINED
+
+MAX_LISTED_FILES = 100
+
+
+def impact(services: Services, session: Session, line: Line) -> None:
+    """IMPACT: respond with the warnings for `member`, or with the files that cannot be read without `disk`."""
+    request, work = wire.parse_json(session.body(), dict), Work()
+    with report_progress(session, dict, work.fail):
+        match list(request.items()):
+            case [("member", str(member))]:
+                response = _of_member(services, member)
+            case [("disk", str(disk))]:
+                response = _of_disk(services, disk, work)
+            case _:
+                raise errors.UsageError("IMPACT takes either `member` or `disk`, a string")
+    session.reply(wire.dump_json({"warnings": [], "since": None, "files": [], "file_count": 0} | response))
+
+
+def _of_member(services: Services, text: str) -> dict[str, Any]:
+    member, warnings, since = find_member(services, text, prefers_dead=True), [], None
+    if absent := services.raft_cluster.majority_without(member.id):
+        since_ms = services.raft_node.note_last_change()
+        since = since_ms / 1000
+        warnings.append(
+            f"{ledger_gaps.loss_text(since_ms)}: most voters are away ({', '.join(absent)}), and may have changes "
+            "that the others lack. Once they are forgotten, buckets open, but `status` is degraded and no garbage is "
+            "collected until `p2pfs-cli ledger accept-loss`"
+        )
+    if member.state == "dead":
+        health = cluster_health(services)
+        if health.counts.silent_blocks or health.stripes.unreachable:
+            warnings.append(f"some content is on no member that answers, and is lost if only {member.name} has it")
+        elif health.unresponsive or not all(it.is_current and it.is_done_once for it in health.reports.values()):
+            warnings.append(
+                f"the audit has not yet shown whether only {member.name} has some content; keep its disks until "
+                "`status` is healthy"
+            )
+    elif not warnings:
+        raise errors.Refused(f"{member.name} is {member.state}; what only it has is known once it is dead")
+    return {"warnings": warnings, "since": since}
+
+
+def _of_disk(services: Services, name: str, work: Work) -> dict[str, Any]:
+    """Look the blocks up now: the audits of the members may not have noticed the loss yet."""
+    if services.local.run(services.disk_manager.disks.forgettable, name).mode == DRAINED:
+        return {}
+    unreadable = _unreadable(services, work)
+    files = [
+        {"cid": str(pin.cid), "name": f"{SCHEME * (pin.origin == ORIGIN)}{pin.name}"}
+        for pin in islice(unreadable, MAX_LISTED_FILES)
+    ]
+    if not (count := len(files) + sum(1 for _ in unreadable)):
+        return {}
+    return {"files": files, "file_count": count, "warnings": [
+        f"{count:,} file{'s' * (count > 1)} cannot be read from the disks and nodes that are left, and may need this "
+        "disk. Do not erase it: `p2pfs-cli disk drain --cancel` takes it back"
+    ]}
+
+
+def _unreadable(services: Services, work: Work) -> Iterator[Pin]:
+    for page in services.gc_roots.live(BATCH_SIZE):
+        incomplete = find_incomplete(services, list(dict.fromkeys(pin.cid for pin in page)), work.check)
+        yield from (pin for pin in page if pin.cid in incomplete)

@@ -1,0 +1,104 @@
+"""Handles STATUS, HEALTH, PEERS, METRICS, ROOM and FACTS, and the data for cluster charts: SHARDS and TRAFFIC."""
+
+from __future__ import annotations
+
+import importlib
+
+from p2pfs import errors, green, metrics
+from p2pfs.core.placement import SHARDS
+from p2pfs.core.protocol import wire
+from p2pfs.core.protocol.wire import Line
+from p2pfs.core.status import dashboard_stats
+from p2pfs.core.status.node_shortage import find_shortage
+from p2pfs.net.server import Session
+from p2pfs.node.content.redundancy_policy import needed_replicas
+from p2pfs.node.handlers.requests import is_cluster_scope
+from p2pfs.node.handlers.responses import send_rows
+from p2pfs.node.services import Services
+from p2pfs.node.status.capacity import RECOUNT, RECOUNT_S, cluster_capacity, node_capacity
+from p2pfs.node.status.diagnostics import PEER_TIMEOUT_S, gather, own_facts
+from p2pfs.node.status.gauges import refresh_gauges, refresh_limits
+from p2pfs.node.status.health import node_health
+from p2pfs.node.status.report import peer_rows
+from p2pfs.node.status.report import status_report as status_report
+
+_gather_lock = green.Semaphore(1)
+
+
+def shards(services: Services, session: Session, line: Line) -> None:
+    """SHARDS: return the state of each shard as one character."""
+    results = [services.audit.shards]
+    if stripes := services.audit.stripes.counts_by_shard:
+        states = {shard: dashboard_stats.stripe_shard_state(counts) for shard, counts in stripes.items()}
+        results.append("".join(states.get(shard, dashboard_stats.UNKNOWN) for shard in range(SHARDS)))
+    shortage = None
+    if is_cluster_scope(line):
+        responses = services.cluster.query_peers(dashboard_stats.parse_shards, "SHARDS", "node")
+        results += responses.results.values()
+        shortage = find_shortage(services.cluster.members(), responses.unresponsive, needed_replicas(services))
+    merged = dashboard_stats.merge_shard_maps(results)
+    if shortage is not None:  # no shard is fully replicated then, even before the audits have recounted
+        merged = merged.replace(dashboard_stats.HEALTHY, dashboard_stats.DEGRADED)
+    session.reply(merged.encode("ascii"))
+
+
+def traffic(services: Services, session: Session, line: Line) -> None:
+    """TRAFFIC: return the traffic of the last hour."""
+    results = [services.traffic.samples()]
+    if is_cluster_scope(line):
+        results += services.cluster.query_peers(dashboard_stats.parse_traffic, "TRAFFIC", "node").results.values()
+    session.reply(dashboard_stats.traffic_to_wire(dashboard_stats.sum_traffic(results)))
+
+
+def facts(services: Services, session: Session, line: Line) -> None:
+    """FACTS: with `all`, send the other members' facts as parts. This node's facts are the final response."""
+    if not wire.parse_json(session.body(), dict).get("all"):
+        session.reply(wire.dump_json(own_facts(services)))
+        return
+    # Every member probes every other one, so run only one round at a time.
+    if not _gather_lock.acquire(timeout=2 * PEER_TIMEOUT_S):
+        raise errors.Busy("too many concurrent requests of this kind; try again in a moment")
+    try:
+        rows = gather(services)
+    finally:
+        _gather_lock.release()
+    for row in rows[1:]:
+        session.part(wire.dump_json(row) + b"\n")
+    session.reply(wire.dump_json(rows[0]))
+
+
+def health(services: Services, session: Session, line: Line) -> None:
+    """HEALTH: return this node's audit results."""
+    lacks_records = services.replicated_catalog.run(services.replicated_catalog.catalog.lacks_records)
+    extra = {
+        "lacks_records": lacks_records, "missing_shards": services.audit.missing_shards,
+        "oldest_store_s": services.replicator.oldest_store_s(),
+    }
+    session.reply(wire.dump_json(node_health(services).to_wire() | extra))
+
+
+def peers(services: Services, session: Session, line: Line) -> None:
+    """PEERS: list all members."""
+    send_rows(session, peer_rows(services))
+    session.reply()
+
+
+def status(services: Services, session: Session, line: Line) -> None:
+    """STATUS: report the health of this node and of the cluster."""
+    session.reply(wire.dump_json(status_report(services)))
+
+
+def metrics_text(services: Services, session: Session, line: Line) -> None:
+    """METRICS: refresh the gauges, and return all metrics in the Prometheus text format."""
+    refresh_gauges(services)
+    refresh_limits(services)
+    services.local.run(importlib.import_module, "prometheus_client")  # the first import would stall the event loop
+    session.reply(metrics.render())
+
+
+def capacity(services: Services, session: Session, line: Line) -> None:
+    """ROOM: report the disk usage of this node, or that of all members and how much more the cluster can store."""
+    if is_recount := line.args[0] == RECOUNT:
+        services.audit.count_removals(RECOUNT_S)
+    report = node_capacity if is_recount or not is_cluster_scope(line) else cluster_capacity
+    session.reply(wire.dump_json(report(services)))

@@ -1,0 +1,85 @@
+"""Handles ROWS and CHANGE, with which gateways read and write bucket metadata."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from p2pfs import errors
+from p2pfs.core.ipld.import_profile import profile
+from p2pfs.core.meta.ledger import RowKey, Txn
+from p2pfs.core.protocol import wire
+from p2pfs.core.protocol.wire import Line
+from p2pfs.net.handler_session import Session
+from p2pfs.node.buckets import orphaned_uploads
+from p2pfs.node.content.bucket_parity import bucket_policy
+from p2pfs.node.services import Services
+from p2pfs.node.status.readiness import readiness
+from p2pfs.store.meta.ledger_reader import LedgerReader
+
+MAX_ROWS = 1001
+"""Maximum number of rows in one response: a page, plus one to show whether more follow."""
+
+
+def rows(services: Services, session: Session, line: Line) -> None:
+    """ROWS: answer several queries from one consistent view of the ledger.
+
+    - `places`: the rows at these keys, or null.
+    - `after`, `limit`, `until`: the next rows of one kind and bucket. The response has `is_cut` if they did not all
+      fit.
+    - `usage`: the number and total bytes of a bucket's rows of one kind.
+    - `records`: the names of the records that STORE accepts.
+    - `policy`: the redundancy policy for new objects of this bucket, as `[data, parity]`.
+    - `leaf_bytes`: the size up to which content is one leaf with this node's chunker, and so may be sent with WRITE.
+    - `readiness`: whether writes would succeed, with and without this node.
+    - `webhooks`: the names in this node's `[s3] webhooks`.
+    - `is_old_enough`: allow a stale read, without contacting the leader first.
+    - `clock`, on its own: the node's `stamp_ms` and `confirmed_ms`.
+    """
+    request = wire.parse_json(session.body(), dict)
+    if request.keys() == {"clock"}:
+        clock = services.clock
+        session.reply(wire.dump_json({"stamp_ms": clock.object_stamp_ms(), "confirmed_ms": clock.confirmed_ms()}))
+        return
+    if not request.get("is_old_enough"):
+        services.proposer.refresh()
+    response = services.raft_node.read(lambda reader: _run_queries(reader, request))
+    if request.get("records"):
+        response["records"] = list(wire.RECORDS)
+    if request.get("verbs"):
+        response["verbs"] = list(wire.VERBS)
+    if isinstance(request.get("policy"), str):
+        response["policy"] = bucket_policy(services, request["policy"])
+    if request.get("readiness"):
+        response["readiness"] = readiness(services)
+    if request.get("leaf_bytes"):
+        response["leaf_bytes"] = profile(services.config.storage.chunker).min_leaf_bytes
+    if request.get("webhooks"):
+        response["webhooks"] = [webhook.name for webhook in services.config.s3.webhooks]
+    while len(body := wire.dump_json(response)) > wire.MAX_BLOCK and len(page := response.get("rows", ())) > 1:
+        response |= {"rows": page[: max(1, len(page) * wire.MAX_BLOCK // len(body))], "is_cut": True}
+    session.reply(body)
+
+
+def _run_queries(reader: LedgerReader, request: dict[str, Any]) -> dict[str, Any]:
+    response: dict[str, Any] = {}
+    try:
+        if "places" in request:
+            matches = [reader.row(RowKey(*row_key)) for row_key in request["places"][:MAX_ROWS]]
+            response["places"] = [None if row is None else row.to_wire() for row in matches]
+        if "after" in request:
+            limit = min(int(request.get("limit", MAX_ROWS)), MAX_ROWS)
+            response["rows"] = reader.wire_after(RowKey(*request["after"]), limit, request.get("until"))
+        if "usage" in request:
+            response["usage"] = reader.usage(*request["usage"])
+    except (TypeError, ValueError) as error:
+        raise errors.ProtocolError(f"ROWS: {str(error)[:80]}") from None
+    return response
+
+
+def change(services: Services, session: Session, line: Line) -> None:
+    """CHANGE: commit one transaction. Returns its sequence number, or the row key whose precondition failed."""
+    transaction = Txn.from_wire(wire.parse_json(session.body(), dict))
+    services.raft_cluster.ensure_ledger()
+    session.reply(
+        wire.dump_json({"outcome": orphaned_uploads.apply(services.raft_node, services.proposer, transaction)})
+    )

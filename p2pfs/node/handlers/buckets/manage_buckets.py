@@ -1,0 +1,96 @@
+"""Handles CREATEBUCKET and DELETEBUCKET, which follow the rules of S3, and the settings PARITY and ENCRYPTS."""
+
+from __future__ import annotations
+
+import os
+from typing import Any
+
+from p2pfs import errors
+from p2pfs.core.auth.rights import Right
+from p2pfs.core.buckets import seals
+from p2pfs.core.buckets.names import NAME_RULE, SCHEME, is_bucket_name
+from p2pfs.core.buckets.transactions import LOCKED_SETTINGS, OBJECT, VERSION, admin_settings, creation, deletion
+from p2pfs.core.meta.ledger import RowKey, value_of
+from p2pfs.core.protocol import wire
+from p2pfs.core.protocol.wire import Line
+from p2pfs.crypt import segments
+from p2pfs.net.handler_session import Session
+from p2pfs.node.buckets import orphaned_uploads
+from p2pfs.node.buckets.encryption import new_seal
+from p2pfs.node.content.bucket_parity import policy_of, read_settings, require_bucket, set_bucket_parity
+from p2pfs.node.services import Services, objects
+
+
+def create(services: Services, session: Session, line: Line) -> None:
+    """CREATEBUCKET: create an empty, private bucket."""
+    name, request = _read_request(session, object_lock=bool)
+    if not is_bucket_name(name):
+        raise errors.UsageError(f"{name[:80]!r} is not a valid bucket name: {NAME_RULE}")
+    services.raft_cluster.ensure_ledger()
+    at_ms = services.clock.object_stamp_ms()
+    settings = {"at": at_ms, **(LOCKED_SETTINGS if request.get("object_lock") else {})}
+    change = creation(name, wire.dump_json(settings).decode())
+    if isinstance(orphaned_uploads.apply(services.raft_node, services.proposer, change), RowKey):
+        raise errors.Refused(f"there is a bucket {name} already")
+    _reply(session, name, at_ms)
+
+
+def delete(services: Services, session: Session, line: Line) -> None:
+    """DELETEBUCKET: delete an empty bucket."""
+    name, _ = _read_request(session)
+    row = objects(services).bucket(name)
+    settings = value_of(row)
+    if Right.ADMINISTER not in session.peer.rights and (names := admin_settings(settings)):
+        raise errors.Forbidden(f"deleting a bucket with settings ({', '.join(names)}) needs the role admin")
+    current, older = services.raft_node.read(lambda it: [it.usage(kind, name).rows for kind in (OBJECT, VERSION)])
+    if current or older:
+        raise errors.Refused(
+            f"the bucket {name} is not empty (objects: {current}; older versions and delete markers: {older}); "
+            f"p2pfs-cli ls --versions {SCHEME}{name} lists them"
+        )
+    change = deletion(name, row.seq)
+    if isinstance(orphaned_uploads.apply(services.raft_node, services.proposer, change), RowKey):
+        raise errors.Refused(f"the bucket {name} was changed meanwhile, and is not deleted; try again")
+    _reply(session, name, settings.get("at", 0))
+
+
+def _read_request(session: Session, **options: type) -> tuple[str, dict[str, Any]]:
+    """Return the bucket's name and the options that are not null. Raises ProtocolError."""
+    request = {key: value for key, value in wire.parse_json(session.body(), dict).items() if value is not None}
+    name = request.pop("bucket", None)
+    if not isinstance(name, str) or any(type(value) is not options.get(key) for key, value in request.items()):
+        raise errors.ProtocolError(f"the fields of this request are {', '.join(['bucket', *options])}")
+    return name.removeprefix(SCHEME).removesuffix("/"), request
+
+
+def _reply(session: Session, name: str, at_ms: int) -> None:
+    session.reply(wire.dump_json({"name": name, "objects": 0, "bytes": 0, "created": at_ms / 1000}))
+
+
+def parity(services: Services, session: Session, line: Line) -> None:
+    """PARITY: return a bucket's parity setting, after changing it if the body has one."""
+    request: dict[str, Any] = wire.parse_json(session.body(), dict)
+    bucket, setting = request.get("bucket"), request.get("setting")
+    if not isinstance(bucket, str) or not isinstance(setting, str | None):
+        raise errors.ProtocolError("bucket and setting must be strings")
+    bucket = bucket.removeprefix(SCHEME).rstrip("/")
+    if not is_bucket_name(bucket):
+        raise errors.NotFound(f"there is no bucket {bucket[:63]!r}")
+    if setting is None:
+        require_bucket(services, bucket)
+    else:
+        set_bucket_parity(services, bucket, setting)
+    setting = read_settings(services, [bucket])[bucket]
+    policy = policy_of(services, setting)
+    session.reply(wire.dump_json({
+        "name": bucket, "setting": setting, "parity": str(policy) if policy.is_coded else None,
+        "replicas": policy.replicas,
+    }))
+
+
+def bucket_encrypts(services: Services, session: Session, line: Line) -> None:
+    """ENCRYPTS: return whether a bucket takes only encrypted objects. Raises NotFound, also for its master key."""
+    bucket = objects(services).bucket(line.args[0])
+    if encrypts := seals.requires_encryption(value_of(bucket)):
+        new_seal(services.master_keys, bucket, os.urandom(segments.KEY_BYTES), 0)  # fail before the upload, not after
+    session.reply(wire.dump_json({"encrypts": encrypts}))

@@ -1,0 +1,81 @@
+"""Handles OBJECTS and LEAVES, which batch the S3 gateway's reads of objects to share round trips."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from stat import S_ISSOCK
+
+from p2pfs import errors
+from p2pfs.core.buckets.transactions import OBJECT
+from p2pfs.core.ipld.cid import CID, RAW
+from p2pfs.core.meta.ledger import RowKey, value_of
+from p2pfs.core.protocol import object_batch, wire
+from p2pfs.core.protocol.wire import Line
+from p2pfs.net.handler_session import Session
+from p2pfs.node.services import Services
+from p2pfs.node.transfer.send_leaves import LeafRange, send_leaves
+
+MAX_OBJECTS = 32
+"""Maximum number of objects in one response."""
+
+
+def objects(services: Services, session: Session, line: Line) -> None:
+    """OBJECTS: return the newest version of each key, with its content if requested, small and quickly available."""
+    requests = wire.parse_json(session.body(), list)
+    try:
+        lookups = [
+            (RowKey(OBJECT, str(bucket), str(key)), bool(with_content)) for bucket, key, with_content in requests
+        ]
+    except (TypeError, ValueError):
+        raise errors.ProtocolError("OBJECTS requires a bucket, a key, and whether to include the content") from None
+    if len(lookups) > MAX_OBJECTS:
+        raise errors.TooBig(f"{len(lookups)} objects were requested; the limit is {MAX_OBJECTS} per request")
+    services.proposer.refresh()
+    by_key = services.raft_node.read(lambda reader: reader.rows_at(row_key for row_key, _ in lookups))
+    rows = [by_key.get(row_key) for row_key, _ in lookups]
+    cids: list[CID | None] = []
+    for row, (_, with_content) in zip(rows, lookups, strict=True):
+        value = value_of(row) if row is not None and with_content else {}
+        is_small = value.get("cid") and value.get("size", 0) <= wire.MAX_SMALL
+        cids.append(CID.parse(value["cid"]) if is_small else None)
+    contents: dict[CID, bytes] = {}
+    if any(cids):
+        with services.paced_buffers.share_for(session.quota_key).buffer() as scratch:
+            contents = dict(services.small_reader.read([cid for cid in cids if cid], scratch, search=False))
+    session.reply(object_batch.pack([
+        (None if row is None else row.to_wire(), None if cid is None else contents.get(cid))
+        for row, cid in zip(rows, cids, strict=True)
+    ]))
+
+
+def leaves(services: Services, session: Session, line: Line) -> None:
+    """LEAVES: write a range of each leaf to the socket that was passed for it, as far as that takes no waiting.
+
+    The request is a list of `[cid, size, offset, length]`, and the response lists the bytes sent to each socket.
+    """
+    requests = wire.parse_json(session.body(), list)
+    if len(requests) > MAX_OBJECTS:
+        raise errors.ProtocolError(f"{len(requests)} leaves were requested; the limit is {MAX_OBJECTS} per request")
+    # Close the sockets before responding: the gateway can only reset a connection if it holds the last descriptor.
+    with contextlib.ExitStack() as stack:
+        fds = []
+        for _ in requests:
+            fds.append(session.take_descriptor(S_ISSOCK, "a connection"))
+            stack.callback(os.close, fds[-1])
+        ranges = list(map(_leaf_range, requests, fds))
+        if sum(it.size for it in ranges) > wire.MAX_BLOCK:
+            raise errors.TooBig(f"the leaves of one request must not total more than {wire.MAX_BLOCK} bytes")
+        with services.paced_buffers.share_for(session.quota_key).buffer() as scratch:
+            sent = send_leaves(services.local, services.fetcher, ranges, scratch)
+    session.traffic.sent_bytes += sum(sent)
+    session.reply(wire.dump_json(sent))
+
+
+def _leaf_range(request: object, fd: int) -> LeafRange:
+    match request:
+        case [str(text), int(size), int(offset), int(length)] if 0 <= offset < offset + length <= size:
+            cid = CID.parse(text)
+            if cid.codec == RAW and not cid.is_identity and not os.get_blocking(fd):
+                return LeafRange(cid, size, offset, offset + length, fd)
+    raise errors.ProtocolError("LEAVES requires a raw CID, its size, a range within it, and a non-blocking socket")

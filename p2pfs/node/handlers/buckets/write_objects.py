@@ -1,0 +1,230 @@
+"""Handles WRITE and PUTOBJECTS, which store batches of small objects, and OBJECT, which links a stored file."""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import mimetypes
+import os
+from collections.abc import Callable, Iterator
+from typing import Any
+
+from p2pfs import errors
+from p2pfs.core.buckets import seals
+from p2pfs.core.buckets.names import SCHEME, check_text, is_bucket_name, split_name
+from p2pfs.core.content_coding import redundancy_fields
+from p2pfs.core.ipld.cid import CID, RAW
+from p2pfs.core.ipld.import_profile import profile
+from p2pfs.core.ipld.multihash import multihash
+from p2pfs.core.meta.ledger import MAX_VALUE_BYTES, RowKey, Txn, value_of
+from p2pfs.core.protocol import object_batch, wire
+from p2pfs.core.protocol.wire import Line
+from p2pfs.core.redundancy import Coding, Redundancy
+from p2pfs.crypt import segments
+from p2pfs.crypt.encrypted_content import EncryptedContent
+from p2pfs.crypt.segments import KEY_BYTES
+from p2pfs.net.handler_session import Session
+from p2pfs.node.buckets.encryption import encrypt_small, new_seal
+from p2pfs.node.content.bucket_parity import bucket_policies, bucket_policy
+from p2pfs.node.content.ingest_setup import new_ingest, run_ingest
+from p2pfs.node.content.replicate_and_pin import ensure_replicated, renew_leases
+from p2pfs.node.handlers.requests import find_plain
+from p2pfs.node.handlers.responses import plaintext
+from p2pfs.node.meta.proposer import check_quota
+from p2pfs.node.services import Services, objects
+from p2pfs.node.transfer.replicate import Replicas
+from p2pfs.store.blocks import direct_io
+
+_Stored = tuple[CID, Replicas | errors.P2pfsError]
+
+
+def write(services: Services, session: Session, line: Line) -> None:
+    """WRITE: store the contents durably, then commit their transactions with each content's CID in the first row.
+
+    An object without a transaction names its bucket instead. Errors are reported separately for each object.
+    """
+    with read_objects(services, session, line.length) as (changes, contents):
+        services.replicated_catalog.check_space()
+        services.raft_cluster.ensure_ledger()
+        buckets = list(map(_bucket_of, changes))
+        by_bucket = bucket_policies(services, set(buckets))
+        policies = [by_bucket[bucket] for bucket in buckets]
+        stored_contents = _store_by_policy(services, contents, policies)
+    results: list[dict[str, Any]] = []
+    pending: list[tuple[dict[str, Any], Txn]] = []
+    for change, policy, (cid, stored) in zip(changes, policies, stored_contents, strict=True):
+        try:
+            if isinstance(stored, errors.P2pfsError):
+                raise stored
+            result = {"cid": str(cid), "replicas": len(stored.holders)}
+            if policy.is_coded:
+                result |= redundancy_fields(policy, Coding(policy))
+            if not isinstance(change, str | None):
+                pending.append((result, _with_content(Txn.from_wire(change), result)))
+        except errors.P2pfsError as error:
+            result = {"error": [error.token, str(error)]}
+        results.append(result)
+    outcomes = services.proposer.commit_all([change for _, change in pending]) if pending else []
+    for (result, _), outcome in zip(pending, outcomes, strict=True):
+        try:
+            check_quota(outcome)
+            result["outcome"] = outcome
+        except errors.NoSpace as error:
+            result["error"] = [error.token, str(error)]
+    session.reply(wire.dump_json(results))
+
+
+@contextlib.contextmanager
+def read_objects(services: Services, session: Session, length: int) -> Iterator[tuple[list[Any], list[memoryview]]]:
+    """Yield the request's changes and contents. A small request does not wait for a buffer behind large uploads."""
+    if length < direct_io.MIN_BYTES:
+        yield _unpack(session.body())
+        return
+    services.local.await_recount()  # wait before taking a buffer, which readers also need
+    with services.own_buffers.buffer() as view, view[:length] as body:
+        session.body_into(body)
+        changes, contents = _unpack(body)
+        yield changes, direct_io.align(view, length, contents)
+
+
+def _unpack(body: bytes | memoryview) -> tuple[list[Any], list[memoryview]]:
+    items = object_batch.unpack(body)
+    contents = [data for _, data in items if data is not None]
+    if len(contents) < len(items):
+        raise errors.ProtocolError("each object of the batch must have content")
+    return [change for change, _ in items], contents
+
+
+def _bucket_of(change: Any) -> str:
+    """Return the bucket that an entry of WRITE is for, or an empty string if it names none."""
+    match change:
+        case str(bucket) | {"rows": [[_, str(bucket), *_], *_]} if is_bucket_name(bucket):
+            return bucket
+    return ""
+
+
+def _store_by_policy(services: Services, contents: list[memoryview], policies: list[Redundancy]) -> list[_Stored]:
+    stored: dict[int, _Stored] = {}
+    for replicas in {policy.replicas for policy in policies}:
+        indexes = [index for index, policy in enumerate(policies) if policy.replicas == replicas]
+        stored.update(zip(indexes, store_contents(services, [contents[it] for it in indexes], replicas), strict=True))
+    return [stored[index] for index in range(len(contents))]
+
+
+def store_contents(services: Services, contents: list[memoryview], replicas: int) -> list[_Stored]:
+    """Store each content as one leaf, and return its CID with its replicas or its error."""
+    config, cluster = services.config, services.cluster
+    hash_code = profile(config.storage.chunker, config.storage.hash).hash_code
+
+    def identify() -> list[tuple[CID, memoryview]]:
+        return [(CID(RAW, multihash(hash_code, data)), data) for data in contents]
+
+    # Hashing a small block takes less than starting a job, and sending it less than asking whether it is needed.
+    is_small = max(map(len, contents)) <= wire.MAX_SMALL
+    blocks = identify() if is_small else services.local.run(identify)
+    predictor = None if is_small else services.replicator.bucket_predictor
+    while True:
+        members = cluster.order(0)
+        quorum = min(replicas, cluster.quorum(config.cluster.write_quorum))
+        outcomes = services.replicator.put_small(blocks, cluster.cap_replicas(replicas), quorum, predictor=predictor)
+        if cluster.order(0) == members:  # otherwise the owners have changed, or a lone node now has peers
+            return [(cid, it) for (cid, _), it in zip(blocks, outcomes, strict=True)]
+
+
+def _with_content(change: Txn, content: dict[str, Any]) -> Txn:
+    """Return the transaction with the content's CID added to its first row."""
+    (row_key, value), *others = change.rows or ((RowKey(""), None),)
+    if value is None:
+        raise errors.ProtocolError("the first row of a WRITE transaction must have a value for the content")
+    value = wire.dump_json({**wire.parse_json(value.encode(), dict), **content, "blocks": 1}).decode()
+    if len(value) > MAX_VALUE_BYTES:
+        raise errors.TooBig(f"the object's metadata takes {len(value)} bytes; the limit is {MAX_VALUE_BYTES}")
+    return change._replace(rows=((row_key, value), *others))
+
+
+def put_object(services: Services, session: Session, line: Line) -> None:
+    """OBJECT: also store the file at a REF as `s3://BUCKET/KEY`. Its blocks are replicated before it appears."""
+    _put(services, session, line.args[1], lambda: find_plain(services, line).cid, None)
+
+
+def put_encrypted_object(services: Services, session: Session, line: Line) -> None:
+    """OBJECTWITHKEY: like OBJECT, for a stream that the caller encrypted. The body is its key."""
+    if len(key := session.body()) != KEY_BYTES:
+        raise errors.ProtocolError(f"the body of OBJECTWITHKEY is a key of {KEY_BYTES} bytes")
+    _put(services, session, line.args[1], lambda: line.args[0], key)
+
+
+def _put(services: Services, session: Session, name: str, find: Callable[[], CID], object_key: bytes | None) -> None:
+    bucket, key = split_name(name)
+    if not key:
+        raise errors.UsageError(f"{name!r}: an object name must have the form {SCHEME}BUCKET/KEY")
+    backend = objects(services)
+    backend.bucket(bucket)
+    cid = find()
+    entry = services.reader.entry(cid)
+    if entry["type"] != "file":
+        raise errors.UsageError(f"{cid} is a {entry['type']}, and an object is a file")
+    size = entry["size"] if object_key is None else check_key(services, session, cid, entry["size"], object_key)
+    policy = bucket_policy(services, bucket)
+    ingest = new_ingest(services, {}, policy)
+    with run_ingest(session, ingest):
+        blocks = ensure_replicated(services, ingest, cid)
+        renew_leases(services, ingest)
+        ingest.commit()
+        backend.put(bucket, key, {
+            "cid": str(cid), "size": entry["size"], "blocks": blocks, **redundancy_fields(policy, ingest.coding),
+            # Use the form of a multipart ETag, so that clients know it is not the MD5 of the content.
+            "etag": f"{cid.multihash[-16:].hex()}-1", "headers": guess_headers(key),
+        } | ({} if object_key is None else {
+            "seal": new_seal(services.master_keys, backend.bucket(bucket), object_key, size),
+        }))
+    session.reply(wire.dump_json({"cid": str(cid), "name": f"{SCHEME}{bucket}/{key}", "size": size}))
+
+
+def guess_headers(key: str) -> dict[str, str]:
+    """Return the Content-Type that a key's extension suggests, if any."""
+    content_type = mimetypes.guess_type(key)[0]
+    return {"Content-Type": content_type} if content_type else {}
+
+
+def put_objects(services: Services, session: Session, line: Line) -> None:
+    """PUTOBJECTS: store small contents as objects, sharing fsyncs and Raft rounds. After an error, some may exist."""
+    backend, bucket = objects(services), line.args[0]
+    with read_objects(services, session, line.length) as (keys, contents):
+        if not all(isinstance(key, str) and key for key in keys) or not 0 < len(keys) == len(set(keys)):
+            raise errors.ProtocolError("PUTOBJECTS requires distinct keys")
+        if max(map(len, contents)) > wire.MAX_SMALL:
+            raise errors.TooBig(f"an object of PUTOBJECTS may have up to {wire.MAX_SMALL} bytes")
+        for key in keys:
+            split_name(check_text(f"{bucket}/{key}"))
+        settings = backend.bucket(bucket)
+        services.replicated_catalog.check_space()
+        policy = bucket_policy(services, bucket)
+        redundancy = redundancy_fields(policy, Coding(policy) if policy.is_coded else None)
+        values, object_keys, blocks = {}, {}, contents
+        if seals.requires_encryption(value_of(settings)):
+            object_keys = {key: os.urandom(KEY_BYTES) for key in keys}
+            blocks = services.local.run(lambda: list(map(encrypt_small, object_keys.values(), contents)))
+        for key, data, block, (cid, stored) in zip(
+            keys, contents, blocks, store_contents(services, blocks, policy.replicas), strict=True
+        ):
+            if isinstance(stored, errors.P2pfsError):
+                raise stored
+            values[key] = {
+                "cid": str(cid), "size": len(block), "blocks": 1, **redundancy, "headers": guess_headers(key),
+                "etag": hashlib.md5(data, usedforsecurity=False).hexdigest(),
+            }
+            if object_keys:
+                values[key]["seal"] = new_seal(services.master_keys, settings, object_keys[key], len(data))
+    backend.put_all(bucket, values)
+    session.reply()
+
+
+def check_key(services: Services, session: Session, cid: CID, stored_size: int, key: bytes) -> int:
+    """Return the plaintext size of a stream that a client encrypted. Raises Refused unless its end decrypts."""
+    try:
+        size = segments.plaintext_size(stored_size)
+        list(plaintext(services, session, EncryptedContent.of(cid, [size], key), size, size))
+    except errors.Corrupt as error:
+        raise errors.Refused(f"{cid} is not encrypted with the given key: {error}") from None
+    return size

@@ -1,0 +1,1 @@
+"""The verbs that store, read and describe content."""

@@ -1,0 +1,115 @@
+"""Handles IMPORT, which verifies and stores the blocks of a CAR file and then pins its roots."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from p2pfs import errors
+from p2pfs.core.ipld import car
+from p2pfs.core.ipld.balanced import Block, DagLink
+from p2pfs.core.ipld.cid import CID
+from p2pfs.core.ipld.multihash import SHA2_256, SHA2_512, code_of, digest_of
+from p2pfs.core.meta.pins import MAX_COUNT, Pin
+from p2pfs.core.protocol import wire
+from p2pfs.core.protocol.wire import Line
+from p2pfs.core.redundancy import Redundancy
+from p2pfs.net.server import Session
+from p2pfs.node.content.ingest_setup import coding_fields, new_ingest, new_pin, run_ingest
+from p2pfs.node.content.redundancy_policy import requested_policy
+from p2pfs.node.content.replicate_and_pin import ensure_replicated, publish_pins, renew_leases
+from p2pfs.node.content.store_records import PartReader
+from p2pfs.node.handlers.requests import check_pin_name, effective_rights, read_options
+from p2pfs.node.services import Services
+from p2pfs.node.transfer.ingest import Ingest
+
+
+def import_car(services: Services, session: Session, line: Line) -> None:
+    """IMPORT: send each verified block to its owners, then pin the roots, whose DAGs must be complete."""
+    options = read_options(session.body())
+    session.title = options.get("name", "")
+    check_pin_name(services, session.title)
+    services.replicated_catalog.check_space()
+    policy = requested_policy(services, options)
+    parts = PartReader(session)
+    reader = car.CarReader(lambda count: _read_exactly(parts, count))
+    if policy.is_coded and not reader.roots:  # no pin would refer to the stripes
+        policy = Redundancy.of_replicas(policy.replicas)
+    ingest = new_ingest(services, options, policy)
+    with run_ingest(session, ingest):
+        is_hash_checked = False
+        for cid, data in reader:
+            ingest.check()
+            if not is_hash_checked and code_of(cid.multihash) == SHA2_512:
+                _check_hash_support(services, cid)
+                is_hash_checked = True
+            if not reader.roots and len(data) <= wire.MAX_SMALL:  # a backup of many small objects: batch the fsyncs
+                ingest.add_branches([Block(cid, data)])
+            else:
+                _replicate_block(ingest, cid, data)
+        ingest.flush()
+        received = ingest.blocks
+        pinned = [_pin_for_root(services, ingest, root, options) for root in reader.roots]
+        renew_leases(services, ingest)
+        publish_pins(services, ingest, [pin for pin, _ in pinned], effective_rights(session, options))
+    session.reply(wire.dump_json({
+        "roots": [row for _, row in pinned], "blocks": received, "new_blocks": ingest.new_blocks,
+        "new_bytes": ingest.new_bytes, "replicas": ingest.min_replicas,
+    } | coding_fields(services, ingest)))
+
+
+def _check_hash_support(services: Services, cid: CID) -> None:
+    """Raise Refused if a member runs a version that does not support the CID's hash function.
+
+    Such a member could not hold a replica. It would also reject every batch that names such a block, and every pin
+    record with such a root.
+    """
+    for peer in services.cluster.live_peers():
+        try:
+            peer.have("check", [cid])
+        except errors.ProtocolError:
+            raise errors.Refused(
+                f"{peer.member.name} is of an older version, which does not know the hash of {cid}; update it first"
+            ) from None
+
+
+def _read_exactly(parts: PartReader, count: int) -> bytes:
+    data = bytearray(count)
+    done = 0
+    while done < count:
+        got = parts.read_into(memoryview(data)[done:])
+        if not got:
+            break
+        done += got
+    return bytes(data[:done])
+
+
+def _replicate_block(ingest: Ingest, cid: CID, data: bytes) -> None:
+    view = ingest.buffer()
+    view[: len(data)] = data
+
+    def replicate() -> None:
+        try:
+            with view[: len(data)] as block:
+                ingest.add_block(cid, block)
+            ingest.bytes += len(data)
+        finally:
+            ingest.buffers.release(view)
+
+    ingest.spawn(f"import-{cid}", replicate)
+
+
+def _pin_for_root(services: Services, ingest: Ingest, root: CID, options: dict[str, Any]) -> tuple[Pin, dict[str, Any]]:
+    """Return the pin for an imported root, and its row in the response.
+
+    Raises NotFound if its DAG is incomplete, and Malformed if it claims a size that a pin cannot represent.
+    """
+    blocks = ensure_replicated(services, ingest, root)
+    entry = services.reader.entry(root)
+    size = entry["size"] if entry["size"] is not None else services.reader.leaf_bytes(root)
+    if size > MAX_COUNT:
+        raise errors.Malformed(f"{root} claims to hold {size} bytes, which is impossible")
+    sha256 = None
+    if entry["type"] == "file" and root.is_leaf and code_of(root.multihash) == SHA2_256:
+        sha256 = digest_of(root.multihash).hex()
+    pin = new_pin(services, DagLink(root, size, size), blocks, options, sha256)
+    return pin, {"cid": str(root), "name": options.get("name", ""), **entry, "pinned": True}

@@ -1,0 +1,123 @@
+"""Handles RESOLVE, STAT, LIST and EXPLAIN, which describe stored content."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable
+from typing import Any
+
+from p2pfs import errors
+from p2pfs.core.buckets import seals
+from p2pfs.core.buckets.names import SCHEME, split_name
+from p2pfs.core.ipld import dag
+from p2pfs.core.ipld.cid import RAW
+from p2pfs.core.meta.ledger import Row, value_of
+from p2pfs.core.meta.tree_size import content_size
+from p2pfs.core.protocol import wire
+from p2pfs.core.protocol.wire import Line
+from p2pfs.net.server import Session
+from p2pfs.node.handlers.requests import find, find_plain
+from p2pfs.node.handlers.responses import send_rows
+from p2pfs.node.pins.resolve_ref import ResolvedRef, resolver
+from p2pfs.node.services import Services, objects
+from p2pfs.node.status.explain import ExplainReport, protection_of
+
+
+def stat_object(services: Services, session: Session, line: Line) -> None:
+    """STATOBJECT: like STAT, for a caller who knows that the CID of an encrypted object gives ciphertext."""
+    resolved = find(services, line)
+    row = describe(services, resolved)
+    if (value := resolved.encrypted) is not None:
+        size = seals.plain_size(value)
+        row |= {"size": size, "total_size": size, "encryption": seals.mode(value["seal"])}
+    session.reply(wire.dump_json(row))
+
+
+def resolve_ref(services: Services, session: Session, line: Line) -> None:
+    """RESOLVE: resolve a REF, reading only the blocks along its path. A small file's content is sent inline."""
+    resolved = find_plain(services, line)
+    if resolved.cid.codec == RAW:
+        with services.paced_buffers.share_for(session.quota_key).buffer() as view:
+            size = services.reader.block(resolved.cid, view)
+            if size <= wire.MAX_SMALL:
+                session.part(view[:size])
+        entry: dict[str, Any] = {"type": "file", "size": size}
+    else:
+        entry = services.reader.entry(resolved.cid)
+    if resolved.row_key is not None:
+        entry = {**entry, "is_object": True}
+    trail = [str(cid) for cid in resolved.trail]
+    session.reply(wire.dump_json({"cid": str(resolved.cid), **entry, "trail": trail}))
+
+
+def list_entries(services: Services, session: Session, line: Line) -> None:
+    """LIST: list a directory's entries, a bucket's objects under a key prefix, or, for `s3://`, all buckets."""
+    send_rows(session, _entries(services, line))
+    session.reply()
+
+
+def _entries(services: Services, line: Line) -> Iterable[dict[str, Any]]:
+    ref, backend = line.args[0], objects(services)
+    if ref == SCHEME:
+        return backend.buckets()
+    if ref.startswith(SCHEME):
+        try:
+            backend.bucket(split_name(ref)[0])
+        except (errors.NotFound, errors.Unready) as error:
+            return services.reader.entries(resolver(services).pin_without_bucket(ref, error).cid)
+    else:
+        try:
+            return services.reader.entries(find(services, line).cid)
+        except errors.NotFound:
+            if not backend.has_bucket(split_name(ref)[0]):
+                raise
+    return map(_object_row, backend.list_objects(*split_name(ref)))
+
+
+def _object_row(row: Row) -> dict[str, Any]:
+    value = value_of(row)
+    return {"name": row.row_key.key, "cid": value["cid"], "type": "file", "size": seals.plain_size(value)}
+
+
+def stat(services: Services, session: Session, line: Line) -> None:
+    """STAT: return the size, block count and other details of a root or of a path inside it."""
+    session.reply(wire.dump_json(describe(services, find_plain(services, line))))
+
+
+def describe(services: Services, resolved: ResolvedRef) -> dict[str, Any]:
+    """Return the response to STAT."""
+    reader = services.reader
+    entry = reader.entry(resolved.cid)
+    blocks, total = reader.totals(resolved.cid)
+    root_pins = services.replicated_catalog.run(services.replicated_catalog.catalog.find_cid, resolved.cid)
+    row: dict[str, Any] = {
+        "cid": str(resolved.cid), **entry, "blocks": blocks, "bytes": total, "entries": None, "target": None,
+        "sha256": None, "pins": [], "total_size": entry["size"], "created": None,
+        "expires": max((pin.expires or math.inf for pin in root_pins), default=math.inf) / 1000,
+    }
+    if entry["type"] == "directory":
+        row["entries"] = sum(1 for _ in dag.entries(services.fetcher.branch, resolved.cid))
+        row["total_size"] = root_pins[0].size if root_pins else content_size(services.fetcher.branch, resolved.cid)
+    if entry["type"] == "symlink":
+        target = dag.symlink_target(resolved.cid, services.fetcher.branch(resolved.cid))
+        row["target"] = target.decode("utf-8", "surrogateescape")
+    if math.isinf(row["expires"]):
+        row["expires"] = None
+    for pin in root_pins:
+        row["created"] = row["created"] or pin.created
+        row["pins"].append(pin.name)
+        row["sha256"] = row["sha256"] or pin.sha256
+    if resolved.row_key is not None:
+        row["pins"].append(f"{SCHEME}{resolved.row_key.bucket}/{resolved.row_key.key}")
+    if coding := protection_of(services, resolved, root_pins).coding:
+        row["coding"] = str(coding)
+    return row
+
+
+def explain(services: Services, session: Session, line: Line) -> None:
+    """EXPLAIN: list each block with the nodes that should hold it and those that do."""
+    resolved = find(services, line)
+    root_pins = services.replicated_catalog.run(services.replicated_catalog.catalog.find_cid, resolved.cid)
+    summary = ExplainReport(services, resolved.cid, protection_of(services, resolved, root_pins))
+    send_rows(session, summary.rows())
+    session.reply(wire.dump_json(summary.result()))

@@ -1,0 +1,73 @@
+"""Handles STORE, which reads streamed content, reports progress, and responds with a receipt."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from p2pfs import errors
+from p2pfs.core.buckets.names import is_bucket_name
+from p2pfs.core.protocol import wire
+from p2pfs.core.protocol.wire import Line
+from p2pfs.core.redundancy import Redundancy
+from p2pfs.net.server import Session
+from p2pfs.node.content.bucket_parity import bucket_policy
+from p2pfs.node.content.ingest_setup import coding_fields, new_ingest, new_pin, run_ingest, written_replicas
+from p2pfs.node.content.replicate_and_pin import publish_pins, renew_leases
+from p2pfs.node.content.store_records import RecordParser
+from p2pfs.node.handlers.requests import check_pin_name, effective_rights, read_options
+from p2pfs.node.pins import retention
+from p2pfs.node.services import Services
+
+
+def store(services: Services, session: Session, line: Line) -> None:
+    """STORE: build and replicate the DAG, then pin its root."""
+    options = read_options(session.body(), {**retention.OPTIONS, "bucket": str})
+    retention.check(services, effective_rights(session, options), options)
+    session.title = options.get("name", "")
+    check_pin_name(services, session.title)
+    services.replicated_catalog.check_space()
+    ingest = new_ingest(services, options, _policy_of_bucket(services, options))
+    with run_ingest(session, ingest):
+        _preload_previous_version(services, options.get("name", ""))
+        paced = services.paced_buffers.share_for(session.quota_key)
+        parser = RecordParser(session, ingest, paced, options.get("sha256", True))
+        link, sha256 = parser.read()
+        ingest.join()
+        renew_leases(services, ingest)
+        # A directory's size is the total size of its files.
+        link = link._replace(size=ingest.bytes)
+        receipt = {
+            "cid": str(link.cid), "name": options.get("name", ""), "size": link.size, "sha256": sha256,
+            "blocks": ingest.blocks, "new_blocks": ingest.new_blocks, "new_bytes": ingest.new_bytes,
+            "replicas": ingest.min_replicas, "nodes": [],
+        } | ({"left_out": ingest.skipped} if ingest.skipped else {}) | coding_fields(services, ingest)
+        if parser.checksums:
+            receipt["checksums"] = parser.checksums
+        if not options.get("pinned", True):
+            ingest.commit()
+        elif not options.get("dry_run"):
+            pin = new_pin(services, link, ingest.blocks, options, sha256)
+            publish_pins(services, ingest, [pin], effective_rights(session, options))
+            if "keep" in options:
+                retention.prune_versions(services, pin.name, options["keep"])
+            receipt["nodes"] = sorted(services.cluster.name_of(id) for id in ingest.nodes)
+            if replicas := written_replicas(services, ingest):
+                receipt["disk_replicas"] = replicas
+    session.reply(wire.dump_json(receipt))
+
+
+def _policy_of_bucket(services: Services, options: dict[str, Any]) -> Redundancy | None:
+    """Return the policy of the bucket that will reference the content, if the option `bucket` names one."""
+    if "bucket" not in options:
+        return None
+    if options.get("pinned", True) or options.keys() & {"parity", "replicas"} or not is_bucket_name(options["bucket"]):
+        raise errors.UsageError("bucket must be a bucket's name, with pinned = false and without parity or replicas")
+    return bucket_policy(services, options["bucket"])
+
+
+def _preload_previous_version(services: Services, name: str) -> None:
+    """Make its stripes available for reuse, even if the audit has not seen it yet."""
+    catalog = services.replicated_catalog
+    last = catalog.run(catalog.catalog.find_name, name) if name and services.stripes.here.has_parity else None
+    if last is not None and last.coding is not None and last.coding.map is not None:
+        services.stripes.preload(last.coding.map)

@@ -1,0 +1,48 @@
+"""Tracks the running stores and reads, and handles TRANSFERS, which lists them."""
+
+from __future__ import annotations
+
+import time
+from typing import Any
+
+from p2pfs.core.protocol import wire
+from p2pfs.core.protocol.wire import Line
+from p2pfs.net.server import Session
+from p2pfs.node.handlers.requests import Handler
+from p2pfs.node.services import ActiveTransfer, Services
+
+MAX_TRANSFERS = 1000
+TRANSFER_KINDS = {
+    "STORE": "store", "IMPORT": "import", "RESTORE": "restore", "READ": "get", "FETCH": "get", "POUR": "get",
+    "READPLAIN": "get", "POURPLAIN": "get", "EXPORT": "export",
+}
+"""The kind that TRANSFERS reports for each verb."""
+
+
+def track_transfer(handler: Handler) -> Handler:
+    """Wrap a handler so that its running requests appear in TRANSFERS."""
+    def run(services: Services, session: Session, line: Line) -> None:
+        ref = line.args[0] if line.args else ""
+        services.transfers[session] = ActiveTransfer(TRANSFER_KINDS[line.verb.name], ref, time.time())
+        try:
+            handler(services, session, line)
+        finally:
+            del services.transfers[session]
+
+    return run
+
+
+def transfers(services: Services, session: Session, line: Line) -> None:
+    """TRANSFERS: list the transfers in progress on this node."""
+    session.reply(wire.dump_json({"transfers": [
+        _transfer(owner, running) for owner, running in list(services.transfers.items())[:MAX_TRANSFERS]
+    ]}))
+
+
+def _transfer(session: Session, running: ActiveTransfer) -> dict[str, Any]:
+    progress = session.progress() if session.progress is not None else {"bytes": session.sent_bytes}
+    return {
+        "kind": running.kind, "name": running.ref or session.title, "bytes": progress["bytes"],
+        "size": progress.get("size"), "since": running.since,
+        "address": "" if session.peer.kind == "local" else session.peer.address,
+    }

@@ -1,0 +1,1 @@
+"""The verbs that members send to each other."""

@@ -1,0 +1,108 @@
+"""Handles the requests with which members find, store and read blocks, also those of stripes (docs/PROTOCOL.md)."""
+
+from __future__ import annotations
+
+import itertools
+
+from p2pfs.core.protocol import block_batch, stripe_messages, wire
+from p2pfs.core.protocol.wire import Line
+from p2pfs.net.server import Session
+from p2pfs.node.services import Services
+from p2pfs.store.blocks import direct_io
+
+MAX_HAVE_CIDS = 4096
+"""Maximum number of CIDs in one HAVE."""
+BUFFER_WAIT_S = 10.0
+"""How long a PUT or GET waits for a buffer: longer than a full disk queue takes, shorter than the caller's timeout."""
+
+
+def have(services: Services, session: Session, line: Line) -> None:
+    """HAVE: respond with `1` or `0` for each block, depending on whether this node has it, or with its copies."""
+    cids = block_batch.unpack_cids(session.body(), MAX_HAVE_CIDS)
+    if line.args[0] == "count":
+        session.reply(b"".join(b"%d" % min(9, it) for it in services.local.count_copies([it.multihash for it in cids])))
+        return
+    flags = services.local.have([cid.multihash for cid in cids], renew=line.args[0] == "renew")
+    session.reply(bytes(b"01"[flag] for flag in flags))
+
+
+def put(services: Services, session: Session, line: Line) -> None:
+    """PUT: read a block from the socket into a buffer, and write it durably to disk."""
+    services.local.await_recount(BUFFER_WAIT_S)
+    with services.serve_buffers.share_for(session.quota_key).buffer(BUFFER_WAIT_S) as view, view[: line.length] as data:
+        session.body_into(data)
+        token = services.local.put(line.args[0].multihash, data)
+    session.reply(block_batch.format_outcome(token))
+
+
+def get(services: Services, session: Session, line: Line) -> None:
+    """GET: return a block after verifying its hash."""
+    with services.serve_buffers.share_for(session.quota_key).buffer(BUFFER_WAIT_S) as view:
+        length = services.local.read(line.args[0].multihash, view)
+        with view[:length] as data:
+            session.reply(data)
+
+
+def get_unverified(services: Services, session: Session, line: Line) -> None:
+    """TAKE: return a block for the caller to verify. On a mismatch it sends GET, which checks the replica here."""
+    with services.serve_buffers.share_for(session.quota_key).buffer(BUFFER_WAIT_S) as view:
+        length = services.local.read(line.args[0].multihash, view, skip_verify=True)
+        with view[:length] as data:
+            session.reply(data)
+
+
+def put_batch(services: Services, session: Session, line: Line) -> None:
+    """PUTS: like PUT, for a batch of blocks that are synced together."""
+    services.local.await_recount(BUFFER_WAIT_S)
+    with services.serve_buffers.share_for(session.quota_key).buffer(BUFFER_WAIT_S) as view, view[: line.length] as data:
+        session.body_into(data)
+        blocks = block_batch.unpack(data, wire.MAX_BLOCK)
+        contents = direct_io.align(view, line.length, [content for _, content in blocks])
+        outcomes = services.local.put_many([(cid.multihash, it) for (cid, _), it in zip(blocks, contents, strict=True)])
+    session.reply(block_batch.format_outcomes(outcomes))
+
+
+def get_batch(services: Services, session: Session, line: Line) -> None:
+    """GETS: return a batch of verified small blocks, omitting those that are missing or do not fit."""
+    cids = block_batch.unpack_cids(session.body(), block_batch.MAX_BLOCKS_PER_BATCH)
+    with services.serve_buffers.share_for(session.quota_key).buffer(BUFFER_WAIT_S) as view:
+        results = services.local.read_small([cid.multihash for cid in cids], view)
+    session.reply(block_batch.pack(
+        (cid, data) for cid, data in zip(cids, results, strict=True) if isinstance(data, bytes)
+    ))
+
+
+def discard(services: Services, session: Session, line: Line) -> None:
+    """DISCARD: roll back the blocks that a failed store wrote here."""
+    blocks = block_batch.unpack_tokens(session.body())
+    session.reply(b"%d" % services.local.discard([(cid.multihash, token) for cid, token in blocks]))
+
+
+def place(services: Services, session: Session, line: Line) -> None:
+    """PLACE: like PUT, on one disk that has none of the stripe's earlier blocks."""
+    services.local.await_recount(BUFFER_WAIT_S)
+    with services.serve_buffers.share_for(session.quota_key).buffer(BUFFER_WAIT_S) as view, view[: line.length] as data:
+        session.body_into(data)
+        earlier = [cid.multihash for cid in stripe_messages.parse_earlier(line.args[1])]
+        placed = services.stripes.here.put(line.args[0].multihash, data, earlier, is_verified=False)
+    session.reply(stripe_messages.format_placed(*placed))
+
+
+def place_batch(services: Services, session: Session, line: Line) -> None:
+    """PLACES: like PLACE, for several blocks that are hashed and synced together."""
+    sized = stripe_messages.parse_blocks(line.args[0], line.length)
+    services.local.await_recount(BUFFER_WAIT_S)
+    with services.serve_buffers.share_for(session.quota_key).buffer(BUFFER_WAIT_S) as view:
+        session.body_into(view[: line.length])
+        ends = itertools.accumulate(size for _, size in sized)
+        blocks = [(cid.multihash, view[end - size : end]) for (cid, size), end in zip(sized, ends, strict=True)]
+        outcomes = services.stripes.here.put_many(blocks, is_verified=False)
+    session.reply(block_batch.format_outcomes(outcomes))
+
+
+def locate(services: Services, session: Session, line: Line) -> None:
+    """LOCATE: respond with the disks that have each block."""
+    body = session.body()
+    cids = block_batch.unpack_cids(body, stripe_messages.MAX_LOCATED) if body else []
+    locations = services.stripes.here.locate([cid.multihash for cid in cids], renew=line.args[0] == "renew")
+    session.reply(stripe_messages.format_locations(locations))

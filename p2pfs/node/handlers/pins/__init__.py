@@ -1,0 +1,1 @@
+"""The verbs that list, change and remove pins."""

@@ -1,0 +1,151 @@
+"""Handles REPIN and UNPINS. They take exact names, whereas a REF could also mean a CID, a path or an object."""
+
+from __future__ import annotations
+
+import contextlib
+import time
+import weakref
+from collections.abc import Iterator
+from typing import Any
+
+from p2pfs import errors, green
+from p2pfs.core.conversion import Protection
+from p2pfs.core.ipld import branch, dag
+from p2pfs.core.ipld.balanced import Block, DagLink
+from p2pfs.core.ipld.cid import CID
+from p2pfs.core.ipld.directory import DirEntry, build_directory
+from p2pfs.core.ipld.directory_edit import Change, edit_tree
+from p2pfs.core.meta.pins import Pin
+from p2pfs.core.meta.tree_size import content_size
+from p2pfs.core.protocol import wire
+from p2pfs.core.protocol.wire import Line
+from p2pfs.net.server import Session
+from p2pfs.node.content.ingest_setup import creation_time, new_ingest, run_ingest
+from p2pfs.node.content.replicate_and_pin import ensure_replicated, publish_pins, renew_leases
+from p2pfs.node.handlers.requests import effective_rights, read_options
+from p2pfs.node.meta import pin_versions
+from p2pfs.node.services import Services
+from p2pfs.node.transfer.ingest import Ingest
+
+MAX_WAIT_S = 600.0
+"""How long a change waits for other changes to the same name."""
+_locks: weakref.WeakValueDictionary[tuple[str, str], Any] = weakref.WeakValueDictionary()
+
+
+def repin(services: Services, session: Session, line: Line) -> None:
+    """REPIN: give a name a new current version: an earlier one (`version`), or its directory after `changes`."""
+    options = read_options(session.body(), {"version": str, "changes": list})
+    if options.keys() - {"role"} not in ({"name", "version"}, {"name", "changes"}):
+        raise errors.UsageError("REPIN requires a name, and either version or changes")
+    catalog = services.replicated_catalog
+    catalog.check_space()
+    old = Protection.of(_base(services, options))
+    if old.map is not None:
+        services.stripes.preload(old.map)
+    ingest = new_ingest(services, {}, old.policy)
+    with run_ingest(session, ingest), _exclusive(services, ingest, options["name"]):
+        pin = base = _base(services, options)
+        if "changes" in options:
+            root = _edited(services, ingest, base.cid, [_parse_change(services, it) for it in options["changes"]])
+            pin = base._replace(cid=root, size=content_size(services.fetcher.branch, root), sha256=None)
+        blocks = ensure_replicated(services, ingest, pin.cid)
+        renew_leases(services, ingest)
+        if _base(services, options).cid != base.cid:
+            raise errors.Refused(f"{pin.name!r} got another version in the meantime; try again")
+        if catalog.run(catalog.catalog.find_name, pin.name):  # a removed name comes back with its date
+            pin = pin._replace(created=creation_time(services, pin.name))
+        pin = Protection(old.policy.replicas).apply(pin)._replace(
+            blocks=blocks, removed=False, origin=services.cluster.id, expires=None if pin.removed else pin.expires
+        )
+        publish_pins(services, ingest, [pin], effective_rights(session, options))
+        if "changes" in options:
+            _check_no_other_change(services, base, pin)
+    session.reply(wire.dump_json({"cid": str(pin.cid), "name": pin.name}))
+
+
+def _base(services: Services, options: dict[str, Any]) -> Pin:
+    """Return the record that the new version is made from. Raises NotFound."""
+    catalog, name = services.replicated_catalog, options["name"]
+    if "version" in options:
+        pin = catalog.run(catalog.catalog.record, (CID.parse(options["version"]), name))
+    else:
+        pin = catalog.run(catalog.catalog.find_name, name)
+    if pin is None:
+        raise errors.NotFound(f"{name[:200]!r} has no such version")
+    return pin
+
+
+def _check_no_other_change(services: Services, base: Pin, new: Pin) -> None:
+    """Raise Refused if another node also changed `base`. Both publish before they look, so at least one notices."""
+    catalog = services.replicated_catalog
+    for other in catalog.run(catalog.catalog.named, new.name, None, 2):
+        if other.cid not in (base.cid, new.cid) and other.stamp > base.stamp:
+            raise errors.Refused(
+                f"{new.name!r} was changed through another node at the same time, so its current version may lack one "
+                f"of the changes; both are among its versions: this one is {new.cid}, and the other {other.cid}"
+            )
+
+
+@contextlib.contextmanager
+def _exclusive(services: Services, ingest: Ingest, name: str) -> Iterator[None]:
+    """Let changes to one name take turns on this node, so that each builds on the one before."""
+    lock, deadline = _locks.setdefault((services.cluster.id, name), green.Semaphore()), time.monotonic() + MAX_WAIT_S
+    while not lock.acquire(timeout=1.0):
+        ingest.check()
+        if time.monotonic() > deadline:
+            raise errors.Busy(f"other changes to {name!r} are still running; try again")
+    try:
+        yield
+    finally:
+        lock.release()
+
+
+def _parse_change(services: Services, item: object) -> Change:
+    match item:
+        case [str(path), str() | None as text]:
+            segments = tuple(path.encode("utf-8", "surrogateescape").split(b"/")) if path else ()
+            return Change(segments, None if text is None else _entry(services, CID.parse(text)))
+    raise errors.ProtocolError("a change is a path, and a CID or null")
+
+
+def _entry(services: Services, cid: CID) -> DirEntry:
+    if branch.is_plain(cid):
+        return DirEntry(b"", cid, services.reader.entry(cid)["size"])
+    block = services.fetcher.branch(cid)
+    return DirEntry(b"", cid, len(block) + sum(tsize for _, tsize in dag.children(cid, block)))
+
+
+def _edited(services: Services, ingest: Ingest, root: CID, changes: list[Change]) -> CID:
+    def encode(entries: list[DirEntry], attributes: bytes) -> tuple[DagLink, list[Block]]:
+        link, blocks = build_directory(entries, ingest.profile, attributes)
+        return link, list(blocks)
+
+    def build(entries: list[DirEntry], attributes: bytes) -> DagLink:
+        link, blocks = services.local.run(encode, entries, attributes)
+        ingest.add_branches(blocks)
+        return link
+
+    edited = edit_tree(services.fetcher.branch, build, _entry(services, root), changes)
+    if edited is None:
+        raise errors.UsageError("a change cannot remove the root; remove the pin")
+    ingest.flush()
+    return edited.cid
+
+
+def unpin_exactly(services: Services, session: Session, line: Line) -> None:
+    """UNPINS: for each `[name, cid]`, remove that pin, or with null all versions of the name. Skips what is absent."""
+    request, catalog = wire.parse_json(session.body(), dict), services.replicated_catalog
+    if request.keys() != {"pins", "dry_run"} or not isinstance(request["pins"], list):
+        raise errors.ProtocolError("UNPINS requires pins and dry_run")
+    pins: list[Pin] = []
+    for item in request["pins"]:
+        match item:
+            case [str(name), None] if name:
+                pins += pin_versions.live(catalog, name)
+            case [str(name), str(cid)]:
+                pins += (it for it in catalog.run(catalog.catalog.find_cid, CID.parse(cid)) if it.name == name)
+            case _:
+                raise errors.ProtocolError("a pin is a name, and a CID or null")
+    if not request["dry_run"]:
+        pin_versions.remove_versions(catalog, pins, services.cluster.id)
+    session.reply(wire.dump_json({"until": catalog.now_ms() / 1000 + services.config.storage.gc_grace}))

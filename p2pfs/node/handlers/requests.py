@@ -1,0 +1,159 @@
+"""Parses the arguments that several verbs have in common, and identifies the caller."""
+
+from __future__ import annotations
+
+import re
+import time
+from collections.abc import Callable, Mapping
+from types import MappingProxyType
+from typing import Any
+
+from p2pfs import errors
+from p2pfs.core import ledger_merge
+from p2pfs.core.auth import tokens
+from p2pfs.core.auth.rights import ROLES, Right
+from p2pfs.core.buckets import seals
+from p2pfs.core.buckets.names import SCHEME
+from p2pfs.core.meta.pins import check_name
+from p2pfs.core.protocol import wire
+from p2pfs.core.protocol.wire import Line
+from p2pfs.core.status.duplicate_members import describe
+from p2pfs.core.swim.member import Member
+from p2pfs.net.server import Session
+from p2pfs.node.pins.resolve_ref import ResolvedRef, resolver
+from p2pfs.node.services import Services, objects
+
+Handler = Callable[[Services, Session, Line], None]
+
+MAX_REPLICAS = 64
+OPTIONS: dict[str, type] = {
+    "name": str, "replicas": int, "chunker": str, "hash": str, "dry_run": bool, "role": str,
+    "pinned": bool, "sha256": bool, "parity": str,
+}
+"""`role`: the end user's role, when a gateway acts for a user with fewer rights than its own.
+`pinned`: false for content that a bucket will reference. `sha256`: false if the whole file's digest is not needed.
+"""
+
+
+def displaced_history(request: dict[str, Any]) -> str:
+    """Return the name of the history under which the request's displaced rows are kept. Raises ProtocolError."""
+    name = request.get("displaced")
+    if not isinstance(name, str) or not re.fullmatch(f"{ledger_merge.DISPLACED}[0-9a-f]{{8}}", name):
+        raise errors.ProtocolError(f"displaced must be {ledger_merge.DISPLACED} and 8 hex digits")
+    return name
+
+
+def is_cluster_scope(line: Line) -> bool:
+    """Report whether the request's scope is the cluster rather than this node. Raises UsageError."""
+    scope: str = line.args[0]
+    if scope not in ("node", "cluster"):
+        raise errors.UsageError(f"{line.verb.name} is about the node or the cluster, not {scope[:40]!r}")
+    return scope == "cluster"
+
+
+def valid_claims(services: Services, text: str) -> tokens.Token:
+    """Return the claims of a token. Raises IdentityRefused if it is invalid, expired or revoked."""
+    claims = tokens.verify(services.identity.token_keys, text, time.time())
+    if claims.id in services.cluster.membership.revoked:
+        raise errors.IdentityRefused(f"the token {claims.id} was revoked; p2pfs-cli token makes another one")
+    return claims
+
+
+def read_flags(body: bytes, *known: str) -> dict[str, bool]:
+    """Parse a JSON body of boolean flags; an absent flag is false. Raises UsageError, ProtocolError."""
+    options = wire.parse_json(body, dict)
+    for key, value in options.items():
+        if key not in known or not isinstance(value, bool):
+            raise errors.UsageError(
+                f"invalid option {key!r} = {value!r}: the options are {', '.join(known)}, each true or false"
+            )
+    return {key: options.get(key, False) for key in known}
+
+
+def find_member(services: Services, text: str, prefers_dead: bool = False) -> Member:
+    """Return the member with this ID or name. Raises NotFound, or UsageError if the name is ambiguous.
+
+    `prefers_dead` is for requests that apply only to dead members, so that a live one cannot be meant.
+    """
+    matches = matching_members(services, text)
+    if not matches:
+        names = ", ".join(member.name for member in services.cluster.members())
+        raise errors.NotFound(f"no member is called {text[:80]!r}; there are: {names}")
+    if len(matches) > 1:
+        dead = [member for member in matches if member.state == "dead"]
+        if len(dead) != 1 or not prefers_dead:
+            raise ambiguous_name_error(text, matches)
+        matches = dead
+    return matches[0]
+
+
+def matching_members(services: Services, text: str) -> list[Member]:
+    """Return the member with this ID, or else those with this name."""
+    members = services.cluster.members()
+    return [it for it in members if it.id == text] or [it for it in members if it.name == text]
+
+
+def ambiguous_name_error(text: str, matches: list[Member]) -> errors.UsageError:
+    """Return the error for a name that several members have."""
+    ids = ", ".join(map(describe, matches))
+    return errors.UsageError(f"several members are called {text[:80]!r}; name one by its id: {ids}")
+
+
+def member_id(session: Session) -> str:
+    """Return the caller's ID as authenticated by TLS. Only members may send these verbs."""
+    assert session.peer.id is not None, "the listener was checked earlier"
+    return session.peer.id
+
+
+def find(services: Services, line: Line) -> ResolvedRef:
+    """Resolve the REF in the request's first argument."""
+    return resolver(services).find(line.args[0])
+
+
+def find_plain(services: Services, line: Line) -> ResolvedRef:
+    """Like `find`, for a request whose caller takes the CID for the content. Raises Encrypted."""
+    resolved = find(services, line)
+    if resolved.encrypted is None:
+        return resolved
+    way = "p2pfs-cli get 0.2 or later, or an S3 client" if seals.is_managed(resolved.encrypted["seal"]) else (
+        "an S3 client and its key (SSE-C)"
+    )
+    raise errors.Encrypted(f"{line.args[0][:200]!r} is encrypted, and its blocks are ciphertext; read it with {way}")
+
+
+def read_options(body: bytes, extra: Mapping[str, type] = MappingProxyType({})) -> dict[str, Any]:
+    """Parse the JSON options of IMPORT, or with `extra` those of STORE. Raises UsageError, ProtocolError.
+
+    A null value counts as absent.
+    """
+    known = {**OPTIONS, **extra}
+    options = {key: value for key, value in wire.parse_json(body, dict).items() if value is not None}
+    for key, value in options.items():
+        if known.get(key) is float and type(value) is int:
+            continue
+        if key not in known or type(value) is not known[key]:
+            raise errors.UsageError(f"invalid option {key!r} = {value!r}: the options are {', '.join(known)}")
+    try:
+        check_name(options.get("name", ""))
+    except errors.ProtocolError as error:
+        raise errors.UsageError(str(error)) from None
+    if not 1 <= options.get("replicas", 1) <= MAX_REPLICAS:
+        raise errors.UsageError(f"replicas = {options['replicas']}: give a number from 1 to {MAX_REPLICAS}")
+    if options.get("role", "admin") not in ROLES:
+        raise errors.UsageError(f"{options['role'][:40]!r} is not a role; choose from: {', '.join(ROLES)}")
+    return options
+
+
+def effective_rights(session: Session, options: dict[str, Any]) -> Right:
+    """Return the caller's rights, limited to the role that it acts for."""
+    return session.peer.rights & ROLES[options.get("role", "admin")]
+
+
+def check_pin_name(services: Services, name: str) -> None:
+    """Raise Refused for a pin that is named like an object which would be encrypted, because a pin is not."""
+    bucket = name.removeprefix(SCHEME).partition("/")[0]
+    if name.startswith(SCHEME) and objects(services).encrypts(bucket):
+        raise errors.Refused(
+            f"the bucket {bucket} takes only encrypted objects, and this would be an unencrypted pin; use an S3 "
+            "client, p2pfs-cli store, or PUT /api/v1/content"
+        )

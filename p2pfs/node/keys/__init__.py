@@ -1,0 +1,1 @@
+"""S3 access keys, and the master keys for server-side encryption."""

@@ -1,0 +1,205 @@
+"""Keeps this node's key file complete, and registers its keys that the ledger needs and has lost.
+
+On the leader, it also rewraps rows after a rotation and erases removed versions. The ledger has all the state, so
+another leader continues: it starts again and skips the rows that are done.
+"""
+
+from __future__ import annotations
+
+import collections
+import contextlib
+import functools
+import logging
+from collections.abc import Callable, Iterator, Mapping
+from typing import NamedTuple
+
+from p2pfs import errors, green
+from p2pfs.core.buckets.transactions import BUCKET
+from p2pfs.core.master_keys import wrapping
+from p2pfs.core.master_keys.registry import NamedKey, Registry, Version, bucket_key_name, seals
+from p2pfs.core.meta.ledger import MAX_VALUE_BYTES, MIN_VERSION, Row, RowKey, Txn
+from p2pfs.core.protocol import wire
+from p2pfs.node.keys.master_keys import MasterKeys
+from p2pfs.node.meta.ledger_bulk import frozen_ledger, submit
+from p2pfs.store.meta.ledger_reader import LedgerReader
+
+log = logging.getLogger(__name__)
+
+STEP_S = 2.0
+PAGE_ROWS = 200
+SETTLE_S = 2.0
+"""A gateway uses the previous version for a second after a rotation, so the rewrapping starts later."""
+MIN_WAIT_S = 600.0
+"""A removed version is erased after `gc_grace`, but no sooner than this: a running request may still write it."""
+
+
+class Uses(NamedTuple):
+    """What needs master keys, as of one moment."""
+
+    rows: collections.Counter[str]
+    """The number of objects, versions, uploads and conflicts by fingerprint."""
+    buckets: dict[str, list[str]]
+    """The buckets that encrypt by default, by the name of the key."""
+
+
+def find_uses(keys: MasterKeys) -> Uses:
+    """Read all rows from one snapshot, in which none can move between `object` and `version`. Raises Unready."""
+    uses = Uses(collections.Counter(), collections.defaultdict(list))
+
+    def count(reader: LedgerReader, cursor: RowKey) -> list[Row]:
+        page = reader.after(cursor, PAGE_ROWS)
+        uses.rows.update(value["seal"]["master"] for _, value in seals(page))
+        for row in page if cursor.kind == BUCKET else ():
+            if name := bucket_key_name(row):
+                uses.buckets[name].append(row.row_key.key)
+        return page
+
+    keys.ledger.proposer.refresh()  # refuses after a loss of metadata, when rows may come back
+    with frozen_ledger(keys.ledger.raft_node, keys.keyring.local) as reader:
+        for (kind, bucket), usage in keys.keyring.local.run(reader.usage_by_bucket).items():
+            cursor, seen = RowKey(kind, bucket, "", MIN_VERSION), 0
+            while page := keys.keyring.local.run(count, reader, cursor):
+                cursor, seen = page[-1].row_key, seen + len(page)
+            if seen != usage.rows:
+                raise errors.Corrupt(f"this node's ledger lacks {kind} rows of {bucket!r}; ask another node")
+    return uses
+
+
+def erase_time_s(keys: MasterKeys, version: Version) -> float:
+    """Return the Unix time from which a removed version may be erased."""
+    return version.removed_at / 1000 + max(MIN_WAIT_S, keys.keyring.config().storage.gc_grace)
+
+
+class MasterKeyWorker:
+    """It touches no file in a cluster that has no master keys."""
+
+    def __init__(self, keys: MasterKeys, confirmed_ms: Callable[[], int | None]) -> None:
+        self._keys = keys
+        self._ledger = keys.ledger
+        self._confirmed_ms = confirmed_ms
+        self._group = green.Group("master-keys")
+        self._scanned_for: object = None
+        """What `_register_used` last read all rows for. It does so again only when that changes."""
+        self._used: set[str] = set()
+
+    def start(self) -> None:
+        """Start the loops, which are separate so that a long pass over the rows does not delay a repair."""
+        self._group.loop("sync", self._sync)
+        self._group.loop("register", self._register_used, delay_s=STEP_S)
+        self._group.loop("lead", self._lead, delay_s=STEP_S)
+
+    def stop(self) -> None:
+        """Interrupt the work."""
+        self._group.close()
+
+    def _sync(self) -> float:
+        with contextlib.suppress(errors.Unready):  # the ledger is being replaced
+            self._keys.sync()
+        return STEP_S
+
+    def _register_used(self) -> float:
+        """Register the keys that rows use without a registration, as after a damaged ledger or a discarded history.
+
+        Otherwise no other member would fetch them, and neither `status` nor an export would miss them.
+        """
+        keys, raft_node = self._keys, self._ledger.raft_node
+        try:
+            held = keys.keyring.keys
+            if held and raft_node.raft.voters and held.keys() - keys.registry().versions.keys():
+                registry = keys.fresh_registry()
+                unknown = held.keys() - registry.versions.keys()
+                if unknown and (state := (unknown, raft_node.generation, raft_node.ledger.alerts)) != self._scanned_for:
+                    self._used, self._scanned_for = set(find_uses(self._keys).rows), state
+                if needed := unknown & (self._used | {it.current for it in registry.names.values()}):
+                    for it in keys.add(sorted(map(held.__getitem__, needed), key=lambda key: key.version), False):
+                        log.warning("the ledger had lost the master key %s, which is registered again", it.label)
+        except (errors.Unreachable, errors.NoSpace, errors.DeadlinePassed, errors.Refused) as error:
+            log.debug("master keys are registered later: %s", error)
+        return STEP_S
+
+    def _lead(self) -> float:
+        if self._ledger.raft_node.raft.is_leader:
+            try:
+                registry = self._keys.registry()
+                for named in registry.names.values():
+                    if named.is_rewrapping:
+                        self._rewrap(registry, named)
+                self._erase_due(registry)
+            except (errors.Unreachable, errors.NoSpace, errors.DeadlinePassed) as error:
+                log.debug("the work on master keys continues later: %s", error)
+        return STEP_S
+
+    def _rewrap(self, registry: Registry, named: NamedKey) -> None:
+        """Make one pass over all rows. The key is done if no row that could be rewrapped is left."""
+        green.sleep(SETTLE_S)
+        self._keys.sync()
+        new = self._keys.key(named.current).material
+        older = [it.fingerprint for it in registry.kept() if it.name == named.name and it.fingerprint != named.current]
+        old = {it: key.material for it in older if (key := self._keys.keyring.keys.get(it))}  # `status` names the rest
+        done, damaged = 0, 0
+        for page in self._pages():
+            changes, failed = self._keys.keyring.local.run(_rewrapped, page, old, new)
+            done += sum(not isinstance(it, RowKey) for it in submit(self._ledger.proposer, changes))
+            damaged += len(failed)
+            for row_key in failed:
+                log.error("the key of %r in %s is damaged, and is not rewrapped", row_key.key, row_key.bucket)
+        if done:
+            log.info("rewrapped keys with the master key %s", named.name, extra={"rows": done})
+        uses = find_uses(self._keys)
+        if sum(uses.rows[it] for it in old) <= damaged:
+            self._keys.change(functools.partial(_finished, named.name, named.current))
+
+    def _pages(self) -> Iterator[list[Row]]:
+        raft_node = self._ledger.raft_node
+        for kind, bucket in raft_node.read(LedgerReader.usage_by_bucket):
+            cursor = RowKey(kind, bucket, "", MIN_VERSION)
+            while bucket and (page := raft_node.read(functools.partial(_page_after, cursor))):
+                if not raft_node.raft.is_leader:
+                    raise errors.Unready("another node is the leader now")
+                yield page
+                cursor = page[-1].row_key
+
+    def _erase_due(self, registry: Registry) -> None:
+        now_s = (self._confirmed_ms() or 0) / 1000
+        due = [it for it in registry.kept() if it.removed_at and erase_time_s(self._keys, it) <= now_s]
+        if not due:
+            return
+        self._ledger.check_collectable()  # a member that is away may have rows that this ledger lacks
+        uses = find_uses(self._keys)
+        for version in due:
+            if self._keys.change(functools.partial(_settled, version, uses)):
+                is_erased = self._keys.registry().versions[version.fingerprint].is_erased
+                log.warning("the removed master key %s is %s", version.label, "erased" if is_erased else "in use: kept")
+
+
+def _page_after(cursor: RowKey, reader: LedgerReader) -> list[Row]:
+    return reader.after(cursor, PAGE_ROWS)
+
+
+def _rewrapped(rows: list[Row], old: Mapping[str, bytes], new: bytes) -> tuple[list[Txn], list[RowKey]]:
+    """Return a transaction for each row that uses one of the keys `old`, and the rows for which there can be none."""
+    changes, failed = [], []
+    for row, value in seals(rows):
+        if (material := old.get(value["seal"]["master"])) is not None:
+            with contextlib.suppress(errors.Corrupt):
+                value["seal"] |= wrapping.wrap(new, wrapping.unwrap(material, value["seal"]))
+                if len(text := wire.dump_json(value).decode()) <= MAX_VALUE_BYTES:
+                    changes.append(Txn(((row.row_key, text),), ((row.row_key, row.seq),)))
+                    continue
+            failed.append(row.row_key)
+    return changes, failed
+
+
+def _finished(name: str, fingerprint: str, registry: Registry) -> Txn | None:
+    named = registry.named(name)
+    return named._replace(is_rewrapping=False).change() if named.current == fingerprint else None
+
+
+def _settled(version: Version, uses: Uses, registry: Registry) -> Txn | None:
+    """Erase a removed version, or take the removal back if something has come to use it."""
+    if registry.versions.get(version.fingerprint) != version:
+        return None
+    named = registry.named(version.name)
+    if uses.rows[version.fingerprint] or (not named.current and uses.buckets.get(version.name)):
+        return named._replace(current=named.current or version.fingerprint).change(version._replace(removed_at=0))
+    return named.change(version._replace(is_erased=True))

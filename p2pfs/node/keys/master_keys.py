@@ -1,0 +1,259 @@
+"""Creates, rotates and imports the cluster's master keys, and wraps and unwraps the keys of objects with them.
+
+A version is saved on a majority of the voters before the ledger registers it, and so before any object uses it.
+Unwrapping needs only a fingerprint, so it also works with a ledger that has lost the registration.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import logging
+import os
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from typing import Any
+
+from p2pfs import errors, green
+from p2pfs.core.master_keys import wrapping
+from p2pfs.core.master_keys.key_text import Key
+from p2pfs.core.master_keys.registry import BATCH, NAME_KIND, VERSION_KIND, NamedKey, Registry, Version, no_such_key
+from p2pfs.core.master_keys.wrapping import DEFAULT_KEY, KEY_BYTES
+from p2pfs.core.meta.ledger import Row, RowKey, Txn
+from p2pfs.core.swim.versions import BUCKET_SERVICES, require_version
+from p2pfs.node.keys.keyring import Keyring
+from p2pfs.node.meta.ledger_assembly import ReplicatedLedger
+from p2pfs.store.meta.ledger_reader import LedgerReader
+
+log = logging.getLogger(__name__)
+
+MAX_ATTEMPTS = 8
+PAGE_ROWS = 500
+RESTORE_ADVICE = "bring back the members that are down, or run `p2pfs-cli s3 kms import FILE` with an export"
+
+
+class MasterKeys:
+    """The cluster's master keys, as one node uses them. Safe for concurrent use by greenlets."""
+
+    def __init__(self, keyring: Keyring, ledger: ReplicatedLedger, stamp_ms: Callable[[], int]) -> None:
+        self.keyring = keyring
+        self.unavailable: set[str] = set()
+        """The fingerprints that no member supplied at the last `sync`."""
+        self.ledger = ledger
+        self.cluster = ledger.raft_node.cluster
+        self._stamp_ms = stamp_ms
+        self._lock = green.Semaphore(1)
+        self._next_default = os.urandom(KEY_BYTES)
+        """It stays the same while too few members can save it, so that failing requests do not fill the key files."""
+
+    # --- for objects ---------------------------------------------------------------------------------
+
+    def wrap(self, object_key: bytes, name: str = DEFAULT_KEY) -> dict[str, str]:
+        """Return the fields of a `seal` that hold `object_key`. Raises like `current`."""
+        return wrapping.wrap(self.current(name).material, object_key)
+
+    def unwrap(self, seal: Mapping[str, Any]) -> bytes:
+        """Return an object's key. Raises Corrupt, and Unready if no reachable member has the master key."""
+        return wrapping.unwrap(self.key(wrapping.master_of(seal)).material, seal)
+
+    def key(self, fingerprint: str) -> Key:
+        """Return a version, from another member if necessary. Raises Unready."""
+        if fingerprint not in self.keyring.keys:
+            self.keyring.fetch([fingerprint])
+        if (key := self.keyring.keys.get(fingerprint)) is None:
+            raise errors.Unready(f"no reachable member has the master key {fingerprint}; {RESTORE_ADVICE}")
+        return key
+
+    def current(self, name: str) -> Key:
+        """Return the version for new objects as of the local ledger, and create the default key on first use.
+
+        Raises NotFound, Unready, and Refused while a member is too old.
+        """
+        if not (fingerprint := self._current(name)):
+            with self._lock:
+                self.ledger.proposer.refresh()
+                if name == DEFAULT_KEY and not self._current(name):
+                    if wrapping.fingerprint_of(self._next_default) in self.registry().versions:
+                        self._next_default = os.urandom(KEY_BYTES)
+                    self._generate(name, lambda named: not named.current, self._next_default)
+            if not (fingerprint := self._current(name)):
+                raise no_such_key(name)
+        return self.key(fingerprint)
+
+    def _current(self, name: str) -> str:
+        row_key = RowKey(NAME_KIND, "", name)
+        row = self.ledger.raft_node.cached_rows([row_key])[row_key]
+        return "" if row is None else NamedKey.from_row(row).current
+
+    # --- changes -------------------------------------------------------------------------------------
+
+    def create(self, name: str, material: bytes | None = None) -> Version:
+        """Create a key, at random or from `material`. Raises Refused if it exists, unless it has that material.
+
+        Members that have lost that material get it back.
+        """
+        with self._lock:
+            if material is None:
+                version = self._generate(name, lambda named: not named.current, os.urandom(KEY_BYTES))
+            else:
+                version = self._register(Key(name, 1, material))
+        if version is None:
+            raise errors.Refused(f"there is a master key {name} already")
+        return version
+
+    def rotate(self, name: str) -> Version:
+        """Give a key a new current version, to which the leader then rewraps all rows. Raises NotFound."""
+        with self._lock:
+            self.fresh_registry().existing(name)
+            version = self._generate(name, lambda named: bool(named.current), os.urandom(KEY_BYTES))
+        if version is None:
+            raise no_such_key(name)
+        return version
+
+    def add(self, keys: Collection[Key], is_exported: bool) -> list[Version]:
+        """Register existing keys, and return the versions that are new or were removed. Current versions stay current.
+
+        Of a key that does not exist, the version that comes last becomes the current one.
+        """
+        with self._lock:
+            before = self._prepare()
+            before.check_room(len({key.fingerprint for key in keys} - {it.fingerprint for it in before.kept()}))
+            known = {it.fingerprint for it in before.in_use()}
+            self._distribute(keys)
+            added = [key for key in reversed(list(keys)) if key.fingerprint not in known]
+            for start in range(0, len(added), BATCH):
+                self.change(functools.partial(
+                    Registry.addition, keys=added[start : start + BATCH], at_ms=self._stamp_ms(), is_current=False,
+                    is_exported=is_exported,
+                ))
+        fingerprints = {key.fingerprint for key in added}
+        return [it for it in self.registry().in_use() if it.fingerprint in fingerprints]
+
+    def adopt(self, fingerprint: str) -> None:
+        """Ensure that a version is registered and available, before a restored row uses it. Raises Refused."""
+        row_key = RowKey(VERSION_KIND, "", fingerprint)
+        row = self.ledger.raft_node.cached_rows([row_key])[row_key]
+        self.keyring.fetch([fingerprint])
+        if (key := self.keyring.keys.get(fingerprint)) is None:
+            raise errors.Refused(
+                f"it needs the master key {fingerprint}, which no reachable member has; {RESTORE_ADVICE}"
+            )
+        if row is None or not Registry(versions=[row]).in_use():
+            self.add([key], is_exported=False)
+
+    def change(self, plan: Callable[[Registry], Txn | None]) -> bool:
+        """Commit what `plan` returns, and plan again after a conflict. Return False if it returns None.
+
+        Like an import, this also works while buckets are closed after a loss of metadata.
+        """
+        for _ in range(MAX_ATTEMPTS):
+            if (change := plan(self.fresh_registry())) is None:
+                return False
+            if not isinstance(self.ledger.proposer.submit([change])[0], RowKey):
+                self.ledger.proposer.sync()
+                return True
+        raise errors.Unready("the change of the master key was not accepted; check `p2pfs-cli status`, and try again")
+
+    def update(self, changed: Callable[[Registry], Iterable[Version]]) -> None:
+        """Write the versions that `changed` returns, until it returns none."""
+        while self.change(lambda registry: registry.update(changed(registry))):
+            pass
+
+    def _generate(self, name: str, is_wanted: Callable[[NamedKey], bool], material: bytes) -> Version | None:
+        """Make new material the current version of a name, provided that `is_wanted` holds for its state."""
+        registry = self._prepare()
+        if not is_wanted(registry.named(name)):
+            return None
+        registry.check_room(1)
+        key = Key(name, registry.named(name).last + 1, material)
+        self._distribute([key])
+        if (version := self._make_current(key, is_wanted, is_exported=False)) is None:  # another node was first
+            unused = Version(key.fingerprint, name, 0, self._stamp_ms(), removed_at=self._stamp_ms(), is_erased=True)
+            self.change(lambda it: it.named(name).change(unused, new=[key.fingerprint]))
+        return version
+
+    def _register(self, key: Key) -> Version | None:
+        """Create a key from given material. Return its version, or None if the name exists without that material."""
+        registry = self._prepare()
+        known = registry.versions.get(key.fingerprint)
+        if known and known.name != key.name:
+            raise errors.Refused(f"this key is known as {known.label} already")
+        if known in registry.in_use() or not registry.named(key.name).current:
+            self._distribute([key])
+            self._make_current(key, lambda named: not named.current, is_exported=True)
+        return next((it for it in self.registry().in_use() if it.fingerprint == key.fingerprint), None)
+
+    def _make_current(self, key: Key, is_wanted: Callable[[NamedKey], bool], is_exported: bool) -> Version | None:
+        def plan(registry: Registry) -> Txn | None:
+            is_due = is_wanted(registry.named(key.name))
+            return registry.addition([key], self._stamp_ms(), True, is_exported) if is_due else None
+
+        if not self.change(plan):
+            return None
+        version = self.registry().versions[key.fingerprint]
+        log.info("created the master key %s; back it up with `p2pfs-cli s3 kms export`", version.label)
+        return version
+
+    def _prepare(self) -> Registry:
+        require_version(self.cluster.members(), BUCKET_SERVICES, "server-side encryption")
+        self.ledger.raft_cluster.ensure_ledger()
+        return self.fresh_registry()
+
+    def _distribute(self, keys: Collection[Key]) -> None:
+        """Save keys on all members that are up. Raises Unready unless enough of them did."""
+        fingerprints = {key.fingerprint for key in keys}
+        self.update(lambda registry: (  # or the members would erase them again
+            it._replace(is_erased=False, removed_at=self._stamp_ms())
+            for it in registry.versions.values() if it.is_erased and it.fingerprint in fingerprints
+        ))
+        states = self.keyring.share(keys)
+        holders = {id for id, state in states.items() if fingerprints <= set(state.saved)}
+        voters = set(self.ledger.status().voters)
+        if len(holders & voters) <= len(voters) // 2 or len(holders) < min(2, len(states)):
+            reasons = (
+                f"{self.cluster.name_of(id)}: {states[id].error if id in states else 'no response'}"
+                for id in sorted((voters | states.keys()) - holders)
+            )
+            raise errors.Unready(f"too few members could save the master key ({'; '.join(reasons)})")
+
+    # --- the ledger and the key file -----------------------------------------------------------------
+
+    def registry(self) -> Registry:
+        """Return the rows about master keys in the local ledger. Raises Unready."""
+        if not self.ledger.raft_node.raft.voters:
+            return Registry()
+        return self.ledger.raft_node.read(_read_registry)
+
+    def fresh_registry(self) -> Registry:
+        """Like `registry`, with every change that was acknowledged before the call."""
+        self.ledger.proposer.sync()
+        return self.registry()
+
+    def sync(self) -> Registry:
+        """Fetch the registered keys that this node lacks, drop the erased ones, and repair the file. Raises Unready."""
+        def erased() -> set[str]:
+            return {it.fingerprint for it in self.fresh_registry().versions.values() if it.is_erased}
+
+        if self.keyring.keys:
+            self.keyring.save()
+        registry = self.registry()
+        kept = {it.fingerprint for it in registry.kept()}
+        if kept and not self.keyring.keys:
+            self.keyring.save()  # the file may have been put back
+        self.keyring.fetch(kept)
+        self.unavailable = kept - self.keyring.keys.keys()
+        if (registry.versions.keys() - kept) & self.keyring.keys.keys():
+            with contextlib.suppress(errors.Unreachable, errors.DeadlinePassed):  # an old ledger is no reason to erase
+                self.keyring.save(erased=erased)
+        return registry
+
+
+def _read_registry(reader: LedgerReader) -> Registry:
+    with reader.read_transaction():
+        return Registry(_rows(reader, NAME_KIND), _rows(reader, VERSION_KIND))
+
+
+def _rows(reader: LedgerReader, kind: str) -> Iterator[Row]:
+    cursor = RowKey(kind)
+    while page := reader.after(cursor, PAGE_ROWS):
+        yield from page
+        cursor = page[-1].row_key

@@ -1,0 +1,51 @@
+"""Supports work on all rows of the ledger: reading from one snapshot, and submitting any number of changes."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator
+
+from p2pfs.core.meta.ledger import FULL, RowKey, Txn
+from p2pfs.core.protocol import wire
+from p2pfs.node.meta.proposer import Proposer, check_quota
+from p2pfs.node.meta.raft_node import RaftNode
+from p2pfs.node.transfer.local_store import LocalStore
+from p2pfs.store.meta.ledger_reader import LedgerReader
+
+SUBMIT_BYTES = 128 * 1024
+
+
+@contextlib.contextmanager
+def frozen_ledger(raft_node: RaftNode, local: LocalStore, allow_incomplete: bool = False) -> Iterator[LedgerReader]:
+    """Yield a snapshot of the ledger for the `with` block, without blocking writers. Raises Unready."""
+    generation = raft_node.generation
+    with (
+        contextlib.closing(raft_node.guarded(lambda: LedgerReader(raft_node.path))) as reader,
+        reader.read_transaction(),
+    ):
+        raft_node.guarded(lambda: local.run(lambda: reader.applied))  # the first read fixes the snapshot
+        if not allow_incomplete:
+            raft_node.check_complete(generation)
+        yield reader
+
+
+def submit(proposer: Proposer, changes: list[Txn]) -> Iterator[int | RowKey]:
+    """Submit any number of transactions and yield their outcomes. Raises NoSpace if the leader's disk is full."""
+    for batch in _batches(changes):
+        for outcome in proposer.submit(batch):
+            if outcome == RowKey(FULL):  # with a bucket it would be a quota, which affects only that transaction
+                check_quota(outcome)
+            yield outcome
+
+
+def _batches(changes: list[Txn]) -> Iterator[list[Txn]]:
+    batch: list[Txn] = []
+    size = 0
+    for change in changes:
+        batch.append(change)
+        size += len(wire.dump_json(change.to_wire()))
+        if size >= SUBMIT_BYTES:
+            yield batch
+            batch, size = [], 0
+    if batch:
+        yield batch

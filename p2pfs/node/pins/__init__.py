@@ -1,0 +1,1 @@
+"""Finds, lists and prunes pins by the names and REFs that users give."""

@@ -1,0 +1,45 @@
+"""Describes a pin for a listing, from what this node has."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from p2pfs import errors
+from p2pfs.core.ipld.cid import DAG_PB
+from p2pfs.core.ipld.root_kind import kind_of
+from p2pfs.core.meta.pins import Pin
+from p2pfs.node.services import Services
+
+MAX_PINS = 1000
+
+
+def grace_start_ms(services: Services) -> int:
+    """Return the start of the grace period. Pins removed before it may have been garbage-collected."""
+    return services.replicated_catalog.now_ms() - int(services.config.storage.gc_grace * 1000)
+
+
+def restorable_until(services: Services, pin: Pin) -> dict[str, Any]:
+    """Return the `until` field of a tombstone's row: the time until which it can be restored."""
+    return {"until": pin.removed_ms / 1000 + services.config.storage.gc_grace} if pin.removed else {}
+
+
+def local_type(services: Services, pin: Pin) -> str | None:
+    """Return the pin's type if this node's disk can determine it. A listing never waits for another node."""
+    if pin.sha256 is not None or pin.cid.is_leaf:
+        return "file"
+    if pin.cid.codec != DAG_PB or not services.local.have([pin.cid.multihash])[0]:
+        return None
+    try:
+        return kind_of(services.fetcher.branch(pin.cid))
+    except errors.P2pfsError:
+        return None
+
+
+def pin_row(pin: Pin) -> dict[str, Any]:
+    """Return the user-facing JSON form of a pin."""
+    return {
+        "cid": str(pin.cid), "name": pin.name, "size": pin.size, "sha256": pin.sha256, "replicas": pin.replicas,
+        "blocks": pin.blocks, "created": pin.created,
+        **({} if pin.expires is None else {"expires": pin.expires / 1000}),
+        **({} if pin.coding is None else {"coding": str(pin.coding)}),
+    }

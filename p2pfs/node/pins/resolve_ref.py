@@ -1,0 +1,226 @@
+"""Resolves a user's reference (REF) to a CID. A REF is a CID, a pin name, an object in a bucket, or a version."""
+
+from __future__ import annotations
+
+import contextlib
+import shlex
+import time
+from typing import Any, NamedTuple
+
+from p2pfs import errors
+from p2pfs.core.buckets.names import SCHEME, is_bucket_name, split_name, split_version
+from p2pfs.core.ipld import dag
+from p2pfs.core.ipld.cid import CID, begins_with_cid
+from p2pfs.core.meta.ledger import Row, RowKey, value_of
+from p2pfs.core.meta.pins import Pin
+from p2pfs.core.meta.version_refs import ShortCid
+from p2pfs.core.redundancy import Coding
+from p2pfs.node.buckets.bucket_objects import Objects
+from p2pfs.node.meta import pin_versions
+from p2pfs.node.meta.anti_entropy import AntiEntropy
+from p2pfs.node.meta.replicated_catalog import ReplicatedCatalog
+from p2pfs.node.pins.find_version import find_version
+from p2pfs.node.services import Services, objects
+from p2pfs.node.transfer.fetch_block import Fetcher
+
+
+class ResolvedRef(NamedTuple):
+    """A resolved REF."""
+
+    cid: CID
+    pin: Pin | None
+    """The pin, if the REF names one and has no further path."""
+    path: tuple[bytes, ...]
+    """The path that was followed below the root."""
+    trail: tuple[CID, ...] = ()
+    """The root, followed by the CID of each path component."""
+    row_key: RowKey | None = None
+    """The key of the ledger row, if the REF names an object."""
+    coding: Coding | None = None
+    """How that object is erasure-coded."""
+    is_dated: bool = False
+    """Whether a date selected `pin`, so that other pins of the same content are not meant."""
+    encrypted: dict[str, Any] | None = None
+    """The value of the object's row, if `cid` is ciphertext."""
+
+
+class Resolver:
+    """Resolves REFs, including names that so far only other nodes know."""
+
+    def __init__(
+        self,
+        replicated_catalog: ReplicatedCatalog,
+        fetcher: Fetcher,
+        anti_entropy: AntiEntropy,
+        objects: Objects,
+        grace_s: float,
+    ) -> None:
+        """`grace_s` is how long after a removal `restore` can undo it."""
+        self._replicated_catalog = replicated_catalog
+        self._fetcher = fetcher
+        self._anti_entropy = anti_entropy
+        self._objects = objects
+        self._grace_s = grace_s
+
+    def find(self, ref: str, is_exact: bool = False) -> ResolvedRef:
+        """Like `resolve`, but falls back to the object `BUCKET/KEY`. For `s3://BUCKET/KEY` the object comes first.
+
+        Syncs with the other members before reporting that a name does not exist, or reading it as a short CID or a
+        date. `is_exact` is as for `find_version`.
+        """
+        if ref.startswith(SCHEME):
+            name, id = split_version(ref)
+            bucket, key = split_name(name)
+            try:
+                row = self._objects.find(bucket, key) if id is None else self._objects.find_version(bucket, key, id)
+            except (errors.NotFound, errors.Unready) as error:
+                return self.pin_without_bucket(ref, error)
+            if row is None and id is not None:
+                raise errors.NotFound(f"{ref!r}: there is no such version; p2pfs-cli ls --versions lists them")
+            return _from_object(ref, row)
+        try:
+            return resolve(ref, self._replicated_catalog, self._fetcher, self._grace_s)
+        except errors.NotFound:
+            if begins_with_cid(ref):
+                raise
+        object_row = self._try_object(ref)
+        if object_row is not None:
+            return _from_object(ref, object_row)
+        self._anti_entropy.catch_up()
+        try:
+            return resolve(ref, self._replicated_catalog, self._fetcher, self._grace_s)
+        except errors.NotFound:
+            if version := self.version(ref, is_exact):
+                return version
+            was_pin = pin_versions.restorable_until(self._replicated_catalog, ref, self._grace_s) is not None
+            if not was_pin and self._objects.has_bucket(split_name(ref)[0]):
+                return _from_object(ref, None)
+            raise
+
+    def version(self, ref: str, is_exact: bool = False) -> ResolvedRef | None:
+        """Resolve a short CID or `NAME@DATE`, and a path after it. Returns None and raises as `find_version` does."""
+        head = ref.partition("/")[0]
+        if ShortCid.parse(head) and self._objects.has_bucket(head):
+            return None
+        found = find_version(self._replicated_catalog, ref, is_exact=is_exact)
+        if found is None:
+            return None
+        resolved = _follow(self._fetcher, found.cid, found.path.split("/"))
+        return resolved if resolved.path else resolved._replace(pin=found.pin, is_dated=found.pin is not None)
+
+    def pin_without_bucket(self, ref: str, error: errors.P2pfsError) -> ResolvedRef:
+        """Resolve `s3://BUCKET/...` as a pin name, which versions without buckets allowed.
+
+        `error` came from the bucket lookup. It is raised if this node knows the bucket, or knows no such pin.
+        """
+        if self._objects.has_bucket(split_name(ref)[0]):
+            raise error
+        with contextlib.suppress(errors.NotFound):
+            return resolve(ref, self._replicated_catalog, self._fetcher, self._grace_s)
+        self._anti_entropy.catch_up()
+        try:
+            return resolve(ref, self._replicated_catalog, self._fetcher, self._grace_s)
+        except errors.NotFound:
+            if isinstance(error, errors.NotFound) and _restore_hint(
+                ref.split("/"), self._replicated_catalog, self._grace_s
+            ):
+                raise
+        raise error
+
+    def _try_object(self, ref: str) -> Row | None:
+        """Return the object or None. An unavailable ledger is an error only if this node knows the bucket."""
+        bucket, key = split_name(ref)
+        if not is_bucket_name(bucket):
+            return None
+        try:
+            return self._objects.find(bucket, key)
+        except errors.NotFound:
+            return None
+        except errors.Unready:
+            if self._objects.has_bucket(bucket):
+                raise
+            return None
+
+
+def _from_object(ref: str, row: Row | None) -> ResolvedRef:
+    if row is None:
+        bucket = SCHEME + split_name(ref)[0]
+        raise errors.NotFound(
+            f"{ref!r}: there is no such object; p2pfs-cli ls {bucket} lists those of the bucket, and get takes a "
+            f"folder as {bucket}/PREFIX/"
+        )
+    value, coding = value_of(row), None
+    cid = CID.parse(value["cid"])
+    if "coding" in value:
+        with contextlib.suppress(errors.ProtocolError):  # reading the object does not depend on it
+            coding = Coding.parse(value["coding"])
+    return ResolvedRef(cid, None, (), (cid,), row.row_key, coding, encrypted=value if value.get("seal") else None)
+
+
+def resolve(ref: str, replicated_catalog: ReplicatedCatalog, fetcher: Fetcher, grace_s: float) -> ResolvedRef:
+    """Resolve `CID[/path]`, `ipfs://CID[/path]`, `sha256:HEX`, or `name[/path]` (the newest pin of that name).
+
+    Raises NotFound, which explains how to undo a removal within the last `grace_s`. Also raises UsageError, and any
+    error from reading a directory on the path.
+    """
+    if not ref:
+        raise errors.UsageError("an empty REF; give a CID, a pin's name, sha256:HEX or CID/path")
+    if ref.startswith("sha256:"):
+        return _by_sha256(ref.removeprefix("sha256:").lower(), replicated_catalog)
+    head, *rest = ref.removeprefix("ipfs://").removeprefix("/ipfs/").split("/")
+    try:
+        # CIDs take precedence over names, so that a CID always means the content that it is the hash of.
+        cid = CID.parse(head)
+    except errors.BadCid as error:
+        named = replicated_catalog.run(replicated_catalog.catalog.find_name, ref)
+        if named:
+            return ResolvedRef(named.cid, named, (), (named.cid,))
+        cid, rest = _by_name_and_path(ref, replicated_catalog, grace_s, error)
+    return _follow(fetcher, cid, rest)
+
+
+def _follow(fetcher: Fetcher, cid: CID, parts: list[str]) -> ResolvedRef:
+    path = tuple(part.encode("utf-8", "surrogateescape") for part in parts if part)
+    trail = tuple(dag.resolve_all(fetcher.branch, cid, path))
+    return ResolvedRef(trail[-1], None, path, trail)
+
+
+def _by_name_and_path(
+    ref: str, replicated_catalog: ReplicatedCatalog, grace_s: float, error: errors.BadCid
+) -> tuple[CID, list[str]]:
+    # Names may contain slashes, so the longest pinned name wins.
+    parts = ref.split("/")
+    for count in range(len(parts) - 1, 0, -1):
+        pin = replicated_catalog.run(replicated_catalog.catalog.find_name, "/".join(parts[:count]))
+        if pin:
+            return pin.cid, parts[count:]
+    if hint := _restore_hint(parts, replicated_catalog, grace_s):
+        raise errors.NotFound(f"{ref!r}: no pin has this name any more; {hint}")
+    raise errors.NotFound(f"{ref!r}: no pin has this name, and it is no CID ({error})")
+
+
+def _restore_hint(parts: list[str], replicated_catalog: ReplicatedCatalog, grace_s: float) -> str | None:
+    """Return a hint on how to restore the removed pin that had this name or a prefix of this path, if any."""
+    for count in range(len(parts), 0, -1):
+        name = "/".join(parts[:count])
+        until_s = pin_versions.restorable_until(replicated_catalog, name, grace_s)
+        if until_s is not None:
+            # Use UTC, because one node may serve users in several time zones.
+            date = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(until_s))
+            return f"until {date} this brings it back: p2pfs-cli restore {shlex.quote(name)}"
+    return None
+
+
+def _by_sha256(digest: str, replicated_catalog: ReplicatedCatalog) -> ResolvedRef:
+    if len(digest) != 64 or set(digest) - set("0123456789abcdef"):
+        raise errors.UsageError(f"sha256:{digest[:80]}: expected 64 hex digits, as sha256sum prints them")
+    pin = replicated_catalog.run(replicated_catalog.catalog.find_sha256, digest)
+    if pin is None:
+        raise errors.NotFound(f"no pinned file has the SHA-256 {digest}")
+    return ResolvedRef(pin.cid, pin, (), (pin.cid,))
+
+
+def resolver(services: Services) -> Resolver:
+    """Return the resolver for REFs in user requests."""
+    grace_s = services.config.storage.gc_grace
+    return Resolver(services.replicated_catalog, services.fetcher, services.anti_entropy, objects(services), grace_s)

@@ -1,0 +1,70 @@
+"""Implements the retention options of STORE: expiry of the new pin, and pruning of older versions."""
+
+from __future__ import annotations
+
+import contextlib
+from itertools import islice
+from typing import Any
+
+from p2pfs import errors, green
+from p2pfs.core.auth.rights import Right, denial_reason
+from p2pfs.node.members.peer_client import PeerClient
+from p2pfs.node.meta import pin_versions
+from p2pfs.node.services import Services
+
+OPTIONS: dict[str, type] = {"keep": int, "expires_s": float}
+"""`prune_versions`: the number of versions of the name to keep, including the new one.
+`expires_s`: the number of seconds after which the pin is removed automatically.
+"""
+MAX_EXPIRES_S = 100 * 366 * 24 * 3600
+PEER_TIMEOUT_S = 2.0
+
+
+def check(services: Services, rights: Right, options: dict[str, Any]) -> None:
+    """Validate the retention options before any content is sent.
+
+    Raises UsageError; Forbidden if `prune_versions` is given by a caller who may not remove; Refused if a member is too
+    old to support expiry.
+    """
+    count, expires_s = options.get("keep"), options.get("expires_s")
+    if count is None and expires_s is None:
+        return
+    if not options.get("pinned", True):
+        raise errors.UsageError("keep and expiry apply only to pins; for objects, set lifecycle rules")
+    if count is not None:
+        if count < 1 or not options.get("name"):
+            raise errors.UsageError(f"keep = {count}: keep must be at least 1, and requires a name")
+        if denial := denial_reason(Right.ADMINISTER, rights):
+            raise errors.Forbidden(f"STORE with keep removes older versions and {denial}")
+    if expires_s is not None:
+        if not 0 < expires_s <= MAX_EXPIRES_S:
+            raise errors.UsageError(f"expires_s = {expires_s}: must be a number of seconds, at most 100 years")
+        if older := _older_members(services):
+            raise errors.Refused(f"{older} runs an older version and would never expire it; update it first")
+
+
+def _older_members(services: Services) -> str:
+    """Return the names of reachable members that do not know ROOM, which was introduced together with pin expiry."""
+    names: list[str] = []
+
+    def query(peer: PeerClient) -> None:
+        with contextlib.suppress(errors.P2pfsError):
+            try:
+                peer.call("probe", lambda it: it.request("ROOM", "node", first_byte_s=PEER_TIMEOUT_S), PEER_TIMEOUT_S)
+            except errors.UnknownVerb:
+                names.append(peer.member.name)
+
+    group = green.Group("version-queries")
+    try:
+        for peer in services.cluster.live_peers():
+            group.spawn(f"version-{peer.member.name}", query, peer)
+        group.join(PEER_TIMEOUT_S)
+    finally:
+        group.close()
+    return ", ".join(sorted(names))
+
+
+def prune_versions(services: Services, name: str, count: int) -> None:
+    """Remove all but the newest `count` versions of a name."""
+    older = islice(pin_versions.live(services.replicated_catalog, name), count, None)
+    pin_versions.remove_versions(services.replicated_catalog, list(older), services.cluster.id)

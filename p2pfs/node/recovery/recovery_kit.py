@@ -1,0 +1,66 @@
+"""Makes the node's recovery kit, and tells when a new one is due."""
+
+from __future__ import annotations
+
+import contextlib
+from pathlib import Path
+
+from p2pfs import errors
+from p2pfs.config import Config
+from p2pfs.core.master_keys.key_text import Key
+from p2pfs.core.recovery_kit import Kit
+from p2pfs.node.keys.master_key_status import mark_exported
+from p2pfs.node.members.fallback_secret import load_own_secret
+from p2pfs.node.services import Services
+from p2pfs.store.datadir import disk_error
+from p2pfs.store.disks.settings_file import settings_of
+
+SAVED_KEY = "recovery_kit"
+"""In the catalog's metadata: the digests of what the last kit has."""
+MAX_FILE_BYTES = 1024 * 1024
+
+
+def note_saved(services: Services, digests: set[str]) -> None:
+    """Record that a kit with these contents is saved outside the node."""
+    catalog, keys = services.replicated_catalog, services.master_keys.keyring.keys
+    saved = {it for it, key in keys.items() if Kit("", {}, [], "", {}, [key]).contents().keys() <= digests}
+    with contextlib.suppress(errors.NoSpace, errors.Unreachable, errors.DeadlinePassed, errors.Unready):
+        catalog.run(catalog.catalog.set_meta, SAVED_KEY, " ".join(sorted(digests)))  # or else only the remarks stay
+        if saved:
+            mark_exported(services.master_keys, saved)
+
+
+def kit_remark(services: Services) -> str:
+    """Return why the node needs a new kit. Returns "" if it does not, or if its files cannot be read now."""
+    catalog = services.replicated_catalog
+    with contextlib.suppress(errors.P2pfsError):
+        if (saved := catalog.run(catalog.catalog.get_meta, SAVED_KEY)) is None:
+            return "it has no recovery kit, so its keys would be lost with its system disk"
+        contents = make_kit(services, list(services.master_keys.keyring.keys.values())).contents()
+        if lacking := [contents[it] for it in sorted(contents.keys() - set(saved.split()))]:
+            return f"its recovery kit lacks {lacking[0]}{' and more' * (len(lacking) > 1)}"
+    return ""
+
+
+def make_kit(services: Services, keys: list[Key]) -> Kit:
+    """Return the kit with these master keys. Raises P2pfsError if a file cannot be read."""
+    config = services.config
+    own_secret = "" if config.secrets else services.local.run(load_own_secret, config.node.data_dir)
+    files = {str(path): services.local.run(_read, path) for path in _named_files(config)}
+    secrets = [it.reveal() for it in config.secrets]
+    return Kit(services.cluster.id, settings_of(config), secrets, own_secret, files, keys)
+
+
+def _named_files(config: Config) -> list[Path]:
+    cluster, gateway = config.cluster, config.gateway
+    paths = [cluster.tls_cert, cluster.tls_key, cluster.tls_ca, gateway.tls_cert, gateway.tls_key]
+    paths += [path for it in config.s3.webhooks for path in (it.token_file, it.ca_file)]
+    return [path for path in paths if path is not None]
+
+
+def _read(path: Path) -> bytes:
+    try:
+        with path.open("rb") as file:
+            return file.read(MAX_FILE_BYTES)  # the configuration accepts no longer one
+    except OSError as error:
+        raise disk_error(f"cannot read {path}", error) from error

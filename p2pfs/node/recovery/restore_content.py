@@ -1,0 +1,83 @@
+"""Makes the content of restored rows durable, and records in each row how this cluster stores it.
+
+A row's own coding is never kept, because its stripe map may be from another cluster or already collected.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+from p2pfs import errors
+from p2pfs.core.content_coding import coding_of, redundancy_fields
+from p2pfs.core.ipld.cid import CID
+from p2pfs.core.ledger_merge import content_cid
+from p2pfs.core.meta.ledger import MAX_VALUE_BYTES, Row, value_of
+from p2pfs.core.protocol import wire
+from p2pfs.core.redundancy import Coding, Redundancy
+from p2pfs.node.content.ingest_setup import new_ingest
+from p2pfs.node.content.replicate_and_pin import ensure_all_replicated, renew_leases
+from p2pfs.node.services import Services
+
+
+class RestoredContent(NamedTuple):
+    """The result of `restore_content`."""
+
+    coding: Coding | None
+    incomplete: dict[CID, str]
+    """The roots that lack blocks, each with the reason."""
+
+
+def needs_map(row: Row, policy: Redundancy) -> bool:
+    """Return whether a row's content gets a stripe map of its own, so that it cannot be restored with other rows."""
+    root = content_cid(row)
+    return policy.is_coded and root is not None and not root.is_leaf
+
+
+@contextlib.contextmanager
+def restore_content(services: Services, rows: Sequence[Row], policy: Redundancy) -> Iterator[RestoredContent]:
+    """Store the rows' content with this policy, and renew its leases during the `with` block.
+
+    A row that `needs_map` must be the only one. Existing stripes are reused. Raises TooFewNodes, NoSpace, Refused.
+    """
+    roots = [root for root in dict.fromkeys(map(content_cid, rows)) if root]
+    if not roots:
+        yield RestoredContent(None, {})
+        return
+    for stripe_map in _named_maps(rows):
+        services.stripes.preload(stripe_map)
+    has_map = needs_map(rows[0], policy)
+    ingest = new_ingest(services, {}, policy if has_map else Redundancy.of_replicas(policy.replicas))
+    try:
+        ingest.local.await_recount()
+        incomplete = ensure_all_replicated(services, ingest, roots)
+        if len(incomplete) < len(roots):
+            renew_leases(services, ingest)
+        ingest.commit()
+        yield RestoredContent(ingest.coding or (Coding(policy) if policy.is_coded else None), incomplete)
+    except errors.NoSpace:
+        ingest.roll_back()
+        raise
+    finally:
+        ingest.close()
+
+
+def _named_maps(rows: Sequence[Row]) -> Iterator[CID]:
+    """Yield the maps that the rows name. If this cluster still has one, its stripes can be read and reused."""
+    for row in rows:
+        with contextlib.suppress(errors.ProtocolError):
+            if (coding := coding_of(value_of(row))) and coding.map:
+                yield coding.map
+
+
+def with_coding(row: Row, policy: Redundancy, coding: Coding | None) -> Row:
+    """Return the row with this coding instead of its own. Raises TooBig."""
+    value = value_of(row)
+    if "cid" not in value or (coding is None and "coding" not in value):
+        return row
+    value.pop("coding", None)
+    text = wire.dump_json(value | redundancy_fields(policy, coding)).decode()
+    if len(text) > MAX_VALUE_BYTES:
+        raise errors.TooBig(f"with its coding, the metadata takes {len(text)} bytes; the limit is {MAX_VALUE_BYTES}")
+    return row._replace(value=text)

@@ -1,0 +1,122 @@
+"""Bundles the components of a node, for the code that needs many of them. `node.py` wires them together."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from p2pfs import green
+from p2pfs.config import Config
+from p2pfs.config.value_types import is_wildcard
+from p2pfs.net.client_connection import split_address
+from p2pfs.net.handler_session import Session
+from p2pfs.node.buckets.bucket_objects import Objects
+from p2pfs.node.buckets.notifier import Notifier
+from p2pfs.node.disks.disk_manager import DiskManager
+from p2pfs.node.disks.reports import DiskReports
+from p2pfs.node.gateway_process import GatewaySupervisor
+from p2pfs.node.keys.access_keys import AccessKeys
+from p2pfs.node.keys.master_keys import MasterKeys
+from p2pfs.node.members.cluster_view import Cluster
+from p2pfs.node.members.gossip import Gossip
+from p2pfs.node.members.handshake import Caller
+from p2pfs.node.members.identity import Identity
+from p2pfs.node.members.invitations import Invitations
+from p2pfs.node.meta.anti_entropy import AntiEntropy
+from p2pfs.node.meta.cluster_clock import ClusterClock
+from p2pfs.node.meta.gc_roots import GcRoots
+from p2pfs.node.meta.ledger_assembly import ReplicatedLedger
+from p2pfs.node.meta.pending_records import PendingRecords
+from p2pfs.node.meta.proposer import Proposer
+from p2pfs.node.meta.raft_membership import RaftCluster
+from p2pfs.node.meta.raft_node import RaftNode
+from p2pfs.node.meta.replicated_catalog import ReplicatedCatalog
+from p2pfs.node.repair.parity_check import ParityCheck
+from p2pfs.node.repair.replica_audit import Audit
+from p2pfs.node.repair.scrub import Scrub
+from p2pfs.node.stripes.stripe_store import StripeStore
+from p2pfs.node.transfer.buffers import BufferPool
+from p2pfs.node.transfer.fetch_block import Fetcher
+from p2pfs.node.transfer.local_store import LocalStore
+from p2pfs.node.transfer.reader import Reader
+from p2pfs.node.transfer.replicate import Replicator
+from p2pfs.node.transfer.small_reads import SmallReader
+from p2pfs.node.transfer.traffic_samples import TrafficLog
+from p2pfs.store.disks.metadata_copier import MetadataCopier
+
+
+class ActiveTransfer(NamedTuple):
+    """A transfer in progress."""
+
+    kind: str
+    ref: str
+    """The REF being read; empty for uploads."""
+    since: float
+    """Start time, in Unix seconds."""
+
+
+@dataclass
+class Services:
+    """The components of one node. `config` is replaced on SIGHUP."""
+
+    config: Config
+    caller: Caller
+    identity: Identity
+    started: float
+    local: LocalStore
+    own_buffers: BufferPool
+    """Buffers for the stores and gets that this node coordinates."""
+    serve_buffers: BufferPool
+    """Buffers for serving members. They are never held while waiting for a peer."""
+    paced_buffers: BufferPool
+    """Buffers for streams that are paced by a client."""
+    send_threads: green.NativePool
+    """Threads that copy into clients' sockets. They never wait, so a busy disk does not delay a send."""
+    cluster: Cluster
+    gossip: Gossip
+    clock: ClusterClock
+    replicated_catalog: ReplicatedCatalog
+    anti_entropy: AntiEntropy
+    ledger: ReplicatedLedger
+    raft_node: RaftNode
+    raft_cluster: RaftCluster
+    proposer: Proposer
+    notifier: Notifier
+    access_keys: AccessKeys
+    master_keys: MasterKeys
+    fetcher: Fetcher
+    replicator: Replicator
+    stripes: StripeStore
+    gc_roots: GcRoots
+    conversions: PendingRecords
+    reader: Reader
+    small_reader: SmallReader
+    audit: Audit
+    disk_manager: DiskManager
+    disk_reports: DiskReports
+    metadata_copier: MetadataCopier
+    scrub: Scrub
+    parity_check: ParityCheck
+    traffic: TrafficLog
+    invitations: Invitations
+    http_gateway: GatewaySupervisor
+    s3_gateway: GatewaySupervisor
+    website_gateway: GatewaySupervisor
+    transfers: dict[Session, ActiveTransfer] = field(default_factory=dict)
+    """The transfers in progress, for TRANSFERS."""
+    is_provisioning: bool = False
+    """Whether `p2pfs-node s3` has yet to create its key and buckets. Health checks fail until it has."""
+
+
+def objects(services: Services) -> Objects:
+    """Return the interface to the objects in buckets."""
+    return Objects(services.raft_node, services.proposer, services.clock.object_stamp_ms)
+
+
+def gateway_url(services: Services, gateway: GatewaySupervisor, is_local: bool = False) -> str:
+    """Return a gateway's URL, or "" if it is not running. A wildcard address is replaced with the node's host."""
+    scheme, _, address = gateway.url.rstrip("/").partition("://")
+    if not address or not is_wildcard(address):
+        return gateway.url
+    host = "127.0.0.1" if is_local else services.cluster.membership.me.addresses[0].rpartition(":")[0]
+    return f"{scheme}://{host}:{split_address(address)[1]}/"

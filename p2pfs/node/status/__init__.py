@@ -1,0 +1,1 @@
+"""Reports on the node and the cluster: health, problems, space, gauges and diagnostics."""

@@ -1,0 +1,152 @@
+"""Computes used space, free space, and the space that removed files still occupy."""
+
+from __future__ import annotations
+
+import contextlib
+from typing import Any, NamedTuple
+
+from p2pfs import errors, green
+from p2pfs.core.disk_report import DiskReport, disks_from_wire
+from p2pfs.core.protocol import wire
+from p2pfs.core.redundancy import Redundancy
+from p2pfs.core.status.capacity import Layout, NodeSpace, fill_level, usable_bytes, write_replicas
+from p2pfs.core.stripes.counts import StripeCounts, total_counts
+from p2pfs.node.services import Services
+from p2pfs.node.status.free_space import disk_repair_level, replica_layout
+from p2pfs.node.status.parity import default_policy, new_stripe_survival, policy_shortage
+
+RECOUNT = "recount"
+"""Like the scope `node`, but first counts recent removals if that is quick."""
+RECOUNT_S = 1.5
+"""Less than the time that a node waits for its peers."""
+
+
+class NodeCapacity(NamedTuple):
+    """The disk usage of one node, in bytes."""
+
+    id: str
+    used: int
+    free: int
+    held: int
+    """The part of `used` that no pin references any more, as of the last walk of all pins."""
+    disks: list[DiskReport]
+    stripes: StripeCounts | None
+    """None from a version without erasure coding."""
+    is_counting: bool = False
+    """Whether `held` lacks recent removals."""
+    temporary: int = 0
+    """The part of `used` that is surplus copies of the blocks of stripes."""
+
+    @classmethod
+    def parse(cls, body: bytes) -> NodeCapacity:
+        """Parse a peer's ROOM response. Raises ProtocolError."""
+        row = wire.parse_json(body, dict)
+        sizes: list[Any] = [row.get(field) for field in ("used", "free", "held")] + [row.get("temporary", 0)]
+        if not isinstance(row.get("id"), str) or any(type(size) is not int or abs(size) >= 1 << 63 for size in sizes):
+            raise errors.ProtocolError("a ROOM response must have id, used, free and held")
+        stripes = StripeCounts.from_wire(row["stripes"]) if "stripes" in row else None
+        return cls(
+            row["id"], row["used"], row["free"], row["held"], disks_from_wire(row.get("disks", [])), stripes,
+            row.get("is_counting") is True, sizes[-1],
+        )
+
+
+def node_capacity(services: Services) -> dict[str, Any]:
+    """Return the disk usage of this node, as `NodeCapacity.parse` reads it."""
+    own = _own_capacity(services)
+    disks, stripes = [it._asdict() for it in own.disks], services.audit.stripes.counts.to_wire()
+    return own._asdict() | {"disks": disks, "stripes": stripes}
+
+
+def cluster_capacity(services: Services) -> dict[str, Any]:
+    """Return the disk usage of all members, and how much more the cluster can store."""
+    cluster = services.cluster
+    reported, unresponsive = _all_capacities(services)
+    members: list[dict[str, Any]] = []
+    for member in cluster.members():
+        report = reported.get(member.id)
+        members.append({
+            "name": member.name, "state": member.shown_state, "used": report.used if report else member.used_bytes,
+            "free": report.free if report else member.free_bytes, "held": report.held if report else None,
+        })
+    takers = [
+        (member, row) for row, member in zip(members, cluster.members(), strict=True)
+        if member.is_reachable and not member.drains and not member.fault and member.id not in unresponsive
+    ]
+    nodes = [
+        NodeSpace.of(it.capacity, row["used"], row["free"], reported[it.id].disks if it.id in reported else ())
+        for it, row in takers
+    ]
+    policy = default_policy(services)
+    replicas, fits = _fit_with_replicas(services, nodes, policy.replicas, unresponsive)
+    is_supported = all(it.stripes for it in reported.values())
+    coded = _fit_with_parity(services, nodes, policy, is_supported) if policy.is_coded else {}
+    shortage, level = policy_shortage(services, unresponsive), disk_repair_level(services, nodes)
+    held = sum(row["held"] or 0 for row in members)
+    return {
+        "used": sum(row["used"] or 0 for row in members), "free": sum(row["free"] for _, row in takers),
+        "copies": replicas, "temporary": sum(it.temporary for it in reported.values()),
+        "fill_level": round(fill_level(nodes), 4), "repair_level": level and round(level, 4),
+        "conversions": services.conversions.backlog.to_wire(),
+        "fits": fits, "held": held, "until": _reclaim_time(services) if held else None,
+        "is_counting": any(it.is_counting for it in reported.values()),
+        "members": members, "shortage": shortage.text if shortage else "",
+        "disks": [disk._asdict() for it in cluster.members() if it.id in reported for disk in reported[it.id].disks],
+        "stripes": total_counts(it.stripes for it in reported.values() if it.stripes).to_wire(),
+    } | coded
+
+
+def _own_capacity(services: Services) -> NodeCapacity:
+    local, audit = services.local, services.audit
+    return NodeCapacity(
+        services.cluster.id, local.usage().bytes, local.run(local.store.free_bytes), audit.report.waiting.bytes,
+        services.disk_reports.own(), audit.stripes.counts, not audit.covers_removals, audit.stripes.temporary_bytes,
+    )
+
+
+def _all_capacities(services: Services) -> tuple[dict[str, NodeCapacity], set[str]]:
+    """Return the members' reports by ID, and the IDs of the live members that did not respond."""
+    responses = services.cluster.query_peers(NodeCapacity.parse, "ROOM", "node")
+    others = list(responses.results.values())
+    with contextlib.closing(green.Group("recount")) as group:
+        group.spawn("own", services.audit.count_removals, RECOUNT_S)
+        if any(it.is_counting for it in others):  # an older peer refuses this scope, and its first report stands
+            others += services.cluster.query_peers(NodeCapacity.parse, "ROOM", RECOUNT).results.values()
+        group.join(RECOUNT_S)
+    return {report.id: report for report in [_own_capacity(services), *others]}, responses.unresponsive
+
+
+def _fit_with_parity(
+    services: Services, nodes: list[NodeSpace], policy: Redundancy, is_supported: bool
+) -> dict[str, Any]:
+    """Return the fields for `[cluster] parity`. They replace `fits` only if new content gets parity now."""
+    survival = new_stripe_survival(services, policy) if is_supported else None
+    if survival is None:
+        return {"parity": {"code": str(policy), "survives": None}}
+    fits = services.local.run(usable_bytes, nodes, Layout.of_stripes(policy, survival))
+    return {"parity": {"code": str(policy), "survives": survival._asdict()}, "fits": fits}
+
+
+def _fit_with_replicas(
+    services: Services, nodes: list[NodeSpace], wanted: int, unresponsive: set[str]
+) -> tuple[int, int]:
+    """Return the replicas that a write gets now, and the content that fits with that many."""
+    cluster = services.cluster
+    quorum = min(wanted, cluster.quorum(services.config.cluster.write_quorum))
+    free = [sum(disk.free for disk in it.disks) for it in nodes]
+    replicas = write_replicas(free, cluster.cap_replicas(wanted), quorum)
+    layout = Layout(Redundancy.of_replicas(replicas), 1)
+    if (on_disks := services.disk_reports.replicas(unresponsive, wanted)) is not None and len(nodes) >= quorum:
+        replicas = max(on_disks, quorum, min(wanted, services.disk_reports.quorum()))
+        layout = replica_layout(wanted, [it.without_full_disks() for it in nodes])
+        if layout.policy.replicas < replicas:
+            return replicas, 0
+    return replicas, services.local.run(usable_bytes, nodes, layout)
+
+
+def _reclaim_time(services: Services) -> float:
+    """Return the Unix time at which everything removed so far becomes eligible for garbage collection."""
+    replicated_catalog, grace_s = services.replicated_catalog, services.config.storage.gc_grace
+    now_s = replicated_catalog.now_ms() / 1000
+    last = replicated_catalog.run(replicated_catalog.catalog.removed_since, int((now_s - grace_s) * 1000), None, 1)
+    return (last[0].removed_ms / 1000 if last else now_s) + grace_s

@@ -1,0 +1,186 @@
+"""Builds the report for EXPLAIN: where each block of a root is and should be, and what the root survives."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Collection, Iterator, Sequence
+from typing import Any, NamedTuple
+
+from p2pfs.core.ipld.cid import CID
+from p2pfs.core.ipld.dag import WalkedBlock
+from p2pfs.core.meta.pins import Pin
+from p2pfs.core.problems import worst_first
+from p2pfs.core.redundancy import Coding, Redundancy
+from p2pfs.core.status.node_shortage import find_shortage
+from p2pfs.core.stripes.counts import stripe_problems, survival_text
+from p2pfs.core.stripes.survival import Location, Survival, survival_of, weakest
+from p2pfs.node.pins.resolve_ref import ResolvedRef
+from p2pfs.node.services import Services
+from p2pfs.node.status.explain_stripes import FoundStripe, StripeSurvey
+
+BATCH_SIZE = 512
+
+
+class Protection(NamedTuple):
+    """What the pins or the object that a REF leads through ask for."""
+
+    replicas: int
+    """The replicas of a block that no stripe protects."""
+    leaf_replicas: int
+    """The replicas that a leaf needs even if it is in a stripe."""
+    coding: Coding | None
+
+
+def protection_of(services: Services, resolved: ResolvedRef, root_pins: Sequence[Pin]) -> Protection:
+    """Combine the policies of a REF, of the other pins of its CID, and of the root that its path starts at."""
+    catalog, default = services.replicated_catalog, services.config.cluster.replicas
+    pins = [*filter(None, [resolved.pin]), *root_pins]
+    if resolved.path:
+        pins += catalog.run(catalog.catalog.find_cid, resolved.trail[0])
+    policies = [(pin.replicas, pin.coding) for pin in pins]
+    if resolved.row_key is not None:
+        policies.insert(0, (resolved.coding.policy.replicas if resolved.coding else default, resolved.coding))
+    return Protection(
+        max((replicas for replicas, _ in policies), default=default),
+        max((replicas for replicas, coding in policies if not (coding and coding.policy.is_coded)), default=0),
+        next((coding for _, coding in policies if coding), None),
+    )
+
+
+class ExplainReport:
+    """Produces the EXPLAIN output for one root: first the rows, then their totals."""
+
+    def __init__(self, services: Services, root: CID, protection: Protection) -> None:
+        self._services = services
+        self._root = root
+        self._protection = protection
+        self._survey = StripeSurvey(services, protection.coding)
+        self._topology = services.stripes.exchange.topology()
+        self._blocks = 0
+        self._bytes = 0
+        self._min_replicas: int | None = None
+        self._under_replicated = 0
+        self._lost = 0
+        self._unresponsive = self._survey.unresponsive
+        self._survival: Survival | None = None
+        self._located_blocks = 0
+        self._stored_bytes = 0.0
+        # Dead members count until they are forgotten, as in the audit's counts.
+        self._target = max(1, min(protection.replicas, sum(not it.drains for it in services.cluster.members())))
+
+    def rows(self) -> Iterator[dict[str, Any]]:
+        """Yield one row for each distinct block, depth first."""
+        nodes = self._services.reader.walk(self._root)
+        while batch := list(itertools.islice(nodes, BATCH_SIZE)):
+            yield from self._batch(batch)
+
+    def _batch(self, nodes: list[WalkedBlock]) -> Iterator[dict[str, Any]]:
+        survey = self._survey
+        candidates = survey.candidates([node.cid.multihash for node in nodes if not node.is_branch])
+        if not candidates and self._protection.coding is None:  # older members can answer this, too
+            holder_sets, unresponsive = self._services.fetcher.holders([node.cid for node in nodes])
+            self._unresponsive.update(unresponsive)
+            yield from (self._row(node, holders, None) for node, holders in zip(nodes, holder_sets, strict=True))
+            return
+        stripes = {it for row in candidates.values() for it in row}
+        located = survey.locate({node.cid.multihash for node in nodes}.union(*(it.blocks for it in stripes)))
+        assessed = survey.assess(stripes, located)
+        for node in nodes:
+            copies = located.copies[node.cid.multihash]
+            found = max(map(assessed.__getitem__, candidates.get(node.cid.multihash, ())), key=self._rank, default=None)
+            self._measure(node, copies, found)
+            yield self._row(node, {it.member for it in copies}, found) | {
+                "copies": survey.describe_copies(copies), "stripe": found and survey.describe(found, located),
+            }
+
+    def _rank(self, found: FoundStripe) -> tuple[int, bool]:
+        coding = self._protection.coding
+        return -found.shortfall, coding is not None and found.stripe.policy == coding.policy
+
+    def _row(self, node: WalkedBlock, holders: set[str], found: FoundStripe | None) -> dict[str, Any]:
+        cluster = self._services.cluster
+        owners, replicas = list(cluster.order(node.cid.shard)[: self._target]), len(holders)
+        if found is not None and found.survival.disks >= 0:
+            if self._protection.leaf_replicas:
+                replicas = max(1, replicas)  # it can be rebuilt
+            else:
+                position = found.stripe.blocks.index(node.cid.multihash)
+                owners = found.owners[position : position + 1]
+                replicas = max(1, replicas, self._target - found.shortfall)
+        missing = max(0, self._target - replicas)
+        self._blocks += 1
+        self._bytes += node.size
+        self._min_replicas = replicas if self._min_replicas is None else min(self._min_replicas, replicas)
+        self._under_replicated += missing > 0
+        self._lost += not replicas
+        return {
+            "cid": str(node.cid), "kind": "branch" if node.is_branch else "leaf", "bytes": node.size,
+            "owners": [cluster.name_of(id) for id in owners],
+            "holders": sorted(cluster.name_of(id) for id in holders), "missing": missing,
+        }
+
+    def _measure(self, node: WalkedBlock, copies: Collection[Location], found: FoundStripe | None) -> None:
+        """Add what a block survives, and the space that its copies and its share of the parity take."""
+        policy = Redundancy.of_replicas(max(1, len(copies)))
+        survival = survival_of(self._topology, policy, [set(copies), *[set()] * policy.parity])
+        self._stored_bytes += len(copies) * node.size
+        if found is not None:
+            survival = Survival(*map(max, survival, found.survival))
+            self._stored_bytes += node.size * found.parity_bytes / found.counts.content_bytes
+        self._survival = weakest([survival, self._survival or survival])
+        self._located_blocks += 1
+
+    def _measurements(self) -> dict[str, Any]:
+        """Return what the root survives and the space it takes, if the disks of all its blocks were asked for."""
+        if self._survival is None or self._located_blocks < self._blocks:
+            return {}
+        return {"survives": self._survival._asdict(), "stored_bytes": round(self._stored_bytes)}
+
+    def result(self) -> dict[str, Any]:
+        """Return the totals. Call this after consuming `rows`."""
+        cluster, coding, stripes = self._services.cluster, self._protection.coding, self._survey.counts
+        unreachable = sorted([*(it.name for it in cluster.dead_members()), *map(cluster.name_of, self._unresponsive)])
+        return {
+            "cid": str(self._root), "blocks": self._blocks, "bytes": self._bytes, "wanted": self._target,
+            "fewest": self._min_replicas or 0, "below_wanted": self._under_replicated, "lost": self._lost,
+            "asked": cluster.size - len(unreachable), "unreachable": unreachable, "advice": self._advice(unreachable),
+            **({"coding": str(coding)} if coding else {}),
+            **({"stripes": stripes.to_wire()} if stripes.stripes else {}),
+        } | self._measurements()
+
+    def _advice(self, unreachable: list[str]) -> str:
+        stripes = self._survey.counts
+        is_weak = stripes.degraded or stripes.at_risk or stripes.unreachable or stripes.lost
+        if is_weak and not self._lost:
+            problem = worst_first(stripe_problems(stripes, unreachable, self._unreadable_disks()))[0]
+            can_repair = stripes.left_bytes and not (stripes.unreachable or stripes.lost)
+            return problem.text + ("; repair rebuilds the blocks (`p2pfs-cli status` says when)" if can_repair else "")
+        if self._under_replicated:
+            return self._replica_advice(unreachable)
+        if self._survival is not None and self._measurements():
+            return survival_text(self._survival)
+        if replicas := self._services.disk_reports.replicas():
+            return (
+                f"every block is on every node. These numbers count nodes: their disks hold up to {replicas} "
+                "replicas, and `p2pfs-cli status` reports blocks on too few disks"
+            )
+        return f"every block has the {self._target} copies wanted" + (", or is in a stripe" if stripes.stripes else "")
+
+    def _replica_advice(self, unreachable: list[str]) -> str:
+        hint = f"bring back {', '.join(unreachable)}, or " if unreachable else ""
+        if self._lost:
+            if disks := self._unreadable_disks():
+                return (
+                    f"some blocks are on no available disk; bring back {', '.join([*unreachable, *disks])}; "
+                    "failing that, store the file again"
+                )
+            return f"some blocks are on no member that answered; {hint}store the file again"
+        if shortage := find_shortage(self._services.cluster.members(), self._unresponsive, self._protection.replicas):
+            return shortage.text
+        return (
+            f"some blocks have fewer than the required {self._target} replicas; {hint}wait for the audit to repair "
+            "them (`p2pfs-cli status` says when)"
+        )
+
+    def _unreadable_disks(self) -> list[str]:
+        return [it.title for it in self._services.disk_reports.of_cluster() if it.is_unreadable]

@@ -1,0 +1,114 @@
+"""Updates the gauges for METRICS."""
+
+from __future__ import annotations
+
+import math
+
+from p2pfs import metrics
+from p2pfs.core.audit_counts import AuditCounts
+from p2pfs.core.problems import VERDICTS
+from p2pfs.core.status.node_shortage import find_shortage
+from p2pfs.node.services import Services
+from p2pfs.node.status.health import query_health
+from p2pfs.node.status.local_problems import own_problems
+from p2pfs.node.status.report import possible_replicas
+
+
+def refresh_audit_gauges(counts: AuditCounts) -> None:
+    """Set the gauges from the audit's current counts."""
+    # Setting them only after a full comparison would not do: repair continues afterwards, and the next comparison may
+    # be an hour away.
+    metrics.REPAIR_BACKLOG_BYTES.set(counts.missing_bytes)
+    metrics.LIVE_BLOCKS.set(counts.live_blocks)
+    metrics.UNDER_REPLICATED_BLOCKS.set(counts.below_blocks)
+    metrics.SINGLE_REPLICA_BLOCKS.set(counts.single_blocks)
+    metrics.UNREACHABLE_BLOCKS.set(counts.silent_blocks)
+    metrics.LOST_BLOCKS.set(counts.lost_blocks)
+
+
+def refresh_gauges(services: Services) -> None:
+    """Update the gauges that are sampled rather than counted as events happen."""
+    refresh_audit_gauges(services.audit.counts)
+    oldest_s = services.scrub.oldest_s()
+    metrics.SCRUB_OLDEST.set(math.inf if oldest_s is None else oldest_s)
+    members, me = services.cluster.members(), services.cluster.membership.me
+    metrics.FAILED_DISKS.set(sum(bool(row.fault) and row.is_reachable for row in members))
+    metrics.CLOCK_SKEW.set(max((abs(peer.clock_ahead_s) for peer in services.cluster.live_peers()), default=0.0))
+    usage = services.local.usage()
+    metrics.STORED_BLOCKS.set(usage.blocks)
+    metrics.STORED_BYTES.set(usage.bytes)
+    metrics.DISK_FAILING.set(bool(me.fault))
+    for gauge in (metrics.RAFT_UNAVAILABLE, metrics.RAFT_UNAVAILABLE_ALIAS):
+        gauge.set(bool(services.raft_cluster.outage_reason))
+    suspects = {member.id for member in members if member.state == "suspect"}
+    metrics.REPLICAS_POSSIBLE.set(
+        possible_replicas(services, find_shortage(members, suspects, services.config.cluster.replicas))
+    )
+    _refresh_raft(services)
+    services.notifier.refresh_metrics()
+    _refresh_disk_gauges(services)
+    _refresh_stripe_gauges(services)
+    problems = own_problems(services)
+    for verdict in VERDICTS[1:]:
+        metrics.PROBLEMS.labels(verdict).set(sum(it.verdict == verdict for it in problems))
+    if not me.fault:  # otherwise the scrape that reports the failed disk would block on it
+        metrics.FREE_BYTES.set(services.local.run(services.local.store.free_bytes))
+        metrics.QUARANTINED.set(services.local.run(services.local.store.quarantined))
+
+
+def _refresh_raft(services: Services) -> None:
+    cluster, raft = services.cluster, services.ledger.status()
+    leaders = [peer for peer in cluster.live_peers() if peer.member.id == raft.leader]
+    metrics.RAFT_TERM.set(raft.term)
+    metrics.RAFT_VOTERS.set(len(raft.voters))
+    metrics.RAFT_IS_VOTER.set(raft.can_vote)
+    metrics.RAFT_IS_LEADER.set(raft.leader == cluster.id)
+    metrics.RAFT_APPLIED.set(raft.applied)
+    if not raft.voters or raft.leader == cluster.id:
+        metrics.RAFT_LAG.set(0)
+        return
+    reported = [report.ledger.raft for report in query_health(leaders).values() if report.ledger.raft]
+    metrics.RAFT_LAG.set(max(0, reported[0].applied - services.ledger.status().applied) if reported else math.nan)
+
+
+def refresh_limits(services: Services) -> None:
+    """Export the configured limits, so that alert rules need not duplicate each node's configuration."""
+    config = services.config
+    metrics.AUDIT_INTERVAL.set(config.repair.audit_interval)
+    metrics.SCRUB_PERIOD.set(config.storage.scrub_period)
+    metrics.REPLICAS_WANTED.set(config.cluster.replicas)
+    metrics.MAX_PINS.set(config.storage.max_pins)
+    metrics.MAX_CONNECTIONS.set(config.node.max_connections)
+    for subject, end in services.identity.expiries.items():
+        metrics.CERTIFICATE_EXPIRY.labels(subject).set(end)
+
+
+def _refresh_disk_gauges(services: Services) -> None:
+    """Update the metrics of each disk. Those of a removed disk or an earlier state disappear."""
+    for gauge in (metrics.DISK_STATE, metrics.DISK_SIZE, metrics.DISK_USED, metrics.DISK_FREE):
+        gauge.clear()
+    for disk in services.disk_reports.own():
+        metrics.DISK_STATE.labels(disk.id, disk.path, disk.state).set(1)
+        if disk.id and not disk.is_unreadable:
+            metrics.DISK_SIZE.labels(disk.id, disk.path).set(disk.size)
+            metrics.DISK_USED.labels(disk.id, disk.path).set(disk.used_bytes)
+            metrics.DISK_FREE.labels(disk.id, disk.path).set(disk.free_bytes)
+    manager = services.disk_manager
+    metrics.DISK_SHORT_BLOCKS.set(manager.short_blocks)
+    metrics.DISK_PENDING_SHARDS.set(manager.pending_shards)
+    metrics.DISK_MOVED_BYTES.set(manager.moved_bytes)
+
+
+def _refresh_stripe_gauges(services: Services) -> None:
+    """Set the gauges of the stripes that this node counts, and of conversions."""
+    counts = services.audit.stripes.counts
+    weak = {
+        "degraded": counts.degraded, "at-risk": counts.at_risk, "unreachable": counts.unreachable,
+        "lost": counts.lost,
+    }
+    for state, count in {"healthy": counts.stripes - sum(weak.values()), **weak}.items():
+        metrics.STRIPES.labels(state).set(count)
+    metrics.STRIPE_CONTENT_BYTES.set(counts.content_bytes)
+    metrics.STRIPE_STORED_BYTES.set(counts.stored_bytes)
+    metrics.STRIPE_LEFT_BYTES.set(counts.left_bytes)
+    metrics.PENDING_CONVERSIONS.set(services.conversions.backlog.records)

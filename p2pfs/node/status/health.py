@@ -1,0 +1,272 @@
+"""Computes the health of the cluster by collecting and summing the audit results of all members."""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from collections.abc import Collection, Iterable, Mapping
+from types import MappingProxyType
+from typing import Any, NamedTuple
+
+from p2pfs import errors, green
+from p2pfs.core.audit_counts import AuditCounts, total
+from p2pfs.core.conversion import Backlog
+from p2pfs.core.disk_report import DiskReport, disks_from_wire
+from p2pfs.core.ipld.cid import CID
+from p2pfs.core.placement import SHARDS
+from p2pfs.core.problems import DownMember, Problem, problems_from_wire, worst_first
+from p2pfs.core.protocol import wire
+from p2pfs.core.raft.group_view import LedgerReport, LedgerView, ledger_view, raft_from_wire
+from p2pfs.core.status.duplicate_members import shared_names
+from p2pfs.core.status.health import Health, OneWayLink, block_problems, evaluate
+from p2pfs.core.status.node_shortage import Shortage, find_shortage
+from p2pfs.core.stripes.counts import StripeCounts, repair_time_s, stripe_problems, total_counts
+from p2pfs.node.members.peer_client import PeerClient
+from p2pfs.node.services import Services
+from p2pfs.node.status.local_problems import own_problems
+from p2pfs.node.status.parity import lacks_isal, policy_shortage
+
+PEER_TIMEOUT_S = 2.0
+MAX_LOST_PINS = 100
+"""Maximum number of lost pins that one member reports."""
+
+
+class PinLoss(NamedTuple):
+    """A pin that has lost blocks."""
+
+    cid: str
+    name: str
+    blocks: int
+    bytes: int
+
+
+class NodeHealth(NamedTuple):
+    """The health report that a node gives to its peers."""
+
+    counts: AuditCounts
+    is_current: bool
+    is_done_once: bool
+    """Whether an audit has completed since the node started."""
+    oldest_scrub_s: float | None
+    lost: list[PinLoss]
+    problems: tuple[Problem, ...] = ()
+    ledger: LedgerReport = LedgerReport()
+    disks: tuple[DiskReport, ...] = ()
+    pending_shards: int = 0
+    """The shards whose blocks may still have to move between its disks."""
+    stripes: StripeCounts = StripeCounts()
+    conversions: Backlog = Backlog()
+    lacks_isal: bool = False
+    supports_parity: bool = True
+    temporary_bytes: int = 0
+    """The size of its copies of blocks that are also where they belong, and will be dropped."""
+
+    def to_wire(self) -> dict[str, Any]:
+        """Return the body of a HEALTH response."""
+        return self.counts.to_wire() | {
+            "is_current": self.is_current, "is_done_once": self.is_done_once, "oldest_scrub_s": self.oldest_scrub_s,
+            "lost": [lost._asdict() for lost in self.lost], "problems": [it.to_wire() for it in self.problems],
+            "raft": self.ledger.raft and self.ledger.raft._asdict(), "is_ledger_failing": self.ledger.is_failing,
+            "disks": [it._asdict() for it in self.disks], "pending_shards": self.pending_shards,
+            "conversions": self.conversions.to_wire(), "lacks_isal": self.lacks_isal,
+            "temporary_bytes": self.temporary_bytes,
+        } | ({"stripes": self.stripes.to_wire()} if self.supports_parity else {})
+
+    @classmethod
+    def from_wire(cls, body: bytes) -> NodeHealth:
+        """Parse and validate a HEALTH response. Raises ProtocolError."""
+        value = wire.parse_json(body, dict)
+        oldest, lost = value.get("oldest_scrub_s"), value.get("lost")
+        is_current, is_done_once = value.get("is_current"), value.get("is_done_once")
+        if not isinstance(is_current, bool) or not isinstance(is_done_once, bool):
+            raise errors.ProtocolError("a HEALTH response does not say how current it is")
+        if not isinstance(oldest, int | float | None):
+            raise errors.ProtocolError("a HEALTH response has no oldest_scrub_s")
+        if not isinstance(lost, list) or len(lost) > MAX_LOST_PINS:
+            raise errors.ProtocolError(f"a HEALTH response may list at most {MAX_LOST_PINS} lost pins")
+        pending_shards = value.get("pending_shards", 0)
+        if type(pending_shards) is not int or not 0 <= pending_shards <= SHARDS:
+            raise errors.ProtocolError("a HEALTH response has an invalid pending_shards")
+        temporary_bytes = value.get("temporary_bytes", 0)
+        if type(temporary_bytes) is not int or not 0 <= temporary_bytes < 1 << 63:
+            raise errors.ProtocolError("a HEALTH response has an invalid temporary_bytes")
+        return cls(
+            AuditCounts.from_wire(value), is_current, is_done_once, oldest, [_parse_loss(row) for row in lost],
+            tuple(problems_from_wire(value.get("problems", []))),
+            LedgerReport(raft_from_wire(value.get("raft")), value.get("is_ledger_failing") is True),
+            tuple(disks_from_wire(value.get("disks", []))), pending_shards,
+            StripeCounts.from_wire(value["stripes"]) if "stripes" in value else StripeCounts(),
+            Backlog.from_wire(value["conversions"]) if "conversions" in value else Backlog(),
+            lacks_isal=value.get("lacks_isal") is True, supports_parity="stripes" in value,
+            temporary_bytes=temporary_bytes,
+        )
+
+
+def _parse_loss(row: object) -> PinLoss:
+    if not isinstance(row, dict) or {type(row.get(key)) for key in ("cid", "name")} != {str} \
+            or {type(row.get(key)) for key in ("blocks", "bytes")} != {int}:
+        raise errors.ProtocolError("a lost pin in a HEALTH response must have cid, name, blocks and bytes")
+    try:
+        return PinLoss(str(CID.parse(row["cid"])), row["name"], row["blocks"], row["bytes"])
+    except errors.BadCid as error:
+        raise errors.ProtocolError(f"invalid lost pin in a HEALTH response: {error}") from None
+
+
+def node_health(services: Services) -> NodeHealth:
+    """Return this node's health report."""
+    audit = services.audit
+    lost = [PinLoss(str(it.pin.cid), it.pin.name, it.blocks, it.bytes) for it in audit.lost_pins[:MAX_LOST_PINS]]
+    is_failing = any(worker.name.startswith("ledger") for worker in green.failing_workers())
+    return NodeHealth(
+        audit.counts, audit.is_current, audit.has_compared and audit.stripes.has_checked,
+        services.scrub.progress()["oldest_s"], lost,
+        tuple(own_problems(services)), LedgerReport(services.ledger.status(), is_failing),
+        tuple(services.disk_reports.own()), services.disk_manager.pending_shards, audit.stripes.counts,
+        services.conversions.backlog, lacks_isal=lacks_isal(services), temporary_bytes=audit.stripes.temporary_bytes,
+    )
+
+
+class ClusterHealth(NamedTuple):
+    """The combined health of all members that responded."""
+
+    health: Health
+    counts: AuditCounts
+    lost: list[PinLoss]
+    problems: list[Problem]
+    ledger: LedgerView | None
+    shortage: Shortage | None
+    disks: list[DiskReport]
+    stripes: StripeCounts = StripeCounts()
+    conversions: Backlog = Backlog()
+    reports: Mapping[str, NodeHealth] = MappingProxyType({})
+    """The reports by the members' names."""
+    unresponsive: Collection[str] = ()
+    """The ids of the live members that did not respond."""
+
+
+def query_health(peers: Iterable[PeerClient]) -> dict[str, NodeHealth]:
+    """Return the health reports of the peers that respond within PEER_TIMEOUT_S, keyed by ID."""
+    reports: dict[str, NodeHealth] = {}
+
+    def query(peer: PeerClient) -> None:
+        with contextlib.suppress(errors.P2pfsError):
+            body = peer.call("probe", lambda it: it.request("HEALTH", first_byte_s=PEER_TIMEOUT_S), PEER_TIMEOUT_S)
+            reports[peer.member.id] = NodeHealth.from_wire(body)
+
+    group = green.Group("health-queries")
+    try:
+        for peer in peers:
+            group.spawn(f"health-{peer.member.name}", query, peer)
+        group.join(PEER_TIMEOUT_S)
+    finally:
+        group.close()
+    return reports
+
+
+def cluster_health(services: Services) -> ClusterHealth:
+    """Query all live members and combine their reports. Waits at most PEER_TIMEOUT_S for them."""
+    cluster, config = services.cluster, services.config
+    peers = cluster.live_peers()
+    by_id = {cluster.id: node_health(services), **query_health(peers)}
+    unresponsive = {peer.member.id: peer.member.name for peer in peers if peer.member.id not in by_id}
+    reports: dict[str, NodeHealth] = {}
+    for id, report in by_id.items():
+        reports[_unique_name(reports, cluster.name_of(id))] = report
+    no_seed = ["any seed"] if cluster.is_undiscovered else []
+    problems = worst_first(it for report in reports.values() for it in report.problems)
+    counts = total([report.counts for report in reports.values()])
+    shortage = policy_shortage(services, unresponsive)
+    if counts.below_blocks > counts.single_blocks + counts.silent_blocks + counts.lost_blocks:
+        # Some blocks have several replicas and still too few, so they may belong to content without parity.
+        shortage = find_shortage(cluster.members(), unresponsive, config.cluster.replicas)
+    disks = [disk for _, report in sorted(reports.items()) for disk in report.disks]
+    stripes = total_counts(report.stripes for report in reports.values())
+    absent = sorted([*(it.name for it in cluster.dead_members()), *unresponsive.values()])
+    unreadable_disks = [it.title for it in disks if it.is_unreadable]
+    problems = worst_first([*stripe_problems(stripes, absent, unreadable_disks), *problems])
+    health = evaluate(
+        counts={name: report.counts for name, report in reports.items()},
+        down=_absent_members(services),
+        unresponsive=sorted([*unresponsive.values(), *no_seed]),
+        achievable=services.disk_reports.replicas(unresponsive) or cluster.cap_replicas(config.cluster.replicas),
+        replicas=config.cluster.replicas,
+        rate=config.repair.rate,
+        is_current=all(report.is_current for report in reports.values()),
+        unaudited=sorted(name for name, report in reports.items() if not report.is_done_once),
+        one_way=_blocked_links(services),
+        problems=problems,
+        shortage=shortage,
+        full=[it.name for it in cluster.members() if it.is_full],
+        unreadable_disks=unreadable_disks,
+    )
+    rebalancing = [
+        f"rebalancing the disks of {name}: {report.pending_shards} of {SHARDS} shards to go"
+        for name, report in sorted(reports.items()) if report.pending_shards
+    ]
+    conversions = services.conversions.backlog.explained_by(report.conversions for report in reports.values())
+    rebalancing += filter(None, [conversions.text])
+    health = health._replace(reasons=(*health.reasons, *rebalancing, *shared_names(cluster.members())))
+    if stripes.left_bytes:
+        eta_s = repair_time_s([it.stripes for it in reports.values()], _absent_members(services), config.repair.rate)
+        health = _add_work(health, stripes.left_bytes, None if unresponsive else eta_s)
+    lost = _merge_losses([lost for report in reports.values() for lost in report.lost])
+    ledger = ledger_view({it.id: it.name for it in cluster.members()}, {id: it.ledger for id, it in by_id.items()})
+    return ClusterHealth(
+        health, counts, lost, problems, ledger, shortage, disks, stripes, conversions, reports, unresponsive
+    )
+
+
+def _add_work(health: Health, left_bytes: int, eta_s: float | None) -> Health:
+    if health.left_bytes and eta_s is not None:
+        eta_s = None if health.time_to_go_s is None else max(eta_s, health.time_to_go_s)
+    return health._replace(left_bytes=health.left_bytes + left_bytes, time_to_go_s=eta_s)
+
+
+def local_faults(services: Services) -> list[str]:
+    """Return the reasons for an unhealthy verdict that this node knows without querying its peers."""
+    unreadable = [it.title for it in services.disk_reports.own() if it.is_unreadable]
+    problems = [*own_problems(services), *block_problems(services.audit.counts, (), unreadable)]
+    problems += stripe_problems(services.audit.stripes.counts, (), unreadable)
+    no_seed = ["no seed has answered yet; check [cluster] seeds"] if services.cluster.is_undiscovered else []
+    shortage = policy_shortage(services, ())
+    short = [] if shortage is None else [shortage.text]
+    dead = [f"dead: {it.name}; bring it back, or `forget` it" for it in services.cluster.dead_members()]
+    return [*short, *(it.text for it in problems), *dead, *(it.text for it in _blocked_links(services)), *no_seed]
+
+
+def _blocked_links(services: Services) -> list[OneWayLink]:
+    cluster, me = services.cluster, services.cluster.membership.me
+    blocked = [OneWayLink(it.name, me.name, ", ".join(it.addresses)) for it in cluster.unreached.values()]
+    if others := cluster.unreached_by:
+        blocked.append(OneWayLink(me.name, ", ".join(it.name for it in others), ", ".join(me.addresses)))
+    return blocked
+
+
+def _unique_name(taken: dict[str, NodeHealth], name: str) -> str:
+    """Make a name unique, so that two members with the same name are both counted."""
+    while name in taken:
+        name += "'"
+    return name
+
+
+def _absent_members(services: Services) -> list[DownMember]:
+    now, out_after_s = time.monotonic(), services.cluster.out_after_s
+    known = services.cluster.membership.known()
+    return [
+        DownMember(entry.member.name, out_after_s - (now - entry.state_since))
+        for entry in known if entry.member.state == "dead"
+    ] + [
+        DownMember(row.name, out_after_s - row.fault_s, row.fault)
+        for row, *_ in known if row.fault and row.is_reachable
+    ]
+
+
+def _merge_losses(losses: list[PinLoss]) -> list[PinLoss]:
+    """Sum the losses by pin, since each member reports only the blocks it is responsible for."""
+    sums: dict[tuple[str, str], PinLoss] = {}
+    for lost in losses:
+        before = sums.get((lost.cid, lost.name))
+        sums[lost.cid, lost.name] = lost if before is None else lost._replace(
+            blocks=before.blocks + lost.blocks, bytes=before.bytes + lost.bytes
+        )
+    return list(sums.values())

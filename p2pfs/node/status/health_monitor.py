@@ -1,0 +1,66 @@
+"""Logs a warning when a fault makes the cluster unhealthy, and another line when the fault is resolved.
+
+This happens whether or not anyone runs `status`. Each node logs only what it knows locally, so no requests are needed.
+Disk failures are logged by `node/disks/disk_monitor.py`.
+"""
+
+from __future__ import annotations
+
+import logging
+import re
+
+from p2pfs import green
+from p2pfs.node.services import Services
+from p2pfs.node.status.health import local_faults
+from p2pfs.node.status.local_problems import is_catalog_incomplete
+
+log = logging.getLogger(__name__)
+
+INTERVAL_S = 2.0
+_AMOUNTS_RE = re.compile(r"[\d,]+ blocks? \(.*?\) \w+|(?<![\w.-])[-+]?\d[\d.,]*(?: (?:[KMGTP]?i?B|ms|[smhd])\b)? ?")
+
+
+class HealthMonitor:
+    """A node's background worker that polls its faults and logs the changes."""
+
+    def __init__(self, services: Services) -> None:
+        self._services = services
+        self._group = green.Group("health")
+        self._seen: set[str] = set()
+        self._logged: dict[str, str] = {}
+        self._audited_peers: set[str] = set()
+
+    def start(self) -> None:
+        """Start polling every INTERVAL_S."""
+        self._group.loop("monitor", self._step, delay_s=INTERVAL_S)
+
+    def stop(self) -> None:
+        """Stop polling."""
+        self._group.close()
+
+    def _step(self) -> float:
+        before = self._seen
+        self.log_changes(local_faults(self._services))
+        if before and not self._seen and self._services.audit.report.gc_blocker:
+            self._services.audit.run()  # otherwise `status` shows the stale reason until the next pass, in an hour
+        self._recheck_catalog()
+        return INTERVAL_S
+
+    def log_changes(self, faults: list[str]) -> None:
+        """Log each fault once it is seen twice in a row. Faults that differ only in their numbers count as one."""
+        current = {_AMOUNTS_RE.sub("", text): text for text in faults}
+        for key, text in current.items():
+            if key in self._seen and key not in self._logged:
+                log.warning("unhealthy: %s", text)
+                self._logged[key] = text
+        for key in self._logged.keys() - current.keys() - self._seen:
+            log.info("resolved: %s", self._logged.pop(key))
+        self._seen = set(current)
+
+    def _recheck_catalog(self) -> None:
+        """Run an audit when the set of peers changes: only an audit detects that a damaged catalog is complete."""
+        services = self._services
+        peers = {peer.member.id for peer in services.cluster.live_peers()} if is_catalog_incomplete(services) else set()
+        if peers and peers != self._audited_peers:
+            services.audit.run()
+        self._audited_peers = peers

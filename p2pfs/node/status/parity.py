@@ -1,0 +1,104 @@
+"""Reports on erasure coding for STATUS, ROOM and METRICS: what the cluster's policy gives, and what is in its way."""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterator, Sequence
+from typing import NamedTuple
+
+from p2pfs.core.redundancy import Redundancy
+from p2pfs.core.status.node_shortage import Shortage, find_shortage
+from p2pfs.core.stripes import reed_solomon
+from p2pfs.core.stripes.placement import Topology
+from p2pfs.core.stripes.survival import Survival, policy_survival, writable_survival
+from p2pfs.node.content.redundancy_policy import needed_replicas, requested_policy, too_few_disks
+from p2pfs.node.services import Services
+from p2pfs.node.stripes.isal import fastest_multiply_add
+
+
+class ParityNote(NamedTuple):
+    """Something that the operator should know about erasure coding. It does not change the verdict."""
+
+    what: str
+    do: str
+    is_wrong: bool
+    """Whether new content cannot get the configured parity."""
+
+
+def default_policy(services: Services) -> Redundancy:
+    """Return the policy of a store that asks for none."""
+    return requested_policy(services, {})
+
+
+def policy_shortage(services: Services, unresponsive: Container[str]) -> Shortage | None:
+    """Like `find_shortage`, but a cluster with parity K+M needs no more than M+1 nodes for its replicas."""
+    return find_shortage(services.cluster.members(), unresponsive, needed_replicas(services))
+
+
+def lacks_isal(services: Services) -> bool:
+    """Return whether this node has to compute parity, and can only do so in Python."""
+    is_needed = services.stripes.here.has_parity or default_policy(services).is_coded
+    return is_needed and fastest_multiply_add() is reed_solomon.multiply_add
+
+
+def new_stripe_survival(services: Services, policy: Redundancy) -> Survival | None:
+    """Return what a stripe written now would survive, or None if the content would get replicas instead."""
+    topology = services.stripes.exchange.topology()
+    survival = writable_survival(topology, policy)
+    possible = policy.parity if services.cluster.dead_members() else policy_survival(topology, policy).nodes
+    nodes = min(possible, services.config.cluster.write_quorum - 1)
+    return survival if survival.disks == policy.parity and survival.nodes >= nodes else None
+
+
+def parity_notes(services: Services, older: Sequence[str], without_isal: Sequence[str]) -> Iterator[ParityNote]:
+    """Explain what keeps `[cluster] parity` from working, or from healing. The arguments are names of members."""
+    if (policy := default_policy(services)).is_coded:
+        if older:
+            yield ParityNote(
+                f"parity {policy} needs a newer p2pfs on {', '.join(older)}, so stores with parity are refused",
+                "upgrade every member, or set [cluster] parity = off", True,
+            )
+        elif note := _layout_note(services, policy):
+            yield note
+    elif older and services.stripes.here.has_parity:
+        yield ParityNote(
+            f"parity needs a newer p2pfs on {', '.join(older)}, so stores with parity are refused",
+            "upgrade every member", False,
+        )
+    if without_isal:
+        yield ParityNote(
+            f"ISA-L is missing on {', '.join(without_isal)}, so parity is computed much more slowly",
+            "install pyeclib or libisal2 there, and restart the node", False,
+        )
+
+
+def _layout_note(services: Services, policy: Redundancy) -> ParityNote | None:
+    fallback = f"new content gets {policy.replicas} replicas, and is converted later"
+    if new_stripe_survival(services, policy) is not None:
+        return _spare_note(services.stripes.exchange.topology().for_new_blocks(), policy)
+    if reason := too_few_disks(services, policy):
+        what, _, do = reason.partition("; ")
+        return ParityNote(f"{what}, so {fallback}", do, True)
+    return ParityNote(
+        f"too few disks or nodes are up and have free space for parity {policy}, so {fallback}",
+        "bring them back, free up space, or add a disk or a node", True,
+    )
+
+
+def _spare_note(topology: Topology, policy: Redundancy) -> ParityNote | None:
+    """Say so if repair could not make up for the loss of a disk, or of the node with the most disks."""
+    hosts = [it for it in topology.owners(0) if it.is_usable]
+    largest = max(hosts, key=lambda it: it.disks)
+    if sum(it.disks for it in hosts) <= policy.width:
+        kind = "node" if largest.disks == 1 else "disk"
+        return ParityNote(
+            f"no spare {kind}: parity {policy} uses all {policy.width}, so if one fails, stripes may survive fewer "
+            "losses until it is replaced", f"add a {kind}, and the cluster heals by itself", False,
+        )
+    now = policy_survival(topology, policy, lambda it: it.is_usable)
+    after = policy_survival(topology, policy, lambda it: it.is_usable and it.id != largest.id)
+    if now.nodes and not after.covers(now._replace(zones=0)):
+        return ParityNote(
+            "no spare node: if one fails, stripes may survive fewer losses until it is replaced",
+            "add a node, and the cluster heals by itself", False,
+        )
+    return None

@@ -1,0 +1,27 @@
+"""Tests the node's own writes to buckets."""
+
+from __future__ import annotations
+
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+
+from p2pfs import errors
+from p2pfs.core.buckets.transactions import BUCKET
+from p2pfs.core.meta.ledger import ABSENT, EXISTS, Row, RowKey, Txn
+from p2pfs.node.buckets.bucket_objects import Objects
+
+
+def test_a_default_that_is_set_just_before_the_commit_keeps_plaintext_out() -> None:
+    row_key = RowKey(BUCKET, "", "vault")
+    reader = Mock(rows_at=lambda _: {}, after=lambda *_: [])
+    reader.row.return_value = Row(row_key, 1, "{}")
+
+    def commit_all(changes: list[Txn]) -> list[Any]:
+        reader.row.return_value = Row(row_key, 2, '{"encryption": {"sse": "AES256"}}')
+        return [next((key for key, seq in it.seen if seq not in (ABSENT, EXISTS, 2)), 3) for it in changes]
+
+    objects = Objects(Mock(read=lambda function: function(reader)), Mock(commit_all=commit_all), lambda: 1)
+    with pytest.raises(errors.Refused, match="only encrypted objects"):
+        objects.put("vault", "key", {"cid": "bafkqaaa"})
