@@ -11,7 +11,7 @@ from p2pfs.core.repair.audit_schedule import SHORT_WALK_S
 from p2pfs.core.status.capacity import usable_bytes
 from p2pfs.node.services import Services
 from p2pfs.node.status.free_space import coded_layout, node_spaces
-from p2pfs.node.status.health import node_health, query_health
+from p2pfs.node.status.health import all_reports
 
 MAX_WAIT_S = 1800.0
 """Surplus copies that stay for longer than this are not waited for."""
@@ -64,7 +64,7 @@ class ConversionBudget:
 
     def _measure(self, demand: Demand) -> int:
         services, now = self._services, time.monotonic()
-        reports = [node_health(services), *query_health(services.cluster.live_peers()).values()]
+        reports = all_reports(services)
         nodes = node_spaces(services, [disk for it in reports for disk in it.disks])
         layout = coded_layout(services, demand.policy)
         fits = services.local.run(usable_bytes, nodes, layout) if layout else 0

@@ -20,7 +20,7 @@ from p2pfs.node.meta.pending_records import PAGE, Record
 from p2pfs.node.pins.resolve_ref import resolver
 from p2pfs.node.services import Services, objects
 from p2pfs.node.status.free_space import node_spaces, replica_layout
-from p2pfs.node.status.health import node_health, query_health
+from p2pfs.node.status.health import all_reports, query_health
 from p2pfs.node.transfer.buffers import SMALL
 from p2pfs.units import format_size
 
@@ -46,7 +46,7 @@ def require_space(services: Services, selection: Selection, policy: Redundancy) 
     """Raise NoSpace if replicas of the erasure-coded content would fill the cluster, where no store could go on."""
     if not services.stripes.loader.has_seen_parity:
         return
-    reports = [node_health(services), *query_health(services.cluster.live_peers()).values()]
+    reports = all_reports(services)
     nodes = node_spaces(services, [disk for it in reports for disk in it.disks])
     # The disks of a small cluster follow its setting, however few replicas a pin asks for.
     on_disks = services.disk_reports.replicas() or 0
@@ -136,5 +136,5 @@ def still_pending(services: Services, selection: Selection) -> Backlog:
     left = Backlog.of(it.pin for it in services.conversions if selection.has(it))
     if not left.records:
         return left
-    others = [it.conversions for it in query_health(services.cluster.live_peers()).values()]
+    others = [it.conversions for it in query_health(services.cluster).values()]
     return left.explained_by([services.conversions.backlog, *others])

@@ -25,7 +25,7 @@ def count_remote_copies(cluster: Cluster, blocks: Iterable[Multihash], replicas:
         for id in [id for id in cluster.ranks(shard_of(block)) if id != cluster.id][:replicas]:
             queries[id].append(block)
     copies: collections.Counter[Multihash] = collections.Counter()
-    for id, present in query_have(cluster, "check", queries).present.items() if queries else ():
+    for id, present in query_have(cluster, "check", queries).results.items() if queries else ():
         copies.update(present)
         copies.update(_further_copies(cluster, id, present, replicas))
     return copies

@@ -6,8 +6,6 @@ runs is written again.
 
 from __future__ import annotations
 
-import contextlib
-import functools
 import logging
 from collections.abc import Callable, Collection, Iterable, Sequence
 from pathlib import Path
@@ -125,17 +123,13 @@ class Keyring:
 
     def ask_peers(self, request: dict[str, Any]) -> dict[str, KeyringState]:
         """Send KEYRING to the other members, and return their responses by id."""
-        body, states = wire.dump_json(request), {}
+        body = wire.dump_json(request)
 
-        def ask(peer: PeerClient) -> None:
-            # A member that does not respond is missing from the result, which the callers report.
-            with contextlib.suppress(errors.P2pfsError), green.deadline(PEER_TIMEOUT_S, "KEYRING"):
-                response = peer.call("bulk", lambda it: it.request("KEYRING", body=body), PEER_TIMEOUT_S)
-                states[peer.member.id] = KeyringState.from_wire(response)
+        def ask(peer: PeerClient) -> KeyringState:
+            response = peer.call("bulk", lambda it: it.request("KEYRING", body=body), PEER_TIMEOUT_S)
+            return KeyringState.from_wire(response)
 
-        if peers := self._cluster.live_peers():
-            green.run_all("keyring", [functools.partial(ask, peer) for peer in peers])
-        return states
+        return self._cluster.ask_peers(ask, PEER_TIMEOUT_S).results  # the callers report the members that are missing
 
 
 def texts(fields: dict[str, Any], name: str) -> list[str]:

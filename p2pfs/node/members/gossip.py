@@ -188,11 +188,7 @@ class Gossip:
     def leave(self) -> None:
         """Announce that this node, which has been drained, is leaving permanently."""
         self.cluster.membership.leave()
-        group = green.Group("leave")
-        for peer in self.cluster.live_peers():
-            group.spawn(peer.member.name, self._push_pull, peer.member)
-        group.join(MESSAGE_TIMEOUT_S)
-        group.close()
+        self.cluster.ask_peers(lambda peer: self._push_pull(peer.member), MESSAGE_TIMEOUT_S)
 
     def _apply_changes(self, changes: list[MemberChange]) -> None:
         if not changes:

@@ -155,24 +155,10 @@ class LedgerChecks:
         self, members: Iterable[str], request: Fields, timeout_s: float = QUERY_TIMEOUT_S
     ) -> dict[str, Fields]:
         """Send RAFT to the live `members`. Returns the timely responses by member, with `{}` for an older version."""
-        responses: dict[str, Fields] = {}
-
-        def query(peer: PeerClient) -> None:
-            with contextlib.suppress(errors.P2pfsError):
-                try:
-                    responses[peer.member.id] = query_raft(peer, request, timeout_s)
-                except errors.UnknownVerb:
-                    responses[peer.member.id] = {}
-
-        targets, group = set(members), green.Group("ledger-queries")
-        try:
-            for peer in self._raft_node.cluster.live_peers():
-                if peer.member.id in targets:
-                    group.spawn(peer.member.name, query, peer)
-            group.join(timeout_s)
-        finally:
-            group.close()
-        return responses
+        cluster = self._raft_node.cluster
+        live = {peer.member.id for peer in cluster.live_peers()}.intersection(members)
+        responses = cluster.ask_peers(lambda peer: query_raft(peer, request, timeout_s), timeout_s, live)
+        return responses.results | {id: {} for id in responses.older}
 
 
 def query_raft(peer: PeerClient, request: Fields, timeout_s: float) -> Fields:

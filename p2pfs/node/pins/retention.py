@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import contextlib
 from itertools import islice
 from typing import Any
 
-from p2pfs import errors, green
+from p2pfs import errors
 from p2pfs.core.auth.rights import Right, denial_reason
-from p2pfs.node.members.peer_client import PeerClient
 from p2pfs.node.meta import pin_versions
 from p2pfs.node.services import Services
 
@@ -17,7 +15,6 @@ OPTIONS: dict[str, type] = {"keep": int, "expires_s": float}
 `expires_s`: the number of seconds after which the pin is removed automatically.
 """
 MAX_EXPIRES_S = 100 * 366 * 24 * 3600
-PEER_TIMEOUT_S = 2.0
 
 
 def check(services: Services, rights: Right, options: dict[str, Any]) -> None:
@@ -39,29 +36,9 @@ def check(services: Services, rights: Right, options: dict[str, Any]) -> None:
     if expires_s is not None:
         if not 0 < expires_s <= MAX_EXPIRES_S:
             raise errors.UsageError(f"expires_s = {expires_s}: must be a number of seconds, at most 100 years")
-        if older := _older_members(services):
+        # ROOM was introduced together with pin expiry.
+        if older := services.cluster.names(services.cluster.query_peers(bytes, "ROOM", "node").older):
             raise errors.Refused(f"{older} runs an older version and would never expire it; update it first")
-
-
-def _older_members(services: Services) -> str:
-    """Return the names of reachable members that do not know ROOM, which was introduced together with pin expiry."""
-    names: list[str] = []
-
-    def query(peer: PeerClient) -> None:
-        with contextlib.suppress(errors.P2pfsError):
-            try:
-                peer.call("probe", lambda it: it.request("ROOM", "node", first_byte_s=PEER_TIMEOUT_S), PEER_TIMEOUT_S)
-            except errors.UnknownVerb:
-                names.append(peer.member.name)
-
-    group = green.Group("version-queries")
-    try:
-        for peer in services.cluster.live_peers():
-            group.spawn(f"version-{peer.member.name}", query, peer)
-        group.join(PEER_TIMEOUT_S)
-    finally:
-        group.close()
-    return ", ".join(sorted(names))
 
 
 def prune_versions(services: Services, name: str, count: int) -> None:

@@ -72,7 +72,7 @@ def drop_surplus(
 def _query_holders(
     cluster: Cluster, queries: dict[str, list[Multihash]], holders: dict[Multihash, set[str]]
 ) -> None:
-    for id, blocks in query_have(cluster, "renew", queries).present.items():
+    for id, blocks in query_have(cluster, "renew", queries).results.items():
         for block in blocks:
             holders[block].add(id)
 
@@ -140,7 +140,7 @@ def sole_replicas(cluster: Cluster, live_blocks: Iterable[LiveBlock]) -> list[Li
 def _count_remote(cluster: Cluster, queries: dict[str, list[Multihash]], replicas: Counter[Multihash]) -> set[str]:
     """Query members and add their replicas to `replicas`. Returns the ids of those that did not respond."""
     responses = query_have(cluster, "check", {id: blocks for id, blocks in queries.items() if blocks})
-    for held in responses.present.values():
+    for held in responses.results.values():
         replicas.update(held)
     return set(responses.failures)
 

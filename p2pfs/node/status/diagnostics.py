@@ -3,20 +3,18 @@
 from __future__ import annotations
 
 import contextlib
-import functools
 import math
 import os
 import platform
 import resource
 import tempfile
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any
 
 from p2pfs import errors, green, metrics
 from p2pfs.config import ALL_OPTIONS, CLUSTER_WIDE
 from p2pfs.core.protocol import wire
-from p2pfs.core.swim.member import Member
 from p2pfs.node.disks.disk_monitor import find_shared_devices
 from p2pfs.node.keys.master_key_status import cluster_warnings
 from p2pfs.node.members.peer_client import PeerClient
@@ -44,24 +42,19 @@ def gather(services: Services) -> list[dict[str, Any]]:
     """Return this node's facts, then the others' in name order. A member that does not respond gets an error row."""
     cluster = services.cluster
     others = [member for member in cluster.members() if member.id != cluster.id]
-    by_id = {member.id: {"error": f"no answer within {PEER_TIMEOUT_S:g} s"} for member in others}
-
-    def query(member: Member) -> None:
-        by_id[member.id] = _query_peer(cluster.peer(member.id))
-
     own: dict[str, Any] = {}
-    reachable = [member for member in others if member.is_reachable]
-    _run_parallel([
-        lambda: own.update(own_facts(services)),
+    with _alongside(
+        PEER_TIMEOUT_S, lambda: own.update(own_facts(services)),
         lambda: own.update(key_warnings=cluster_warnings(services.master_keys)),
-        *(functools.partial(query, member) for member in reachable),
-    ], PEER_TIMEOUT_S)
+    ):
+        responses = cluster.ask_peers(_query_peer, PEER_TIMEOUT_S, [it.id for it in others if it.is_reachable])
     identity = {"name": services.caller.name, "id": cluster.id, "version": VERSION}
     rows = [{**own, **identity, "state": cluster.membership.me.shown_state, "clock_ahead_s": 0.0}]
     for member in others:
         # Trust our membership table over what the member says about itself.
         from_table = {"name": member.name, "id": member.id, "version": member.version, "state": member.shown_state}
-        rows.append({**by_id[member.id], **from_table})
+        error = str(responses.failures.get(member.id, f"no answer within {PEER_TIMEOUT_S:g} s"))
+        rows.append(responses.results.get(member.id, {"error": error}) | from_table)
     return rows
 
 
@@ -82,19 +75,17 @@ def _query_peer(peer: PeerClient) -> dict[str, Any]:
         with contextlib.suppress(errors.P2pfsError):
             peer.read_clock("probe", PROBE_TIMEOUT_S)
         return {"is_older": True, "clock_ahead_s": round(peer.clock_ahead_s, 3)}
-    except errors.P2pfsError as error:
-        return {"error": str(error)}
 
 
-def _run_parallel(jobs: list[Callable[[], object]], seconds: float) -> None:
-    """Run each job in a greenlet, and kill those that have not finished after `seconds`."""
-    group = green.Group("facts")
-    try:
+@contextlib.contextmanager
+def _alongside(seconds: float, *jobs: Callable[[], object]) -> Iterator[None]:
+    """Run the jobs concurrently with the `with` block, and kill those that have not finished after `seconds`."""
+    end = time.monotonic() + seconds
+    with contextlib.closing(green.Group("facts")) as group:
         for job in jobs:
             group.spawn("job", job)
-        group.join(seconds)
-    finally:
-        group.close()
+        yield
+        group.join(max(0.0, end - time.monotonic()))
 
 
 def own_facts(services: Services) -> dict[str, Any]:
@@ -122,8 +113,7 @@ def _collect_facts(services: Services) -> dict[str, Any]:
     }
     if services.disk_manager.disks.is_used:
         row["shared_devices"], row["on_data_dir_device"] = find_shared_devices(services.disk_manager.disks)
-    peer_errors: dict[str, str] = {}
-    peers = [services.cluster.peer(it.id) for it in services.cluster.members() if it.is_reachable and it.id != me.id]
+    names = {it.id: it.name for it in services.cluster.members() if it.is_reachable and it.id != me.id}
 
     def probe_disk() -> None:
         row["write_s"] = PROBE_TIMEOUT_S  # overwritten if the write finishes sooner
@@ -138,19 +128,12 @@ def _collect_facts(services: Services) -> dict[str, Any]:
             green.sleep(0.05)
             row["late_s"] = round(max(row["late_s"], time.monotonic() - due), 3)
 
-    def probe_peer(peer: PeerClient) -> None:
-        peer_errors[peer.member.id] = f"no answer within {PROBE_TIMEOUT_S:g} s"
-        try:
-            peer.read_clock("probe", PROBE_TIMEOUT_S)
-            peer_errors[peer.member.id] = ""
-        except errors.P2pfsError as error:
-            peer_errors[peer.member.id] = str(error)
-
     # A hung disk blocks its thread and anyone who joins it, so keep this job out of the group that is joined.
     disk = [] if me.fault else [_disk_probes.spawn("probe", probe_disk)]
-    _run_parallel([measure_loop_lag, *(functools.partial(probe_peer, peer) for peer in peers)], PROBE_TIMEOUT_S)
+    with _alongside(PROBE_TIMEOUT_S, measure_loop_lag):
+        probes = services.cluster.ask_peers(lambda it: it.read_clock("probe", PROBE_TIMEOUT_S), PROBE_TIMEOUT_S, names)
     green.wait(disk, 1.0)
-    row["reach"] = [{"name": it.member.name, "id": it.member.id, "error": peer_errors[it.member.id]} for it in peers]
+    row["reach"] = [{"name": name, "id": id, "error": str(probes.failures.get(id, ""))} for id, name in names.items()]
     return row
 
 

@@ -58,7 +58,7 @@ def refresh_gauges(services: Services) -> None:
 
 def _refresh_raft(services: Services) -> None:
     cluster, raft = services.cluster, services.ledger.status()
-    leaders = [peer for peer in cluster.live_peers() if peer.member.id == raft.leader]
+    leaders = {peer.member.id for peer in cluster.live_peers()} & {raft.leader}
     metrics.RAFT_TERM.set(raft.term)
     metrics.RAFT_VOTERS.set(len(raft.voters))
     metrics.RAFT_IS_VOTER.set(raft.can_vote)
@@ -67,7 +67,7 @@ def _refresh_raft(services: Services) -> None:
     if not raft.voters or raft.leader == cluster.id:
         metrics.RAFT_LAG.set(0)
         return
-    reported = [report.ledger.raft for report in query_health(leaders).values() if report.ledger.raft]
+    reported = [report.ledger.raft for report in query_health(cluster, leaders).values() if report.ledger.raft]
     metrics.RAFT_LAG.set(max(0, reported[0].applied - services.ledger.status().applied) if reported else math.nan)
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import time
 from collections.abc import Collection, Iterable, Mapping
 from types import MappingProxyType
@@ -21,12 +20,11 @@ from p2pfs.core.status.duplicate_members import shared_names
 from p2pfs.core.status.health import Health, OneWayLink, block_problems, evaluate
 from p2pfs.core.status.node_shortage import Shortage, find_shortage
 from p2pfs.core.stripes.counts import StripeCounts, repair_time_s, stripe_problems, total_counts
-from p2pfs.node.members.peer_client import PeerClient
+from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.services import Services
 from p2pfs.node.status.local_problems import own_problems
 from p2pfs.node.status.parity import lacks_isal, policy_shortage
 
-PEER_TIMEOUT_S = 2.0
 MAX_LOST_PINS = 100
 """Maximum number of lost pins that one member reports."""
 
@@ -144,31 +142,22 @@ class ClusterHealth(NamedTuple):
     """The ids of the live members that did not respond."""
 
 
-def query_health(peers: Iterable[PeerClient]) -> dict[str, NodeHealth]:
-    """Return the health reports of the peers that respond within PEER_TIMEOUT_S, keyed by ID."""
-    reports: dict[str, NodeHealth] = {}
+def query_health(cluster: Cluster, ids: Iterable[str] | None = None) -> dict[str, NodeHealth]:
+    """Return the health reports of these members, or of all live peers, by ID. Those that are late are left out."""
+    return cluster.query_peers(NodeHealth.from_wire, "HEALTH", ids=ids).results
 
-    def query(peer: PeerClient) -> None:
-        with contextlib.suppress(errors.P2pfsError):
-            body = peer.call("probe", lambda it: it.request("HEALTH", first_byte_s=PEER_TIMEOUT_S), PEER_TIMEOUT_S)
-            reports[peer.member.id] = NodeHealth.from_wire(body)
 
-    group = green.Group("health-queries")
-    try:
-        for peer in peers:
-            group.spawn(f"health-{peer.member.name}", query, peer)
-        group.join(PEER_TIMEOUT_S)
-    finally:
-        group.close()
-    return reports
+def all_reports(services: Services) -> list[NodeHealth]:
+    """Return the health reports of this node and of the peers that respond in time."""
+    return [node_health(services), *query_health(services.cluster).values()]
 
 
 def cluster_health(services: Services) -> ClusterHealth:
-    """Query all live members and combine their reports. Waits at most PEER_TIMEOUT_S for them."""
+    """Query all live members and combine their reports. Waits at most QUERY_TIMEOUT_S for them."""
     cluster, config = services.cluster, services.config
-    peers = cluster.live_peers()
-    by_id = {cluster.id: node_health(services), **query_health(peers)}
-    unresponsive = {peer.member.id: peer.member.name for peer in peers if peer.member.id not in by_id}
+    names = {peer.member.id: peer.member.name for peer in cluster.live_peers()}
+    by_id = {cluster.id: node_health(services), **query_health(cluster, names)}
+    unresponsive = {id: name for id, name in names.items() if id not in by_id}
     reports: dict[str, NodeHealth] = {}
     for id, report in by_id.items():
         reports[_unique_name(reports, cluster.name_of(id))] = report

@@ -159,7 +159,7 @@ class LeaseRenewal:
         queries = {id: blocks for id, blocks in queries.items() if blocks and id not in self._unresponsive}
         responses = query_have(self._cluster, "renew", queries)
         self._unresponsive.update(responses.failures)
-        for present in responses.present.values():
+        for present in responses.results.values():
             for block in present:
                 counts[block] += 1
 

@@ -392,7 +392,7 @@ class Replicator:
         responses = query_have(self._cluster, "check", queries)
         for id, error in responses.failures.items():
             log.info("dry run: %s: %s", self._cluster.name_of(id), error)
-        return held.union(*responses.present.values())
+        return held.union(*responses.results.values())
 
     def roll_back(self, written: dict[str, list[tuple[CID, int]]]) -> None:
         """Remove the blocks that a failed store wrote, unless they were renewed since. This is best effort."""

@@ -14,6 +14,7 @@ from p2pfs.core.audit_counts import AuditCounts
 from p2pfs.core.conversion import Backlog
 from p2pfs.core.problems import Problem
 from p2pfs.node.disks.reports import DiskReports
+from p2pfs.node.members import cluster_view
 from p2pfs.node.status import health
 from p2pfs.node.status.health import ClusterHealth, NodeHealth, cluster_health
 from tests.green.world import ScriptedCluster
@@ -27,7 +28,7 @@ class HealthHarness:
     """A healthy node and two peers with scripted HEALTH responses."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        monkeypatch.setattr(health, "PEER_TIMEOUT_S", 0.1)
+        monkeypatch.setattr(cluster_view, "QUERY_TIMEOUT_S", 0.1)
         monkeypatch.setattr(health, "node_health", lambda services: HEALTHY)
         self.world = ScriptedCluster(3)
         self.monkeypatch = monkeypatch

@@ -1,4 +1,4 @@
-"""Tests which members count for the write quorum, and which of them block garbage collection."""
+"""Tests which members count for the write quorum, which of them block garbage collection, and asking them all."""
 
 from __future__ import annotations
 
@@ -10,14 +10,16 @@ from typing import Any, cast
 
 import pytest
 
-from p2pfs import errors
+from p2pfs import errors, green
 from p2pfs.core.swim.member import Member
 from p2pfs.core.swim.membership import Membership, SwimTiming
 from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.members.handshake import Caller
+from p2pfs.node.members.peer_client import PeerClient
 from p2pfs.node.members.peer_registry import Peers
 from p2pfs.node.meta.raft_membership import RaftCluster
 from p2pfs.node.repair.garbage_collection import GarbageCollector
+from tests.green.world import ScriptedCluster
 
 
 class EmptyCatalog:
@@ -100,3 +102,28 @@ def test_ranks_computed_during_change_are_not_cached(
     monkeypatch.setattr(cluster, "member", change_concurrently)
     assert sorted(cluster.ranks(7)) == ["me", "other"], "as it was when it began"
     assert cluster.ranks(7) == ("me",)
+
+
+def test_ask_peers_sorts_results_errors_older_and_late_members() -> None:
+    world, ended = ScriptedCluster(5), []
+
+    def ask(peer: PeerClient) -> str:
+        try:
+            match peer.member.id:
+                case "n1":
+                    raise errors.UnknownVerb("older")
+                case "n2":
+                    raise errors.Corrupt("damaged")
+                case "n3":
+                    green.sleep(60)
+            return "answer"
+        finally:
+            ended.append(peer.member.id)
+
+    responses = world.cluster.ask_peers(ask, 0.05)
+    assert (responses.results, responses.older, responses.unresponsive) == ({"n0": "answer"}, {"n1"}, {"n2", "n3"})
+    assert [str(responses.failures[id]) for id in ("n2", "n3")] == ["damaged", "no answer within 0.05 s"]
+    assert sorted(ended) == ["n0", "n1", "n2", "n3"], "no call outlives the request"
+    chosen = world.cluster.ask_peers(ask, 30, ["n0", "stranger"])
+    assert (chosen.results, chosen.unresponsive) == ({"n0": "answer"}, {"stranger"})
+    world.close()
