@@ -102,6 +102,9 @@ class Group:
 
     def __init__(self, name: str, on_failure: Callable[[str, BaseException], None] | None = None) -> None:
         self.name = name
+        self.error_count = 0
+        """How many exceptions its greenlets have raised."""
+        self.last_error = ""
         self._group = gevent.pool.Group()
         self._on_failure = on_failure
 
@@ -118,22 +121,32 @@ class Group:
         except GreenletExit:
             return None
         except BaseException as error:
-            metrics.GREENLET_FAILURES.inc()
+            self._count_error(error)
             log.exception("greenlet %s/%s failed", self.name, name)
             if self._on_failure:
                 self._on_failure(name, error)
             return None
+
+    def _count_error(self, error: BaseException) -> None:
+        metrics.GREENLET_FAILURES.inc()
+        self.error_count += 1
+        self.last_error = str(error) if isinstance(error, errors.P2pfsError) else f"{type(error).__name__}: {error}"
+
+    @property
+    def is_failing(self) -> bool:
+        """Whether one of its greenlets is among `failing_workers`."""
+        return any(worker.group is self and worker.is_failing for worker in _workers)
 
     def loop(self, name: str, step: Callable[[], float], delay_s: float = 0.0) -> Greenlet:
         """Call `step` forever; it returns the seconds until its next call.
 
         If it raises, the error is logged and counted, and it is retried after a backoff. See `failing_workers`.
         """
-        return self.spawn(name, _Worker(f"{self.name}/{name}").loop, step, delay_s)
+        return self.spawn(name, _Worker(self, name).loop, step, delay_s)
 
     def supervise(self, name: str, fn: Callable[..., object], *args: Any) -> Greenlet:
         """Run `fn(*args)`, which has its own loop, until it returns. If it raises, restart it as `loop` does."""
-        return self.spawn(name, _Worker(f"{self.name}/{name}").supervise, lambda: fn(*args))
+        return self.spawn(name, _Worker(self, name).supervise, lambda: fn(*args))
 
     def __len__(self) -> int:
         return len(self._group)
@@ -167,8 +180,9 @@ def failing_workers() -> list[FailingWorker]:
 class _Worker:
     """Restarts one long-lived greenlet and tracks its failures."""
 
-    def __init__(self, name: str) -> None:
-        self.name = name
+    def __init__(self, group: Group, name: str) -> None:
+        self.group = group
+        self.name = f"{group.name}/{name}"
         self.error = ""
         self._failures = 0
         self._running_since = math.inf
@@ -222,12 +236,11 @@ class _Worker:
         self._running_since = math.inf
         self._failures = 1 if uptime_s >= FAILURE_RESET_S else self._failures + 1
         self._backoff_s = BACKOFF_S if uptime_s >= RECOVERY_S else min(2 * self._backoff_s or BACKOFF_S, MAX_BACKOFF_S)
-        metrics.GREENLET_FAILURES.inc()
+        self.group._count_error(error)
+        self.error = self.group.last_error
         if isinstance(error, errors.P2pfsError):
-            self.error = str(error)
             log.warning("%s: %s", self.name, error)
         else:
-            self.error = f"{type(error).__name__}: {error}"
             log.error("%s failed; continuing", self.name, exc_info=error)
 
 

@@ -77,8 +77,8 @@ ORDER = {
     "core": "ipld placement problems audit_counts < redundancy < meta swim repair stripes "
     "< buckets < raft auth master_keys < protocol < ledger_merge status",
     "store": "age_clock datadir layout < blocks meta < disks",
-    "node": "members < transfer < stripes meta < keys repair < buckets disks gateway_process < services "
-    "< content < pins recovery < status < conversion < handlers < node",
+    "node": "worker < members < transfer < stripes meta < keys repair < buckets disks gateway_process "
+    "< services < content < pins recovery < status < conversion < handlers < node",
     "node/handlers": "requests responses < access admin buckets content peers pins < verb_table",
     "client": "answers reports < rpc < download < encrypted_links < upload < backup < api < client",
     "gateway": "http < common < buckets < ipfs s3 < files website < api web < share < anonymous_access < router < main",

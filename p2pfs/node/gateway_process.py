@@ -21,6 +21,7 @@ from typing import Literal
 from p2pfs import errors, green
 from p2pfs.config import Config
 from p2pfs.net.listen import listen_tcp
+from p2pfs.node.worker import Worker
 
 log = logging.getLogger(__name__)
 
@@ -41,11 +42,12 @@ LISTEN_OPTIONS = {"gateway": "[gateway] listen", "s3": "[s3] listen", "website":
 AUDIENCES = {"gateway": "browsers and programs", "s3": "S3 clients", "website": "websites"}
 
 
-class GatewaySupervisor:
+class GatewaySupervisor(Worker):
     """One gateway: owns its listening socket, and starts and stops the process that serves it."""
 
     def __init__(self, config: Config, section: Section = "gateway") -> None:
         """`section` names the gateway. All of them use the certificate from `[gateway]`."""
+        super().__init__(section, green.Group("http"))
         self._section = section
         self.url = ""
         """The gateway's URL, or empty while it is not listening."""
@@ -54,7 +56,6 @@ class GatewaySupervisor:
         self._config = config
         self._listener: socket.socket | None = None
         self._child: _Child | None = None
-        self._group = green.Group("http")
         self._has_warned = False
 
     def _address(self, config: Config) -> str:
@@ -130,7 +131,7 @@ class GatewaySupervisor:
 
     def stop(self) -> None:
         """Stop the process and close the listening socket."""
-        self._group.close()
+        super().stop()
         if self._child is not None:
             self._child.terminate()
             self._child = None

@@ -20,8 +20,10 @@ from p2pfs.net.tls import PeerIdentity
 from p2pfs.node.buckets.lifecycle_worker import LifecycleWorker
 from p2pfs.node.buckets.notifier import Notifier, prepare_senders
 from p2pfs.node.conversion.worker import ConversionWorker
+from p2pfs.node.disks.block_counter import BlockCounter
 from p2pfs.node.disks.disk_manager import DiskManager, use_disks
 from p2pfs.node.disks.disk_monitor import DiskMonitor, node_weight, warn_of_shared_devices
+from p2pfs.node.disks.metadata_copy_worker import MetadataCopyWorker
 from p2pfs.node.gateway_process import GatewaySupervisor
 from p2pfs.node.handlers import verb_table
 from p2pfs.node.keys.access_keys import AccessKeys
@@ -39,6 +41,7 @@ from p2pfs.node.meta.anti_entropy import AntiEntropy
 from p2pfs.node.meta.cluster_clock import ClusterClock
 from p2pfs.node.meta.gc_roots import GcRoots
 from p2pfs.node.meta.ledger_assembly import ReplicatedLedger
+from p2pfs.node.meta.membership_saver import MembershipSaver
 from p2pfs.node.meta.pending_records import PendingRecords
 from p2pfs.node.meta.replicated_catalog import ReplicatedCatalog
 from p2pfs.node.recovery.recovery_kit import kit_remark
@@ -57,10 +60,11 @@ from p2pfs.node.transfer.reader import Reader
 from p2pfs.node.transfer.replicate import Replicator
 from p2pfs.node.transfer.small_reads import SmallReader
 from p2pfs.node.transfer.traffic_samples import TrafficLog
+from p2pfs.node.worker import Worker, with_parts
 from p2pfs.store.blocks.disk import DiskStore
 from p2pfs.store.datadir import WITH_DISKS, lock_data_dir, prepare_data_dir
 from p2pfs.store.disks.disk_set import DiskSet
-from p2pfs.store.disks.metadata_copier import STEP_S, MetadataCopier
+from p2pfs.store.disks.metadata_copier import MetadataCopier
 from p2pfs.store.disks.metadata_position import own_position
 from p2pfs.store.disks.rollback_guard import RollbackGuard
 from p2pfs.store.disks.settings_file import save_settings
@@ -68,21 +72,13 @@ from p2pfs.store.layout import TEMP
 from p2pfs.store.meta.catalog import INCOMPLETE_KEY, SYNCED_PREFIX, Catalog
 from p2pfs.store.meta.clock_file import load_checkpoint, save_checkpoint
 from p2pfs.store.meta.ledger_recovery import keeping_vote
-from p2pfs.store.meta.members_file import COPIES, has_other_members, is_list_lost, load_members, save_members
-from p2pfs.store.meta.revoked_file import load_revoked, repair_revoked, save_revoked
+from p2pfs.store.meta.members_file import COPIES, has_other_members, is_list_lost, load_members
+from p2pfs.store.meta.revoked_file import load_revoked, repair_revoked
 from p2pfs.version import VERSION
 
 log = logging.getLogger(__name__)
 
 SEND_THREADS = 2
-SAVE_INTERVAL_S = 5.0
-SAVE_DEAD_INTERVAL_S = 30.0
-RECOUNT_RETRY_S = 600.0
-"""Delay after a failed recount, since each attempt scans every file up to the unreadable one."""
-INDEX_INTERVAL_S = 2.0
-PLACEMENT_INTERVAL_S = 1.0
-HUB_SAMPLE_S = 0.5
-"""How often the latency of the gevent hub is sampled."""
 DRAIN_STEP_S = 0.02
 TLS_THREADS = min(32, max(8, os.cpu_count() or 1))
 LEAVE_TIMEOUT_S = 4.0
@@ -96,13 +92,9 @@ class Node:
         green.check_patched()
         self.config = config
         self._data_dir = config.node.data_dir
-        self._group = green.Group("node", self._fail)
         self._connections = green.Group("connections")
         self._stopped = green.Event()
         self._failure: BaseException | None = None
-        self._members_changed = True
-        self._save_lock = green.Semaphore(1)
-        self._saved_at = 0.0
 
     # --- start ---------------------------------------------------------------------------------------
 
@@ -152,6 +144,7 @@ class Node:
                 "make %s an empty file and restart", self._data_dir / COPIES[0],
             )
         clock = ClusterClock(cluster, checkpoint, lambda it: local.run(save_checkpoint, self._data_dir, it))
+        self._saver = MembershipSaver(self._data_dir, local, cluster)
         self.services = self._assemble(started, caller, local, catalog, cluster, clock)
         raft_node = self.services.raft_node
         local.run(self._guard.record_start, raft_node.run(own_position, catalog, raft_node.ledger))
@@ -179,7 +172,6 @@ class Node:
                 f"the identity of this node, {self.identity.id}, was revoked; {new_node_remedy(self.config)}"
             )
         repair_revoked(self._data_dir, revoked.all())
-        self._revoked_saved = len(revoked)
         return revoked
 
     def _open_store(self) -> DiskStore:
@@ -246,8 +238,8 @@ class Node:
         stripes = StripeStore(local, self._disks, cluster, fetcher, self._data_dir)
         stripes.here.on_upgrade = ledger.raft_node.format_upgraded
         audit = Audit(local, cluster, fetcher, replicator, anti_entropy, gc_roots, lambda: self.config, stripes)
-        parity_check = ParityCheck(stripes, lambda: self.config.storage.scrub_period)
-        scrub_checks = replicated_catalog.check, ledger.scrub, parity_check.check_sample
+        self._parity_check = ParityCheck(stripes, lambda: self.config.storage.scrub_period)
+        scrub_checks = replicated_catalog.check, ledger.scrub, self._parity_check.check_sample
         disk_manager = DiskManager(local, self._disks, cluster, lambda: self.config, audit, stripes)
         return Services(
             config=config,
@@ -260,9 +252,7 @@ class Node:
             paced_buffers=paced,
             send_threads=green.NativePool("send", SEND_THREADS),
             cluster=cluster,
-            gossip=Gossip(
-                cluster, config.cluster.seeds, self._on_members_changed, self._on_identity_clash, self._on_revoke
-            ),
+            gossip=Gossip(cluster, config.cluster.seeds, self._on_members_changed, self._fail, self._on_revoke),
             clock=clock,
             replicated_catalog=replicated_catalog,
             anti_entropy=anti_entropy,
@@ -286,8 +276,6 @@ class Node:
             disk_manager=disk_manager,
             disk_reports=disk_manager.reports,
             scrub=Scrub(local, self._data_dir, lambda: self.config, scrub_checks),
-            parity_check=parity_check,
-            metadata_copier=MetadataCopier(self._disks, self._guard),
             traffic=TrafficLog(),
             invitations=self._invitations,
             http_gateway=GatewaySupervisor(config),
@@ -303,58 +291,51 @@ class Node:
     def _replicas(self) -> int:
         return self.config.cluster.replicas
 
-    def _start_workers(self) -> None:
+    def _stop_order(self) -> list[Worker | Callable[[], object]]:
+        """Return the workers, and the calls that close the other components, in the order in which they stop."""
         services = self.services
-        services.disk_manager.start()
-        self._server.start(verb_table.bind(services))
-        services.gossip.start()
-        cluster = services.cluster
-        self._reverse_dialer = ReverseDialer(
-            lambda: cluster.reverse_clients, lambda member: cluster.peers.get(member).dial(), self._server.serve_dialled
-        )
-        self._reverse_dialer.start()
-        services.clock.start()
-        services.replicated_catalog.start()
-        services.anti_entropy.start()
-        services.ledger.start()
-        services.notifier.start()
-        LifecycleWorker(
-            services.raft_node, services.proposer, lambda: self.config.storage.gc_grace, services.clock.confirmed_ms
-        ).start()
-        services.audit.start()
-        self._conversion_worker = ConversionWorker(services)
-        self._conversion_worker.start()
-        self._master_key_worker = MasterKeyWorker(services.master_keys, services.clock.confirmed_ms)
-        self._master_key_worker.start()
-        services.scrub.start()
-        services.parity_check.start()
-        services.traffic.start()
-        services.http_gateway.start()
-        services.s3_gateway.start()
-        services.website_gateway.start()
-        self._disk_monitor = DiskMonitor(
-            services.local, services.cluster.membership, lambda: self.config, lambda error: self._fail("disk", error),
-            self._disks,
-        )
-        self._disk_monitor.start()
-        self._group.loop("recount", self._recount)
-        self._group.loop("index", self._check_index, delay_s=INDEX_INTERVAL_S)
-        self._group.loop("copy-metadata", self._copy_metadata)
-        self._group.loop("save-members", self._save_members, delay_s=SAVE_INTERVAL_S)
-        self._group.loop("save-revoked", self._save_revoked, delay_s=SAVE_INTERVAL_S)
-        self._group.loop("out-after", self._refresh_placement, delay_s=PLACEMENT_INTERVAL_S)
-        self._group.supervise("hub-delay", _measure_hub_delay)
-        self._health_monitor = HealthMonitor(services)
-        self._health_monitor.start()
+        local, cluster, clock = services.local, services.cluster, services.clock
+        return [
+            HealthMonitor(services),
+            services.http_gateway, services.s3_gateway, services.website_gateway,
+            self._server.close, local.store.stop_recount, self._connections.close,
+            ConversionWorker(services),
+            self._leave,  # it needs the audit, the ledger and gossip
+            services.audit, services.scrub, services.traffic,
+            DiskMonitor(local, cluster.membership, lambda: self.config, self._fail, self._disks),
+            MasterKeyWorker(services.master_keys, clock.confirmed_ms),
+            self._parity_check, services.disk_manager, services.stripes.close,
+            ReverseDialer(
+                lambda: cluster.reverse_clients, lambda it: cluster.peers.get(it).dial(), self._server.serve_dialled
+            ),
+            services.gossip, self._saver, services.anti_entropy,
+            LifecycleWorker(
+                services.raft_node, services.proposer, lambda: self.config.storage.gc_grace, clock.confirmed_ms
+            ),
+            services.notifier, services.ledger, services.replicated_catalog, clock,
+            services.reader.close, services.small_reader.close, services.fetcher.close, cluster.peers.close,
+            BlockCounter(local, cluster, services.audit),
+            MetadataCopyWorker(MetadataCopier(self._disks, self._guard), self._disks, local, cluster),
+            lambda: local.run(local.store.close), local.close, self._tls_pool.close, services.send_threads.close,
+            self._lock.close,
+        ]
+
+    def _start_workers(self) -> None:
+        self._components = self._stop_order()
+        workers = [it for it in reversed(self._components) if isinstance(it, Worker)]
+        self.services.workers = list(with_parts(workers))
+        self._server.start(verb_table.bind(self.services))
+        for worker in workers:
+            worker.start()
 
     # --- while it runs -------------------------------------------------------------------------------
 
     def _on_members_changed(self, changes: list[MemberChange]) -> None:
-        self._members_changed = True
+        self._saver.has_changes = True
         self._update_server_members()
         if not all(change.old for change in changes):
             # Save a new member immediately: a node that forgot the others would act as a cluster of one.
-            self._save_members()
+            self._saver.save_members()
         for change in changes:
             if change.new == "alive" and change.old != "alive":
                 self.services.anti_entropy.sync_soon(change.member.id)
@@ -365,82 +346,13 @@ class Node:
 
     def _on_revoke(self) -> None:
         self._server.close_disallowed(force=True)
-        self._save_revoked()
+        self._saver.save_revoked()
 
-    def _save_revoked(self) -> float:
-        with self._save_lock:
-            count = len(self._revoked)
-            if count != self._revoked_saved:
-                self.services.local.run(save_revoked, self._data_dir, self._revoked.all())
-                self._revoked_saved = count
-        return SAVE_INTERVAL_S
-
-    def _on_identity_clash(self, error: errors.IdentityRefused) -> None:
-        self._fail("identity", error)
-
-    def _fail(self, name: str, error: BaseException) -> None:
-        """Stop the node with the error of an essential greenlet."""
+    def _fail(self, error: BaseException) -> None:
+        """Stop the node with the error of an essential component."""
         if self._failure is None:
             self._failure = error
         self._stopped.set()
-
-    def _recount(self) -> float:
-        if self.services.cluster.has_disk_fault:  # the mount point may be empty; count later
-            return RECOUNT_RETRY_S
-        try:
-            self.services.local.recount()
-        except errors.Interrupted:  # the node is stopping
-            return RECOUNT_RETRY_S
-        except errors.P2pfsError as error:
-            log.warning("cannot count the stored blocks: %s; retrying in %g s", error, RECOUNT_RETRY_S)
-            return RECOUNT_RETRY_S
-        return 24 * 3600.0
-
-    def _check_index(self) -> float:
-        services = self.services
-        try:
-            if not services.cluster.has_disk_fault and not services.local.run(services.local.store.check_index):
-                services.local.recount()
-                if not services.local.run(services.local.store.check_index):
-                    return RECOUNT_RETRY_S
-                services.audit.disks_changed()
-        except errors.P2pfsError as error:
-            log.info("the block index is not rebuilt yet: %s", error)
-            return RECOUNT_RETRY_S
-        return INDEX_INTERVAL_S
-
-    def _copy_metadata(self) -> float:
-        services = self.services
-        if self._disks.is_used and not services.cluster.has_disk_fault:
-            services.local.run(services.metadata_copier.step, bool(services.cluster.live_peers()))
-        return STEP_S
-
-    def _save_members(self) -> float:
-        # Serialize saves: a second writer could corrupt the file, or overwrite newer rows with older ones.
-        with self._save_lock:
-            self._save_members_now()
-        return SAVE_INTERVAL_S
-
-    def _save_members_now(self) -> None:
-        if self.services.cluster.has_lost_members and self.services.cluster.is_undiscovered:
-            return  # an empty list would claim that this node is alone
-        # The file records how long each dead member has been down, so that a restart does not reset `out_after`.
-        is_old = time.monotonic() - self._saved_at > SAVE_DEAD_INTERVAL_S
-        is_due = self._members_changed or (is_old and self.services.cluster.dead_members())
-        if is_due and not self.services.cluster.membership.me.fault:  # never write into an empty mount point
-            self._members_changed = False
-            self._saved_at = time.monotonic()
-            rows = self.services.cluster.membership.snapshot()[1:]
-            try:
-                self.services.local.run(save_members, self._data_dir, rows)
-            except errors.P2pfsError as error:
-                self._members_changed = True
-                log.warning("the list of members cannot be saved: %s", error)
-
-    def _refresh_placement(self) -> float:
-        # A dead member loses its shards after `out_after`, without any change to its record.
-        self.services.cluster.changed()
-        return PLACEMENT_INTERVAL_S
 
     def reload(self, config: Config) -> None:
         """Apply the settings that can change at runtime. Raises P2pfsError, in which case nothing has changed."""
@@ -513,30 +425,9 @@ class Node:
 
         If a step fails, for example on a full disk, the error is logged and the remaining steps still run.
         """
-        services = self.services
-        steps: list[Callable[[], object]] = [
-            self._health_monitor.stop, services.http_gateway.stop, services.s3_gateway.stop,
-            services.website_gateway.stop, self._server.close,
-            services.local.store.stop_recount, self._connections.close, self._conversion_worker.stop, self._leave,
-            services.audit.stop, services.scrub.stop, services.traffic.stop, self._disk_monitor.stop,
-            self._master_key_worker.stop, services.parity_check.stop, services.disk_manager.stop,
-            services.stripes.close, self._reverse_dialer.stop, services.gossip.stop, self._save_members,
-            services.anti_entropy.stop, services.ledger.stop, services.replicated_catalog.stop, services.clock.stop,
-            services.reader.close, services.small_reader.close, services.fetcher.close, services.cluster.peers.close,
-            self._group.close, lambda: services.local.run(services.metadata_copier.flush),
-            lambda: services.local.run(services.local.store.close), services.local.close, self._tls_pool.close,
-            services.send_threads.close, self._lock.close,
-        ]
-        for step in steps:
+        for component in self._components:
             try:
-                step()
+                (component.stop if isinstance(component, Worker) else component)()
             except (errors.P2pfsError, OSError) as error:
                 log.error("while stopping: %s", error)
         self._stopped.set()
-
-
-def _measure_hub_delay() -> None:
-    while True:
-        due = time.monotonic() + HUB_SAMPLE_S
-        green.sleep(HUB_SAMPLE_S)
-        metrics.HUB_DELAY.observe(max(0.0, time.monotonic() - due))

@@ -31,7 +31,6 @@ from p2pfs.node.meta.proposer import Proposer
 from p2pfs.node.meta.raft_membership import RaftCluster
 from p2pfs.node.meta.raft_node import RaftNode
 from p2pfs.node.meta.replicated_catalog import ReplicatedCatalog
-from p2pfs.node.repair.parity_check import ParityCheck
 from p2pfs.node.repair.replica_audit import Audit
 from p2pfs.node.repair.scrub import Scrub
 from p2pfs.node.stripes.stripe_store import StripeStore
@@ -42,7 +41,7 @@ from p2pfs.node.transfer.reader import Reader
 from p2pfs.node.transfer.replicate import Replicator
 from p2pfs.node.transfer.small_reads import SmallReader
 from p2pfs.node.transfer.traffic_samples import TrafficLog
-from p2pfs.store.disks.metadata_copier import MetadataCopier
+from p2pfs.node.worker import Worker
 
 
 class ActiveTransfer(NamedTuple):
@@ -94,14 +93,14 @@ class Services:
     audit: Audit
     disk_manager: DiskManager
     disk_reports: DiskReports
-    metadata_copier: MetadataCopier
     scrub: Scrub
-    parity_check: ParityCheck
     traffic: TrafficLog
     invitations: Invitations
     http_gateway: GatewaySupervisor
     s3_gateway: GatewaySupervisor
     website_gateway: GatewaySupervisor
+    workers: list[Worker] = field(default_factory=list)
+    """All workers and their parts."""
     transfers: dict[Session, ActiveTransfer] = field(default_factory=dict)
     """The transfers in progress, for TRANSFERS."""
     is_provisioning: bool = False

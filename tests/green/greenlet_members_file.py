@@ -12,6 +12,7 @@ import pytest
 
 from p2pfs import green
 from p2pfs.node import node as node_module
+from p2pfs.node.meta import membership_saver
 
 
 def test_concurrent_changes_are_saved_serially(
@@ -26,15 +27,13 @@ def test_concurrent_changes_are_saved_serially(
         saved.append(list(members))
         writing.release()
 
-    monkeypatch.setattr(node_module, "save_members", save)
+    monkeypatch.setattr(membership_saver, "save_members", save)
     monkeypatch.setattr(node_module.Node, "_update_server_members", lambda node: None)
     pool = green.NativePool("disk", 4)
     node = node_module.Node(cast(Any, SimpleNamespace(node=SimpleNamespace(data_dir=tmp_path))))
-    membership = SimpleNamespace(snapshot=lambda: list(rows), me=SimpleNamespace(fault=""))
-    node.services = cast(Any, SimpleNamespace(
-        cluster=SimpleNamespace(has_lost_members=False, dead_members=list, membership=membership),
-        local=SimpleNamespace(run=pool.run),
-    ))
+    membership = SimpleNamespace(snapshot=lambda: list(rows), me=SimpleNamespace(fault=""), revoked=())
+    cluster: Any = SimpleNamespace(has_lost_members=False, dead_members=list, membership=membership)
+    node._saver = membership_saver.MembershipSaver(tmp_path, cast(Any, pool), cluster)
     failures: list[BaseException] = []
     group = green.Group("test", lambda name, error: failures.append(error))
 

@@ -14,7 +14,7 @@ import time
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from p2pfs import errors
+from p2pfs import errors, green
 from p2pfs.core.buckets import events, object_lock
 from p2pfs.core.buckets.lifecycle import DAY_MS, active_rules, due_ms, expiry_ms, selects
 from p2pfs.core.buckets.transactions import BUCKET, OBJECT, PART, VERSION, Rows, delete_rows
@@ -22,6 +22,7 @@ from p2pfs.core.meta.ledger import Row, RowKey, Txn, value_of
 from p2pfs.node.buckets import orphaned_uploads
 from p2pfs.node.meta.proposer import Proposer
 from p2pfs.node.meta.raft_node import RaftNode
+from p2pfs.node.worker import Worker
 
 log = logging.getLogger(__name__)
 
@@ -35,7 +36,7 @@ TOMBSTONE_DAYS = 7
 """Days for which row deletions are remembered. A node that was down for longer refetches all rows."""
 
 
-class LifecycleWorker:
+class LifecycleWorker(Worker):
     """Periodically applies the lifecycle rules of each bucket."""
 
     def __init__(
@@ -43,6 +44,7 @@ class LifecycleWorker:
         confirmed_ms: Callable[[], int | None],
     ) -> None:
         """`grace_s` returns how long removed content is retained."""
+        super().__init__("lifecycle", green.Group("ledger"))
         self._raft_node = raft_node
         self._proposer = proposer
         self._grace_s = grace_s
@@ -50,10 +52,7 @@ class LifecycleWorker:
         self._scanned_at = -math.inf
         self._scanned_as: tuple[bool, int | None] = (False, None)
         """Whether this node was the leader at the last pass, and the confirmed day."""
-
-    def start(self) -> None:
-        """Start the worker in the Raft node's greenlet group."""
-        self._raft_node.group.loop("expire", self._tick, delay_s=TICK_S)
+        self._add_loop("expire", self._tick, delay_s=TICK_S)
 
     def _tick(self) -> float:
         raft_node, now_ms = self._raft_node, self._confirmed_ms()

@@ -22,6 +22,7 @@ from p2pfs.core.swim.versions import BUCKET_SERVICES, require_version
 from p2pfs.node.buckets.webhook_sender import WebhookSender
 from p2pfs.node.meta.proposer import Proposer, check_quota
 from p2pfs.node.meta.raft_node import RaftNode, now_s
+from p2pfs.node.worker import Worker
 from p2pfs.store.meta import event_outbox
 from p2pfs.store.meta.ledger_reader import LedgerReader
 
@@ -48,10 +49,11 @@ def prepare_senders(config: Config) -> Senders:
     return {webhook.name: WebhookSender(webhook, config) for webhook in config.s3.webhooks}
 
 
-class Notifier:
-    """A node's delivery of events. Its greenlets belong to the Raft node's group."""
+class Notifier(Worker):
+    """A node's delivery of events."""
 
     def __init__(self, raft_node: RaftNode, proposer: Proposer) -> None:
+        super().__init__("events", green.Group("ledger"))
         self._raft_node = raft_node
         self._proposer = proposer
         self._senders: Senders = {}
@@ -71,8 +73,13 @@ class Notifier:
     def start(self) -> None:
         """Start delivering whenever this node leads."""
         self._raft_node.on_events = self._wake_workers
-        self._raft_node.group.loop("events", self._tick)
-        self._raft_node.group.loop("event-checks", self._check)
+        self._group.loop("events", self._tick)
+        self._group.loop("event-checks", self._check)
+
+    def stop(self) -> None:
+        """Stop delivering, also the events that Raft applies from now on."""
+        self._raft_node.on_events = lambda: None
+        super().stop()
 
     def _tick(self) -> float:
         self._wake_workers()
@@ -83,7 +90,7 @@ class Notifier:
             if backlog.pending and self._is_responsible(target):
                 if target not in self._workers:
                     self._workers[target] = green.Event()
-                    self._raft_node.group.supervise(f"webhook-{target}", self._work, target)
+                    self._group.supervise(f"webhook-{target}", self._work, target)
                 self._workers[target].set()
 
     def _is_responsible(self, target: str) -> bool:

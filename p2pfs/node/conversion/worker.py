@@ -18,6 +18,7 @@ from p2pfs.node.conversion.convert_record import convert_content
 from p2pfs.node.conversion.map_renewal import renew_maps
 from p2pfs.node.meta.pending_records import Record
 from p2pfs.node.services import Services
+from p2pfs.node.worker import Worker
 
 log = logging.getLogger(__name__)
 
@@ -28,26 +29,23 @@ PAUSE_FACTOR = 10
 """Counting pauses for this multiple of its duration."""
 
 
-class ConversionWorker:
+class ConversionWorker(Worker):
     """It reads nothing in a cluster that never had parity."""
 
     def __init__(self, services: Services) -> None:
+        super().__init__("conversion")
         self._services = services
         self._records = services.conversions
         self._budget = ConversionBudget(services)
-        self._group = green.Group("conversion")
         self._retry_s, self._retry_at = STEP_S, 0.0
         self._tried: object = None
+        self._add_loop("count", self._count, delay_s=STEP_S)
+        self._add_loop("convert", self._step, delay_s=STEP_S)
+        self._add_loop("maps", lambda: renew_maps(self._services), delay_s=STEP_S)
 
-    def start(self) -> None:
-        """Start counting and converting."""
-        self._group.loop("count", self._count, delay_s=STEP_S)
-        self._group.loop("convert", self._step, delay_s=STEP_S)
-        self._group.loop("maps", lambda: renew_maps(self._services), delay_s=STEP_S)
-
-    def stop(self) -> None:
-        """Interrupt the work. Its record stays pending."""
-        self._group.close()
+    def progress(self) -> str:
+        """Return the backlog."""
+        return self._records.backlog.text
 
     def _count(self) -> float:
         begin = time.monotonic()

@@ -23,6 +23,7 @@ from p2pfs.node.repair.stripe_surplus import disk_copies
 from p2pfs.node.stripes.stripe_store import StripeStore
 from p2pfs.node.transfer.disk_scaling import extra_threads
 from p2pfs.node.transfer.local_store import LocalStore
+from p2pfs.node.worker import Worker
 from p2pfs.store.blocks.live_index import LiveIndexLost
 from p2pfs.store.blocks.stripe_index import StripeIndexLost
 from p2pfs.store.disks.disk_set import Copies, DiskSet
@@ -53,13 +54,14 @@ def use_disks(local: LocalStore, disks: DiskSet, config: Config) -> None:
             local.store = MultiDiskStore(disks)
 
 
-class DiskManager:
+class DiskManager(Worker):
     """Keeps every block on the right disks of this node. It is idle while the node has only `data_dir`."""
 
     def __init__(
         self, local: LocalStore, disks: DiskSet, cluster: Cluster, config: Callable[[], Config], audit: Audit,
         stripes: StripeStore,
     ) -> None:
+        super().__init__("disks")
         self.disks = disks
         self.reports = DiskReports(disks, local, cluster, config)
         self.moved_bytes = 0
@@ -68,7 +70,6 @@ class DiskManager:
         self._cluster = cluster
         self._config = config
         self._audit = audit
-        self._group = green.Group("disks")
         self._rate_limit = RateLimit(config().repair.rate, MAX_BLOCK)
         self._members = 1
         self._states: dict[tuple[str, str], str] = {}
@@ -100,13 +101,13 @@ class DiskManager:
         self._group.loop("check", self._check)
         self._group.loop("rebalance", self._rebalance)
 
+    def progress(self) -> str:
+        """Return how much is left to rebalance."""
+        return f"{self.pending_shards} of {SHARDS} shards to go" if self.pending_shards else ""
+
     def problems(self) -> list[Problem]:
         """Return the problems of the disks and of the replicas on them."""
         return self.reports.problems(self.short_blocks, self.single_blocks, self.has_unchecked_copies)
-
-    def stop(self) -> None:
-        """Stop the workers."""
-        self._group.close()
 
     @property
     def pending_shards(self) -> int:

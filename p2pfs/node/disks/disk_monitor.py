@@ -13,6 +13,7 @@ from p2pfs.core.status.disk_health import shared_devices
 from p2pfs.core.swim.member import MAX_CAPACITY
 from p2pfs.core.swim.membership import Membership
 from p2pfs.node.transfer.local_store import LocalStore
+from p2pfs.node.worker import Worker
 from p2pfs.store.disks.disk_set import DiskSet
 
 log = logging.getLogger(__name__)
@@ -51,7 +52,7 @@ def warn_of_shared_devices(disks: DiskSet) -> None:
         log.warning("data_dir is on the same device as %s; is a disk not mounted?", " and ".join(with_data_dir))
 
 
-class DiskMonitor:
+class DiskMonitor(Worker):
     """Updates the disk state in this node's membership record.
 
     A node with a failed disk keeps its shards for `out_after`, as a dead member does. After that its placement weight
@@ -63,25 +64,18 @@ class DiskMonitor:
         on_disk_replaced: Callable[[errors.P2pfsError], None], disks: DiskSet | None = None,
     ) -> None:
         """`on_disk_replaced` is called if a different data directory has replaced the one that the node opened."""
+        super().__init__("disk-monitor")
         self._local = local
         self._disks = disks
         self._membership = membership
         self._config = config
         self._on_disk_replaced = on_disk_replaced
-        self._group = green.Group("disk-monitor")
         self._checker: green.Greenlet | None = None
         self._fault = ""
         self._free_bytes = 0
         self._failed_at: float | None = None
-
-    def start(self) -> None:
-        """Start checking the disk every CHECK_INTERVAL_S seconds."""
-        self._group.loop("disk", self._step)
-        self._group.loop("disks", self._report_disks)
-
-    def stop(self) -> None:
-        """Stop the periodic checks."""
-        self._group.close()
+        self._add_loop("disk", self._step)
+        self._add_loop("disks", self._report_disks)
 
     def _report_disks(self) -> float:
         if self._disks is not None and self._disks.is_used:

@@ -18,9 +18,12 @@ from p2pfs.core.buckets.transactions import BUCKET
 from p2pfs.core.master_keys import wrapping
 from p2pfs.core.master_keys.registry import NamedKey, Registry, Version, bucket_key_name, seals
 from p2pfs.core.meta.ledger import MAX_VALUE_BYTES, MIN_VERSION, Row, RowKey, Txn
+from p2pfs.core.problems import Problem
 from p2pfs.core.protocol import wire
+from p2pfs.node.keys.master_key_status import master_key_problems
 from p2pfs.node.keys.master_keys import MasterKeys
 from p2pfs.node.meta.ledger_bulk import frozen_ledger, submit
+from p2pfs.node.worker import Worker
 from p2pfs.store.meta.ledger_reader import LedgerReader
 
 log = logging.getLogger(__name__)
@@ -70,27 +73,25 @@ def erase_time_s(keys: MasterKeys, version: Version) -> float:
     return version.removed_at / 1000 + max(MIN_WAIT_S, keys.keyring.config().storage.gc_grace)
 
 
-class MasterKeyWorker:
+class MasterKeyWorker(Worker):
     """It touches no file in a cluster that has no master keys."""
 
     def __init__(self, keys: MasterKeys, confirmed_ms: Callable[[], int | None]) -> None:
+        super().__init__("master-keys")
         self._keys = keys
         self._ledger = keys.ledger
         self._confirmed_ms = confirmed_ms
-        self._group = green.Group("master-keys")
         self._scanned_for: object = None
         """What `_register_used` last read all rows for. It does so again only when that changes."""
         self._used: set[str] = set()
+        # The loops are separate, so that a long pass over the rows does not delay a repair.
+        self._add_loop("sync", self._sync)
+        self._add_loop("register", self._register_used, delay_s=STEP_S)
+        self._add_loop("lead", self._lead, delay_s=STEP_S)
 
-    def start(self) -> None:
-        """Start the loops, which are separate so that a long pass over the rows does not delay a repair."""
-        self._group.loop("sync", self._sync)
-        self._group.loop("register", self._register_used, delay_s=STEP_S)
-        self._group.loop("lead", self._lead, delay_s=STEP_S)
-
-    def stop(self) -> None:
-        """Interrupt the work."""
-        self._group.close()
+    def problems(self) -> list[Problem]:
+        """Report keys that this node lacks or cannot save."""
+        return master_key_problems(self._keys)
 
     def _sync(self) -> float:
         with contextlib.suppress(errors.Unready):  # the ledger is being replaced

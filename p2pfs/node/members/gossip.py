@@ -23,10 +23,12 @@ from p2pfs.node.members.duplicate_id import DuplicateIdCheck
 from p2pfs.node.members.membership_logging import MemberChangeLog
 from p2pfs.node.members.peer_client import CONNECT_S, HANDSHAKE_S, PeerClient
 from p2pfs.node.members.seeds import SeedDiscovery
+from p2pfs.node.worker import Worker
 
 log = logging.getLogger(__name__)
 
 ROWS_PER_PING = 24
+PLACEMENT_INTERVAL_S = 1.0
 MESSAGE_TIMEOUT_S = 5.0
 MAX_CONFIRMATIONS = 8
 """Maximum number of unconfirmed members that are probed concurrently."""
@@ -36,7 +38,7 @@ MERGE_BATCH = 64
 SKEW_LOG_INTERVAL_S = 60.0
 
 
-class Gossip:
+class Gossip(Worker):
     """The greenlets that keep the membership table up to date.
 
     `on_change` receives every state change once, and `on_revoke` is called when IDs are revoked. Both may wait for disk
@@ -51,10 +53,10 @@ class Gossip:
         on_duplicate: Callable[[errors.IdentityRefused], None],
         on_revoke: Callable[[], None],
     ) -> None:
+        super().__init__("gossip")
         self.cluster = cluster
         self._on_change = on_change
         self._on_revoke = on_revoke
-        self._group = green.Group("gossip")
         self._duplicate_check = DuplicateIdCheck(cluster, self._group, on_duplicate)
         self._seed_discovery = SeedDiscovery(cluster, seeds, self.encode_table, self.receive_table)
         self._confirmations = green.Group("confirmations")
@@ -70,6 +72,7 @@ class Gossip:
         self._group.loop("probe", self._probe_next)
         self._group.loop("confirm", self._confirm_next)
         self._group.loop("seeds", self._seed_discovery.discover)
+        self._group.loop("out-after", self._refresh_placement, delay_s=PLACEMENT_INTERVAL_S)
 
     def set_seeds(self, seeds: tuple[str, ...]) -> None:
         """Replace the configured seeds, and contact them immediately."""
@@ -79,7 +82,7 @@ class Gossip:
 
     def stop(self) -> None:
         """Stop without announcing it, because a restarting node has not left. The others notice by probing."""
-        self._group.close()
+        super().stop()
         self._confirmations.close()
 
     # --- membership messages -------------------------------------------------------------------------
@@ -203,6 +206,11 @@ class Gossip:
                 self.cluster.peers.drop(change.member.id)
 
     # --- the loops -----------------------------------------------------------------------------------
+
+    def _refresh_placement(self) -> float:
+        # A dead member loses its shards after `out_after`, without any change to its record.
+        self.cluster.changed()
+        return PLACEMENT_INTERVAL_S
 
     def _tick(self) -> float:
         membership, now = self.cluster.membership, time.monotonic()

@@ -17,6 +17,7 @@ from p2pfs.core.protocol import wire
 from p2pfs.core.swim.member import Member
 from p2pfs.net.client_connection import Connection
 from p2pfs.net.framed_socket import Stream
+from p2pfs.node.worker import Worker
 
 log = logging.getLogger(__name__)
 
@@ -112,7 +113,7 @@ class ReverseConnections:
         return entry.connection
 
 
-class ReverseDialer:
+class ReverseDialer(Worker):
     """Offers connections to the members that cannot dial this node."""
 
     def __init__(
@@ -120,21 +121,14 @@ class ReverseDialer:
         serve: Callable[[Connection], None],
     ) -> None:
         """`targets` returns the members that need connections. `serve` handles requests on one until it is closed."""
+        super().__init__("reverse-dial")
         self._targets = targets
         self._dial = dial
         self._serve = serve
-        self._group = green.Group("reverse-dial")
         self._serving: collections.Counter[str] = collections.Counter()
         self._offering: set[str] = set()
         self._not_before: dict[str, float] = {}
-
-    def start(self) -> None:
-        """Start polling for members that need connections."""
-        self._group.loop("poll", self._poll)
-
-    def stop(self) -> None:
-        """Stop, and withdraw all offered connections."""
-        self._group.close()
+        self._add_loop("poll", self._poll)
 
     def _poll(self) -> float:
         for member in self._targets():

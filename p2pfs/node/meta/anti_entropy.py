@@ -24,6 +24,7 @@ from p2pfs.node.members.peer_client import PeerClient
 from p2pfs.node.meta.catalog_snapshot import SnapshotLoader, is_worthwhile, parse_snapshot_offer
 from p2pfs.node.meta.catalog_watermarks import Watermarks, parse_watermarks
 from p2pfs.node.meta.replicated_catalog import BATCH, ReplicatedCatalog, rejection_error
+from p2pfs.node.worker import Worker
 from p2pfs.store.meta.catalog import Digests
 from p2pfs.store.meta.catalog_dump import write_snapshot
 
@@ -48,13 +49,14 @@ FUTURE_STAMP_REASON = "it has records from over a day in the future; check the c
 _DIGEST = re.compile(rb"[0-9a-f]{32}")
 
 
-class AntiEntropy:
+class AntiEntropy(Worker):
     """Syncs this node's catalog with those of the other members, and records when each was last in sync."""
 
     def __init__(
         self, replicated_catalog: ReplicatedCatalog, cluster: Cluster, folder: Path, sync_interval_s: float
     ) -> None:
         """Pins that a sync drops are saved to a file in `folder`."""
+        super().__init__("anti-entropy")
         self.replicated_catalog = replicated_catalog
         self._catalog = replicated_catalog.catalog
         self._cluster = cluster
@@ -64,18 +66,10 @@ class AntiEntropy:
         self.snapshot = SnapshotLoader(replicated_catalog)
         self._scheduled: set[str] = set()
         self._wake = green.Event()
-        self._group = green.Group("anti-entropy")
         self._catching_up: dict[str, green.Greenlet] = {}
         self._catch_up_batcher: Batcher[None, None] = Batcher(self._group, "catch-up", self._catch_up, 2**31)
         replicated_catalog.on_rebuilt = self._on_rebuilt
-
-    def start(self) -> None:
-        """Start the periodic sync."""
-        self._group.loop("sync", self._sync_round)
-
-    def stop(self) -> None:
-        """Stop all running syncs."""
-        self._group.close()
+        self._add_loop("sync", self._sync_round)
 
     def _on_rebuilt(self) -> None:
         self.watermarks.reset()

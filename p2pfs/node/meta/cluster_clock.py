@@ -15,6 +15,7 @@ from p2pfs.core.meta.cluster_time import PRECISION_MS, Checkpoint, ClusterTime
 from p2pfs.core.problems import Problem
 from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.members.peer_client import PeerClient
+from p2pfs.node.worker import Worker
 from p2pfs.store import age_clock
 
 log = logging.getLogger(__name__)
@@ -33,31 +34,28 @@ SAVE_S = 1800.0
 """Checkpoint interval: half the jump that a single node accepts, so that a crash and reboot do not count as a jump."""
 
 
-class ClusterClock:
+class ClusterClock(Worker):
     """A node's view of the cluster time. Only `refresh`, `require_ms`, `object_stamp_ms` and `stop` block."""
 
     def __init__(self, cluster: Cluster, saved: Checkpoint | None, save: Callable[[Checkpoint], None]) -> None:
         """`saved` is None for a new node. `save` may raise P2pfsError."""
+        super().__init__("clock")
         self._cluster = cluster
         self._save = save
         self._time = ClusterTime(cluster.membership.me.name, saved or Checkpoint(_wall_ms()))
         self._uptime_s, self._monotonic_s = 0.0, time.monotonic()
-        self._group = green.Group("clock")
         self._polling = green.Semaphore(1)
         self._requests: dict[str, green.Greenlet] = {}
         self._polled_at = -math.inf
         self._polled: tuple[int, set[str]] = (0, set())
         """The number of members and the ids of the live peers, as of the last round."""
         self._own_offset = 0
-
-    def start(self) -> None:
-        """Start polling clocks and saving checkpoints."""
-        self._group.loop("poll", self._tick)
-        self._group.loop("save", self._checkpoint)
+        self._add_loop("poll", self._tick)
+        self._add_loop("save", self._checkpoint)
 
     def stop(self) -> None:
         """Stop polling, and save the checkpoint."""
-        self._group.close()
+        super().stop()
         self._checkpoint()
 
     # --- the time ------------------------------------------------------------------------------------

@@ -22,6 +22,7 @@ from p2pfs.node.meta.proposer import CATCH_UP_TIMEOUT_S, LEADER_TIMEOUT_S, Propo
 from p2pfs.node.meta.raft_membership import RaftCluster
 from p2pfs.node.meta.raft_node import RaftNode, now_s
 from p2pfs.node.meta.raft_transport import member_of
+from p2pfs.node.worker import Worker
 
 LOCATE_S = 0.3
 TRANSFER_S = 8.0
@@ -29,12 +30,13 @@ SYNC_S = LEADER_TIMEOUT_S + CATCH_UP_TIMEOUT_S + QUERY_TIMEOUT_S
 POLL_S = 0.05
 
 
-class ReplicatedLedger:
+class ReplicatedLedger(Worker):
     """A node's Raft components. The constructor opens the ledger, and raises Refused or NoSpace."""
 
     def __init__(self, data_dir: Path, cluster: Cluster, out_after_s: float) -> None:
         self._cluster = cluster
         self.raft_node = RaftNode(data_dir / "ledger.sqlite", cluster)
+        super().__init__("ledger", self.raft_node.group)
         self.raft_cluster = RaftCluster(self.raft_node, out_after_s)
         self.proposer = Proposer(self.raft_node, self.raft_cluster.find_ledger, self._no_leader_reason)
         self.checks = LedgerChecks(self.raft_node)
@@ -44,7 +46,7 @@ class ReplicatedLedger:
         """Join the Raft group."""
         for part in (self.raft_node, self.raft_cluster, self.checks, self._reporter):
             part.start()
-        self.raft_node.group.loop("locate", self._locate_leader)
+        self._group.loop("locate", self._locate_leader)
 
     def stop(self) -> None:
         """Hand over leadership, and close the files."""

@@ -18,6 +18,7 @@ from p2pfs.core.protocol import wire
 from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.members.peer_client import PeerClient
 from p2pfs.node.meta.cluster_clock import ClusterClock
+from p2pfs.node.worker import Worker
 from p2pfs.store.meta.catalog import Catalog
 
 log = logging.getLogger(__name__)
@@ -85,10 +86,11 @@ def _replacing(existing: Pin, pin: Pin, may_lower: bool) -> Pin:
     return pin if may_lower else pin._replace(expires=_later(pin.expires, existing.expires))
 
 
-class ReplicatedCatalog:
+class ReplicatedCatalog(Worker):
     """The catalog and its hybrid clock, for use from greenlets. One native thread makes all SQLite calls."""
 
     def __init__(self, catalog: Catalog, cluster: Cluster, journal: Path, clock: ClusterClock) -> None:
+        super().__init__("catalog")
         self.catalog = catalog
         self.clock = clock
         self.now_ms = clock.now_ms
@@ -96,7 +98,6 @@ class ReplicatedCatalog:
         self._thread = green.NativePool("catalog", 1)
         catalog.attach_journal(journal)
         self._clock = hlc.HybridClock(0, catalog.newest_stamp())  # not the wall clock, which is not confirmed yet
-        self._group = green.Group("catalog")
         self._full_logged = -math.inf
         self._checked: object = None
         self._skipped_checks = 0
@@ -107,16 +108,13 @@ class ReplicatedCatalog:
         """Called before that with the live records that were replaced by ones that need other blocks or fewer."""
         self.on_rebuilt: Callable[[], None] | None = None
         """Called on the hub after a damaged database was rebuilt from the journal. Must not block."""
-
-    def start(self) -> None:
-        """Start the workers for pin expiry, journal compaction and verification."""
-        self._group.loop("expire", self.expire)
-        self._group.loop("journal", self._compact_journal)
-        self._group.loop("check", self._check_regularly, delay_s=CHECK_S)
+        self._add_loop("expire", self.expire)
+        self._add_loop("journal", self._compact_journal)
+        self._add_loop("check", self._check_regularly, delay_s=CHECK_S)
 
     def stop(self) -> None:
         """Stop the workers and close the catalog. Raises NoSpace, after closing, if the journal cannot be written."""
-        self._group.close()
+        super().stop()
         try:
             self._thread.run(self.catalog.close)
         finally:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Collection
 
-from p2pfs import errors, green
+from p2pfs import errors
 from p2pfs.core.audit_counts import AuditCounts
 from p2pfs.core.placement import SHARDS
 from p2pfs.core.protocol import wire
@@ -13,6 +13,7 @@ from p2pfs.core.repair.affected_shards import parse_shards
 from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.members.peer_client import PeerClient
 from p2pfs.node.transfer.local_store import LocalStore
+from p2pfs.node.worker import Worker
 
 log = logging.getLogger(__name__)
 
@@ -23,7 +24,7 @@ STEP_S = 1.0
 TIMEOUT_S = 2.0
 
 
-class LossWatch:
+class LossWatch(Worker):
     """Asks the peers in turn in which shards they miss blocks (HEALTH), and collects the block index's corrections."""
 
     def __init__(
@@ -31,22 +32,15 @@ class LossWatch:
         on_peer_loss: Callable[[Collection[int]], None],
     ) -> None:
         """The callbacks get the affected shards, and must not block."""
+        super().__init__("loss-watch")
         self._local = local
         self._cluster = cluster
         self._on_local_loss = on_local_loss
         self._on_peer_loss = on_peer_loss
         self._reported: dict[str, set[int]] = {}
         self._turn = 0
-        self._group = green.Group("loss-watch")
-
-    def start(self) -> None:
-        """Start the workers."""
-        self._group.loop("local", self._check_local, delay_s=STEP_S)
-        self._group.loop("peers", self._ask_next, delay_s=ROUND_S)
-
-    def stop(self) -> None:
-        """Stop the workers."""
-        self._group.close()
+        self._add_loop("local", self._check_local, delay_s=STEP_S)
+        self._add_loop("peers", self._ask_next, delay_s=ROUND_S)
 
     def _check_local(self) -> float:
         if shards := self._local.store.take_changed_shards(only_losses=True):

@@ -19,6 +19,7 @@ from p2pfs.node.repair.mark import Marker
 from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.node.transfer.fetch_block import Fetcher
 from p2pfs.node.transfer.local_store import LocalStore
+from p2pfs.node.worker import Worker
 
 MAX_REPORTED_PINS = 1000
 """The most pins to report. Beyond that, the operator checks pins individually with `explain`."""
@@ -34,10 +35,11 @@ class DamagedPin(NamedTuple):
     bytes: int
 
 
-class LostPinFinder:
+class LostPinFinder(Worker):
     """Runs the search in its own greenlet, and repeats it whenever the set of lost blocks changes."""
 
     def __init__(self, local: LocalStore, fetcher: Fetcher, gc_roots: GcRoots, buffers: BufferPool) -> None:
+        super().__init__("lost-pins")
         self._local = local
         self._fetcher = fetcher
         self._gc_roots = gc_roots
@@ -45,17 +47,9 @@ class LostPinFinder:
         self._lost: Mapping[Multihash, LiveBlock] = {}
         self._searched: Mapping[Multihash, LiveBlock] = self._lost
         self._wake = green.Event()
-        self._group = green.Group("lost-pins")
         self.pins: list[DamagedPin] = []
         """The result of the last search, newest first."""
-
-    def start(self) -> None:
-        """Start the worker, which idles until blocks are lost."""
-        self._group.loop("search", self._step)
-
-    def stop(self) -> None:
-        """Stop the worker, interrupting any running search."""
-        self._group.close()
+        self._add_loop("search", self._step)
 
     def set_lost(self, lost: Mapping[Multihash, LiveBlock]) -> None:
         """Replace the set of lost blocks."""

@@ -7,13 +7,14 @@ import logging
 import random
 from collections.abc import Callable
 
-from p2pfs import errors, green
+from p2pfs import errors
 from p2pfs.core.advice import Advice
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.problems import Problem
 from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.node.stripes.rebuild import Blocks, gather, rebuild
 from p2pfs.node.stripes.stripe_store import StripeStore
+from p2pfs.node.worker import Worker
 from p2pfs.store.blocks.stripe_index import IndexedStripe, StripeIndexLost
 
 log = logging.getLogger(__name__)
@@ -25,22 +26,15 @@ SAMPLES_PER_RUN = 8
 """Stripes that it checks when a scrub is requested."""
 
 
-class ParityCheck:
+class ParityCheck(Worker):
     """Finds stripes whose parity does not follow from their leaves, as after a memory error during a write."""
 
     def __init__(self, stripes: StripeStore, period_s: Callable[[], float]) -> None:
+        super().__init__("parity-check")
         self._stripes = stripes
         self._period_s = period_s
         self._wrong: set[Stripe] = set()
-        self._group = green.Group("parity-check")
-
-    def start(self) -> None:
-        """Start checking in the background."""
-        self._group.loop("worker", self._step, delay_s=self._interval_s())
-
-    def stop(self) -> None:
-        """Stop the worker."""
-        self._group.close()
+        self._add_loop("worker", self._step, delay_s=self._interval_s())
 
     def _interval_s(self) -> float:
         return max(MIN_INTERVAL_S, self._period_s() / SAMPLES_PER_PERIOD)

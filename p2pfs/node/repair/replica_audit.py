@@ -46,6 +46,7 @@ from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.node.transfer.fetch_block import Fetcher
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.node.transfer.replicate import Replicator
+from p2pfs.node.worker import Worker
 from p2pfs.store.blocks.live_index import LiveIndexLost
 from p2pfs.store.layout import INDEX, TEMP
 
@@ -70,13 +71,14 @@ URGENT_SHARDS = 16
 """A loss in at least this many shards is compared without the usual pause."""
 
 
-class Audit:
+class Audit(Worker):
     """The audit worker. Passes run serially in one greenlet, and long steps run in native threads."""
 
     def __init__(
         self, local: LocalStore, cluster: Cluster, fetcher: Fetcher, replicator: Replicator, anti_entropy: AntiEntropy,
         gc_roots: GcRoots, config: Callable[[], Config], stripes: StripeStore,
     ) -> None:
+        super().__init__("audit")
         self._local = local
         self._cluster = cluster
         self._fetcher = fetcher
@@ -108,8 +110,8 @@ class Audit:
             stripes, self.horizon.cutoff_ns, self._diff.placement_lookup, self.resync.throttle, self._find_lost_pins
         )
         self._gc = GarbageCollector(local, cluster, anti_entropy, gc_roots.refresh)
-        self._group = green.Group("audit")
         self._lost_pin_finder = LostPinFinder(local, fetcher, gc_roots, self._buffers)
+        self.parts = self.resync, self._lost_pin_finder, self._loss_watch, self.stripes
         self.report = AuditReport()
         """The report of the running walk, or else of the last one."""
         self.phase, self.done, self.total = "", 0, 0
@@ -142,20 +144,17 @@ class Audit:
         self._local.on_corrupt = self.resync.heal
         self.resync.on_unhealed = self._compare_soon
         self.resync.on_healed = self.stripes.block_rewritten
-        self.resync.start()
-        self._lost_pin_finder.start()
-        self._loss_watch.start()
-        self.stripes.start()
+        super().start()
         self._group.loop("worker", self._step)
         self._group.loop("free-space", self._free_space)
 
+    def progress(self) -> str:
+        """Return the phase of the running pass."""
+        return self.phase and f"{self.phase}: {self.done} of {self.total}"
+
     def stop(self) -> None:
         """Interrupt the current pass. The next start begins a new one, which finds the work already done."""
-        self._group.close()
-        self.resync.stop()
-        self._lost_pin_finder.stop()
-        self._loss_watch.stop()
-        self.stripes.stop()
+        super().stop()
         for request in self._requests:
             request.fail(errors.Interrupted("the node is stopping"))
         self.live_set.close()

@@ -16,6 +16,7 @@ from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.node.transfer.fetch_block import Fetcher
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.node.transfer.replicate import Replicator
+from p2pfs.node.worker import Worker
 from p2pfs.store.blocks.io_jobs import IngestedLeaf
 
 log = logging.getLogger(__name__)
@@ -30,7 +31,7 @@ RETRY_MAX_S = 300.0
 """Limit of the exponential backoff, starting at RETRY_S, for a block that could not be fetched or stored."""
 
 
-class Resync:
+class Resync(Worker):
     """Drains the resync queue at up to `rate` bytes per second, plus at most a burst and CONCURRENT_FETCHES blocks."""
 
     def __init__(
@@ -41,6 +42,7 @@ class Resync:
 
         `is_staying` returns whether a member id is not draining. Replicas on draining members do not count.
         """
+        super().__init__("repair")
         self.queue = ResyncQueue()
         self.fetched_blocks = 0
         self.fetched_bytes = 0
@@ -60,16 +62,8 @@ class Resync:
         """Called on the hub when a corrupt replica was not replaced, so a comparison must find it. Must not block."""
         self.on_healed: Callable[[Multihash], None] = lambda block: None
         """Called on the hub when a corrupt replica was replaced. Must not block."""
-        self._group = green.Group("repair")
-
-    def start(self) -> None:
-        """Start CONCURRENT_FETCHES workers."""
         for number in range(CONCURRENT_FETCHES):
-            self._group.loop(f"worker-{number}", self._step)
-
-    def stop(self) -> None:
-        """Stop the workers, waiting for any block that is being written."""
-        self._group.close()
+            self._add_loop(f"worker-{number}", self._step)
 
     def wake(self) -> None:
         """Notify the workers that the queue has new blocks."""

@@ -23,6 +23,7 @@ from p2pfs.core.repair import scrub_schedule
 from p2pfs.core.repair.rate_limit import RateLimit
 from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.node.transfer.local_store import LocalStore
+from p2pfs.node.worker import Worker
 from p2pfs.store.blocks import scrub_state
 from p2pfs.store.blocks.base import BlockStore
 from p2pfs.store.layout import SHARD_FOLDERS
@@ -88,7 +89,7 @@ class ScrubRun:
         self.finished.set()
 
 
-class Scrub:
+class Scrub(Worker):
     """The scrub worker, with the verification time of each shard and the requested run, if any."""
 
     def __init__(
@@ -99,6 +100,7 @@ class Scrub:
 
         A run starts with the `metadata_checks`, each of which repairs the damage that it finds.
         """
+        super().__init__("scrub")
         self._metadata_checks = metadata_checks
         self._local = local
         self._data_dir = data_dir
@@ -108,7 +110,6 @@ class Scrub:
             log.warning("%s; blocks count as not verified since the data directory was made", state.problem)
         verified_at = scrub_schedule.from_unix(state.verified_at, state.saved_at, time.time(), _now())
         self._schedule = scrub_schedule.ScrubSchedule(verified_at, config().storage.scrub_period)
-        self._group = green.Group("scrub")
         self._buffers = BufferPool("scrub", wire.MAX_BLOCK)
         self._wake = green.Event()
         self._rate_limit = RateLimit(scrub_schedule.MIN_RATE, wire.MAX_BLOCK)
@@ -117,14 +118,15 @@ class Scrub:
         self._is_unsaved = False
         self._save_failed = False
         self._blocks = self._bytes = self._bad_blocks = 0
+        self._add_loop("worker", self._step)
 
-    def start(self) -> None:
-        """Start scrubbing in the background."""
-        self._group.loop("worker", self._step)
+    def progress(self) -> str:
+        """Return how far a requested run has got."""
+        return f"{self._run.done} of {SHARDS} shards" if self._run else ""
 
     def stop(self) -> None:
         """Stop the worker and any run, and save the progress. Does not raise if the disk is full."""
-        self._group.close()
+        super().stop()
         if self._run is not None:
             self._run.end(errors.Interrupted("the node is stopping; scrub progress is kept"))
         self._save()
@@ -136,7 +138,7 @@ class Scrub:
             self._wake.set()
         return self._run
 
-    def progress(self) -> dict[str, Any]:
+    def state(self) -> dict[str, Any]:
         """Return the age of the oldest verification and the counts since startup, for STATUS."""
         oldest_s = self.oldest_s()
         return {

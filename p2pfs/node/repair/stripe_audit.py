@@ -12,7 +12,7 @@ import time
 from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass, field
 
-from p2pfs import errors, green
+from p2pfs import errors
 from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.core.placement import SHARDS
 from p2pfs.core.repair.audit_schedule import MAX_PAUSE_S, PAUSE_FACTOR, RECHECK_S
@@ -28,6 +28,7 @@ from p2pfs.node.repair.stripe_plan import plan_repair
 from p2pfs.node.repair.stripe_repair import StripeRepair
 from p2pfs.node.repair.stripe_surplus import LocalView, StripeSurplus, disk_copies, group_on
 from p2pfs.node.stripes.stripe_store import StripeStore
+from p2pfs.node.worker import Worker
 from p2pfs.store.blocks.stripe_index import StripeIndexLost
 
 log = logging.getLogger(__name__)
@@ -52,7 +53,7 @@ class _ShardResult:
     is_settled: bool = True
 
 
-class StripeAudit:
+class StripeAudit(Worker):
     """The worker that checks stripes. It is idle in a cluster without erasure-coded content."""
 
     def __init__(
@@ -60,12 +61,14 @@ class StripeAudit:
         throttle: Callable[[int], None], on_lost_changed: Callable[[], None],
     ) -> None:
         """`cutoff_ns` is that of `StoreHorizon`. `throttle` waits until some more bytes may be read for repairs."""
+        super().__init__("stripe-audit")
         self._stripes = stripes
         self._here = stripes.here
         self._exchange = stripes.exchange
         self._cluster = stripes.exchange.cluster
         self._on_lost_changed = on_lost_changed
         self.repair = StripeRepair(self._exchange, throttle, self.recheck_soon)
+        self.parts = (self.repair,)
         self._surplus = StripeSurplus(self._exchange, placement, cutoff_ns, throttle, stripes.loader.knows_replicas)
         self._results: dict[int, _ShardResult] = {}
         self._dirty: set[int] = set()
@@ -75,18 +78,8 @@ class StripeAudit:
         self._rechecked_at, self._recheck_s, self._pause_s = 0.0, RECHECK_S, 0.0
         self._has_checked = False
         self._last_shard = 0
-        self._group = green.Group("stripe-audit")
         stripes.loader.on_stripes_changed = self.stripes_changed
-
-    def start(self) -> None:
-        """Start the workers."""
-        self.repair.start()
-        self._group.loop("worker", self._step)
-
-    def stop(self) -> None:
-        """Stop the workers."""
-        self._group.close()
-        self.repair.stop()
+        self._add_loop("worker", self._step)
 
     # --- triggers ------------------------------------------------------------------------------------
 

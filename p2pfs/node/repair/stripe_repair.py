@@ -12,6 +12,7 @@ from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.node.repair.stripe_plan import plan_repair
 from p2pfs.node.stripes.exchange import StripeExchange
 from p2pfs.node.stripes.rebuild import Blocks, gather, read_block, rebuild
+from p2pfs.node.worker import Worker
 from p2pfs.store.blocks.stripe_index import StripeIndexLost
 
 log = logging.getLogger(__name__)
@@ -22,13 +23,14 @@ MAX_QUEUED = 20_000
 IDLE_S = 5.0
 
 
-class StripeRepair:
+class StripeRepair(Worker):
     """The repair queue of the stripes that this node coordinates, and its workers."""
 
     def __init__(
         self, exchange: StripeExchange, throttle: Callable[[int], None], on_repaired: Callable[[], None]
     ) -> None:
         """`throttle` waits until some more bytes may be read."""
+        super().__init__("stripe-repair")
         self._exchange = exchange
         self._throttle = throttle
         self._on_repaired = on_repaired
@@ -36,16 +38,8 @@ class StripeRepair:
         """By the number of further losses that the stripes survive."""
         self._running: set[Stripe] = set()
         self._work = green.Event()
-        self._group = green.Group("stripe-repair")
-
-    def start(self) -> None:
-        """Start the workers."""
         for number in range(CONCURRENT_REPAIRS):
-            self._group.loop(f"worker-{number}", self._step)
-
-    def stop(self) -> None:
-        """Stop the workers."""
-        self._group.close()
+            self._add_loop(f"worker-{number}", self._step)
 
     @property
     def is_idle(self) -> bool:

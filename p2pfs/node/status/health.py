@@ -117,7 +117,7 @@ def node_health(services: Services) -> NodeHealth:
     is_failing = any(worker.name.startswith("ledger") for worker in green.failing_workers())
     return NodeHealth(
         audit.counts, audit.is_current, audit.has_compared and audit.stripes.has_checked,
-        services.scrub.progress()["oldest_s"], lost,
+        services.scrub.state()["oldest_s"], lost,
         tuple(own_problems(services)), LedgerReport(services.ledger.status(), is_failing),
         tuple(services.disk_reports.own()), services.disk_manager.pending_shards, audit.stripes.counts,
         services.conversions.backlog, lacks_isal=lacks_isal(services), temporary_bytes=audit.stripes.temporary_bytes,

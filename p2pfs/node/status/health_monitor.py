@@ -8,35 +8,36 @@ from __future__ import annotations
 
 import logging
 import re
+import time
 
-from p2pfs import green
+from p2pfs import green, metrics
 from p2pfs.node.services import Services
 from p2pfs.node.status.health import local_faults
 from p2pfs.node.status.local_problems import is_catalog_incomplete
+from p2pfs.node.worker import Worker
 
 log = logging.getLogger(__name__)
 
 INTERVAL_S = 2.0
+HUB_SAMPLE_S = 0.5
+"""How often the latency of the gevent hub is sampled."""
 _AMOUNTS_RE = re.compile(r"[\d,]+ blocks? \(.*?\) \w+|(?<![\w.-])[-+]?\d[\d.,]*(?: (?:[KMGTP]?i?B|ms|[smhd])\b)? ?")
 
 
-class HealthMonitor:
+class HealthMonitor(Worker):
     """A node's background worker that polls its faults and logs the changes."""
 
     def __init__(self, services: Services) -> None:
+        super().__init__("health")
         self._services = services
-        self._group = green.Group("health")
         self._seen: set[str] = set()
         self._logged: dict[str, str] = {}
         self._audited_peers: set[str] = set()
 
     def start(self) -> None:
-        """Start polling every INTERVAL_S."""
+        """Start polling every INTERVAL_S, and measuring how late the event loop is."""
         self._group.loop("monitor", self._step, delay_s=INTERVAL_S)
-
-    def stop(self) -> None:
-        """Stop polling."""
-        self._group.close()
+        self._group.supervise("hub-delay", _measure_hub_delay)
 
     def _step(self) -> float:
         before = self._seen
@@ -64,3 +65,10 @@ class HealthMonitor:
         if peers and peers != self._audited_peers:
             services.audit.run()
         self._audited_peers = peers
+
+
+def _measure_hub_delay() -> None:
+    while True:
+        due = time.monotonic() + HUB_SAMPLE_S
+        green.sleep(HUB_SAMPLE_S)
+        metrics.HUB_DELAY.observe(max(0.0, time.monotonic() - due))

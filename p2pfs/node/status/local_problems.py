@@ -1,4 +1,4 @@
-"""Collects from this node's components the faults that make the cluster unhealthy."""
+"""Collects the faults that make the cluster unhealthy: those of the workers, and those that no worker watches."""
 
 from __future__ import annotations
 
@@ -7,7 +7,6 @@ from p2pfs.core.advice import Advice
 from p2pfs.core.problems import Problem, limit_problems
 from p2pfs.core.status.drain_health import disk_drain_problems, member_drain_problems, restarted_problem
 from p2pfs.core.status.duplicate_members import duplicate_problems
-from p2pfs.node.keys.master_key_status import master_key_problems
 from p2pfs.node.services import Services
 from p2pfs.node.status.free_space import write_problems
 from p2pfs.store.disks.disk import DATA_DIR_ID
@@ -16,11 +15,9 @@ from p2pfs.store.disks.disk import DATA_DIR_ID
 def own_problems(services: Services) -> list[Problem]:
     """Return this node's problems, worst first, without querying other nodes."""
     return limit_problems([
-        *services.ledger.problems(), *services.notifier.problems(),
-        *services.clock.problems(), *_catalog_problems(services), *_key_problems(services),
-        *_worker_problems(services.caller.name), *_metadata_copy_problems(services),
-        *services.parity_check.problems(), *_map_problems(services), *master_key_problems(services.master_keys),
-        *services.disk_manager.problems(), *duplicate_problems(services.cluster.members()), *_drain_problems(services),
+        *(problem for worker in services.workers for problem in worker.problems()),
+        *_catalog_problems(services), *_key_problems(services), *_worker_problems(services.caller.name),
+        *_map_problems(services), *duplicate_problems(services.cluster.members()), *_drain_problems(services),
         *write_problems(services),
     ])
 
@@ -54,22 +51,6 @@ def _drain_problems(services: Services) -> list[Problem]:
     disks = [it for it in services.disk_reports.own() if it.id != DATA_DIR_ID or it.is_working]
     quorum = config.write_quorum if cluster.size == 1 else 1
     return [*problems, *disk_drain_problems(disks, services.disk_reports.target_copies(), quorum)]
-
-
-def _metadata_copy_problems(services: Services) -> list[Problem]:
-    guard, name = services.metadata_copier.guard, services.caller.name
-    if guard.newer:
-        path = min(guard.newer.values())
-        return [Problem("at-risk", (
-            f"the disk {path} of {name} has newer metadata than its data_dir, so files are missing and no garbage is "
-            f"collected; restart the node, or stop it and run `{guard.restore_command()}` first"
-        ), (Advice("restart-node", name, path),))]
-    if not (reason := services.metadata_copier.problem):
-        return []
-    return [Problem("degraded", (
-        f"{name} cannot copy its metadata to any of its disks ({reason}), so the loss of its data_dir "
-        "would lose recent changes; repair a disk, or free some space on one"
-    ), (Advice("inspect", name), Advice("add-space", name)))]
 
 
 def _map_problems(services: Services) -> list[Problem]:

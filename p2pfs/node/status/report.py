@@ -75,12 +75,13 @@ def status_report(services: Services) -> dict[str, Any]:
         "scarce_pins": services.audit.low_replica_pins, "pins": counts.live, "tombstones": counts.removed,
         "blocks": usage.blocks, "stored_bytes": usage.bytes, "is_counted": usage.is_exact, "free_bytes": free,
         "quarantined": services.local.run(services.local.store.quarantined),
-        "audit": services.audit.state(), "scrub": services.scrub.progress(),
+        "audit": services.audit.state(), "scrub": services.scrub.state(),
         "buffers_in_use": sum(
             pool.in_use for pool in (services.own_buffers, services.serve_buffers, services.paced_buffers)
         ),
         "memory_bytes": _resident_bytes(), "disks": [it._asdict() for it in summary.disks],
         "stripes": summary.stripes.to_wire(), "conversions": summary.conversions.to_wire(),
+        "workers": [worker.describe() for worker in services.workers],
         "parity": _parity(services, notes), "parity_notes": [it._asdict() for it in notes],
     }
 

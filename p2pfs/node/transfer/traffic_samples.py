@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from array import array
 
-from p2pfs import green, metrics
+from p2pfs import metrics
 from p2pfs.core.status.dashboard_stats import STEP_S, STEPS, TrafficSample
+from p2pfs.node.worker import Worker
 
 WRITE_VERBS = {"STORE", "IMPORT", "WRITE"}
 READ_VERBS = {
@@ -14,22 +15,15 @@ READ_VERBS = {
 WIDTH = len(TrafficSample._fields)
 
 
-class TrafficLog:
+class TrafficLog(Worker):
     """A ring buffer of samples taken from the metrics, with a fixed size of about 14 KB."""
 
     def __init__(self) -> None:
+        super().__init__("traffic")
         self._samples = array("q", bytes(8 * STEPS * WIDTH))
         self._count = 0
         self._previous = _totals()
-        self._group = green.Group("traffic")
-
-    def start(self) -> None:
-        """Start taking a sample every STEP_S seconds."""
-        self._group.loop("sample", self._sample, delay_s=STEP_S)
-
-    def stop(self) -> None:
-        """Stop sampling."""
-        self._group.close()
+        self._add_loop("sample", self._sample, delay_s=STEP_S)
 
     def _sample(self) -> float:
         totals = _totals()

@@ -12,8 +12,8 @@ import pytest
 from p2pfs import errors
 from p2pfs.core.disk_report import NO_WRITABLE_DISK
 from p2pfs.node.disks import disk_monitor
+from p2pfs.node.disks.block_counter import RECOUNT_RETRY_S, BlockCounter
 from p2pfs.node.disks.disk_monitor import DiskMonitor
-from p2pfs.node.node import RECOUNT_RETRY_S, Node
 from tests.contract.memory_store import MemoryStore
 from tests.green.world import ScriptedCluster
 
@@ -87,11 +87,11 @@ def test_a_disk_that_hangs_fails_until_it_answers(site: MonitorHarness, monkeypa
 def test_an_empty_mount_point_is_not_counted(site: MonitorHarness) -> None:
     counts: list[None] = []
     local = SimpleNamespace(recount=lambda: counts.append(None))
-    node = cast(Any, SimpleNamespace(services=SimpleNamespace(cluster=site.world.cluster, local=local)))
+    counter = BlockCounter(cast(Any, local), site.world.cluster, cast(Any, None))
     site.membership.report_disk(0, 0, "it is not mounted any more")
-    assert Node._recount(node) == RECOUNT_RETRY_S
+    assert counter._recount() == RECOUNT_RETRY_S
     site.membership.report_disk(0, 0)
-    assert Node._recount(node) > RECOUNT_RETRY_S
+    assert counter._recount() > RECOUNT_RETRY_S
     assert len(counts) == 1
 
 

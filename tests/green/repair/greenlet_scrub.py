@@ -92,14 +92,14 @@ def test_run_verifies_all_blocks(world: ScrubHarness) -> None:
     scrub.start()
     run = scrub.run_now()
     assert scrub.run_now() is run, "a second one joins"
-    assert scrub.progress()["is_running"]
+    assert scrub.state()["is_running"]
     assert run.result()["is_done"] is False
     assert run.finished.wait(30)
     result = run.result()
     assert (result["blocks"], result["bytes"], result["bad_blocks"]) == (40, sum(map(len, BLOCKS)), 0)
     assert result["is_done"] and run.progress()["done"] == 4096
     assert (scrub.oldest_s() or 0) < DAY_S
-    assert not scrub.progress()["is_running"]
+    assert not scrub.state()["is_running"]
     assert (world.new().oldest_s() or 0) < DAY_S, "it was saved before the run was over"
 
 
@@ -196,7 +196,7 @@ def test_in_the_background_everything_is_verified_within_the_period(world: Scrub
     end = time.monotonic() + 120
     while (scrub.oldest_s() or 0) >= 60 and time.monotonic() < end:
         assert not scrub._group.join(0.05), "the worker lives"
-    result = scrub.progress()
+    result = scrub.state()
     assert (result["oldest_s"] or 0) < 60
     assert result["blocks"] >= 39 and result["bad_blocks"] == 1
 
@@ -211,15 +211,15 @@ def test_a_run_takes_over_from_the_background_at_once(world: ScrubHarness, monke
     scrub.start()
     in_background = 0
     with green.deadline(30, "the first ones are over"):
-        while not in_background or in_background < scrub.progress()["blocks"]:
-            in_background = scrub.progress()["blocks"]
+        while not in_background or in_background < scrub.state()["blocks"]:
+            in_background = scrub.state()["blocks"]
             assert not scrub._group.join(0.3)
     assert 0 < in_background < len(NAMES)
     world.set_rate(2**30)
     run = scrub.run_now()
     assert run.finished.wait(30)
     assert run.blocks == len(NAMES)
-    assert scrub.progress()["blocks"] - run.blocks <= in_background + 1
+    assert scrub.state()["blocks"] - run.blocks <= in_background + 1
 
 
 def test_full_disk_keeps_progress_in_memory_and_logs_once(

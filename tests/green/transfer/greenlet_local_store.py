@@ -13,7 +13,7 @@ import pytest
 from p2pfs import errors, green
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
 from p2pfs.core.protocol import wire
-from p2pfs.node.node import Node
+from p2pfs.node.disks.block_counter import BlockCounter
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.store.blocks.disk import DiskStore
 
@@ -95,9 +95,8 @@ def test_a_node_that_stops_does_not_wait_for_the_count(site: RecountHarness, cap
     assert put.dead and (site.stored, site.counts) == (0, 1)
     assert site.local.store.needs_recount, "and the next start counts again"
     caplog.clear()
-    services = SimpleNamespace(local=site.local, cluster=SimpleNamespace(has_disk_fault=False))
-    node = SimpleNamespace(services=services)
-    assert Node._recount(cast(Any, node)) > 0
+    cluster: Any = SimpleNamespace(has_disk_fault=False)
+    assert BlockCounter(site.local, cluster, cast(Any, None))._recount() > 0
     assert caplog.text == "", "nothing is wrong"
 
 

@@ -1,0 +1,47 @@
+"""Keeps the copy of the metadata on the `[storage] disks` up to date."""
+
+from __future__ import annotations
+
+from p2pfs import green
+from p2pfs.core.advice import Advice
+from p2pfs.core.problems import Problem
+from p2pfs.node.members.cluster_view import Cluster
+from p2pfs.node.transfer.local_store import LocalStore
+from p2pfs.node.worker import Worker
+from p2pfs.store.disks.disk_set import DiskSet
+from p2pfs.store.disks.metadata_copier import STEP_S, MetadataCopier
+
+
+class MetadataCopyWorker(Worker):
+    """Runs the steps of a `MetadataCopier`."""
+
+    def __init__(self, copier: MetadataCopier, disks: DiskSet, local: LocalStore, cluster: Cluster) -> None:
+        super().__init__("copy-metadata", green.Group("node"))
+        self._copier, self._disks, self._local, self._cluster = copier, disks, local, cluster
+        self._add_loop("copy-metadata", self._step)
+
+    def stop(self) -> None:
+        """Stop, and copy the last changes. The catalog and the ledger should be closed first."""
+        super().stop()
+        self._local.run(self._copier.flush)
+
+    def _step(self) -> float:
+        if self._disks.is_used and not self._cluster.has_disk_fault:
+            self._local.run(self._copier.step, bool(self._cluster.live_peers()))
+        return STEP_S
+
+    def problems(self) -> list[Problem]:
+        """Report disks with newer metadata than `data_dir`, and copies that fail."""
+        guard, name = self._copier.guard, self._cluster.membership.me.name
+        if guard.newer:
+            path = min(guard.newer.values())
+            return [Problem("at-risk", (
+                f"the disk {path} of {name} has newer metadata than its data_dir, so files are missing and no garbage "
+                f"is collected; restart the node, or stop it and run `{guard.restore_command()}` first"
+            ), (Advice("restart-node", name, path),))]
+        if not (reason := self._copier.problem):
+            return []
+        return [Problem("degraded", (
+            f"{name} cannot copy its metadata to any of its disks ({reason}), so the loss of its data_dir "
+            "would lose recent changes; repair a disk, or free some space on one"
+        ), (Advice("inspect", name), Advice("add-space", name)))]

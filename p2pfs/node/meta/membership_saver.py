@@ -1,0 +1,73 @@
+"""Saves the list of members and the revoked IDs in the data directory whenever they change."""
+
+from __future__ import annotations
+
+import logging
+import time
+from pathlib import Path
+
+from p2pfs import errors, green
+from p2pfs.node.members.cluster_view import Cluster
+from p2pfs.node.transfer.local_store import LocalStore
+from p2pfs.node.worker import Worker
+from p2pfs.store.meta.members_file import save_members
+from p2pfs.store.meta.revoked_file import save_revoked
+
+log = logging.getLogger(__name__)
+
+SAVE_INTERVAL_S = 5.0
+SAVE_DEAD_INTERVAL_S = 30.0
+
+
+class MembershipSaver(Worker):
+    """The revocations that are known when it is created must be in their file."""
+
+    def __init__(self, data_dir: Path, local: LocalStore, cluster: Cluster) -> None:
+        super().__init__("save-members", green.Group("node"))
+        self._data_dir, self._local, self._cluster = data_dir, local, cluster
+        self.has_changes = True
+        """Set it when a member's row changes."""
+        self._revoked = cluster.membership.revoked
+        self._revoked_saved = len(self._revoked)
+        self._save_lock = green.Semaphore(1)
+        self._saved_at = 0.0
+        self._add_loop("save-members", self.save_members, delay_s=SAVE_INTERVAL_S)
+        self._add_loop("save-revoked", self.save_revoked, delay_s=SAVE_INTERVAL_S)
+
+    def stop(self) -> None:
+        """Stop, and save the last changes."""
+        super().stop()
+        self.save_members()
+        self.save_revoked()
+
+    def save_revoked(self) -> float:
+        """Save new revocations now. Returns the seconds until the next check."""
+        with self._save_lock:
+            count = len(self._revoked)
+            if count != self._revoked_saved:
+                self._local.run(save_revoked, self._data_dir, self._revoked.all())
+                self._revoked_saved = count
+        return SAVE_INTERVAL_S
+
+    def save_members(self) -> float:
+        """Save the members now if that is due. Returns the seconds until the next check."""
+        # Serialize saves: a second writer could corrupt the file, or overwrite newer rows with older ones.
+        with self._save_lock:
+            self._save_members_now()
+        return SAVE_INTERVAL_S
+
+    def _save_members_now(self) -> None:
+        if self._cluster.has_lost_members and self._cluster.is_undiscovered:
+            return  # an empty list would claim that this node is alone
+        # The file records how long each dead member has been down, so that a restart does not reset `out_after`.
+        is_old = time.monotonic() - self._saved_at > SAVE_DEAD_INTERVAL_S
+        is_due = self.has_changes or (is_old and self._cluster.dead_members())
+        if is_due and not self._cluster.membership.me.fault:  # never write into an empty mount point
+            self.has_changes = False
+            self._saved_at = time.monotonic()
+            rows = self._cluster.membership.snapshot()[1:]
+            try:
+                self._local.run(save_members, self._data_dir, rows)
+            except errors.P2pfsError as error:
+                self.has_changes = True
+                log.warning("the list of members cannot be saved: %s", error)

@@ -1,0 +1,127 @@
+"""Tests the interface of workers, and the node's list of them."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from p2pfs import errors, green
+from p2pfs.config import load
+from p2pfs.core.problems import Problem
+from p2pfs.node.node import Node
+from p2pfs.node.status.local_problems import own_problems
+from p2pfs.node.status.report import status_report
+from p2pfs.node.worker import Worker
+
+
+def until(condition: Callable[[], object]) -> None:
+    with green.deadline(30.0, "the condition"):
+        while not condition():
+            green.sleep(0.005)
+
+
+def new_node(folder: Path) -> Node:
+    node = Node(load(None, [f"node.data_dir={folder}", "node.listen=127.0.0.1:0"], {}))
+    node.start()
+    return node
+
+
+@pytest.fixture
+def node(tmp_path: Path) -> Iterator[Node]:
+    node = new_node(tmp_path)
+    yield node
+    node.stop()
+
+
+def rows(node: Node) -> dict[str, dict[str, Any]]:
+    listed = status_report(node.services)["workers"]
+    by_name = {row["name"]: row for row in listed}
+    assert len(by_name) == len(listed), "a name is used twice"
+    return by_name
+
+
+def test_a_worker_starts_and_stops_its_loops_and_parts() -> None:
+    worker, part, steps = Worker("whole"), Worker("part"), []
+    worker.parts = [part]
+    for it in (worker, part):
+        it._add_loop("step", lambda name=it.name: steps.append(name) or 60.0)
+    part._add_loop("late", lambda: steps.append("late") or 60.0, delay_s=60.0)
+    worker.start()
+    until(lambda: len(steps) >= 2)
+    assert steps == ["part", "whole"]
+    assert [it.describe()["state"] for it in (worker, part)] == ["running", "running"]
+    worker.stop()
+    assert [it.describe()["state"] for it in (worker, part)] == ["off", "off"]
+
+
+def test_status_lists_every_worker_with_its_progress(node: Node) -> None:
+    listed = rows(node)
+    assert listed["gossip"] == {"name": "gossip", "state": "running", "progress": "", "errors": 0, "last_error": ""}
+    assert {"audit", "repair", "stripe-audit", "stripe-repair"} <= listed.keys(), "parts are listed too"
+    assert {name for name, row in listed.items() if row["state"] != "running"} <= {"gateway", "s3", "website"}
+    assert listed["website"]["state"] == "off"
+    node.services.scrub.run_now()
+    assert node.services.scrub.describe()["progress"] == "0 of 4096 shards"
+
+
+def test_a_failing_worker_is_reported_until_it_recovers(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(green, "BACKOFF_S", 0.001)
+    monkeypatch.setattr(green, "MAX_BACKOFF_S", 0.001)
+    failures = [errors.Corrupt("third"), ValueError("second"), ValueError("first")]
+
+    def step() -> float:
+        if failures:
+            raise failures.pop()
+        return 60.0
+
+    monkeypatch.setattr(green, "RECOVERY_S", 600.0)
+    node.services.traffic._group.loop("broken", step)
+    until(lambda: not failures)
+    assert {name: (row["state"], row["last_error"]) for name, row in rows(node).items() if row["errors"]} == {
+        "traffic": ("failing", "third"),
+    }
+    assert [name for name, row in rows(node).items() if row["state"] == "failing"] == ["traffic"]
+    assert any(it.text.startswith("worker traffic/broken of") for it in own_problems(node.services))
+    monkeypatch.setattr(green, "RECOVERY_S", 0.0)
+    until(lambda: node.services.traffic.describe()["state"] == "running")
+    assert rows(node)["traffic"]["errors"] == 3
+
+
+def test_the_problems_of_every_worker_are_the_nodes(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    for worker in node.services.workers:
+        with monkeypatch.context() as patch:
+            problem = Problem("at-risk", f"{worker.name} is in trouble")
+            patch.setattr(worker, "problems", [problem].copy)
+            assert problem in own_problems(node.services)
+
+
+def test_the_order_of_stopping_holds_even_if_every_step_fails(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    node, stopped = new_node(tmp_path), []
+
+    def stop_and_fail(name: str, stop: Callable[[], object]) -> None:
+        stop()
+        stopped.append(name)
+        raise errors.NoSpace(name) if len(stopped) % 2 else OSError(name)
+
+    for number, it in enumerate(node._components):
+        if isinstance(it, Worker):
+            monkeypatch.setattr(it, "stop", functools.partial(stop_and_fail, it.name, it.stop))
+        else:
+            node._components[number] = functools.partial(stop_and_fail, it.__qualname__, it)
+    node.stop()
+    assert len(stopped) == len(node._components) == caplog.text.count("while stopping")
+    for order in (
+        ["health", "gateway", "s3", "website", "Server.close", "DiskStore.stop_recount", "Group.close", "conversion"],
+        ["conversion", "Node._leave", "audit", "disks", "StripeStore.close", "gossip", "save-members", "anti-entropy"],
+        ["anti-entropy", "ledger", "catalog", "clock", "Peers.close", "recount", "copy-metadata", "LocalStore.close"],
+        *([user, "ledger"] for user in ("scrub", "master-keys", "lifecycle", "events")),
+    ):
+        assert [name for name in stopped if name in order] == order
+    assert {it.describe()["state"] for it in node.services.workers} == {"off"}
+    new_node(tmp_path).stop()  # the data directory is unlocked
