@@ -1,7 +1,8 @@
-"""The report of an audit pass, and the request through which a caller waits for one."""
+"""The report of an audit pass, and the queue of requests through which callers wait for one."""
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -55,15 +56,11 @@ class AuditRequest:
         self.is_dry = is_dry
         self.is_walk = is_walk
         self.is_stop_check = is_stop_check
+        self.kind = is_dry, is_walk, is_stop_check
+        """One pass serves all requests of a kind."""
         self.done = green.Event()
         self._report: AuditReport | None = None
         self._error: errors.P2pfsError | None = None
-
-    def is_same_kind(self, other: AuditRequest) -> bool:
-        """Return whether one pass can serve both requests."""
-        return (self.is_dry, self.is_walk, self.is_stop_check) == (
-            other.is_dry, other.is_walk, other.is_stop_check
-        )
 
     def succeed(self, report: AuditReport) -> None:
         """Complete the request with a report, and wake the caller."""
@@ -81,3 +78,41 @@ class AuditRequest:
         if self._report is None:
             raise self._error or errors.InternalError("the pass has not finished")
         return self._report
+
+
+class AuditQueue:
+    """The requests that wait for a pass."""
+
+    def __init__(self, wake: green.Event) -> None:
+        """`wake` is set when a request arrives."""
+        self._wake = wake
+        self._requests: list[AuditRequest] = []
+
+    def __len__(self) -> int:
+        return len(self._requests)
+
+    def submit(self, request: AuditRequest) -> AuditRequest:
+        """Queue a request, and return it."""
+        self._requests.append(request)
+        self._wake.set()
+        return request
+
+    def serve(self, run_pass: Callable[[AuditRequest], AuditReport]) -> None:
+        """Run one pass for the oldest request and all others of its kind. Raises what the pass raises."""
+        requests = [request for request in self._requests if request.kind == self._requests[0].kind]
+        try:
+            report = run_pass(requests[0])
+        except BaseException as error:
+            reason = errors.InternalError(f"the audit failed: {error!r}; see the node's log")
+            for request in requests:
+                request.fail(error if isinstance(error, errors.P2pfsError) else reason)
+            raise
+        finally:
+            self._requests = [request for request in self._requests if request not in requests]
+        for request in requests:
+            request.succeed(report)
+
+    def close(self) -> None:
+        """Fail the requests that still wait."""
+        for request in self._requests:
+            request.fail(errors.Interrupted("the node is stopping"))

@@ -32,6 +32,8 @@ from p2pfs.store.blocks.live_table import LiveTable
 
 MAX_MEMORY_BYTES = 8 * 1024 * 1024
 """Memory limit of the live set, about 200,000 blocks. The rest spills to files in `temp`."""
+SAVE_S = 2.0
+"""The live set is saved once the pins have not changed for this long, so that none is still on its way to the audit."""
 MIN_INDEXED_BLOCKS = 50_000
 """A smaller live set is not saved: a walk rebuilds it in about a second."""
 JOB_BLOCKS = 20_000
@@ -94,6 +96,9 @@ class LiveSet:
         self.on_changed: Callable[[Iterable[int]], None] = lambda shards: None
         """Called on the hub with the shards whose blocks may have changed. Must not block."""
         self.low_replica_pins = self._next_low_replica_pins = LowReplicaPins(1)  # empty until the first walk
+        self._saved: object = None
+        self._fingerprint: tuple[str | None, float] = (None, 0.0)
+        """The last `GcRoots.fingerprint`, and when it was first seen."""
 
     @property
     def is_indexed(self) -> bool:
@@ -118,7 +123,7 @@ class LiveSet:
         return [live[block] for block in blocks if block in live]
 
     def restore(self) -> dict[str, Any] | None:
-        """Open the saved live set if it is that of the current pins, and return the state that `save` was given.
+        """Open the saved live set if it is that of the current pins, and return the state that was saved with it.
 
         This does not yield, so that no pin arrives between the check and the first call of `queue_pins`.
         """
@@ -139,12 +144,24 @@ class LiveSet:
                 self.low_replica_pins.update(page)
             self._has_uncounted_pins = False
 
-    def save(self, fingerprint: str, state: dict[str, Any]) -> None:
-        """Record that the index is the live set of the pins with this fingerprint. Raises LiveIndexLost."""
-        self._local.run(self._index.save, {
-            "fingerprint": fingerprint, "since_ms": self._since_ms, "oldest_removal_ms": self.oldest_removal_ms,
-            "has_low_replica_pins": self._has_uncounted_pins or self.low_replica_pins.count > 0, "audit": state,
-        })
+    def save_if_due(self, now: float, state: dict[str, Any]) -> bool:
+        """Record that the index is the live set of all pins. Returns False if this must be tried again after SAVE_S."""
+        if not self.is_indexed or self.is_outdated:
+            return True
+        fingerprint = self._gc_roots.fingerprint
+        if fingerprint != self._fingerprint[0]:
+            self._fingerprint = fingerprint, now
+        if fingerprint is None or self._saved == (fingerprint, state):
+            return True
+        if now < self._fingerprint[1] + SAVE_S:
+            return False
+        with contextlib.suppress(LiveIndexLost):  # the next pass uses the table, or walks
+            self._local.run(self._index.save, {
+                "fingerprint": fingerprint, "since_ms": self._since_ms, "oldest_removal_ms": self.oldest_removal_ms,
+                "has_low_replica_pins": self._has_uncounted_pins or self.low_replica_pins.count > 0, "audit": state,
+            })
+        self._saved = fingerprint, state
+        return True
 
     def queue_pins(self, pins: list[Pin]) -> bool:
         """Queue new records for `add_new_pins`. Returns False if a full walk should run instead.
@@ -170,6 +187,7 @@ class LiveSet:
 
         `progress` is called with the number of pins walked. Call `update_index` next.
         """
+        self._saved = None
         def count(pins: int) -> None:
             report.pins += pins
             self._walked_pins = report.pins

@@ -8,7 +8,6 @@ block; this module decides when, and in which shards: only in those where someth
 
 from __future__ import annotations
 
-import contextlib
 import itertools
 import math
 import time
@@ -16,7 +15,7 @@ from collections import Counter
 from collections.abc import Callable, Collection
 from typing import Any
 
-from p2pfs import errors, green, metrics
+from p2pfs import green, metrics
 from p2pfs.config import Config
 from p2pfs.core.audit_counts import AuditCounts
 from p2pfs.core.ipld.multihash import Multihash, shard_of
@@ -30,9 +29,9 @@ from p2pfs.core.repair.verification import Verification
 from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.meta.anti_entropy import AntiEntropy
 from p2pfs.node.meta.gc_roots import GcRoots
-from p2pfs.node.repair.audit_report import AuditReport, AuditRequest
+from p2pfs.node.repair.audit_report import AuditQueue, AuditReport, AuditRequest
 from p2pfs.node.repair.garbage_collection import GarbageCollector, GcResult
-from p2pfs.node.repair.live_set import LiveSet, LiveSetUpdate
+from p2pfs.node.repair.live_set import SAVE_S, LiveSet, LiveSetUpdate
 from p2pfs.node.repair.live_set_diff import DiskDiff
 from p2pfs.node.repair.loss_watch import LossWatch
 from p2pfs.node.repair.lost_pins import DamagedPin, LostPinFinder
@@ -62,8 +61,6 @@ MAX_SEARCH_BLOCKS = 1000
 """The approximate limit on blocks held only by this node for which the affected pins are looked up."""
 MAX_LISTED_ROOTS = 100
 """The maximum number of unreadable roots that STATUS lists."""
-SAVE_S = 2.0
-"""The live set is saved once the pins have not changed for this long, so that none is still on its way to the audit."""
 MAX_LISTED_AT_START = 100_000
 """A node with up to this many blocks lists its disks in the first pass, in case files were removed while it was off."""
 FREE_SPACE_S = 2.0
@@ -115,8 +112,8 @@ class Audit(Worker):
         self.report = AuditReport()
         """The report of the running walk, or else of the last one."""
         self.phase, self.done, self.total = "", 0, 0
-        self._requests: list[AuditRequest] = []
         self._wake = green.Event()
+        self._requests = AuditQueue(self._wake)
         self._members_deadline = 0.0
         self._last_end: float | None = None
         self._stale: set[int] = set()
@@ -128,9 +125,6 @@ class Audit(Worker):
         self._checked_at = time.monotonic()
         self._verification = Verification(0, time.time())
         self._sweep = Sweep(self._gc, self._schedule, self._apply_update, lambda: self._progress_or_repair(self.done))
-        self._saved: object = None
-        self._fingerprint: tuple[str | None, float] = (None, 0.0)
-        """The last `GcRoots.fingerprint`, and when it was first seen."""
 
     def start(self) -> None:
         """Start the worker. Its first pass is a walk, unless the saved live set is still valid."""
@@ -155,8 +149,7 @@ class Audit(Worker):
     def stop(self) -> None:
         """Interrupt the current pass. The next start begins a new one, which finds the work already done."""
         super().stop()
-        for request in self._requests:
-            request.fail(errors.Interrupted("the node is stopping"))
+        self._requests.close()
         self.live_set.close()
 
     # --- triggers ------------------------------------------------------------------------------------
@@ -231,7 +224,7 @@ class Audit(Worker):
     def run(self, is_dry: bool = False, is_walk: bool = True) -> AuditRequest:
         """Request a pass that lists the disks; the caller waits for its `done`. A dry pass collects no garbage."""
         self.resync.reset_backoff()
-        return self._submit(AuditRequest(is_dry, is_walk))
+        return self._requests.submit(AuditRequest(is_dry, is_walk))
 
     def count_removals(self, timeout_s: float) -> None:
         """Wait until `report.waiting` includes all removals, unless a walk takes longer than `timeout_s`."""
@@ -243,12 +236,7 @@ class Audit(Worker):
 
     def find_sole_replicas(self) -> AuditRequest:
         """Request a search for blocks that no other member has; the caller waits for the request's `done`."""
-        return self._submit(AuditRequest(is_dry=True, is_walk=False, is_stop_check=True))
-
-    def _submit(self, request: AuditRequest) -> AuditRequest:
-        self._requests.append(request)
-        self._wake.set()
-        return request
+        return self._requests.submit(AuditRequest(is_dry=True, is_walk=False, is_stop_check=True))
 
     # --- results -------------------------------------------------------------------------------------
 
@@ -353,7 +341,7 @@ class Audit(Worker):
         if not self.has_compared and now < self._members_deadline and not self._cluster.has_gossiped:
             self._wait(MEMBERS_POLL_S)
         elif self._requests:
-            self._serve(self._requests[0])
+            self._requests.serve(self._serve)
         elif self.has_compared and now >= check_at:
             self._check()
         elif work is not None:
@@ -369,21 +357,9 @@ class Audit(Worker):
 
     def _save(self, now: float) -> bool:
         """Save the live set if it is complete. Returns False if this must be tried again soon."""
-        live_set = self.live_set
-        if not live_set.is_indexed or not self._schedule.covers_pins or self.report.unreadable or live_set.is_outdated:
+        if not self._schedule.covers_pins or self.report.unreadable:
             return True
-        fingerprint = self._gc_roots.fingerprint
-        if fingerprint != self._fingerprint[0]:
-            self._fingerprint = fingerprint, now
-        state = {"verification": self._verification, "walk_s": self._schedule.walk_s}
-        if fingerprint is None or self._saved == (fingerprint, state):
-            return True
-        if now < self._fingerprint[1] + SAVE_S:
-            return False
-        with contextlib.suppress(LiveIndexLost):  # the next pass uses the table, or walks
-            live_set.save(fingerprint, state)
-        self._saved = fingerprint, state
-        return True
+        return self.live_set.save_if_due(now, {"verification": self._verification, "walk_s": self._schedule.walk_s})
 
     def _check(self) -> None:
         """Run the regular audit: compare what has changed or is due for verification, and decide whether to walk."""
@@ -414,23 +390,10 @@ class Audit(Worker):
         if not report.gc_blocker:
             self._anti_entropy.purge(config.cluster.tombstone_life)
 
-    def _serve(self, first: AuditRequest) -> None:
-        """Run one pass for all pending requests of the same kind as `first`."""
-        requests = [request for request in self._requests if request.is_same_kind(first)]
-        try:
-            if first.is_stop_check:
-                report = self._find_sole_replicas()
-            else:
-                report = self._run_pass(AuditWork.WALK if first.is_walk else AuditWork.COMPARE, first.is_dry, True)
-        except BaseException as error:
-            reason = errors.InternalError(f"the audit failed: {error!r}; see the node's log")
-            for request in requests:
-                request.fail(error if isinstance(error, errors.P2pfsError) else reason)
-            raise
-        finally:
-            self._requests = [request for request in self._requests if request not in requests]
-        for request in requests:
-            request.succeed(report)
+    def _serve(self, request: AuditRequest) -> AuditReport:
+        if request.is_stop_check:
+            return self._find_sole_replicas()
+        return self._run_pass(AuditWork.WALK if request.is_walk else AuditWork.COMPARE, request.is_dry, True)
 
     def _run_pass(self, work: AuditWork, is_dry: bool, is_listing: bool = False) -> AuditReport:
         """Run one pass and update the schedule. With `is_listing`, a full pass lists the disks in all shards."""
@@ -490,7 +453,6 @@ class Audit(Worker):
     def _walk(self, report: AuditReport) -> None:
         self._begin_phase("walk", self._gc_roots.count)
         since_ms = self._gc.begin_walk(self._config().storage.gc_grace)
-        self._saved = None
         self.live_set.walk(since_ms, report, self._progress_or_repair)
         changed: set[int] = set()
         try:

@@ -21,7 +21,7 @@ from p2pfs.core.meta.pins import Pin
 from p2pfs.core.repair.audit_schedule import AuditWork
 from p2pfs.core.repair.verification import Verification
 from p2pfs.node.meta.gc_roots import GcRoots
-from p2pfs.node.repair import garbage_collection, live_set, replica_audit
+from p2pfs.node.repair import garbage_collection, live_set
 from p2pfs.node.repair.replica_audit import Audit
 from p2pfs.store import age_clock
 from p2pfs.store.blocks.live_index import LiveIndex
@@ -115,7 +115,7 @@ class Site:
 @pytest.fixture
 def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest) -> Iterator[Site]:
     monkeypatch.setattr(live_set, "MIN_INDEXED_BLOCKS", 1)
-    monkeypatch.setattr(replica_audit, "SAVE_S", 0.0)
+    monkeypatch.setattr(live_set, "SAVE_S", 0.0)
     site, read = Site(tmp_path, getattr(request, "param", 1)), LiveIndex.shard
 
     def spy(index: LiveIndex, shard: int) -> Any:
