@@ -17,6 +17,7 @@ from p2pfs.core.swim.revocation import Revocations
 from p2pfs.net.bulk_tls import TlsThreads
 from p2pfs.net.server import Server
 from p2pfs.net.tls import PeerIdentity
+from p2pfs.node.buckets.bucket_objects import Objects
 from p2pfs.node.buckets.lifecycle_worker import LifecycleWorker
 from p2pfs.node.buckets.notifier import Notifier, prepare_senders
 from p2pfs.node.conversion.worker import ConversionWorker
@@ -241,6 +242,7 @@ class Node:
         self._parity_check = ParityCheck(stripes, lambda: self.config.storage.scrub_period)
         scrub_checks = replicated_catalog.check, ledger.scrub, self._parity_check.check_sample
         disk_manager = DiskManager(local, self._disks, cluster, lambda: self.config, audit, stripes)
+        self._gateways = [GatewaySupervisor(config, section) for section in ("gateway", "s3", "website")]
         return Services(
             config=config,
             caller=caller,
@@ -260,6 +262,7 @@ class Node:
             raft_node=ledger.raft_node,
             raft_cluster=ledger.raft_cluster,
             proposer=ledger.proposer,
+            objects=Objects(ledger.raft_node, ledger.proposer, clock.object_stamp_ms),
             notifier=notifier,
             access_keys=AccessKeys(ledger, self.identity, clock.object_stamp_ms),
             master_keys=MasterKeys(Keyring(cluster, local, lambda: self.config), ledger, clock.object_stamp_ms),
@@ -278,9 +281,8 @@ class Node:
             scrub=Scrub(local, self._data_dir, lambda: self.config, scrub_checks),
             traffic=TrafficLog(),
             invitations=self._invitations,
-            http_gateway=GatewaySupervisor(config),
-            s3_gateway=GatewaySupervisor(config, "s3"),
-            website_gateway=GatewaySupervisor(config, "website"),
+            http_gateway=self._gateways[0],
+            s3_gateway=self._gateways[1],
         )
 
     def _scale_to_disks(self) -> None:
@@ -296,8 +298,7 @@ class Node:
         services = self.services
         local, cluster, clock = services.local, services.cluster, services.clock
         return [
-            HealthMonitor(services),
-            services.http_gateway, services.s3_gateway, services.website_gateway,
+            HealthMonitor(services), *self._gateways,
             self._server.close, local.store.stop_recount, self._connections.close,
             ConversionWorker(services),
             self._leave,  # it needs the audit, the ledger and gossip
@@ -390,9 +391,8 @@ class Node:
         self.services.audit.space_freed()
         if config.cluster.replicas != replicas:
             self.services.audit.replicas_changed()
-        self.services.http_gateway.reload(config)
-        self.services.s3_gateway.reload(config)
-        self.services.website_gateway.reload(config)
+        for gateway in self._gateways:
+            gateway.reload(config)
 
     def wait(self) -> None:
         """Block until the node has stopped. Raises the error of an essential component that failed."""
@@ -408,10 +408,9 @@ class Node:
         The gateways drain first, because one HTTP download makes many requests to this node.
         """
         deadline = time.monotonic() + grace_s
-        gateways = (self.services.http_gateway, self.services.s3_gateway, self.services.website_gateway)
-        for gateway in gateways:
+        for gateway in self._gateways:
             gateway.drain()
-        while any(gateway.is_busy() for gateway in gateways) and time.monotonic() < deadline:
+        while any(gateway.is_busy() for gateway in self._gateways) and time.monotonic() < deadline:
             green.sleep(DRAIN_STEP_S)
         self._server.drain(max(0.0, deadline - time.monotonic()))
 

@@ -80,6 +80,7 @@ class Services:
     raft_node: RaftNode
     raft_cluster: RaftCluster
     proposer: Proposer
+    objects: Objects
     notifier: Notifier
     access_keys: AccessKeys
     master_keys: MasterKeys
@@ -98,18 +99,12 @@ class Services:
     invitations: Invitations
     http_gateway: GatewaySupervisor
     s3_gateway: GatewaySupervisor
-    website_gateway: GatewaySupervisor
     workers: list[Worker] = field(default_factory=list)
     """All workers and their parts."""
     transfers: dict[Session, ActiveTransfer] = field(default_factory=dict)
     """The transfers in progress, for TRANSFERS."""
     is_provisioning: bool = False
     """Whether `p2pfs-node s3` has yet to create its key and buckets. Health checks fail until it has."""
-
-
-def objects(services: Services) -> Objects:
-    """Return the interface to the objects in buckets."""
-    return Objects(services.raft_node, services.proposer, services.clock.object_stamp_ms)
 
 
 def gateway_url(services: Services, gateway: GatewaySupervisor, is_local: bool = False) -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from itertools import chain
 from operator import methodcaller
 from typing import Any
 
@@ -11,6 +12,7 @@ from p2pfs.core.buckets import seals
 from p2pfs.core.buckets.names import SCHEME
 from p2pfs.core.buckets.transactions import BUCKET, OBJECT, VERSION, OlderVersions, Rows, delete_rows, put_rows
 from p2pfs.core.meta.ledger import ABSENT, Row, RowKey, Txn, prefix_end, value_of
+from p2pfs.node.meta.ledger_bulk import row_pages
 from p2pfs.node.meta.proposer import Proposer, check_quota
 from p2pfs.node.meta.raft_node import RaftNode
 from p2pfs.store.meta.ledger_reader import LedgerReader
@@ -100,9 +102,7 @@ class Objects:
                 return
 
     def _scan(self, row_key: RowKey, until: str | None = None) -> Iterator[Row]:
-        while rows := self._raft_node.read(lambda it, row_key=row_key: it.after(row_key, PAGE, until)):  # type: ignore[misc]
-            yield from rows
-            row_key = rows[-1].row_key
+        return chain.from_iterable(row_pages(self._raft_node, row_key, PAGE, until))
 
     def _row(self, row_key: RowKey) -> Row | None:
         return self._raft_node.read(lambda it: it.row(row_key))

@@ -12,6 +12,7 @@ import logging
 import math
 import time
 from collections.abc import Callable, Iterator
+from itertools import chain
 from typing import Any
 
 from p2pfs import errors, green
@@ -20,6 +21,7 @@ from p2pfs.core.buckets.lifecycle import DAY_MS, active_rules, due_ms, expiry_ms
 from p2pfs.core.buckets.transactions import BUCKET, OBJECT, PART, VERSION, Rows, delete_rows
 from p2pfs.core.meta.ledger import Row, RowKey, Txn, value_of
 from p2pfs.node.buckets import orphaned_uploads
+from p2pfs.node.meta.ledger_bulk import row_pages
 from p2pfs.node.meta.proposer import Proposer
 from p2pfs.node.meta.raft_node import RaftNode
 from p2pfs.node.worker import Worker
@@ -168,7 +170,4 @@ class LifecycleWorker(Worker):
         return itertools.takewhile(lambda row: row.row_key.key.startswith(prefix), self._scan(kind, bucket, prefix))
 
     def _scan(self, kind: str, bucket: str, first: str, end: str | None = None) -> Iterator[Row]:
-        row_key = RowKey(kind, bucket, first, -(2**63))
-        while page := self._raft_node.read(lambda it, row_key=row_key: it.after(row_key, PAGE, end)):  # type: ignore[misc]
-            yield from page
-            row_key = page[-1].row_key
+        return chain.from_iterable(row_pages(self._raft_node, RowKey(kind, bucket, first, -(2**63)), PAGE, end))

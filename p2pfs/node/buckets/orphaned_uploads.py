@@ -8,6 +8,7 @@ from operator import methodcaller
 from p2pfs import errors
 from p2pfs.core.buckets.transactions import BUCKET, OBJECT, PARITY, PART, VERSION
 from p2pfs.core.meta.ledger import ABSENT, RowKey, Txn
+from p2pfs.node.meta.ledger_bulk import row_pages
 from p2pfs.node.meta.proposer import Outcome, Proposer
 from p2pfs.node.meta.raft_node import RaftNode
 
@@ -60,9 +61,8 @@ def remove_orphans(raft_node: RaftNode, proposer: Proposer, bucket: str) -> int:
     proposer.refresh()
     count = 0
     for kind in KINDS:
-        after = RowKey(kind, bucket, "", -(2**63))
-        while page := raft_node.read(methodcaller("after", after, PAGE)):
+        for page in row_pages(raft_node, RowKey(kind, bucket, "", -(2**63)), PAGE):
             if isinstance(proposer.commit(Txn(tuple((row.row_key, None) for row in page), absent, empty)), RowKey):
                 return count
-            count, after = count + len(page), page[-1].row_key
+            count += len(page)
     return count

@@ -53,18 +53,27 @@ def new_ingest(services: Services, options: dict[str, Any], policy: Redundancy |
 
 
 @contextlib.contextmanager
+def open_ingest(ingest: Ingest) -> Iterator[None]:
+    """Close the ingest after the `with` block. NoSpace rolls back its writes."""
+    try:
+        ingest.local.await_recount()  # wait before taking buffers, which readers also need
+        yield
+    except errors.NoSpace:
+        ingest.roll_back()
+        raise
+    finally:
+        ingest.close()
+
+
+@contextlib.contextmanager
 def run_ingest(session: Session, ingest: Ingest) -> Iterator[None]:
-    """Report progress while the `with` block runs. A client disconnect aborts it, and NoSpace rolls back its writes."""
-    with report_progress(session, lambda: {"bytes": ingest.bytes, "new_bytes": ingest.new_bytes}, ingest.fail):
-        try:
-            ingest.local.await_recount()  # wait before taking buffers, which readers also need
-            yield
-            ingest.join()
-        except errors.NoSpace:
-            ingest.roll_back()
-            raise
-        finally:
-            ingest.close()
+    """Like `open_ingest`, for a client: report progress, abort if it disconnects, and wait for all writes."""
+    with (
+        report_progress(session, lambda: {"bytes": ingest.bytes, "new_bytes": ingest.new_bytes}, ingest.fail),
+        open_ingest(ingest),
+    ):
+        yield
+        ingest.join()
 
 
 def written_replicas(services: Services, ingest: Ingest) -> int:
@@ -110,8 +119,6 @@ def new_pin(services: Services, link: DagLink, blocks: int, options: dict[str, A
 
 def creation_time(services: Services, name: str) -> int:
     """Return the current time, but later than the previous version (of the same second, or a slightly fast clock)."""
-    now, last = (
-        services.clock.stamp_ms() // 1000,
-        services.replicated_catalog.run(services.replicated_catalog.catalog.find_name, name),
-    )
+    now = services.clock.stamp_ms() // 1000
+    last = services.replicated_catalog.run(services.replicated_catalog.catalog.find_name, name)
     return now if last is None or last.created >= now + MAX_CLOCK_SKEW_S else max(now, last.created + 1)

@@ -15,7 +15,7 @@ from p2pfs.core.redundancy import Redundancy
 from p2pfs.core.stripes import stripe_map
 from p2pfs.core.stripes.decisions import assess
 from p2pfs.core.stripes.stripe import Stripe
-from p2pfs.node.content.ingest_setup import ingest_arguments
+from p2pfs.node.content.ingest_setup import ingest_arguments, open_ingest
 from p2pfs.node.content.redundancy_policy import may_code_now, require_capacity
 from p2pfs.node.content.replicate_and_pin import BATCH_SIZE, ensure_replicated, renew_leases
 from p2pfs.node.conversion.budget import ConversionBudget, Demand
@@ -63,16 +63,12 @@ def _write_stripes(services: Services, pin: Pin, policy: Redundancy, budget: Con
         services.stripes, policy, budget_bytes, lambda: chain.from_iterable(_stripes(services, old_map)),
         services.audit.resync.throttle, **ingest_arguments(services, {}, policy),
     )
-    with contextlib.closing(ingest):
-        try:
-            ingest.local.await_recount()
+    try:
+        with open_ingest(ingest):
             ensure_replicated(services, ingest, pin.cid)
             renew_leases(services, ingest)
-        except errors.NoSpace:
-            ingest.roll_back()
-            raise
-        finally:
-            budget.give_back(demand, ingest.budget_bytes)
+    finally:
+        budget.give_back(demand, ingest.budget_bytes)
     assert ingest.coding is not None
     if ingest.is_pending and (not ingest.leaves or ingest.coding.map == old_map):
         raise errors.TooFewNodes("no further stripe could be written; see `p2pfs-cli df`")

@@ -15,11 +15,10 @@ from operator import methodcaller
 from p2pfs import errors, green
 from p2pfs.core.buckets.transactions import OBJECT, VERSION
 from p2pfs.core.conversion import Protection, why_not_now
-from p2pfs.core.ipld.cid import CID
 from p2pfs.core.meta.ledger import MAX_SEQ
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.redundancy import Coding, Redundancy
-from p2pfs.node.content.ingest_setup import new_ingest
+from p2pfs.node.content.ingest_setup import new_ingest, open_ingest
 from p2pfs.node.content.replicate_and_pin import ensure_replicated, find_incomplete, renew_leases
 from p2pfs.node.meta.gc_roots import ORIGIN
 from p2pfs.node.meta.pending_records import PAGE, Record
@@ -69,7 +68,10 @@ def _renew(services: Services, record: Record) -> None:
     ):
         if _unchanged(services, record) is None:
             return
-        _replicate(services, record.pin.cid, old.policy.replicas)
+        ingest = new_ingest(services, {}, Redundancy.of_replicas(old.policy.replicas))
+        with open_ingest(ingest):
+            ensure_replicated(services, ingest, record.pin.cid)
+            renew_leases(services, ingest)
         new = Protection(old.policy.replicas).towards(old.policy)
     if new != old and (current := _unchanged(services, record)):
         services.conversions.change([(current, new)])
@@ -80,14 +82,3 @@ def _unchanged(services: Services, record: Record) -> Record | None:
         services.anti_entropy.catch_up()
     current = services.conversions.current(record)
     return current if current and current.protection == record.protection else None
-
-
-def _replicate(services: Services, root: CID, replicas: int) -> None:
-    with contextlib.closing(new_ingest(services, {}, Redundancy.of_replicas(replicas))) as ingest:
-        try:
-            ingest.local.await_recount()
-            ensure_replicated(services, ingest, root)
-            renew_leases(services, ingest)
-        except errors.NoSpace:
-            ingest.roll_back()
-            raise

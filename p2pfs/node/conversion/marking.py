@@ -4,21 +4,21 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
-from operator import methodcaller
 
 from p2pfs import errors
 from p2pfs.core.buckets.names import SCHEME, split_name
 from p2pfs.core.buckets.transactions import OBJECT, VERSION
 from p2pfs.core.conversion import Backlog, Protection
-from p2pfs.core.meta.ledger import MIN_VERSION, Row, RowKey, prefix_end
+from p2pfs.core.meta.ledger import MIN_VERSION, RowKey, prefix_end
 from p2pfs.core.meta.pins import Key
 from p2pfs.core.redundancy import Coding, Redundancy
 from p2pfs.core.status.capacity import usable_bytes
 from p2pfs.node.buckets.bucket_objects import ATTEMPTS
 from p2pfs.node.meta import pin_versions
+from p2pfs.node.meta.ledger_bulk import row_pages
 from p2pfs.node.meta.pending_records import PAGE, Record
-from p2pfs.node.pins.resolve_ref import resolver
-from p2pfs.node.services import Services, objects
+from p2pfs.node.pins.resolve_ref import Resolver
+from p2pfs.node.services import Services
 from p2pfs.node.status.free_space import node_spaces, replica_layout
 from p2pfs.node.status.health import all_reports, query_health
 from p2pfs.node.transfer.buffers import SMALL
@@ -68,14 +68,14 @@ def select(services: Services, refs: list[str]) -> Selection:
     """Resolve all REFs before anything changes. Raises NotFound, UsageError, Unready."""
     selection, catalog = Selection(not refs), services.replicated_catalog
     if not refs:
-        selection.ranges = [(it["name"], "", None) for it in objects(services).buckets()]
+        selection.ranges = [(it["name"], "", None) for it in services.objects.buckets()]
     for ref in refs:
         if ref.startswith(SCHEME):
             bucket, prefix = split_name(ref)
-            objects(services).bucket(bucket)
+            services.objects.bucket(bucket)
             selection.ranges.append((bucket, prefix, prefix_end(prefix)))
             continue
-        resolved = resolver(services).find(ref)
+        resolved = Resolver(services).find(ref)
         if resolved.row_key is not None:
             selection.ranges.append((resolved.row_key.bucket, resolved.row_key.key, f"{resolved.row_key.key}\0"))
             continue
@@ -101,13 +101,8 @@ def selected(services: Services, selection: Selection) -> Iterator[Record]:
         last = page[-1]
     for bucket, first, end in selection.ranges:
         for kind in (OBJECT, VERSION):  # in this order, because an overwritten object becomes a version
-            yield from services.conversions.of_rows(_rows(services, RowKey(kind, bucket, first, MIN_VERSION), end))
-
-
-def _rows(services: Services, after: RowKey, end: str | None) -> Iterator[Row]:
-    while page := services.raft_node.read(methodcaller("after", after, PAGE, end)):
-        yield from page
-        after = page[-1].row_key
+            for rows in row_pages(services.raft_node, RowKey(kind, bucket, first, MIN_VERSION), PAGE, end):
+                yield from services.conversions.of_rows(rows)
 
 
 def mark(services: Services, records: Iterable[Record], policy: Redundancy) -> int:

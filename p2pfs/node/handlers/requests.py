@@ -20,8 +20,8 @@ from p2pfs.core.protocol.wire import Line
 from p2pfs.core.status.duplicate_members import describe
 from p2pfs.core.swim.member import Member
 from p2pfs.net.server import Session
-from p2pfs.node.pins.resolve_ref import ResolvedRef, resolver
-from p2pfs.node.services import Services, objects
+from p2pfs.node.pins.resolve_ref import ResolvedRef, Resolver
+from p2pfs.node.services import Services
 
 Handler = Callable[[Services, Session, Line], None]
 
@@ -75,28 +75,16 @@ def find_member(services: Services, text: str, prefers_dead: bool = False) -> Me
 
     `prefers_dead` is for requests that apply only to dead members, so that a live one cannot be meant.
     """
-    matches = matching_members(services, text)
-    if not matches:
-        names = ", ".join(member.name for member in services.cluster.members())
-        raise errors.NotFound(f"no member is called {text[:80]!r}; there are: {names}")
-    if len(matches) > 1:
-        dead = [member for member in matches if member.state == "dead"]
-        if len(dead) != 1 or not prefers_dead:
-            raise ambiguous_name_error(text, matches)
-        matches = dead
-    return matches[0]
-
-
-def matching_members(services: Services, text: str) -> list[Member]:
-    """Return the member with this ID, or else those with this name."""
     members = services.cluster.members()
-    return [it for it in members if it.id == text] or [it for it in members if it.name == text]
-
-
-def ambiguous_name_error(text: str, matches: list[Member]) -> errors.UsageError:
-    """Return the error for a name that several members have."""
-    ids = ", ".join(map(describe, matches))
-    return errors.UsageError(f"several members are called {text[:80]!r}; name one by its id: {ids}")
+    matches = [it for it in members if it.id == text] or [it for it in members if it.name == text]
+    if not matches:
+        raise errors.NotFound(f"no member is called {text[:80]!r}; there are: {', '.join(it.name for it in members)}")
+    if prefers_dead and len(dead := [it for it in matches if it.state == "dead"]) == 1:
+        return dead[0]
+    if len(matches) > 1:
+        ids = ", ".join(map(describe, matches))
+        raise errors.UsageError(f"several members are called {text[:80]!r}; name one by its id: {ids}")
+    return matches[0]
 
 
 def member_id(session: Session) -> str:
@@ -107,7 +95,7 @@ def member_id(session: Session) -> str:
 
 def find(services: Services, line: Line) -> ResolvedRef:
     """Resolve the REF in the request's first argument."""
-    return resolver(services).find(line.args[0])
+    return Resolver(services).find(line.args[0])
 
 
 def find_plain(services: Services, line: Line) -> ResolvedRef:
@@ -152,7 +140,7 @@ def effective_rights(session: Session, options: dict[str, Any]) -> Right:
 def check_pin_name(services: Services, name: str) -> None:
     """Raise Refused for a pin that is named like an object which would be encrypted, because a pin is not."""
     bucket = name.removeprefix(SCHEME).partition("/")[0]
-    if name.startswith(SCHEME) and objects(services).encrypts(bucket):
+    if name.startswith(SCHEME) and services.objects.encrypts(bucket):
         raise errors.Refused(
             f"the bucket {bucket} takes only encrypted objects, and this would be an unencrypted pin; use an S3 "
             "client, p2pfs-cli store, or PUT /api/v1/content"

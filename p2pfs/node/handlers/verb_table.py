@@ -8,31 +8,11 @@ from collections.abc import Callable
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net.server import Session
 from p2pfs.node.handlers.access import access_keys, client_certificates, http_tokens, join, master_keys, share_links
-from p2pfs.node.handlers.admin import (
-    audit_scrub_gc,
-    backup,
-    can_stop,
-    disks,
-    drain,
-    forget_and_revoke,
-    forget_impact,
-    ledger,
-    recover_disks,
-    status,
-)
-from p2pfs.node.handlers.buckets import ledger_rows, list_objects, manage_buckets, read_objects, snapshot, write_objects
-from p2pfs.node.handlers.content import (
-    compose,
-    convert,
-    import_car,
-    read,
-    read_encrypted,
-    stat_and_list,
-    store,
-    transfers,
-)
+from p2pfs.node.handlers.admin import audit_scrub_gc, backup, disks, drain_and_can_stop, forget_revoke, ledger, status
+from p2pfs.node.handlers.buckets import ledger_rows, manage_buckets, read_objects, snapshot, write_objects
+from p2pfs.node.handlers.content import change_redundancy, compose, import_car, read, stat_and_list, store, transfers
 from p2pfs.node.handlers.peers import blocks, catalog, membership, raft
-from p2pfs.node.handlers.pins import browse, edit_pins, list_pins, list_versions, raise_replicas, remove_and_restore
+from p2pfs.node.handlers.pins import browse, edit_pins, list_pins, remove_and_restore
 from p2pfs.node.handlers.requests import Handler
 from p2pfs.node.services import Services
 
@@ -48,7 +28,7 @@ HANDLERS: dict[str, Handler] = {
     "PLACES": blocks.place_batch,
     "LOCATE": blocks.locate,
     "GET": blocks.get,
-    "TAKE": blocks.get_unverified,
+    "TAKE": blocks.get,
     "PUTS": blocks.put_batch,
     "GETS": blocks.get_batch,
     "DISCARD": blocks.discard,
@@ -75,16 +55,16 @@ HANDLERS: dict[str, Handler] = {
     "BROWSE": browse.browse,
     "REPIN": edit_pins.repin,
     "UNPINS": edit_pins.unpin_exactly,
-    "VERSIONS": list_versions.versions,
+    "VERSIONS": list_pins.versions,
     "TRANSFERS": transfers.transfers,
     "STAT": stat_and_list.stat,
     "EXPLAIN": stat_and_list.explain,
     "UNPIN": remove_and_restore.unpin,
     "REMOVE": remove_and_restore.remove,
     "RESTORE": remove_and_restore.restore,
-    "READPLAIN": read_encrypted.read_plain,
-    "POURPLAIN": read_encrypted.send_plain_directly,
-    "OBJECTKEY": read_encrypted.object_key,
+    "READPLAIN": read.read_plain,
+    "POURPLAIN": read.send_plain_directly,
+    "OBJECTKEY": read.object_key,
     "STATOBJECT": stat_and_list.stat_object,
     "RESOLVE": stat_and_list.resolve_ref,
     "BLOCK": read.block,
@@ -101,15 +81,15 @@ HANDLERS: dict[str, Handler] = {
     "FACTS": status.facts,
     "AUDIT": audit_scrub_gc.audit,
     "GC": audit_scrub_gc.gc,
-    "DRAIN": drain.drain,
+    "DRAIN": drain_and_can_stop.drain,
     "DISK": disks.change_disk,
-    "RECOVER": recover_disks.recover_disks,
-    "CANSTOP": can_stop.can_stop,
-    "IMPACT": forget_impact.impact,
-    "RAISE": raise_replicas.raise_replicas,
-    "CONVERT": convert.convert,
-    "FORGET": forget_and_revoke.forget,
-    "REVOKE": forget_and_revoke.revoke,
+    "RECOVER": disks.recover_disks,
+    "CANSTOP": drain_and_can_stop.can_stop,
+    "IMPACT": forget_revoke.impact,
+    "RAISE": change_redundancy.raise_replicas,
+    "CONVERT": change_redundancy.convert,
+    "FORGET": forget_revoke.forget,
+    "REVOKE": forget_revoke.revoke,
     "GRANT": client_certificates.grant,
     "TOKEN": http_tokens.issue_token,
     "ADMIT": http_tokens.verify_token,
@@ -127,7 +107,7 @@ HANDLERS: dict[str, Handler] = {
     "SNAPSHOT": snapshot.snapshot,
     "CREATEBUCKET": manage_buckets.create,
     "DELETEBUCKET": manage_buckets.delete,
-    "LISTOBJECTS": list_objects.list_objects,
+    "LISTOBJECTS": read_objects.list_objects,
     "PUTOBJECTS": write_objects.put_objects,
     "PARITY": manage_buckets.parity,
     "KEYS": access_keys.keys,
@@ -146,9 +126,5 @@ HANDLERS: dict[str, Handler] = {
 
 def bind(services: Services) -> dict[str, Callable[[Session, Line], None]]:
     """Return the handlers bound to a node's services, for use by a server."""
-    tracked = {
-        name: transfers.track_transfer(handler)
-        if name in transfers.TRANSFER_KINDS else handler
-        for name, handler in HANDLERS.items()
-    }
-    return {name: functools.partial(handler, services) for name, handler in tracked.items()}
+    tracked = {name: transfers.track_transfer(HANDLERS[name]) for name in transfers.TRANSFER_KINDS}
+    return {name: functools.partial(handler, services) for name, handler in (HANDLERS | tracked).items()}

@@ -53,14 +53,13 @@ def keys_needed_here(keys: MasterKeys, copies: int) -> str:
 
     Queries the peers. Those that drain do not count.
     """
-    cluster = keys.cluster
     if not keys.keyring.keys:
         return ""
     try:
         held = [it for it in keys.registry().kept() if it.fingerprint in keys.keyring.keys]
     except errors.Unready:  # the ledger is being replaced, so any of them may be in use
         held = [Version(fingerprint, it.name, it.version, 0) for fingerprint, it in keys.keyring.keys.items()]
-    staying = {it.id for it in cluster.members() if not it.drains}
+    staying = {it.id for it in keys.cluster.members() if not it.drains}
     states = {id: state for id, state in keys.keyring.ask_peers({}).items() if id in staying}
     return _labels([it for it in held if len(holders(it, states)) < copies])
 

@@ -22,7 +22,7 @@ from p2pfs.core.problems import Problem
 from p2pfs.core.protocol import wire
 from p2pfs.node.keys.master_key_status import master_key_problems
 from p2pfs.node.keys.master_keys import MasterKeys
-from p2pfs.node.meta.ledger_bulk import frozen_ledger, submit
+from p2pfs.node.meta.ledger_bulk import frozen_ledger, row_pages, submit
 from p2pfs.node.worker import Worker
 from p2pfs.store.meta.ledger_reader import LedgerReader
 
@@ -153,12 +153,10 @@ class MasterKeyWorker(Worker):
     def _pages(self) -> Iterator[list[Row]]:
         raft_node = self._ledger.raft_node
         for kind, bucket in raft_node.read(LedgerReader.usage_by_bucket):
-            cursor = RowKey(kind, bucket, "", MIN_VERSION)
-            while bucket and (page := raft_node.read(functools.partial(_page_after, cursor))):
+            for page in row_pages(raft_node, RowKey(kind, bucket, "", MIN_VERSION), PAGE_ROWS) if bucket else ():
                 if not raft_node.raft.is_leader:
                     raise errors.Unready("another node is the leader now")
                 yield page
-                cursor = page[-1].row_key
 
     def _erase_due(self, registry: Registry) -> None:
         now_s = (self._confirmed_ms() or 0) / 1000
@@ -171,10 +169,6 @@ class MasterKeyWorker(Worker):
             if self._keys.change(functools.partial(_settled, version, uses)):
                 is_erased = self._keys.registry().versions[version.fingerprint].is_erased
                 log.warning("the removed master key %s is %s", version.label, "erased" if is_erased else "in use: kept")
-
-
-def _page_after(cursor: RowKey, reader: LedgerReader) -> list[Row]:
-    return reader.after(cursor, PAGE_ROWS)
 
 
 def _rewrapped(rows: list[Row], old: Mapping[str, bytes], new: bytes) -> tuple[list[Txn], list[RowKey]]:

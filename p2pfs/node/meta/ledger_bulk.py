@@ -1,11 +1,12 @@
-"""Supports work on all rows of the ledger: reading from one snapshot, and submitting any number of changes."""
+"""Supports work on many rows of the ledger: reading in pages or from one snapshot, and submitting changes."""
 
 from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterator
+from operator import methodcaller
 
-from p2pfs.core.meta.ledger import FULL, RowKey, Txn
+from p2pfs.core.meta.ledger import FULL, Row, RowKey, Txn
 from p2pfs.core.protocol import wire
 from p2pfs.node.meta.proposer import Proposer, check_quota
 from p2pfs.node.meta.raft_node import RaftNode
@@ -13,6 +14,13 @@ from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.store.meta.ledger_reader import LedgerReader
 
 SUBMIT_BYTES = 128 * 1024
+
+
+def row_pages(raft_node: RaftNode, after: RowKey, size: int, until: str | None = None) -> Iterator[list[Row]]:
+    """Yield the later rows of one kind and bucket, as `LedgerReader.after` does, in pages. Raises Unready."""
+    while page := raft_node.read(methodcaller("after", after, size, until)):
+        yield page
+        after = page[-1].row_key
 
 
 @contextlib.contextmanager

@@ -15,12 +15,10 @@ from p2pfs.core.meta.ledger import Row, RowKey, value_of
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.meta.version_refs import ShortCid
 from p2pfs.core.redundancy import Coding
-from p2pfs.node.buckets.bucket_objects import Objects
 from p2pfs.node.meta import pin_versions
-from p2pfs.node.meta.anti_entropy import AntiEntropy
 from p2pfs.node.meta.replicated_catalog import ReplicatedCatalog
 from p2pfs.node.pins.find_version import find_version
-from p2pfs.node.services import Services, objects
+from p2pfs.node.services import Services
 from p2pfs.node.transfer.fetch_block import Fetcher
 
 
@@ -47,20 +45,12 @@ class ResolvedRef(NamedTuple):
 class Resolver:
     """Resolves REFs, including names that so far only other nodes know."""
 
-    def __init__(
-        self,
-        replicated_catalog: ReplicatedCatalog,
-        fetcher: Fetcher,
-        anti_entropy: AntiEntropy,
-        objects: Objects,
-        grace_s: float,
-    ) -> None:
-        """`grace_s` is how long after a removal `restore` can undo it."""
-        self._replicated_catalog = replicated_catalog
-        self._fetcher = fetcher
-        self._anti_entropy = anti_entropy
-        self._objects = objects
-        self._grace_s = grace_s
+    def __init__(self, services: Services) -> None:
+        self._replicated_catalog = services.replicated_catalog
+        self._fetcher = services.fetcher
+        self._anti_entropy = services.anti_entropy
+        self._objects = services.objects
+        self._grace_s = services.config.storage.gc_grace
 
     def find(self, ref: str, is_exact: bool = False) -> ResolvedRef:
         """Like `resolve`, but falls back to the object `BUCKET/KEY`. For `s3://BUCKET/KEY` the object comes first.
@@ -218,9 +208,3 @@ def _by_sha256(digest: str, replicated_catalog: ReplicatedCatalog) -> ResolvedRe
     if pin is None:
         raise errors.NotFound(f"no pinned file has the SHA-256 {digest}")
     return ResolvedRef(pin.cid, pin, (), (pin.cid,))
-
-
-def resolver(services: Services) -> Resolver:
-    """Return the resolver for REFs in user requests."""
-    grace_s = services.config.storage.gc_grace
-    return Resolver(services.replicated_catalog, services.fetcher, services.anti_entropy, objects(services), grace_s)

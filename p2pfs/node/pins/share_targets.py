@@ -18,8 +18,8 @@ from p2pfs.core.ipld import dag
 from p2pfs.core.ipld.cid import CID, begins_with_cid
 from p2pfs.core.meta.ledger import RowKey, prefix_end, value_of
 from p2pfs.core.meta.pins import Pin
-from p2pfs.node.pins.resolve_ref import ResolvedRef, resolver
-from p2pfs.node.services import Services, objects
+from p2pfs.node.pins.resolve_ref import ResolvedRef, Resolver
+from p2pfs.node.services import Services
 
 Found = dict[str, Any]
 """A file, a stored directory, or a folder of pins or objects, in the fields of `gateway.share.opened.Opened`."""
@@ -30,7 +30,7 @@ def target_of(services: Services, ref: str) -> Target:
     if not ref.removeprefix(SCHEME).strip("/"):
         raise errors.UsageError("name a file, a folder or a bucket; one link cannot open everything")
     try:
-        resolved = resolver(services).find(ref)
+        resolved = Resolver(services).find(ref)
     except errors.NotFound:
         if folder := _folder_target(services, ref):
             return folder
@@ -63,7 +63,7 @@ def _object_target(services: Services, ref: str, row_key: RowKey) -> Target:
     bucket, key = split_name(ref)
     if row_key != RowKey(OBJECT, bucket, key):
         raise errors.UsageError("a link shows the newest version of an object; copy this version to a name of its own")
-    target = Target(BUCKET, bucket, key, key.endswith("/"), value_of(objects(services).bucket(bucket))["at"])
+    target = Target(BUCKET, bucket, key, key.endswith("/"), value_of(services.objects.bucket(bucket))["at"])
     try:
         _in_bucket(services, target, key)
     except errors.NotFound:
@@ -77,9 +77,9 @@ def _folder_target(services: Services, ref: str) -> Target | None:
     if not ref.startswith(SCHEME) and _has_pins(services, prefix):
         return Target(NAMES, prefix, "", True)
     bucket, key = split_name(prefix)
-    if not objects(services).has_bucket(bucket) or (key and not _has_objects(services, bucket, key)):
+    if not services.objects.has_bucket(bucket) or (key and not _has_objects(services, bucket, key)):
         return None
-    return Target(BUCKET, bucket, key, True, value_of(objects(services).bucket(bucket))["at"])
+    return Target(BUCKET, bucket, key, True, value_of(services.objects.bucket(bucket))["at"])
 
 
 def find(services: Services, target: Target, path: str) -> Found:
@@ -141,7 +141,7 @@ def _among_names(services: Services, prefix: str, path: str) -> Found:
 
 def _in_bucket(services: Services, target: Target, key: str) -> Found:
     bucket = target.root
-    if not _is_text(key) or value_of(objects(services).bucket(bucket))["at"] != target.bucket_created_ms:
+    if not _is_text(key) or value_of(services.objects.bucket(bucket))["at"] != target.bucket_created_ms:
         raise no_such_file()
     if key and not key.endswith("/"):
         row = services.raft_node.read(lambda reader: reader.row(RowKey(OBJECT, bucket, key)))

@@ -16,7 +16,7 @@ from p2pfs.core.ledger_merge import content_cid
 from p2pfs.core.meta.ledger import MAX_VALUE_BYTES, Row, value_of
 from p2pfs.core.protocol import wire
 from p2pfs.core.redundancy import Coding, Redundancy
-from p2pfs.node.content.ingest_setup import new_ingest
+from p2pfs.node.content.ingest_setup import new_ingest, open_ingest
 from p2pfs.node.content.replicate_and_pin import ensure_all_replicated, renew_leases
 from p2pfs.node.services import Services
 
@@ -49,18 +49,12 @@ def restore_content(services: Services, rows: Sequence[Row], policy: Redundancy)
         services.stripes.preload(stripe_map)
     has_map = needs_map(rows[0], policy)
     ingest = new_ingest(services, {}, policy if has_map else Redundancy.of_replicas(policy.replicas))
-    try:
-        ingest.local.await_recount()
+    with open_ingest(ingest):
         incomplete = ensure_all_replicated(services, ingest, roots)
         if len(incomplete) < len(roots):
             renew_leases(services, ingest)
         ingest.commit()
         yield RestoredContent(ingest.coding or (Coding(policy) if policy.is_coded else None), incomplete)
-    except errors.NoSpace:
-        ingest.roll_back()
-        raise
-    finally:
-        ingest.close()
 
 
 def _named_maps(rows: Sequence[Row]) -> Iterator[CID]:

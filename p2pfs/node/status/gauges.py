@@ -44,6 +44,7 @@ def refresh_gauges(services: Services) -> None:
     metrics.REPLICAS_POSSIBLE.set(
         possible_replicas(services, find_shortage(members, suspects, services.config.cluster.replicas))
     )
+    _refresh_limits(services)
     _refresh_raft(services)
     services.notifier.refresh_metrics()
     _refresh_disk_gauges(services)
@@ -71,7 +72,7 @@ def _refresh_raft(services: Services) -> None:
     metrics.RAFT_LAG.set(max(0, reported[0].applied - services.ledger.status().applied) if reported else math.nan)
 
 
-def refresh_limits(services: Services) -> None:
+def _refresh_limits(services: Services) -> None:
     """Export the configured limits, so that alert rules need not duplicate each node's configuration."""
     config = services.config
     metrics.AUDIT_INTERVAL.set(config.repair.audit_interval)

@@ -21,6 +21,7 @@ from p2pfs.core.status.health import Health, OneWayLink, block_problems, evaluat
 from p2pfs.core.status.node_shortage import Shortage, find_shortage
 from p2pfs.core.stripes.counts import StripeCounts, repair_time_s, stripe_problems, total_counts
 from p2pfs.node.members.cluster_view import Cluster
+from p2pfs.node.repair.lost_pins import DamagedPin
 from p2pfs.node.services import Services
 from p2pfs.node.status.local_problems import own_problems
 from p2pfs.node.status.parity import lacks_isal, policy_shortage
@@ -36,6 +37,11 @@ class PinLoss(NamedTuple):
     name: str
     blocks: int
     bytes: int
+
+    @classmethod
+    def of(cls, damaged: DamagedPin) -> PinLoss:
+        """Describe what the audit found."""
+        return cls(str(damaged.pin.cid), damaged.pin.name, damaged.blocks, damaged.bytes)
 
 
 class NodeHealth(NamedTuple):
@@ -113,7 +119,7 @@ def _parse_loss(row: object) -> PinLoss:
 def node_health(services: Services) -> NodeHealth:
     """Return this node's health report."""
     audit = services.audit
-    lost = [PinLoss(str(it.pin.cid), it.pin.name, it.blocks, it.bytes) for it in audit.lost_pins[:MAX_LOST_PINS]]
+    lost = [PinLoss.of(it) for it in audit.lost_pins[:MAX_LOST_PINS]]
     is_failing = any(worker.name.startswith("ledger") for worker in green.failing_workers())
     return NodeHealth(
         audit.counts, audit.is_current, audit.has_compared and audit.stripes.has_checked,

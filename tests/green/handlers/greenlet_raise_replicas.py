@@ -11,8 +11,9 @@ import pytest
 from p2pfs import errors, green
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.meta.pins import Pin
-from p2pfs.node.handlers.pins.raise_replicas import raise_replicas
+from p2pfs.node.handlers.content.change_redundancy import raise_replicas
 from p2pfs.node.transfer import progress
+from tests.green.world import gc_roots_of
 
 ROOT = CID.parse("bafkreihdwdcefgh4dqkjv67uzcmw7ojee6xedzdetojuzjevtenxquvyku")
 PINS = [Pin(ROOT, str(number), 1, None, 1, 1, 1, stamp, "n0") for number, stamp in enumerate((30, 20, 10))]
@@ -36,6 +37,7 @@ class RaiseHarness:
                 catalog=catalog, run=lambda call, *args: call(*args), publish=self.publish
             ),
         )
+        self.services.gc_roots = gc_roots_of(self.services.replicated_catalog)
 
     def publish(self, pins: list[Pin], retries: bool) -> None:
         green.sleep(0.05)

@@ -21,6 +21,7 @@ from p2pfs.core.meta import hlc
 from p2pfs.core.meta.pins import Key, Pin
 from p2pfs.core.raft.status import RaftStatus
 from p2pfs.core.swim.member import Member
+from p2pfs.node.buckets.bucket_objects import Objects
 from p2pfs.node.content.replicate_and_pin import publish_pins
 from p2pfs.node.handlers.peers import catalog
 from p2pfs.node.handlers.pins import remove_and_restore
@@ -263,8 +264,10 @@ class History:
             cluster=view,
             config=config,
             fetcher=SimpleNamespace(branch=None),
-            raft_node=SimpleNamespace(read=lambda question: None),
-            proposer=SimpleNamespace(refresh=lambda: None, loss_reason=""),
+            objects=Objects(
+                cast(Any, SimpleNamespace(read=lambda question: None)),
+                cast(Any, SimpleNamespace(refresh=lambda: None, loss_reason="")), node.clock.object_stamp_ms,
+            ),
             ledger=SimpleNamespace(status=RaftStatus),
         )
         self.compact_journal(id)

@@ -250,6 +250,13 @@ def test_sync_skips_shared_records(world: World) -> None:
     assert world.records("n0") == world.records("n1")
 
 
+def resolver_on(world: World, id: str, objects: object) -> Resolver:
+    return Resolver(cast(Any, SimpleNamespace(
+        replicated_catalog=world.nodes[id], fetcher=None, anti_entropy=world.anti_entropy[id], objects=objects,
+        config=SimpleNamespace(storage=SimpleNamespace(gc_grace=DAY_S)),
+    )))
+
+
 def test_unknown_name_triggers_sync(world: World) -> None:
     world.partition("n0")
     world.write("n0", 0)
@@ -257,7 +264,7 @@ def test_unknown_name_triggers_sync(world: World) -> None:
     world.partition()
     world.silent = {"n2"}
     objects = SimpleNamespace(find=no_object, has_bucket=lambda name: False)
-    names = Resolver(world.nodes["n1"], cast(Any, None), world.anti_entropy["n1"], cast(Any, objects), DAY_S)
+    names = resolver_on(world, "n1", objects)
     made = world.nodes["n0"].superseding([Pin(ROOTS[2], "photos", 1, "ab" * 32, 1, 1, 1, 1, "n0")])
     world.nodes["n0"].merge(made)
     assert names.find("photos").cid == names.find(f"sha256:{'ab' * 32}").cid == ROOTS[2]
@@ -271,7 +278,7 @@ def test_unknown_name_triggers_sync(world: World) -> None:
 def test_removed_name_gives_restore_hint_during_grace(world: World) -> None:
     node = world.nodes["n0"]
     objects = SimpleNamespace(find=no_object, has_bucket=lambda name: False)
-    names = Resolver(node, cast(Any, None), world.anti_entropy["n0"], cast(Any, objects), DAY_S)
+    names = resolver_on(world, "n0", objects)
     gone = [Pin(root, "my photos/2024", 1, None, 1, 1, 1, node.stamp(), "n0", removed=True) for root in ROOTS[:2]]
     node.merge(gone)
     removed_ms = world.now_ms

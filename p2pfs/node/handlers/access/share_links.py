@@ -6,7 +6,6 @@ import hmac
 import logging
 import os
 from collections.abc import Iterator
-from operator import methodcaller
 from typing import Any, NamedTuple
 
 from p2pfs import errors
@@ -20,6 +19,7 @@ from p2pfs.core.swim.revocation import ID, MAX_IDS
 from p2pfs.net.server import Session
 from p2pfs.node.handlers.requests import valid_claims
 from p2pfs.node.handlers.responses import send_rows
+from p2pfs.node.meta.ledger_bulk import row_pages
 from p2pfs.node.pins import share_targets
 from p2pfs.node.services import Services, gateway_url
 
@@ -115,7 +115,8 @@ def _make_room(services: Services, now_s: int) -> None:
         return services.raft_node.read(lambda reader: reader.usage(KIND, "")).rows >= MAX_LINKS
 
     was_full = is_full()
-    for page in _pages(services, "" if was_full else share_links.encode(os.urandom(ID_BYTES))):
+    after = "" if was_full else share_links.encode(os.urandom(ID_BYTES))
+    for page in row_pages(services.raft_node, RowKey(KIND, "", after), PAGE_ROWS):
         if dead := tuple((row.row_key, None) for row in page if is_dead(row)):
             services.proposer.commit(Txn(dead))
         if not was_full:
@@ -126,7 +127,7 @@ def _make_room(services: Services, now_s: int) -> None:
 
 def _list(services: Services, caller: Caller, request: dict[str, Any]) -> Iterator[dict[str, Any]]:
     services.proposer.refresh()
-    for page in _pages(services):
+    for page in row_pages(services.raft_node, RowKey(KIND), PAGE_ROWS):
         for row in page:
             if (link := _working_link(services, row)) and caller.may_manage(link):
                 yield _describe(services, row, link)
@@ -191,12 +192,6 @@ def _secret(services: Services, row: Row, link: Link) -> str:
 
 def _row(services: Services, id: str) -> Row | None:
     return services.raft_node.read(lambda reader: reader.row(RowKey(KIND, "", id))) if ID.fullmatch(id) else None
-
-
-def _pages(services: Services, after: str = "") -> Iterator[list[Row]]:
-    while page := services.raft_node.read(methodcaller("after", RowKey(KIND, "", after), PAGE_ROWS)):
-        yield page
-        after = page[-1].row_key.key
 
 
 def _text(request: dict[str, Any], name: str) -> str:

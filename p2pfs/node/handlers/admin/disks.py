@@ -1,7 +1,8 @@
-"""Handles DISKS, which lists the disks of a node or the cluster, and DISK, which drains or forgets one."""
+"""Handles DISKS, which lists disks, DISK, which drains or forgets one, and RECOVER, which reads another node's."""
 
 from __future__ import annotations
 
+import contextlib
 import os
 from typing import Any
 
@@ -11,6 +12,7 @@ from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net.server import Session
 from p2pfs.node.handlers.requests import is_cluster_scope
+from p2pfs.node.recovery.foreign_disks import recover_blocks
 from p2pfs.node.services import Services
 from p2pfs.node.status.drain import require_disks_for_stripes
 from p2pfs.node.transfer.progress import Work, report_progress
@@ -21,6 +23,8 @@ POLL_S = 0.2
 ACTIONS = ("drain", "cancel", "forget")
 STUCK_STATES = ("missing", "failed", "read-only")
 """States in which a drain cannot end."""
+MAX_PATHS = 256
+_running = green.Semaphore(1)
 
 
 def list_disks(services: Services, session: Session, line: Line) -> None:
@@ -107,3 +111,29 @@ def _progress(services: Services, record: DiskRecord) -> dict[str, Any]:
         "id": record.id, "path": printable_text(disk.path), "mode": mode, "state": disk.state,
         "left_blocks": disk.blocks, "left_bytes": disk.used_bytes, "waits_for": waits_for,
     }
+
+
+def recover_disks(services: Services, session: Session, line: Line) -> None:
+    """RECOVER: walk all pins and objects, and store the blocks that are on these disks and on no member."""
+    paths = _read_paths(session.body())
+    if not _running.acquire(timeout=0):
+        raise errors.Refused("this node is reading other disks already; try again when that has ended")
+    try:
+        result = recover_blocks(services, session, paths)
+    finally:
+        _running.release()
+    session.reply(wire.dump_json(result))
+
+
+def _read_paths(body: bytes) -> list[str]:
+    request = wire.parse_json(body, dict)
+    paths = request.pop("paths", None)
+    if request or not isinstance(paths, list) or not 0 < len(paths) <= MAX_PATHS or not all(map(_is_path, paths)):
+        raise errors.UsageError(f"RECOVER takes `paths`, up to {MAX_PATHS} absolute paths on the node's machine")
+    return paths
+
+
+def _is_path(value: object) -> bool:
+    with contextlib.suppress(UnicodeEncodeError):
+        return isinstance(value, str) and os.path.isabs(value) and b"\0" not in os.fsencode(value)
+    return False

@@ -19,7 +19,7 @@ from p2pfs.core.protocol.wire import Line
 from p2pfs.net.handler_session import Session
 from p2pfs.node.handlers.requests import displaced_history, find_member
 from p2pfs.node.handlers.responses import send_rows
-from p2pfs.node.meta.ledger_bulk import submit
+from p2pfs.node.meta.ledger_bulk import row_pages, submit
 from p2pfs.node.recovery.restore_rows import RestoreItem, Restorer
 from p2pfs.node.services import Services
 
@@ -75,9 +75,8 @@ def handle_conflicts(services: Services, session: Session, line: Line) -> None:
 
 
 def _pages(services: Services, groups: list[RowKey], scope: Scope) -> Iterator[list[Row]]:
-    for cursor in groups:
-        while page := services.raft_node.read(methodcaller("after", cursor, ledger_merge.PAGE_ROWS)):
-            cursor = page[-1].row_key
+    for first in groups:
+        for page in row_pages(services.raft_node, first, ledger_merge.PAGE_ROWS):
             if chosen := [row for row in page if scope.includes(ledger_conflicts.original_key(row.row_key))]:
                 yield chosen
 

@@ -17,7 +17,7 @@ from p2pfs.node.handlers.responses import send_rows
 from p2pfs.node.services import Services
 from p2pfs.node.status.capacity import RECOUNT, RECOUNT_S, cluster_capacity, node_capacity
 from p2pfs.node.status.diagnostics import PEER_TIMEOUT_S, gather, own_facts
-from p2pfs.node.status.gauges import refresh_gauges, refresh_limits
+from p2pfs.node.status.gauges import refresh_gauges
 from p2pfs.node.status.health import node_health
 from p2pfs.node.status.report import peer_rows
 from p2pfs.node.status.report import status_report as status_report
@@ -91,7 +91,6 @@ def status(services: Services, session: Session, line: Line) -> None:
 def metrics_text(services: Services, session: Session, line: Line) -> None:
     """METRICS: refresh the gauges, and return all metrics in the Prometheus text format."""
     refresh_gauges(services)
-    refresh_limits(services)
     services.local.run(importlib.import_module, "prometheus_client")  # the first import would stall the event loop
     session.reply(metrics.render())
 

@@ -18,7 +18,7 @@ from p2pfs.net.handler_session import Session
 from p2pfs.node.buckets import orphaned_uploads
 from p2pfs.node.buckets.encryption import new_seal
 from p2pfs.node.content.bucket_parity import policy_of, read_settings, require_bucket, set_bucket_parity
-from p2pfs.node.services import Services, objects
+from p2pfs.node.services import Services
 
 
 def create(services: Services, session: Session, line: Line) -> None:
@@ -38,7 +38,7 @@ def create(services: Services, session: Session, line: Line) -> None:
 def delete(services: Services, session: Session, line: Line) -> None:
     """DELETEBUCKET: delete an empty bucket."""
     name, _ = _read_request(session)
-    row = objects(services).bucket(name)
+    row = services.objects.bucket(name)
     settings = value_of(row)
     if Right.ADMINISTER not in session.peer.rights and (names := admin_settings(settings)):
         raise errors.Forbidden(f"deleting a bucket with settings ({', '.join(names)}) needs the role admin")
@@ -90,7 +90,7 @@ def parity(services: Services, session: Session, line: Line) -> None:
 
 def bucket_encrypts(services: Services, session: Session, line: Line) -> None:
     """ENCRYPTS: return whether a bucket takes only encrypted objects. Raises NotFound, also for its master key."""
-    bucket = objects(services).bucket(line.args[0])
+    bucket = services.objects.bucket(line.args[0])
     if encrypts := seals.requires_encryption(value_of(bucket)):
         new_seal(services.master_keys, bucket, os.urandom(segments.KEY_BYTES), 0)  # fail before the upload, not after
     session.reply(wire.dump_json({"encrypts": encrypts}))

@@ -14,7 +14,7 @@ from p2pfs.node.content.redundancy_policy import may_code_now
 from p2pfs.node.content.replicate_and_pin import publish_pins, renew_leases
 from p2pfs.node.content.snapshot_builder import SnapshotBuilder
 from p2pfs.node.meta.ledger_bulk import frozen_ledger
-from p2pfs.node.services import Services, objects
+from p2pfs.node.services import Services
 from p2pfs.node.stripes.joined_map import JoinedMap
 
 DATE_FORMAT = "%Y-%m-%dT%H%M%SZ"
@@ -27,7 +27,7 @@ def snapshot(services: Services, session: Session, line: Line) -> None:
     The pin has the bucket's policy, and shares the stripes of its objects.
     """
     bucket = line.args[0].removeprefix(SCHEME).rstrip("/")
-    objects(services).bucket(bucket)
+    services.objects.bucket(bucket)
     name = f"{bucket}@{time.strftime(DATE_FORMAT, time.gmtime())}"
     session.title = name
     services.replicated_catalog.check_space()

@@ -31,7 +31,7 @@ from p2pfs.node.content.replicate_and_pin import ensure_replicated, renew_leases
 from p2pfs.node.handlers.requests import find_plain
 from p2pfs.node.handlers.responses import plaintext
 from p2pfs.node.meta.proposer import check_quota
-from p2pfs.node.services import Services, objects
+from p2pfs.node.services import Services
 from p2pfs.node.transfer.replicate import Replicas
 from p2pfs.store.blocks import direct_io
 
@@ -158,7 +158,7 @@ def _put(services: Services, session: Session, name: str, find: Callable[[], CID
     bucket, key = split_name(name)
     if not key:
         raise errors.UsageError(f"{name!r}: an object name must have the form {SCHEME}BUCKET/KEY")
-    backend = objects(services)
+    backend = services.objects
     backend.bucket(bucket)
     cid = find()
     entry = services.reader.entry(cid)
@@ -189,7 +189,7 @@ def guess_headers(key: str) -> dict[str, str]:
 
 def put_objects(services: Services, session: Session, line: Line) -> None:
     """PUTOBJECTS: store small contents as objects, sharing fsyncs and Raft rounds. After an error, some may exist."""
-    backend, bucket = objects(services), line.args[0]
+    backend, bucket = services.objects, line.args[0]
     with read_objects(services, session, line.length) as (keys, contents):
         if not all(isinstance(key, str) and key for key in keys) or not 0 < len(keys) == len(set(keys)):
             raise errors.ProtocolError("PUTOBJECTS requires distinct keys")

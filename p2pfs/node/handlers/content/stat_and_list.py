@@ -18,8 +18,8 @@ from p2pfs.core.protocol.wire import Line
 from p2pfs.net.server import Session
 from p2pfs.node.handlers.requests import find, find_plain
 from p2pfs.node.handlers.responses import send_rows
-from p2pfs.node.pins.resolve_ref import ResolvedRef, resolver
-from p2pfs.node.services import Services, objects
+from p2pfs.node.pins.resolve_ref import ResolvedRef, Resolver
+from p2pfs.node.services import Services
 from p2pfs.node.status.explain import ExplainReport, protection_of
 
 
@@ -57,14 +57,14 @@ def list_entries(services: Services, session: Session, line: Line) -> None:
 
 
 def _entries(services: Services, line: Line) -> Iterable[dict[str, Any]]:
-    ref, backend = line.args[0], objects(services)
+    ref, backend = line.args[0], services.objects
     if ref == SCHEME:
         return backend.buckets()
     if ref.startswith(SCHEME):
         try:
             backend.bucket(split_name(ref)[0])
         except (errors.NotFound, errors.Unready) as error:
-            return services.reader.entries(resolver(services).pin_without_bucket(ref, error).cid)
+            return services.reader.entries(Resolver(services).pin_without_bucket(ref, error).cid)
     else:
         try:
             return services.reader.entries(find(services, line).cid)

@@ -36,17 +36,9 @@ def put(services: Services, session: Session, line: Line) -> None:
 
 
 def get(services: Services, session: Session, line: Line) -> None:
-    """GET: return a block after verifying its hash."""
+    """GET, TAKE: return a block. GET verifies it here; the caller of TAKE does so itself, and then may send GET."""
     with services.serve_buffers.share_for(session.quota_key).buffer(BUFFER_WAIT_S) as view:
-        length = services.local.read(line.args[0].multihash, view)
-        with view[:length] as data:
-            session.reply(data)
-
-
-def get_unverified(services: Services, session: Session, line: Line) -> None:
-    """TAKE: return a block for the caller to verify. On a mismatch it sends GET, which checks the replica here."""
-    with services.serve_buffers.share_for(session.quota_key).buffer(BUFFER_WAIT_S) as view:
-        length = services.local.read(line.args[0].multihash, view, skip_verify=True)
+        length = services.local.read(line.args[0].multihash, view, skip_verify=line.verb.name == "TAKE")
         with view[:length] as data:
             session.reply(data)
 

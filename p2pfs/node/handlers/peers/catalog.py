@@ -43,9 +43,8 @@ def partition(services: Services, session: Session, line: Line) -> None:
     if number >= PARTITIONS:
         raise errors.ProtocolError(f"there is no bucket {number}")
     peer_digests = split_digests(session.body())
-    records, peer_only = services.replicated_catalog.run(
-        services.replicated_catalog.catalog.differences, number, peer_digests
-    )
+    catalog = services.replicated_catalog
+    records, peer_only = catalog.run(catalog.catalog.differences, number, peer_digests)
     for start in range(0, len(records), BATCH):
         session.part(wire.dump_json([record.to_wire() for record in records[start : start + BATCH]]))
         green.sleep(0)

@@ -1,4 +1,4 @@
-"""Handles PAGE, the paginated listing of pins or of distinct names, and PINS, which lists them all."""
+"""Handles PAGE and PINS, which list pins or distinct names, and VERSIONS, which lists the versions of a name."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ import itertools
 import json
 import time
 from collections.abc import Iterable, Iterator
+from itertools import chain, pairwise
 from typing import Any, NamedTuple
 
 from p2pfs import errors
@@ -17,6 +18,7 @@ from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net.server import Session
 from p2pfs.node.handlers.responses import send_rows
+from p2pfs.node.meta import pin_versions
 from p2pfs.node.meta.pin_versions import check_pattern
 from p2pfs.node.pins.find_removed import find_to_restore
 from p2pfs.node.pins.listing import MAX_PINS, grace_start_ms, local_type, pin_row, restorable_until
@@ -29,6 +31,8 @@ SCAN_BATCH_SIZE = 250
 MAX_SCAN_S = 0.1
 """Time limit of a filtered scan. The page then ends with what was found, so the first names appear quickly."""
 PageEntry = tuple[Pin, dict[str, Any]]
+MAX_COMPARED_BLOCKS = 256 * 1024
+"""Versions with more blocks than this are not compared. A comparison of this size takes about 30 MB."""
 
 
 class PageRequest(NamedTuple):
@@ -69,9 +73,8 @@ def page(services: Services, session: Session, line: Line) -> None:
     """PAGE: return pins, and the cursor to pass as `after` for the next page; it is null on the last page."""
     request = PageRequest.parse(session.body())
     if request.prefix is not None:
-        names = services.replicated_catalog.run(
-            services.replicated_catalog.catalog.names_with_prefix, request.prefix, request.limit
-        )
+        catalog = services.replicated_catalog
+        names = catalog.run(catalog.catalog.names_with_prefix, request.prefix, request.limit)
         session.reply(wire.dump_json({"names": truncate_names(names), "next": None}))
         return
     if request.removed and request.ref is not None:
@@ -122,16 +125,12 @@ def _first_page(matches: Iterable[PageEntry], limit: int) -> tuple[list[PageEntr
 
 def _unfiltered(services: Services, request: PageRequest) -> Iterator[PageEntry]:
     """Return all pins, the pins of one name, or the removed versions of one name."""
-    replicated_catalog, catalog = services.replicated_catalog, services.replicated_catalog.catalog
+    run, catalog, count = services.replicated_catalog.run, services.replicated_catalog.catalog, request.limit + 1
     if request.name is None:
-        return ((pin, {}) for pin in replicated_catalog.run(catalog.pins, request.after, request.limit + 1))
+        return ((pin, {}) for pin in run(catalog.pins, request.after, count))
     if not request.removed:
-        return (
-            (pin, {}) for pin in replicated_catalog.run(catalog.named, request.name, request.after, request.limit + 1)
-        )
-    removed = replicated_catalog.run(
-        catalog.removed_since, grace_start_ms(services), request.after, request.limit + 1, request.name
-    )
+        return ((pin, {}) for pin in run(catalog.named, request.name, request.after, count))
+    removed = run(catalog.removed_since, grace_start_ms(services), request.after, count, request.name)
     return ((pin, restorable_until(services, pin)) for pin in removed)
 
 
@@ -150,20 +149,13 @@ def _sort_key(pin: Pin) -> tuple[int, bytes, str]:
 def _scan(services: Services, request: PageRequest) -> tuple[list[PageEntry], Pin | None]:
     """Scan pins for up to MAX_SCAN_S, and return the matches and the pin to continue after."""
     last, rows, deadline = request.after, PageRows(request.limit), time.monotonic() + MAX_SCAN_S
-    catalog, count, pattern = (
-        services.replicated_catalog.catalog,
-        min(request.limit, SCAN_BATCH_SIZE),
-        request.pattern or "*",
-    )
+    run, catalog = services.replicated_catalog.run, services.replicated_catalog.catalog
+    count, pattern = min(request.limit, SCAN_BATCH_SIZE), request.pattern or "*"
     while True:
         if request.removed:
-            matches, cursor = services.replicated_catalog.run(
-                catalog.list_removed_names, grace_start_ms(services), last, count, pattern
-            )
+            matches, cursor = run(catalog.list_removed_names, grace_start_ms(services), last, count, pattern)
         else:
-            matches, cursor = services.replicated_catalog.run(
-                catalog.list_names, last, count, pattern, not request.newest
-            )
+            matches, cursor = run(catalog.list_names, last, count, pattern, not request.newest)
         for number, (pin, versions) in enumerate(matches, 1):
             rows.add(pin, {"versions": versions, "type": local_type(services, pin), **restorable_until(services, pin)})
             if rows.is_full:
@@ -192,11 +184,44 @@ def _decode_cursor(text: object) -> Pin:
 
 def pins(services: Services, session: Session, line: Line) -> None:
     """PINS: list all pins, newest first."""
-    def rows() -> Iterable[dict[str, Any]]:
-        after = None
-        while page := services.replicated_catalog.run(services.replicated_catalog.catalog.pins, after, 1000):
-            yield from map(pin_row, page)
-            after = page[-1]
+    send_rows(session, (pin_row(pin) for page in services.gc_roots.pinned(MAX_PINS) for pin in page))
+    session.reply()
+
+
+def versions(services: Services, session: Session, line: Line) -> None:
+    """VERSIONS: list the pins of a name, each with the blocks it shares with the previous version."""
+    name, catalog = line.args[0], services.replicated_catalog
+    if catalog.run(catalog.catalog.find_name, name) is None:
+        services.anti_entropy.catch_up()  # it may have just been stored on another node
+        if catalog.run(catalog.catalog.find_name, name) is None:
+            raise errors.NotFound(f"no pin is called {name[:200]!r}")
+
+    def rows() -> Iterator[dict[str, Any]]:
+        cached: set[bytes] | None = None
+        for pin, previous in pairwise(chain(pin_versions.live(catalog, name), [None])):
+            assert pin is not None
+            blocks = cached if cached is not None else _shared_blocks(services, None, pin)[0]
+            cached, count, size = _shared_blocks(services, blocks, previous)
+            yield {**pin_row(pin), "shared_blocks": count, "shared_bytes": size}
 
     send_rows(session, rows())
     session.reply()
+
+
+def _shared_blocks(
+    services: Services, blocks: set[bytes] | None, previous: Pin | None
+) -> tuple[set[bytes] | None, int | None, int | None]:
+    """Return the previous version's blocks, and the number and total bytes of those that are also in `blocks`."""
+    if previous is None or previous.blocks > MAX_COMPARED_BLOCKS:
+        return None, None, None
+    previous_blocks: set[bytes] = set()
+    count = size = 0
+    try:
+        for node in services.reader.walk(previous.cid):
+            previous_blocks.add(node.cid.multihash)
+            if blocks is not None and node.cid.multihash in blocks:
+                count += 1
+                size += node.size
+    except errors.P2pfsError:  # a version that has lost a branch block is still listed
+        return None, None, None
+    return (previous_blocks, None, None) if blocks is None else (previous_blocks, count, size)

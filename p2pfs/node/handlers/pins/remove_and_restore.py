@@ -20,8 +20,8 @@ from p2pfs.node.content.replicate_and_pin import ensure_replicated, publish_pins
 from p2pfs.node.handlers.responses import send_rows
 from p2pfs.node.meta import pin_versions
 from p2pfs.node.pins.find_removed import find_to_restore
-from p2pfs.node.pins.resolve_ref import resolver
-from p2pfs.node.services import Services, objects
+from p2pfs.node.pins.resolve_ref import Resolver
+from p2pfs.node.services import Services
 
 GLOB_CHARS = frozenset("*?[")
 MAX_RESPONSE_BYTES = wire.MAX_MESSAGE // 2
@@ -76,7 +76,7 @@ def remove(services: Services, session: Session, line: Line) -> None:
 def _remove(services: Services, request: RemoveRequest) -> Iterator[dict[str, Any]]:
     """Perform the removal and yield a row for each removed pin, newest version of each name first."""
     try:
-        resolved = resolver(services).find(request.ref, is_exact=True)
+        resolved = Resolver(services).find(request.ref, is_exact=True)
     except errors.NotFound:
         matches = _matching_names(services, request)
         if not matches:
@@ -91,7 +91,7 @@ def _remove(services: Services, request: RemoveRequest) -> Iterator[dict[str, An
         if request.keep_last or request.older_than_s:
             raise errors.UsageError(f"{name} is an object: its bucket's rules say which versions are kept")
         if not request.dry_run:
-            objects(services).remove(resolved.row_key.bucket, resolved.row_key.key)
+            services.objects.remove(resolved.row_key.bucket, resolved.row_key.key)
         yield {"cid": str(resolved.cid), "name": name}
         return
     if resolved.path:

@@ -1,7 +1,8 @@
-"""Handles IMPACT, which says what forgetting a member or a disk would give up. It changes nothing."""
+"""Handles FORGET and REVOKE, which remove a member and shut out an ID, and IMPACT: what forgetting would cost."""
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Iterator
 from itertools import islice
 from typing import Any
@@ -12,6 +13,7 @@ from p2pfs.core.meta import ledger_gaps
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
+from p2pfs.core.swim.revocation import ID, MAX_IDS
 from p2pfs.net.server import Session
 from p2pfs.node.content.replicate_and_pin import BATCH_SIZE, find_incomplete
 from p2pfs.node.handlers.requests import find_member
@@ -22,6 +24,38 @@ from p2pfs.node.transfer.progress import Work, report_progress
 from p2pfs.store.disks.registry import DRAINED
 
 MAX_LISTED_FILES = 100
+
+
+def forget(services: Services, session: Session, line: Line) -> None:
+    """FORGET: remove a dead member from the membership table of every node."""
+    member = find_member(services, line.args[0], prefers_dead=True)
+    services.gossip.forget(member.id)
+    session.reply(wire.dump_json({"id": member.id, "name": member.name}))
+
+
+def revoke(services: Services, session: Session, line: Line) -> None:
+    """REVOKE: revoke an ID. By the time of the response, it is in force here and on every member not in `unnotified`.
+    """
+    cluster = services.cluster
+    id, name = _resolve_id(services, line.args[0])
+    if id == cluster.id:
+        raise errors.Refused(f"{name} is this node itself; ask another node of the cluster to revoke it")
+    revoked = cluster.membership.revoked
+    if id not in revoked and len(revoked) >= MAX_IDS:
+        raise errors.Refused(f"{MAX_IDS} ids are revoked already; replace the cluster's secret (docs/SECURITY.md)")
+    unnotified = services.gossip.revoke(id)
+    session.reply(wire.dump_json({"id": id, "name": name, "untold": sorted(member.name for member in unnotified)}))
+
+
+def _resolve_id(services: Services, text: str) -> tuple[str, str]:
+    """Resolve a member, or any other ID, to (ID, name). Raises NotFound, or UsageError if the name is ambiguous."""
+    with contextlib.suppress(errors.NotFound):
+        member = find_member(services, text)
+        return member.id, member.name
+    if ID.fullmatch(text):
+        return text, ""
+    names = ", ".join(member.name for member in services.cluster.members())
+    raise errors.NotFound(f"no member is called {text[:80]!r}, and it is not a node id; members: {names}")
 
 
 def impact(services: Services, session: Session, line: Line) -> None:
