@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 from types import SimpleNamespace
 from typing import Any, cast
 
@@ -10,6 +11,7 @@ import pytest
 from p2pfs import errors
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
 from p2pfs.node.disks.disk_remote_copies import count_remote_copies
+from p2pfs.node.members.cluster_view import Cluster
 
 BLOCK = multihash(SHA2_256, b"block")
 
@@ -24,9 +26,11 @@ def test_only_copies_that_belong_on_the_peer_count(order: tuple[str, ...], held:
             raise errors.ProtocolError("an older version does not know this mode")
         return [held]
 
-    peer = SimpleNamespace(have=lambda mode, cids: [held != 0], count_copies=count_copies)
+    member = SimpleNamespace(id="peer", disks=3)
+    peer = SimpleNamespace(member=member, have=lambda mode, cids: [held != 0], count_copies=count_copies)
     cluster = SimpleNamespace(
         id="me", ranks=lambda shard: order, order=lambda shard: order, quorum=lambda replicas: 2, name_of=str,
-        members=lambda: [SimpleNamespace(id="peer", disks=3)], peer=lambda id: peer,
+        members=lambda: [member], peer=lambda id: peer,
     )
+    cluster.ask_peers = functools.partial(Cluster.ask_peers, cast(Any, cluster))
     assert count_remote_copies(cast(Any, cluster), [BLOCK], 3)[BLOCK] == counted
