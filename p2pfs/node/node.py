@@ -325,6 +325,7 @@ class Node:
         self._components = self._stop_order()
         workers = [it for it in reversed(self._components) if isinstance(it, Worker)]
         self.services.workers = list(with_parts(workers))
+        # No start yields until the gateways', so neither a request nor a loop runs before all callbacks are set.
         self._server.start(verb_table.bind(self.services))
         for worker in workers:
             worker.start()

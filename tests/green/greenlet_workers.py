@@ -12,6 +12,8 @@ import pytest
 from p2pfs import errors, green
 from p2pfs.config import load
 from p2pfs.core.problems import Problem
+from p2pfs.net.server import Server
+from p2pfs.node.gateway_process import GatewaySupervisor
 from p2pfs.node.node import Node
 from p2pfs.node.status.local_problems import own_problems
 from p2pfs.node.status.report import status_report
@@ -56,6 +58,24 @@ def test_a_worker_starts_and_stops_its_loops_and_parts() -> None:
     assert [it.describe()["state"] for it in (worker, part)] == ["running", "running"]
     worker.stop()
     assert [it.describe()["state"] for it in (worker, part)] == ["off", "off"]
+
+
+def test_no_request_is_served_before_the_workers_have_started(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    group, events = green.Group("test"), []
+    start_server, start_gateway = Server.start, GatewaySupervisor.start
+
+    def server_starts(server: Server, handlers: Any) -> None:
+        group.spawn("first", events.append, "other greenlets run")
+        start_server(server, handlers)
+
+    def gateway_starts(gateway: GatewaySupervisor) -> None:
+        events.append("only the gateways are left")
+        start_gateway(gateway)
+
+    monkeypatch.setattr(Server, "start", server_starts)
+    monkeypatch.setattr(GatewaySupervisor, "start", gateway_starts)
+    new_node(tmp_path).stop()
+    assert events[0] == "only the gateways are left" and "other greenlets run" in events
 
 
 def test_status_lists_every_worker_with_its_progress(node: Node) -> None:
